@@ -12,6 +12,8 @@ use spanmq_state::SecretText;
 use crate::rate::Rates;
 use crate::rules::ClientRules;
 
+pub use crate::memory::MemoryGauge;
+
 /// The complete configuration of a broker.
 #[derive(Debug, Clone)]
 pub struct BrokerConfig {
@@ -105,7 +107,7 @@ pub struct ConnectionLimits {
     /// Maximum connections accepted per second on all listeners together; the rest wait in the
     /// listen backlog. Default: 0 (no limit).
     pub accept_per_second: u32,
-    /// Set while memory is above the high-water mark; new connections are then refused (L10).
+    /// Set while memory is above the high-water mark; most new clients are then refused (L10).
     pub memory_is_high: MemoryGauge,
 }
 
@@ -121,27 +123,15 @@ impl Default for ConnectionLimits {
     }
 }
 
-/// A shared flag that the memory monitor sets while usage is above the high-water mark.
-#[derive(Debug, Clone, Default)]
-pub struct MemoryGauge(Arc<(std::sync::atomic::AtomicBool, std::sync::atomic::AtomicU64)>);
-
-impl MemoryGauge {
-    /// Records one memory check, and counts it if usage is above the high-water mark.
-    pub fn set(&self, high: bool) {
-        self.0.0.store(high, std::sync::atomic::Ordering::Relaxed);
-        self.0.1.fetch_add(u64::from(high), std::sync::atomic::Ordering::Relaxed);
-    }
-
-    /// Number of checks that found memory above the high-water mark.
-    #[must_use]
-    pub fn checks_above_limit(&self) -> u64 {
-        self.0.1.load(std::sync::atomic::Ordering::Relaxed)
-    }
-
-    /// Whether memory was above the high-water mark at the last check.
-    #[must_use]
-    pub fn is_high(&self) -> bool {
-        self.0.0.load(std::sync::atomic::Ordering::Relaxed)
+impl ConnectionLimits {
+    /// The maximum of unauthenticated connections at present. It is lower while memory is high,
+    /// because most of them will be refused, and a TLS handshake takes tens of kilobytes.
+    pub(crate) fn pending_allowed(&self) -> usize {
+        const WHILE_MEMORY_IS_HIGH: usize = 256;
+        match self.memory_is_high.is_high() {
+            true => self.pending_max.min(WHILE_MEMORY_IS_HIGH),
+            false => self.pending_max,
+        }
     }
 }
 

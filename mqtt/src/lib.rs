@@ -13,6 +13,7 @@ mod connection;
 mod ids;
 mod log_limit;
 mod mailbox;
+mod memory;
 pub mod metrics;
 pub mod mountpoint;
 mod net;

@@ -181,6 +181,10 @@ metrics! {
     publishes_unmatched: Counter,
     /// Link control messages passed to cluster linking.
     publishes_control: Counter,
+    /// Times that a session's queue was moved out of memory, and stayed on disk only.
+    queue_unloads: Counter,
+    /// Times that reading a session's queue from disk waited for memory.
+    queue_reads_delayed: Counter,
     /// Messages sent to clients.
     messages_sent: Counter,
     /// Messages forwarded to other nodes.

@@ -150,8 +150,8 @@ const LIMITS: [Limit; 14] = [
     },
     Limit {
         kind: AlarmKind::MemoryHigh,
-        message: "memory is above limits.memory_high_percent: new connections and publishes are \
-                  refused",
+        message: "memory is above limits.memory_high_percent: publishes are refused, and so are \
+                  clients without queued messages",
         // The counter grows with each memory sample above the threshold.
         trigger: Trigger::Hits(|of| of.broker.looks_above_memory_mark()),
     },

@@ -98,6 +98,11 @@ impl Node for ApiPort {
                 Err("it is draining for maintenance: its clients are sent to other nodes"
                     .to_owned())
             }
+            false if self.broker.is_memory_high() => Err(
+                "memory is above limits.memory_high_percent: only clients with queued messages are \
+                 admitted"
+                    .to_owned(),
+            ),
             false => self.homes.upgrade_problem().map_or_else(|| self.disk.ready(), Err),
         }
     }

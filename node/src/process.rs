@@ -12,6 +12,9 @@ use crate::cgroup;
 /// Number of file descriptors for which the kernel's table is sized at startup. This takes 1 MiB.
 const DESCRIPTORS_RESERVED: u64 = 131_072;
 
+/// The most resident pages of files that count as needed: about the code that a busy node runs.
+const CODE_BYTES_MAX: u64 = 16 << 20;
+
 /// Grows the file descriptor table in advance. Call it before a second thread starts.
 ///
 /// Linux doubles the table when it is full, and in a multi-threaded process then waits for an RCU
@@ -40,6 +43,13 @@ pub(crate) fn available_memory() -> Option<u64> {
 
 pub(crate) fn resident_memory() -> Option<u64> {
     kibibytes("/proc/self/status", "VmRSS:")
+}
+
+/// The resident memory that the kernel cannot take back. Refusing clients would not reduce the rest,
+/// which is rarely used code, and depends mostly on how the kernel has cached the program.
+pub(crate) fn needed_memory() -> Option<u64> {
+    let files = kibibytes("/proc/self/status", "RssFile:").unwrap_or(0);
+    Some(resident_memory()?.saturating_sub(files.saturating_sub(CODE_BYTES_MAX)))
 }
 
 /// Returns this process's CPU, memory and file descriptor usage, as far as the operating system

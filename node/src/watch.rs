@@ -10,7 +10,7 @@ use spanmq_mqtt::KeptClock;
 use spanmq_mqtt::config::MemoryGauge;
 use spanmq_supervisor::{Supervisor, restarting};
 
-use crate::process::{machine_memory, resident_memory};
+use crate::process::{machine_memory, needed_memory};
 
 /// Interval between checks that the persisted expiry clock is still accurate.
 const CLOCK_PERIOD: Duration = Duration::from_secs(10);
@@ -18,6 +18,8 @@ const CLOCK_PERIOD: Duration = Duration::from_secs(10);
 const MEMORY_PERIOD: Duration = Duration::from_secs(1);
 /// After a memory overload, usage counts as normal again below this percentage of the threshold.
 const LOW_PERCENT: u64 = 90;
+/// From this percentage of the threshold, freed memory is released before each sample.
+const NEAR_PERCENT: u64 = 75;
 
 /// Resumes the session expiry clock from the previous run, and keeps persisting it.
 pub(crate) fn persist_clock(config: &Config, supervisor: &Supervisor) {
@@ -35,27 +37,31 @@ pub(crate) fn persist_clock(config: &Config, supervisor: &Supervisor) {
     });
 }
 
-/// Monitors memory usage. Above the threshold, new connections and publishes over quota are refused
-/// until usage is low again.
+/// Monitors memory usage. Above the threshold, publishes and clients without queued messages are
+/// refused until usage is low again.
 pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
     let limits = &config.limits;
     let total = limits.memory.finite().map(|size| size.0).or_else(machine_memory);
-    let mark = total.unwrap_or(u64::MAX) / 100 * u64::from(limits.memory_high_percent);
+    let total = total.unwrap_or(u64::MAX);
+    let mark = total / 100 * u64::from(limits.memory_high_percent);
+    gauge.set_limit(total);
     actix_rt::spawn(restarting("memory", move || {
         let gauge = gauge.clone();
         async move {
             loop {
                 actix_rt::time::sleep(MEMORY_PERIOD).await;
                 let was_high = gauge.is_high();
-                // While usage is high, force the allocator to return freed memory to the system,
-                // which it does not do by itself when idle.
-                mimalloc::collect(was_high);
-                let Some(used) = resident_memory() else { continue };
+                // Near the threshold, force the allocator to return freed memory to the system. It
+                // keeps that for seconds, and for as long as it is idle.
+                let is_near = needed_memory().is_some_and(|it| it > mark / 100 * NEAR_PERCENT);
+                mimalloc::collect(is_near);
+                let Some(used) = needed_memory() else { continue };
                 let high = if was_high { used > mark / 100 * LOW_PERCENT } else { used > mark };
                 if high != was_high {
                     tracing::warn!(used, mark, high, "memory usage crossed its threshold");
                 }
                 gauge.set(high);
+                gauge.set_margins(is_near, used > mark.midpoint(total));
             }
         }
     }));

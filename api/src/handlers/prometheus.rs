@@ -27,7 +27,12 @@ const FAMILIES: [(&str, &str, &str, &str); 4] = [
         "reason",
         "Messages that did not reach a session.",
     ),
-    ("refused_", "connections_refused_total", "reason", "Connections refused before CONNECT."),
+    (
+        "refused_",
+        "connections_refused_total",
+        "reason",
+        "Connections refused by a limit or a revocation check.",
+    ),
     ("closed_", "connections_closed_total", "reason", "Connections closed by the broker."),
     ("connects_", "connects_total", "result", "CONNECT packets by result."),
 ];

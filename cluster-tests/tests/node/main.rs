@@ -1,6 +1,7 @@
 //! Tests with one real node: basic use, settings, data files, service manager and monitoring.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod backlog_memory;
 mod basics;
 mod damage;
 mod disk_reserve;

@@ -414,8 +414,8 @@ fn publishes_and_new_connections_are_refused_above_the_memory_watermark() -> any
     };
     assert_eq!(code, 0x97, "after {taken}");
     assert!(rss_kib(node)? > 150 * 1024, "refused at {} KiB", rss_kib(node)?);
-    let refused = Client::try_connect(node.mqtt_port(), &Connect::new("newcomer"));
-    assert!(refused.is_err(), "{:?}", refused.map(|(_, connack)| connack));
+    assert!(Client::simple(node.mqtt_port(), "newcomer").is_err());
+    assert_eq!(node.rest().get("/readyz")?.status, 503);
     filler.expect_silence()?;
     filler.publish("fill/more", b"x", 0)?;
     filler.expect_silence()
@@ -443,7 +443,7 @@ fn node_above_the_memory_watermark_recovers_when_its_queues_are_freed() -> anyho
         sent += 1;
         anyhow::ensure!(sent < 20_000, "{} KiB and no refusal", rss_kib(node)?);
     }
-    assert!(Client::try_connect(node.mqtt_port(), &Connect::new("newcomer")).is_err());
+    assert!(Client::simple(node.mqtt_port(), "newcomer").is_err());
     drop(stalled);
     eventually(WAIT_TIMEOUT, || Client::simple(node.mqtt_port(), "newcomer").map(drop))
 }

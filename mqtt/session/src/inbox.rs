@@ -5,6 +5,8 @@
 //! first. MQTT guarantees order only per topic and QoS [MQTT-4.6.0-6], but while the window has
 //! space, both queues are still sent in overall arrival order.
 
+mod spilled;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
 use spanmq_topic::SharedFilter;
 
+use self::spilled::Spilled;
 use crate::{Limits, Message, MessageId, QoS, SubscriptionIds};
 
 /// Maximum capacity, in entries, that an inbox queue keeps allocated while it is empty.
@@ -30,11 +33,10 @@ pub(crate) struct Inbox {
     acked: VecDeque<Queued>,
     /// Entries whose messages are in the store, all newer than those in `acked`. While any exist,
     /// new QoS 1 and 2 messages are appended here.
-    spilled: VecDeque<InboxEntry>,
+    spilled: Spilled,
     /// How many entries at the front of `spilled` are being loaded from the store.
     loading: usize,
     bytes: u64,
-    spilled_bytes: u64,
     last_sweep: Option<Instant>,
 }
 
@@ -69,8 +71,9 @@ impl Inbox {
                     return Placement::Memory;
                 }
             }
-            if may_spill && self.spill_fits(queued.size(), drop_oldest, limits) {
-                self.put_spilled(queued.entry);
+            if may_spill && self.spill_fits(queued.size(), limits) {
+                let expiry = queued.expiry(limits.message_expiry_max_s);
+                self.spilled.push_back(queued.entry, expiry);
                 return Placement::Spilled;
             }
             match drop_oldest.then(|| self.take_oldest()).flatten() {
@@ -108,7 +111,6 @@ impl Inbox {
         }
         let oldest = self.spilled.pop_front()?;
         self.loading = self.loading.saturating_sub(1);
-        self.spilled_bytes -= u64::from(oldest.size);
         Some(oldest)
     }
 
@@ -121,7 +123,7 @@ impl Inbox {
         let waiting = self.acked.len() + self.spilled.len();
         self.qos0.len() as u64 <= memory_max / 2
             && waiting as u64 <= messages_max / 2
-            && self.bytes + self.spilled_bytes <= bytes_max / 2
+            && self.bytes + self.spilled.bytes() <= bytes_max / 2
     }
 
     /// Whether the in-memory backlog is small: within a quarter of the limits, and few enough
@@ -136,7 +138,7 @@ impl Inbox {
         self.acked.len() + self.spilled.len()
     }
 
-    pub(crate) fn spilled_entries(&self) -> impl Iterator<Item = &InboxEntry> {
+    pub(crate) fn spilled_entries(&self) -> impl Iterator<Item = InboxEntry> {
         self.spilled.iter()
     }
 
@@ -156,19 +158,15 @@ impl Inbox {
         }
     }
 
-    /// Whether one more entry may be spilled to the store. With `drop_oldest`, memory and store
-    /// count against their combined limits, so that nothing is evicted while memory has free space.
-    fn spill_fits(&self, size: u64, drop_oldest: bool, limits: &Limits) -> bool {
-        let (mut messages, mut bytes) = (self.spilled.len(), self.spilled_bytes);
-        let mut messages_max = limits.spill_messages_max as usize;
-        let mut bytes_max = limits.spill_bytes_max;
-        if drop_oldest {
-            messages += self.acked.len();
-            bytes = bytes.saturating_add(self.bytes);
-            messages_max = messages_max.saturating_add(limits.inbox_messages_max as usize);
-            bytes_max = bytes_max.saturating_add(limits.inbox_bytes_max);
-        }
-        messages < messages_max && bytes.saturating_add(size) <= bytes_max
+    /// Whether one more entry may be spilled to the store. Memory and store count against their
+    /// combined limits, so that a queue holds as much after it has left memory.
+    fn spill_fits(&self, size: u64, limits: &Limits) -> bool {
+        let messages_max =
+            u64::from(limits.spill_messages_max) + u64::from(limits.inbox_messages_max);
+        let bytes = self.bytes.saturating_add(self.spilled.bytes()).saturating_add(size);
+        limits.spill_messages_max > 0
+            && (self.acknowledged() as u64) < messages_max
+            && bytes <= limits.spill_bytes_max.saturating_add(limits.inbox_bytes_max)
     }
 
     /// Rebuilds an inbox. Messages that `find` returns go into memory while they fit. The rest are
@@ -205,20 +203,33 @@ impl Inbox {
     /// Removes a queued or spilled entry. Must not be called while a load from the store is
     /// pending.
     pub(crate) fn remove(&mut self, seq: u64) {
-        let found = self.spilled.binary_search_by_key(&seq, |entry| entry.seq);
-        match found.ok().and_then(|index| self.spilled.remove(index)) {
-            Some(entry) => self.spilled_bytes -= u64::from(entry.size),
-            None => self.retain(|queued| queued.entry.seq != seq),
+        if self.spilled.remove(seq).is_none() {
+            self.retain(|queued| queued.entry.seq != seq);
         }
     }
 
     pub(crate) fn put_spilled(&mut self, entry: InboxEntry) {
-        self.spilled_bytes += u64::from(entry.size);
-        self.spilled.push_back(entry);
+        self.spilled.push_back(entry, None);
     }
 
+    /// Whether the queue has reached the limits for memory, wherever its messages are.
     pub(crate) fn is_full(&self, limits: &Limits) -> bool {
-        !self.fits(self.qos0.len().max(self.acked.len()), 0, limits) || self.spilled() > 0
+        self.qos0.len().max(self.acknowledged()) >= limits.inbox_messages_max as usize
+            || self.bytes + self.spilled.bytes() > limits.inbox_bytes_max
+    }
+
+    /// Whether there are QoS 1 or 2 messages in memory, and no load from the store is pending.
+    pub(crate) fn can_unload(&self) -> bool {
+        !self.acked.is_empty() && self.loading == 0
+    }
+
+    /// Spills the QoS 1 and 2 messages that are in memory. Requires [`Self::can_unload`].
+    pub(crate) fn unload(&mut self, cap_s: Option<u32>) {
+        self.spilled.prepend(std::mem::take(&mut self.acked).into_iter().map(|queued| {
+            self.bytes -= queued.size();
+            let expiry = queued.expiry(cap_s);
+            (queued.entry, expiry)
+        }));
     }
 
     /// Pops the next message in arrival order, or only QoS 0 if `window_has_room` is false.
@@ -250,23 +261,47 @@ impl Inbox {
         earlier.any(|it| it.message.retain && it.message.topic == newer.message.topic)
     }
 
-    /// Once the in-memory queue is at most half full, appends to `out` the IDs of the messages to
-    /// load back from the store, up to half of the queue's capacity.
-    pub(crate) fn refill(&mut self, limits: &Limits, out: &mut Vec<MessageId>) {
-        let messages_max = (limits.inbox_messages_max as usize / 2).max(1);
-        let bytes_max = limits.inbox_bytes_max / 2;
-        if self.loading > 0 || self.acked.len() > messages_max || self.bytes > bytes_max {
-            return;
+    /// Whether a load of up to `bytes_max` is due: memory holds no more than that, and is at most
+    /// half full.
+    pub(crate) fn wants_refill(&self, limits: &Limits, bytes_max: u64) -> bool {
+        !self.spilled.is_empty()
+            && self.loading == 0
+            && self.acked.len() <= (limits.inbox_messages_max as usize / 2).max(1)
+            && self.bytes <= limits.inbox_bytes_max / 2
+            && (self.bytes <= bytes_max || self.acked.is_empty())
+    }
+
+    /// If a load is due, appends to `out` the IDs of the messages to load, and returns their size.
+    /// That is at least one message, and otherwise within `bytes_max` and half of the limits.
+    pub(crate) fn refill(
+        &mut self,
+        limits: &Limits,
+        bytes_max: u64,
+        out: &mut Vec<MessageId>,
+    ) -> u64 {
+        if !self.wants_refill(limits, bytes_max) {
+            return 0;
         }
-        let mut bytes = 0;
-        for entry in self.spilled.iter().take(messages_max) {
-            bytes += u64::from(entry.size);
-            if self.loading > 0 && bytes > bytes_max {
+        let messages_max = (limits.inbox_messages_max as usize / 2).max(1);
+        let (bytes_max, mut bytes) = (bytes_max.min(limits.inbox_bytes_max / 2), 0);
+        for (message, size) in self.spilled.messages().take(messages_max) {
+            if self.loading > 0 && bytes + u64::from(size) > bytes_max {
                 break;
             }
-            out.push(entry.message);
+            bytes += u64::from(size);
+            out.push(message);
             self.loading += 1;
         }
+        bytes
+    }
+
+    pub(crate) const fn is_loading(&self) -> bool {
+        self.loading > 0
+    }
+
+    /// The size of the messages that are being loaded from the store.
+    pub(crate) fn loading_bytes(&self) -> u64 {
+        self.spilled.messages().take(self.loading).map(|(_, size)| u64::from(size)).sum()
     }
 
     /// Moves a message loaded from the store into memory. If the store lost it (`None`), returns
@@ -276,12 +311,11 @@ impl Inbox {
         id: MessageId,
         message: Option<Arc<Message>>,
     ) -> Option<InboxEntry> {
-        if self.loading == 0 || self.spilled.front()?.message != id {
+        if self.loading == 0 || self.spilled.messages().next()?.0 != id {
             return None;
         }
         let entry = self.spilled.pop_front()?;
         self.loading -= 1;
-        self.spilled_bytes -= u64::from(entry.size);
         let Some(message) = message else { return Some(entry) };
         self.bytes += u64::from(entry.size);
         self.acked.push_back(Queued { entry, message });
@@ -296,14 +330,17 @@ impl Inbox {
         limits: &Limits,
         find: impl Fn(MessageId) -> Option<Arc<Message>>,
     ) {
-        while let Some(next) = self.spilled.front().filter(|it| it.seq < seq)
+        while let Some(next) = self.next_spilled().filter(|it| it.seq < seq)
             && self.fits(self.acked.len(), next.size.into(), limits)
             && let Some(message) = find(next.message)
             && let Some(entry) = self.spilled.pop_front()
         {
-            self.spilled_bytes -= u64::from(entry.size);
             self.put(Queued { entry, message });
         }
+    }
+
+    fn next_spilled(&self) -> Option<InboxEntry> {
+        self.spilled.iter().next()
     }
 
     /// Ends a load from the store. Messages that it did not return are requested again later.
@@ -311,8 +348,7 @@ impl Inbox {
         self.loading = 0;
     }
 
-    /// Removes the in-memory messages for which `keep` returns false. Spilled entries stay, because
-    /// their age is known only once they are loaded.
+    /// Removes the in-memory messages for which `keep` returns false.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&Queued) -> bool) {
         let bytes = &mut self.bytes;
         let mut check = |queued: &Queued| {
@@ -331,7 +367,8 @@ impl Inbox {
         self.last_sweep.is_none_or(|last| now.saturating_duration_since(last) >= SWEEP_INTERVAL)
     }
 
-    /// Removes expired messages from memory, and calls `expired` for each.
+    /// Removes expired messages, and calls `expired` for each. The expiry of a restored spilled
+    /// entry is known only once its message is loaded.
     pub(crate) fn expire(
         &mut self,
         now: Instant,
@@ -346,6 +383,9 @@ impl Inbox {
             }
             !gone
         });
+        if self.loading == 0 {
+            self.spilled.expire(now, expired);
+        }
     }
 
     /// Drops all QoS 0 messages and returns their number.
@@ -356,13 +396,13 @@ impl Inbox {
     }
 
     /// The queued QoS 1 and 2 entries in arrival order, including those spilled to the store.
-    pub(crate) fn acked_entries(&self) -> impl Iterator<Item = &InboxEntry> {
-        self.acked.iter().map(|queued| &queued.entry).chain(&self.spilled)
+    pub(crate) fn acked_entries(&self) -> impl Iterator<Item = InboxEntry> {
+        self.acked.iter().map(|queued| queued.entry.clone()).chain(self.spilled.iter())
     }
 
     /// Whether this message is spilled to the store.
     pub(crate) fn is_spilled(&self, id: MessageId) -> bool {
-        self.spilled.iter().any(|entry| entry.message == id)
+        self.spilled.messages().any(|(message, _)| message == id)
     }
 
     /// The queued messages that are in memory.
@@ -388,7 +428,7 @@ impl Inbox {
     }
 
     pub(crate) const fn spilled_bytes(&self) -> u64 {
-        self.spilled_bytes
+        self.spilled.bytes()
     }
 }
 
@@ -425,6 +465,13 @@ pub(crate) struct Queued {
 impl Queued {
     pub(crate) fn size(&self) -> u64 {
         u64::from(self.entry.size)
+    }
+
+    /// The time from which [`Self::is_expired`] holds.
+    fn expiry(&self, cap_s: Option<u32>) -> Option<Instant> {
+        let cap = cap_s.filter(|_| !self.entry.retain).map(|it| Duration::from_secs(it.into()));
+        let capped = cap.and_then(|cap| self.message.received.checked_add(cap));
+        self.message.deadline().into_iter().chain(capped).min()
     }
 
     /// Whether the message has expired, by its own interval [MQTT-3.3.2-5] or the configured

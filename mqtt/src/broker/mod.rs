@@ -368,6 +368,12 @@ impl BrokerHandle {
         }
     }
 
+    /// Whether memory usage is above the high watermark (L10).
+    #[must_use]
+    pub fn is_memory_high(&self) -> bool {
+        self.shared().config.connections.memory_is_high.is_high()
+    }
+
     /// How many periodic memory checks found usage above the high watermark (L10).
     #[must_use]
     pub fn looks_above_memory_mark(&self) -> u64 {

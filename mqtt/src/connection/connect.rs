@@ -15,6 +15,7 @@ use super::abandoned::is_abandoned;
 use super::fetch::{Fetched, obtain};
 use super::former_events::former_events;
 use super::login::identify;
+use super::low_memory;
 use super::placement::{Found, RETRY_PAUSE, find_home};
 use super::refusal::Refusal;
 use super::will::admit_will;
@@ -243,6 +244,7 @@ async fn admit_inner(
         Some(known) => known,
         None => identify(shared, opened, &connect, client_id).await?,
     };
+    low_memory::check_at_front(shared, &client)?;
     let is_persistent = terms(&connect, shared).expiry.is_persistent();
     loop {
         let worker = match find_home(worker, opened, &client, &connect, is_persistent).await? {
@@ -281,6 +283,7 @@ async fn enter(
     if is_abandoned(&opened.io) && is_connected(shared, client_id).await {
         return Err(ReasonCode::SERVER_UNAVAILABLE.into());
     }
+    low_memory::check_at_home(shared, client).await?;
     // Keep the home from moving while the directory may hold a will without a connection.
     let mut held = will.as_ref().map(|_| shared.wills.hold(client_id.clone()));
     let claimed = claim_session(worker, shared, client, connect, &terms, will.as_ref()).await;

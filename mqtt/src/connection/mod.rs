@@ -7,6 +7,7 @@ pub(crate) mod connect;
 mod fetch;
 mod former_events;
 mod login;
+mod low_memory;
 mod placement;
 mod refusal;
 pub(crate) mod relay;

@@ -177,7 +177,7 @@ impl Gate {
     /// Waits until the number of unauthenticated connections is below its limit, or has been at the
     /// limit for [`CAPACITY_TIMEOUT`].
     pub(crate) async fn wait_for_capacity(&self, limits: &ConnectionLimits, metrics: &Metrics) {
-        let is_full = || self.pending.load(Ordering::Relaxed) >= limits.pending_max;
+        let is_full = || self.pending.load(Ordering::Relaxed) >= limits.pending_allowed();
         if !is_full() {
             *self.full_since.lock() = None;
             return;
@@ -199,11 +199,7 @@ impl Gate {
         metrics: &Arc<Metrics>,
         address: IpAddr,
     ) -> Option<Permit> {
-        if limits.memory_is_high.is_high() {
-            metrics.refused_memory.inc();
-            return None;
-        }
-        if self.pending.load(Ordering::Relaxed) >= limits.pending_max {
+        if self.pending.load(Ordering::Relaxed) >= limits.pending_allowed() {
             metrics.refused_pending.inc();
             return None;
         }

@@ -1,19 +1,13 @@
 //! Tracks which message bodies the journal still needs, and which records hold them.
 
-use std::collections::VecDeque;
-
-use hashbrown::hash_map::Entry;
 use spanmq_session::MessageId;
 
-use super::sequential::{Number, SequentialMap};
+use super::body_table::BodyTable;
 
 /// Reference counts and journal positions of the messages that are queued or in flight.
 #[derive(Debug, Default)]
 pub(super) struct Bodies {
-    known: SequentialMap<Body>,
-    /// The journal record number of each message body, oldest first. An entry is stale, and is
-    /// skipped, if its body was copied to a newer record or is no longer referenced.
-    places: VecDeque<(u64, MessageId)>,
+    known: BodyTable,
     bytes: u64,
     references: u64,
     /// Whether the journal is being read for recovery. Unreferenced message bodies are then kept,
@@ -21,25 +15,12 @@ pub(super) struct Bodies {
     reading: bool,
 }
 
-#[derive(Debug, Default)]
-struct Body {
-    /// The number and size of the record that holds the message body; `None` if only references to
-    /// the body have been seen so far.
-    place: Option<(u64, u32)>,
-    needed_by: u32,
-}
-
-impl Body {
-    fn needed_bytes(&self) -> u64 {
-        self.place.filter(|_| self.needed_by > 0).map_or(0, |(_, bytes)| bytes.into())
-    }
-}
-
 impl Bodies {
     /// Adds one reference to a message body, for a session that has the message queued or in
     /// flight.
     pub(super) fn need(&mut self, id: MessageId) {
-        let body = self.known.entry(id.into()).or_default();
+        let slot = self.known.find_or_add(id);
+        let body = &mut self.known[slot];
         self.bytes -= body.needed_bytes();
         body.needed_by += 1;
         self.references += 1;
@@ -48,24 +29,23 @@ impl Bodies {
 
     /// Removes one reference to a message body, when a session no longer needs the message.
     pub(super) fn release(&mut self, id: MessageId) {
-        let Entry::Occupied(mut entry) = self.known.entry(id.into()) else { return };
-        let body = entry.get_mut();
+        let Some(slot) = self.known.find(id) else { return };
+        let body = &mut self.known[slot];
         self.bytes -= body.needed_bytes();
         self.references -= u64::from(body.needed_by > 0);
         body.needed_by = body.needed_by.saturating_sub(1);
         self.bytes += body.needed_bytes();
-        if body.needed_by == 0 && !(self.reading && body.place.is_some()) {
-            entry.remove();
+        if body.needed_by == 0 && !(self.reading && body.sequence().is_some()) {
+            self.known.remove(slot);
         }
     }
 
     /// Notes which journal record holds a message body. Does nothing if no session needs the body.
     pub(super) fn place(&mut self, id: MessageId, sequence: u64, bytes: u32) {
-        if let Some(body) = self.known.get_mut(&Number::from(id)) {
-            self.bytes -= body.needed_bytes();
-            body.place = Some((sequence, bytes));
-            self.bytes += body.needed_bytes();
-            self.places.push_back((sequence, id));
+        if let Some(slot) = self.known.find(id) {
+            self.bytes -= self.known[slot].needed_bytes();
+            self.known.place(slot, sequence, bytes);
+            self.bytes += self.known[slot].needed_bytes();
         }
     }
 
@@ -73,7 +53,7 @@ impl Bodies {
     /// if no session references the body yet, because a later record may do so.
     pub(super) fn found(&mut self, id: MessageId, sequence: u64, bytes: u32) {
         self.reading = true;
-        self.known.entry(id.into()).or_default();
+        self.known.find_or_add(id);
         self.place(id, sequence, bytes);
     }
 
@@ -83,35 +63,31 @@ impl Bodies {
 
     /// Forgets the positions of bodies in records before `first`, which have been purged.
     pub(super) fn purged(&mut self, first: u64) {
-        while let Some((sequence, id)) = self.places.pop_front_if(|(sequence, _)| *sequence < first)
-        {
-            if self.sequence_of(id) == Some(sequence) {
-                self.unplace(id);
+        while let Some((slot, _)) = self.known.oldest().filter(|(_, sequence)| *sequence < first) {
+            self.bytes -= self.known[slot].needed_bytes();
+            match self.known[slot].needed_by {
+                0 => self.known.remove(slot),
+                _ => self.known.unplace(slot),
             }
         }
     }
 
-    fn unplace(&mut self, id: MessageId) {
-        if let Some(body) = self.known.remove(&Number::from(id)).filter(|body| body.needed_by > 0) {
-            self.bytes -= body.needed_bytes();
-            self.known.insert(id.into(), Body { place: None, ..body });
-        }
+    /// Frees the memory of a backlog that has mostly drained.
+    pub(super) fn shrink(&mut self) {
+        self.known.shrink();
     }
 
     pub(super) fn sequence_of(&self, id: MessageId) -> Option<u64> {
-        self.known.get(&Number::from(id))?.place.map(|(sequence, _)| sequence)
+        self.known[self.known.find(id)?].sequence()
     }
 
     /// The oldest record with a body that is still referenced.
     pub(super) fn first(&mut self) -> Option<(u64, MessageId)> {
-        while let Some((sequence, id)) = self.places.front().copied() {
-            if self.sequence_of(id) == Some(sequence) {
-                if self.known.get(&Number::from(id)).is_some_and(|body| body.needed_by > 0) {
-                    return Some((sequence, id));
-                }
-                self.unplace(id);
+        while let Some((slot, sequence)) = self.known.oldest() {
+            if self.known[slot].needed_by > 0 {
+                return Some((sequence, self.known[slot].id));
             }
-            self.places.pop_front();
+            self.known.remove(slot);
         }
         None
     }
@@ -161,7 +137,7 @@ mod tests {
         let mut bodies = Bodies::default();
         bodies.found(ID, 5, 10);
         bodies.purged(6);
-        assert!(bodies.known.is_empty() && bodies.places.is_empty());
+        assert_eq!((bodies.known.find(ID), bodies.known.oldest()), (None, None));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use spanmq_session::{JournalOp, MessageId, QoS};
 
 use super::bodies::Bodies;
-use super::sequential::{Number, SequentialMap};
+use super::deliveries::{Deliveries, Delivery};
 
 /// A session is compacted when it has more than this many long-lived records, such as subscription
 /// changes.
@@ -79,21 +79,9 @@ struct Journal {
     /// The numbers of the records that stay needed until the session is compacted: subscription
     /// changes, and finished QoS 2 deliveries whose publisher may retransmit the message.
     long_lived: Vec<u64>,
-    /// Unfinished deliveries, by their inbox sequence number.
-    deliveries: SequentialMap<Delivery>,
+    deliveries: Deliveries,
     /// QoS 2 publishes from the client, by packet ID, until their PUBREL.
     inbound: HashMap<u16, Inbound>,
-}
-
-#[derive(Debug)]
-struct Delivery {
-    /// The message to deliver. `None` after PUBREC: the client has the message, but the packet ID
-    /// is still in use.
-    message: Option<MessageId>,
-    record: u64,
-    /// The number of the journal record that stores the delivery's packet ID; `None` until the
-    /// message is sent.
-    sent: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -112,8 +100,7 @@ impl Journal {
     }
 
     fn records(&self) -> impl Iterator<Item = u64> {
-        let deliveries = self.deliveries.values();
-        let deliveries = deliveries.flat_map(|of| std::iter::once(of.record).chain(of.sent));
+        let deliveries = self.deliveries.records();
         let inbound = self.inbound.values().map(|of| of.record);
         self.meta
             .into_iter()
@@ -125,12 +112,12 @@ impl Journal {
     fn needs(&self, op: &JournalOp, sequence: u64) -> bool {
         match op {
             JournalOp::Enqueued(entry) => {
-                let delivery = self.deliveries.get(&Number::from(entry.seq));
-                delivery.is_some_and(|of| of.message.is_some() && of.record == sequence)
+                let delivery = self.deliveries.get(entry.seq);
+                delivery.is_some_and(|of| of.message().is_some() && of.record() == sequence)
             }
             JournalOp::Released { seq, .. } => {
-                let delivery = self.deliveries.get(&Number::from(*seq));
-                delivery.is_some_and(|of| of.message.is_none() && of.record == sequence)
+                let delivery = self.deliveries.get(*seq);
+                delivery.is_some_and(|of| of.message().is_none() && of.record() == sequence)
             }
             JournalOp::Qos2Begun { packet_id, .. } | JournalOp::Qos2Received { packet_id } => {
                 self.inbound.get(packet_id).is_some_and(|of| of.record == sequence)
@@ -159,25 +146,20 @@ impl OpIndexer<'_> {
                 // Count the reference to the message body first, because releasing the replaced
                 // delivery could otherwise free a body that both use.
                 self.bodies.need(entry.message);
-                let delivery = Delivery { message: Some(entry.message), record, sent: None };
-                let before = self.journal.deliveries.insert(entry.seq.into(), delivery);
+                let delivery = Delivery::queued(entry.seq, entry.message, record);
+                let before = self.journal.deliveries.insert(delivery);
                 self.finish_delivery(before);
                 if entry.qos == QoS::ExactlyOnce {
                     self.open.took(entry.message, self.client_id);
                 }
             }
-            JournalOp::InFlight { seq, .. } => {
-                if let Some(delivery) = self.journal.deliveries.get_mut(&Number::from(*seq)) {
-                    delivery.sent = Some(record);
-                }
-            }
+            JournalOp::InFlight { seq, .. } => self.journal.deliveries.sent(*seq, record),
             JournalOp::Released { seq, .. } => {
-                let delivery = Delivery { message: None, record, sent: None };
-                let before = self.journal.deliveries.insert(Number::from(*seq), delivery);
+                let before = self.journal.deliveries.insert(Delivery::released(*seq, record));
                 self.finish_delivery(before);
             }
             JournalOp::Acked { seq, .. } | JournalOp::Dropped { seq } => {
-                let before = self.journal.deliveries.remove(&Number::from(*seq));
+                let before = self.journal.deliveries.remove(*seq);
                 self.finish_delivery(before);
             }
             JournalOp::Took { message } => {
@@ -205,10 +187,12 @@ impl OpIndexer<'_> {
     /// Releases the body of a finished delivery. While the publisher may retransmit the message,
     /// the record is kept as proof that the session has already received it.
     fn finish_delivery(&mut self, delivery: Option<Delivery>) {
-        if let Some(Delivery { message: Some(message), record, .. }) = delivery {
+        if let Some(delivery) = delivery
+            && let Some(message) = delivery.message()
+        {
             self.bodies.release(message);
             if self.open.contains(message) {
-                self.journal.keep_record(record);
+                self.journal.keep_record(delivery.record());
             }
         }
     }
@@ -253,7 +237,7 @@ impl Index {
         for id in journal.inbound.into_values().filter_map(|inbound| inbound.begun) {
             self.open.end(id);
         }
-        for id in journal.deliveries.into_values().filter_map(|delivery| delivery.message) {
+        for id in journal.deliveries.iter().filter_map(Delivery::message) {
             self.bodies.release(id);
         }
     }
@@ -269,7 +253,7 @@ impl Index {
         }
         self.firsts.insert(sequence, client_id.clone());
         let begun = before.inbound.into_values().filter_map(|inbound| inbound.begun);
-        let bodies = before.deliveries.into_values().filter_map(|delivery| delivery.message);
+        let bodies = before.deliveries.iter().filter_map(Delivery::message);
         OldReferences {
             begun: begun.map(|id| (client_id.clone(), id)).collect(),
             bodies: bodies.collect(),

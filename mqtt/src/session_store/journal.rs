@@ -159,6 +159,7 @@ impl Journal {
         for (id, sequence, bytes) in self.new_bodies.drain(..) {
             self.index.bodies.place(id, sequence, bytes);
         }
+        self.index.bodies.shrink();
         written
     }
 

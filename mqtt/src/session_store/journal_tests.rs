@@ -145,7 +145,7 @@ fn queued_messages_survive_a_restart_and_can_be_loaded() {
     assert_eq!(sessions.len(), 1);
     let session = &mut sessions[0];
     let mut ids = Vec::new();
-    session.refill(&mut ids);
+    session.refill(u64::MAX, &mut ids);
     assert_eq!(ids, [MessageId([1; 16]), MessageId([2; 16])]);
     let loaded = journal.load(&ids);
     assert!(loaded.iter().all(|(_, message)| message.is_some()));

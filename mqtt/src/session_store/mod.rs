@@ -6,6 +6,8 @@
 
 mod bodies;
 mod budget;
+mod body_table;
+mod deliveries;
 mod error;
 pub(crate) mod handover;
 mod home;

@@ -129,8 +129,9 @@ impl<'a> Rebuild<'a> {
     fn load(&mut self, index: &Index, ops: &mut Vec<JournalOp>) -> bool {
         let load = |id| load_body(self.log, index, id);
         if self.can_spill() {
-            self.loaded = in_flight_messages(ops).into_iter().map(|id| (id, load(id))).collect();
-            return self.loaded.values().all(Option::is_some);
+            // Share a message between the sessions that have it in flight, as the earlier run did.
+            let is_lost = |id: &_| self.loaded.entry(*id).or_insert_with(|| load(*id)).is_none();
+            return in_flight_messages(ops).into_iter().filter(is_lost).count() == 0;
         }
         // If queued messages may not stay on disk, load them all, sharing each between sessions.
         // Drop the unreadable ones, so that the rest can still be delivered.

@@ -33,11 +33,16 @@ impl FoundSession {
     fn extend(&mut self, ops: Vec<JournalOp>) {
         let last = ops.iter().filter_map(JournalOp::seq).max();
         self.next = self.next.max(last.map_or(0, |last| last + 1));
+        if self.ops.capacity() - self.ops.len() < ops.len() {
+            // Grow by a quarter, because doubling would leave up to half of the memory unused.
+            self.ops.reserve_exact(ops.len() + self.ops.len() / 4);
+        }
         self.ops.extend(ops);
         if self.ops.len() > OPS_MAX.max(2 * self.kept) {
             // Pass no received QoS 2 message IDs to `reduce`: the journal index tracks those.
             if self.ops.iter().any(|op| matches!(op, JournalOp::Meta(_))) {
                 self.ops = reduce(std::mem::take(&mut self.ops), Default::default());
+                self.ops.shrink_to_fit();
             }
             self.kept = self.ops.len();
         }
@@ -114,6 +119,7 @@ impl Recovery {
             }
         }
         self.index.bodies.purged(first);
+        self.index.bodies.shrink();
         Ok(self.next >= end)
     }
 

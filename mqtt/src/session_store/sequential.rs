@@ -1,27 +1,19 @@
-//! A hash table for keys that mostly count upwards: message IDs and sequence numbers.
+//! A hash function for keys that mostly count upwards, as message IDs do.
 //!
 //! The journal adds and removes such keys in runs. A random hash would miss the CPU cache for each
 //! key, so neighbouring keys get neighbouring slots here.
 
 use std::hash::{BuildHasher, Hash, Hasher};
 
-use hashbrown::{DefaultHashBuilder, HashMap};
+use hashbrown::DefaultHashBuilder;
 use spanmq_session::MessageId;
 
 /// The number of consecutive keys that share their place. Longer runs make probing slower.
 const RUN: u128 = 8;
 
-pub(super) type SequentialMap<V> = HashMap<Number, V, Runs>;
-
-/// A key of a [`SequentialMap`].
+/// A key that [`Runs`] hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Number([u64; 2]);
-
-impl From<u64> for Number {
-    fn from(number: u64) -> Self {
-        Self([0, number])
-    }
-}
 
 impl From<MessageId> for Number {
     fn from(id: MessageId) -> Self {
@@ -73,7 +65,7 @@ mod tests {
     #[test]
     fn keys_of_a_run_get_adjacent_slots_and_distinct_tags() {
         let runs = Runs::default();
-        let hashes = Vec::from_iter((16..24).map(|key: u64| runs.hash_one(Number::from(key))));
+        let hashes = Vec::from_iter((16..24).map(|key: u64| runs.hash_one(Number([0, key]))));
         for pair in hashes.windows(2) {
             assert_eq!(pair[1] as u16, (pair[0] as u16).wrapping_add(1));
             assert_ne!(pair[1] >> 57, pair[0] >> 57);

@@ -108,6 +108,7 @@ impl Worker {
         self.announce_disconnected(&client, connected_at_ms, close);
         if !moves {
             self.detach(key, expiry, will);
+            self.charge_offline(key);
         }
         Step::End
     }

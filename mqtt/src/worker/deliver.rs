@@ -10,7 +10,7 @@ use spanmq_session::{
 };
 use spanmq_topic::TopicName;
 
-use super::mail::{Delivery, Mail, SlotKey};
+use super::mail::{Delivery, SlotKey};
 use super::output::gate::Passing;
 use super::retained_order::late_date;
 use super::slot::Slot;
@@ -19,7 +19,6 @@ use super::{Scratch, Worker};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
 use crate::mountpoint::unmounted;
 use crate::ports::{BUSY, Outcome, UserProperty};
-use crate::session_store::Loaded;
 
 /// Maximum bytes that one `pump` call writes before backpressure is checked again.
 const PUMP_BYTES: usize = 64 * 1024;
@@ -232,7 +231,7 @@ impl Worker {
         ticket: Option<u32>,
     ) -> Option<DropReason> {
         let slot = self.slots.at_mut(key.index)?;
-        let mut dropped = None;
+        let (mut dropped, is_offline) = (None, slot.conn.is_none());
         let behind =
             message.origin.link().filter(|_| slot.conn.is_some() && !slot.session.is_half_empty());
         // Collect the session's drop counts now, unless it queued the message for a connected
@@ -260,6 +259,9 @@ impl Worker {
         let ops = &mut self.scratch.ops;
         if !ops.is_empty() && self.store.journal(&mut self.slots, key, ops) {
             self.store.journal_body(message, ticket, &mut self.tickets);
+        }
+        if is_offline && delivered == Delivered::Queued {
+            self.charge_offline(key);
         }
         dropped
     }
@@ -313,38 +315,6 @@ impl Worker {
             self.mark_dirty(key);
         }
         self.refill(key);
-    }
-
-    /// Loads spilled messages from the store once the session's in-memory queue has drained.
-    fn refill(&mut self, key: SlotKey) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
-        if slot.session.spilled_messages() == 0 || !self.store.is_enabled() {
-            return;
-        }
-        let mut ids = Vec::new();
-        slot.session.refill(&mut ids);
-        if ids.is_empty() {
-            return;
-        }
-        let (mailbox, rewritten) = (self.mailbox().clone(), self.qos2_history.bodies_rewritten);
-        self.store.load(ids, move |messages| {
-            mailbox.send(Mail::Task(Box::new(move |it| it.on_loaded(key, messages, rewritten))));
-        });
-    }
-
-    /// Gives a session the messages that it has requested. One that the store lacks is dropped, so
-    /// its sender's retry must not count as a duplicate.
-    fn on_loaded(&mut self, key: SlotKey, mut messages: Loaded, rewritten_before: u64) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
-        if self.qos2_history.bodies_rewritten != rewritten_before {
-            // That retry may have come during the load. The session requests the rest again.
-            messages.truncate(messages.iter().take_while(|(_, body)| body.is_some()).count());
-        }
-        let lost = messages.iter().filter(|(_, body)| body.is_none()).map(|(id, _)| *id).collect();
-        self.qos2_history.forget(&lost, slot.session.client_id());
-        slot.session.loaded(messages, &mut self.scratch.ops);
-        self.journal(key);
-        self.mark_dirty(key);
     }
 
     fn write_outgoing(&mut self, key: SlotKey, outgoing: &[Outgoing], bytes: usize) {

@@ -60,6 +60,7 @@ impl Worker {
         if self.serve_waiting() {
             self.pump_dirty();
         }
+        self.move_queues();
         self.send_commands();
         self.send_routes();
         self.outbox.send_claims(&self.shared);

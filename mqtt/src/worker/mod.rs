@@ -43,6 +43,7 @@ mod properties;
 mod publish;
 mod qos2_history;
 mod queries;
+mod queue_memory;
 mod recovered;
 mod redelivery;
 mod relay;
@@ -121,6 +122,7 @@ pub(crate) struct Worker {
     tickets: Tickets,
     outbox: Outbox,
     pub(crate) store: StoreGate,
+    queue_memory: queue_memory::QueueMemory,
     groups: Groups,
     replayer: Replayer,
     dating: dating::Dating,
@@ -204,6 +206,7 @@ impl Worker {
             tickets: Tickets::new(shared.limits().overflow),
             outbox: Outbox::new(id, shared.workers.len()),
             store: StoreGate::new(id, None, flusher.clone()),
+            queue_memory: queue_memory::QueueMemory::default(),
             groups: Groups::new(&shared),
             replayer: Replayer::new(shared.ports.retained.clone()),
             dating: dating::Dating::default(),

@@ -22,6 +22,7 @@ use super::mail::SlotKey;
 use super::output::Output;
 use super::replay::Replays;
 use crate::codec::{Encoder, Version};
+use crate::memory::Charge;
 use crate::net::listener::{ListenerState, Permit};
 use crate::net::progress::Sampler;
 use crate::net::socket::SocketState;
@@ -72,6 +73,18 @@ pub(crate) struct Slot {
     /// from the workers, because the directory does not store them. Fixed when the slot is created,
     /// although a DISCONNECT may end a persistent session.
     pub(crate) transient: bool,
+    pub(super) memory: SlotMemory,
+}
+
+/// A session's state in `queue_memory`.
+#[derive(Default)]
+pub(super) struct SlotMemory {
+    /// The size of the queue in memory, while the client is offline.
+    pub(super) offline: Option<Charge>,
+    /// The size of the unacknowledged messages that were read back, and the time of the last read.
+    pub(super) loaded: Option<(Charge, Instant)>,
+    pub(super) is_unloading: bool,
+    pub(super) is_waiting: bool,
 }
 
 impl Slot {
@@ -114,6 +127,7 @@ impl Slot {
             residence: Residence::Resident,
             recovered: false,
             seen: None,
+            memory: SlotMemory::default(),
         }
     }
 }

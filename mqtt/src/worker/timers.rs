@@ -97,10 +97,12 @@ impl Worker {
         self.store.flush_unawaited();
         self.open_gates();
         self.store.probe_disk(&mut self.slots);
+        self.end_old_charges();
         self.timers.passes = self.timers.passes.wrapping_add(1);
         if self.timers.passes.is_multiple_of(SCAN_EVERY) {
             self.scan_connections(now);
             self.report_full();
+            self.relieve_memory();
         }
         if self.timers.passes.is_multiple_of(SWEEP_EVERY) {
             self.sweep(now);
@@ -193,6 +195,7 @@ impl Worker {
                 self.shared.metrics.count_drops(&slot.session.take_drops());
             }
             self.journal(key);
+            self.charge_offline(key);
         }
     }
 }

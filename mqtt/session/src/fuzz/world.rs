@@ -189,8 +189,11 @@ impl World {
     }
 
     fn store_step(&mut self, detail: u8) {
+        if detail.is_multiple_of(8) {
+            return self.session.unload();
+        }
         let mut wanted = Vec::new();
-        self.session.refill(&mut wanted);
+        self.session.refill(u64::MAX, &mut wanted);
         // Simulate a store that returns only some of the requested messages. The session must
         // request the rest again.
         wanted.truncate(usize::from(detail).max(1));

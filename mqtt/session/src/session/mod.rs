@@ -10,6 +10,7 @@ mod inbound;
 mod outbound;
 mod overtaking;
 mod replay;
+mod spill;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -129,28 +129,6 @@ impl Session {
             }
         });
     }
-
-    /// Lists the spilled messages to load from the store, once the in-memory queue has drained.
-    /// Pass them to [`Self::loaded`] in the same order.
-    pub fn refill(&mut self, out: &mut Vec<MessageId>) {
-        self.inbox.refill(&self.limits, out);
-    }
-
-    /// Accepts the messages requested by [`Self::refill`], with `None` for any that the store lost.
-    /// Call `pump` afterwards.
-    pub fn loaded(
-        &mut self,
-        messages: impl IntoIterator<Item = (MessageId, Option<Arc<Message>>)>,
-        ops: &mut Vec<JournalOp>,
-    ) {
-        for (id, message) in messages {
-            if let Some(lost) = self.inbox.load(id, message) {
-                self.drops.add(DropReason::Lost);
-                self.log(ops, || JournalOp::Dropped { seq: lost.seq });
-            }
-        }
-        self.inbox.end_of_load();
-    }
 }
 
 /// Bytes of a PUBREL without properties.
@@ -447,7 +425,7 @@ impl Session {
     pub fn spilled_shared(&self) -> Vec<(Arc<SharedFilter>, MessageId)> {
         self.inbox
             .spilled_entries()
-            .filter_map(|entry| Some((entry.shared.clone()?, entry.message)))
+            .filter_map(|entry| Some((entry.shared?, entry.message)))
             .collect()
     }
 

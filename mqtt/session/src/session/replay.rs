@@ -106,7 +106,7 @@ impl Session {
             let seq = entry.seq;
             ops.extend([JournalOp::Enqueued(entry), JournalOp::InFlight { seq, packet_id }]);
         }
-        ops.extend(self.inbox.acked_entries().cloned().map(JournalOp::Enqueued));
+        ops.extend(self.inbox.acked_entries().map(JournalOp::Enqueued));
         let mut held: Vec<_> = self.inbound.held_ids().collect();
         held.sort_unstable();
         let held = held.into_iter();

@@ -16,7 +16,7 @@ fn small() -> Limits {
 /// many messages it requested.
 fn refill(rig: &mut Rig, store: &HashMap<u8, Arc<Message>>) -> usize {
     let mut ids = Vec::new();
-    rig.session.refill(&mut ids);
+    rig.session.refill(u64::MAX, &mut ids);
     let count = ids.len();
     let found: Vec<_> = ids.into_iter().map(|id| (id, store.get(&id.0[0]).cloned())).collect();
     rig.session.loaded(found, &mut rig.ops);
@@ -210,7 +210,7 @@ fn drop_oldest_evicts_messages_being_loaded_but_not_in_flight_ones() {
     }
     assert_eq!(rig.pump().len(), 4);
     let mut ids = Vec::new();
-    rig.session.refill(&mut ids);
+    rig.session.refill(u64::MAX, &mut ids);
     assert_eq!(ids.iter().map(|id| id.0[0]).collect::<Vec<_>>(), [4, 5]);
     for number in 10..19 {
         assert_eq!(rig.deliver(number, QOS1), Delivered::Spilled, "{number}");
@@ -228,4 +228,68 @@ fn drop_oldest_evicts_messages_being_loaded_but_not_in_flight_ones() {
     }
     assert_eq!(numbers, (9..19).collect::<Vec<_>>());
     assert!(rig.session.is_half_empty());
+}
+
+#[test]
+fn unloaded_queue_keeps_its_order_and_its_capacity() {
+    let mut rig = Rig::new(small(), &v5(SessionExpiry::Never));
+    rig.disconnect();
+    let store = HashMap::from_iter((0..10).map(|number| (number, Arc::new(message(number, QOS1)))));
+    for number in 0..10 {
+        if number == 6 {
+            rig.session.unload();
+        }
+        assert!(!matches!(rig.deliver(number, QOS1), Delivered::Dropped(_)), "{number}");
+    }
+    assert_eq!(rig.deliver(10, QOS1), Delivered::Dropped(DropReason::QueueFull));
+    assert_eq!((rig.session.held_bytes(), rig.session.spilled_messages()), (0, 10));
+    rig.connect(&v5(SessionExpiry::Never));
+    let mut numbers = Vec::new();
+    while refill(&mut rig, &store) > 0 {
+        numbers.extend(rig.pumped().into_iter().map(|(number, ..)| number));
+    }
+    assert_eq!(numbers, (0..10).collect::<Vec<_>>());
+}
+
+// [MQTT-3.3.2-5]
+#[test]
+fn messages_on_disk_expire_without_being_loaded() {
+    let mut rig = Rig::new(small(), &v5(SessionExpiry::Never));
+    rig.disconnect();
+    for number in 0..4 {
+        let mut message = message(number, QOS1);
+        message.properties.message_expiry = (number % 2 == 0).then_some(10);
+        rig.deliver_message(message);
+        rig.session.unload();
+    }
+    for (seconds, left) in [(9, 4), (2, 2)] {
+        rig.wait(seconds);
+        rig.session.sweep(rig.now, &mut rig.ops);
+        assert_eq!(rig.session.spilled_messages(), left);
+    }
+    assert!(rig.ops.ends_with(&[JournalOp::Dropped { seq: 0 }, JournalOp::Dropped { seq: 2 }]));
+    assert_eq!(rig.dropped(DropReason::Expired), 2);
+}
+
+#[test]
+fn load_below_the_size_of_a_message_takes_one_and_blocks_unloading() {
+    let mut rig = Rig::persistent();
+    (0..3).for_each(|number| {
+        rig.deliver(number, QOS1);
+    });
+    rig.session.unload();
+    let mut ids = Vec::new();
+    let bytes = rig.session.refill(1, &mut ids);
+    assert_eq!((ids.len(), rig.session.held_bytes()), (1, bytes));
+    assert!(!rig.session.can_unload() && !rig.session.wants_refill(1));
+}
+
+#[test]
+fn queue_that_the_store_does_not_hold_is_never_unloaded() {
+    let no_store = Limits { spill_messages_max: 0, ..Limits::default() };
+    for mut rig in [Rig::clean(), Rig::new(no_store, &v5(SessionExpiry::Never))] {
+        rig.deliver(1, QOS1);
+        rig.session.unload();
+        assert_eq!(rig.pump().len(), 1);
+    }
 }

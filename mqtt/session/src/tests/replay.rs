@@ -175,7 +175,7 @@ fn restoring_a_session_from_the_journal_loads_only_its_in_flight_messages() {
     let mut session = Session::replay("client".into(), limits, rig.ops, find).unwrap();
     assert!(session.take_drops().is_empty());
     let mut wanted = Vec::new();
-    session.refill(&mut wanted);
+    session.refill(u64::MAX, &mut wanted);
     assert_eq!(wanted, [message(5, QOS1).id]);
 }
 

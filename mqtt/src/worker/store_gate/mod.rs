@@ -300,6 +300,15 @@ impl StoreGate {
         handle.write(StoreBatch { worker: self.worker, batch, records });
     }
 
+    /// The batch that completes the records collected so far.
+    pub(super) fn newest_batch(&self) -> u64 {
+        if self.has_records() { self.batch } else { self.last_sent() }
+    }
+
+    pub(super) fn has_answered(&self, batch: u64) -> bool {
+        batch <= self.answered
+    }
+
     fn last_sent(&self) -> u64 {
         self.batch - 1
     }

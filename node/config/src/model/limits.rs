@@ -69,8 +69,8 @@ settings! {
         /// machine's memory. Set it if the node shares a machine or runs with systemd's
         /// `MemoryMax=`.
         "memory_bytes" => memory: OrInfinity<ByteSize> = OrInfinity::Infinity,
-        /// Percentage of `memory_bytes` above which the node refuses new connections and publishes.
-        /// Lower it if the node runs out of memory before this protection acts.
+        /// Percentage of `memory_bytes` above which the node refuses publishes, and clients without
+        /// queued messages. Lower it if the node runs out of memory before this protection acts.
         "memory_high_percent" => memory_high_percent: u8 = 75 => 1..=100,
         /// Disk space that new messages may not use, so that clients can still connect and fetch
         /// their queues. If unset, it is 2 % of the disk, between 64 MB and 1 GB, but at most a

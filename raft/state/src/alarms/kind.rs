@@ -81,9 +81,10 @@ alarm_kinds! {
         remedy: "Free some space. The node recovers without a restart.",
     }
     MemoryHigh = "memory_high" {
-        meaning: "Memory use is above `limits.memory_high_percent`. The node refuses new \
-            connections and publishes.",
-        remedy: "Add memory or nodes, or lower `limits.session_memory_bytes`. Check that \
+        meaning: "Memory use is above `limits.memory_high_percent`. The node fails `/readyz`, \
+            and refuses publishes and all clients that have no queued messages.",
+        remedy: "Let the consumers fetch their queues, or end abandoned sessions. Add memory or \
+            nodes, or lower `limits.session_memory_bytes`. Check that \
             `limits.memory_bytes` matches the memory that the node may use.",
     }
     ConnectionsFull = "connections_full" {

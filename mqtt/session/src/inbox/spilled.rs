@@ -1,0 +1,176 @@
+//! The queue entries whose messages are in the store. A backlog can have millions of them, so they
+//! are kept in a compact form.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use spanmq_clock::Instant;
+use spanmq_topic::SharedFilter;
+
+use super::InboxEntry;
+use crate::{MessageId, QoS, SubscriptionIds};
+
+/// The expiry of an entry that never expires, or whose message has not been seen in this run.
+const NEVER: u32 = u32::MAX;
+
+#[derive(Debug, Default)]
+pub(super) struct Spilled {
+    entries: VecDeque<Entry>,
+    /// The terms of the entries from each sequence number on, until the next one.
+    runs: VecDeque<(u64, Terms)>,
+    bytes: u64,
+    /// No entry expires before this second since boot.
+    first_expiry_s: u32,
+}
+
+#[derive(Debug)]
+struct Entry {
+    seq: u64,
+    message: MessageId,
+    size: u32,
+    /// Seconds since boot, rounded up.
+    expiry_s: u32,
+}
+
+/// The parts of an [`InboxEntry`] that are usually the same for a whole queue.
+#[derive(Debug, PartialEq)]
+struct Terms {
+    qos: QoS,
+    retain: bool,
+    ids: SubscriptionIds,
+    shared: Option<Arc<SharedFilter>>,
+}
+
+impl Spilled {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The total size of the messages.
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = InboxEntry> {
+        self.entries.iter().map(|entry| self.expand(entry))
+    }
+
+    fn expand(&self, entry: &Entry) -> InboxEntry {
+        let run = self.runs.partition_point(|(first, _)| *first <= entry.seq).saturating_sub(1);
+        let (Entry { seq, message, size, .. }, Terms { qos, retain, ids, shared }) =
+            (entry, &self.runs[run].1);
+        let (ids, shared) = (ids.clone(), shared.clone());
+        InboxEntry {
+            seq: *seq,
+            message: *message,
+            size: *size,
+            qos: *qos,
+            retain: *retain,
+            ids,
+            shared,
+        }
+    }
+
+    /// The ID and size of each message, oldest first.
+    pub(super) fn messages(&self) -> impl Iterator<Item = (MessageId, u32)> {
+        self.entries.iter().map(|entry| (entry.message, entry.size))
+    }
+
+    /// Appends an entry, whose sequence number must be the highest.
+    pub(super) fn push_back(&mut self, entry: InboxEntry, expiry: Option<Instant>) {
+        let seconds = |at: Instant| u32::try_from(at.since_boot_ms() / 1_000 + 1).ok();
+        self.push(entry, expiry.and_then(seconds).unwrap_or(NEVER));
+    }
+
+    fn push(&mut self, entry: InboxEntry, expiry_s: u32) {
+        let InboxEntry { seq, message, size, qos, retain, ids, shared } = entry;
+        let terms = Terms { qos, retain, ids, shared };
+        if self.runs.back().is_none_or(|(_, last)| *last != terms) {
+            push_snugly(&mut self.runs, (seq, terms), 1);
+        }
+        push_snugly(&mut self.entries, Entry { seq, message, size, expiry_s }, 4);
+        self.first_expiry_s = self.first_expiry_s.min(expiry_s);
+        self.bytes += u64::from(size);
+    }
+
+    /// Inserts entries that are older than all present ones.
+    pub(super) fn prepend(&mut self, older: impl Iterator<Item = (InboxEntry, Option<Instant>)>) {
+        let newer = std::mem::take(self);
+        older.for_each(|(entry, expiry)| self.push_back(entry, expiry));
+        newer.entries.iter().for_each(|entry| self.push(newer.expand(entry), entry.expiry_s));
+    }
+
+    pub(super) fn pop_front(&mut self) -> Option<InboxEntry> {
+        self.remove_at(0)
+    }
+
+    pub(super) fn remove(&mut self, seq: u64) -> Option<InboxEntry> {
+        self.remove_at(self.entries.binary_search_by_key(&seq, |entry| entry.seq).ok()?)
+    }
+
+    fn remove_at(&mut self, index: usize) -> Option<InboxEntry> {
+        let entry = crate::remove_at(&mut self.entries, index)?;
+        let entry = self.expand(&entry);
+        self.bytes -= u64::from(entry.size);
+        let Some(front) = self.entries.front() else {
+            *self = Self::default();
+            return Some(entry);
+        };
+        while self.runs.get(1).is_some_and(|(first, _)| *first <= front.seq) {
+            self.runs.pop_front();
+        }
+        if self.entries.len() <= self.entries.capacity() / 4 {
+            self.entries.shrink_to_fit();
+            self.runs.shrink_to_fit();
+        }
+        Some(entry)
+    }
+
+    /// Removes the entries that are known to have expired, and calls `expired` for each.
+    pub(super) fn expire(&mut self, now: Instant, mut expired: impl FnMut(&InboxEntry)) {
+        let now_s = now.since_boot_ms() / 1_000;
+        if now_s < u64::from(self.first_expiry_s) {
+            return;
+        }
+        let all = std::mem::replace(self, Self { first_expiry_s: NEVER, ..Self::default() });
+        for entry in &all.entries {
+            match now_s < u64::from(entry.expiry_s) {
+                true => self.push(all.expand(entry), entry.expiry_s),
+                false => expired(&all.expand(entry)),
+            }
+        }
+    }
+}
+
+/// Grows a full queue by a quarter plus `step`. Doubling would leave up to half of it unused.
+fn push_snugly<T>(queue: &mut VecDeque<T>, item: T, step: usize) {
+    if queue.len() == queue.capacity() {
+        queue.reserve_exact(queue.len() / 4 + step);
+    }
+    queue.push_back(item);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(seq: u64, qos: QoS) -> InboxEntry {
+        let (message, ids) = (MessageId([seq as u8; 16]), SubscriptionIds::One(7));
+        InboxEntry { seq, message, size: 10, qos, retain: false, ids, shared: None }
+    }
+
+    #[test]
+    fn long_queue_takes_at_most_40_bytes_an_entry_and_frees_them() {
+        let mut spilled = Spilled::default();
+        let qos = |seq: u64| [QoS::AtLeastOnce, QoS::ExactlyOnce][seq as usize / 3 % 2];
+        (0..1_100).for_each(|seq| spilled.push_back(entry(seq, qos(seq)), None));
+        assert!(spilled.entries.capacity() * size_of::<Entry>() <= 1_100 * 40);
+        assert_eq!(spilled.runs.len(), 367);
+        (0..1_100).for_each(|seq| assert_eq!(spilled.pop_front(), Some(entry(seq, qos(seq)))));
+        assert_eq!((spilled.entries.capacity() + spilled.runs.capacity(), spilled.bytes()), (0, 0));
+    }
+}

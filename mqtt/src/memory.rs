@@ -1,0 +1,156 @@
+//! The state of the node's memory (L10), and its budgets for queued messages that are also on disk
+//! (docs/decisions/0051). All homes and workers share them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+/// The queues of offline sessions may keep one part in this many of the node's memory.
+const OFFLINE_SHARE: u64 = 32;
+/// The same for messages that were just read back from disk and are not acknowledged yet.
+const LOADED_SHARE: u64 = 32;
+/// One read for a session takes at most one part in this many of that budget.
+const READ_SHARE: u64 = 32;
+/// The size of one read above the high-water mark. A read always has at least one message.
+const READ_BYTES_WHILE_HIGH: u64 = 4 << 10;
+
+/// What the memory monitor has found, and the budgets that follow from the node's limit.
+#[derive(Debug, Clone, Default)]
+pub struct MemoryGauge(Arc<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    is_near: AtomicBool,
+    is_high: AtomicBool,
+    is_critical: AtomicBool,
+    checks_above_limit: AtomicU64,
+    offline: Arc<Budget>,
+    loaded: Arc<Budget>,
+}
+
+impl MemoryGauge {
+    /// Sets the memory that the node may use. Until then, the budgets have no limit.
+    pub fn set_limit(&self, bytes: u64) {
+        self.0.offline.bytes_max.store(bytes / OFFLINE_SHARE, Relaxed);
+        self.0.loaded.bytes_max.store(bytes / LOADED_SHARE, Relaxed);
+    }
+
+    /// Records one memory check, and counts it if usage is above the high-water mark.
+    pub fn set(&self, high: bool) {
+        self.0.is_high.store(high, Relaxed);
+        self.0.checks_above_limit.fetch_add(u64::from(high), Relaxed);
+    }
+
+    /// Records whether usage has nearly reached the high-water mark, and whether it is closer to the
+    /// limit than to that mark.
+    pub fn set_margins(&self, near: bool, critical: bool) {
+        self.0.is_near.store(near, Relaxed);
+        self.0.is_critical.store(critical, Relaxed);
+    }
+
+    /// Number of checks that found memory above the high-water mark.
+    #[must_use]
+    pub fn checks_above_limit(&self) -> u64 {
+        self.0.checks_above_limit.load(Relaxed)
+    }
+
+    /// Whether memory was above the high-water mark at the last check.
+    #[must_use]
+    pub fn is_high(&self) -> bool {
+        self.0.is_high.load(Relaxed)
+    }
+
+    pub(crate) fn is_near(&self) -> bool {
+        self.0.is_near.load(Relaxed)
+    }
+
+    pub(crate) fn is_critical(&self) -> bool {
+        self.0.is_critical.load(Relaxed)
+    }
+
+    /// The budget for the queues of offline sessions.
+    pub(crate) fn offline(&self) -> &Arc<Budget> {
+        &self.0.offline
+    }
+
+    /// The budget for messages that were read back from disk.
+    pub(crate) fn loaded(&self) -> &Arc<Budget> {
+        &self.0.loaded
+    }
+
+    /// How many bytes of its queue a session may read back at once.
+    pub(crate) fn read_bytes(&self) -> u64 {
+        match self.is_high() {
+            true => READ_BYTES_WHILE_HIGH,
+            false => self.0.loaded.bytes_max.load(Relaxed) / READ_SHARE,
+        }
+    }
+}
+
+/// A number of bytes that sessions share.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    bytes: AtomicU64,
+    bytes_max: AtomicU64,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self { bytes: 0.into(), bytes_max: u64::MAX.into() }
+    }
+}
+
+impl Budget {
+    pub(crate) fn is_spent(&self) -> bool {
+        self.bytes.load(Relaxed) > self.bytes_max.load(Relaxed)
+    }
+}
+
+/// One session's part of a [`Budget`]. Dropping it returns the bytes.
+#[derive(Debug)]
+pub(crate) struct Charge {
+    budget: Arc<Budget>,
+    bytes: u64,
+}
+
+impl Charge {
+    pub(crate) fn new(budget: &Arc<Budget>) -> Self {
+        Self { budget: budget.clone(), bytes: 0 }
+    }
+
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn set(&mut self, bytes: u64) {
+        // The wrapped difference also subtracts.
+        self.budget.bytes.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
+        self.bytes = bytes;
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn budget_recovers_when_a_charge_shrinks_or_is_dropped() {
+        let gauge = MemoryGauge::default();
+        gauge.set_limit(100 * OFFLINE_SHARE);
+        let (mut first, mut second) = (Charge::new(gauge.offline()), Charge::new(gauge.offline()));
+        first.set(60);
+        second.set(60);
+        assert!(gauge.offline().is_spent() && !gauge.loaded().is_spent());
+        second.set(40);
+        assert!(!gauge.offline().is_spent());
+        second.set(100);
+        drop(first);
+        assert!(!gauge.offline().is_spent());
+    }
+}
