@@ -147,8 +147,20 @@ impl Net {
         window: usize,
         keep: bool,
     ) -> anyhow::Result<()> {
+        self.connect_into(addresses, version, names, (window, keep), &mut Ignoring)
+    }
+
+    /// [`Net::connect`] that passes the packets after each CONNACK to `then`.
+    pub(crate) fn connect_into(
+        &mut self,
+        addresses: &[SocketAddr],
+        version: Version,
+        names: &[String],
+        (window, keep): (usize, bool),
+        then: &mut dyn Scenario,
+    ) -> anyhow::Result<()> {
         let first = self.connections.len();
-        let mut scenario = Connecting { open: 0, done: 0, count: names.len() };
+        let mut scenario = Connecting { open: 0, done: 0, count: names.len(), then };
         let mut next = 0;
         while scenario.done < names.len() {
             while next < names.len() && next - scenario.done < window {
@@ -354,23 +366,36 @@ impl Connection {
     }
 }
 
-struct Connecting {
+struct Ignoring;
+
+impl Scenario for Ignoring {
+    fn on_packet(&mut self, _: &mut Outputs<'_>, _: usize, _: Packet<'_>) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    fn done(&self) -> bool {
+        true
+    }
+}
+
+struct Connecting<'a> {
     open: usize,
     done: usize,
     count: usize,
+    then: &'a mut dyn Scenario,
 }
 
-impl Scenario for Connecting {
+impl Scenario for Connecting<'_> {
     fn on_packet(
         &mut self,
-        _: &mut Outputs<'_>,
-        _: usize,
+        net: &mut Outputs<'_>,
+        index: usize,
         packet: Packet<'_>,
     ) -> anyhow::Result<()> {
         match packet {
             Packet::Connack { code: 0 } => self.done += 1,
             Packet::Connack { code } => bail!("CONNACK 0x{code:02x}"),
-            _ => {}
+            _ => self.then.on_packet(net, index, packet)?,
         }
         Ok(())
     }

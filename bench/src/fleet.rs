@@ -158,6 +158,11 @@ impl Fleet {
         self.nodes.get(node).context("no such node")?.process.memory()
     }
 
+    /// The largest [`Process::status`] of any node.
+    pub(crate) fn largest_status(&self, key: &str) -> anyhow::Result<u64> {
+        self.nodes.iter().try_fold(0, |most, node| Ok(node.process.status(key)?.max(most)))
+    }
+
     /// The CPU time of all nodes except `node`, which may be dead.
     pub(crate) fn cpu_without(&self, node: usize) -> anyhow::Result<Duration> {
         let others = self.nodes.iter().enumerate().filter(|(position, _)| *position != node);

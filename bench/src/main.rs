@@ -176,8 +176,8 @@ impl CompareArgs {
 #[derive(clap::Args)]
 struct RunArgs {
     /// Workload names from `bench list`, or a group. `realistic` is r0, r0mix, r1, r1hash, r1mix,
-    /// rdevices, rfanin, rbig, rgateway, rkeep and rws. `all` is all others, except xmillion and
-    /// those that need root.
+    /// rdevices, rfanin, rbig, rgateway, rkeep and rws. `all` is all others, except xmillion,
+    /// xbacklog and those that need root.
     #[arg(required = true)]
     workloads: Vec<String>,
     #[command(flatten)]
@@ -206,7 +206,7 @@ impl RunArgs {
     fn wants(&self, name: &str) -> bool {
         let group = match name {
             _ if realistic::contains(name) => Some(realistic::GROUP),
-            _ if name.starts_with("lwan") || name == "xmillion" => None,
+            _ if name.starts_with("lwan") || matches!(name, "xmillion" | "xbacklog") => None,
             _ => Some("all"),
         };
         self.workloads.iter().any(|w| w == name || Some(w.as_str()) == group)

@@ -57,6 +57,14 @@ impl Process {
         self.child.id()
     }
 
+    /// A size in `/proc/PID/status`, such as `VmRSS:`, in bytes.
+    pub(crate) fn status(&self, key: &str) -> anyhow::Result<u64> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
+        let line = status.lines().find_map(|l| l.strip_prefix(key)).context(key.to_owned())?;
+        let kib: u64 = line.trim().trim_end_matches("kB").trim().parse()?;
+        Ok(kib * 1024)
+    }
+
     /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
@@ -83,10 +91,7 @@ impl Monitored for Process {
     }
 
     fn memory(&self) -> anyhow::Result<u64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
-        let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).context("VmRSS")?;
-        let kib: u64 = line.trim().trim_end_matches("kB").trim().parse()?;
-        Ok(kib * 1024)
+        self.status("VmRSS:")
     }
 }
 

@@ -43,6 +43,10 @@ pub(crate) const WORKLOADS: &[(&str, &str)] = &[
     ("xgrow", "3,000 persistent clients, 3,000 msg/s QoS 1: three nodes, three join, one dies"),
     ("xscale", "CPU when idle, per connect and per message of xgrow; see --nodes and --measure"),
     ("xmillion", "a million offline sessions on six nodes, one dies, one joins; see --sessions"),
+    (
+        "xbacklog",
+        "2 GiB for 10,000 offline sessions on nodes with little memory: fill, kill, drain",
+    ),
 ];
 
 /// `count` numbered client IDs.

@@ -41,10 +41,21 @@ pub(super) fn fill(
     topics: &[String],
     (each, bytes): (usize, usize),
 ) -> anyhow::Result<()> {
+    fill_with(servers, version, topics, each, &|topic, _| payload(topic, bytes))
+}
+
+/// [`fill`] with the payloads that `payload` makes of a topic and a number below `each`.
+pub(super) fn fill_with(
+    servers: &[SocketAddr],
+    version: Version,
+    topics: &[String],
+    each: usize,
+    payload: &dyn Fn(&str, usize) -> Vec<u8>,
+) -> anyhow::Result<()> {
     let mut net = Net::new()?;
     net.connect(servers, version, &names("p", PUBLISHERS), 90, false)?;
     let (open, total) = (vec![0; PUBLISHERS], topics.len() * each);
-    net.run(&mut Filling { version, topics, bytes, open, sent: 0, total }, SETTLE * 5)
+    net.run(&mut Filling { version, topics, payload, open, sent: 0, total }, SETTLE * 15)
 }
 
 /// The payload that [`fill`] sends to `topic`.
@@ -57,7 +68,7 @@ pub(super) fn payload(topic: &str, bytes: usize) -> Vec<u8> {
 struct Filling<'a> {
     version: Version,
     topics: &'a [String],
-    bytes: usize,
+    payload: &'a dyn Fn(&str, usize) -> Vec<u8>,
     /// The number of unacknowledged messages of each publisher.
     open: Vec<usize>,
     sent: usize,
@@ -72,7 +83,7 @@ impl Scenario for Filling<'_> {
         packet: Packet<'_>,
     ) -> anyhow::Result<()> {
         let is_accepted = matches!(packet, Packet::Ack { kind: 4, refused: false, .. });
-        anyhow::ensure!(is_accepted, "unexpected {packet:?}");
+        anyhow::ensure!(is_accepted, "unexpected {packet:?} after {} messages", self.sent);
         self.open[index] -= 1;
         Ok(())
     }
@@ -80,9 +91,10 @@ impl Scenario for Filling<'_> {
     fn on_tick(&mut self, net: &mut Outputs<'_>, _: Instant) {
         for (publisher, open) in self.open.iter_mut().enumerate().filter(|(_, open)| **open == 0) {
             while *open < 30 && self.sent < self.total {
+                let number = self.sent / self.topics.len();
                 (*open, self.sent) = (*open + 1, self.sent + 1);
                 let topic = &self.topics[self.sent % self.topics.len()];
-                let (id, payload) = (*open as u16, payload(topic, self.bytes));
+                let (id, payload) = (*open as u16, (self.payload)(topic, number));
                 wire::publish(net.out(publisher), self.version, topic, (1, false), id, &payload);
             }
         }

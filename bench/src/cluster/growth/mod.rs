@@ -1,6 +1,7 @@
-//! The workloads `xgrow`, `xscale` and `xmillion`, which measure how the load spreads over the nodes
-//! and how its cost changes with their number.
+//! The workloads `xgrow`, `xscale`, `xmillion` and `xbacklog`, which measure how the load spreads
+//! over the nodes, and how its cost changes with their number and its size.
 
+mod backlog;
 mod grow;
 mod million;
 mod sizes;
@@ -14,18 +15,18 @@ use crate::fleet::Fleet;
 use crate::report::Numbers;
 use crate::wire::Version;
 
-pub(crate) const WORKLOADS: [&str; 3] = ["xgrow", "xscale", "xmillion"];
+pub(crate) const WORKLOADS: [&str; 4] = ["xgrow", "xscale", "xmillion", "xbacklog"];
 /// The node that is killed. The first node must stay, because it answers the REST requests.
 const VICTIM: usize = 1;
 /// Column names for the sessions of each node.
 const NODES: [&str; 13] =
     ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9", "n10", "n11", "n12", "n13"];
 
-/// Command-line options of `xgrow`, `xscale` and `xmillion`.
+/// Command-line options of [`WORKLOADS`].
 #[derive(Debug, Clone, clap::Parser)]
 #[group(id = "growth")]
 pub(crate) struct Options {
-    /// A line of configuration for xgrow, xscale and xmillion; the baseline does not get it.
+    /// A line of configuration for xgrow, xscale, xmillion and xbacklog; the baseline does not get it.
     #[arg(long, value_name = "LINE")]
     config: Vec<String>,
     /// The cluster sizes of xscale.
@@ -49,6 +50,12 @@ pub(crate) struct Options {
     /// The number of sessions in xmillion.
     #[arg(long, default_value_t = 1_000_000, value_parser = count(2..=100_000_000))]
     sessions: usize,
+    /// The number of sessions in xbacklog, each with 53 messages of 4 KiB.
+    #[arg(long, default_value_t = 10_000, value_parser = count(1..=15_000))]
+    backlog_sessions: usize,
+    /// The cluster sizes of xbacklog. One node may use 256 MB, and each of several 512 MB.
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 3], value_parser = count(1..=12))]
+    backlog_nodes: Vec<usize>,
     /// An uneven load counts as settled after this many seconds without a change.
     #[arg(long, default_value_t = 30)]
     quiet_seconds: u64,
@@ -73,6 +80,7 @@ impl Trial<'_> {
         match workload {
             "xgrow" => grow::run(self),
             "xscale" => sizes::run(self),
+            "xbacklog" => backlog::run(self),
             _ => million::run(self),
         }
     }
