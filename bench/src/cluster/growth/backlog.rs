@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 
 use super::{Trial, step};
+use crate::cluster::returning::Reconnecting;
 use crate::cluster::{names, offline};
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::{Fleet, SETTLE};
@@ -47,12 +48,17 @@ fn run_with(trial: &Trial<'_>, nodes: usize) -> anyhow::Result<Vec<(String, Numb
 
     let ready = fleet.time_to_ready(trial.binary)?;
     let start = Instant::now();
-    fleet.wait_for_copies()?;
+    // Reading the journals can take longer than one wait.
+    if !(0..10).any(|_| fleet.wait_for_copies().is_ok()) {
+        fleet.wait_for_copies()?;
+    }
     let restarted = measured("restart", &fleet, ready + start.elapsed(), Vec::new())?;
 
     let (start, mut net) = (Instant::now(), Net::new()?);
     let received = vec![[false; EACH]; sessions.len()];
-    let mut draining = Draining { sessions: &sessions, received, missing: total, duplicates: 0 };
+    let clients = Reconnecting::new(trial.version, fleet.mqtt(), sessions.clone(), true)?;
+    let mut draining =
+        Draining { sessions: &sessions, clients, received, missing: total, duplicates: 0 };
     net.connect_into(&fleet.mqtt(), trial.version, &sessions, (90 * nodes, true), &mut draining)?;
     let mut progress = (draining.missing, Instant::now());
     while !draining.done() {
@@ -75,6 +81,8 @@ fn payload(topic: &str, number: usize) -> Vec<u8> {
 
 struct Draining<'a> {
     sessions: &'a [String],
+    /// A home that moves after the restart disconnects its clients.
+    clients: Reconnecting,
     /// For each session, which of its messages have arrived.
     received: Vec<[bool; EACH]>,
     missing: usize,
@@ -88,6 +96,10 @@ impl Scenario for Draining<'_> {
         index: usize,
         packet: Packet<'_>,
     ) -> anyhow::Result<()> {
+        if let Packet::Connack { code } = packet {
+            self.clients.on_connack(index, code);
+            return Ok(());
+        }
         let Packet::Publish { id, payload: got, .. } = packet else {
             bail!("unexpected {packet:?}")
         };
@@ -99,6 +111,15 @@ impl Scenario for Draining<'_> {
         }
         wire::ack(net.out(index), 4, id);
         Ok(())
+    }
+
+    fn on_close(&mut self, net: &mut Outputs<'_>, index: usize) -> anyhow::Result<()> {
+        self.clients.on_close(net, index);
+        Ok(())
+    }
+
+    fn on_tick(&mut self, net: &mut Outputs<'_>, now: Instant) {
+        self.clients.on_tick(net, now);
     }
 
     fn done(&self) -> bool {
