@@ -52,11 +52,6 @@ pub trait RetainedSource: Send + Sync + 'static {
         None
     }
 
-    /// Whether the disk has room for more retained messages.
-    fn has_space(&self) -> bool {
-        true
-    }
-
     fn clock(&self) -> ClockReading {
         ClockReading { now_ms: crate::expiry_clock_ms(), lost_lease_ms: None, is_shared: true }
     }

@@ -5,8 +5,8 @@
 //! copies only live data out of old segments.
 
 mod bodies;
-mod budget;
 mod body_table;
+mod budget;
 mod deliveries;
 mod error;
 pub(crate) mod handover;

@@ -195,10 +195,6 @@ impl RetainedSource for RaftPort {
         self.raft.state().retained().stamp(topic)
     }
 
-    fn has_space(&self) -> bool {
-        !self.raft.is_short_of_space()
-    }
-
     fn clock(&self) -> ClockReading {
         let is_shared = self.raft.level() >= DATES_LEVEL;
         let now_ms = if is_shared { self.raft.date_ms() } else { spanmq_mqtt::expiry_clock_ms() };

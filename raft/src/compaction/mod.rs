@@ -40,7 +40,7 @@ pub(crate) async fn compact(options: &RaftOptions, consensus: &Consensus, dir: &
         }
         let is_reported = consensus.metrics().snapshot >= log.snapshot();
         let is_working = wants_snapshot || upto.is_some() || !is_reported;
-        consensus.space().set(is_working && usage.is_crowded(), usage.is_short_of_space());
+        consensus.space().set(is_working && usage.is_crowded());
         // An older snapshot is a fallback only while the log reaches back to it, and has no budget.
         let has_room = !usage.is_quiet && !usage.is_crowded();
         let needed_from = if has_room { log.purged() } else { log.snapshot() };

@@ -7,8 +7,6 @@ const BUSY_LOG_BYTES: u64 = 64 * MB;
 const QUIET_LOG_BYTES: u64 = 12 * MB;
 /// Less log than this is not worth a snapshot, however full the disk is.
 const LOG_BYTES_MIN: u64 = MB / 2;
-/// Space for the entries that are on their way when the state has to stop growing.
-const IN_FLIGHT_BYTES: u64 = 4 * MB;
 /// Space for a small file, on a file system with large blocks.
 const MARK_BYTES: u64 = 64 << 10;
 
@@ -38,13 +36,14 @@ impl Usage {
     }
 
     /// How much a snapshot must be able to free before it is written. Under load this limits the
-    /// cost of snapshots. Without load it keeps all files within three times the live data.
+    /// cost of snapshots. Without load it keeps all files within three times the live data. On a
+    /// small disk, the log must not bring the free space down to the reserve (decision 50).
     fn limit(&self) -> u64 {
         let wanted = match self.is_quiet {
             true => QUIET_LOG_BYTES + (2 * self.live).saturating_sub(self.payloads) / 2,
             false => BUSY_LOG_BYTES.max(2 * self.live),
         };
-        wanted.min(self.spare().saturating_add(self.log) / 4).max(LOG_BYTES_MIN)
+        wanted.min(self.spare().saturating_add(self.log) / 8).max(LOG_BYTES_MIN)
     }
 
     pub(super) fn wants_snapshot(&self) -> bool {
@@ -63,15 +62,9 @@ impl Usage {
         self.free >= MARK_BYTES
     }
 
-    /// Whether the log has taken half of its room, so that writes must not outrun the compaction.
+    /// Whether the log has taken a fifth of its room, so that writes must not outrun the compaction.
     pub(super) fn is_crowded(&self) -> bool {
-        self.log > self.spare()
-    }
-
-    /// Whether more retained data would leave no room for a snapshot, without which the log can never
-    /// be purged again. The node's disk reserve covers the snapshot of a small state.
-    pub(super) fn is_short_of_space(&self) -> bool {
-        self.live > IN_FLIGHT_BYTES && self.spare() < IN_FLIGHT_BYTES + self.live / 16
+        self.log > self.spare() / 4
     }
 }
 
@@ -121,15 +114,12 @@ mod tests {
     }
 
     #[test]
-    fn small_disk_gets_a_snapshot_before_writes_are_slowed_or_refused() {
+    fn small_disk_gets_a_snapshot_before_writes_are_slowed() {
         let states = |fresh| {
             let usage = usage(5, fresh, 43 - fresh);
-            [usage.wants_snapshot(), usage.is_crowded(), usage.is_short_of_space()]
+            [usage.wants_snapshot(), usage.is_crowded()]
         };
-        assert_eq!(states(9), [false, false, false]);
-        assert_eq!(states(10), [true, false, false]);
-        assert_eq!(states(20), [true, true, false]);
-        assert_eq!(states(35), [true, true, true]);
+        assert_eq!([4, 5, 8].map(states), [[false, false], [true, false], [true, true]]);
     }
 
     #[test]

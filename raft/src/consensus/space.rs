@@ -1,9 +1,8 @@
-//! The two ways in which a lack of disk space holds back writes. `compaction` sets them.
+//! Holds back large writes while `compaction` frees disk space.
 //!
 //! openraft does nothing else while an append waits for space, so it could not purge the log. Large
 //! writes therefore wait before they reach it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -16,26 +15,12 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Space {
     awaits_compaction: watch::Sender<bool>,
-    is_short: AtomicBool,
 }
 
 impl Space {
-    pub(crate) fn set(&self, awaits_compaction: bool, is_short: bool) {
+    pub(crate) fn set(&self, awaits_compaction: bool) {
         self.awaits_compaction
             .send_if_modified(|it| std::mem::replace(it, awaits_compaction) != awaits_compaction);
-        match (self.is_short.swap(is_short, Ordering::Relaxed), is_short) {
-            (false, true) => tracing::warn!(
-                "the disk has hardly room for the next snapshot; retained messages are refused \
-                 until you delete some or free disk space"
-            ),
-            (true, false) => tracing::info!("the disk has room for retained messages again"),
-            _ => {}
-        }
-    }
-
-    /// Whether more retained data would leave no room for the next snapshot.
-    pub(crate) fn is_short(&self) -> bool {
-        self.is_short.load(Ordering::Relaxed)
     }
 
     /// Delays a large write while the log is about to fill the disk and is being compacted.

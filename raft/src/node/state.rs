@@ -47,11 +47,6 @@ impl RaftNode {
         let _ = self.0.proposer.flush().await;
     }
 
-    /// Whether more retained data would leave this node's disk without room for the next snapshot.
-    pub fn is_short_of_space(&self) -> bool {
-        self.0.core.consensus.space().is_short()
-    }
-
     /// Waits until every lease holder has the routes that this node has now, so that a publish
     /// through any member matches them (docs/guarantees.md).
     ///
