@@ -253,21 +253,24 @@ impl Inbox {
         Some(queued)
     }
 
-    /// Whether an earlier retained message on the same topic is queued at QoS 1 or 2. Overtaking it
-    /// would leave the client with the older value (decision 48).
+    /// Whether an earlier retained message on the same topic may be queued at QoS 1 or 2. Overtaking
+    /// it would leave the client with the older value (decision 48). The topics of spilled messages are
+    /// unknown.
     #[inline(never)]
     fn has_older_value(&self, newer: &Queued) -> bool {
         let mut earlier = self.acked.iter().take_while(|it| it.entry.seq < newer.entry.seq);
         earlier.any(|it| it.message.retain && it.message.topic == newer.message.topic)
+            || self.spilled.iter().next().is_some_and(|it| it.seq < newer.entry.seq)
     }
 
     /// Whether a load of up to `bytes_max` is due: memory holds no more than that, and is at most
-    /// half full.
+    /// half full, unless that is because QoS 0 waits for the load.
     pub(crate) fn wants_refill(&self, limits: &Limits, bytes_max: u64) -> bool {
+        let is_awaited = || self.qos0.front().is_some_and(|it| it.message.retain);
         !self.spilled.is_empty()
             && self.loading == 0
             && self.acked.len() <= (limits.inbox_messages_max as usize / 2).max(1)
-            && self.bytes <= limits.inbox_bytes_max / 2
+            && (self.bytes <= limits.inbox_bytes_max / 2 || self.acked.is_empty() && is_awaited())
             && (self.bytes <= bytes_max || self.acked.is_empty())
     }
 

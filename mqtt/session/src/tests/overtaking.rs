@@ -60,3 +60,17 @@ fn retained_qos_0_waits_for_an_older_value_behind_a_full_window() {
     rig.session.on_puback(1, &mut rig.ops);
     assert_eq!(rig.pumped(), [(2, 2, false), (4, 0, false)]);
 }
+
+#[test]
+fn retained_qos_0_waits_for_earlier_messages_on_disk() {
+    let mut rig = rig(10);
+    let old = Message { topic: topic("state"), retain: true, ..message(1, QOS1) };
+    rig.deliver_message(old.clone());
+    rig.session.unload();
+    deliver(&mut rig, 2, QOS0, "plain", false);
+    deliver(&mut rig, 3, QOS0, "state", true);
+    assert_eq!(rig.pumped(), [(2, 0, false)]);
+    assert!(rig.session.refill(u64::MAX, &mut Vec::new()) > 0);
+    rig.session.loaded(vec![(old.id, Some(old.into()))], &mut rig.ops);
+    assert_eq!(rig.pumped(), [(1, 1, false), (3, 0, false)]);
+}
