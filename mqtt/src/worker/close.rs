@@ -108,7 +108,6 @@ impl Worker {
         self.announce_disconnected(&client, connected_at_ms, close);
         if !moves {
             self.detach(key, expiry, will);
-            self.charge_offline(key);
         }
         Step::End
     }
@@ -193,6 +192,7 @@ impl Worker {
         } else if let Some(at) = ends_at {
             self.timers.add(at, key, Due::SessionEnd);
         }
+        self.charge_offline(key);
     }
 
     /// Discards, publishes or schedules the will. Returns whether the directory should discard its

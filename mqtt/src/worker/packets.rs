@@ -192,9 +192,7 @@ impl Worker {
             self.on_control(key, control, flow);
             return Ok(());
         }
-        if self.shared.config.connections.memory_is_high.is_high()
-            && !(packet.retain && packet.payload.is_empty() && self.may_be_retained(&topic))
-        {
+        if self.lacks_memory_for(&topic, packet.retain && packet.payload.is_empty()) {
             self.shared.metrics.publishes_refused.inc();
             self.refuse(key, flow, ReasonCode::QUOTA_EXCEEDED);
             return Ok(());

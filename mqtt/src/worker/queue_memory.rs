@@ -206,10 +206,14 @@ impl Worker {
         self.charge_offline(key);
     }
 
-    /// Whether deleting the retained message of a topic may free memory, and so must not be refused
-    /// for lack of it.
+    /// Whether a publish is refused because memory is high. Deleting a retained message frees some.
+    #[inline]
+    pub(super) fn lacks_memory_for(&self, topic: &TopicName, is_deletion: bool) -> bool {
+        self.memory().is_high() && !(is_deletion && self.may_be_retained(topic))
+    }
+
     #[cold]
-    pub(super) fn may_be_retained(&self, topic: &TopicName) -> bool {
+    fn may_be_retained(&self, topic: &TopicName) -> bool {
         topic.as_str().parse::<TopicFilter>().is_ok_and(|filter| {
             self.shared.ports.retained.page(&filter, 0, 1).is_none_or(|page| !page.0.is_empty())
         })
