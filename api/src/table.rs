@@ -211,7 +211,7 @@ impl Table {
     /// instead of 404.
     pub(crate) fn install(self, config: &mut web::ServiceConfig, body_bytes_max: usize) {
         for Methods { path, routes, allow } in self.resources {
-            let least = if RESTORE_PATHS.contains(&&*path) { RESTORE_BODY_BYTES } else { 0 };
+            let least = if RESTORE_PATHS.contains(&path) { RESTORE_BODY_BYTES } else { 0 };
             let limit = web::PayloadConfig::new(body_bytes_max.max(least));
             let resource = Resource::new(path).app_data(limit);
             let resource = routes.into_iter().fold(resource, Resource::route);

@@ -135,7 +135,9 @@ fn every_endpoint_refuses_oversized_malformed_and_non_json_bodies() {
         let send = |body: &str, headers: &[(&str, &str)]| {
             caller(&path, &key, &user).call(&method, &path, Some(body.to_owned()), headers)
         };
-        let large = format!("{{\"x\":\"{}\"}}", "y".repeat(1 << 20));
+        let is_restored = ["/backup/import", "/cluster/links"].iter().any(|it| path.ends_with(it));
+        let limit = if is_restored { 20 << 20 } else { 1 << 20 };
+        let large = format!("{{\"x\":\"{}\"}}", "y".repeat(limit));
         send(&large, &json).refused(413, "PAYLOAD_TOO_LARGE");
         send("{", &json).refused(400, "BAD_REQUEST");
         send("", &json).refused(400, "BAD_REQUEST");

@@ -1,4 +1,5 @@
 //! Clients that never return leave nothing behind: memory, threads, descriptors and disk stay flat.
+#![allow(clippy::print_stderr, reason = "the test reports each round")]
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -88,13 +89,13 @@ fn soak(nodes: usize, clients: usize) -> Result<()> {
 }
 
 #[test]
-#[ignore = "takes many minutes; .ci/soak runs it"]
+#[ignore = "takes many minutes; cargo xtask test --ignored soak::"]
 fn one_node_stays_flat_under_a_million_client_ids() -> Result<()> {
     soak(1, 1_000_000)
 }
 
 #[test]
-#[ignore = "takes many minutes; .ci/soak runs it"]
+#[ignore = "takes many minutes; cargo xtask test --ignored soak::"]
 fn three_nodes_stay_flat_under_a_million_client_ids() -> Result<()> {
     soak(3, 1_000_000)
 }

@@ -172,13 +172,12 @@ fn report(text: &str) {
     eprintln!("{text}");
 }
 
-pub(crate) fn node_on(disk: &SmallDisk) -> anyhow::Result<Node> {
+pub(crate) fn node_on(disk: &SmallDisk, config: &str) -> anyhow::Result<Node> {
     let options = NodeOptions {
         name: "n1@127.0.0.1".into(),
         cluster: "full".into(),
         flags: ["--dev", "--init"].map(String::from).to_vec(),
-        // Without a reserve, retained messages reach the Raft log until it cannot be written.
-        config: Some("limits.disk_reserve_bytes = 0".into()),
+        config: Some(config.into()),
         ..NodeOptions::default()
     };
     Node::new(&disk.0.path().join("n1"), options)
@@ -229,7 +228,8 @@ fn qos_0_flows(node: &Node) -> anyhow::Result<Client> {
 #[test]
 fn full_disk_refuses_only_durable_writes_until_space_is_freed() -> anyhow::Result<()> {
     let Some(disk) = SmallDisk::new(64)? else { return Ok(()) };
-    let mut node = node_on(&disk)?;
+    // Without a reserve, retained messages reach the Raft log until it cannot be written.
+    let mut node = node_on(&disk, "limits.disk_reserve_bytes = 0")?;
     node.start()?;
     let (mut keeper, _) = Client::connect(node.mqtt_port(), &keeper())?;
     keeper.subscribe("q", 1)?;

@@ -93,7 +93,7 @@ fn every_member_shrinks_and_an_absent_one_catches_up() -> Result<()> {
 #[test]
 fn small_disk_takes_replacements_of_several_times_its_size() -> Result<()> {
     let Some(disk) = SmallDisk::new(50)? else { return Ok(()) };
-    let mut node = node_on(&disk)?;
+    let mut node = node_on(&disk, "")?;
     node.start()?;
     retain(&node, 300, 10, PICTURE)?;
     ensure!(stored(&node, "camera/9")? == vec![299_usize as u8; PICTURE]);
@@ -103,7 +103,7 @@ fn small_disk_takes_replacements_of_several_times_its_size() -> Result<()> {
 #[test]
 fn small_disk_refuses_more_retained_data_but_takes_deletions() -> Result<()> {
     let Some(disk) = SmallDisk::new(50)? else { return Ok(()) };
-    let mut node = node_on(&disk)?;
+    let mut node = node_on(&disk, "")?;
     node.start()?;
     let refused = retain(&node, 100, 100, PICTURE).err().context("50 MB cannot fit")?;
     ensure!(refused.to_string().contains("0x97"), "{refused}");

@@ -361,7 +361,7 @@ export const ALARMS: Record<string, string> = {
   disk_filling: "磁盘即将写满：只剩预留空间时，必须保存的消息会被拒绝。",
   disk_reserve_reached: "消息被拒绝：本节点或其镜像的磁盘只剩预留空间。告警 disk_filling 会列出最大的队列。",
   disk_full: "磁盘已满：在腾出空间之前，新客户端和必须保存的消息会被拒绝。",
-  memory_high: "内存超过 limits.memory_high_percent：新的连接和发布会被拒绝。",
+  memory_high: "内存超过 limits.memory_high_percent：发布会被拒绝，没有排队消息的客户端也无法连接。",
 };
 
 /** Extracts the client IDs that an alarm about full queues lists. */

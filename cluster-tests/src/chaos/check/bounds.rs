@@ -9,7 +9,7 @@ use crate::chaos::plan::{CAP_BYTES_PER_S, Feature, Plan, SMALL_BUFFER_BYTES, SMA
 
 /// A link may keep this much in files beyond its buffer's size, because it deletes whole files.
 const LINK_FILE_BYTES: u64 = 64 << 20;
-/// A home's journal is cleaned when it exceeds this size.
+/// A journal without live data that is still being written keeps up to three files of 16 MB.
 const JOURNAL_BYTES: u64 = 48 << 20;
 /// The size of a file of the Raft log.
 const RAFT_BYTES: u64 = 64 << 20;
