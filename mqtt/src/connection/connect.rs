@@ -27,7 +27,7 @@ use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
 use crate::worker::close_reason::Close;
 use crate::worker::dating::Date;
-use crate::worker::directory::{abandon, claim_session, withdraw};
+use crate::worker::directory::{Claimed, abandon, claim_session, withdraw};
 use crate::worker::mail::SlotKey;
 use crate::worker::output::Output;
 use crate::worker::shared::{HeldWill, Shared};
@@ -284,19 +284,7 @@ async fn enter(
         return Err(ReasonCode::SERVER_UNAVAILABLE.into());
     }
     low_memory::check_at_home(shared, client).await?;
-    // Keep the home from moving while the directory may hold a will without a connection.
-    let mut held = will.as_ref().map(|_| shared.wills.hold(client_id.clone()));
-    let claimed = claim_session(worker, shared, client, connect, &terms, will.as_ref()).await;
-    if claimed.as_ref().is_err_and(|code| *code != ReasonCode::SERVER_UNAVAILABLE) {
-        held.iter_mut().for_each(HeldWill::settle);
-    }
-    let claimed = claimed?;
-    if claimed.session_present
-        && claimed.previous.is_some_and(|it| it.node != shared.ports.identity.node)
-    {
-        abandon(shared, client_id, claimed.epoch).await;
-        return Err(ReasonCode::SERVER_UNAVAILABLE.into());
-    }
+    let (claimed, mut held) = claim_here(worker, shared, client, connect, (&terms, &will)).await?;
     let epoch = claimed.epoch;
     let obtaining = async {
         read_rest(shared, client_id, epoch).await;
@@ -337,6 +325,30 @@ async fn enter(
         ),
     };
     Ok(Destination::Here(Box::new(Admitted { worker: worker.clone(), attach, _claim: claim })))
+}
+
+/// Claims the session for this home. The held will keeps the home from moving while the directory may
+/// have a will without a connection.
+async fn claim_here<'a>(
+    worker: &WorkerCell,
+    shared: &'a Shared,
+    client: &Client,
+    connect: &Connect,
+    (terms, will): (&ConnectTerms, &Option<Will>),
+) -> Result<(Claimed, Option<HeldWill<'a>>), ReasonCode> {
+    let mut held = will.as_ref().map(|_| shared.wills.hold(client.client_id.clone()));
+    let claimed = claim_session(worker, shared, client, connect, terms, will.as_ref()).await;
+    if claimed.as_ref().is_err_and(|code| *code != ReasonCode::SERVER_UNAVAILABLE) {
+        held.iter_mut().for_each(HeldWill::settle);
+    }
+    let claimed = claimed?;
+    if claimed.session_present
+        && claimed.previous.is_some_and(|it| it.node != shared.ports.identity.node)
+    {
+        abandon(shared, &client.client_id, claimed.epoch).await;
+        return Err(ReasonCode::SERVER_UNAVAILABLE);
+    }
+    Ok((claimed, held))
 }
 
 /// Ensures that the wills of a client's earlier connections are published before its new messages.
