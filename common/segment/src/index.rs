@@ -22,14 +22,8 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    pub(crate) fn empty(base: u64, path: PathBuf, file: File) -> Self {
-        Self {
-            base,
-            path: path.into(),
-            file: Arc::new(file),
-            offsets: Some(Vec::new()),
-            end: HEADER_BYTES,
-        }
+    pub(crate) fn empty(base: u64, path: PathBuf, file: Arc<File>) -> Self {
+        Self { base, path: path.into(), file, offsets: Some(Vec::new()), end: HEADER_BYTES }
     }
 
     /// Offsets where record `sequence` begins and ends.

@@ -36,6 +36,9 @@ pub struct SegmentLog {
     allocated: u64,
     /// Whether the marker file that records a clean close of this log exists on disk.
     closed: bool,
+    /// Whether the log has no file, because the disk was full at the last reset. The only segment
+    /// of the index is then an empty placeholder.
+    lacks_file: bool,
     /// The error that stopped the log. Set when a failure leaves the file content unknown.
     stopped: Option<String>,
     buffer: Vec<u8>,
@@ -75,6 +78,7 @@ impl SegmentLog {
             synced,
             allocated,
             closed: closed.is_some(),
+            lacks_file: false,
             stopped: None,
             buffer: Vec::new(),
         };
@@ -175,6 +179,7 @@ impl SegmentLog {
         }
         let bytes = self.batch_bytes(payloads)?;
         self.reopen()?;
+        self.create_missing_file()?;
         let mut end = self.index.lock().newest().end;
         if end > HEADER_BYTES && end + bytes > self.options.segment_bytes {
             self.roll()?;
@@ -221,6 +226,7 @@ impl SegmentLog {
     /// [`SegmentError::Io`]; the next open then truncates a torn tail, as after a crash.
     pub fn close(&mut self) -> Result<(), SegmentError> {
         if !self.closed {
+            self.create_missing_file()?;
             self.sync()?;
             let first = self.index.lock().segments.first().map_or(0, |segment| segment.base);
             closed::write(&self.dir, Closed { first, next: self.next() }, &*self.faults)?;
@@ -239,13 +245,22 @@ impl SegmentLog {
         Ok(())
     }
 
+    fn create_missing_file(&mut self) -> Result<(), SegmentError> {
+        if self.lacks_file {
+            let segment = self.create(self.next())?;
+            self.index.lock().segments = vec![segment];
+            self.lacks_file = false;
+        }
+        Ok(())
+    }
+
     /// Removes record `sequence` and all after it, durably.
     ///
     /// # Errors
     /// [`SegmentError::Io`]: the log rejects writes until it is reopened.
     pub fn truncate_from(&mut self, sequence: u64) -> Result<(), SegmentError> {
         self.check_running()?;
-        if sequence >= self.next() {
+        if sequence >= self.next() || self.lacks_file {
             return Ok(());
         }
         self.reader().read_through_before(sequence)?;
@@ -294,7 +309,8 @@ impl SegmentLog {
         files::sync_dir(&self.dir)
     }
 
-    /// Removes all records; the next one gets sequence `first`.
+    /// Removes all records; the next one gets sequence `first`. This works on a full disk too: the
+    /// first append for which there is space then creates the new file.
     ///
     /// # Errors
     /// [`SegmentError::Io`]: the log rejects writes until it is reopened. Reopen it with
@@ -302,20 +318,26 @@ impl SegmentLog {
     pub fn reset(&mut self, first: u64) -> Result<(), SegmentError> {
         self.check_running()?;
         self.reopen()?;
-        let dropped = {
+        let (dropped, file) = {
             let mut index = self.index.lock();
             index.removals += 1;
             (index.first, index.next) = (first, first);
-            index.segments.clone()
+            let file = index.newest().file.clone();
+            let path = scan::segment_path(&self.dir, first);
+            let placeholder = Segment::empty(first, path, file.clone());
+            (std::mem::replace(&mut index.segments, vec![placeholder]), file)
         };
-        for segment in &dropped {
-            self.remove(segment)?;
+        if !std::mem::replace(&mut self.lacks_file, true) {
+            dropped.into_iter().try_for_each(|segment| self.remove(&segment))?;
+            files::sync_dir(&self.dir).map_err(|error| self.stop(error))?;
+            // A deleted file keeps its space while it is open, and the placeholder holds this one.
+            file.set_len(0).map_err(|source| self.stop(io_error("shorten", &self.dir)(source)))?;
         }
-        files::sync_dir(&self.dir).map_err(|error| self.stop(error))?;
-        let segment = self.create(first).map_err(|error| self.stop(error))?;
-        self.index.lock().segments = vec![segment];
         (self.synced, self.allocated) = (first, HEADER_BYTES);
-        Ok(())
+        match self.create_missing_file() {
+            Err(error) if !error.is_no_space() => Err(self.stop(error)),
+            _ => self.check_running(),
+        }
     }
 
     fn batch_bytes<P: AsRef<[u8]>>(&self, payloads: &[P]) -> Result<u64, SegmentError> {
@@ -396,7 +418,7 @@ impl SegmentLog {
     fn create(&mut self, base: u64) -> Result<Segment, SegmentError> {
         let path = scan::segment_path(&self.dir, base);
         match files::create_durably(&path, &record::encode_header(base), &*self.faults) {
-            Ok(file) => Ok(Segment::empty(base, path, file)),
+            Ok(file) => Ok(Segment::empty(base, path, Arc::new(file))),
             // Remove the half-created file, because an empty segment left behind would overlap with
             // the records appended next. If that fails too, stop the log.
             Err(error) => match fs::remove_file(&path) {

@@ -84,7 +84,7 @@ pub(crate) fn open(
         let base = options.first_sequence;
         let path = segment_path(dir, base);
         let file = files::create_durably(&path, &record::encode_header(base), faults)?;
-        segments.push(Segment::empty(base, path, file));
+        segments.push(Segment::empty(base, path, file.into()));
     }
     report.segments = segments.len();
     let first = segments.first().map_or(0, |segment| segment.base);

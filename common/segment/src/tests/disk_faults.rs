@@ -104,6 +104,25 @@ fn full_disk_during_segment_roll_keeps_the_old_segment_in_use() {
 }
 
 #[test]
+fn reset_on_a_full_disk_deletes_the_files_and_appends_resume_with_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, script) = faulty(dir.path(), small());
+    (0..3).for_each(|_| drop(log.append(&[1; 200])));
+    script.0.lock().unwrap().writes = vec![Some(0); 4];
+    log.reset(50).unwrap();
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    assert!(log.append(b"refused").unwrap_err().is_no_space());
+    log.reset(100).unwrap();
+    log.truncate_from(100).unwrap();
+    log.purge_before(100).unwrap();
+    log.sync().unwrap();
+    assert!(log.close().unwrap_err().is_no_space());
+    assert_eq!(log.append(b"kept").unwrap(), 100, "the disk has space again");
+    drop(log);
+    assert_eq!(all(&open(dir.path(), &small())), [(100, b"kept".to_vec())]);
+}
+
+#[test]
 fn failed_sync_makes_the_log_read_only() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, script) = faulty(dir.path(), small());
