@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use spanmq_clock::wall_ms;
 use spanmq_link_protocol::forward::ConnectionState;
+use spanmq_link_protocol::line::BacklogFinding;
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::replication::Phase;
 use spanmq_sites::Site;
@@ -51,7 +52,9 @@ fn of_link(link: &str, view: &StatusView, now: SystemTime, wanted: &mut Wanted) 
     if view.trouble.is_some() {
         wanted.insert(AlarmKind::LinkDown.name_for(link), text(&view.trouble));
     }
-    if let Some(reason) = view.backlog.not_shrinking.as_ref().or(view.backlog.stalled.as_ref()) {
+    let BacklogFinding { not_shrinking, stalled, stuck } = &view.backlog;
+    let stuck = stuck.as_ref().filter(|_| down.is_none());
+    if let Some(reason) = not_shrinking.as_ref().or(stalled.as_ref()).or(stuck) {
         wanted.insert(AlarmKind::LinkBacklog.name_for(link), reason.to_string());
     }
     let mut actors = view.replication.values().map(|(timed, _)| timed);

@@ -1,22 +1,18 @@
 //! The context that the tasks of a running link share.
 
-mod outdated;
-
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use spanmq_link_protocol::config::LinkConfig;
-use spanmq_link_protocol::forward::Item;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_queue::{BUSY, Outcome};
 use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, NodeId, State};
 
-use crate::buffer::{FetchLimits, LinkBuffer};
 use crate::client::Login;
 use crate::incarnation::Incarnations;
 use crate::log_limit::LogLimit;
@@ -98,33 +94,6 @@ impl LinkContext {
     pub(crate) fn login(&self) -> Login {
         let packet_bytes_max = self.common.packet_bytes_max.load(Ordering::Relaxed);
         Login::ordinary(&self.link, self.state.status.server(), packet_bytes_max)
-    }
-
-    /// Takes the next messages to send with [`LinkBuffer::fetch`], within the link's volume cap.
-    /// Keeps them in order with the other nodes' messages and with newer retained values (`order`).
-    pub(crate) fn fetch(
-        &self,
-        buffer: &Mutex<LinkBuffer>,
-        (generation, connection): (u64, usize),
-        mut room: FetchLimits,
-        now: Instant,
-    ) -> Option<Vec<Item>> {
-        if self.link.has_budget() {
-            room.volume = room.volume.min(self.state.status.server().meter.volume_left());
-        }
-        let holds =
-            self.common.registry.marks.holds(&self.link.name, || self.common.clock_offset_ms());
-        let mut items = buffer.lock().holding(holds).fetch(generation, connection, room, now)?;
-        let may_be_value = |item: &Item| item.is_retained || item.has_waited;
-        if self.link.sink.is_none() && items.iter().any(may_be_value) {
-            let has_values = self.common.ports.cluster.get(|it| !it.retained().is_unused());
-            let values =
-                items.iter_mut().filter(|it| it.is_retained || it.has_waited && has_values);
-            let sent = values.filter_map(|it| Some((it.seq, outdated::prepare(self, it, now)?)));
-            let (sent, values) = (Vec::from_iter(sent), &mut buffer.lock().sent_values);
-            sent.into_iter().for_each(|(seq, value)| values.sent(now, seq, connection, value));
-        }
-        Some(items)
     }
 
     /// Adds a warning to the link's status and logs it.

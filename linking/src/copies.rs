@@ -30,16 +30,21 @@ impl Linking {
         self.registry.copies.get_or_init(|| copies);
     }
 
-    /// Fits the files of the link buffers to the disk, and deletes those of empty, idle buffers. May
+    /// Fits the files of the link buffers to the disk, and frees those that are no longer needed. May
     /// block on disk I/O.
     pub fn reclaim_disk_space(&self) {
         let space = &self.registry.space;
         let links = self.registry.all();
         let file_bytes = space.cleaning_bytes() / links.len().max(1) as u64;
+        let copies = self.registry.copies.get().filter(|it| it.are_wanted());
         for state in links {
-            let buffer = state.buffer.read().clone();
-            if let Some(buffer) = buffer {
-                buffer.lock().reclaim(file_bytes);
+            let Some(buffer) = state.buffer.read().clone() else { continue };
+            let mut moved = Vec::new();
+            buffer.lock().reclaim(file_bytes, copies.map(|_| &mut moved));
+            if let Some(copies) = copies.filter(|_| !moved.is_empty()) {
+                let link: Arc<str> = state.entry.read().config.name.as_str().into();
+                let moved = moved.into_iter().map(|batch| (link.clone(), batch));
+                copies.keep(moved.collect(), Box::new(drop));
             }
         }
     }

@@ -8,56 +8,45 @@ use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message};
 use hashbrown::HashMap;
-use parking_lot::Mutex;
 use smallvec::SmallVec;
 use spanmq_link_protocol::forward::{
-    ClassTag, Command, ConnectionState, EXPIRED, Event, ForwardCounters, ForwardSettings,
-    Forwarder as Machine, Item, Outcome, UNACKNOWLEDGED, payload_max,
+    ClassTag, Command, ConnectionState, Event, ForwardCounters, ForwardSettings,
+    Forwarder as Machine, Item, payload_max,
 };
 use spanmq_link_protocol::ids::{NodeHash, forwarder};
 use spanmq_link_protocol::line::Progress;
-use spanmq_link_protocol::message::{Bundle, MessageRecord, Qos, in_terms, read_codes};
+use spanmq_link_protocol::message::{Bundle, Qos, in_terms, read_codes};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_link_protocol::term::DecodeLimits;
+use spanmq_link_protocol::send::Answer;
 use spanmq_link_protocol::topics;
 
-use crate::buffer::{FetchLimits, LinkBuffer};
+use crate::buffer::{FetchLimits, Fetched};
 use crate::client::{self, Connected, Login, OpenInfo, Packet, Wire};
 use crate::context::LinkContext;
+use crate::outlet::{self, Outlet};
 use crate::registry::Wake;
 use crate::status::Status;
 use crate::timer::{self, Timed, Timers};
 
-/// Minimum and maximum delay before retrying a fetch that a full connection or the replay rate has
-/// blocked. The delay doubles while the connection stays full.
+/// Minimum and maximum delay before sending again on a full connection. It doubles while the connection
+/// stays full.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(160));
+/// Number of messages to fetch at once even while the in-flight window is smaller, so that several QoS 0
+/// messages can share a packet.
+const FETCHED_MIN: usize = 256;
 
-/// The inputs from which a forwarder builds all its state, at start and after a panic.
-#[derive(Clone)]
-pub(crate) struct ForwarderParts {
-    pub(crate) context: Arc<LinkContext>,
-    /// This connection's number among the link's forwarding connections, starting at 1.
-    pub(crate) number: u32,
-    pub(crate) buffer: Arc<Mutex<LinkBuffer>>,
-    /// Which version of the buffer's assignment of lanes to connections this one was created for.
-    pub(crate) generation: u64,
-    /// Set while a wake-up message is pending, so that at most one is queued.
-    pub(crate) woken: Arc<AtomicBool>,
-    pub(crate) paused: bool,
-}
-
-/// The messages in an unacknowledged PUBLISH: sequence number and time of the first send.
-type Sent = SmallVec<[(u64, Instant); 1]>;
+/// The sequence numbers of the messages in a PUBLISH.
+type Sent = SmallVec<[u64; 2]>;
 
 pub(crate) struct ForwardActor {
-    parts: ForwarderParts,
+    outlet: Outlet,
+    /// Set while a wake-up message is pending, so that at most one is queued.
+    woken: Arc<AtomicBool>,
     status: Arc<Status>,
     machine: Machine,
     topic: String,
     wire: Wire,
     waiting: HashMap<NonZeroU16, Sent>,
-    /// First send times of messages unacknowledged on earlier connections, for latency metrics.
-    sent_before: HashMap<u64, Instant>,
     next_id: u16,
     timers: Timers,
     /// The counter values last reported to the link's status.
@@ -72,33 +61,29 @@ pub(crate) struct ForwardActor {
     bundle_of: (Qos, ClassTag),
     /// The largest payload that the remote accepts, in bytes.
     payload_max: usize,
-    /// Number of messages to fetch from the link's buffer once the connection accepts more bytes.
-    postponed: usize,
-    is_pausing: bool,
+    /// Whether the buffer may have messages for this connection, and when to look there in any case.
+    has_more: bool,
+    fetch_at: Option<Instant>,
     pause: Duration,
-    /// QoS 0 messages written since the connection was last told to track their TCP
-    /// acknowledgement.
-    untracked: usize,
-    /// The number of QoS 0 messages that await TCP's acknowledgement, as last put in the status.
+    /// QoS 0 messages that were written to the socket, but that TCP has not acknowledged yet.
     departing: usize,
+    #[cfg(feature = "mutants")]
+    ever_sent: Vec<Item>,
 }
 
 impl ForwardActor {
-    pub(crate) fn new(parts: ForwarderParts) -> Self {
-        let topic = topics::message(&parts.context.common.local_cluster);
+    pub(crate) fn new(outlet: Outlet, woken: Arc<AtomicBool>) -> Self {
+        let LinkContext { common, link, state, .. } = &*outlet.context;
         let settings = ForwardSettings {
-            max_inflight: parts.context.link.inflight(),
-            retry_interval: parts.context.link.retry_interval.as_duration(),
-            topic: topic.clone(),
-            has_classes: parts.context.link.has_budget(),
+            max_inflight: link.inflight(),
+            retry_interval: link.retry_interval.as_duration(),
         };
         Self {
-            status: parts.context.state.status.clone(),
+            status: state.status.clone(),
             machine: Machine::new(settings, Box::new(rand::random::<u64>), Instant::now()),
-            topic,
+            topic: topics::message(&common.local_cluster),
             wire: Wire::default(),
             waiting: HashMap::new(),
-            sent_before: HashMap::new(),
             next_id: 0,
             timers: Timers::default(),
             shown: ForwardCounters::default(),
@@ -108,163 +93,123 @@ impl ForwardActor {
             bundled: Sent::new(),
             bundle_of: (Qos::AtMostOnce, ClassTag::default()),
             payload_max: 0,
-            postponed: 0,
-            is_pausing: false,
+            has_more: true,
+            fetch_at: None,
             pause: PAUSES.0,
-            untracked: 0,
             departing: 0,
-            parts,
+            #[cfg(feature = "mutants")]
+            ever_sent: Vec::new(),
+            outlet,
+            woken,
         }
-    }
-
-    fn queue(&self) -> usize {
-        self.parts.number.saturating_sub(1) as usize
     }
 
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
         let now = Instant::now();
-        let mut events = std::collections::VecDeque::from([event]);
-        // Loop instead of recursing, because fetching from the buffer produces a further event.
-        while let Some(event) = events.pop_front() {
-            let departing = self.machine.departing() as u64;
-            let commands = self.machine.handle(now, event);
-            if self.machine.state().0 != ConnectionState::Connected {
-                self.status.failed(ReasonWord::ConnectionLost.as_str(), departing);
-            }
-            self.settle(&commands);
-            for command in commands {
-                // Send what was fetched so far, so that this fetch sees how full the socket is.
-                if matches!(command, Command::Fetch { .. }) {
-                    self.flush();
-                }
-                events.extend(self.perform(command, now, ctx));
-            }
+        for command in self.machine.handle(now, event) {
+            self.perform(command, now, ctx);
         }
-        self.flush();
-        if std::mem::replace(&mut self.departing, self.machine.departing()) != self.departing {
-            self.status.departing(self.parts.number, self.departing);
+        if self.machine.room().is_none() {
+            self.lose_departing();
         }
-        let counters = self.machine.counters();
-        self.status.counted(self.parts.number, &counters, &mut self.shown);
+        self.status.counted(self.outlet.number, &self.machine.counters(), &mut self.shown);
         let wanted = self.machine.connections_wanted();
         self.status.connections_wanted.fetch_max(wanted, Ordering::Relaxed);
-        let deadline = self.machine.next_deadline();
-        timer::arm(self, ctx, deadline);
+        self.pump(now, ctx);
     }
 
-    fn perform(
-        &mut self,
-        command: Command,
-        now: Instant,
-        ctx: &mut Context<Self>,
-    ) -> Option<Event> {
+    fn perform(&mut self, command: Command, now: Instant, ctx: &mut Context<Self>) {
+        let LinkContext { common, link, .. } = &*self.outlet.context;
         match command {
             Command::Connect { .. } => {
-                self.forget_answers();
-                let LinkContext { common, link, .. } = &*self.parts.context;
+                self.waiting.clear();
                 let client_id =
-                    forwarder(&link.clientid, &NodeHash::of(&common.node), self.parts.number);
+                    forwarder(&link.clientid, &NodeHash::of(&common.node), self.outlet.number);
                 let login = Login::link_protocol(link, self.status.server(), client_id);
                 client::connect(self, ctx, login, async {});
             }
-            Command::Fetch { count } => return self.fetch(count, now, ctx),
-            // Send with DUP 0 even on a resend: the remote keeps no session between connections, so
-            // the packet is new to it (W-32).
-            Command::Publish { item, carrier_qos, .. } => self.publish(&item, carrier_qos, now),
-            Command::TooLarge { item, payload_max } => self.log_too_large(&item, payload_max),
-            Command::Unacknowledged { item } => {
-                let reason =
-                    Reason::with_detail(ReasonWord::PublishUnacknowledged, &topic_of(&item));
-                self.parts.context.warn(reason);
+            Command::Settle(answers) => self.has_more |= self.outlet.settle(answers, now),
+            Command::Unacknowledged { seq } => {
+                let message = self.outlet.buffer.lock().message(seq);
+                let topic = message.and_then(outlet::decode).map(|it| it.topic);
+                let word = ReasonWord::PublishUnacknowledged;
+                self.outlet.context.warn(Reason::with_detail(word, &topic.unwrap_or_default()));
             }
-            Command::GiveBack(sequences) => {
-                self.sent_before.clear();
-                self.parts.buffer.lock().give_back(self.parts.generation, &sequences);
-            }
-            // Nothing to do: `settle` has already removed these messages from the link's buffer.
-            Command::Settle { .. } => {}
             Command::Close => self.wire.close(),
             Command::Report { state, reason, loud } => self.report(state, reason, loud),
         }
-        None
     }
 
-    /// Fetches messages only while the connection has capacity, since the buffer's limits and
-    /// expiry no longer apply to fetched ones. `now` must be the state machine's time, for correct
-    /// expiry.
-    fn fetch(&mut self, count: usize, now: Instant, ctx: &mut Context<Self>) -> Option<Event> {
-        let ForwarderParts { context, buffer, generation, .. } = &self.parts;
-        let room = match &self.wire.connection {
-            Some(connection) => connection.room(),
-            None if context.link.has_budget() => return Some(Event::Fetched(Vec::new())),
-            None => usize::MAX,
-        };
-        let fetch = || {
-            context.fetch(buffer, (*generation, self.queue()), FetchLimits::of(count, room), now)
-        };
-        let fetched = (room > 0).then(fetch).flatten();
-        let pause = if room > 0 { PAUSES.0 } else { self.pause };
-        self.pause = if room > 0 { PAUSES.0 } else { PAUSES.1.min(pause * 2) };
-        let Some(mut items) = fetched else {
-            self.postponed = count.max(1);
-            if !std::mem::replace(&mut self.is_pausing, true) {
-                ctx.run_later(pause, |actor, ctx| {
-                    actor.is_pausing = false;
-                    actor.fetch_postponed(ctx);
-                });
-            }
-            return None;
-        };
-        if !self.reads_compact {
-            for item in &mut items {
-                item.payload = in_terms(&item.payload).unwrap_or_else(|| item.payload.clone());
-            }
-        }
-        Some(Event::Fetched(items))
-    }
-
-    fn fetch_postponed(&mut self, ctx: &mut Context<Self>) {
-        let count = std::mem::take(&mut self.postponed);
-        if count > 0
-            && let Some(event) = self.fetch(count, Instant::now(), ctx)
+    /// Sends while the window and the socket have room. Fetched messages are no longer subject to the
+    /// buffer's priorities and limits, so none is fetched ahead.
+    fn pump(&mut self, now: Instant, ctx: &mut Context<Self>) {
+        self.has_more |= self.fetch_at.take_if(|at| *at <= now).is_some();
+        while self.has_more
+            && let Some(window) = self.machine.room()
+            && let Some(room) = self.wire.connection.as_ref().map(|it| it.room())
         {
-            self.step(event, ctx);
+            if room == 0 {
+                if self.fetch_at.is_none_or(|at| at > now + PAUSES.1) {
+                    self.fetch_at = Some(now + self.pause);
+                    self.pause = PAUSES.1.min(self.pause * 2);
+                }
+                break;
+            }
+            let limits = FetchLimits { window, ..FetchLimits::of(window.max(FETCHED_MIN), room) };
+            let Fetched { items, retry_at, .. } = self.outlet.fetch(limits, now);
+            (self.pause, self.fetch_at, self.has_more) = (PAUSES.0, retry_at, !items.is_empty());
+            self.send_all(items, now);
         }
+        let fetch_at = self.fetch_at.filter(|_| self.machine.room().is_some());
+        timer::arm(self, ctx, self.machine.next_deadline().into_iter().chain(fetch_at).min());
+    }
+
+    fn send_all(&mut self, items: Vec<Item>, now: Instant) {
+        let (mut answers, mut written) = (Vec::new(), 0);
+        for mut item in items {
+            if !self.reads_compact {
+                item.payload = in_terms(&item.payload).unwrap_or(item.payload);
+            }
+            if item.payload.len() > self.payload_max {
+                let (bytes, most) = (item.payload.len(), self.payload_max);
+                let detail = format!("{bytes} bytes, at most {most}");
+                let reason = Reason::with_detail(ReasonWord::PacketTooLarge, &detail);
+                answers.push((item.seq, Answer::Refused(reason)));
+                continue;
+            }
+            self.publish(&item);
+            if item.qos == Qos::AtMostOnce {
+                answers.push((item.seq, Answer::Written));
+                written += 1;
+            } else {
+                self.machine.sent(now, item.seq);
+                #[cfg(feature = "mutants")]
+                self.ever_sent.push(item);
+            }
+        }
+        self.send();
+        if written > 0 {
+            self.wire.connection.iter().for_each(|connection| connection.track(written));
+            self.departing += written;
+            self.status.departing(self.outlet.number, self.departing);
+        }
+        self.outlet.settle(answers, now);
     }
 
     /// Queues a message for sending. Consecutive ones share a PUBLISH if the remote supports that.
-    fn publish(&mut self, item: &Item, qos: Qos, now: Instant) {
-        let joins = self.reads_bundles && self.bundle_of == (qos, item.class);
+    fn publish(&mut self, item: &Item) {
+        let kind = (item.qos.on_carrier(), item.class);
+        let joins = self.reads_bundles && self.bundle_of == kind;
         if !(joins && self.bundle.add(&item.payload, self.payload_max)) {
             self.send();
-            self.bundle_of = (qos, item.class);
+            self.bundle_of = kind;
             self.bundle.add(&item.payload, self.payload_max);
         }
-        self.untracked += usize::from(qos == Qos::AtMostOnce);
-        if qos != Qos::AtMostOnce {
-            // `sent_before` is empty except after a reconnect, so usually skip the hash lookup.
-            let before = match self.sent_before.is_empty() {
-                true => None,
-                false => self.sent_before.remove(&item.seq),
-            };
-            self.bundled.push((item.seq, before.unwrap_or(now)));
-        }
+        self.bundled.extend((item.qos != Qos::AtMostOnce).then_some(item.seq));
     }
 
-    fn flush(&mut self) {
-        self.send();
-        let count = std::mem::take(&mut self.untracked);
-        self.wire.connection.iter().for_each(|connection| connection.track(count));
-    }
-
-    /// Reports the QoS 0 messages that TCP has acknowledged to the state machine.
-    fn count_departed(&mut self, ctx: &mut Context<Self>) {
-        let count = self.wire.connection.as_ref().map_or(0, |it| it.departed());
-        if count > 0 {
-            self.step(Event::Departed(count), ctx);
-        }
-    }
-
+    /// Sends with DUP 0 even on a resend: the remote keeps no session between connections, so the
+    /// packet is new to it (W-32).
     fn send(&mut self) {
         if self.bundle.count() == 0 {
             return;
@@ -279,51 +224,36 @@ impl ForwardActor {
         self.bundle.clear();
     }
 
-    /// Forgets the lost connection's unacknowledged packets, but keeps their first send times.
-    fn forget_answers(&mut self) {
-        let unanswered = self.waiting.drain().flat_map(|(_, sent)| sent);
-        self.sent_before.extend(unanswered);
+    /// Counts the QoS 0 messages that TCP has acknowledged as successes.
+    fn count_departed(&mut self) {
+        let departed = self.wire.connection.as_ref().map_or(0, |it| it.departed());
+        let success = departed.min(self.departing);
+        self.count_qos0(success, ForwardCounters { success: success as u64, ..Default::default() });
     }
 
-    /// Removes the messages that `commands` mark as finished from the link's buffer, in one call.
-    fn settle(&mut self, commands: &[Command]) {
-        let mut done = Vec::new();
-        for command in commands {
-            let Command::Settle { seq, outcome } = command else { continue };
-            if let Outcome::Refused(code) = outcome
-                && code.is_failure()
-            {
-                let word = match *code {
-                    UNACKNOWLEDGED => ReasonWord::PublishUnacknowledged,
-                    code => ReasonWord::from_ack(code),
-                };
-                self.status.failed(word.as_str(), 1);
-            }
-            if !self.sent_before.is_empty() {
-                self.sent_before.remove(seq);
-            }
-            done.push((*seq, *outcome == Outcome::Refused(EXPIRED)));
-        }
-        if !done.is_empty() {
-            self.parts.buffer.lock().settle(&done);
+    /// Counts the QoS 0 messages that TCP has not acknowledged as failed, because they are never resent.
+    fn lose_departing(&mut self) {
+        let failed = self.departing as u64;
+        self.status.failed(ReasonWord::ConnectionLost.as_str(), failed);
+        self.count_qos0(self.departing, ForwardCounters { failed, ..Default::default() });
+    }
+
+    fn count_qos0(&mut self, count: usize, counters: ForwardCounters) {
+        if count > 0 {
+            self.departing -= count;
+            self.status.counted(self.outlet.number, &counters, &mut ForwardCounters::default());
+            self.status.departing(self.outlet.number, self.departing);
         }
     }
 
-    fn log_too_large(&self, item: &Item, payload_max: usize) {
-        let (event, link) =
-            ("cluster_link_message_too_large", self.parts.context.link.name.as_str());
-        let Some(omitted) = self.parts.context.common.log_limit.admit(event, link, "") else {
-            return;
-        };
-        let (topic, bytes) = (topic_of(item), item.payload.len());
-        tracing::warn!(
-            link,
-            ?topic,
-            bytes,
-            payload_max,
-            omitted,
-            "dropped a message that is larger than the remote accepts: raise the packet limit of the remote's listener"
-        );
+    /// Deliberate bug for mutation tests: a new connection resends messages that were acknowledged.
+    #[cfg(feature = "mutants")]
+    fn send_acknowledged_again(&mut self) {
+        let items = std::mem::take(&mut self.ever_sent);
+        fail::fail_point!("mutant::link-resends", |_| {
+            items.into_iter().for_each(|item| self.publish(&Item { seq: 0, ..item }));
+            self.send();
+        });
     }
 
     fn report(&self, state: ConnectionState, reason: Option<Reason>, loud: bool) {
@@ -331,13 +261,13 @@ impl ForwardActor {
         if state == ConnectionState::Stopped {
             return;
         }
-        let (link, connection) = (self.parts.context.link.name.as_str(), self.parts.number);
+        let (link, connection) = (self.outlet.context.link.name.as_str(), self.outlet.number);
         let why = reason.as_ref().map(ToString::to_string);
         let event = "cluster_link_forwarding_client_disconnected";
         let word = reason.as_ref().map_or("", |reason| reason.word.as_str());
         if state == ConnectionState::Disconnected
             && loud
-            && self.parts.context.common.log_limit.admit(event, link, word).is_some()
+            && self.outlet.context.common.log_limit.admit(event, link, word).is_some()
         {
             tracing::info!(
                 link,
@@ -354,15 +284,9 @@ impl ForwardActor {
 
     fn show(&self, state: ConnectionState, reason: Option<Reason>) {
         let inflight = self.machine.inflight();
-        let ForwarderParts { context, number, .. } = &self.parts;
+        let Outlet { context, number, .. } = &self.outlet;
         context.unless_retired(|| self.status.connection(*number, state, reason, inflight));
     }
-}
-
-fn topic_of(item: &Item) -> Arc<str> {
-    let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
-    let record = MessageRecord::decode(item.payload.clone(), limits);
-    record.map(|record| record.message.topic).unwrap_or_default()
 }
 
 impl Actor for ForwardActor {
@@ -371,15 +295,11 @@ impl Actor for ForwardActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(Duration::from_secs(1), |actor, ctx| {
             client::check(actor, ctx);
-            actor.count_departed(ctx);
+            actor.count_departed();
             let (state, reason) = actor.machine.state();
             actor.show(state, reason.cloned());
         });
-        if self.parts.paused {
-            self.step(Event::Pause, ctx);
-        }
         self.step(Event::Tick, ctx);
-        self.step(Event::Available, ctx);
     }
 }
 
@@ -399,22 +319,19 @@ impl Connected for ForwardActor {
     }
 
     fn on_open(&mut self, OpenInfo { remote, offers, .. }: OpenInfo, ctx: &mut Context<Self>) {
-        let (receive_maximum, maximum_packet_size) =
-            (remote.receive_maximum, remote.maximum_packet_size);
         (self.reads_compact, self.reads_bundles) = (offers.reads_compact, offers.reads_bundles);
-        let packet_max = maximum_packet_size.map_or(usize::MAX, |size| size as usize);
+        let packet_max = remote.maximum_packet_size.map_or(usize::MAX, |size| size as usize);
         self.payload_max = payload_max(packet_max, &self.topic);
         self.status.reads_compact.store(self.reads_compact, Ordering::Relaxed);
-        if !self.reads_compact {
-            self.machine.rewrite(in_terms);
-        }
-        self.parts.buffer.lock().resumed();
-        self.step(Event::Connected { receive_maximum, maximum_packet_size }, ctx);
+        #[cfg(feature = "mutants")]
+        self.send_acknowledged_again();
+        self.outlet.buffer.lock().resumed();
+        self.has_more = true;
+        self.step(Event::Connected { receive_maximum: remote.receive_maximum }, ctx);
     }
 
     fn on_lost(&mut self, reason: Reason, ctx: &mut Context<Self>) {
-        self.count_departed(ctx);
-        self.forget_answers();
+        self.count_departed();
         self.step(Event::Lost(reason), ctx);
     }
 
@@ -423,32 +340,20 @@ impl Connected for ForwardActor {
     }
 
     fn on_packets(&mut self, packets: Vec<Packet>, ctx: &mut Context<Self>) {
-        self.count_departed(ctx);
-        let now = Instant::now();
-        // On a link with classes or a cap, send more after a PINGRESP: earlier bytes were read.
-        let has_room = self.parts.context.link.has_budget()
-            && packets.iter().any(|it| matches!(it, Packet::Pong));
-        let (mut acks, mut latencies) = (Vec::new(), Vec::new());
+        self.count_departed();
+        let mut acks = Vec::new();
         for packet in packets {
             let Packet::PubAck { id, code, codes } = packet else { continue };
             let Some(sent) = self.waiting.remove(&id) else { continue };
-            let codes = codes.and_then(|codes| read_codes(&codes, sent.len()));
-            for (place, (seq, at)) in sent.into_iter().enumerate() {
-                let code = codes.as_ref().and_then(|codes| codes.get(place)).unwrap_or(&code);
-                acks.push((seq, *code));
-                if !code.is_failure() {
-                    latencies.push(now.saturating_duration_since(at));
-                }
-            }
+            let codes = codes.and_then(|codes| read_codes(&codes, sent.len())).unwrap_or_default();
+            acks.extend(sent.into_iter().zip(codes.into_iter().chain(std::iter::repeat(code))));
         }
-        if !acks.is_empty() {
-            self.status.latencies(&latencies);
-            self.status.answered(acks.iter().map(|(_, code)| *code));
-            self.step(Event::Acks(acks), ctx);
+        if acks.is_empty() {
+            // A PINGRESP shows that earlier bytes were read, which may make room.
+            return self.pump(Instant::now(), ctx);
         }
-        if has_room {
-            self.fetch_postponed(ctx);
-        }
+        self.status.answered(acks.iter().map(|(_, code)| *code));
+        self.step(Event::Acks(acks), ctx);
     }
 }
 
@@ -456,25 +361,9 @@ impl Handler<Wake> for ForwardActor {
     type Result = ();
 
     fn handle(&mut self, _: Wake, ctx: &mut Context<Self>) {
-        self.parts.woken.store(false, Ordering::Release);
-        self.step(Event::Available, ctx);
-    }
-}
-
-/// Pauses sending (true), so that messages are only buffered, or resumes it (false).
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct SetPaused(pub(crate) bool);
-
-impl Handler<SetPaused> for ForwardActor {
-    type Result = ();
-
-    fn handle(&mut self, SetPaused(paused): SetPaused, ctx: &mut Context<Self>) {
-        self.parts.paused = paused;
-        if !paused {
-            self.parts.buffer.lock().resumed();
-        }
-        self.step(if paused { Event::Pause } else { Event::Resume }, ctx);
+        self.woken.store(false, Ordering::Release);
+        self.has_more = true;
+        self.pump(Instant::now(), ctx);
     }
 }
 
@@ -487,7 +376,7 @@ impl Handler<StopForwarding> for ForwardActor {
     type Result = ();
 
     fn handle(&mut self, _: StopForwarding, ctx: &mut Context<Self>) {
-        self.count_departed(ctx);
+        self.count_departed();
         self.step(Event::Stop, ctx);
         self.wire.close();
         ctx.stop();

@@ -14,6 +14,7 @@ use crate::log_limit::LogLimit;
 use crate::ports::Leader;
 use crate::reconciler::{Doubted, Reconciler};
 use crate::registry::{LinkEntry, LinkState, Registry};
+use crate::stuck;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// Maximum number of links that one round of health checks tells to repeat their handshake. The
@@ -41,7 +42,11 @@ pub(crate) async fn run(
 /// Updates the link's warnings: a backlog, or only one address configured for a multi-node remote.
 fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
     let LinkEntry { config, paused, .. } = state.entry.read().clone();
-    let backlog = backlog(state, paused, config.mqtt.is_some());
+    let blocked = state.blocked();
+    let mut backlog = backlog(state, paused, config.mqtt.is_some(), blocked.messages);
+    let refusal = blocked.refusal.filter(|_| state.status.can_send());
+    backlog.stalled = refusal.as_ref().map(stuck::stalled).or(backlog.stalled);
+    backlog.stuck = blocked.warning;
     let nodes = *state.status.server().nodes.lock();
     let is_single =
         config.enable && config.server.addresses().len() == 1 && !nodes.has_alternatives;
@@ -51,17 +56,28 @@ fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
     let single = is_single.then(count).filter(|count| *count > 1).map(|count| {
         Reason::of_this_node(ReasonWord::SingleAddress, &format!("the remote has {count} nodes"))
     });
-    let found: Vec<_> = backlog.not_shrinking.iter().chain(&single).cloned().collect();
+    let found: Vec<_> = [&backlog.not_shrinking, &backlog.stuck, &refusal, &single]
+        .into_iter()
+        .flatten()
+        .cloned()
+        .collect();
     let known = std::mem::replace(&mut state.warnings.lock().of_checkup, found);
     let is_new = |reason: &&Reason| known.iter().all(|known| known.word != reason.word);
-    backlog.not_shrinking.iter().filter(is_new).for_each(|it| log_limit.warn(&config.name, it));
+    backlog
+        .not_shrinking
+        .iter()
+        .chain(&backlog.stuck)
+        .filter(is_new)
+        .for_each(|it| log_limit.warn(&config.name, it));
     // Report no backlog for a paused link, because it queues messages on purpose.
     state.status.backlog(if paused { BacklogFinding::default() } else { backlog });
 }
 
-fn backlog(state: &LinkState, is_paused: bool, is_relayed: bool) -> BacklogFinding {
+fn backlog(state: &LinkState, is_paused: bool, is_relayed: bool, stuck: u64) -> BacklogFinding {
     let (stats, (is_up, done)) = (state.buffer_stats().unwrap_or_default(), state.status.sending());
-    let age_ms = stats.oldest_at_ms.map_or(0, |at| spanmq_clock::wall_ms().saturating_sub(at));
+    // Stuck messages have their own warning, and say nothing about the line.
+    let oldest_at_ms = stats.oldest_at_ms.filter(|_| !is_up || stats.messages > 2 * stuck);
+    let age_ms = oldest_at_ms.map_or(0, |at| spanmq_clock::wall_ms().saturating_sub(at));
     let sample = BacklogSample {
         sending: match (is_paused, is_up) {
             (true, _) => Sending::Paused,

@@ -2,7 +2,7 @@
 //!
 //! Executes the decisions of `linking/protocol`. Each link has a replication actor and `pool_size`
 //! forwarders (`reconciler`). An MQTT link has one actor instead (`mqtt_link`), and an HTTP or
-//! Kafka link only a pool (`sink`). Inbound messages are handled on the thread that read them
+//! Kafka link only a pool (`sink`). All send through an `outlet`. Inbound messages are handled on the thread that read them
 //! (`inbound`), and inbound routes by one task per connection (`upstream`). One thread appends to
 //! all buffers (`store`). The Raft leader expires silent remote actors (`expiry`). The actors are
 //! spread over the cores (`threads`).
@@ -32,6 +32,7 @@ mod mqtt_handle;
 mod mqtt_link;
 mod nodes;
 mod order;
+mod outlet;
 pub mod ports;
 mod probe;
 mod rates;
@@ -44,6 +45,7 @@ mod sink;
 mod status;
 mod status_warnings;
 mod store;
+mod stuck;
 mod subacks;
 mod threads;
 mod timed_state;
@@ -66,6 +68,7 @@ pub use retained::digest_entries;
 pub use status::{LatencyView, Status, StatusView};
 pub use status_warnings::Warning;
 pub use store::{Batch, Outbound};
+pub use stuck::StuckMessages;
 pub use timed_state::TimedState;
 
 use std::path::PathBuf;

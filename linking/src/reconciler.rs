@@ -6,8 +6,8 @@ mod subscriber;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use actix::ResponseFuture;
 use actix::{Actor, Addr, ArbiterHandle, AsyncContext, Context, Handler, Message, Recipient};
@@ -20,7 +20,8 @@ use crate::buffer::LinkBuffer;
 use crate::cap::CapKeeper;
 use crate::certs;
 use crate::context::{Common, LinkContext};
-use crate::forwarder::{ForwardActor, ForwarderParts, SetPaused, StopForwarding};
+use crate::forwarder::{ForwardActor, StopForwarding};
+use crate::outlet::{self, Outlet};
 use crate::probe::{ProbeReport, probe};
 use crate::registry::{LinkEntry, LinkState, Wake, Waker};
 use crate::replicator::{Doubt, RemoteSpoke};
@@ -50,26 +51,23 @@ struct Running {
 /// A handle to the actor of one of a link's sending connections.
 struct Pooled {
     context: Arc<LinkContext>,
-    pause: Recipient<SetPaused>,
     stop: Recipient<StopForwarding>,
 }
 
 impl Pooled {
     fn start<A>(
         thread: &ArbiterHandle,
-        parts: ForwarderParts,
-        new: impl FnOnce(ForwarderParts) -> A + Send + 'static,
+        outlet: Outlet,
+        new: impl FnOnce(Outlet, Arc<AtomicBool>) -> A + Send + 'static,
     ) -> (Self, Waker)
     where
-        A: Actor<Context = Context<A>>
-            + Handler<SetPaused>
-            + Handler<StopForwarding>
-            + Handler<Wake>,
+        A: Actor<Context = Context<A>> + Handler<StopForwarding> + Handler<Wake>,
     {
-        let (context, woken) = (parts.context.clone(), parts.woken.clone());
-        let actor = A::start_in_arbiter(thread, |_| new(parts));
-        let (pause, stop) = (actor.clone().recipient(), actor.clone().recipient());
-        (Self { context, pause, stop }, Waker { woken, actor: actor.recipient() })
+        let (context, woken) = (outlet.context.clone(), Arc::<AtomicBool>::default());
+        let flag = woken.clone();
+        let actor = A::start_in_arbiter(thread, |_| new(outlet, flag));
+        let stop = actor.clone().recipient();
+        (Self { context, stop }, Waker { woken, actor: actor.recipient() })
     }
 
     fn stop(&self) {
@@ -173,18 +171,20 @@ impl Reconciler {
             state.status.forget_server();
         }
         if let Some(buffer) = state.buffer.read().as_ref() {
-            buffer.lock().configure(new.config.buffer.clone());
+            let mut buffer = buffer.lock();
+            buffer.configure(new.config.buffer.clone());
+            if old.paused && !new.paused {
+                buffer.resumed();
+            }
+            buffer.engine.retry_now(Instant::now());
         }
+        state.wake();
         // Fence the old actor first, because that of an MQTT link would compete with a new pool.
         if let Some(running) = self.running.get(name).filter(|_| restarts.replication) {
             running.subscriber.retire();
         }
         if restarts.pool {
             self.restart_pool(state, name);
-        } else if old.paused != new.paused
-            && let Some(running) = self.running.get(name)
-        {
-            running.pool.iter().for_each(|actor| actor.pause.do_send(SetPaused(new.paused)));
         }
         let sends_differently = new.config.mqtt.is_some() && restarts.pool;
         if restarts.replication || sends_differently {
@@ -217,33 +217,46 @@ impl Reconciler {
         if running.config.mqtt.is_some() {
             return;
         }
+        state.wakers.write().clear();
+        self.fill_pool(state, name);
+    }
+
+    /// Starts the sending connections that a link lacks. Those that it has keep running.
+    fn fill_pool(&mut self, state: &Arc<LinkState>, name: &str) {
+        let Some(running) = self.running.get_mut(name) else { return };
         let Some(buffer) = state.buffer.read().clone() else { return };
-        let size = pool_size(state, &running.config);
-        let generation = buffer.lock().rewind(size as usize);
+        let (size, context) = (
+            pool_size(state, &running.config),
+            LinkContext::new(&self.common, &running.config, state),
+        );
+        let generation = match running.pool.is_empty() {
+            true => buffer.lock().rewind(size as usize, outlet::sending(&context)),
+            false => buffer.lock().grow(size as usize),
+        };
         state.status.forget_connections_above(size);
-        let context = LinkContext::new(&self.common, &running.config, state);
-        let paused = running.entry.paused;
         // Connections that share a budget share a thread, so that only one spends it at a time.
         let stride = usize::from(!context.link.has_budget());
-        let start = |number: u32| {
+        let numbers = running.pool.len() as u32 + 1..=size;
+        for number in numbers.clone() {
             // Reset the status, which may still show an earlier connection with this number.
             let word = Some(ReasonWord::Starting.into());
             state.status.connection(number, ConnectionState::Connecting, word, 0);
+        }
+        // Hold the lock, so that a message which is appended meanwhile wakes its connection.
+        let mut wakers = state.wakers.write();
+        for number in numbers {
             let thread = self.threads.of(name, (number as usize - 1) * stride);
-            let parts = ForwarderParts {
-                context: context.clone(),
-                number,
-                buffer: buffer.clone(),
-                generation,
-                woken: Arc::default(),
-                paused,
+            let outlet =
+                Outlet { context: context.clone(), buffer: buffer.clone(), generation, number };
+            let (actor, waker) = match context.link.sink.clone() {
+                Some(sink) => {
+                    Pooled::start(&thread, outlet, |it, woken| SinkActor::new(it, woken, sink))
+                }
+                None => Pooled::start(&thread, outlet, ForwardActor::new),
             };
-            match context.link.sink.clone() {
-                Some(sink) => Pooled::start(&thread, parts, |parts| SinkActor::new(parts, sink)),
-                None => Pooled::start(&thread, parts, ForwardActor::new),
-            }
-        };
-        (running.pool, *state.wakers.write()) = (1..=size).map(start).unzip();
+            running.pool.push(actor);
+            wakers.push(waker);
+        }
     }
 
     fn stop(&mut self, name: &str, word: ReasonWord) {
@@ -266,11 +279,11 @@ impl Reconciler {
                 continue;
             };
             let (now, wanted) = (running.pool.len(), pool_size(&state, &running.config));
-            // Add connections only if their number grows by more than 50 %, because all of them are
-            // then restarted, which resends in-flight messages.
+            // Add connections only if their number grows by more than 50 %, because sending
+            // then stops for a round trip.
             if now > 0 && now * 3 / 2 < wanted as usize {
                 tracing::info!(link = %name, connections = wanted, "increasing the number of connections of a link");
-                self.restart_pool(&state, &name);
+                self.fill_pool(&state, &name);
             }
         }
     }

@@ -68,6 +68,7 @@ pub(crate) struct LinkState {
     /// Cached buffer statistics, used while the buffer is locked.
     stats: Mutex<BufferStats>,
     class_metrics: Mutex<Vec<ClassMetrics>>,
+    pub(crate) blocked: Mutex<crate::stuck::Blocked>,
     pub(crate) wakers: RwLock<Vec<Waker>>,
     pub(crate) seen: Mutex<DedupWindow>,
     /// The revision of the link's configuration that its tasks on this node have applied.
@@ -108,6 +109,7 @@ impl LinkState {
             warnings: Arc::default(),
             doubts: Mutex::default(),
             class_metrics: Mutex::default(),
+            blocked: Mutex::default(),
             volume: Mutex::default(),
             rate_demand: Mutex::default(),
             hub_demand: RwLock::default(),

@@ -1,5 +1,5 @@
-//! One connection of a link to HTTP or Kafka: takes a batch from the buffer, sends it, and settles it as
-//! [`Delivery`] decides.
+//! One connection of a link to HTTP or Kafka: takes a batch from the buffer, sends it, and reports the
+//! answers. The first connection also checks the receiver while there is nothing to send.
 
 mod http;
 mod kafka;
@@ -8,35 +8,37 @@ mod sender;
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, WrapFuture as _};
 use spanmq_link_protocol::config::{LinkConfig, Sink};
-use spanmq_link_protocol::forward::{ConnectionState, ForwardCounters, Item};
+use spanmq_link_protocol::forward::{ConnectionState, Item};
 use spanmq_link_protocol::message::{LastTexts, MessageRecord, Qos, Sender as Publisher};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
-use spanmq_link_protocol::sink::{Decision, Delivery, DeliveryResult, Event, Refusal};
+use spanmq_link_protocol::send::{Answer, Backoff};
+use spanmq_link_protocol::sink::{Event, Verdict, classify};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_queue::Outcome;
 use tokio::sync::Notify;
 
-use crate::buffer::FetchLimits;
+use crate::buffer::{FetchLimits, Fetched};
 use crate::client::Login;
-use crate::forwarder::{ForwarderParts, SetPaused, StopForwarding};
+use crate::forwarder::StopForwarding;
+use crate::outlet::{self, Outlet};
 use crate::probe::{LIMIT, ProbeReport};
 use crate::registry::Wake;
 use sender::Sender;
 
-/// The pause while the cap or the replay rate holds messages back.
-const PACED_PAUSE: Duration = Duration::from_millis(10);
 /// Minimum interval from the start of a small batch to the next batch. It lets messages accumulate,
 /// since a batch costs both sides far more than one more message.
 const GATHER: Duration = Duration::from_millis(10);
 const SMALL_BATCH_BYTES: usize = 128 * 1024;
 /// Minimum interval between health checks of a working receiver.
 const CHECK_PERIOD_MIN: Duration = Duration::from_secs(1);
+/// The interval between health checks doubles up to this while the link has nothing to send.
+const CHECK_PERIOD_MAX: Duration = Duration::from_secs(3_600);
 
 /// Tests a sink's configuration without sending a message.
 pub(crate) async fn probe(link: Arc<LinkConfig>, sink: Arc<Sink>) -> ProbeReport {
@@ -45,20 +47,22 @@ pub(crate) async fn probe(link: Arc<LinkConfig>, sink: Arc<Sink>) -> ProbeReport
 }
 
 pub(crate) struct SinkActor {
-    parts: ForwarderParts,
+    outlet: Outlet,
+    /// Set while a wake-up message is pending, so that at most one is queued.
+    woken: Arc<AtomicBool>,
     sink: Arc<Sink>,
     /// Notified when the buffer has new messages or the link is resumed.
     wakeup: Rc<Notify>,
 }
 
 impl SinkActor {
-    pub(crate) fn new(parts: ForwarderParts, sink: Arc<Sink>) -> Self {
-        Self { parts, sink, wakeup: Rc::default() }
+    pub(crate) fn new(outlet: Outlet, woken: Arc<AtomicBool>, sink: Arc<Sink>) -> Self {
+        Self { outlet, woken, sink, wakeup: Rc::default() }
     }
 
     /// Reports route replication as online, because a sink has none that could fail.
     fn show_no_replication(&self) {
-        let (context, mut none) = (&self.parts.context, ReplicationCounters::default());
+        let (context, mut none) = (&self.outlet.context, ReplicationCounters::default());
         context.state.status.replication(
             &context.common.node,
             Phase::Online,
@@ -77,14 +81,11 @@ impl Actor for SinkActor {
         // Report the replication status again after a delay, because after a change of the link's
         // `protocol` the old protocol's actors may still overwrite it.
         ctx.run_later(CHECK_PERIOD_MIN, |actor, _| actor.show_no_replication());
-        let sender = Sender::new(self.parts.context.login(), &self.sink);
         let connection = Connection {
-            parts: self.parts.clone(),
+            sender: Sender::new(self.outlet.context.login(), &self.sink),
+            outlet: self.outlet.clone(),
             sink: self.sink.clone(),
-            delivery: Delivery::new(sender.batch_max()),
-            sender,
-            state: (ConnectionState::Connecting, Some(ReasonWord::Starting.into())),
-            check_at: Instant::now(),
+            check: Check { at: Instant::now(), period: Duration::ZERO, done: None, failures: None },
         };
         ctx.spawn(connection.run(self.wakeup.clone()).into_actor(self));
     }
@@ -94,19 +95,8 @@ impl Handler<Wake> for SinkActor {
     type Result = ();
 
     fn handle(&mut self, _: Wake, _: &mut Context<Self>) {
-        self.parts.woken.store(false, Ordering::Release);
+        self.woken.store(false, Ordering::Release);
         self.wakeup.notify_one();
-    }
-}
-
-impl Handler<SetPaused> for SinkActor {
-    type Result = ();
-
-    fn handle(&mut self, SetPaused(paused): SetPaused, _: &mut Context<Self>) {
-        if !paused {
-            self.parts.buffer.lock().resumed();
-            self.wakeup.notify_one();
-        }
     }
 }
 
@@ -119,33 +109,42 @@ impl Handler<StopForwarding> for SinkActor {
 }
 
 struct Connection {
-    parts: ForwarderParts,
+    outlet: Outlet,
     sink: Arc<Sink>,
     sender: Sender,
-    delivery: Delivery,
-    state: (ConnectionState, Option<Reason>),
-    /// When the next health check of the receiver is due. A successful send postpones it.
-    check_at: Instant,
+    check: Check,
+}
+
+/// The schedule of the receiver's health checks.
+struct Check {
+    at: Instant,
+    period: Duration,
+    /// The number of messages that the link had finished at the last check.
+    done: Option<u64>,
+    failures: Option<Backoff>,
 }
 
 impl Connection {
     async fn run(mut self, wakeup: Rc<Notify>) {
-        self.check().await;
         loop {
-            match self.fetch() {
-                None => tokio::time::sleep(PACED_PAUSE).await,
-                Some(items) if !items.is_empty() => {
-                    let (began, is_small) = (tokio::time::Instant::now(), self.is_small(&items));
-                    self.send(items).await;
-                    match is_small {
-                        true => tokio::time::sleep_until(began + GATHER).await,
-                        false => tokio::task::yield_now().await,
-                    }
-                }
-                Some(_) if self.check_at <= Instant::now() => self.check().await,
-                Some(_) => {
-                    drop(tokio::time::timeout_at(self.check_at.into(), wakeup.notified()).await)
-                }
+            if self.outlet.number == 1 && self.check.at <= Instant::now() {
+                self.check().await;
+            }
+            let began = Instant::now();
+            let meter = &self.outlet.context.state.status.server().meter;
+            let bytes = meter.rate_left(began).min(self.sender.bytes_max());
+            let Fetched { items, retry_at, .. } =
+                self.outlet.fetch(FetchLimits::of(usize::MAX, bytes), began);
+            if items.is_empty() {
+                let check_at = (self.outlet.number == 1).then_some(self.check.at);
+                outlet::wait(&wakeup, retry_at.into_iter().chain(check_at).min()).await;
+                continue;
+            }
+            let is_small = self.is_small(&items);
+            self.send(items).await;
+            match is_small {
+                true => tokio::time::sleep_until((began + GATHER).into()).await,
+                false => tokio::task::yield_now().await,
             }
         }
     }
@@ -153,117 +152,114 @@ impl Connection {
     /// Whether the batch is below both the count limit and the size threshold for small batches.
     fn is_small(&self, items: &[Item]) -> bool {
         let bytes: usize = items.iter().map(|item| item.payload.len()).sum();
-        items.len() < self.delivery.batch()
-            && bytes < SMALL_BATCH_BYTES.min(self.sender.bytes_max() / 8)
+        bytes < SMALL_BATCH_BYTES.min(self.sender.bytes_max() / 8)
+            && items.len() < self.outlet.buffer.lock().engine.batch(self.outlet.connection())
     }
 
+    /// Checks the receiver, unless the link's messages have shown its state since the last check.
     async fn check(&mut self) {
-        match self.sender.check().await {
-            Ok(()) => self.is_up(),
-            Err(reason) => {
-                self.check_at = Instant::now() + self.delivery.failed(None, rand::random());
-                self.is_down(reason);
+        let context = self.outlet.context.clone();
+        let period = context.link.resource_opts.health_check_interval.as_duration();
+        let (period, done) = (period.max(CHECK_PERIOD_MIN), context.state.status.sending().1);
+        let has_sent = self.check.done.replace(done).is_some_and(|before| before != done);
+        if has_sent || self.outlet.buffer.lock().engine.trouble().is_some() {
+            (self.check.period, self.check.failures) = (Duration::ZERO, None);
+            return self.check.at = Instant::now() + period;
+        }
+        let (result, now) = (self.sender.check().await, Instant::now());
+        self.check.at = match &result {
+            Ok(()) => {
+                self.check.failures = None;
+                self.check.period = (self.check.period * 2).min(CHECK_PERIOD_MAX).max(period);
+                now + self.check.period
             }
+            Err(reason) => {
+                self.check.period = Duration::ZERO;
+                let failures = self.check.failures.get_or_insert(Backoff::new(now));
+                failures.next_attempt(now, reason.word, rand::random())
+            }
+        };
+        self.show(result.err());
+    }
+
+    /// Shows whether the receiver works. A receiver that refuses messages one by one counts as
+    /// connected, and the link's health check reports it as stalled.
+    fn show(&self, failed_check: Option<Reason>) {
+        use ReasonWord as W;
+        let (context, mut buffer) = (&self.outlet.context, self.outlet.buffer.lock());
+        let is_refusal = |it: &Reason| {
+            matches!(it.word, W::MessageRefused | W::MessageUnsendable | W::KafkaRecordTooLarge)
+        };
+        let trouble = buffer.engine.trouble().map(|(_, it)| it).filter(|it| !is_refusal(it));
+        let reason = trouble.cloned().or(failed_check);
+        let state = if reason.is_some() {
+            ConnectionState::Disconnected
+        } else {
+            ConnectionState::Connected
+        };
+        let show = || context.state.status.all_connections(state, reason.as_ref());
+        match (context.unless_retired(show), &reason) {
+            (Some(true), None) => buffer.resumed(),
+            (Some(_), Some(reason)) => context.log(reason),
+            _ => {}
         }
     }
 
-    fn is_up(&mut self) {
-        let period = self.parts.context.link.resource_opts.health_check_interval.as_duration();
-        self.check_at = Instant::now() + period.max(CHECK_PERIOD_MIN);
-        if self.state.0 != ConnectionState::Connected {
-            self.parts.buffer.lock().resumed();
-        }
-        self.state = (ConnectionState::Connected, None);
-        self.show(0);
-    }
-
-    fn is_down(&mut self, reason: Reason) {
-        self.parts.context.log(&reason);
-        self.state = (ConnectionState::Disconnected, Some(reason));
-        self.show(0);
-    }
-
-    fn show(&self, inflight: usize) {
-        let (state, reason) = self.state.clone();
-        let ForwarderParts { context, number, .. } = &self.parts;
-        let status = &context.state.status;
-        context.unless_retired(|| status.connection(*number, state, reason, inflight));
-    }
-
-    /// Fetches the next batch. `None` means that messages are queued but throttled.
-    fn fetch(&self) -> Option<Vec<Item>> {
-        let (ForwarderParts { context, buffer, generation, number, .. }, now) =
-            (&self.parts, Instant::now());
-        if context.state.entry.read().paused {
-            return Some(Vec::new());
-        }
-        let bytes = context.state.status.server().meter.rate_left(now).min(self.sender.bytes_max());
-        let fetch_limits = FetchLimits::of(self.delivery.batch(), bytes);
-        context.fetch(buffer, (*generation, *number as usize - 1), fetch_limits, now)
-    }
-
-    /// Decodes the items. Removes expired and undecodable ones from the buffer, and returns the
-    /// rest with their records.
-    fn unpack(&self, items: Vec<Item>, now: Instant) -> (Vec<Item>, Vec<MessageRecord>) {
+    /// Decodes the items. Drops those that cannot be decoded, and returns the rest with their records.
+    fn unpack(&self, items: Vec<Item>) -> (Vec<Item>, Vec<MessageRecord>) {
         let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
-        let (mut last, mut gone) = (LastTexts::default(), Vec::new());
+        let (mut last, mut dropped) = (LastTexts::default(), Vec::new());
         let unpacked = items.into_iter().filter_map(|item| {
             let record = MessageRecord::decode_after(&mut last, item.payload.clone(), limits).ok();
-            let record = record.filter(|_| item.expires_at.is_none_or(|at| now < at));
-            gone.extend(record.is_none().then_some((item.seq, true)));
+            let unreadable = || (item.seq, Answer::Dropped(ReasonWord::MessageUnsendable.into()));
+            dropped.extend(record.is_none().then(unreadable));
             Some((item, record?.message))
         });
         let unpacked = unpacked.unzip();
-        if !gone.is_empty() {
-            self.parts.buffer.lock().settle(&gone);
-        }
+        self.outlet.settle(dropped, Instant::now());
         unpacked
     }
 
     async fn send(&mut self, items: Vec<Item>) {
-        let (context, began) = (self.parts.context.clone(), Instant::now());
-        let (items, records) = self.unpack(items, began);
+        let (context, (items, records)) = (self.outlet.context.clone(), self.unpack(items));
         if items.is_empty() {
             return;
         }
-        self.show(items.len());
+        context.state.status.inflight(self.outlet.number, items.len());
         let events: Vec<_> =
             records.iter().map(|record| Event { record, node: &context.common.node }).collect();
         let (verdicts, bytes) = self.sender.send(&events).await;
-        let Decision { mut results, mut failure } =
-            self.delivery.answered(verdicts, rand::random());
-        if !self.publish_dead_letters(&events, &results).await {
-            results
-                .iter_mut()
-                .filter(|result| **result != DeliveryResult::Delivered)
-                .for_each(|result| *result = DeliveryResult::Again);
+        let has_dead_letters = self.sink.dead_letter_topic.is_some();
+        let mut answers = classify(&verdicts, outlet::protocol(&context.link), has_dead_letters);
+        if !self.publish_dead_letters(&events, &verdicts, &answers).await {
             let reason =
                 Reason::with_detail(ReasonWord::NoQuorum, "a dead letter cannot be published");
-            failure =
-                failure.or_else(|| Some((reason, self.delivery.failed(None, rand::random()))));
+            let dropped = answers.iter_mut().filter(|it| matches!(it, Answer::Dropped(_)));
+            dropped.for_each(|answer| *answer = Answer::Unavailable(reason.clone(), None));
         }
-        self.count_for_classes(&items[..results.len()], bytes);
-        self.settle(&items, &events, &results, began.elapsed());
-        match failure {
-            // No request was sent, so update the status without marking the receiver as healthy.
-            None if bytes == 0 => self.show(0),
-            None => self.is_up(),
-            Some((reason, pause)) => {
-                self.check_at = Instant::now();
-                self.is_down(reason);
-                tokio::time::sleep(pause).await;
-            }
+        self.count_for_classes(&items[..answers.len()], bytes);
+        let was_seen = bytes > 0 || answers.iter().any(|it| !matches!(it, Answer::Dropped(_)));
+        let answers = answers.into_iter().chain(std::iter::repeat(Answer::Unsent));
+        self.outlet.settle(items.iter().map(|it| it.seq).zip(answers).collect(), Instant::now());
+        context.state.status.inflight(self.outlet.number, 0);
+        if was_seen {
+            self.show(None);
         }
     }
 
     /// Publishes dead letters for abandoned messages. Returns false if the cluster cannot accept
     /// them now.
-    async fn publish_dead_letters(&self, events: &[Event<'_>], results: &[DeliveryResult]) -> bool {
-        let (context, Some(topic)) = (&self.parts.context, &self.sink.dead_letter_topic) else {
+    async fn publish_dead_letters(
+        &self,
+        events: &[Event<'_>],
+        verdicts: &[Verdict],
+        answers: &[Answer],
+    ) -> bool {
+        let (context, Some(topic)) = (&self.outlet.context, &self.sink.dead_letter_topic) else {
             return true;
         };
-        let letter = |(event, result): (&Event<'_>, &DeliveryResult)| {
-            let DeliveryResult::GivenUp(refusal) = result else { return None };
+        let letter = |((event, verdict), answer): ((&Event<'_>, &Verdict), &Answer)| {
+            let refusal = verdict.refusal().filter(|_| matches!(answer, Answer::Dropped(_)))?;
             Some(MessageRecord {
                 id: rand::random(),
                 qos: Qos::AtLeastOnce,
@@ -277,7 +273,7 @@ impl Connection {
                 properties: Default::default(),
             })
         };
-        let letters: Vec<_> = events.iter().zip(results).filter_map(letter).collect();
+        let letters: Vec<_> = events.iter().zip(verdicts).zip(answers).filter_map(letter).collect();
         let mut outcomes =
             if letters.is_empty() { Vec::new() } else { context.publish(letters).await };
         outcomes.retain(|outcome| matches!(outcome, Outcome::Refused(_)));
@@ -290,7 +286,7 @@ impl Connection {
     /// Attributes a batch's sent bytes to its traffic classes, in proportion to their message
     /// sizes.
     fn count_for_classes(&self, items: &[Item], bytes: usize) {
-        let (context, size) = (&self.parts.context, |all: &[Item]| {
+        let (context, size) = (&self.outlet.context, |all: &[Item]| {
             all.iter().map(|it| it.payload.len() as u64).sum::<u64>()
         });
         let classes = &context.link.buffer.classes;
@@ -302,47 +298,5 @@ impl Connection {
             let share = bytes as u64 * size(run) / size(items);
             context.state.status.server().meter.count_for(name.into(), share, share);
         }
-    }
-
-    /// Removes finished messages from the buffer and requeues the rest. Trailing items that have no
-    /// result were not attempted.
-    fn settle(
-        &self,
-        items: &[Item],
-        events: &[Event<'_>],
-        results: &[DeliveryResult],
-        took: Duration,
-    ) {
-        let ForwarderParts { context, buffer, generation, number, .. } = &self.parts;
-        let (status, mut counted) = (&context.state.status, ForwardCounters::default());
-        let (mut done, mut again) = (Vec::with_capacity(items.len()), Vec::new());
-        for ((item, event), result) in items.iter().zip(events).zip(results) {
-            match result {
-                DeliveryResult::Again => {
-                    again.push(item.seq);
-                    continue;
-                }
-                DeliveryResult::Delivered => {
-                    counted.success += 1;
-                    counted.bytes += item.payload.len() as u64;
-                }
-                DeliveryResult::GivenUp(Refusal { reason, .. }) => {
-                    counted.failed += 1;
-                    status.failed(reason.word.as_str(), 1);
-                    let (id, detail) = (event.id(), reason.detail.as_deref().unwrap_or_default());
-                    let detail = format!("{detail}; message {id} of topic {}", event.record.topic);
-                    context.warn(Reason::with_detail(reason.word, &detail));
-                }
-            }
-            done.push((item.seq, false));
-        }
-        counted.retried = again.len() as u64;
-        again.extend(items[results.len()..].iter().map(|item| item.seq));
-        let mut buffer = buffer.lock();
-        buffer.settle(&done);
-        buffer.give_back(*generation, &again);
-        drop(buffer);
-        status.latencies(&vec![took; counted.success as usize]);
-        status.counted(*number, &counted, &mut ForwardCounters::default());
     }
 }

@@ -1,5 +1,7 @@
 //! The status of one link on this node, written by its actors and read by the REST API.
 
+mod latencies;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -15,11 +17,13 @@ use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
 use spanmq_link_protocol::status::LineMetrics;
 use spanmq_reason_code::ReasonCode;
 
+pub use latencies::LatencyView;
+
 use crate::buffer::BufferStats;
 use crate::client::Server;
 use crate::events::{Event, Events};
 use crate::inbound_counters::InboundCounters;
-use crate::latency::{RecentLatency, RecentView};
+use crate::latency::RecentLatency;
 use crate::rates::Rates;
 use crate::subacks::Waiting;
 use crate::timed_state::{TimedState, follow};
@@ -79,39 +83,6 @@ pub struct StatusView {
     /// Whether the link's buffered messages are stuck, or their number is not shrinking.
     pub backlog: BacklogFinding,
 }
-
-/// Message latency from sending to acknowledgement, in microseconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LatencyView {
-    /// The 50th, 95th and 99th latency percentiles, in microseconds.
-    pub quantiles_us: [u64; 3],
-    /// The number of messages whose latency was measured.
-    pub count: u64,
-    /// Cumulative histogram buckets: (upper bound, number of messages within that bound).
-    pub buckets: [(u64, u64); LATENCY_BOUNDS_US.len()],
-    /// The sum of all measured latencies.
-    pub sum_us: u64,
-    /// Latency statistics for only the last 10 s sampling period.
-    pub recent: RecentView,
-}
-
-/// Upper bounds of the latency histogram (O-1), 1 ms to 5 minutes.
-pub(crate) const LATENCY_BOUNDS_US: [u64; 14] = [
-    1_000,
-    2_500,
-    5_000,
-    10_000,
-    25_000,
-    50_000,
-    100_000,
-    250_000,
-    500_000,
-    1_000_000,
-    5_000_000,
-    30_000_000,
-    60_000_000,
-    300_000_000,
-];
 
 /// How long the buffer-full warning is shown after the last overflow.
 const OVERFLOW_SHOWN: Duration = Duration::from_secs(60);
@@ -214,6 +185,26 @@ impl Status {
         inner.connections.insert(number, (timed.0, counters, inflight));
     }
 
+    /// Sets the state of all connections of a sink, which share one receiver. Returns whether it has
+    /// changed.
+    pub(crate) fn all_connections(&self, state: ConnectionState, reason: Option<&Reason>) -> bool {
+        let (mut inner, mut has_changed) = (self.inner.lock(), false);
+        for (timed, ..) in inner.connections.values_mut() {
+            if (timed.state, timed.reason.as_ref()) != (state, reason) {
+                let followed = follow(Some(timed.clone()), state, reason.cloned());
+                (*timed, has_changed) = (followed.0, has_changed | followed.1);
+            }
+        }
+        if has_changed {
+            inner.note("forwarding", "1".to_owned(), state.into(), reason.cloned());
+        }
+        has_changed
+    }
+
+    pub(crate) fn inflight(&self, number: u32, count: usize) {
+        self.inner.lock().connections.entry(number).and_modify(|it| it.2 = count);
+    }
+
     /// Adds the growth of a connection's counters since the previous call to the link's totals.
     /// `shown` holds the counters at that call, and is set to `now`.
     pub(crate) fn counted(&self, number: u32, now: &ForwardCounters, shown: &mut ForwardCounters) {
@@ -270,17 +261,6 @@ impl Status {
             inner.note("forwarding", "buffer".to_owned(), state, finding.stalled.clone());
         }
         inner.backlog = finding;
-    }
-
-    /// Records the latencies of a batch of acknowledged messages.
-    pub(crate) fn latencies(&self, all: &[Duration]) {
-        let mut inner = self.inner.lock();
-        for took in all {
-            let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-            inner.latency.saturating_record(micros.max(1));
-            inner.latency_sum = inner.latency_sum.saturating_add(micros);
-            inner.recent_latency.record(micros);
-        }
     }
 
     /// Sets the reason why the buffer is unusable, or clears it with `None`.
@@ -429,22 +409,6 @@ impl Status {
             trouble: inner.trouble.clone(),
             departing: inner.departing.values().sum(),
             backlog: inner.backlog.clone(),
-        }
-    }
-}
-
-impl Status {
-    /// Returns the latency statistics. Separate from `view` because it scans the whole histogram.
-    #[must_use]
-    pub fn latency_view(&self) -> LatencyView {
-        let inner = self.inner.lock();
-        let latency = &inner.latency;
-        LatencyView {
-            quantiles_us: [0.5, 0.95, 0.99].map(|quantile| latency.value_at_quantile(quantile)),
-            count: latency.len(),
-            buckets: LATENCY_BOUNDS_US.map(|bound| (bound, latency.count_between(0, bound))),
-            sum_us: inner.latency_sum,
-            recent: inner.recent_latency.view(),
         }
     }
 

@@ -17,6 +17,7 @@ mod parameter;
 mod provisioning;
 mod secret;
 mod sites;
+mod stuck;
 mod web;
 
 pub use access::*;
@@ -32,6 +33,7 @@ pub use operations::*;
 pub use provisioning::*;
 pub use secret::Secret;
 pub use sites::*;
+pub use stuck::*;
 pub use web::*;
 
 use serde::{Deserialize, Serialize};

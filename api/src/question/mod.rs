@@ -7,6 +7,7 @@ pub(crate) mod drain;
 pub(crate) mod links;
 mod listeners;
 pub(crate) mod numbers;
+mod stuck;
 
 use std::time::Duration;
 
@@ -80,6 +81,12 @@ pub(crate) enum Question {
     EnforceRuleSets,
     /// Check the access of a client that is connected to the node. Needs `RULE_SETS_LEVEL`.
     CheckConnected(spanmq_api_model::AccessCheckQuery),
+    /// List the stuck messages of a link.
+    Stuck(String),
+    /// Make a link retry at once whatever has failed.
+    RetryStuck(String),
+    /// Discard the oldest message of a stuck entry, or all its messages.
+    DiscardStuck { link: String, id: u64, all: bool },
 }
 
 /// The version, Raft position, load and clock that a node reports about itself.
@@ -221,6 +228,11 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::EndDrain => Reply::rows(&drain::end_drain(node)),
         Question::Rules => Reply::rows(&rules(node)),
         Question::LinkEvents(link) => links::local_events(node, link),
+        Question::Stuck(link) => Reply::rows(&stuck::list(node, link).await),
+        Question::RetryStuck(link) => Reply::rows(&stuck::retry(node, link).await),
+        Question::DiscardStuck { link, id, all } => {
+            Reply::rows(&stuck::discard(node, link, *id, *all).await)
+        }
         Question::LinkFiles(link) => links::local_files(node, link),
         Question::Clients(filter) => Reply::rows(&clients::local_clients(node, filter).await),
         Question::Subscriptions(filter) => {

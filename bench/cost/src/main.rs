@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use spanmq_clock::Instant;
-use spanmq_link_protocol::forward::{Command, Event, ForwardSettings, Forwarder, Item};
+use spanmq_link_protocol::forward::{Command, Event, ForwardSettings, Forwarder};
 use spanmq_link_protocol::message::{
     MessageProperties, MessageRecord, Publisher as LinkPublisher, Qos, Sender,
 };
+use spanmq_link_protocol::send::{Candidate, Engine, Protocol};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_session::codec::{
     BurstRest, BurstWriter, MessageReader, MessageWriter, decode_message, encode_message,
@@ -370,32 +371,27 @@ fn link_compact(rounds: usize) {
     }
 }
 
-/// Passes 100 messages through a link forwarder's state machine, and acknowledges them in one
-/// batch.
+/// Passes 100 messages through the send engine and a link forwarder's state machine, and acknowledges
+/// them in one batch.
 fn link_forward(rounds: usize) {
-    let (max_inflight, retry_interval) = (100, Duration::from_secs(15));
-    let settings = ForwardSettings {
-        max_inflight: Some(max_inflight),
-        retry_interval,
-        topic: "$LINK/c/msg/a".into(),
-        has_classes: false,
-    };
+    let settings =
+        ForwardSettings { max_inflight: Some(100), retry_interval: Duration::from_secs(15) };
     let now = std::time::Instant::now();
     let mut forwarder = Forwarder::new(settings, Box::new(|| 0), now);
+    let mut engine = Engine::new(Protocol::Mqtt, 1, Box::new(|| 0));
     forwarder.handle(now, Event::Tick);
-    forwarder.handle(now, Event::Connected { receive_maximum: None, maximum_packet_size: None });
-    let (mut seq, payload) = (0, Bytes::from_static(&[b'x'; 200]));
-    for _ in 0..rounds {
-        let items = (0..100).map(|_| {
-            seq += 1;
-            Item::new(seq, Qos::AtLeastOnce, payload.clone())
-        });
-        let sent = forwarder.handle(now, Event::Fetched(items.collect()));
-        let acks = sent.iter().filter_map(|command| match command {
-            Command::Publish { item, .. } => Some((item.seq, 0.into())),
-            _ => None,
+    forwarder.handle(now, Event::Connected { receive_maximum: None });
+    for round in 0..rounds as u64 {
+        let mut turn = engine.begin(now, 0, 100);
+        let acks = (round * 100..).take(100).map(|seq| {
+            black_box(engine.admit(&mut turn, Candidate { seq, lane: 0, is_qos0: false }, || 0));
+            forwarder.sent(now, seq);
+            (seq, 0.into())
         });
         let acks = acks.collect();
-        black_box(forwarder.handle(now, Event::Acks(acks)));
+        for command in forwarder.handle(now, Event::Acks(acks)) {
+            let Command::Settle(answers) = command else { continue };
+            black_box(engine.answered(now, 0, answers, |_| 0));
+        }
     }
 }

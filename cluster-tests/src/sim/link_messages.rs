@@ -3,8 +3,8 @@
 //! and the sender restarts. Commands are performed as in `linking/src/forwarder.rs`.
 //!
 //! Checked properties:
-//! - Every buffered message arrives, unless the remote refused or ignored it, or it expired.
-//! - First deliveries are in order within each lane.
+//! - Every buffered message arrives, unless the remote ignored it, or it expired.
+//! - First deliveries are in order within each lane, except for those that the remote has put off.
 //! - No remote node delivers a message again that it has stored, unless it restarted in between.
 //! - Between two restarts, the sender reports each buffered message as finished only once.
 //! - The sender respects the remote's receive window.
@@ -18,10 +18,11 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use spanmq_link_protocol::forward::{
-    Command, EXPIRED, Event, ForwardSettings, Forwarder, Item, Outcome, WATCHDOG_MIN,
+    Command, Event, ForwardSettings, Forwarder, Item, WATCHDOG_MIN,
 };
 use spanmq_link_protocol::message::Qos;
 use spanmq_link_protocol::reason::ReasonWord;
+use spanmq_link_protocol::send::{Answer, Changes, Engine, Fate, Protocol};
 
 use self::buffer::Buffer;
 use self::remote::Remote;
@@ -39,8 +40,6 @@ const QUOTA_EXCEEDED: u8 = 0x97;
 #[derive(Debug)]
 enum Due {
     Connected,
-    /// A fetch that a full socket or the replay rate has postponed.
-    Fetch(usize),
     Frame(Wire, Item),
     /// The remote has stored or refused the message with this number, and answers with this code.
     Done(Wire, u64, u8),
@@ -60,6 +59,8 @@ struct Connection {
     wire: Option<Wire>,
     /// Sequence numbers sent on the current wire and not yet acknowledged.
     open: BTreeSet<u64>,
+    /// When the connection looks into the buffer again, if no event comes first.
+    fetch_at: Option<Instant>,
 }
 
 struct World {
@@ -68,7 +69,8 @@ struct World {
     /// Each event with its time and its connection. They stay in order, because a wire is FIFO.
     due: VecDeque<(Instant, usize, Due)>,
     healed: bool,
-    has_classes: bool,
+    is_paused: bool,
+    engine: Engine,
     connections: Vec<Connection>,
     buffer: Buffer,
     appended: u64,
@@ -78,8 +80,10 @@ struct World {
     is_stalled: bool,
     /// Messages that the remote reads but does not answer, until the faults end.
     ignored: BTreeSet<u64>,
-    /// Messages that may be missing at the end: refused, ignored or expired ones.
+    /// Messages that may be missing at the end: ignored or expired ones.
     excused: BTreeSet<u64>,
+    /// Messages that the remote has refused for a full queue, so later ones in flight overtake them.
+    put_off: BTreeSet<u64>,
     delivered: Vec<u64>,
     trace: Trace,
 }
@@ -92,7 +96,7 @@ pub(super) fn schedule(seed: u64) -> Result<Trace, String> {
     let mut world = World::after_faults(seed)?;
     world.healed = true;
     world.ignored.clear();
-    world.broadcast(&Event::Resume)?;
+    world.pause(false)?;
     for _ in 0..DRAIN_STEPS {
         if world.buffer.queued() == 0 && world.due.is_empty() {
             break;
@@ -110,7 +114,8 @@ impl World {
             now: Instant::now(),
             due: VecDeque::new(),
             healed: false,
-            has_classes: seed.is_multiple_of(3),
+            is_paused: false,
+            engine: Engine::new(Protocol::Mqtt, 1, Box::new(|| 0)),
             connections: Vec::new(),
             buffer: Buffer::new(1),
             appended: 0,
@@ -119,6 +124,7 @@ impl World {
             is_stalled: false,
             ignored: BTreeSet::new(),
             excused: BTreeSet::new(),
+            put_off: BTreeSet::new(),
             delivered: Vec::new(),
             trace: Trace::default(),
         };
@@ -143,9 +149,13 @@ impl World {
             90..94 => self.cut(at),
             94 => self.restart(),
             95 => self.restart_remote(),
-            96 => self.broadcast(&Event::Pause),
-            _ => self.broadcast(&Event::Resume),
+            _ => self.pause(choice == 96),
         }
+    }
+
+    fn pause(&mut self, is_paused: bool) -> Result<(), String> {
+        self.is_paused = is_paused;
+        self.broadcast(&Event::Tick)
     }
 
     /// Appends a new message to the buffer, and notifies its connection.
@@ -158,7 +168,7 @@ impl World {
         let expires_at = self.one_in(10).then(|| self.now + Duration::from_secs(2));
         let item = Item { expires_at, ..Item::new(seq, Qos::AtLeastOnce, remote::message(seq)) };
         let at = self.buffer.append(seq % LANES, item);
-        self.event(at, Event::Available)
+        self.pump(at)
     }
 
     fn later(&mut self, at: usize, due: Due) {
@@ -169,8 +179,9 @@ impl World {
     /// Advances the clock towards the next deadline, and runs the timers and the buffer's
     /// maintenance.
     fn tick(&mut self, at_most: Duration) -> Result<(), String> {
-        let next = self.connections.iter().filter_map(|it| it.forwarder.next_deadline()).min();
-        self.now += next.map_or(at_most, |at| at_most.min(at - self.now));
+        let deadlines =
+            self.connections.iter().flat_map(|it| [it.forwarder.next_deadline(), it.fetch_at]);
+        self.now += deadlines.flatten().min().map_or(at_most, |at| at_most.min(at - self.now));
         self.buffer.checkpoint();
         self.broadcast(&Event::Tick)
     }
@@ -201,7 +212,6 @@ impl World {
         let current = self.connections.get(at).and_then(|it| it.wire);
         match due {
             Due::Connected => self.connected(at),
-            Due::Fetch(count) => self.fetch(at, count).map_or(Ok(()), |it| self.event(at, it)),
             Due::Frame(wire, item) if is_running(wire) && !self.is_stalled => {
                 self.arrives(at, wire, &item)
             }
@@ -231,7 +241,7 @@ impl World {
         let remote_run = self.remotes[remote].run;
         self.connections[at].wire = Some(Wire { number: self.wires, remote, remote_run, window });
         let receive_maximum = Some(receive_maximum);
-        self.event(at, Event::Connected { receive_maximum, maximum_packet_size: None })
+        self.event(at, Event::Connected { receive_maximum })
     }
 
     /// Ends a wire. Either all in-flight traffic is lost, or only the acknowledgements.
@@ -255,23 +265,21 @@ impl World {
     /// Restarts the sending node, with one or two connections. Only the buffer's disk survives.
     fn restart(&mut self) -> Result<(), String> {
         (0..self.connections.len()).for_each(|at| self.close(at));
-        self.due.retain(|(.., due)| !matches!(due, Due::Connected | Due::Fetch(_)));
+        self.due.retain(|(.., due)| !matches!(due, Due::Connected));
         let count = self.random.random_range(1..=2);
         self.buffer.reopen(count);
+        let mut random = StdRng::seed_from_u64(self.random.random());
+        self.engine = Engine::new(Protocol::Mqtt, count, Box::new(move || random.random()));
         self.connections = (0..count).map(|_| self.connection()).collect();
         self.broadcast(&Event::Tick)
     }
 
     fn connection(&mut self) -> Connection {
-        let settings = ForwardSettings {
-            max_inflight: Some(IN_FLIGHT_MAX),
-            retry_interval: WATCHDOG_MIN,
-            topic: "$LINK/cluster/msg/a".into(),
-            has_classes: self.has_classes,
-        };
+        let settings =
+            ForwardSettings { max_inflight: Some(IN_FLIGHT_MAX), retry_interval: WATCHDOG_MIN };
         let mut random = StdRng::seed_from_u64(self.random.random());
         let forwarder = Forwarder::new(settings, Box::new(move || random.random()), self.now);
-        Connection { forwarder, wire: None, open: BTreeSet::new() }
+        Connection { forwarder, wire: None, open: BTreeSet::new(), fetch_at: None }
     }
 
     /// Restarts a remote node, which loses its connections and its deduplication window.
@@ -290,7 +298,7 @@ impl World {
         if self.ignored.contains(&item.seq) {
             self.excused.insert(item.seq);
         } else if self.one_in(30) {
-            self.excused.insert(item.seq);
+            self.put_off.insert(item.seq);
             self.later(at, Due::Done(wire, item.seq, QUOTA_EXCEEDED));
         } else {
             self.delivered.extend(self.remotes[wire.remote].delivers(item)?.then_some(item.seq));
@@ -304,13 +312,17 @@ impl World {
     }
 
     fn event(&mut self, at: usize, event: Event) -> Result<(), String> {
-        let mut events = VecDeque::from([event]);
-        while let Some(event) = events.pop_front() {
-            for command in self.connections[at].forwarder.handle(self.now, event) {
-                events.extend(self.perform(at, command)?);
+        for command in self.connections[at].forwarder.handle(self.now, event) {
+            match command {
+                Command::Connect { .. } => self.later(at, Due::Connected),
+                Command::Settle(answers) => self.settle(at, answers)?,
+                Command::Close => self.close(at),
+                // The product only logs or displays these.
+                Command::Unacknowledged { .. } | Command::Report { .. } => {}
             }
         }
-        let Connection { forwarder, wire, open } = &self.connections[at];
+        self.pump(at)?;
+        let Connection { forwarder, wire, open, .. } = &self.connections[at];
         let small = |n: usize| n.min(7) as u64;
         let state = forwarder.state().0 as u64
             | small(self.buffer.queued()) << 2
@@ -323,46 +335,52 @@ impl World {
         Ok(())
     }
 
-    fn perform(&mut self, at: usize, command: Command) -> Result<Option<Event>, String> {
-        match command {
-            Command::Connect { .. } => self.later(at, Due::Connected),
-            Command::Fetch { count } => return Ok(self.fetch(at, count)),
-            Command::Publish { item, .. } => {
-                let Connection { wire, open, .. } = &mut self.connections[at];
-                let wire = wire.ok_or("sent without a connection")?;
-                open.insert(item.seq);
-                if open.len() > wire.window {
-                    return Err(format!("{} in flight, {} allowed", open.len(), wire.window));
-                }
-                self.later(at, Due::Frame(wire, item));
-            }
-            Command::Settle { seq, outcome } => {
-                let item = self.buffer.settle(seq);
-                let item = item.ok_or_else(|| format!("message {seq} was settled twice"))?;
-                let has_expired = item.expires_at.is_some_and(|at| at <= self.now);
-                if outcome == Outcome::Refused(EXPIRED) && has_expired {
-                    self.excused.insert(seq);
-                }
-            }
-            Command::GiveBack(sequences) => self.buffer.give_back(&sequences),
-            Command::Close => self.close(at),
-            // The product only logs or displays these.
-            Command::TooLarge { .. } | Command::Unacknowledged { .. } | Command::Report { .. } => {}
-        }
-        Ok(None)
+    fn settle(&mut self, at: usize, answers: Vec<(u64, Answer)>) -> Result<(), String> {
+        let changes = self.engine.answered(self.now, at, answers, |_| 0);
+        self.apply(changes)
     }
 
-    /// Reads from the buffer at once, unless the fetch is postponed. A byte limit may cut it short.
-    fn fetch(&mut self, at: usize, count: usize) -> Option<Event> {
-        if self.has_classes && self.connections[at].wire.is_none() {
-            return Some(Event::Fetched(Vec::new()));
+    fn apply(&mut self, changes: Changes) -> Result<(), String> {
+        self.buffer.requeue(&changes.requeued);
+        for (seq, fate) in changes.finished {
+            self.buffer.settle(seq).ok_or_else(|| format!("message {seq} was settled twice"))?;
+            self.excused.extend((fate == Fate::Expired).then_some(seq));
         }
-        if self.one_in(4) {
-            self.later(at, Due::Fetch(count));
-            return None;
+        if changes.wakes {
+            self.connections.iter_mut().for_each(|it| it.fetch_at = Some(self.now));
         }
-        let count = if self.one_in(4) { 1 } else { count };
-        Some(Event::Fetched(self.buffer.fetch(at, count)))
+        Ok(())
+    }
+
+    /// Sends what the engine admits. A full socket or a byte limit may put that off, or cut it short.
+    fn pump(&mut self, at: usize) -> Result<(), String> {
+        self.connections[at].fetch_at = None;
+        let Connection { forwarder, wire, .. } = &self.connections[at];
+        let Some((room, wire)) = forwarder.room().zip(*wire).filter(|_| !self.is_paused) else {
+            return Ok(());
+        };
+        let released = self.engine.release(self.now, |_| 0);
+        self.apply(released)?;
+        let count = if self.one_in(3) { self.random.random_range(0..2) } else { usize::MAX };
+        let mut turn = self.engine.begin(self.now, at, room);
+        let items = self.buffer.fetch(at, count, |it| self.engine.admit(&mut turn, it, || 0));
+        let soon =
+            (count < usize::MAX || !items.is_empty()).then(|| self.now + Duration::from_millis(5));
+        self.connections[at].fetch_at = self.engine.next_turn(&turn).into_iter().chain(soon).min();
+        for item in items {
+            if item.expires_at.is_some_and(|at| at <= self.now) {
+                self.settle(at, vec![(item.seq, Answer::Expired)])?;
+                continue;
+            }
+            let Connection { forwarder, open, .. } = &mut self.connections[at];
+            forwarder.sent(self.now, item.seq);
+            open.insert(item.seq);
+            if open.len() > wire.window {
+                return Err(format!("{} in flight, {} allowed", open.len(), wire.window));
+            }
+            self.later(at, Due::Frame(wire, item));
+        }
+        Ok(())
     }
 
     fn verify(&self) -> Result<(), String> {
@@ -371,7 +389,7 @@ impl World {
             let last = last_of_lane.entry(seq % LANES).or_insert(0);
             // Allow refused or ignored messages to be out of order, because the sender may resend
             // one after the remote has accepted later ones.
-            if seq < *last && !self.excused.contains(&seq) {
+            if seq < *last && !self.excused.contains(&seq) && !self.put_off.contains(&seq) {
                 return Err(format!("message {seq} arrived after {last}"));
             }
             *last = seq.max(*last);
@@ -381,21 +399,6 @@ impl World {
             (Some(seq), _) => Err(format!("message {seq} of {} never arrived", self.appended)),
             (None, 0) => Ok(()),
             (None, queued) => Err(format!("{queued} items remain buffered")),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    #[ignore = "fails: one waiting message pins a link's log (docs/dev/known-issues.md)"]
-    fn clean_restart_resends_no_settled_message() {
-        for seed in 0..300 {
-            let mut buffer = World::after_faults(seed).expect("a valid schedule").buffer;
-            buffer.checkpoint();
-            assert_eq!(buffer.settled_on_disk(), 0, "seed {seed}");
         }
     }
 }

@@ -164,20 +164,19 @@ impl<E: Queued> Queue<E> {
         {}
     }
 
-    /// Undoes [`Queue::mark_sent`] for one entry. The caller must do this for all entries sent on
-    /// that connection, newest first.
+    /// Undoes [`Queue::mark_sent`] for one entry, which goes before all newer unsent ones.
     pub fn mark_unsent(&mut self, sequence: u64) {
-        if let Some(entry) = self.get(sequence).filter(|_| self.is_sent(sequence)) {
-            let connection = self.connection_of(entry);
-            self.unsent[connection].push_front(sequence);
+        let Some(connection) = self.get(sequence).map(|it| self.connection_of(it)) else { return };
+        if let Err(place) = self.unsent[connection].binary_search(&sequence) {
+            self.unsent[connection].insert(place, sequence);
         }
     }
 
     /// Whether the entry is queued, and was sent since the last [`Queue::rewind`].
     #[must_use]
     pub fn is_sent(&self, sequence: u64) -> bool {
-        let next = self.get(sequence).map(|entry| self.next_unsent(self.connection_of(entry)));
-        next.is_some_and(|next| next.is_none_or(|next| sequence < next))
+        let unsent = self.get(sequence).map(|entry| &self.unsent[self.connection_of(entry)]);
+        unsent.is_some_and(|unsent| unsent.binary_search(&sequence).is_err())
     }
 
     /// Starts over with `connections` new connections: everything is sent again, oldest first (C-15).
@@ -240,6 +239,11 @@ impl<E: Queued> Queue<E> {
     /// The entries from `sequence` on, in order.
     pub fn iter_from(&self, sequence: u64) -> impl DoubleEndedIterator<Item = &E> {
         self.slots.range(self.start_of(sequence)..).filter_map(|(_, entry)| entry.as_ref())
+    }
+
+    /// All entries with their sequence numbers, in order.
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &E)> {
+        self.slots.iter().filter_map(|(sequence, entry)| Some((*sequence, entry.as_ref()?)))
     }
 
     /// The first entry whose first sequence number is within `sequences`.

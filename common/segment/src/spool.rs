@@ -98,6 +98,25 @@ impl Spool {
         Ok(first)
     }
 
+    /// Appends a record that only saves work after a restart, so it is not synced and may fail.
+    pub fn append_hint(&mut self, record: &[u8]) {
+        let appended = self.log.append(record).map(drop);
+        self.warn(appended, "a spool cannot be written; messages may be sent twice");
+    }
+
+    /// Size of the records from this one on.
+    pub fn bytes_from(&self, record: u64) -> u64 {
+        self.log.reader().bytes_between(record, self.end())
+    }
+
+    /// Syncs the spool if trimming it to `oldest` would delete a file. Returns whether it has synced.
+    ///
+    /// # Errors
+    /// As [`SegmentLog::sync`].
+    pub fn sync_before_trim(&mut self, oldest: u64) -> Result<bool, SegmentError> {
+        self.log.frees_file(oldest).then(|| self.log.sync()).transpose().map(|it| it.is_some())
+    }
+
     /// The message in a record, unless it was trimmed.
     ///
     /// # Errors

@@ -199,6 +199,23 @@ export interface MetricsReport {
   node_metrics: { node: string; metrics: LinkMetrics; reason?: Reason }[];
 }
 
+export interface StuckMessages {
+  id: string;
+  node: string;
+  clientid: string;
+  topic: string;
+  payload: string;
+  messages: number;
+  since: string;
+  reason: string;
+  message: string;
+}
+
+export interface StuckList {
+  data: StuckMessages[];
+  total: number;
+}
+
 export interface LinkEvent {
   node?: string;
   at: string;

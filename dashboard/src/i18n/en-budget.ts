@@ -1,5 +1,17 @@
 /** English texts for traffic classes, bandwidth caps, and the on-demand mode and backlog of sites. */
 export const enBudget = {
+  "stuck.title": "Stuck Messages",
+  "stuck.publisher": "Publisher",
+  "stuck.oldest": "Oldest Message",
+  "stuck.count": "Waiting",
+  "stuck.cause": "Cause",
+  "stuck.action": "Action",
+  "stuck.more": "Only the oldest {shown} of {total} are shown.",
+  "stuck.retry": "Retry Now",
+  "stuck.retried": "The link tries again.",
+  "stuck.discard": "Discard",
+  "stuck.discard.text": "Discard the {count} waiting messages of {client}? They are not delivered.",
+  "stuck.discarded": "The messages were discarded.",
   "budget.title": "Traffic classes and bandwidth cap",
   "budget.classes": "Traffic classes",
   "budget.classes.hint": "A message belongs to the first class that matches. Other topics have priority 5.",

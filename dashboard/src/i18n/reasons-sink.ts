@@ -41,16 +41,16 @@ export const SINK_REASONS = {
     zh: ["Kafka 不允许该连接写入此主题，消息正在等待。", "请授予该用户对此主题的 Write 和 Describe 权限。"],
   },
   kafka_record_too_large: {
-    en: ["A message was too large for Kafka, and was not delivered.", "Raise the limit of the Kafka topic, and that of the link."],
-    zh: ["有消息对 Kafka 来说过大，未能送达。", "请调大 Kafka 主题的 max.message.bytes 和连接的最大记录大小；设置死信主题可保留这类消息。"],
+    en: ["A message is too large for Kafka.", "Raise the limit of the Kafka topic, and that of the link."],
+    zh: ["有消息对 Kafka 来说过大。", "请调大 Kafka 主题的 max.message.bytes 和连接的最大记录大小；设置死信主题可保留这类消息。"],
   },
   message_refused: {
-    en: ["The receiver has refused a message, which is not sent again.", "Check the receiver's log, and set a dead letter topic."],
-    zh: ["接收方拒绝了一条消息，该消息不会重发。", "请查看接收方的日志；设置死信主题可保留这类消息。"],
+    en: ["The receiver refuses a message.", "Check the receiver's log. If it refuses all messages, check the URL's scheme and the client certificate."],
+    zh: ["接收方拒绝了一条消息。", "请查看接收方的日志；如果所有消息都被拒绝，请检查 URL 的协议和客户端证书。设置死信主题可保留这类消息。"],
   },
   message_unsendable: {
-    en: ["A message could not be rendered with the link's templates, and was not sent.", "Change the template or the publisher."],
-    zh: ["有消息不适用于该连接的模板，未被发送。", "请修改模板或发布者；设置死信主题可保留这类消息。"],
+    en: ["A message cannot be rendered with the link's templates.", "Change the template or the publisher."],
+    zh: ["有消息不适用于该连接的模板。", "请修改模板或发布者；设置死信主题可保留这类消息。"],
   },
   dead_letter_refused: {
     en: ["A dead letter was lost, because a subscriber of the dead-letter topic could not accept it.", "Read the dead letters sooner, or raise the limits of their subscriber."],

@@ -173,6 +173,10 @@ export const REASONS: Record<string, Entry> = {
     en: ["The link is connected, but its queued messages do not move.", "Check the remote's load, disks and log, and any proxy between this node and the remote."],
     zh: ["连接已建立，但等待中的消息没有发出。", "请检查远程的负载、磁盘和日志，以及途经的代理。"],
   },
+  messages_stuck: {
+    en: ["The remote does not accept some messages, so they wait. Other messages are sent.", "Remove the cause at the remote, or discard these messages."],
+    zh: ["远程不接受部分消息，这些消息正在等待，其他消息照常发送。", "请在远程排除原因，或丢弃这些消息。"],
+  },
   volume_used_up: {
     en: ["The link has used up its data volume (cap.volume). Only exempt classes are sent; other messages stay queued.", "Wait until the volume resets with the next period, or raise cap.volume."],
     zh: ["该连接已用完流量限额。只发送豁免的类别，其余消息等待。", "请等待下一个周期，或提高流量限额。"],

@@ -2,6 +2,18 @@
 import type { enBudget } from "./en-budget";
 
 export const zhBudget: Record<keyof typeof enBudget, string> = {
+  "stuck.title": "受阻的消息",
+  "stuck.publisher": "发布者",
+  "stuck.oldest": "最早的消息",
+  "stuck.count": "等待数",
+  "stuck.cause": "原因",
+  "stuck.action": "操作",
+  "stuck.more": "共 {total} 项，仅显示最早的 {shown} 项。",
+  "stuck.retry": "立即重试",
+  "stuck.retried": "连接正在重试。",
+  "stuck.discard": "丢弃",
+  "stuck.discard.text": "要丢弃 {client} 的 {count} 条等待中的消息吗？这些消息将不会送达。",
+  "stuck.discarded": "消息已丢弃。",
   "budget.title": "流量类别与限额",
   "budget.classes": "流量类别",
   "budget.classes.hint": "消息属于第一个匹配的类别。其他主题的优先级为 5。",

@@ -1,13 +1,10 @@
-//! One forwarding connection of a link: when to send messages, and how to handle acknowledgements
-//! (docs/dev/link-protocol.md#forwarding).
+//! One forwarding connection of a cluster link (docs/dev/link-protocol.md#forwarding).
 //!
-//! Decides the in-flight window, the order of sends and resends, the meaning of reason codes
-//! (W-33), the acknowledgement watchdog (C-13) and reconnects. The buffer is the source of truth;
-//! the shell reads and removes its items as the commands direct.
+//! Decides the in-flight window, the meaning of reason codes (W-33), the acknowledgement watchdog
+//! (C-13) and reconnects. The [send engine](crate::send) decides which messages are sent.
 //!
-//! *Invariants*: items are sent in fetch order; a resend starts at the oldest unacknowledged item;
-//! an item is settled (gets its final outcome) exactly once; the window is never larger than the
-//! remote allows.
+//! *Invariants*: each message that was sent gets exactly one answer; the window is never larger than
+//! the remote allows.
 
 mod machine;
 mod pace;
@@ -17,12 +14,12 @@ pub(crate) mod window;
 
 pub use machine::{Forwarder, payload_max};
 pub use pace::{LATE, Pace};
-pub use spanmq_queue::{EXPIRED, Outcome};
 
 use crate::config::DEFAULT_PRIORITY;
 use crate::line::Progress;
 use crate::message::Qos;
 use crate::reason::Reason;
+use crate::send::Answer;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use spanmq_reason_code::ReasonCode;
@@ -33,12 +30,6 @@ use strum::IntoStaticStr;
 pub const RETRY_BASE: Duration = Duration::from_millis(900);
 /// Minimum time to wait for the acknowledgement of a message before reconnecting (C-13).
 pub const WATCHDOG_MIN: Duration = Duration::from_secs(30);
-/// A message is dropped after it has stayed unacknowledged on this many connections although a
-/// later message was acknowledged.
-pub const SILENCES_MAX: u32 = 2;
-/// The code in [`Outcome::Refused`] for a message that the remote never acknowledged. It is not an
-/// MQTT reason code.
-pub const UNACKNOWLEDGED: ReasonCode = ReasonCode::new(0xFD);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForwardSettings {
@@ -47,12 +38,6 @@ pub struct ForwardSettings {
     pub max_inflight: Option<u16>,
     /// The link's `retry_interval`. It is the acknowledgement timeout if it exceeds `WATCHDOG_MIN`.
     pub retry_interval: Duration,
-    /// Topic of the PUBLISH packets that wrap forwarded messages; needed to compute their size.
-    pub topic: String,
-    /// Whether the link has classes, so that more urgent messages may be queued at any time. If so,
-    /// the forwarder reads from the buffer only what it can send at once, and returns messages
-    /// without a final outcome to the buffer when the connection breaks.
-    pub has_classes: bool,
 }
 
 /// The traffic class of a message.
@@ -115,22 +100,12 @@ pub enum Event {
     /// The remote accepted the connection (CONNACK 0).
     Connected {
         receive_maximum: Option<u16>,
-        maximum_packet_size: Option<u32>,
     },
     /// The connection attempt failed, or the connection was lost.
     Lost(Reason),
-    /// The buffer has items that were not fetched.
-    Available,
-    /// The items read for [`Command::Fetch`], in order; empty if the buffer has no more.
-    Fetched(Vec<Item>),
     /// PUBACKs or PUBRECs that arrived together, as (sequence number, reason code).
     Acks(Vec<(u64, ReasonCode)>),
     Progress(Progress),
-    /// TCP has acknowledged the bytes of this many more QoS 0 messages.
-    Departed(usize),
-    /// Stop sending; messages accumulate in the buffer.
-    Pause,
-    Resume,
     Stop,
 }
 
@@ -139,36 +114,12 @@ pub enum Command {
     Connect {
         attempt: u64,
     },
-    /// Read up to `count` items after the last fetched one.
-    Fetch {
-        count: usize,
-    },
-    /// Send one item; `resend` when it was sent before.
-    Publish {
-        item: Item,
-        carrier_qos: Qos,
-        resend: bool,
-    },
-    /// Report that the item exceeds the remote's packet size limit. A `Settle` command drops it
-    /// next.
-    TooLarge {
-        item: Item,
-        /// The largest payload that the remote accepts, in bytes.
-        payload_max: usize,
-    },
-    /// Report that the remote has read this item without acknowledging it. The item is then resent
-    /// or dropped.
+    /// Pass these answers to the send engine.
+    Settle(Vec<(u64, Answer)>),
+    /// Report that the remote has read this message without acknowledging it.
     Unacknowledged {
-        item: Item,
-    },
-    /// The item has its final outcome and can be removed from the buffer.
-    Settle {
         seq: u64,
-        outcome: Outcome,
     },
-    /// Return the messages with these sequence numbers, listed in the order in which they were
-    /// read, to the buffer so that they are read again.
-    GiveBack(Vec<u64>),
     Close,
     Report {
         state: ConnectionState,

@@ -8,6 +8,7 @@
 //! - [`config`]: link configuration, its rules and texts (section 1, R-1, R-4, R-6).
 //! - [`replication`], [`interest`]: the downstream half, which announces our routes to the remote.
 //! - [`upstream`], [`expiry`], [`binding`]: the upstream half, which learns the remote's routes.
+//! - [`send`]: which buffered message goes next, and what an answer means, for all kinds of link.
 //! - [`forward`], [`inbound`], [`dedup`]: sending and receiving forwarded messages.
 //! - [`mqtt`]: a link as an ordinary client of any broker.
 //! - [`placement`]: the node that holds the connection of each such link.
@@ -45,6 +46,7 @@ pub mod reason;
 pub mod replication;
 pub mod retained;
 mod retry;
+pub mod send;
 pub mod sink;
 pub mod skew;
 pub mod status;

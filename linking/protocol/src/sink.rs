@@ -1,7 +1,6 @@
 //! Links to HTTP and Kafka: builds the request for a message and interprets the response.
 //!
-//! Each connection has one batch in flight. Messages that must be retried return to the link's
-//! buffer, so the buffer alone handles order, priority and expiry.
+//! Each connection has one batch in flight. The [send engine](crate::send) decides about retries.
 
 mod delivery;
 mod event;
@@ -10,7 +9,7 @@ mod kafka;
 #[cfg(test)]
 mod tests;
 
-pub use delivery::{Decision, Delivery, DeliveryResult, Refusal, Verdict};
+pub use delivery::{Refusal, Verdict, classify};
 pub use event::Event;
 pub use http::{HttpCredentials, HttpRequest, HttpResponse};
 pub use kafka::KafkaRecord;

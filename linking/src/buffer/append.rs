@@ -118,7 +118,7 @@ impl LinkBuffer {
                 }
             }
         }
-        Ok(Buffered { head, size: record.len(), bytes: Some(record), record: None })
+        Ok(Buffered::new(head, record))
     }
 
     pub(super) fn tier(&self, is_acknowledged: bool) -> Tier {
@@ -154,7 +154,7 @@ impl LinkBuffer {
         let class = &mut self.classes[class];
         for log in &mut class.logs {
             let Some((sequence, _)) = log.queue.oldest(tier) else { continue };
-            if log.queue.is_sent(sequence) {
+            if log.is_in_flight(sequence) {
                 self.dropped_in_flight.insert(sequence, Dropped::Evicted);
             }
             class.counted.dropped_queue_full += 1;
@@ -170,7 +170,7 @@ impl LinkBuffer {
         let cache_max = log.cached_bytes() + cache_left;
         for entry in entries {
             let size = entry.size;
-            let Inserted { connection, replaced } = log.insert(entry, cache_max);
+            let Inserted { connection, replaced, .. } = log.insert(entry, cache_max);
             self.drain
                 .added(priority, size.saturating_sub(replaced.iter().map(|old| old.size).sum()));
             class.counted.dropped_replaced += replaced.len() as u64;

@@ -16,8 +16,8 @@ use super::log::Log;
 use super::log_name::LogName;
 use super::stats::BufferStats;
 
-/// Maximum number of logs (separate message queues) per class. At this limit, new messages no
-/// longer get a log of their own after an outage, and wait behind the older messages.
+/// Maximum number of logs (separate message queues) per class. At this limit, new messages overtake
+/// the backlog within the newest log. The loss of the node can then repeat them.
 const LOGS_MAX: usize = 8;
 /// Maximum number of expired messages removed from one log at a time, so that the buffer's lock is
 /// not held long enough to delay appends.
@@ -88,11 +88,15 @@ impl Class {
         oldest.is_some_and(|entry| entry.head.is_late(now_ms))
     }
 
-    /// With `live_first`, seals the newest log so that new messages start another one and overtake
-    /// the backlog. Returns whether the log was sealed.
-    pub(super) fn seal(&mut self) -> bool {
-        let may = self.is_live_first() && self.logs.len() < LOGS_MAX;
-        self.logs.last_mut().filter(|_| may).map(|log| log.is_sealed = true).is_some()
+    /// With `live_first`, lets new messages overtake the backlog. Returns whether they will.
+    pub(super) fn put_backlog_last(&mut self) -> bool {
+        let (is_live_first, is_full) = (self.is_live_first(), self.logs.len() >= LOGS_MAX);
+        match self.logs.last_mut().filter(|_| is_live_first) {
+            Some(log) if is_full => log.defer(),
+            Some(log) => log.is_sealed = true,
+            None => return false,
+        }
+        true
     }
 
     pub(super) fn drop_expired(&mut self, of_buffer: &DurationOrInfinity, now_ms: u64) {
@@ -102,7 +106,7 @@ impl Class {
                 let is_expired =
                     log.queue.first().is_some_and(|it| it.head.is_expired(max_age, now_ms));
                 let first =
-                    log.queue.first_sequence().filter(|it| is_expired && !log.queue.is_sent(*it));
+                    log.queue.first_sequence().filter(|it| is_expired && !log.is_in_flight(*it));
                 let Some(sequence) = first else { break };
                 log.remove(sequence);
                 self.counted.dropped_expired += 1;

@@ -3,9 +3,10 @@ mod retained;
 use serde_json::{Value, json};
 use spanmq_link_protocol::config::{ParseContext, parse_create};
 use spanmq_link_protocol::message::Qos;
+use spanmq_link_protocol::send::Answer;
 use spanmq_queue::{Outcome, REJECTED, lane_of};
 
-use super::tests::{fetch, texts};
+use super::tests::{answer, fetch, texts};
 use super::*;
 
 /// Test fixture: a buffer with one connection. Messages are strings of the form `TOPIC=VALUE`.
@@ -68,7 +69,7 @@ impl Rig {
     /// Fetches up to `count` messages and marks them as delivered.
     fn send(&mut self, count: usize) -> Vec<String> {
         let items = fetch(&mut self.buffer, 0, count);
-        self.buffer.settle(&Vec::from_iter(items.iter().map(|item| (item.seq, false))));
+        answer(&mut self.buffer, &items, Answer::Delivered);
         texts(&items)
     }
 
@@ -116,9 +117,9 @@ fn classes_of_equal_priority_are_sent_round_robin() {
 fn higher_priority_overtakes_requeued_messages() {
     let mut rig = Rig::new(three_priorities());
     rig.add(&["low=1", "x=1", "low=2", "low=3"]);
-    let held = Vec::from_iter(fetch(&mut rig.buffer, 0, 3).iter().map(|item| item.seq));
+    let held = fetch(&mut rig.buffer, 0, 3);
     rig.add(&["high=1"]);
-    rig.buffer.give_back(rig.buffer.generation, &held);
+    answer(&mut rig.buffer, &held, Answer::Unanswered);
     assert_eq!(rig.send(10), ["high=1", "x=1", "low=1", "low=2", "low=3"]);
 }
 
@@ -157,8 +158,8 @@ fn only_classes_exempt_from_the_volume_cap_are_sent_once_it_is_reached() {
     rig.add(&["x=1", "a=1"]);
     let (limits, now) =
         (FetchLimits { volume: 0, ..FetchLimits::of(10, usize::MAX) }, Instant::now());
-    let mut fetched = || rig.buffer.fetch(0, 0, limits, now).map(|items| texts(&items));
-    assert_eq!((fetched(), fetched()), (Some(vec!["a=1".to_owned()]), Some(Vec::new())));
+    let fetched = rig.buffer.fetch((0, 0), limits, now);
+    assert_eq!((texts(&fetched.items), fetched.retry_at), (vec!["a=1".to_owned()], None));
 }
 
 fn latest() -> Rig {
@@ -170,8 +171,9 @@ fn newer_message_in_a_latest_only_class_takes_the_replaced_ones_queue_position()
     let mut rig = latest();
     rig.add(&["s/fast=1", "s/slow=1", "s/fast=2"]);
     rig.add(&["s/fast=3"]);
+    assert_eq!(texts(&fetch(&mut rig.buffer, 0, 10)), ["s/fast=3", "s/slow=1"]);
     rig.restart();
-    assert_eq!(rig.send(10), ["s/fast=3", "s/slow=1"]);
+    assert_eq!(rig.send(10), ["s/slow=1", "s/fast=3"]);
 }
 
 #[test]
@@ -180,7 +182,7 @@ fn message_replaced_while_in_flight_but_acknowledged_is_not_counted_as_dropped()
     rig.add(&["s/t=1"]);
     let first = fetch(&mut rig.buffer, 0, 10);
     rig.add(&["s/t=2", "s/t=3"]);
-    rig.buffer.settle(&[(first[0].seq, false)]);
+    answer(&mut rig.buffer, &first, Answer::Delivered);
     assert_eq!((rig.send(10), rig.buffer.stats().dropped_replaced), (vec!["s/t=3".into()], 1));
 }
 
@@ -223,6 +225,19 @@ fn message_recovered_from_a_lost_node_does_not_replace_a_newer_one_on_its_topic(
 
 fn live_first() -> Rig {
     Rig::new(json!([{ "name": "l", "live_first": true }]))
+}
+
+#[test]
+fn live_first_works_after_any_number_of_outages() {
+    let mut rig = live_first();
+    for outage in 0..30 {
+        rig.add_aged(5_000, &[format!("l={outage}a"), format!("l={outage}b")]);
+        rig.buffer.resumed();
+        rig.add(&["l=new"]);
+        assert_eq!(rig.send(1), ["l=new"], "outage {outage}");
+    }
+    rig.restart();
+    assert_eq!((rig.folders(), rig.send(100).len()), (8, 60));
 }
 
 #[test]

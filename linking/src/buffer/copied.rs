@@ -92,7 +92,7 @@ impl LinkBuffer {
         let (outcomes, _) = self.append_to(appends, |_, _| place, Some(copies));
         let class = &mut self.classes[place.0];
         if place.1 + 1 == class.logs.len() {
-            class.seal();
+            class.put_backlog_last();
         }
         (!outcomes.contains(&Outcome::Refused(REJECTED))).then_some(outcomes.len())
     }

@@ -1,28 +1,49 @@
 //! Takes messages from a link buffer for sending: by priority and within the volume cap. Messages
-//! that have waited long are limited to the link's `replay_rate`.
+//! that have waited long are limited to the link's `replay_rate`. The send engine admits each one.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 use spanmq_clock::wall_ms;
 use spanmq_link_protocol::config::PRIORITIES;
 use spanmq_link_protocol::forward::Item;
+use spanmq_link_protocol::message::Qos;
+use spanmq_link_protocol::send::{Admission, Answer, Candidate, Turn};
 
+use super::LinkBuffer;
 use super::class::Class;
+use super::log::Log;
 use super::record::Buffered;
-use super::{Dropped, LinkBuffer};
 
 /// Maximum number of bytes that a connection takes from the buffer at once. It is small because
 /// these messages stay in memory for as long as the remote takes to read them.
 const FETCHED_BYTES_MAX: usize = 256 * 1024;
+/// The pause while a rate or another node's backlog holds messages back.
+const PACED_PAUSE: Duration = Duration::from_millis(5);
+
+/// Hashes what a message's failure may be about, besides its publisher: its topic, URL or partition key.
+pub(crate) type Target = Arc<dyn Fn(Bytes) -> u64 + Send + Sync>;
+
+/// The messages that a connection may send now.
+#[derive(Debug, Default)]
+pub(crate) struct Fetched {
+    pub(crate) items: Vec<Item>,
+    /// When to fetch again, even if no message is added or answered meanwhile.
+    pub(crate) retry_at: Option<Instant>,
+    /// Whether other connections may have something to send now.
+    pub(crate) wakes: bool,
+}
 
 /// Limits on how much a connection takes from the link's buffer in one call. The last message may
 /// exceed the byte limits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FetchLimits {
     pub(crate) count: usize,
+    /// Limit for the messages that the remote will answer.
+    pub(crate) window: usize,
     /// Byte limit for each priority.
     pub(crate) bytes: [usize; PRIORITIES],
     /// Bytes that may still be sent under the link's volume cap. Classes with the `exempt` option
@@ -33,7 +54,7 @@ pub(crate) struct FetchLimits {
 impl FetchLimits {
     /// Limits that are equal for all priorities, without a volume cap.
     pub(crate) fn of(count: usize, bytes: usize) -> Self {
-        Self { count, bytes: [bytes; PRIORITIES], volume: usize::MAX }
+        Self { count, window: count, bytes: [bytes; PRIORITIES], volume: usize::MAX }
     }
 }
 
@@ -43,7 +64,9 @@ struct Fetch {
     limits: FetchLimits,
     now: Instant,
     now_ms: u64,
+    turn: Turn,
     items: Vec<Item>,
+    unreadable: Vec<u64>,
     bytes: usize,
     /// Whether a queued message was left in the buffer because of the count limit, the byte limit,
     /// the link's `replay_rate` setting or another node's backlog.
@@ -77,23 +100,36 @@ impl LinkBuffer {
         (class.stats().oldest_at_ms, progress)
     }
 
-    /// Returns the next messages for `connection` to send, or an empty list if the caller's
-    /// `generation` is not the buffer's current one. `None` means that messages are queued but
-    /// throttled, so the caller should retry soon. If only the volume cap blocks them, the result
-    /// is an empty list.
+    /// Returns the next messages for `connection` to send, each of which needs [`Self::settle`]. There
+    /// are none if the caller's `generation` is not the buffer's current one.
     pub(crate) fn fetch(
         &mut self,
-        generation: u64,
-        connection: usize,
+        (generation, connection): (u64, usize),
         limits: FetchLimits,
         now: Instant,
-    ) -> Option<Vec<Item>> {
+    ) -> Fetched {
         if generation != self.generation {
-            return Some(Vec::new());
+            return Fetched::default();
         }
-        let (now_ms, items) = (wall_ms(), Vec::new());
-        let mut fetch =
-            Fetch { connection, limits, now, now_ms, items, bytes: 0, is_waiting: false };
+        let has_grown = self.grows_to.is_some();
+        match self.grows_to {
+            Some(connections) if self.engine.is_idle() => self.spread_lanes(connections),
+            Some(_) => return Fetched { retry_at: Some(now + PACED_PAUSE), ..Fetched::default() },
+            None => {}
+        }
+        let released = self.engine.release(now, targets(&self.classes, self.target.as_ref()));
+        self.put_back(&released);
+        let mut fetch = Fetch {
+            connection,
+            limits,
+            now,
+            now_ms: wall_ms(),
+            turn: self.engine.begin(now, connection, limits.window),
+            items: Vec::new(),
+            unreadable: Vec::new(),
+            bytes: 0,
+            is_waiting: false,
+        };
         let mut order: SmallVec<[usize; 8]> = (0..self.classes.len()).collect();
         order.sort_by_key(|at| (Reverse(self.classes[*at].tag().priority), self.classes[*at].turn));
         for class in order {
@@ -109,7 +145,19 @@ impl LinkBuffer {
                 self.classes[class].turn = self.turn;
             }
         }
-        Some(fetch.items).filter(|items| !(items.is_empty() && fetch.is_waiting))
+        if !fetch.unreadable.is_empty() {
+            self.drop_unreadable(&fetch);
+        }
+        let paced = fetch.is_waiting.then(|| now + PACED_PAUSE);
+        let retry_at = self.engine.next_turn(&fetch.turn).into_iter().chain(paced).min();
+        Fetched { items: fetch.items, retry_at, wakes: has_grown || released.wakes }
+    }
+
+    fn drop_unreadable(&mut self, fetch: &Fetch) {
+        let answers = fetch.unreadable.iter().map(|seq| (*seq, Answer::Expired)).collect();
+        let changes = self.engine.answered(fetch.now, fetch.connection, answers, |_| 0);
+        self.put_back(&changes);
+        fetch.unreadable.iter().for_each(|seq| self.discard(*seq));
     }
 
     /// Adds the next messages of one log to `fetch`. Returns true if the log has no more for this
@@ -123,44 +171,50 @@ impl LinkBuffer {
         let holds = self.holds.iter().filter(|(name, _)| *name == class.name);
         let held_after_ms = holds.map(|(_, after_ms)| *after_ms).min().unwrap_or(u64::MAX);
         let log = &mut class.logs[log];
-        // Apply `replay_rate` only to old messages that have not expired. Expired ones are never
-        // sent, so they must not delay the others.
-        let is_paced =
-            |it: &Buffered| it.head.is_late(now_ms) && !it.head.is_expired(max_age, now_ms);
-        while let Some(seq) = log.queue.next_unsent(fetch.connection) {
+        while let Some(seq) = log.next_unsent(fetch.connection) {
             let Some(entry) = log.queue.get(seq).filter(|_| fetch.bytes < volume) else {
                 return false;
             };
+            // Expired messages are never sent, so they must not use up `replay_rate`.
+            let head = entry.head;
+            let is_paced = head.is_late(now_ms) && !head.is_expired(max_age, now_ms);
             if fetch.items.len() >= fetch.limits.count
                 || fetch.bytes >= bytes_max
-                || entry.head.at_ms > held_after_ms
-                || (is_paced(entry)
-                    && !self.pace.try_take_token(fetch.now, self.config.replay_rate))
+                || head.at_ms > held_after_ms
+                || (is_paced && !self.pace.try_take_token(fetch.now, self.config.replay_rate))
             {
                 fetch.is_waiting = true;
                 return false;
             }
-            let (head, record) = (entry.head, log.read(entry));
-            log.queue.mark_sent(fetch.connection);
-            let payload = match record {
-                Ok(Some(record)) => head.payload(record),
-                Ok(None) => continue,
-                Err(error) => {
-                    let error = &error as &dyn std::error::Error;
-                    tracing::error!(error, "link buffer cannot be read");
-                    class.counted.dropped_other += 1;
-                    log.remove(seq);
-                    continue;
+            let (lane, is_qos0) =
+                (head.lane.wrapping_add(log.id.into()), head.qos == Qos::AtMostOnce);
+            let target = || target_of(log, entry, self.target.as_ref());
+            let admission =
+                self.engine.admit(&mut fetch.turn, Candidate { seq, lane, is_qos0 }, target);
+            let Admission::Send { has_failed } = admission else {
+                is_paced.then(|| self.pace.refund());
+                if admission == Admission::Stop {
+                    return false;
                 }
+                log.queue.mark_sent(fetch.connection);
+                log.park(seq);
+                continue;
+            };
+            let payload = log.payload(entry);
+            log.queue.mark_sent(fetch.connection);
+            let Some(payload) = payload else {
+                fetch.unreadable.push(seq);
+                continue;
             };
             let left = |ends: u64| Duration::from_millis(ends.saturating_sub(now_ms));
             let has_waited =
                 head.is_late(now_ms) || head.at_ms <= self.reordered_ms.max(self.adopted_ms);
+            let is_reordered = has_failed || head.at_ms <= self.adopted_ms;
             fetch.bytes += payload.len();
             fetch.items.push(Item {
                 expires_at: head.ends_ms(max_age).map(|ends| fetch.now + left(ends)),
                 class: tag,
-                may_be_overtaken: has_classes && has_waited || head.at_ms <= self.adopted_ms,
+                may_be_overtaken: is_reordered || has_classes && has_waited,
                 is_retained: head.is_retained,
                 has_waited,
                 ..Item::new(seq, head.qos, payload)
@@ -169,54 +223,24 @@ impl LinkBuffer {
         true
     }
 
-    /// Requeues messages that a connection took from the buffer but will not send. `sequences` must
-    /// list all messages that it took and has not yet reported as finished, in the order it took
-    /// them.
-    pub(crate) fn give_back(&mut self, generation: u64, sequences: &[u64]) {
-        for &sequence in sequences.iter().rev().filter(|_| generation == self.generation) {
-            self.dropped_in_flight.remove(&sequence);
-            self.sent_values.unsent(sequence);
-            if let Some((class, log)) = find(&mut self.classes, sequence) {
-                class.logs[log].queue.mark_unsent(sequence);
-            }
-        }
-    }
-
-    /// Removes finished messages, given as (sequence number, has expired). Those that have not
-    /// expired were acknowledged or refused by the remote.
-    pub(crate) fn settle(&mut self, done: &[(u64, bool)]) {
-        for &(sequence, has_expired) in done {
-            match has_expired {
-                true => self.sent_values.unsent(sequence),
-                false => self.sent_values.acknowledged(sequence, Instant::now),
-            }
-            let is_any_dropped = !self.dropped_in_flight.is_empty();
-            let dropped =
-                is_any_dropped.then(|| self.dropped_in_flight.remove(&sequence)).flatten();
-            let Some((class, log)) = find(&mut self.classes, sequence) else { continue };
-            if let Some(dropped) = dropped {
-                let counter = match dropped {
-                    Dropped::Evicted => &mut class.counted.dropped_queue_full,
-                    Dropped::Replaced => &mut class.counted.dropped_replaced,
-                };
-                *counter = counter.saturating_sub(1);
-            }
-            let size = class.logs[log].remove(sequence).unwrap_or(0);
-            if has_expired {
-                class.counted.dropped_expired += 1;
-            } else {
-                class.sent += 1;
-                self.drain.sent(size);
-            }
-        }
-        self.logs_mut().for_each(|log| log.mark());
+    /// The encoded message with this sequence number.
+    pub(crate) fn message(&self, sequence: u64) -> Option<Bytes> {
+        let (log, entry) = entry(&self.classes, sequence)?;
+        log.payload(entry)
     }
 }
 
-/// Finds the class that a sequence number belongs to, and the index of its log in that class.
-fn find(classes: &mut [Class], sequence: u64) -> Option<(&mut Class, usize)> {
-    classes.iter_mut().find_map(|class| {
-        let log = class.logs.iter().position(|log| log.has_numbered(sequence))?;
-        Some((class, log))
-    })
+pub(super) fn entry(classes: &[Class], sequence: u64) -> Option<(&Log, &Buffered)> {
+    let mut logs = classes.iter().flat_map(|class| &class.logs);
+    let log = logs.find(|log| log.has_numbered(sequence))?;
+    Some((log, log.queue.get(sequence)?))
+}
+
+fn target_of(log: &Log, entry: &Buffered, target: Option<&Target>) -> u64 {
+    target.and_then(|target| Some(target(log.payload(entry)?))).unwrap_or(0)
+}
+
+/// Maps the sequence number of a message to its [`Target`].
+pub(super) fn targets(classes: &[Class], target: Option<&Target>) -> impl Fn(u64) -> u64 {
+    move |seq| entry(classes, seq).map_or(0, |(log, entry)| target_of(log, entry, target))
 }

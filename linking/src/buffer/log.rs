@@ -1,25 +1,27 @@
 //! An outbound [`Queue`] with its [`Spool`] on disk. It holds the messages of one traffic class, or
 //! that class's backlog from one outage.
 
-use std::collections::HashSet;
+mod compaction;
+mod replay;
+
+use std::collections::{HashMap, VecDeque};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 use spanmq_link_protocol::message::Qos;
 use spanmq_queue::{Queue, Tier};
-use spanmq_segment::{Replayed, SegmentError, Spool};
+use spanmq_segment::{SegmentError, Spool};
 
 use super::latest::Latest;
 use super::log_name::{self, LogName};
 use super::record::{Append, Buffered, Head};
 
 /// The send position is saved after this many on-disk messages have been settled (acknowledged,
-/// refused or dropped). The position is that of the oldest unsettled message, so a restart also
-/// resends all settled messages behind that one.
-const SETTLED_PER_MARK: u32 = 64;
+/// refused or dropped), or after this many of their bytes.
+const SETTLED_PER_MARK: (usize, usize) = (64, 256 << 10);
 /// Minimum interval between saves of the send position when the log becomes empty. Without it, a
 /// link that keeps up would cause an extra disk write every few messages.
 const MARK_PAUSE: Duration = Duration::from_millis(20);
@@ -28,11 +30,6 @@ const SHRINK_AFTER: Duration = Duration::from_secs(2);
 const SHRINK_FROM_BYTES: u64 = 256 << 10;
 /// Bit position of the log's ID within a message's sequence number; the lower bits are a counter.
 const ID_SHIFT: u32 = 48;
-/// In a class with the `latest` option (only the newest message per topic is kept), compaction
-/// starts when the files exceed twice the size of the queued records plus this many bytes.
-const SLACK_BYTES: u64 = 3 << 20;
-/// On-disk overhead per record, rounded up.
-const RECORD_BYTES: usize = 32;
 /// Target size of a batch of records for replication. The last record may exceed it.
 const BATCH_BYTES: usize = 256 << 10;
 
@@ -69,7 +66,20 @@ pub(super) struct Log {
     /// A sealed log accepts no new messages.
     pub(super) is_sealed: bool,
     next: u64,
-    settled_since_mark: u32,
+    /// For each connection, the backlog that is sent only when no newer message waits.
+    deferred: Vec<VecDeque<u64>>,
+    /// Record numbers with their sequence numbers, in the order of the files. An element is obsolete if
+    /// its message has left the queue or has another record now.
+    records: VecDeque<(u64, u64)>,
+    /// For each message that compaction has moved, its place in the order of the queue.
+    positions: HashMap<u64, u64>,
+    /// The records that became obsolete since the send position was saved, and their total size.
+    settled: (Vec<u64>, usize),
+    /// Whether compaction has written records that may not be synced yet.
+    has_moved: bool,
+    /// Writes that replace older records and are still being replicated. Each has the number of the
+    /// oldest record that was needed before it, which the mirrors must keep until then.
+    copying: VecDeque<(Weak<()>, u64)>,
     marked_at: Instant,
     /// Total size of the on-disk messages that are also cached in memory.
     cached_bytes: u64,
@@ -77,6 +87,7 @@ pub(super) struct Log {
 
 /// The result of inserting a message into a log.
 pub(super) struct Inserted {
+    sequence: u64,
     /// The index of the link connection that can now fetch the inserted message, if any.
     pub(super) connection: Option<usize>,
     pub(super) replaced: SmallVec<[Replaced; 2]>,
@@ -109,30 +120,15 @@ impl Log {
             queue: Queue::new(connections),
             is_sealed: false,
             next: (u64::from(id) << ID_SHIFT) + 1,
-            settled_since_mark: 0,
+            deferred: vec![VecDeque::new(); connections.max(1)],
+            records: VecDeque::new(),
+            positions: HashMap::new(),
+            settled: Default::default(),
+            has_moved: false,
+            copying: VecDeque::new(),
             marked_at: Instant::now(),
             cached_bytes: 0,
         }
-    }
-
-    /// Opens or creates the log's files, and queues the messages in them that are still to be
-    /// delivered.
-    pub(super) fn open(&mut self, cache_left: u64) -> Result<(), SegmentError> {
-        let spool = Spool::open(&self.dir.clone(), self.fsync, |replayed| match replayed {
-            Replayed::Message(number, bytes) => {
-                match Buffered::read(number, bytes.into(), self.is_latest()) {
-                    Some(entry) => _ = self.insert(entry, cache_left),
-                    None => tracing::warn!(number, "link buffer holds a record of another version"),
-                }
-            }
-            Replayed::DoneBefore(done) => {
-                while let Some((_, sequence)) = self.oldest_on_disk().filter(|it| it.0 < done) {
-                    self.remove(sequence);
-                }
-            }
-        })?;
-        (self.inherited, self.spool, self.settled_since_mark) = (spool.end(), Some(spool), 0);
-        Ok(())
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -150,6 +146,52 @@ impl Log {
     /// Whether `sequence` was assigned by this log.
     pub(super) fn has_numbered(&self, sequence: u64) -> bool {
         sequence >> ID_SHIFT == u64::from(self.id)
+    }
+
+    pub(super) fn is_in_flight(&self, sequence: u64) -> bool {
+        self.queue.is_sent(sequence) && self.queue.get(sequence).is_some_and(|it| !it.is_parked)
+    }
+
+    /// Notes that a message which is out of its connection's line is not in flight.
+    pub(super) fn park(&mut self, sequence: u64) {
+        self.queue.get_mut(sequence).into_iter().for_each(|entry| entry.is_parked = true);
+    }
+
+    /// Returns a message to its place in its connection's line.
+    pub(super) fn requeue(&mut self, sequence: u64) {
+        self.queue.get_mut(sequence).into_iter().for_each(|entry| entry.is_parked = false);
+        self.queue.mark_unsent(sequence);
+    }
+
+    /// Puts all messages in line again, for this many connections.
+    pub(super) fn rewind(&mut self, connections: usize) {
+        self.queue.iter_mut_from(0).for_each(|entry| entry.is_parked = false);
+        self.queue.rewind(connections);
+        self.deferred = vec![VecDeque::new(); connections.max(1)];
+    }
+
+    /// Lets all later messages overtake those that are in line now.
+    pub(super) fn defer(&mut self) {
+        for connection in 0..self.deferred.len() {
+            while let Some(sequence) = self.queue.next_unsent(connection) {
+                self.queue.mark_sent(connection);
+                self.park(sequence);
+                self.deferred[connection].push_back(sequence);
+            }
+            self.deferred[connection].retain(|sequence| self.queue.get(*sequence).is_some());
+            self.deferred[connection].make_contiguous().sort();
+        }
+    }
+
+    /// The next message in a connection's line.
+    pub(super) fn next_unsent(&mut self, connection: usize) -> Option<u64> {
+        loop {
+            if let Some(sequence) = self.queue.next_unsent(connection) {
+                return Some(sequence);
+            }
+            let sequence = self.deferred.get_mut(connection)?.pop_front()?;
+            self.requeue(sequence);
+        }
     }
 
     pub(super) fn cached_bytes(&self) -> u64 {
@@ -190,7 +232,7 @@ impl Log {
     pub(super) fn write(
         &mut self,
         entries: &mut [Buffered],
-        copies: Option<&mut Vec<CopiedBatch>>,
+        mut copies: Option<&mut Vec<CopiedBatch>>,
     ) -> Result<(), SegmentError> {
         let durable = |entry: &Buffered| entry.head.qos != Qos::AtMostOnce;
         if !entries.iter().any(durable) {
@@ -199,66 +241,42 @@ impl Log {
         if self.spool.is_none() {
             self.open(0)?;
         }
-        let (oldest, moved) = (self.oldest_record(), self.to_move(entries));
-        let Some(spool) = &mut self.spool else { return Ok(()) };
-        if self.name.is_some() {
-            spool.size_files_for(self.queue.usage(Tier::Disk).bytes as u64);
-        }
         let new = entries.iter().filter(|it| durable(it)).filter_map(|it| it.bytes.as_deref());
-        let records: Vec<&[u8]> = moved.iter().map(|(_, bytes)| &**bytes).chain(new).collect();
-        let first = spool.append(&records)?;
-        if let Some(copies) = copies {
-            let pending = Arc::default();
-            self.latest.iter_mut().for_each(|latest| latest.copying(&pending, oldest));
-            copies.extend(self.batches(first, &records, &pending));
-        }
-        let mut numbers = first..;
-        for ((sequence, _), record) in moved.iter().zip(numbers.by_ref()) {
-            self.relocate(*sequence, record);
-        }
-        for (entry, record) in entries.iter_mut().filter(|it| durable(it)).zip(numbers) {
+        let records: Vec<&[u8]> = new.collect();
+        self.compact(2 * records.iter().map(|it| it.len()).sum::<usize>(), copies.as_deref_mut());
+        let first = self.append(None, &records, copies)?;
+        for (entry, record) in entries.iter_mut().filter(|it| durable(it)).zip(first..) {
             entry.record = Some(record);
         }
         Ok(())
     }
 
-    /// Selects the records that compaction appends to the log again. If only the newest message per
-    /// topic is kept (`latest`), one that is never replaced would prevent the deletion of all later
-    /// files. So when the files are mostly garbage, the oldest records are selected, about twice as
-    /// many bytes as `new` has.
-    fn to_move(&self, new: &[Buffered]) -> Vec<(u64, Bytes)> {
-        let (Some(latest), Some(spool)) = (&self.latest, &self.spool) else { return Vec::new() };
-        let live = self.queue.usage(Tier::Disk);
-        let needed = (live.bytes + live.messages * RECORD_BYTES) as u64;
-        if spool.bytes_on_disk() <= 2 * needed + SLACK_BYTES {
-            return Vec::new();
+    /// Appends messages to the files and to `copies`, and returns the record number of the first.
+    /// `positions` is the record that gives their places in the queue, unless they are new.
+    fn append(
+        &mut self,
+        positions: Option<&[u8]>,
+        records: &[&[u8]],
+        copies: Option<&mut Vec<CopiedBatch>>,
+    ) -> Result<u64, SegmentError> {
+        let Some(spool) = &mut self.spool else { return Ok(0) };
+        if self.name.is_some() {
+            spool.size_files_for(self.queue.usage(Tier::Disk).bytes as u64);
         }
-        let mut left = 2 * new.iter().map(|entry| entry.size).sum::<usize>();
-        let (mut moved, mut seen) = (Vec::new(), HashSet::new());
-        for entry in latest.by_record.values().filter_map(|sequence| self.queue.get(*sequence)) {
-            // A retained record takes its topic's plain record along. Otherwise it would replace
-            // that newer message when the log is read again.
-            let on_disk = latest.replaced_by(entry.head).filter_map(|sequence| {
-                let entry = self.queue.get(sequence).filter(|it| it.record.is_some())?;
-                seen.insert(sequence).then_some((sequence, entry))
-            });
-            let read: Option<Vec<_>> = on_disk
-                .map(|(sequence, entry)| Some((sequence, self.read(entry).ok()??)))
-                .collect();
-            let Some(read) = read.filter(|_| left > 0) else { break };
-            left = left.saturating_sub(read.iter().map(|(_, bytes)| bytes.len()).sum());
-            moved.extend(read);
+        let first = match positions {
+            Some(positions) => spool.append(&[&[positions], records].concat())? + 1,
+            None => spool.append(records)?,
+        };
+        if let Some(copies) = copies {
+            let pending = Arc::default();
+            if positions.is_some() || self.is_latest() {
+                self.forget_copied();
+                let oldest = self.oldest_record().min(first);
+                self.copying.push_back((Arc::downgrade(&pending), oldest));
+            }
+            copies.extend(self.batches(first, records, &pending));
         }
-        moved
-    }
-
-    fn relocate(&mut self, sequence: u64, record: u64) {
-        if let (Some(latest), Some(entry)) = (&mut self.latest, self.queue.get_mut(sequence)) {
-            latest.remove(entry);
-            entry.record = Some(record);
-            latest.add(sequence, entry);
-            self.settled_since_mark += 1;
-        }
+        Ok(first)
     }
 
     /// Splits written records, numbered from `first`, into batches for replication.
@@ -285,6 +303,14 @@ impl Log {
         }
     }
 
+    /// The message of an entry, without its header. Logs an error if it cannot be read.
+    pub(super) fn payload(&self, entry: &Buffered) -> Option<Bytes> {
+        let record = self.read(entry).inspect_err(|error| {
+            tracing::error!(error = error as &dyn std::error::Error, "link buffer cannot be read");
+        });
+        Some(entry.head.payload(record.ok()??))
+    }
+
     /// Queues an entry. `cache_max` limits the bytes of this log's on-disk records cached in
     /// memory.
     pub(super) fn insert(&mut self, mut entry: Buffered, cache_max: u64) -> Inserted {
@@ -302,7 +328,7 @@ impl Log {
             entry.bytes = entry.bytes.as_deref().map(Bytes::copy_from_slice);
             let mut position = None;
             for sequence in latest.replaced_by(entry.head) {
-                let is_in_flight = self.queue.is_sent(sequence);
+                let is_in_flight = self.is_in_flight(sequence);
                 let size = self.queue.get(sequence).map_or(0, |old| old.size);
                 replaced.push(Replaced { sequence, size, is_in_flight });
                 if is_in_flight || position.is_some() {
@@ -312,40 +338,43 @@ impl Log {
                 }
             }
             if let Some(sequence) = position {
+                entry.is_parked = self.queue.get(sequence).is_some_and(|old| old.is_parked);
                 if let Some(old) = self.queue.replace(sequence, entry) {
-                    self.forget(&old);
+                    self.forget(sequence, &old);
                 }
                 self.index(sequence);
-                return Inserted { connection: None, replaced };
+                return Inserted { sequence, connection: None, replaced };
             }
         }
         let connection = Some(self.queue.push(self.next, entry));
         self.index(self.next);
         self.next += 1;
-        Inserted { connection, replaced }
+        Inserted { sequence: self.next - 1, connection, replaced }
     }
 
     fn index(&mut self, sequence: u64) {
-        if let Some(latest) = &mut self.latest
-            && let Some(entry) = self.queue.get(sequence)
-        {
-            latest.add(sequence, entry);
-        }
+        let Some(entry) = self.queue.get(sequence) else { return };
+        self.records.extend(entry.record.map(|record| (record, sequence)));
+        self.latest.iter_mut().for_each(|latest| latest.add(sequence, entry));
     }
 
-    /// Removes a message. Returns its size, or `None` if it was not queued.
-    pub(super) fn remove(&mut self, sequence: u64) -> Option<usize> {
+    /// Removes a message, if it is queued.
+    pub(super) fn remove(&mut self, sequence: u64) -> Option<Buffered> {
         let entry = self.queue.remove(sequence)?;
-        Some(self.forget(&entry))
+        self.forget(sequence, &entry);
+        Some(entry)
     }
 
-    fn forget(&mut self, entry: &Buffered) -> usize {
+    fn forget(&mut self, sequence: u64, entry: &Buffered) {
         self.latest.iter_mut().for_each(|latest| latest.remove(entry));
-        if entry.record.is_some() {
-            self.settled_since_mark += 1;
+        if !self.positions.is_empty() {
+            self.positions.remove(&sequence);
+        }
+        if let Some(record) = entry.record {
+            self.settled.0.push(record);
+            self.settled.1 += entry.size;
             self.cached_bytes -= entry.bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
         }
-        entry.size
     }
 
     /// Saves the send position to disk if enough messages have left the queue since the last save,
@@ -353,25 +382,41 @@ impl Log {
     pub(super) fn mark(&mut self) {
         let is_due =
             || self.queue.usage(Tier::Disk).messages == 0 && self.marked_at.elapsed() >= MARK_PAUSE;
-        if self.settled_since_mark >= SETTLED_PER_MARK || (self.settled_since_mark > 0 && is_due())
-        {
+        let (count, bytes) = (self.settled.0.len(), self.settled.1);
+        if count >= SETTLED_PER_MARK.0 || bytes >= SETTLED_PER_MARK.1 || (count > 0 && is_due()) {
             self.checkpoint();
         }
     }
 
-    /// Saves the send position to disk, and deletes the files whose messages have all left the
-    /// queue.
+    /// Saves the send position and the settled records behind it, and deletes the files whose messages
+    /// have all left the queue.
     pub(super) fn checkpoint(&mut self) {
-        if self.settled_since_mark > 0 {
-            (self.settled_since_mark, self.marked_at) = (0, Instant::now());
-            let oldest = self.oldest_record();
-            self.spool.iter_mut().for_each(|spool| spool.trim(oldest));
+        if self.settled.0.is_empty() {
+            return;
         }
+        let oldest = self.oldest_record();
+        self.settled.0.retain(|record| *record > oldest);
+        if let Some(spool) = &mut self.spool {
+            if !self.settled.0.is_empty() {
+                spool.append_hint(&replay::settled_record(&mut self.settled.0));
+            }
+            // A power cut must not lose a moved message together with the file that it came from.
+            match if self.has_moved { spool.sync_before_trim(oldest) } else { Ok(false) } {
+                Ok(is_synced) => {
+                    self.has_moved &= !is_synced;
+                    spool.trim(oldest);
+                }
+                Err(error) => tracing::error!(%error, "a link buffer cannot be synced"),
+            }
+        }
+        self.settled.0.clear();
+        (self.settled.1, self.marked_at) = (0, Instant::now());
     }
 
-    /// Limits the size of new files, and deletes all files if the log is empty and idle. The log
-    /// of a class sizes its files itself.
-    pub(super) fn reclaim(&mut self, file_bytes: u64) {
+    /// Limits the size of new files, compacts the old ones, and deletes all files if the log is empty
+    /// and idle. The log of a class sizes its files itself.
+    pub(super) fn reclaim(&mut self, file_bytes: u64, copies: Option<&mut Vec<CopiedBatch>>) {
+        self.compact(0, copies);
         let held = self.queue.usage(Tier::Disk);
         let Some(spool) = &mut self.spool else { return };
         if self.name.is_none() {
@@ -398,25 +443,32 @@ impl Log {
         self.name
     }
 
-    /// The record number and the sequence number of the oldest on-disk message that is still
-    /// queued.
-    fn oldest_on_disk(&mut self) -> Option<(u64, u64)> {
-        match &self.latest {
-            Some(latest) => latest.by_record.first_key_value().map(|(record, at)| (*record, *at)),
-            None => self.queue.oldest(Tier::Disk).and_then(|(at, entry)| Some((entry.record?, at))),
-        }
+    /// Whether an element of `records` is not obsolete.
+    fn is_current(&self, (record, sequence): (u64, u64)) -> bool {
+        self.queue.get(sequence).is_some_and(|entry| entry.record == Some(record))
     }
 
     /// The lowest record number of a message that is still queued, or the end of the log if there
     /// is none.
     fn oldest_record(&mut self) -> u64 {
-        let oldest = self.oldest_on_disk().map(|(record, _)| record);
+        while self.records.front().is_some_and(|first| !self.is_current(*first)) {
+            self.records.pop_front();
+        }
+        if self.records.capacity() > 8 * (self.records.len() + 1_024) {
+            self.records.shrink_to(2 * self.records.len());
+        }
+        let oldest = self.records.front().map(|(record, _)| *record);
         oldest.unwrap_or_else(|| self.spool.as_ref().map_or(0, Spool::end))
+    }
+
+    fn forget_copied(&mut self) {
+        while self.copying.pop_front_if(|(pending, _)| pending.strong_count() == 0).is_some() {}
     }
 
     /// The lowest record number whose copy on other nodes is still needed.
     pub(super) fn oldest_needed_copy(&mut self) -> u64 {
-        let held = self.latest.as_mut().and_then(Latest::oldest_needed_copy);
+        self.forget_copied();
+        let held = self.copying.front().map(|(_, oldest)| *oldest);
         held.unwrap_or_else(|| self.oldest_record())
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each traffic class has one or a few [`Log`]s; a link without classes has one (decision 33). QoS
 //! 1 and 2 messages are written to disk before they are acknowledged, unless the mode is `memory`.
-//! QoS 0 messages stay in memory.
+//! QoS 0 messages stay in memory until a clean stop. The buffer owns the link's send [`Engine`].
 //!
 //! *Limits*: the link's `buffer` and `classes` settings limit the bytes in memory, the bytes on
 //! disk and the message age. Dropped messages are counted by reason.
@@ -18,6 +18,7 @@ mod log;
 mod log_name;
 mod record;
 mod sent_values;
+mod settle;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -31,12 +32,13 @@ use spanmq_clock::wall_ms;
 use spanmq_link_protocol::config::{BufferConfig, BufferMode};
 use spanmq_link_protocol::forward::Pace;
 use spanmq_link_protocol::line::Drain;
+use spanmq_link_protocol::send::{Engine, Protocol};
 use spanmq_link_protocol::status::ClassMetrics;
 use spanmq_segment::SegmentError;
 
 use class::Class;
 pub use copied::BufferProgress;
-pub(crate) use fetch::FetchLimits;
+pub(crate) use fetch::{FetchLimits, Fetched, Target};
 pub use log::CopiedBatch;
 use log::Log;
 use log_name::LogName;
@@ -44,6 +46,7 @@ pub(crate) use log_name::classes_dir;
 pub(crate) use record::{Append, Appends, Head, is_late};
 use sent_values::SentValues;
 pub(crate) use sent_values::{Landed, SentValue};
+pub(crate) use settle::Settled;
 pub use stats::BufferStats;
 
 /// Maximum number of deleted logs whose names are remembered, so that their copies on other nodes
@@ -51,7 +54,7 @@ pub use stats::BufferStats;
 const FINISHED_MAX: usize = 256;
 
 /// The buffer of one link on this node.
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
 pub(crate) struct LinkBuffer {
     /// The folder of the default class's log.
     dir: PathBuf,
@@ -62,8 +65,13 @@ pub(crate) struct LinkBuffer {
     /// messages are sent.
     classes: Vec<Class>,
     connections: usize,
-    /// Incremented when lanes are reassigned to connections. Connections of an older generation can
-    /// no longer fetch messages.
+    /// The number of connections that the lanes are spread over as soon as nothing is in flight.
+    grows_to: Option<usize>,
+    pub(crate) engine: Engine,
+    #[debug(skip)]
+    target: Option<Target>,
+    /// Incremented when the connections are replaced. Those of an older generation can no longer fetch
+    /// or settle messages.
     generation: u64,
     last_log_id: u16,
     finished: VecDeque<LogName>,
@@ -86,6 +94,10 @@ pub(crate) struct LinkBuffer {
     drain: Drain,
     /// Accumulated counters of the classes that were removed.
     counted: BufferStats,
+}
+
+fn engine(protocol: Protocol, connections: usize) -> Engine {
+    Engine::new(protocol, connections, Box::new(rand::random::<u64>))
 }
 
 /// Why a message was dropped before it expired.
@@ -112,6 +124,9 @@ impl LinkBuffer {
             fsync,
             classes: vec![Class::default()],
             connections,
+            grows_to: None,
+            engine: engine(Protocol::Mqtt, connections),
+            target: None,
             generation: 0,
             last_log_id: 0,
             finished: VecDeque::new(),
@@ -141,8 +156,9 @@ impl LinkBuffer {
     }
 
     /// See [`Log::reclaim`].
-    pub(crate) fn reclaim(&mut self, file_bytes: u64) {
-        self.logs_mut().for_each(|log| log.reclaim(file_bytes));
+    pub(crate) fn reclaim(&mut self, file_bytes: u64, mut copies: Option<&mut Vec<CopiedBatch>>) {
+        let file_bytes = file_bytes.min(self.config.disk_max_bytes.as_bytes() / 4);
+        self.logs_mut().for_each(|log| log.reclaim(file_bytes, copies.as_deref_mut()));
     }
 
     pub(crate) fn is_on_disk(&self) -> bool {
@@ -197,16 +213,32 @@ impl LinkBuffer {
         }
     }
 
-    /// Redistributes the lanes over `connections` connections, and makes all unacknowledged
-    /// messages available for sending again. Returns the generation number that the new connections
-    /// must pass to `fetch`.
-    pub(crate) fn rewind(&mut self, connections: usize) -> u64 {
-        self.connections = connections;
-        self.logs_mut().for_each(|log| log.queue.rewind(connections));
+    /// Starts over with new connections, and makes all unacknowledged messages available for sending
+    /// again. Returns the generation number that these connections must pass to `fetch`.
+    pub(crate) fn rewind(
+        &mut self,
+        connections: usize,
+        (protocol, target): (Protocol, Option<Target>),
+    ) -> u64 {
+        (self.engine, self.target) = (engine(protocol, connections), target);
+        self.spread_lanes(connections);
         self.dropped_in_flight.clear();
         self.sent_values.all_unsent();
         self.generation += 1;
         self.generation
+    }
+
+    /// Adds connections to the present ones, and returns their generation. Sending stops until
+    /// everything in flight is answered, so that no message is repeated or overtaken.
+    pub(crate) fn grow(&mut self, connections: usize) -> u64 {
+        self.grows_to = Some(connections);
+        self.engine.grow(connections);
+        self.generation
+    }
+
+    fn spread_lanes(&mut self, connections: usize) {
+        (self.connections, self.grows_to) = (connections, None);
+        self.logs_mut().for_each(|log| log.rewind(connections));
     }
 
     /// Applies new limits, overflow policy, mode and classes. Queued messages are not moved.
@@ -231,7 +263,7 @@ impl LinkBuffer {
     pub(crate) fn resumed(&mut self) {
         let now_ms = wall_ms();
         for class in &mut self.classes {
-            if class.has_late_messages(now_ms) && class.seal() {
+            if class.has_late_messages(now_ms) && class.put_backlog_last() {
                 self.reordered_ms = now_ms;
             }
         }
@@ -308,6 +340,9 @@ impl LinkBuffer {
             self.classes.iter_mut().for_each(|class| class.drop_expired(max_age, now_ms));
         }
         self.logs_mut().for_each(Log::checkpoint);
+        let (classes, queued) =
+            (&self.classes, self.logs().map(|it| it.queue.total().messages).sum());
+        self.engine.forget(Instant::now(), queued, |seq| fetch::entry(classes, seq).is_some());
         for class in self.classes.iter_mut().skip(1) {
             self.finished.extend(class.remove_finished_logs());
         }
@@ -316,10 +351,14 @@ impl LinkBuffer {
         self.classes.extract_if(1.., is_gone).for_each(|class| self.counted.add(&class.counted));
     }
 
-    /// Marks the logs as cleanly closed. If such a log is truncated at the next start, that is
-    /// reported as corruption instead of as a write interrupted by a crash.
+    /// Stores the QoS 0 messages, and marks the logs as cleanly closed. If such a log is truncated at
+    /// the next start, that is reported as corruption instead of as a write interrupted by a crash.
     pub(crate) fn finish(&mut self) {
         self.maintain();
+        if self.is_on_disk() {
+            let may_repeat = self.engine.protocol().confirms(true);
+            self.logs_mut().for_each(|log| log.store_qos0(may_repeat));
+        }
         self.logs_mut().for_each(Log::close);
     }
 }

@@ -50,7 +50,7 @@ impl Head {
     }
 
     /// The size of the encoded header in bytes.
-    fn len(self) -> usize {
+    pub(super) fn len(self) -> usize {
         HEADER_BYTES + if self.ends_ms.is_some() { END_BYTES } else { 0 }
     }
 
@@ -172,6 +172,9 @@ pub(super) struct Buffered {
     pub(super) bytes: Option<Bytes>,
     /// The record number in the log, if the message is on disk.
     pub(super) record: Option<u64>,
+    /// Whether the message is out of its connection's line without being in flight: it waits for a
+    /// retry, or for newer messages to be sent first.
+    pub(super) is_parked: bool,
 }
 
 impl Buffered {
@@ -180,7 +183,11 @@ impl Buffered {
         let (kind @ (&MESSAGE | &EXPIRING), rest) = bytes.split_first()? else { return None };
         let head = Head::read(*kind, rest)?;
         let head = if is_latest { head.with_retain_flag(&bytes) } else { head };
-        Some(Self { head, size: bytes.len(), bytes: Some(bytes), record: Some(record) })
+        Some(Self { record: Some(record), ..Self::new(head, bytes) })
+    }
+
+    pub(super) fn new(head: Head, bytes: Bytes) -> Self {
+        Self { head, size: bytes.len(), bytes: Some(bytes), record: None, is_parked: false }
     }
 }
 

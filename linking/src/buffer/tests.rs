@@ -1,3 +1,5 @@
+mod files;
+
 use std::time::Duration;
 
 use super::*;
@@ -5,6 +7,7 @@ use spanmq_clock::wall_ms;
 use spanmq_link_protocol::config::{ByteSize, Overflow, ReplayRate};
 use spanmq_link_protocol::forward::Item;
 use spanmq_link_protocol::message::Qos;
+use spanmq_link_protocol::send::Answer;
 use spanmq_queue::{Outcome, REJECTED};
 
 /// Per-message overhead in the buffer, in addition to the payload.
@@ -29,9 +32,14 @@ pub(super) fn texts(items: &[Item]) -> Vec<String> {
 }
 
 pub(super) fn fetch(buffer: &mut LinkBuffer, queue: usize, count: usize) -> Vec<Item> {
-    buffer
-        .fetch(buffer.generation, queue, FetchLimits::of(count, usize::MAX), Instant::now())
-        .unwrap_or_default()
+    let limits = FetchLimits::of(count, usize::MAX);
+    buffer.fetch((buffer.generation, queue), limits, Instant::now()).items
+}
+
+/// Gives all `items` of the first connection the same answer.
+pub(super) fn answer(buffer: &mut LinkBuffer, items: &[Item], answer: Answer) {
+    let answers = items.iter().map(|item| (item.seq, answer.clone())).collect();
+    buffer.settle((buffer.generation, 0), answers, Instant::now());
 }
 
 fn open(dir: &Path, config: BufferConfig) -> LinkBuffer {
@@ -55,14 +63,14 @@ fn buffered_messages_not_yet_acknowledged_by_the_remote_survive_a_restart_in_ord
     let zero = with_qos(Qos::AtMostOnce, 2, "z");
     buffer.append(vec![append(2, "a"), zero, append(2, "b")], None);
     let first = fetch(&mut buffer, 0, 1);
-    buffer.settle(&[(first[0].seq, false)]);
+    answer(&mut buffer, &first, Answer::Delivered);
     buffer.append(vec![append(2, "c")], None);
     drop(buffer);
     let mut buffer = open(&dir, BufferConfig::default());
     let items = fetch(&mut buffer, 0, 10);
     // "a" is sent again although it was acknowledged, because that progress was not saved to disk.
     assert_eq!(texts(&items), ["a", "b", "c"]);
-    items.iter().for_each(|item| buffer.settle(&[(item.seq, false)]));
+    answer(&mut buffer, &items, Answer::Delivered);
     buffer.maintain();
     drop(buffer);
     let mut buffer = open(&dir, BufferConfig::default());
@@ -92,7 +100,7 @@ fn reassigning_lanes_to_connections_loses_no_message() {
     let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
     buffer.append((0..9).map(|lane| append(lane, &lane.to_string())).collect(), None);
     fetch(&mut buffer, 0, 2);
-    buffer.rewind(3);
+    buffer.rewind(3, (Protocol::Mqtt, None));
     let mut all: Vec<String> = Vec::new();
     for queue in 0..3 {
         all.extend(texts(&fetch(&mut buffer, queue, 10)));
@@ -107,15 +115,21 @@ fn connection_from_before_a_buffer_rewind_fetches_no_messages() {
     let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
     buffer.append(vec![append(0, "a")], None);
     let old = buffer.generation;
-    let new = buffer.rewind(1);
-    assert_eq!(
-        buffer.fetch(old, 0, FetchLimits::of(10, usize::MAX), Instant::now()),
-        Some(Vec::new())
-    );
-    assert_eq!(
-        texts(&buffer.fetch(new, 0, FetchLimits::of(10, usize::MAX), Instant::now()).unwrap()),
-        ["a"]
-    );
+    buffer.rewind(1, (Protocol::Mqtt, None));
+    assert_eq!(buffer.fetch((old, 0), FetchLimits::of(10, usize::MAX), Instant::now()).items, []);
+    assert_eq!(texts(&fetch(&mut buffer, 0, 10)), ["a"]);
+}
+
+#[test]
+fn more_connections_take_over_lanes_only_when_nothing_is_in_flight() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
+    buffer.append(vec![append(2, "a"), append(2, "b")], None);
+    let first = fetch(&mut buffer, 0, 1);
+    buffer.grow(4);
+    assert!((0..4).all(|connection| fetch(&mut buffer, connection, 10).is_empty()));
+    answer(&mut buffer, &first, Answer::Delivered);
+    assert_eq!(texts(&fetch(&mut buffer, 2, 10)), ["b"]);
 }
 
 #[test]
@@ -144,7 +158,7 @@ fn message_evicted_in_flight_but_acked_is_not_counted_as_dropped() {
     let first = fetch(&mut buffer, 0, 1);
     buffer.append(vec![append(0, "b")], None);
     assert_eq!(buffer.stats().dropped_queue_full, 1);
-    buffer.settle(&[(first[0].seq, false)]);
+    answer(&mut buffer, &first, Answer::Delivered);
     assert_eq!(buffer.stats().dropped_queue_full, 0, "the evicted message was acknowledged");
     buffer.append(vec![append(0, "c")], None);
     assert_eq!(buffer.stats().dropped_queue_full, 1);
@@ -216,8 +230,8 @@ fn old_buffered_messages_are_sent_rate_limited_and_before_new_ones_of_their_lane
     buffer.append(vec![append(0, "new"), append(1, "other lane")], None);
     let mut fetched = |now| {
         let fetch = || {
-            buffer
-                .fetch(buffer.generation, 0, FetchLimits::of(100, usize::MAX), now)
+            let limits = FetchLimits::of(100, usize::MAX);
+            Some(buffer.fetch((buffer.generation, 0), limits, now).items)
                 .filter(|some| !some.is_empty())
         };
         std::iter::from_fn(fetch).flat_map(|items| texts(&items)).collect::<Vec<_>>()

@@ -31,10 +31,6 @@ impl HttpSender {
         Self { login, http, credentials: None, idle: None }
     }
 
-    pub(super) fn batch_size(&self) -> usize {
-        self.http.batch_size as usize
-    }
-
     fn read_credentials(&self) -> Result<HttpCredentials, Reason> {
         HttpCredentials::read(&self.login.link, &self.http, client::read_secret)
     }
@@ -61,7 +57,7 @@ impl HttpSender {
         if let Some(body) = request.finish(&credentials, now_s()) {
             let (body, idle) = (self.http.has_body().then_some(&body[..]), self.idle.take());
             let (stream, response, written) = self.ask(idle, &request, body).await?;
-            (verdict, bytes) = (judge(&response, body), written);
+            (verdict, bytes) = (judge(&response), written);
             // Keep the connection for reuse only if the request succeeded, because a server may
             // refuse a request without reading all of it.
             self.idle = (response.is_reusable && verdict == Verdict::Delivered).then_some(stream);
@@ -94,7 +90,7 @@ impl HttpSender {
     }
 
     /// Tests the receiver with an OPTIONS request. Many receivers refuse that method but accept
-    /// messages, so an error status other than 400 is at most a warning.
+    /// messages, so an error status is at most a warning.
     pub(super) async fn probe(&self) -> ProbeReport {
         let (stream, done) = match client::dial(&self.login).await {
             Ok(dialled) => dialled,
@@ -105,13 +101,16 @@ impl HttpSender {
             let request = HttpRequest::new(&self.http, &self.read_credentials()?);
             let timeout = self.http.timeout.as_duration().min(self.login.time_left());
             let (response, _) = exchange(&stream, "OPTIONS", &request, None, timeout).await?;
-            match judge(&response, None) {
-                Verdict::Failed(reason, _) if response.status == 400 => Err(reason),
+            match judge(&response) {
                 Verdict::Failed(Reason { word, detail }, _)
                     if ![405, 501].contains(&response.status) =>
                 {
                     let detail = format!("{}, for an OPTIONS request", detail.unwrap_or_default());
                     Ok(Some(Reason::of_this_node(word, &detail)))
+                }
+                Verdict::Refused(_) if response.status == 400 => {
+                    let detail = "status 400, for an OPTIONS request";
+                    Ok(Some(Reason::of_this_node(ReasonWord::MessageRefused, detail)))
                 }
                 _ => Ok(None),
             }
@@ -138,14 +137,12 @@ fn is_quiet(stream: &Stream) -> bool {
     stream.read(&mut input).now_or_never().is_none_or(|read| read.is_ok()) && input.is_empty()
 }
 
-fn judge(response: &Response, request_body: Option<&[u8]>) -> Verdict {
+fn judge(response: &Response) -> Verdict {
     let answer = HttpResponse {
         status: response.status,
         retry_after: response.header("retry-after"),
         location: response.header("location"),
         body: &response.body,
-        closes_connection: !response.is_reusable,
-        request_body: request_body.unwrap_or_default(),
     };
     answer.verdict(now_s())
 }

@@ -9,9 +9,6 @@ use super::kafka::KafkaSender;
 use crate::client::Login;
 use crate::probe::ProbeReport;
 
-/// Maximum records per Kafka batch. A fetch from the buffer is also limited to 256 KiB.
-const KAFKA_BATCH_MAX: usize = 4_096;
-
 pub(super) enum Sender {
     Http(Box<HttpSender>),
     Kafka(Box<KafkaSender>),
@@ -22,13 +19,6 @@ impl Sender {
         match &sink.receiver {
             Receiver::Http(http) => Self::Http(HttpSender::new(login, http.clone()).into()),
             Receiver::Kafka(kafka) => Self::Kafka(KafkaSender::new(login, kafka.clone()).into()),
-        }
-    }
-
-    pub(super) fn batch_max(&self) -> usize {
-        match self {
-            Self::Http(http) => http.batch_size(),
-            Self::Kafka(_) => KAFKA_BATCH_MAX,
         }
     }
 

@@ -7,6 +7,7 @@ mod events;
 mod explain;
 mod read;
 mod routes;
+mod stuck;
 mod test;
 mod write;
 
@@ -61,6 +62,7 @@ pub(crate) fn endpoints(table: &mut Table) {
         accept::accept,
     );
     extensions(table);
+    stuck::endpoints(table);
     emqx(table);
     document(table);
 }

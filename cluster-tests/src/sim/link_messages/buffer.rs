@@ -1,11 +1,12 @@
 //! One log of a link's buffer, with the same steps as `linking/src/buffer/log.rs`.
 //!
 //! A settled message leaves the queue in memory at once. It leaves the disk only when the send
-//! position is saved, and only if all older messages are settled too.
+//! position is saved.
 
 use std::collections::BTreeMap;
 
 use spanmq_link_protocol::forward::Item;
+use spanmq_link_protocol::send::{Admission, Candidate};
 use spanmq_queue::{Queue, Queued, Tier};
 
 /// The send position is saved after this many settled messages. The product's 64 would hardly be
@@ -58,17 +59,28 @@ impl Buffer {
         self.queue.push(seq, entry)
     }
 
-    pub(super) fn fetch(&mut self, connection: usize, count: usize) -> Vec<Item> {
-        let next = || {
-            let item = self.queue.get(self.queue.next_unsent(connection)?)?.item.clone();
+    pub(super) fn fetch(
+        &mut self,
+        connection: usize,
+        count: usize,
+        mut admit: impl FnMut(Candidate) -> Admission,
+    ) -> Vec<Item> {
+        let mut items = Vec::new();
+        while let Some(seq) = self.queue.next_unsent(connection).filter(|_| items.len() < count)
+            && let Some(entry) = self.queue.get(seq)
+        {
+            match admit(Candidate { seq, lane: entry.lane, is_qos0: false }) {
+                Admission::Stop => break,
+                Admission::Park => {}
+                Admission::Send { .. } => items.push(entry.item.clone()),
+            }
             self.queue.mark_sent(connection);
-            Some(item)
-        };
-        std::iter::from_fn(next).take(count).collect()
+        }
+        items
     }
 
-    pub(super) fn give_back(&mut self, sequences: &[u64]) {
-        sequences.iter().rev().for_each(|seq| self.queue.mark_unsent(*seq));
+    pub(super) fn requeue(&mut self, sequences: &[u64]) {
+        sequences.iter().for_each(|seq| self.queue.mark_unsent(*seq));
     }
 
     /// Removes a message from the queue. Returns `None` if it is not queued.
@@ -81,10 +93,10 @@ impl Buffer {
         Some(entry.item)
     }
 
-    /// Saves the send position, which is that of the oldest queued message.
+    /// Saves the send position, and the settled messages behind it.
     pub(super) fn checkpoint(&mut self) {
-        let oldest = self.queue.oldest(Tier::Disk).map_or(u64::MAX, |(seq, _)| seq);
-        (self.disk, self.settled_since_mark) = (self.disk.split_off(&oldest), 0);
+        self.disk.retain(|seq, _| self.queue.get(*seq).is_some());
+        self.settled_since_mark = 0;
     }
 
     pub(super) fn queued(&self) -> usize {

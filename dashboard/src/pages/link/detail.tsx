@@ -24,6 +24,7 @@ import { OverTime } from "./over-time";
 import { RouteBrowser } from "./routes";
 import { Settings } from "./settings";
 import { Statistics } from "./statistics";
+import { Stuck } from "./stuck";
 import { TestConnection } from "./test";
 import { toForm, toJson } from "../../model/link-form";
 
@@ -114,6 +115,7 @@ function LinkOverview({ link, onChanged }: { link: Link; onChanged: () => void }
   return (
     <>
       <Notices link={link} local={local} onChanged={onChanged} />
+      {link.warnings?.some((warning) => warning.code === "messages_stuck") ? <Stuck name={link.name} /> : null}
       <Card title={t("ways.title")} {...(link.since ? { actions: <SinceText at={link.since} /> } : {})}>
         <DirectionsPicture link={link} local={local} traffic={traffic} />
       </Card>

@@ -61,6 +61,11 @@ impl Pace {
         self.tokens -= if has_tokens { 1.0 } else { 0.0 };
         has_tokens
     }
+
+    /// Returns the token of a message that was not sent after all.
+    pub fn refund(&mut self) {
+        self.tokens += 1.0;
+    }
 }
 
 #[cfg(test)]

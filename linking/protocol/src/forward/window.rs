@@ -20,9 +20,6 @@ const OVERLOAD_MARGIN: Duration = Duration::from_millis(100);
 const LEAST_RATE: f64 = 5_000.0;
 /// From this round-trip time on, a remote counts as distant and may need more connections.
 const FAR: Duration = Duration::from_millis(20);
-/// Number of messages to fetch from the link's buffer even while the in-flight window is smaller,
-/// so that several can be sent in one packet.
-const AHEAD: usize = 256;
 
 /// The in-flight window of one connection, from its CONNACK until it closes.
 #[derive(Debug, Clone, Copy)]
@@ -51,12 +48,6 @@ impl Window {
     /// The maximum number of unacknowledged messages.
     pub(crate) fn size(self) -> usize {
         self.size
-    }
-
-    /// The maximum number of messages that the connection may have fetched from the link's buffer
-    /// at a time, counting both those in flight and those not sent yet.
-    pub(super) fn held(self) -> usize {
-        if self.is_set { self.size } else { self.size.max(AHEAD) }
     }
 
     /// How many parallel connections the link needs to reach `LEAST_RATE` if a distant remote's
@@ -162,8 +153,7 @@ mod tests {
             window.answered(20, LONG_RTT / 10, true);
             window.answered(20, 100 * LONG_RTT, true);
         }
-        assert_eq!((set.size(), set.held()), (7, 7));
-        assert_eq!((small.size(), small.held()), (20, AHEAD));
+        assert_eq!((set.size(), small.size()), (7, 20));
         assert_eq!(Window::new(Some(0), Some(0)).size(), 1);
     }
 }

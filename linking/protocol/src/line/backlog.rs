@@ -47,6 +47,8 @@ pub struct BacklogFinding {
     /// Set if the link is connected but gets none of its buffered messages through.
     pub stalled: Option<Reason>,
     pub not_shrinking: Option<Reason>,
+    /// Set by the caller if some messages wait for a retry.
+    pub stuck: Option<Reason>,
 }
 
 /// Tracks the recent backlog samples of one link buffer.
@@ -90,6 +92,7 @@ impl Backlog {
             not_shrinking: warns.then(|| {
                 Reason::of_this_node(ReasonWord::BacklogNotShrinking, &explain(&sample, is_stalled))
             }),
+            stuck: None,
         }
     }
 }

@@ -99,6 +99,11 @@ impl Session {
         self.outbox.streams.offer(offer, matches!(self.state, State::Up(_)))
     }
 
+    /// Sets whether all nodes retry a message after an error code, as they do from feature level 10.
+    pub fn set_nodes_retry(&mut self, nodes_retry: bool) {
+        self.outbox.nodes_retry = nodes_retry;
+    }
+
     /// Adds to `receipt`, the response to `node`, the send results of that node's messages that
     /// have not been reported to it yet.
     pub fn collect(&mut self, node: u64, allowance: Allowance, receipt: &mut Receipt) {
@@ -172,7 +177,7 @@ impl Session {
                 connection.announcement.iter_mut().for_each(|it| it.refused(now, code));
             }
             (Event::PubAck { id, code }, State::Up(_)) => {
-                return self.outbox.acknowledged(now, id, code, out);
+                return self.outbox.acknowledged(now, id, code);
             }
             _ => {}
         }
@@ -208,7 +213,7 @@ impl Session {
     fn disconnect(&mut self, now: Instant, reason: Reason, out: &mut Vec<Command>) {
         out.push(Command::Close);
         let was_subscribing = self.subscriptions.lost(now, reason.word);
-        self.outbox.lost(now, reason.word.is_hang_up() && !was_subscribing, out);
+        self.outbox.lost(now, reason.word.is_hang_up() && !was_subscribing);
         self.reason = self.retry.judge_takeover(now, reason);
         match self.reason.word {
             // Replace these two reasons with a generic one, because their advice to the operator is

@@ -1,12 +1,11 @@
-//! Sends an MQTT link's messages to the remote. Each stays in its node's buffer until it has a
-//! result.
+//! Sends an MQTT link's messages to the remote, and finds out what became of each. The send engine of
+//! the message's node decides whether it is sent again.
 //!
-//! A message that the remote will never accept must not block the others for ever. An MQTT 3.1.1
-//! broker can only refuse by closing the connection or by not acknowledging. So a message that was
-//! in flight during two disconnects is sent alone from then on, and an unacknowledged message is
-//! dropped once the remote has shown that it acknowledges others.
+//! An MQTT 3.1.1 broker can only refuse by closing the connection or by not acknowledging. So a message
+//! that was in flight during two disconnects is sent alone from then on, and an unacknowledged message
+//! counts as refused if the remote has acknowledged a later one.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,54 +15,50 @@ use spanmq_reason_code::ReasonCode;
 use super::streams::{MessageRef, Offered, SendResult, Streams, estimated_bytes};
 use super::subscriptions::FIRST_ID;
 use super::{Command, Remote};
-use crate::forward::SILENCES_MAX;
 use crate::forward::window::Window;
 use crate::line::Progress;
-use crate::message::{MessageRecord, Qos};
+use crate::message::Qos;
 use crate::reason::{Reason, ReasonWord};
+use crate::send::is_temporary;
 
 /// In-flight window if the remote announces no Receive Maximum and `max_inflight` is not set.
 const DEFAULT_WINDOW: u16 = 32;
 const LOSSES_UNTIL_ALONE: u32 = 2;
-/// A message is dropped after the remote has disconnected this many times with only it in flight.
-pub(super) const HANGUPS_MAX: u32 = 3;
+/// A message counts as refused after this many disconnects with only it in flight.
+pub(super) const HANGUPS_MAX: u32 = 2;
 /// A disconnect is attributed to a message only if it occurs within this time after sending it.
 const HANGUP_WITHIN: Duration = Duration::from_secs(2);
-/// A message is dropped after this many refusals with a reason code that may be temporary.
-pub(super) const REFUSALS_MAX: u32 = 20;
+/// After this many unspecific errors in a row, the link reconnects, to reach a healthier remote node.
+const ERRORS_UNTIL_RECONNECT: u32 = 3;
+/// The first and the longest interval between such reconnects, which doubles until a message succeeds.
+const RECONNECT_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 /// Maximum number of messages, or of topics, for which failed sends are remembered. Above it, all
 /// those records are cleared.
 const FAILURES_MAX: usize = 16_384;
 /// After this long without a PUBACK, a ping checks whether the remote has read the message.
 const PING_AFTER: Duration = Duration::from_secs(10);
-/// After two messages on a topic were dropped because the remote never acknowledged them, messages
-/// on that topic are sent at QoS 0 for this long.
+/// After this many timeouts in which the remote skipped a topic's messages and acknowledged others, the
+/// topic is sent at QoS 0 for [`IGNORED_FOR`]. Otherwise each of them would cost a reconnect.
+const SKIPS_MAX: u32 = 3;
 pub(super) const IGNORED_FOR: Duration = Duration::from_secs(600);
 
 struct Flight {
     place: MessageRef,
     message: [u8; 16],
     topic: Arc<str>,
-    retain: bool,
     at: Instant,
-    /// Whether the message was sent ahead of unacknowledged ones, to test if the remote responds at
-    /// all.
-    is_probe: bool,
 }
 
 #[derive(Default)]
 struct FailureCounts {
     losses: u32,
     hangups: u32,
-    refusals: u32,
-    silences: u32,
-    was_overtaken: bool,
 }
 
 /// State of a topic on which a message went unacknowledged and none has been acknowledged since.
 #[derive(Default)]
 struct SilentTopic {
-    given_up: u32,
+    skips: u32,
     ignored_until: Option<Instant>,
 }
 
@@ -87,7 +82,8 @@ struct ConnectionState {
     moved_at: Option<Instant>,
     progress: Option<Progress>,
     pinged_for: Option<u64>,
-    wants_probe: bool,
+    /// Number of unspecific errors since the last success.
+    errors: u32,
 }
 
 pub(super) struct Outbox {
@@ -98,10 +94,12 @@ pub(super) struct Outbox {
     conn: ConnectionState,
     failures: HashMap<[u8; 16], FailureCounts>,
     silent_topics: HashMap<Arc<str>, SilentTopic>,
-    /// Whether the remote left a message unacknowledged twice without acknowledging any later one.
-    /// If so, the next connection starts with a message on another topic, to test whether the
-    /// remote acknowledges anything.
-    is_blocked: bool,
+    /// Whether the remote has answered nothing since the last acknowledgement timeout.
+    is_silent: bool,
+    /// When the link may reconnect again because of errors, and the pause before that.
+    reconnect: Option<(Instant, Duration)>,
+    /// Whether all nodes retry a message after an error code. Earlier versions drop it.
+    pub(super) nodes_retry: bool,
     last_id: u16,
 }
 
@@ -115,7 +113,9 @@ impl Outbox {
             conn: ConnectionState::default(),
             failures: HashMap::new(),
             silent_topics: HashMap::new(),
-            is_blocked: false,
+            is_silent: false,
+            reconnect: None,
+            nodes_retry: true,
             last_id: 0,
         }
     }
@@ -123,7 +123,7 @@ impl Outbox {
     pub(super) fn connected(&mut self, remote: &Remote) {
         let theirs = remote.receive_maximum.or(self.max_inflight).unwrap_or(DEFAULT_WINDOW);
         self.window = Window::new(self.max_inflight, Some(theirs));
-        self.conn = ConnectionState { wants_probe: self.is_blocked, ..ConnectionState::default() };
+        self.conn = ConnectionState::default();
     }
 
     pub(super) fn line(&mut self, send_capacity: usize, departed: usize) {
@@ -152,41 +152,30 @@ impl Outbox {
         out: &mut Vec<Command>,
     ) {
         while self.conn.send_capacity > 0
-            && let Some((place, message, is_probe)) = self.next(is_stable)
+            && let Some((place, message)) = self.next(is_stable)
         {
-            self.send(now, remote, (place, is_probe), message, out);
+            self.send(now, remote, place, message, out);
         }
     }
 
-    /// Takes the next message that may be sent. The boolean is true if the message skips the queue,
-    /// to test whether the remote acknowledges anything at all.
-    fn next(&mut self, is_stable: bool) -> Option<(MessageRef, Offered, bool)> {
+    /// Takes the next message that may be sent.
+    fn next(&mut self, is_stable: bool) -> Option<(MessageRef, Offered)> {
         let (node, message) = self.streams.peek()?;
         let failures = self.failures.get(&message.record.id);
-        let is_suspect =
-            failures.is_some_and(|it| it.losses >= LOSSES_UNTIL_ALONE || it.refusals > 0);
+        let is_suspect = failures.is_some_and(|it| it.losses >= LOSSES_UNTIL_ALONE);
         let limit = if is_suspect || self.conn.is_alone { 1 } else { self.window.size() };
         if self.conn.flights.len() >= limit || (is_suspect && !is_stable) {
             return None;
         }
         self.conn.is_alone = is_suspect;
-        // If unacknowledged messages keep filling the window, send one on another topic as a probe,
-        // to see whether the remote acknowledges anything.
-        let is_other = |it: &MessageRecord| {
-            it.qos != Qos::AtMostOnce && !self.silent_topics.contains_key(&it.topic)
-        };
-        let wants_probe = std::mem::take(&mut self.conn.wants_probe);
-        let probe = wants_probe.then(|| self.streams.find(is_other)).flatten();
-        let (node, position) = probe.unwrap_or((node, 0));
-        let (place, message) = self.streams.take(node, position)?;
-        Some((place, message, probe.is_some()))
+        self.streams.take(node)
     }
 
     fn send(
         &mut self,
         now: Instant,
         remote: &Remote,
-        (place, is_probe): (MessageRef, bool),
+        place: MessageRef,
         Offered { mut record, expires_at, class }: Offered,
         out: &mut Vec<Command>,
     ) {
@@ -195,13 +184,12 @@ impl Outbox {
         }
         record.retain &= self.keeps_retain && remote.retain_available;
         if !remote.fits_packet_size(&record) {
-            out.push(Command::Warn(refusal(&record.topic, ReasonCode::PACKET_TOO_LARGE)));
             return self.streams.settle(place, SendResult::Code(ReasonCode::PACKET_TOO_LARGE));
         }
         self.conn.send_capacity = self.conn.send_capacity.saturating_sub(estimated_bytes(&record));
         let silent = self.silent_topics.get(&record.topic);
         let id = if silent.and_then(|it| it.ignored_until).is_some_and(|until| now < until) {
-            self.streams.settle(place, SendResult::Ignored);
+            self.streams.settle(place, SendResult::Code(SendResult::DEMOTED));
             return out.push(Command::Publish {
                 id: None,
                 record: record.into(),
@@ -213,9 +201,8 @@ impl Outbox {
             None
         } else {
             let id = self.free_id();
-            let (message, topic, retain) = (record.id, record.topic.clone(), record.retain);
             self.conn.sent += 1;
-            let flight = Flight { place, message, topic, retain, at: now, is_probe };
+            let flight = Flight { place, message: record.id, topic: record.topic.clone(), at: now };
             self.conn.flights.insert(self.conn.sent, flight);
             self.conn.orders.insert(id, self.conn.sent);
             Some(id)
@@ -231,14 +218,12 @@ impl Outbox {
         id
     }
 
-    /// Handles a PUBACK. Returns a reason to reconnect if the message should be retried, as a new
-    /// connection may reach a healthier remote node.
+    /// Handles a PUBACK. Returns a reason if the link should reconnect.
     pub(super) fn acknowledged(
         &mut self,
         now: Instant,
         id: NonZeroU16,
         code: ReasonCode,
-        out: &mut Vec<Command>,
     ) -> Option<Reason> {
         let conn = &mut self.conn;
         let was_full = conn.flights.len() >= self.window.size();
@@ -250,34 +235,28 @@ impl Outbox {
         conn.answered = conn.answered.max(order);
         self.window.answered(1, now.saturating_duration_since(flight.at), was_full);
         self.silent_topics.remove(&flight.topic);
-        self.is_blocked = false;
-        if flight.is_probe {
-            self.failures.values_mut().for_each(|it| it.was_overtaken |= it.silences > 0);
-        }
-        if code.is_failure() {
-            out.push(Command::Warn(refusal(&flight.topic, code)));
-        }
-        if matches!(
-            code,
-            ReasonCode::UNSPECIFIED_ERROR
-                | ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR
-                | ReasonCode::PACKET_IDENTIFIER_IN_USE
-                | ReasonCode::QUOTA_EXCEEDED
-        ) {
-            let failures = self.failures.entry(flight.message).or_default();
-            failures.refusals += 1;
-            // Retry "Quota exceeded" without limit, because the next message would be refused too.
-            // Keep the limit for a retained message, because the cause may be a full retained store
-            // at the remote, which does not affect other messages.
-            if failures.refusals < REFUSALS_MAX
-                || (code == ReasonCode::QUOTA_EXCEEDED && !flight.retain)
-            {
-                return Some(refusal(&flight.topic, code));
-            }
-        }
+        self.is_silent = false;
         self.failures.remove(&flight.message);
+        let reason = || {
+            let detail = format!("{}: reason code 0x{code:02X}", flight.topic);
+            Some(Reason::with_detail(ReasonWord::PublishRefused, &detail))
+        };
+        if is_temporary(code) && !self.nodes_retry {
+            return reason();
+        }
         self.streams.settle(flight.place, SendResult::Code(code));
-        None
+        if !code.is_failure() {
+            (self.conn.errors, self.reconnect) = (0, None);
+        }
+        self.conn.errors += u32::from(is_temporary(code) && code != ReasonCode::QUOTA_EXCEEDED);
+        let is_due = self.reconnect.is_none_or(|(at, _)| now >= at);
+        if self.conn.errors < ERRORS_UNTIL_RECONNECT || !self.conn.flights.is_empty() || !is_due {
+            return None;
+        }
+        let pause =
+            self.reconnect.map_or(RECONNECT_PAUSES.0, |it| RECONNECT_PAUSES.1.min(it.1 * 2));
+        self.reconnect = Some((now + pause, pause));
+        reason()
     }
 
     /// Whether the oldest in-flight message has waited `timeout` for its PUBACK. The wait restarts
@@ -299,38 +278,39 @@ impl Outbox {
         is_overdue
     }
 
-    /// Counts a failure for each in-flight message that the remote has read but not acknowledged.
-    /// If the remote has read nothing, as on a dead connection, no message is blamed.
+    /// Reports the in-flight messages that the remote has skipped. If it has twice read messages and
+    /// answered none, these make room for others. On a dead connection, no message is blamed.
     fn count_unanswered(&mut self, now: Instant, out: &mut Vec<Command>) {
         let ConnectionState { flights, answered, progress, .. } = &self.conn;
         let is_read = |flight: &Flight| progress.is_some_and(|it| !it.delays(flight.at));
-        let mut warning = None;
+        let (mut warning, mut skipped) = (None, HashSet::new());
         for (order, flight) in flights.iter().filter(|(order, it)| *order < answered || is_read(it))
         {
-            let failures = self.failures.entry(flight.message).or_default();
-            failures.silences += 1;
-            failures.was_overtaken |= order < answered;
-            let topic = self.silent_topics.entry(flight.topic.clone()).or_default();
-            let mut result = "the message is resent";
-            if failures.silences >= SILENCES_MAX && failures.was_overtaken {
-                self.failures.remove(&flight.message);
-                self.streams.settle(flight.place, SendResult::Ignored);
-                topic.given_up += 1;
-                topic.ignored_until = (topic.given_up > 1).then(|| now + IGNORED_FOR);
-                result = "the message is dropped";
-            } else {
-                self.is_blocked |= failures.silences >= SILENCES_MAX;
+            let is_known = self.silent_topics.contains_key(&flight.topic);
+            if order < answered {
+                skipped.insert(flight.topic.clone());
+                if self.nodes_retry || is_known {
+                    self.streams.settle(flight.place, SendResult::Ignored);
+                }
+            } else if self.is_silent && self.nodes_retry {
+                self.streams.settle(flight.place, SendResult::Code(SendResult::UNANSWERED));
             }
-            warning.get_or_insert_with(|| format!("{}: {result}", flight.topic));
+            warning.get_or_insert(&flight.topic);
         }
-        let warning = warning.map(|it| Reason::with_detail(ReasonWord::PublishUnacknowledged, &it));
+        let warning = warning.map(|it| Reason::with_detail(ReasonWord::PublishUnacknowledged, it));
         out.extend(warning.map(Command::Warn));
+        for topic in skipped {
+            let topic = self.silent_topics.entry(topic).or_default();
+            topic.skips += 1;
+            topic.ignored_until = (topic.skips >= SKIPS_MAX).then(|| now + IGNORED_FOR);
+        }
+        self.is_silent = true;
     }
 
     /// Handles a lost connection, and ends the streams through which the nodes pass their buffered
     /// messages to this connection. `hung_up` means that the remote closed the connection, perhaps
     /// because of a message.
-    pub(super) fn lost(&mut self, now: Instant, hung_up: bool, out: &mut Vec<Command>) {
+    pub(super) fn lost(&mut self, now: Instant, hung_up: bool) {
         if self.failures.len().max(self.silent_topics.len()) > FAILURES_MAX {
             (self.failures, self.silent_topics) = Default::default();
         }
@@ -341,22 +321,10 @@ impl Outbox {
             let is_cause = is_alone && now < flight.at + HANGUP_WITHIN;
             failures.hangups = if is_cause { failures.hangups + 1 } else { 0 };
             if failures.hangups >= HANGUPS_MAX {
-                let detail = format!("{}: it closes the connection each time", flight.topic);
-                out.push(Command::Warn(Reason::with_detail(ReasonWord::PublishRefused, &detail)));
-                self.failures.remove(&flight.message);
-                self.streams.settle(flight.place, SendResult::Code(ReasonCode::UNSPECIFIED_ERROR));
+                failures.hangups = 0;
+                self.streams.settle(flight.place, SendResult::Code(SendResult::HUNG_UP));
             }
         }
         self.streams.end();
-    }
-}
-
-fn refusal(topic: &str, code: ReasonCode) -> Reason {
-    match code {
-        ReasonCode::PACKET_TOO_LARGE => Reason::with_detail(ReasonWord::PacketTooLarge, topic),
-        _ => Reason::with_detail(
-            ReasonWord::PublishRefused,
-            &format!("{topic}: reason code 0x{code:02X}"),
-        ),
     }
 }

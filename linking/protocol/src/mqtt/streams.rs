@@ -16,6 +16,8 @@ use crate::config::PRIORITIES;
 use crate::forward::ClassTag;
 use crate::line::LineReport;
 use crate::message::MessageRecord;
+use crate::reason::{Reason, ReasonWord};
+use crate::send::Answer;
 
 /// Maximum number of concurrent message streams to the node that holds the link's connection. Each
 /// sending node has one stream.
@@ -89,11 +91,40 @@ pub enum SendResult {
     /// Sent to the remote but not acknowledged; the node that buffers the message must submit it
     /// again.
     Unconfirmed,
-    /// The message needs no further attempt; this MQTT reason code is its final result.
+    /// The remote's reason code, or one of the constants of this type. Nodes below
+    /// feature level 10 drop a message with any error code.
     Code(ReasonCode),
     Expired,
-    /// Abandoned, because the remote does not acknowledge it.
+    /// The remote has acknowledged later messages, but not this one.
     Ignored,
+}
+
+impl SendResult {
+    /// The remote has twice read messages and acknowledged none. This is no MQTT reason code.
+    pub(super) const UNANSWERED: ReasonCode = ReasonCode::new(0xFC);
+    /// Sent at QoS 0, because the remote never acknowledges this topic. This is no MQTT reason code.
+    pub(super) const DEMOTED: ReasonCode = ReasonCode::new(0xFD);
+    /// The remote closes the connection each time that it gets the message. This is no MQTT reason code.
+    pub(super) const HUNG_UP: ReasonCode = ReasonCode::new(0xFE);
+
+    /// Classifies the result of a message for the send engine.
+    pub fn answer(self, is_qos0: bool) -> Answer {
+        let unacknowledged = || ReasonWord::PublishUnacknowledged.into();
+        match self {
+            Self::Unsent => Answer::Unsent,
+            Self::Unconfirmed if is_qos0 => Answer::Dropped(ReasonWord::ConnectionLost.into()),
+            Self::Unconfirmed => Answer::Unanswered,
+            Self::Expired => Answer::Expired,
+            Self::Ignored => Answer::Refused(unacknowledged()),
+            Self::Code(Self::UNANSWERED) => Answer::Unavailable(unacknowledged(), None),
+            Self::Code(Self::DEMOTED) => Answer::Dropped(unacknowledged()),
+            Self::Code(Self::HUNG_UP) => {
+                let detail = "it closes the connection each time";
+                Answer::Refused(Reason::with_detail(ReasonWord::PublishRefused, detail))
+            }
+            Self::Code(code) => Answer::of_puback(code, ReasonWord::PublishRefused),
+        }
+    }
 }
 
 /// Identifies a message that a node passed to the link's connection, so that its result can be
@@ -182,16 +213,9 @@ impl Streams {
         heads.min_by_key(|(node, head)| (Reverse(head.class.priority), *node <= self.last))
     }
 
-    /// Returns the node and queue position of the first unsent message that satisfies `wanted`.
-    pub(super) fn find(&self, wanted: impl Fn(&MessageRecord) -> bool) -> Option<(u64, usize)> {
-        self.by_node.iter().find_map(|(node, stream)| {
-            Some((*node, stream.unsent.iter().position(|(_, it)| wanted(&it.record))?))
-        })
-    }
-
-    pub(super) fn take(&mut self, node: u64, position: usize) -> Option<(MessageRef, Offered)> {
+    pub(super) fn take(&mut self, node: u64) -> Option<(MessageRef, Offered)> {
         let stream = self.by_node.get_mut(&node)?;
-        let (number, message) = stream.unsent.remove(position)?;
+        let (number, message) = stream.unsent.pop_front()?;
         stream.unsent_bytes[message.level()] -= estimated_bytes(&message.record);
         self.last = node;
         Some((MessageRef { node, stream: stream.id, number }, message))

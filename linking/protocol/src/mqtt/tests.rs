@@ -206,7 +206,7 @@ fn message_held_back_by_receive_maximum_is_reported_unsent_on_disconnect() {
 }
 
 #[test]
-fn message_is_dropped_only_if_it_repeatedly_causes_a_disconnect() {
+fn message_is_blamed_only_if_it_repeatedly_causes_a_disconnect() {
     let mut rig = Rig::new(|_| {});
     let mut round = |word: ReasonWord, after_s| {
         rig.offer(2);
@@ -220,26 +220,30 @@ fn message_is_dropped_only_if_it_repeatedly_causes_a_disconnect() {
     for _ in 1..outbox::HANGUPS_MAX {
         assert_eq!(round(ReasonWord::ConnectionLost, 0), [None, Some(SendResult::Unsent)]);
     }
-    let given_up = [SendResult::Code(0x80.into()), SendResult::Unsent].map(Some);
-    assert_eq!(round(ReasonWord::ConnectionLost, 0), given_up);
+    let blamed = [SendResult::Code(SendResult::HUNG_UP), SendResult::Unsent].map(Some);
+    assert_eq!(round(ReasonWord::ConnectionLost, 0), blamed);
 }
 
 #[test]
-fn publish_temporarily_refused_by_the_remote_is_retried_a_limited_number_of_times() {
-    let mut rig = Rig::new(|_| {});
-    for attempt in 1..=outbox::REFUSALS_MAX {
-        let id = rig.offer(1)[0];
-        let result = (attempt == outbox::REFUSALS_MAX).then_some(SendResult::Code(0x83.into()));
-        assert_eq!(rig.results_after(Event::PubAck { id, code: 0x83.into() }), [result]);
+fn only_repeated_unspecific_errors_make_the_link_reconnect() {
+    for (code, logins) in [(0x97, 1), (0x87, 1), (0x83, 3)] {
+        let mut rig = Rig::new(|_| {});
+        for _ in 0..6 {
+            let id = rig.offer(1)[0];
+            let results = rig.results_after(Event::PubAck { id, code: code.into() });
+            assert_eq!(results, [Some(SendResult::Code(code.into()))]);
+        }
+        assert_eq!(rig.logins, logins, "{code:#x}");
     }
 }
 
 #[test]
-fn publish_refused_with_quota_exceeded_is_retried_indefinitely() {
+fn nodes_of_an_earlier_version_get_no_temporary_error_that_they_would_drop_the_message_for() {
     let mut rig = Rig::new(|_| {});
-    for _ in 0..outbox::REFUSALS_MAX * 3 {
+    rig.machine.set_nodes_retry(false);
+    for code in [0x80, 0x83, 0x97] {
         let id = rig.offer(1)[0];
-        assert_eq!(rig.results_after(Event::PubAck { id, code: 0x97.into() }), [None]);
+        assert_eq!(rig.results_after(Event::PubAck { id, code: code.into() }), [None]);
     }
 }
 

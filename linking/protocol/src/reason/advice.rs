@@ -57,6 +57,7 @@ impl Reason {
             W::BufferFull => "Raise buffer.disk_max_bytes, or find out why the remote is slow or unreachable.".to_owned(),
             W::BacklogNotShrinking => "The status message names the cause. Send less over this link, or remove the bottleneck; otherwise the buffer will fill up.".to_owned(),
             W::BacklogStalled => "Check the remote's load, disks and log, and any proxy between this node and the remote.".to_owned(),
+            W::MessagesStuck => "Remove the cause at the remote. `spanmq link stuck` shows these messages, and can retry or discard them.".to_owned(),
             W::VolumeUsedUp => "Wait until the volume resets with the next period, or raise cap.volume.".to_owned(),
             W::SingleAddress => format!("List the addresses of all the remote's nodes in the link's server setting, separated by commas. If {server} is a load balancer, no action is needed."),
             W::BufferUnusable => "Repair the folder named in the status message, or move it away. The link retries every second.".to_owned(),
@@ -115,7 +116,7 @@ fn about_sinks(word: W) -> &'static str {
             "Make the receiver respond before it does slow work, or raise http.timeout."
         }
         W::HttpUnavailable => {
-            "Check the receiver's log. For a message that it will never accept, it must respond with 400 or 422, not 500."
+            "Check the receiver's log. For a message that it will never accept, it must respond with 422, not 500."
         }
         W::HttpDenied => {
             "Check the link's username and password, the authorization header in http.headers, and http.hmac_secret."
@@ -138,7 +139,7 @@ fn about_sinks(word: W) -> &'static str {
             "Raise max.message.bytes of the Kafka topic, and kafka.max_record_bytes to the same size. Set dead_letter_topic to keep such messages."
         }
         W::MessageRefused => {
-            "Check the receiver's log. Set dead_letter_topic to keep such messages together with the receiver's response."
+            "Check the receiver's log. If it refuses all messages, check whether the URL must begin with https://, and whether it needs a client certificate. Set dead_letter_topic to keep such messages together with the receiver's response."
         }
         W::MessageUnsendable => {
             "The status message names the cause. Change the template or the published messages. Set dead_letter_topic to keep such messages."

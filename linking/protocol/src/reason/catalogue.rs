@@ -69,6 +69,7 @@ words! {
     BufferFull = "buffer_full", "The buffer of the link is full.";
     BacklogNotShrinking = "backlog_not_shrinking", "The backlog of the link does not shrink.";
     BacklogStalled = "backlog_stalled", "The link is connected, but its queued messages do not move.";
+    MessagesStuck = "messages_stuck", "The remote does not accept some messages, so they wait. Other messages are sent.";
     VolumeUsedUp = "volume_used_up", "The link has used up its data volume (cap.volume). Only exempt classes are sent; other messages stay queued.";
     SingleAddress = "single_address", "The link has only one address of a remote with several nodes, so it fails whenever that node is down.";
     BufferUnusable = "buffer_unusable", "The buffer of the link cannot be opened on this node; QoS 1 and 2 messages for it are refused.";
@@ -111,9 +112,9 @@ words! {
     SaslRefused = "sasl_refused", "Kafka refuses the user name, the password or the SASL mechanism.";
     KafkaTopicMissing = "kafka_topic_missing", "The Kafka topic does not exist. Messages stay queued.";
     KafkaTopicDenied = "kafka_topic_denied", "Kafka does not allow the link to write to the topic. Messages stay queued.";
-    KafkaRecordTooLarge = "kafka_record_too_large", "A message was too large for Kafka, and was not delivered.";
-    MessageRefused = "message_refused", "The receiver has refused a message, which is not sent again.";
-    MessageUnsendable = "message_unsendable", "A message could not be rendered with the link's templates, and was not sent.";
+    KafkaRecordTooLarge = "kafka_record_too_large", "A message is too large for Kafka.";
+    MessageRefused = "message_refused", "The receiver refuses a message.";
+    MessageUnsendable = "message_unsendable", "A message cannot be rendered with the link's templates.";
     DeadLetterRefused = "dead_letter_refused", "A dead letter was lost, because a subscriber of the dead-letter topic could not accept it.";
     InvitationExpired = "invitation_expired", "The invitation expired before this site accepted it.";
     InvitationUsed = "invitation_used", "The invitation was accepted by another site, or by this one before it lost its data.";

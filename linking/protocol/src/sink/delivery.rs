@@ -1,18 +1,9 @@
-//! Decides the next batch size of a sink connection, which messages to abandon, and the retry
-//! delay.
-//!
-//! *Invariant*: a message is abandoned only if it was refused when sent alone, or cannot be sent at
-//! all.
+//! Turns what a receiver has said about a batch into an answer for each message.
 
 use std::time::Duration;
 
 use crate::reason::{Reason, ReasonWord};
-use crate::retry::jittered;
-
-/// Initial and maximum retry delay. The delay doubles with each failure.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// Upper limit for a delay requested with `Retry-After`.
-const ASKED_PAUSE_MAX: Duration = Duration::from_secs(600);
+use crate::send::{Answer, Protocol};
 
 /// Why a message will not be delivered.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,83 +26,64 @@ pub enum Verdict {
     Delivered,
     /// The receiver refused this message, or another message in its batch.
     Refused(Refusal),
+    /// Like `Refused`, but the receiver has said that the content is at fault, not a setting.
+    Invalid(Refusal),
     /// The message could not be encoded for the receiver, and was left out of the batch.
     Unsendable(Refusal),
-    /// The receiver is down, or a setting is wrong. Includes the retry delay, if the receiver
-    /// requested one.
+    /// The record's Kafka topic or partition cannot take it now, while others may work.
+    Unavailable(Reason),
+    /// The receiver is down, or a setting is wrong. A receiver that is only busy gives a retry delay,
+    /// which may be zero.
     Failed(Reason, Option<Duration>),
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DeliveryResult {
-    Delivered,
-    GivenUp(Refusal),
-    Again,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Decision {
-    /// What to do with each message of the attempted batch, in the batch's order.
-    pub results: Vec<DeliveryResult>,
-    /// If the attempt failed: the reason, and the delay before the next attempt.
-    pub failure: Option<(Reason, Duration)>,
-}
-
-/// The batch size and retry back-off of one sink connection.
-#[derive(Debug)]
-pub struct Delivery {
-    batch_max: usize,
-    batch: usize,
-    next_pause: Duration,
-}
-
-impl Delivery {
-    pub fn new(batch_max: usize) -> Self {
-        Self { batch_max, batch: batch_max, next_pause: PAUSES.0 }
-    }
-
-    /// Maximum number of messages for the next attempt.
-    pub fn batch(&self) -> usize {
-        self.batch
-    }
-
-    /// Decides each message's result after an attempt. The batch size is halved after a failure,
-    /// which isolates a bad message and finds the size that a slow network or the receiver's limit
-    /// allows.
-    pub fn answered(&mut self, verdicts: Vec<Verdict>, random: u64) -> Decision {
-        let sent = verdicts.iter().filter(|it| !matches!(it, Verdict::Unsendable(_))).count();
-        let mut failure = None;
-        let result = |verdict| match verdict {
-            Verdict::Delivered => DeliveryResult::Delivered,
-            Verdict::Unsendable(refusal) => DeliveryResult::GivenUp(refusal),
-            Verdict::Refused(refusal) if sent == 1 => DeliveryResult::GivenUp(refusal),
-            Verdict::Refused(_) => DeliveryResult::Again,
-            Verdict::Failed(reason, asked) => {
-                failure.get_or_insert((reason, asked));
-                DeliveryResult::Again
-            }
-        };
-        let results: Vec<_> = verdicts.into_iter().map(result).collect();
-        match results.iter().filter(|result| **result == DeliveryResult::Again).count() {
-            0 if results.contains(&DeliveryResult::Delivered) => {
-                self.batch = self.batch_max.min(self.batch + self.batch / 4 + 1)
-            }
-            0 => {}
-            again => self.batch = (again / 2).max(1),
-        }
-        if failure.is_none() && sent > 0 {
-            self.next_pause = PAUSES.0;
-        }
-        Decision {
-            results,
-            failure: failure.map(|(reason, asked)| (reason, self.failed(asked, random))),
+impl Verdict {
+    pub fn refusal(&self) -> Option<&Refusal> {
+        match self {
+            Self::Refused(it) | Self::Invalid(it) | Self::Unsendable(it) => Some(it),
+            _ => None,
         }
     }
+}
 
-    /// Records a failed attempt and returns the delay before the next one.
-    pub fn failed(&mut self, asked: Option<Duration>, random: u64) -> Duration {
-        let pause = jittered(self.next_pause, random);
-        self.next_pause = PAUSES.1.min(self.next_pause * 2);
-        pause.max(asked.unwrap_or_default().min(ASKED_PAUSE_MAX))
-    }
+/// Classifies the verdicts of one batch. A refusal is about a message only if no other shares it. With
+/// `has_dead_letters` it is final at once, because the message is not lost.
+pub fn classify(verdicts: &[Verdict], protocol: Protocol, has_dead_letters: bool) -> Vec<Answer> {
+    let count = |is: fn(&&Verdict) -> bool| verdicts.iter().filter(is).count();
+    let is_shared = count(|it| matches!(it, Verdict::Refused(_) | Verdict::Invalid(_))) > 1;
+    let is_alone = count(|it| !matches!(it, Verdict::Unsendable(_))) == 1;
+    let answer = |verdict: &Verdict| match verdict.clone() {
+        Verdict::Delivered => Answer::Delivered,
+        Verdict::Refused(_) | Verdict::Invalid(_) if is_shared => Answer::Suspect(None),
+        Verdict::Invalid(it) => Answer::Dropped(it.reason),
+        Verdict::Refused(it) | Verdict::Unsendable(it) if has_dead_letters => {
+            Answer::Dropped(it.reason)
+        }
+        Verdict::Refused(it) | Verdict::Unsendable(it) => Answer::Refused(it.reason),
+        Verdict::Unavailable(reason) => Answer::Unavailable(reason, None),
+        Verdict::Failed(reason, asked) => match protocol {
+            Protocol::Http { batch_max } if may_depend_on_request(reason.word) => match asked {
+                // A busy receiver gets the same batch again: smaller ones would need more requests.
+                Some(_) if batch_max > 1 => Answer::Down(reason, asked),
+                _ if is_alone => Answer::Unavailable(reason, asked),
+                _ => Answer::Suspect(Some(reason)),
+            },
+            _ => Answer::Down(reason, asked),
+        },
+    };
+    verdicts.iter().map(answer).collect()
+}
+
+/// Whether the receiver has seen the request, so that another one may fare better.
+fn may_depend_on_request(word: ReasonWord) -> bool {
+    use ReasonWord as W;
+    matches!(
+        word,
+        W::HttpUnavailable
+            | W::HttpDenied
+            | W::HttpWrongTarget
+            | W::HttpRedirected
+            | W::RequestTimeout
+            | W::ConnectionLost
+    )
 }

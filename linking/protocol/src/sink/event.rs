@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::delivery::Refusal;
-use crate::config::Body;
+use crate::config::{Body, HttpOptions};
 use crate::crossing::VIA;
 use crate::message::MessageRecord;
 use crate::reason::ReasonWord;
@@ -65,6 +65,21 @@ impl<'a> Event<'a> {
     /// The message ID in hex. It is the same in every attempt and on every node.
     pub fn id(self) -> String {
         HEXUPPER.encode(&self.record.id)
+    }
+
+    /// Hashes the parts of an HTTP request that may select another resource at the receiver.
+    pub fn resource(self, http: &HttpOptions) -> u64 {
+        let mut text = String::new();
+        for template in std::iter::once(&http.target).chain(http.headers.iter().map(|it| &it.1)) {
+            for part in template.parts() {
+                if let Part::Field { field, .. } = part
+                    && matches!(field, Field::Topic | Field::Level(_) | Field::Event)
+                {
+                    text += &self.text(*field);
+                }
+            }
+        }
+        spanmq_queue::lane_of(&text)
     }
 
     fn username(self) -> &'a str {

@@ -17,16 +17,6 @@ const IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.
 const IN_HEADER: &AsciiSet = &CONTROLS.add(b'%');
 /// Maximum length of the URL and of each header value. Servers commonly refuse longer ones.
 const LINE_BYTES_MAX: usize = 8_000;
-/// The 400 pages that nginx, Go and Apache send for wrong TLS settings: the start of the body, a
-/// phrase in it, and the reason to report.
-const TLS_ERROR_PAGES: [(&str, &str, ReasonWord); 5] = [
-    (NGINX, "The plain HTTP request was sent to HTTPS port</title>", ReasonWord::NotHttp),
-    (NGINX, "No required SSL certificate was sent</title>", ReasonWord::TlsClientCertificate),
-    (NGINX, "The SSL certificate error</title>", ReasonWord::TlsClientCertificate),
-    ("Client sent", " an HTTP request to an HTTPS server", ReasonWord::NotHttp),
-    ("<!DOCTYPE HTML", "speaking plain HTTP to an SSL-enabled server port", ReasonWord::NotHttp),
-];
-const NGINX: &str = "<html>\r\n<head><title>400 ";
 
 /// The secrets of a link, read from their files.
 pub struct HttpCredentials {
@@ -192,8 +182,6 @@ pub struct HttpResponse<'a> {
     pub retry_after: Option<&'a str>,
     pub location: Option<&'a str>,
     pub body: &'a [u8],
-    pub closes_connection: bool,
-    pub request_body: &'a [u8],
 }
 
 impl HttpResponse<'_> {
@@ -210,25 +198,15 @@ impl HttpResponse<'_> {
             401..=403 | 407 => ReasonWord::HttpDenied,
             404..=406 | 410 | 411 | 415 | 421 | 426 => ReasonWord::HttpWrongTarget,
             ..=199 | 408 | 423 | 425 | 429 | 500.. => ReasonWord::HttpUnavailable,
-            400 if let Some(word) = self.tls_error() => word,
             _ => {
                 let reason = Reason::with_detail(ReasonWord::MessageRefused, &detail);
                 let response = bounded(&String::from_utf8_lossy(self.body));
-                return Verdict::Refused(Refusal { reason, response });
+                let verdict = if self.status == 422 { Verdict::Invalid } else { Verdict::Refused };
+                return verdict(Refusal { reason, response });
             }
         };
-        Verdict::Failed(Reason::with_detail(word, &detail), self.retry_delay(now_s))
-    }
-
-    /// Detects an error page caused by wrong TLS settings. A phrase that also occurs in the request
-    /// is ignored, because the receiver may merely be quoting it.
-    fn tls_error(&self) -> Option<ReasonWord> {
-        let [page, request] = [self.body, self.request_body].map(String::from_utf8_lossy);
-        let is_in_page = |start, words| {
-            page.starts_with(start) && page.contains(words) && !request.contains(words)
-        };
-        let found = TLS_ERROR_PAGES.iter().find(|(start, words, _)| is_in_page(*start, *words));
-        found.filter(|_| self.closes_connection).map(|(.., word)| *word)
+        let busy = [429, 503].contains(&self.status).then_some(Duration::ZERO);
+        Verdict::Failed(Reason::with_detail(word, &detail), self.retry_delay(now_s).or(busy))
     }
 
     fn retry_delay(&self, now_s: u64) -> Option<Duration> {

@@ -26,6 +26,11 @@ pub struct KafkaRecord {
 }
 
 impl KafkaRecord {
+    pub fn destination(kafka: &KafkaOptions, event: Event<'_>) -> u64 {
+        let _ = (kafka, event);
+        0
+    }
+
     /// # Errors
     /// The message cannot be rendered with the templates, or is too large.
     pub fn of(kafka: &KafkaOptions, event: Event<'_>) -> Result<Self, Refusal> {

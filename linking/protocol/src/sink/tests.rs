@@ -1,4 +1,3 @@
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -9,6 +8,7 @@ use crate::config::{LinkConfig, ParseContext, PathBase, Receiver, Reveal, all_er
 use crate::config::{parse_create, parse_stored, parse_update, redact};
 use crate::message::{MessageRecord, Qos, Sender};
 use crate::reason::ReasonWord;
+use crate::send::{Answer, Protocol};
 
 const CONTEXT: ParseContext<'static> = ParseContext { local_cluster: "us" };
 
@@ -151,19 +151,9 @@ fn url_placeholders_are_escaped_and_path_traversal_is_refused() {
 
 #[test]
 fn http_status_decides_if_a_message_is_delivered_or_which_error_is_reported() {
-    let verdict = |status, body: &str| {
-        let answer = HttpResponse {
-            status,
-            body: body.as_bytes(),
-            closes_connection: true,
-            ..Default::default()
-        };
-        match answer.verdict(0) {
-            Verdict::Failed(reason, _) | Verdict::Refused(Refusal { reason, .. }) => {
-                reason.word.as_str()
-            }
-            _ => "delivered",
-        }
+    let verdict = |status| match (HttpResponse { status, ..Default::default() }).verdict(0) {
+        Verdict::Failed(reason, _) => reason.word.as_str(),
+        other => other.refusal().map_or("delivered", |it| it.reason.word.as_str()),
     };
     for (statuses, word) in [
         (&[200, 204][..], "delivered"),
@@ -173,21 +163,10 @@ fn http_status_decides_if_a_message_is_delivered_or_which_error_is_reported() {
         (&[408, 429, 500, 502, 599], "http_unavailable"),
         (&[400, 409, 413, 422], "message_refused"),
     ] {
-        statuses.iter().for_each(|status| assert_eq!(verdict(*status, ""), word, "{status}"));
+        statuses.iter().for_each(|status| assert_eq!(verdict(*status), word, "{status}"));
     }
-    let complaint = "Client sent an HTTP request to an HTTPS server.";
-    assert_eq!(verdict(400, complaint), "not_http");
-    let (body, request_body) = (complaint.as_bytes(), complaint.as_bytes());
-    let echo = HttpResponse {
-        status: 400,
-        body,
-        request_body,
-        closes_connection: true,
-        ..Default::default()
-    };
-    assert!(matches!(echo.verdict(0), Verdict::Refused(_)));
     for (text, seconds) in
-        [("7", Some(7)), ("Thu, 01 Jan 1970 00:01:00 GMT", Some(50)), ("soon", None)]
+        [("7", Some(7)), ("Thu, 01 Jan 1970 00:01:00 GMT", Some(50)), ("soon", Some(0))]
     {
         let verdict =
             HttpResponse { status: 429, retry_after: Some(text), ..Default::default() }.verdict(10);
@@ -224,13 +203,31 @@ fn client_connected_event_omits_peername_if_the_link_hides_client_addresses() {
 }
 
 #[test]
-fn retry_delay_doubles_up_to_5_s_and_honours_a_capped_retry_after() {
-    let mut delivery = Delivery::new(1);
-    let pauses = [(); 8].map(|()| delivery.failed(None, 0).as_millis());
-    assert_eq!(pauses, [90, 180, 360, 720, 1_440, 2_880, 4_500, 4_500]);
-    assert_eq!(delivery.failed(Some(Duration::MAX), 0), Duration::from_secs(600));
-    delivery.answered(vec![Verdict::Delivered], 0);
-    assert_eq!(delivery.failed(None, 0).as_millis(), 90);
+fn http_status_is_about_a_message_only_if_it_was_sent_alone() {
+    let answer = |status, count, batch_max, has_dead_letters| {
+        let verdict = HttpResponse { status, ..Default::default() }.verdict(0);
+        match classify(&vec![verdict; count], Protocol::Http { batch_max }, has_dead_letters)[0] {
+            Answer::Suspect(_) => "halve",
+            Answer::Down(..) => "pause",
+            Answer::Unavailable(..) => "wait",
+            Answer::Refused(_) => "try others",
+            Answer::Dropped(_) => "drop",
+            _ => "other",
+        }
+    };
+    for (status, alone, alone_in_batch, shared) in [
+        (400, "try others", "try others", "halve"),
+        (422, "drop", "drop", "halve"),
+        (404, "wait", "wait", "halve"),
+        (500, "wait", "wait", "halve"),
+        (429, "wait", "pause", "pause"),
+        (503, "wait", "pause", "pause"),
+    ] {
+        let found =
+            [(1, 1), (1, 9), (9, 9)].map(|(count, most)| answer(status, count, most, false));
+        assert_eq!(found, [alone, alone_in_batch, shared], "{status}");
+    }
+    assert_eq!([400, 404].map(|status| answer(status, 1, 1, true)), ["drop", "wait"]);
 }
 
 proptest! {
@@ -242,33 +239,5 @@ proptest! {
         let embedded = serde_json::from_str(&text).unwrap_or(json!(text));
         prop_assert_eq!(body, json!({ "a\"": format!("<{text}>"), "b": text, "c": text, "d": embedded }));
         prop_assert!(headers.iter().all(|(_, value)| value.bytes().all(|byte| matches!(byte, b' '..=b'~'))));
-    }
-
-    /// The simulated receiver refuses batches that are too large or contain a bad message, and has
-    /// outages.
-    #[test]
-    fn sink_drops_only_messages_the_receiver_rejects_and_delivers_the_rest_in_order(
-        is_bad in prop::collection::vec(prop::bool::weighted(0.05), 0..400),
-        outages in prop::collection::vec(any::<bool>(), 0..50),
-        (batch_max, receiver_max) in (1..200usize, 1..200usize),
-    ) {
-        let (mut delivery, mut waiting) = (Delivery::new(batch_max), VecDeque::from_iter(0..is_bad.len()));
-        let (mut arrived, mut given_up, mut outages) = (Vec::new(), Vec::new(), outages.into_iter());
-        for _ in 0..50 + is_bad.len() * 3 {
-            let batch = Vec::from_iter(waiting.drain(..delivery.batch().min(waiting.len())));
-            let verdict = match outages.next() {
-                Some(true) => Verdict::Failed(ReasonWord::ConnectionLost.into(), None),
-                _ if batch.len() > receiver_max || batch.iter().any(|it| is_bad[*it]) => {
-                    Verdict::Refused(Refusal::new(ReasonWord::MessageRefused, ""))
-                }
-                _ => Verdict::Delivered,
-            };
-            let results = delivery.answered(vec![verdict; batch.len()], 0).results;
-            let with = |wanted: fn(&DeliveryResult) -> bool| batch.iter().zip(&results).filter(move |it| wanted(it.1)).map(|it| *it.0);
-            arrived.extend(with(|result| *result == DeliveryResult::Delivered));
-            given_up.extend(with(|result| matches!(result, DeliveryResult::GivenUp(_))));
-            with(|result| *result == DeliveryResult::Again).rev().for_each(|number| waiting.push_front(number));
-        }
-        prop_assert_eq!((given_up, arrived), (0..is_bad.len()).partition::<Vec<_>, _>(|it| is_bad[*it]));
     }
 }

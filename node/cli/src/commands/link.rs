@@ -1,5 +1,5 @@
 //! `spanmq link ls | show | add | edit | rm | enable | disable | pause | resume | test | watch |
-//! explain | apply`.
+//! explain | stuck | apply`.
 
 pub(crate) mod apply;
 pub(crate) mod both;
@@ -11,6 +11,7 @@ pub(crate) mod settings;
 pub(crate) mod show;
 pub(crate) mod sink;
 pub(crate) mod sites;
+mod stuck;
 pub(crate) mod watch;
 
 use std::path::PathBuf;
@@ -48,6 +49,7 @@ pub(crate) enum LinkCommand {
     Test(TestArgs),
     Watch(WatchArgs),
     Explain(ExplainArgs),
+    Stuck(stuck::StuckArgs),
     Apply(ApplyArgs),
     Invite(InviteArgs),
     Accept(AcceptArgs),

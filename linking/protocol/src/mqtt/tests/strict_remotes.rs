@@ -40,7 +40,7 @@ fn send_all(records: &[MessageRecord], answers: fn(u8) -> bool) -> (Vec<Option<S
 }
 
 #[test]
-fn never_acknowledged_message_is_dropped_and_later_ones_are_delivered() {
+fn never_acknowledged_message_is_reported_and_later_ones_are_delivered() {
     let records: Vec<_> = (0..=100).map(record).collect();
     let (results, has_warned) = send_all(&records, |number| number > 0);
     assert_eq!(results[0], Some(SendResult::Ignored));
@@ -48,16 +48,10 @@ fn never_acknowledged_message_is_dropped_and_later_ones_are_delivered() {
 }
 
 #[test]
-fn a_window_full_of_unacknowledged_messages_does_not_block_other_topics() {
-    let records: Vec<_> = (0..100).map(|it| on(if it < 90 { "bad" } else { "good" }, it)).collect();
-    let (results, _) = send_all(&records, |number| number >= 90);
-    assert!(results[90..].iter().all(|it| *it == Some(SendResult::Code(0.into()))), "{results:?}");
-}
-
-#[test]
-fn no_message_is_dropped_while_the_remote_acknowledges_none() {
+fn remote_that_acknowledges_nothing_makes_messages_wait_but_refuses_none() {
     let records: Vec<_> = (0..50).map(|it| on(&format!("up/{it}"), it)).collect();
-    assert_eq!(send_all(&records, |_| false), (vec![None; 50], true));
+    let waits = Some(SendResult::Code(SendResult::UNANSWERED));
+    assert_eq!(send_all(&records, |_| false), (vec![waits; 50], true));
 }
 
 #[test]

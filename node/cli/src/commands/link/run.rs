@@ -10,6 +10,7 @@ use super::budget::print_traffic;
 use super::settings::{from_file, from_flags, settings};
 use super::show::{explained, list, shown, status, warned};
 use super::sites::{run_accept, run_invite, run_revoke, run_sites};
+use super::stuck::run_stuck;
 use super::watch::run_watch;
 use super::{AddArgs, LinkArgs, LinkCommand, ShowArgs};
 use crate::Exit;
@@ -30,6 +31,7 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Add(add) if !add.both.is_empty() => run_both(add, remote),
         LinkCommand::Watch(watch) => run_watch(watch, remote),
         LinkCommand::Apply(apply) => run_apply(apply, remote),
+        LinkCommand::Stuck(stuck) => run_stuck(stuck, remote),
         LinkCommand::Invite(invite) => run_invite(invite, remote),
         LinkCommand::Accept(accept) => run_accept(accept, remote),
         LinkCommand::Sites(sites) => run_sites(sites, remote),
@@ -107,7 +109,7 @@ fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 
 /// The EMQX-style API path of a link. Unlike `/cluster/links/NAME`, it cannot clash with another
 /// endpoint.
-fn link_path(name: &str) -> String {
+pub(super) fn link_path(name: &str) -> String {
     format!("/cluster/links/link/{}", segment(name))
 }
 

@@ -11,8 +11,8 @@ use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_queue::IdFlag;
 use spanmq_state::Stamp;
 
-use super::LinkContext;
 use crate::buffer::SentValue;
+use crate::context::LinkContext;
 
 /// Prepares a message that is about to be sent, and that may be retained or may have waited. Returns
 /// what must be checked once the remote has acknowledged it.

@@ -1,0 +1,75 @@
+/** The messages that a link's remote does not accept, with buttons to retry or discard them. */
+import { api } from "../../api/endpoints";
+import type { StuckMessages } from "../../api/types";
+import { t } from "../../i18n";
+import { describe } from "../../i18n/reasons";
+import { showCount } from "../../model/units";
+import { usePoll } from "../../state/poll";
+import { attempt } from "../../ui/attempt";
+import { Card, Cut, When } from "../../ui/blocks";
+import { Button } from "../../ui/controls";
+import { confirm } from "../../ui/dialog";
+import { Table } from "../../ui/table";
+
+const EVERY_MS = 3000;
+
+export function Stuck({ name }: { name: string }) {
+  const stuck = usePoll((signal) => api.stuck(name, { signal }), EVERY_MS, ["stuck", name]);
+  const { data, total = 0 } = stuck.value ?? {};
+  if (data?.length === 0) return null;
+  const discard = async (row: StuckMessages) => {
+    const question = t("stuck.discard.text", { count: row.messages, client: row.clientid });
+    if (!(await confirm(t("stuck.title"), question, t("stuck.discard"), true))) return;
+    await attempt(() => api.discardStuck(name, row.id), t("stuck.discarded"));
+    stuck.refresh();
+  };
+  const retry = (
+    <Button small writes onClick={() => void attempt(() => api.retryStuck(name), t("stuck.retried"))}>
+      {t("stuck.retry")}
+    </Button>
+  );
+  return (
+    <Card title={t("stuck.title")} actions={retry} {...(data && total > data.length ? { note: t("stuck.more", { shown: data.length, total }) } : {})}>
+      <Table
+        label={t("stuck.title")}
+        rows={data}
+        source={stuck}
+        columns={[
+          [t("stuck.publisher"), (row) => <Cut text={row.clientid} mono />],
+          [
+            t("stuck.oldest"),
+            (row) => (
+              <>
+                <Cut text={row.topic} mono />
+                <p class="cell-note">{row.payload.slice(0, 120)}</p>
+              </>
+            ),
+          ],
+          [t("stuck.count"), (row) => showCount(row.messages)],
+          [
+            t("stuck.cause"),
+            (row) => {
+              const { sentence, detail } = describe({ code: row.reason, message: row.message });
+              return (
+                <>
+                  {sentence} {detail}
+                  <p class="cell-note">
+                    {row.node} · <When at={row.since} />
+                  </p>
+                </>
+              );
+            },
+          ],
+          [
+            t("stuck.action"),
+            (row) => (
+              <Button small writes onClick={() => void discard(row)}>
+                {t("stuck.discard")}
+              </Button>
+            ),
+          ],
+        ]}
+      />
+    </Card>
+  );
+}

@@ -1,0 +1,263 @@
+//! What the send engine does with the answers of the remote.
+
+use std::time::{Duration, Instant};
+
+use super::{Attempts, Engine, Flight, Trouble};
+use crate::reason::Reason;
+use crate::send::backoff::{Backoff, Failure, is_lasting};
+use crate::send::wait::{Key, Wait};
+use crate::send::{Answer, Changes, Fate, Protocol};
+
+/// Maximum number of waits. At this limit, a further failure pauses its whole connection.
+const WAITS_MAX: usize = 100_000;
+/// Each wait lengthens the pause of all by this much, which limits their retries to 50 a second.
+const PAUSE_PER_WAIT: Duration = Duration::from_millis(20);
+/// If everything has failed for this long, the next success retries all waiting messages at once.
+const OUTAGE_FROM: Duration = Duration::from_secs(1);
+
+/// The handling of the answers that a connection got together.
+struct Step<'a> {
+    now: Instant,
+    connection: usize,
+    target: &'a dyn Fn(u64) -> u64,
+    /// Whether any of the answers is a success that the remote has confirmed.
+    has_success: bool,
+    suspects: usize,
+    out: Changes,
+}
+
+impl Engine {
+    /// Handles the answers for messages in flight on a connection, and ignores all others. `target`
+    /// hashes the topic, URL or partition key of a buffered message.
+    pub fn answered(
+        &mut self,
+        now: Instant,
+        connection: usize,
+        answers: Vec<(u64, Answer)>,
+        target: impl Fn(u64) -> u64,
+    ) -> Changes {
+        let finished = Vec::with_capacity(answers.len());
+        let out = Changes { finished, ..Changes::default() };
+        let mut step =
+            Step { now, connection, target: &target, has_success: false, suspects: 0, out };
+        for (seq, answer) in answers {
+            if let Some(flight) = self.land(connection, seq) {
+                self.answer(&mut step, flight, answer);
+            }
+        }
+        if let (Some(state), Some(most)) =
+            (self.connections.get_mut(connection), self.protocol.batch_max())
+        {
+            // Halving finds a bad message, a receiver's size limit and the rate of a slow line.
+            state.batch = match (step.suspects, step.has_success) {
+                (0, true) => most.min(state.batch + state.batch / 4 + 1),
+                (0, false) => state.batch,
+                (suspects, _) => suspects.div_ceil(2),
+            };
+        }
+        if step.has_success {
+            self.recover(&mut step);
+        }
+        step.out
+    }
+
+    fn land(&mut self, connection: usize, seq: u64) -> Option<Flight> {
+        let flights = &mut self.connections.get_mut(connection)?.flights;
+        let flight = match flights.pop_front_if(|it| it.seq == seq) {
+            Some(flight) => flight,
+            None => flights.remove(flights.iter().rposition(|it| it.seq == seq)?)?,
+        };
+        if let Some(wait) = flight.wait.and_then(|key| self.waits.by_key.get_mut(&key)) {
+            wait.in_flight = wait.in_flight.saturating_sub(1);
+        }
+        Some(flight)
+    }
+
+    fn answer(&mut self, step: &mut Step<'_>, flight: Flight, answer: Answer) {
+        let failure =
+            |reason: &Reason, asked| Failure { is_lasting: is_lasting(reason.word), asked };
+        match answer {
+            Answer::Delivered => self.finish(step, flight, Fate::Delivered),
+            Answer::Written => self.finish(step, flight, Fate::Written),
+            Answer::Expired => self.finish(step, flight, Fate::Expired),
+            Answer::Dropped(reason) => self.finish(step, flight, Fate::GivenUp(reason)),
+            Answer::Refused(reason) if flight.is_last_try => {
+                self.finish(step, flight, Fate::GivenUp(reason))
+            }
+            Answer::Unsent => self.put_back(step, flight),
+            Answer::Unanswered => {
+                self.note_attempt(step, flight);
+                self.put_back(step, flight);
+            }
+            Answer::Suspect(reason) => {
+                step.suspects += 1;
+                self.note_attempt(step, flight);
+                reason.into_iter().for_each(|it| self.pause(step, flight, failure(&it, None), it));
+                self.put_back(step, flight);
+            }
+            Answer::Down(reason, asked) => {
+                self.note_attempt(step, flight).has_failed |= self.protocol == Protocol::Mqtt;
+                self.pause(step, flight, failure(&reason, asked), reason);
+                self.put_back(step, flight);
+            }
+            Answer::Unavailable(reason, asked) => {
+                self.note_attempt(step, flight).has_failed = true;
+                let failure = failure(&reason, asked);
+                if let Some(wait) = self.wait_for_retry(step, flight, failure, reason) {
+                    wait.parked.insert(flight.seq);
+                    wait.close();
+                }
+            }
+            Answer::Refused(reason) => self.refused(step, flight, reason),
+        }
+    }
+
+    fn note_attempt(&mut self, step: &mut Step<'_>, flight: Flight) -> &mut Attempts {
+        step.out.retried += 1;
+        let first = Attempts { first_at: flight.first_at, has_failed: false, refused: None };
+        self.attempts.entry(flight.seq).or_insert(first)
+    }
+
+    fn finish(&mut self, step: &mut Step<'_>, flight: Flight, fate: Fate) {
+        if !self.attempts.is_empty() {
+            self.attempts.remove(&flight.seq);
+        }
+        let is_success = fate == Fate::Delivered && flight.is_confirmed;
+        if is_success {
+            let connection = &mut self.connections[step.connection];
+            connection.succeeded = connection.succeeded.max(flight.number);
+            connection.down.take_if(|_| flight.number > connection.failed_after);
+            let number = self.success.map_or(0, |(number, _)| number).max(flight.number);
+            (self.success, step.has_success) = (Some((number, step.now)), true);
+            step.out.latencies.push(step.now.saturating_duration_since(flight.first_at));
+        }
+        if let Some(key) = flight.wait
+            && let Some(wait) = self.waits.by_key.get_mut(&key)
+        {
+            wait.is_failing &= !is_success;
+            match fate {
+                _ if flight.number <= wait.failed_after && wait.refused.is_empty() => {}
+                Fate::GivenUp(_) => wait.reopen(2, &mut step.out),
+                _ => wait.release(1 + usize::from(is_success), &mut step.out),
+            }
+            self.waits.review(step.now, key);
+        }
+        step.out.finished.push((flight.seq, fate));
+    }
+
+    /// Returns a message to the buffer's line, or to the wait that it belongs to.
+    fn put_back(&mut self, step: &mut Step<'_>, flight: Flight) {
+        let key = self.waits.key_in(flight.lane, || (step.target)(flight.seq));
+        let Some((key, wait)) = key.and_then(|key| Some((key, self.waits.by_key.get_mut(&key)?)))
+        else {
+            return step.out.requeued.push(flight.seq);
+        };
+        wait.parked.insert(flight.seq);
+        wait.close();
+        step.out.parked.push(flight.seq);
+        self.waits.review(step.now, key);
+    }
+
+    /// Pauses a connection over which the remote takes nothing.
+    fn pause(&mut self, step: &Step<'_>, flight: Flight, failure: Failure, reason: Reason) {
+        let connection = &mut self.connections[step.connection];
+        if flight.number <= connection.failed_after {
+            return;
+        }
+        let mut backoff = connection.down.map_or(Backoff::new(step.now), |(backoff, _)| backoff);
+        let at = backoff.failed(step.now, failure, (self.entropy)());
+        (connection.down, connection.failed_after) = (Some((backoff, at)), self.sends);
+        self.note_trouble(step.now, failure, reason);
+    }
+
+    fn note_trouble(&mut self, now: Instant, failure: Failure, reason: Reason) {
+        let (since, count, retry_at) =
+            self.trouble.as_ref().map_or((now, 0, now), |it| (it.since, it.count, it.retry_at));
+        let count = count.saturating_add(1);
+        let mut trouble = Trouble { since, reason, failure, count, new_at: now, retry_at };
+        if trouble.holds() {
+            trouble.new_at = trouble.next_attempt(now, (self.entropy)());
+        }
+        self.trouble = Some(trouble);
+    }
+
+    /// Records a failure in the message's wait, which it begins if necessary, and schedules the next
+    /// round. The caller adds the message. Without room for a wait, it returns to the line instead.
+    fn wait_for_retry(
+        &mut self,
+        step: &mut Step<'_>,
+        flight: Flight,
+        failure: Failure,
+        reason: Reason,
+    ) -> Option<&mut Wait> {
+        let key = self.key_of(step, flight);
+        let count = self.waits.by_key.len();
+        if !self.waits.by_key.contains_key(&key) {
+            if count >= WAITS_MAX {
+                self.pause(step, flight, failure, reason);
+                step.out.requeued.push(flight.seq);
+                return None;
+            }
+            self.note_trouble(step.now, failure, reason.clone());
+        }
+        let connection = &mut self.connections[step.connection];
+        connection.down.take_if(|_| flight.number > connection.failed_after);
+        let new = || Wait::new(step.now, flight.seq, reason.clone());
+        let wait = self.waits.by_key.entry(key).or_insert_with(new);
+        if !std::mem::replace(&mut wait.is_failing, true) {
+            wait.backoff = Backoff::new(step.now);
+        }
+        wait.reason = reason;
+        if wait.parked.first().into_iter().chain(wait.refused.first()).all(|it| flight.seq < *it) {
+            wait.began_at = flight.seq;
+        }
+        if flight.number > wait.failed_after {
+            (wait.failed_after, wait.failed_at) = (self.sends, step.now);
+            let at = wait.backoff.failed(step.now, failure, (self.entropy)());
+            self.waits.schedule(key, Some(at.max(step.now + PAUSE_PER_WAIT * count as u32)));
+        } else {
+            self.waits.schedule_unless_due(key, step.now + PAUSE_PER_WAIT);
+        }
+        step.out.parked.push(flight.seq);
+        self.waits.by_key.get_mut(&key)
+    }
+
+    fn key_of(&self, step: &Step<'_>, flight: Flight) -> Key {
+        let target = || (step.target)(flight.seq);
+        self.waits.key_in(flight.lane, target).unwrap_or_else(|| Key {
+            lane: flight.lane,
+            target: (self.protocol != Protocol::Mqtt).then(target),
+        })
+    }
+
+    fn refused(&mut self, step: &mut Step<'_>, flight: Flight, reason: Reason) {
+        let sends = self.sends;
+        let attempts = self.note_attempt(step, flight);
+        let is_repeated = attempts.refused.is_some();
+        attempts.refused.get_or_insert((flight.number, sends));
+        attempts.has_failed = true;
+        let (key, failure) = (self.key_of(step, flight), Failure { is_lasting: true, asked: None });
+        if let Some(wait) = self.wait_for_retry(step, flight, failure, reason) {
+            wait.refuse(flight.seq, is_repeated, &mut step.out);
+            self.waits.refusing.insert(key);
+        }
+    }
+
+    /// After a success, retries the refused messages. If it ends an outage, retries everything.
+    fn recover(&mut self, step: &mut Step<'_>) {
+        let is_outage = |it: &Trouble| it.holds() && it.since < step.now;
+        let ended = self.trouble.take();
+        step.out.wakes |= ended.is_some();
+        let refusing = std::mem::take(&mut self.waits.refusing);
+        if ended.is_some_and(|it| is_outage(&it) || step.now >= it.since + OUTAGE_FROM) {
+            self.connections.iter_mut().for_each(|it| it.down = None);
+            self.waits.by_key.values_mut().for_each(|it| it.reopen(usize::MAX, &mut step.out));
+        }
+        for key in refusing {
+            if let Some(wait) = self.waits.by_key.get_mut(&key).filter(|it| !it.refused.is_empty())
+            {
+                wait.reopen(2, &mut step.out);
+            }
+        }
+    }
+}

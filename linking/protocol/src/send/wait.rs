@@ -1,0 +1,199 @@
+//! The messages that wait behind a failed one, for each publisher or each of its targets.
+//!
+//! A wait works in rounds. A round sends the oldest message. If that succeeds, each success releases
+//! two more, until none is parked. If it is refused, a few later messages are tried directly after it,
+//! so that they overtake it only if the remote is repaired in that very moment.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use super::backoff::Backoff;
+use super::{Changes, Stuck};
+use crate::reason::Reason;
+
+/// Later messages are tried in order until this many are refused. From then on each round tries only
+/// the newest, so that a wrong setting does not make the link send its whole backlog.
+const REFUSED_MAX: usize = 32;
+
+/// Which messages wait together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key {
+    pub(super) lane: u64,
+    /// The hash of a topic, a URL or a partition key; `None` for the whole lane.
+    pub(super) target: Option<u64>,
+}
+
+impl Key {
+    pub(super) fn id(self) -> u64 {
+        self.lane ^ self.target.unwrap_or(0).rotate_left(1)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Wait {
+    /// The message whose failure began the wait.
+    pub(super) began_at: u64,
+    /// Refused messages. They are sent again once the remote has accepted another.
+    pub(super) refused: BTreeSet<u64>,
+    pub(super) parked: BTreeSet<u64>,
+    /// Messages that are back in the buffer's line, and may be sent.
+    pub(super) released: BTreeSet<u64>,
+    pub(super) in_flight: usize,
+    pub(super) backoff: Backoff,
+    /// The number of the engine's last send at the last failure. Earlier sends add no pause.
+    pub(super) failed_after: u64,
+    pub(super) failed_at: Instant,
+    /// Whether no message of this wait has succeeded since its last failure.
+    pub(super) is_failing: bool,
+    pub(super) reason: Reason,
+    round_at: Option<Instant>,
+}
+
+impl Wait {
+    pub(super) fn new(now: Instant, seq: u64, reason: Reason) -> Self {
+        Self {
+            began_at: seq,
+            refused: BTreeSet::new(),
+            parked: BTreeSet::new(),
+            released: BTreeSet::new(),
+            in_flight: 0,
+            backoff: Backoff::new(now),
+            failed_after: 0,
+            failed_at: now,
+            is_failing: true,
+            reason,
+            round_at: None,
+        }
+    }
+
+    pub(super) fn first(&self) -> Option<u64> {
+        let sets = [&self.refused, &self.parked, &self.released];
+        sets.into_iter().filter_map(BTreeSet::first).min().copied()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.released.is_empty() && self.in_flight == 0
+    }
+
+    /// Whether a new message should start a round, because it may show that the remote works.
+    pub(super) fn wants_more(&self) -> bool {
+        self.is_idle() && (1..REFUSED_MAX).contains(&self.refused.len())
+    }
+
+    fn release_one(&mut self, seq: Option<u64>, out: &mut Changes) {
+        self.released.extend(seq);
+        out.requeued.extend(seq);
+        out.wakes |= seq.is_some();
+    }
+
+    /// Releases the oldest `count` parked messages.
+    pub(super) fn release(&mut self, count: usize, out: &mut Changes) {
+        for _ in 0..count.min(self.parked.len()) {
+            let seq = self.parked.pop_first();
+            self.release_one(seq, out);
+        }
+    }
+
+    /// Releases the oldest `count` messages, including refused ones.
+    pub(super) fn reopen(&mut self, count: usize, out: &mut Changes) {
+        if !self.refused.is_empty() {
+            self.close();
+            self.parked.extend(std::mem::take(&mut self.refused));
+        }
+        self.release(count, out);
+    }
+
+    /// Takes back the released messages. The buffer parks them again when it reaches them.
+    pub(super) fn close(&mut self) {
+        self.parked.extend(std::mem::take(&mut self.released));
+    }
+
+    pub(super) fn start_round(&mut self, out: &mut Changes) {
+        let seq = self.refused.pop_first().or_else(|| self.parked.pop_first());
+        self.release_one(seq, out);
+    }
+
+    /// Sets a refused message aside, and releases later ones to try.
+    pub(super) fn refuse(&mut self, seq: u64, is_repeated: bool, out: &mut Changes) {
+        self.refused.insert(seq);
+        let tried = self.refused.len() + self.released.len() + self.in_flight;
+        if tried < REFUSED_MAX {
+            return self.release(2, out);
+        }
+        if self.refused.len() >= REFUSED_MAX {
+            self.close();
+        }
+        if is_repeated && self.is_idle() {
+            let newest = self.parked.pop_last();
+            self.release_one(newest, out);
+        }
+    }
+
+    pub(super) fn stuck(&self, key: Key) -> Option<Stuck> {
+        let waiting = self.refused.len() + self.parked.len() + self.released.len();
+        (self.is_failing || !self.refused.is_empty()).then(|| Stuck {
+            id: key.id(),
+            first: self.first().filter(|_| self.in_flight == 0).unwrap_or(self.began_at),
+            messages: waiting + self.in_flight,
+            since: self.backoff.since,
+            attempts: self.backoff.failures,
+            reason: self.reason.clone(),
+        })
+    }
+}
+
+/// All waits of a link's buffer, and the times of their next rounds.
+#[derive(Debug, Default)]
+pub(super) struct Waits {
+    pub(super) by_key: BTreeMap<Key, Wait>,
+    rounds: BTreeSet<(Instant, Key)>,
+    /// The waits that may have refused messages.
+    pub(super) refusing: BTreeSet<Key>,
+}
+
+impl Waits {
+    /// The key of the wait that a message belongs to or would begin, if its lane has a wait. `target`
+    /// may have to read the message, so it is called only if needed.
+    pub(super) fn key_in(&self, lane: u64, target: impl FnOnce() -> u64) -> Option<Key> {
+        let (first, _) = self.by_key.range(Key { lane, target: None }..).next()?;
+        (first.lane == lane).then(|| Key { lane, target: first.target.map(|_| target()) })
+    }
+
+    /// Sets or cancels the next round of a wait.
+    pub(super) fn schedule(&mut self, key: Key, at: Option<Instant>) {
+        let Some(wait) = self.by_key.get_mut(&key) else { return };
+        if let Some(before) = std::mem::replace(&mut wait.round_at, at) {
+            self.rounds.remove(&(before, key));
+        }
+        self.rounds.extend(at.map(|at| (at, key)));
+    }
+
+    /// Schedules a round for a wait that has none.
+    pub(super) fn schedule_unless_due(&mut self, key: Key, at: Instant) {
+        if self.by_key.get(&key).is_some_and(|it| it.round_at.is_none()) {
+            self.schedule(key, Some(at));
+        }
+    }
+
+    pub(super) fn next_round(&self) -> Option<(Instant, Key)> {
+        self.rounds.first().copied()
+    }
+
+    pub(super) fn remove(&mut self, key: Key) -> Option<Wait> {
+        self.schedule(key, None);
+        self.refusing.remove(&key);
+        self.by_key.remove(&key)
+    }
+
+    /// Ends a wait that holds nothing back any more, and schedules a round for one that would
+    /// otherwise wait for ever.
+    pub(super) fn review(&mut self, now: Instant, key: Key) {
+        let Some(wait) = self.by_key.get(&key) else { return };
+        let is_empty = wait.parked.is_empty() && wait.refused.is_empty();
+        if is_empty && (!wait.is_failing || wait.is_idle()) {
+            self.remove(key);
+        } else if wait.is_idle() {
+            self.schedule_unless_due(key, now);
+        }
+    }
+}

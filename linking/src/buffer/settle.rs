@@ -1,0 +1,128 @@
+//! Passes the answers of the remote to the send engine, and applies its decisions to a link buffer.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use spanmq_link_protocol::forward::ForwardCounters;
+use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::send::{Answer, Changes, Fate};
+
+use super::class::Class;
+use super::fetch::targets;
+use super::{Dropped, LinkBuffer};
+
+/// What some answers have led to, for the link's status.
+#[derive(Debug, Default)]
+pub(crate) struct Settled {
+    pub(crate) counters: ForwardCounters,
+    pub(crate) latencies: Vec<Duration>,
+    /// The messages that were given up, each with its encoding if the buffer still had it.
+    pub(crate) given_up: Vec<(Reason, Option<Bytes>)>,
+    /// Whether other connections may have something to send now.
+    pub(crate) wakes: bool,
+}
+
+impl LinkBuffer {
+    /// Takes the answers for messages that a connection has fetched.
+    pub(crate) fn settle(
+        &mut self,
+        (generation, connection): (u64, usize),
+        answers: Vec<(u64, Answer)>,
+        now: Instant,
+    ) -> Settled {
+        let changes = if generation == self.generation {
+            let target = targets(&self.classes, self.target.as_ref());
+            self.engine.answered(now, connection, answers, target)
+        } else {
+            // The engine has forgotten this connection, but what it has delivered need not be repeated.
+            let delivered = answers.into_iter().filter(|(_, it)| *it == Answer::Delivered);
+            let delivered = delivered.filter(|(seq, _)| self.is_waiting(*seq));
+            let finished = delivered.map(|(seq, _)| (seq, Fate::Delivered)).collect();
+            Changes { finished, ..Changes::default() }
+        };
+        self.put_back(&changes);
+        let Changes { finished, latencies, retried, wakes, .. } = changes;
+        let counters = ForwardCounters { retried, ..ForwardCounters::default() };
+        let mut settled = Settled { counters, latencies, given_up: Vec::new(), wakes };
+        finished.into_iter().for_each(|(seq, fate)| self.remove(seq, fate, now, &mut settled));
+        self.logs_mut().for_each(|log| log.mark());
+        settled
+    }
+
+    /// Whether a message is queued and not in flight.
+    fn is_waiting(&self, seq: u64) -> bool {
+        super::fetch::entry(&self.classes, seq).is_some_and(|(log, _)| !log.is_in_flight(seq))
+    }
+
+    /// Applies the changes to messages that stay in the buffer.
+    pub(super) fn put_back(&mut self, changes: &Changes) {
+        let parked = changes.parked.iter().map(|seq| (*seq, true));
+        for (seq, is_parked) in parked.chain(changes.requeued.iter().map(|seq| (*seq, false))) {
+            self.dropped_in_flight.remove(&seq);
+            self.sent_values.unsent(seq);
+            match find(&mut self.classes, seq) {
+                Some((class, log)) if is_parked => class.logs[log].park(seq),
+                Some((class, log)) => class.logs[log].requeue(seq),
+                None => {}
+            }
+        }
+    }
+
+    fn remove(&mut self, seq: u64, fate: Fate, now: Instant, settled: &mut Settled) {
+        match fate {
+            Fate::Delivered | Fate::Written => self.sent_values.acknowledged(seq, || now),
+            Fate::Expired | Fate::GivenUp(_) => self.sent_values.unsent(seq),
+        }
+        let is_any_dropped = !self.dropped_in_flight.is_empty();
+        let dropped = is_any_dropped.then(|| self.dropped_in_flight.remove(&seq)).flatten();
+        let is_given_up = matches!(fate, Fate::GivenUp(_));
+        let message = is_given_up.then(|| self.message(seq)).flatten();
+        let Some((class, log)) = find(&mut self.classes, seq) else { return };
+        if let Some(dropped) = dropped {
+            let counter = match dropped {
+                Dropped::Evicted => &mut class.counted.dropped_queue_full,
+                Dropped::Replaced => &mut class.counted.dropped_replaced,
+            };
+            *counter = counter.saturating_sub(1);
+        }
+        let (size, header) =
+            class.logs[log].remove(seq).map_or((0, 0), |it| (it.size, it.head.len()));
+        let counters = &mut settled.counters;
+        match fate {
+            Fate::Expired => return class.counted.dropped_expired += 1,
+            Fate::GivenUp(reason) => {
+                counters.failed += 1;
+                settled.given_up.push((reason, message));
+            }
+            Fate::Delivered | Fate::Written => {
+                counters.success += u64::from(fate == Fate::Delivered);
+                counters.bytes += size.saturating_sub(header) as u64;
+            }
+        }
+        class.sent += 1;
+        self.drain.sent(size);
+    }
+
+    /// Drops the messages of a stuck entry, or only its oldest. Returns their number.
+    pub(crate) fn discard_stuck(&mut self, id: u64, all: bool) -> usize {
+        let before = self.stats().messages;
+        self.engine.discard(Instant::now(), id, all).into_iter().for_each(|seq| self.discard(seq));
+        self.maintain();
+        before.saturating_sub(self.stats().messages) as usize
+    }
+
+    /// Removes a message that is not in flight, and counts it as dropped.
+    pub(super) fn discard(&mut self, seq: u64) {
+        if let Some((class, log)) = find(&mut self.classes, seq) {
+            class.counted.dropped_other += u64::from(class.logs[log].remove(seq).is_some());
+        }
+    }
+}
+
+/// Finds the class that a sequence number belongs to, and the index of its log in that class.
+fn find(classes: &mut [Class], sequence: u64) -> Option<(&mut Class, usize)> {
+    classes.iter_mut().find_map(|class| {
+        let log = class.logs.iter().position(|log| log.has_numbered(sequence))?;
+        Some((class, log))
+    })
+}

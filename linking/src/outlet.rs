@@ -1,0 +1,154 @@
+//! Connects a protocol to the send engine: takes messages from a link's buffer, and reports their
+//! answers. Every kind of link sends through it.
+
+mod outdated;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use spanmq_link_protocol::config::{LinkConfig, Receiver};
+use spanmq_link_protocol::forward::{ForwardCounters, Item};
+use spanmq_link_protocol::message::MessageRecord;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::send::{Answer, Protocol};
+use spanmq_link_protocol::sink::{Event, KafkaRecord};
+use spanmq_link_protocol::term::DecodeLimits;
+use tokio::sync::Notify;
+
+use crate::buffer::{FetchLimits, Fetched, LinkBuffer, Settled, Target};
+use crate::context::LinkContext;
+
+/// Maximum records per Kafka batch. A fetch from the buffer is also limited to 256 KiB.
+const KAFKA_BATCH_MAX: usize = 4_096;
+
+/// One connection's access to its link's buffer.
+#[derive(Clone)]
+pub(crate) struct Outlet {
+    pub(crate) context: Arc<LinkContext>,
+    pub(crate) buffer: Arc<Mutex<LinkBuffer>>,
+    /// Which set of the link's connections this one belongs to.
+    pub(crate) generation: u64,
+    /// The connection's number in the link's status, starting at 1.
+    pub(crate) number: u32,
+}
+
+impl Outlet {
+    pub(crate) fn connection(&self) -> usize {
+        self.number.saturating_sub(1) as usize
+    }
+
+    /// Takes the next messages to send, each of which needs an answer. They have not expired, fit into
+    /// the volume cap, and are in order with the other nodes' messages and with newer retained values.
+    pub(crate) fn fetch(&self, mut limits: FetchLimits, now: Instant) -> Fetched {
+        let LinkContext { common, link, state, .. } = &*self.context;
+        if state.entry.read().paused {
+            return Fetched::default();
+        }
+        if link.has_budget() {
+            limits.volume = limits.volume.min(state.status.server().meter.volume_left());
+        }
+        let holds = common.registry.marks.holds(&link.name, || common.clock_offset_ms());
+        let place = (self.generation, self.connection());
+        let mut fetched = self.buffer.lock().holding(holds).fetch(place, limits, now);
+        if fetched.wakes {
+            state.wake();
+        }
+        self.prepare_values(&mut fetched.items, now);
+        let expired = fetched.items.extract_if(.., |it| it.expires_at.is_some_and(|at| at <= now));
+        if self.settle(expired.map(|it| (it.seq, Answer::Expired)).collect(), now) {
+            fetched.retry_at = Some(now);
+        }
+        fetched
+    }
+
+    /// Keeps messages from replacing newer retained values at the remote (`order`).
+    fn prepare_values(&self, items: &mut [Item], now: Instant) {
+        let context = &*self.context;
+        if context.link.sink.is_some() || !items.iter().any(|it| it.is_retained || it.has_waited) {
+            return;
+        }
+        let has_values = context.common.ports.cluster.get(|it| !it.retained().is_unused());
+        let values = items.iter_mut().filter(|it| it.is_retained || it.has_waited && has_values);
+        let sent = values.filter_map(|it| Some((it.seq, outdated::prepare(context, it, now)?)));
+        let (sent, values) = (Vec::from_iter(sent), &mut self.buffer.lock().sent_values);
+        sent.into_iter().for_each(|(seq, value)| values.sent(now, seq, self.connection(), value));
+    }
+
+    /// Passes answers to the send engine, and counts the results. Returns whether there were any, in
+    /// which case the connection should fetch again.
+    pub(crate) fn settle(&self, answers: Vec<(u64, Answer)>, now: Instant) -> bool {
+        if answers.is_empty() {
+            return false;
+        }
+        let Settled { counters, latencies, given_up, wakes } =
+            self.buffer.lock().settle((self.generation, self.connection()), answers, now);
+        let state = &self.context.state;
+        state.status.counted(self.number, &counters, &mut ForwardCounters::default());
+        if !latencies.is_empty() {
+            state.status.latencies(&latencies);
+        }
+        for (reason, message) in given_up {
+            state.status.failed(reason.word.as_str(), 1);
+            if reason.word != ReasonWord::ConnectionLost {
+                self.warn_of_loss(reason, message.and_then(decode));
+            }
+        }
+        if wakes {
+            state.wake();
+        }
+        true
+    }
+
+    fn warn_of_loss(&self, reason: Reason, message: Option<MessageRecord>) {
+        let mut parts = Vec::from_iter(reason.detail);
+        parts.extend(message.as_ref().map(|record| {
+            let id = Event { record, node: "" }.id();
+            format!("dropped message {id} of topic {}", record.topic)
+        }));
+        self.context.warn(Reason::with_detail(reason.word, &parts.join("; ")));
+    }
+}
+
+/// Waits until `wakeup` is notified, or until `retry_at`.
+pub(crate) async fn wait(wakeup: &Notify, retry_at: Option<Instant>) {
+    match retry_at {
+        Some(at) if at <= Instant::now() => tokio::task::yield_now().await,
+        Some(at) => drop(tokio::time::timeout_at(at.into(), wakeup.notified()).await),
+        None => wakeup.notified().await,
+    }
+}
+
+/// Decodes a message of the buffer.
+pub(crate) fn decode(message: Bytes) -> Option<MessageRecord> {
+    let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
+    MessageRecord::decode(message, limits).ok().map(|it| it.message)
+}
+
+pub(crate) fn protocol(link: &LinkConfig) -> Protocol {
+    match link.sink.as_ref().map(|sink| &sink.receiver) {
+        None => Protocol::Mqtt,
+        Some(Receiver::Http(http)) => Protocol::Http { batch_max: http.batch_size as usize },
+        Some(Receiver::Kafka(_)) => Protocol::Kafka { batch_max: KAFKA_BATCH_MAX },
+    }
+}
+
+/// What the send engine must know about a link.
+pub(crate) fn sending(context: &LinkContext) -> (Protocol, Option<Target>) {
+    let (sink, node) = (context.link.sink.clone(), context.common.node.clone());
+    let is_fixed = sink.as_ref().is_some_and(|sink| match &sink.receiver {
+        Receiver::Http(http) => http.batch_size > 1,
+        Receiver::Kafka(_) => false,
+    });
+    let target = move |message: Bytes| {
+        let Some(record) = &decode(message) else { return 0 };
+        let event = Event { record, node: &node };
+        match sink.as_ref().map(|sink| &sink.receiver) {
+            None => spanmq_queue::lane_of(&record.topic),
+            Some(Receiver::Http(http)) => event.resource(http),
+            Some(Receiver::Kafka(kafka)) => KafkaRecord::destination(kafka, event),
+        }
+    };
+    (protocol(&context.link), (!is_fixed).then(|| Arc::new(target) as Target))
+}

@@ -1,0 +1,76 @@
+//! `spanmq link stuck`.
+
+use serde_json::{Value, json};
+
+use super::run::link_path;
+use crate::Exit;
+use crate::api::client::{Client, segment};
+use crate::api::remote::RemoteArgs;
+use crate::terminal::failure::Failure;
+use crate::terminal::out::{self, Format};
+use crate::terminal::prompt::confirm;
+use crate::terminal::table::{cell, cells, items, table};
+
+/// Shows the messages that wait because the remote does not accept them.
+///
+/// Each entry has the messages of one publisher, and names the oldest. `-o json` adds its payload.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link stuck hook
+  spanmq link stuck hook --retry
+  spanmq link stuck hook --discard 3f9c01d2a7b4e655 --all")]
+pub(crate) struct StuckArgs {
+    /// Name of the link
+    pub name: String,
+    /// Try all failed messages again now, instead of after the link's pause
+    #[arg(long, conflicts_with = "discard")]
+    pub retry: bool,
+    /// Discard the oldest message of this entry
+    #[arg(long, value_name = "ID")]
+    pub discard: Option<String>,
+    /// Discard all messages of the entry
+    #[arg(long, requires = "discard")]
+    pub all: bool,
+    /// Do not ask for confirmation before discarding
+    #[arg(long, requires = "discard")]
+    pub yes: bool,
+}
+
+pub(super) fn run_stuck(args: &StuckArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let (client, path) = (Client::new(remote)?, link_path(&args.name));
+    if args.retry {
+        client.post(&format!("{path}/retry"), &json!({}))?;
+        out::notice(format!("link {} tries its failed messages again", args.name));
+        return Ok(Exit::Ok);
+    }
+    let result = match &args.discard {
+        Some(id) => {
+            let which = if args.all { "all messages" } else { "the oldest message" };
+            confirm(args.yes, &format!("Discard {which} of entry {id}?"), "not discarded")?;
+            client.delete(&format!("{path}/stuck/{}?all={}", segment(id), args.all))?
+        }
+        None => client.get(&format!("{path}/stuck"))?,
+    };
+    Ok(match (remote.output, &args.discard) {
+        (Format::Table, Some(_)) => out::print(format!("discarded: {}\n", result["discarded"])),
+        (Format::Table, None) => print_list(&result),
+        (format, _) => out::document(&result, format),
+    })
+}
+
+fn print_list(list: &Value) -> Exit {
+    for node in items(&list["unreachable"]) {
+        out::warning(None, format!("{} does not answer; its messages are missing", cell(node)));
+    }
+    let rows = items(&list["data"]);
+    if rows.is_empty() {
+        return out::print("No messages are stuck.\n".to_owned());
+    }
+    if list["total"] != rows.len() {
+        out::notice(format!("showing the oldest {} of {} entries", rows.len(), list["total"]));
+    }
+    let fields = ["id", "node", "clientid", "topic", "messages", "since", "message"];
+    let header = ["ID", "NODE", "CLIENT", "TOPIC", "WAITING", "SINCE", "CAUSE"];
+    table(&header, rows.iter().map(|row| cells(row, &fields)))
+}
