@@ -40,6 +40,8 @@ pub enum Verdict {
     /// The receiver is down, or a setting is wrong. Includes the retry delay, if the receiver
     /// requested one.
     Failed(Reason, Option<Duration>),
+    /// This message's topic or partition cannot take it now, while others may work.
+    Unavailable(Reason),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +90,10 @@ impl Delivery {
             Verdict::Refused(_) => DeliveryResult::Again,
             Verdict::Failed(reason, asked) => {
                 failure.get_or_insert((reason, asked));
+                DeliveryResult::Again
+            }
+            Verdict::Unavailable(reason) => {
+                failure.get_or_insert((reason, None));
                 DeliveryResult::Again
             }
         };
