@@ -1,8 +1,8 @@
 """Three brokers of librdkafka's mock cluster, each behind a proxy that can require TLS and SASL.
 
 The mock supports neither. The proxies handle the two SASL requests themselves, with scramp for
-SCRAM, and forward all others. Prints the bootstrap servers, then runs each command from standard
-input and prints `ok`.
+SCRAM, and forward all others. They can also be slow, silent or lose responses. Prints the bootstrap
+servers, then runs each command from standard input and prints `ok`, or the result of a query.
 """
 
 import argparse
@@ -14,6 +14,7 @@ import ssl
 import struct
 import sys
 import threading
+import time
 from ctypes import c_char_p, c_int, c_size_t, c_void_p
 
 import scramp
@@ -26,6 +27,7 @@ USER, PASSWORD = "plant", "s3cret, with a comma"
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--sasl", help="SASL mechanism of the user `plant`; `reader` always uses PLAIN")
 parser.add_argument("--tls", nargs=3, metavar=("CERTIFICATE", "KEY", "CLIENT_CA"))
+parser.add_argument("--small-buffers", action="store_true", help="let TCP show the pace of `rate`")
 args = parser.parse_args()
 
 package = importlib.util.find_spec("confluent_kafka").submodule_search_locations[0]
@@ -43,9 +45,26 @@ def mock(name, *arguments):
     return getattr(library, "rd_kafka_mock_" + name)(cluster, *arguments)
 
 
-def read_frame(stream):
+class Line:
+    """The state of the proxies. `answered` is kept from the first lost response on."""
+
+    bytes_per_s, silent, responses_to_lose, answered = 0, (), 0, None
+    lock, traffic = threading.Lock(), [0, 0]
+
+
+def metered(direction, frame):
+    with Line.lock:
+        Line.traffic[direction] += 4 + len(frame)
+    return frame
+
+
+def read_frame(stream, is_paced=False):
     (size,) = struct.unpack(">i", stream.read(4))
-    return stream.read(size)
+    frame = b""
+    while is_paced and Line.bytes_per_s and size - len(frame) > 1024 and (piece := stream.read(1024)):
+        frame += piece
+        time.sleep(len(piece) / Line.bytes_per_s)
+    return frame + stream.read(size - len(frame))
 
 
 def write_frame(connection, frame):
@@ -73,13 +92,15 @@ def login(name):
     yield server.get_server_final().encode(), True
 
 
-def serve(client, broker):
+def serve(client, number, broker):
     upstream = socket.create_connection(broker)
     upstream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     requests, responses = client.makefile("rb"), upstream.makefile("rb")
     steps, is_logged_in = None, not args.sasl
     while True:
-        request = read_frame(requests)
+        request = metered(0, read_frame(requests, is_paced=True))
+        if number in Line.silent:
+            continue
         key, version, correlation, name_bytes = struct.unpack(">hhih", request[:10])
         body, head = request[10 + max(name_bytes, 0) :], struct.pack(">i", correlation)
         if key == API_VERSIONS and version > 2:
@@ -97,15 +118,24 @@ def serve(client, broker):
                 answer, error = b"", SASL_AUTHENTICATION_FAILED
             lifetime = bytes(8 if version >= 1 else 0)
             write_frame(client, head + struct.pack(">hhi", error, -1, len(answer)) + answer + lifetime)
+        elif key == PRODUCE and is_logged_in and Line.answered is not None:
+            # Kafka discards a batch that it already has, which the mock does not.
+            if body not in Line.answered:
+                write_frame(upstream, request)
+                Line.answered[body] = read_frame(responses)[4:]
+            if Line.responses_to_lose:
+                Line.responses_to_lose -= 1
+                return
+            write_frame(client, head + Line.answered[body])
         elif key == API_VERSIONS or is_logged_in:
             write_frame(upstream, request)
-            response = read_frame(responses)
+            response = metered(1, read_frame(responses))
             write_frame(client, with_sasl(response) if key == API_VERSIONS and args.sasl else response)
         else:
             return
 
 
-def accept(client, broker):
+def accept(client, number, broker):
     try:
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if args.tls:
@@ -114,16 +144,16 @@ def accept(client, broker):
             context.load_verify_locations(args.tls[2])
             context.verify_mode = ssl.CERT_REQUIRED
             client = context.wrap_socket(client, server_side=True)
-        serve(client, broker)
+        serve(client, number, broker)
     except (OSError, struct.error):
         pass
     finally:
         client.close()
 
 
-def listen(proxy, broker):
+def listen(proxy, number, broker):
     while True:
-        threading.Thread(target=accept, args=(proxy.accept()[0], broker), daemon=True).start()
+        threading.Thread(target=accept, args=(proxy.accept()[0], number, broker), daemon=True).start()
 
 
 def run_command(command, *words):
@@ -141,18 +171,28 @@ def run_command(command, *words):
     elif command == "produce-errors":
         errors = (c_int * len(words))(*map(int, words))
         mock("push_request_errors_array", PRODUCE, c_size_t(len(words)), errors)
+    elif command == "rate":
+        Line.bytes_per_s = int(words[0])
+    elif command == "silent":
+        Line.silent = [int(broker) for broker in words]
+    elif command == "lose-responses":
+        Line.answered, Line.responses_to_lose = {}, int(words[0])
+    elif command == "traffic":
+        return Line.traffic
     else:
         sys.exit("no such command: " + command)
+    return "ok"
 
 
 servers = mock("cluster_bootstraps").decode().split(",")
 for number, address in zip(BROKERS, servers):
     proxy = socket.create_server(("127.0.0.1", 0))
+    if args.small_buffers:
+        proxy.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     host, port = address.split(":")
-    threading.Thread(target=listen, args=(proxy, (host, int(port))), daemon=True).start()
+    threading.Thread(target=listen, args=(proxy, number, (host, int(port))), daemon=True).start()
     mock("broker_set_host_port", number, b"127.0.0.1", proxy.getsockname()[1])
     servers[number - 1] = f"127.0.0.1:{proxy.getsockname()[1]}"
 print(",".join(servers), flush=True)
 for line in sys.stdin:
-    run_command(*line.split())
-    print("ok", flush=True)
+    print(run_command(*line.split()), flush=True)

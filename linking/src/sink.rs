@@ -3,7 +3,6 @@
 
 mod http;
 mod kafka;
-mod kafka_security;
 mod sender;
 
 use std::rc::Rc;

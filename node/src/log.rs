@@ -116,7 +116,6 @@ fn filter(config: &Config) -> Targets {
     Targets::new()
         .with_default(level)
         .with_target("openraft", LevelFilter::OFF)
-        .with_target("krafka", LevelFilter::OFF)
         .with_targets(quiet.map(|library| (library, LevelFilter::WARN)))
 }
 

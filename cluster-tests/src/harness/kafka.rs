@@ -57,6 +57,15 @@ impl Kafka {
         Ok(())
     }
 
+    /// The bytes of all requests and of all forwarded responses so far.
+    ///
+    /// # Errors
+    /// When the mock cluster has exited.
+    pub fn traffic(&mut self) -> Result<[u64; 2]> {
+        writeln!(self.child.stdin.as_ref().context("it is piped")?, "traffic")?;
+        Ok(serde_json::from_str(&self.answers.next().context("the mock cluster has ended")??)?)
+    }
+
     /// Runs kcat on a topic, and returns its output lines.
     ///
     /// # Errors

@@ -6,7 +6,7 @@
 mod delivery;
 mod event;
 mod http;
-mod kafka;
+pub mod kafka;
 #[cfg(test)]
 mod tests;
 

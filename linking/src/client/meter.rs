@@ -72,13 +72,6 @@ impl Meter {
         *counted = [counted[0] + on_line, counted[1] + uncompressed];
     }
 
-    /// Counts bytes that a client library, such as Kafka's, sent over its own connections.
-    pub(crate) fn count_sent(&self, bytes: u64) {
-        for counter in [&self.sent, &self.sent_uncompressed, &self.written] {
-            counter.fetch_add(bytes, Ordering::Relaxed);
-        }
-    }
-
     /// Fills in the byte counts and the compression ratio of a class's metrics.
     pub(crate) fn complete(&self, class: ClassMetrics) -> ClassMetrics {
         let [line_bytes, uncompressed_bytes] =

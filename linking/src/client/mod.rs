@@ -28,7 +28,7 @@ pub(crate) use connection::Connection;
 pub(crate) use decode::Packet;
 pub(crate) use encode::Purpose;
 pub(crate) use login::Login;
-pub(crate) use open::{Opened, dial, open};
+pub(crate) use open::{Opened, dial, dial_address, open};
 pub(crate) use secret::read as read_secret;
 pub(crate) use server::Server;
 pub use stages::Stage;

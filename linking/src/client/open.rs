@@ -77,26 +77,38 @@ pub(crate) async fn open(login: &Login) -> Result<Opened, Failed> {
 /// All addresses failed. Returns the failure of the attempt that completed the most steps.
 pub(crate) async fn dial(login: &Login) -> Result<(Stream, Vec<(Stage, u64)>), Failed> {
     let mut furthest = Steps::new().failed(ReasonWord::NameNotFound.into());
-    for (position, address) in login.link.server.round(None, rand::random()) {
-        let (attempt, mut steps) = (Attempt { login, address, position }, Steps::new());
-        let opening = async {
-            let stream = attempt.dial(&mut steps).await?;
-            if login.link.ssl.enable {
-                steps.next(Stage::Tls);
-                attempt.encrypt(&stream).await?;
-            }
-            steps.finish();
-            Ok(stream)
-        };
-        match opening.await {
-            Ok(stream) => return Ok((stream, steps.done)),
-            Err(reason) if steps.done.len() >= furthest.done.len() => {
-                furthest = steps.failed(reason)
-            }
+    for (_, address) in login.link.server.round(None, rand::random()) {
+        match dial_address(login, address).await {
+            Err(failed) if failed.done.len() >= furthest.done.len() => furthest = failed,
             Err(_) => {}
+            dialled => return dialled,
         }
     }
     Err(furthest)
+}
+
+/// Like [`dial`], for one address, which need not be in the link's `server` setting.
+///
+/// # Errors
+/// DNS, TCP or TLS failed.
+pub(crate) async fn dial_address(
+    login: &Login,
+    address: &ServerAddress,
+) -> Result<(Stream, Vec<(Stage, u64)>), Failed> {
+    let (attempt, mut steps) = (Attempt { login, address, position: 0 }, Steps::new());
+    let opening = async {
+        let stream = attempt.dial(&mut steps).await?;
+        if login.link.ssl.enable {
+            steps.next(Stage::Tls);
+            attempt.encrypt(&stream).await?;
+        }
+        steps.finish();
+        Ok(stream)
+    };
+    match opening.await {
+        Ok(stream) => Ok((stream, steps.done)),
+        Err(reason) => Err(steps.failed(reason)),
+    }
 }
 
 /// The connection attempts to one server address.

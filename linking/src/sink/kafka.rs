@@ -1,111 +1,109 @@
-//! Sends records through a producer of `krafka`, one batch at a time (decision 36).
+//! Sends records to Kafka: performs the steps that [`Producer`] decides (decision 55).
 
-use std::collections::HashSet;
+mod brokers;
+mod connection;
+
 use std::time::{Duration, Instant};
 
-use krafka::error::ErrorCode;
-use krafka::producer::{Acks, DeliveryHandle, Producer};
-use krafka::{Compression, Kafka, KrafkaError, Record};
-use spanmq_link_protocol::config::{KafkaCompression, KafkaOptions};
+use spanmq_link_protocol::config::KafkaOptions;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_link_protocol::sink::{Event, KafkaRecord, Refusal, Verdict};
+use spanmq_link_protocol::sink::kafka::{Offer, Producer, Request, Step};
+use spanmq_link_protocol::sink::{Event, Verdict};
 
-use super::kafka_security::security;
-use crate::client::{self, Failed, Login, Stage, millis};
+use crate::client::{Failed, Login, Stage, millis};
 use crate::probe::ProbeReport;
+use brokers::Brokers;
+use connection::{Dialer, Stages};
 
-/// The producer's linger time. It is longer than enqueueing a batch takes, so that the batch is
-/// sent only by the explicit flush.
-const LINGER: Duration = Duration::from_secs(1);
-/// How long a topic may take to appear, for brokers that create it on first use.
-const TOPIC_LIMIT: Duration = Duration::from_secs(3);
+/// Pauses within the first check, while Kafka creates the topic or allocates its first producer IDs.
+const FIRST_PAUSES_MS: [u64; 3] = [250, 750, 2_000];
 /// Minimum interval between two checks for added partitions.
 const PARTITIONS_PERIOD_MIN: Duration = Duration::from_secs(1);
 
 pub(super) struct KafkaSender {
     login: Login,
     options: KafkaOptions,
-    /// The Kafka client. It is replaced after each failure, so that no records of an earlier batch
-    /// remain.
-    session: Option<Session>,
-}
-
-struct Session {
-    kafka: Kafka,
     producer: Producer,
-    /// The topics written to since `checked_at`.
-    topics: HashSet<String>,
-    checked_at: Instant,
+    brokers: Brokers,
+    /// What is left of [`FIRST_PAUSES_MS`].
+    pauses_ms: std::slice::Iter<'static, u64>,
 }
 
 impl KafkaSender {
     pub(super) fn new(login: Login, options: KafkaOptions) -> Self {
-        Self { login, options, session: None }
+        let period = login.link.resource_opts.health_check_interval.as_duration();
+        Self {
+            producer: Producer::new(
+                options.clone(),
+                period.max(PARTITIONS_PERIOD_MIN),
+                rand::random(),
+            ),
+            brokers: Brokers::new(Dialer::new(login.clone(), &options)),
+            pauses_ms: FIRST_PAUSES_MS.iter(),
+            login,
+            options,
+        }
     }
 
-    /// Maximum bytes per batch. The producer could split a larger batch into two requests for one
-    /// partition, and the second would then overtake a failed first one.
+    /// Maximum bytes per call of [`Self::send`], so that each partition gets a single batch.
     pub(super) fn bytes_max(&self) -> usize {
         self.options.max_record_bytes.as_bytes() as usize
     }
 
+    /// Checks that a broker responds, and that the topic exists unless it has placeholders.
     pub(super) async fn check(&mut self) -> Result<(), Reason> {
-        let (known, fixed) = (self.session.take(), self.fixed_topic());
-        let is_alive = async |session: &Session| match fixed {
-            Some(topic) => self.knows_partitions(session, [topic]).await,
-            None => client::dial(&self.login).await.is_ok(),
-        };
-        self.session = Some(match known {
-            Some(session) if is_alive(&session).await => session,
-            _ => self.open().await.map_err(|failed| failed.reason)?.0,
-        });
-        Ok(())
+        self.inspect().await.map(drop).map_err(|failed| failed.reason)
     }
 
+    /// Returns the verdicts for a prefix of `events`, and the bytes of the Produce requests.
+    ///
+    /// # Errors
+    /// The whole cluster or the login is unusable, and no event has another verdict.
     pub(super) async fn send(
         &mut self,
         events: &[Event<'_>],
     ) -> Result<(Vec<Verdict>, usize), Reason> {
-        let mut session = self.fresh_session().await?;
-        let (mut pending, mut bytes) =
-            (Vec::<Result<DeliveryHandle, Verdict>>::with_capacity(events.len()), 0);
-        let mut room = self.bytes_max();
-        for event in events {
-            let next = match (pending.last(), KafkaRecord::of(&self.options, *event)) {
-                // Once a record has failed, fail all later records of the batch too, so that none
-                // overtakes it when it is retried.
-                (Some(Err(failed @ Verdict::Failed(..))), _) => Err(failed.clone()),
-                (_, Err(refusal)) => Err(Verdict::Unsendable(refusal)),
-                (_, Ok(record)) if record.framed_bytes() > room => break,
-                (_, Ok(record)) => {
-                    room -= record.framed_bytes();
-                    bytes += record.bytes();
-                    session.enqueue(record).await
+        let (mut offer, mut bytes) = (Offer::new(&self.options, events), 0);
+        let failure = self.perform(&mut offer, &mut bytes).await.err();
+        let reason = failure.unwrap_or(ReasonWord::KafkaUnavailable.into());
+        let failed = Verdict::Failed(reason.clone(), None);
+        let verdicts = offer.verdicts(&failed);
+        let has_all_failed = !verdicts.is_empty() && verdicts.iter().all(|it| *it == failed);
+        if has_all_failed { Err(reason) } else { Ok((verdicts, bytes)) }
+    }
+
+    async fn perform(&mut self, offer: &mut Offer, bytes: &mut usize) -> Result<(), Reason> {
+        let Self { producer, brokers, .. } = self;
+        loop {
+            while let Some((broker, reply)) = brokers.late_reply() {
+                producer.answered(Instant::now(), offer, broker, reply);
+            }
+            match producer.step(Instant::now(), offer) {
+                Step::Done => return Ok(()),
+                Step::Identify => {
+                    let asked = brokers.ask_any(producer, &Request::producer_id()).await;
+                    producer.identified(&asked.map_err(|failed| failed.reason)?.0)?;
                 }
-            };
-            pending.push(next);
-        }
-        // Ignore the flush result, since each record's delivery handle reports its own.
-        let _ = session.producer.flush().await;
-        let mut verdicts = Vec::with_capacity(pending.len());
-        for record in pending {
-            verdicts.push(match record {
-                Ok(handle) => {
-                    handle.await.map_or_else(|error| judge(&error), |_| Verdict::Delivered)
+                Step::LookUp(topics) => {
+                    let asked = brokers.ask_any(producer, &Request::metadata(&topics)).await;
+                    let (response, _) = asked.map_err(|failed| failed.reason)?;
+                    producer.described(Instant::now(), &topics, &response)?;
                 }
-                Err(verdict) => verdict,
-            });
+                Step::Produce(dispatches) => {
+                    *bytes += dispatches.iter().map(|it| it.request.body().len()).sum::<usize>();
+                    let answered =
+                        |broker, reply| producer.answered(Instant::now(), offer, broker, reply);
+                    brokers.produce(dispatches, answered).await;
+                }
+            }
         }
-        self.login.server.meter.count_sent(bytes as u64);
-        self.session =
-            (!verdicts.iter().any(|it| matches!(it, Verdict::Failed(..)))).then_some(session);
-        Ok((verdicts, bytes))
     }
 
     pub(super) async fn probe(&self) -> ProbeReport {
-        let opening = tokio::time::timeout(self.login.time_left() * 2, self.open()).await;
-        match opening {
-            Ok(Ok((_, done))) => ProbeReport { done, ..ProbeReport::default() },
+        let mut sender = Self::new(self.login.clone(), self.options.clone());
+        match tokio::time::timeout(self.login.time_left().saturating_mul(2), sender.inspect()).await
+        {
+            Ok(Ok(done)) => ProbeReport { done, ..ProbeReport::default() },
             Ok(Err(failed)) => failed.into(),
             Err(_) => {
                 let failed = Some((Stage::Login, 0, ReasonWord::KafkaUnavailable.into()));
@@ -114,146 +112,62 @@ impl KafkaSender {
         }
     }
 
-    fn fixed_topic(&self) -> Option<&str> {
-        self.options.topic.is_fixed().then(|| self.options.topic.as_text())
-    }
-
-    /// Returns the session, reopening it if a topic's partition count has changed. The library
-    /// refreshes partitions only after an error, so it would miss added ones.
-    async fn fresh_session(&mut self) -> Result<Session, Reason> {
-        let period = self.login.link.resource_opts.health_check_interval.as_duration();
-        if let Some(mut session) = self.session.take() {
-            if session.checked_at.elapsed() < period.max(PARTITIONS_PERIOD_MIN) {
-                return Ok(session);
+    /// Logs in, gets a producer ID, and looks up a topic without placeholders. Returns the duration
+    /// of each stage.
+    async fn inspect(&mut self) -> Result<Stages, Failed> {
+        let topic = &self.options.topic;
+        let topics = Vec::from_iter(topic.is_fixed().then(|| topic.as_text().to_owned()));
+        let (mut done, mut began) = (Vec::new(), Instant::now());
+        for stage in [Stage::Login, Stage::Topic] {
+            let (dialled, result) = match stage {
+                Stage::Topic if topics.is_empty() => break,
+                Stage::Topic => self.look_up(&topics).await?,
+                _ if self.producer.lacks_id() => self.identify().await?,
+                _ => self.look_up(&[]).await?,
+            };
+            let mut took_ms = millis(std::mem::replace(&mut began, Instant::now()));
+            if stage == Stage::Login {
+                took_ms = took_ms.saturating_sub(dialled.iter().map(|(_, ms)| ms).sum());
+                done = dialled;
             }
-            let topics = std::mem::take(&mut session.topics);
-            if self.knows_partitions(&session, topics.iter().map(String::as_str)).await {
-                return Ok(Session { checked_at: Instant::now(), ..session });
+            match result {
+                Ok(()) => done.push((stage, took_ms)),
+                Err(reason) => return Err(Failed { done, stage, took_ms, reason }),
             }
         }
-        self.open().await.map(|(session, _)| session).map_err(|failed| failed.reason)
+        Ok(done)
     }
 
-    /// Whether the brokers respond, and report the same partition counts as the producer has
-    /// cached.
-    async fn knows_partitions(
-        &self,
-        session: &Session,
-        topics: impl IntoIterator<Item = &str>,
-    ) -> bool {
-        let comparing = async {
-            for (topic, found) in
-                session.kafka.admin().describe_topics(topics, Default::default()).await.ok()?
-            {
-                let known = session.producer.partitions_for(&topic).await.ok()?;
-                (found.ok()?.partitions.len() == known.len()).then_some(())?;
-            }
-            Some(())
+    async fn identify(&mut self) -> Result<Answer, Failed> {
+        self.ask_patiently(&Request::producer_id(), Producer::identified).await
+    }
+
+    async fn look_up(&mut self, topics: &[String]) -> Result<Answer, Failed> {
+        let described = |producer: &mut Producer, response: &[u8]| {
+            producer.described(Instant::now(), topics, response)?.pop().map_or(Ok(()), Err)
         };
-        matches!(
-            tokio::time::timeout(self.options.timeout.as_duration(), comparing).await,
-            Ok(Some(()))
-        )
+        self.ask_patiently(&Request::metadata(topics), described).await
     }
 
-    /// Opens a Kafka session. Connects once with our own client first, to distinguish DNS, TCP and
-    /// TLS failures.
-    async fn open(&self) -> Result<(Session, Vec<(Stage, u64)>), Failed> {
-        let (_, mut done) = client::dial(&self.login).await?;
-        let failed =
-            |done, stage, began, reason| Failed { done, stage, took_ms: millis(began), reason };
-        let began = Instant::now();
-        let session = match self.connect().await {
-            Ok(session) => session,
-            Err(reason) => return Err(failed(done, Stage::Login, began, reason)),
-        };
-        done.push((Stage::Login, millis(began)));
-        if let Some(topic) = self.fixed_topic() {
-            let began = Instant::now();
-            if let Err(error) = session.producer.partitions_for(topic).await {
-                return Err(failed(done, Stage::Topic, began, explain(&error)));
+    /// Asks any broker, and asks again after a passing error while [`FIRST_PAUSES_MS`] last.
+    async fn ask_patiently(
+        &mut self,
+        request: &Request,
+        take: impl Fn(&mut Producer, &[u8]) -> Result<(), Reason>,
+    ) -> Result<Answer, Failed> {
+        use ReasonWord::{KafkaTopicMissing, KafkaUnavailable};
+        loop {
+            let (response, dialled) = self.brokers.ask_any(&self.producer, request).await?;
+            let result = take(&mut self.producer, &response);
+            let may_pass =
+                matches!(result, Err(Reason { word: KafkaTopicMissing | KafkaUnavailable, .. }));
+            match may_pass.then(|| self.pauses_ms.next()).flatten() {
+                Some(pause_ms) => tokio::time::sleep(Duration::from_millis(*pause_ms)).await,
+                None => return Ok((dialled, result)),
             }
-            done.push((Stage::Topic, millis(began)));
         }
-        Ok((session, done))
-    }
-
-    async fn connect(&self) -> Result<Session, Reason> {
-        let (link, options) = (&self.login.link, &self.options);
-        let (timeout, bytes_max) = (options.timeout.as_duration(), self.bytes_max());
-        let servers: Vec<_> = link.server.addresses().iter().map(ToString::to_string).collect();
-        let client = Kafka::builder(servers.join(","))
-            .client_id(&link.clientid)
-            .security(security(link, options.sasl)?)
-            .connect_timeout(timeout)
-            .request_timeout(timeout)
-            .allow_auto_create_topics(true);
-        let kafka = client.connect().await.map_err(|error| explain(&error))?;
-        let producer = kafka
-            .producer()
-            .acks(if options.waits_for_replicas { Acks::All } else { Acks::Leader })
-            .idempotent(options.waits_for_replicas)
-            .compression(match options.compression {
-                KafkaCompression::None => Compression::None,
-                KafkaCompression::Gzip => Compression::Gzip,
-                KafkaCompression::Snappy => Compression::Snappy,
-                KafkaCompression::Lz4 => Compression::Lz4,
-            })
-            .batch_size(bytes_max)
-            .buffer_memory(bytes_max + (32 << 20))
-            .linger(LINGER)
-            .delivery_timeout(LINGER + timeout)
-            .max_block(TOPIC_LIMIT)
-            .metrics_push(false);
-        let producer = producer.build().await.map_err(|error| explain(&error))?;
-        Ok(Session { kafka, producer, topics: HashSet::new(), checked_at: Instant::now() })
     }
 }
 
-impl Session {
-    async fn enqueue(&mut self, record: KafkaRecord) -> Result<DeliveryHandle, Verdict> {
-        if !self.topics.contains(&record.topic) {
-            self.topics.insert(record.topic.clone());
-        }
-        let mut made = Record::new(record.topic, record.value).timestamp(record.timestamp_ms);
-        (made.key, made.headers) = (record.key, record.headers);
-        if let Err(error) = made.validate() {
-            return Err(Verdict::Unsendable(Refusal::new(
-                ReasonWord::MessageUnsendable,
-                &error.to_string(),
-            )));
-        }
-        self.producer.enqueue(made).await.map_err(|error| judge(&error))
-    }
-}
-
-fn judge(error: &KrafkaError) -> Verdict {
-    let reason = explain(error);
-    match reason.word {
-        ReasonWord::KafkaRecordTooLarge | ReasonWord::MessageRefused => {
-            Verdict::Refused(Refusal { reason, response: String::new() })
-        }
-        _ => Verdict::Failed(reason, None),
-    }
-}
-
-fn explain(error: &KrafkaError) -> Reason {
-    use {ErrorCode as C, ReasonWord as W};
-    let word = match error {
-        KrafkaError::Broker { code, .. } => match code {
-            C::UnknownTopicOrPartition | C::UnknownTopicId | C::InvalidTopic => {
-                W::KafkaTopicMissing
-            }
-            C::TopicAuthorizationFailed | C::ClusterAuthorizationFailed => W::KafkaTopicDenied,
-            C::SaslAuthenticationFailed | C::UnsupportedSaslMechanism => W::SaslRefused,
-            C::MessageTooLarge | C::RecordListTooLarge => W::KafkaRecordTooLarge,
-            C::InvalidRecord | C::InvalidTimestamp => W::MessageRefused,
-            _ => W::KafkaUnavailable,
-        },
-        KrafkaError::UnknownTopic { .. } => W::KafkaTopicMissing,
-        KrafkaError::Auth { message, .. } if message.contains("TLS handshake") => W::TlsFailed,
-        KrafkaError::Auth { .. } => W::SaslRefused,
-        _ => W::KafkaUnavailable,
-    };
-    Reason::with_detail(word, &error.to_string())
-}
+/// The stages of the connection on which a broker responded, and the error in its response.
+type Answer = (Stages, Result<(), Reason>);

@@ -164,6 +164,66 @@ fn buffered_messages_arrive_in_order_when_kafka_refuses_one_batch() -> Result<()
     Ok(())
 }
 
+#[test]
+fn kafka_record_that_takes_longer_than_the_timeout_is_written_once() -> Result<()> {
+    let Some(mut kafka) = Kafka::start(&["--small-buffers"])? else { return Ok(()) };
+    ["topic out 1", "rate 25000"].iter().try_for_each(|line| kafka.command(line))?;
+    let site = producing(&kafka, json!({ "kafka": { "topic": "out", "timeout": "3s" } }))?;
+    publish(port(&site), "up/picture", &"x".repeat(200_000))?;
+    settles(&site, 1, 0)?;
+    let [sent, _] = kafka.traffic()?;
+    ensure!(sent < 230_000 && kafka.records("out")?.len() == 1, "{sent} bytes were sent");
+    Ok(())
+}
+
+#[test]
+fn kafka_batch_whose_responses_are_lost_is_repeated_unchanged() -> Result<()> {
+    let Some(mut kafka) = Kafka::start(&[])? else { return Ok(()) };
+    ["topic out 1", "lose-responses 4"].iter().try_for_each(|line| kafka.command(line))?;
+    let site = producing(&kafka, json!({ "kafka": { "topic": "out" } }))?;
+    publish_numbers(&site, 0..100)?;
+    settles(&site, 100, 0)?;
+    ensure!(payloads(&kafka)? == Vec::from_iter(0..100));
+    Ok(())
+}
+
+#[test]
+fn kafka_link_does_not_wait_for_silent_bootstrap_servers_that_lead_nothing() -> Result<()> {
+    let Some(mut kafka) = Kafka::start(&[])? else { return Ok(()) };
+    ["topic out 1", "leader out 0 3", "silent 1 2"].iter().try_for_each(|it| kafka.command(it))?;
+    let site = producing(&kafka, json!({ "kafka": { "topic": "out", "timeout": "10m" } }))?;
+    (0..20).try_for_each(|_| publish(port(&site), "up/n", "1"))?;
+    settles(&site, 20, 0).map(drop)
+}
+
+#[test]
+fn kafka_link_leaves_a_silent_leader_for_its_successor() -> Result<()> {
+    let Some(mut kafka) = Kafka::start(&[])? else { return Ok(()) };
+    ["topic out 1", "leader out 0 1", "silent 1"].iter().try_for_each(|it| kafka.command(it))?;
+    let site = producing(&kafka, json!({ "kafka": { "topic": "out", "timeout": "2s" } }))?;
+    publish_numbers(&site, 0..10)?;
+    link_becomes(&site, HUB, |link| link.to_string().contains("Kafka topic out, partition 0"))?;
+    kafka.command("leader out 0 2")?;
+    settles(&site, 10, 0)?;
+    kafka.command("silent")?;
+    ensure!(payloads(&kafka)? == Vec::from_iter(0..10));
+    Ok(())
+}
+
+#[test]
+fn kafka_link_counts_every_byte_in_both_directions() -> Result<()> {
+    let Some(mut kafka) = Kafka::start(&[])? else { return Ok(()) };
+    let settings = json!({ "kafka": { "topic": "out", "compression": "gzip" }, "pool_size": 1 });
+    let site = sending("kafka", &kafka.servers, settings)?;
+    publish_numbers(&site, 0..50)?;
+    settles(&site, 50, 0)?;
+    eventually(SETTLE, || {
+        let (line, seen) = (&settles(&site, 50, 0)?["line"], kafka.traffic()?);
+        ensure!(line["sent"] == seen[0] && line["received"] == seen[1], "{line}, not {seen:?}");
+        Ok(())
+    })
+}
+
 /// kcat also logs in, which confirms that the mock cluster's proxy implements Kafka's SASL
 /// correctly. kcat uses PLAIN, because its SCRAM implementation repeats the nonce.
 #[test]

@@ -127,7 +127,7 @@ fn about_sinks(word: W) -> &'static str {
             "Set the link's server to the final URL. It often differs only by https:// or a trailing slash."
         }
         W::KafkaUnavailable => {
-            "The status message names the cause. This node must be able to reach every address in Kafka's advertised.listeners, and ssl.enable and username must match the Kafka listener. On a slow network, raise kafka.timeout."
+            "The status message names the cause. This node must be able to reach every address in Kafka's advertised.listeners, and ssl.enable and username must match the Kafka listener. If Kafka is slow to respond, raise kafka.timeout."
         }
         W::SaslRefused => "Check username, password and kafka.sasl.",
         W::KafkaTopicMissing => "Create the topic, or correct kafka.topic.",
