@@ -168,6 +168,8 @@ def run_command(command, *words):
         mock("partition_set_leader", topic, int(words[1]), int(words[2]))
     elif command == "topic-error":
         mock("topic_set_error", topic, int(words[1]))
+    elif command == "produce-errors" and not words:
+        mock("clear_request_errors", PRODUCE)
     elif command == "produce-errors":
         errors = (c_int * len(words))(*map(int, words))
         mock("push_request_errors_array", PRODUCE, c_size_t(len(words)), errors)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::Addr;
+use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::health_check::{Fault, HealthSignals};
 use spanmq_link_protocol::line::{BacklogFinding, BacklogSample, Sending};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
@@ -43,7 +44,7 @@ pub(crate) async fn run(
 fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
     let LinkEntry { config, paused, .. } = state.entry.read().clone();
     let blocked = state.blocked();
-    let mut backlog = backlog(state, paused, config.mqtt.is_some(), blocked.messages);
+    let mut backlog = backlog(state, &config, paused, blocked.messages);
     let refusal = blocked.refusal.filter(|_| state.status.can_send());
     backlog.stalled = refusal.as_ref().map(stuck::stalled).or(backlog.stalled);
     backlog.stuck = blocked.warning;
@@ -73,11 +74,16 @@ fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
     state.status.backlog(if paused { BacklogFinding::default() } else { backlog });
 }
 
-fn backlog(state: &LinkState, is_paused: bool, is_relayed: bool, stuck: u64) -> BacklogFinding {
+fn backlog(state: &LinkState, config: &LinkConfig, is_paused: bool, stuck: u64) -> BacklogFinding {
     let (stats, (is_up, done)) = (state.buffer_stats().unwrap_or_default(), state.status.sending());
     // Stuck messages have their own warning, and say nothing about the line.
     let oldest_at_ms = stats.oldest_at_ms.filter(|_| !is_up || stats.messages > 2 * stuck);
     let age_ms = oldest_at_ms.map_or(0, |at| spanmq_clock::wall_ms().saturating_sub(at));
+    let mut line = state.status.line(config.mqtt.is_some());
+    // A sink's request times out by itself when its bytes stop moving.
+    let is_sending =
+        || state.status.view().connections.values().any(|(.., inflight)| *inflight > 0);
+    line.is_moving |= config.sink.is_some() && is_sending();
     let sample = BacklogSample {
         sending: match (is_paused, is_up) {
             (true, _) => Sending::Paused,
@@ -90,7 +96,7 @@ fn backlog(state: &LinkState, is_paused: bool, is_relayed: bool, stuck: u64) -> 
         oldest_age: Duration::from_millis(age_ms),
         done,
         dropped: stats.dropped_expired + stats.dropped_queue_full + stats.rejected,
-        line: state.status.line(is_relayed),
+        line,
     };
     state.backlog.lock().look(Instant::now(), sample)
 }

@@ -125,7 +125,13 @@ struct Check {
 
 impl Connection {
     async fn run(mut self, wakeup: Rc<Notify>) {
+        let mut retries_asked = 0;
         loop {
+            let asked = self.outlet.buffer.lock().engine.retries_asked();
+            if std::mem::replace(&mut retries_asked, asked) != asked {
+                self.sender.end_pauses();
+                self.check.at = Instant::now();
+            }
             if self.outlet.number == 1 && self.check.at <= Instant::now() {
                 self.check().await;
             }

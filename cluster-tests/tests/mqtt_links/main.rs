@@ -12,6 +12,7 @@ mod operating;
 mod outages;
 mod requests;
 mod retained;
+mod sending;
 mod sinks;
 mod slow_lines;
 mod spread;

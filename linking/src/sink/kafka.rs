@@ -50,6 +50,10 @@ impl KafkaSender {
         self.options.max_record_bytes.as_bytes() as usize
     }
 
+    pub(super) fn end_pauses(&mut self) {
+        self.producer.end_pauses();
+    }
+
     /// Checks that a broker responds, and that the topic exists unless it has placeholders.
     pub(super) async fn check(&mut self) -> Result<(), Reason> {
         self.inspect().await.map(drop).map_err(|failed| failed.reason)

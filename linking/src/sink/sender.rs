@@ -29,6 +29,13 @@ impl Sender {
         }
     }
 
+    /// Ends the pauses that the protocol keeps by itself.
+    pub(super) fn end_pauses(&mut self) {
+        if let Self::Kafka(kafka) = self {
+            kafka.end_pauses();
+        }
+    }
+
     /// Checks that the receiver is reachable, without sending a message.
     pub(super) async fn check(&mut self) -> Result<(), Reason> {
         match self {

@@ -184,6 +184,21 @@ fn retry_waits_for_retry_after_and_keeps_the_message_id() -> Result<()> {
 }
 
 #[test]
+fn rate_limit_does_not_shrink_batches() -> Result<()> {
+    let (site, receiver) = hook("/", json!({ "http": { "batch_size": 50 } }))?;
+    let mut statuses = ["429 Later", "503 Busy", "200 OK"].into_iter().cycle();
+    receiver.answer(move |_| response(statuses.next()?));
+    on_node(&site.nodes[0], &["link", "pause", HUB], 0)?;
+    publish_numbers(&site, 0..200)?;
+    on_node(&site.nodes[0], &["link", "resume", HUB], 0)?;
+    settles(&site, 200, 0)?;
+    let sizes =
+        Vec::from_iter(receiver.requests().iter().map(|it| it.json().as_array().map(Vec::len)));
+    ensure!(sizes == [Some(50); 12], "{sizes:?}");
+    Ok(())
+}
+
+#[test]
 fn closed_connections_and_truncated_response_bodies_cause_no_failure() -> Result<()> {
     let (site, receiver) = hook("/", json!({ "http": { "timeout": "500ms" } }))?;
     let answers = [

@@ -7,8 +7,15 @@ use cluster_tests::harness::tools::{Running, missing, program};
 
 use super::*;
 
+/// Waits until the link is stalled by refusals, and its advice has `hint`.
+fn is_refused(site: &Cluster, hint: &str) -> Result<()> {
+    let is_so =
+        |link: &Value| link["status"] == "stalled" && link["warnings"].to_string().contains(hint);
+    link_becomes(site, HUB, is_so).map(drop)
+}
+
 /// nginx responds with 400 both to plain HTTP and to a missing client certificate. If the link
-/// treated these as refusals of a message, it would discard its whole buffer.
+/// took these for bad messages, it would discard its whole buffer.
 #[test]
 fn messages_stay_buffered_until_the_tls_settings_are_correct() -> Result<()> {
     let Some(nginx) = program("nginx") else {
@@ -34,18 +41,19 @@ fn messages_stay_buffered_until_the_tls_settings_are_correct() -> Result<()> {
     let _nginx = Running::start(
         Command::new(nginx).args(["-e", "stderr", "-c", "conf", "-p"]).arg(dir.path()),
     )?;
-    let site = sending("http", &format!("http://{front}/in"), json!({}))?;
+    let site =
+        sending("http", &format!("http://{front}/in"), json!({ "dead_letter_topic": null }))?;
     let mut reader = listener(port(&site), "up/dead")?;
     publish_numbers(&site, 0..30)?;
-    fails_with(&site, "not_http")?;
+    is_refused(&site, "https://")?;
     let server = format!("https://{front}/in");
     change_link(&site, HUB, &json!({ "server": server }))?;
     fails_with(&site, "tls_untrusted")?;
     change_link(&site, HUB, &json!({ "ssl": { "cacertfile": ssl["cacertfile"] } }))?;
-    fails_with(&site, "tls_client_certificate")?;
-    let (_, said) = on_node(&site.nodes[0], &["link", "test", HUB], 5)?;
-    ensure!(said.contains("ssl.certfile"), "{said}");
-    change_link(&site, HUB, &json!({ "ssl": ssl }))?;
+    is_refused(&site, "client certificate")?;
+    let (_, said) = on_node(&site.nodes[0], &["link", "test", HUB], 0)?;
+    ensure!(said.contains("status 400"), "{said}");
+    change_link(&site, HUB, &json!({ "ssl": ssl, "dead_letter_topic": "up/dead" }))?;
     ensure!(
         settles(&site, 30, 0)?["forwarding"]["dropped"] == 0 && receiver.requests().len() == 30
     );

@@ -36,6 +36,7 @@ pub struct Engine {
     /// The highest number of a send that the remote has confirmed, and the time of the last success.
     success: Option<(u64, Instant)>,
     trouble: Option<Trouble>,
+    retries_asked: u64,
 }
 
 #[derive(Debug)]
@@ -123,6 +124,7 @@ impl Engine {
             sends: 0,
             success: None,
             trouble: None,
+            retries_asked: 0,
         };
         engine.grow(connections);
         engine
@@ -333,8 +335,14 @@ impl Engine {
         })
     }
 
+    /// Counts the calls of [`Self::retry_now`], for protocols that have pauses of their own.
+    pub fn retries_asked(&self) -> u64 {
+        self.retries_asked
+    }
+
     /// Ends all pauses, because an operator has asked for a retry.
     pub fn retry_now(&mut self, now: Instant) {
+        self.retries_asked += 1;
         self.connections.iter_mut().for_each(|it| it.down = None);
         if let Some(trouble) = &mut self.trouble {
             (trouble.new_at, trouble.retry_at) = (now, now);

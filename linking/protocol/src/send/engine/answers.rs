@@ -199,6 +199,8 @@ impl Engine {
                 return None;
             }
             self.note_trouble(step.now, failure, reason.clone());
+        } else if let Some(trouble) = &mut self.trouble {
+            (trouble.reason, trouble.failure) = (reason.clone(), failure);
         }
         let connection = &mut self.connections[step.connection];
         connection.down.take_if(|_| flight.number > connection.failed_after);

@@ -127,6 +127,11 @@ impl Producer {
         self.addresses.values()
     }
 
+    /// Lets the next offer try all topics and partitions that have failed.
+    pub fn end_pauses(&mut self) {
+        self.topics.values_mut().for_each(Topic::end_pauses);
+    }
+
     /// Whether a partition's first batch would need [`Step::Identify`].
     pub fn lacks_id(&self) -> bool {
         self.options.waits_for_replicas && self.id.is_none()

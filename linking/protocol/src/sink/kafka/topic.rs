@@ -76,6 +76,11 @@ impl Topic {
         self.failure = Some(Failure::after(self.failure.as_ref(), PAUSE_STEP, now, reason));
     }
 
+    pub(super) fn end_pauses(&mut self) {
+        let of_partitions = self.partitions.iter_mut().flat_map(|it| &mut it.failure);
+        of_partitions.chain(&mut self.failure).for_each(|it| it.pause = Duration::ZERO);
+    }
+
     pub(super) fn fail_lookup(&mut self, now: Instant, reason: Reason) {
         self.described_at = None;
         self.fail(now, reason);
