@@ -60,9 +60,15 @@ struct Reporter {
 }
 
 impl Hub {
-    /// Records a report that a site has published. A malformed report is ignored.
-    pub(crate) fn reported(&self, site: &str, connection: u64, payload: &[u8]) {
-        let Some(SiteReport { backlog, on_demand }) = nodes::parse(payload) else { return };
+    /// Records a report that a site has published, and returns its backlog. A malformed report is
+    /// ignored.
+    pub(crate) fn reported(
+        &self,
+        site: &str,
+        connection: u64,
+        payload: &[u8],
+    ) -> Option<SiteBacklog> {
+        let SiteReport { backlog, on_demand } = nodes::parse(payload)?;
         let (mut sites, connection) = (self.sites.lock(), Some(connection));
         let last_sent =
             sites.remove(site).filter(|it| it.connection == connection).and_then(|it| it.last_sent);
@@ -74,6 +80,7 @@ impl Hub {
         if on_demand {
             self.has_new_site.notify_one();
         }
+        Some(backlog)
     }
 
     pub(crate) fn closed(&self, connection: u64) {

@@ -19,6 +19,7 @@ pub(crate) enum Kind {
     Batch = 2,
     Offer = 3,
     Confirm = 4,
+    /// Asks whether a subscriber is behind. The request's link name may be a bridge's client ID.
     IsBehind = 5,
     RateDemand = 6,
     Backlog = 7,

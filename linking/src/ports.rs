@@ -65,9 +65,9 @@ pub trait LocalPublish: Send + Sync + 'static {
     /// on any thread with one outcome per record, once all are known.
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes);
 
-    /// Whether a connected subscriber on this node has a half-full queue that includes messages
-    /// from `link`. Subscribers that have already lost messages are ignored.
-    fn is_behind(&self, link: Arc<str>) -> BoxFuture<bool>;
+    /// Whether `source`, a link's name or a bridge's client ID, should wait for a subscriber on this
+    /// node. Subscribers that read too slowly or have already lost messages are ignored.
+    fn is_behind(&self, source: Arc<str>) -> BoxFuture<bool>;
 
     /// Publishes a link protocol response to a remote's client on `topic`, at QoS 1 (W-2).
     fn answer(&self, topic: String, correlation_data: bytes::Bytes, payload: bytes::Bytes);

@@ -10,7 +10,7 @@ use crate::hub::ReportedBacklog;
 use crate::mqtt_link::{runner_requests, site};
 use crate::nodes::{self, Kind, json};
 use crate::order::Front;
-use crate::{InboundClient, Linking};
+use crate::{InboundClient, Linking, Pacer};
 
 /// Timeout for asking another node for the reports that sites sent it about their buffers.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
@@ -23,6 +23,9 @@ impl Linking {
             if kind == Kind::SiteReports {
                 return Some(json(&self.hub.reports()));
             }
+            if kind == Kind::IsBehind {
+                return Some(json(&self.common.ports.publish.is_behind(link.into()).await));
+            }
             let state = self.registry.get(&link)?;
             match kind {
                 Kind::RateDemand => Some(json(&*state.rate_demand.lock())),
@@ -31,12 +34,17 @@ impl Linking {
                     let class = parts.next()?;
                     Some(json(&Front::here(&self.common, &state, str::from_utf8(&class).ok()?)))
                 }
-                _ => {
-                    runner_requests::answer(&state, &*self.common.ports.publish, kind, parts).await
-                }
+                _ => runner_requests::answer(&state, kind, parts).await,
             }
         };
         answer.await.unwrap_or_default().into()
+    }
+
+    /// Returns the pacer for a new connection that sends messages to this node. `source` is the name
+    /// of its cluster link, or else its client ID.
+    #[must_use]
+    pub fn pacer(&self, source: &str) -> Pacer {
+        self.registry.sources.connect(source, &self.common.ports, self.common.node_id)
     }
 
     /// Records a report that `site` published about its buffered messages. Returns false, and
@@ -44,8 +52,8 @@ impl Linking {
     pub fn site_reported(&self, client: &InboundClient, site: &str, payload: &[u8]) -> bool {
         // Only the site itself can log in with this client ID, so comparing it is sufficient.
         let is_site = client.identity.client_id == login_name(site);
-        if is_site {
-            self.hub.reported(site, client.connection, payload);
+        if is_site && let Some(backlog) = self.hub.reported(site, client.connection, payload) {
+            self.registry.sources.reported(&client.identity.client_id, backlog.messages);
         }
         is_site
     }

@@ -101,16 +101,29 @@ impl Connection {
     /// # Errors
     /// The reason why the connection ended. All earlier packets are returned first.
     pub(crate) async fn receive(&self, count: usize) -> Result<Vec<Packet>, Reason> {
+        self.receive_counting(count, |_| true).await
+    }
+
+    /// Like [`Self::receive`], but only some packets count towards `count`.
+    pub(crate) async fn receive_counting(
+        &self,
+        mut count: usize,
+        counts: impl Fn(&Packet) -> bool,
+    ) -> Result<Vec<Packet>, Reason> {
         tokio::task::coop::consume_budget().await;
-        let mut first = self.next()?;
+        let (mut first, mut packets) = (self.next()?, 0);
         if first.is_none() {
             let mut bytes = ntex_bytes::BytesMut::new();
             self.stream.read(&mut bytes).await?;
             self.packets.borrow_mut().extend(&bytes);
             first = self.next()?;
         }
-        let more = std::iter::from_fn(|| self.next().ok()?);
-        Ok(first.into_iter().chain(more).take(count.min(BATCH_PACKETS_MAX)).collect())
+        let more = |last: &Packet| {
+            count = count.saturating_sub(counts(last).into());
+            packets += 1;
+            (count > 0 && packets < BATCH_PACKETS_MAX).then(|| self.next().ok()?)?
+        };
+        Ok(std::iter::successors(first, more).collect())
     }
 
     fn next(&self) -> Result<Option<Packet>, Reason> {

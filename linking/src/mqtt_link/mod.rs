@@ -11,6 +11,7 @@ mod record;
 pub(crate) mod runner_requests;
 pub(crate) mod site;
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,7 +25,7 @@ use futures_util::{Stream, stream};
 use spanmq_link_protocol::forward::{ConnectionState, ForwardCounters};
 use spanmq_link_protocol::line::Progress;
 use spanmq_link_protocol::mqtt::{
-    Allowance, Command, Event, Intake, Receipt, Session, UNSENT_BYTES_MAX, Variant,
+    Allowance, Command, Echoes, Event, Receipt, Session, UNSENT_BYTES_MAX, Variant,
 };
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
@@ -37,7 +38,7 @@ use crate::mqtt_handle::{Confirm, Exchange};
 use crate::registry::Wake;
 use crate::retained::Ping;
 use feeder::Feed;
-use reader::{Inbound, Reader};
+use reader::Reader;
 
 const TICK: Duration = Duration::from_millis(100);
 /// Maximum bytes sent in one step, so that the thread's other actors are not starved.
@@ -48,7 +49,7 @@ const CONNECTION: u32 = 1;
 pub(crate) struct MqttLink {
     context: Arc<LinkContext>,
     feed: Rc<Feed>,
-    inbound: Rc<Inbound>,
+    echoes: Rc<RefCell<Echoes>>,
     wire: Wire,
     /// The session state, present only while this node is the runner and holds the connection.
     run: Option<Run>,
@@ -75,15 +76,13 @@ struct Run {
 
 impl MqttLink {
     pub(crate) fn new(context: Arc<LinkContext>) -> Self {
-        let inbound =
-            Inbound { intake: Intake::new(Instant::now()).into(), echoes: Default::default() };
         let (feed, wire) = Default::default();
         *context.state.hub_demand.write() = None;
         let demand_revision = site::follow_demand(&context, None);
         Self {
             context,
             feed,
-            inbound: inbound.into(),
+            echoes: Rc::default(),
             wire,
             run: None,
             takeover: None,
@@ -233,11 +232,7 @@ impl MqttLink {
             (Command::Publish { id, record, class, .. }, Some(connection)) => {
                 if connection.variant == Variant::Bridge && run.machine.is_subscribed(&record.topic)
                 {
-                    self.inbound.echoes.borrow_mut().sent(
-                        Instant::now(),
-                        &record.topic,
-                        &record.payload,
-                    );
+                    self.echoes.borrow_mut().sent(Instant::now(), &record.topic, &record.payload);
                 }
                 crate::retained::sent(&self.context, &record);
                 connection.count_for(Some(class));
@@ -271,7 +266,7 @@ impl MqttLink {
             self.shown.as_ref().is_none_or(|(was, why)| (*was, why) != (phase, &reason));
         if let Some(run) = &self.run {
             state.warnings.lock().session =
-                run.machine.report(&common.node, self.inbound.echoes.borrow().are_seen());
+                run.machine.report(&common.node, self.echoes.borrow().are_seen());
             let (event, word) = (
                 "cluster_link_mqtt_state",
                 reason.as_ref().map_or(phase.as_str(), |it| it.word.as_str()),
@@ -335,14 +330,12 @@ impl Connected for MqttLink {
         &self,
         connection: Rc<Connection>,
     ) -> impl Stream<Item = Result<Vec<Packet>, Reason>> + 'static {
-        Reader { context: self.context.clone(), inbound: self.inbound.clone(), connection }
-            .batches()
+        Reader::new(self.context.clone(), self.echoes.clone(), connection).batches()
     }
 
     fn on_open(&mut self, OpenInfo { remote, offers, .. }: OpenInfo, ctx: &mut Context<Self>) {
         let Some(run) = &mut self.run else { return };
         run.is_report_due = offers.reads_reports;
-        self.inbound.intake.borrow_mut().connected(Instant::now(), remote.session_present);
         if !remote.session_present {
             self.context.state.doubts.lock().suspect_remote();
         }

@@ -5,45 +5,59 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::{Stream, stream};
 use spanmq_link_protocol::crossing;
 use spanmq_link_protocol::hub::demand_filter;
 use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::MessageRecord;
-use spanmq_link_protocol::mqtt::{Echoes, Intake, Variant};
+use spanmq_link_protocol::mqtt::{Echoes, Variant};
 use spanmq_link_protocol::reason::Reason;
 
-use super::{runner_requests, site};
+use super::site;
 use crate::client::{Connection, Packet};
 use crate::context::LinkContext;
-
-/// Polling interval while waiting for slow subscribers to catch up.
-const PAUSE: Duration = Duration::from_millis(10);
-
-/// Inbound state shared between the link's actor and its successive connection readers.
-pub(super) struct Inbound {
-    pub(super) intake: RefCell<Intake>,
-    pub(super) echoes: RefCell<Echoes>,
-}
+use crate::pacing::Pacer;
 
 pub(super) struct Reader {
-    pub(super) context: Arc<LinkContext>,
-    pub(super) inbound: Rc<Inbound>,
-    pub(super) connection: Rc<Connection>,
+    context: Arc<LinkContext>,
+    /// Shared with the link's actor and its other connections' readers.
+    echoes: Rc<RefCell<Echoes>>,
+    connection: Rc<Connection>,
+    pacer: Pacer,
+    /// The size of the current portion, and the messages read in it.
+    portion: usize,
+    taken: usize,
 }
 
 impl Reader {
-    /// Delivers received messages locally, and yields all other packets to the actor.
-    pub(super) fn batches(self) -> impl Stream<Item = Result<Vec<Packet>, Reason>> {
-        stream::unfold(self, |reader| async { Some((reader.batch().await, reader)) })
+    pub(super) fn new(
+        context: Arc<LinkContext>,
+        echoes: Rc<RefCell<Echoes>>,
+        connection: Rc<Connection>,
+    ) -> Self {
+        let common = &context.common;
+        let pacer =
+            common.registry.sources.connect(&context.link.name, &common.ports, common.node_id);
+        Self { context, echoes, connection, pacer, portion: 0, taken: 0 }
     }
 
-    async fn batch(&self) -> Result<Vec<Packet>, Reason> {
+    /// Delivers received messages locally, and yields all other packets to the actor.
+    pub(super) fn batches(self) -> impl Stream<Item = Result<Vec<Packet>, Reason>> {
+        stream::unfold(self, |mut reader| async { Some((reader.batch().await, reader)) })
+    }
+
+    async fn batch(&mut self) -> Result<Vec<Packet>, Reason> {
         let (mut records, mut acknowledgements, mut others) = (Vec::new(), Vec::new(), Vec::new());
-        let portion = self.inbound.intake.borrow().portion();
-        for packet in self.connection.receive(portion).await? {
+        if self.taken >= self.portion {
+            self.portion = self.pacer.next_portion(std::mem::take(&mut self.taken)).await;
+        }
+        let is_message = |packet: &Packet| matches!(packet, Packet::Publish(..));
+        for packet in
+            self.connection.receive_counting(self.portion - self.taken, is_message).await?
+        {
+            self.taken += usize::from(is_message(&packet));
             match packet {
                 Packet::Publish(Ok(record), acknowledgement) if self.is_demand(&record.topic) => {
                     site::store_demand(&self.context, &record.payload).await?;
@@ -57,28 +71,14 @@ impl Reader {
                 other => others.push(other),
             }
         }
-        let count = records.len();
         self.context.deliver(records).await?;
         acknowledgements.into_iter().for_each(|it| self.connection.acknowledge(it));
-        let wait = self.inbound.intake.borrow_mut().delivered(Instant::now(), count);
-        if let Some(until) = wait {
-            // Pause reading until slow local subscribers catch up, but at most until `until`, so
-            // that the link still receives messages at a minimum rate.
-            let _ = tokio::time::timeout_at(until.into(), self.until_caught_up()).await;
-        }
         Ok(others)
     }
 
     fn is_demand(&self, topic: &str) -> bool {
         topic.starts_with('$')
             && demand_filter(&self.context.link).is_some_and(|it| it.as_str() == topic)
-    }
-
-    async fn until_caught_up(&self) {
-        while runner_requests::is_behind(&self.context).await {
-            self.inbound.intake.borrow_mut().is_behind(Instant::now());
-            tokio::time::sleep(PAUSE).await;
-        }
     }
 
     fn admit(&self, message: Result<Box<MessageRecord>, Reason>) -> Option<MessageRecord> {
@@ -94,7 +94,7 @@ impl Reader {
             }
         };
         counters.bytes.fetch_add(record.payload.len() as u64, Ordering::Relaxed);
-        let mut echoes = self.inbound.echoes.borrow_mut();
+        let mut echoes = self.echoes.borrow_mut();
         let entered = match variant {
             // Drop a message with the retain flag from a plain MQTT 3.1.1 remote: it is an old one,
             // sent only because the link subscribed.

@@ -1,12 +1,11 @@
 //! Requests between an MQTT link's runner (the node with the connection) and the other nodes:
-//! outbound messages, subscription confirmations, subscriber lag and link state.
+//! outbound messages, subscription confirmations and link state.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, stream};
 use spanmq_link_protocol::config::PRIORITIES;
 use spanmq_link_protocol::forward::{ClassTag, Item};
 use spanmq_link_protocol::message::MessageRecord;
@@ -18,8 +17,7 @@ use spanmq_reason_code::ReasonCode;
 
 use super::TICK;
 use crate::context::LinkContext;
-use crate::nodes::{self, Kind, json, parse, request};
-use crate::ports::LocalPublish;
+use crate::nodes::{Kind, json, parse, request};
 use crate::registry::LinkState;
 
 const PHASE_PERIOD: Duration = Duration::from_millis(250);
@@ -43,7 +41,6 @@ type OfferHead = (u64, u64, u64, Vec<Option<u64>>, Vec<ClassTag>);
 /// Handles another node's request about an MQTT link, and returns the encoded response.
 pub(crate) async fn answer(
     state: &LinkState,
-    publish: &dyn LocalPublish,
     kind: Kind,
     mut parts: impl Iterator<Item = Bytes>,
 ) -> Option<Vec<u8>> {
@@ -51,10 +48,6 @@ pub(crate) async fn answer(
         Kind::Offer => json(&take(state, parse(&parts.next()?)?, parts.collect()).await),
         Kind::Batch => json(&take_batch(state, parts.collect()).await),
         Kind::Confirm => json(&confirm_here(state, parse(&parts.next()?)?).await?),
-        Kind::IsBehind => {
-            let link = state.entry.read().config.name.as_str().into();
-            json(&publish.is_behind(link).await)
-        }
         Kind::Phase => {
             let (_, (timed, _)) = state.status.view().replication.pop_first()?;
             let reason = timed.reason.map(|it| (it.word.as_str().to_owned(), it.detail));
@@ -185,20 +178,6 @@ pub(crate) async fn confirm(context: &LinkContext, filters: Vec<String>) -> Opti
         )
         .await?,
     )
-}
-
-/// Whether a subscriber on any node cannot keep up with the messages received over the link. A node
-/// that does not answer in time counts as keeping up.
-pub(super) async fn is_behind(context: &LinkContext) -> bool {
-    let ports = &context.common.ports;
-    if ports.publish.is_behind(context.link.name.as_str().into()).await {
-        return true;
-    }
-    let others = nodes::others(&context.common).into_iter();
-    let ask =
-        |node| ports.cluster.ask(node, request(Kind::IsBehind, &context.link.name, []), TICK * 2);
-    let answers: FuturesUnordered<_> = others.map(ask).collect();
-    answers.any(|answer| async move { answer.and_then(|it| parse(&it)) == Some(true) }).await
 }
 
 async fn ask(context: &LinkContext, runner: u64, request: Bytes, limit: Duration) -> Option<Bytes> {

@@ -114,16 +114,16 @@ impl Inbox {
         Some(oldest)
     }
 
-    /// Whether the inbox uses at most half of its message limits and of its byte limit.
-    pub(crate) fn is_half_empty(&self, may_spill: bool, limits: &Limits) -> bool {
+    /// Whether the inbox uses at most one `part`-th of its message limits and of its byte limit.
+    pub(crate) fn is_within(&self, part: u64, may_spill: bool, limits: &Limits) -> bool {
         let of_store = |max: u64| if may_spill { max } else { 0 };
         let memory_max = u64::from(limits.inbox_messages_max);
         let messages_max = memory_max + of_store(u64::from(limits.spill_messages_max));
         let bytes_max = limits.inbox_bytes_max.saturating_add(of_store(limits.spill_bytes_max));
         let waiting = self.acked.len() + self.spilled.len();
-        self.qos0.len() as u64 <= memory_max / 2
-            && waiting as u64 <= messages_max / 2
-            && self.bytes + self.spilled.bytes() <= bytes_max / 2
+        self.qos0.len() as u64 <= memory_max / part
+            && waiting as u64 <= messages_max / part
+            && self.bytes + self.spilled.bytes() <= bytes_max / part
     }
 
     /// Whether the in-memory backlog is small: within a quarter of the limits, and few enough

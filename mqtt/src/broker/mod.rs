@@ -414,10 +414,10 @@ impl BrokerHandle {
         answers
     }
 
-    /// Whether a connected session lags behind on messages from `link`: its queue is at least half
-    /// full, but it has not dropped any.
-    pub async fn is_behind(&self, link: Arc<str>) -> bool {
-        self.ask_all(move |worker| vec![worker.is_behind(&link)]).await.contains(&true)
+    /// Whether `source`, a link's name or a bridge's client ID, should wait for a subscriber on this
+    /// node. Only messages that arrive after a recent call for `source` are considered.
+    pub async fn is_behind(&self, source: Arc<str>) -> bool {
+        self.ask_all(move |worker| vec![worker.is_behind(&source)]).await.contains(&true)
     }
 
     /// Whether every session store is writable. False after a write failure, until it recovers.

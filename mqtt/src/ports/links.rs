@@ -153,6 +153,16 @@ pub enum Verdict {
     Disconnect(ReasonCode),
 }
 
+/// Decides how fast one connection of a link or bridge is read.
+pub trait LinkPacer: Send + Sync + 'static {
+    /// Waits until more messages may be read, and yields how many. `taken` is the number read since
+    /// the last call.
+    fn next_portion(self: Arc<Self>, taken: usize) -> BoxFuture<usize>;
+
+    /// The number of messages in the payload of a cluster link's PUBLISH.
+    fn messages_in(&self, payload: &[u8]) -> usize;
+}
+
 /// Handles the publishes that remotes send to the link control topics under `$LINK/cluster/`.
 pub trait LinkIn: Send + Sync + 'static {
     /// Handles the link control publishes that one connection sent in one tick, in order, and
@@ -170,6 +180,12 @@ pub trait LinkIn: Send + Sync + 'static {
 
     /// The protocol extensions to offer in CONNACK, if the client is a link.
     fn offer(&self, _client_id: &str, _is_bridge: bool) -> Option<LinkOffer> {
+        None
+    }
+
+    /// The pacer for a new connection of `source`, which is a link's name or a bridge's client ID.
+    /// After `None`, the broker asks again at the next PUBLISH.
+    fn pacer(&self, _source: &str) -> Option<Arc<dyn LinkPacer>> {
         None
     }
 

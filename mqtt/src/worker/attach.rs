@@ -52,6 +52,7 @@ impl Worker {
         self.read_clock();
         let conn = Conn {
             inflow: connack.offer.as_ref().map(|_| Box::default()),
+            pacing: (conn.is_bridge || connack.offer.is_some()).then(Box::default),
             ..Conn::new(conn, self.now, self.dating.open(self.now))
         };
         let mut slot = Slot::new(session, client);

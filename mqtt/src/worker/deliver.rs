@@ -232,8 +232,6 @@ impl Worker {
     ) -> Option<DropReason> {
         let slot = self.slots.at_mut(key.index)?;
         let (mut dropped, is_offline) = (None, slot.conn.is_none());
-        let behind =
-            message.origin.link().filter(|_| slot.conn.is_some() && !slot.session.is_half_empty());
         // Collect the session's drop counts now, unless it queued the message for a connected
         // client: then `pump` collects them when it sends.
         let drops = if delivered == Delivered::Queued && slot.conn.is_some() {
@@ -252,8 +250,8 @@ impl Worker {
             Delivered::Repeat => self.store.await_copies(ticket, &mut self.tickets),
             Delivered::Dropped(reason) => dropped = Some(reason),
         }
-        if let Some(link) = behind {
-            self.note_behind(key, link);
+        if self.lagging.is_watching() {
+            self.note_lag(key, message);
         }
         self.count_drops(key, &drops);
         let ops = &mut self.scratch.ops;

@@ -13,7 +13,7 @@ use super::mail::{Mail, SlotKey};
 use crate::codec::PublishIn;
 use crate::ports::{ControlKind, ControlPublish, Done, LinkClient, Outcome, Verdict};
 
-const PREFIX: &str = "$LINK/cluster/";
+pub(super) const PREFIX: &str = "$LINK/cluster/";
 
 /// Converts a PUBLISH to a link control message if its topic is a control topic below
 /// `$LINK/cluster/`. The retain flag is ignored. `last` caches the cluster name from the previous
@@ -67,6 +67,9 @@ impl Worker {
                 lane: u64::from(self.id),
             })
         });
+        if let Some(pacing) = conn.pacing.as_mut().filter(|_| control.kind == ControlKind::Msg) {
+            pacing.count_bundle(&control.payload);
+        }
         if conn.control.is_empty() {
             self.outbox.control(key);
         }

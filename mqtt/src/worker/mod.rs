@@ -36,6 +36,7 @@ pub(crate) mod mail;
 mod outbox;
 pub(crate) mod output;
 mod overflow;
+mod pacing;
 mod packets;
 pub(crate) mod pings;
 pub(crate) mod presence;
@@ -135,6 +136,7 @@ pub(crate) struct Worker {
     wills: slab::Slab<wills::PendingWill>,
     v3_refused: Vec<v3_refusal::V3Refusal>,
     full: overflow::Full,
+    lagging: pacing::Lagging,
     pub(crate) relayed: relay::Relayed,
     /// Total size of the uncommitted Raft commands of this worker's connections, for throttling.
     proposed: usize,
@@ -218,6 +220,7 @@ impl Worker {
             wills: slab::Slab::new(),
             v3_refused: Vec::new(),
             full: overflow::Full::default(),
+            lagging: pacing::Lagging::default(),
             relayed: relay::Relayed::default(),
             proposed: 0,
             timers: Timers::default(),

@@ -1,7 +1,5 @@
 //! Tracks this worker's sessions that drop messages because their queue is full.
 
-use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_session::{DropReason, Drops};
@@ -20,9 +18,6 @@ pub(super) struct Full {
     sessions: Vec<SlotKey>,
     /// Whether the last report contained any full queue.
     reported: bool,
-    /// Connected sessions whose queue was at least half full when a link's message arrived, each
-    /// with the name of that link.
-    behind: HashMap<SlotKey, Arc<str>>,
 }
 
 impl Worker {
@@ -49,31 +44,8 @@ impl Worker {
         }
     }
 
-    /// Records that a message from `link` arrived when a connected session's queue was half full.
-    pub(super) fn note_behind(&mut self, key: SlotKey, link: &Arc<str>) {
-        self.full.behind.entry(key).or_insert_with(|| link.clone());
-    }
-
-    /// Whether the queue of a connected session is still half full after receiving messages from
-    /// `link`, so that the link should slow down. Sessions that are already dropping messages are
-    /// ignored, because slowing the link for them is pointless.
-    pub(crate) fn is_behind(&mut self, link: &str) -> bool {
-        self.forget_caught_up();
-        self.full.behind.values().any(|of| **of == *link)
-    }
-
-    fn forget_caught_up(&mut self) {
-        self.full.behind.retain(|key, _| {
-            let slot = self.slots.get(*key);
-            slot.is_some_and(|it| {
-                it.conn.is_some() && it.full.is_none() && !it.session.is_half_empty()
-            })
-        });
-    }
-
     /// Reports the sessions and groups whose queues are still full to the node-wide summary.
     pub(super) fn report_full(&mut self) {
-        self.forget_caught_up();
         let (now, slots, mut queues) = (self.now, &mut self.slots, FullQueues::default());
         self.full.sessions.retain(|key| {
             let Some(slot) = slots.get_mut(*key) else { return false };

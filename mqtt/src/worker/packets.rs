@@ -42,7 +42,7 @@ impl Worker {
         let Some(conn) = self.conn(key, number) else { return Step::End };
         conn.last_seen = now;
         let (version, limit) = (conn.version(), conn.listener.config.packet_bytes_max);
-        let (before, is_limited) = (buf.len(), conn.limiter.is_some());
+        let (before, is_limited) = (buf.len(), conn.limiter.is_some() || conn.pacing.is_some());
         let rulings_max = self.shared.ports.authorize.rulings_max();
         let (mut publishes, mut last) = (0, LastProperties::default());
         let step = loop {
@@ -53,6 +53,9 @@ impl Worker {
             };
             if self.is_backpressured(key, frame) {
                 break self.stuck_or(key, Step::Full);
+            }
+            if is_limited && self.is_paced(key, frame, buf) {
+                break Step::Pause;
             }
             if (is_limited || may_propose(frame)) && self.is_throttled(key, frame) {
                 break self.stuck_or(key, Step::Pause);

@@ -1,5 +1,6 @@
 //! The sessions of one worker, and the connections of those whose clients are online.
 
+mod portion;
 mod residence;
 
 use std::collections::{HashSet, VecDeque};
@@ -31,6 +32,7 @@ use crate::query::Activity;
 use crate::rate::PublishLimiter;
 use crate::routing::table::Subscriber;
 
+use portion::Pacing;
 pub(crate) use residence::{Buffer, Residence};
 
 /// A session together with the worker's runtime state for it.
@@ -178,6 +180,8 @@ pub(crate) struct Conn {
     /// Total size of the connection's uncommitted Raft commands, for throttling.
     pub(super) proposed: usize,
     pub(super) limiter: Option<Box<PublishLimiter>>,
+    /// Present if the client is a link or a bridge, which may send a backlog.
+    pub(super) pacing: Option<Box<Pacing>>,
     /// Set while the connection is throttled. Dropping the sender wakes its task.
     pub(super) resume: Option<tokio::sync::oneshot::Sender<()>>,
     /// Decompression state, if this is a link's connection and this node told it that it may send
@@ -281,6 +285,7 @@ impl Conn {
             ping_search: None,
             subacks_pending: 0,
             proposed: 0,
+            pacing: None,
             resume: None,
             activity: Activity::default(),
             answers: VecDeque::new(),

@@ -98,16 +98,20 @@ impl Worker {
             return false;
         };
         conn.limiter.iter_mut().for_each(|it| it.exempt(REST_BYTES_MAX));
+        conn.pacing = None;
         let is_paused = conn.resume.take().is_some() || conn.is_backpressured;
         is_paused || Instant::now() - conn.last_seen < REST_SILENCE
     }
 
-    /// Counts a PUBLISH of `bytes` against the rate limits.
+    /// Counts a PUBLISH of `bytes` against the rate limits and the portion of a paced connection.
     pub(super) fn spend(&mut self, key: SlotKey, bytes: usize) {
-        let conn = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut());
-        if let Some(limiter) = conn.and_then(|conn| conn.limiter.as_mut()) {
+        let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) else {
+            return;
+        };
+        if let Some(limiter) = &mut conn.limiter {
             limiter.spend(self.now, bytes as u64);
         }
+        conn.pacing.iter_mut().for_each(|pacing| pacing.count_publish());
     }
 }
 
@@ -121,6 +125,11 @@ impl Conn {
 /// Waits until a throttled connection may continue. Returns `None` if the worker has closed it. If
 /// the client closes its socket meanwhile, its remaining packets are still handled.
 pub(crate) async fn pause(cell: &WorkerCell, key: SlotKey, number: u64) -> Option<()> {
+    let portion =
+        cell.borrow_mut().conn(key, number)?.pacing.as_mut().and_then(|it| it.next_portion());
+    if let Some(portion) = portion {
+        return super::pacing::wait(cell, key, number, portion).await;
+    }
     let ((resume, resumed), now) = (oneshot::channel::<()>(), Instant::now());
     let ready_at = {
         let mut worker = cell.borrow_mut();

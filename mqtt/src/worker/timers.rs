@@ -102,6 +102,7 @@ impl Worker {
         if self.timers.passes.is_multiple_of(SCAN_EVERY) {
             self.scan_connections(now);
             self.report_full();
+            self.sweep_lags();
             self.relieve_memory();
         }
         if self.timers.passes.is_multiple_of(SWEEP_EVERY) {

@@ -4,6 +4,7 @@ pub(crate) mod cluster_port;
 pub(crate) mod durable;
 pub(crate) mod list;
 pub(crate) mod owners;
+mod pacer;
 pub(crate) mod policy;
 pub(crate) mod records;
 mod retained_sync;
@@ -48,6 +49,7 @@ use spanmq_topic::{Subscription, TopicName};
 
 use cluster_port::ClusterPort;
 use durable::DurableHub;
+use pacer::Pacer;
 use policy::LinkPolicy;
 
 use crate::sessions::event_order::LinkBuffers;
@@ -288,6 +290,10 @@ impl LinkIn for LinkPort {
         Some(LinkOffer { properties, receive_max: RECEIVE_MAXIMUM })
     }
 
+    fn pacer(&self, source: &str) -> Option<Arc<dyn mqtt::LinkPacer>> {
+        Some(Arc::new(Pacer(self.linking.get()?.pacer(source))))
+    }
+
     fn digest(&self, query: mqtt::DigestQuery) -> BoxFuture<Option<Vec<u8>>> {
         self.retained_sync.digest(query)
     }
@@ -375,9 +381,9 @@ impl LocalPublish for LinkingPorts {
         self.broker.publish_in(lane, messages.into_iter().flatten().collect(), done);
     }
 
-    fn is_behind(&self, link: Arc<str>) -> BoxFuture<bool> {
+    fn is_behind(&self, source: Arc<str>) -> BoxFuture<bool> {
         let broker = self.broker.clone();
-        Box::pin(async move { broker.is_behind(link).await })
+        Box::pin(async move { broker.is_behind(source).await })
     }
 
     fn answer(&self, topic: String, correlation_data: bytes::Bytes, payload: bytes::Bytes) {

@@ -83,6 +83,16 @@ pub fn unbundle(payload: &[u8]) -> Option<Vec<Bytes>> {
     (rest.is_empty() && !messages.is_empty()).then(|| copied(&messages))
 }
 
+/// The number of messages in the payload of a PUBLISH, which need not be a bundle.
+#[must_use]
+pub fn messages_in(payload: &[u8]) -> usize {
+    fn skip<'a>(rest: &&'a [u8]) -> Option<&'a [u8]> {
+        let (size, after) = rest.split_first_chunk::<LENGTH_BYTES>()?;
+        after.get(usize::try_from(u32::from_be_bytes(*size)).ok()?..)
+    }
+    std::iter::successors(payload.strip_prefix(&[FORM]), skip).skip(1).count().max(1)
+}
+
 /// Copies the messages. Adjacent ones share an allocation of up to [`SHARED_BYTES`], so a
 /// long-lived small message pins no more memory than that.
 fn copied(messages: &[&[u8]]) -> Vec<Bytes> {
@@ -144,6 +154,7 @@ mod tests {
         assert_eq!(bundle.payload(), golden);
         let messages = unbundle(bundle.payload()).unwrap();
         assert_eq!(messages, [&b"one"[..], b"", b"three"]);
+        assert_eq!([bundle.payload(), b"\x01one"].map(messages_in), [3, 1]);
         let sizes = [SHARED_BYTES / 2, SHARED_BYTES / 2, 1, 3 * SHARED_BYTES, 0, 7];
         let messages: Vec<Vec<u8>> = sizes.iter().map(|size| vec![*size as u8; *size]).collect();
         let slices: Vec<&[u8]> = messages.iter().map(Vec::as_slice).collect();

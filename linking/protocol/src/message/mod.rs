@@ -24,7 +24,9 @@ mod tests;
 
 pub(crate) use batch::entry_bytes;
 pub use batch::{BATCH_ENTRIES_MAX, BatchLimits, Batches};
-pub use bundle::{BUNDLE_OFFER, Bundle, CODES, RECEIVE_MAXIMUM, read_codes, unbundle, write_codes};
+pub use bundle::{
+    BUNDLE_OFFER, Bundle, CODES, RECEIVE_MAXIMUM, messages_in, read_codes, unbundle, write_codes,
+};
 pub use compact::{COMPACT_OFFER, LastTexts, in_terms, is_compact};
 pub(crate) use control::encode_batch;
 pub use control::{ActorInit, ActorInitAck, ControlOp, Heartbeat, InitResult, RouteBatch};

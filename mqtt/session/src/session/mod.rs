@@ -173,7 +173,13 @@ impl Session {
     /// longer counts as full.
     #[must_use]
     pub fn is_half_empty(&self) -> bool {
-        self.inbox.is_half_empty(self.is_persistent(), &self.limits)
+        self.inbox.is_within(2, self.is_persistent(), &self.limits)
+    }
+
+    /// Whether more than a quarter of the inbox's capacity is used. A link's replay then waits.
+    #[must_use]
+    pub fn is_quarter_full(&self) -> bool {
+        !self.inbox.is_within(4, self.is_persistent(), &self.limits)
     }
 
     /// Returns and resets the counts of dropped messages, by reason.
