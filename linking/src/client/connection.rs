@@ -115,6 +115,7 @@ impl Connection {
         if first.is_none() {
             let mut bytes = ntex_bytes::BytesMut::new();
             self.stream.read(&mut bytes).await?;
+            self.with_budget(|budget| budget.queue.received(self.stream.received()));
             self.packets.borrow_mut().extend(&bytes);
             first = self.next()?;
         }
@@ -187,14 +188,14 @@ impl Connection {
 
     /// The number of message bytes that may be written now.
     pub(crate) fn room(&self) -> usize {
-        let Traffic { written, acknowledged, .. } = self.measure();
+        let traffic @ Traffic { written, acknowledged, .. } = self.measure();
         let (mut allowed, mut is_full) = (usize::MAX, self.stream.is_full());
         if let Some(budget) = &self.budget {
             if budget.borrow().queue.wants_ping(written) {
                 self.ping();
             }
             let now = Instant::now();
-            let unread_room = budget.borrow_mut().queue.room(now, written);
+            let unread_room = budget.borrow_mut().queue.room(now, traffic);
             let rate_left = self.server.meter.rate_left(now);
             if rate_left == 0 {
                 // Record progress, so that a pause forced by the rate cap is not seen as a stall.

@@ -23,6 +23,8 @@ const FAR: Duration = Duration::from_millis(20);
 /// Number of messages to fetch from the link's buffer even while the in-flight window is smaller,
 /// so that several can be sent in one packet.
 const AHEAD: usize = 256;
+/// The most room that the window gains for each priority that a message outranks.
+const RESERVE_MAX: usize = 64;
 
 /// The in-flight window of one connection, from its CONNACK until it closes.
 #[derive(Debug, Clone, Copy)]
@@ -51,6 +53,14 @@ impl Window {
     /// The maximum number of unacknowledged messages.
     pub(crate) fn size(self) -> usize {
         self.size
+    }
+
+    /// Like [`Self::size`], for a message that outranks `outranked` of the priorities in flight on a
+    /// link with classes. Each of them adds room, which lower priorities leave free, so that an
+    /// urgent message does not depend on their acknowledgements.
+    pub(crate) fn size_above(self, outranked: usize) -> usize {
+        let step = (self.max / 8).min(RESERVE_MAX);
+        (self.size.min(self.max - 2 * step) + outranked * step).min(self.max)
     }
 
     /// The maximum number of messages that the connection may have fetched from the link's buffer
@@ -112,6 +122,14 @@ mod tests {
             window.answered(window.size(), LONG_RTT, true);
         }
         assert_eq!(window.size(), MOST);
+    }
+
+    #[test]
+    fn higher_priorities_have_room_in_a_full_window_within_the_receive_maximum() {
+        let sizes = |theirs| [0, 1, 2, 9].map(|it| Window::new(None, Some(theirs)).size_above(it));
+        assert_eq!(sizes(4_096), [32, 96, 160, 608]);
+        assert_eq!(sizes(20), [16, 18, 20, 20]);
+        assert_eq!(sizes(1), [1; 4]);
     }
 
     #[test]

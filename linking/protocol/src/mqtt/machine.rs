@@ -54,9 +54,11 @@ impl Session {
         let options = link.mqtt.clone().unwrap_or_default();
         let mut topics = link.prefixes.there(&link.topics);
         topics.extend(crate::hub::demand_filter(&link));
+        let mut outbox = Outbox::new(link.inflight(), options.retain);
+        outbox.streams.has_classes = !link.buffer.classes.is_empty();
         Self {
             subscriptions: Subscriptions::new(topics, options.max_subscriptions as usize, recorded),
-            outbox: Outbox::new(link.inflight(), options.retain),
+            outbox,
             state: State::Down { retry_at: now },
             reason: ReasonWord::Starting.into(),
             retry: Retry::new(RETRY_BASE),

@@ -14,6 +14,7 @@ use spanmq_reason_code::ReasonCode;
 
 use crate::config::PRIORITIES;
 use crate::forward::ClassTag;
+use crate::forward::window::Window;
 use crate::line::LineReport;
 use crate::message::MessageRecord;
 
@@ -103,6 +104,7 @@ pub(super) struct MessageRef {
     node: u64,
     stream: u64,
     number: u64,
+    level: usize,
 }
 
 #[derive(Debug, Default)]
@@ -122,6 +124,9 @@ pub(super) struct Streams {
     by_node: BTreeMap<u64, Stream>,
     /// The node whose message was sent last, for round-robin among the nodes.
     last: u64,
+    pub(super) has_classes: bool,
+    /// The number of messages that were taken and have no result yet, indexed by priority.
+    taken: [usize; PRIORITIES],
 }
 
 /// Approximate size of a message on the network, in bytes.
@@ -182,6 +187,12 @@ impl Streams {
         heads.min_by_key(|(node, head)| (Reverse(head.class.priority), *node <= self.last))
     }
 
+    /// `message` may be sent while fewer than this many messages are unacknowledged.
+    pub(super) fn window_for(&self, message: &Offered, window: Window) -> usize {
+        let outranked = || self.taken[..message.level()].iter().filter(|it| **it > 0).count();
+        if self.has_classes { window.size_above(outranked()) } else { window.size() }
+    }
+
     /// Returns the node and queue position of the first unsent message that satisfies `wanted`.
     pub(super) fn find(&self, wanted: impl Fn(&MessageRecord) -> bool) -> Option<(u64, usize)> {
         self.by_node.iter().find_map(|(node, stream)| {
@@ -192,12 +203,15 @@ impl Streams {
     pub(super) fn take(&mut self, node: u64, position: usize) -> Option<(MessageRef, Offered)> {
         let stream = self.by_node.get_mut(&node)?;
         let (number, message) = stream.unsent.remove(position)?;
-        stream.unsent_bytes[message.level()] -= estimated_bytes(&message.record);
+        let level = message.level();
+        stream.unsent_bytes[level] -= estimated_bytes(&message.record);
+        self.taken[level] += 1;
         self.last = node;
-        Some((MessageRef { node, stream: stream.id, number }, message))
+        Some((MessageRef { node, stream: stream.id, number, level }, message))
     }
 
     pub(super) fn settle(&mut self, place: MessageRef, result: SendResult) {
+        self.taken[place.level] = self.taken[place.level].saturating_sub(1);
         if let Some(stream) = self.by_node.get_mut(&place.node).filter(|it| it.id == place.stream) {
             stream.results.push((place.number, result));
         }
@@ -206,6 +220,7 @@ impl Streams {
     /// Ends every node's stream of messages after the link has disconnected. The send results are
     /// kept until the nodes collect them.
     pub(super) fn end(&mut self) {
+        self.taken = [0; PRIORITIES];
         self.by_node.values_mut().for_each(|stream| stream.results = stream.end());
     }
 }
