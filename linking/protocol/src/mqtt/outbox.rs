@@ -165,7 +165,8 @@ impl Outbox {
         let failures = self.failures.get(&message.record.id);
         let is_suspect =
             failures.is_some_and(|it| it.losses >= LOSSES_UNTIL_ALONE || it.refusals > 0);
-        let limit = if is_suspect || self.conn.is_alone { 1 } else { self.window.size() };
+        let window = self.streams.window_for(message, self.window);
+        let limit = if is_suspect || self.conn.is_alone { 1 } else { window };
         if self.conn.flights.len() >= limit || (is_suspect && !is_stable) {
             return None;
         }
