@@ -3,13 +3,16 @@
 //!
 //! The node that has a site's session receives its reports and sends it the whole cluster's demand.
 
+mod subacks;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -24,7 +27,8 @@ use tokio::sync::Notify;
 
 use crate::context::Common;
 use crate::nodes;
-use crate::ports::InterestEvent;
+use crate::ports::{BoxFuture, InterestEvent};
+use crate::subacks::{Coverage, HOLD_MAX};
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The pause between two updates of the topic filters that the hub requests from its sites, as a
@@ -48,6 +52,10 @@ pub struct ReportedBacklog {
 pub(crate) struct Hub {
     sites: Mutex<HashMap<String, Reporter>>,
     has_new_site: Notify,
+    /// Set from reading the subscriptions until the sites' sessions have the resulting demand.
+    is_updating: AtomicBool,
+    /// The topics that on-demand sites may send. A SUBACK that overlaps them waits for the demand.
+    pub(crate) coverage: Coverage,
 }
 
 struct Reporter {
@@ -55,8 +63,16 @@ struct Reporter {
     connection: Option<u64>,
     last: ReportedBacklog,
     is_on_demand: bool,
-    /// The topic filters that the hub last requested from the site on this connection, and when.
-    last_sent: Option<(Vec<String>, Instant)>,
+    /// The demand that was last sent on this connection, and when.
+    last_sent: Option<(Requested, Instant)>,
+}
+
+/// The hub's demand for one site.
+#[derive(PartialEq)]
+struct Requested {
+    /// The filters that the site may send, in the hub's namespace.
+    offered: Vec<String>,
+    wanted: Vec<String>,
 }
 
 impl Hub {
@@ -143,30 +159,35 @@ impl Hub {
             if sites.is_empty() {
                 return;
             }
+            let mut queued = Vec::new();
             if std::mem::replace(&mut seen, version) != version || sites.iter().any(|it| it.1) {
+                self.is_updating.store(true, Ordering::SeqCst);
                 let (state, local) = (common.ports.cluster.get(State::clone), local.clone());
                 let links = common.registry.all();
                 let links: Vec<_> = links.iter().map(|it| it.entry.read().config.clone()).collect();
                 let compute = move || wanted(&state, &demand(&state, &local, &links), sites);
-                self.publish_demand(
-                    common,
-                    tokio::task::spawn_blocking(compute).await.unwrap_or_default(),
-                );
+                let wanted = tokio::task::spawn_blocking(compute).await.unwrap_or_default();
+                queued = self.publish_demand(common, wanted);
             }
             pause = PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR);
+            let _ = tokio::time::timeout(HOLD_MAX, join_all(queued)).await;
+            self.is_updating.store(false, Ordering::SeqCst);
         }
     }
 
-    fn publish_demand(&self, common: &Common, wanted: Vec<(String, Vec<String>)>) {
-        let mut sites = self.sites.lock();
-        for (name, filters) in wanted {
+    /// Sends each site its demand, if that has changed or is due. Each future completes once a
+    /// site's session has the message.
+    fn publish_demand(&self, common: &Common, all: Vec<(String, Requested)>) -> Vec<BoxFuture<()>> {
+        let (mut sites, mut queued) = (self.sites.lock(), Vec::new());
+        for (name, demand) in all {
             let Some(site) = sites.get_mut(&name) else { continue };
-            if site.is_due() || site.last_sent.as_ref().is_some_and(|(sent, _)| *sent != filters) {
-                let payload = nodes::json(&filters).into();
-                common.ports.publish.answer(site_demand(&name), Bytes::new(), payload);
-                site.last_sent = Some((filters, Instant::now()));
+            if site.is_due() || site.last_sent.as_ref().is_some_and(|(sent, _)| *sent != demand) {
+                let payload = nodes::json(&demand.wanted).into();
+                queued.push(common.ports.publish.answer(site_demand(&name), Bytes::new(), payload));
+                site.last_sent = Some((demand, Instant::now()));
             }
         }
+        queued
     }
 }
 
@@ -231,11 +252,11 @@ fn wanted(
     state: &State,
     demand: &HubDemand,
     sites: Vec<(String, bool)>,
-) -> Vec<(String, Vec<String>)> {
+) -> Vec<(String, Requested)> {
     let of_site = |(name, _): (String, bool)| {
-        let sent = Site::find(state, &name).map(|site| site.terms.sent_at_hub());
-        let wanted = demand.of_site(&name, &sent?);
-        Some((name, wanted))
+        let offered = Site::find(state, &name)?.terms.sent_at_hub();
+        let wanted = demand.of_site(&name, &offered);
+        Some((name, Requested { offered, wanted }))
     };
     sites.into_iter().filter_map(of_site).collect()
 }

@@ -189,6 +189,10 @@ impl Linking {
         });
         let parts = (common.clone(), hub.clone());
         supervisor.spawn("demand for sites", move || parts.1.clone().send_demand(parts.0.clone()));
+        let parts = (common.clone(), hub.clone());
+        supervisor.spawn("SUBACKs that wait for sites", move || {
+            parts.1.clone().hold_subacks(parts.0.clone())
+        });
         order::start(&common, config.lost_after, &supervisor);
         let reconciler = start_actors(common.clone())?;
         let parts = (registry.clone(), ports.leader.clone(), reconciler.clone());
@@ -256,7 +260,8 @@ impl Linking {
     }
 
     /// Returns a future that yields true once the remotes know these subscriptions, or false after
-    /// a second. `None` if no online link's topics overlap any of them. `session` is the client ID
+    /// a second. `None` if no online link's or on-demand site's topics overlap any of them.
+    /// `session` is the client ID
     /// if they belong to a persistent session.
     #[must_use]
     pub fn announced(
@@ -268,6 +273,7 @@ impl Linking {
         for subscription in subscriptions {
             let local = || replicator::local(subscription, session);
             self.registry.coverage.hold(subscription.filter(), local, &mut suback);
+            self.hub.coverage.hold(subscription.filter(), local, &mut suback);
         }
         let (_, mut released) = suback?;
         Some(Box::pin(async move {

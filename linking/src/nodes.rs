@@ -28,6 +28,11 @@ pub(crate) enum Kind {
     SiteReports = 8,
     /// Asks how far the node has sent the class that the request names.
     Front = 9,
+    /// At a hub, asks whether the sites connected to the node were told about some subscriptions.
+    /// The request's link name is unused.
+    ConfirmDemand = 10,
+    /// At a site, passes on the hub's new demand.
+    Demand = 11,
 }
 
 pub(crate) fn request<'p>(

@@ -69,8 +69,14 @@ pub trait LocalPublish: Send + Sync + 'static {
     /// node. Subscribers that read too slowly or have already lost messages are ignored.
     fn is_behind(&self, source: Arc<str>) -> BoxFuture<bool>;
 
-    /// Publishes a link protocol response to a remote's client on `topic`, at QoS 1 (W-2).
-    fn answer(&self, topic: String, correlation_data: bytes::Bytes, payload: bytes::Bytes);
+    /// Publishes a link protocol response to a remote's client on `topic`, at QoS 1 (W-2). The
+    /// future completes once the client's session has it, and may be dropped.
+    fn answer(
+        &self,
+        topic: String,
+        correlation_data: bytes::Bytes,
+        payload: bytes::Bytes,
+    ) -> BoxFuture<()>;
 }
 
 /// The error for a Raft proposal that could not be committed.

@@ -23,6 +23,10 @@ impl Linking {
             if kind == Kind::SiteReports {
                 return Some(json(&self.hub.reports()));
             }
+            if kind == Kind::ConfirmDemand {
+                let asked: Vec<_> = nodes::parse(&parts.next()?)?;
+                return Some(json(&self.hub.confirm_here(&asked)));
+            }
             if kind == Kind::IsBehind {
                 return Some(json(&self.common.ports.publish.is_behind(link.into()).await));
             }
@@ -30,6 +34,10 @@ impl Linking {
             match kind {
                 Kind::RateDemand => Some(json(&*state.rate_demand.lock())),
                 Kind::Backlog => Some(json(&site::backlog(&state))),
+                Kind::Demand => {
+                    site::apply_demand(&state, &parts.next()?);
+                    None
+                }
                 Kind::Front => {
                     let class = parts.next()?;
                     Some(json(&Front::here(&self.common, &state, str::from_utf8(&class).ok()?)))

@@ -53,15 +53,19 @@ fn first_level(filter: &str) -> &str {
 
 impl Coverage {
     pub(crate) fn replace(&self, links: impl Iterator<Item = (Arc<LinkConfig>, Arc<Waiting>)>) {
-        let mut all = HashMap::<_, Vec<_>>::new();
         // Skip links that sync retained messages: they always subscribe to all their topics on the
         // remote, so no SUBACK needs to wait for them.
-        for (link, waiting) in links.filter(|(link, _)| link.enable && !link.syncs_retained) {
-            for filter in link.prefixes.here(&link.topics) {
-                all.entry(first_level(&filter).to_owned())
-                    .or_default()
-                    .push((filter, waiting.clone()));
-            }
+        let links = links.filter(|(link, _)| link.enable && !link.syncs_retained);
+        self.cover(links.flat_map(|(link, waiting)| {
+            link.prefixes.here(&link.topics).into_iter().map(move |it| (it, waiting.clone()))
+        }));
+    }
+
+    /// Replaces all filters.
+    pub(crate) fn cover(&self, filters: impl Iterator<Item = Covered>) {
+        let mut all = HashMap::<_, Vec<_>>::new();
+        for (filter, waiting) in filters {
+            all.entry(first_level(&filter).to_owned()).or_default().push((filter, waiting));
         }
         *self.0.write() = all;
     }
@@ -95,9 +99,9 @@ impl Coverage {
 impl Waiting {
     /// Polls `confirm` for the waiting subscriptions, and releases the SUBACKs of those that the
     /// remote knows. Runs until the link stops.
-    pub(crate) async fn serve(
+    pub(crate) async fn serve<F: Future<Output = Option<Vec<bool>>>>(
         &self,
-        confirm: impl AsyncFn(Vec<LocalSubscription>) -> Option<Vec<bool>>,
+        confirm: impl Fn(Vec<LocalSubscription>) -> F,
     ) {
         let (mut waiters, mut pause) = (Vec::new(), PAUSES.0);
         loop {

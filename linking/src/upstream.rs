@@ -247,7 +247,7 @@ impl Connection {
                 None
             }
             Command::Answer { topic, correlation_data, payload } => {
-                self.shared.ports.publish.answer(topic, correlation_data, payload);
+                drop(self.shared.ports.publish.answer(topic, correlation_data, payload));
                 None
             }
             Command::Note(note) => {

@@ -217,7 +217,9 @@ impl linking::LocalPublish for LinkingPort {
         Box::pin(async { false })
     }
 
-    fn answer(&self, _: String, _: bytes::Bytes, _: bytes::Bytes) {}
+    fn answer(&self, _: String, _: bytes::Bytes, _: bytes::Bytes) -> BoxFuture<()> {
+        Box::pin(async {})
+    }
 }
 
 impl linking::Learnt for LinkingPort {

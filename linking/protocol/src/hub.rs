@@ -4,12 +4,12 @@
 //! sends on demand, the hub replies with its demand, the topic filters that its subscribers want,
 //! and sends an update whenever they change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use spanmq_topic::{FilterTable, TopicFilter, intersect, union};
+use spanmq_topic::{FilterTable, TopicFilter, intersect, is_subset, union};
 
 use crate::config::LinkConfig;
 use crate::topics::{site_demand, site_of};
@@ -19,6 +19,8 @@ pub const HUB_OFFER: (&str, &str) = ("spanmq-hub", "1");
 /// Limits on the demand sent to one site. Above them, the hub requests all of the site's topics.
 const DEMAND_FILTERS_MAX: usize = 1_000;
 const DEMAND_BYTES_MAX: usize = 32 << 10;
+/// The most filters with the same first level that [`coarse_filters`] keeps.
+const COARSE_FILTERS_MAX: usize = 16;
 /// Minimum interval between two reports of a site's buffered messages to its hub, to save
 /// bandwidth.
 const REPORT_PAUSE: Duration = Duration::from_secs(10);
@@ -161,6 +163,27 @@ impl HubDemand {
     }
 }
 
+/// Whether a site that may send `offered`, and was asked for `wanted`, sends all it has for `filter`.
+pub fn is_requested(filter: &str, offered: &[String], wanted: &[String]) -> bool {
+    let common = offered.iter().filter_map(|offered| intersect(filter, offered));
+    let mut common = common.filter(|common| !common.is_empty());
+    common.all(|common| wanted.iter().any(|wanted| is_subset(&common, wanted)))
+}
+
+/// Returns filters that cover `filters`. Many with the same first level are replaced by one, so
+/// that a subscription is checked quickly at a hub with thousands of sites.
+pub fn coarse_filters(filters: impl Iterator<Item = String>) -> Vec<TopicFilter> {
+    let mut by_level = BTreeMap::<_, BTreeSet<_>>::new();
+    for filter in filters {
+        let level = filter.split('/').next().unwrap_or_default().to_owned();
+        by_level.entry(level).or_default().insert(filter);
+    }
+    let coarse = by_level.into_iter().flat_map(|(level, filters)| {
+        if filters.len() > COARSE_FILTERS_MAX { [format!("{level}/#")].into() } else { filters }
+    });
+    coarse.filter_map(|filter| TopicFilter::new(filter).ok()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -178,11 +201,29 @@ mod tests {
             let mut demand = HubDemand::default();
             filters.iter().for_each(|filter| demand.add(filter, None));
             let wanted = demand.of_site("s", std::slice::from_ref(&sent));
+            for filter in &filters {
+                prop_assert!(is_requested(filter, std::slice::from_ref(&sent), &wanted), "{}", filter);
+            }
             for topic in topics {
                 let any = |all: &[String]| all.iter().any(|filter| matches(&topic, filter));
                 prop_assert_eq!(any(&wanted), any(&filters) && matches(&topic, &sent), "{}", topic);
             }
         }
+    }
+
+    #[test]
+    fn filter_counts_as_requested_only_if_the_demand_covers_what_the_site_offers() {
+        let (offered, wanted) = (["p/#".to_owned()], ["p/1/#".to_owned()]);
+        let requested =
+            ["p/1/x", "+/1", "q", "p/2", "#"].map(|it| is_requested(it, &offered, &wanted));
+        assert_eq!(requested, [true, true, true, false, false]);
+    }
+
+    #[test]
+    fn filters_of_many_sites_are_covered_by_their_first_level() {
+        let filters = (0..1_000).map(|site| format!("p/{site}/#")).chain(["q/1".to_owned()]);
+        let coarse = coarse_filters(filters);
+        assert_eq!(Vec::from_iter(coarse.iter().map(TopicFilter::as_str)), ["p/#", "q/1"]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use futures_util::{Stream, stream};
 use spanmq_clock::wall_ms;
 use spanmq_link_protocol::hub::{Reporting, SiteBacklog, SiteDemand, SiteReport};
@@ -63,14 +64,28 @@ pub(super) fn follow_demand(context: &LinkContext, known: Option<u64>) -> Option
 }
 
 /// Stores the filters that the hub wants (its demand) in the replicated state. A malformed demand
-/// clears the stored one, so that the site sends all messages.
+/// clears the stored one, so that the site sends all messages. All nodes apply it before this
+/// returns, because the hub's next message may be a request whose response it wants.
 ///
 /// # Errors
 /// There is no quorum. The hub resends its demand on the next connection.
 pub(super) async fn store_demand(context: &LinkContext, payload: &[u8]) -> Result<(), Reason> {
     let text = std::str::from_utf8(payload).ok().filter(|text| SiteDemand::parse(text).is_some());
     let is_stored = context.common.put_setting(&SiteDemand::key(&context.link), text).await;
-    if is_stored { Ok(()) } else { Err(ReasonWord::NoQuorum.into()) }
+    if !is_stored {
+        return Err(ReasonWord::NoQuorum.into());
+    }
+    apply_demand(&context.state, payload);
+    let request = nodes::request(Kind::Demand, &context.link.name, [payload]);
+    let tell = |node| context.common.ports.cluster.ask(node, request.clone(), ASK_LIMIT);
+    join_all(nodes::others(&context.common).into_iter().map(tell)).await;
+    Ok(())
+}
+
+/// Applies a demand that has just been stored, ahead of [`follow_demand`].
+pub(crate) fn apply_demand(state: &LinkState, payload: &[u8]) {
+    let demand = std::str::from_utf8(payload).ok().and_then(SiteDemand::parse);
+    *state.hub_demand.write() = demand.map(Arc::new);
 }
 
 /// Makes one attempt to delete the stored filters that the hub wants. If that fails, a later link

@@ -386,10 +386,17 @@ impl LocalPublish for LinkingPorts {
         Box::pin(async move { broker.is_behind(source).await })
     }
 
-    fn answer(&self, topic: String, correlation_data: bytes::Bytes, payload: bytes::Bytes) {
+    fn answer(
+        &self,
+        topic: String,
+        correlation_data: bytes::Bytes,
+        payload: bytes::Bytes,
+    ) -> BoxFuture<()> {
+        let (done, is_done) = tokio::sync::oneshot::channel::<()>();
         if let Some(message) = records::answer(&topic, correlation_data, payload, &self.node) {
-            self.broker.publish(vec![Arc::new(message)], Done::ignore());
+            self.broker.publish(vec![Arc::new(message)], Done::new(move |_| drop(done)));
         }
+        Box::pin(async { _ = is_done.await })
     }
 }
 
