@@ -14,7 +14,7 @@ use crate::*;
 /// A site that sends `up/#` through a fault proxy to a hub with a subscriber.
 struct Linked {
     site: Cluster,
-    _hub: Cluster,
+    hub: Cluster,
     line: FaultProxy,
     reader: Client,
 }
@@ -46,7 +46,7 @@ impl Linked {
         if protocol == "link" {
             site.nodes.iter().try_for_each(|node| routes_learnt(node, HUB, 1))?;
         }
-        Ok(Self { site, _hub: hub, line, reader })
+        Ok(Self { site, hub, line, reader })
     }
 
     fn metrics(&self, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
@@ -111,6 +111,33 @@ fn high_priority_message_overtakes_a_backlog_despite_large_proxy_buffers() -> Re
             history.expect_text(200, "class/default/line_bytes_per_s")
         })
     })
+}
+
+#[test]
+fn high_priority_message_does_not_wait_for_a_download() -> Result<()> {
+    let mut linked = Linked::start("mqtt", 1, json!({ "classes": alarms() }))?;
+    let mut machine = listener(port(&linked.site), "down/#")?;
+    eventually(SETTLE, || {
+        publish(port(&linked.hub), "down/hello", "")?;
+        ensure!(!machine.payloads_until_silence()?.is_empty(), "no route yet");
+        Ok(())
+    })?;
+    linked.line.set(Fault::bandwidth(20_000));
+    // The download takes a minute, and all of it fits into the hub's window.
+    let mut office = client(port(&linked.hub))?;
+    for _ in 0..30 {
+        let part: Vec<u8> = (0..40_000).map(|_| rand::random()).collect();
+        office.publish("down/firmware", &part, 1)?;
+    }
+    while next(&mut machine)?.topic != "down/firmware" {}
+    // These are more than the link sends without acknowledgements.
+    noise(&linked.site.nodes[0], "up/bulk", 60)?;
+    (0..32).try_for_each(|_| next(&mut linked.reader).map(drop))?;
+    publish(port(&linked.site), "up/alarm", "fire")?;
+    while next(&mut linked.reader)?.payload != b"fire" {}
+    let parts = machine.payloads_until_silence()?.len();
+    ensure!(parts < 25, "the alarm waited for {parts} parts of the download");
+    Ok(())
 }
 
 #[test]

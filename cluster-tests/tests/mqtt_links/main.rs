@@ -10,6 +10,7 @@ mod limits;
 mod one_id;
 mod operating;
 mod outages;
+mod replays;
 mod requests;
 mod retained;
 mod sinks;

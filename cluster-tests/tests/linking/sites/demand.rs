@@ -80,6 +80,28 @@ fn on_demand_site_sends_topics_wanted_by_hub_clients_or_links_not_only_by_itself
 }
 
 #[test]
+fn request_right_after_the_suback_gets_its_response_from_an_on_demand_site() -> Result<()> {
+    let terms = "--on-demand --to-site request --from-site reply/#";
+    let (hub, site, _line) = linked(2, 2, terms)?;
+    let mut service = Client::simple(site.nodes[0].mqtt_port(), "")?;
+    service.subscribe("request", 0)?;
+    let mut other = Client::simple(site.nodes[1].mqtt_port(), "")?;
+    is_sent(&site, "reply/0", false)?;
+    eventually(WAIT_TIMEOUT, || hub.nodes[1].rest().get("/routes")?.expect_text(200, "request"))?;
+    for number in 0..20 {
+        let topic = format!("reply/{number}");
+        let mut asker = Client::simple(hub.nodes[number % 2].mqtt_port(), "")?;
+        asker.subscribe(&topic, 0)?;
+        asker.publish("request", topic.as_bytes(), 1)?;
+        assert_eq!(service.payload()?, topic.as_bytes());
+        let responder = if number < 10 { &mut service } else { &mut other };
+        responder.publish(&topic, b"done", 1)?;
+        assert_eq!(asker.payload().with_context(|| topic.clone())?, b"done");
+    }
+    Ok(())
+}
+
+#[test]
 fn hub_shows_the_site_backlog_and_raises_an_alarm_while_the_site_is_offline() -> Result<()> {
     let (hub, site, line) = linked(2, 3, "--from-site data/#")?;
     let backlog_is = |count: u64| {
