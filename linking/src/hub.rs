@@ -22,6 +22,7 @@ use spanmq_link_protocol::hub::{HubDemand, SiteBacklog, SiteReport};
 use spanmq_link_protocol::topics::{site_demand, site_of};
 use spanmq_sites::{Site, login_name};
 use spanmq_state::State;
+use spanmq_supervisor::Supervisor;
 use spanmq_topic::Subscription;
 use tokio::sync::Notify;
 
@@ -76,6 +77,17 @@ struct Requested {
 }
 
 impl Hub {
+    /// Starts the tasks that serve on-demand sites.
+    pub(crate) fn start(common: &Common, supervisor: &Supervisor) -> Arc<Self> {
+        let hub = Arc::<Self>::default();
+        let parts = (common.clone(), hub.clone());
+        supervisor.spawn("demand for sites", move || parts.1.clone().send_demand(parts.0.clone()));
+        let parts = (common.clone(), hub.clone());
+        supervisor
+            .spawn("SUBACKs for sites", move || parts.1.clone().hold_subacks(parts.0.clone()));
+        hub
+    }
+
     /// Records a report that a site has published, and returns its backlog. A malformed report is
     /// ignored.
     pub(crate) fn reported(
@@ -129,7 +141,7 @@ impl Hub {
 
     /// Runs until the node stops. Tells the sites that send only requested topics (on-demand sites)
     /// which filters the hub needs.
-    pub(crate) async fn send_demand(self: Arc<Self>, common: Common) {
+    async fn send_demand(self: Arc<Self>, common: Common) {
         loop {
             self.has_new_site.notified().await;
             self.follow_demand(&common).await;

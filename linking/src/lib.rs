@@ -42,6 +42,7 @@ mod replicator;
 mod requests;
 mod retained;
 mod sink;
+mod sources;
 mod status;
 mod status_warnings;
 mod store;
@@ -182,16 +183,10 @@ impl Linking {
         let watch = expiry_watch.clone();
         let supervisor = Supervisor::new(runtime.clone());
         supervisor.spawn("watch over remote actors", move || watch.clone().run());
-        let (hub, absent_after) = (Arc::<Hub>::default(), config.site_absent_after);
+        let (hub, absent_after) = (Hub::start(&common, &supervisor), config.site_absent_after);
         let parts = (common.clone(), hub.clone());
         supervisor.spawn("alarms of links", move || {
             alarms::run(parts.0.clone(), parts.1.clone(), absent_after)
-        });
-        let parts = (common.clone(), hub.clone());
-        supervisor.spawn("demand for sites", move || parts.1.clone().send_demand(parts.0.clone()));
-        let parts = (common.clone(), hub.clone());
-        supervisor.spawn("SUBACKs that wait for sites", move || {
-            parts.1.clone().hold_subacks(parts.0.clone())
         });
         order::start(&common, config.lost_after, &supervisor);
         let reconciler = start_actors(common.clone())?;

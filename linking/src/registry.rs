@@ -242,7 +242,7 @@ pub(crate) struct Registry {
     pub(crate) copies: std::sync::OnceLock<Box<dyn crate::BufferCopies>>,
     pub(crate) space: DiskSpace,
     pub(crate) coverage: Coverage,
-    pub(crate) sources: Arc<crate::pacing::Sources>,
+    pub(crate) sources: crate::sources::Sources,
     pub(crate) marks: crate::marks::Marks,
     /// Links whose buffer was dropped on purpose since the node started.
     pub(crate) dropped: Mutex<std::collections::HashSet<String>>,

@@ -52,7 +52,7 @@ impl Linking {
     /// of its cluster link, or else its client ID.
     #[must_use]
     pub fn pacer(&self, source: &str) -> Pacer {
-        self.registry.sources.connect(source, &self.common.ports, self.common.node_id)
+        Pacer::new(&self.common, source)
     }
 
     /// Records a report that `site` published about its buffered messages. Returns false, and

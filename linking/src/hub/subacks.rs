@@ -27,7 +27,7 @@ type Asked = (String, Option<String>);
 
 impl Hub {
     /// Runs until the node stops.
-    pub(crate) async fn hold_subacks(self: Arc<Self>, common: Common) {
+    pub(super) async fn hold_subacks(self: Arc<Self>, common: Common) {
         let waiting = Arc::<Waiting>::default();
         waiting.is_open.store(true, Ordering::Relaxed);
         let parts = (self.clone(), common.clone());

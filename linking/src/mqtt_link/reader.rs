@@ -37,9 +37,7 @@ impl Reader {
         echoes: Rc<RefCell<Echoes>>,
         connection: Rc<Connection>,
     ) -> Self {
-        let common = &context.common;
-        let pacer =
-            common.registry.sources.connect(&context.link.name, &common.ports, common.node_id);
+        let pacer = Pacer::new(&context.common, &context.link.name);
         Self { context, echoes, connection, pacer, portion: 0, taken: 0 }
     }
 
