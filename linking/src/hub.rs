@@ -3,13 +3,16 @@
 //!
 //! The node that has a site's session receives its reports and sends it the whole cluster's demand.
 
+mod subacks;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -19,12 +22,14 @@ use spanmq_link_protocol::hub::{HubDemand, SiteBacklog, SiteReport};
 use spanmq_link_protocol::topics::{site_demand, site_of};
 use spanmq_sites::{Site, login_name};
 use spanmq_state::State;
+use spanmq_supervisor::Supervisor;
 use spanmq_topic::Subscription;
 use tokio::sync::Notify;
 
 use crate::context::Common;
 use crate::nodes;
-use crate::ports::InterestEvent;
+use crate::ports::{BoxFuture, InterestEvent};
+use crate::subacks::{Coverage, HOLD_MAX};
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The pause between two updates of the topic filters that the hub requests from its sites, as a
@@ -48,6 +53,10 @@ pub struct ReportedBacklog {
 pub(crate) struct Hub {
     sites: Mutex<HashMap<String, Reporter>>,
     has_new_site: Notify,
+    /// Set from reading the subscriptions until the sites' sessions have the resulting demand.
+    is_updating: AtomicBool,
+    /// The topics that on-demand sites may send. A SUBACK that overlaps them waits for the demand.
+    pub(crate) coverage: Coverage,
 }
 
 struct Reporter {
@@ -55,14 +64,39 @@ struct Reporter {
     connection: Option<u64>,
     last: ReportedBacklog,
     is_on_demand: bool,
-    /// The topic filters that the hub last requested from the site on this connection, and when.
-    last_sent: Option<(Vec<String>, Instant)>,
+    /// The demand that was last sent on this connection, and when.
+    last_sent: Option<(Requested, Instant)>,
+}
+
+/// The hub's demand for one site.
+#[derive(PartialEq)]
+struct Requested {
+    /// The filters that the site may send, in the hub's namespace.
+    offered: Vec<String>,
+    wanted: Vec<String>,
 }
 
 impl Hub {
-    /// Records a report that a site has published. A malformed report is ignored.
-    pub(crate) fn reported(&self, site: &str, connection: u64, payload: &[u8]) {
-        let Some(SiteReport { backlog, on_demand }) = nodes::parse(payload) else { return };
+    /// Starts the tasks that serve on-demand sites.
+    pub(crate) fn start(common: &Common, supervisor: &Supervisor) -> Arc<Self> {
+        let hub = Arc::<Self>::default();
+        let parts = (common.clone(), hub.clone());
+        supervisor.spawn("demand for sites", move || parts.1.clone().send_demand(parts.0.clone()));
+        let parts = (common.clone(), hub.clone());
+        supervisor
+            .spawn("SUBACKs for sites", move || parts.1.clone().hold_subacks(parts.0.clone()));
+        hub
+    }
+
+    /// Records a report that a site has published, and returns its backlog. A malformed report is
+    /// ignored.
+    pub(crate) fn reported(
+        &self,
+        site: &str,
+        connection: u64,
+        payload: &[u8],
+    ) -> Option<SiteBacklog> {
+        let SiteReport { backlog, on_demand } = nodes::parse(payload)?;
         let (mut sites, connection) = (self.sites.lock(), Some(connection));
         let last_sent =
             sites.remove(site).filter(|it| it.connection == connection).and_then(|it| it.last_sent);
@@ -74,6 +108,7 @@ impl Hub {
         if on_demand {
             self.has_new_site.notify_one();
         }
+        Some(backlog)
     }
 
     pub(crate) fn closed(&self, connection: u64) {
@@ -106,7 +141,7 @@ impl Hub {
 
     /// Runs until the node stops. Tells the sites that send only requested topics (on-demand sites)
     /// which filters the hub needs.
-    pub(crate) async fn send_demand(self: Arc<Self>, common: Common) {
+    async fn send_demand(self: Arc<Self>, common: Common) {
         loop {
             self.has_new_site.notified().await;
             self.follow_demand(&common).await;
@@ -136,30 +171,35 @@ impl Hub {
             if sites.is_empty() {
                 return;
             }
+            let mut queued = Vec::new();
             if std::mem::replace(&mut seen, version) != version || sites.iter().any(|it| it.1) {
+                self.is_updating.store(true, Ordering::SeqCst);
                 let (state, local) = (common.ports.cluster.get(State::clone), local.clone());
                 let links = common.registry.all();
                 let links: Vec<_> = links.iter().map(|it| it.entry.read().config.clone()).collect();
                 let compute = move || wanted(&state, &demand(&state, &local, &links), sites);
-                self.publish_demand(
-                    common,
-                    tokio::task::spawn_blocking(compute).await.unwrap_or_default(),
-                );
+                let wanted = tokio::task::spawn_blocking(compute).await.unwrap_or_default();
+                queued = self.publish_demand(common, wanted);
             }
             pause = PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR);
+            let _ = tokio::time::timeout(HOLD_MAX, join_all(queued)).await;
+            self.is_updating.store(false, Ordering::SeqCst);
         }
     }
 
-    fn publish_demand(&self, common: &Common, wanted: Vec<(String, Vec<String>)>) {
-        let mut sites = self.sites.lock();
-        for (name, filters) in wanted {
+    /// Sends each site its demand, if that has changed or is due. Each future completes once a
+    /// site's session has the message.
+    fn publish_demand(&self, common: &Common, all: Vec<(String, Requested)>) -> Vec<BoxFuture<()>> {
+        let (mut sites, mut queued) = (self.sites.lock(), Vec::new());
+        for (name, demand) in all {
             let Some(site) = sites.get_mut(&name) else { continue };
-            if site.is_due() || site.last_sent.as_ref().is_some_and(|(sent, _)| *sent != filters) {
-                let payload = nodes::json(&filters).into();
-                common.ports.publish.answer(site_demand(&name), Bytes::new(), payload);
-                site.last_sent = Some((filters, Instant::now()));
+            if site.is_due() || site.last_sent.as_ref().is_some_and(|(sent, _)| *sent != demand) {
+                let payload = nodes::json(&demand.wanted).into();
+                queued.push(common.ports.publish.answer(site_demand(&name), Bytes::new(), payload));
+                site.last_sent = Some((demand, Instant::now()));
             }
         }
+        queued
     }
 }
 
@@ -224,11 +264,11 @@ fn wanted(
     state: &State,
     demand: &HubDemand,
     sites: Vec<(String, bool)>,
-) -> Vec<(String, Vec<String>)> {
+) -> Vec<(String, Requested)> {
     let of_site = |(name, _): (String, bool)| {
-        let sent = Site::find(state, &name).map(|site| site.terms.sent_at_hub());
-        let wanted = demand.of_site(&name, &sent?);
-        Some((name, wanted))
+        let offered = Site::find(state, &name)?.terms.sent_at_hub();
+        let wanted = demand.of_site(&name, &offered);
+        Some((name, Requested { offered, wanted }))
     };
     sites.into_iter().filter_map(of_site).collect()
 }

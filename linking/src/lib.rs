@@ -33,6 +33,7 @@ mod mqtt_link;
 mod nodes;
 mod order;
 mod outlet;
+mod pacing;
 pub mod ports;
 mod probe;
 mod rates;
@@ -42,6 +43,7 @@ mod replicator;
 mod requests;
 mod retained;
 mod sink;
+mod sources;
 mod status;
 mod status_warnings;
 mod store;
@@ -62,6 +64,7 @@ pub use hub::ReportedBacklog;
 pub use inbound::{ControlPublish, ControlReply, InboundClient, OnReplies};
 pub use inbound_counters::InboundCounters;
 pub use latency::RecentView;
+pub use pacing::Pacer;
 pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
 pub use retained::digest_entries;
@@ -183,13 +186,11 @@ impl Linking {
         let watch = expiry_watch.clone();
         let supervisor = Supervisor::new(runtime.clone());
         supervisor.spawn("watch over remote actors", move || watch.clone().run());
-        let (hub, absent_after) = (Arc::<Hub>::default(), config.site_absent_after);
+        let (hub, absent_after) = (Hub::start(&common, &supervisor), config.site_absent_after);
         let parts = (common.clone(), hub.clone());
         supervisor.spawn("alarms of links", move || {
             alarms::run(parts.0.clone(), parts.1.clone(), absent_after)
         });
-        let parts = (common.clone(), hub.clone());
-        supervisor.spawn("demand for sites", move || parts.1.clone().send_demand(parts.0.clone()));
         order::start(&common, config.lost_after, &supervisor);
         let reconciler = start_actors(common.clone())?;
         let parts = (registry.clone(), ports.leader.clone(), reconciler.clone());
@@ -257,7 +258,8 @@ impl Linking {
     }
 
     /// Returns a future that yields true once the remotes know these subscriptions, or false after
-    /// a second. `None` if no online link's topics overlap any of them. `session` is the client ID
+    /// a second. `None` if no online link's or on-demand site's topics overlap any of them.
+    /// `session` is the client ID
     /// if they belong to a persistent session.
     #[must_use]
     pub fn announced(
@@ -269,6 +271,7 @@ impl Linking {
         for subscription in subscriptions {
             let local = || replicator::local(subscription, session);
             self.registry.coverage.hold(subscription.filter(), local, &mut suback);
+            self.hub.coverage.hold(subscription.filter(), local, &mut suback);
         }
         let (_, mut released) = suback?;
         Some(Box::pin(async move {

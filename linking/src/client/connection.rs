@@ -101,16 +101,30 @@ impl Connection {
     /// # Errors
     /// The reason why the connection ended. All earlier packets are returned first.
     pub(crate) async fn receive(&self, count: usize) -> Result<Vec<Packet>, Reason> {
+        self.receive_counting(count, |_| true).await
+    }
+
+    /// Like [`Self::receive`], but only some packets count towards `count`.
+    pub(crate) async fn receive_counting(
+        &self,
+        mut count: usize,
+        counts: impl Fn(&Packet) -> bool,
+    ) -> Result<Vec<Packet>, Reason> {
         tokio::task::coop::consume_budget().await;
-        let mut first = self.next()?;
+        let (mut first, mut packets) = (self.next()?, 0);
         if first.is_none() {
             let mut bytes = ntex_bytes::BytesMut::new();
             self.stream.read(&mut bytes).await?;
+            self.with_budget(|budget| budget.queue.received(self.stream.received()));
             self.packets.borrow_mut().extend(&bytes);
             first = self.next()?;
         }
-        let more = std::iter::from_fn(|| self.next().ok()?);
-        Ok(first.into_iter().chain(more).take(count.min(BATCH_PACKETS_MAX)).collect())
+        let more = |last: &Packet| {
+            count = count.saturating_sub(counts(last).into());
+            packets += 1;
+            (count > 0 && packets < BATCH_PACKETS_MAX).then(|| self.next().ok()?)?
+        };
+        Ok(std::iter::successors(first, more).collect())
     }
 
     fn next(&self) -> Result<Option<Packet>, Reason> {
@@ -174,14 +188,14 @@ impl Connection {
 
     /// The number of message bytes that may be written now.
     pub(crate) fn room(&self) -> usize {
-        let Traffic { written, acknowledged, .. } = self.measure();
+        let traffic @ Traffic { written, acknowledged, .. } = self.measure();
         let (mut allowed, mut is_full) = (usize::MAX, self.stream.is_full());
         if let Some(budget) = &self.budget {
             if budget.borrow().queue.wants_ping(written) {
                 self.ping();
             }
             let now = Instant::now();
-            let unread_room = budget.borrow_mut().queue.room(now, written);
+            let unread_room = budget.borrow_mut().queue.room(now, traffic);
             let rate_left = self.server.meter.rate_left(now);
             if rate_left == 0 {
                 // Record progress, so that a pause forced by the rate cap is not seen as a stall.
