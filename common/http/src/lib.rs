@@ -131,6 +131,7 @@ impl Exchange {
     /// while the response is incomplete.
     fn read_head(&mut self, mut call: Call<RecvResponse>) -> io::Result<Option<bool>> {
         let (head, ()) = loop {
+            unfold(&mut self.unread);
             let (used, head) = call.try_response(&self.unread, false).map_err(|_| not_http())?;
             self.unread.drain(..used);
             match head {
@@ -167,6 +168,26 @@ impl Exchange {
         Ok(Some(
             matches!(end, Some(RecvBodyResult::Cleanup(call)) if !call.must_close_connection()),
         ))
+    }
+}
+
+/// Joins the header lines that continue on the next line, by overwriting their line breaks with
+/// spaces (RFC 9112 §5.2). `bytes` begins with a response head, which may be incomplete.
+fn unfold(bytes: &mut [u8]) {
+    let line_end = |bytes: &[u8], from: usize| {
+        bytes[from..].iter().position(|byte| *byte == b'\n').map(|at| from + at)
+    };
+    // The status line cannot be continued.
+    let Some(mut end) = line_end(bytes, 0) else { return };
+    while let Some(next) = line_end(bytes, end + 1) {
+        let break_at = if bytes[next - 1] == b'\r' { next - 1 } else { next };
+        if break_at == end + 1 {
+            return;
+        }
+        if matches!(bytes.get(next + 1), Some(b' ' | b'\t')) {
+            bytes[break_at..=next].fill(b' ');
+        }
+        end = next;
     }
 }
 
@@ -208,6 +229,19 @@ mod tests {
                 (&b"ok"[..], is_reusable),
                 "{bytes}"
             );
+        }
+    }
+
+    #[test]
+    fn folded_header_is_one_value_and_the_body_stays_unchanged() {
+        let bytes = b"HTTP/1.1 103 Early Hints\r\nlink: a,\r\n b\r\n\r\n\
+            HTTP/1.1 200 OK\r\npolicy: a;\r\n  b;\n\tc\r\ncontent-length:\r\n 6\r\n\r\n x\r\n y";
+        for size in 1..=bytes.len() {
+            let mut exchange = exchange();
+            let response = bytes.chunks(size).find_map(|it| exchange.receive(it).unwrap()).unwrap();
+            let words: Vec<_> = response.header("policy").unwrap().split_whitespace().collect();
+            assert_eq!(words, ["a;", "b;", "c"]);
+            assert_eq!((&*response.body, response.is_reusable), (&b" x\r\n y"[..], true));
         }
     }
 
