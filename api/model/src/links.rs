@@ -67,7 +67,7 @@ pub struct LinkBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mqtt: Option<serde_json::Value>,
     /// Settings for `protocol = http`: `method`, `headers`, `body`, `payload_encoding`,
-    /// `batch_size`, `hmac_secret`, `timeout`.
+    /// `batch_size`, `batch_format`, `hmac_secret`, `timeout`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<serde_json::Value>,
     /// Settings for `protocol = kafka`: `topic`, `key`, `value`, `payload_encoding`, `acks`,

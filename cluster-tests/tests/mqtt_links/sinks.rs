@@ -2,6 +2,7 @@
 //! of a node.
 
 mod http;
+mod influxdb;
 mod kafka;
 mod nginx;
 

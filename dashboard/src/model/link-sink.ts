@@ -19,6 +19,7 @@ const FIELDS: Record<string, SinkField[]> = {
   http: [
     { path: "http.method", label: "sink.method", choices: ["POST", "PUT", "PATCH", "GET", "DELETE"] },
     { path: "http.batch_size", label: "sink.batch", hint: "sink.batch.hint", placeholder: "1" },
+    { path: "http.batch_format", label: "sink.batch_format", hint: "sink.batch_format.hint", choices: ["array", "lines"] },
     { path: "http.headers", label: "sink.headers", hint: "sink.headers.hint", kind: "lines" },
     { path: "http.body", label: "sink.body", hint: "sink.body.hint", placeholder: "${.}", kind: "lines" },
     { path: "http.payload_encoding", label: "sink.encoding", choices: ENCODINGS },

@@ -283,3 +283,21 @@ fn link_changed_from_mqtt_to_http_keeps_its_buffered_messages() -> Result<()> {
     receiver.accepted(3)?;
     running(&site, HUB)
 }
+
+#[test]
+fn batch_of_lines_is_ndjson_and_a_folded_response_header_repeats_nothing() -> Result<()> {
+    let http =
+        json!({ "batch_size": 50, "batch_format": "lines", "body": "{\n\"n\": ${payload}}" });
+    let (site, receiver) = hook("/", json!({ "http": http }))?;
+    receiver.answer(|_| response("200 OK\r\npolicy: a;\r\n  b"));
+    on_node(&site.nodes[0], &["link", "pause", HUB], 0)?;
+    publish_numbers(&site, 0..20)?;
+    on_node(&site.nodes[0], &["link", "resume", HUB], 0)?;
+    settles(&site, 20, 0)?;
+    let requests = receiver.requests();
+    ensure!(requests.len() < 20 && requests[0].headers["content-type"] == "application/x-ndjson");
+    let sent = String::from_utf8(requests.into_iter().flat_map(|it| it.body).collect())?;
+    let expected: Vec<_> = (0..20).map(|number| format!("{{\"n\": {number}}}\n")).collect();
+    ensure!(sent == expected.concat(), "{sent}");
+    Ok(())
+}

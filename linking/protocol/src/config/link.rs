@@ -104,6 +104,7 @@ impl LinkConfig {
             (6, self.is_extended(), "protocol = mqtt, a prefix, retained, transit or ssl.alpn"),
             (8, self.has_budget() || self.sends_on_demand(), "classes, cap or mqtt.on_demand"),
             (10, self.state_topic().is_some(), "mqtt.state_topic"),
+            (10, self.sink.as_ref().is_some_and(|it| it.sends_lines()), "http.batch_format"),
         ];
         settings.into_iter().filter(|(_, is_used, _)| *is_used).find_map(|(level, _, names)| {
             let (link, node) = (&self.name, member_below(level)?);

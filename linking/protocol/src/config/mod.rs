@@ -50,7 +50,9 @@ pub use redact::{REDACTED, keep_stored_secrets, redact};
 pub use render::Reveal;
 pub use secret::Secret;
 pub use server::{Scheme, ServerAddress, Servers};
-pub use sink::{Body, HttpOptions, KafkaCompression, KafkaOptions, Receiver, Sasl, Sink};
+pub use sink::{
+    BatchFormat, Body, HttpOptions, KafkaCompression, KafkaOptions, Receiver, Sasl, Sink,
+};
 pub use ssl::{ServerName, SslConfig, TlsVersion, Verify, pem_path};
 pub use topics::TopicList;
 pub use tuning::{

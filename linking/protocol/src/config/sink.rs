@@ -7,7 +7,7 @@ mod kafka;
 use serde_json::{Map, Value, json};
 
 pub use self::body::Body;
-pub use self::http::HttpOptions;
+pub use self::http::{BatchFormat, HttpOptions};
 pub use self::kafka::{KafkaCompression, KafkaOptions, Sasl};
 use super::fields::Fields;
 use super::protocol::Protocol;
@@ -31,6 +31,11 @@ pub enum Receiver {
 }
 
 impl Sink {
+    /// Whether this is an HTTP link with `http.batch_format = lines`.
+    pub(super) fn sends_lines(&self) -> bool {
+        matches!(&self.receiver, Receiver::Http(http) if http.batch_format == BatchFormat::Lines)
+    }
+
     /// Reads the sink settings. Returns `None` for other protocols, or if the settings are invalid.
     pub(super) fn read(
         fields: &mut Fields<'_, '_>,

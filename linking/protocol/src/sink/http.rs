@@ -10,7 +10,7 @@ use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode
 
 use super::delivery::{Refusal, Verdict};
 use super::event::Event;
-use crate::config::{HttpOptions, LinkConfig, Secret};
+use crate::config::{BatchFormat, HttpOptions, LinkConfig, Secret};
 use crate::reason::{Reason, ReasonWord, bounded};
 
 const IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -96,7 +96,11 @@ impl<'a> HttpRequest<'a> {
     /// # Errors
     /// The message cannot be rendered with the templates, and is left out.
     pub fn add(&mut self, event: Event<'_>) -> Result<(), Refusal> {
-        let body = if self.http.has_body() { event.body(&self.http.body)? } else { Bytes::new() };
+        let body = match self.http.batch_format {
+            _ if !self.http.has_body() => Bytes::new(),
+            BatchFormat::Array => event.body(&self.http.body)?,
+            BatchFormat::Lines => as_lines(&event.body(&self.http.body)?)?,
+        };
         match &mut self.ids {
             Some((_, last)) => *last = event.record.id,
             None => self.address(event)?,
@@ -140,6 +144,10 @@ impl<'a> HttpRequest<'a> {
         // Do not use the publisher's content type, because the receiver might refuse it with 415,
         // and retrying that request would block the link.
         let content_type = match event.is_raw_in(&http.body) {
+            _ if http.batch_format == BatchFormat::Lines => match http.body.template.is_raw() {
+                true => "text/plain; charset=utf-8",
+                false => "application/x-ndjson",
+            },
             false => "application/json",
             true if http.body.is_base64 => "text/plain",
             true => "application/octet-stream",
@@ -156,14 +164,13 @@ impl<'a> HttpRequest<'a> {
     /// message.
     pub fn finish(&mut self, credentials: &HttpCredentials, now_s: u64) -> Option<Bytes> {
         let (mut id, last) = self.ids.take()?;
-        let body = match &self.bodies[..] {
-            [single] if self.http.batch_size == 1 => single.clone(),
-            all => {
-                id += &format!("-{:032X}-{}", u128::from_be_bytes(last), all.len());
-                [&b"["[..], &all.iter().map(|body| &body[..]).collect::<Vec<_>>().join(&b','), b"]"]
-                    .concat()
-                    .into()
-            }
+        if self.http.batch_size > 1 {
+            id += &format!("-{:032X}-{}", u128::from_be_bytes(last), self.bodies.len());
+        }
+        let body = match (self.http.batch_format, &self.bodies[..]) {
+            (_, [single]) if self.http.batch_size == 1 => single.clone(),
+            (BatchFormat::Lines, all) => all.concat().into(),
+            (BatchFormat::Array, all) => [&b"["[..], &all.join(&b','), b"]"].concat().into(),
         };
         if let Some(signer) = credentials.signer.clone() {
             let signature =
@@ -177,6 +184,24 @@ impl<'a> HttpRequest<'a> {
         ]);
         Some(body)
     }
+}
+
+/// Ends a message's body with exactly one line feed. JSON becomes a single line. Any other body keeps
+/// its inner line breaks, because one payload may hold several points of the line protocol.
+fn as_lines(body: &[u8]) -> Result<Bytes, Refusal> {
+    let is_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
+    if body.trim_ascii().is_empty() {
+        return Err(Refusal::new(ReasonWord::MessageUnsendable, "the line would be empty"));
+    }
+    let start = body.iter().take_while(|it| is_break(it)).count();
+    let end = body.len() - body.iter().rev().take_while(|it| is_break(it)).count();
+    let mut line = body[start..end].to_vec();
+    // Valid JSON has line breaks only between tokens, where they mean nothing.
+    if line.iter().any(is_break) && serde_json::from_slice::<serde::de::IgnoredAny>(&line).is_ok() {
+        line.retain(|byte| !is_break(byte));
+    }
+    line.push(b'\n');
+    Ok(line.into())
 }
 
 fn add_missing(headers: &mut Vec<(String, String)>, name: &str, value: &str) {

@@ -57,6 +57,39 @@ fn kafka_record(section: Value, record: &MessageRecord) -> Result<KafkaRecord, R
 }
 
 #[test]
+fn message_in_a_batch_of_lines_ends_with_one_line_feed() {
+    let line = |body: &str, payload: &str| {
+        let http = json!({ "http": { "body": body, "batch_size": 9, "batch_format": "lines" } });
+        let sent = request(http, &record("c", "t/1", payload.as_bytes()));
+        sent.ok().map(|(.., body)| String::from_utf8(body).unwrap())
+    };
+    for (body, payload, expected) in [
+        ("${payload}", "t v=1", Some("t v=1\n")),
+        ("${payload}", "\nt v=1\nt v=2\r\n\n", Some("t v=1\nt v=2\n")),
+        ("${payload}", "{\r\n \"a\": \"b\\nc\"\r\n}", Some("{ \"a\": \"b\\nc\"}\n")),
+        ("${payload}", " \r\n", None),
+        ("{\n\"p\":${payload}}", "a\nb", Some("{\"p\":\"a\\nb\"}\n")),
+        ("{\"p\":${payload}}", "[1,\n2]\n", Some("{\"p\":[1,2]}\n")),
+    ] {
+        assert_eq!(line(body, payload).as_deref(), expected, "{payload:?}");
+    }
+}
+
+#[test]
+fn batches_of_lines_need_a_body_and_upgraded_nodes() {
+    let lines = |method| parsed(&json!({ "http": { "method": method, "batch_format": "lines" } }));
+    assert!(lines("GET").unwrap_err().contains("Lines need a body"));
+    let old_node = |level| (level > 9).then(|| "old".into());
+    let (link, plain) = (lines("POST").unwrap(), parsed(&json!({})).unwrap());
+    assert!(link.too_new(old_node).unwrap().contains("http.batch_format"));
+    assert_eq!(link.to_json(Reveal::Stored)["http"]["batch_format"], "lines");
+    let raw = parsed(&json!({ "http": { "batch_size": 9, "body": "${payload}" } })).unwrap();
+    assert_eq!(raw.to_json(Reveal::Stored)["http"]["batch_format"], "lines");
+    assert_eq!(plain.too_new(old_node), None);
+    assert_eq!(plain.to_json(Reveal::Stored)["http"].get("batch_format"), None);
+}
+
+#[test]
 fn sink_settings_round_trip_and_secrets_stay_hidden() {
     let headers = json!({ "Authorization": "Bearer planted", "X-Api-Key": "file:///key", "X-Of": "${clientid}" });
     let http = json!({ "http": { "headers": headers, "hmac_secret": "planted" }, "dead_letter_topic": "dead" });
@@ -108,7 +141,10 @@ fn invalid_sink_settings_are_refused_with_advice() {
         (json!({ "http": { "headers": { "X-Token": "${planted}" } } }), "into a file"),
         (json!({ "http": { "headers": { "A": "b\r\nC: d" } } }), "one line"),
         (json!({ "server": "https://h/${topic}", "http": { "batch_size": 9 } }), "one URL"),
-        (json!({ "http": { "batch_size": 9, "body": "${payload}" } }), "JSON array"),
+        (
+            json!({ "http": { "batch_size": 9, "body": "${payload}", "batch_format": "array" } }),
+            "JSON array",
+        ),
         (json!({ "protocol": "kafka", "server": "k" }), "Name a Kafka topic"),
         (kafka(json!({ "topic": "a/b" })), "Name a Kafka topic"),
     ] {

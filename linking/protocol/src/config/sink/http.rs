@@ -21,6 +21,15 @@ const OWN_HEADERS: [&str; 6] = [
     "webhook-signature",
 ];
 
+/// How the messages of one request are joined.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BatchFormat {
+    /// A JSON array, if `batch_size` is above 1.
+    Array,
+    /// Each message is followed by a line feed, as in NDJSON and InfluxDB's line protocol.
+    Lines,
+}
+
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct HttpOptions {
     /// Scheme, host and port.
@@ -34,8 +43,10 @@ pub struct HttpOptions {
     pub headers: Vec<(String, Template)>,
     /// Template of the request body. Default: a JSON object with all fields of the message.
     pub body: Body,
-    /// Maximum messages per request. If above 1, the body is a JSON array. Default: 1.
+    /// Maximum messages per request. Default: 1.
     pub batch_size: u32,
+    /// Default: lines for batches of raw payloads, and otherwise a JSON array.
+    pub batch_format: BatchFormat,
     pub hmac_secret: Option<Secret>,
     /// Time to wait for the response, counted from the last progress in sending the request.
     /// Default: 15 s.
@@ -67,14 +78,38 @@ impl HttpOptions {
             let headers = checked(fields, "headers", headers);
             let body = Body::read(fields, "body", "${.}");
             let batch_size = fields.int32("batch_size", 1..=10_000, "1..10000").unwrap_or(1);
+            let formats = [("array", BatchFormat::Array), ("lines", BatchFormat::Lines)];
+            let batch_format = fields.word("batch_format", &formats).unwrap_or(
+                match batch_size > 1 && body.as_ref().is_some_and(|it| it.template.is_raw()) {
+                    true => BatchFormat::Lines,
+                    false => BatchFormat::Array,
+                },
+            );
             let hmac_secret = fields.text_not_empty("hmac_secret").map(Secret::new);
             let (method, timeout) = (method.unwrap_or("POST"), read_timeout(fields));
             let ((origin, target), headers, body) = (url?, headers?, body?);
             let origin = origin.to_owned();
-            let http =
-                Self { origin, target, method, headers, body, batch_size, hmac_secret, timeout };
+            let http = Self {
+                origin,
+                target,
+                method,
+                headers,
+                body,
+                batch_size,
+                batch_format,
+                hmac_secret,
+                timeout,
+            };
+            checked(fields, "batch_format", http.check_format())?;
             checked(fields, "batch_size", http.check_batches()).map(|()| http)
         })
+    }
+
+    fn check_format(&self) -> Result<(), String> {
+        match self.batch_format == BatchFormat::Lines && !self.has_body() {
+            true => Err("Lines need a body. Use POST, PUT or PATCH.".to_owned()),
+            false => Ok(()),
+        }
     }
 
     fn check_batches(&self) -> Result<(), String> {
@@ -83,7 +118,8 @@ impl HttpOptions {
         match () {
             () if self.batch_size == 1 => Ok(()),
             () if !is_fixed => Err("A batch has one URL and one set of headers. Remove their placeholders, or set batch_size = 1.".to_owned()),
-            () if self.body.template.is_raw() || !self.has_body() => Err("A batch is a JSON array. Use POST, PUT or PATCH with a JSON body, or set batch_size = 1.".to_owned()),
+            () if !self.has_body() => Err("A batch needs a body. Use POST, PUT or PATCH, or set batch_size = 1.".to_owned()),
+            () if self.body.template.is_raw() && self.batch_format == BatchFormat::Array => Err("Raw payloads do not fit into a JSON array. Set batch_format = lines, use a JSON body, or set batch_size = 1.".to_owned()),
             () => Ok(()),
         }
     }
@@ -101,6 +137,10 @@ impl HttpOptions {
             "batch_size": self.batch_size,
             "timeout": self.timeout.as_text(),
         });
+        // Leave out `array`, so that older versions accept the settings of such a link.
+        if self.batch_format == BatchFormat::Lines {
+            out["batch_format"] = json!("lines");
+        }
         if let Some(secret) = &self.hmac_secret {
             out["hmac_secret"] = show(secret);
         }

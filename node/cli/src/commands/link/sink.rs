@@ -21,9 +21,13 @@ pub(crate) struct SinkArgs {
     /// Request body: ${payload}, or JSON with placeholders [default: all fields as JSON]
     #[arg(long, value_name = "TEMPLATE")]
     http_body: Option<String>,
-    /// Maximum number of messages per request, sent as a JSON array
+    /// Maximum number of messages per request
     #[arg(long, value_name = "COUNT")]
     http_batch_size: Option<u32>,
+    /// How the messages of a request are joined: as a JSON array, or one on each line
+    /// [default: lines for batches of raw payloads, otherwise array]
+    #[arg(long, value_name = "FORMAT", value_parser = ["array", "lines"])]
+    http_batch_format: Option<String>,
     /// File with the secret for signing each request (HMAC); `-` reads standard input
     #[arg(long, value_name = "FILE")]
     pub(super) hmac_secret_file: Option<PathBuf>,
@@ -52,6 +56,7 @@ impl SinkArgs {
             ("http", "method", json!(self.http_method)),
             ("http", "body", json!(self.http_body)),
             ("http", "batch_size", json!(self.http_batch_size)),
+            ("http", "batch_format", json!(self.http_batch_format)),
             ("http", "hmac_secret", json!(hmac_secret)),
             ("kafka", "topic", json!(self.kafka_topic)),
             ("kafka", "key", json!(self.kafka_key)),
@@ -83,7 +88,8 @@ pub(super) fn setting_lines(link: &Value) -> String {
     if http.is_object() {
         let [method, body, batch] =
             ["method", "body", "batch_size"].map(|field| cell(&http[field]));
-        lines += &format!("  request   {method}, body {body}, messages at most: {batch}\n");
+        let format = if http["batch_format"] == "lines" { ", one on each line" } else { "" };
+        lines += &format!("  request   {method}, body {body}, messages at most: {batch}{format}\n");
     }
     if kafka.is_object() {
         let [topic, key, value] = ["topic", "key", "value"].map(|field| cell(&kafka[field]));
