@@ -311,6 +311,11 @@ impl Linking {
         self.runtime.spawn(async move { expiry_watch.propose(commands).await });
     }
 
+    /// Ends the pause of a refused link on this node. Returns false for an unknown link.
+    pub fn retry_now(&self, link: &str) -> bool {
+        self.registry.get(link).map(|state| state.status.server().retry_now()).is_some()
+    }
+
     /// Resets a link's counters and rates on this node. Returns false for an unknown link.
     pub fn reset(&self, link: &str) -> bool {
         let Some(state) = self.registry.get(link) else { return false };

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use actix::{Message, Recipient};
 use parking_lot::{Mutex, RwLock};
+use spanmq_link_protocol::backoff::PAUSE_MAX;
 use spanmq_link_protocol::binding::{ClientIdentity, Principal};
 use spanmq_link_protocol::cap::{RateDemand, Volume};
 use spanmq_link_protocol::config::{DEFAULT_PRIORITY, LinkConfig};
@@ -27,8 +28,8 @@ use crate::subacks::Coverage;
 use crate::warnings::Warnings;
 
 /// How long the link's status shows that this node refused a client of the remote. Such a client
-/// retries within seconds, so an older refusal is outdated.
-const REFUSAL_SHOWN: Duration = Duration::from_secs(60);
+/// retries within this time, so an older refusal is outdated.
+const REFUSAL_SHOWN: Duration = PAUSE_MAX.saturating_add(Duration::from_secs(120));
 
 /// One link's entry in the replicated list of links.
 #[derive(Debug, Clone, PartialEq)]

@@ -153,6 +153,12 @@ impl Replicator {
     }
 
     fn report(&mut self, phase: Phase, reason: Option<Reason>, loud: bool) {
+        match (phase, &reason) {
+            (Phase::Rejected, Some(reason)) => self.wire.refused(reason),
+            // Whatever the remote had against the forwarding connections is probably fixed too.
+            (Phase::Online, _) => self.context.state.status.server().retry_now(),
+            _ => {}
+        }
         let link = self.context.link.name.as_str();
         let actor = &*self.context.common.node;
         let why = reason.as_ref().map(ToString::to_string);
@@ -372,6 +378,7 @@ impl Handler<RemoteSpoke> for Replicator {
     type Result = ();
 
     fn handle(&mut self, _: RemoteSpoke, ctx: &mut Context<Self>) {
+        self.context.state.status.server().retry_now();
         self.step(Event::RemoteSpoke, ctx);
     }
 }

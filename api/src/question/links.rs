@@ -186,6 +186,11 @@ pub(crate) async fn reset_link_metrics(node: &dyn Node, link: &str) -> Vec<Strin
     failed.map(|(name, _)| name).collect()
 }
 
+/// Ends the pause of a refused link on all nodes that can be reached.
+pub(crate) async fn retry_link(node: &dyn Node, link: &str) {
+    ask_all(node, &Question::RetryLink(link.to_owned())).await;
+}
+
 pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<NodeReport> {
     let (entry, status, _) = linking.status(link)?;
     let LinkEntry { config, paused, .. } = entry;

@@ -80,6 +80,9 @@ pub(crate) enum Question {
     EnforceRuleSets,
     /// Check the access of a client that is connected to the node. Needs `RULE_SETS_LEVEL`.
     CheckConnected(spanmq_api_model::AccessCheckQuery),
+    /// End the pause of a link that its remote has refused. Nodes before 0.4.0 have no such pause,
+    /// and do not reply.
+    RetryLink(String),
 }
 
 /// The version, Raft position, load and clock that a node reports about itself.
@@ -214,6 +217,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::LinkStates(names) => links::local_states(node, names),
         Question::LinkMetrics(link) => links::local_metrics(node, link),
         Question::ResetLinkMetrics(link) => links::local_reset(node, link),
+        Question::RetryLink(link) => Reply::Done(node.linking().retry_now(link)),
         Question::Facts => Reply::rows(&Facts::of(node)),
         Question::DrainState => Reply::rows(&drain::state(node)),
         Question::Drain(wanted) => Reply::rows(&drain::drain(node, wanted)),

@@ -6,6 +6,7 @@ mod budget;
 mod compression;
 mod device_state;
 mod digests;
+mod keep_alive;
 mod limits;
 mod one_id;
 mod operating;

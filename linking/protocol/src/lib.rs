@@ -23,6 +23,7 @@
 //! an argument of `handle`, randomness as an [`Entropy`] function given at construction.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+pub mod backoff;
 pub mod binding;
 pub mod cap;
 pub mod config;

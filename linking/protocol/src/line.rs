@@ -16,5 +16,5 @@ mod short_queue;
 pub use backlog::{Backlog, BacklogFinding, BacklogSample, Sending, size, time};
 pub use budget::{Line, LineReport};
 pub use drain::Drain;
-pub use liveness::{Liveness, Progress, Traffic, Verdict};
+pub use liveness::{KeepAlive, Liveness, Progress, Traffic, Verdict};
 pub use short_queue::ShortQueue;

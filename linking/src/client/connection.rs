@@ -32,6 +32,7 @@ pub(crate) struct Connection {
     pub(crate) variant: Variant,
     is_link_protocol: bool,
     has_will: bool,
+    keepalive_s: u16,
     packet_bytes_max: usize,
     aliases: RefCell<Aliases>,
     packets: RefCell<Packets>,
@@ -85,6 +86,7 @@ impl Connection {
             variant: remote.variant,
             is_link_protocol: login.is_link_protocol,
             has_will: login.will_topic.is_some(),
+            keepalive_s: login.keepalive_s,
             packet_bytes_max,
             aliases: aliases.into(),
             packets: packets.into(),
@@ -325,7 +327,9 @@ impl Drop for Connection {
     fn drop(&mut self) {
         let Traffic { written, acknowledged, .. } = self.traffic.get();
         self.server.line.lock().holds(written - acknowledged, 0);
-        if self.liveness.borrow().suspects_buffer(Instant::now()) {
+        let (now, liveness) = (Instant::now(), self.liveness.borrow());
+        self.server.keep_alive.lock().connection_ended(now, self.keepalive_s, &liveness);
+        if liveness.suspects_buffer(now) {
             self.server.is_behind_buffer.store(true, Ordering::Relaxed);
         }
     }

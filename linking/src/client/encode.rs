@@ -76,7 +76,7 @@ fn as_v5(v3::LastWill { qos, retain, topic, message }: v3::LastWill) -> v5::Last
 }
 
 pub(super) fn connect(variant: Variant, login: &Login, password: Option<String>) -> Encoded {
-    let (client_id, keep_alive) = (text(&login.client_id), login.keepalive_s);
+    let (client_id, keep_alive) = (text(&login.client_id), login.requested_keepalive_s());
     let (username, password) =
         (login.link.username.as_deref().map(text), password.map(Bytes::from));
     let clean = login.session_expiry_s == 0;

@@ -7,6 +7,7 @@ use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
+use rustls_pki_types::CertificateDer;
 use spanmq_link_protocol::config::SslConfig;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_tls::{Identity, Source};
@@ -44,6 +45,11 @@ impl OwnCertificate {
             _ => None,
         };
         Ok(Self { key, asked: Arc::default() })
+    }
+
+    /// The certificate and its intermediates; empty if the link has none.
+    pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
+        self.key.as_ref().map_or(&[], |key| &key.cert)
     }
 
     /// Returns a flag that is set when the remote requests a client certificate.

@@ -97,6 +97,11 @@ impl Login {
         Self { deadline: Some(Instant::now() + limit), ..self }
     }
 
+    /// The configured keep-alive, or a longer one if a packet has recently outlasted it.
+    pub(super) fn requested_keepalive_s(&self) -> u16 {
+        self.server.keep_alive.lock().seconds(Instant::now(), self.keepalive_s)
+    }
+
     /// Time left until the deadline, extended by eight round trips to allow for a slow network.
     pub(crate) fn time_left(&self) -> Duration {
         let grace = *self.server.round_trip.lock() * 8;

@@ -213,10 +213,12 @@ impl Attempt<'_> {
         // Build the TLS configuration on a blocking thread: loading system roots and decrypting
         // keys is slow, and must not block the other links.
         let preparing = tokio::task::spawn_blocking(move || tls::client_config(&link.ssl)).await;
-        let prepared = preparing.map_err(|error| failed(error.to_string()))??;
+        let sessions = &self.login.server.tls;
+        let prepared = sessions.share(preparing.map_err(|error| failed(error.to_string()))??);
         let tls = ClientConnection::new(prepared.config, name);
-        self.while_moving(stream, stream.encrypt(tls.map_err(|error| failed(error.to_string()))?))
-            .await?;
+        let handshake = stream.encrypt(tls.map_err(|error| failed(error.to_string()))?);
+        // Some servers abort a handshake that offers a session, instead of ignoring the offer.
+        self.while_moving(stream, handshake).await.inspect_err(|_| sessions.forget())?;
         Ok(prepared.asked)
     }
 

@@ -5,14 +5,19 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use spanmq_link_protocol::line::{Line, LineReport};
+use spanmq_link_protocol::line::{KeepAlive, Line, LineReport};
 
 use super::breaker::Breaker;
 use super::meter::Meter;
+use super::tls::Sessions;
 
 #[derive(Debug, Default)]
 pub(crate) struct Server {
     pub(super) breaker: Breaker,
+    /// The time of the last call of [`Self::retry_now`].
+    pub(super) hurried_at: Mutex<Option<Instant>>,
+    pub(super) keep_alive: Mutex<KeepAlive>,
+    pub(super) tls: Sessions,
     pub(crate) line: Mutex<Line>,
     /// The duration of the last TCP handshake.
     pub(super) round_trip: Mutex<Duration>,
@@ -29,6 +34,16 @@ impl Server {
     /// learned about the remote server.
     pub(crate) fn renewed(&self) -> Self {
         Self { meter: self.meter.clone(), ..Self::default() }
+    }
+
+    /// Ends the pauses of the connections that the remote has refused.
+    pub(crate) fn retry_now(&self) {
+        *self.hurried_at.lock() = Some(Instant::now());
+    }
+
+    /// Whether [`Self::retry_now`] was called after `since`.
+    pub(crate) fn is_hurried(&self, since: Instant) -> bool {
+        *self.hurried_at.lock() > Some(since)
     }
 
     pub(crate) fn line_report(&self) -> LineReport {

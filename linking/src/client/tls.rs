@@ -1,9 +1,13 @@
 //! A link's TLS client configuration (docs/linking.md). Its files are read for each new connection,
-//! so that renewed certificates apply from the next one.
+//! so that renewed certificates apply from the next one. While they are unchanged, connections share
+//! one configuration, and with it the sessions that they can resume.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
 use rustls_pki_types::ServerName as DnsName;
@@ -13,6 +17,9 @@ use spanmq_tls::{ServerTrust, Source};
 
 use super::key::{OwnCertificate, unusable};
 
+/// A resumed session does not check certificates, so a full handshake is due after this long.
+const RESUMED_FOR: Duration = Duration::from_secs(6 * 3_600);
+
 /// Checks that the TLS files are usable, before a link is stored (C-10).
 ///
 /// # Errors
@@ -21,12 +28,37 @@ pub(crate) fn check(ssl: &SslConfig) -> Result<(), Reason> {
     if ssl.enable { client_config(ssl).map(|_| ()) } else { Ok(()) }
 }
 
-/// The TLS configuration for one connection, and a flag that shows after the handshake whether the
-/// remote requested a client certificate.
+/// A TLS configuration, and a flag that shows after a handshake whether the remote has requested a
+/// client certificate.
+#[derive(Debug, Clone)]
 pub(super) struct Prepared {
     pub(super) config: Arc<ClientConfig>,
     /// Set when the remote requests a client certificate.
     pub(super) asked: Arc<AtomicBool>,
+    /// A hash of the trusted certificates and the client certificate.
+    certificates: u64,
+    built_at: Instant,
+}
+
+/// The configuration that a link's connections share. rustls resumes a session only under the
+/// configuration that created it.
+#[derive(Debug, Default)]
+pub(super) struct Sessions(Mutex<Option<Prepared>>);
+
+impl Sessions {
+    /// Returns the shared configuration, which `fresh` replaces if that is outdated.
+    pub(super) fn share(&self, fresh: Prepared) -> Prepared {
+        let mut shared = self.0.lock();
+        shared.take_if(|it| {
+            it.certificates != fresh.certificates || it.built_at.elapsed() >= RESUMED_FOR
+        });
+        shared.get_or_insert(fresh).clone()
+    }
+
+    /// Makes the next handshake a full one.
+    pub(super) fn forget(&self) {
+        *self.0.lock() = None;
+    }
 }
 
 /// Builds the configuration of one connection. Reads files and may take a while.
@@ -45,8 +77,10 @@ pub(super) fn client_config(ssl: &SslConfig) -> Result<Prepared, Reason> {
         .collect();
     let failed =
         |error: rustls::Error| Reason::with_detail(ReasonWord::TlsFailed, &error.to_string());
-    let trust = trust(ssl, &provider)?;
+    let mut certificates = DefaultHasher::new();
+    let trust = trust(ssl, &provider, &mut certificates)?;
     let own = OwnCertificate::read(ssl, &provider)?;
+    own.chain().iter().for_each(|it| it[..].hash(&mut certificates));
     let asked = own.asked();
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions)
@@ -56,7 +90,8 @@ pub(super) fn client_config(ssl: &SslConfig) -> Result<Prepared, Reason> {
     let mut config = builder.with_client_cert_resolver(Arc::new(own));
     config.alpn_protocols = ssl.alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
     config.enable_sni = ssl.server_name_indication != ServerName::Disable;
-    Ok(Prepared { config: Arc::new(config), asked })
+    let (certificates, built_at) = (certificates.finish(), Instant::now());
+    Ok(Prepared { config: Arc::new(config), asked, certificates, built_at })
 }
 
 /// The server name to send in SNI and to verify in the certificate.
@@ -73,8 +108,12 @@ pub(super) fn server_name(ssl: &SslConfig, host: &str) -> Result<DnsName<'static
 }
 
 /// Builds the server certificate verifier. With `server_name_indication = disable` it checks the
-/// certificate chain but not the name.
-fn trust(ssl: &SslConfig, provider: &Arc<CryptoProvider>) -> Result<ServerTrust, Reason> {
+/// certificate chain but not the name. Adds the trusted certificates to `hasher`.
+fn trust(
+    ssl: &SslConfig,
+    provider: &Arc<CryptoProvider>,
+    hasher: &mut DefaultHasher,
+) -> Result<ServerTrust, Reason> {
     if ssl.verify == Verify::None {
         return Ok(ServerTrust::anybody(provider));
     }
@@ -84,6 +123,7 @@ fn trust(ssl: &SslConfig, provider: &Arc<CryptoProvider>) -> Result<ServerTrust,
         }
         None => rustls_native_certs::load_native_certs().certs,
     };
+    authorities.iter().for_each(|it| it[..].hash(hasher));
     let trust = ServerTrust::new(authorities, provider)
         .map_err(|error| Reason::with_detail(ReasonWord::TlsUntrusted, &error.to_string()))?;
     let depth = usize::try_from(ssl.depth).unwrap_or(usize::MAX);

@@ -8,6 +8,7 @@ use actix::fut::wrap_stream;
 use actix::{Actor, ActorStreamExt, AsyncContext, Context};
 use futures_util::future::AbortHandle;
 use futures_util::{Stream, stream};
+use spanmq_link_protocol::backoff::Backoff;
 use spanmq_link_protocol::line::Progress;
 use spanmq_link_protocol::mqtt::Remote;
 use spanmq_link_protocol::reason::Reason;
@@ -16,6 +17,7 @@ use super::connection::Connection;
 use super::decode::{Offers, Packet};
 use super::login::Login;
 use super::open::{Opened, open};
+use super::stages::Stage;
 
 /// A reconnect tries the remote address of the previous connection first, but only if that
 /// connection was opened at least this long ago.
@@ -51,9 +53,15 @@ pub(crate) struct Wire {
     /// The address index and start time of the last connection. A reconnect tries that address
     /// first.
     preferred: Option<(usize, Instant)>,
+    backoff: Backoff,
 }
 
 impl Wire {
+    /// Records that the connection has failed at the remote, which postpones the next attempt.
+    pub(crate) fn refused(&mut self, reason: &Reason) {
+        self.backoff.failed(reason, true, rand::random());
+    }
+
     /// Closes the connection with DISCONNECT, or aborts the attempt to open one.
     pub(crate) fn close(&mut self) {
         self.task = None;
@@ -87,7 +95,8 @@ pub(crate) trait Connected: Actor<Context = Context<Self>> {
     }
 }
 
-/// Closes any existing connection, and opens a new one after `ready` completes.
+/// Closes any existing connection, and opens a new one after `ready` completes. During the pause
+/// after a refusal, it reports that refusal again instead.
 pub(crate) fn connect<A: Connected>(
     actor: &mut A,
     ctx: &mut Context<A>,
@@ -96,6 +105,12 @@ pub(crate) fn connect<A: Connected>(
 ) {
     let wire = actor.wire();
     wire.close();
+    let hurried_at = *login.server.hurried_at.lock();
+    if let Err(reason) = wire.backoff.begin(Instant::now(), hurried_at) {
+        let refusal = stream::iter([reason]);
+        wire.task = Some(Task::of(refusal, ctx, |it, actor: &mut A, ctx| actor.on_lost(it, ctx)));
+        return;
+    }
     login.preferred =
         wire.preferred.filter(|(_, since)| since.elapsed() > STABLE_AFTER).map(|(at, _)| at);
     let opening = stream::once(async move {
@@ -104,7 +119,11 @@ pub(crate) fn connect<A: Connected>(
     });
     wire.task = Some(Task::of(opening, ctx, |result, actor: &mut A, ctx| match result {
         Ok(opened) => opened_now(actor, ctx, opened),
-        Err(failed) => actor.on_lost(failed.reason, ctx),
+        Err(failed) => {
+            let has_reached_remote = !matches!(failed.stage, Stage::Dns | Stage::Tcp);
+            actor.wire().backoff.failed(&failed.reason, has_reached_remote, rand::random());
+            actor.on_lost(failed.reason, ctx);
+        }
     }));
 }
 
@@ -117,7 +136,8 @@ fn opened_now<A: Connected>(actor: &mut A, ctx: &mut Context<A>, opened: Opened)
             Err(reason) => lose(actor, ctx, reason),
         });
     let preferred = Some((address, Instant::now()));
-    *actor.wire() = Wire { connection: Some(connection), task: Some(reading), preferred };
+    let wire = actor.wire();
+    (wire.connection, wire.task, wire.preferred) = (Some(connection), Some(reading), preferred);
     actor.on_open(OpenInfo { remote, offers, round_trip }, ctx);
 }
 

@@ -351,6 +351,9 @@ impl Connected for MqttLink {
         self.context.state.status.counted(CONNECTION, &counters, &mut Default::default());
         self.count(ReplicationCounters { bootstraps: 1, ..Default::default() });
         self.step(Event::Connected(remote), ctx);
+        if let Some((Phase::Rejected, Some(reason))) = &self.shown {
+            self.wire.refused(reason);
+        }
     }
 
     fn on_packets(&mut self, packets: Vec<Packet>, ctx: &mut Context<Self>) {

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use actix::{Message, Recipient};
+use spanmq_link_protocol::backoff::PAUSE_MAX;
 use spanmq_link_protocol::crossing::{Trail, receives, sends_synced};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
@@ -30,6 +31,8 @@ use compare::{Comparison, Interrupted};
 pub(crate) use repair::send_again;
 
 const PERIOD: Duration = Duration::from_millis(250);
+/// The pause after a failed comparison. It doubles with each further failure, because every attempt
+/// opens a connection.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// A message that has been queued or in transit for this long counts as part of a backlog.
 const LATE_MS: u64 = 1_000;
@@ -74,7 +77,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         retry_at: None,
         memory: Arc::default(),
     };
-    let mut trials = Trials::default();
+    let (mut trials, mut pause) = (Trials::default(), RETRY_PAUSE);
     context.state.doubts.lock().suspect_remote();
     loop {
         tokio::time::sleep(PERIOD).await;
@@ -111,14 +114,30 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         };
         // Count the resync interval from the end of a comparison, which may outlast the interval.
         compared_at = if is_full { Instant::now() } else { compared_at };
-        if let Err(Interrupted { reason, has_adapted }) = compared {
-            context.warn(Reason::with_detail(ReasonWord::RetainedSyncFailed, &reason.to_string()));
-            let end = Instant::now() + if has_adapted { PERIOD } else { RETRY_PAUSE };
-            while Instant::now() < end && up_since(&context) == Some(since) {
-                tokio::time::sleep(PERIOD).await;
-            }
-        }
+        pause = match compared {
+            Ok(()) => RETRY_PAUSE,
+            Err(interrupted) => wait_after(&context, since, interrupted, pause).await,
+        };
     }
+}
+
+/// Warns of a failed comparison, and waits until the next is due or the link has reconnected or
+/// changed. Returns the pause after the next failure.
+async fn wait_after(
+    context: &LinkContext,
+    since: SystemTime,
+    Interrupted { reason, has_adapted }: Interrupted,
+    pause: Duration,
+) -> Duration {
+    context.warn(Reason::with_detail(ReasonWord::RetainedSyncFailed, &reason.to_string()));
+    let began = Instant::now();
+    while began.elapsed() < if has_adapted { PERIOD } else { pause } {
+        if up_since(context) != Some(since) || context.state.status.server().is_hurried(began) {
+            return RETRY_PAUSE;
+        }
+        tokio::time::sleep(PERIOD).await;
+    }
+    if has_adapted { RETRY_PAUSE } else { (pause * 2).min(PAUSE_MAX) }
 }
 
 impl Sync {

@@ -194,7 +194,12 @@ async fn set_paused(
     paused: bool,
 ) -> ApiResult<HttpResponse> {
     let command = LinkCommand::SetPaused { name: name.into(), paused };
+    let was_paused = read::get(shared, name).is_some_and(|link| link.paused);
     let changed = propose(shared, caller, "Update", command).await?;
+    if !paused && !was_paused {
+        // The replicated state has not changed, so the nodes have to be told directly.
+        question::links::retry_link(&*shared.node, name).await;
+    }
     if let Some(link) = read::get(shared, name) {
         settled(shared, &read::parsed(shared, &link)?, changed).await;
     }

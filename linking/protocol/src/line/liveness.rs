@@ -19,6 +19,9 @@ const BUFFERED_AFTER: Duration = Duration::from_secs(5);
 /// The throughput assumed behind a buffering proxy, where progress cannot be observed.
 const SLOWEST_BYTES_PER_S: u64 = 2_000;
 
+/// How long new connections request a longer keep-alive after a packet has outlasted the last one.
+const LENGTHENED_FOR: Duration = Duration::from_secs(3_600);
+
 /// Byte counts of one connection since it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Traffic {
@@ -169,6 +172,39 @@ impl Liveness {
     }
 }
 
+/// The keep-alive that a link's connections request.
+///
+/// Some brokers, such as EMQX, count only whole packets as a sign of life. They close the connection
+/// in the middle of a packet that takes longer than the keep-alive, and would do so on every repeat.
+/// A longer keep-alive only changes when the remote gives up; our pings and timeouts stay the same.
+#[derive(Debug, Default)]
+pub struct KeepAlive {
+    /// The longer keep-alive in seconds, and until when it is requested.
+    lengthened: Option<(u16, Instant)>,
+}
+
+impl KeepAlive {
+    /// The keep-alive for a new connection, in seconds.
+    pub fn seconds(&self, now: Instant, configured_s: u16) -> u16 {
+        let lengthened = self.lengthened.filter(|(_, until)| now < *until);
+        lengthened.map_or(configured_s, |(seconds, _)| seconds.max(configured_s))
+    }
+
+    /// Lengthens the keep-alive if a connection has ended while the remote had long been reading a
+    /// large write.
+    pub fn connection_ended(&mut self, now: Instant, configured_s: u16, ended: &Liveness) {
+        let Some(ping) = ended.unanswered.front() else { return };
+        let seconds = u64::from(self.seconds(now, configured_s));
+        let bytes = ping.written - ended.answered.map_or(0, |read| read.written);
+        let is_line_dead = now >= ended.moved_at + ended.silence_max && !ended.suspects_buffer(now);
+        if bytes >= WAITED.0 && now >= ping.at + Duration::from_secs(seconds) / 2 && !is_line_dead {
+            let needed = (bytes / SLOWEST_BYTES_PER_S).max(2 * seconds);
+            let needed = u16::try_from(needed).unwrap_or(u16::MAX);
+            self.lengthened = Some((needed, now + LENGTHENED_FOR));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -203,6 +239,29 @@ mod tests {
             _ => traffic.acknowledged += 2_500,
         };
         assert_eq!(dead_after(false, slow).0, None);
+    }
+
+    #[test]
+    fn keep_alive_is_lengthened_only_if_a_moving_write_has_outlasted_it() {
+        let start = Instant::now();
+        let ended_after = |seconds: u32, written: u64, bytes_per_s: u64| {
+            let mut liveness = Liveness::new(start, 15 * SECOND, 45 * SECOND, false);
+            liveness.pinged(start, written);
+            for second in 0..=seconds {
+                let acknowledged = written.min(u64::from(second) * bytes_per_s);
+                let traffic = Traffic { written, acknowledged, received: 0 };
+                liveness.check(start + second * SECOND, traffic);
+            }
+            let (mut keep_alive, now) = (KeepAlive::default(), start + seconds * SECOND);
+            keep_alive.connection_ended(now, 30, &liveness);
+            assert_eq!(keep_alive.seconds(now + LENGTHENED_FOR, 30), 30);
+            keep_alive.seconds(now, 30)
+        };
+        assert_eq!(ended_after(45, 1_000_000, 10_000), 500);
+        assert_eq!(ended_after(45, 50_000, 500), 60, "a line slower than assumed");
+        assert_eq!(ended_after(5, 1_000_000, 10_000), 30, "an early reset");
+        assert_eq!(ended_after(45, 1_000_000, 0), 30, "a dead line");
+        assert_eq!(ended_after(40, 2, 10_000), 30, "only a ping was unanswered");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The state machine for the single connection of an MQTT link.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use spanmq_topic::TopicFilter;
 
@@ -15,9 +15,6 @@ use crate::forward::{RETRY_BASE, WATCHDOG_MIN};
 use crate::reason::{Reason, ReasonWord};
 use crate::replication::Phase;
 use crate::retry::Retry;
-
-/// Extra reconnect delay after the remote refused the link, which usually needs an operator to fix.
-const REFUSED_PAUSE: Duration = Duration::from_secs(3);
 
 /// The state machine of an MQTT link on the node that runs it. Needs [`Event::Tick`] several times
 /// per second.
@@ -220,8 +217,6 @@ impl Session {
             ReasonWord::ClientIdConflict => out.push(Command::Warn(self.reason.clone())),
             _ => {}
         }
-        let pause = if self.reason.word.is_refusal() { REFUSED_PAUSE } else { Duration::ZERO };
-        self.state =
-            State::Down { retry_at: self.retry.next_attempt(now, (self.entropy)()) + pause };
+        self.state = State::Down { retry_at: self.retry.next_attempt(now, (self.entropy)()) };
     }
 }
