@@ -131,6 +131,7 @@ impl Reconciler {
         *state.entry.write() = entry.clone();
         let revision = entry.revision;
         self.reconcile(&state, &name, entry);
+        state.status.server().retry_now();
         state.applied.store(revision, Ordering::Release);
     }
 
