@@ -1,6 +1,10 @@
 //! Enforces a link's cap (its rate and volume limits) on this node. The allowances are computed in
 //! [`spanmq_link_protocol::cap`]; the connections read them from the link's meter.
 
+mod inbound;
+
+pub use inbound::InboundMeter;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

@@ -52,6 +52,7 @@ mod upstream;
 mod warnings;
 
 pub use buffer::{BufferProgress, BufferStats, CopiedBatch};
+pub use cap::InboundMeter;
 pub use client::Stage;
 pub use copies::BufferCopies;
 pub use events::Event;

@@ -8,6 +8,7 @@ mod device_state;
 mod digests;
 mod keep_alive;
 mod limits;
+mod metered;
 mod one_id;
 mod operating;
 mod outages;

@@ -2,6 +2,8 @@
 
 use sha1::{Digest, Sha1};
 
+use crate::retained::READER_SUFFIX;
+
 /// Name prefix of the temporary actor that a link test uses.
 pub const PROBE_ACTOR: &str = "probe-";
 
@@ -37,6 +39,13 @@ pub fn is_forwarder(client_id: &str) -> bool {
     let (worker, node, role) = (part(), part(), part());
     let is_hash = node.len() == 8 && node.bytes().all(|byte| byte.is_ascii_hexdigit());
     role == "msg" && is_hash && worker.parse::<u32>().is_ok()
+}
+
+/// The link's `clientid` in the client ID of a connection that replicates routes, forwards messages
+/// or reads retained messages. `None` for any other client.
+pub fn base_of(client_id: &str) -> Option<&str> {
+    let role = if is_forwarder(client_id) { ":msg:" } else { ":routesync:" };
+    client_id.strip_suffix(READER_SUFFIX).or_else(|| Some(client_id.rsplit_once(role)?.0))
 }
 
 /// Correlation data of one handshake: 16 lower-case hex digits.

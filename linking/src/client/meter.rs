@@ -79,6 +79,13 @@ impl Meter {
         }
     }
 
+    /// Counts bytes of a connection that the remote has opened. They use up the cap, but are not
+    /// part of [`LineMetrics`].
+    pub(crate) fn count_inbound(&self, sent: u64, received: u64) {
+        self.written.fetch_add(sent, Ordering::Relaxed);
+        self.read.fetch_add(received, Ordering::Relaxed);
+    }
+
     /// Fills in the byte counts and the compression ratio of a class's metrics.
     pub(crate) fn complete(&self, class: ClassMetrics) -> ClassMetrics {
         let [line_bytes, uncompressed_bytes] =

@@ -233,7 +233,11 @@ impl<'c> Reader<'c> {
         packets.unwrap_or(Ok(Vec::new()))
     }
 
+    /// Fails if the connection is dead or the link's volume is used up.
     fn check_progress(&mut self) -> Result<(), Reason> {
+        if let Some(volume) = self.context.state.used_up_volume() {
+            return Err(crate::cap::used_up(&volume));
+        }
         if self.connection.check()?.is_some_and(|progress| progress.delays(self.asked_at)) {
             self.moved_at = Instant::now();
         }

@@ -28,6 +28,7 @@ use crate::worker::clients::Claim;
 use crate::worker::close_reason::Close;
 use crate::worker::dating::Date;
 use crate::worker::directory::{Claimed, abandon, claim_session, withdraw};
+use crate::worker::link_meter::VOLUME_USED_UP;
 use crate::worker::mail::SlotKey;
 use crate::worker::output::Output;
 use crate::worker::shared::{HeldWill, Shared};
@@ -245,6 +246,10 @@ async fn admit_inner(
         None => identify(shared, opened, &connect, client_id).await?,
     };
     low_memory::check_at_front(shared, &client)?;
+    if shared.ports.link_in.meter(&client).is_some_and(|it| it.is_used_up()) {
+        let refusal = Refusal::new(ReasonCode::QUOTA_EXCEEDED, VOLUME_USED_UP);
+        return Err(Refusal { reason_string: Some(VOLUME_USED_UP), ..refusal });
+    }
     let is_persistent = terms(&connect, shared).expiry.is_persistent();
     loop {
         let worker = match find_home(worker, opened, &client, &connect, is_persistent).await? {

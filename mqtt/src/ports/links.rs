@@ -9,7 +9,7 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Message, QoS};
 use spanmq_topic::{Subscription, TopicName};
 
-use super::{BoxFuture, DigestQuery, Done, Outcomes, RoutesReader};
+use super::{BoxFuture, Client, DigestQuery, Done, Outcomes, RoutesReader};
 
 /// A message to send over links.
 #[derive(Debug, Clone)]
@@ -153,6 +153,18 @@ pub enum Verdict {
     Disconnect(ReasonCode),
 }
 
+/// The cap of the link to which a connection from another cluster belongs.
+pub trait LinkMeter {
+    /// Adds TCP payload of the connection. Returns false if the link no longer exists.
+    fn count(&self, sent: u64, received: u64) -> bool;
+
+    /// The bytes that the connection may be sent now; `None` if nothing limits it.
+    fn allowance(&self) -> Option<usize>;
+
+    /// Whether the cap allows no such connection until its next period.
+    fn is_used_up(&self) -> bool;
+}
+
 /// Handles the publishes that remotes send to the link control topics under `$LINK/cluster/`.
 pub trait LinkIn: Send + Sync + 'static {
     /// Handles the link control publishes that one connection sent in one tick, in order, and
@@ -170,6 +182,16 @@ pub trait LinkIn: Send + Sync + 'static {
 
     /// The protocol extensions to offer in CONNACK, if the client is a link.
     fn offer(&self, _client_id: &str, _is_bridge: bool) -> Option<LinkOffer> {
+        None
+    }
+
+    /// Whether a client ID has the form that links use.
+    fn is_link(&self, _client_id: &str) -> bool {
+        false
+    }
+
+    /// The cap of the link whose remote has opened this client's connection, if that is known.
+    fn meter(&self, _client: &Client) -> Option<Box<dyn LinkMeter>> {
         None
     }
 

@@ -36,8 +36,8 @@ pub(crate) use self::directory::{from_stored, stored_form};
 pub use self::done::Done;
 pub use self::identity::{Identity, NO_HOME};
 pub use self::links::{
-    ControlKind, ControlPublish, LinkClient, LinkForward, LinkIn, LinkOffer, LinkOut, UserProperty,
-    Verdict,
+    ControlKind, ControlPublish, LinkClient, LinkForward, LinkIn, LinkMeter, LinkOffer, LinkOut,
+    UserProperty, Verdict,
 };
 pub use self::retained::{ClockReading, Retained, RetainedPage, RetainedSource};
 pub use spanmq_queue::{

@@ -91,6 +91,7 @@ impl Worker {
         if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
             conn.clean_start = clean_start;
         }
+        self.start_metering(key);
         self.recheck_session(key);
         if is_event_wanted {
             self.announce_connected(key, clean_start);

@@ -65,6 +65,7 @@ impl Worker {
                 conn.encoder.disconnect(disconnect, out);
             }
         });
+        conn.count_for_link();
         let client = slot.client.clone();
         self.log_close(&client, close);
         self.count_close(close.reason);

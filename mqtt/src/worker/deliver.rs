@@ -291,7 +291,8 @@ impl Worker {
         }
         let gate = &conn.output.gate;
         let overtakes = gate.passing() == Passing::Qos0;
-        if is_stalled || gate.is_full() && !overtakes {
+        let is_capped = conn.output.pacer().is_some_and(|it| it.is_full());
+        if is_stalled || is_capped || gate.is_full() && !overtakes {
             let drops = slot.session.take_drops();
             self.count_drops(key, &drops);
             return;

@@ -32,6 +32,7 @@ pub(crate) mod handover;
 mod inherited_timers;
 mod lease_wait;
 mod link_control;
+pub(crate) mod link_meter;
 pub(crate) mod mail;
 mod outbox;
 pub(crate) mod output;

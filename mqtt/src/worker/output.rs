@@ -1,6 +1,7 @@
 //! A connection's output, which is collected during a tick and written once at its end.
 
 pub(super) mod gate;
+pub(super) mod pacer;
 
 use std::collections::HashSet;
 use std::io::IoSlice;
@@ -10,7 +11,9 @@ use smallvec::SmallVec;
 use spanmq_compress::Compressor;
 
 use self::gate::{Gate, Passing};
+use self::pacer::Pacer;
 use super::Worker;
+use super::link_meter::Metering;
 use super::mail::SlotKey;
 use crate::mountpoint::unmounted;
 use crate::net::plain::PlainSocket;
@@ -27,6 +30,8 @@ pub(crate) struct Output {
     plain: Option<PlainSocket>,
     /// Compresses the output. Set only on a link's connection that has negotiated compression.
     pub(super) compressor: Option<Box<Compressor>>,
+    /// Set only on a connection that another cluster's link has opened.
+    pub(super) metering: Option<Box<Metering>>,
     /// Responses buffered in this tick. The buffer is freed between ticks.
     unsent: Vec<u8>,
     /// Whether this connection is in the worker's list of outputs to write at the end of the tick.
@@ -41,6 +46,7 @@ impl Output {
             io,
             plain,
             compressor: None,
+            metering: None,
             unsent: Vec::new(),
             is_listed: false,
             gate: Gate::default(),
@@ -96,7 +102,26 @@ impl Output {
         }
     }
 
-    fn write_pieces(&self, pieces: &[&[u8]]) {
+    fn write_pieces(&mut self, pieces: &[&[u8]]) {
+        match self.metering.as_mut().and_then(|it| it.pacer.as_mut()) {
+            Some(pacer) => {
+                let allowed = pacer.pass(pieces);
+                self.write_to_socket(&[&allowed]);
+            }
+            None => self.write_to_socket(pieces),
+        }
+    }
+
+    /// Writes as much of the output that a link's cap has held back as it now allows.
+    pub(super) fn release_paced(&mut self) {
+        self.write_pieces(&[]);
+    }
+
+    pub(super) fn pacer(&self) -> Option<&Pacer> {
+        self.metering.as_ref()?.pacer.as_ref()
+    }
+
+    fn write_to_socket(&self, pieces: &[&[u8]]) {
         let pieces = pieces.iter().filter(|piece| !piece.is_empty());
         let mut pieces: SmallVec<[IoSlice<'_>; 2]> = pieces.map(|it| IoSlice::new(it)).collect();
         let mut rest = &mut pieces[..];
@@ -121,7 +146,10 @@ impl Output {
     pub(super) fn close(&mut self, last: impl FnOnce(&mut Vec<u8>)) {
         let mut unsent = std::mem::take(&mut self.unsent);
         last(&mut unsent);
-        let _ = self.io.encode_slice(&unsent);
+        // Paced output may have stopped within a packet, which these bytes would then continue.
+        if self.pacer().is_none_or(|it| it.held_bytes() == 0) {
+            let _ = self.io.encode_slice(&unsent);
+        }
         self.io.close();
     }
 

@@ -28,6 +28,7 @@ pub(super) enum Due {
     Will,
     SessionEnd,
     Replay,
+    Meter,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,6 +133,7 @@ impl Worker {
                 self.end_session(key);
             }
             Due::Replay => self.on_replay_timer(key),
+            Due::Meter => self.on_meter_timer(key),
             Due::Will | Due::SessionEnd => {}
         }
     }

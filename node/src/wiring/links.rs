@@ -3,6 +3,7 @@
 pub(crate) mod cluster_port;
 pub(crate) mod durable;
 pub(crate) mod list;
+mod meter;
 pub(crate) mod owners;
 pub(crate) mod policy;
 pub(crate) mod records;
@@ -286,6 +287,14 @@ impl LinkIn for LinkPort {
         let forms = forms.map(|(name, value)| (*name, (*value).to_owned()));
         let properties = forms.chain([(NODE_PROPERTY, self.policy.node())]).collect();
         Some(LinkOffer { properties, receive_max: RECEIVE_MAXIMUM })
+    }
+
+    fn is_link(&self, client_id: &str) -> bool {
+        spanmq_link_protocol::ids::base_of(client_id).is_some()
+    }
+
+    fn meter(&self, client: &mqtt::Client) -> Option<Box<dyn mqtt::LinkMeter>> {
+        meter::of(self.linking.get()?, client)
     }
 
     fn digest(&self, query: mqtt::DigestQuery) -> BoxFuture<Option<Vec<u8>>> {
