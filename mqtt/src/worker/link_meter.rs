@@ -6,17 +6,15 @@
 
 use std::time::Duration;
 
-use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::CloseCause;
 
 use super::Worker;
 use super::close_reason::{Close, CloseReason};
 use super::mail::SlotKey;
-use super::output::pacer::Pacer;
+use super::output::Metering;
 use super::slot::Conn;
 use super::timers::Due;
-use crate::ports::LinkMeter;
 
 /// The reason string of the CONNACK or DISCONNECT for a reader whose link has no volume left.
 pub(crate) const VOLUME_USED_UP: &str = "the cap of the remote's link to this cluster is used up";
@@ -25,17 +23,6 @@ const COUNT_PERIOD: Duration = Duration::from_secs(1);
 const SEARCH_PERIOD_MAX: Duration = Duration::from_secs(30);
 /// Maximum bytes that a paced connection is granted in one housekeeping pass.
 const GRANT_BYTES_MAX: usize = 256 << 10;
-
-/// The accounting of one connection of a link.
-pub(super) struct Metering {
-    meter: Option<Box<dyn LinkMeter>>,
-    /// The sent and received bytes that are already counted.
-    counted: (u64, u64),
-    opened_at: Instant,
-    due_at: Instant,
-    /// Set if the link's cap limits this connection.
-    pub(super) pacer: Option<Pacer>,
-}
 
 impl Conn {
     /// Adds the bytes since the last call to the link's cap.

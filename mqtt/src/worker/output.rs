@@ -8,15 +8,16 @@ use std::io::IoSlice;
 
 use ntex_io::IoRef;
 use smallvec::SmallVec;
+use spanmq_clock::Instant;
 use spanmq_compress::Compressor;
 
 use self::gate::{Gate, Passing};
 use self::pacer::Pacer;
 use super::Worker;
-use super::link_meter::Metering;
 use super::mail::SlotKey;
 use crate::mountpoint::unmounted;
 use crate::net::plain::PlainSocket;
+use crate::ports::LinkMeter;
 
 /// Initial buffer capacity, enough for the responses to a typical read.
 const FIRST_BYTES: usize = 128;
@@ -38,6 +39,17 @@ pub(crate) struct Output {
     is_listed: bool,
     /// Output that waits for the store.
     pub(super) gate: Gate,
+}
+
+/// The accounting of one connection of a link.
+pub(super) struct Metering {
+    pub(super) meter: Option<Box<dyn LinkMeter>>,
+    /// The sent and received bytes that are already counted.
+    pub(super) counted: (u64, u64),
+    pub(super) opened_at: Instant,
+    pub(super) due_at: Instant,
+    /// Set if the link's cap limits this connection.
+    pub(super) pacer: Option<Pacer>,
 }
 
 impl Output {
