@@ -97,9 +97,11 @@ impl Linking {
         listed.unwrap_or_default()
     }
 
-    /// Makes a link retry at once whatever has failed on this node. May block on disk I/O.
-    pub fn retry_stuck(&self, link: &str) {
+    /// Ends a link's pauses after failed logins and messages on this node. Returns false for an unknown
+    /// link. May block on disk I/O.
+    pub fn retry_now(&self, link: &str) -> bool {
         self.with_buffer(link, |buffer| buffer.engine.retry_now(Instant::now()));
+        self.registry.get(link).map(|state| state.status.server().retry_now()).is_some()
     }
 
     /// Drops a group of stuck messages, or only its oldest. Returns their number. May block on disk I/O.

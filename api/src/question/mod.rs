@@ -83,10 +83,10 @@ pub(crate) enum Question {
     CheckConnected(spanmq_api_model::AccessCheckQuery),
     /// List the stuck messages of a link.
     Stuck(String),
-    /// Make a link retry at once whatever has failed.
-    RetryStuck(String),
     /// Discard the oldest message of a stuck entry, or all its messages.
     DiscardStuck { link: String, id: u64, all: bool },
+    /// End a link's pauses after failures. Nodes before 0.4.0 do not reply.
+    RetryLink(String),
 }
 
 /// The version, Raft position, load and clock that a node reports about itself.
@@ -221,6 +221,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::LinkStates(names) => links::local_states(node, names),
         Question::LinkMetrics(link) => links::local_metrics(node, link),
         Question::ResetLinkMetrics(link) => links::local_reset(node, link),
+        Question::RetryLink(link) => Reply::Done(stuck::retry(node, link).await),
         Question::Facts => Reply::rows(&Facts::of(node)),
         Question::DrainState => Reply::rows(&drain::state(node)),
         Question::Drain(wanted) => Reply::rows(&drain::drain(node, wanted)),
@@ -229,7 +230,6 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::Rules => Reply::rows(&rules(node)),
         Question::LinkEvents(link) => links::local_events(node, link),
         Question::Stuck(link) => Reply::rows(&stuck::list(node, link).await),
-        Question::RetryStuck(link) => Reply::rows(&stuck::retry(node, link).await),
         Question::DiscardStuck { link, id, all } => {
             Reply::rows(&stuck::discard(node, link, *id, *all).await)
         }

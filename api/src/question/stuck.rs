@@ -58,8 +58,8 @@ pub(super) async fn list(node: &dyn Node, link: &str) -> StuckList {
     StuckList { data: found.into_iter().map(view).collect(), total, unreachable: Vec::new() }
 }
 
-pub(super) async fn retry(node: &dyn Node, link: &str) {
-    blocking(node, link, Linking::retry_stuck).await;
+pub(super) async fn retry(node: &dyn Node, link: &str) -> bool {
+    blocking(node, link, Linking::retry_now).await
 }
 
 pub(super) async fn discard(node: &dyn Node, link: &str, id: u64, all: bool) -> usize {

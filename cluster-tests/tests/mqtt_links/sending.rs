@@ -59,6 +59,10 @@ fn counts(linked: &Linked, buffered: u64, failed: u64, dropped: u64) -> Result<(
     .map(drop)
 }
 
+fn act(linked: &Linked, command: &str) -> Result<()> {
+    on_node(&linked.site.nodes[0], &["link", command, HUB], 0).map(drop)
+}
+
 fn stuck(linked: &Linked, options: &[&str]) -> Result<String> {
     on_node(&linked.site.nodes[0], &[&["link", "stuck", HUB], options].concat(), 0).map(|it| it.0)
 }
@@ -72,9 +76,9 @@ fn backlog_waits_while_everything_is_refused(mut linked: Linked) -> Result<()> {
     })?;
     counts(&linked, 100, 0, 0)?;
     // Pause the link, so that no later message is being tried at the moment of the repair.
-    on_node(&linked.site.nodes[0], &["link", "pause", HUB], 0)?;
+    act(&linked, "pause")?;
     linked.set(Mood::Healthy)?;
-    on_node(&linked.site.nodes[0], &["link", "resume", HUB], 0)?;
+    act(&linked, "resume")?;
     linked.expect("ok", 0..100)?;
     counts(&linked, 0, 0, 0)?;
     running(&linked.site, HUB)
@@ -103,16 +107,15 @@ fn stuck_messages_hold_back_no_others_and_can_be_discarded(mut linked: Linked) -
         "{link}"
     );
     ensure!(stuck(&linked, &[])?.contains("up/stuck"));
-    on_node(&linked.site.nodes[0], &["link", "pause", HUB], 0)?;
+    act(&linked, "pause")?;
     metrics_become(&linked.site.nodes[0], HUB, |it| it["forwarding"]["inflight"] == 0)?;
     let list: Value = serde_json::from_str(&stuck(&linked, &["-o", "json"])?)?;
     let entry = &list["data"][0];
     ensure!(list["total"] == 1 && entry["messages"] == 10 && entry["payload"] == "0 ", "{list}");
     stuck(&linked, &["--discard", entry["id"].as_str().unwrap_or_default(), "--yes"])?;
     counts(&linked, 9, 0, 1)?;
-    on_node(&linked.site.nodes[0], &["link", "resume", HUB], 0)?;
     linked.set(Mood::Healthy)?;
-    stuck(&linked, &["--retry"])?;
+    act(&linked, "resume")?;
     linked.expect("stuck", 1..10)?;
     counts(&linked, 0, 0, 1)?;
     ensure!(stuck(&linked, &[])?.starts_with("No messages"));
@@ -132,17 +135,17 @@ fn clean_restart_keeps_exactly_the_waiting_messages(mut linked: Linked) -> Resul
         ensure!(bytes < 8 << 20, "{bytes} bytes");
         Ok(())
     })?;
-    on_node(&linked.site.nodes[0], &["link", "pause", HUB], 0)?;
+    act(&linked, "pause")?;
     let mut camera = Client::simple(port(&linked.site), "camera")?;
     camera.publish("up/ok", b"160", 0)?;
     camera.publish("up/ok", b"161", 1)?;
     counts(&linked, 7, 0, 0)?;
     linked.site.nodes[0].stop()?;
     linked.site.nodes[0].start()?;
-    on_node(&linked.site.nodes[0], &["link", "resume", HUB], 0)?;
+    act(&linked, "resume")?;
     linked.expect("ok", 0..162)?;
     linked.set(Mood::Healthy)?;
-    stuck(&linked, &["--retry"])?;
+    act(&linked, "resume")?;
     linked.expect("stuck", 0..5)?;
     counts(&linked, 0, 0, 0)
 }

@@ -3,6 +3,7 @@
 pub(crate) mod cluster_port;
 pub(crate) mod durable;
 pub(crate) mod list;
+mod meter;
 pub(crate) mod owners;
 mod pacer;
 pub(crate) mod policy;
@@ -292,6 +293,14 @@ impl LinkIn for LinkPort {
 
     fn pacer(&self, source: &str) -> Option<Arc<dyn mqtt::LinkPacer>> {
         Some(Arc::new(Pacer(self.linking.get()?.pacer(source))))
+    }
+
+    fn is_link(&self, client_id: &str) -> bool {
+        spanmq_link_protocol::ids::base_of(client_id).is_some()
+    }
+
+    fn meter(&self, client: &mqtt::Client) -> Option<Box<dyn mqtt::LinkMeter>> {
+        meter::of(self.linking.get()?, client)
     }
 
     fn digest(&self, query: mqtt::DigestQuery) -> BoxFuture<Option<Vec<u8>>> {

@@ -20,16 +20,6 @@ pub(super) fn endpoints(table: &mut Table) {
         .fails(&[404]),
         list,
     );
-    table.post(
-        "/cluster/links/link/{name}/retry",
-        op(
-            "cluster links",
-            "Makes a link retry its failed messages now, instead of after a pause.",
-        )
-        .empty(204)
-        .fails(&[404]),
-        retry,
-    );
     table.delete(
         "/cluster/links/link/{name}/stuck/{id}",
         op("cluster links", "Discards the oldest message of a stuck entry, or all its messages.")
@@ -51,11 +41,6 @@ async fn list(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<H
     let mut data: Vec<_> = lists.into_iter().flat_map(|(_, list)| list.data).collect();
     data.sort_by(|a, b| a.since.cmp(&b.since));
     Ok(HttpResponse::Ok().json(StuckList { data, total, unreachable }))
-}
-
-async fn retry(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
-    gather::<()>(&*shared.node, &Question::RetryStuck(known(&shared, &name)?), None).await;
-    Ok(HttpResponse::NoContent().finish())
 }
 
 async fn discard(

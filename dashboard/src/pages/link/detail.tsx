@@ -115,7 +115,7 @@ function LinkOverview({ link, onChanged }: { link: Link; onChanged: () => void }
   return (
     <>
       <Notices link={link} local={local} onChanged={onChanged} />
-      {link.warnings?.some((warning) => warning.code === "messages_stuck") ? <Stuck name={link.name} /> : null}
+      {link.warnings?.some((warning) => warning.code === "messages_stuck") ? <Stuck name={link.name} paused={link.paused === true} /> : null}
       <Card title={t("ways.title")} {...(link.since ? { actions: <SinceText at={link.since} /> } : {})}>
         <DirectionsPicture link={link} local={local} traffic={traffic} />
       </Card>

@@ -13,7 +13,7 @@ import { Table } from "../../ui/table";
 
 const EVERY_MS = 3000;
 
-export function Stuck({ name }: { name: string }) {
+export function Stuck({ name, paused }: { name: string; paused: boolean }) {
   const stuck = usePoll((signal) => api.stuck(name, { signal }), EVERY_MS, ["stuck", name]);
   const { data, total = 0 } = stuck.value ?? {};
   if (data?.length === 0) return null;
@@ -23,8 +23,8 @@ export function Stuck({ name }: { name: string }) {
     await attempt(() => api.discardStuck(name, row.id), t("stuck.discarded"));
     stuck.refresh();
   };
-  const retry = (
-    <Button small writes onClick={() => void attempt(() => api.retryStuck(name), t("stuck.retried"))}>
+  const retry = paused ? null : (
+    <Button small writes onClick={() => void attempt(() => api.pauseLink(name, false), t("stuck.retried"))}>
       {t("stuck.retry")}
     </Button>
   );

@@ -155,10 +155,11 @@ alarm_kinds! {
             enabled, and admits this cluster.",
     }
     LinkBacklog = "cluster_link_backlog" per "LINK" {
-        meaning: "The backlog is stalled, or has not shrunk for 30 s. A paused link does not \
-            raise this alarm.",
+        meaning: "The backlog is stalled, has not shrunk for 30 s, or has messages that the \
+            remote does not accept. A paused link does not raise this alarm.",
         remedy: "`spanmq link show LINK` gives the cause, the measured line rate and the time to \
-            drain. Send fewer topics, compress them, or use a faster line.",
+            drain. Send fewer topics, compress them, or use a faster line. \
+            `spanmq link stuck LINK` lists the messages that are not accepted.",
     }
     LinkVolume = "cluster_link_volume" per "LINK" {
         meaning: "The link has used up the volume of its cap, and sends only exempt classes.",

@@ -1,6 +1,6 @@
 //! `spanmq link stuck`.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::run::link_path;
 use crate::Exit;
@@ -14,18 +14,15 @@ use crate::terminal::table::{cell, cells, items, table};
 /// Shows the messages that wait because the remote does not accept them.
 ///
 /// Each entry has the messages of one publisher, and names the oldest. `-o json` adds its payload.
+/// `spanmq link resume` retries all of them at once.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq link stuck hook
-  spanmq link stuck hook --retry
   spanmq link stuck hook --discard 3f9c01d2a7b4e655 --all")]
 pub(crate) struct StuckArgs {
     /// Name of the link
     pub name: String,
-    /// Try all failed messages again now, instead of after the link's pause
-    #[arg(long, conflicts_with = "discard")]
-    pub retry: bool,
     /// Discard the oldest message of this entry
     #[arg(long, value_name = "ID")]
     pub discard: Option<String>,
@@ -39,11 +36,6 @@ pub(crate) struct StuckArgs {
 
 pub(super) fn run_stuck(args: &StuckArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let (client, path) = (Client::new(remote)?, link_path(&args.name));
-    if args.retry {
-        client.post(&format!("{path}/retry"), &json!({}))?;
-        out::notice(format!("link {} tries its failed messages again", args.name));
-        return Ok(Exit::Ok);
-    }
     let result = match &args.discard {
         Some(id) => {
             let which = if args.all { "all messages" } else { "the oldest message" };
