@@ -20,7 +20,7 @@ use spanmq_link_protocol::message::{
 };
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
-use spanmq_queue::{Gather, Outcome};
+use spanmq_queue::{Gather, NOT_RETAINED, Outcome};
 use spanmq_reason_code::ReasonCode;
 
 use crate::heartbeats::Heartbeats;
@@ -404,7 +404,9 @@ fn of_bundles(bundles: &[usize], verdicts: Vec<ControlReply>) -> Vec<ControlRepl
 fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
     let mut seen = link.seen.lock();
     for (id, delivered) in ids.iter().zip(delivered) {
-        if let (Some(id), Outcome::Held | Outcome::NoSubscribers) = (id, delivered) {
+        if let (Some(id), Outcome::Held | Outcome::NoSubscribers | Outcome::Refused(NOT_RETAINED)) =
+            (id, delivered)
+        {
             seen.record(*id);
         }
     }
@@ -414,9 +416,13 @@ fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
 
 fn verdict_of(delivered: Outcome) -> ControlReply {
     if !delivered.is_final() {
-        // Disconnect, so that the remote resends the message. It would not resend after an
-        // acknowledgement, even one with an error code.
+        // Disconnect, so that the remote resends the message. EMQX and earlier versions would not
+        // resend it after an acknowledgement, even one with an error code.
         return ControlReply::Disconnect(ReasonCode::SERVER_BUSY);
+    }
+    // The subscribers have this message, and would get it again at each retry.
+    if delivered == Outcome::Refused(NOT_RETAINED) {
+        return ControlReply::Ack(delivered_code(true));
     }
     ControlReply::Ack(match delivered.for_publisher() {
         Outcome::Held => delivered_code(true),
