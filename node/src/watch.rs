@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mimalloc::sys::mi_option_purge_delay;
 use parking_lot::Mutex;
 use spanmq_config::Config;
 use spanmq_mqtt::KeptClock;
@@ -20,6 +21,8 @@ const MEMORY_PERIOD: Duration = Duration::from_secs(1);
 const LOW_PERCENT: u64 = 90;
 /// From this percentage of the threshold, freed memory is released before each sample.
 const NEAR_PERCENT: u64 = 75;
+/// With less than this left below the threshold, the allocator returns each freed page at once.
+const TIGHT_BYTES: u64 = 128 << 20;
 
 /// Resumes the session expiry clock from the previous run, and keeps persisting it.
 pub(crate) fn persist_clock(config: &Config, supervisor: &Supervisor) {
@@ -45,6 +48,7 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
     let total = total.unwrap_or(u64::MAX);
     let mark = total / 100 * u64::from(limits.memory_high_percent);
     gauge.set_limit(total);
+    let purge_delay_ms = mimalloc::option_get(mi_option_purge_delay);
     actix_rt::spawn(restarting("memory", move || {
         let gauge = gauge.clone();
         async move {
@@ -56,6 +60,12 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
                 let is_near = needed_memory().is_some_and(|it| it > mark / 100 * NEAR_PERCENT);
                 mimalloc::collect(is_near);
                 let Some(used) = needed_memory() else { continue };
+                // A page that is reused before it is returned stays resident, however little is in it.
+                let is_tight = used.saturating_add(TIGHT_BYTES) > mark;
+                mimalloc::option_set(
+                    mi_option_purge_delay,
+                    if is_tight { 0 } else { purge_delay_ms },
+                );
                 let high = if was_high { used > mark / 100 * LOW_PERCENT } else { used > mark };
                 if high != was_high {
                     tracing::warn!(used, mark, high, "memory usage crossed its threshold");

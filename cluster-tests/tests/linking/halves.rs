@@ -94,12 +94,12 @@ fn remote_that_never_connects_back_is_reported_as_silent() -> anyhow::Result<()>
     expect_healthy(&a, "b")
 }
 
-// W-33: the remote accepts the link, but the messages that it refuses are lost.
+// W-33: the remote accepts the link, but refuses its messages.
 #[test]
-fn message_denied_by_the_remote_acl_temporarily_marks_the_link_as_failed() -> anyhow::Result<()> {
+fn message_denied_by_the_remote_acl_fails_the_link_until_the_rule_is_fixed() -> anyhow::Result<()> {
     let deny = "{deny, {clientid, {re, \"^clink-a-\"}}, publish, [\"$LINK/cluster/msg/#\"]}.\n";
-    let b = Setup::default().file("acl.conf", &format!("{deny}{ACL}")).start("b", 1)?;
-    let a = Setup::default().start("a", 1)?;
+    let (a, b) = (Setup::default().start("a", 1)?, Setup::default().start("b", 1)?);
+    b.nodes[0].rest().put("/authorization/rules", &json!({ "text": deny }))?.expect(200)?;
     create_link(&a, &link_body("a", &b, &["t"]))?;
     create_link(&b, &link_body("b", &a, &["t"]))?;
     expect_healthy(&a, "b")?;
@@ -109,6 +109,8 @@ fn message_denied_by_the_remote_acl_temporarily_marks_the_link_as_failed() -> an
     Client::simple(a.nodes[0].mqtt_port(), "pub")?.publish("t", b"refused", 1)?;
     let link = expect_failure(&a, "b", "acl_denied")?;
     assert_eq!(link["replication_status"], "rejected", "{link:#}");
+    b.nodes[0].rest().put("/authorization/rules", &json!({ "text": ACL }))?.expect(200)?;
+    assert_eq!(subscriber.payload()?, b"refused");
     expect_healthy(&a, "b")
 }
 

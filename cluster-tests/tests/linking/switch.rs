@@ -38,7 +38,7 @@ fn changing_link_topics_stops_removed_filters_at_once_and_keeps_the_others() -> 
 }
 
 #[test]
-fn deleting_a_link_stops_delivery_and_the_sender_counts_refusals() -> anyhow::Result<()> {
+fn deleting_a_link_stops_delivery_and_the_sender_keeps_its_messages() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("g/#", 1)?;
@@ -55,13 +55,11 @@ fn deleting_a_link_stops_delivery_and_the_sender_counts_refusals() -> anyhow::Re
         publisher.publish("g/x", &[number], 1)?;
     }
     link_becomes(&a, "b", |link| link["reason"]["code"] == "unknown_cluster")?;
-    let metrics = metrics_become(&a.nodes[0], "b", |metrics| {
-        adds_up(metrics) && metrics["forwarding"]["failed"].as_u64() >= Some(50)
+    metrics_become(&a.nodes[0], "b", |metrics| {
+        adds_up(metrics)
+            && metrics["buffer"]["messages"] == 50
+            && metrics["forwarding"]["failed"] == 0
     })?;
-    assert!(
-        metrics["forwarding"]["failed_reasons"]["acl_denied"].as_u64() >= Some(50),
-        "{metrics:#}"
-    );
     subscriber.expect_silence()
 }
 

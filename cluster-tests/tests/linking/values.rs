@@ -81,8 +81,12 @@ fn each_message_in_a_link_batch_gets_its_own_result() -> anyhow::Result<()> {
     eventually(Duration::from_secs(20), || {
         let metrics = a.nodes[0].rest().get("/cluster/links/b/metrics")?.expect(200)?;
         let forwarding = &metrics["metrics"]["forwarding"];
-        let results = [&forwarding["success"], &forwarding["failed"], &forwarding["inflight"]];
-        anyhow::ensure!(results == [3, 2, 0], "{metrics}");
+        let results = [
+            &forwarding["success"],
+            &forwarding["failed"],
+            &metrics["metrics"]["buffer"]["messages"],
+        ];
+        anyhow::ensure!(results == [3, 0, 2], "{metrics}");
         Ok(())
     })
 }

@@ -413,15 +413,15 @@ impl Log {
         (self.settled.1, self.marked_at) = (0, Instant::now());
     }
 
-    /// Limits the size of new files, compacts the old ones, and deletes all files if the log is empty
-    /// and idle. The log of a class sizes its files itself.
-    pub(super) fn reclaim(&mut self, file_bytes: u64, copies: Option<&mut Vec<CopiedBatch>>) {
+    pub(super) fn limit_files_to(&mut self, bytes: u64) {
+        self.spool.iter_mut().for_each(|spool| spool.limit_files_to(bytes));
+    }
+
+    /// Compacts the files, and deletes all of them if the log is empty and idle.
+    pub(super) fn reclaim(&mut self, copies: Option<&mut Vec<CopiedBatch>>) {
         self.compact(0, copies);
         let held = self.queue.usage(Tier::Disk);
         let Some(spool) = &mut self.spool else { return };
-        if self.name.is_none() {
-            spool.limit_files_to(file_bytes);
-        }
         if held.messages == 0
             && self.marked_at.elapsed() >= SHRINK_AFTER
             && spool.bytes_on_disk() >= SHRINK_FROM_BYTES

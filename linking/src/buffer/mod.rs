@@ -155,10 +155,16 @@ impl LinkBuffer {
         Ok(buffer)
     }
 
-    /// See [`Log::reclaim`].
+    /// Limits the size of new files, and frees old ones with [`Log::reclaim`].
     pub(crate) fn reclaim(&mut self, file_bytes: u64, mut copies: Option<&mut Vec<CopiedBatch>>) {
-        let file_bytes = file_bytes.min(self.config.disk_max_bytes.as_bytes() / 4);
-        self.logs_mut().for_each(|log| log.reclaim(file_bytes, copies.as_deref_mut()));
+        self.limit_files_to(file_bytes);
+        self.logs_mut().for_each(|log| log.reclaim(copies.as_deref_mut()));
+    }
+
+    /// Limits the size of the default class's new files. The other logs size their files themselves.
+    fn limit_files_to(&mut self, bytes: u64) {
+        let bytes = bytes.min(self.config.disk_max_bytes.as_bytes() / 4);
+        self.classes[0].logs.iter_mut().for_each(|log| log.limit_files_to(bytes));
     }
 
     pub(crate) fn is_on_disk(&self) -> bool {
@@ -167,7 +173,9 @@ impl LinkBuffer {
 
     fn open_spool(&mut self, (class, log): (usize, usize)) -> Result<(), SegmentError> {
         let cache_left = self.cache_left();
-        self.classes[class].logs[log].open(cache_left)
+        self.classes[class].logs[log].open(cache_left)?;
+        self.limit_files_to(u64::MAX);
+        Ok(())
     }
 
     /// Free bytes in the cache of on-disk messages, which gets half of the memory limit.

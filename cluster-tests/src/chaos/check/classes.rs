@@ -36,6 +36,8 @@ struct Receipt {
 
 pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
     let (mut published, mut numbers, mut at_us) = (Vec::new(), HashMap::new(), 0);
+    // For each round, when its last message was published.
+    let mut ends_us = BTreeMap::new();
     for write in history.iter().filter(|it| it.op == Op::Write && it.kind == Kind::Invoke) {
         let Ok(mut message) = Published::deserialize(&write.value) else { continue };
         let round = message.round.to_string();
@@ -48,6 +50,7 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
         numbers.insert((write.proc.as_str(), write.number("s")), published.len());
         published.push(message);
         at_us = write.t_us;
+        ends_us.insert(message.round, at_us);
     }
     let receipt = |event: &Event| {
         let id = (event.value["p"].as_str().unwrap_or_default(), event.number("s"));
@@ -57,6 +60,18 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
         }
     };
     let arrivals = history.iter().filter(|it| it.op == Op::Seen && it.proc == "classes-s0");
+    // Two nodes can hold the same backlog, so a buffer's count can include delivered messages.
+    let mut first_at_us = HashMap::new();
+    arrivals.clone().for_each(|it| _ = first_at_us.entry(receipt(it).number).or_insert(it.t_us));
+    for (round, ended_us) in ends_us {
+        let waits = |(number, it): &(usize, &Published)| {
+            (it.class, it.round) == (Class::LiveFirst, round)
+                && first_at_us.get(number).is_none_or(|at| *at > ended_us)
+        };
+        let unreceived = published.iter().enumerate().filter(waits).count();
+        let of_round = published.iter_mut().filter(|it| it.round == round);
+        of_round.for_each(|it| it.waiting = it.waiting.min(unreceived));
+    }
     let broken =
         all(&published, &Vec::from_iter(arrivals.map(receipt)), plan.link != LinkKind::Cluster);
     let violations = broken

@@ -39,7 +39,6 @@ fn stuck_messages_pin_no_files_and_keep_their_order_through_restarts() {
     };
     let (mut buffer, mut stuck) = (open(&dir, config.clone()), Vec::new());
     for round in 0..600 {
-        buffer.reclaim(u64::MAX, None);
         // Together these exceed what one compaction moves.
         stuck.push(format!("stuck {round} {}", &large[..9_000]));
         buffer.append(vec![append(STUCK, &stuck[round]), append(HEALTHY, &large)], None);
