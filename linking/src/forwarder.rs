@@ -20,10 +20,10 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::send::Answer;
 use spanmq_link_protocol::topics;
 
-use crate::buffer::{FetchLimits, Fetched};
+use crate::buffer::{FetchLimits, Fetched, decode};
 use crate::client::{self, Connected, Login, OpenInfo, Packet, Wire};
 use crate::context::LinkContext;
-use crate::outlet::{self, Outlet};
+use crate::outlet::Outlet;
 use crate::registry::Wake;
 use crate::status::Status;
 use crate::timer::{self, Timed, Timers};
@@ -131,7 +131,7 @@ impl ForwardActor {
             Command::Settle(answers) => self.has_more |= self.outlet.settle(answers, now),
             Command::Unacknowledged { seq } => {
                 let message = self.outlet.buffer.lock().message(seq);
-                let topic = message.and_then(outlet::decode).map(|it| it.topic);
+                let topic = message.and_then(decode).map(|it| it.topic);
                 let word = ReasonWord::PublishUnacknowledged;
                 self.outlet.context.warn(Reason::with_detail(word, &topic.unwrap_or_default()));
             }

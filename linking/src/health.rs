@@ -15,7 +15,6 @@ use crate::log_limit::LogLimit;
 use crate::ports::Leader;
 use crate::reconciler::{Doubted, Reconciler};
 use crate::registry::{LinkEntry, LinkState, Registry};
-use crate::stuck;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// Maximum number of links that one round of health checks tells to repeat their handshake. The
@@ -46,7 +45,7 @@ fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
     let blocked = state.blocked();
     let mut backlog = backlog(state, &config, paused, blocked.messages);
     let refusal = blocked.refusal.filter(|_| state.status.can_send());
-    backlog.stalled = refusal.as_ref().map(stuck::stalled).or(backlog.stalled);
+    backlog.stalled = refusal.as_ref().map(stalled).or(backlog.stalled);
     backlog.stuck = blocked.warning;
     let nodes = *state.status.server().nodes.lock();
     let is_single =
@@ -72,6 +71,12 @@ fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
         .for_each(|it| log_limit.warn(&config.name, it));
     // Report no backlog for a paused link, because it queues messages on purpose.
     state.status.backlog(if paused { BacklogFinding::default() } else { backlog });
+}
+
+/// The status of a connected link whose remote has accepted nothing since `refusal`.
+fn stalled(refusal: &Reason) -> Reason {
+    let detail = format!("the link keeps them until the remote accepts one: {refusal}");
+    Reason::of_this_node(ReasonWord::BacklogStalled, &detail)
 }
 
 fn backlog(state: &LinkState, config: &LinkConfig, is_paused: bool, stuck: u64) -> BacklogFinding {

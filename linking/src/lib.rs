@@ -55,7 +55,7 @@ mod timer;
 mod upstream;
 mod warnings;
 
-pub use buffer::{BufferProgress, BufferStats, CopiedBatch};
+pub use buffer::{BufferProgress, BufferStats, CopiedBatch, StuckMessages};
 pub use cap::InboundMeter;
 pub use client::Stage;
 pub use copies::BufferCopies;
@@ -72,7 +72,6 @@ pub use retained::digest_entries;
 pub use status::{LatencyView, Status, StatusView};
 pub use status_warnings::Warning;
 pub use store::{Batch, Outbound};
-pub use stuck::StuckMessages;
 pub use timed_state::TimedState;
 
 use std::path::PathBuf;

@@ -14,10 +14,9 @@ use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::send::{Answer, Protocol};
 use spanmq_link_protocol::sink::{Event, KafkaRecord};
-use spanmq_link_protocol::term::DecodeLimits;
 use tokio::sync::Notify;
 
-use crate::buffer::{FetchLimits, Fetched, LinkBuffer, Settled, Target};
+use crate::buffer::{FetchLimits, Fetched, LinkBuffer, Settled, Target, decode};
 use crate::context::LinkContext;
 
 /// Maximum records per Kafka batch. A fetch from the buffer is also limited to 256 KiB.
@@ -118,12 +117,6 @@ pub(crate) async fn wait(wakeup: &Notify, retry_at: Option<Instant>) {
         Some(at) => drop(tokio::time::timeout_at(at.into(), wakeup.notified()).await),
         None => wakeup.notified().await,
     }
-}
-
-/// Decodes a message of the buffer.
-pub(crate) fn decode(message: Bytes) -> Option<MessageRecord> {
-    let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
-    MessageRecord::decode(message, limits).ok().map(|it| it.message)
 }
 
 pub(crate) fn protocol(link: &LinkConfig) -> Protocol {

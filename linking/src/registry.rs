@@ -21,7 +21,7 @@ use spanmq_link_protocol::skew::SkewEstimate;
 use spanmq_link_protocol::status::ClassMetrics;
 use spanmq_segment::DiskSpace;
 
-use crate::buffer::{BufferStats, LinkBuffer, is_late};
+use crate::buffer::{Blocked, BufferStats, LinkBuffer, is_late};
 use crate::mqtt_handle::MqttHandle;
 use crate::status::Status;
 use crate::subacks::Coverage;
@@ -69,7 +69,7 @@ pub(crate) struct LinkState {
     /// Cached buffer statistics, used while the buffer is locked.
     stats: Mutex<BufferStats>,
     class_metrics: Mutex<Vec<ClassMetrics>>,
-    pub(crate) blocked: Mutex<crate::stuck::Blocked>,
+    blocked: Mutex<Blocked>,
     pub(crate) wakers: RwLock<Vec<Waker>>,
     pub(crate) seen: Mutex<DedupWindow>,
     /// The revision of the link's configuration that its tasks on this node have applied.
@@ -162,6 +162,16 @@ impl LinkState {
             *metrics = buffer.class_metrics();
         }
         metrics.clone()
+    }
+
+    /// Like [`Self::buffer_stats`], for what keeps messages from being sent.
+    pub(crate) fn blocked(&self) -> Blocked {
+        let Some(buffer) = self.buffer.read().clone() else { return Blocked::default() };
+        let mut blocked = self.blocked.lock();
+        if let Some(buffer) = buffer.try_lock() {
+            *blocked = buffer.blocked();
+        }
+        blocked.clone()
     }
 
     /// The highest priority among the classes whose oldest buffered message has waited long enough

@@ -255,11 +255,8 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         }
         Question::KickAll(ids) => {
             let broker = node.broker();
-            Reply::Done(
-                join_all(ids.iter().map(|id| broker.kick(id.as_str().into(), true)))
-                    .await
-                    .contains(&true),
-            )
+            let kicks = ids.iter().map(|id| broker.kick(id.as_str().into(), true));
+            Reply::Done(join_all(kicks).await.contains(&true))
         }
         Question::CatchUp => Reply::Done(node.barrier().await.is_ok()),
         Question::UpdateBans(name) => {

@@ -6,7 +6,7 @@ use cluster_tests::client::{Client, Connect, Packet, Property};
 use cluster_tests::harness::links::{
     SETTLE, Setup, change_link, create_link, link_becomes, linked, routes_learnt,
 };
-use cluster_tests::harness::{Cluster, eventually};
+use cluster_tests::harness::{Cluster, Fault, FaultProxy, eventually};
 use cluster_tests::simulator::{Downstream, InitReply, Profile, Seen, Upstream};
 use serde_json::{Value, json};
 use spanmq_link_protocol::message::{
@@ -371,5 +371,49 @@ fn link_to_a_server_without_mqtt_5_reports_the_reason() -> anyhow::Result<()> {
         create_link(&us, &body)?;
         link_becomes(&us, name, |link| link["reason"]["code"] == reason)?;
     }
+    Ok(())
+}
+
+#[test]
+fn adding_connections_to_a_link_under_load_repeats_no_message() -> anyhow::Result<()> {
+    const PUBLISHERS: usize = 40;
+    let us = Setup::default().start("us", 1)?;
+    let (node, profile) = (&us.nodes[0], Profile::P6);
+    let name = profile.name();
+    // The remote's small Receive Maximum and the long round trip make the link add connections.
+    let remote = Upstream::start(name, profile)?;
+    let line = FaultProxy::start(remote.address())?;
+    line.set(Fault { delay: Duration::from_millis(40), ..Fault::default() });
+    create_link(&us, &json!({ "name": name, "server": line.address().to_string(), "topics": [] }))?;
+    let mut peer = Downstream::connect(profile, node.mqtt_port(), name, "us")?;
+    peer.handshake(1_000)?;
+    peer.subscribe(&["want/1"], "want/+")?;
+    routes_learnt(node, name, 1)?;
+
+    let connect = |number| Client::simple(node.mqtt_port(), &format!("device-{number}"));
+    let mut publishers = (0..PUBLISHERS).map(connect).collect::<Result<Vec<_>, _>>()?;
+    let mut sent = Vec::new();
+    let mut publish_rounds = |rounds: usize| -> anyhow::Result<()> {
+        for index in 0..rounds * PUBLISHERS {
+            let payload = format!("{:08}", sent.len()).into_bytes();
+            assert_eq!(publishers[index % PUBLISHERS].publish("want/1", &payload, 1)?, 0);
+            sent.push(payload);
+        }
+        peer.heartbeat()
+    };
+    eventually(SETTLE, || {
+        publish_rounds(20)?;
+        anyhow::ensure!(node.log().contains("increasing the number of connections"));
+        Ok(())
+    })?;
+    publish_rounds(20)?;
+
+    let mut received = eventually(SETTLE, || {
+        let messages = remote.seen().messages;
+        anyhow::ensure!(messages.len() >= sent.len(), "{} of {}", messages.len(), sent.len());
+        Ok(messages.iter().map(|(message, _)| message.payload.to_vec()).collect::<Vec<_>>())
+    })?;
+    received.sort();
+    assert!(received == sent, "{} messages arrived for {} sent", received.len(), sent.len());
     Ok(())
 }

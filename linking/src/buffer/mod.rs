@@ -20,6 +20,7 @@ mod record;
 mod sent_values;
 mod settle;
 mod stats;
+mod stuck;
 #[cfg(test)]
 mod tests;
 
@@ -43,11 +44,13 @@ pub use log::CopiedBatch;
 use log::Log;
 use log_name::LogName;
 pub(crate) use log_name::classes_dir;
-pub(crate) use record::{Append, Appends, Head, is_late};
+pub(crate) use record::{Append, Appends, Head, decode, is_late};
 use sent_values::SentValues;
 pub(crate) use sent_values::{Landed, SentValue};
 pub(crate) use settle::Settled;
 pub use stats::BufferStats;
+pub(crate) use stuck::Blocked;
+pub use stuck::StuckMessages;
 
 /// Maximum number of deleted logs whose names are remembered, so that their copies on other nodes
 /// can be released too.

@@ -27,6 +27,12 @@ pub(crate) fn is_late(at_ms: u64, now_ms: u64) -> bool {
     Duration::from_millis(now_ms.saturating_sub(at_ms)) >= LATE
 }
 
+/// Decodes a message of the buffer.
+pub(crate) fn decode(message: Bytes) -> Option<MessageRecord> {
+    let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
+    MessageRecord::decode(message, limits).ok().map(|it| it.message)
+}
+
 /// The record header: the metadata that the buffer needs about a message.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Head {
@@ -44,9 +50,10 @@ impl Head {
     /// Completes a header that was read from `record` with the retain flag of its message. This
     /// decodes the message, so only logs with `latest`, which need the flag, do it.
     pub(super) fn with_retain_flag(self, record: &Bytes) -> Self {
-        let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
-        let decoded = MessageRecord::decode(self.payload(record.clone()), limits);
-        Self { is_retained: decoded.is_ok_and(|it| it.message.retain), ..self }
+        Self {
+            is_retained: decode(self.payload(record.clone())).is_some_and(|it| it.retain),
+            ..self
+        }
     }
 
     /// The size of the encoded header in bytes.

@@ -7,19 +7,17 @@ use std::time::Instant;
 use spanmq_link_protocol::config::{DEFAULT_CLASS, DispatchStrategy};
 use spanmq_link_protocol::forward::Item;
 use spanmq_link_protocol::message::{MessageRecord, is_compact};
-use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_queue::IdFlag;
 use spanmq_state::Stamp;
 
-use crate::buffer::SentValue;
+use crate::buffer::{SentValue, decode};
 use crate::context::LinkContext;
 
 /// Prepares a message that is about to be sent, and that may be retained or may have waited. Returns
 /// what must be checked once the remote has acknowledged it.
 pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> Option<SentValue> {
     let LinkContext { common, link, .. } = context;
-    let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
-    let record = MessageRecord::decode(item.payload.clone(), limits).ok()?.message;
+    let record = decode(item.payload.clone())?;
     let topic: Arc<str> = link.prefixes.inward(&record.topic, None)?.into();
     let at_ms = u64::try_from(record.timestamp_ms).unwrap_or(0);
     let stored = common.ports.cluster.get(|state| state.retained().stamp(&topic));

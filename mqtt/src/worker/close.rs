@@ -72,8 +72,7 @@ impl Worker {
         if conn.link.is_some() {
             self.shared.ports.link_in.closed(conn.number);
         }
-        let connected_at_ms = conn.connected_at_ms;
-        let (dates, heard) = (conn.dates, conn.last_seen);
+        let (connected_at_ms, dates, heard) = (conn.connected_at_ms, conn.dates, conn.last_seen);
         let is_moved = close.reason == CloseReason::Planned || conn.socket.is_redirected();
         drop(conn);
         #[cfg(feature = "mutants")]

@@ -41,7 +41,7 @@ impl Engine {
         let mut step =
             Step { now, connection, target: &target, has_success: false, suspects: 0, out };
         for (seq, answer) in answers {
-            if let Some(flight) = self.land(connection, seq) {
+            if let Some(flight) = self.land(connection, seq, &answer) {
                 self.answer(&mut step, flight, answer);
             }
         }
@@ -61,11 +61,15 @@ impl Engine {
         step.out
     }
 
-    fn land(&mut self, connection: usize, seq: u64) -> Option<Flight> {
+    fn land(&mut self, connection: usize, seq: u64, answer: &Answer) -> Option<Flight> {
         let flights = &mut self.connections.get_mut(connection)?.flights;
-        let flight = match flights.pop_front_if(|it| it.seq == seq) {
-            Some(flight) => flight,
-            None => flights.remove(flights.iter().rposition(|it| it.seq == seq)?)?,
+        let flight = match (flights.pop_front_if(|it| it.seq == seq), answer) {
+            (Some(flight), _) => flight,
+            // These two are answered at once, and the remote's answers come roughly in order.
+            (None, Answer::Written | Answer::Expired) => {
+                flights.remove(flights.iter().rposition(|it| it.seq == seq)?)?
+            }
+            (None, _) => flights.remove(flights.iter().position(|it| it.seq == seq)?)?,
         };
         if let Some(wait) = flight.wait.and_then(|key| self.waits.by_key.get_mut(&key)) {
             wait.in_flight = wait.in_flight.saturating_sub(1);

@@ -31,7 +31,7 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Add(add) if !add.both.is_empty() => run_both(add, remote),
         LinkCommand::Watch(watch) => run_watch(watch, remote),
         LinkCommand::Apply(apply) => run_apply(apply, remote),
-        LinkCommand::Stuck(stuck) => run_stuck(stuck, remote),
+        LinkCommand::Stuck(stuck) => run_stuck(stuck, &link_path(&stuck.name), remote),
         LinkCommand::Invite(invite) => run_invite(invite, remote),
         LinkCommand::Accept(accept) => run_accept(accept, remote),
         LinkCommand::Sites(sites) => run_sites(sites, remote),
@@ -109,7 +109,7 @@ fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 
 /// The EMQX-style API path of a link. Unlike `/cluster/links/NAME`, it cannot clash with another
 /// endpoint.
-pub(super) fn link_path(name: &str) -> String {
+fn link_path(name: &str) -> String {
     format!("/cluster/links/link/{}", segment(name))
 }
 

@@ -2,7 +2,6 @@
 
 use serde_json::Value;
 
-use super::run::link_path;
 use crate::Exit;
 use crate::api::client::{Client, segment};
 use crate::api::remote::RemoteArgs;
@@ -34,8 +33,13 @@ pub(crate) struct StuckArgs {
     pub yes: bool,
 }
 
-pub(super) fn run_stuck(args: &StuckArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    let (client, path) = (Client::new(remote)?, link_path(&args.name));
+/// `path` is the link's path in the API.
+pub(super) fn run_stuck(
+    args: &StuckArgs,
+    path: &str,
+    remote: &RemoteArgs,
+) -> Result<Exit, Failure> {
+    let client = Client::new(remote)?;
     let result = match &args.discard {
         Some(id) => {
             let which = if args.all { "all messages" } else { "the oldest message" };
