@@ -49,10 +49,10 @@ export function Stuck({ name, paused }: { name: string; paused: boolean }) {
           [
             t("stuck.cause"),
             (row) => {
-              const { sentence, detail } = describe({ code: row.reason, message: row.message });
+              const { sentence } = describe({ code: row.reason, message: row.message });
               return (
                 <>
-                  {sentence} {detail}
+                  {sentence}
                   <p class="cell-note">
                     {row.node} · <When at={row.since} />
                   </p>
