@@ -97,6 +97,7 @@ pub enum Exemption {
     FullQueue,
     LinkAtLeastOnce,
     LinkQos0Order,
+    RefusedOvertaken,
     LinkDisabled,
 }
 
@@ -122,6 +123,7 @@ impl Exemption {
             Self::LinkQos0Order => {
                 "QoS 0 can be reordered when a connection moves to another remote node"
             }
+            Self::RefusedOvertaken => "Messages in flight can overtake one that the remote refuses",
             Self::LinkDisabled => "Disabling or deleting a link drops its buffer",
         }
     }

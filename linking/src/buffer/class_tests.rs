@@ -107,6 +107,21 @@ fn priority_order_survives_restart_and_failover() {
 }
 
 #[test]
+fn backlog_of_lower_priority_waits_while_a_class_waits_for_another_node() {
+    let mut rig = Rig::new(three_priorities());
+    rig.add_aged(60_000, &["low=1", "x=1"]);
+    rig.add(&["high=1"]);
+    rig.buffer.holding(vec![("default".into(), 0)]);
+    assert_eq!(rig.send(10), ["high=1"]);
+    // Other nodes must not conclude that the lower class is stuck, and overtake it.
+    let (_, progress) = rig.buffer.front("low");
+    std::thread::sleep(std::time::Duration::from_millis(2));
+    assert_ne!(rig.buffer.front("low").1, progress);
+    rig.buffer.holding(Vec::new());
+    assert_eq!(rig.send(10), ["x=1", "low=1"]);
+}
+
+#[test]
 fn classes_of_equal_priority_are_sent_round_robin() {
     let mut rig = Rig::new(json!([{ "name": "a" }]));
     rig.add(&["x=1", "x=2", "a=1", "a=2"]);

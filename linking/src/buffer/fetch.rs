@@ -71,6 +71,9 @@ struct Fetch {
     /// Whether a queued message was left in the buffer because of the count limit, the byte limit,
     /// the link's `replay_rate` setting or another node's backlog.
     is_waiting: bool,
+    /// The highest priority of the classes that wait for another node's backlog. That backlog shares
+    /// the line with this node's backlog of lower priority, so the latter waits too.
+    held_priority: Option<u8>,
 }
 
 impl LinkBuffer {
@@ -87,7 +90,7 @@ impl LinkBuffer {
     }
 
     /// When the first unacknowledged message of a class was appended, and a number that changes when
-    /// its backlog moves, or that of a class that is sent before it.
+    /// its backlog moves, or while a class that is sent before it moves or waits for another node.
     pub(crate) fn front(&self, name: &str) -> (Option<u64>, u64) {
         let Some(class) = self.classes.iter().find(|it| *it.name == *name) else {
             return (None, 0);
@@ -97,7 +100,9 @@ impl LinkBuffer {
             |it: &&Class| it.tag().priority > class.tag().priority && it.has_late_messages(now_ms);
         let logs = self.classes.iter().filter(is_ahead).chain([class]).flat_map(|it| &it.logs);
         let progress = logs.filter_map(|log| log.queue.first_sequence()).fold(0, u64::wrapping_add);
-        (class.stats().oldest_at_ms, progress)
+        let is_held = |it: &Class| self.holds.iter().any(|(name, _)| *name == it.name);
+        let is_behind_hold = self.classes.iter().filter(is_ahead).any(is_held);
+        (class.stats().oldest_at_ms, if is_behind_hold { now_ms } else { progress })
     }
 
     /// Returns the next messages for `connection` to send, each of which needs [`Self::settle`]. There
@@ -129,6 +134,7 @@ impl LinkBuffer {
             unreadable: Vec::new(),
             bytes: 0,
             is_waiting: false,
+            held_priority: None,
         };
         let mut order: SmallVec<[usize; 8]> = (0..self.classes.len()).collect();
         order.sort_by_key(|at| (Reverse(self.classes[*at].tag().priority), self.classes[*at].turn));
@@ -178,9 +184,12 @@ impl LinkBuffer {
             // Expired messages are never sent, so they must not use up `replay_rate`.
             let head = entry.head;
             let is_paced = head.is_late(now_ms) && !head.is_expired(max_age, now_ms);
+            let is_held = head.at_ms > held_after_ms;
+            fetch.held_priority = fetch.held_priority.max(is_held.then_some(tag.priority));
             if fetch.items.len() >= fetch.limits.count
                 || fetch.bytes >= bytes_max
-                || head.at_ms > held_after_ms
+                || is_held
+                || (is_paced && fetch.held_priority > Some(tag.priority))
                 || (is_paced && !self.pace.try_take_token(fetch.now, self.config.replay_rate))
             {
                 fetch.is_waiting = true;

@@ -1,12 +1,14 @@
 //! P3 (and the ordering part of P7): a session first receives messages in publish order, per
-//! publisher connection, topic and QoS, within one session epoch. Two exemptions apply:
+//! publisher connection, topic and QoS, within one session epoch. Three exemptions apply:
 //! - When the home of a session without copies is adopted, the messages queued on the unreachable
 //!   node arrive as one late, ordered batch. Each adoption allows one step backwards.
 //! - QoS 0 may be reordered when a link's connection moves to another node of the receiving cluster.
+//! - The messages that a link has in flight when its remote stops refusing overtake the refused ones.
 
 use std::collections::{HashMap, HashSet};
 
 use super::sessions::{Message, Overview};
+use super::windows::is_overtaken_at_repair;
 use super::{Exemption, Promise, Symptom, Violation};
 use crate::chaos::history::{Event, dials};
 use crate::chaos::plan::Plan;
@@ -43,11 +45,15 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
             }
             let late_batches = session.takeovers.iter().filter(|moved| **moved <= at).count();
             let is_late_batch = steps_back <= late_batches && !plan.has_copies(session.cluster);
-            let exemption = match is_overtaken {
-                true => Some(Exemption::LinkQos0Order),
-                false => is_late_batch.then_some(Exemption::LateQueueAfterAdoption),
-            };
             let local = message.operation.invoke.cluster() == session.cluster;
+            let published_us = message.operation.start_us();
+            let exemption = if is_overtaken {
+                Some(Exemption::LinkQos0Order)
+            } else if !local && is_overtaken_at_repair(history, published_us, before_at) {
+                Some(Exemption::RefusedOvertaken)
+            } else {
+                is_late_batch.then_some(Exemption::LateQueueAfterAdoption)
+            };
             let promise = if local { Promise::P3 } else { Promise::P7 };
             let (topic, qos) = (message.topic(), message.qos);
             let text = format!(

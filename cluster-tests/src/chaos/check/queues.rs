@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::honesty::{counted, uncounted};
 use super::sessions::MessageId;
+use super::windows::is_overtaken_at_repair;
 use super::{Exemption, Promise, Symptom, Violation};
 use crate::chaos::history::{Event, Op, Outcome, operations, phase};
 use crate::chaos::plan::{Feature, Plan};
@@ -71,6 +72,7 @@ fn order_and_ids(history: &[Event], sink: &str) -> Vec<Violation> {
         publishes.map(|it| ((it.proc.as_str(), it.number("s")), it)).collect();
     let (mut ids, mut messages, mut last) = (HashMap::new(), HashMap::new(), BTreeMap::new());
     let judge = |arrival| {
+        let mut exemption = None;
         let (message @ (publisher, number), key) = (id(arrival), &arrival.value["id"]);
         let publish = sent.get(&message);
         let connection = (publisher, publish.map(|it| it.number("c")));
@@ -80,13 +82,18 @@ fn order_and_ids(history: &[Event], sink: &str) -> Vec<Violation> {
                 (Symptom::Other, "with the ID of another message")
             }
             Some(first) if first != key => (Symptom::Duplicate, "again with another ID"),
-            None if last.insert(connection, number) > Some(number) => {
+            Some(_) => return None,
+            None => {
+                let before = last.insert(connection, (number, arrival.t_us));
+                let (_, overtaken_us) = before.filter(|(before, _)| *before > number)?;
+                exemption = is_overtaken_at_repair(history, publish?.t_us, overtaken_us)
+                    .then_some(Exemption::RefusedOvertaken);
                 (Symptom::Reordered, "after a later message")
             }
-            _ => return None,
         };
         let text = format!("{sink} got {publisher}#{number}, {fault}");
-        Some(Violation::new(Promise::P7, publish.unwrap_or(&arrival).t_us, text).symptom(symptom))
+        let at_us = publish.unwrap_or(&arrival).t_us;
+        Some(Violation::new(Promise::P7, at_us, text).symptom(symptom).exempt(exemption))
     };
     history.iter().filter(|it| it.op == Op::Seen && it.proc == sink).filter_map(judge).collect()
 }

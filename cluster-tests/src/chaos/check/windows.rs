@@ -3,10 +3,12 @@
 use serde::Deserialize as _;
 
 use crate::chaos::history::{Event, faults};
-use crate::chaos::plan::Fault;
+use crate::chaos::plan::{Fault, RemoteFault};
 
 /// How long after a fault its consequences may show: clients time out, and homes fail over.
 const AFTERMATH_US: u64 = 10_000_000;
+/// How long after a remote's repair a message can arrive that was in flight at that moment.
+const IN_FLIGHT_US: u64 = 1_000_000;
 
 pub(super) struct Window {
     pub(super) fault: Fault,
@@ -26,4 +28,18 @@ pub(super) fn windows(history: &[Event]) -> Vec<Window> {
         Some(Window { fault: Fault::deserialize(&event.value["planned"]).ok()?, from_us, until_us })
     };
     faults(history).into_iter().filter_map(typed).collect()
+}
+
+/// Whether a message was published before a remote stopped refusing everything, and the message that
+/// overtook it was in flight at that moment.
+pub(super) fn is_overtaken_at_repair(
+    history: &[Event],
+    published_us: u64,
+    overtaken_us: u64,
+) -> bool {
+    windows(history).iter().any(|it| {
+        it.fault == Fault::Remote { what: RemoteFault::RefusesAll }
+            && published_us <= it.until_us
+            && (it.from_us..=it.until_us.saturating_add(IN_FLIGHT_US)).contains(&overtaken_us)
+    })
 }

@@ -63,6 +63,24 @@ fn repair_after_a_short_refusal_is_noticed_within_seconds() {
 }
 
 #[test]
+fn outage_between_refusals_and_the_repair_keeps_the_order() {
+    for outage in [Says::Later, Says::Busy] {
+        with_backlog(
+            (4, 100),
+            |_| Says::Never,
+            |world| {
+                world.run(8 * SECOND);
+                world.remote = Box::new(move |_| outage);
+                world.run(60 * SECOND);
+                world.remote = Box::new(|_| Says::Yes);
+                world.run(120 * SECOND);
+                assert!(world.arrived.len() == 400 && world.is_in_order());
+            },
+        );
+    }
+}
+
+#[test]
 fn refused_message_is_given_up_only_after_another_has_succeeded() {
     with_backlog(
         (1, 1),

@@ -109,7 +109,9 @@ impl Wait {
     }
 
     pub(super) fn start_round(&mut self, out: &mut Changes) {
-        let seq = self.refused.pop_first().or_else(|| self.parked.pop_first());
+        // A refused message that has since met an outage is parked, and can be the oldest.
+        let sets = [&mut self.refused, &mut self.parked].into_iter().filter(|it| !it.is_empty());
+        let seq = sets.min_by_key(|it| it.first().copied()).and_then(BTreeSet::pop_first);
         self.release_one(seq, out);
     }
 
