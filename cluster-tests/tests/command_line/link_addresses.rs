@@ -77,7 +77,9 @@ fn single_address_warning_clears_once_all_remote_nodes_are_listed() -> anyhow::R
     let back = link_becomes(&west, "east", |link| link["status"] == "running")?;
     assert!(!has_single_address(&back), "east has one node: {back:#}");
 
-    let remedy = warned.split('`').find(|part| part.starts_with("spanmq link edit")).unwrap();
+    // A link that connects at once adds the server's own warnings, which name no context.
+    let is_remedy = |it: &&str| it.starts_with("spanmq link edit") && it.contains("--context");
+    let remedy = warned.split('`').find(is_remedy).unwrap();
     assert!(addresses.iter().all(|one| remedy.contains(one)), "{warned}");
     let words: Vec<_> = remedy.split(' ').skip(1).map(|word| word.trim_matches('\'')).collect();
     command(&words, &env, b"", 0)?;

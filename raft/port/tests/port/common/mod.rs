@@ -232,4 +232,6 @@ async fn pump(
             return;
         }
     }
+    // A black hole does not pass on the end of a connection either.
+    _ = swallow.clone().wait_for(|is_swallowing| !is_swallowing).await;
 }
