@@ -104,7 +104,7 @@ pub(crate) fn setups(
     match workload {
         "ret" => return recipes.iter().cloned().map(Setup::Single).collect(),
         "login" | "loginhttp" => return vec![Setup::Single(Recipe::spanmq(&binary))],
-        _ if sinks::rate(workload).is_some() => return vec![Setup::Sink { binary }],
+        _ if sinks::rate(workload).is_some() => return sink_setups(binary, options),
         "noisy" => {
             let floods =
                 noisy::Flood::ALL.into_iter().filter(|flood| options.has_row(flood.name()));
@@ -187,7 +187,7 @@ pub(crate) fn run(
             let run = if workload == "login" { logins::run } else { logins_http::run };
             run(recipe).map(one)
         }
-        _ if let Setup::Sink { binary } = setup => {
+        _ if let Setup::Sink { binary, .. } = setup => {
             sinks::run(workload, binary, version, length).map(one)
         }
         "llat" => latency(setup, version, length).map(one),
@@ -218,6 +218,11 @@ pub(crate) fn run(
         _ => throughput(workload, setup, version, length).map(one),
     }
     .with_context(|| format!("{workload} with {}", setup.name()))
+}
+
+fn sink_setups(binary: String, options: &Options) -> Vec<Setup> {
+    let older = options.older.clone().map(|binary| Setup::Sink { binary, is_older: true });
+    [Setup::Sink { binary, is_older: false }].into_iter().chain(older).collect()
 }
 
 fn growing(

@@ -18,7 +18,7 @@ pub(crate) enum Setup {
     /// One broker, which serves both publishers and subscribers.
     Single(Recipe),
     /// One node with a link to HTTP or Kafka.
-    Sink { binary: String },
+    Sink { binary: String, is_older: bool },
     /// Two linked clusters of `nodes` nodes each. `is_older` marks the `--baseline` binary.
     Linked { binary: String, nodes: usize, is_older: bool },
     /// Two linked nodes with `compression = off`.
@@ -42,7 +42,8 @@ impl Setup {
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Single(recipe) => recipe.name.clone(),
-            Self::Sink { .. } => "SpanMQ".to_owned(),
+            Self::Sink { is_older: false, .. } => "SpanMQ".to_owned(),
+            Self::Sink { is_older: true, .. } => "SpanMQ, baseline".to_owned(),
             Self::Noisy { flood, .. } => flood.name().to_owned(),
             Self::Linked { nodes, is_older, .. } => {
                 format!("{}SpanMQ link {nodes}+{nodes}", if *is_older { "older " } else { "" })

@@ -76,6 +76,14 @@ struct Fetch {
     held_priority: Option<u8>,
 }
 
+impl Fetch {
+    /// Whether a message must wait for another node's backlog, in its own class or in a higher one.
+    fn is_held(&mut self, priority: u8, is_behind_mark: bool, is_backlog: bool) -> bool {
+        self.held_priority = self.held_priority.max(is_behind_mark.then_some(priority));
+        is_behind_mark || is_backlog && self.held_priority > Some(priority)
+    }
+}
+
 impl LinkBuffer {
     /// Holds back the messages of each listed class that were appended after its time.
     pub(crate) fn holding(&mut self, holds: Vec<(Arc<str>, u64)>) -> &mut Self {
@@ -184,12 +192,9 @@ impl LinkBuffer {
             // Expired messages are never sent, so they must not use up `replay_rate`.
             let head = entry.head;
             let is_paced = head.is_late(now_ms) && !head.is_expired(max_age, now_ms);
-            let is_held = head.at_ms > held_after_ms;
-            fetch.held_priority = fetch.held_priority.max(is_held.then_some(tag.priority));
-            if fetch.items.len() >= fetch.limits.count
+            if fetch.is_held(tag.priority, head.at_ms > held_after_ms, is_paced)
+                || fetch.items.len() >= fetch.limits.count
                 || fetch.bytes >= bytes_max
-                || is_held
-                || (is_paced && fetch.held_priority > Some(tag.priority))
                 || (is_paced && !self.pace.try_take_token(fetch.now, self.config.replay_rate))
             {
                 fetch.is_waiting = true;

@@ -1,6 +1,6 @@
 //! A site with one link of any kind, and a remote that can be made to fail in the same ways for each.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster_tests::harness::kafka::Kafka;
@@ -55,7 +55,7 @@ fn note(mut reader: Client, heard: &Arc<Mutex<Vec<(String, String)>>>) {
     std::thread::spawn(move || {
         while let Ok(message) = next(&mut reader) {
             let word = first_word(&String::from_utf8_lossy(&message.payload));
-            heard.lock().unwrap().push((message.topic, word));
+            heard.lock().unwrap_or_else(PoisonError::into_inner).push((message.topic, word));
         }
     });
 }
@@ -157,7 +157,8 @@ impl Linked {
         let payload = |it: Value| first_word(it["payload"].as_str().unwrap_or_default());
         Ok(match &self.remote {
             Remote::Hub(_, heard) => {
-                let heard = heard.lock().unwrap().clone().into_iter();
+                let heard =
+                    heard.lock().unwrap_or_else(PoisonError::into_inner).clone().into_iter();
                 heard
                     .filter(|it| it.0.ends_with(level) && it.1 != "filler")
                     .map(|it| it.1)

@@ -15,7 +15,7 @@ impl Log {
     /// Moves about `bytes` of the oldest records to the end, if the files are mostly garbage. A failure
     /// changes nothing, and shows in the next write of new messages.
     pub(super) fn compact(&mut self, bytes: usize, copies: Option<&mut Vec<CopiedBatch>>) {
-        let moved = self.to_move(bytes.max(SLACK_BYTES));
+        let moved = self.records_to_move(bytes.max(SLACK_BYTES));
         if moved.is_empty() {
             return;
         }
@@ -34,7 +34,7 @@ impl Log {
         self.checkpoint();
     }
 
-    fn to_move(&mut self, mut left: usize) -> Vec<(u64, Bytes)> {
+    fn records_to_move(&mut self, mut left: usize) -> Vec<(u64, Bytes)> {
         let (oldest, live) = (self.oldest_record(), self.queue.usage(Tier::Disk));
         let allowed = 2 * (live.bytes + live.messages * RECORD_BYTES) + SLACK_BYTES;
         let has_gaps = self.records.len() > live.messages;
