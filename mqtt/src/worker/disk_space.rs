@@ -15,8 +15,10 @@ use crate::ports::{BUSY, NO_SPACE};
 /// this node's disk, and `mirror` is the best disk among the mirrors in sync.
 fn refusal(is_closed: bool, own: Room, mirror: Option<Room>) -> Option<ReasonCode> {
     match (own, mirror) {
-        // The home is about to fail over to that mirror, so other nodes should wait and retry.
-        (Room::Low, Some(Room::Ample)) => None,
+        // The home fails over to that mirror once its own disk is low. A disk closes a little
+        // earlier, and a refusal would keep it from ever getting there.
+        (Room::Tight | Room::Low, Some(Room::Ample)) => None,
+        // Other nodes wait and retry.
         (Room::Critical, Some(Room::Ample)) => Some(BUSY),
         // A message is acknowledged only once a mirror has it too.
         _ => (is_closed || mirror >= Some(Room::Low)).then_some(NO_SPACE),
@@ -110,6 +112,7 @@ mod tests {
 
     #[test]
     fn home_that_will_fail_over_gives_publishers_no_refusal() {
+        assert_eq!(refusal(true, Room::Tight, Some(Room::Ample)), None);
         assert_eq!(refusal(true, Room::Low, Some(Room::Ample)), None);
         assert_eq!(refusal(true, Room::Critical, Some(Room::Ample)), Some(BUSY));
     }
