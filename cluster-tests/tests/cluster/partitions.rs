@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::chaos::grid::{Grid, Hop};
 use cluster_tests::chaos::plan::Plan;
-use cluster_tests::client::{Client, Connect};
+use cluster_tests::client::{Client, Connect, Packet};
 use cluster_tests::harness::{Fault, eventually};
 
 const SETTLE: Duration = Duration::from_secs(60);
@@ -56,6 +56,25 @@ fn followers_that_are_cut_apart_use_the_leader_until_the_path_heals() -> Result<
     assert_eq!(reader.payload()?.len(), 500_000);
     assert!(grid.effect(between).request_bytes > before + 500_000, "the direct path is unused");
     reader.expect_silence()
+}
+
+#[test]
+fn relayed_client_gets_one_answer_for_a_ping_while_its_session_is_cut_off() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (grid, [_, near, far]) = start(dir.path())?;
+    let connect = Connect::new("device").persistent();
+    Client::connect(grid.mqtt_port(far), &connect)?.0.disconnect()?;
+    let (mut device, _) = Client::connect(grid.mqtt_port(near), &connect)?;
+    let shown = grid.node(near).rest().get("/clients/device")?.expect(200)?;
+    assert!(shown["via"].is_string(), "{shown}");
+    let around = |hop| matches!(hop, Hop::Peer { from, to } if from == far || to == far);
+    assert_eq!(grid.apply(1, Fault::partition(), around), 4);
+    device.expect_idle()?;
+    grid.lift(1);
+    // The cut may have moved the home, which closes the connection.
+    device.send_publish("t", b"", 1, false, &[])?;
+    assert_ne!(device.read().ok(), Some(Packet::PingResp));
+    Ok(())
 }
 
 #[test]

@@ -5,10 +5,12 @@
 //! and the client then waits for the home's next primary.
 
 mod boundary;
+mod pings;
 mod reporter;
 
 use std::future::poll_fn;
 use std::mem::MaybeUninit;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -18,8 +20,9 @@ use ntex_io::{Io, IoStatusUpdate, Sealed};
 use spanmq_state::NodeId;
 use tokio::io::ReadBuf;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, Sleep, sleep_until};
 
-use self::boundary::Boundary;
+use self::pings::Pings;
 use self::reporter::Reporter;
 use crate::codec::{Connect, Disconnect, Encoder};
 use crate::net::listener::{ListenerState, Permit};
@@ -55,7 +58,9 @@ pub(crate) struct Relay {
     listener: Arc<ListenerState>,
     permit: Option<Permit>,
     encoder: Encoder,
-    output_boundary: Boundary,
+    pings: Pings,
+    /// Present while a ping waits for its answer.
+    ping_timer: Option<Pin<Box<Sleep>>>,
     reporter: Reporter,
     /// Set once this node wants to close the connection.
     closing: Option<Close>,
@@ -76,7 +81,8 @@ impl Relay {
             listener,
             permit,
             encoder,
-            output_boundary: Boundary::default(),
+            pings: Pings::default(),
+            ping_timer: None,
             reporter,
             closing: None,
         }
@@ -119,18 +125,19 @@ impl Relay {
         if self.poll_from_client(cx).is_ready() || self.poll_to_client(cx).is_ready() {
             return Poll::Ready(None);
         }
+        self.answer_late_pings(cx);
         if self.reporter.poll(cx, self.io.is_wr_backpressure()) {
             self.pipe.report_progress();
         }
         if !leave.is_terminated()
-            && let Poll::Ready(close) = std::pin::Pin::new(leave).poll(cx)
+            && let Poll::Ready(close) = Pin::new(leave).poll(cx)
         {
             self.closing = close.ok();
         }
         match self.closing {
             // Close only after CONNACK and at a packet boundary, so that the client can parse
             // DISCONNECT.
-            Some(close) if self.output_boundary.is_whole() => Poll::Ready(Some(close)),
+            Some(close) if self.pings.is_output_whole() => Poll::Ready(Some(close)),
             // A shutdown or reload cannot wait for a client that does not read.
             Some(close)
                 if [Close::shutdown(), Close::listener_changed()].contains(&close)
@@ -139,6 +146,19 @@ impl Relay {
                 Poll::Ready(Some(Close::moved()))
             }
             _ => Poll::Pending,
+        }
+    }
+
+    fn answer_late_pings(&mut self, cx: &mut Context<'_>) {
+        // While the client does not read, the answers of the session's node wait in the pipe.
+        let due = self.pings.due().filter(|_| !self.io.is_wr_backpressure());
+        self.ping_timer.take_if(|timer| Some(timer.deadline()) != due);
+        let Some(due) = due else { return };
+        let timer = self.ping_timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
+        if timer.as_mut().poll(cx).is_ready() {
+            let mut answers = Vec::new();
+            (0..self.pings.answer()).for_each(|_| Encoder::pingresp(&mut answers));
+            drop(self.io.encode_slice(&answers));
         }
     }
 
@@ -156,9 +176,10 @@ impl Relay {
                     };
                 }
             }
-            let pipe = &mut self.pipe;
+            let (pipe, pings) = (&mut self.pipe, &mut self.pings);
             let written = self.io.with_read_buf(|received| {
                 let written = pipe.try_write(received).unwrap_or_default();
+                pings.note_input(&received[..written], Instant::now);
                 received.advance_to(written);
                 written
             });
@@ -190,12 +211,12 @@ impl Relay {
             if self.pipe.poll_read(cx, &mut into).is_pending() {
                 return Poll::Pending;
             }
-            let received = into.filled();
-            if received.is_empty() || self.io.with_write_buf(|out| out.put_slice(received)).is_err()
-            {
+            let (received, pings) = (into.filled(), &mut self.pings);
+            let written =
+                self.io.with_write_buf(|out| pings.filter_output(received, |it| out.put_slice(it)));
+            if received.is_empty() || written.is_err() {
                 return Poll::Ready(());
             }
-            self.output_boundary.pass(received);
         }
     }
 }

@@ -3,7 +3,8 @@
 /// Finds packet boundaries from the lengths in the fixed headers (MQTT 5.0 §2.1).
 #[derive(Debug, Default)]
 pub(super) struct Boundary {
-    has_begun: bool,
+    /// The type of the current or last packet.
+    kind: Option<u8>,
     /// Bytes seen so far of an incomplete fixed header.
     header: u32,
     length: usize,
@@ -12,32 +13,34 @@ pub(super) struct Boundary {
 }
 
 impl Boundary {
-    /// Whether at least one packet has passed and the stream is at a packet boundary.
-    pub(super) fn is_whole(&self) -> bool {
-        self.has_begun && self.header == 0 && self.rest == 0
+    pub(super) fn has_begun(&self) -> bool {
+        self.kind.is_some()
     }
 
-    pub(super) fn pass(&mut self, mut bytes: &[u8]) {
-        self.has_begun |= !bytes.is_empty();
-        while let Some((&first, behind)) = bytes.split_first() {
-            if self.rest > 0 {
-                let passed = self.rest.min(bytes.len());
-                self.rest -= passed;
-                bytes = bytes.get(passed..).unwrap_or_default();
-                continue;
-            }
-            bytes = behind;
-            self.header += 1;
-            if self.header == 1 {
-                continue;
-            }
-            let shift = 7 * (self.header - 2).min(3);
-            self.length |= usize::from(first & 0x7f) << shift;
-            if first & 0x80 == 0 {
-                self.rest = std::mem::take(&mut self.length);
-                self.header = 0;
+    /// Whether at least one packet has passed and the stream is at a packet boundary.
+    pub(super) fn is_whole(&self) -> bool {
+        self.has_begun() && self.header == 0 && self.rest == 0
+    }
+
+    /// Takes bytes up to the end of a packet. Returns the packet's type, and the number of bytes.
+    pub(super) fn take(&mut self, bytes: &mut &[u8]) -> Option<(u8, usize)> {
+        let before = bytes.len();
+        if self.header == 0 && self.rest == 0 {
+            (self.kind, self.header) = (Some(bytes.split_off_first()? >> 4), 1);
+        }
+        while self.header > 0
+            && let Some(byte) = bytes.split_off_first()
+        {
+            self.length |= usize::from(byte & 0x7f) << (7 * (self.header - 1).min(3));
+            self.header = self.header.saturating_add(1);
+            if byte & 0x80 == 0 {
+                (self.rest, self.header) = (std::mem::take(&mut self.length), 0);
             }
         }
+        let passed = self.rest.min(bytes.len());
+        self.rest -= passed;
+        *bytes = &bytes[passed..];
+        self.kind.zip(Some(before - bytes.len()).filter(|taken| *taken > 0))
     }
 }
 
@@ -68,11 +71,13 @@ mod tests {
                 ends.push(bytes.len());
             }
             let (mut boundary, mut passed) = (Boundary::default(), 0);
-            for part in bytes.chunks(cut) {
-                boundary.pass(part);
-                passed += part.len();
-                prop_assert_eq!(boundary.is_whole(), ends.contains(&passed), "{}", passed);
+            for mut part in bytes.chunks(cut) {
+                while let Some((kind, length)) = boundary.take(&mut part) {
+                    passed += length;
+                    prop_assert_eq!((kind, boundary.is_whole()), (3, ends.contains(&passed)));
+                }
             }
+            prop_assert_eq!(passed, bytes.len());
         }
     }
 }
