@@ -225,6 +225,23 @@ fn filter_is_downloaded_if_the_remote_denies_a_topic_by_its_name() -> Result<()>
 }
 
 #[test]
+fn received_topics_are_repaired_although_a_wider_sent_filter_is_denied() -> Result<()> {
+    let rules = r#"{allow, all, subscribe, ["t/down/#"]}. {deny, {clientid, "site:retained"}, subscribe, ["t/#"]}. {allow, all}."#;
+    let (hub, site) = (hub_with(Setup::default().file("acl.conf", rules))?, single("site")?);
+    retain(port(&hub), &["t/down/a=1"])?;
+    fill(port(&hub), "t/down/more", 200)?;
+    let line = proxy(port(&hub))?;
+    link(&site, line.address().port(), synced(json!({ "topics": ["t/down/#"], "send": ["t/#"] })))?;
+    wait_for_retained_count(&site, 201)?;
+    link_becomes(&site, HUB, |it| it["retained_sync"]["state"] == "complete")?;
+    during_an_outage(&site, &line, port(&hub), &["t/down/a=2"])?;
+    eventually(SETTLE, || {
+        ensure!(stored(port(&site), "t/down/a")? == [b"2"], "the value is not repaired");
+        Ok(())
+    })
+}
+
+#[test]
 fn value_that_expires_only_at_the_remote_is_deleted() -> Result<()> {
     let hub = hub_with(Setup::default().config("retainer.msg_expiry_interval = 3s"))?;
     let site = comparing("site")?;

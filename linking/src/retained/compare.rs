@@ -74,7 +74,7 @@ impl Comparison {
         is_remote_new: bool,
         memory: Memory,
     ) -> Self {
-        let (link, mut plan, mut filters) = (&context.link, ReadPlan::new(at_once), Vec::new());
+        let (link, mut filters) = (&context.link, Vec::new());
         if scope == Scope::All {
             let sent = link
                 .mqtt
@@ -85,8 +85,8 @@ impl Comparison {
             let sent: Vec<_> =
                 sent.filter(|it| !received.iter().any(|wide| is_subset(it, wide))).collect();
             filters.extend(received.iter().chain(&union(&sent).effective).map(ToString::to_string));
-            plan.add(filters.iter().cloned());
         }
+        let plan = ReadPlan::new(at_once, filters.clone());
         let bytes_left =
             context.common.ports.cluster.get(|it| it.cluster().limits().retained_bytes_max);
         Self {

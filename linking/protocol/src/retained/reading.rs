@@ -35,6 +35,8 @@ pub enum Refusal {
 /// local ones. Topics and filters are in the remote's namespace.
 #[derive(Debug, Default)]
 pub struct ReadPlan {
+    /// The filters with which the plan began.
+    initial: Vec<String>,
     pending: VecDeque<String>,
     /// The topics whose retained values have been received.
     pub seen: BTreeSet<String>,
@@ -50,8 +52,13 @@ pub struct ReadPlan {
 }
 
 impl ReadPlan {
-    pub fn new(at_once: usize) -> Self {
-        Self { at_once: at_once.max(1), ..Self::default() }
+    pub fn new(at_once: usize, initial: Vec<String>) -> Self {
+        Self {
+            at_once: at_once.max(1),
+            pending: initial.clone().into(),
+            initial,
+            ..Self::default()
+        }
     }
 
     pub fn add(&mut self, filters: impl IntoIterator<Item = String>) {
@@ -69,8 +76,11 @@ impl ReadPlan {
         position.and_then(|position| self.pending.remove(position));
     }
 
+    /// Whether the remote has denied a filter of `topic`, and has not granted a narrower one.
     pub fn is_denied(&self, topic: &str) -> bool {
-        self.denied.iter().any(|filter| is_subset(topic, filter))
+        let granted = |it: &&String| is_subset(topic, it) && !self.denied.contains(it);
+        let is_excepted = |wide| self.initial.iter().filter(granted).any(|it| is_subset(it, wide));
+        self.denied.iter().any(|filter| is_subset(topic, filter) && !is_excepted(filter))
     }
 
     /// Handles a SUBACK refusal of `filter` while the connection had `granted` subscriptions.
@@ -144,8 +154,7 @@ mod tests {
     use super::*;
 
     fn plan(filters: &[&str], seen: impl IntoIterator<Item = String>) -> ReadPlan {
-        let mut plan = ReadPlan::new(100);
-        plan.add(filters.iter().map(ToString::to_string));
+        let mut plan = ReadPlan::new(100, filters.iter().map(ToString::to_string).collect());
         plan.seen.extend(seen);
         plan
     }
