@@ -1,7 +1,7 @@
 //! Remembers which message the remote has acknowledged last on each topic with a retained value, until
 //! it has been compared with the store (`order::values`). Does no I/O.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -31,6 +31,8 @@ pub(crate) struct Landed {
     /// When it was acknowledged.
     pub(crate) at: Instant,
     connection: usize,
+    /// The last message that another connection has delivered, and when it was acknowledged.
+    rival: Option<(Stamp, Instant)>,
     checks: usize,
 }
 
@@ -66,22 +68,26 @@ impl SentValues {
     pub(super) fn acknowledged(&mut self, sequence: u64, now: impl FnOnce() -> Instant) {
         let sent = (!self.in_flight.is_empty()).then(|| self.in_flight.remove(&sequence));
         let Some((value, connection, sent_at)) = sent.flatten() else { return };
-        let mut landed = Landed { stamp: value.stamp, at: now(), connection, checks: 0 };
-        match self.landed.get(&value.topic) {
-            // Two connections deliver in either order, so assume that the older message came last.
-            Some(other) if other.connection != connection && other.at >= sent_at => {
-                landed.stamp = std::cmp::min_by_key(landed.stamp, other.stamp, |it| it.at_ms);
-            }
+        let rival = match self.landed.get(&value.topic) {
+            Some(other) if other.connection == connection => other.rival,
+            Some(other) => Some((other.stamp, other.at)),
             None if self.landed.len() >= TOPICS_MAX && !value.is_outdated => return,
-            _ => {}
-        }
+            None => None,
+        };
+        // Two connections deliver in either order, so assume that the older message came last.
+        let older = rival.filter(|(it, at)| *at >= sent_at && it.at_ms < value.stamp.at_ms);
+        let stamp = older.map_or(value.stamp, |(stamp, _)| stamp);
+        let landed = Landed { stamp, at: now(), connection, rival, checks: 0 };
         self.landed.insert(value.topic, landed);
     }
 
     /// The topics to compare with the store now. Each stays due until [`Self::checked`] or
-    /// [`Self::forget`].
+    /// [`Self::forget`]. A topic with a message in flight is not due, because that message may be newer
+    /// than the stored value.
     pub(crate) fn due(&self, now: Instant) -> Vec<(Arc<str>, Landed)> {
         let due = self.landed.iter().filter(|(_, it)| now >= it.at + CHECKS[it.checks]);
+        let busy: HashSet<_> = self.in_flight.values().map(|(value, ..)| &value.topic).collect();
+        let due = due.filter(|(topic, _)| !busy.contains(topic));
         due.map(|(topic, landed)| (topic.clone(), *landed)).collect()
     }
 
@@ -133,6 +139,18 @@ mod tests {
     #[test]
     fn older_value_counts_as_last_if_two_connections_overlap() {
         assert_eq!([last([0, 0], true), last([0, 1], false), last([0, 1], true)], [200, 200, 100]);
+    }
+
+    #[test]
+    fn overlap_counts_for_every_message_that_was_in_flight() {
+        let (mut values, start) = (SentValues::default(), Instant::now());
+        for (sequence, connection, at_ms) in [(1, 0, 100), (2, 1, 100), (3, 1, 200)] {
+            values.sent(start, sequence, connection, value(at_ms));
+        }
+        (1..=2).for_each(|sequence| values.acknowledged(sequence, || start + MS));
+        assert!(values.due(start + CHECKS[1]).is_empty(), "the newest is still in flight");
+        values.acknowledged(3, || start + MS);
+        assert_eq!(values.due(start + CHECKS[1])[0].1.stamp.at_ms, 100);
     }
 
     #[test]

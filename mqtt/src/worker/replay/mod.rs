@@ -98,7 +98,7 @@ impl Replayer {
 
     /// Takes the topics whose last delivery must now be compared with the store.
     pub(super) fn due_doubts(&mut self, now: Instant) -> Vec<(TopicName, Stamp)> {
-        self.recent.due_doubts(now)
+        self.recent.due_doubts(now, |topic| self.source.stamp(topic))
     }
 
     /// Forgets the deliveries and subscriptions with which the store has caught up.

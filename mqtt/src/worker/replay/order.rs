@@ -66,9 +66,19 @@ pub(super) struct RecentValues {
     generations: [HashMap<TopicName, Live>; 2],
     rotated_at: Option<Instant>,
     count: u64,
-    /// The topics whose last delivery may not be their newest value: its stamp, and when to compare
-    /// that with the store. Each of them is a stored topic or in `generations`, which limits them.
-    doubts: HashMap<TopicName, (Stamp, Instant)>,
+    /// The topics whose last delivery may not be their newest value. Each of them is a stored topic
+    /// or was in `generations` lately, which limits them.
+    doubts: HashMap<TopicName, Doubt>,
+}
+
+/// A delivery that must be compared with the store.
+#[derive(Debug, Clone, Copy)]
+struct Doubt {
+    last: Stamp,
+    due: Instant,
+    /// The date of a newer value that was seen live, and until when the comparison waits for the
+    /// store to have it.
+    awaited: Option<(Millis, Instant)>,
 }
 
 impl RecentValues {
@@ -98,9 +108,15 @@ impl RecentValues {
         }
         self.note(now, message, stamp);
         if delivered.or(stored).is_some() || self.doubts.contains_key(&message.topic) {
-            self.doubts.insert(message.topic.clone(), (stamp, now + CORRECTION_DELAY));
+            self.doubt(now, message.topic.clone(), stamp, delivered.map(|it| it.at_ms));
         }
         true
+    }
+
+    fn doubt(&mut self, now: Instant, topic: TopicName, last: Stamp, newer_ms: Option<Millis>) {
+        let before = self.doubts.get(&topic).and_then(|it| it.awaited);
+        let awaited = before.max(newer_ms.map(|ms| (ms, now + STORING_MAX)));
+        self.doubts.insert(topic, Doubt { last, due: now + CORRECTION_DELAY, awaited });
     }
 
     pub(super) fn note(&mut self, now: Instant, message: &Message, stamp: Stamp) {
@@ -116,7 +132,7 @@ impl RecentValues {
     pub(super) fn contested(&mut self, now: Instant, topic: &str) {
         let last = self.generations.iter().find_map(|values| values.get_key_value(topic));
         if let Some((topic, live)) = last {
-            self.doubts.insert(topic.clone(), (live.stamp, now + CORRECTION_DELAY));
+            self.doubt(now, topic.clone(), live.stamp, None);
         }
     }
 
@@ -130,19 +146,29 @@ impl RecentValues {
         stored: Option<Stamp>,
     ) -> bool {
         let known_ms = stored.map_or(late.at_ms, |it| it.at_ms.max(late.at_ms));
-        let is_pending = self.get(topic).is_some_and(|live| live.stamp.at_ms > known_ms);
-        if is_pending {
+        let pending_ms = self.get(topic).map(|live| live.stamp.at_ms).filter(|ms| *ms > known_ms);
+        if pending_ms.is_some() {
             // Without its connection, no live message is expected to follow it.
             let late = late.by(Writer { connection: !late.writer.connection, ..late.writer });
-            self.doubts.insert(topic.clone(), (late, now + CORRECTION_DELAY));
+            self.doubt(now, topic.clone(), late, pending_ms);
         }
-        is_pending
+        pending_ms.is_some()
     }
 
     /// Takes the topics that are due for a comparison with the store, each with its last delivery.
-    pub(super) fn due_doubts(&mut self, now: Instant) -> Vec<(TopicName, Stamp)> {
-        let due = self.doubts.extract_if(|_, (_, at)| *at <= now).map(|(it, (last, _))| (it, last));
-        due.collect()
+    pub(super) fn due_doubts(
+        &mut self,
+        now: Instant,
+        stored: impl Fn(&TopicName) -> Option<Stamp>,
+    ) -> Vec<(TopicName, Stamp)> {
+        let is_due = |topic: &TopicName, doubt: &mut Doubt| {
+            let lags = |(ms, until)| now < until && stored(topic).is_none_or(|it| it.at_ms < ms);
+            if doubt.due <= now && doubt.awaited.is_some_and(lags) {
+                doubt.due = now + CORRECTION_DELAY;
+            }
+            doubt.due <= now
+        };
+        self.doubts.extract_if(is_due).map(|(topic, doubt)| (topic, doubt.last)).collect()
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
@@ -260,7 +286,7 @@ mod tests {
     }
 
     fn corrections(recent: &mut RecentValues, stored: Stamp) -> usize {
-        let due = recent.due_doubts(NOW + CORRECTION_DELAY);
+        let due = recent.due_doubts(NOW + CORRECTION_DELAY, |_| Some(stored));
         due.iter().filter(|(_, last)| needs_correction(last, &stored)).count()
     }
 
@@ -270,8 +296,21 @@ mod tests {
         let (mut recent, stored) = (RecentValues::default(), stamp(&new, "new"));
         assert!(admit(&mut recent, &new, "new", None));
         assert!([first, second].iter().all(|it| admit(&mut recent, it, "old", Some(stored))));
-        assert_eq!(recent.due_doubts(NOW), []);
+        assert_eq!(recent.due_doubts(NOW, |_| Some(stored)), []);
         assert_eq!((corrections(&mut recent, stored), corrections(&mut recent, stored)), (1, 0));
+    }
+
+    #[test]
+    fn correction_waits_for_a_store_that_lags() {
+        let [old, new] = values([1_000, 5_000]);
+        let (mut recent, stamps) = (RecentValues::default(), [stamp(&old, "a"), stamp(&new, "b")]);
+        assert!(admit(&mut recent, &new, "b", None) && admit(&mut recent, &old, "a", None));
+        assert_eq!(recent.due_doubts(NOW + CORRECTION_DELAY, |_| Some(stamps[0])), []);
+        let due = recent.due_doubts(NOW + 2 * CORRECTION_DELAY, |_| Some(stamps[1]));
+        assert!(needs_correction(&due[0].1, &stamps[1]));
+        // The newer write may never be stored.
+        assert!(admit(&mut recent, &new, "b", None) && admit(&mut recent, &old, "a", None));
+        assert_eq!(recent.due_doubts(NOW + STORING_MAX, |_| None).len(), 1);
     }
 
     #[test]
