@@ -31,9 +31,9 @@ impl Default for RecentLatency {
 }
 
 impl RecentLatency {
-    pub(crate) fn record(&mut self, micros: u64) {
+    pub(crate) fn record(&mut self, micros: u64, count: u64) {
         // Cannot fail: the histogram resizes itself, and the value is clamped.
-        let _ = self.counting.record(micros.clamp(1, MICROS_MAX));
+        let _ = self.counting.record_n(micros.clamp(1, MICROS_MAX), count);
     }
 
     /// Summarises the current period and starts a new one.
@@ -56,14 +56,14 @@ mod tests {
     #[test]
     fn recent_latency_summary_covers_only_the_last_finished_sampling_period() {
         let mut recent = RecentLatency::default();
-        (0..99).for_each(|_| recent.record(1_000));
-        recent.record(u64::MAX);
+        recent.record(1_000, 99);
+        recent.record(u64::MAX, 1);
         assert_eq!(recent.view(), RecentView::default());
         recent.sample();
         let RecentView { quantiles_us: [p50, p95, p99], count } = recent.view();
         assert_eq!((count, p50, p95), (100, p95, p99));
         assert!((990..=1_010).contains(&p50), "{p50}");
-        recent.record(0);
+        recent.record(0, 1);
         recent.sample();
         assert_eq!(recent.view(), RecentView { quantiles_us: [1; 3], count: 1 });
         recent.sample();

@@ -48,8 +48,10 @@ impl LinkBuffer {
         let oldest = all.iter().min_by_key(|it| it.since).and_then(|it| self.describe(it.clone()));
         let warning = oldest.map(|StuckMessages { oldest, reason, .. }| {
             let (client, topic) = (bounded(oldest.from.as_str()), bounded(&oldest.topic));
-            let detail =
-                format!("{messages} in all; the oldest is from {client} on {topic}: {reason}");
+            let cause = reason.detail.as_deref().unwrap_or(reason.word.as_str());
+            let detail = format!(
+                "{messages} in all; the oldest is from {client} on {topic}; cause: {cause}"
+            );
             Reason::of_this_node(ReasonWord::MessagesStuck, &detail)
         });
         Blocked { refusal, messages, warning }

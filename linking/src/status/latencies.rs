@@ -42,11 +42,13 @@ impl Status {
     /// Records the latencies of a batch of acknowledged messages.
     pub(crate) fn latencies(&self, all: &[Duration]) {
         let mut inner = self.inner.lock();
-        for took in all {
-            let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-            inner.latency.saturating_record(micros.max(1));
-            inner.latency_sum = inner.latency_sum.saturating_add(micros);
-            inner.recent_latency.record(micros);
+        // Messages that were sent and acknowledged together have the same latency.
+        for run in all.chunk_by(|a, b| a == b) {
+            let micros = u64::try_from(run[0].as_micros()).unwrap_or(u64::MAX);
+            let count = run.len() as u64;
+            inner.latency.saturating_record_n(micros.max(1), count);
+            inner.latency_sum = inner.latency_sum.saturating_add(micros.saturating_mul(count));
+            inner.recent_latency.record(micros, count);
         }
     }
 
