@@ -52,6 +52,7 @@ impl HttpSender {
             _ => (self.read_credentials()?, Instant::now()),
         };
         let mut request = HttpRequest::new(&self.http, &credentials);
+        request.reserve(events);
         let added: Vec<_> = events.iter().map(|event| request.add(*event)).collect();
         let (mut verdict, mut bytes) = (Verdict::Delivered, 0);
         if let Some(body) = request.finish(&credentials, now_s()) {

@@ -13,44 +13,20 @@ use serde_json::{Map, Value, json};
 use super::delivery::Refusal;
 use crate::config::{Body, HttpOptions};
 use crate::crossing::VIA;
-use crate::message::MessageRecord;
+use crate::message::{MessageProperties, MessageRecord};
 use crate::reason::ReasonWord;
 use crate::template::{Field, Part, Template};
 use crate::topics::{CLIENT_CONNECTED, CLIENT_DISCONNECTED};
 
 const PUBLISH: &str = "message.publish";
+/// The usual size of a message's JSON without its payload, rounded up.
+pub(super) const JSON_OVERHEAD_BYTES: usize = 512;
 
 /// A buffered message or client event, with the name of the node that sends it.
 #[derive(Debug, Clone, Copy)]
 pub struct Event<'a> {
     pub record: &'a MessageRecord,
     pub node: &'a str,
-}
-
-/// The JSON representation of a message, with EMQX's field names.
-#[derive(Serialize)]
-struct Publish<'a> {
-    event: &'static str,
-    id: String,
-    timestamp: i64,
-    node: &'a str,
-    clientid: &'a str,
-    username: &'a str,
-    peerhost: Option<IpAddr>,
-    topic: &'a str,
-    payload: Cow<'a, str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    payload_encoding: Option<&'static str>,
-    qos: u8,
-    flags: Flags,
-    pub_props: Map<String, Value>,
-    publish_received_at: i64,
-}
-
-#[derive(Serialize)]
-struct Flags {
-    retain: bool,
-    dup: bool,
 }
 
 impl<'a> Event<'a> {
@@ -141,23 +117,30 @@ impl<'a> Event<'a> {
     }
 
     /// # Errors
-    /// The payload is not UTF-8, but the template embeds it in JSON as text.
+    /// As [`Self::append_body`].
     pub(super) fn body(self, body: &Body) -> Result<Bytes, Refusal> {
-        let payload = &self.record.payload;
-        if self.is_raw_in(body) {
-            return Ok(if body.is_base64 {
-                BASE64_STANDARD.encode(payload).into()
-            } else {
-                payload.clone()
-            });
+        if self.is_raw_in(body) && !body.is_base64 {
+            return Ok(self.record.payload.clone());
         }
-        let mut out = Vec::with_capacity(payload.len() + 512);
+        let mut out = Vec::with_capacity(self.record.payload.len() + JSON_OVERHEAD_BYTES);
+        self.append_body(body, &mut out).map(|()| out.into())
+    }
+
+    /// # Errors
+    /// The payload is not UTF-8, but the template embeds it in JSON as text. A part of the body may
+    /// have been appended.
+    pub(super) fn append_body(self, body: &Body, out: &mut Vec<u8>) -> Result<(), Refusal> {
+        if self.is_raw_in(body) {
+            match body.is_base64 {
+                true => out.extend(BASE64_STANDARD.encode(&self.record.payload).as_bytes()),
+                false => out.extend_from_slice(&self.record.payload),
+            }
+            return Ok(());
+        }
         for part in body.template.parts() {
             match part {
                 Part::Text(text) => out.extend(text.as_bytes()),
-                Part::Field { field, is_quoted: false } => {
-                    self.write_value(*field, body, &mut out)?
-                }
+                Part::Field { field, is_quoted: false } => self.write_value(*field, body, out)?,
                 Part::Field { field, is_quoted: true } => {
                     let quoted = json!(self.inner_text(*field, body)?).to_string();
                     out.extend(
@@ -170,7 +153,7 @@ impl<'a> Event<'a> {
                 }
             }
         }
-        Ok(out.into())
+        Ok(())
     }
 
     fn inner_text(self, field: Field, body: &Body) -> Result<Cow<'a, str>, Refusal> {
@@ -211,7 +194,7 @@ impl<'a> Event<'a> {
         if is_json {
             out.extend(text.as_bytes())
         } else {
-            write(out, &text)
+            write_text(out, &text)
         }
         Ok(())
     }
@@ -233,24 +216,42 @@ impl<'a> Event<'a> {
             }
             return write(out, &all);
         }
-        let text = str::from_utf8(&record.payload).ok().filter(|_| !is_base64);
-        let publish = Publish {
-            event: PUBLISH,
-            id: self.id(),
-            timestamp: record.timestamp_ms,
-            node: self.node,
-            clientid: record.from.as_str(),
-            username: self.username(),
-            peerhost: self.peerhost(),
-            topic: &record.topic,
-            payload: text.map_or_else(|| BASE64_STANDARD.encode(&record.payload).into(), Cow::from),
-            payload_encoding: text.is_none().then_some("base64"),
-            qos: record.qos.as_u8(),
-            flags: Flags { retain: record.retain, dup: record.dup },
-            pub_props: self.properties(),
-            publish_received_at: record.timestamp_ms,
-        };
-        write(out, &publish);
+        self.write_publish(is_base64, out);
+    }
+
+    /// Writes a message with EMQX's field names. A derived `Serialize` would take most of a sink's CPU
+    /// time, because it escapes every name and text byte by byte.
+    fn write_publish(self, is_base64: bool, out: &mut Vec<u8>) {
+        fn after<'b>(out: &'b mut Vec<u8>, literal: &str) -> &'b mut Vec<u8> {
+            out.extend_from_slice(literal.as_bytes());
+            out
+        }
+        let (record, mut id) = (self.record, [0; 32]);
+        HEXUPPER.encode_mut(&record.id, &mut id);
+        after(out, r#"{"event":"message.publish","id":""#).extend_from_slice(&id);
+        write(after(out, r#"","timestamp":"#), &record.timestamp_ms);
+        write_text(after(out, r#","node":"#), self.node);
+        write_text(after(out, r#","clientid":"#), record.from.as_str());
+        write_text(after(out, r#","username":"#), self.username());
+        write(after(out, r#","peerhost":"#), &self.peerhost());
+        write_text(after(out, r#","topic":"#), &record.topic);
+        match str::from_utf8(&record.payload).ok().filter(|_| !is_base64) {
+            Some(text) => write_text(after(out, r#","payload":"#), text),
+            None => {
+                write_text(after(out, r#","payload":"#), &BASE64_STANDARD.encode(&record.payload));
+                after(out, r#","payload_encoding":"base64""#);
+            }
+        }
+        write(after(out, r#","qos":"#), &record.qos.as_u8());
+        write(after(out, r#","flags":{"retain":"#), &record.retain);
+        write(after(out, r#","dup":"#), &record.dup);
+        if record.properties == MessageProperties::default() {
+            after(out, r#"},"pub_props":{"User-Property":{}}"#);
+        } else {
+            write(after(out, r#"},"pub_props":"#), &self.properties());
+        }
+        write(after(out, r#","publish_received_at":"#), &record.timestamp_ms);
+        after(out, "}");
     }
 
     fn properties(self) -> Map<String, Value> {
@@ -299,4 +300,15 @@ impl<'a> Event<'a> {
 fn write(out: &mut Vec<u8>, value: &impl Serialize) {
     serde_json::to_writer(out, value)
         .expect("JSON values and structures of them can be written to memory");
+}
+
+/// Writes a JSON string. The check has no early exit, so that it can be vectorised.
+fn write_text(out: &mut Vec<u8>, text: &str) {
+    let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
+    if text.bytes().fold(false, |any, byte| any | is_special(byte)) {
+        return write(out, &text);
+    }
+    out.push(b'"');
+    out.extend_from_slice(text.as_bytes());
+    out.push(b'"');
 }

@@ -9,7 +9,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::delivery::{Refusal, Verdict};
-use super::event::Event;
+use super::event::{Event, JSON_OVERHEAD_BYTES};
 use crate::config::{BatchFormat, HttpOptions, LinkConfig, Secret};
 use crate::reason::{Reason, ReasonWord, bounded};
 
@@ -68,7 +68,8 @@ pub struct HttpRequest<'a> {
     pub url: String,
     pub headers: Vec<(String, String)>,
     ids: Option<(String, [u8; 16])>,
-    bodies: Vec<Bytes>,
+    count: usize,
+    body: Vec<u8>,
 }
 
 impl<'a> HttpRequest<'a> {
@@ -78,7 +79,13 @@ impl<'a> HttpRequest<'a> {
         let (url, mut headers) =
             (http.origin.clone() + &http.target.filled(|_| "test"), credentials.headers.clone());
         add_missing(&mut headers, "user-agent", "SpanMQ");
-        Self { http, url, headers, ids: None, bodies: Vec::new() }
+        Self { http, url, headers, ids: None, count: 0, body: Vec::new() }
+    }
+
+    /// Reserves memory for the bodies of these messages.
+    pub fn reserve(&mut self, events: &[Event<'_>]) {
+        let sizes = events.iter().map(|it| it.record.payload.len() + JSON_OVERHEAD_BYTES);
+        self.body.reserve(sizes.sum());
     }
 
     /// Adds a message. Placeholders in the URL and in headers take the values of the first message.
@@ -86,17 +93,29 @@ impl<'a> HttpRequest<'a> {
     /// # Errors
     /// The message cannot be rendered with the templates, and is left out.
     pub fn add(&mut self, event: Event<'_>) -> Result<(), Refusal> {
-        let body = match self.http.batch_format {
-            _ if !self.http.has_body() => Bytes::new(),
-            BatchFormat::Array => event.body(&self.http.body)?,
-            BatchFormat::Lines => as_lines(&event.body(&self.http.body)?)?,
-        };
+        let before = self.body.len();
+        self.append(event).inspect_err(|_| self.body.truncate(before))
+    }
+
+    fn append(&mut self, event: Event<'_>) -> Result<(), Refusal> {
+        if self.is_array() {
+            self.body.push(if self.count == 0 { b'[' } else { b',' });
+        }
+        match self.http.batch_format {
+            _ if !self.http.has_body() => {}
+            BatchFormat::Array => event.append_body(&self.http.body, &mut self.body)?,
+            BatchFormat::Lines => self.body.extend(as_lines(&event.body(&self.http.body)?)?),
+        }
         match &mut self.ids {
             Some((_, last)) => *last = event.record.id,
             None => self.address(event)?,
         }
-        self.bodies.push(body);
+        self.count += 1;
         Ok(())
+    }
+
+    fn is_array(&self) -> bool {
+        self.http.batch_format == BatchFormat::Array && self.http.batch_size > 1
     }
 
     fn address(&mut self, event: Event<'_>) -> Result<(), Refusal> {
@@ -155,13 +174,11 @@ impl<'a> HttpRequest<'a> {
     pub fn finish(&mut self, credentials: &HttpCredentials, now_s: u64) -> Option<Bytes> {
         let (mut id, last) = self.ids.take()?;
         if self.http.batch_size > 1 {
-            id += &format!("-{:032X}-{}", u128::from_be_bytes(last), self.bodies.len());
+            id += &format!("-{:032X}-{}", u128::from_be_bytes(last), self.count);
         }
-        let body = match (self.http.batch_format, &self.bodies[..]) {
-            (_, [single]) if self.http.batch_size == 1 => single.clone(),
-            (BatchFormat::Lines, all) => all.concat().into(),
-            (BatchFormat::Array, all) => [&b"["[..], &all.join(&b','), b"]"].concat().into(),
-        };
+        let end = self.is_array().then_some(b']');
+        self.body.extend(end);
+        let body = Bytes::from(std::mem::take(&mut self.body));
         if let Some(signer) = credentials.signer.clone() {
             let signature =
                 signer.chain_update(format!("{id}.{now_s}.")).chain_update(&body).finalize();
@@ -178,7 +195,7 @@ impl<'a> HttpRequest<'a> {
 
 /// Ends a message's body with exactly one line feed. JSON becomes a single line. Any other body keeps
 /// its inner line breaks, because one payload may hold several points of the line protocol.
-fn as_lines(body: &[u8]) -> Result<Bytes, Refusal> {
+fn as_lines(body: &[u8]) -> Result<Vec<u8>, Refusal> {
     let is_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
     if body.trim_ascii().is_empty() {
         return Err(Refusal::new(ReasonWord::MessageUnsendable, "the line would be empty"));
@@ -191,7 +208,7 @@ fn as_lines(body: &[u8]) -> Result<Bytes, Refusal> {
         line.retain(|byte| !is_break(byte));
     }
     line.push(b'\n');
-    Ok(line.into())
+    Ok(line)
 }
 
 fn add_missing(headers: &mut Vec<(String, String)>, name: &str, value: &str) {

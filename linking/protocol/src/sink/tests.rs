@@ -274,6 +274,9 @@ proptest! {
         let body: Value = serde_json::from_slice(&body).unwrap();
         let embedded = serde_json::from_str(&text).unwrap_or(json!(text));
         prop_assert_eq!(body, json!({ "a\"": format!("<{text}>"), "b": text, "c": text, "d": embedded }));
+        let (_, _, all) = request(json!({}), &record(&text, &text, text.as_bytes())).unwrap();
+        let all: Value = serde_json::from_slice(&all).unwrap();
+        prop_assert!(["clientid", "topic", "payload"].iter().all(|it| all[it] == text), "{}", all);
         prop_assert!(headers.iter().all(|(_, value)| value.bytes().all(|byte| matches!(byte, b' '..=b'~'))));
     }
 }
