@@ -17,7 +17,7 @@ use spanmq_link_protocol::message::{LastTexts, MessageRecord, Qos, Sender as Pub
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
 use spanmq_link_protocol::send::{Answer, Backoff};
-use spanmq_link_protocol::sink::{Event, Verdict, classify};
+use spanmq_link_protocol::sink::{BatchBytes, Event, Verdict, classify};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_queue::Outcome;
 use tokio::sync::Notify;
@@ -126,6 +126,7 @@ struct Check {
 impl Connection {
     async fn run(mut self, wakeup: Rc<Notify>) {
         let mut retries_asked = 0;
+        let mut batch = BatchBytes::new(!self.outlet.context.link.buffer.classes.is_empty());
         loop {
             let asked = self.outlet.buffer.lock().engine.retries_asked();
             if std::mem::replace(&mut retries_asked, asked) != asked {
@@ -137,7 +138,7 @@ impl Connection {
             }
             let began = Instant::now();
             let meter = &self.outlet.context.state.status.server().meter;
-            let bytes = meter.rate_left(began).min(self.sender.bytes_max());
+            let bytes = meter.rate_left(began).min(self.sender.bytes_max()).min(batch.limit());
             let Fetched { items, retry_at, .. } =
                 self.outlet.fetch(FetchLimits::of(usize::MAX, bytes), began);
             if items.is_empty() {
@@ -145,8 +146,10 @@ impl Connection {
                 outlet::wait(&wakeup, retry_at.into_iter().chain(check_at).min()).await;
                 continue;
             }
-            let is_small = self.is_small(&items);
+            let bytes = items.iter().map(|item| item.payload.len()).sum();
+            let is_small = bytes < batch.limit() && self.is_small(items.len(), bytes);
             self.send(items).await;
+            batch.sent(bytes, began.elapsed());
             match is_small {
                 true => tokio::time::sleep_until((began + GATHER).into()).await,
                 false => tokio::task::yield_now().await,
@@ -155,10 +158,9 @@ impl Connection {
     }
 
     /// Whether the batch is below both the count limit and the size threshold for small batches.
-    fn is_small(&self, items: &[Item]) -> bool {
-        let bytes: usize = items.iter().map(|item| item.payload.len()).sum();
+    fn is_small(&self, count: usize, bytes: usize) -> bool {
         bytes < SMALL_BATCH_BYTES.min(self.sender.bytes_max() / 8)
-            && items.len() < self.outlet.buffer.lock().engine.batch(self.outlet.connection())
+            && count < self.outlet.buffer.lock().engine.batch(self.outlet.connection())
     }
 
     /// Checks the receiver, unless the link's messages have shown its state since the last check.
