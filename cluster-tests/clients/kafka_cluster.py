@@ -49,7 +49,7 @@ class Line:
     """The state of the proxies. `answered` is kept from the first lost response on."""
 
     bytes_per_s, silent, responses_to_lose, answered = 0, (), 0, None
-    lock, traffic = threading.Lock(), [0, 0]
+    lock, traffic, produce_requests = threading.Lock(), [0, 0], 0
 
 
 def metered(direction, frame):
@@ -103,6 +103,8 @@ def serve(client, number, broker):
             continue
         key, version, correlation, name_bytes = struct.unpack(">hhih", request[:10])
         body, head = request[10 + max(name_bytes, 0) :], struct.pack(">i", correlation)
+        with Line.lock:
+            Line.produce_requests += key == PRODUCE
         if key == API_VERSIONS and version > 2:
             # The mock also rejects these versions, but not in the format of KIP-511.
             write_frame(client, head + struct.pack(">hihhh", UNSUPPORTED_VERSION, 1, key, 0, 2))
@@ -181,6 +183,8 @@ def run_command(command, *words):
         Line.answered, Line.responses_to_lose = {}, int(words[0])
     elif command == "traffic":
         return Line.traffic
+    elif command == "produce-requests":
+        return Line.produce_requests
     else:
         sys.exit("no such command: " + command)
     return "ok"

@@ -62,7 +62,19 @@ impl Kafka {
     /// # Errors
     /// When the mock cluster has exited.
     pub fn traffic(&mut self) -> Result<[u64; 2]> {
-        writeln!(self.child.stdin.as_ref().context("it is piped")?, "traffic")?;
+        self.query("traffic")
+    }
+
+    /// The number of Produce requests so far.
+    ///
+    /// # Errors
+    /// When the mock cluster has exited.
+    pub fn produce_requests(&mut self) -> Result<usize> {
+        self.query("produce-requests")
+    }
+
+    fn query<T: serde::de::DeserializeOwned>(&mut self, name: &str) -> Result<T> {
+        writeln!(self.child.stdin.as_ref().context("it is piped")?, "{name}")?;
         Ok(serde_json::from_str(&self.answers.next().context("the mock cluster has ended")??)?)
     }
 

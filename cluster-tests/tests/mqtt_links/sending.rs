@@ -1,48 +1,67 @@
 //! The rules of the send engine, each against every kind of link.
 
+mod line;
 mod remotes;
 
 use std::ops::Range;
 
 use cluster_tests::chaos::usage::size;
-use cluster_tests::harness::links::{adds_up, metrics_become};
+use cluster_tests::harness::links::{adds_up, change_link, metrics_become};
 use cluster_tests::harness::on_node;
 
 use crate::*;
-use remotes::{Kind, Linked, Mood, TOO_LARGE};
+use line::Line;
+use remotes::{Kind, Linked, Mood, Rig, TOO_LARGE};
 
-/// Defines one test for each pair of a rule and a kind of link.
+/// Defines one test for each pair of a rule and a kind of link. A rule's function names its setup.
 macro_rules! for_each_kind {
-    ($($rule:ident),*) => {$(
+    ($($rule:ident: $rig:expr,)*) => {$(
         mod $rule {
-            for_each_kind!($rule: cluster_link Cluster, mqtt_link Mqtt, http Http, kafka Kafka);
+            use super::*;
+            for_each_kind!($rule, $rig; cluster_link Cluster, mqtt_link Mqtt, http Http, kafka Kafka);
         }
     )*};
-    ($rule:ident: $($name:ident $kind:ident),*) => {$(
+    ($rule:ident, $rig:expr; $($name:ident $kind:ident),*) => {$(
         #[test]
-        fn $name() -> anyhow::Result<()> {
-            super::Linked::start(super::Kind::$kind)?.map_or(Ok(()), super::$rule)
+        fn $name() -> Result<()> {
+            Linked::start(Kind::$kind, $rig)?.map_or(Ok(()), super::$rule)
         }
     )*};
 }
 
 for_each_kind!(
-    backlog_waits_while_everything_is_refused,
-    refused_message_is_dropped_only_after_another_has_succeeded,
-    stuck_messages_hold_back_no_others_and_can_be_discarded,
-    clean_restart_keeps_exactly_the_waiting_messages
+    clean_restart_keeps_exactly_the_waiting_messages: Rig::narrow(),
+    backlog_waits_while_everything_is_refused: Rig::narrow(),
+    refused_message_is_dropped_only_after_another_has_succeeded: Rig::narrow(),
+    stuck_messages_hold_back_no_others_and_can_be_discarded: Rig::narrow(),
+    message_that_outlasts_the_timeouts_on_a_slow_line_is_sent_once: Rig::impatient(),
+    busy_remote_gets_everything_without_smaller_batches: Rig::narrow().batched(),
+    replay_waits_for_a_slow_reader: Rig::default().batched(),
+    alarm_overtakes_a_backlog: Rig::with(json!({ "classes": [{ "name": "alarms", "topics": ["up/ok/alarm"], "priority": 9 }] })),
+    volume_cap_counts_the_bytes_on_the_line: Rig::with(json!({ "cap": { "volume": "100KB/month" } })),
+    unbroken_long_line_repeats_nothing: Rig::distant(),
 );
 
 /// Publishes the numbers on `up/LEVEL`, each padded to about `bytes`.
-fn send(
+fn send(linked: &Linked, to: (&str, &str), numbers: Range<usize>, bytes: usize) -> Result<()> {
+    send_padded(linked, to, numbers, || "x".repeat(bytes))
+}
+
+/// Like [`send`], with a padding that compression shrinks by a quarter at most.
+fn send_noise(linked: &Linked, numbers: Range<usize>, bytes: usize) -> Result<()> {
+    let noise = || (0..bytes).map(|_| char::from(b'?' + rand::random::<u8>() % 64)).collect();
+    send_padded(linked, ("camera", "ok"), numbers, noise)
+}
+
+fn send_padded(
     linked: &Linked,
     (client_id, level): (&str, &str),
     numbers: Range<usize>,
-    bytes: usize,
+    padding: impl Fn() -> String,
 ) -> Result<()> {
     let mut client = Client::simple(port(&linked.site), client_id)?;
     for number in numbers {
-        let payload = format!("{number} {}", "x".repeat(bytes));
+        let payload = format!("{number} {}", padding());
         ensure!(client.publish(&format!("up/{level}"), payload.as_bytes(), 1)? < 0x80);
     }
     Ok(())
@@ -100,7 +119,8 @@ fn stuck_messages_hold_back_no_others_and_can_be_discarded(mut linked: Linked) -
     send(&linked, ("meter", "ok"), 0..5, 0)?;
     linked.expect("ok", 0..5)?;
     send(&linked, ("gateway", "ok"), 5..10, 0)?;
-    linked.expect("ok", 0..10)?;
+    // Two publishers have no common order.
+    linked.expect_in_any_order("ok", 0..10)?;
     let link = warns(&linked.site, "messages_stuck")?;
     ensure!(
         link["status"] == "running" && link.to_string().contains("gateway on up/stuck"),
@@ -148,4 +168,88 @@ fn clean_restart_keeps_exactly_the_waiting_messages(mut linked: Linked) -> Resul
     act(&linked, "resume")?;
     linked.expect("stuck", 0..5)?;
     counts(&linked, 0, 0, 0)
+}
+
+fn message_that_outlasts_the_timeouts_on_a_slow_line_is_sent_once(
+    mut linked: Linked,
+) -> Result<()> {
+    linked.line(Line::Slow(16_000))?;
+    let before = linked.bytes_on_the_line()?;
+    send_noise(&linked, 0..1, 150_000)?;
+    send_noise(&linked, 1..20, 100)?;
+    counts(&linked, 0, 0, 0)?;
+    let bytes = linked.bytes_on_the_line()? - before;
+    ensure!((110_000..200_000).contains(&bytes), "{bytes} bytes have crossed");
+    linked.line(Line::Clear)?;
+    linked.expect("ok", 0..20)
+}
+
+fn busy_remote_gets_everything_without_smaller_batches(mut linked: Linked) -> Result<()> {
+    act(&linked, "pause")?;
+    linked.set(Mood::Busy)?;
+    send(&linked, ("meter", "stuck"), 0..200, 0)?;
+    act(&linked, "resume")?;
+    metrics_become(&linked.site.nodes[0], HUB, |it| {
+        it["forwarding"]["retried"].as_u64() > Some(2)
+    })?;
+    counts(&linked, 200, 0, 0)?;
+    let before = linked.requests()?;
+    linked.set(Mood::Healthy)?;
+    counts(&linked, 0, 0, 0)?;
+    // MQTT has no batches.
+    let requests = linked.requests()?.zip(before).map(|(now, before)| now - before);
+    ensure!(requests.is_none_or(|count| count < 20), "{requests:?} requests");
+    linked.expect_in_any_order("stuck", 0..200)
+}
+
+fn replay_waits_for_a_slow_reader(mut linked: Linked) -> Result<()> {
+    linked.set(Mood::Slow)?;
+    linked.line(Line::Cut)?;
+    // This is twice the queue of a session at a hub.
+    send(&linked, ("meter", "ok"), 0..2_000, 0)?;
+    linked.line(Line::Clear)?;
+    linked.expect("ok", 0..2_000)?;
+    counts(&linked, 0, 0, 0)
+}
+
+fn alarm_overtakes_a_backlog(mut linked: Linked) -> Result<()> {
+    act(&linked, "pause")?;
+    send_noise(&linked, 0..200, 1_000)?;
+    linked.line(Line::Slow(16_000))?;
+    act(&linked, "resume")?;
+    metrics_become(&linked.site.nodes[0], HUB, |it| {
+        it["forwarding"]["success"].as_u64() > Some(0)
+    })?;
+    send(&linked, ("camera", "ok/alarm"), 200..201, 0)?;
+    metrics_become(&linked.site.nodes[0], HUB, |it| it["classes"][0]["sent"] == 1)?;
+    linked.line(Line::Clear)?;
+    linked.expect_in_any_order("ok", 0..201)?;
+    let place = linked.arrived("ok")?.iter().position(|it| it == "200");
+    ensure!(place < Some(180), "the alarm came after {place:?} messages");
+    Ok(())
+}
+
+fn volume_cap_counts_the_bytes_on_the_line(mut linked: Linked) -> Result<()> {
+    send_noise(&linked, 0..300, 1_000)?;
+    warns(&linked.site, "volume_used_up")?;
+    metrics_become(&linked.site.nodes[0], HUB, |it| it["forwarding"]["inflight"] == 0)?;
+    let bytes = linked.bytes_on_the_line()?;
+    ensure!((80_000..130_000).contains(&bytes), "{bytes} bytes have crossed");
+    change_link(&linked.site, HUB, &json!({ "cap": { "volume": "10MB/month" } }))?;
+    linked.expect("ok", 0..300)
+}
+
+fn unbroken_long_line_repeats_nothing(mut linked: Linked) -> Result<()> {
+    linked.line(Line::Long)?;
+    let count = linked.if_pool_adapts(2_000, 320);
+    act(&linked, "pause")?;
+    for first in (0..count).step_by(20) {
+        send(&linked, (&format!("meter-{first}"), "ok"), first..first + 20, 0)?;
+    }
+    act(&linked, "resume")?;
+    counts(&linked, 0, 0, 0)?;
+    let connections = linked.connections();
+    ensure!(connections >= linked.if_pool_adapts(10, 0), "{connections} connections");
+    metrics_become(&linked.site.nodes[0], HUB, |it| it["forwarding"]["retried"] == 0)?;
+    linked.expect_in_any_order("ok", 0..count)
 }
