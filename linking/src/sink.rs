@@ -148,9 +148,10 @@ impl Connection {
             }
             let bytes = items.iter().map(|item| item.payload.len()).sum();
             let is_small = bytes < batch.limit() && self.is_small(items.len(), bytes);
-            self.send(items).await;
+            let is_delivered = self.send(items).await;
             batch.sent(bytes, began.elapsed());
-            match is_small {
+            // After a failure, the send engine decides the pause.
+            match is_small && is_delivered {
                 true => tokio::time::sleep_until((began + GATHER).into()).await,
                 false => tokio::task::yield_now().await,
             }
@@ -227,10 +228,11 @@ impl Connection {
         unpacked
     }
 
-    async fn send(&mut self, items: Vec<Item>) {
+    /// Returns whether the receiver has taken all that it was sent.
+    async fn send(&mut self, items: Vec<Item>) -> bool {
         let (context, (items, records)) = (self.outlet.context.clone(), self.unpack(items));
         if items.is_empty() {
-            return;
+            return false;
         }
         context.state.status.inflight(self.outlet.number, items.len());
         let events: Vec<_> =
@@ -246,12 +248,14 @@ impl Connection {
         }
         self.count_for_classes(&items[..answers.len()], bytes);
         let was_seen = bytes > 0 || answers.iter().any(|it| !matches!(it, Answer::Dropped(_)));
+        let is_delivered = answers.iter().all(|it| *it == Answer::Delivered);
         let answers = answers.into_iter().chain(std::iter::repeat(Answer::Unsent));
         self.outlet.settle(items.iter().map(|it| it.seq).zip(answers).collect(), Instant::now());
         context.state.status.inflight(self.outlet.number, 0);
         if was_seen {
             self.show(None);
         }
+        is_delivered
     }
 
     /// Publishes dead letters for abandoned messages. Returns false if the cluster cannot accept

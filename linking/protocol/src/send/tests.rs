@@ -114,6 +114,24 @@ fn long_run_of_refused_messages_does_not_block_its_publisher() {
     );
 }
 
+// Kafka refuses records that are too old. New ones must not grow too old behind them.
+#[test]
+fn refused_backlog_is_given_up_faster_than_new_messages_arrive() {
+    with_backlog(
+        (1, 1_000),
+        |it| if it.seq < 1_000 { Says::Never } else { Says::Yes },
+        |world| {
+            world.run(30 * SECOND);
+            for _ in 0..600 {
+                world.run(SECOND / 20);
+                world.publish(0, 0);
+            }
+            world.run(2 * SECOND);
+            assert_eq!((world.given_up.len(), world.arrived.len()), (1_000, 600));
+        },
+    );
+}
+
 #[test]
 fn failing_publishers_hold_back_only_their_own_messages() {
     for says in [Says::Later, Says::Never] {

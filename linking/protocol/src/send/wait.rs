@@ -13,7 +13,7 @@ use crate::reason::Reason;
 
 /// Later messages are tried in order until this many are refused. From then on each round tries only
 /// the newest, so that a wrong setting does not make the link send its whole backlog.
-const REFUSED_MAX: usize = 32;
+pub(super) const REFUSED_MAX: usize = 32;
 
 /// Which messages wait together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::{Attempts, Engine, Flight, Trouble};
 use crate::reason::Reason;
 use crate::send::backoff::{Backoff, Failure, is_lasting};
-use crate::send::wait::{Key, Wait};
+use crate::send::wait::{Key, REFUSED_MAX, Wait};
 use crate::send::{Answer, Changes, Fate, Protocol};
 
 /// Maximum number of waits. At this limit, a further failure pauses its whole connection.
@@ -245,6 +245,11 @@ impl Engine {
         let (key, failure) = (self.key_of(step, flight), Failure { is_lasting: true, asked: None });
         if let Some(wait) = self.wait_for_retry(step, flight, failure, reason) {
             wait.refuse(flight.seq, is_repeated, &mut step.out);
+            // Each success lets only this many be given up. Try the newest message soon, or a refused
+            // backlog would shrink more slowly than its publisher adds to it.
+            if !is_repeated && wait.refused.len() == REFUSED_MAX {
+                self.waits.schedule(key, Some(step.now + PAUSE_PER_WAIT));
+            }
             self.waits.refusing.insert(key);
         }
     }
