@@ -99,7 +99,7 @@ impl LinkBuffer {
                 counters.bytes += size.saturating_sub(header) as u64;
             }
         }
-        class.sent += 1;
+        class.sent += u64::from(!is_given_up);
         self.drain.sent(size);
     }
 

@@ -115,7 +115,8 @@ fn explain(sample: &BacklogSample, is_stalled: bool) -> String {
         Sending::Up => "the line or the remote is at its limit",
     };
     let mut text = format!("{}; {cause}", waiting(sample));
-    if sample.sending == Sending::Up {
+    // HTTP and Kafka links do not measure their line.
+    if sample.sending == Sending::Up && bytes_per_s > 0 {
         text += &format!("; the line carries {}/s", size(bytes_per_s));
         if let Some(seconds) = sample.bytes.checked_div(bytes_per_s).filter(|_| !is_stalled) {
             text += &format!("; without new messages it drains in about {}", time(seconds));

@@ -124,7 +124,8 @@ pub(super) fn print_traffic(metrics: &Value) {
         row(cell(&class["name"]), &class["buffer"], counts, &class["compression_ratio"])
     });
     let (forwarding, line) = (&metrics["forwarding"], &metrics["line"]);
-    let counts = [&forwarding["success"], &forwarding["dropped"], &line["sent"]].map(number);
+    let dropped = number(&forwarding["dropped"]) + number(&forwarding["failed"]);
+    let counts = [number(&forwarding["success"]), dropped, number(&line["sent"])];
     let name = if classes.len() == 0 { DEFAULT_CLASS } else { "(link)" };
     let all = row(name.to_owned(), &metrics["buffer"], counts, &line["compression_ratio"]);
     out::print("\n");
