@@ -270,11 +270,16 @@ impl<E: Queued> Queue<E> {
     }
 
     fn index_of(&self, sequence: u64) -> Option<usize> {
-        // Try the distance from the first sequence number as the index before searching; it is
-        // right unless sequence numbers in between are missing.
-        let guess = usize::try_from(sequence.checked_sub(self.slots.front()?.0)?).ok()?;
-        if self.slots.get(guess).is_some_and(|(found, _)| *found == sequence) {
-            return Some(guess);
+        // Try the distances from both ends before searching. One is right unless compaction has
+        // removed slots on both sides.
+        let from_front = usize::try_from(sequence.checked_sub(self.slots.front()?.0)?).ok()?;
+        let is_at = |index: &usize| self.slots.get(*index).is_some_and(|it| it.0 == sequence);
+        if is_at(&from_front) {
+            return Some(from_front);
+        }
+        let from_back = usize::try_from(self.slots.back()?.0.checked_sub(sequence)?).ok()?;
+        if let Some(index) = (self.slots.len() - 1).checked_sub(from_back).filter(is_at) {
+            return Some(index);
         }
         self.slots.binary_search_by_key(&sequence, |(found, _)| *found).ok()
     }
