@@ -15,6 +15,15 @@ pub struct LinkOptions {
     pub consistency: Option<String>,
 }
 
+/// Further query parameters for an update of a link.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct LinkUpdateOptions {
+    /// `all` reports every invalid field, as a JSON array if there are several. By default only the
+    /// first is reported, as in EMQX.
+    pub errors: Option<String>,
+}
+
 /// Query parameters for the list of links: whether to use EMQX's status values, whether the node
 /// may respond from its local state, and the level of detail.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]

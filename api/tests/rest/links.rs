@@ -50,6 +50,11 @@ fn emqx_and_spanmq_paths_create_show_change_and_delete_the_same_link() {
     assert_eq!((put(EU, 2), put("/cluster/links/eu", 3)), (json!(2), json!(3)));
     assert_eq!(a.get("/cluster/links/eu").expect(200).json()["pool_size"], 3);
     assert_eq!(a.put(EU, &body).expect(200).json()["pool_size"], 8, "PUT replaces the entry (R-2)");
+    let wrong = json!({ "server": "h:99999", "topics": [], "pool_size": 0 });
+    for (query, count) in [("", 1), ("?errors=all", 2)] {
+        let answer = a.put(&format!("{EU}{query}"), &wrong).refused(400, "BAD_REQUEST");
+        assert_eq!(answer.message().matches("validation_error").count(), count);
+    }
     a.delete("/cluster/links/us").expect(204);
     b.delete(EU).expect(204);
     assert_eq!(names(&a), [Value::Null; 0]);

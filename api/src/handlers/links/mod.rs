@@ -15,7 +15,8 @@ pub use write::spec;
 
 use spanmq_api_model::{
     AcceptInvitation, ExplainQuery, Explanation, LinkBody, LinkEvent, LinkListOptions,
-    LinkMetricsView, LinkOptions, LinkRoutes, LinkRoutesQuery, LinkView, ProbeView,
+    LinkMetricsView, LinkOptions, LinkRoutes, LinkRoutesQuery, LinkUpdateOptions, LinkView,
+    ProbeView,
 };
 use spanmq_link_protocol::status::Dialect;
 
@@ -136,6 +137,7 @@ fn one_op() -> Op {
 
 fn change_op() -> Op {
     link("Replaces the configuration of a link. If-Match takes the ETag of an earlier response.")
+        .query::<LinkUpdateOptions>()
         .body::<LinkBody>()
         .json::<LinkView>(200)
         .fails(&[404, 412, 503])

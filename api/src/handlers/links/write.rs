@@ -6,7 +6,7 @@ use std::time::Duration;
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures_util::future::{join, join_all};
 use serde_json::{Value, json};
-use spanmq_api_model::LinkOptions;
+use spanmq_api_model::{LinkOptions, LinkUpdateOptions};
 use spanmq_link_protocol::config::{
     LinkConfig, ParseContext, PathBase, Reveal, ValidationError, all_errors_text, check_list,
     first_error_text, keep_stored_secrets, parse_create, parse_update,
@@ -137,13 +137,16 @@ async fn update(
     dialect: Dialect,
 ) -> ApiResult<HttpResponse> {
     let wanted = if_match(request)?;
+    let options = web::Query::<LinkUpdateOptions>::from_query(request.query_string());
+    let wants_all = options.is_ok_and(|it| it.errors.as_deref() == Some("all"));
+    let render = if wants_all { all_errors_text } else { first_error_text };
     shared.node.barrier().await?;
     // A masked secret (`******`) is filled in from the stored link, so the update must apply
     // only to the revision that was read. If the link has changed meanwhile, retry with its new
     // revision, unless the caller sent `If-Match`.
     for _ in 0..ATTEMPTS_MAX {
         let stored = read::get(shared, name).ok_or_else(|| ApiError::not_found(read::NOT_FOUND))?;
-        let (link, base) = parse_change(shared, name, body)?;
+        let (link, base) = parse_change(shared, name, body, render)?;
         check_nodes(shared, &link, base).await?;
         let expected = Some(wanted.unwrap_or(stored.revision));
         let command = LinkCommand::Update { spec: spec(&link), expected };
@@ -276,14 +279,19 @@ pub(super) async fn check_nodes(
 
 /// Parses the body of a PUT, which replaces the whole link. The name in the path wins (C-4), and
 /// `******` keeps the stored secret.
-fn parse_change(shared: &Shared, name: &str, body: &Value) -> ApiResult<(LinkConfig, PathBase)> {
+fn parse_change(
+    shared: &Shared,
+    name: &str,
+    body: &Value,
+    render: fn(&[ValidationError], PathBase) -> String,
+) -> ApiResult<(LinkConfig, PathBase)> {
     let link = read::get(shared, name).ok_or_else(|| ApiError::not_found(read::NOT_FOUND))?;
     let position = read::all(shared).iter().position(|l| *l.name == *name).unwrap_or(0);
     let stored = read::parsed(shared, &link)?;
     let local_cluster = shared.node.cluster_name();
     let base = PathBase::Update { position };
     let link = parse_update(body, &stored, ParseContext { local_cluster: &local_cluster })
-        .map_err(|errors| ApiError::bad_request(first_error_text(&errors, base)))?;
+        .map_err(|errors| ApiError::bad_request(render(&errors, base)))?;
     Ok((link, base))
 }
 
