@@ -10,7 +10,7 @@ export async function budget({ page, A, A_MQTT, B_MQTT, restA, shots }) {
   await page.goto(`${A}/cluster-linking`);
   await page.getByRole("link", { name: "metered", exact: true }).first().click();
   await tab("Settings");
-  await page.locator(".fold-head").click();
+  await button("Traffic classes and bandwidth cap").click();
   await button("Add class").click();
   await button("Add class").click();
   await fill({ "cap.rate": "2KB", "cap.volume": "500MB/month", "classes.1.name": "readings", "classes.1.topics": "plant/#", "classes.2.name": "Alarms", "classes.2.topics": "plant/alarm" });

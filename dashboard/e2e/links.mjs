@@ -181,14 +181,17 @@ export async function nodeDown(stage) {
   await confirmed("Discard changes");
   await see(".ways");
 
-  step("editing a link rejects an invalid value and saves a valid one");
+  step("editing a link reports all invalid values at once, and saves valid ones");
   await page.goto(`${A}/cluster-linking/west?tab=settings`);
   await button("Advanced Settings").click();
   page.expectRefusal(`/api/v5/cluster/links/`, 400);
   await field("pool_size").fill("0");
+  await field("max_inflight").fill("many");
   await button("Update").click();
-  await page.locator('.field.wrong:has([data-field="pool_size"])').waitFor();
-  await field("pool_size").fill("2");
+  for (const [name, valid] of Object.entries({ pool_size: "2", max_inflight: "32" })) {
+    await page.locator(`.field.wrong:has([data-field="${name}"])`).waitFor();
+    await field(name).fill(valid);
+  }
   await button("Update").click();
   await toast("Updated Successfully");
   assert.equal((await restA("GET", "/cluster/links/link/west")).pool_size, 2);

@@ -20,6 +20,8 @@ export async function sinks({ page, A, A_MQTT, restA, shots }) {
   await see('[data-field="kafka.topic"]');
   await checkAxe(page, "kafka-form");
   await field("protocol").selectOption("http");
+  await see("h1", "Create HTTP link");
+  await button("Requests and batches").click();
   await button("Add topic to send").click();
   assert.equal(await page.evaluate(() => document.activeElement.dataset.field), "send.0", "the new row has the focus at once");
   await fill({ name: "hook", server: `http://${address}/in`, "send.0": "hook/#", "http.headers": "Authorization: Bearer t", "http.body": "${payload.x}" });
@@ -40,6 +42,7 @@ export async function sinks({ page, A, A_MQTT, restA, shots }) {
   await see(".notice", "refuses the credentials");
   await shot(page, shots, "http-link-en");
   await tab("Settings");
+  await button("Requests and batches").click();
   assert.equal(await field("http.headers").inputValue(), "Authorization: ******");
   await fill({ "http.batch_size": "10" });
   await button("Update").click();

@@ -67,6 +67,10 @@ async function invitation({ page, A, A_MQTT, restA, shots }, site) {
   centre.end();
   await hub.see(".vrow", /plant-17Connected/);
   await inBothLanguages(page, shots, "sites", "已连接");
+  await page.goto(`${A}/`);
+  await hub.see(".health", "The site is connected.");
+  await hub.see(".remote.good", "1 / 1 online");
+  await page.goto(`${A}/sites`);
 
   await hub.button("New token plant-17").click();
   const second = await issue();
@@ -91,6 +95,7 @@ async function mqttLink({ B_MQTT, password, shots }, { page, base, device }) {
     await see(`[data-field="${row}"]:focus`);
     await field(row).fill(filter);
   }
+  for (const section of ["Prefixes, retained messages and compression", "MQTT session"]) await button(section).click();
   await fill({ "name": "cloud", "server": B_MQTT, "remote_prefix": "p17/", "mqtt.keepalive": "20" });
   for (const name of ["retained", "transit"]) await field(name).selectOption("true");
   page.expectRefusal("/cluster/links", 400);
@@ -109,6 +114,7 @@ async function mqttLink({ B_MQTT, password, shots }, { page, base, device }) {
   far.end();
   await inBothLanguages(page, shots, "mqtt-detail", "防环方式");
   await tab("Settings");
+  await button("MQTT session").click();
   await field("mqtt.version").selectOption("3.1.1");
   await button("Update").click();
   await toast("Updated");

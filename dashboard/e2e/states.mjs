@@ -72,7 +72,7 @@ export async function refusedPassword({ page, A, restA, restB }) {
   await page.goto(`${A}/cluster-linking/west?tab=settings`);
   await fill({ username: "east", password: "a wrong one" });
   let warnings;
-  await page.route(`**${LINK}`, async (route) => {
+  await page.route(`**${LINK}*`, async (route) => {
     if (route.request().method() !== "PUT") return route.continue();
     const response = await route.fetch();
     await see(".form-end", `Revision ${(await response.json()).revision}`);

@@ -6,13 +6,13 @@ import { online, retryNow } from "./api/client";
 import { lang, t, word, type Key } from "./i18n";
 import { page, whenFree, type PlainPage } from "./router";
 import { at } from "./root";
-import { nextTheme, setLang, theme } from "./state/prefs";
 import { endSession, expired, passwordDialog, session } from "./state/session";
 import { about, cluster, useCluster } from "./state/cluster";
 import { dismiss, toasts } from "./state/toasts";
 import { Button } from "./ui/controls";
 import { Confirmation } from "./ui/dialog";
 import { Icon, Logo, type IconName } from "./ui/icons";
+import { LangButton, ThemeButton } from "./ui/preferences";
 import { Login } from "./pages/login";
 import { Overview } from "./pages/overview";
 import { LinkList } from "./pages/link-list";
@@ -244,21 +244,6 @@ function skip(event: Event): void {
 function titleOf(name: string): Key {
   const item = MENU.flatMap((group) => group.items).find((one) => one.pages.includes(name));
   return item?.text ?? "notfound";
-}
-
-export function LangButton() {
-  const other = lang.value === "en" ? "zh" : "en";
-  return (
-    <button type="button" class="button quiet small lang" lang={other === "zh" ? "zh-CN" : "en"} onClick={() => setLang(other)}>
-      {other === "zh" ? "中文" : "English"}
-    </button>
-  );
-}
-
-export function ThemeButton() {
-  const now = theme.value;
-  const icon = now === "auto" ? "auto" : now === "dark" ? "moon" : "sun";
-  return <Button kind="quiet" small icon={icon} label={t("theme", { now: t(`theme.${now}`) })} onClick={nextTheme} />;
 }
 
 function User() {

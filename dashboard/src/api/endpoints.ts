@@ -59,6 +59,7 @@ export const api = {
   updateLink: (name: string, body: unknown, revision?: number) =>
     call<Link>(link(name), {
       method: "PUT",
+      query: { errors: "all" },
       body,
       ...(revision === undefined ? {} : { headers: { "if-match": `"${revision}"` } }),
     }),

@@ -3,6 +3,9 @@ import { call } from "./client";
 import type { Call, PageQuery } from "./endpoints";
 import type { Link, Page } from "./types";
 
+/** The maximum number of sites of a hub, so one request returns them all. */
+export const SITES_MAX = 10_000;
+
 export interface Site {
   name: string;
   status: "connected" | "disconnected" | "invited" | "expired";

@@ -53,12 +53,10 @@ export interface LinkForm extends BudgetForm {
   retryInterval: Duration;
   maxInflight: string;
   startTimeout: Duration;
-  bufferPoolSize: string;
   /** `null` means infinity. */
   requestTtl: Duration | null;
   healthCheckInterval: Duration;
   maxBufferBytes: Size;
-  inflightWindow: string;
   dispatchStrategy: string;
   bufferMode: string;
   overflow: string;
@@ -87,11 +85,9 @@ export function emptyForm(): LinkForm {
     retryInterval: { number: "15", unit: "s" },
     maxInflight: "32",
     startTimeout: { number: "5", unit: "s" },
-    bufferPoolSize: "16",
     requestTtl: null,
     healthCheckInterval: { number: "15", unit: "s" },
     maxBufferBytes: { number: "1", unit: "GB" },
-    inflightWindow: "100",
     dispatchStrategy: "per_clientid",
     bufferMode: "disk",
     overflow: "drop_oldest",
@@ -162,11 +158,9 @@ export function toForm(link: Link): LinkForm {
     retryInterval: splitDuration(link.retry_interval) ?? blank.retryInterval,
     maxInflight: text(link.max_inflight, blank.maxInflight),
     startTimeout: splitDuration(resource["start_timeout"]) ?? blank.startTimeout,
-    bufferPoolSize: text(resource["worker_pool_size"], blank.bufferPoolSize),
     requestTtl: splitDuration(resource["request_ttl"] ?? buffer["max_age"]) ?? null,
     healthCheckInterval: splitDuration(resource["health_check_interval"]) ?? blank.healthCheckInterval,
     maxBufferBytes: splitSize(resource["max_buffer_bytes"] ?? buffer["disk_max_bytes"]) ?? blank.maxBufferBytes,
-    inflightWindow: text(resource["inflight_window"], blank.inflightWindow),
     dispatchStrategy: text(resource["dispatch_strategy"], blank.dispatchStrategy),
     bufferMode: text(buffer["mode"], blank.bufferMode),
     overflow: text(buffer["overflow"], blank.overflow),
@@ -243,9 +237,7 @@ export function toJson(form: LinkForm, stored?: Link): Json {
   for (const [name, value] of Object.entries(budgetJson(form))) put(body, name, value);
   const resource = section(body, "resource_opts");
   resource["start_timeout"] = joinQuantity(form.startTimeout);
-  resource["worker_pool_size"] = number(form.bufferPoolSize);
   resource["health_check_interval"] = joinQuantity(form.healthCheckInterval);
-  resource["inflight_window"] = number(form.inflightWindow);
   resource["dispatch_strategy"] = form.dispatchStrategy;
   // The TTL and the buffer size each have two aliases. Write both, so that their precedence does not matter.
   const buffer = section(body, "buffer");
@@ -330,11 +322,9 @@ const REQUIRED: [string, Key, (form: LinkForm) => string][] = [
   ["retry_interval", "form.retry_interval", (form) => form.retryInterval.number],
   ["max_inflight", "form.max_inflight", (form) => form.maxInflight],
   ["resource_opts.start_timeout", "form.start_timeout", (form) => form.startTimeout.number],
-  ["resource_opts.worker_pool_size", "form.worker_pool_size", (form) => form.bufferPoolSize],
   ["resource_opts.request_ttl", "form.request_ttl", (form) => form.requestTtl?.number ?? "infinity"],
   ["resource_opts.health_check_interval", "form.health_check_interval", (form) => form.healthCheckInterval.number],
   ["resource_opts.max_buffer_bytes", "form.max_buffer_bytes", (form) => form.maxBufferBytes.number],
-  ["resource_opts.inflight_window", "form.inflight_window", (form) => form.inflightWindow],
 ];
 
 /**
@@ -378,10 +368,6 @@ export function toRows(complaints: Complaint[], topics: string[], send: string[]
     return row.length === 0 ? [complaint] : row.map((index) => ({ ...complaint, field: `${complaint.field}.${index}` }));
   });
 }
-
-const ADVANCED = /^(cap|classes\.\d+\.\w+$|pool_size|retry_interval|max_inflight|resource_opts|buffer|tcp_opts|inbound)(\.|$)/;
-/** Whether the field is in the collapsed "Advanced Settings" section, which must open to show an error. */
-export const isAdvanced = (field: string): boolean => ADVANCED.test(field);
 
 /**
  * An update that is applied to the latest form state. A state captured at render time can be stale: a password manager

@@ -10,6 +10,8 @@ export interface SinkField {
   choices?: readonly string[];
   placeholder?: string;
   kind?: "lines" | "secret";
+  /** A required field is not folded away. */
+  required?: boolean;
 }
 
 const ENCODINGS = ["plain", "base64"];
@@ -28,7 +30,7 @@ const FIELDS: Record<string, SinkField[]> = {
     DEAD_LETTERS,
   ],
   kafka: [
-    { path: "kafka.topic", label: "sink.topic", hint: "sink.topic.hint" },
+    { path: "kafka.topic", label: "sink.topic", hint: "sink.topic.hint", required: true },
     { path: "kafka.key", label: "sink.key", hint: "sink.key.hint" },
     { path: "kafka.value", label: "sink.value", hint: "sink.body.hint", placeholder: "${payload}", kind: "lines" },
     { path: "kafka.payload_encoding", label: "sink.encoding", choices: ENCODINGS },

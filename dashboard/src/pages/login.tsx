@@ -10,7 +10,7 @@ import { Button } from "../ui/controls";
 import { Field, Input, Secret } from "../ui/fields";
 import { Logo } from "../ui/icons";
 import { sayError } from "../ui/say";
-import { LangButton, ThemeButton } from "../app";
+import { LangButton, ThemeButton } from "../ui/preferences";
 
 export function Login() {
   const [username, setUsername] = useState("");

@@ -1,13 +1,16 @@
 /** The overview page: a one-sentence health summary, followed by links, traffic, alarms and nodes. */
 import { useRef } from "preact/hooks";
 import { api } from "../api/endpoints";
+import { sites as sitesApi, SITES_MAX } from "../api/sites";
 import type { NodeInfo, NodeNumbers } from "../api/types";
 import { t, word } from "../i18n";
+import { alarmReason } from "../i18n/reasons";
 import { causes } from "../model/alarms";
-import { arrange, NOT_RUNNING, troubles } from "../model/link-list";
+import { countSites, isCounted } from "../model/health";
+import { arrange, troubles } from "../model/link-list";
 import { LinkRates } from "../model/link-rates";
 import { inAll, ofClients } from "../model/statistics";
-import { health, reasonTone, tolerates } from "../model/status";
+import { reasonTone, tolerates } from "../model/status";
 import { showBytes, showDuration } from "../model/units";
 import { cluster } from "../state/cluster";
 import { usePoll } from "../state/poll";
@@ -18,6 +21,7 @@ import { Skeleton, Tag } from "../ui/controls";
 import { Topology, type Traffic } from "../ui/topology";
 import { AlarmTable, LinkNames } from "./alarms";
 import { Figures } from "./overview/figures";
+import { Headline } from "./overview/headline";
 import { SessionHomes } from "./overview/homes";
 import { Throughput } from "./overview/throughput";
 
@@ -32,38 +36,28 @@ export function Overview() {
   const stats = usePoll((signal) => api.stats({ signal }), 5000, ["stats"]);
   const alarms = usePoll((signal) => api.alarms({ signal }), 10_000, ["alarms"], ["alarms"]);
   const links = usePoll((signal) => api.links({ signal }), 5000, ["links"], ["links"]);
+  const sites = usePoll((signal) => sitesApi.list({ limit: SITES_MAX }, { signal }), 10_000, ["sites"]);
   const all = links.value ?? [];
   const shown = arrange(all, { sort: "status" }).slice(0, SHOWN_MAX);
   const traffic = useTraffic(shown.map((link) => link.name));
 
   const info = cluster.value;
-  const ready = nodes.value !== undefined && links.value !== undefined;
-  const survives = tolerates(nodes.value ?? [], info?.failures_tolerated);
-  const state = health(nodes.value ?? [], info?.quorum, all);
-  const ill = state.params["ill"] ?? 0;
+  const sources = [nodes, links, alarms, sites];
   const active = alarms.value && causes(alarms.value);
+  const facts = {
+    nodes: nodes.value ?? [],
+    quorum: info?.quorum,
+    links: all,
+    sites: countSites(sites.value?.data ?? []),
+    alarms: (active ?? []).filter(isCounted).map(({ alarm }) => reasonTone(alarmReason(alarm) ?? "")),
+  };
+  const isLoading = sources.some((source) => source.loading);
 
   return (
     <>
       <PageHead title={t("menu.overview")} />
-      <Failure error={nodes.error ?? links.error} retry={() => (nodes.refresh(), links.refresh())} />
-      {ready ? (
-        <div class={`health ${state.tone}`} role="status">
-          <span class="health-dot" aria-hidden="true" />
-          <p>
-            {t(state.key, state.params)}{" "}
-            {ill > 0 ? <a href={at(`/cluster-linking?state=${NOT_RUNNING}`)}>{t("health.show", { count: ill })}</a> : null}
-            {survives === undefined ? null : (
-              <span class="health-more">
-                {" "}
-                {survives === 0 ? t("health.tolerates.none") : t("health.tolerates", { count: survives })}
-              </span>
-            )}
-          </p>
-        </div>
-      ) : nodes.loading || links.loading ? (
-        <span class="ghost headline" />
-      ) : null}
+      <Failure error={sources.find((source) => source.error)?.error} retry={() => sources.forEach((source) => source.refresh())} />
+      {isLoading ? <span class="ghost headline" /> : nodes.value && links.value ? <Headline facts={facts} survives={tolerates(nodes.value, info?.failures_tolerated)} /> : null}
       {troubles(all)
         .slice(0, CAUSES_MAX)
         .map(({ reason, first, count }) =>
@@ -79,16 +73,16 @@ export function Overview() {
       <Figures stats={stats.value} />
       <div class="grid overview">
         <Card title={t("topology.title")} class="span2">
-          {links.loading ? (
+          {links.loading || sites.loading ? (
             <Skeleton />
-          ) : links.value && all.length === 0 ? (
+          ) : links.value && all.length === 0 && facts.sites.all === 0 ? (
             <Empty title={t("topology.none")}>
               <a class="button primary" href={at("/cluster-linking/create")}>
                 {t("links.create")}
               </a>
             </Empty>
           ) : (
-            <Topology local={info?.name ?? "–"} links={shown} traffic={traffic} more={all.length - shown.length} />
+            <Topology local={info?.name ?? "–"} links={shown} traffic={traffic} more={all.length - shown.length} sites={facts.sites} alarms={facts.alarms} />
           )}
         </Card>
         <Throughput />

@@ -1,6 +1,7 @@
 import { expect, test } from "vitest";
 import type { Link } from "../api/types";
-import { edited, emptyForm, isAdvanced, isChanged, MASK, toForm, toJson, toRows, validate, withEnable } from "../model/link-form";
+import { edited, emptyForm, isChanged, MASK, toForm, toJson, toRows, validate, withEnable } from "../model/link-form";
+import { isCustomised, sectionsOf } from "../model/link-sections";
 import { counterpart, pasteOf } from "../model/counterpart";
 
 const stored: Link = {
@@ -112,9 +113,13 @@ test("the same duration in another unit does not count as a change", () => {
   expect(isChanged({ ...form, topics: [...form.topics, "x"] }, form)).toBe(true);
 });
 
-test("isAdvanced matches only fields of the advanced section", () => {
-  for (const field of ["pool_size", "resource_opts.request_ttl", "tcp_opts.nodelay", "inbound.cert_cn"]) expect(isAdvanced(field)).toBe(true);
-  for (const field of ["name", "server", "topics.0", "ssl.certfile", ""]) expect(isAdvanced(field)).toBe(false);
+test("each kind of link has its own sections, and a field is in at most one", () => {
+  const owners = (protocol: string, field: string) => sectionsOf(protocol).flatMap(({ name, fields }) => (fields.test(field) ? [name] : []));
+  expect(["resource_opts.request_ttl", "inbound.cert_cn", "classes.2.name", "retained"].map((field) => owners("link", field).join())).toEqual(["advanced", "inbound", "budget", "crossing"]);
+  expect(["mqtt.version", "inbound.cert_cn", "server", "topics.0"].map((field) => owners("mqtt", field).join())).toEqual(["mqtt", "", "", ""]);
+  expect(["kafka.topic", "kafka.key", "http.body", "retained"].map((field) => owners("kafka", field).join())).toEqual(["", "sink", "", ""]);
+  const opened = sectionsOf("link").filter((section) => isCustomised(section, { ...emptyForm(), localPrefix: "eu/" }));
+  expect(opened.map(({ name }) => name)).toEqual(["crossing"]);
 });
 
 test("retained sync progress is omitted from the request body", () => {

@@ -1,7 +1,8 @@
 import { expect, test } from "vitest";
 import { causes } from "../model/alarms";
 import type { Link } from "../api/types";
-import { directions, health, linkWord, nodeWord, tolerates, toneOf } from "../model/status";
+import { countSites, health as healthOf } from "../model/health";
+import { directions, linkWord, nodeWord, tolerates, toneOf } from "../model/status";
 
 const link = (part: Partial<Link>): Link => ({
   name: "eu",
@@ -86,6 +87,18 @@ test("nodes that are down reduce the number of tolerated failures", () => {
   expect(tolerates([up, down, down], 1)).toBe(0);
   expect(tolerates([up, up, up, up, down], 2)).toBe(1);
   expect(tolerates([up], undefined)).toBeUndefined();
+});
+
+const health = (nodes: { node_status: string }[], quorum: boolean, links: Link[]) => healthOf({ nodes, quorum, links, sites: countSites([]), alarms: [] });
+
+test("alarms and absent sites colour the health summary", () => {
+  const facts = { nodes: [{ node_status: "running" }], quorum: true, links: [], sites: countSites([]), alarms: [] };
+  const withSites = (...all: ("connected" | "disconnected" | "invited")[]) => healthOf({ ...facts, sites: countSites(all.map((status) => ({ status }))) });
+  expect(healthOf({ ...facts, alarms: ["warn", "bad"] }).tone).toBe("bad");
+  expect(withSites("connected", "invited")).toMatchObject({ tone: "good", key: "health.good.nodes" });
+  expect(withSites("connected", "disconnected").tone).toBe("warn");
+  expect(withSites("disconnected", "disconnected").tone).toBe("bad");
+  expect(withSites("invited")).toMatchObject({ tone: "good", key: "health.good.nolinks" });
 });
 
 test("the most severe problem determines the health summary", () => {

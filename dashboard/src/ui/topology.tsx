@@ -4,8 +4,9 @@
  */
 import type { Link, LinkMetrics } from "../api/types";
 import { t, word } from "../i18n";
+import { sitesTone, worst, type SiteCounts } from "../model/health";
 import type { Rates } from "../model/link-rates";
-import { directions, linkWord, toneOf, type Directions } from "../model/status";
+import { directions, linkWord, toneOf, type Directions, type Tone } from "../model/status";
 import { showRate } from "../model/units";
 import { linkHref } from "../router";
 import { at } from "../root";
@@ -39,18 +40,64 @@ function incoming(link: Link, { received }: Traffic, way: Directions): string {
   return `${t("topology.rate", { rate: rate(received) })} · ${t("topology.filters", { count: link.topics.length })}`;
 }
 
-export function Topology(props: { local: string; links: Link[]; traffic: Map<string, Traffic>; more: number }) {
+/** One box beside this cluster, with the arrows to and from it. */
+interface Remote {
+  href: string;
+  name: string;
+  state: string;
+  tone: Tone;
+  out: Arrow;
+  in: Arrow;
+}
+
+interface Arrow {
+  tone: Tone;
+  text: string;
+  /** The text at phone width. */
+  brief: string;
+  /** The state, for screen readers. */
+  state: string;
+}
+
+function ofLink(link: Link, traffic: Traffic): Remote {
+  const [way, state] = [directions(link), linkWord(link)];
+  const says = texts(link, traffic, way);
+  const arrow = (side: "out" | "in", perSecond: number | undefined): Arrow => {
+    const { tone, state } = way[side];
+    return { tone, text: says[side], brief: tone === "good" ? `${rate(perSecond)}/s` : "", state: word("state", state) };
+  };
+  return { href: linkHref(link.name), name: link.name, state: word("state", state), tone: toneOf(state), out: arrow("out", traffic.sent), in: arrow("in", traffic.received) };
+}
+
+function ofSites(sites: SiteCounts): Remote {
+  const tone = sitesTone(sites);
+  const arrow = { tone, text: "", brief: "", state: "" };
+  return { href: at("/sites"), name: t("menu.sites"), state: t("topology.sites", sites), tone, out: arrow, in: arrow };
+}
+
+interface TopologyProps {
+  local: string;
+  links: Link[];
+  traffic: Map<string, Traffic>;
+  /** The number of links that are not shown. */
+  more: number;
+  sites: SiteCounts;
+  alarms: readonly Tone[];
+}
+
+export function Topology(props: TopologyProps) {
   const phone = usePhone();
-  const { links, local } = props;
+  const { local, sites, alarms } = props;
+  const remotes = [...props.links.map((link) => ofLink(link, props.traffic.get(link.name) ?? {})), ...(sites.all > 0 ? [ofSites(sites)] : [])];
   const width = phone ? 340 : 760;
   const boxWidth = phone ? 106 : 190;
-  const height = Math.max(links.length * ROW + 8, 112);
+  const height = Math.max(remotes.length * ROW + 8, 112);
   const middle = height / 2;
-  const own = Math.min(Math.max(60, links.length * 26 + 12), height - 8);
+  const own = Math.min(Math.max(60, remotes.length * 26 + 12), height - 8);
   const right = width - boxWidth;
   return (
     <figure class="topology">
-      <svg viewBox={`0 0 ${width} ${height}`} role="group" aria-label={t("topology.alt", { name: local, count: links.length })}>
+      <svg viewBox={`0 0 ${width} ${height}`} role="group" aria-label={t("topology.alt", { name: local, count: remotes.length })}>
         <defs>
           {(["good", "busy", "bad", "warn", "off"] as const).map((tone) => (
             <marker key={tone} id={`head-${tone}`} viewBox="0 0 8 8" refX="7" refY="4" markerWidth="10" markerHeight="10" markerUnits="userSpaceOnUse" orient="auto">
@@ -58,48 +105,45 @@ export function Topology(props: { local: string; links: Link[]; traffic: Map<str
             </marker>
           ))}
         </defs>
-        <g class="cluster local" aria-hidden="true">
+        <g class={`cluster local${alarms.length > 0 ? ` alarmed ${worst(alarms)}` : ""}`} aria-hidden="true">
           <rect x="1" y={middle - own / 2} width={boxWidth} height={own} rx="8" />
           <text x={1 + boxWidth / 2} y={middle - 2} text-anchor="middle" class="cluster-name">
             {short(local, phone ? 12 : 24)}
           </text>
           <text x={1 + boxWidth / 2} y={middle + 15} text-anchor="middle" class="cluster-note">
-            {t("topology.here")}
+            {alarms.length > 0 ? t("topology.alarms", { count: alarms.length }) : t("topology.here")}
           </text>
         </g>
-        {links.map((link, index) => {
-          const y = index * ROW + ROW / 2 + (height - links.length * ROW) / 2;
-          const way = directions(link);
-          const says = texts(link, props.traffic.get(link.name) ?? {}, way);
-          const state = linkWord(link);
+        {remotes.map((remote, index) => {
+          const y = index * ROW + ROW / 2 + (height - remotes.length * ROW) / 2;
           // Each arrow curves from this cluster's box to the remote's row, and then runs straight.
           const bend = boxWidth + (phone ? 22 : 70);
-          const start = middle + (links.length > 1 ? ((index / (links.length - 1)) * 2 - 1) * (own / 2 - 16) : 0);
+          const start = middle + (remotes.length > 1 ? ((index / (remotes.length - 1)) * 2 - 1) * (own / 2 - 16) : 0);
           const curve = (up: number) =>
             `M${boxWidth + 3} ${start + up} C${bend} ${start + up} ${bend - (phone ? 14 : 40)} ${y + up} ${bend + 8} ${y + up} L${right - 5} ${y + up}`;
           const back = (up: number) =>
             `M${right - 3} ${y + up} L${bend + 8} ${y + up} C${bend - (phone ? 14 : 40)} ${y + up} ${bend} ${start + up} ${boxWidth + 5} ${start + up}`;
           const label = (bend + right) / 2;
           return (
-            <g key={link.name}>
+            <g key={remote.href}>
               <g aria-hidden="true">
-                <path d={curve(-6)} class={`arrow ${way.out.tone}`} marker-end={`url(#head-${way.out.tone})`} />
-                <path d={back(6)} class={`arrow ${way.in.tone}`} marker-end={`url(#head-${way.in.tone})`} />
+                <path d={curve(-6)} class={`arrow ${remote.out.tone}`} marker-end={`url(#head-${remote.out.tone})`} />
+                <path d={back(6)} class={`arrow ${remote.in.tone}`} marker-end={`url(#head-${remote.in.tone})`} />
                 <text x={label} y={y - 13} text-anchor="middle" class="arrow-text">
-                  {phone ? (way.out.tone === "good" ? `${rate(props.traffic.get(link.name)?.sent)}/s` : "") : says.out}
+                  {phone ? remote.out.brief : remote.out.text}
                 </text>
                 <text x={label} y={y + 22} text-anchor="middle" class="arrow-text">
-                  {phone ? (way.in.tone === "good" ? `${rate(props.traffic.get(link.name)?.received)}/s` : "") : says.in}
+                  {phone ? remote.in.brief : remote.in.text}
                 </text>
               </g>
-              <a href={linkHref(link.name)} class={`cluster remote ${toneOf(state)}`}>
+              <a href={remote.href} class={`cluster remote ${remote.tone}`}>
                 <rect x={right - 1} y={y - 24} width={boxWidth} height="48" rx="8" />
-                <circle cx={right + 13} cy={y - 7} r="4" class={`dot ${toneOf(state)}`} />
+                <circle cx={right + 13} cy={y - 7} r="4" class={`dot ${remote.tone}`} />
                 <text x={right + 23} y={y - 2} class="cluster-name">
-                  {short(link.name, phone ? 9 : 17)}
+                  {short(remote.name, phone ? 9 : 17)}
                 </text>{" "}
                 <text x={right + 23} y={y + 14} class="cluster-note">
-                  {word("state", state)}
+                  {remote.state}
                 </text>
               </a>
             </g>
@@ -107,16 +151,12 @@ export function Topology(props: { local: string; links: Link[]; traffic: Map<str
         })}
       </svg>
       <ul class="sr-only">
-        {links.map((link) => {
-          const way = directions(link);
-          const says = texts(link, props.traffic.get(link.name) ?? {}, way);
-          return (
-            <li key={link.name}>
-              {link.name}: {word("state", linkWord(link))}. {t("direction.out")}:{" "}
-              {word("state", way.out.state)}, {says.out}. {t("direction.in")}: {word("state", way.in.state)}, {says.in}.
-            </li>
-          );
-        })}
+        {remotes.map((remote) => (
+          <li key={remote.href}>
+            {remote.name}: {remote.state}.{" "}
+            {remote.out.state ? `${t("direction.out")}: ${remote.out.state}, ${remote.out.text}. ${t("direction.in")}: ${remote.in.state}, ${remote.in.text}.` : null}
+          </li>
+        ))}
       </ul>
       {props.more > 0 ? (
         <figcaption>

@@ -1,9 +1,10 @@
-/** The advanced settings of a link: first those required by U-4, in its order, then SpanMQ's own. */
+/** The advanced settings of a link, and the identity of a cluster link's remote. */
 import { t, word, type Key } from "../../i18n";
 import type { Choice, Duration, LinkForm, Size } from "../../model/link-form";
+import { isSink } from "../../model/link-sink";
 import { DURATION_UNITS, SIZE_UNITS, type DurationUnit } from "../../model/units";
 import { Field, Input, QuantityInput, Select, type Wiring } from "../../ui/fields";
-import type { PartProps } from "./form";
+import type { PartProps } from "./part";
 
 const unitText = (unit: DurationUnit) => t(`unit.${unit}`);
 
@@ -29,23 +30,16 @@ export function Advanced({ form, set, complaints, locked }: PartProps) {
     </Field>
   );
   const tcp = (part: Partial<LinkForm["tcp"]>) => set((now) => ({ tcp: { ...now.tcp, ...part } }));
-  const inbound = (part: Partial<LinkForm["inbound"]>) => set((now) => ({ inbound: { ...now.inbound, ...part } }));
   const flag = (field: string, label: Key, value: Choice, write: (value: Choice) => void) =>
     choose(field, label, value === "" ? "auto" : value, ["auto", "true", "false"], "choice", (one) =>
       write(one === "true" || one === "false" ? one : ""),
     );
-  const plain = (field: string, label: Key, value: string, write: (value: string) => void, hint?: Key) => (
-    <Field field={field} label={label} complaints={complaints} locked={locked} {...(hint ? { hint } : {})}>
-      {(wiring) => <Input wiring={wiring} value={value} onInput={write} />}
-    </Field>
-  );
   return (
     <>
       {form.protocol === "mqtt" ? null : number("pool_size", "form.pool_size", form.poolSize, (poolSize) => set({ poolSize }), "form.pool_size.hint")}
-      {duration("retry_interval", "form.retry_interval", form.retryInterval, (retryInterval) => set({ retryInterval }), "form.retry_interval.hint")}
-      {number("max_inflight", "form.max_inflight", form.maxInflight, (maxInflight) => set({ maxInflight }), "form.max_inflight.hint")}
+      {isSink(form.protocol) ? null : duration("retry_interval", "form.retry_interval", form.retryInterval, (retryInterval) => set({ retryInterval }), "form.retry_interval.hint")}
+      {isSink(form.protocol) ? null : number("max_inflight", "form.max_inflight", form.maxInflight, (maxInflight) => set({ maxInflight }), "form.max_inflight.hint")}
       {duration("resource_opts.start_timeout", "form.start_timeout", form.startTimeout, (startTimeout) => set({ startTimeout }), "form.start_timeout.hint")}
-      {number("resource_opts.worker_pool_size", "form.worker_pool_size", form.bufferPoolSize, (bufferPoolSize) => set({ bufferPoolSize }), "form.worker_pool_size.hint")}
       <Field field="resource_opts.request_ttl" label="form.request_ttl" hint="form.request_ttl.hint" complaints={complaints} locked={locked}>
         {(wiring) => <Ttl wiring={wiring} value={form.requestTtl} onChange={(requestTtl) => set({ requestTtl })} />}
       </Field>
@@ -60,7 +54,6 @@ export function Advanced({ form, set, complaints, locked }: PartProps) {
         hint: "form.max_buffer_bytes.hint",
         required: true,
       })}
-      {number("resource_opts.inflight_window", "form.inflight_window", form.inflightWindow, (inflightWindow) => set({ inflightWindow }), "form.inflight_window.hint")}
       {choose(
         "resource_opts.dispatch_strategy",
         "form.dispatch_strategy",
@@ -77,15 +70,22 @@ export function Advanced({ form, set, complaints, locked }: PartProps) {
       {flag("tcp_opts.keepalive", "form.tcp.keepalive", form.tcp.keepalive, (keepalive) => tcp({ keepalive }))}
       {size("tcp_opts.sndbuf", "form.tcp.sndbuf", form.tcp.sndbuf, (sndbuf) => tcp({ sndbuf }))}
       {size("tcp_opts.recbuf", "form.tcp.recbuf", form.tcp.recbuf, (recbuf) => tcp({ recbuf }))}
-      {form.protocol !== "link" ? null : (
-        <>
-          <h2 class="wide">{t("form.inbound")}</h2>
-          <p class="hint wide">{t("form.inbound.hint")}</p>
-          {plain("inbound.clientid_prefix", "form.inbound.prefix", form.inbound.clientidPrefix, (clientidPrefix) => inbound({ clientidPrefix }))}
-          {plain("inbound.username", "form.inbound.username", form.inbound.username, (username) => inbound({ username }))}
-          {plain("inbound.cert_cn", "form.inbound.cert_cn", form.inbound.certCn, (certCn) => inbound({ certCn }))}
-        </>
-      )}
+    </>
+  );
+}
+
+export function InboundFields({ form, set, complaints, locked }: PartProps) {
+  const text = (field: string, label: Key, name: keyof LinkForm["inbound"]) => (
+    <Field {...{ field, label, complaints, locked }}>
+      {(wiring) => <Input wiring={wiring} value={form.inbound[name]} onInput={(value) => set((now) => ({ inbound: { ...now.inbound, [name]: value } }))} />}
+    </Field>
+  );
+  return (
+    <>
+      <p class="hint wide">{t("form.inbound.hint")}</p>
+      {text("inbound.clientid_prefix", "form.inbound.prefix", "clientidPrefix")}
+      {text("inbound.username", "form.inbound.username", "username")}
+      {text("inbound.cert_cn", "form.inbound.cert_cn", "certCn")}
     </>
   );
 }

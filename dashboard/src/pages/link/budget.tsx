@@ -8,7 +8,7 @@ import { Button } from "../../ui/controls";
 import { Field, Input, Select } from "../../ui/fields";
 import { optionsOf } from "../../ui/form";
 import { Table } from "../../ui/table";
-import type { PartProps } from "./form";
+import type { PartProps } from "./part";
 
 const PRIORITIES = [9, 8, 7, 6, 5, 4, 3, 2, 1, 0].map((priority) => ({ value: String(priority), text: String(priority) }));
 
@@ -21,7 +21,6 @@ export function BudgetFields(props: PartProps) {
   );
   return (
     <>
-      <h2 class="wide">{t("budget.title")}</h2>
       {cap("rate", "budget.rate", "50KB/s", "budget.rate.hint")}
       {cap("volume", "budget.volume", "500MB/month", "budget.volume.hint")}
       {cap("reset_day", "budget.reset_day", "1")}

@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 import { Refusal } from "../../api/client";
 import { api } from "../../api/endpoints";
-import { t, type Key } from "../../i18n";
+import { t, word, type Key } from "../../i18n";
 import { isSink } from "../../model/link-sink";
 import { pasted } from "../../model/counterpart";
 import { edited, emptyForm, isChanged, toForm, toJson, toRows, validate } from "../../model/link-form";
@@ -61,7 +61,7 @@ export function LinkCreate() {
 
   return (
     <>
-      <PageHead title={t("create.title")} lead={t(isSink(form.protocol) ? "create.lead.sink" : form.protocol === "mqtt" ? "create.lead.mqtt" : "create.lead")} back={{ href: at("/cluster-linking"), text: t("menu.links") }}>
+      <PageHead title={word("create.title", form.protocol)} lead={t(isSink(form.protocol) ? "create.lead.sink" : form.protocol === "mqtt" ? "create.lead.mqtt" : "create.lead")} back={{ href: at("/cluster-linking"), text: t("menu.links") }}>
         <Button icon="copy" writes onClick={() => setPasting(true)}>
           {t("paste")}
         </Button>

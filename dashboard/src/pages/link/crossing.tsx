@@ -7,7 +7,7 @@ import { DURATION_UNITS, showBytes, showDuration } from "../../model/units";
 import { Card, Facts } from "../../ui/blocks";
 import { Field, Input, QuantityInput, Select } from "../../ui/fields";
 import { optionsOf } from "../../ui/form";
-import type { PartProps } from "./form";
+import type { PartProps } from "./part";
 
 function controls({ complaints, locked }: PartProps) {
   const text = (field: string, label: Key, hint: Key, value: string, write: (value: string) => void) => (
@@ -30,13 +30,13 @@ export function Protocol(props: PartProps) {
 export function CrossingFields(props: PartProps) {
   const [{ form, set }, { text, choose, flag }] = [props, controls(props)];
   return (
-    <section class="card fields">
+    <>
       {text("local_prefix", "form.local_prefix", "form.local_prefix.hint", form.localPrefix, (localPrefix) => set({ localPrefix }))}
       {text("remote_prefix", "form.remote_prefix", "form.remote_prefix.hint", form.remotePrefix, (remotePrefix) => set({ remotePrefix }))}
       {flag("retained", "form.retained", "form.retained.hint", form.syncRetained, (syncRetained) => set({ syncRetained }))}
       {flag("transit", "form.transit", "form.transit.hint", form.transit, (transit) => set({ transit }))}
       {choose("compression", "form.compression", "form.compression.hint", form.compression, optionsOf("choice.compression", ["auto", "always", "off"]), (compression) => set({ compression }))}
-    </section>
+    </>
   );
 }
 
@@ -49,7 +49,7 @@ export function MqttFields(props: PartProps) {
     </Field>
   );
   return (
-    <section class="card fields">
+    <>
       {choose("mqtt.version", "form.version", "form.version.hint", form.mqtt.version, optionsOf("choice.version", ["auto", "5.0", "3.1.1"]), (version) => set({ version }))}
       {text("mqtt.websocket_path", "form.websocket", "form.websocket.hint", form.mqtt.websocketPath, (websocketPath) => set({ websocketPath }))}
       {text("mqtt.state_topic", "form.state_topic", "form.state_topic.hint", form.mqtt.stateTopic, (stateTopic) => set({ stateTopic }))}
@@ -58,7 +58,7 @@ export function MqttFields(props: PartProps) {
       {text("mqtt.max_subscriptions", "form.max_subscriptions", "form.max_subscriptions.hint", form.mqtt.maxSubscriptions, (maxSubscriptions) => set({ maxSubscriptions }))}
       {flag("mqtt.bridge", "form.bridge", "form.bridge.hint", form.mqtt.bridge, (bridge) => set({ bridge }))}
       {flag("mqtt.retain", "form.retain", "form.retain.hint", form.mqtt.retain, (retain) => set({ retain }))}
-    </section>
+    </>
   );
 }
 

@@ -1,7 +1,9 @@
-/** The link form's fields, in the order of U-3. The advanced settings are in advanced.tsx. */
+/** The link form's fields, in the order of U-3: what each kind of link needs, and then the folded sections. */
+import type { FunctionComponent } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { t, type Key } from "../../i18n";
-import { isAdvanced, type Edit, type LinkForm } from "../../model/link-form";
+import type { Edit, LinkForm } from "../../model/link-form";
+import { isCustomised, sectionsOf, type Section, type SectionName } from "../../model/link-sections";
 import { isSink, sinkFields } from "../../model/link-sink";
 import type { Complaint } from "../../model/refusal";
 import { cluster } from "../../state/cluster";
@@ -10,9 +12,10 @@ import { Button, Switch } from "../../ui/controls";
 import { Field, Input, PemInput, Secret } from "../../ui/fields";
 import { Icon } from "../../ui/icons";
 import { say } from "../../ui/say";
-import { Advanced } from "./advanced";
+import { Advanced, InboundFields } from "./advanced";
 import { BudgetFields } from "./budget";
 import { CrossingFields, MqttFields, Protocol } from "./crossing";
+import type { PartProps } from "./part";
 import { SinkFields } from "./sink";
 
 export interface FormProps {
@@ -43,11 +46,6 @@ const SHOWN = new Set([
   "username",
   "password",
   "protocol",
-  "local_prefix",
-  "remote_prefix",
-  "retained",
-  "transit",
-  "compression",
   "ssl.alpn",
   "ssl.verify",
   "ssl.server_name_indication",
@@ -61,20 +59,14 @@ function homeless(complaints: Complaint[], form: LinkForm): Complaint[] {
   return complaints.filter(({ field }) => {
     if (field.startsWith("ssl.") && !form.ssl.enable) return true;
     if (field.startsWith("send")) return form.protocol === "link";
-    if (field.startsWith("mqtt.")) return form.protocol !== "mqtt";
     if (sinkFields(form.protocol).some(({ path }) => path === field)) return false;
-    return !(SHOWN.has(field) || field === "topics" || /^topics\.\d+$/.test(field) || isAdvanced(field));
+    return !(SHOWN.has(field) || field === "topics" || /^topics\.\d+$/.test(field) || sectionsOf(form.protocol).some(({ fields }) => fields.test(field)));
   });
 }
 
 export function FormFields({ form, set, complaints, editing }: FormProps) {
-  const [open, setOpen] = useState(false);
   const ssl = (part: Partial<LinkForm["ssl"]>) => set((now) => ({ ssl: { ...now.ssl, ...part } }));
   const locked = !mayWrite.value;
-  const advancedWrong = complaints.some((complaint) => isAdvanced(complaint.field));
-  useEffect(() => {
-    if (advancedWrong) setOpen(true);
-  }, [complaints, advancedWrong]);
   const [isMqtt, isLink, isHttp, sends] = [form.protocol === "mqtt", form.protocol === "link", form.protocol === "http", isSink(form.protocol)];
   const part = { form, set, complaints, locked };
   const lost = homeless(complaints, form);
@@ -122,11 +114,9 @@ export function FormFields({ form, set, complaints, editing }: FormProps) {
         <Field field="password" label="form.password" complaints={complaints} locked={locked} {...(editing ? { hint: "form.password.keep" as const } : {})}>
           {(wiring) => <Secret wiring={wiring} value={form.password} onInput={(password) => set({ password })} />}
         </Field>
-        {sends ? null : <Topics {...part} list="topics" />}
+        {sends ? <SinkFields {...part} required /> : <Topics {...part} list="topics" />}
         {isLink ? null : <Topics {...part} list="send" />}
       </section>
-      {sends ? <SinkFields {...part} /> : <CrossingFields {...part} />}
-      {isMqtt ? <MqttFields {...part} /> : null}
       <section class="card fields">
         <div class="field wide inline">
           <span id="tls-label" class="field-name">
@@ -150,26 +140,46 @@ export function FormFields({ form, set, complaints, editing }: FormProps) {
           </>
         ) : null}
       </section>
-      <section class="card fold">
-        <button type="button" class="fold-head" aria-expanded={open} aria-controls="advanced" onClick={() => setOpen(!open)}>
-          <Icon name="chevron" size={16} /> {t("form.advanced")}
-        </button>
-        {open ? (
-          <div id="advanced" class="fields">
-            <Advanced form={form} set={set} complaints={complaints} locked={locked} />
-            <BudgetFields {...part} />
-          </div>
-        ) : null}
-      </section>
+      {sectionsOf(form.protocol).map((section) => (
+        <Fold key={section.name} section={section} {...part} />
+      ))}
     </>
   );
 }
 
-export interface PartProps {
-  form: LinkForm;
-  set: (edit: Edit) => void;
-  complaints: Complaint[];
-  locked: boolean;
+const CONTENTS: Record<SectionName, FunctionComponent<PartProps>> = {
+  crossing: CrossingFields,
+  mqtt: MqttFields,
+  sink: (props) => <SinkFields {...props} required={false} />,
+  budget: BudgetFields,
+  inbound: InboundFields,
+  advanced: Advanced,
+};
+
+/** A section that opens by itself when it gets an error or a value that is not the default. */
+function Fold({ section, ...part }: PartProps & { section: Section }) {
+  const isSet = isCustomised(section, part.form);
+  const [open, setOpen] = useState(isSet);
+  const isWrong = part.complaints.some(({ field }) => section.fields.test(field));
+  useEffect(() => {
+    if (isWrong) setOpen(true);
+  }, [part.complaints, isWrong]);
+  useEffect(() => {
+    if (isSet) setOpen(true);
+  }, [isSet]);
+  const Content = CONTENTS[section.name];
+  return (
+    <section class="card fold">
+      <button type="button" class="fold-head" aria-expanded={open} aria-controls={section.name} onClick={() => setOpen(!open)}>
+        <Icon name="chevron" size={16} /> {t(section.title)}
+      </button>
+      {open ? (
+        <div id={section.name} class="fields">
+          <Content {...part} />
+        </div>
+      ) : null}
+    </section>
+  );
 }
 
 const LISTS = {

@@ -1,9 +1,9 @@
-/** The fields of a link to HTTP or Kafka. */
+/** The required or the optional fields of a link to HTTP or Kafka. */
 import { sinkFields, type SinkField } from "../../model/link-sink";
 import { Field, Input, Secret, Select, type Wiring } from "../../ui/fields";
-import type { PartProps } from "./form";
+import type { PartProps } from "./part";
 
-export function SinkFields({ form, set, complaints, locked }: PartProps) {
+export function SinkFields({ form, set, complaints, locked, required }: PartProps & { required: boolean }) {
   const control = ({ path, choices, kind, placeholder = "" }: SinkField, wiring: Wiring) => {
     const value = form.sink[path] ?? choices?.[0] ?? "";
     const write = (text: string) => set((now) => ({ sink: { ...now.sink, [path]: text } }));
@@ -12,13 +12,14 @@ export function SinkFields({ form, set, complaints, locked }: PartProps) {
     if (kind === "lines") return <textarea {...wiring} class="input" {...{ value, placeholder }} rows={3} spellcheck={false} onInput={(event) => write(event.currentTarget.value)} />;
     return <Input {...{ wiring, value, placeholder }} onInput={write} />;
   };
+  const fields = sinkFields(form.protocol).filter((one) => (one.required === true) === required);
   return (
-    <section class="card fields">
-      {sinkFields(form.protocol).map((one) => (
-        <Field key={one.path} field={one.path} label={one.label} {...{ complaints, locked }} required={one.path === "kafka.topic"} {...(one.hint ? { hint: one.hint } : {})}>
+    <>
+      {fields.map((one) => (
+        <Field key={one.path} field={one.path} label={one.label} {...{ complaints, locked, required }} {...(one.hint ? { hint: one.hint } : {})}>
           {(wiring) => control(one, wiring)}
         </Field>
       ))}
-    </section>
+    </>
   );
 }

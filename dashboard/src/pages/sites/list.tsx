@@ -1,6 +1,6 @@
 /** The list of this hub's sites, with connection status and queued messages. */
 import { useState } from "preact/hooks";
-import { sites, type Issued, type Site } from "../../api/sites";
+import { sites, SITES_MAX, type Issued, type Site } from "../../api/sites";
 import { t } from "../../i18n";
 import { showCount } from "../../model/units";
 import { clientHref } from "../../router";
@@ -15,8 +15,6 @@ import { listRows, VirtualTable, type Column } from "../../ui/virtual";
 import { useParam } from "../list-page";
 import { InviteDialog, TokenDialog } from "./invitation";
 
-/** The maximum number of sites of a hub, so one request returns them all. */
-const SITES_MAX = 10_000;
 const TONES = { connected: "good", disconnected: "bad", invited: "busy", expired: "off" } as const;
 
 export function Sites() {
