@@ -87,6 +87,7 @@ fn woken_node_does_not_publish_old_writes_and_wills_over_newer_values() -> Resul
     for (client, topic) in old.iter_mut().zip(["valve/value", "gw/value"]) {
         client.send_publish(topic, b"old", 0, true, &[])?;
     }
+    old[1].send_publish("gw/acknowledged", b"old", 1, true, &[])?;
     drop(old);
     // The persistent session resumes only after its home has failed over, which takes seconds.
     let mut new =
@@ -94,6 +95,7 @@ fn woken_node_does_not_publish_old_writes_and_wills_over_newer_values() -> Resul
     for (client, topic) in new.iter_mut().zip(["valve/value", "gw/value"]) {
         retain(client, topic, "new")?;
     }
+    retain(&mut new[1], "gw/acknowledged", "new")?;
     texts(&mut watcher)?;
     hangs.signal(Signal::SIGCONT)?;
     counts(&cluster.nodes, "wills_superseded", 1)?;

@@ -123,12 +123,6 @@ impl MessageId {
     pub fn is_backdated(self) -> bool {
         IdFlag::Backdated.is_set(&self.0)
     }
-
-    /// Whether the message is dropped wherever its topic is known to have a newer value.
-    #[must_use]
-    pub fn yields(self) -> bool {
-        self.is_will() || self.is_backdated()
-    }
 }
 
 impl fmt::Display for MessageId {

@@ -16,7 +16,9 @@ use super::slot::{PendingAck, ReadyAck};
 use super::ticket::{Matched, Owner};
 use super::{Worker, v3_refusal};
 use crate::codec::kind;
-use crate::ports::{BUSY, Done, LinkForward, LinkOut, NO_SPACE, Outcome, Outcomes, UNCLAIMED};
+use crate::ports::{
+    BUSY, Done, LinkForward, LinkOut, NO_MAJORITY, NO_SPACE, Outcome, Outcomes, UNCLAIMED,
+};
 
 impl Worker {
     /// Publishes one message. `owner` receives the outcome once all destinations have answered.
@@ -74,6 +76,11 @@ impl Worker {
                 .is_some_and(|it| it.unsaved)
         {
             return ticket.into_iter().for_each(|it| self.release(it, Outcome::Refused(BUSY)));
+        }
+        if message.retain && message.id.is_backdated() && self.is_too_late(message) {
+            return ticket
+                .into_iter()
+                .for_each(|it| self.release(it, Outcome::Refused(NO_MAJORITY)));
         }
         let met = self.route(message, lane, ticket);
         if let Some(ticket) = ticket {

@@ -142,6 +142,16 @@ impl Worker {
         Some(will)
     }
 
+    /// Whether a client's backdated write is already known to be too old, so that it must be refused
+    /// before any subscriber gets it.
+    #[cold]
+    pub(super) fn is_too_late(&mut self, message: &Message) -> bool {
+        let (stamp, timing) = self.stamp_of(message, 0);
+        let stored = self.shared.ports.retained.stamp(&message.topic);
+        let is_write = !message.id.is_will() && message.origin.link().is_none();
+        is_write && stored.is_some_and(|it| stamp.is_superseded(timing, &it))
+    }
+
     /// Whether a live message is delivered to this worker's non-shared subscriptions. Call it only if
     /// there are any.
     #[inline]

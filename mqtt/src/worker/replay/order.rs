@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 use spanmq_clock::Instant;
-use spanmq_session::{Message, MessageId};
+use spanmq_session::{Message, MessageId, QoS};
 use spanmq_state::{CONCURRENT_MS, Millis, Stamp, Timing, Writer};
 use spanmq_topic::TopicName;
 
@@ -87,8 +87,8 @@ impl RecentValues {
     }
 
     /// Decides whether a live retained message is delivered, and remembers it if so. If its topic has
-    /// a newer value, a will or backdated write is left out. Any other message may have been
-    /// acknowledged, so it is delivered, and the newest value follows it again.
+    /// a newer value, a message that [`yields`] is left out. Any other may have been acknowledged, so it
+    /// is delivered, and the newest value follows it again.
     pub(super) fn admit(
         &mut self,
         (now, now_ms): (Instant, Millis),
@@ -103,7 +103,7 @@ impl RecentValues {
         // the same connection is behind this one on the same path.
         let stored = (delivered.is_none() && is_settled(&stamp)).then(stored).flatten();
         let stored = stored.filter(|it| is_newer(it) && !it.is_same_connection(&stamp));
-        if message.id.yields() && (delivered.is_some() || stored.as_ref().is_some_and(is_settled)) {
+        if yields(message) && (delivered.is_some() || stored.as_ref().is_some_and(is_settled)) {
             return false;
         }
         self.note(now, message, stamp);
@@ -213,6 +213,13 @@ impl RecentValues {
             None => Verdict::Send,
         }
     }
+}
+
+/// Whether a message is left out wherever its topic has a newer value. A client's backdated QoS 1 or 2
+/// write is not: the store may have taken it before the newer one, and then it is acknowledged.
+fn yields(message: &Message) -> bool {
+    let is_owed = || message.qos != QoS::AtMostOnce && message.origin.link().is_none();
+    message.id.is_will() || message.id.is_backdated() && !is_owed()
 }
 
 /// Whether subscribers whose last message is `last` must get the `stored` value again.
@@ -334,6 +341,14 @@ mod tests {
             assert!(admit(&mut recent, &new, "new", None));
             assert!(!admit(&mut recent, &old, "old", None));
         }
+    }
+
+    #[test]
+    fn backdated_write_that_may_be_acknowledged_is_delivered_and_corrected() {
+        let ([old, new], mut recent) = (values([8_000, 8_900]), RecentValues::default());
+        let old = Message { id: old.id.backdated(), qos: QoS::AtLeastOnce, ..old };
+        assert!(admit(&mut recent, &new, "new", None) && admit(&mut recent, &old, "old", None));
+        assert_eq!(corrections(&mut recent, stamp(&new, "new")), 1);
     }
 
     #[test]
