@@ -53,10 +53,11 @@ impl Act<'_> {
             self.begin(&[]);
             return self.end(false, json!("the plan has no remote cluster"));
         };
-        // For an MQTT link, apply the fault to the proxies of all nodes, because its single
-        // connection may lead to any of them.
-        let is_mqtt = self.arena.plan.link != LinkKind::Cluster;
-        let to_remote = move |hop: Hop| matches!(hop, Hop::Link { to } if is_mqtt || to == remote);
+        // The few connections of an MQTT link or of a smaller cluster may lead to any remote node, so
+        // apply the fault to the proxies of all.
+        let plan = &self.arena.plan;
+        let hits_all = plan.link != LinkKind::Cluster || plan.nodes < plan.remote_nodes;
+        let to_remote = move |hop: Hop| matches!(hop, Hop::Link { to } if hits_all || to == remote);
         let path = &link.path;
         match what {
             LinkFault::Silent => self.through(&[], Fault::partition(), to_remote),
