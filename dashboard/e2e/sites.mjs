@@ -65,7 +65,7 @@ async function invitation({ page, A, A_MQTT, restA, shots }, site) {
   await site.device.publish("data/1", "x");
   await eventually(() => assert.deepEqual(centre.received, ["plants/17/data/1"]));
   centre.end();
-  await hub.see(".vrow", /plant-17Connected/);
+  await hub.see(".vrow", /plant-17Connected.*\d+\.\d+\.\d+/);
   await inBothLanguages(page, shots, "sites", "已连接");
   await page.goto(`${A}/`);
   await hub.see(".health", "The site is connected.");

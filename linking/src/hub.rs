@@ -1,4 +1,4 @@
-//! The hub's view of its sites: their backlog reports, the topics that the hub needs from them (its
+//! The hub's view of its sites: their reports, the topics that the hub needs from them (its
 //! demand), and which of them are disconnected.
 //!
 //! The node that has a site's session receives its reports and sends it the whole cluster's demand.
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use spanmq_clock::wall_ms;
 use spanmq_link_protocol::config::LinkConfig;
-use spanmq_link_protocol::hub::{HubDemand, SiteBacklog, SiteReport};
+use spanmq_link_protocol::hub::{HubDemand, SiteBacklog, SiteHealth, SiteReport};
 use spanmq_link_protocol::topics::{site_demand, site_of};
 use spanmq_sites::{Site, login_name};
 use spanmq_state::State;
@@ -39,16 +39,19 @@ const PAUSE_FACTOR: u32 = 10;
 /// queue may have dropped the earlier message.
 const REPEAT_PERIOD: Duration = Duration::from_secs(600);
 
-/// A site's last report on the messages that it has buffered for the hub.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReportedBacklog {
+/// A site's last report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportedState {
     /// The size and age of the messages that the site has buffered for the hub.
     pub backlog: SiteBacklog,
+    /// Sites before 0.4.0 report none.
+    #[serde(default)]
+    pub health: Option<SiteHealth>,
     /// When the hub received the report, in Unix milliseconds.
     pub at_ms: u64,
 }
 
-/// The sites that have sent this node a report on their buffered messages.
+/// The sites that have sent this node a report.
 #[derive(Default)]
 pub(crate) struct Hub {
     sites: Mutex<HashMap<String, Reporter>>,
@@ -62,7 +65,7 @@ pub(crate) struct Hub {
 struct Reporter {
     /// The ID of the site's connection. `None` once it is closed.
     connection: Option<u64>,
-    last: ReportedBacklog,
+    last: ReportedState,
     is_on_demand: bool,
     /// The demand that was last sent on this connection, and when.
     last_sent: Option<(Requested, Instant)>,
@@ -96,11 +99,12 @@ impl Hub {
         connection: u64,
         payload: &[u8],
     ) -> Option<SiteBacklog> {
-        let SiteReport { backlog, on_demand } = nodes::parse(payload)?;
+        let SiteReport { backlog, on_demand, health } = nodes::parse(payload)?;
         let (mut sites, connection) = (self.sites.lock(), Some(connection));
         let last_sent =
             sites.remove(site).filter(|it| it.connection == connection).and_then(|it| it.last_sent);
-        let last = ReportedBacklog { backlog, at_ms: wall_ms() };
+        let last =
+            ReportedState { backlog, health: health.map(SiteHealth::checked), at_ms: wall_ms() };
         sites.insert(
             site.to_owned(),
             Reporter { connection, last, is_on_demand: on_demand, last_sent },
@@ -118,8 +122,8 @@ impl Hub {
         }
     }
 
-    pub(crate) fn reports(&self) -> BTreeMap<String, ReportedBacklog> {
-        self.sites.lock().iter().map(|(name, site)| (name.clone(), site.last)).collect()
+    pub(crate) fn reports(&self) -> BTreeMap<String, ReportedState> {
+        self.sites.lock().iter().map(|(name, site)| (name.clone(), site.last.clone())).collect()
     }
 
     pub(crate) fn is_connected_here(&self, site: &str) -> bool {

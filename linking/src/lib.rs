@@ -61,7 +61,7 @@ pub use client::Stage;
 pub use copies::BufferCopies;
 pub use events::Event;
 pub use heartbeats::Heartbeat;
-pub use hub::ReportedBacklog;
+pub use hub::ReportedState;
 pub use inbound::{ControlPublish, ControlReply, InboundClient, OnReplies};
 pub use inbound_counters::InboundCounters;
 pub use latency::RecentView;

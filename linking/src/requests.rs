@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use spanmq_sites::login_name;
 
-use crate::hub::ReportedBacklog;
+use crate::hub::ReportedState;
 use crate::mqtt_link::{runner_requests, site};
 use crate::nodes::{self, Kind, json};
 use crate::order::Front;
@@ -33,7 +33,7 @@ impl Linking {
             let state = self.registry.get(&link)?;
             match kind {
                 Kind::RateDemand => Some(json(&*state.rate_demand.lock())),
-                Kind::Backlog => Some(json(&site::backlog(&state))),
+                Kind::Backlog => Some(json(&site::Share::of(&state))),
                 Kind::Demand => {
                     site::apply_demand(&state, &parts.next()?);
                     None
@@ -55,7 +55,7 @@ impl Linking {
         Pacer::new(&self.common, source)
     }
 
-    /// Records a report that `site` published about its buffered messages. Returns false, and
+    /// Records a report that `site` has published. Returns false, and
     /// ignores the report, if the publishing client is not that site.
     pub fn site_reported(&self, client: &InboundClient, site: &str, payload: &[u8]) -> bool {
         // Only the site itself can log in with this client ID, so comparing it is sufficient.
@@ -66,15 +66,23 @@ impl Linking {
         is_site
     }
 
-    /// Returns each site's latest report about its buffered messages, gathered from all nodes that
-    /// respond.
-    pub async fn site_reports(&self) -> BTreeMap<String, ReportedBacklog> {
+    /// The latest reports of the sites that are connected to their sessions on this node.
+    #[must_use]
+    pub fn connected_sites(&self) -> BTreeMap<String, ReportedState> {
+        let mut reports = self.hub.reports();
+        reports.retain(|site, _| self.hub.is_connected_here(site));
+        reports
+    }
+
+    /// Returns each site's latest report, gathered from all nodes that respond.
+    pub async fn site_reports(&self) -> BTreeMap<String, ReportedState> {
         let mut all = self.hub.reports();
         let asked = nodes::ask_others(&self.common, Kind::SiteReports, "", ASK_LIMIT);
-        let others: Vec<Option<BTreeMap<_, ReportedBacklog>>> = asked.await;
+        let others: Vec<Option<BTreeMap<_, ReportedState>>> = asked.await;
         for (site, report) in others.into_iter().flatten().flatten() {
-            let known = all.entry(site).or_insert(report);
-            *known = std::cmp::max_by_key(*known, report, |it| it.at_ms);
+            if all.get(&site).is_none_or(|known| known.at_ms <= report.at_ms) {
+                all.insert(site, report);
+            }
         }
         all
     }

@@ -254,6 +254,10 @@ impl Status {
         (is_up, inner.forwarded.success + inner.forwarded.failed)
     }
 
+    pub(crate) fn given_up(&self) -> u64 {
+        self.inner.lock().forwarded.failed
+    }
+
     pub(crate) fn backlog(&self, finding: BacklogFinding) {
         let mut inner = self.inner.lock();
         if inner.backlog.stalled.is_some() != finding.stalled.is_some() {

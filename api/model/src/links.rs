@@ -321,6 +321,32 @@ pub struct Explanation {
     pub local: Vec<String>,
     /// The explanation for each link.
     pub links: Vec<LinkExplanation>,
+    /// The explanation for each site of this hub whose prefix the topic has; at most 100, those that
+    /// carry the topic first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sites: Vec<SiteExplanation>,
+}
+
+/// Explains whether a topic crosses between a hub and one of its sites.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SiteExplanation {
+    /// Name of the site.
+    pub name: String,
+    /// Whether a message published at the hub is sent to the site.
+    pub forwarded: bool,
+    /// A human-readable reason for `forwarded`.
+    pub because: String,
+    /// Whether a message published at the site comes to the hub.
+    pub incoming: Incoming,
+}
+
+/// Explains whether a topic comes to this cluster from a remote or a site.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Incoming {
+    /// Whether this cluster asks for the topic, or lets the site send it.
+    pub received: bool,
+    /// A human-readable reason for `received`.
+    pub because: String,
 }
 
 /// Explains whether one link forwards a topic.
@@ -337,6 +363,9 @@ pub struct LinkExplanation {
     pub wanted: Vec<String>,
     /// A human-readable reason why the message is or is not forwarded.
     pub because: String,
+    /// The other direction. Absent for HTTP and Kafka links, which only send.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incoming: Option<Incoming>,
     /// The configuration of the topic's traffic class, or the `default` class. Absent if the link
     /// has no traffic classes.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -127,6 +127,27 @@ pub struct SiteView {
     /// started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog: Option<SiteBacklogView>,
+    /// The rest of the site's last report. Absent like `backlog`, and for sites before 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<SiteHealthView>,
+}
+
+/// What a site has reported about itself, at the `reported_at` of its backlog.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub struct SiteHealthView {
+    /// The version of the node that runs the site's link.
+    pub version: String,
+    /// The kinds of alarms that are active at the site, such as `disk_filling`.
+    pub alarms: Vec<String>,
+    /// Messages for the hub that have expired, overflowed the buffer, been refused or been discarded,
+    /// since the site's nodes started.
+    pub dropped: u64,
+    /// Bytes of the link's volume cap that are used. Absent without a cap.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume_used: Option<u64>,
+    /// The link's volume cap in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume_limit: Option<u64>,
 }
 
 /// The messages buffered at a site, summed over all its nodes.

@@ -6,6 +6,7 @@ mod auth_services;
 mod links;
 mod passwords;
 mod process;
+mod sites;
 mod text;
 
 use actix_web::{HttpResponse, web};
@@ -68,6 +69,7 @@ async fn stats(shared: web::Data<Shared>) -> HttpResponse {
     passwords::write(&mut text, &shared.node.passwords());
     process::write(&mut text, &shared.node.process());
     links::write(&mut text, &*shared.node);
+    sites::write(&mut text, &*shared.node);
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text.finish())
 }
 

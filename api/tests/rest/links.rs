@@ -325,6 +325,7 @@ fn explain_reports_whether_and_why_a_topic_is_forwarded() {
     let yes = json!({
         "name": "eu", "forwarded": true, "matching": ["a/+"], "wanted": [],
         "because": "the remote asked for it; the link is down, so it is kept",
+        "incoming": { "received": false, "because": "the link's topics exclude it" },
     });
     let mut explanation = explain("a/1");
     // Accept either status: nothing listens at the link's server, but the first connection attempt

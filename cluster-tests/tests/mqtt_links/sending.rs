@@ -112,7 +112,7 @@ fn refused_message_is_dropped_only_after_another_has_succeeded(linked: Linked) -
     counts(&linked, 0, 1, 0)?;
     running(&linked.site, HUB)?;
     let (shown, _) = on_node(&linked.site.nodes[0], &["link", "show", HUB], 0)?;
-    let row = shown.lines().find(|it| it.starts_with("default")).unwrap_or_default();
+    let row = shown.lines().find(|it| it.contains(" default ")).unwrap_or_default();
     ensure!(
         Vec::from_iter(row.split_whitespace()).windows(2).any(|it| it == ["3", "1"]),
         "{shown}"

@@ -25,6 +25,8 @@ export interface Site {
   state_topic: string;
   /** The backlog at the site, as last reported by the site. */
   backlog?: { messages: number; bytes: number; lag_ms: number; reported_at: string };
+  /** The rest of that report. `alarms` has the kinds of alarms. */
+  health?: { version: string; alarms: string[]; dropped: number; volume_used?: number; volume_limit?: number };
 }
 
 export interface Issued {

@@ -271,7 +271,16 @@ export interface Explain {
   /** Filters with subscribers in this cluster. */
   local: string[];
   /** `status` and `reason` are set only for an enabled link that is not running. */
-  links: { name: string; forwarded: boolean; matching: string[]; wanted: string[]; because: string; class?: Pick<TrafficClass, "name" | "priority">; status?: string; reason?: Reason }[];
+  links: (Crossing & { matching: string[]; wanted: string[]; class?: Pick<TrafficClass, "name" | "priority">; status?: string; reason?: Reason })[];
+  sites?: Crossing[];
+}
+
+/** Whether a topic crosses to a remote or site, and from it. */
+export interface Crossing {
+  name: string;
+  forwarded: boolean;
+  because: string;
+  incoming?: { received: boolean; because: string };
 }
 
 /** GET /stats and /metrics: one row per node. */

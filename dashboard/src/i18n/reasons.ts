@@ -413,6 +413,20 @@ export const BECAUSE: Record<string, string> = {
   "the remote asked for it; the link is down, so it is kept": "远程集群需要此主题；连接已断开，消息会被缓存。",
   "the remote asked for it and is silent now, so it is kept": "远程集群需要此主题但目前没有响应，消息会被缓存。",
   "the remote asked for it": "远程集群需要此主题。",
+  "it has a subscriber here, but the link's topics exclude it": "本集群有订阅者，但连接的主题不包含它。",
+  "the link's topics exclude it": "连接的主题不包含它。",
+  "it has a subscriber here, and matches the link's topics": "本集群有订阅者，且匹配连接的主题。",
+  "it matches the link's topics, and retained sync asks for all of them": "匹配连接的主题，保留消息同步会请求所有这些主题。",
+  "it matches the link's topics, but no client here subscribes to it": "匹配连接的主题，但本集群没有客户端订阅它。",
+  "the site has not accepted its invitation": "站点尚未接受邀请。",
+  "the site's to_site excludes it": "发往站点的主题不包含它。",
+  "no client at the site subscribes to it": "站点没有客户端订阅它。",
+  "the site asked for it and is disconnected, so it is queued": "站点需要此主题但未连接，消息会排队。",
+  "the site asked for it": "站点需要此主题。",
+  "it has a subscriber here, but the site's from_site excludes it": "本集群有订阅者，但来自站点的主题不包含它。",
+  "the site's from_site excludes it": "来自站点的主题不包含它。",
+  "the site sends on demand, and no client here subscribes to it": "站点按需发送，而本集群没有客户端订阅它。",
+  "it matches the site's from_site": "匹配来自站点的主题。",
 };
 
 export function because(text: string): string {

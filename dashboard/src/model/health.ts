@@ -16,6 +16,8 @@ export interface SiteCounts extends Record<string, number> {
   all: number;
   connected: number;
   away: number;
+  /** The connected sites that have alarms. */
+  alarmed: number;
 }
 
 export interface Facts {
@@ -30,13 +32,15 @@ export interface Facts {
 const BY_SEVERITY: readonly Tone[] = ["bad", "warn", "busy"];
 export const worst = (tones: readonly Tone[]): Tone => BY_SEVERITY.find((tone) => tones.includes(tone)) ?? "good";
 
-export function countSites(sites: readonly Pick<Site, "status">[]): SiteCounts {
+export function countSites(sites: readonly Pick<Site, "status" | "health">[]): SiteCounts {
   const [connected = 0, away = 0] = ["connected", "disconnected"].map((status) => sites.filter((site) => site.status === status).length);
-  return { all: connected + away, connected, away };
+  return { all: connected + away, connected, away, alarmed: sites.filter(isAlarmed).length };
 }
 
+export const isAlarmed = (site: Pick<Site, "status" | "health">): boolean => site.status === "connected" && Boolean(site.health?.alarms.length);
+
 /** One absent site is ordinary on a cellular line. If all are absent, the hub is the likely cause. */
-export const sitesTone = ({ connected, away }: SiteCounts): Tone => (away === 0 ? "good" : connected === 0 ? "bad" : "warn");
+export const sitesTone = ({ connected, away, alarmed }: SiteCounts): Tone => (away + alarmed === 0 ? "good" : connected === 0 ? "bad" : "warn");
 
 /** Whether the headline counts this cause. Absent sites have a sentence of their own. */
 export const isCounted = ({ alarm }: Cause): boolean => !alarm.name.startsWith("cluster_link_site_absent");

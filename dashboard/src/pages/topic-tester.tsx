@@ -1,7 +1,7 @@
 /** The topic tester: shows which subscribers and links would get a message with a given topic, and why. */
 import { useEffect, useState } from "preact/hooks";
 import { api } from "../api/endpoints";
-import type { Explain, Route } from "../api/types";
+import type { Crossing, Explain, Route } from "../api/types";
 import { t, word } from "../i18n";
 import { because, describe } from "../i18n/reasons";
 import { topicProblem } from "../model/messages";
@@ -96,6 +96,15 @@ function Filters({ filters }: { filters: string[] | undefined }) {
   );
 }
 
+function Incoming({ row: { incoming } }: { row: Crossing }) {
+  if (!incoming) return null;
+  return (
+    <p class="soft">
+      <Tag tone={incoming.received ? "good" : "off"}>{t(incoming.received ? "tester.received" : "tester.not_received")}</Tag> {because(incoming.because)}
+    </p>
+  );
+}
+
 function Rest({ all }: { all: number }) {
   return all > ROWS_MAX ? <p class="soft">{t("count.of", { shown: ROWS_MAX, all })}</p> : null;
 }
@@ -103,6 +112,7 @@ function Rest({ all }: { all: number }) {
 function Explanation({ found }: { found: Found }) {
   const { explain, routes } = found;
   const links = [...explain.links].sort((a, b) => Number(b.forwarded) - Number(a.forwarded));
+  const sites = explain.sites ?? [];
   // Filters that only shared groups subscribe to are listed under the groups instead.
   const plain = explain.local.map((filter, index) => ({ filter, nodes: routes[index]?.nodes })).filter((one) => one.nodes?.length !== 0);
   const groups = routes.flatMap((route) => (route?.groups ?? []).map((group) => ({ ...group, filter: route?.topic ?? "" })));
@@ -131,7 +141,7 @@ function Explanation({ found }: { found: Found }) {
         </ul>
       </Card>
       <Card title={t("tester.links")}>
-        {links.length === 0 ? <Empty title={t("tester.links.none")} /> : null}
+        {links.length + sites.length === 0 ? <Empty title={t("tester.links.none")} /> : null}
         <ul class="rows">
           {links.slice(0, ROWS_MAX).map((row) => (
             <li key={row.name}>
@@ -143,6 +153,17 @@ function Explanation({ found }: { found: Found }) {
               {row.class ? <p class="soft">{t("budget.explained", { name: row.class.name, priority: row.class.priority })}</p> : null}
               {row.reason ? <p class="soft">{describe(row.reason).sentence}</p> : null}
               <Filters filters={row.matching} />
+              <Incoming row={row} />
+            </li>
+          ))}
+          {sites.map((row) => (
+            <li key={`site ${row.name}`}>
+              <p>
+                <Tag tone={row.forwarded ? "good" : "off"}>{t(row.forwarded ? "tester.carries" : "tester.not")}</Tag>{" "}
+                <a href={at(`/sites?search=${encodeURIComponent(row.name)}`)}>{t("tester.site", { name: row.name })}</a>
+              </p>
+              <p class="soft">{because(row.because)}</p>
+              <Incoming row={row} />
             </li>
           ))}
         </ul>

@@ -77,9 +77,9 @@ test("a reason in Chinese keeps its detail and the JSON to paste", () => {
 
 test("every explanation of the topic tester is translated", () => {
   const rust = readFileSync("../api/src/handlers/links/explain.rs", "utf8");
-  const said = [...rust.matchAll(/^ +\(\)(?: if [^=]+)? => "([^"]+)",/gm)].map((match) => match[1] ?? "");
+  const said = [...rust.matchAll(/^ +\(\)(?: if [^=]+)? => \{?\s*"([^"]+)"/gm)].map((match) => match[1] ?? "");
   expect(said.length).toBeGreaterThan(5);
-  expect(Object.keys(BECAUSE).sort()).toEqual(said.sort());
+  expect(Object.keys(BECAUSE).sort()).toEqual([...new Set(said)].sort());
 });
 
 test("every node alarm is translated, and link alarms show their reason", () => {

@@ -98,6 +98,8 @@ test("alarms and absent sites colour the health summary", () => {
   expect(withSites("connected", "invited")).toMatchObject({ tone: "good", key: "health.good.nodes" });
   expect(withSites("connected", "disconnected").tone).toBe("warn");
   expect(withSites("disconnected", "disconnected").tone).toBe("bad");
+  const alarmed = countSites([{ status: "connected", health: { version: "", alarms: ["disk_full"], dropped: 0 } }]);
+  expect(healthOf({ ...facts, sites: alarmed }).tone).toBe("warn");
   expect(withSites("invited")).toMatchObject({ tone: "good", key: "health.good.nolinks" });
 });
 

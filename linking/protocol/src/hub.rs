@@ -1,14 +1,16 @@
 //! The control data that a site and its hub exchange besides messages (decision 35).
 //!
-//! A site publishes a [`SiteReport`] when it connects and when its backlog changes. If the site
+//! A site publishes a [`SiteReport`] when it connects and when its state changes. If the site
 //! sends on demand, the hub replies with its demand, the topic filters that its subscribers want,
 //! and sends an update whenever they change.
 
+mod report;
+
+pub use report::{Reporting, SiteBacklog, SiteHealth, SiteReport};
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
 use spanmq_topic::{FilterTable, TopicFilter, intersect, is_subset, union};
 
 use crate::config::LinkConfig;
@@ -21,59 +23,6 @@ const DEMAND_FILTERS_MAX: usize = 1_000;
 const DEMAND_BYTES_MAX: usize = 32 << 10;
 /// The most filters with the same first level that [`coarse_filters`] keeps.
 const COARSE_FILTERS_MAX: usize = 16;
-/// Minimum interval between two reports of a site's buffered messages to its hub, to save
-/// bandwidth.
-const REPORT_PAUSE: Duration = Duration::from_secs(10);
-
-/// The backlog of a site's link to its hub, summed over the site's nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SiteBacklog {
-    pub messages: u64,
-    pub bytes: u64,
-    /// The age of the oldest message that the site has buffered for its hub.
-    pub lag_ms: u64,
-}
-
-impl SiteBacklog {
-    pub fn plus(self, other: Self) -> Self {
-        Self {
-            messages: self.messages + other.messages,
-            bytes: self.bytes + other.bytes,
-            lag_ms: self.lag_ms.max(other.lag_ms),
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SiteReport {
-    #[serde(flatten)]
-    pub backlog: SiteBacklog,
-    pub on_demand: bool,
-}
-
-/// Decides when a site sends a backlog report on one connection.
-#[derive(Debug, Default)]
-pub struct Reporting {
-    last: Option<(Instant, SiteBacklog)>,
-}
-
-impl Reporting {
-    /// Whether the site should now tell its hub how many messages it has buffered. An empty buffer
-    /// is reported once, and a count that has changed by at most a tenth only every five minutes.
-    pub fn is_due(&mut self, now: Instant, backlog: SiteBacklog) -> bool {
-        let is_due = self.last.is_none_or(|(at, last)| match backlog.messages {
-            0 => last.messages > 0,
-            count if count.abs_diff(last.messages) > last.messages / 10 => now >= at + REPORT_PAUSE,
-            _ => now >= at + REPORT_PAUSE * 30,
-        });
-        if is_due {
-            self.last = Some((now, backlog));
-        }
-        is_due
-    }
-}
 
 /// The filter on which a site receives the list of topic filters that its hub wants. `None` unless
 /// the link is a site's and sends only the topics that the hub asks for.
@@ -240,18 +189,5 @@ mod tests {
         let (mut demand, sent) = (HubDemand::default(), ["p/#".to_owned()]);
         (0..=DEMAND_FILTERS_MAX).for_each(|number| demand.add(&format!("p/{number}"), None));
         assert_eq!(demand.of_site("a", &sent), sent);
-    }
-
-    #[test]
-    fn site_reports_a_steady_buffer_size_once_and_a_growing_one_every_ten_seconds() {
-        let reports = |messages: fn(u64) -> u64| {
-            let (start, mut reporting) = (Instant::now(), Reporting::default());
-            let is_due = |second: &u64| {
-                let backlog = SiteBacklog { messages: messages(*second), ..Default::default() };
-                reporting.is_due(start + Duration::from_secs(*second), backlog)
-            };
-            (0..60).filter(is_due).count()
-        };
-        assert_eq!([reports(|_| 0), reports(|_| 500), reports(|second| second * 100)], [1, 1, 6]);
     }
 }

@@ -1,13 +1,15 @@
-//! Extra duties of a site's link to its hub: it reports the site's backlog, and stores the hub's
+//! Extra duties of a site's link to its hub: it reports the site's state, and stores the hub's
 //! demand (its wanted filters) in the replicated state, so that every node knows it in an outage.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use futures_util::{Stream, stream};
+use serde::{Deserialize, Serialize};
 use spanmq_clock::wall_ms;
-use spanmq_link_protocol::hub::{Reporting, SiteBacklog, SiteDemand, SiteReport};
+use spanmq_link_protocol::hub::{Reporting, SiteBacklog, SiteDemand, SiteHealth, SiteReport};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::topics::{site_of, site_report};
 
@@ -19,31 +21,63 @@ use crate::registry::LinkState;
 const POLL_PERIOD: Duration = Duration::from_secs(2);
 const ASK_LIMIT: Duration = Duration::from_millis(500);
 
-/// The number, size and age of the messages in the link's buffer on this node. All are zero if the
-/// buffer holds only recent messages.
-pub(crate) fn backlog(state: &LinkState) -> SiteBacklog {
-    let (stats, now_ms) = (state.buffer_stats().unwrap_or_default(), wall_ms());
-    let backlog = |at_ms: u64| SiteBacklog {
-        messages: stats.messages,
-        bytes: stats.bytes,
-        lag_ms: now_ms - at_ms,
-    };
-    stats.oldest_at_ms.filter(|at_ms| is_late(*at_ms, now_ms)).map(backlog).unwrap_or_default()
+/// One node's part of its site's report.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Share {
+    /// All zero if the buffer holds only recent messages.
+    #[serde(flatten)]
+    backlog: SiteBacklog,
+    dropped: u64,
 }
 
-/// Yields the topic and payload of each report that tells the hub how many messages wait in this
-/// site's buffers. Runs for one connection, and yields the first report immediately.
+impl Share {
+    pub(crate) fn of(state: &LinkState) -> Self {
+        let (stats, now_ms) = (state.buffer_stats().unwrap_or_default(), wall_ms());
+        let backlog = |at_ms: u64| SiteBacklog {
+            messages: stats.messages,
+            bytes: stats.bytes,
+            lag_ms: now_ms - at_ms,
+        };
+        let oldest_ms = stats.oldest_at_ms.filter(|at_ms| is_late(*at_ms, now_ms));
+        let dropped = stats.dropped_expired + stats.dropped_queue_full + stats.dropped_other;
+        Self {
+            backlog: oldest_ms.map(backlog).unwrap_or_default(),
+            dropped: dropped + state.status.given_up(),
+        }
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self { backlog: self.backlog.plus(other.backlog), dropped: self.dropped + other.dropped }
+    }
+}
+
+async fn report(LinkContext { common, link, state, .. }: &LinkContext) -> SiteReport {
+    let others = nodes::ask_others(common, Kind::Backlog, &link.name, ASK_LIMIT).await;
+    let Share { backlog, dropped } =
+        others.into_iter().flatten().fold(Share::of(state), Share::plus);
+    let kinds: BTreeSet<_> = common.ports.cluster.get(|it| {
+        let kinds = it.alarms().standing().filter_map(|alarm| alarm.name.split(':').next());
+        kinds.map(str::to_owned).collect()
+    });
+    let health = SiteHealth {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        alarms: kinds.into_iter().collect(),
+        dropped,
+        volume: state.volume.lock().map(|it| (it.used, it.limit)),
+    };
+    SiteReport { backlog, on_demand: link.sends_on_demand(), health: Some(health) }
+}
+
+/// Yields the topic and payload of each report to the hub. Runs for one connection, and yields the
+/// first report immediately.
 pub(super) fn reports(context: Arc<LinkContext>) -> impl Stream<Item = (String, Vec<u8>)> {
     stream::unfold((context, Reporting::default()), |(context, mut reporting)| async {
-        let LinkContext { common, link, state, .. } = &*context;
-        let topic = site_report(site_of(&link.clientid)?);
+        let topic = site_report(site_of(&context.link.clientid)?);
         loop {
-            let others = nodes::ask_others(common, Kind::Backlog, &link.name, ASK_LIMIT).await;
-            let backlog = others.into_iter().flatten().fold(backlog(state), SiteBacklog::plus);
-            if reporting.is_due(Instant::now(), backlog) {
-                let report =
-                    nodes::json(&SiteReport { backlog, on_demand: link.sends_on_demand() });
-                return Some(((topic, report), (context, reporting)));
+            let report = report(&context).await;
+            if reporting.is_due(Instant::now(), &report) {
+                return Some(((topic, nodes::json(&report)), (context, reporting)));
             }
             tokio::time::sleep(POLL_PERIOD).await;
         }

@@ -1,14 +1,19 @@
-//! Explains how a topic is routed: which local filters match, and whether each link forwards it.
+//! Explains how a topic is routed: which local filters match, and whether it crosses each link and
+//! to each site, in both directions.
 
 use actix_web::{HttpResponse, web};
 use serde_json::{Value, json};
-use spanmq_api_model::{ExplainQuery, Explanation, LinkExplanation, LinkSummary, LinkWarning};
+use spanmq_api_model::{
+    ExplainQuery, Explanation, Incoming, LinkExplanation, LinkSummary, LinkWarning, SiteExplanation,
+};
 use spanmq_link_protocol::config::{DEFAULT_CLASS, DEFAULT_PRIORITY, LinkConfig};
+use spanmq_link_protocol::crossing::receives;
 use spanmq_link_protocol::hub::SiteDemand;
 use spanmq_link_protocol::status::{Dialect, NodeLinkState, PoolState, roll_up};
 use spanmq_link_protocol::topics::{CLIENT_EVENTS, may_cross, may_leave};
+use spanmq_sites::{Site, login_name};
 use spanmq_state::{Link, State};
-use spanmq_topic::{TopicFilter, matches};
+use spanmq_topic::{Subscription, TopicFilter, matches};
 
 use super::read;
 use crate::error::{ApiError, ApiResult};
@@ -36,12 +41,15 @@ pub(super) async fn explain(
     // This scans all filters, so run it on the blocking thread pool.
     let answer = web::block(move || {
         let table = RouteTable::of(&*node);
+        let local = local(&table, &topic);
         let links = parsed.into_iter().map(|(link, config, nodes)| {
             let explanation = one(&table.state, &link, &config, &topic, is_down(&nodes));
             let (status, reason) = link.enable.then(|| failure_status(nodes)).flatten().unzip();
-            LinkExplanation { status, reason: reason.flatten(), ..explanation }
+            let incoming = incoming(&config, &topic, !local.is_empty());
+            LinkExplanation { status, reason: reason.flatten(), incoming, ..explanation }
         });
-        Explanation { local: local(&table, &topic), links: links.collect(), topic }
+        let (links, sites) = (links.collect(), sites(&table.state, &topic, !local.is_empty()));
+        Explanation { local, links, sites, topic }
     });
     let answer = answer.await.map_err(|_| ApiError::internal("The routes cannot be read"))?;
     Ok(HttpResponse::Ok().json(answer))
@@ -123,9 +131,72 @@ fn one(
         matching,
         wanted: wanted.map(|filter| filter.as_str().to_owned()).collect(),
         because: because.to_owned() + &renamed.unwrap_or_default(),
+        incoming: None,
         status: None,
         reason: None,
     }
+}
+
+fn incoming(config: &LinkConfig, topic: &str, has_subscriber: bool) -> Option<Incoming> {
+    let is_listed = receives(config, topic);
+    let is_wanted = has_subscriber || config.syncs_retained;
+    let because = match () {
+        () if config.sink.is_some() => return None,
+        () if !config.enable => "the link is disabled here",
+        () if !is_listed && has_subscriber => {
+            "it has a subscriber here, but the link's topics exclude it"
+        }
+        () if !is_listed => "the link's topics exclude it",
+        () if has_subscriber => "it has a subscriber here, and matches the link's topics",
+        () if is_wanted => "it matches the link's topics, and retained sync asks for all of them",
+        () => "it matches the link's topics, but no client here subscribes to it",
+    };
+    Some(Incoming { received: config.enable && is_listed && is_wanted, because: because.into() })
+}
+
+fn sites(state: &State, topic: &str, has_subscriber: bool) -> Vec<SiteExplanation> {
+    let all = Site::names(state).filter_map(|name| Site::find(state, name));
+    let mut all = Vec::from_iter(all.filter_map(|it| site(state, it, topic, has_subscriber)));
+    all.sort_by_key(|it| !(it.forwarded || it.incoming.received));
+    all.truncate(SHOWN_MAX);
+    all
+}
+
+fn site(state: &State, site: Site, topic: &str, has_subscriber: bool) -> Option<SiteExplanation> {
+    let rest = topic.strip_prefix(&site.terms.prefix)?;
+    let [may_receive, may_send] = [&site.terms.to_site, &site.terms.from_site]
+        .map(|filters| filters.iter().any(|filter| matches(rest, filter)));
+    let (is_accepted, session) =
+        (site.accepted_ms.is_some(), state.sessions().get(&login_name(&site.name)));
+    let stored = session.into_iter().flat_map(|it| it.subscriptions().iter());
+    let is_subscribed = stored
+        .filter_map(|it| Subscription::parse(&it.filter).ok())
+        .any(|it| matches(topic, it.filter()));
+    let is_away = session.is_some_and(|it| it.detached_at_ms.is_some());
+    let because = match () {
+        () if !is_accepted => "the site has not accepted its invitation",
+        () if !may_receive => "the site's to_site excludes it",
+        () if !is_subscribed => "no client at the site subscribes to it",
+        () if is_away => "the site asked for it and is disconnected, so it is queued",
+        () => "the site asked for it",
+    };
+    let is_unwanted = site.terms.on_demand && !has_subscriber;
+    let why_received = match () {
+        () if !is_accepted => "the site has not accepted its invitation",
+        () if !may_send && has_subscriber => {
+            "it has a subscriber here, but the site's from_site excludes it"
+        }
+        () if !may_send => "the site's from_site excludes it",
+        () if is_unwanted => "the site sends on demand, and no client here subscribes to it",
+        () => "it matches the site's from_site",
+    };
+    let received = is_accepted && may_send && !is_unwanted;
+    Some(SiteExplanation {
+        forwarded: is_accepted && may_receive && is_subscribed,
+        because: because.into(),
+        incoming: Incoming { received, because: why_received.into() },
+        name: site.name,
+    })
 }
 
 fn is_unwanted_at_hub(state: &State, config: &LinkConfig, there: &str) -> bool {

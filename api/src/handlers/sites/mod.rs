@@ -6,9 +6,11 @@ use std::collections::HashMap;
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{
-    Client, IssuedInvitation, NewInvitation, SiteBacklogView, SiteStatus, SiteView, SitesQuery,
+    Client, IssuedInvitation, NewInvitation, SiteBacklogView, SiteHealthView, SiteStatus, SiteView,
+    SitesQuery,
 };
-use spanmq_linking::ReportedBacklog;
+use spanmq_link_protocol::hub::SiteHealth;
+use spanmq_linking::ReportedState;
 use spanmq_sites::{LOGIN_PREFIX, Site, login_name};
 use spanmq_state::State;
 
@@ -65,7 +67,8 @@ async fn list(shared: web::Data<Shared>, query: web::Query<SitesQuery>) -> ApiRe
         .filter_map(|name| {
             let site =
                 view(Site::find(&state, name)?, clients.get(&login_name(name)).copied(), &state);
-            Some(SiteView { backlog: reports.get(name).map(backlog), ..site })
+            let report = reports.get(name);
+            Some(SiteView { backlog: report.map(backlog), health: report.and_then(health), ..site })
         })
         .filter(|site| query.status.is_none_or(|status| status == site.status));
     let sites = sites.take(limit + 1).collect();
@@ -73,9 +76,15 @@ async fn list(shared: web::Data<Shared>, query: web::Query<SitesQuery>) -> ApiRe
     Ok(HttpResponse::Ok().json(page))
 }
 
-fn backlog(ReportedBacklog { backlog, at_ms }: &ReportedBacklog) -> SiteBacklogView {
+fn backlog(ReportedState { backlog, at_ms, .. }: &ReportedState) -> SiteBacklogView {
     let (messages, bytes, lag_ms) = (backlog.messages, backlog.bytes, backlog.lag_ms);
     SiteBacklogView { messages, bytes, lag_ms, reported_at: rfc3339_ms(*at_ms) }
+}
+
+fn health(report: &ReportedState) -> Option<SiteHealthView> {
+    let SiteHealth { version, alarms, dropped, volume } = report.health.clone()?;
+    let (volume_used, volume_limit) = volume.unzip();
+    Some(SiteHealthView { version, alarms, dropped, volume_used, volume_limit })
 }
 
 fn view(site: Site, client: Option<&Client>, state: &State) -> SiteView {
@@ -110,6 +119,7 @@ fn view(site: Site, client: Option<&Client>, state: &State) -> SiteView {
         on_demand: site.terms.on_demand,
         state_topic: site.terms.state_topic,
         backlog: None,
+        health: None,
     }
 }
 

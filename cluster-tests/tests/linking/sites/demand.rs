@@ -1,6 +1,6 @@
 //! Sites that send only topics with subscribers at the hub, and the hub's view of site status.
 
-use cluster_tests::harness::links::{Setup, create_link, metrics_become};
+use cluster_tests::harness::links::{Setup, change_link, create_link, metrics_become};
 use cluster_tests::harness::{Fault, FaultProxy};
 
 use super::*;
@@ -132,6 +132,67 @@ fn hub_shows_the_site_backlog_and_raises_an_alarm_while_the_site_is_offline() ->
     link(&hub, "sites", 0, "WAITING AT SITE")?;
     link(&site, "resume hub", 0, "")?;
     backlog_is(0)
+}
+
+#[test]
+fn hub_shows_the_drops_alarms_and_volume_of_a_site_with_several_nodes() -> Result<()> {
+    let (hub, site, _line) = linked(2, 2, "--from-site data/#")?;
+    change_link(&site, "hub", &json!({ "buffer": { "max_age": "1s" } }))?;
+    link(&site, "pause hub", 0, "paused")?;
+    for node in &site.nodes {
+        Client::simple(node.mqtt_port(), "")?.publish("data/1", b"expires", 1)?;
+    }
+    metrics_become(&site.nodes[0], "hub", |it| it["buffer"]["lag_ms"].as_u64() > Some(2_000))?;
+    link(&site, "resume hub", 0, "")?;
+    metrics_become(&site.nodes[0], "hub", |it| it["forwarding"]["dropped"] == 2)?;
+    link(&site, "edit hub --cap-volume 3KB/month", 0, "")?;
+    let noise: Vec<u8> = (0..5_000).map(|_| rand::random()).collect();
+    Client::simple(site.nodes[0].mqtt_port(), "")?.publish("data/1", &noise, 1)?;
+    eventually(2 * WAIT_TIMEOUT, || {
+        let sites = hub.nodes[1].rest().get("/sites")?.expect(200)?;
+        let health = &sites["data"][0]["health"];
+        anyhow::ensure!(health["dropped"].as_u64() >= Some(2), "{sites}");
+        anyhow::ensure!(
+            health["alarms"].to_string().contains("\"cluster_link_volume\""),
+            "{sites}"
+        );
+        anyhow::ensure!(
+            health["volume_used"].as_u64() >= health["volume_limit"].as_u64(),
+            "{sites}"
+        );
+        anyhow::ensure!(health["version"] == env!("CARGO_PKG_VERSION"), "{sites}");
+        Ok(())
+    })?;
+    link(&hub, "sites", 0, "cluster_link_volume")?;
+    let exported = hub
+        .nodes
+        .iter()
+        .filter_map(|it| it.metric(r#"spanmq_site_dropped_messages{site="a"}"#).ok());
+    assert_eq!(exported.filter(|count| *count >= 2.0).count(), 1);
+    Ok(())
+}
+
+#[test]
+fn explain_and_clients_show_name_the_side_that_excludes_a_topic() -> Result<()> {
+    let (hub, site, _line) = linked(1, 1, "--prefix p/a/ --from-site data/# --to-site orders/#")?;
+    let says = |at: &Cluster, topic: &str, text: &str| {
+        eventually(WAIT_TIMEOUT, || link(at, &format!("explain {topic}"), 0, text))
+    };
+    says(&hub, "p/a/orders/1", "site a: not forwarded: no client at the site subscribes")?;
+    says(&site, "orders/1", "not received from it: it matches the link's topics, but no client")?;
+    let _subscribers = (subscriber(&site, "#")?, subscriber(&hub, "p/#")?);
+    says(&hub, "p/a/orders/1", "site a: forwarded: the site asked for it")?;
+    says(&site, "orders/1", "    received from it")?;
+    says(&site, "news", "a subscriber here, but the link's topics exclude it")?;
+    says(&hub, "p/a/news", "a subscriber here, but the site's from_site excludes it")?;
+    says(&hub, "p/a/data/1", "    received from it")?;
+    says(&hub, "p/b/data/1", "no links")?;
+
+    let mut device = Client::simple(hub.nodes[0].mqtt_port(), "device")?;
+    assert_eq!(device.publish("p/a/online", b"1", 1)?, 0x87);
+    let (shown, _) = on_node(&hub.nodes[0], &["clients", "show", "device"], 0)?;
+    assert!(["DENIED", "p/a/online", "dropped"].iter().all(|it| shown.contains(it)), "{shown}");
+    Ok(())
 }
 
 #[test]

@@ -82,6 +82,7 @@ impl Exposition {
         let mut out = INTRODUCTION.to_owned();
         let groups = [
             ("Links", "spanmq_cluster_link_"),
+            ("Sites, at their hub", "spanmq_site"),
             ("Cluster", "spanmq_cluster_"),
             ("Cluster, Raft", "spanmq_raft_"),
             ("Process", "spanmq_process_"),

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use cluster_tests::harness::links::change_link;
 use cluster_tests::harness::{Cluster, eventually};
 use serde_json::{Value, json};
 use yaml_rust2::{Yaml, YamlLoader};
@@ -23,8 +24,8 @@ fn read(path: &str) -> anyhow::Result<String> {
     std::fs::read_to_string(repository(path)).with_context(|| path.to_owned())
 }
 
-/// Returns the metrics of a node with one link. The remote is unreachable, since values do not
-/// matter.
+/// Returns the metrics of a node with one site and one link. The link's remote is unreachable, since
+/// values do not matter.
 fn exported() -> anyhow::Result<Exposition> {
     let cluster = Cluster::start("monitored", 1)?;
     let rest = cluster.nodes[0].rest();
@@ -33,11 +34,21 @@ fn exported() -> anyhow::Result<Exposition> {
         "classes": [{ "name": "alarms", "topics": ["t/alarm"] }], "cap": { "volume": "1GB/month" },
     });
     eventually(Duration::from_secs(20), || rest.post("/cluster/links", &link)?.expect(201))?;
+    let server = format!("127.0.0.1:{}", cluster.nodes[0].mqtt_port());
+    let invitation =
+        json!({ "name": "a", "server": server, "trust": "plaintext", "from_site": ["t/#"] });
+    let token = json!({ "token": rest.post("/sites", &invitation)?.expect(201)?["token"] });
+    let site = Cluster::start("site", 1)?;
     eventually(Duration::from_secs(20), || {
+        site.nodes[0].rest().post("/cluster/invitation", &token)?.expect(200)
+    })?;
+    change_link(&site, "monitored", &json!({ "cap": { "volume": "1GB/month" } }))?;
+    eventually(Duration::from_secs(60), || {
         let answer = rest.get("/prometheus/stats")?;
         anyhow::ensure!(answer.status == 200, "{}", answer.text);
         let found = Exposition::parse(&answer.text)?;
         anyhow::ensure!(found.families.contains_key("spanmq_cluster_link_class_queuing"));
+        anyhow::ensure!(found.families.contains_key("spanmq_site_volume_used_bytes"));
         Ok(found)
     })
 }

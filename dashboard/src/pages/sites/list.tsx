@@ -1,8 +1,9 @@
-/** The list of this hub's sites, with connection status and queued messages. */
+/** The list of this hub's sites, with their connection status, backlogs and reported health. */
 import { useState } from "preact/hooks";
 import { sites, SITES_MAX, type Issued, type Site } from "../../api/sites";
 import { t } from "../../i18n";
-import { showCount } from "../../model/units";
+import { isAlarmed } from "../../model/health";
+import { showBytes, showCount } from "../../model/units";
 import { clientHref } from "../../router";
 import { usePoll } from "../../state/poll";
 import { attempt } from "../../ui/attempt";
@@ -15,7 +16,17 @@ import { listRows, VirtualTable, type Column } from "../../ui/virtual";
 import { useParam } from "../list-page";
 import { InviteDialog, TokenDialog } from "./invitation";
 
-const TONES = { connected: "good", disconnected: "bad", invited: "busy", expired: "off" } as const;
+const TONES = { connected: "good", disconnected: "bad", alarmed: "warn", invited: "busy", expired: "off" } as const;
+
+const stateOf = (site: Site) => (isAlarmed(site) ? "alarmed" : site.status);
+
+/** A site's drops, alarms and used volume. */
+function reported({ health }: Site): string {
+  if (!health) return "";
+  const { dropped, alarms, volume_used: used, volume_limit: limit } = health;
+  const volume = used === undefined || limit === undefined ? [] : [t("budget.used", { used: showBytes(used), limit: showBytes(limit) })];
+  return [...(dropped > 0 ? [t("sites.dropped", { count: dropped })] : []), ...alarms, ...volume].join(" · ");
+}
 
 export function Sites() {
   const [search, setSearch] = useParam("search");
@@ -24,7 +35,7 @@ export function Sites() {
   const [issued, setIssued] = useState<Issued>();
   const polled = usePoll((signal) => sites.list({ limit: SITES_MAX }, { signal }), 5000, ["sites"]);
   const all = polled.value?.data ?? [];
-  const shown = all.filter((site) => site.name.toLowerCase().includes(search.trim().toLowerCase()) && [site.status, ""].includes(status));
+  const shown = all.filter((site) => site.name.toLowerCase().includes(search.trim().toLowerCase()) && [site.status, stateOf(site), ""].includes(status));
   const onIssued = (made: Issued) => {
     setIssued(made);
     polled.refresh();
@@ -84,10 +95,12 @@ function columns(replace: (site: Site) => void, refresh: () => void): Column<Sit
   );
   return [
     { name: "name", title: t("sites.name"), cell: (site) => <Cut text={site.name} href={site.expires_at ? "" : clientHref(site.clientid)} /> },
-    { name: "status", title: t("status"), cell: (site) => <Tag tone={TONES[site.status]}>{t(`state.site.${site.status}`)}</Tag> },
+    { name: "status", title: t("status"), cell: (site) => <Tag tone={TONES[stateOf(site)]}>{t(`state.site.${stateOf(site)}`)}</Tag> },
     { name: "since", title: t("sites.since"), cell: (site) => <When at={site.since} /> },
     { name: "queued", title: t("sites.queued"), end: true, cell: (site) => showCount(site.queued) },
     { name: "backlog", title: t("sites.backlog"), end: true, cell: (site) => (site.backlog ? showCount(site.backlog.messages) : "–") },
+    { name: "reported", title: t("sites.reported"), cell: (site) => <Cut text={reported(site) || undefined} /> },
+    { name: "version", title: t("nodes.version"), cell: (site) => <Cut text={site.health?.version} /> },
     { name: "peer", title: t("sites.address"), cell: (site) => <Cut mono text={site.ip_address} /> },
     { name: "topics", title: t("form.topics"), cell: (site) => <Cut mono text={topics(site)} /> },
     { name: "actions", title: t("links.actions"), cell: actions },

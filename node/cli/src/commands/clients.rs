@@ -10,7 +10,7 @@ use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::confirm;
-use crate::terminal::table::{cell, cells, fields, items};
+use crate::terminal::table::{cell, cells, fields, items, table};
 
 /// Inspects and disconnects clients.
 #[derive(Debug, clap::Args)]
@@ -94,7 +94,7 @@ pub(crate) struct TopArgs {
     node: Option<String>,
 }
 
-/// Shows one client: connection, queues, subscriptions.
+/// Shows one client: connection, queues, drops, denied actions and subscriptions.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -225,7 +225,13 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         ("keep-alive", format!("{} s", client["keepalive"])),
         ("session ends", expiry),
         ("waiting", format!("{} ({} in flight)", queued(&client), client["inflight_cnt"])),
+        ("dropped", cell(&client["mqueue_dropped"])),
     ]);
+    let denied = items(&client["denied"]);
+    if !denied.is_empty() {
+        let row = |it| cells(it, &["action", "topic", "reason", "count", "at"]);
+        table(&["DENIED", "TOPIC", "BY", "TIMES", "LAST"], denied.iter().map(row));
+    }
     let subscriptions = items(&client["subscriptions"]);
     if subscriptions.is_empty() {
         return Ok(out::print("no subscriptions\n"));

@@ -134,9 +134,16 @@ pub(crate) fn explained(answer: &Value, format: Format) -> Exit {
         return out::document(answer, format);
     }
     let mut lines = format!("Topic {}\n", cell(&answer["topic"]));
-    for link in items(&answer["links"]) {
+    let links = items(&answer["links"]).iter().map(|link| ("", link));
+    let all =
+        Vec::from_iter(links.chain(items(&answer["sites"]).iter().map(|site| ("site ", site))));
+    for (kind, link) in &all {
         let word = if link["forwarded"] == true { "forwarded" } else { "not forwarded" };
-        lines += &format!("  {}: {word}: {}\n", cell(&link["name"]), cell(&link["because"]));
+        lines += &format!("  {kind}{}: {word}: {}\n", cell(&link["name"]), cell(&link["because"]));
+        if let Some(incoming) = link.get("incoming") {
+            let word = if incoming["received"] == true { "received" } else { "not received" };
+            lines += &format!("    {word} from it: {}\n", cell(&incoming["because"]));
+        }
         if let Some(class) = link.get("class") {
             lines += &format!("    class:  {}\n", budget::described(class));
         }
@@ -147,7 +154,7 @@ pub(crate) fn explained(answer: &Value, format: Format) -> Exit {
             lines += &format!("    why:    {}\n", printable(message));
         }
     }
-    if items(&answer["links"]).is_empty() {
+    if all.is_empty() {
         lines += "  no links are configured\n";
     }
     out::print(lines)

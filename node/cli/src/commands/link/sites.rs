@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use spanmq_link_protocol::line::size;
 use spanmq_sites::{Invitation, Terms};
 
 use super::settings::read;
@@ -17,7 +18,7 @@ use crate::link_token::{VARIABLE, from_environment};
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
 use crate::terminal::prompt::confirm;
-use crate::terminal::table::{self, cell, cells};
+use crate::terminal::table::{self, cell, cells, items};
 
 /// Invites a site to this hub, and prints the token for `spanmq link accept`.
 ///
@@ -211,12 +212,35 @@ fn describe(Invitation { hub, site, terms, .. }: &Invitation, format: Format) ->
 
 pub(crate) fn run_sites(args: &SitesArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let query = [("status", args.status.as_deref())];
-    let header =
-        ["NAME", "STATUS", "SINCE", "QUEUED", "ADDRESS", "ACCEPT BEFORE", "WAITING AT SITE"];
+    let header = [
+        "NAME",
+        "STATUS",
+        "SINCE",
+        "QUEUED",
+        "ADDRESS",
+        "ACCEPT BEFORE",
+        "WAITING AT SITE",
+        "DROPPED",
+        "VOLUME",
+        "VERSION",
+        "ALARMS",
+    ];
     let row = |site: &Value| {
         let mut row =
             cells(site, &["name", "status", "since", "queued", "ip_address", "expires_at"]);
-        row.push(cell(&site["backlog"]["messages"]));
+        let health = &site["health"];
+        let volume = health["volume_used"].as_u64().zip(health["volume_limit"].as_u64());
+        let volume = volume.map(|(used, limit)| format!("{} of {}", size(used), size(limit)));
+        let alarms = Vec::from_iter(items(&health["alarms"]).iter().map(cell)).join(",");
+        let alarms = Some(alarms).filter(|it| !it.is_empty());
+        let more = [
+            &site["backlog"]["messages"],
+            &health["dropped"],
+            &json!(volume),
+            &health["version"],
+            &json!(alarms),
+        ];
+        row.extend(more.map(cell));
         row
     };
     paging::list(remote, ("/sites", &query), args.paging, &header, row)
