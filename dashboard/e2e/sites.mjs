@@ -70,6 +70,10 @@ async function invitation({ page, A, A_MQTT, restA, shots }, site) {
   await page.goto(`${A}/`);
   await hub.see(".health", "The site is connected.");
   await hub.see(".remote.good", "1 / 1 online");
+  await inspect(page, shots, "overview-sites-en");
+  await page.goto(`${A}/topic-tester?topic=plants/17/orders/1`);
+  await hub.see(".rows li", /Site plant-17.*No client at the site subscribes.*Not received from it/);
+  await inBothLanguages(page, shots, "tester-sites", "不从对方接收");
   await page.goto(`${A}/sites`);
 
   await hub.button("New token plant-17").click();

@@ -13,7 +13,7 @@ export const enSites = {
   "topology.alarms": "{count} {count:alarm/alarms}",
   "health.sites.alarmed": "{alarmed} {alarmed:site has/sites have} alarms.",
   "state.site.alarmed": "Has alarms",
-  "sites.reported": "Drops, alarms and volume",
+  "sites.reported": "Reported",
   "sites.dropped": "{count} dropped",
   "tester.site": "Site {name}",
   "tester.received": "Received from it",

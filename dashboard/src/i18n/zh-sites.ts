@@ -15,7 +15,7 @@ export const zhSites: Record<keyof typeof enSites, string> = {
   "topology.alarms": "{count} 条告警",
   "health.sites.alarmed": "{alarmed} 个站点有告警。",
   "state.site.alarmed": "有告警",
-  "sites.reported": "丢弃、告警与流量",
+  "sites.reported": "站点报告",
   "sites.dropped": "已丢弃 {count} 条",
   "tester.site": "站点 {name}",
   "tester.received": "从对方接收",
