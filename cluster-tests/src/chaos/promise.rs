@@ -99,6 +99,7 @@ pub enum Exemption {
     LinkQos0Order,
     RefusedOvertaken,
     LinkDisabled,
+    NewestValueAgain,
 }
 
 impl Exemption {
@@ -125,6 +126,9 @@ impl Exemption {
             }
             Self::RefusedOvertaken => "Messages in flight can overtake one that the remote refuses",
             Self::LinkDisabled => "Disabling or deleting a link drops its buffer",
+            Self::NewestValueAgain => {
+                "A subscriber that gets an older value late gets the newest one twice"
+            }
         }
     }
 }

@@ -196,6 +196,20 @@ impl Duplicate<'_> {
             || publisher.is_some_and(|it| it.disconnects.iter().any(repeated))
     }
 
+    /// Whether the message is a retained value, and an older value of its topic arrived in between.
+    fn corrects_older_value(&self) -> bool {
+        let Self { session, overview, message, first, again } = *self;
+        let is_retained = |it: &Message<'_>| it.operation.invoke.flag("retain");
+        let is_older_value = |it: &Message<'_>| {
+            is_retained(it)
+                && it.topic() == message.topic()
+                && it.operation.start_us() < message.operation.start_us()
+        };
+        let between = session.receipts.iter().filter(|it| (first..again).contains(&it.event.t_us));
+        is_retained(message)
+            && between.filter_map(|it| overview.messages.get(&it.id())).any(is_older_value)
+    }
+
     fn exemption(&self, qos: u64, has_copies: bool) -> Option<Exemption> {
         let Self { session, overview, message, first, again } = *self;
         let (begun, crossed) = (message.operation.start_us(), origin(message) != session.cluster);
@@ -228,6 +242,7 @@ impl Duplicate<'_> {
             2 if !has_copies && (crashed || was_taken_over) => {
                 Some(Exemption::DuplicateWithoutCopies)
             }
+            _ if self.corrects_older_value() => Some(Exemption::NewestValueAgain),
             _ => None,
         }
     }

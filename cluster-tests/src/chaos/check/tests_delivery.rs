@@ -140,6 +140,24 @@ fn checker_accepts_a_qos_1_duplicate_only_after_a_disconnect() {
 }
 
 #[test]
+fn checker_accepts_a_repeated_retained_value_only_behind_an_older_one() {
+    let check = |retain: bool, numbers: [u64; 3]| {
+        let mut history = subscribed();
+        for number in [1, 2] {
+            let invoke = json!({"s": number, "c": 1, "qos": 1, "retain": retain});
+            history.push(event(10 * number, Kind::Invoke, "pub", Op::Publish, "x/1", invoke));
+            history.push(published(10 * number, number, 1, 0)[1].clone());
+        }
+        history.extend((30..).zip(numbers).map(|(at, number)| received(at, number, 1)));
+        delivered(&history)
+    };
+    assert_eq!(check(true, [2, 1, 2]), []);
+    for (retain, numbers) in [(false, [2, 1, 2]), (true, [1, 2, 1]), (true, [1, 2, 2])] {
+        assert_eq!(check(retain, numbers), [Promise::P1]);
+    }
+}
+
+#[test]
 fn checker_blames_a_duplicate_on_a_home_move_only_if_published_during_the_move() {
     let is_named = |published_at: u64, moves: u64| {
         let seen = |at, moves| {
