@@ -139,10 +139,14 @@ impl Engine {
             && let Some(wait) = self.waits.by_key.get_mut(&key)
         {
             wait.is_failing &= !is_success;
+            let ends_pause = is_success && flight.number > wait.failed_after;
             match fate {
                 _ if flight.number <= wait.failed_after && wait.refused.is_empty() => {}
                 Fate::GivenUp(_) => wait.reopen(2, &mut step.out),
                 _ => wait.release(1 + usize::from(is_success), &mut step.out),
+            }
+            if ends_pause {
+                self.waits.schedule(key, None);
             }
             self.waits.review(step.now, key);
         }
