@@ -111,7 +111,7 @@ async function sessionHomes({ page, A }) {
     await see(".health");
     if (!answer.json.homes?.length) assert.equal(await page.getByText("Session homes").or(page.getByRole("alert")).count(), 0);
   }
-  await see("tr", /n1n2DegradedStart n1 again.1 of 3n2 \(zone a\).*40%.*not reachable/);
+  await see("tr", /n1–n2DegradedStart n1 again.1 of 3n2 \(zone a\).*40%.*not reachable/);
   await see(".card", /spread unevenly.*spanmq cluster rebalance/);
   await checkAxe(page, "session homes");
   await button("中文").click();
