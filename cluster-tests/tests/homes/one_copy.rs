@@ -50,6 +50,8 @@ fn session_resumes_while_its_node_is_dead_and_gets_its_old_queue_once() -> anyho
     let mut client = resume(cluster.nodes[1].mqtt_port(), "s")?;
     read(&mut client, 10..30)?;
     client.disconnect()?;
+    let warned = |node: &Node| node.log().matches("the only copy of a home is unreachable").count();
+    ensure!(cluster.nodes.iter().any(|node| warned(node) > 0), "no node logged the adoption");
     Client::simple(cluster.nodes[1].mqtt_port(), "restarts")?.disconnect()?;
     offline_session(&cluster.nodes[1], "restarts")?;
     cluster.nodes[2].start()?;

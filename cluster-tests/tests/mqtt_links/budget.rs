@@ -231,3 +231,22 @@ fn older_retained_value_sent_late_does_not_overwrite_a_newer_one_at_mosquitto() 
     expect_messages(&mut late, &["up/t=new"])?;
     late.expect_silence()
 }
+
+#[test]
+fn retained_sync_does_not_overtake_the_backlog_of_another_node() -> Result<()> {
+    let settings = json!({ "classes": alarms(), "retained": "sync", "topics": ["up/state"] });
+    let mut linked = Linked::start("mqtt", 3, settings)?;
+    let link = link_becomes(&linked.site, HUB, |link| link["session"]["node"].is_string())?;
+    let is_other = |node: &&Node| link["session"]["node"] != *node.options.name;
+    let other = linked.site.nodes.iter().find(is_other).expect("two nodes do not run the link");
+    linked.cut()?;
+    noise(other, "up/bulk", 80)?;
+    client(other.mqtt_port())?.publish_retained("up/state", b"done", 1)?;
+    linked.line.set(Fault::bandwidth(20_000));
+    let mut before = 0;
+    while linked.reader.payload()? != b"done" {
+        before += 1;
+    }
+    ensure!(before >= 80, "the retained value came after {before} of 80 earlier messages");
+    Ok(())
+}

@@ -46,11 +46,14 @@ pub struct ClassTag {
     /// The index in the link's `classes`; `None` for the default class.
     pub position: Option<u8>,
     pub priority: u8,
+    /// Whether the class has `live_first`, and the message is part of its backlog.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_deferred: bool,
 }
 
 impl Default for ClassTag {
     fn default() -> Self {
-        Self { position: None, priority: DEFAULT_PRIORITY }
+        Self { position: None, priority: DEFAULT_PRIORITY, is_deferred: false }
     }
 }
 

@@ -4,12 +4,14 @@
 //! Live messages keep both sides equal most of the time. A comparison repairs the rest: values that
 //! predate the link, messages lost in an outage, and concurrent writes on both sides.
 
+mod backlogs;
 mod conflict;
 pub mod digest;
 pub mod initial;
 mod reading;
 mod silence;
 
+pub use backlogs::OtherBacklogs;
 pub use conflict::{Provenance, Repair};
 pub use reading::{ReadPlan, Refusal};
 pub use silence::{Silences, Unanswered};

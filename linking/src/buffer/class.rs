@@ -54,6 +54,7 @@ impl Class {
         let tag = |(at, it): &(u8, Arc<TrafficClass>)| ClassTag {
             position: Some(*at),
             priority: it.priority,
+            is_deferred: false,
         };
         self.settings.as_ref().map(tag).unwrap_or_default()
     }

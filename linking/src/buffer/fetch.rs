@@ -9,7 +9,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use spanmq_clock::wall_ms;
 use spanmq_link_protocol::config::PRIORITIES;
-use spanmq_link_protocol::forward::Item;
+use spanmq_link_protocol::forward::{ClassTag, Item};
 use spanmq_link_protocol::message::Qos;
 use spanmq_link_protocol::send::{Admission, Answer, Candidate, Turn};
 
@@ -184,7 +184,7 @@ impl LinkBuffer {
         let volume = if class.is_exempt() { usize::MAX } else { fetch.limits.volume };
         let holds = self.holds.iter().filter(|(name, _)| *name == class.name);
         let held_after_ms = holds.map(|(_, after_ms)| *after_ms).min().unwrap_or(u64::MAX);
-        let log = &mut class.logs[log];
+        let (is_live_first, log) = (class.is_live_first(), &mut class.logs[log]);
         while let Some(seq) = log.next_unsent(fetch.connection) {
             let Some(entry) = log.queue.get(seq).filter(|_| fetch.bytes < volume) else {
                 return false;
@@ -221,13 +221,13 @@ impl LinkBuffer {
                 continue;
             };
             let left = |ends: u64| Duration::from_millis(ends.saturating_sub(now_ms));
-            let has_waited =
-                head.is_late(now_ms) || head.at_ms <= self.reordered_ms.max(self.adopted_ms);
+            let is_from_outage = head.at_ms <= self.reordered_ms.max(self.adopted_ms);
+            let has_waited = head.is_late(now_ms) || is_from_outage;
             let is_reordered = has_failed || head.at_ms <= self.adopted_ms;
             fetch.bytes += payload.len();
             fetch.items.push(Item {
                 expires_at: head.ends_ms(max_age).map(|ends| fetch.now + left(ends)),
-                class: tag,
+                class: ClassTag { is_deferred: is_live_first && is_from_outage, ..tag },
                 may_be_overtaken: is_reordered || has_classes && has_waited,
                 is_retained: head.is_retained,
                 has_waited,

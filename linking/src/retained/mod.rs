@@ -18,15 +18,17 @@ use std::time::{Duration, Instant, SystemTime};
 use actix::{Message, Recipient};
 use spanmq_link_protocol::backoff::PAUSE_MAX;
 use spanmq_link_protocol::crossing::{Trail, receives, sends_synced};
+use spanmq_link_protocol::hub::SiteBacklog;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
 use spanmq_link_protocol::retained::digest::Remembered;
-use spanmq_link_protocol::retained::{Direction, Reading, Scope, Silences, Trials};
+use spanmq_link_protocol::retained::{Direction, OtherBacklogs, Reading, Scope, Silences, Trials};
 use spanmq_state::command::CROSSING_LEVEL;
 use tokio::sync::oneshot;
 
 use crate::context::LinkContext;
+use crate::nodes::{self, Kind};
 use compare::{Comparison, Interrupted};
 pub(crate) use repair::send_again;
 
@@ -78,6 +80,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         memory: Arc::default(),
     };
     let (mut trials, mut pause) = (Trials::default(), RETRY_PAUSE);
+    let mut backlogs = OtherBacklogs::default();
     context.state.doubts.lock().suspect_remote();
     loop {
         tokio::time::sleep(PERIOD).await;
@@ -104,6 +107,9 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         // Postpone the comparison during a backlog, and while the link's volume cap is reached,
         // because it may download every retained message.
         if has_backlog(&context) || context.state.used_up_volume().is_some() || !sync.has_work() {
+            continue;
+        }
+        if backlogs.postpone(Instant::now(), &other_backlogs(&context).await) {
             continue;
         }
         let is_full = sync.is_full();
@@ -290,6 +296,12 @@ fn up_since(context: &LinkContext) -> Option<SystemTime> {
 /// remote's retained messages once they are sent.
 fn has_backlog(context: &LinkContext) -> bool {
     context.state.buffer_stats().and_then(|stats| stats.oldest_at_ms).is_some_and(is_late)
+}
+
+/// Whether each of the other nodes has a backlog; `None` for a node that does not answer.
+async fn other_backlogs(LinkContext { common, link, .. }: &LinkContext) -> Vec<Option<bool>> {
+    let answers = nodes::ask_others(common, Kind::Backlog, &link.name, PERIOD * 2).await;
+    answers.into_iter().map(|it: Option<SiteBacklog>| Some(it?.messages > 0)).collect()
 }
 
 fn is_late(since_ms: u64) -> bool {

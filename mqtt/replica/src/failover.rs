@@ -94,6 +94,22 @@ pub enum Takeover {
     Adopt(Home),
 }
 
+impl Takeover {
+    /// The proposed register.
+    #[must_use]
+    pub fn home(&self) -> &Home {
+        let (Self::FailOver(home) | Self::Salvage(home) | Self::Adopt(home)) = self;
+        home
+    }
+
+    /// Whether the takeover has happened, judged by the current register. `None` while it still can:
+    /// a proposal that has timed out may be committed later.
+    #[must_use]
+    pub fn has_happened(&self, register: &Home) -> Option<bool> {
+        (register.version >= self.home().version).then(|| register == self.home())
+    }
+}
+
 /// Watches one home on a node that does not serve it.
 #[derive(Debug, Default)]
 pub struct Watcher {

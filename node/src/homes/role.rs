@@ -15,6 +15,15 @@ use tokio::time::Interval;
 use super::copy::JournalCopy;
 use super::{Homes, SLOW_TICK, TICK, blocking};
 
+/// A takeover that this node has proposed.
+struct Proposed {
+    takeover: Takeover,
+    /// The home's register before the takeover.
+    former: Home,
+    /// The registers of all homes before the takeover.
+    registers: Vec<Home>,
+}
+
 pub(super) struct HomeRole {
     pub(super) homes: Arc<Homes>,
     pub(super) id: NodeId,
@@ -22,6 +31,7 @@ pub(super) struct HomeRole {
     /// The last primary that this task has seen, with its epoch and incarnation, unless it is this
     /// node.
     pub(super) former: Option<(u64, (NodeId, Incarnation))>,
+    proposed: Option<Proposed>,
     registers: watch::Receiver<Registers>,
     ticks: [Interval; 2],
 }
@@ -29,7 +39,15 @@ pub(super) struct HomeRole {
 impl HomeRole {
     pub(super) fn new(homes: Arc<Homes>, id: NodeId, copy: Arc<JournalCopy>) -> Self {
         let registers = homes.router.watch_registers();
-        Self { homes, id, copy, former: None, registers, ticks: [TICK, SLOW_TICK].map(ticker) }
+        Self {
+            homes,
+            id,
+            copy,
+            former: None,
+            proposed: None,
+            registers,
+            ticks: [TICK, SLOW_TICK].map(ticker),
+        }
     }
 
     /// Serves the home or watches for its failover, for as long as the home exists.
@@ -45,6 +63,7 @@ impl HomeRole {
             if self.homes.is_stopping() {
                 return;
             }
+            self.complete_takeover(&home).await;
             if home.server == self.homes.raft.id()
                 && home.in_sync.contains(&self.copy.status().copy)
                 && home.epoch > served
@@ -155,14 +174,24 @@ impl HomeRole {
         }
     }
 
-    async fn take_over(&self, home: &Home, takeover: Takeover) {
-        let (homes, name, from) = (&self.homes, &home.name, home.server);
+    async fn take_over(&mut self, home: &Home, takeover: Takeover) {
         let command = match takeover.clone() {
             Takeover::FailOver(next) | Takeover::Salvage(next) => ClusterCommand::PutHome(next),
             Takeover::Adopt(next) => ClusterCommand::AdoptHome(next),
         };
-        let before = homes.registers();
-        if !homes.propose(command).await || from == homes.raft.id() && !home.has_mirrors() {
+        let registers = self.homes.registers();
+        self.proposed = Some(Proposed { takeover, former: home.clone(), registers });
+        self.homes.propose(command).await;
+    }
+
+    /// Reports the proposed takeover once the register shows it, and deletes a copy that an adoption
+    /// has made obsolete. The answer to the proposal does not count, because it can time out.
+    async fn complete_takeover(&mut self, register: &Home) {
+        let outcome = self.proposed.as_ref().and_then(|it| it.takeover.has_happened(register));
+        let proposed = self.proposed.take_if(|_| outcome.is_some());
+        let Some(Proposed { takeover, former: home, registers: before }) = proposed else { return };
+        let (homes, name, from) = (&self.homes, &home.name, home.server);
+        if outcome == Some(false) || from == homes.raft.id() && !home.has_mirrors() {
             return;
         }
         homes.broker.metrics().home_takeovers.inc();

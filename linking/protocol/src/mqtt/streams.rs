@@ -211,11 +211,16 @@ impl Streams {
     }
 
     /// Returns the next message to send and its node: highest priority first, then round-robin by
-    /// node.
+    /// node. The backlog of a `live_first` class waits for that class's new messages on other nodes.
     pub(super) fn peek(&self) -> Option<(u64, &Offered)> {
         let heads =
             self.by_node.iter().filter_map(|(node, it)| Some((*node, &it.unsent.front()?.1)));
-        heads.min_by_key(|(node, head)| (Reverse(head.class.priority), *node <= self.last))
+        let waits = |class: ClassTag| {
+            let live = ClassTag { is_deferred: false, ..class };
+            class.is_deferred && heads.clone().any(|(_, other)| other.class == live)
+        };
+        let ready = heads.clone().filter(|(_, head)| !waits(head.class));
+        ready.min_by_key(|(node, head)| (Reverse(head.class.priority), *node <= self.last))
     }
 
     /// `message` may be sent while fewer than this many messages are unacknowledged.

@@ -313,7 +313,7 @@ fn higher_priority_messages_from_any_node_are_admitted_and_sent_first() {
     let mut offer = |node, messages: &[(u8, u8)]| {
         let messages = messages.iter().map(|&(number, priority)| {
             Some(Offered {
-                class: ClassTag { position: None, priority },
+                class: ClassTag { priority, ..ClassTag::default() },
                 ..offered(record(number))
             })
         });
@@ -326,10 +326,25 @@ fn higher_priority_messages_from_any_node_are_admitted_and_sent_first() {
     let receipt = offer(1, &[(1, 1), (2, 1), (3, 9)]);
     assert_eq!((receipt.room[1], receipt.room[2], receipt.volume), (0, 9, Some(17)));
     offer(2, &[(4, 5), (5, 5)]);
+    assert_eq!(sent_numbers(&mut rig), [3, 4, 5, 1, 2]);
+}
+
+#[test]
+fn new_live_first_messages_overtake_the_backlog_of_another_node() {
+    let mut rig = Rig::new(|_| {});
+    for (node, numbers, is_deferred) in [(1, [1, 2], true), (2, [3, 4], false)] {
+        let class = ClassTag { position: Some(0), priority: 3, is_deferred };
+        let messages = numbers.map(|it| Some(Offered { class, ..offered(record(it)) })).into();
+        rig.machine.offer(Offer { node, stream: 1, first: 0, messages });
+    }
+    assert_eq!(sent_numbers(&mut rig), [3, 4, 1, 2]);
+}
+
+fn sent_numbers(rig: &mut Rig) -> Vec<u8> {
     let sent = rig.step(Event::Line { send_capacity: usize::MAX, departed: 0 }).into_iter();
     let numbers = sent.filter_map(|command| match command {
         Command::Publish { record, .. } => Some(record.payload[0]),
         _ => None,
     });
-    assert_eq!(Vec::from_iter(numbers), [3, 4, 5, 1, 2]);
+    numbers.collect()
 }

@@ -88,3 +88,11 @@ fn copy_that_was_left_behind_is_set_aside_instead_of_deleted() {
     watcher.demand(now);
     assert_eq!(watcher.tick(now, &home, &own, &facts(2, &all, 1)), Step::SetAside);
 }
+
+#[test]
+fn takeover_stays_open_until_the_register_changes() {
+    let home = home(1, &[1]);
+    let adoption = Takeover::Adopt(move_to(&home, 2));
+    let registers = [home.clone(), move_to(&home, 2), move_to(&home, 3)];
+    assert_eq!(registers.map(|it| adoption.has_happened(&it)), [None, Some(true), Some(false)]);
+}
