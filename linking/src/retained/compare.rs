@@ -146,7 +146,7 @@ impl Comparison {
         result
     }
 
-    fn report(&self, state: SyncState) {
+    pub(super) fn report(&self, state: SyncState) {
         if self.is_full() {
             let received = (self.plan.seen.len() + self.digests.unread) as u64;
             let repaired = self.repairs.done.len() as u64;

@@ -23,7 +23,9 @@ use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
 use spanmq_link_protocol::retained::digest::Remembered;
-use spanmq_link_protocol::retained::{Direction, OtherBacklogs, Reading, Scope, Silences, Trials};
+use spanmq_link_protocol::retained::{
+    Direction, OtherBacklogs, Reading, Scope, Silences, SyncState, Trials,
+};
 use spanmq_state::command::CROSSING_LEVEL;
 use tokio::sync::oneshot;
 
@@ -109,7 +111,10 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         if has_backlog(&context) || context.state.used_up_volume().is_some() || !sync.has_work() {
             continue;
         }
-        if backlogs.postpone(Instant::now(), &other_backlogs(&context).await) {
+        // The backlog of a short outage counts as one only once its messages are late.
+        let is_early = since.elapsed().is_ok_and(|it| it < Duration::from_millis(LATE_MS));
+        if is_early || backlogs.postpone(Instant::now(), &other_backlogs(&context).await) {
+            sync.comparison.iter().for_each(|it| it.report(SyncState::Comparing));
             continue;
         }
         let is_full = sync.is_full();
