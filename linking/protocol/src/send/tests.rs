@@ -49,6 +49,23 @@ fn remote_that_accepts_nothing_for_hours_costs_no_message_and_few_requests() {
 }
 
 #[test]
+fn outage_is_noticed_by_a_link_that_sends_only_a_stuck_message() {
+    with_backlog(
+        (1, 1),
+        |it| if it.seq == 0 { Says::Later } else { Says::Yes },
+        |world| {
+            world.run(20 * SECOND);
+            world.publish(1, 0);
+            world.run(20 * SECOND);
+            assert_eq!((world.arrived.len(), world.engine.trouble()), (1, None));
+            world.remote = Box::new(|_| Says::Never);
+            world.run(6 * SECOND);
+            assert!(world.engine.trouble().is_some());
+        },
+    );
+}
+
+#[test]
 fn repair_after_a_short_refusal_is_noticed_within_seconds() {
     with_backlog(
         (20, 20),

@@ -200,15 +200,18 @@ impl Engine {
     ) -> Option<&mut Wait> {
         let key = self.key_of(step, flight);
         let count = self.waits.by_key.len();
-        if !self.waits.by_key.contains_key(&key) {
-            if count >= WAITS_MAX {
+        match (self.waits.by_key.get(&key), &mut self.trouble) {
+            (None, _) if count >= WAITS_MAX => {
                 self.pause(step, flight, failure, reason);
                 step.out.requeued.push(flight.seq);
                 return None;
             }
-            self.note_trouble(step.now, failure, reason.clone());
-        } else if let Some(trouble) = &mut self.trouble {
-            (trouble.reason, trouble.failure) = (reason.clone(), failure);
+            (Some(_), Some(trouble)) => {
+                (trouble.reason, trouble.failure) = (reason.clone(), failure);
+            }
+            // The same answer again says nothing new. Another one may be the only sign of an outage.
+            (Some(wait), None) if wait.reason == reason => {}
+            _ => self.note_trouble(step.now, failure, reason.clone()),
         }
         let connection = &mut self.connections[step.connection];
         connection.down.take_if(|_| flight.number > connection.failed_after);
