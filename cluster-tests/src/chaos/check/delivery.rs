@@ -200,10 +200,13 @@ impl Duplicate<'_> {
     fn corrects_older_value(&self) -> bool {
         let Self { session, overview, message, first, again } = *self;
         let is_retained = |it: &Message<'_>| it.operation.invoke.flag("retain");
+        // A node dates the writes that may have waited in it earlier, and refuses those that are then too old.
+        let was_superseded =
+            |it: &Message<'_>| it.operation.end.is_some_and(|end| end.number("code") == 0x83);
         let is_older_value = |it: &Message<'_>| {
             is_retained(it)
                 && it.topic() == message.topic()
-                && it.operation.start_us() < message.operation.start_us()
+                && (it.operation.start_us() < message.operation.start_us() || was_superseded(it))
         };
         let between = session.receipts.iter().filter(|it| (first..again).contains(&it.event.t_us));
         is_retained(message)

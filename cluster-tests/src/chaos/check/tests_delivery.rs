@@ -327,3 +327,19 @@ fn checker_reports_reordering_that_a_new_link_connection_cannot_have_caused() {
     assert_eq!(reordered("b/n1", 0, 15, "b/n2"), [Promise::P7], "the other direction");
     assert_eq!(reordered("a/n1", 0, 15, "a/n2"), [Promise::P3], "no link crossed");
 }
+
+#[test]
+fn retained_value_may_repeat_after_a_later_write_only_if_that_was_refused_as_superseded() {
+    for (kind, code, expected) in [(Kind::Fail, 0x83, &[][..]), (Kind::Ok, 0, &[Promise::P1])] {
+        let mut history = subscribed();
+        for (at, number, kind, code) in [(3, 1, Kind::Ok, 0), (6, 2, kind, code)] {
+            let invoke = json!({"s": number, "c": 1, "qos": 1, "retain": true});
+            history.push(event(at, Kind::Invoke, "pub", Op::Publish, "x/1", invoke));
+            history.push(received(at + 1, number, 1));
+            let end = json!({"s": number, "code": code});
+            history.push(event(at + 2, kind, "pub", Op::Publish, "x/1", end));
+        }
+        history.push(received(20, 1, 1));
+        assert_eq!(delivered(&history), expected);
+    }
+}
