@@ -118,7 +118,8 @@ fn redacted(value: &Value) -> Value {
         Value::Object(fields) => {
             let field = |(name, value): (&String, &Value)| {
                 let lower = name.to_ascii_lowercase();
-                let hide = !value.is_null() && SECRET_WORDS.iter().any(|word| lower.contains(word));
+                let is_text = !value.is_null() && !value.is_boolean();
+                let hide = is_text && SECRET_WORDS.iter().any(|word| lower.contains(word));
                 (name.clone(), if hide { REDACTED.into() } else { redacted(value) })
             };
             Value::Object(fields.iter().map(field).collect())

@@ -208,7 +208,8 @@ fn check_role(role: Role, method: &Method, path: &str) -> ApiResult<()> {
         && (path == "/logout" || path.ends_with("/change_pwd"));
     let allowed = match role {
         Role::Administrator => true,
-        Role::Viewer => reads || own,
+        // A trace shows payloads, and what the clients of other clusters do.
+        Role::Viewer => reads && !is_below(path, "/traces") || own,
         Role::Publisher => is_below(path, "/publish"),
     };
     if allowed {
@@ -266,6 +267,7 @@ mod tests {
             (Role::Administrator, Method::DELETE, "/users/ann", true),
             (Role::Viewer, Method::GET, "/cluster/links", true),
             (Role::Viewer, Method::POST, "/cluster/links", false),
+            (Role::Viewer, Method::GET, "/traces/1", false),
             (Role::Viewer, Method::POST, "/logout", true),
             (Role::Viewer, Method::POST, "/users/ann/change_pwd", true),
             (Role::Viewer, Method::PUT, "/users/ann", false),

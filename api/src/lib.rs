@@ -45,7 +45,6 @@ mod waiting;
 pub use audit::AuditLog;
 pub use config::{ApiConfig, HttpsConfig, OidcConfig};
 pub use handlers::access::{BootstrapError, FirstAdmin, bootstrap_admin};
-pub use handlers::links::spec as link_spec;
 pub use health_checks::HealthChecks;
 pub use history::History;
 pub use question::{

@@ -76,6 +76,14 @@ async function invitation({ page, A, A_MQTT, restA, shots }, site) {
   await inBothLanguages(page, shots, "tester-sites", "不从对方接收");
   await page.goto(`${A}/sites`);
 
+  await hub.button("Edit plant-17").click();
+  await hub.fill({ from_site: "data/#\nalarms/#", max_age: "10m" });
+  await inspect(page, shots, "site-edit-en");
+  await hub.confirmed("Save");
+  await hub.toast("Saved");
+  await plant.see("main", "alarms/#");
+  assert.equal((await restA("GET", "/sites")).data[0].max_age_s, 600);
+
   await hub.button("New token plant-17").click();
   const second = await issue();
   await plant.see(".reason-code", "invitation_revoked");

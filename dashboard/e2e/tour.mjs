@@ -5,7 +5,7 @@ import { checkAxe, checkWidth, logIn, openPage, shot } from "./browser.mjs";
 import { client, controls, generator, step } from "./tools.mjs";
 
 const LINK = "/cluster-linking/west";
-const PLAIN = ["sites", "clients", "subscriptions", "routes", "retained", "console", "alarms", "certificates", "mqtt-users", "rules", "users", "api-keys", "audit", "banned", "listeners", "join-tokens"];
+const PLAIN = ["sites", "clients", "subscriptions", "routes", "retained", "console", "trace", "alarms", "certificates", "mqtt-users", "rules", "users", "api-keys", "audit", "banned", "listeners", "join-tokens"];
 const PAGES = {
   ...Object.fromEntries(PLAIN.map((name) => [name, `/${name}`])),
   "client": "/client?id=meter-1",

@@ -19,6 +19,7 @@ import { LinkList } from "./pages/link-list";
 import { LinkCreate } from "./pages/link/create";
 import { LinkDetail } from "./pages/link/detail";
 import { TopicTester } from "./pages/topic-tester";
+import { Traces } from "./pages/trace/list";
 import { Clients } from "./pages/clients";
 import { Routes } from "./pages/routes";
 import { Sites } from "./pages/sites/list";
@@ -77,7 +78,7 @@ const MENU: { title: Key; items: Item[] }[] = [
       item("audit", "menu.audit", "file"),
     ],
   },
-  { title: "menu.diagnose", items: [item("topic-tester", "menu.tester", "tester"), item("console", "menu.console", "send")] },
+  { title: "menu.diagnose", items: [item("trace", "menu.trace", "eye"), item("topic-tester", "menu.tester", "tester"), item("console", "menu.console", "send")] },
 ];
 
 const PLAIN: Record<PlainPage, FunctionComponent> = {
@@ -87,6 +88,7 @@ const PLAIN: Record<PlainPage, FunctionComponent> = {
   "routes": Routes,
   "retained": RetainedMessages,
   "console": Console,
+  "trace": Traces,
   "alarms": Alarms,
   "audit": Audit,
   "users": Users,

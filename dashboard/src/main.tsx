@@ -16,6 +16,7 @@ import "./styles/tables.css";
 import "./styles/link.css";
 import "./styles/forms.css";
 import "./styles/admin.css";
+import "./styles/trace.css";
 import "./styles/narrow.css";
 
 // Make hidden characters visible in every text node that Preact renders.

@@ -6,7 +6,7 @@ export const LINK_TABS = ["overview", "history", "routes", "events", "settings"]
 export type LinkTab = (typeof LINK_TABS)[number];
 
 /** Pages whose name is their path. */
-const PLAIN = ["sites", "clients", "subscriptions", "routes", "retained", "console", "alarms", "audit", "users", "api-keys", "mqtt-users", "rules", "certificates", "banned", "listeners", "join-tokens"] as const;
+const PLAIN = ["sites", "clients", "subscriptions", "routes", "retained", "console", "trace", "alarms", "audit", "users", "api-keys", "mqtt-users", "rules", "certificates", "banned", "listeners", "join-tokens"] as const;
 export type PlainPage = (typeof PLAIN)[number];
 
 export type Page =

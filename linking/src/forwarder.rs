@@ -323,6 +323,7 @@ impl Connected for ForwardActor {
         let packet_max = remote.maximum_packet_size.map_or(usize::MAX, |size| size as usize);
         self.payload_max = payload_max(packet_max, &self.topic);
         self.status.reads_compact.store(self.reads_compact, Ordering::Relaxed);
+        self.outlet.context.state.control.set_supported(offers.takes_control);
         #[cfg(feature = "mutants")]
         self.send_acknowledged_again();
         self.outlet.buffer.lock().resumed();

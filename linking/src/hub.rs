@@ -47,6 +47,9 @@ pub struct ReportedState {
     /// Sites before 0.4.0 report none.
     #[serde(default)]
     pub health: Option<SiteHealth>,
+    /// The last edit of its topics that the site has applied.
+    #[serde(default)]
+    pub edited_ms: Option<u64>,
     /// When the hub received the report, in Unix milliseconds.
     pub at_ms: u64,
 }
@@ -91,28 +94,32 @@ impl Hub {
         hub
     }
 
-    /// Records a report that a site has published, and returns its backlog. A malformed report is
+    /// Records a report that a site has published, and returns it. A malformed report is
     /// ignored.
     pub(crate) fn reported(
         &self,
         site: &str,
         connection: u64,
         payload: &[u8],
-    ) -> Option<SiteBacklog> {
-        let SiteReport { backlog, on_demand, health } = nodes::parse(payload)?;
+    ) -> Option<ReportedState> {
+        let SiteReport { backlog, on_demand, health, edited_ms } = nodes::parse(payload)?;
         let (mut sites, connection) = (self.sites.lock(), Some(connection));
         let last_sent =
             sites.remove(site).filter(|it| it.connection == connection).and_then(|it| it.last_sent);
-        let last =
-            ReportedState { backlog, health: health.map(SiteHealth::checked), at_ms: wall_ms() };
+        let last = ReportedState {
+            backlog,
+            health: health.map(SiteHealth::checked),
+            edited_ms,
+            at_ms: wall_ms(),
+        };
         sites.insert(
             site.to_owned(),
-            Reporter { connection, last, is_on_demand: on_demand, last_sent },
+            Reporter { connection, last: last.clone(), is_on_demand: on_demand, last_sent },
         );
         if on_demand {
             self.has_new_site.notify_one();
         }
-        Some(backlog)
+        Some(last)
     }
 
     pub(crate) fn closed(&self, connection: u64) {

@@ -232,7 +232,7 @@ impl Caller {
         let counters = &delivery.link.status.inbound;
         delivery.received.0 += 1;
         delivery.received.1 += payload.len() as u64;
-        let mut may_repeat = true;
+        let (mut may_repeat, mut traced) = (true, None);
         let decision = match &delivery.refusal {
             Some(refusal) => Err(refusal.clone()),
             None => {
@@ -240,6 +240,9 @@ impl Caller {
                 let bytes_max = self.shared.message_bytes_max.load(Ordering::Relaxed);
                 let limits = DecodeLimits::for_message_limit(bytes_max);
                 let decoded = MessageRecord::decode_after(&mut self.last, payload, limits);
+                if spanmq_trace::is_on() {
+                    traced = decoded.as_ref().ok().map(|it| Box::new(it.message.clone()));
+                }
                 // SpanMQ remotes never resend QoS 0 messages, so those need no deduplication.
                 let is_qos0 = |r: &Received<MessageRecord>| r.message.qos == Qos::AtMostOnce;
                 may_repeat = !(is_ours && decoded.as_ref().is_ok_and(is_qos0));
@@ -256,6 +259,9 @@ impl Caller {
             }
             Err(Dropped { code, why }) => {
                 counters.dropped(&why);
+                traced
+                    .iter()
+                    .for_each(|it| crate::trace_steps::not_admitted(&delivery.config, it, &why));
                 self.log_drop(&delivery.name, &why);
                 ControlReply::Ack(code)
             }

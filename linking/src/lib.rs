@@ -14,7 +14,9 @@ mod cap;
 mod certs;
 mod client;
 mod context;
+mod control;
 mod copies;
+mod counterpart;
 mod demand;
 mod events;
 mod expiry;
@@ -44,6 +46,7 @@ mod requests;
 mod retained;
 mod sink;
 mod sources;
+mod spec;
 mod status;
 mod status_warnings;
 mod store;
@@ -52,6 +55,8 @@ mod subacks;
 mod threads;
 mod timed_state;
 mod timer;
+mod trace;
+mod trace_steps;
 mod upstream;
 mod warnings;
 
@@ -69,10 +74,12 @@ pub use pacing::Pacer;
 pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
 pub use retained::digest_entries;
+pub use spec::link_spec;
 pub use status::{LatencyView, Status, StatusView};
 pub use status_warnings::Warning;
 pub use store::{Batch, Outbound};
 pub use timed_state::TimedState;
+pub use trace::{NotStarted, TRACE_REMOTES_MAX, TRACE_SECONDS_MAX, TRACES_MAX};
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -84,7 +91,7 @@ use spanmq_link_protocol::cap::Volume;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::expiry::ExpirySettings;
 use spanmq_link_protocol::mqtt::SessionReport;
-use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::HEARTBEAT_INTERVAL;
 use spanmq_link_protocol::retained::SyncReport;
 use spanmq_link_protocol::status::{ClassMetrics, VolumeMetrics};
@@ -192,6 +199,7 @@ impl Linking {
             alarms::run(parts.0.clone(), parts.1.clone(), absent_after)
         });
         order::start(&common, config.lost_after, &supervisor);
+        trace::start(&common, &supervisor);
         let reconciler = start_actors(common.clone())?;
         let parts = (registry.clone(), ports.leader.clone(), reconciler.clone());
         supervisor.spawn("checkups of links", move || {
@@ -423,6 +431,20 @@ impl Linking {
     pub async fn probe(&self, config: Arc<LinkConfig>) -> ProbeReport {
         let asked = self.reconciler.send(reconciler::Probe(config)).await;
         asked.unwrap_or_else(|_| ProbeReport::stopped())
+    }
+
+    /// Logs in at the cluster that has invited this one, with the `link` of its invitation. With a
+    /// `token`, also makes that cluster create its half of the link.
+    ///
+    /// # Errors
+    /// The reason why the login or the token was refused.
+    pub async fn send_counterpart(
+        &self,
+        link: Arc<LinkConfig>,
+        token: Option<String>,
+    ) -> Result<(), Reason> {
+        let sent = self.reconciler.send(reconciler::Counterpart(link, token)).await;
+        sent.unwrap_or_else(|_| Err(ReasonWord::ConnectionLost.into()))
     }
 
     /// Closes the buffer files once clients have stopped publishing. May block on disk I/O.

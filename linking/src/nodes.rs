@@ -33,6 +33,8 @@ pub(crate) enum Kind {
     ConfirmDemand = 10,
     /// At a site, passes on the hub's new demand.
     Demand = 11,
+    /// At a site, passes a control message to the node that is connected to the hub.
+    Control = 12,
 }
 
 pub(crate) fn request<'p>(

@@ -430,6 +430,23 @@ impl Handler<Probe> for Reconciler {
     }
 }
 
+/// Requests [`crate::Linking::send_counterpart`].
+#[derive(Message)]
+#[rtype(result = "Result<(), spanmq_link_protocol::reason::Reason>")]
+pub(crate) struct Counterpart(pub(crate) Arc<LinkConfig>, pub(crate) Option<String>);
+
+impl Handler<Counterpart> for Reconciler {
+    type Result = ResponseFuture<Result<(), spanmq_link_protocol::reason::Reason>>;
+
+    fn handle(
+        &mut self,
+        Counterpart(link, token): Counterpart,
+        _: &mut Self::Context,
+    ) -> Self::Result {
+        Box::pin(crate::counterpart::send(link, self.common.local_cluster.clone(), token))
+    }
+}
+
 /// Stops and disconnects all links at node shutdown. Their buffers stay on disk.
 #[derive(Message)]
 #[rtype(result = "()")]

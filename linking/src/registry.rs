@@ -89,6 +89,7 @@ pub(crate) struct LinkState {
     /// For a site that sends on demand, the filters that the hub wants. `None` means send
     /// everything.
     pub(crate) hub_demand: RwLock<Option<Arc<SiteDemand>>>,
+    pub(crate) control: crate::control::channel::Channel,
 }
 
 impl LinkState {
@@ -114,6 +115,7 @@ impl LinkState {
             volume: Mutex::default(),
             rate_demand: Mutex::default(),
             hub_demand: RwLock::default(),
+            control: Default::default(),
         })
     }
 
@@ -257,6 +259,7 @@ pub(crate) struct Registry {
     pub(crate) coverage: Coverage,
     pub(crate) sources: crate::sources::Sources,
     pub(crate) marks: crate::marks::Marks,
+    pub(crate) inbox: crate::control::Inbox,
     /// Links whose buffer was dropped on purpose since the node started.
     pub(crate) dropped: Mutex<std::collections::HashSet<String>>,
 }

@@ -296,6 +296,8 @@ impl Connected for Replicator {
     }
 
     fn on_open(&mut self, OpenInfo { remote, round_trip, .. }: OpenInfo, ctx: &mut Context<Self>) {
+        let topic = spanmq_link_protocol::topics::route(&self.context.common.local_cluster);
+        client::send_control(self, ctx, topic, self.context.state.control.open());
         let maximum_packet_size = remote.maximum_packet_size;
         self.step(Event::Connected { maximum_packet_size, round_trip }, ctx);
     }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use spanmq_sites::login_name;
+use spanmq_link_protocol::control::Control;
+use spanmq_link_protocol::topics::site_control;
+use spanmq_sites::{Site, login_name};
 
 use crate::hub::ReportedState;
 use crate::mqtt_link::{runner_requests, site};
@@ -38,6 +40,7 @@ impl Linking {
                     site::apply_demand(&state, &parts.next()?);
                     None
                 }
+                Kind::Control => Some(json(&state.control.send(parts.next()?.into()))),
                 Kind::Front => {
                     let class = parts.next()?;
                     Some(json(&Front::here(&self.common, &state, str::from_utf8(&class).ok()?)))
@@ -55,15 +58,35 @@ impl Linking {
         Pacer::new(&self.common, source)
     }
 
-    /// Records a report that `site` has published. Returns false, and
-    /// ignores the report, if the publishing client is not that site.
+    /// Handles a report or control message that `site` has published. Returns false, and ignores it,
+    /// if the publishing client is not that site.
     pub fn site_reported(&self, client: &InboundClient, site: &str, payload: &[u8]) -> bool {
         // Only the site itself can log in with this client ID, so comparing it is sufficient.
-        let is_site = client.identity.client_id == login_name(site);
-        if is_site && let Some(backlog) = self.hub.reported(site, client.connection, payload) {
-            self.registry.sources.reported(&client.identity.client_id, backlog.messages);
+        let client_id = &client.identity.client_id;
+        if *client_id != login_name(site) {
+            return false;
         }
-        is_site
+        if let Some(Control::Trace { id, news }) = Control::parse(payload) {
+            self.registry.inbox.push(client_id, id, news);
+        } else if let Some(report) = self.hub.reported(site, client.connection, payload) {
+            self.registry.sources.reported(client_id, report.backlog.messages);
+            self.send_edit(site.to_owned(), report.edited_ms);
+        }
+        true
+    }
+
+    /// Sends a site the topics that this hub has set for it, unless it has applied them.
+    fn send_edit(&self, site: String, applied_ms: Option<u64>) {
+        let ports = self.common.ports.clone();
+        // The caller is a worker, which must not wait for the replicated state.
+        self.runtime.spawn(async move {
+            if let Some(edit) =
+                ports.cluster.get(|it| Site::find(it, &site)?.edit_after(applied_ms))
+            {
+                let payload = Control::Edit(edit).encode().into();
+                ports.publish.answer(site_control(&site), Bytes::new(), payload).await;
+            }
+        });
     }
 
     /// The latest reports of the sites that are connected to their sessions on this node.

@@ -16,10 +16,12 @@ use spanmq_link_protocol::message::{MessageRecord, Qos};
 use spanmq_queue::IdFlag;
 use spanmq_queue::{NO_SPACE, Outcome, REJECTED, lane_of};
 use spanmq_supervisor::Critical;
+use spanmq_trace::{Kind, Step, tracer};
 
 use crate::buffer::{Append, Appends, CopiedBatch, Head};
 use crate::ports::OnOutcomes;
 use crate::registry::{LinkState, Registry, Wake, Waker};
+use crate::trace_steps;
 
 /// Maximum batches queued for the store thread. A batch is the output of one worker tick.
 const BATCHES_WAITING_MAX: usize = 1_024;
@@ -281,7 +283,18 @@ fn append(
         return;
     };
     let (indexes, appends) = encode(state, link, own, batch);
-    let (outcomes, wake) = buffer.lock().append(appends, copies);
+    let traced = spanmq_trace::is_on()
+        .then(|| (state.entry.read().config.clone(), trace_steps::why_waiting(state)));
+    let mut buffer = buffer.lock();
+    let (outcomes, wake) = buffer.append(appends, copies);
+    // Report this under the lock, so that it precedes the sending.
+    if let Some((config, waits)) = traced {
+        let all = indexes.iter().zip(&outcomes);
+        all.for_each(|(at, outcome)| {
+            trace_steps::appended(&config, &batch[*at].record, *outcome, waits)
+        });
+    }
+    drop(buffer);
     // Leave refused messages out of the link's `matched` counter, because they remain their
     // publisher's responsibility.
     let taken = outcomes.iter().filter(|outcome| **outcome != Outcome::Refused(REJECTED)).count();
@@ -332,6 +345,10 @@ fn encode(
     for of_connection in mine.chunk_by(|a, b| a.0 % connections == b.0 % connections) {
         for &(lane, index, outbound, class) in of_connection {
             let Some(record) = leaving(state, &config, demand.as_deref(), outbound, own) else {
+                if spanmq_trace::is_on() {
+                    let step = Step::new(Kind::Dropped).link(&**link).cause("not_wanted");
+                    tracer().followed(&outbound.record.id, step);
+                }
                 continue;
             };
             indexes.push(index);
@@ -341,6 +358,7 @@ fn encode(
                 at_ms,
                 ends_ms: record.ends_ms(),
                 is_retained: record.retain,
+                is_traced: spanmq_trace::is_on() && tracer().follows(&record.id),
             };
             if reads_compact {
                 appends.add(head, class.cloned(), record.compact_size_hint(), |out| {

@@ -8,6 +8,8 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use spanmq_clock::wall_ms;
+use spanmq_link_protocol::binding::may_act_as;
+use spanmq_link_protocol::control::Control;
 use spanmq_link_protocol::message::{RouteAction, RouteOp};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
@@ -21,6 +23,7 @@ use spanmq_state::{Command as StateCommand, Reply, portions};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::counterpart;
 use crate::heartbeats::{Heartbeats, Sign};
 use crate::inbound::{
     Caller, ControlPublish, ControlReply, InboundClient, OnReplies, Shared, identity_mismatch,
@@ -174,7 +177,30 @@ impl Connection {
         receiver.await.unwrap_or(refused)
     }
 
+    /// Handles a control message of another SpanMQ cluster. One of a later version is ignored.
+    async fn control(&self, ControlPublish { cluster, payload, .. }: ControlPublish) -> ReasonCode {
+        let (Shared { registry, ports, .. }, client) = (&*self.shared, &self.client.identity);
+        let is_remote = |link: Arc<LinkState>| {
+            let (holder, config) =
+                (self.caller.lock().holder(&link, &cluster), link.entry.read().config.clone());
+            config.is_cluster_link() && may_act_as(client, &config.inbound, holder.as_ref())
+        };
+        match Control::parse(&payload) {
+            Some(Control::Counterpart(token)) => {
+                counterpart::accept(ports, client, &cluster, &token).await
+            }
+            Some(Control::Trace { id, news }) if registry.get(&cluster).is_some_and(is_remote) => {
+                registry.inbox.push(&cluster, id, news);
+                ReasonCode::SUCCESS
+            }
+            _ => ReasonCode::NOT_AUTHORIZED,
+        }
+    }
+
     async fn route(&mut self, publish: ControlPublish) -> ControlReply {
+        if Control::is_json(&publish.payload) {
+            return ControlReply::Ack(self.control(publish).await);
+        }
         self.next_token += 1;
         let link = self.shared.registry.get(&publish.cluster);
         if link.is_none() && self.shared.ports.leader.has_link(&publish.cluster) {

@@ -21,6 +21,7 @@ mod query_kind;
 mod reload;
 mod revocation;
 mod seed;
+mod self_signed;
 mod sessions;
 mod settings;
 mod start;

@@ -74,13 +74,13 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     let first = raft.state().links().revision() == 0;
     if config.cluster.links_source == LinksSource::File {
         let accepted = invitation::acceptance(raft)?;
-        commands.extend(accepted.as_ref().and_then(spanmq_sites::Acceptance::initial_values));
+        commands.extend(accepted.iter().flat_map(spanmq_sites::Acceptance::settings));
         let invited = accepted.map(|accepted| accepted.link);
         let links = config.cluster.links.configs().chain(&invited);
-        let links = links.map(spanmq_api::link_spec).collect();
+        let links = links.map(spanmq_linking::link_spec).collect();
         commands.push(Command::Link(LinkCommand::ReplaceAll { links, expected: None }));
     } else if first {
-        let specs = config.cluster.links.configs().map(spanmq_api::link_spec);
+        let specs = config.cluster.links.configs().map(spanmq_linking::link_spec);
         commands.extend(specs.map(|spec| Command::Link(LinkCommand::Create(spec))));
     }
     if !commands.is_empty() {

@@ -186,6 +186,7 @@ impl Node {
         let https = https::certificate(&config)?;
         let (api, sockets) = bootstrap::until_member(&raft, &config, https.clone()).await?;
         unless_expelled(&raft, rule_sets::seed(&raft, &config)).await?;
+        unless_expelled(&raft, crate::self_signed::install(&raft, &config)).await?;
         // Return the memory that loading the state has freed. The allocator would reuse it for the
         // mostly empty buffers of the parts below, and it would stay resident.
         mimalloc::collect(true);
@@ -202,7 +203,6 @@ impl Node {
         let crls = revocation::watch(&broker, &config, &supervisor);
         sys_topics::start(&raft, &broker, &supervisor);
         access.follow(&raft, &broker, &supervisor);
-
         let linking = start_linking(&config, &raft, &homes, &runtime, &supervisor)?;
         linking_slot.get_or_init(|| linking.clone());
         let link_owners = LinkOwners::start(&raft, &broker, config.session.balance, &supervisor);

@@ -10,6 +10,7 @@ use spanmq_auth::Access;
 use spanmq_config::{
     Config, ConfigError, ConfigErrors, Inputs, KeyPath, Loaded, Origin, Problem, Warning, load,
 };
+use spanmq_mqtt::config::TlsConfig;
 
 use crate::settings::{self, https, oidc};
 
@@ -110,7 +111,11 @@ pub(crate) fn other_errors(config: &Config) -> Vec<(KeyPath, anyhow::Error)> {
         Err(error) => check("listeners", Some(error)),
         Ok(broker) => {
             for listener in &broker.listeners {
-                let Some(tls) = listener.transport.tls() else {
+                // The node writes its self-signed certificate once it has joined its cluster.
+                let is_given = |tls: &&TlsConfig| {
+                    tls.files.certificate != crate::settings::listeners::self_signed_file(config)
+                };
+                let Some(tls) = listener.transport.tls().filter(is_given) else {
                     continue;
                 };
                 let key = format!("listeners.{}.ssl_options", listener.name.replace(':', "."));

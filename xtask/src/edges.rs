@@ -26,6 +26,7 @@ const LAYERS: &[(&str, u8)] = &[
     // The test client is in the lowest layer, so that it cannot share codec bugs with the broker.
     ("spanmq-test-client", 0),
     ("spanmq-queue", 1),
+    ("spanmq-trace", 1),
     ("spanmq-session", 2),
     ("spanmq-access", 2),
     ("spanmq-membership", 2),

@@ -13,8 +13,16 @@ const USERS: [&str; 2] = ["node/src/", "node/auth/src/"];
 /// Keys that are exempt from the check. They group other settings, allow only one value, or are
 /// used within the configuration crate, such as a name that is only validated or a switch that the
 /// listener iterator reads.
-const EXEMPT: [&str; 7] =
-    ["algorithm", "insecure", "proxy_protocol_timeout", "tcp", "tcp_options", "ws", "wss"];
+const EXEMPT: [&str; 8] = [
+    "algorithm",
+    "insecure",
+    "proxy_protocol_timeout",
+    "self_signed",
+    "tcp",
+    "tcp_options",
+    "ws",
+    "wss",
+];
 
 /// Checks that the node's source reads every configuration setting.
 ///

@@ -18,6 +18,7 @@ mod provisioning;
 mod secret;
 mod sites;
 mod stuck;
+mod traces;
 mod web;
 
 pub use access::*;
@@ -34,6 +35,7 @@ pub use provisioning::*;
 pub use secret::Secret;
 pub use sites::*;
 pub use stuck::*;
+pub use traces::*;
 pub use web::*;
 
 use serde::{Deserialize, Serialize};

@@ -72,7 +72,8 @@ pub struct LinkBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub send: Option<Vec<String>>,
     /// Settings for `protocol = mqtt`: `version`, `bridge`, `retain`, `keepalive`,
-    /// `session_expiry`, `max_subscriptions`, `websocket_path`, `on_demand`, `state_topic`.
+    /// `session_expiry`, `max_subscriptions`, `websocket_path`, `on_demand`, `follow_hub`,
+    /// `state_topic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mqtt: Option<serde_json::Value>,
     /// Settings for `protocol = http`: `method`, `headers`, `body`, `payload_encoding`,
@@ -98,6 +99,9 @@ pub struct LinkBody {
     /// Whether messages received over this link may be forwarded over other links. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transit: Option<bool>,
+    /// Whether the remote's administrators may continue a trace in this cluster. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_trace: Option<bool>,
     /// Whether the link compresses its traffic: `auto` (default), `always` or `off`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<String>,

@@ -6,7 +6,7 @@ use utoipa::{IntoParams, ToSchema};
 use crate::Secret;
 
 /// An invitation to issue. With `replace`, absent settings are copied from the previous invitation.
-#[derive(Debug, Clone, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewInvitation {
     /// Name of the site: 1 to 64 letters, digits, `-`, `_` or `.`.
@@ -25,6 +25,11 @@ pub struct NewInvitation {
     /// Topic below `prefix` on which the hub retains `1` while the site is connected, and otherwise
     /// `0`. Default: none, as with an empty text.
     pub state_topic: Option<String>,
+    /// Seconds after which a message for the site expires, unless it is retained. Default: never, as
+    /// with 0.
+    pub max_age_s: Option<u32>,
+    /// Whether the hub and the site may continue their traces at each other. Default: false.
+    pub allow_trace: Option<bool>,
     /// Hub addresses that the site connects to, separated by commas. Default: one listener of each
     /// member.
     pub server: Option<String>,
@@ -37,6 +42,56 @@ pub struct NewInvitation {
     /// Invalidates the site's previous invitation, but keeps the messages queued for the site.
     #[serde(default)]
     pub replace: bool,
+}
+
+/// Changes to a site that keep its login. Absent settings stay as they are.
+#[derive(Debug, Clone, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SiteChange {
+    /// Topic filters that the site may receive.
+    pub to_site: Option<Vec<String>>,
+    /// Topic filters that the site sends.
+    pub from_site: Option<Vec<String>>,
+    /// Seconds after which a message for the site expires, unless it is retained; 0 for never.
+    pub max_age_s: Option<u32>,
+    /// Whether the site may continue its traces at the hub.
+    pub allow_trace: Option<bool>,
+}
+
+/// An invitation for a cluster link. With `replace`, absent settings are copied from the previous one.
+#[derive(Debug, Clone, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewClusterInvitation {
+    /// The `cluster.name` of the other cluster.
+    pub name: String,
+    /// Topic filters that this cluster wants to receive.
+    pub topics: Option<Vec<String>>,
+    /// Topic filters that the other cluster wants to receive. Default: `topics`.
+    pub topics_back: Option<Vec<String>>,
+    /// Whether both halves have `retained = sync`. Default: false.
+    pub sync_retained: Option<bool>,
+    /// Whether both halves have `allow_trace`. Default: false.
+    pub allow_trace: Option<bool>,
+    /// This cluster's addresses, separated by commas. Default: one listener of each member.
+    pub server: Option<String>,
+    /// How the other cluster verifies this one's certificate. Default: `listener`.
+    pub trust: Option<SiteTrust>,
+    /// PEM text of the CA certificates that the other cluster trusts, instead of `trust`.
+    pub cacert: Option<String>,
+    /// Seconds within which the invitation must be accepted, at most ten years. Default: one day.
+    pub valid_s: Option<u64>,
+    /// Invalidates the previous invitation, or lets this one take over a link that exists.
+    #[serde(default)]
+    pub replace: bool,
+}
+
+/// A new invitation for a cluster link.
+#[derive(Serialize, ToSchema)]
+pub struct IssuedClusterInvitation {
+    /// The token for `spanmq link accept`. It is a secret and is shown only once.
+    pub token: String,
+    /// The time until which it can be accepted, in RFC 3339.
+    pub expires_at: String,
 }
 
 /// How a site verifies the hub's certificate.
@@ -67,8 +122,16 @@ pub struct AcceptInvitation {
     /// The invitation token that the hub issued.
     #[schema(value_type = String)]
     pub token: Secret,
-    /// Name of the link, if a new one is created. Default: the hub's cluster name.
+    /// Name of a site's link, if a new one is created. Default: the hub's cluster name.
     pub name: Option<String>,
+    /// For a cluster link: this cluster's addresses, separated by commas. Default: one listener of
+    /// each member.
+    pub server: Option<String>,
+    /// For a cluster link: how the other cluster verifies this one. Default: `listener`, or
+    /// `plaintext` if the invitation has no TLS.
+    pub trust: Option<SiteTrust>,
+    /// For a cluster link: PEM text of the CA certificates that the other cluster trusts.
+    pub cacert: Option<String>,
 }
 
 /// The status of a site at its hub.
@@ -123,6 +186,13 @@ pub struct SiteView {
     pub on_demand: bool,
     /// Topic below `prefix` that shows whether the site is connected. Empty if there is none.
     pub state_topic: String,
+    /// Seconds after which a message for the site expires, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_age_s: Option<u32>,
+    /// Whether the site may continue its traces at the hub.
+    pub allow_trace: bool,
+    /// Whether the site has not reported that it uses the present topics. The hub enforces them anyway.
+    pub edit_pending: bool,
     /// The backlog that the site last reported. Absent if it has not reported since the hub
     /// started.
     #[serde(skip_serializing_if = "Option::is_none")]

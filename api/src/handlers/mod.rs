@@ -23,3 +23,4 @@ pub(crate) mod operations;
 pub(crate) mod prometheus;
 pub(crate) mod retained;
 pub(crate) mod sites;
+pub(crate) mod traces;

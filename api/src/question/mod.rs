@@ -8,6 +8,7 @@ pub(crate) mod links;
 mod listeners;
 pub(crate) mod numbers;
 mod stuck;
+pub(crate) mod traces;
 
 use std::time::Duration;
 
@@ -87,6 +88,8 @@ pub(crate) enum Question {
     DiscardStuck { link: String, id: u64, all: bool },
     /// End a link's pauses after failures. Nodes before 0.4.0 do not reply.
     RetryLink(String),
+    /// Get a trace's events, after the number that the reader has of each node.
+    Trace(String, std::collections::BTreeMap<String, usize>),
 }
 
 /// The version, Raft position, load and clock that a node reports about itself.
@@ -222,6 +225,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::LinkMetrics(link) => links::local_metrics(node, link),
         Question::ResetLinkMetrics(link) => links::local_reset(node, link),
         Question::RetryLink(link) => Reply::Done(stuck::retry(node, link).await),
+        Question::Trace(id, seen) => Reply::rows(&traces::local(node, id, seen).await),
         Question::Facts => Reply::rows(&Facts::of(node)),
         Question::DrainState => Reply::rows(&drain::state(node)),
         Question::Drain(wanted) => Reply::rows(&drain::drain(node, wanted)),

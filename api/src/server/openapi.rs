@@ -4,7 +4,7 @@ use actix_web::HttpResponse;
 
 use crate::handlers::{
     about, access, bans, clients, console, emqx, health, history, joining, links, listeners, live,
-    maintenance, messages, metrics, nodes, operations, prometheus, retained, sites,
+    maintenance, messages, metrics, nodes, operations, prometheus, retained, sites, traces,
 };
 use crate::table::{Table, op};
 
@@ -17,6 +17,7 @@ pub(crate) fn table() -> Table {
     maintenance::endpoints(&mut table);
     links::endpoints(&mut table);
     sites::endpoints(&mut table);
+    traces::endpoints(&mut table);
     emqx::endpoints(&mut table);
     clients::endpoints(&mut table);
     listeners::endpoints(&mut table);

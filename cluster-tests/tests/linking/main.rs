@@ -4,6 +4,7 @@
 mod access;
 mod basics;
 mod halves;
+mod invitations;
 mod large;
 mod many;
 mod outage;
@@ -14,5 +15,6 @@ mod restart;
 mod sites;
 mod status;
 mod switch;
+mod trace;
 mod user_guide;
 mod values;

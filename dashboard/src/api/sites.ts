@@ -23,6 +23,10 @@ export interface Site {
   sync_retained: boolean;
   on_demand: boolean;
   state_topic: string;
+  max_age_s?: number;
+  allow_trace: boolean;
+  /** The site has not reported that it uses the present topics. */
+  edit_pending: boolean;
   /** The backlog at the site, as last reported by the site. */
   backlog?: { messages: number; bytes: number; lag_ms: number; reported_at: string };
   /** The rest of that report. `alarms` has the kinds of alarms. */
@@ -34,9 +38,16 @@ export interface Issued {
   site: Site;
 }
 
+export interface IssuedForCluster {
+  token: string;
+  expires_at: string;
+}
+
 export const sites = {
   list: (query: PageQuery, o: Call) => call<Page<Site>>("/sites", { ...o, query }),
   invite: (body: Record<string, unknown>) => call<Issued>("/sites", { method: "POST", body }),
+  inviteCluster: (body: Record<string, unknown>) => call<IssuedForCluster>("/cluster/invitations", { method: "POST", body }),
+  edit: (name: string, body: Record<string, unknown>) => call<Site>(`/sites/${encodeURIComponent(name)}`, { method: "PUT", body }),
   revoke: (name: string) => call<void>(`/sites/${encodeURIComponent(name)}`, { method: "DELETE" }),
-  accept: (body: { token: string; name: string | undefined }) => call<Link>("/cluster/invitation", { method: "POST", body }),
+  accept: (body: { token: string; name: string | undefined; server: string | undefined }) => call<Link>("/cluster/invitation", { method: "POST", body }),
 };

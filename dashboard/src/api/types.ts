@@ -74,6 +74,7 @@ export interface Link {
   remote_prefix?: string;
   retained?: string;
   transit?: boolean;
+  allow_trace?: boolean;
   compression?: string;
   classes?: TrafficClass[];
   cap?: { rate?: string; volume?: string; reset_day?: number };

@@ -4,6 +4,7 @@ import { enBudget } from "./en-budget";
 import { enSink } from "./en-sink";
 import { enLimits } from "./en-limits";
 import { enSites } from "./en-sites";
+import { enTrace } from "./en-trace";
 
 export const en = {
   ...enAdmin,
@@ -11,6 +12,7 @@ export const en = {
   ...enSink,
   ...enLimits,
   ...enSites,
+  ...enTrace,
   "menu": "Menu",
   "menu.monitor": "Monitoring",
   "menu.management": "Management",

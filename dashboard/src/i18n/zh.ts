@@ -5,6 +5,7 @@ import { zhBudget } from "./zh-budget";
 import { zhSink } from "./zh-sink";
 import { zhLimits } from "./zh-limits";
 import { zhSites } from "./zh-sites";
+import { zhTrace } from "./zh-trace";
 
 export const zh: Record<keyof typeof en, string> = {
   ...zhAdmin,
@@ -12,6 +13,7 @@ export const zh: Record<keyof typeof en, string> = {
   ...zhSink,
   ...zhLimits,
   ...zhSites,
+  ...zhTrace,
   "menu": "菜单",
   "menu.monitor": "监控",
   "menu.management": "管理",

@@ -37,6 +37,7 @@ export interface LinkForm extends BudgetForm {
   remotePrefix: string;
   syncRetained: boolean;
   transit: boolean;
+  allowTrace: boolean;
   compression: string;
   sink: Record<string, string>;
   mqtt: { version: string; bridge: boolean; retain: boolean; keepalive: Duration; sessionExpiry: Duration; maxSubscriptions: string; websocketPath: string; stateTopic: string };
@@ -103,7 +104,7 @@ const choice = (value: unknown): Choice =>
 
 const texts = (value: unknown): string[] => (Array.isArray(value) ? value.map(String) : []);
 
-function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "localPrefix" | "remotePrefix" | "syncRetained" | "transit" | "compression" | "sink" | "mqtt"> {
+function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "localPrefix" | "remotePrefix" | "syncRetained" | "transit" | "allowTrace" | "compression" | "sink" | "mqtt"> {
   const mqtt = link.mqtt ?? {};
   return {
     protocol: text(link.protocol, "link"),
@@ -112,6 +113,7 @@ function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "
     remotePrefix: text(link.remote_prefix),
     syncRetained: link.retained === "sync",
     transit: link.transit === true,
+    allowTrace: link.allow_trace === true,
     compression: text(link.compression, "auto"),
     sink: sinkOf(link),
     mqtt: {
@@ -267,6 +269,7 @@ function putCrossing(body: Json, form: LinkForm): void {
   put(body, "remote_prefix", form.remotePrefix.trim());
   put(body, "retained", form.syncRetained ? "sync" : undefined);
   put(body, "transit", form.transit || undefined);
+  put(body, "allow_trace", form.allowTrace || undefined);
   put(body, "compression", form.compression === "auto" ? undefined : form.compression);
   if (form.protocol !== "mqtt") {
     for (const name of ["protocol", "send", "mqtt"]) delete body[name];
@@ -289,7 +292,7 @@ function putCrossing(body: Json, form: LinkForm): void {
 function putSink(body: Json, form: LinkForm): void {
   for (const name of ["http", "kafka", "dead_letter_topic"]) delete body[name];
   if (!isSink(form.protocol)) return;
-  for (const name of ["local_prefix", "remote_prefix", "retained", "transit", "compression", "inbound"]) delete body[name];
+  for (const name of ["local_prefix", "remote_prefix", "retained", "transit", "allow_trace", "compression", "inbound"]) delete body[name];
   const send = form.send.map((topic) => topic.trim());
   Object.assign(body, { protocol: form.protocol, topics: [], send }, sinkJson(form.protocol, form.sink));
 }

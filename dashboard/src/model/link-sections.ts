@@ -17,8 +17,8 @@ export interface Section {
 const CROSSING: Section = {
   name: "crossing",
   title: "form.crossing",
-  fields: /^(local_prefix|remote_prefix|retained|transit|compression)$/,
-  values: (form) => [form.localPrefix, form.remotePrefix, form.syncRetained, form.transit, form.compression],
+  fields: /^(local_prefix|remote_prefix|retained|transit|allow_trace|compression)$/,
+  values: (form) => [form.localPrefix, form.remotePrefix, form.syncRetained, form.transit, form.allowTrace, form.compression],
 };
 const MQTT: Section = { name: "mqtt", title: "form.mqtt", fields: /^mqtt\./, values: () => null };
 const INBOUND: Section = { name: "inbound", title: "form.inbound", fields: /^inbound\./, values: (form) => form.inbound };

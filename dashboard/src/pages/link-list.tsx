@@ -18,7 +18,7 @@ import { Search } from "../ui/search";
 import { optionsOf } from "../ui/form";
 import { useParam } from "./list-page";
 import { removeLink, switchLink } from "./link/actions";
-import { AcceptDialog } from "./sites/invitation";
+import { AcceptDialog, InviteCluster } from "./sites/invitation";
 
 export function LinkList() {
   const [search, setSearch] = useParam("search");
@@ -75,6 +75,7 @@ export function LinkList() {
   return (
     <>
       <PageHead title={t("menu.links")} lead={t("links.lead")}>
+        <InviteCluster />
         <Button icon="site" writes onClick={() => setAccepting(true)}>
           {t("accept")}
         </Button>

@@ -28,6 +28,7 @@ pub mod backoff;
 pub mod binding;
 pub mod cap;
 pub mod config;
+pub mod control;
 pub mod crossing;
 pub mod dedup;
 pub mod expiry;

@@ -28,6 +28,11 @@ pub fn site_demand(site: &str) -> String {
     format!("{PREFIX}demand/{site}")
 }
 
+/// The topic on which a hub sends a site control messages.
+pub fn site_control(site: &str) -> String {
+    format!("{PREFIX}hub/{site}")
+}
+
 /// Usernames and client IDs with this prefix are reserved for sites.
 pub const LOGIN_PREFIX: &str = "spanmq-site:";
 

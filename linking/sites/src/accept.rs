@@ -2,13 +2,15 @@
 
 use serde_json::json;
 use spanmq_link_protocol::config::{
-    LinkConfig, ParseContext, PathBase, Reveal, all_errors_text, merge, parse_create, parse_stored,
+    LinkConfig, ParseContext, PathBase, Reveal, ServerName, all_errors_text, merge, parse_create,
+    parse_stored,
 };
+use spanmq_link_protocol::control::HubEdit;
 use spanmq_link_protocol::retained::initial;
 use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, Revision, State};
 
-use crate::{Identity, Invitation, Password, login_name};
+use crate::{Identity, Invitation, Invitee, Password, SelfSigned};
 
 /// The link that a site has once it has accepted an invitation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,13 +25,31 @@ pub struct Acceptance {
 }
 
 impl Acceptance {
-    /// The command that makes the site send the retained messages that it already has. Propose it
-    /// ahead of the link. `None` for a known invitation, or if retained sync sends them.
-    pub fn initial_values(&self) -> Option<Command> {
-        let (key, value) = (initial::key(&self.link).into(), Some(initial::PENDING.into()));
-        let is_due = self.is_change && !self.link.syncs_retained;
-        is_due.then_some(Command::Cluster(ClusterCommand::PutSetting { key, value }))
+    /// The commands to propose ahead of a site's link. They make it forget the hub's earlier edits, and
+    /// send the retained messages that it already has, unless retained sync does that.
+    pub fn settings(&self) -> Vec<Command> {
+        let put = |(key, value): (String, Option<&str>)| {
+            Command::Cluster(ClusterCommand::PutSetting {
+                key: key.into(),
+                value: value.map(Into::into),
+            })
+        };
+        let initial =
+            (!self.link.syncs_retained).then(|| (initial::key(&self.link), Some(initial::PENDING)));
+        let all = [(HubEdit::key(&self.link), None)].into_iter().chain(initial);
+        all.filter(|_| self.is_change && !self.link.is_cluster_link()).map(put).collect()
     }
+}
+
+/// A site's link with the topics that its hub has set. `cluster` is the site's cluster name.
+///
+/// # Errors
+/// The reason why the link cannot have those topics.
+pub fn edited_link(link: &LinkConfig, edit: &HubEdit, cluster: &str) -> Result<LinkConfig, String> {
+    let mut body = link.to_json(Reveal::Stored);
+    merge(&mut body, &json!({ "topics": edit.to_site, "send": edit.from_site }));
+    parse_create(&body, ParseContext { local_cluster: cluster })
+        .map_err(|errors| all_errors_text(&errors, PathBase::Create))
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -46,6 +66,14 @@ pub enum NotAcceptable {
         "link {link} already connects this cluster to the hub as {login}; delete it to become another site"
     )]
     OtherSite { link: String, login: String },
+    #[error(
+        "the invitation is for a cluster named {invited}, and this one is {own}; invite that name"
+    )]
+    OtherCluster { invited: String, own: String },
+    #[error("link {0} exists and is no cluster link; delete it first")]
+    OtherProtocol(String),
+    #[error("the counterpart does not match the invitation")]
+    NoCounterpart,
     #[error("the link cannot be created: {0}")]
     Link(String),
 }
@@ -61,6 +89,9 @@ impl Invitation {
         if site.hub_id() == self.hub_id {
             return Err(NotAcceptable::Own);
         }
+        if self.terms.is_cluster {
+            return self.accept_as_cluster(state, &site);
+        }
         let Some((stored, revision)) = self.link_to_hub(state, &site) else {
             // Name the link after the hub, but add a suffix if the site has the same cluster name,
             // because a link must not be named like its own cluster.
@@ -72,15 +103,48 @@ impl Invitation {
             let link = self.link(&site, &name, None).map_err(NotAcceptable::Link)?;
             return Ok(Acceptance { link, replaces: None, is_change: true, is_superseded: false });
         };
+        if stored.clientid != Invitee::Site.login(&self.site) {
+            return Err(NotAcceptable::OtherSite { link: stored.name, login: stored.clientid });
+        }
+        self.update(&site, stored, revision)
+    }
+
+    /// A cluster link is named after its remote. One that was made by hand gets the invitation's login.
+    fn accept_as_cluster(
+        &self,
+        state: &State,
+        own: &Identity,
+    ) -> Result<Acceptance, NotAcceptable> {
+        if self.site != own.name {
+            return Err(NotAcceptable::OtherCluster {
+                invited: self.site.clone(),
+                own: own.name.clone(),
+            });
+        }
+        match links(state, own).find(|(link, _)| link.name == self.hub) {
+            Some((stored, revision)) if stored.is_cluster_link() => {
+                self.update(own, stored, revision)
+            }
+            Some((stored, _)) => Err(NotAcceptable::OtherProtocol(stored.name)),
+            None => {
+                let link = self.link(own, &self.hub, None).map_err(NotAcceptable::Link)?;
+                Ok(Acceptance { link, replaces: None, is_change: true, is_superseded: false })
+            }
+        }
+    }
+
+    fn update(
+        &self,
+        site: &Identity,
+        stored: LinkConfig,
+        revision: Revision,
+    ) -> Result<Acceptance, NotAcceptable> {
         let (is_same, is_superseded) = password(&stored).map_or((false, false), |stored| {
             (stored.secret == self.secret.reveal(), stored.issued_ms > self.issued_ms)
         });
         let is_change = !is_same && !is_superseded;
-        if stored.clientid != login_name(&self.site) {
-            return Err(NotAcceptable::OtherSite { link: stored.name, login: stored.clientid });
-        }
         let link = match is_change {
-            true => self.link(&site, &stored.name, Some(&stored)).map_err(NotAcceptable::Link)?,
+            true => self.link(site, &stored.name, Some(&stored)).map_err(NotAcceptable::Link)?,
             false => stored,
         };
         Ok(Acceptance { link, replaces: Some(revision), is_change, is_superseded })
@@ -89,13 +153,9 @@ impl Invitation {
     /// Finds the stored link to this hub. It matches by hub ID, which stays the same if the hub's
     /// address changes, or by address, which stays the same if the hub is set up anew.
     fn link_to_hub(&self, state: &State, site: &Identity) -> Option<(LinkConfig, Revision)> {
-        state.links().list().find_map(|stored| {
-            let json = serde_json::from_str(stored.config.reveal()).ok()?;
-            let mut link = parse_stored(&json, ParseContext { local_cluster: &site.name }).ok()?;
-            link.enable = stored.enable;
-            let is_hub = password(&link)?.hub_id == self.hub_id
-                || link.server.as_text() == self.terms.server;
-            is_hub.then_some((link, stored.revision))
+        links(state, site).filter(|(link, _)| !link.is_cluster_link()).find(|(link, _)| {
+            let has_address = link.server.as_text() == self.terms.server;
+            password(link).is_some_and(|it| it.hub_id == self.hub_id || has_address)
         })
     }
 
@@ -108,7 +168,17 @@ impl Invitation {
         stored: Option<&LinkConfig>,
     ) -> Result<LinkConfig, String> {
         let mut body = stored.map(|link| link.to_json(Reveal::Stored)).unwrap_or_default();
-        let (login, password) = (login_name(&self.site), Password::text(self, site));
+        let (login, password) =
+            (self.terms.invitee().login(&self.site), Password::text(self, site));
+        let pinned = ServerName::Name(SelfSigned::NAME.to_owned());
+        if stored.is_some_and(|link| link.ssl.server_name_indication == pinned) {
+            merge(&mut body, &json!({ "ssl": { "server_name_indication": null } }));
+        }
+        if self.terms.is_cluster {
+            let username = Invitee::Cluster.login(&self.hub);
+            let inbound = json!({ "username": username, "cert_cn": null, "clientid_prefix": null });
+            merge(&mut body, &json!({ "inbound": inbound }));
+        }
         merge(&mut body, &self.terms.settings());
         let own =
             json!({ "name": name, "clientid": login, "username": login, "password": password });
@@ -116,6 +186,17 @@ impl Invitation {
         parse_create(&body, ParseContext { local_cluster: &site.name })
             .map_err(|errors| all_errors_text(&errors, PathBase::Create))
     }
+}
+
+fn links<'a>(
+    state: &'a State,
+    own: &'a Identity,
+) -> impl Iterator<Item = (LinkConfig, Revision)> + 'a {
+    state.links().list().filter_map(|stored| {
+        let json = serde_json::from_str(stored.config.reveal()).ok()?;
+        let link = parse_stored(&json, ParseContext { local_cluster: &own.name }).ok()?;
+        Some((LinkConfig { enable: stored.enable, ..link }, stored.revision))
+    })
 }
 
 fn password(link: &LinkConfig) -> Option<Password<'_>> {

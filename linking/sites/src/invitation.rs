@@ -9,7 +9,8 @@ use crate::{BadTerms, Identity, Terms, digest};
 const PREFIX: &str = "spanmq-link-";
 /// Maximum number of occurrences of the token prefix that are tried in one pasted text.
 const MENTIONS_MAX: usize = 16;
-const VERSION: &str = "1.";
+/// The second version is for terms that releases before 0.4.0 would misread.
+const VERSIONS: [&str; 2] = ["1.", "2."];
 /// Maximum token size; far below the limits for command arguments and environment variables.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 
@@ -76,11 +77,19 @@ impl Invitation {
         Ok(invitation)
     }
 
+    /// Checks terms that replace those of an invitation.
+    pub(crate) fn check(site: &str, terms: Terms) -> Result<Terms, BadTerms> {
+        let hub = Identity { name: "hub".to_owned(), id: 1 };
+        Ok(Self::issue(&hub, site, terms, 0, [0; 24])?.terms)
+    }
+
     /// Encodes the invitation as a token, which must be kept secret.
     pub fn reveal(&self) -> String {
         let json = serde_json::to_vec(self).expect("an invitation has string keys only");
         let body = BASE64_URL_SAFE_NO_PAD.encode(json);
-        format!("{PREFIX}{VERSION}{body}.{}", digest(&body))
+        let version =
+            VERSIONS[usize::from(self.terms.is_cluster || self.terms.server_name.is_some())];
+        format!("{PREFIX}{version}{body}.{}", digest(&body))
     }
 
     /// Extracts the token from pasted text, ignoring the quotes, line breaks and other text that
@@ -106,7 +115,8 @@ impl Invitation {
 
     fn at_start_of(text: &str) -> Result<Self, BadToken> {
         let other = if text.contains('.') { BadToken::Version } else { BadToken::Damaged };
-        let parts = text.strip_prefix(VERSION).ok_or(other)?.split_once('.');
+        let rest = VERSIONS.iter().find_map(|version| text.strip_prefix(version));
+        let parts = rest.ok_or(other)?.split_once('.');
         parts
             .filter(|(body, rest)| body.len() <= TOKEN_BYTES_MAX && rest.starts_with(&digest(body)))
             .and_then(|(body, _)| BASE64_URL_SAFE_NO_PAD.decode(body).ok())

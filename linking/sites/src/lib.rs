@@ -1,19 +1,25 @@
 //! A hub invites a site with a token, and the site turns the token into an MQTT link
-//! (`docs/decisions/0017-invitations.md`). This crate has no I/O: its callers supply the time and
+//! (`docs/decisions/0017-invitations.md`). A cluster is invited in the same way, and the types call it a
+//! site too. This crate has no I/O: its callers supply the time and
 //! randomness, and propose to Raft.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod accept;
+mod counterpart;
 mod invitation;
+mod invitee;
 mod password;
+mod self_signed;
 mod site;
 mod terms;
 #[cfg(test)]
 mod tests;
 
-pub use accept::{Acceptance, NotAcceptable};
+pub use accept::{Acceptance, NotAcceptable, edited_link};
 pub use invitation::{BadToken, Invitation};
+pub use invitee::Invitee;
 pub use password::Password;
+pub use self_signed::SelfSigned;
 pub use site::{LoginDecision, Refusal, Site};
 pub use spanmq_link_protocol::topics::{LOGIN_PREFIX, site_of};
 pub use terms::{BadTerms, Terms};
@@ -24,7 +30,7 @@ use spanmq_state::State;
 
 /// The username and client ID of a site.
 pub fn login_name(site: &str) -> String {
-    format!("{LOGIN_PREFIX}{site}")
+    Invitee::Site.login(site)
 }
 
 /// The cluster that issues or accepts an invitation.

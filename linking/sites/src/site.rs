@@ -1,10 +1,11 @@
 //! The hub's record of a site, and the decision whether to admit the site's login.
 
 use serde::{Deserialize, Serialize};
+use spanmq_link_protocol::control::HubEdit;
 use spanmq_state::command::AccessCommand;
 use spanmq_state::{AccessKind, AccessRecord, Revision, SecretText, State};
 
-use crate::{Identity, Invitation, Password, Terms, digest};
+use crate::{BadTerms, Identity, Invitation, Invitee, Password, Terms, digest};
 
 const VERSION: u8 = 1;
 
@@ -18,6 +19,9 @@ pub struct Site {
     /// The invitation must be accepted before this time. An accepted one does not expire.
     pub expires_ms: u64,
     pub accepted_ms: Option<u64>,
+    /// When the hub last changed the topics. The site's token has the earlier ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edited_ms: Option<u64>,
     secret_digest: String,
     key_digest: Option<String>,
     /// Revision of the stored record that this was read from or replaces, for compare-and-set.
@@ -77,9 +81,6 @@ impl LoginDecision {
 }
 
 impl Site {
-    /// Prefix of the names of site records in the replicated table of users.
-    pub const RECORD_PREFIX: &str = "site/";
-
     pub fn new(invitation: &Invitation, expires_ms: u64, replaced: Option<&Self>) -> Self {
         Self {
             v: VERSION,
@@ -88,6 +89,7 @@ impl Site {
             issued_ms: invitation.issued_ms,
             expires_ms,
             accepted_ms: None,
+            edited_ms: None,
             secret_digest: digest(invitation.secret.reveal()),
             key_digest: None,
             revision: replaced.and_then(|site| site.revision),
@@ -95,12 +97,45 @@ impl Site {
     }
 
     pub fn find(state: &State, name: &str) -> Option<Self> {
-        Self::read(state.access().get(AccessKind::User, &record_name(name))?)
+        Self::of(state, Invitee::Site, name)
+    }
+
+    /// The record of an invited site or cluster.
+    pub fn of(state: &State, invitee: Invitee, name: &str) -> Option<Self> {
+        Self::read(state.access().get(AccessKind::User, &record_name(invitee, name))?)
+    }
+
+    /// This site with other terms and the same login.
+    ///
+    /// # Errors
+    /// [`BadTerms`].
+    pub fn edited(self, terms: Terms, now_ms: u64) -> Result<Self, BadTerms> {
+        let terms = Invitation::check(&self.name, terms)?;
+        let is_same =
+            (&terms.to_site, &terms.from_site) == (&self.terms.to_site, &self.terms.from_site);
+        let later_ms = self.edited_ms.map_or(now_ms, |before| now_ms.max(before + 1));
+        Ok(Self { edited_ms: if is_same { self.edited_ms } else { Some(later_ms) }, terms, ..self })
+    }
+
+    /// The edit to send to a site that has applied the one of `applied_ms`, if there is another.
+    pub fn edit_after(&self, applied_ms: Option<u64>) -> Option<HubEdit> {
+        let edited_ms = self.edited_ms.filter(|_| self.edited_ms != applied_ms)?;
+        let (to_site, from_site) = (self.terms.to_site.clone(), self.terms.from_site.clone());
+        Some(HubEdit { edited_ms, to_site, from_site })
+    }
+
+    /// The name of this record in the replicated table of users.
+    pub fn record_name(&self) -> String {
+        record_name(self.terms.invitee(), &self.name)
     }
 
     /// The names of all sites, in alphabetical order.
     pub fn names(state: &State) -> impl Iterator<Item = &str> {
-        state.access().below(AccessKind::User, Self::RECORD_PREFIX, "").map(|(name, _)| name)
+        Self::names_of(state, Invitee::Site)
+    }
+
+    pub fn names_of(state: &State, invitee: Invitee) -> impl Iterator<Item = &str> {
+        state.access().below(AccessKind::User, invitee.record_prefix(), "").map(|(name, _)| name)
     }
 
     pub fn from_record(text: &str) -> Option<Self> {
@@ -116,7 +151,7 @@ impl Site {
         let record = serde_json::to_string(self).expect("a site has string keys only");
         AccessCommand::Put {
             kind: AccessKind::User,
-            name: record_name(&self.name).into(),
+            name: self.record_name().into(),
             record: SecretText::new(record),
             create_only: self.revision.is_none(),
             expected: self.revision,
@@ -124,11 +159,11 @@ impl Site {
     }
 
     pub fn delete(&self) -> AccessCommand {
-        let name = record_name(&self.name).into();
+        let name = self.record_name().into();
         AccessCommand::Delete { kind: AccessKind::User, name, expected: None }
     }
 }
 
-fn record_name(site: &str) -> String {
-    format!("{}{site}", Site::RECORD_PREFIX)
+fn record_name(invitee: Invitee, name: &str) -> String {
+    format!("{}{name}", invitee.record_prefix())
 }

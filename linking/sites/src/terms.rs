@@ -5,8 +5,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use spanmq_access::Grant;
-use spanmq_link_protocol::topics::{site_demand, site_report};
+use spanmq_link_protocol::topics::{self, site_control, site_demand, site_report};
 use spanmq_topic::{TopicFilter, union};
+
+use crate::Invitee;
 
 const FILTERS_MAX: usize = 100;
 
@@ -33,6 +35,18 @@ pub struct Terms {
     /// for none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub state_topic: String,
+    /// The age at which the hub drops the messages that are queued for the site.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_age_s: Option<u32>,
+    /// Whether the site may continue a trace at the hub. Its link allows the reverse at first.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_trace: bool,
+    /// The name to verify in the hub's certificate, if it is not that of `server`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_name: Option<String>,
+    /// Whether the invitation is for a cluster link.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_cluster: bool,
 }
 
 /// Why an invitation could not be issued.
@@ -53,6 +67,10 @@ pub enum BadTerms {
 }
 
 impl Terms {
+    pub fn invitee(&self) -> Invitee {
+        if self.is_cluster { Invitee::Cluster } else { Invitee::Site }
+    }
+
     /// Sets these DER certificates as the only CAs that the site trusts.
     pub fn trust(&mut self, certificates: &[impl AsRef<[u8]>]) {
         self.authorities = certificates.iter().map(|der| BASE64_STANDARD.encode(der)).collect();
@@ -70,6 +88,11 @@ impl Terms {
         self.at_hub(&self.from_site).collect()
     }
 
+    /// The `to_site` filters in the hub's namespace.
+    pub fn received_at_hub(&self) -> Vec<String> {
+        self.at_hub(&self.to_site).collect()
+    }
+
     fn state_topic(&self) -> Option<&str> {
         Some(self.state_topic.as_str()).filter(|topic| !topic.is_empty())
     }
@@ -80,11 +103,21 @@ impl Terms {
 
     /// The publish and subscribe permissions of `site` at the hub; everything else is denied.
     pub fn grant(&self, site: &str) -> Option<Grant> {
+        if self.is_cluster {
+            // Retained sync subscribes as an ordinary client. A route could ask for any topic too.
+            let rights = json!({
+                "pub": [topics::route(site), topics::message(site)],
+                "sub": [topics::response(site, "#"), "#"],
+            });
+            return Grant::new(&rights, &Value::Null, None).ok();
+        }
         let state = self.state_topic().map(|topic| format!("{}{topic}", self.prefix));
         let sent: Vec<_> =
             self.at_hub(&self.from_site).chain(state).chain([site_report(site)]).collect();
-        let received: Vec<_> = self.at_hub(&self.to_site).chain([site_demand(site)]).collect();
-        Grant::new(&json!({ "pub": sent, "sub": received }), &Value::Null, None).ok()
+        let control = [site_demand(site), site_control(site)];
+        let received: Vec<_> = self.at_hub(&self.to_site).chain(control).collect();
+        let grant = Grant::new(&json!({ "pub": sent, "sub": received }), &Value::Null, None).ok();
+        Some(grant?.with_max_age(self.max_age_s))
     }
 
     /// Validates the terms and removes redundant filters, which a link would refuse.
@@ -114,10 +147,7 @@ impl Terms {
         let pem =
             |text| format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
         let authorities: String = self.authorities.iter().map(pem).collect();
-        json!({
-            "protocol": "mqtt",
-            // Only MQTT 5.0 lets the hub send the site the reason for a refusal.
-            "mqtt": { "version": "5.0", "on_demand": self.on_demand, "state_topic": self.state_topic() },
+        let mut settings = json!({
             "server": self.server,
             "ssl": {
                 "enable": !self.plaintext,
@@ -125,10 +155,20 @@ impl Terms {
                 "cacertfile": Some(authorities).filter(|text| !text.is_empty()),
             },
             "topics": self.to_site,
-            "send": self.from_site,
-            "remote_prefix": Some(&self.prefix).filter(|prefix| !prefix.is_empty()),
             "retained": self.sync_retained.then_some("sync"),
-        })
+            "allow_trace": self.allow_trace.then_some(true),
+        });
+        if let Some(name) = &self.server_name {
+            settings["ssl"]["server_name_indication"] = json!(name);
+        }
+        if !self.is_cluster {
+            settings["protocol"] = json!("mqtt");
+            // Only MQTT 5.0 lets the hub send the site the reason for a refusal.
+            settings["mqtt"] = json!({ "version": "5.0", "on_demand": self.on_demand, "state_topic": self.state_topic() });
+            settings["send"] = json!(self.from_site);
+            settings["remote_prefix"] = json!(Some(&self.prefix).filter(|it| !it.is_empty()));
+        }
+        settings
     }
 }
 

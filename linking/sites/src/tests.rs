@@ -68,7 +68,7 @@ fn invitation_token_with_line_breaks_parses_but_a_missing_character_is_detected(
             assert_eq!(Invitation::parse(damaged), Err(BadToken::Damaged));
         }
     }
-    assert_eq!(Invitation::parse("spanmq-link-2.x.y"), Err(BadToken::Version));
+    assert_eq!(Invitation::parse("spanmq-link-3.x.y"), Err(BadToken::Version));
     assert_eq!(Invitation::parse("spanmq-join-x"), Err(BadToken::JoinToken));
 }
 

@@ -10,7 +10,7 @@ use spanmq_queue::{ClassAdmission, Outcome, Queued as _, REJECTED, Tier, admit_t
 use super::log::{CopiedBatch, Inserted};
 use super::log_name::LogName;
 use super::record::{Append, Buffered};
-use super::{Dropped, LinkBuffer};
+use super::{Dropped, LinkBuffer, traced};
 
 /// Identifies one log of a link's buffer: the index of its traffic class, and the log's index
 /// within that class.
@@ -158,6 +158,7 @@ impl LinkBuffer {
                 self.dropped_in_flight.insert(sequence, Dropped::Evicted);
             }
             class.counted.dropped_queue_full += 1;
+            traced::step(log, sequence, &self.link, traced::dropped("buffer_full"));
             log.remove(sequence);
             return log.mark();
         }
@@ -170,6 +171,11 @@ impl LinkBuffer {
         let cache_max = log.cached_bytes() + cache_left;
         for entry in entries {
             let size = entry.size;
+            if spanmq_trace::is_on() {
+                let step = traced::dropped("replaced");
+                log.replaced_by(entry.head)
+                    .for_each(|old| traced::of_entry(log, old, &self.link, step));
+            }
             let Inserted { connection, replaced, .. } = log.insert(entry, cache_max);
             self.drain
                 .added(priority, size.saturating_sub(replaced.iter().map(|old| old.size).sum()));

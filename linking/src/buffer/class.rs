@@ -15,6 +15,7 @@ use spanmq_queue::{ClassUsage, Tier};
 use super::log::Log;
 use super::log_name::LogName;
 use super::stats::BufferStats;
+use super::traced;
 
 /// Maximum number of logs (separate message queues) per class. At this limit, new messages overtake
 /// the backlog within the newest log. The loss of the node can then repeat them.
@@ -100,7 +101,7 @@ impl Class {
         true
     }
 
-    pub(super) fn drop_expired(&mut self, of_buffer: &DurationOrInfinity, now_ms: u64) {
+    pub(super) fn drop_expired(&mut self, link: &str, of_buffer: &DurationOrInfinity, now_ms: u64) {
         let max_age = self.max_age(of_buffer);
         for log in &mut self.logs {
             for _ in 0..EXPIRED_MAX {
@@ -109,6 +110,7 @@ impl Class {
                 let first =
                     log.queue.first_sequence().filter(|it| is_expired && !log.is_in_flight(*it));
                 let Some(sequence) = first else { break };
+                traced::step(log, sequence, link, traced::dropped("expired"));
                 log.remove(sequence);
                 self.counted.dropped_expired += 1;
             }

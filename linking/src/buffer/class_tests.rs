@@ -56,6 +56,7 @@ impl Rig {
                 at_ms: wall_ms() - age_ms,
                 ends_ms: None,
                 is_retained: false,
+                is_traced: false,
             };
             appends.add(head, class, text.len(), |out| out.extend_from_slice(text.as_bytes()));
         }

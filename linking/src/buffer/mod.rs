@@ -23,6 +23,7 @@ mod stats;
 mod stuck;
 #[cfg(test)]
 mod tests;
+mod traced;
 
 use std::collections::{HashMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -59,6 +60,8 @@ const FINISHED_MAX: usize = 256;
 /// The buffer of one link on this node.
 #[derive(derive_more::Debug)]
 pub(crate) struct LinkBuffer {
+    /// The name of its link, for traces.
+    pub(crate) link: Arc<str>,
     /// The folder of the default class's log.
     dir: PathBuf,
     /// Whether every append is synced to disk (`durability = local-fsync`).
@@ -123,6 +126,7 @@ impl LinkBuffer {
         fsync: bool,
     ) -> Result<Self, SegmentError> {
         let mut buffer = Self {
+            link: Arc::default(),
             dir: dir.to_owned(),
             fsync,
             classes: vec![Class::default()],
@@ -348,7 +352,9 @@ impl LinkBuffer {
             // Drop expired messages here and not only when sending, since a low-priority class may
             // not get to send for a long time.
             let (max_age, now_ms) = (&self.config.max_age, wall_ms());
-            self.classes.iter_mut().for_each(|class| class.drop_expired(max_age, now_ms));
+            self.classes
+                .iter_mut()
+                .for_each(|class| class.drop_expired(&self.link, max_age, now_ms));
         }
         self.logs_mut().for_each(Log::checkpoint);
         let (classes, queued) =

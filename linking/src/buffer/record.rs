@@ -44,6 +44,8 @@ pub(crate) struct Head {
     pub(crate) ends_ms: Option<u64>,
     /// The message's retain flag. The stored header lacks it; see [`Self::with_retain_flag`].
     pub(crate) is_retained: bool,
+    /// Whether a trace follows the message. This is not stored.
+    pub(crate) is_traced: bool,
 }
 
 impl Head {
@@ -105,6 +107,7 @@ impl Head {
             at_ms: u64::from_be_bytes(*at_ms),
             ends_ms,
             is_retained: false,
+            is_traced: false,
         })
     }
 }

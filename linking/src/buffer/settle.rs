@@ -9,7 +9,7 @@ use spanmq_link_protocol::send::{Answer, Changes, Fate};
 
 use super::class::Class;
 use super::fetch::targets;
-use super::{Dropped, LinkBuffer};
+use super::{Dropped, LinkBuffer, traced};
 
 /// What some answers have led to, for the link's status.
 #[derive(Debug, Default)]
@@ -30,6 +30,14 @@ impl LinkBuffer {
         answers: Vec<(u64, Answer)>,
         now: Instant,
     ) -> Settled {
+        if spanmq_trace::is_on() {
+            let found = |(seq, answer): &(u64, _)| {
+                Some((super::fetch::entry(&self.classes, *seq)?, Answer::clone(answer)))
+            };
+            for ((log, entry), answer) in answers.iter().filter_map(found) {
+                traced::answered(log, entry, &self.link, &answer);
+            }
+        }
         let changes = if generation == self.generation {
             let target = targets(&self.classes, self.target.as_ref());
             self.engine.answered(now, connection, answers, target)
@@ -78,6 +86,9 @@ impl LinkBuffer {
         let is_given_up = matches!(fate, Fate::GivenUp(_));
         let message = is_given_up.then(|| self.message(seq)).flatten();
         let Some((class, log)) = find(&mut self.classes, seq) else { return };
+        if spanmq_trace::is_on() {
+            traced::finished(&class.logs[log], seq, &self.link, &fate);
+        }
         if let Some(dropped) = dropped {
             let counter = match dropped {
                 Dropped::Evicted => &mut class.counted.dropped_queue_full,
@@ -114,6 +125,7 @@ impl LinkBuffer {
     /// Removes a message that is not in flight, and counts it as dropped.
     pub(super) fn discard(&mut self, seq: u64) {
         if let Some((class, log)) = find(&mut self.classes, seq) {
+            traced::step(&class.logs[log], seq, &self.link, traced::dropped("discarded"));
             class.counted.dropped_other += u64::from(class.logs[log].remove(seq).is_some());
         }
     }

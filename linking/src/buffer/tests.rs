@@ -18,7 +18,10 @@ fn append(lane: u64, text: &str) -> Append {
 }
 
 fn with_qos(qos: Qos, lane: u64, text: &str) -> Append {
-    until(Head { lane, qos, at_ms: wall_ms(), ends_ms: None, is_retained: false }, text)
+    until(
+        Head { lane, qos, at_ms: wall_ms(), ends_ms: None, is_retained: false, is_traced: false },
+        text,
+    )
 }
 
 fn until(head: Head, text: &str) -> Append {
@@ -200,8 +203,14 @@ fn message_expiry_time_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
     let (config, now) = (BufferConfig::default(), wall_ms());
-    let head =
-        |ends_ms| Head { lane: 1, qos: Qos::AtLeastOnce, at_ms: now, ends_ms, is_retained: false };
+    let head = |ends_ms| Head {
+        lane: 1,
+        qos: Qos::AtLeastOnce,
+        at_ms: now,
+        ends_ms,
+        is_retained: false,
+        is_traced: false,
+    };
     let mut buffer = open(&dir, config.clone());
     let hour = now + 3_600_000;
     buffer.append(vec![until(head(Some(now)), "over"), until(head(Some(hour)), "lasts")], None);
@@ -224,6 +233,7 @@ fn old_buffered_messages_are_sent_rate_limited_and_before_new_ones_of_their_lane
         at_ms: wall_ms() - 5_000,
         ends_ms: None,
         is_retained: false,
+        is_traced: false,
     };
     open(&dir, BufferConfig::default()).append(vec![until(head, "late"); 2_000], None);
     let mut buffer = open(&dir, BufferConfig::default());
@@ -257,6 +267,7 @@ fn expired_messages_do_not_count_against_the_rate_limit_for_draining_the_buffer(
         at_ms,
         ends_ms: Some(at_ms + 1_000),
         is_retained: false,
+        is_traced: false,
     };
     buffer.append(vec![until(old, "old"); 5_000], None);
     buffer.append(vec![append(0, "new")], None);

@@ -44,6 +44,7 @@ pub(crate) struct Offers {
     pub(crate) reads_reports: bool,
     pub(crate) answers_digests: bool,
     pub(crate) takes_initial_values: bool,
+    pub(crate) takes_control: bool,
     pub(super) compresses: bool,
     pub(super) topic_alias_max: u16,
     /// The ID of the remote node, and the number of nodes in its cluster.
@@ -63,6 +64,7 @@ impl Offers {
             reads_reports: all().any(|it| it == HUB_OFFER),
             answers_digests: all().any(|it| it == DIGEST_OFFER),
             takes_initial_values: all().any(|it| it == initial::OFFER),
+            takes_control: all().any(|it| it == spanmq_link_protocol::control::CONTROL_OFFER),
             compresses: all().any(|it| it == spanmq_compress::OFFER),
             topic_alias_max: ack.topic_alias_max,
             node,

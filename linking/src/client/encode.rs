@@ -29,6 +29,8 @@ pub(crate) enum Purpose {
     Retained,
     /// Receive the responses to the link protocol's handshake.
     Answers,
+    /// Receive the control messages of a hub, which must not wait in the session's queue.
+    Control,
 }
 
 fn encode<C: Encoder<Error = EncodeError>>(codec: &C, item: C::Item) -> Encoded {
@@ -122,7 +124,11 @@ pub(super) fn subscribe(
     let is_live = purpose == Purpose::Live;
     // Subscribe at QoS 0 when fetching retained messages, because brokers usually send QoS 0
     // without putting it in the session's queue, which could overflow.
-    let qos = if purpose == Purpose::Retained { QoS::AtMostOnce } else { QoS::AtLeastOnce };
+    let qos = if matches!(purpose, Purpose::Retained | Purpose::Control) {
+        QoS::AtMostOnce
+    } else {
+        QoS::AtLeastOnce
+    };
     if variant != Variant::V5 {
         let topic_filters = filters.iter().map(|filter| (text(filter), qos)).collect();
         return of_v3(v3::Packet::Subscribe { packet_id, topic_filters });

@@ -35,7 +35,7 @@ pub use stages::Stage;
 pub(crate) use stages::{Failed, millis};
 pub(crate) use stream::Stream;
 pub(crate) use tls::check as check_tls;
-pub(crate) use wire::{Connected, OpenInfo, Task, Wire, check, connect, lose};
+pub(crate) use wire::{Connected, OpenInfo, Task, Wire, check, connect, lose, send_control};
 
 use std::num::NonZeroU16;
 

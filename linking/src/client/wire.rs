@@ -50,6 +50,8 @@ pub(crate) struct Wire {
     pub(crate) connection: Option<Rc<Connection>>,
     /// The task that opens the connection, or reads from it once it is open.
     task: Option<Task>,
+    /// The task that sends control messages on the connection.
+    control: Option<Task>,
     /// The address index and start time of the last connection. A reconnect tries that address
     /// first.
     preferred: Option<(usize, Instant)>,
@@ -64,7 +66,7 @@ impl Wire {
 
     /// Closes the connection with DISCONNECT, or aborts the attempt to open one.
     pub(crate) fn close(&mut self) {
-        self.task = None;
+        (self.task, self.control) = (None, None);
         self.connection.take().into_iter().for_each(|connection| connection.disconnect());
     }
 }
@@ -144,7 +146,7 @@ fn opened_now<A: Connected>(actor: &mut A, ctx: &mut Context<A>, opened: Opened)
 /// Drops the current connection for `reason`. During `on_lost`, the actor can still query it for
 /// the QoS 0 messages that TCP has acknowledged.
 pub(crate) fn lose<A: Connected>(actor: &mut A, ctx: &mut Context<A>, reason: Reason) {
-    actor.wire().task = None;
+    (actor.wire().task, actor.wire().control) = (None, None);
     actor.on_lost(reason, ctx);
     actor.wire().connection = None;
 }
@@ -156,4 +158,17 @@ pub(crate) fn check<A: Connected>(actor: &mut A, ctx: &mut Context<A>) {
         Some(Err(reason)) => lose(actor, ctx, reason),
         None | Some(Ok(None)) => {}
     }
+}
+
+/// Publishes each of `payloads` on `topic` at QoS 0, for as long as the current connection lasts.
+pub(crate) fn send_control<A: Connected>(
+    actor: &mut A,
+    ctx: &mut Context<A>,
+    topic: String,
+    payloads: impl Stream<Item = Vec<u8>> + 'static,
+) {
+    actor.wire().control = Some(Task::of(payloads, ctx, move |payload, actor: &mut A, _| {
+        // One that exceeds the remote's packet size is lost, like any other at QoS 0.
+        actor.wire().connection.iter().for_each(|it| _ = it.control(&topic, None, &payload, None));
+    }));
 }

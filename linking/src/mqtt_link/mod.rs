@@ -22,6 +22,7 @@ use actix::{
     Actor, ActorContext, ActorStreamExt, AsyncContext, Context, Handler, Message, MessageResult,
 };
 use futures_util::{Stream, stream};
+use spanmq_link_protocol::control::SUBSCRIBE_ID;
 use spanmq_link_protocol::forward::{ConnectionState, ForwardCounters};
 use spanmq_link_protocol::line::Progress;
 use spanmq_link_protocol::mqtt::{
@@ -29,6 +30,7 @@ use spanmq_link_protocol::mqtt::{
 };
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
+use spanmq_link_protocol::topics::{site_control, site_of, site_report};
 use tokio::sync::oneshot;
 
 use crate::client::{self, Connected, Connection, OpenInfo, Packet, Purpose, Task, Wire};
@@ -74,6 +76,8 @@ struct Run {
     /// connection. Always false if the remote is not a hub.
     is_report_due: bool,
     reporting: Option<Task>,
+    /// The size of the largest packet that the remote accepts.
+    packet_bytes_max: usize,
 }
 
 impl MqttLink {
@@ -153,6 +157,7 @@ impl MqttLink {
             awaited_ping: None,
             is_report_due: false,
             reporting: None,
+            packet_bytes_max: 0,
         });
     }
 
@@ -235,7 +240,10 @@ impl MqttLink {
             (Command::Warn(reason), _) => self.context.warn(reason),
             (_, None) => {}
             (Command::Ping, Some(connection)) => connection.ping(),
-            (Command::Publish { id, record, class, .. }, Some(connection)) => {
+            (Command::Publish { id, mut record, class, .. }, Some(connection)) => {
+                if spanmq_trace::is_on() && site_of(&self.context.link.clientid).is_some() {
+                    crate::trace_steps::mark(&self.context.link, &mut record, run.packet_bytes_max);
+                }
                 if connection.variant == Variant::Bridge && run.machine.is_subscribed(&record.topic)
                 {
                     self.echoes.borrow_mut().sent(Instant::now(), &record.topic, &record.payload);
@@ -253,6 +261,19 @@ impl MqttLink {
                 self.count(ReplicationCounters { sent_deletes: filters.len() as u64, ..batch });
             }
         }
+    }
+
+    /// At a site, begins to exchange control messages if the hub offers that. Returns whether it does.
+    fn open_control(&mut self, is_offered: bool, ctx: &mut Context<Self>) -> bool {
+        let context = self.context.clone();
+        let site = site_of(&context.link.clientid).filter(|_| is_offered);
+        context.state.control.set_supported(site.is_some());
+        let Some((site, connection)) = site.zip(self.wire.connection.as_ref()) else {
+            return false;
+        };
+        connection.subscribe(SUBSCRIBE_ID, &[site_control(site)], Purpose::Control);
+        client::send_control(self, ctx, site_report(site), context.state.control.open());
+        true
     }
 
     fn count(&self, growth: ReplicationCounters) {
@@ -340,8 +361,11 @@ impl Connected for MqttLink {
     }
 
     fn on_open(&mut self, OpenInfo { remote, offers, .. }: OpenInfo, ctx: &mut Context<Self>) {
+        let has_control = self.open_control(offers.takes_control, ctx);
         let Some(run) = &mut self.run else { return };
-        run.is_report_due = offers.reads_reports;
+        // The hub may answer a report with a control message, so wait for that subscription.
+        run.is_report_due = offers.reads_reports && !has_control;
+        run.packet_bytes_max = remote.maximum_packet_size.map_or(usize::MAX, |it| it as usize);
         if !remote.session_present {
             self.context.state.doubts.lock().suspect_remote();
         }
@@ -359,6 +383,10 @@ impl Connected for MqttLink {
         for packet in packets {
             let event = match packet {
                 Packet::PubAck { id, code, .. } => Event::PubAck { id, code },
+                Packet::SubAck { id: SUBSCRIBE_ID, .. } => {
+                    self.run.iter_mut().for_each(|run| run.is_report_due = true);
+                    continue;
+                }
                 Packet::SubAck { id, codes } => Event::Answered { id, codes },
                 Packet::Pong => Event::Pong,
                 _ => continue,

@@ -14,6 +14,7 @@ use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Echoes, Variant};
 use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::topics::{site_control, site_of};
 
 use super::site;
 use crate::client::{Connection, Packet};
@@ -61,6 +62,10 @@ impl Reader {
                     site::store_demand(&self.context, &record.payload).await?;
                     acknowledgements.extend(acknowledgement);
                 }
+                Packet::Publish(Ok(record), acknowledgement) if self.is_control(&record.topic) => {
+                    site::on_control(&self.context, &record.payload).await?;
+                    acknowledgements.extend(acknowledgement);
+                }
                 Packet::Publish(message, acknowledgement) => {
                     records.extend(self.admit(message));
                     acknowledgements.extend(acknowledgement);
@@ -77,6 +82,11 @@ impl Reader {
     fn is_demand(&self, topic: &str) -> bool {
         topic.starts_with('$')
             && demand_filter(&self.context.link).is_some_and(|it| it.as_str() == topic)
+    }
+
+    fn is_control(&self, topic: &str) -> bool {
+        topic.starts_with('$')
+            && site_of(&self.context.link.clientid).is_some_and(|it| site_control(it) == topic)
     }
 
     fn admit(&self, message: Result<Box<MessageRecord>, Reason>) -> Option<MessageRecord> {
@@ -102,7 +112,13 @@ impl Reader {
             }
             _ => crossing::enter(&context.link, &mut record, &context.common.registry.signature),
         };
-        entered.map_err(|why| counters.dropped(&why)).ok()?;
+        if let Err(why) = entered {
+            counters.dropped(&why);
+            if spanmq_trace::is_on() {
+                crate::trace_steps::not_admitted(&context.link, &record, &why);
+            }
+            return None;
+        }
         crate::retained::received(context, &mut record);
         Some(record)
     }

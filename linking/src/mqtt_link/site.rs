@@ -1,5 +1,5 @@
-//! Extra duties of a site's link to its hub: it reports the site's state, and stores the hub's
-//! demand (its wanted filters) in the replicated state, so that every node knows it in an outage.
+//! Extra duties of a site's link to its hub: it reports the site's state, applies the hub's edits, and
+//! stores the hub's demand (its wanted filters), so that every node knows it in an outage.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,14 +9,18 @@ use futures_util::future::join_all;
 use futures_util::{Stream, stream};
 use serde::{Deserialize, Serialize};
 use spanmq_clock::wall_ms;
+use spanmq_link_protocol::control::{Control, HubEdit};
 use spanmq_link_protocol::hub::{Reporting, SiteBacklog, SiteDemand, SiteHealth, SiteReport};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::topics::{site_of, site_report};
+use spanmq_state::Command;
+use spanmq_state::command::{ClusterCommand, LinkCommand};
 
 use crate::buffer::is_late;
 use crate::context::LinkContext;
 use crate::nodes::{self, Kind};
 use crate::registry::LinkState;
+use crate::spec::link_spec;
 
 const POLL_PERIOD: Duration = Duration::from_secs(2);
 const ASK_LIMIT: Duration = Duration::from_millis(500);
@@ -66,7 +70,9 @@ async fn report(LinkContext { common, link, state, .. }: &LinkContext) -> SiteRe
         dropped,
         volume: state.volume.lock().map(|it| (it.used, it.limit)),
     };
-    SiteReport { backlog, on_demand: link.sends_on_demand(), health: Some(health) }
+    let key = HubEdit::key(link);
+    let edited_ms = common.ports.cluster.get(|it| it.cluster().setting(&key)?.value.parse().ok());
+    SiteReport { backlog, on_demand: link.sends_on_demand(), health: Some(health), edited_ms }
 }
 
 /// Yields the topic and payload of each report to the hub. Runs for one connection, and yields the
@@ -126,4 +132,45 @@ pub(crate) fn apply_demand(state: &LinkState, payload: &[u8]) {
 /// with the same name uses the old filters until it connects.
 pub(super) async fn forget_demand(context: Arc<LinkContext>) {
     context.common.put_setting(&SiteDemand::key(&context.link), None).await;
+}
+
+/// Handles a control message of the hub.
+///
+/// # Errors
+/// There is no quorum for an edit. The hub sends it again on the next connection.
+pub(super) async fn on_control(context: &LinkContext, payload: &[u8]) -> Result<(), Reason> {
+    match Control::parse(payload) {
+        Some(Control::Trace { id, news }) => {
+            context.common.registry.inbox.push(&context.link.name, id, news)
+        }
+        Some(Control::Edit(edit)) => return apply_edit(context, &edit).await,
+        Some(Control::Counterpart(_)) | None => {}
+    }
+    Ok(())
+}
+
+/// Stores the link with the hub's topics, which restarts it.
+async fn apply_edit(
+    LinkContext { common, state, .. }: &LinkContext,
+    edit: &HubEdit,
+) -> Result<(), Reason> {
+    let link = state.entry.read().config.clone();
+    if link.mqtt.as_ref().is_none_or(|mqtt| !mqtt.follow_hub) {
+        return Ok(());
+    }
+    let (name, HubEdit { edited_ms, to_site, from_site }) = (&link.name, edit);
+    let spec = match spanmq_sites::edited_link(&link, edit, &common.local_cluster) {
+        Ok(edited) => link_spec(&edited),
+        Err(error) => {
+            tracing::warn!(link = name, error, "the topics that the hub has set cannot be used");
+            return Ok(());
+        }
+    };
+    tracing::info!(link = name, ?to_site, ?from_site, "the hub has changed this site's topics");
+    let (key, value) = (HubEdit::key(&link).into(), Some(edited_ms.to_string().into()));
+    let commands = vec![
+        Command::Cluster(ClusterCommand::PutSetting { key, value }),
+        Command::Link(LinkCommand::Update { spec, expected: None }),
+    ];
+    common.ports.learnt.propose(commands).await.map(drop).map_err(|_| ReasonWord::NoQuorum.into())
 }

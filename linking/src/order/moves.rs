@@ -28,6 +28,7 @@ impl Linking {
     /// Call this when the cluster's settings may have changed.
     pub fn settings_changed(&self) {
         read(&self.common);
+        self.follow_traces();
     }
 
     /// Makes the other nodes wait for the messages that are in this node's buffers now. Call it in a

@@ -33,7 +33,12 @@ impl Reconciler {
     pub(super) fn open_buffer(&mut self, config: &LinkConfig) {
         let (dir, pool) = (self.buffer_dir(&config.name), config.connections() as usize);
         let (buffer, fsync) = (config.buffer.clone(), self.common.fsync);
-        self.spawn_job(&config.name, move || LinkBuffer::open(&dir, buffer, pool, fsync).map(Some));
+        let link = config.name.as_str().into();
+        self.spawn_job(&config.name, move || {
+            let mut buffer = LinkBuffer::open(&dir, buffer, pool, fsync)?;
+            buffer.link = link;
+            Ok(Some(buffer))
+        });
     }
 
     /// Handles the result of opening or removing a link's buffer folder. If the buffer could not be

@@ -70,17 +70,7 @@ struct Sync {
 /// Runs retained sync for one link, until the task is aborted.
 pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>) {
     let (mut compared_since, mut compared_at) = (None, Instant::now());
-    let at_once = context.link.mqtt.clone().unwrap_or_default().max_subscriptions as usize;
-    let mut sync = Sync {
-        context: context.clone(),
-        comparison: None,
-        is_check: false,
-        at_once,
-        shortcoming: None,
-        silences: Silences::default(),
-        retry_at: None,
-        memory: Arc::default(),
-    };
+    let mut sync = Sync::new(context.clone());
     let (mut trials, mut pause) = (Trials::default(), RETRY_PAUSE);
     let mut backlogs = OtherBacklogs::default();
     context.state.doubts.lock().suspect_remote();
@@ -152,6 +142,19 @@ async fn wait_after(
 }
 
 impl Sync {
+    fn new(context: Arc<LinkContext>) -> Self {
+        Self {
+            at_once: context.link.mqtt.clone().unwrap_or_default().max_subscriptions as usize,
+            context,
+            comparison: None,
+            is_check: false,
+            shortcoming: None,
+            silences: Silences::default(),
+            retry_at: None,
+            memory: Arc::default(),
+        }
+    }
+
     fn is_full(&self) -> bool {
         self.comparison.as_ref().is_some_and(Comparison::is_full)
     }

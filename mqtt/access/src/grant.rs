@@ -12,6 +12,8 @@ use crate::client::{Action, Subject};
 /// permissions. The time is stored as an attribute because a new field would break the serialized
 /// `Grant` for older nodes, whereas they ignore an unknown attribute.
 const RIGHTS_END: &str = "\0rights_end_ms";
+/// The hidden client attribute that holds the maximum age of messages for the client.
+const MAX_AGE: &str = "\0max_age_s";
 
 /// The ACL, attributes and expiry of a login. Serialized when the connection is relayed to another
 /// node.
@@ -74,6 +76,17 @@ impl Grant {
             .filter(|end_ms: &u64| *end_ms <= now_ms && !self.has_expired)?;
         let acl = Acl::parse("expired token", "{deny, all}.").ok();
         Some(Self { source: self.source.clone(), acl, has_expired: true })
+    }
+
+    /// Lets messages for the client expire at this age.
+    #[must_use]
+    pub fn with_max_age(mut self, seconds: Option<u32>) -> Self {
+        self.source.client_attrs.extend(seconds.map(|it| (MAX_AGE.to_owned(), it.to_string())));
+        self
+    }
+
+    pub fn max_age_s(&self) -> Option<u32> {
+        self.source.client_attrs.get(MAX_AGE)?.parse().ok()
     }
 
     pub fn client_attrs(&self) -> &BTreeMap<String, String> {

@@ -7,6 +7,9 @@ use crate::{
     AliasUse, AliasesIn, Limits, Message, ProtocolVersion, QoS, SessionExpiry, SubscriptionIds,
 };
 
+/// The most bytes by which a Message Expiry Interval enlarges a packet, with the longer length fields.
+const EXPIRY_BYTES: usize = 7;
+
 /// The per-connection state of a session, discarded when the connection ends.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -16,6 +19,7 @@ pub(crate) struct Connection {
     /// Maximum unacknowledged QoS 1 and 2 publishes from the client.
     pub(crate) receive_max: u16,
     pub(crate) packet_size_max: usize,
+    pub(crate) max_age_s: Option<u32>,
     pub(crate) aliases_out: AliasesOut,
     pub(crate) aliases_in: AliasesIn,
     /// Whether earlier packets may be waiting for the journal. A QoS 0 message then gets no topic
@@ -36,7 +40,9 @@ impl Connection {
                 _ if v5 => limits.receive_max,
                 _ => limits.receive_v3_max,
             },
-            packet_size_max,
+            packet_size_max: packet_size_max
+                .saturating_sub(terms.max_age_s.map_or(0, |_| EXPIRY_BYTES)),
+            max_age_s: terms.max_age_s,
             aliases_out: AliasesOut::new(terms.topic_alias_max.min(aliases)),
             aliases_in: AliasesIn::new(aliases),
             is_held: false,
@@ -58,6 +64,9 @@ pub struct ConnectTerms {
     pub topic_alias_max: u16,
     /// Overrides [`crate::Limits`] for how many unacknowledged publishes the client may send (v5).
     pub send_max: Option<u16>,
+    /// The age at which messages for this client expire, unless they are sent as retained. The client
+    /// gets the rest as their expiry interval, which is 0 in a late retransmission.
+    pub max_age_s: Option<u32>,
     /// The session expiry, already capped to the configured maximum.
     pub expiry: SessionExpiry,
 }
@@ -72,6 +81,7 @@ impl ConnectTerms {
             packet_size_max: None,
             topic_alias_max: 0,
             send_max: None,
+            max_age_s: None,
             expiry,
         }
     }

@@ -1,5 +1,29 @@
 //! The result of delivering a message to a session, and the reasons for dropping one.
 
+use crate::MessageId;
+
+/// The drops of a session that the shell has not collected yet.
+#[derive(Debug, Default)]
+pub(crate) struct DropLog {
+    pub(crate) counts: Drops,
+    /// The queued messages among them, if the shell wants to know. Boxed, because few sessions have it.
+    pub(crate) listed: Option<Box<Listed>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Listed(pub(crate) Vec<(MessageId, DropReason)>);
+
+impl DropLog {
+    pub(crate) fn add(&mut self, reason: DropReason) {
+        self.counts.add(reason);
+    }
+
+    pub(crate) fn add_queued(&mut self, message: MessageId, reason: DropReason) {
+        self.add(reason);
+        self.listed.iter_mut().for_each(|listed| listed.0.push((message, reason)));
+    }
+}
+
 /// Messages that did not reach a session, counted by reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Drops([u32; DropReason::ALL.len()]);

@@ -79,6 +79,14 @@ impl Message {
         let waited = now.saturating_duration_since(self.received).as_secs();
         Some(interval.saturating_sub(u32::try_from(waited).unwrap_or(u32::MAX)))
     }
+
+    /// The expiry interval to forward if the message must not get older than `max_age_s`.
+    #[cold]
+    pub(crate) fn expiry_within(&self, now: Instant, max_age_s: u32) -> u32 {
+        let interval = self.properties.message_expiry.map_or(max_age_s, |own| own.min(max_age_s));
+        let waited = now.saturating_duration_since(self.received).as_secs();
+        interval.saturating_sub(u32::try_from(waited).unwrap_or(u32::MAX))
+    }
 }
 
 /// Call it for each message of a list, with those that are left. Every sixteenth call reads from the

@@ -281,7 +281,8 @@ async fn enter(
 ) -> Result<Destination, Refusal> {
     let (shared, client_id) = (&worker.borrow().shared.clone(), &client.client_id);
     let will = admit_will(shared, client, connect.will.as_ref()).await?;
-    let terms = terms(connect, shared);
+    let max_age_s = client.grant.as_ref().and_then(|grant| grant.max_age_s());
+    let terms = ConnectTerms { max_age_s, ..terms(connect, shared) };
     let claim = shared.clients.claim(client_id.clone()).await;
     // Check again for a shutdown or drain, which may have begun while waiting for the client ID.
     check_accepting_clients(shared, opened)?;

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use ntex_io::{Io, IoStatusUpdate, Sealed};
 use spanmq_reason_code::ReasonCode;
+use spanmq_trace::{Kind, Who};
 use tokio::time::timeout;
 
 use self::connect::{Destination, granted_keep_alive};
@@ -277,6 +278,12 @@ async fn admit(
             None
         }
         Err(Refusal { code, why, reason_string }) => {
+            if spanmq_trace::is_on() {
+                let who = Who { id: &client_id, ip: Some(opened.peer.ip()) };
+                let detail = || format!("{why} (reason code 0x{code:02X}, from {})", opened.peer);
+                let step = spanmq_trace::Step::new(Kind::ConnectRefused).detail(&detail);
+                spanmq_trace::tracer().client(who, None, step);
+            }
             if let Some(suppressed) = shared.log_limit.allow() {
                 let (listener, peer) = (&opened.listener.config.name, opened.peer);
                 let code = format_args!("{code:#04x}");

@@ -45,6 +45,9 @@ impl Worker {
             session.map(|it| (Some(it.export), it.replays, it.dropped)).unwrap_or_default();
         let messages = export.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
         let mut session = self.session_for(&client, &terms, epoch, export, &subscriptions);
+        if spanmq_trace::is_on() {
+            session.list_dropped();
+        }
         session.connect(&terms, &mut self.scratch.ops);
         // Discard the journal operations of `connect`, because the whole session is journaled
         // below.
@@ -91,6 +94,9 @@ impl Worker {
     pub(crate) fn after_attach(&mut self, key: SlotKey, clean_start: bool, is_event_wanted: bool) {
         if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
             conn.clean_start = clean_start;
+        }
+        if spanmq_trace::is_on() {
+            self.trace_connected(key, clean_start);
         }
         self.start_metering(key);
         self.recheck_session(key);

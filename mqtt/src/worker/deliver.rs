@@ -15,7 +15,7 @@ use super::output::gate::Passing;
 use super::retained_order::late_date;
 use super::slot::Slot;
 use super::ticket::{Matched, Owner};
-use super::{Scratch, Worker};
+use super::{Scratch, Worker, trace};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
 use crate::mountpoint::unmounted;
 use crate::ports::{BUSY, Outcome, UserProperty};
@@ -152,6 +152,7 @@ impl Worker {
         let key = self.slots.key_of(index)?;
         let slot = self.slots.at_mut(index)?;
         if !self.shared.ports.authorize.may_receive(&slot.client, options.qos, &message.topic) {
+            trace::withheld(message, &slot.client);
             return None;
         }
         let has_replays = slot.replays.is_some();
@@ -230,6 +231,9 @@ impl Worker {
         message: &Arc<Message>,
         ticket: Option<u32>,
     ) -> Option<DropReason> {
+        if spanmq_trace::is_on() {
+            self.trace_offer(key, message, delivered);
+        }
         let slot = self.slots.at_mut(key.index)?;
         let (mut dropped, is_offline) = (None, slot.conn.is_none());
         // Collect the session's drop counts now, unless it queued the message for a connected
@@ -307,6 +311,9 @@ impl Worker {
         let drops = slot.session.take_drops();
         self.count_drops(key, &drops);
         self.journal(key);
+        if spanmq_trace::is_on() {
+            self.trace_outgoing(key, &mut outgoing);
+        }
         self.write_outgoing(key, &outgoing, used);
         outgoing.clear();
         self.scratch.outgoing = outgoing;

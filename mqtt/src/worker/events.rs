@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{CloseCause, Message, Publisher, QoS};
 use spanmq_topic::TopicName;
+use spanmq_trace::{Kind, Step};
 
 use super::mail::SlotKey;
-use super::{Close, CloseReason, Worker, lane_of};
+use super::{Close, CloseReason, Worker, lane_of, trace};
 use crate::clock::expiry_clock_ms;
 use crate::ids::MessageIds;
 use crate::ports::{Client, LinkForward, LinkOut, Ports, UNCLAIMED};
@@ -62,6 +63,10 @@ impl Worker {
         connected_at_ms: u64,
         close: Close,
     ) {
+        if spanmq_trace::is_on() {
+            let (step, detail) = (Step::new(Kind::Disconnected), || close.text.to_owned());
+            trace::client(client, None, step.cause(reason(close, client)).detail(&detail));
+        }
         let fields = || {
             let mut fields = describe(client, connected_at_ms);
             fields["reason"] = reason(close, client).into();
@@ -134,7 +139,8 @@ pub(crate) fn topic(node: &str, client_id: &str, event: &str) -> Option<TopicNam
 
 /// The JSON fields common to the `connected` and `disconnected` events.
 pub(crate) fn describe(client: &Client, connected_at_ms: u64) -> Value {
-    let attributes = client.grant.as_ref().map(|grant| grant.client_attrs().clone());
+    let mut attributes = client.grant.as_ref().map(|grant| grant.client_attrs().clone());
+    attributes.iter_mut().for_each(|all| all.retain(|name, _| !name.starts_with('\0')));
     json!({
         "clientid": client.client_id,
         "username": client.username.as_deref().unwrap_or("undefined"),

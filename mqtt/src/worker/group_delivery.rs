@@ -321,6 +321,9 @@ impl Worker {
         let is_subgroup = subgroup::node_of(&filter.group).is_some();
         if (is_alone && !is_subgroup) || !message.qos.is_acknowledged() {
             self.count_group_drop(filter);
+            if spanmq_trace::is_on() {
+                super::trace::message(message, spanmq_trace::Kind::Dropped, Some("group_full"));
+            }
         }
     }
 

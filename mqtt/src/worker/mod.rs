@@ -66,19 +66,20 @@ mod tentative;
 pub(crate) mod throttle;
 mod ticket;
 pub(crate) mod timers;
+mod trace;
 pub(crate) mod unlisted;
 mod v3_refusal;
 mod wills;
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use spanmq_clock::Instant;
-use spanmq_session::{JournalOp, Limits, MatchedOptions, Outgoing};
+use spanmq_session::{JournalOp, Limits, MatchedOptions, MessageId, Outgoing};
 use spanmq_supervisor::Critical;
 use tokio::sync::oneshot;
 
@@ -122,6 +123,8 @@ pub(crate) struct Worker {
     view: ViewReader,
     routes: Box<dyn RoutesReader>,
     tickets: Tickets,
+    /// The open tickets of traced messages.
+    traced_tickets: HashMap<u32, MessageId>,
     outbox: Outbox,
     pub(crate) store: StoreGate,
     queue_memory: queue_memory::QueueMemory,
@@ -207,6 +210,7 @@ impl Worker {
             view,
             routes: shared.ports.routes.reader(),
             tickets: Tickets::new(shared.limits().overflow),
+            traced_tickets: HashMap::new(),
             outbox: Outbox::new(id, shared.workers.len()),
             store: StoreGate::new(id, None, flusher.clone()),
             queue_memory: queue_memory::QueueMemory::default(),

@@ -27,6 +27,7 @@ impl Worker {
             return;
         }
         self.shared.metrics.count_drops(drops);
+        self.trace_dropped(key);
         let Some(slot) = self.slots.get_mut(key) else { return };
         slot.dropped += drops.iter().map(|(_, count)| u64::from(count)).sum::<u64>();
         if [DropReason::QueueFull, DropReason::Evicted].map(|reason| drops.get(reason)) == [0, 0] {

@@ -16,7 +16,7 @@ use super::close_reason::{Close, CloseReason};
 use super::link_control::intercept;
 use super::mail::SlotKey;
 use super::properties::LastProperties;
-use super::slot::{ReadyAck, Step};
+use super::slot::{ReadyAck, Slot, Step};
 use super::subscribe::SUBACKS_PENDING_MAX;
 use super::throttle::may_propose;
 use super::ticket::Owner;
@@ -188,6 +188,7 @@ impl Worker {
             .or(Err(ReasonCode::NOT_AUTHORIZED))
             .and_then(|()| self.may_publish(key, action, &topic))
         {
+            self.trace_unrouted(key, (&topic, packet), Some(action));
             return self.deny_publish(key, flow, action, &topic, code);
         }
         if let Some(control) = intercept(&topic, packet, qos, &mut self.scratch.remote) {
@@ -197,12 +198,12 @@ impl Worker {
         }
         if self.lacks_memory_for(&topic, packet.retain && packet.payload.is_empty()) {
             self.shared.metrics.publishes_refused.inc();
+            self.trace_unrouted(key, (&topic, packet), None);
             self.refuse(key, flow, ReasonCode::QUOTA_EXCEEDED);
             return Ok(());
         }
         let Begun { message: id, repeated, noted } = self.begin_routing(key, flow, packet.dup);
-        let Some(slot) = self.slots.get(key) else { return Ok(()) };
-        let Some(conn) = &slot.conn else { return Ok(()) };
+        let Some(slot @ Slot { conn: Some(conn), .. }) = self.slots.get(key) else { return Ok(()) };
         let mut message = Arc::new(Message {
             id,
             payload: Bytes::copy_from_slice(packet.payload),
@@ -401,6 +402,9 @@ impl Worker {
     }
 
     fn on_puback(&mut self, key: SlotKey, ack: codec::Ack) -> Result<(), Close> {
+        if spanmq_trace::is_on() {
+            self.trace_ack(key, ack.id.get(), ack.code);
+        }
         let Some(slot) = self.slots.get_mut(key) else { return Ok(()) };
         let outcome = slot.session.on_puback(ack.id.get(), &mut self.scratch.ops);
         self.after_ack(key, outcome)
@@ -423,6 +427,9 @@ impl Worker {
     }
 
     fn on_pubrec(&mut self, key: SlotKey, ack: codec::Ack) -> Result<(), Close> {
+        if spanmq_trace::is_on() {
+            self.trace_ack(key, ack.id.get(), ack.code);
+        }
         let Some(slot) = self.slots.get_mut(key) else { return Ok(()) };
         let outcome = slot.session.on_pubrec(ack.id.get(), ack.code, &mut self.scratch.ops);
         self.journal(key);

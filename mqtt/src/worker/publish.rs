@@ -9,12 +9,13 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::{FlowId, Message, PublishAnswer, QoS};
 use spanmq_state::{Epoch, Timing};
 use spanmq_topic::SharedFilter;
+use spanmq_trace::Kind;
 
 use super::mail::{Delivery, SlotKey, TicketAddress};
 use super::outbox::CommandWaiter;
 use super::slot::{PendingAck, ReadyAck};
 use super::ticket::{Matched, Owner};
-use super::{Worker, v3_refusal};
+use super::{Worker, trace, v3_refusal};
 use crate::codec::kind;
 use crate::ports::{
     BUSY, Done, LinkForward, LinkOut, NO_MAJORITY, NO_SPACE, Outcome, Outcomes, UNCLAIMED,
@@ -34,8 +35,14 @@ impl Worker {
             return self.publish_initial(message, epoch, lane, owner);
         }
         let ticket = owner.map(|owner| self.tickets.open(owner));
+        if spanmq_trace::is_on() {
+            self.trace_received(message, ticket);
+        }
         let links = &self.shared.ports.link_out;
         if !message.properties.user.is_empty() && links.has_returned(message) {
+            if spanmq_trace::is_on() {
+                trace::message(message, Kind::Dropped, Some("looped"));
+            }
             self.shared.metrics.publishes_unmatched.inc();
             ticket.into_iter().for_each(|it| self.release(it, Outcome::NoSubscribers));
             return;
@@ -88,6 +95,9 @@ impl Worker {
         }
         if met == Matched::Nobody {
             self.shared.metrics.publishes_unmatched.inc();
+            if spanmq_trace::is_on() {
+                trace::message(message, Kind::NoSubscriber, None);
+            }
         }
     }
 
@@ -108,6 +118,9 @@ impl Worker {
             met = Matched::Taken;
             self.tickets.hold(ticket);
             self.outbox.peer(node).push_plain(message, lane, ticket);
+            if spanmq_trace::is_on() {
+                trace::message(message, Kind::Forwarded, None);
+            }
         }
         let links = &*self.shared.ports.link_out;
         links.choose(&message.topic, &mut *self.routes, &mut targets.links);
@@ -169,6 +182,9 @@ impl Worker {
     /// Records one destination's outcome, and notifies the ticket's owner after the last one.
     pub(crate) fn release(&mut self, ticket: u32, outcome: Outcome) {
         let Some((owner, outcome)) = self.tickets.release(ticket, outcome) else { return };
+        if !self.traced_tickets.is_empty() {
+            self.trace_outcome(ticket, outcome);
+        }
         match owner {
             Owner::Flow { key, flow } => self.answer_flow(key, flow, outcome),
             Owner::Worker(address) => self.outbox.answer(address.worker, address.ticket, outcome),

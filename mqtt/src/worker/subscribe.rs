@@ -119,9 +119,12 @@ impl Worker {
             } else {
                 self.subscribe_one(key, text, *options, &mut pending, &mut stored)?
             };
+            let action = Action::Subscribe { qos: options.qos };
+            if spanmq_trace::is_on() {
+                self.trace_subscribe(key, (action, text), code, refusal_text(code));
+            }
             if code.is_failure() {
                 self.shared.metrics.subscribes_refused.inc();
-                let action = Action::Subscribe { qos: options.qos };
                 self.log_denial(key, action, text, refusal_text(code));
             }
             if speaks_3_1 && code == ReasonCode::UNSPECIFIED_ERROR {
@@ -430,7 +433,12 @@ impl Worker {
             let code = match filter {
                 Err(code) => code,
                 Ok(filter) if self.unsubscribe_one(key, &filter) => {
-                    stored.push(SubscriptionChange::Remove(filter.to_string().into()));
+                    let text = filter.to_string();
+                    if let Some(slot) = self.slots.get(key).filter(|_| spanmq_trace::is_on()) {
+                        let step = spanmq_trace::Step::new(spanmq_trace::Kind::Unsubscribed);
+                        super::trace::client(&slot.client, Some(&text), step);
+                    }
+                    stored.push(SubscriptionChange::Remove(text.into()));
                     ReasonCode::SUCCESS
                 }
                 Ok(_) => ReasonCode::NO_SUBSCRIPTION_EXISTED,

@@ -195,7 +195,8 @@ impl Worker {
         for key in keys {
             if let Some(slot) = self.slots.get_mut(key) {
                 slot.session.sweep(now, &mut self.scratch.ops);
-                self.shared.metrics.count_drops(&slot.session.take_drops());
+                let drops = slot.session.take_drops();
+                self.count_drops(key, &drops);
             }
             self.journal(key);
             self.charge_offline(key);

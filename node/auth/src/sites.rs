@@ -1,4 +1,4 @@
-//! Authenticates the sites of a hub, and disconnects sites whose invitation is no longer valid.
+//! Authenticates invited sites and clusters, and disconnects those whose invitation is no longer valid.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use spanmq_mqtt::query::ClientQuery;
 use spanmq_mqtt::{BrokerHandle, unix_ms};
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
-use spanmq_sites::{Identity, LOGIN_PREFIX, LoginDecision, Password, Site, login_name, site_of};
+use spanmq_sites::{Identity, Invitee, LoginDecision, Password, Site};
 use spanmq_state::{Command, State};
 use tokio::sync::Semaphore;
 
@@ -24,14 +24,17 @@ const SWEEPS: u32 = 7;
 /// Whether a client uses a name that is reserved for sites. Such a client bypasses all other
 /// authenticators.
 pub(crate) fn is_site(credentials: &Credentials) -> bool {
-    credentials.client_id.starts_with(LOGIN_PREFIX)
-        || credentials.username.as_ref().is_some_and(|name| name.starts_with(LOGIN_PREFIX))
+    let names = [Some(&credentials.client_id), credentials.username.as_ref()];
+    names.into_iter().flatten().any(|name| Invitee::of_login(name).is_some())
 }
 
 pub(crate) async fn authenticate(raft: RaftNode, credentials: Credentials) -> Authenticated {
     let password = credentials.password.as_deref().and_then(Password::parse);
-    let Some((name, password)) = site_of(&credentials.client_id).zip(password) else {
-        let why = format!("names that begin with {LOGIN_PREFIX} are reserved for invited sites");
+    let Some((name, password)) = Invitee::of_login(&credentials.client_id).zip(password) else {
+        let [site, cluster] = Invitee::ALL.map(Invitee::login_prefix);
+        let why = format!(
+            "names that begin with {site} are reserved for invited sites, and {cluster} for invited clusters"
+        );
         return Authenticated::DeniedBecause(ReasonCode::BAD_USER_NAME_OR_PASSWORD, why);
     };
     admit(&raft, name, &password)
@@ -40,12 +43,16 @@ pub(crate) async fn authenticate(raft: RaftNode, credentials: Credentials) -> Au
 }
 
 /// Authenticates a site. Returns `None` if the cluster cannot decide at the moment.
-async fn admit(raft: &RaftNode, name: &str, password: &Password<'_>) -> Option<Authenticated> {
+async fn admit(
+    raft: &RaftNode,
+    (invitee, name): (Invitee, &str),
+    password: &Password<'_>,
+) -> Option<Authenticated> {
     let decide = || {
         let state = raft.state();
         Some(LoginDecision::of(
             &Identity::of(&state)?,
-            Site::find(&state, name),
+            Site::of(&state, invitee, name),
             password,
             unix_ms(),
         ))
@@ -65,7 +72,12 @@ async fn admit(raft: &RaftNode, name: &str, password: &Password<'_>) -> Option<A
     }
     match decide()? {
         LoginDecision::Admit(site) => {
-            tracing::info!(site = name, "a site has accepted its invitation");
+            match invitee {
+                Invitee::Site => tracing::info!(site = name, "a site has accepted its invitation"),
+                Invitee::Cluster => {
+                    tracing::info!(cluster = name, "an invited cluster has logged in")
+                }
+            }
             granted(&site)
         }
         LoginDecision::Refuse(refusal) => {
@@ -76,7 +88,7 @@ async fn admit(raft: &RaftNode, name: &str, password: &Password<'_>) -> Option<A
 }
 
 fn granted(site: &Site) -> Option<Authenticated> {
-    let username = login_name(&site.name);
+    let username = site.terms.invitee().login(&site.name);
     Some(Authenticated::Granted {
         principal: format!("site:user:{username}").into(),
         is_superuser: false,
@@ -92,8 +104,13 @@ pub(crate) async fn sweep(raft: RaftNode, broker: BrokerHandle) {
         let digest = raft.state().access().digest();
         if std::mem::replace(&mut seen, digest) != digest {
             let state = State::clone(&raft.state());
-            let sites = Site::names(&state).filter_map(|name| Site::find(&state, name));
-            let now = sites.map(|site| (site.name, site.issued_ms)).collect();
+            let all = |kind| Site::names_of(&state, kind).map(move |name| (kind, name));
+            let sites = Invitee::ALL
+                .into_iter()
+                .flat_map(all)
+                .filter_map(|(kind, name)| Site::of(&state, kind, name));
+            let now =
+                sites.map(|site| (site.record_name(), site.issued_ms, site.edited_ms)).collect();
             if issued != now {
                 (issued, sweeps) = (now, SWEEPS);
             }
@@ -105,23 +122,27 @@ pub(crate) async fn sweep(raft: RaftNode, broker: BrokerHandle) {
     }
 }
 
-/// Disconnects the sites on this node whose invitation was revoked or replaced. Returns `None`
+/// Disconnects the sites on this node whose invitation was revoked, replaced or edited. Returns `None`
 /// without a quorum.
 async fn disconnect(raft: &RaftNode, broker: &BrokerHandle) -> Option<()> {
-    let query = ClientQuery { like_client_id: Some(LOGIN_PREFIX.into()), ..ClientQuery::default() };
-    let clients = broker.clients(query).await;
+    let mut clients = Vec::new();
+    for invitee in Invitee::ALL {
+        let like_client_id = Some(invitee.login_prefix().into());
+        clients
+            .extend(broker.clients(ClientQuery { like_client_id, ..ClientQuery::default() }).await);
+    }
     if !clients.is_empty() {
         // Catch up with the leader first. A lagging node could mistake a newly invited site for a
         // revoked one, and discard its session and queued messages.
         raft.read_barrier().await.ok()?;
     }
     for client in clients {
-        let Some(name) = site_of(&client.client_id) else { continue };
-        let site = Site::find(&raft.state(), name);
+        let Some((invitee, name)) = Invitee::of_login(&client.client_id) else { continue };
+        let site = Site::of(&raft.state(), invitee, name);
         let is_void = site.as_ref().is_none_or(|site| {
-            client
-                .connected_at_ms
-                .is_some_and(|at| site.accepted_ms.is_none() || at < site.issued_ms)
+            client.connected_at_ms.is_some_and(|at| {
+                site.accepted_ms.is_none() || at < site.edited_ms.unwrap_or(site.issued_ms)
+            })
         });
         if is_void {
             broker.kick(client.client_id, site.is_none()).await;

@@ -228,7 +228,7 @@ fn server_tls(at: &KeyPath, tls: &ServerTls, origin: &Origins<'_>, findings: &mu
         origin => origin,
     };
     for (field, file) in [("certfile", &tls.certfile), ("keyfile", &tls.keyfile)] {
-        if file.is_none() {
+        if file.is_none() && !(tls.is_self_signed() && at.starts_with(&KeyPath::of("listeners"))) {
             findings.missing(nearest(), at.child(field), "a TLS listener needs it");
         }
     }

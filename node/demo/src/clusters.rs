@@ -122,6 +122,7 @@ impl Clusters {
             "clientid": format!("clink-{}-", NAMES[local]),
             "topics": TOPICS,
             "pool_size": 2,
+            "allow_trace": true,
             "inbound": { "clientid_prefix": format!("clink-{}-", NAMES[remote]) },
         });
         let rest = Rest::new(layout, NodeIndex { cluster: local, node: 0 });

@@ -10,9 +10,10 @@ use anyhow::Context;
 use parking_lot::Mutex;
 
 use crate::clusters::Clusters;
-use crate::layout::NodeIndex;
+use crate::layout::{Layout, NodeIndex};
 use crate::ledger::Ledger;
 use crate::model::{Event, News, Order};
+use crate::trace::trace;
 use crate::traffic::{CLIENTS, Traffic};
 use crate::wait::Waiter;
 
@@ -114,6 +115,7 @@ impl Running {
                     clusters.thin(is_thin);
                     self.report(News::Thin(is_thin));
                 }
+                Order::Trace => self.trace(layout.clone()),
                 Order::Finish { thorough } => {
                     clusters.thin(false);
                     if thorough {
@@ -127,6 +129,15 @@ impl Running {
             }
         }
         Ok(())
+    }
+
+    /// Traces on a thread of its own, so that other orders do not wait.
+    fn trace(&self, layout: Layout) {
+        let sender = self.sender.clone();
+        std::thread::spawn(move || {
+            let lines = trace(&layout).unwrap_or_else(|error| vec![format!("no trace: {error:#}")]);
+            let _ = sender.send(Event::News(News::Traced(lines)));
+        });
     }
 
     fn restart(&self, clusters: &mut Clusters, place: NodeIndex) {

@@ -18,6 +18,7 @@ mod observer;
 mod proxies;
 mod rest;
 mod screen;
+mod trace;
 mod traffic;
 mod ui;
 mod wait;

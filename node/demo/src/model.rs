@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use crate::layout::{Layout, NAMES, NODES, NodeIndex};
 use crate::ledger::Numbers;
 use crate::proxies::THIN_KB_PER_S;
+use crate::trace::TRUCK;
 
 /// The number of per-second rate samples kept for the charts.
 const SECONDS_KEPT: usize = 240;
@@ -44,6 +45,7 @@ pub(crate) enum Key {
     Cut,
     Thin,
     Heal,
+    Trace,
     Dashboard,
     Quit,
 }
@@ -107,6 +109,7 @@ pub(crate) struct Model {
     pub(crate) failure: Option<String>,
     /// Whether the demo waits for all acknowledged messages to arrive before it ends.
     pub(crate) thorough: bool,
+    is_tracing: bool,
     latencies: VecDeque<Latencies>,
     second: (Instant, Numbers),
     healthy_since: Option<Instant>,
@@ -129,6 +132,7 @@ impl Model {
             lines_written: 0,
             failure: None,
             thorough: false,
+            is_tracing: false,
             latencies: VecDeque::new(),
             second: (now, Numbers::default()),
             healthy_since: None,
@@ -181,6 +185,7 @@ impl Model {
             Key::Thin => Order::Thin(!self.is_thin),
             Key::Heal if self.is_thin && !self.is_cut => Order::Thin(false),
             Key::Heal => Order::Cut(false),
+            Key::Trace => Order::Trace,
             Key::Quit => return None,
         };
         self.order(now, order).map(Command::Order)
@@ -196,6 +201,11 @@ impl Model {
             Order::Restart(place) => {
                 *self.state_mut(place) = NodeState::Returning;
                 self.log(now, format!("restarting {place}"));
+            }
+            Order::Trace if self.is_tracing => return None,
+            Order::Trace => {
+                self.is_tracing = true;
+                self.log(now, format!("following a message: spanmq trace --client {TRUCK}"));
             }
             _ => {}
         }
@@ -263,6 +273,10 @@ impl Model {
                     now,
                     if is_thin { thin } else { "the link is at full speed again".to_owned() },
                 );
+            }
+            News::Traced(lines) => {
+                self.is_tracing = false;
+                lines.into_iter().for_each(|line| self.log(now, line));
             }
             News::Finished => return Some(Command::End),
             News::Failed(why) => {
@@ -356,6 +370,8 @@ pub(crate) enum Order {
     Cut(bool),
     /// Limits the bandwidth of the link (true), or removes the limit.
     Thin(bool),
+    /// Traces one message.
+    Trace,
     /// Stops the traffic. With `thorough`, repairs all faults first and waits for every message.
     Finish {
         thorough: bool,
@@ -377,6 +393,8 @@ pub(crate) enum News {
     RestartFailed(NodeIndex, String),
     Cut(bool),
     Thin(bool),
+    /// The steps of a traced message, or why there are none.
+    Traced(Vec<String>),
     /// The traffic has ended.
     Finished,
     /// A fatal error has ended the demo.

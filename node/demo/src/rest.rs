@@ -1,4 +1,4 @@
-//! A client for a cluster's management API that falls back to other nodes for reads.
+//! A client for a cluster's management API that falls back to other nodes.
 
 use std::time::Duration;
 
@@ -38,11 +38,27 @@ impl Rest {
 
     /// Sends a GET to each node in turn, and returns the first response.
     pub(crate) fn get(&self, path: &str) -> anyhow::Result<Value> {
+        self.first_response(path, |url| {
+            self.agent.get(url).header("authorization", &self.authorization).call()
+        })
+    }
+
+    /// Sends a POST to each node in turn, and returns the first response.
+    pub(crate) fn post(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
+        self.first_response(path, |url| {
+            let request = self.agent.post(url).header("authorization", &self.authorization);
+            request.config().timeout_global(Some(CHANGE_LIMIT)).build().send_json(body)
+        })
+    }
+
+    fn first_response(
+        &self,
+        path: &str,
+        send: impl Fn(String) -> Result<ureq::http::Response<ureq::Body>, ureq::Error>,
+    ) -> anyhow::Result<Value> {
         let mut failure = anyhow::anyhow!("no node");
         for port in &self.ports {
-            let url = format!("http://127.0.0.1:{port}/api/v5{path}");
-            let request = self.agent.get(url).header("authorization", &self.authorization);
-            match request.call() {
+            match send(format!("http://127.0.0.1:{port}/api/v5{path}")) {
                 Ok(mut response) => {
                     let status = response.status();
                     anyhow::ensure!(status.is_success(), "{path}: {status}");

@@ -202,10 +202,11 @@ fn draw_keys(frame: &mut Frame<'_>, area: Rect, model: &Model) {
         ("c", "cut"),
         ("t", "thin"),
         ("h", "heal"),
+        ("f", "trace"),
         ("d", "web"),
         ("q", "quit"),
     ] {
-        keys.extend([format!(" {key} ").reversed(), format!(" {what} ").into()]);
+        keys.extend([format!(" {key} ").reversed(), format!("{what} ").into()]);
     }
     let login = model.layout.as_ref().map_or(String::new(), |layout| {
         let port = layout.api[model.selected.cluster][model.selected.node];

@@ -3,8 +3,8 @@
 //! link's status.
 
 use anyhow::Context as _;
-use spanmq_api::link_spec;
 use spanmq_cli::link_token::{VARIABLE, from_environment};
+use spanmq_linking::link_spec;
 use spanmq_raft::RaftNode;
 use spanmq_sites::Acceptance;
 use spanmq_state::command::{CROSSING_LEVEL, LinkCommand, LinkReply, Member};
@@ -14,6 +14,12 @@ use spanmq_state::{Command, Reply};
 /// links is only logged, because it must not keep the site from serving its clients.
 pub(super) fn acceptance(raft: &RaftNode) -> anyhow::Result<Option<Acceptance>> {
     let Some(invitation) = from_environment()? else { return Ok(None) };
+    if invitation.terms.is_cluster {
+        tracing::error!(
+            "{VARIABLE} is ignored: accept a cluster's invitation with `spanmq link accept`"
+        );
+        return Ok(None);
+    }
     let is_old = |member: &Member| member.id != raft.id() && member.features < CROSSING_LEVEL;
     if raft.state().cluster().members().any(|member| is_old(member)) {
         tracing::error!("{VARIABLE} is ignored until all other nodes are upgraded");
@@ -35,15 +41,14 @@ pub(super) fn acceptance(raft: &RaftNode) -> anyhow::Result<Option<Acceptance>> 
 
 pub(super) async fn store(raft: &RaftNode) -> anyhow::Result<()> {
     while let Some(accepted) = acceptance(raft)?.filter(|accepted| accepted.is_change) {
-        let initial_values = accepted.initial_values();
+        let settings = accepted.settings();
         let Acceptance { link, replaces, .. } = accepted;
         let command = match replaces {
             None => LinkCommand::Create(link_spec(&link)),
             expected => LinkCommand::Update { spec: link_spec(&link), expected },
         };
-        let replies = raft
-            .propose(initial_values.into_iter().chain([Command::Link(command)]).collect())
-            .await;
+        let replies =
+            raft.propose(settings.into_iter().chain([Command::Link(command)]).collect()).await;
         match replies.context("the link of the invitation cannot be stored")?.last() {
             // Another node of the site changed the link first, so check again.
             Some(Reply::Link(LinkReply::AlreadyExists { .. } | LinkReply::Conflict { .. })) => {

@@ -17,11 +17,20 @@ use spanmq_state::SecretText;
 
 use super::secret::read_secret;
 
+/// The file with the cluster's self-signed certificate and its key.
+pub(crate) fn self_signed_file(config: &Config) -> std::path::PathBuf {
+    config.node.data_dir.join("self-signed").join("cluster.pem")
+}
+
 pub(crate) fn listener(config: &Config, listener: &Listener<'_>) -> anyhow::Result<ListenerConfig> {
     let name = format!("{}:{}", listener.kind.as_str(), listener.name);
     let tls = || {
         let tls = listener.tls.with_context(|| format!("listener {name}: no ssl_options"))?;
-        server_tls(tls).with_context(|| format!("listener {name}"))
+        let file = Some(self_signed_file(config));
+        let own =
+            ServerTls { certfile: file.clone(), keyfile: file, password: None, ..tls.clone() };
+        server_tls(if tls.is_self_signed() { &own } else { tls })
+            .with_context(|| format!("listener {name}"))
     };
     let ws = || listener.websocket.map_or_else(WsConfig::default, websocket);
     let transport = match listener.kind {

@@ -19,6 +19,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use spanmq_clock::Instant;
 use spanmq_link_protocol::binding::ClientIdentity;
+use spanmq_link_protocol::control::CONTROL_OFFER;
 use spanmq_link_protocol::expiry::StoredActor;
 use spanmq_link_protocol::hub::HUB_OFFER;
 use spanmq_link_protocol::ids::{PROBE_ACTOR, is_forwarder};
@@ -44,7 +45,7 @@ use spanmq_mqtt::ports::{
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::Message;
-use spanmq_state::command::{BANS_LEVEL, INITIAL_VALUES_LEVEL};
+use spanmq_state::command::{BANS_LEVEL, CONTROL_LEVEL, INITIAL_VALUES_LEVEL};
 use spanmq_state::{Command, Reply};
 use spanmq_topic::{Subscription, TopicName};
 
@@ -286,6 +287,9 @@ impl LinkIn for LinkPort {
         let forms = forms.iter().chain(is_site.then_some(&HUB_OFFER));
         let forms = forms.chain(takes_initial.then_some(&initial::OFFER));
         let forms = forms.chain(client_id.ends_with(READER_SUFFIX).then_some(&DIGEST_OFFER));
+        let takes_control =
+            (is_site || is_forwarder(client_id)) && self.policy.level() >= CONTROL_LEVEL;
+        let forms = forms.chain(takes_control.then_some(&CONTROL_OFFER));
         let forms = forms.map(|(name, value)| (*name, (*value).to_owned()));
         let properties = forms.chain([(NODE_PROPERTY, self.policy.node())]).collect();
         Some(LinkOffer { properties, receive_max: RECEIVE_MAXIMUM })

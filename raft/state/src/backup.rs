@@ -30,6 +30,8 @@ pub const RECORDS: &[(AccessKind, &str, Coverage)] = &[
     (AccessKind::User, "mqtt/*", Coverage::Record),
     (AccessKind::User, "dashboard/*", Coverage::Record),
     (AccessKind::User, "site/*", Coverage::Record),
+    (AccessKind::User, "link/*", Coverage::Record),
+    (AccessKind::User, "tls/self_signed", Coverage::Record),
     (AccessKind::User, "ban/*", Coverage::Record),
     (AccessKind::User, "token/*", Coverage::Omitted("users log in again")),
     (AccessKind::User, "key_file/*", OF_FILES),
@@ -58,6 +60,8 @@ pub const SETTINGS: &[(&str, Coverage)] = &[
     ("links.backlog/*", OF_MEMBERS),
     ("links.subscribed/*", OF_REMOTES),
     ("links.demand/*", OF_REMOTES),
+    ("links.edited/*", OF_REMOTES),
+    ("traces/*", Coverage::Omitted("a trace ends within an hour")),
     ("links.initial/*", Coverage::Omitted("a restored site is not new")),
 ];
 

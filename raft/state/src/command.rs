@@ -85,6 +85,9 @@ pub const INITIAL_VALUES_LEVEL: u32 = 10;
 /// The feature level from which nodes understand a refusal for lack of disk space.
 pub const NO_SPACE_LEVEL: u32 = 10;
 
+/// From this level on, nodes exchange control messages with remotes, and admit invited clusters.
+pub const CONTROL_LEVEL: u32 = 10;
+
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use actix_web::{HttpResponse, web};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use spanmq_access::{Acl, Ban, RuleOwner, User};
-use spanmq_sites::Site;
+use spanmq_sites::{Invitee, SelfSigned, Site};
 use spanmq_state::backup::Coverage;
 use spanmq_state::command::{AccessCommand, AccessReply};
 use spanmq_state::joining::Tokens;
@@ -300,9 +300,11 @@ fn validated_kind(record: &BackupRecord) -> Option<AccessKind> {
             (AccessKind::Acl, true)
         }
         "api_key" => (AccessKind::ApiKey, StoredKey::from_record(text)?.key.key == record.name),
-        "user" if record.name.starts_with(Site::RECORD_PREFIX) => {
-            let name = record.name.strip_prefix(Site::RECORD_PREFIX)?;
-            (AccessKind::User, Site::from_record(text)?.name == name)
+        "user" if Invitee::ALL.iter().any(|it| record.name.starts_with(it.record_prefix())) => {
+            (AccessKind::User, Site::from_record(text)?.record_name() == record.name)
+        }
+        "user" if record.name == SelfSigned::RECORD => {
+            (AccessKind::User, SelfSigned::from_record(text).is_some())
         }
         "user" if record.name.starts_with(Ban::RECORD_PREFIX) => {
             (AccessKind::User, Ban::from_record(text)?.checked().ok()?.name() == record.name)
@@ -348,8 +350,9 @@ mod tests {
                 generated: false,
             }
             .to_record(),
-            "site/*" => json!({
-                "v": 1, "name": "a", "terms": {},
+            "tls/self_signed" => json!({ "certificate": "", "key": "" }).to_string(),
+            "site/*" | "link/*" => json!({
+                "v": 1, "name": "a", "terms": { "is_cluster": pattern == "link/*" },
                 "issued_ms": 1, "expires_ms": 2, "secret_digest": "",
             })
             .to_string(),

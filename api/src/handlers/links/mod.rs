@@ -5,18 +5,17 @@
 mod accept;
 mod events;
 mod explain;
+mod invitation;
 mod read;
 mod routes;
 mod stuck;
 mod test;
 mod write;
 
-pub use write::spec;
-
 use spanmq_api_model::{
-    AcceptInvitation, ExplainQuery, Explanation, LinkBody, LinkEvent, LinkListOptions,
-    LinkMetricsView, LinkOptions, LinkRoutes, LinkRoutesQuery, LinkUpdateOptions, LinkView,
-    ProbeView,
+    AcceptInvitation, ExplainQuery, Explanation, IssuedClusterInvitation, LinkBody, LinkEvent,
+    LinkListOptions, LinkMetricsView, LinkOptions, LinkRoutes, LinkRoutesQuery, LinkUpdateOptions,
+    LinkView, NewClusterInvitation, ProbeView,
 };
 use spanmq_link_protocol::status::Dialect;
 
@@ -56,11 +55,22 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.post(
         "/cluster/invitation",
-        op("sites", "Accepts the invitation of a hub: logs in there, then stores the link.")
-            .body::<AcceptInvitation>()
-            .json::<LinkView>(200)
-            .fails(&[409, 412, 429, 503]),
+        op(
+            "sites",
+            "Accepts the invitation of a hub or cluster: logs in there, then stores the link.",
+        )
+        .body::<AcceptInvitation>()
+        .json::<LinkView>(200)
+        .fails(&[409, 412, 429, 503]),
         accept::accept,
+    );
+    table.post(
+        "/cluster/invitations",
+        op("cluster links", "Invites a cluster to a link. The token is shown only once.")
+            .body::<NewClusterInvitation>()
+            .json::<IssuedClusterInvitation>(201)
+            .fails(&[409, 503]),
+        invitation::invite,
     );
     extensions(table);
     stuck::endpoints(table);

@@ -12,9 +12,10 @@ use spanmq_link_protocol::config::{
     first_error_text, keep_stored_secrets, parse_create, parse_update,
 };
 use spanmq_link_protocol::status::Dialect;
-use spanmq_linking::Linking;
-use spanmq_state::command::{LinkCommand, LinkReply, LinkSpec};
-use spanmq_state::{Command, Reply, Revision, SecretText};
+use spanmq_linking::{Linking, link_spec};
+use spanmq_sites::{Invitee, Site};
+use spanmq_state::command::{LinkCommand, LinkReply};
+use spanmq_state::{Command, Reply, Revision};
 
 use super::{dialect, read};
 use crate::body::{Body, if_match};
@@ -38,7 +39,8 @@ pub(super) async fn create(
 ) -> ApiResult<HttpResponse> {
     let link = parse_new(&shared, &body.0)?;
     check_nodes(&shared, &link, PathBase::Create).await?;
-    let created = propose(&shared, &caller, "Create", LinkCommand::Create(spec(&link))).await?;
+    let created =
+        propose(&shared, &caller, "Create", LinkCommand::Create(link_spec(&link))).await?;
     settled(&shared, &link, created).await;
     let shown = show(&shared, &link.name, dialect(&options, &shared)).await?;
     Ok(HttpResponse::Created().json(shown))
@@ -86,7 +88,7 @@ async fn replace(
     }
     check(&links)?;
     let before: Vec<_> = read::all(shared).iter().map(|link| link.name.clone()).collect();
-    let specs = links.iter().map(spec).collect();
+    let specs = links.iter().map(link_spec).collect();
     let command = LinkCommand::ReplaceAll { links: specs, expected: None };
     let replaced = propose(shared, caller, "Update", command).await?;
     let stored = read::all(shared);
@@ -149,7 +151,7 @@ async fn update(
         let (link, base) = parse_change(shared, name, body, render)?;
         check_nodes(shared, &link, base).await?;
         let expected = Some(wanted.unwrap_or(stored.revision));
-        let command = LinkCommand::Update { spec: spec(&link), expected };
+        let command = LinkCommand::Update { spec: link_spec(&link), expected };
         match propose(shared, caller, "Update", command).await {
             Err(refusal) if refusal.status == 412 && wanted.is_none() => {}
             Err(refusal) => return Err(refusal),
@@ -169,8 +171,17 @@ pub(super) async fn delete(
     request: HttpRequest,
 ) -> ApiResult<HttpResponse> {
     let command = LinkCommand::Delete { name: name.as_str().into(), expected: if_match(&request)? };
-    let deleted = propose(&shared, &caller, "Delete", command).await?;
-    stopped(&shared, &name, deleted).await;
+    let deleted = propose(&shared, &caller, "Delete", command).await;
+    // Revoke the remote's invitation too, even if it has not accepted it yet.
+    let invited = shared.node.get(|state| Site::of(state, Invitee::Cluster, &name));
+    let is_gone = deleted.as_ref().err().is_none_or(|error| error.status == 404);
+    if let Some(invited) = invited.filter(|_| is_gone) {
+        crate::handlers::access::propose(&*shared.node, invited.delete()).await?;
+        if deleted.is_err() {
+            return Ok(HttpResponse::NoContent().finish());
+        }
+    }
+    stopped(&shared, &name, deleted?).await;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -311,17 +322,6 @@ fn check(links: &[LinkConfig]) -> ApiResult<()> {
         false => {
             Err(ApiError::bad_request(all_errors_text(&errors, PathBase::Saving { position: 0 })))
         }
-    }
-}
-
-pub fn spec(link: &LinkConfig) -> LinkSpec {
-    LinkSpec {
-        name: link.name.as_str().into(),
-        server: link.server.as_text().into(),
-        clientid: link.clientid.as_str().into(),
-        enable: link.enable,
-        config: SecretText::new(link.to_json(Reveal::Stored).to_string()),
-        counter: link.ps_actor_incarnation,
     }
 }
 

@@ -1,13 +1,13 @@
-//! `POST /sites`: invites a site. It completes the requested settings with the hub's addresses and
-//! CA certificates, and issues the invitation token.
+//! `POST /sites`: invites a site. [`issue`] completes the requested settings with this cluster's
+//! addresses and CA certificates, and also serves the invitations for cluster links.
 
 use actix_web::{HttpResponse, web};
 use rustls::pki_types::CertificateDer;
 use spanmq_api_model::{IssuedInvitation, NewInvitation, SiteTrust};
 use spanmq_link_protocol::config::Servers;
-use spanmq_sites::{Identity, Invitation, Site, Terms};
+use spanmq_sites::{Identity, Invitation, Invitee, SelfSigned, Site, Terms};
 use spanmq_state::State;
-use spanmq_state::command::{BANS_LEVEL, SITES_LEVEL, STATE_TOPIC_LEVEL};
+use spanmq_state::command::{BANS_LEVEL, CONTROL_LEVEL, SITES_LEVEL, STATE_TOPIC_LEVEL};
 use spanmq_tls::Source;
 
 use super::SITES_MAX;
@@ -18,21 +18,36 @@ use crate::shared::Shared;
 
 const DAY_S: u64 = 86_400;
 const VALID_MAX_S: u64 = 3_653 * DAY_S;
-const NO_TLS: &str = "This hub has no TLS listener. Add one under listeners.ssl, give the address \
-                      and CA of a TLS proxy (--server, --hub-ca), or do without TLS (--trust plaintext)";
+const NO_TLS: &str = "This cluster has no TLS listener. Start its nodes with --listen-mqtts 8883, add one \
+                      under listeners.ssl, give the address and CA of a TLS proxy (--server, --hub-ca), \
+                      or do without TLS (--trust plaintext)";
 
 pub(super) async fn invite(
     shared: web::Data<Shared>,
     body: Body<NewInvitation>,
 ) -> ApiResult<HttpResponse> {
-    let (new, state) = (body.0, shared.node.get(State::clone));
+    let (invitation, site) = issue(&shared, Invitee::Site, body.0).await?;
+    let site = super::view(site, None, None, &shared.node.get(State::clone));
+    let issued = IssuedInvitation { token: invitation.reveal(), site };
+    Ok(HttpResponse::Created().insert_header(("cache-control", "no-store")).json(issued))
+}
+
+/// Issues an invitation, and stores its record.
+pub(crate) async fn issue(
+    shared: &Shared,
+    invitee: Invitee,
+    new: NewInvitation,
+) -> ApiResult<(Invitation, Site)> {
+    let state = shared.node.get(State::clone);
     let valid_s = new.valid_s.unwrap_or(DAY_S);
     if !(1..=VALID_MAX_S).contains(&valid_s) {
         return Err(ApiError::bad_request("valid_s: use between one second and ten years"));
     }
-    let previous = Site::find(&state, &new.name);
-    check_can_invite(&state, &new, previous.is_some())?;
-    let terms = terms(&shared, &state, new.clone(), previous.as_ref()).await?;
+    let previous = Site::of(&state, invitee, &new.name);
+    check_can_invite(&state, invitee, &new, previous.is_some())?;
+    let terms = terms(shared, &state, new.clone(), previous.as_ref()).await?;
+    let terms = Terms { is_cluster: invitee == Invitee::Cluster, ..terms };
+    check_supported(&state, &terms)?;
     let now_ms = spanmq_mqtt::unix_ms();
     // Date the new invitation after the site's previous one, even if that was issued by a node
     // whose clock is ahead.
@@ -42,15 +57,34 @@ pub(super) async fn invite(
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
     let site = Site::new(&invitation, now_ms + valid_s * 1_000, previous.as_ref());
     crate::handlers::access::propose(&*shared.node, site.put()).await?;
-    if previous.is_some() {
-        super::disconnect(&shared, &new.name, false).await;
+    if previous.is_some() && invitee == Invitee::Site {
+        super::disconnect(shared, &new.name, false).await;
     }
-    let issued =
-        IssuedInvitation { token: invitation.reveal(), site: super::view(site, None, &state) };
-    Ok(HttpResponse::Created().insert_header(("cache-control", "no-store")).json(issued))
+    Ok((invitation, site))
 }
 
-fn check_can_invite(state: &State, new: &NewInvitation, exists: bool) -> ApiResult<()> {
+/// Refuses terms that a member would ignore.
+fn check_supported(state: &State, terms: &Terms) -> ApiResult<()> {
+    let is_new = terms.is_cluster || terms.allow_trace || terms.max_age_s.is_some();
+    match state.cluster().member_below(CONTROL_LEVEL).filter(|_| is_new) {
+        Some(old) => {
+            let what = "max_age, allow_trace or invitations for cluster links";
+            Err(ApiError::new(
+                409,
+                "CONFLICT",
+                format!("Node {old} does not support {what}; upgrade it first"),
+            ))
+        }
+        None => Ok(()),
+    }
+}
+
+fn check_can_invite(
+    state: &State,
+    invitee: Invitee,
+    new: &NewInvitation,
+    exists: bool,
+) -> ApiResult<()> {
     if let Some(old) = state.cluster().member_below(SITES_LEVEL) {
         let message = format!("Node {old} cannot admit sites; upgrade it first");
         return Err(ApiError::new(409, "CONFLICT", message));
@@ -68,12 +102,13 @@ fn check_can_invite(state: &State, new: &NewInvitation, exists: bool) -> ApiResu
     }
     if exists && !new.replace {
         let message = format!(
-            "Site {} is already invited; --replace issues a new token and revokes the old one",
+            "{} {} is already invited; --replace issues a new token and revokes the old one",
+            if invitee == Invitee::Site { "Site" } else { "Cluster" },
             new.name
         );
         return Err(ApiError::new(409, "ALREADY_EXISTS", message));
     }
-    if !exists && Site::names(state).count() >= SITES_MAX {
+    if !exists && Site::names_of(state, invitee).count() >= SITES_MAX {
         let message = format!("This hub has {SITES_MAX} sites; revoke one first");
         return Err(ApiError::new(409, "CONFLICT", message));
     }
@@ -101,22 +136,32 @@ async fn terms(
     let mut terms = Terms {
         server,
         plaintext,
-        authorities: Vec::new(),
         to_site: new.to_site.unwrap_or(old.to_site),
         from_site: new.from_site.unwrap_or(old.from_site),
         prefix: new.prefix.unwrap_or(old.prefix),
         sync_retained: new.sync_retained.unwrap_or(old.sync_retained),
         on_demand: new.on_demand.unwrap_or(old.on_demand),
         state_topic: new.state_topic.unwrap_or(old.state_topic),
+        max_age_s: new.max_age_s.or(old.max_age_s).filter(|it| *it > 0),
+        allow_trace: new.allow_trace.unwrap_or(old.allow_trace),
+        ..Terms::default()
     };
     match (new.cacert, new.trust) {
-        _ if keeps_trust => terms.authorities = old.authorities,
+        _ if keeps_trust => {
+            (terms.authorities, terms.server_name) = (old.authorities, old.server_name)
+        }
         (Some(pem), _) => terms.trust(
             &spanmq_tls::certificates(Source::Text(&pem))
                 .map_err(|error| ApiError::bad_request(format!("cacert: {}", error.problem)))?,
         ),
         (None, None | Some(SiteTrust::Listener)) => {
-            let roots = listener_roots(shared, &terms.server).await?;
+            let roots = match listener_roots(shared, &terms.server).await {
+                Ok(roots) => roots,
+                Err(error) => {
+                    terms.server_name = Some(SelfSigned::NAME.to_owned());
+                    listener_roots(shared, SelfSigned::NAME).await.or(Err(error))?
+                }
+            };
             terms.trust(&roots);
         }
         (None, Some(SiteTrust::System | SiteTrust::Plaintext)) => {}

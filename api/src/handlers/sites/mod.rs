@@ -1,13 +1,14 @@
-//! `/sites`: a hub invites, lists and revokes its sites. The site's side is in `links::accept`.
+//! `/sites`: a hub invites, lists, edits and revokes its sites. The site's side is in `links::accept`.
 
-mod invite;
+mod edit;
+pub(crate) mod invite;
 
 use std::collections::HashMap;
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{
-    Client, IssuedInvitation, NewInvitation, SiteBacklogView, SiteHealthView, SiteStatus, SiteView,
-    SitesQuery,
+    Client, IssuedInvitation, NewInvitation, SiteBacklogView, SiteChange, SiteHealthView,
+    SiteStatus, SiteView, SitesQuery,
 };
 use spanmq_link_protocol::hub::SiteHealth;
 use spanmq_linking::ReportedState;
@@ -35,6 +36,14 @@ pub(crate) fn endpoints(table: &mut Table) {
             .json::<IssuedInvitation>(201)
             .fails(&[409, 503]),
         invite::invite,
+    );
+    table.put(
+        "/sites/{name}",
+        op("sites", "Changes a site's topics or limits. The site keeps its login and its queue.")
+            .body::<SiteChange>()
+            .json::<SiteView>(200)
+            .fails(&[404, 409, 503]),
+        edit::edit,
     );
     table.delete(
         "/sites/{name}",
@@ -65,10 +74,8 @@ async fn list(shared: web::Data<Shared>, query: web::Query<SitesQuery>) -> ApiRe
         .filter(|name| query.cursor.as_deref().is_none_or(|after| *name > after))
         .filter(|name| query.like_name.as_deref().is_none_or(|part| name.contains(part)))
         .filter_map(|name| {
-            let site =
-                view(Site::find(&state, name)?, clients.get(&login_name(name)).copied(), &state);
-            let report = reports.get(name);
-            Some(SiteView { backlog: report.map(backlog), health: report.and_then(health), ..site })
+            let client = clients.get(&login_name(name)).copied();
+            Some(view(Site::find(&state, name)?, client, reports.get(name), &state))
         })
         .filter(|site| query.status.is_none_or(|status| status == site.status));
     let sites = sites.take(limit + 1).collect();
@@ -87,7 +94,13 @@ fn health(report: &ReportedState) -> Option<SiteHealthView> {
     Some(SiteHealthView { version, alarms, dropped, volume_used, volume_limit })
 }
 
-fn view(site: Site, client: Option<&Client>, state: &State) -> SiteView {
+fn view(
+    site: Site,
+    client: Option<&Client>,
+    report: Option<&ReportedState>,
+    state: &State,
+) -> SiteView {
+    let edit_pending = site.edit_after(report.and_then(|it| it.edited_ms)).is_some();
     let clientid = login_name(&site.name);
     let connected = client.filter(|client| client.connected);
     let (status, since) = match (site.accepted_ms, connected) {
@@ -118,8 +131,11 @@ fn view(site: Site, client: Option<&Client>, state: &State) -> SiteView {
         sync_retained: site.terms.sync_retained,
         on_demand: site.terms.on_demand,
         state_topic: site.terms.state_topic,
-        backlog: None,
-        health: None,
+        max_age_s: site.terms.max_age_s,
+        allow_trace: site.terms.allow_trace,
+        edit_pending,
+        backlog: report.map(backlog),
+        health: report.and_then(health),
     }
 }
 

@@ -64,7 +64,18 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
         0,
     ),
     ("GET /sites", "", "", 0),
+    ("PUT /sites/{name}", "", r#"{"max_age_s":60}"#, 0),
     ("DELETE /sites/{name}", "", "", 0),
+    (
+        "POST /cluster/invitations",
+        "",
+        r#"{"name":"far","topics":["t"],"server":"127.0.0.1:1","trust":"plaintext","replace":true}"#,
+        0,
+    ),
+    ("POST /traces", "", r#"{"topic":"t","remotes":[]}"#, 0),
+    ("GET /traces", "", "", 0),
+    ("GET /traces/{id}", "", "", 0),
+    ("DELETE /traces/{id}", "", "", 0),
     // Send an invalid token, as a valid one needs a second cluster; `tests/linking/sites` has one.
     ("POST /cluster/invitation", "", r#"{"token":"none"}"#, 400),
     ("GET /clients", "", "", 0),
@@ -275,6 +286,11 @@ impl Round {
                 &self.path(template),
                 &body,
             );
+        }
+        if template == "/traces/{id}" {
+            let all = self.rest.get("/traces")?.expect(200)?;
+            let id = all[0]["id"].as_str().context("no trace")?;
+            return self.rest.call(method, &format!("/traces/{id}"), &body);
         }
         let users_only = ["/users", "/api_key", "/logout", "/backup", "/console"];
         let rest = match users_only.iter().any(|start| template.starts_with(start)) {

@@ -6,7 +6,7 @@ use cluster_tests::harness::{Fault, FaultProxy};
 use super::*;
 
 /// Starts a hub, and a site that connects to the hub's first node through a fault proxy.
-fn linked(
+pub(super) fn linked(
     hub_nodes: usize,
     site_nodes: usize,
     terms: &str,

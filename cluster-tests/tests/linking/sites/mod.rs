@@ -2,6 +2,7 @@
 
 mod applications;
 mod demand;
+mod edits;
 mod environment;
 mod initial;
 mod lifecycle;

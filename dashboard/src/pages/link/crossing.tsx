@@ -35,6 +35,7 @@ export function CrossingFields(props: PartProps) {
       {text("remote_prefix", "form.remote_prefix", "form.remote_prefix.hint", form.remotePrefix, (remotePrefix) => set({ remotePrefix }))}
       {flag("retained", "form.retained", "form.retained.hint", form.syncRetained, (syncRetained) => set({ syncRetained }))}
       {flag("transit", "form.transit", "form.transit.hint", form.transit, (transit) => set({ transit }))}
+      {flag("allow_trace", "form.allow_trace", "form.allow_trace.hint", form.allowTrace, (allowTrace) => set({ allowTrace }))}
       {choose("compression", "form.compression", "form.compression.hint", form.compression, optionsOf("choice.compression", ["auto", "always", "off"]), (compression) => set({ compression }))}
     </>
   );
@@ -71,6 +72,7 @@ export function CrossingFacts({ link }: { link: Link }) {
     ["form.retained", link.retained === "sync" && t("choice.true")],
     ["sync.title", link.retained_sync && t("sync.progress", { ...link.retained_sync, state: word("choice.sync", link.retained_sync.state) })],
     ["form.transit", link.transit && t("choice.true")],
+    ["form.allow_trace", link.allow_trace && t("choice.true")],
     ["form.compression", link.compression && word("choice.compression", link.compression)],
     ...sinkFields(link.protocol).flatMap(({ path, label, kind }): [Key, string | undefined][] => (kind ? [] : [[label, sinkOf(link)[path]]])),
     ...(link.session ? sessionFacts(link.session) : []),

@@ -1,14 +1,15 @@
-/** Dialogs to issue an invitation at the hub, show its token once, and accept it at the site. */
-import { sites, type Issued, type Site } from "../../api/sites";
+/** Dialogs to invite a site or a cluster, show the token once, and accept it on the other side. */
+import { useState } from "preact/hooks";
+import { sites, type Issued, type IssuedForCluster, type Site } from "../../api/sites";
 import { t } from "../../i18n";
 import { isPrefix } from "../../model/link-form";
 import { go, guardLeaving, linkHref } from "../../router";
 import { Facts, When } from "../../ui/blocks";
 import { Button, CopyButton } from "../../ui/controls";
 import { Dialog } from "../../ui/dialog";
-import { FormDialog, optionsOf } from "../../ui/form";
-
-const lines = (text: string) => text.split("\n").map((line) => line.trim()).filter(Boolean);
+import { FormDialog } from "../../ui/form";
+import type { Children } from "../../ui/icons";
+import { changeableFields, changeableOf, daysField, flag, lines, trustFields, trustOf } from "./fields";
 
 export function InviteDialog({ former, onIssued, onClose }: { former?: Site; onIssued: (issued: Issued) => void; onClose: () => void }) {
   return (
@@ -21,42 +22,81 @@ export function InviteDialog({ former, onIssued, onClose }: { former?: Site; onI
       fields={[
         { name: "name", label: "sites.name", initial: former?.name, locked: !!former, required: true, check: (name) => (/^[a-z\d][\w.-]{0,63}$/i.test(name) ? undefined : "sites.name.bad") },
         { name: "prefix", label: "sites.prefix", hint: "sites.prefix.hint", initial: former?.prefix, check: (prefix) => (isPrefix(prefix) ? undefined : "form.prefix.bad") },
-        { name: "from_site", label: "sites.from", kind: "lines", initial: former?.from_site.join("\n"), check: (text, all) => ((text + all["to_site"]).trim() ? undefined : "sites.topics.none") },
-        { name: "to_site", label: "sites.to", kind: "lines", initial: former?.to_site.join("\n") },
+        ...changeableFields(former),
         { name: "server", label: "sites.server", hint: "sites.server.hint", initial: former?.server },
-        { name: "trust", label: "sites.trust", options: optionsOf("choice.trust", [...(former ? ["same"] : []), "listener", "system", "file", "plaintext"]) },
-        { name: "cacert", label: "form.cacertfile", kind: "area", required: true, when: (all) => all["trust"] === "file" },
-        { name: "retained", label: "form.retained", initial: String(former?.sync_retained ?? false), options: optionsOf("choice", ["false", "true"]) },
-        { name: "on_demand", label: "sites.on_demand", initial: String(former?.on_demand ?? false), options: optionsOf("choice", ["false", "true"]) },
+        ...trustFields(former ? ["same"] : []),
+        { name: "retained", label: "form.retained", ...flag(former?.sync_retained) },
+        { name: "on_demand", label: "sites.on_demand", ...flag(former?.on_demand) },
         { name: "state_topic", label: "form.state_topic", hint: "form.state_topic.hint", initial: former?.state_topic },
-        { name: "days", label: "sites.valid", options: [1, 7, 30, 365].map((days) => ({ value: String(days), text: t("sites.days", { days }) })) },
+        daysField(),
       ]}
-      onSubmit={async ({ name, prefix, from_site, to_site, server, trust, cacert, retained, on_demand, state_topic, days }) => {
-        const terms = { prefix, from_site: lines(from_site), to_site: lines(to_site), server: server.trim() || undefined, sync_retained: retained === "true", on_demand: on_demand === "true", state_topic: state_topic.trim() };
-        const security = trust === "file" ? { cacert } : trust === "same" ? {} : { trust };
-        onIssued(await sites.invite({ name, ...terms, ...security, valid_s: Number(days) * 86_400, replace: !!former }));
+      onSubmit={async (values) => {
+        const { name, prefix, server, retained, on_demand, state_topic, days } = values;
+        const terms = { prefix, server: server.trim() || undefined, sync_retained: retained === "true", on_demand: on_demand === "true", state_topic: state_topic.trim() };
+        onIssued(await sites.invite({ name, ...terms, ...changeableOf(values), ...trustOf(values), valid_s: Number(days) * 86_400, replace: !!former }));
       }}
     />
   );
 }
 
 export function TokenDialog({ token, site, onClose }: Issued & { onClose: () => void }) {
+  const trust = site.ca_fingerprints.length > 0 ? ([t("sites.fingerprint"), site.ca_fingerprints.join(" ")] as const) : ([t("sites.trust"), t(site.tls ? "choice.trust.system" : "choice.trust.plaintext")] as const);
+  return <Command name={site.name} token={token} until={site.expires_at} facts={[[t("sites.server"), site.server.replaceAll(",", ", ")], trust]} onClose={onClose} />;
+}
+
+function Command({ name, token, until, facts = [], onClose }: { name: string; token: string; until: string | undefined; facts?: (readonly [string, Children])[]; onClose: () => void }) {
   const command = `spanmq link accept ${token}`;
   return (
-    <Dialog title={site.name} onClose={onClose} wide sticky actions={<Button kind="primary" onClick={onClose}>{t("done")}</Button>}>
-      <p class="lead">{t("sites.token.text")}</p>
+    <Dialog title={name} onClose={onClose} wide sticky actions={<Button kind="primary" onClick={onClose}>{t("done")}</Button>}>
+      <p class="lead">{t("sites.token.text", { name })}</p>
       <div class="paste token">
         <pre tabIndex={0}>{command}</pre>
         <CopyButton text={command} />
       </div>
-      <Facts
-        items={[
-          [t("sites.before"), <When at={site.expires_at} />],
-          [t("sites.server"), site.server.replaceAll(",", ", ")],
-          site.ca_fingerprints.length > 0 ? [t("sites.fingerprint"), site.ca_fingerprints.join(" ")] : [t("sites.trust"), t(site.tls ? "choice.trust.system" : "choice.trust.plaintext")],
-        ]}
-      />
+      <Facts items={[[t("sites.before"), <When at={until} />], ...facts]} />
     </Dialog>
+  );
+}
+
+/** A button that invites another cluster to a cluster link, and then shows the token. */
+export function InviteCluster() {
+  const [inviting, setInviting] = useState(false);
+  const [issued, setIssued] = useState<IssuedForCluster & { name: string }>();
+  return (
+    <>
+      <Button icon="link" writes onClick={() => setInviting(true)}>
+        {t("invite")}
+      </Button>
+      {inviting ? <InviteClusterDialog onIssued={setIssued} onClose={() => setInviting(false)} /> : null}
+      {issued ? <Command name={issued.name} token={issued.token} until={issued.expires_at} onClose={() => setIssued(undefined)} /> : null}
+    </>
+  );
+}
+
+function InviteClusterDialog({ onIssued, onClose }: { onIssued: (issued: IssuedForCluster & { name: string }) => void; onClose: () => void }) {
+  return (
+    <FormDialog
+      title={t("invite")}
+      lead={t("invite.text")}
+      submit={t("sites.issue")}
+      wide
+      onClose={onClose}
+      fields={[
+        { name: "name", label: "invite.name", hint: "invite.name.hint", required: true },
+        { name: "server", label: "invite.server", hint: "invite.server.hint" },
+        { name: "topics", label: "invite.topics", kind: "lines", check: (text, all) => ((text + all["topics_back"]).trim() ? undefined : "sites.topics.none") },
+        { name: "topics_back", label: "invite.topics_back", kind: "lines" },
+        { name: "retained", label: "form.retained", ...flag(false) },
+        { name: "allow_trace", label: "form.allow_trace", ...flag(false) },
+        ...trustFields(),
+        daysField(),
+      ]}
+      onSubmit={async (values) => {
+        const { name, server, topics, topics_back, retained, allow_trace, days } = values;
+        const terms = { topics: lines(topics), topics_back: lines(topics_back), sync_retained: retained === "true", allow_trace: allow_trace === "true" };
+        onIssued({ name, ...(await sites.inviteCluster({ name, ...terms, server: server.trim() || undefined, ...trustOf(values), valid_s: Number(days) * 86_400 })) });
+      }}
+    />
   );
 }
 
@@ -69,9 +109,10 @@ export function AcceptDialog({ onClose }: { onClose: () => void }) {
       fields={[
         { name: "token", label: "accept.token", hint: "accept.token.hint", kind: "area", required: true, check: (text) => (text.includes("spanmq-link-") ? undefined : "accept.token.bad") },
         { name: "name", label: "form.name.mqtt", hint: "accept.name.hint" },
+        { name: "server", label: "invite.server", hint: "accept.server.hint" },
       ]}
-      onSubmit={async ({ token, name }) => {
-        const link = await sites.accept({ token: token.slice(token.indexOf("spanmq-link-")), name: name.trim() || undefined });
+      onSubmit={async ({ token, name, server }) => {
+        const link = await sites.accept({ token: token.slice(token.indexOf("spanmq-link-")), name: name.trim() || undefined, server: server.trim() || undefined });
         guardLeaving(undefined);
         go(linkHref(link.name));
       }}

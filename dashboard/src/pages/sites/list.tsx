@@ -6,7 +6,7 @@ import { isAlarmed } from "../../model/health";
 import { showBytes, showCount } from "../../model/units";
 import { clientHref } from "../../router";
 import { usePoll } from "../../state/poll";
-import { attempt } from "../../ui/attempt";
+import { attempt, EditButton } from "../../ui/attempt";
 import { Cut, Empty, Failure, MissingNodes, PageHead, When } from "../../ui/blocks";
 import { Button, Choice, Skeleton, Tag } from "../../ui/controls";
 import { confirm } from "../../ui/dialog";
@@ -14,24 +14,27 @@ import { optionsOf } from "../../ui/form";
 import { Search } from "../../ui/search";
 import { listRows, VirtualTable, type Column } from "../../ui/virtual";
 import { useParam } from "../list-page";
+import { EditDialog } from "./edit";
 import { InviteDialog, TokenDialog } from "./invitation";
 
 const TONES = { connected: "good", disconnected: "bad", alarmed: "warn", invited: "busy", expired: "off" } as const;
 
 const stateOf = (site: Site) => (isAlarmed(site) ? "alarmed" : site.status);
 
-/** A site's drops, alarms and used volume. */
-function reported({ health }: Site): string {
-  if (!health) return "";
+/** A site's pending edit, drops, alarms and used volume. */
+function reported({ health, edit_pending }: Site): string {
+  const pending = edit_pending ? [t("sites.edit_pending")] : [];
+  if (!health) return pending.join();
   const { dropped, alarms, volume_used: used, volume_limit: limit } = health;
   const volume = used === undefined || limit === undefined ? [] : [t("budget.used", { used: showBytes(used), limit: showBytes(limit) })];
-  return [...(dropped > 0 ? [t("sites.dropped", { count: dropped })] : []), ...alarms, ...volume].join(" · ");
+  return [...pending, ...(dropped > 0 ? [t("sites.dropped", { count: dropped })] : []), ...alarms, ...volume].join(" · ");
 }
 
 export function Sites() {
   const [search, setSearch] = useParam("search");
   const [status, setStatus] = useParam("status");
   const [inviting, setInviting] = useState<{ former?: Site }>();
+  const [editing, setEditing] = useState<Site>();
   const [issued, setIssued] = useState<Issued>();
   const polled = usePoll((signal) => sites.list({ limit: SITES_MAX }, { signal }), 5000, ["sites"]);
   const all = polled.value?.data ?? [];
@@ -64,7 +67,7 @@ export function Sites() {
             label={t("menu.sites")}
             class="sites"
             rows={listRows(shown)}
-            columns={columns((former) => setInviting({ former }), polled.refresh)}
+            columns={columns(setEditing, (former) => setInviting({ former }), polled.refresh)}
             rowKey={(site) => site.name}
             rowHeight={42}
             phoneRowHeight={84}
@@ -72,12 +75,13 @@ export function Sites() {
         </>
       ) : null}
       {inviting ? <InviteDialog {...inviting} onIssued={onIssued} onClose={() => setInviting(undefined)} /> : null}
+      {editing ? <EditDialog site={editing} onSaved={polled.refresh} onClose={() => setEditing(undefined)} /> : null}
       {issued ? <TokenDialog {...issued} onClose={() => setIssued(undefined)} /> : null}
     </>
   );
 }
 
-function columns(replace: (site: Site) => void, refresh: () => void): Column<Site>[] {
+function columns(edit: (site: Site) => void, replace: (site: Site) => void, refresh: () => void): Column<Site>[] {
   const revoke = async (name: string) => {
     if (!(await confirm(t("sites.revoke"), t("sites.revoke.text", { name }), t("sites.revoke"), true))) return;
     if (await attempt(() => sites.revoke(name), t("sites.revoked"))) refresh();
@@ -85,6 +89,7 @@ function columns(replace: (site: Site) => void, refresh: () => void): Column<Sit
   const topics = (site: Site) => [...new Set([...site.from_site, ...site.to_site])].map((filter) => site.prefix + filter).join(" ");
   const actions = (site: Site) => (
     <>
+      <EditButton name={site.name} onClick={() => edit(site)} />
       <Button small kind="quiet" writes label={`${t("sites.replace")} ${site.name}`} onClick={() => replace(site)}>
         {t("sites.replace")}
       </Button>

@@ -43,6 +43,8 @@ pub struct LinkConfig {
     pub syncs_retained: bool,
     /// Whether messages received over this link may be forwarded over other links. Default: false.
     pub transit: bool,
+    /// Whether the remote's administrators may continue a trace in this cluster. Default: false.
+    pub allow_trace: bool,
     pub compression: Compression,
     /// Forwarding connections per node. Default: [`POOL_UNSET`].
     pub pool_size: u32,
@@ -103,6 +105,8 @@ impl LinkConfig {
             (8, self.sink.is_some(), "protocol = http or kafka"),
             (6, self.is_extended(), "protocol = mqtt, a prefix, retained, transit or ssl.alpn"),
             (8, self.has_budget() || self.sends_on_demand(), "classes, cap or mqtt.on_demand"),
+            (10, self.allow_trace, "allow_trace"),
+            (10, self.mqtt.as_ref().is_some_and(|it| !it.follow_hub), "mqtt.follow_hub"),
             (10, self.state_topic().is_some(), "mqtt.state_topic"),
             (10, self.sink.as_ref().is_some_and(|it| it.sends_lines()), "http.batch_format"),
         ];

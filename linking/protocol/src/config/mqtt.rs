@@ -31,6 +31,8 @@ pub struct MqttOptions {
     pub websocket_path: Option<String>,
     /// At a site, send only those `send` topics that the hub has subscribers for. Default: false.
     pub on_demand: bool,
+    /// At a site, apply the hub's changes of the site's topics. Default: true.
+    pub follow_hub: bool,
     /// The topic, below `remote_prefix`, on which the remote retains `1` while the link is
     /// connected, and otherwise `0`. Default: none.
     pub state_topic: Option<String>,
@@ -66,6 +68,7 @@ impl Default for MqttOptions {
             max_subscriptions: 100,
             websocket_path: None,
             on_demand: false,
+            follow_hub: true,
             state_topic: None,
         }
     }
@@ -110,6 +113,9 @@ impl MqttOptions {
         }
         if let Some(topic) = &self.state_topic {
             out["state_topic"] = json!(topic);
+        }
+        if !self.follow_hub {
+            out["follow_hub"] = json!(false);
         }
         if self.on_demand {
             out["on_demand"] = json!(true);
@@ -207,6 +213,7 @@ fn read_section(fields: &mut Fields<'_, '_>) -> MqttOptions {
             .unwrap_or(defaults.max_subscriptions),
         websocket_path,
         on_demand: fields.flag("on_demand").unwrap_or(defaults.on_demand),
+        follow_hub: fields.flag("follow_hub").unwrap_or(defaults.follow_hub),
     }
 }
 

@@ -187,6 +187,7 @@ fn read_link(
     let prefixes = Prefixes::read(fields, mqtt.is_some());
     let syncs_retained = fields.word("retained", &[("off", false), ("sync", true)]) == Some(true);
     let transit = fields.flag("transit").unwrap_or(false);
+    let allow_trace = fields.flag("allow_trace").unwrap_or(false);
     let compression = fields.word("compression", &Compression::WORDS).unwrap_or_default();
     let pool_size =
         fields.int32("pool_size", 1..=POOL_SIZE_MAX, "pos_integer()").unwrap_or(POOL_UNSET);
@@ -198,9 +199,7 @@ fn read_link(
     let cap = fields.object("cap", Cap::read).unwrap_or_default();
     let inbound = fields.object("inbound", read_inbound).unwrap_or_default();
     let share_client_address = fields.flag("share_client_address").unwrap_or(true);
-    let ps_actor_incarnation = fields
-        .integer("ps_actor_incarnation", 0..=i64::MAX.unsigned_abs(), "non_neg_integer()")
-        .unwrap_or(0);
+    let ps_actor_incarnation = read_incarnation(fields);
     if strictness != Strictness::Stored {
         fields.report_unknown(&READ_ONLY);
         mqtt.iter().for_each(|mqtt| mqtt.refuse_reserved(fields, topics.as_ref(), &prefixes));
@@ -219,6 +218,7 @@ fn read_link(
         prefixes,
         syncs_retained,
         transit,
+        allow_trace,
         compression,
         pool_size,
         retry_interval,
@@ -231,6 +231,11 @@ fn read_link(
         share_client_address,
         ps_actor_incarnation,
     })
+}
+
+fn read_incarnation(fields: &mut Fields<'_, '_>) -> u64 {
+    let range = 0..=i64::MAX.unsigned_abs();
+    fields.integer("ps_actor_incarnation", range, "non_neg_integer()").unwrap_or(0)
 }
 
 /// Reads `resource_opts` and `buffer`. Both can set the buffer's limits; `buffer` takes precedence.

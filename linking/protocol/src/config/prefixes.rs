@@ -69,6 +69,11 @@ impl Prefixes {
         joined(&self.local, &below(&self.remote, filter)?)
     }
 
+    /// Translates a local filter into the corresponding filter at the remote.
+    pub fn to_remote_filter(&self, filter: &str) -> Option<TopicFilter> {
+        joined(&self.remote, &below(&self.local, filter)?)
+    }
+
     pub(super) fn read(fields: &mut Fields<'_, '_>, is_mqtt: bool) -> Self {
         // An MQTT link's remote prefix may begin with `$`, as cloud brokers use topics like
         // `$aws/`.

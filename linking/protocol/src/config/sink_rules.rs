@@ -12,6 +12,7 @@ pub(super) fn apply(fields: &mut Fields<'_, '_>, link: &mut LinkConfig) {
         ("remote_prefix", !link.prefixes.remote.is_empty()),
         ("retained", link.syncs_retained),
         ("transit", link.transit),
+        ("allow_trace", link.allow_trace),
         ("inbound", !link.inbound.is_empty()),
         ("compression", link.compression != Default::default()),
     ];

@@ -70,6 +70,9 @@ pub struct SiteReport {
     pub on_demand: bool,
     /// Sites before 0.4.0 send none.
     pub health: Option<SiteHealth>,
+    /// The hub's last edit of the site's topics that the site has applied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub edited_ms: Option<u64>,
 }
 
 impl SiteReport {
@@ -88,7 +91,8 @@ impl SiteReport {
             }
             (now.dropped != before.dropped).then_some(PAUSES.1)
         });
-        of_backlog.into_iter().chain(of_health).min()
+        let of_edit = (self.edited_ms != last.edited_ms).then_some(Duration::ZERO);
+        of_backlog.into_iter().chain(of_health).chain(of_edit).min()
     }
 }
 
@@ -128,6 +132,7 @@ mod tests {
                     ..Default::default()
                 }),
                 on_demand: false,
+                edited_ms: None,
             };
             reporting.is_due(start + Duration::from_secs(*second), &report)
         };

@@ -323,7 +323,7 @@ impl Subscriptions {
     }
 
     fn ask(&mut self, now: Instant, request: Request, out: &mut Vec<Command>) {
-        let mut ids = (FIRST_ID..super::state_topic::STATE_ID.get()).filter_map(NonZeroU16::new);
+        let mut ids = (FIRST_ID..crate::control::SUBSCRIBE_ID.get()).filter_map(NonZeroU16::new);
         let Some(id) = ids.find(|id| !self.requests.contains_key(id)) else { return };
         out.push(match &request {
             Request::Subscribe(filters) => Command::Subscribe { id, filters: filters.clone() },

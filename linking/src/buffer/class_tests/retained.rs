@@ -26,8 +26,14 @@ impl Rig {
                 properties: Default::default(),
             };
             let (lane, at_ms) = (lane_of(&record.topic), wall_ms() - age_ms);
-            let head =
-                Head { lane, qos: record.qos, at_ms, ends_ms: None, is_retained: record.retain };
+            let head = Head {
+                lane,
+                qos: record.qos,
+                at_ms,
+                ends_ms: None,
+                is_retained: record.retain,
+                is_traced: false,
+            };
             let mut appends = Appends::default();
             let class = self.buffer.config.classes.of(&record.topic).cloned();
             appends.add(head, class, 0, |out| record.encode_compact_into(false, out));

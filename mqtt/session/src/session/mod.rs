@@ -18,6 +18,7 @@ use std::sync::Arc;
 use spanmq_topic::Subscription;
 
 use crate::connection::Connection;
+use crate::drops::DropLog;
 use crate::inbox::Inbox;
 use crate::subscriptions::Subscriptions;
 use crate::window::Window;
@@ -46,7 +47,7 @@ pub struct Session {
     taken: BTreeSet<MessageId>,
     connection: Option<Connection>,
     next_seq: u64,
-    drops: Drops,
+    drops: DropLog,
 }
 
 impl Session {
@@ -65,7 +66,7 @@ impl Session {
             taken: BTreeSet::new(),
             connection: None,
             next_seq: 0,
-            drops: Drops::default(),
+            drops: DropLog::default(),
         }
     }
 
@@ -184,7 +185,29 @@ impl Session {
 
     /// Returns and resets the counts of dropped messages, by reason.
     pub fn take_drops(&mut self) -> Drops {
-        std::mem::take(&mut self.drops)
+        std::mem::take(&mut self.drops.counts)
+    }
+
+    /// Lists the messages that are dropped from the queue, until [`Self::take_dropped`].
+    pub fn list_dropped(&mut self) {
+        self.drops.listed.get_or_insert_default();
+    }
+
+    /// Ends the list of dropped messages, and returns it. `None` if there is none.
+    pub fn take_dropped(&mut self) -> Option<Vec<(MessageId, DropReason)>> {
+        Some(self.drops.listed.take()?.0)
+    }
+
+    /// The message that was sent with this packet ID, and is not acknowledged yet.
+    #[must_use]
+    pub fn in_flight_as(&self, packet_id: u16) -> Option<&Arc<crate::Message>> {
+        Some(&self.window.unacked()[self.window.find(packet_id)?].queued.message)
+    }
+
+    /// The size of the largest packet that the connected client accepts.
+    #[must_use]
+    pub fn packet_size_max(&self) -> Option<usize> {
+        Some(self.connection.as_ref()?.packet_size_max)
     }
 
     /// Appends a journal operation to `ops` if this session is persistent.

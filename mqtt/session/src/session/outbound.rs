@@ -110,7 +110,7 @@ impl Session {
         let drop_oldest = self.limits.overflow == Overflow::DropOldest && !shared;
         let drops = &mut self.drops;
         self.inbox.push(queued, may_spill, drop_oldest, &self.limits, |evicted| {
-            drops.add(DropReason::Evicted);
+            drops.add_queued(evicted.message, DropReason::Evicted);
             if may_spill && evicted.qos.is_acknowledged() {
                 ops.push(JournalOp::Dropped { seq: evicted.seq });
             }
@@ -123,7 +123,7 @@ impl Session {
         let journaled = self.is_persistent();
         let drops = &mut self.drops;
         self.inbox.expire(now, self.limits.message_expiry_max_s, |entry| {
-            drops.add(DropReason::Expired);
+            drops.add_queued(entry.message, DropReason::Expired);
             if journaled && entry.qos.is_acknowledged() {
                 ops.push(JournalOp::Dropped { seq: entry.seq });
             }
@@ -245,9 +245,9 @@ impl Session {
     /// delivered [MQTT-3.1.2-25]. QoS 2 still needs a PUBREL: the client may have received the
     /// PUBLISH earlier, and then keeps the packet ID until it is released.
     fn skip_repeat(&mut self, out: &mut Vec<Outgoing>, ops: &mut Vec<JournalOp>) -> usize {
-        self.drops.add(DropReason::TooLarge);
         let index = self.window.sent();
         let Some(flight) = self.window.next_unsent() else { return 0 };
+        self.drops.add_queued(flight.queued.entry.message, DropReason::TooLarge);
         if flight.queued.entry.qos != QoS::ExactlyOnce {
             self.end_flight(index, ops);
             return 0;
@@ -270,7 +270,7 @@ impl Session {
     }
 
     fn drop_queued(&mut self, queued: &Queued, reason: DropReason, ops: &mut Vec<JournalOp>) {
-        self.drops.add(reason);
+        self.drops.add_queued(queued.entry.message, reason);
         if queued.entry.qos.is_acknowledged() {
             self.log(ops, || JournalOp::Dropped { seq: queued.entry.seq });
         }
@@ -298,7 +298,9 @@ pub(super) fn unsendable(
     queued: &Queued,
     len: usize,
 ) -> Option<DropReason> {
-    if queued.is_expired(now, limits.message_expiry_max_s) {
+    if queued.is_expired(now, limits.message_expiry_max_s)
+        || connection.max_age_s.is_some() && queued.is_expired(now, connection.max_age_s)
+    {
         Some(DropReason::Expired)
     } else {
         (len > connection.packet_size_max).then_some(DropReason::TooLarge)
@@ -320,7 +322,11 @@ pub(super) fn publish(
         retain: entry.retain,
         dup: false,
         subscription_ids: if v5 { entry.ids.clone() } else { Default::default() },
-        message_expiry: if v5 { message.remaining_expiry(now) } else { None },
+        message_expiry: match connection.max_age_s {
+            _ if !v5 => None,
+            Some(max_age_s) if !entry.retain => Some(message.expiry_within(now, max_age_s)),
+            _ => message.remaining_expiry(now),
+        },
         alias: match connection.is_held && !entry.qos.is_acknowledged() {
             true => AliasUse::None,
             false => connection.aliases_out.take(&message.topic),

@@ -54,6 +54,7 @@ pub(crate) enum LinkCommand {
     Invite(InviteArgs),
     Accept(AcceptArgs),
     Sites(SitesArgs),
+    EditSite(sites::EditSiteArgs),
     Revoke(RevokeArgs),
 }
 
@@ -127,6 +128,9 @@ pub(crate) struct Settings {
     /// Whether messages received over this link may be forwarded over other links
     #[arg(long, value_name = "BOOL")]
     pub transit: Option<bool>,
+    /// Whether the remote's administrators may continue a trace in this cluster
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub allow_trace: Option<bool>,
     /// Compression mode: `auto` limits its CPU use, `always` does not; `off` also disables topic
     /// aliases
     #[arg(long, value_name = "MODE", value_parser = ["auto", "always", "off"])]

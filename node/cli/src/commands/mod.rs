@@ -22,5 +22,6 @@ pub(crate) mod routes;
 pub(crate) mod start;
 pub(crate) mod subs;
 pub(crate) mod subscribe;
+pub(crate) mod trace;
 pub(crate) mod users;
 pub(crate) mod version;

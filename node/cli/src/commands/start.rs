@@ -40,6 +40,10 @@ pub struct StartArgs {
     /// --dev]
     #[arg(long, value_name = "ADDR", help_heading = "Addresses")]
     pub listen_mqtt: Option<String>,
+    /// Listen address for MQTT over TLS. Without a configured certificate, the cluster creates one that
+    /// its invitations pin
+    #[arg(long, value_name = "ADDR", help_heading = "Addresses")]
+    pub listen_mqtts: Option<String>,
     /// Listen address for the API and the web UI [default: 127.0.0.1:18083]
     #[arg(long, value_name = "ADDR", help_heading = "Addresses")]
     pub listen_api: Option<String>,
@@ -110,6 +114,7 @@ impl StartArgs {
             node_name: self.node_name.clone(),
             cluster_name: self.cluster_name.clone(),
             listen_mqtt: self.listen_mqtt.clone(),
+            listen_mqtts: self.listen_mqtts.clone(),
             listen_api: self.listen_api.clone(),
             listen_cluster: self.listen_cluster.clone(),
             advertise_cluster: self.advertise_cluster.clone(),
@@ -175,7 +180,7 @@ mod tests {
     fn all_start_flags_are_parsed() {
         let args = start(
             "--config f --data-dir d --node-name n@h --cluster-name c --listen-mqtt 127.0.0.1:0 \
-             --listen-api 127.0.0.1:0 --listen-cluster 127.0.0.1:0 --advertise-cluster h:1 \
+             --listen-mqtts 127.0.0.1:0 --listen-api 127.0.0.1:0 --listen-cluster 127.0.0.1:0 --advertise-cluster h:1 \
              --join a:1,b:2 --join-token t0ken --join-timeout 5s --dial-map m --allow-anonymous \
              --insecure --dev --raft-heartbeat-ms 1 --raft-election-ms 2 --snapshot-after 3 \
              --link-actor-ttl-ms 4 --gc-interval-ms 5 --dashboard-dir dist",

@@ -220,6 +220,14 @@ settings! {
     }
 }
 
+impl ServerTls {
+    /// Whether the listener presents the cluster's own certificate.
+    #[must_use]
+    pub fn is_self_signed(&self) -> bool {
+        self.self_signed && self.certfile.is_none() && self.keyfile.is_none()
+    }
+}
+
 settings! {
     /// Certificates and settings of a TLS server.
     pub struct ServerTls {
@@ -230,6 +238,9 @@ settings! {
         "certfile" => certfile: Option<PathBuf> = None,
         /// The private key of `certfile`.
         "keyfile" => keyfile: Option<PathBuf> = None,
+        /// Without `certfile`, an MQTT listener presents a certificate that the cluster creates itself.
+        /// Invitations pin it, so use it for links and sites. Other clients cannot verify it.
+        "self_signed" => self_signed: bool = false,
         /// Password of `keyfile` if it is encrypted, literal or `file://PATH`.
         "password" => password: Option<Secret> = None,
         /// Set to `verify_peer` to check client certificates against `cacertfile` (mutual TLS).

@@ -26,7 +26,7 @@ fn error_for_unknown_fields_lists_them_and_the_valid_fields_that_were_not_given(
     assert_eq!(shown["unknown"], "bar,foo");
     let unmatched = shown["unmatched"].as_str().unwrap();
     assert!(
-        unmatched.starts_with("buffer,cap,classes,clientid,compression,dead_letter_topic,http,"),
+        unmatched.starts_with("allow_trace,buffer,cap,classes,clientid,compression,"),
         "{unmatched}"
     );
     assert!(!unmatched.contains("enable") && !unmatched.contains("topics"), "{unmatched}");

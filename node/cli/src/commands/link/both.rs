@@ -116,6 +116,7 @@ fn back(args: &AddArgs, forward: &Map<String, Value>) -> Result<Map<String, Valu
         topics,
         file: args.file_back.clone(),
         retained: args.settings.retained.clone().filter(|_| args.file_back.is_none()),
+        allow_trace: args.settings.allow_trace.filter(|_| args.file_back.is_none()),
         ..Settings::default()
     })?;
     let is_explicit = args.server_back.is_some() || args.file_back.is_some();

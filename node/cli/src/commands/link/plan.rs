@@ -7,7 +7,7 @@ use serde_json::Value;
 use spanmq_link_protocol::config::{LinkConfig, REDACTED, Reveal};
 
 /// Optional fields of a link. Removing one of them also counts as a change.
-const OPTIONAL: [&str; 13] = [
+const OPTIONAL: [&str; 14] = [
     "classes",
     "cap",
     "dead_letter_topic",
@@ -20,6 +20,7 @@ const OPTIONAL: [&str; 13] = [
     "remote_prefix",
     "retained",
     "transit",
+    "allow_trace",
     "compression",
 ];
 /// The link field that the node increments itself, and that comparisons therefore ignore.

@@ -45,8 +45,10 @@ pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure
     if !given.send.is_empty() {
         set("send", json!(given.send));
     }
-    if let Some(transit) = given.transit {
-        set("transit", json!(transit));
+    for (field, flag) in [("transit", given.transit), ("allow_trace", given.allow_trace)] {
+        if let Some(flag) = flag {
+            set(field, json!(flag));
+        }
     }
     let mqtt = present(&[
         ("version", &given.mqtt_version),
@@ -59,15 +61,7 @@ pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure
     if let Some(path) = &given.password_file {
         set("password", json!(read(path)?.trim_end_matches(['\r', '\n'])));
     }
-    let files = [
-        ("cacertfile", &given.cacertfile),
-        ("certfile", &given.certfile),
-        ("keyfile", &given.keyfile),
-    ];
-    let mut ssl = present(&files);
-    if !given.alpn.is_empty() {
-        ssl.insert("alpn".to_owned(), json!(given.alpn));
-    }
+    let mut ssl = of_ssl(given);
     if given.tls || !ssl.is_empty() {
         ssl.insert("enable".to_owned(), json!(true));
         set("ssl", ssl.into());
@@ -80,6 +74,19 @@ pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure
         set("inbound", rule.into());
     }
     Ok(link)
+}
+
+fn of_ssl(given: &Settings) -> Map<String, Value> {
+    let files = [
+        ("cacertfile", &given.cacertfile),
+        ("certfile", &given.certfile),
+        ("keyfile", &given.keyfile),
+    ];
+    let mut ssl = present(&files);
+    if !given.alpn.is_empty() {
+        ssl.insert("alpn".to_owned(), json!(given.alpn));
+    }
+    ssl
 }
 
 fn of_sink(given: &Settings) -> Result<Map<String, Value>, Failure> {

@@ -102,9 +102,16 @@ pub(crate) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
 /// and the session of an MQTT link.
 fn optional_lines(link: &Value) -> String {
     let mut lines = String::new();
-    for field in
-        ["protocol", "send", "local_prefix", "remote_prefix", "retained", "transit", "compression"]
-    {
+    for field in [
+        "protocol",
+        "send",
+        "local_prefix",
+        "remote_prefix",
+        "retained",
+        "transit",
+        "allow_trace",
+        "compression",
+    ] {
         let text = match &link[field] {
             Value::Null => continue,
             Value::Array(filters) => filters.iter().map(cell).collect::<Vec<_>>().join(" "),

@@ -1,4 +1,5 @@
-//! `spanmq link invite | sites | revoke` at a hub, and `spanmq link accept` at a site.
+//! `spanmq link invite | sites | edit-site | revoke` at a hub, and `spanmq link accept` at a site. `invite`
+//! and `accept` also link two clusters.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,28 +21,32 @@ use crate::terminal::out::{self, Format, printable};
 use crate::terminal::prompt::confirm;
 use crate::terminal::table::{self, cell, cells, items};
 
-/// Invites a site to this hub, and prints the token for `spanmq link accept`.
+/// Invites a site or another cluster, and prints the token for `spanmq link accept`.
 ///
-/// Only the site opens connections, so it needs no open port. The token is valid for one site,
-/// which may use only the given topics.
+/// Only a site opens connections, so it needs no open port. The token is valid for one site, which
+/// may use only the given topics. With --cluster, accepting the token creates both halves of a
+/// cluster link, each with its login and TLS.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq link invite plant-17 --topic 'plants/17/#' --server hub.example:8883
   spanmq link invite plant-18 --prefix plants/18/ --from-site 'data/#' --to-site 'orders/#'
-  spanmq link invite plant-17 --replace   issues a new token with the same settings")]
+  spanmq link invite plant-17 --replace   issues a new token with the same settings
+  spanmq link invite eu-west --cluster --topic 'fleet/#' --server us.example:8883")]
 pub(crate) struct InviteArgs {
-    /// Name of the site
+    /// Name of the site, or the cluster.name of the other cluster
     name: String,
+    /// Invite a cluster to a cluster link, instead of a site
+    #[arg(long, conflicts_with_all = ["to_site", "from_site", "max_age", "prefix", "on_demand", "state_topic"])]
+    cluster: bool,
     /// Topic filter for both directions; may be repeated
     #[arg(long = "topic", value_name = "FILTER", required_unless_present_any = ["to_site", "from_site", "replace"])]
     topics: Vec<String>,
-    /// Topic filter that the site may receive; may be repeated
-    #[arg(long, value_name = "FILTER")]
-    to_site: Vec<String>,
-    /// Topic filter that the site sends; may be repeated
-    #[arg(long, value_name = "FILTER")]
-    from_site: Vec<String>,
+    /// Topic filter that the other cluster receives instead of --topic; may be repeated
+    #[arg(long = "topic-back", value_name = "FILTER", requires = "cluster")]
+    topics_back: Vec<String>,
+    #[command(flatten)]
+    terms: TermsArgs,
     /// Prefix of the site's topics at the hub
     #[arg(long, value_name = "TOPIC/")]
     prefix: Option<String>,
@@ -63,7 +68,7 @@ pub(crate) struct InviteArgs {
     #[arg(long, value_name = "HOW", value_parser = ["listener", "system", "plaintext"])]
     trust: Option<String>,
     /// PEM file with the CA certificates that the site uses to verify the hub
-    #[arg(long, value_name = "FILE", conflicts_with = "trust")]
+    #[arg(long, visible_alias = "ca", value_name = "FILE", conflicts_with = "trust")]
     hub_ca: Option<PathBuf>,
     /// Time within which the site must accept
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = humantime::parse_duration)]
@@ -73,19 +78,79 @@ pub(crate) struct InviteArgs {
     replace: bool,
 }
 
-/// Links this cluster to the hub that has invited it.
+/// The terms of a site that can change after its invitation.
+#[derive(Debug, clap::Args)]
+struct TermsArgs {
+    /// Topic filter that the site may receive; may be repeated
+    #[arg(long, value_name = "FILTER")]
+    to_site: Vec<String>,
+    /// Topic filter that the site sends; may be repeated
+    #[arg(long, value_name = "FILTER")]
+    from_site: Vec<String>,
+    /// Age at which a message for the site expires, unless it is retained; 0s for never
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    max_age: Option<Duration>,
+    /// The other side may continue its traces here. In an invitation, also the reverse
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    allow_trace: Option<bool>,
+}
+
+impl TermsArgs {
+    /// Sets the fields whose flags are given, because hubs of older releases reject them.
+    fn add_limits(&self, body: &mut Value) {
+        if let Some(age) = self.max_age {
+            // Round up, because 0 means never.
+            body["max_age_s"] =
+                json!(u32::try_from(age.as_millis().div_ceil(1_000)).unwrap_or(u32::MAX));
+        }
+        if let Some(allow_trace) = self.allow_trace {
+            body["allow_trace"] = json!(allow_trace);
+        }
+    }
+}
+
+/// Changes the topics or limits of a site, which keeps its login and its queue.
+///
+/// The filters of a direction replace its former ones. The site reconnects and then uses them.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link edit-site plant-17 --from-site 'data/#' --from-site 'alarms/#'
+  spanmq link edit-site plant-17 --max-age 10m")]
+pub(crate) struct EditSiteArgs {
+    /// Name of the site
+    name: String,
+    /// Topic filter for both directions; may be repeated
+    #[arg(long = "topic", value_name = "FILTER")]
+    topics: Vec<String>,
+    #[command(flatten)]
+    terms: TermsArgs,
+}
+
+/// Links this cluster to the hub or cluster that has invited it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq link accept TOKEN
-  spanmq link accept - < plant-17.token")]
+  spanmq link accept - < plant-17.token
+  spanmq link accept - --server eu.example:8883 < eu-west.token   for a cluster link")]
 pub(crate) struct AcceptArgs {
     /// The token, or a text that contains it; `-` reads standard input [default: SPANMQ_LINK_TOKEN]
     #[arg(value_name = "TOKEN")]
     invitation: Vec<spanmq_access::Secret>,
-    /// Name of the link [default: the hub's cluster name]
+    /// Name of a site's link [default: the hub's cluster name]
     #[arg(long)]
     name: Option<String>,
+    /// For a cluster link: HOST:PORT at which the other cluster reaches this one; separate several
+    /// with commas [default: the addresses of the members]
+    #[arg(long, value_name = "ADDR")]
+    server: Option<String>,
+    /// For a cluster link: how the other cluster verifies this one, as with `link invite`
+    #[arg(long, value_name = "HOW", value_parser = ["listener", "system", "plaintext"])]
+    trust: Option<String>,
+    /// For a cluster link: PEM file with the CA certificates that verify this cluster
+    #[arg(long, value_name = "FILE", conflicts_with = "trust")]
+    ca: Option<PathBuf>,
     /// Only show the contents of the token
     #[arg(long)]
     dry_run: bool,
@@ -121,7 +186,6 @@ pub(crate) struct RevokeArgs {
 pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let mut body = json!({
         "name": args.name,
-        "prefix": args.prefix,
         "sync_retained": args.sync_retained,
         "server": args.server,
         "trust": args.trust,
@@ -136,16 +200,25 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
     if let Some(on_demand) = args.on_demand {
         body["on_demand"] = json!(on_demand);
     }
-    if [&args.topics, &args.to_site, &args.from_site].iter().any(|filters| !filters.is_empty()) {
-        body["to_site"] = json!([&args.topics[..], &args.to_site].concat());
-        body["from_site"] = json!([&args.topics[..], &args.from_site].concat());
+    args.terms.add_limits(&mut body);
+    let TermsArgs { to_site, from_site, .. } = &args.terms;
+    if args.cluster {
+        body["topics"] = json!(Some(&args.topics).filter(|it| !it.is_empty()));
+        body["topics_back"] = json!(Some(&args.topics_back).filter(|it| !it.is_empty()));
+    } else {
+        body["prefix"] = json!(args.prefix);
+        if [&args.topics, to_site, from_site].iter().any(|filters| !filters.is_empty()) {
+            body["to_site"] = json!([&args.topics[..], to_site].concat());
+            body["from_site"] = json!([&args.topics[..], from_site].concat());
+        }
     }
-    let issued = Client::new(remote)?.post("/sites", &body)?;
+    let path = if args.cluster { "/cluster/invitations" } else { "/sites" };
+    let issued = Client::new(remote)?.post(path, &body)?;
     if remote.output != Format::Table {
         return Ok(out::document(&issued, remote.output));
     }
     let token = issued["token"].as_str().unwrap_or_default();
-    let terms = Invitation::parse(token).map_err(|_| Failure::unexpected("/sites"))?.terms;
+    let terms = Invitation::parse(token).map_err(|_| Failure::unexpected(path))?.terms;
     out::notice(format!("{} will connect to {} ({})", args.name, terms.server, security(&terms)));
     if args.server.is_none()
         && ["127.", "localhost", "[::1]"].iter().any(|own| terms.server.starts_with(own))
@@ -156,9 +229,11 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
              --replace",
         );
     }
+    let (place, record) =
+        if args.cluster { (&*args.name, &issued) } else { ("the site", &issued["site"]) };
     out::notice(format!(
-        "run `spanmq link accept TOKEN` at the site before {}; the token cannot be shown again",
-        cell(&issued["site"]["expires_at"])
+        "run `spanmq link accept TOKEN` at {place} before {}; the token cannot be shown again",
+        cell(&record["expires_at"])
     ));
     Ok(out::print(format!("{token}\n")))
 }
@@ -187,7 +262,11 @@ pub(crate) fn run_accept(args: &AcceptArgs, remote: &RemoteArgs) -> Result<Exit,
         return Ok(describe(&invitation, remote.output));
     }
     let client = Client::for_links(&Target::of(remote)?, remote)?;
-    let body = json!({ "token": invitation.reveal(), "name": args.name });
+    let mut body = json!({ "token": invitation.reveal(), "name": args.name });
+    let cacert = args.ca.as_deref().map(read).transpose()?;
+    for (field, value) in [("server", &args.server), ("trust", &args.trust), ("cacert", &cacert)] {
+        value.iter().for_each(|value| body[field] = json!(value));
+    }
     Ok(shown(&client.post("/cluster/invitation", &body)?, remote))
 }
 
@@ -196,13 +275,14 @@ fn describe(Invitation { hub, site, terms, .. }: &Invitation, format: Format) ->
         return out::document(&json!({ "hub": hub, "site": site, "terms": terms }), format);
     }
     let fields = [
-        ("hub", hub),
-        ("site", site),
+        (if terms.is_cluster { "from" } else { "hub" }, hub),
+        (if terms.is_cluster { "for" } else { "site" }, site),
         ("server", &terms.server),
         ("security", &security(terms)),
         ("receives", &terms.to_site.join(" ")),
         ("sends", &terms.from_site.join(" ")),
         ("on demand", &if terms.on_demand { "yes".to_owned() } else { String::new() }),
+        ("traces", &if terms.allow_trace { "allowed".to_owned() } else { String::new() }),
         ("state", &terms.state_topic),
         ("hub prefix", &terms.prefix),
     ];
@@ -228,6 +308,9 @@ pub(crate) fn run_sites(args: &SitesArgs, remote: &RemoteArgs) -> Result<Exit, F
     let row = |site: &Value| {
         let mut row =
             cells(site, &["name", "status", "since", "queued", "ip_address", "expires_at"]);
+        if site["edit_pending"] == true {
+            row[1] += ", edit pending";
+        }
         let health = &site["health"];
         let volume = health["volume_used"].as_u64().zip(health["volume_limit"].as_u64());
         let volume = volume.map(|(used, limit)| format!("{} of {}", size(used), size(limit)));
@@ -244,6 +327,40 @@ pub(crate) fn run_sites(args: &SitesArgs, remote: &RemoteArgs) -> Result<Exit, F
         row
     };
     paging::list(remote, ("/sites", &query), args.paging, &header, row)
+}
+
+pub(crate) fn run_edit_site(args: &EditSiteArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let mut body = json!({});
+    args.terms.add_limits(&mut body);
+    for (field, own) in [("to_site", &args.terms.to_site), ("from_site", &args.terms.from_site)] {
+        let filters = [&args.topics[..], own].concat();
+        if !filters.is_empty() {
+            body[field] = json!(filters);
+        }
+    }
+    if body == json!({}) {
+        return Err(Failure::new(Exit::Usage, "no changes given; pass at least one setting"));
+    }
+    let client = Client::for_links(&Target::of(remote)?, remote)?;
+    let site = client.put(&format!("/sites/{}", segment(&args.name)), &body)?;
+    if remote.output != Format::Table {
+        return Ok(out::document(&site, remote.output));
+    }
+    if site["edit_pending"] == true {
+        out::notice(
+            "the site uses its new topics once it has reconnected; see `spanmq link sites`",
+        );
+    }
+    let filters = |field: &str| Vec::from_iter(items(&site[field]).iter().map(cell)).join(" ");
+    let age =
+        site["max_age_s"].as_u64().map(|it| humantime::format_duration(Duration::from_secs(it)));
+    Ok(table::fields([
+        ("site", cell(&site["name"])),
+        ("receives", filters("to_site")),
+        ("sends", filters("from_site")),
+        ("max age", age.map_or_else(|| "none".to_owned(), |it| it.to_string())),
+        ("traces", if site["allow_trace"] == true { "allowed" } else { "not allowed" }.to_owned()),
+    ]))
 }
 
 pub(crate) fn run_revoke(args: &RevokeArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {

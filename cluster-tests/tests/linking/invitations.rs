@@ -1,0 +1,111 @@
+//! Cluster links that are created from an invitation.
+
+use anyhow::{Context as _, Result};
+use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::links::{link_becomes, routes_learnt, running};
+use cluster_tests::harness::{Cluster, NodeOptions, WAIT_TIMEOUT, command, eventually, on_node};
+use serde_json::json;
+
+/// Starts a cluster with the defaults of production: no anonymous clients, and no files.
+fn production(name: &str, size: usize) -> Result<Cluster> {
+    let secret = command(&["cluster", "secret"], &[], b"", 0)?.0;
+    let port = "127.0.0.1:0".to_owned();
+    let flags = vec!["--listen-mqtts".into(), port, "--join-token".into(), secret];
+    let config = Some("allow_anonymous = false".to_owned());
+    Cluster::start_with(name, size, &NodeOptions { flags, config, ..NodeOptions::default() })
+}
+
+/// Runs `spanmq link WORDS`, and returns its output and its notices.
+fn link(at: &Cluster, words: &str, code: i32) -> Result<(String, String)> {
+    on_node(&at.nodes[0], &Vec::from_iter(["link"].into_iter().chain(words.split(' '))), code)
+}
+
+/// Retries, because a node announces its listeners shortly after it becomes ready.
+fn invite(at: &Cluster, words: &str) -> Result<String> {
+    eventually(WAIT_TIMEOUT, || Ok(link(at, &format!("invite {words}"), 0)?.0))
+}
+
+fn accept(at: &Cluster, token: &str) -> Result<()> {
+    eventually(WAIT_TIMEOUT, || link(at, &format!("accept {token}"), 0)).map(drop)
+}
+
+fn refused(at: &Cluster, token: &str, why: &str) -> Result<()> {
+    let (_, error) = link(at, &format!("accept {token}"), 1)?;
+    anyhow::ensure!(error.contains(why), "no {why:?} in {error}");
+    Ok(())
+}
+
+fn user(at: &Cluster, node: usize) -> Result<Client> {
+    let body = json!({ "user_id": "app", "password": "correct horse", "is_superuser": true });
+    at.nodes[0].rest().post("/authentication/password_based:built_in_database/users", &body)?;
+    let connect = Connect::new("").login("app", "correct horse");
+    eventually(WAIT_TIMEOUT, || Ok(Client::connect(at.nodes[node].mqtt_port(), &connect)?.0))
+}
+
+#[test]
+fn one_command_on_each_side_links_two_clusters_with_tls_and_logins() -> Result<()> {
+    let (us, eu) = (production("us", 2)?, production("eu", 2)?);
+    accept(&eu, &invite(&us, "eu --cluster --topic fleet/# --topic-back orders/#")?)?;
+    running(&us, "eu")?;
+    running(&eu, "us")?;
+    for (at, remote) in [(&us, "eu"), (&eu, "us")] {
+        let ssl = link_becomes(at, remote, |_| true)?["ssl"].take();
+        assert_eq!((&ssl["enable"], &ssl["verify"]), (&json!(true), &json!("verify_peer")));
+    }
+    let (mut planner, mut truck) = (user(&us, 1)?, user(&eu, 1)?);
+    planner.subscribe("fleet/#", 1)?;
+    truck.subscribe("orders/#", 1)?;
+    routes_learnt(&eu.nodes[1], "us", 1)?;
+    routes_learnt(&us.nodes[1], "eu", 1)?;
+    truck.publish("fleet/7", b"here", 1)?;
+    assert_eq!(planner.payload()?, b"here");
+    planner.publish("orders/7", b"stop", 1)?;
+    assert_eq!(truck.payload()?, b"stop");
+    assert_eq!(us.nodes[0].rest().get("/sites")?.expect(200)?["data"], json!([]));
+    Ok(())
+}
+
+#[test]
+fn invited_link_survives_restarts_and_loses_its_login_when_the_remote_removes_it() -> Result<()> {
+    let (mut us, eu) = (production("us", 1)?, production("eu", 1)?);
+    let token = invite(&us, "eu --cluster --topic t/#")?;
+    accept(&eu, &token)?;
+    running(&eu, "us")?;
+    // Pin the port: the invitation contains it.
+    let address = us.nodes[0].addresses().mqtt["ssl:default"].to_string();
+    *us.nodes[0].options.flags.get_mut(1).context("no flag")? = address;
+    us.nodes[0].kill();
+    link_becomes(&eu, "us", |link| link["status"] != "running")?;
+    us.nodes[0].start()?;
+    running(&us, "eu")?;
+    running(&eu, "us")?;
+
+    accept(&eu, &token).context("accepting again is harmless")?;
+    running(&us, "eu")?;
+    link(&us, "rm eu --yes", 0)?;
+    link_becomes(&eu, "us", |link| link["reason"]["code"] == "invitation_revoked").map(drop)
+}
+
+#[test]
+fn invitation_works_only_for_the_invited_cluster_and_only_once() -> Result<()> {
+    let (us, eu, other) = (production("us", 1)?, production("eu", 1)?, production("eu", 1)?);
+    let asia = production("asia", 1)?;
+    let token = invite(&us, "eu --cluster --topic t/#")?;
+    let (_, error) = link(&asia, &format!("accept {token}"), 1)?;
+    assert!(error.contains("eu") && error.contains("asia"), "{error}");
+    accept(&eu, &token)?;
+    refused(&other, &token, "invitation_used")?;
+    assert_eq!(other.nodes[0].rest().get("/cluster/links")?.expect(200)?, json!([]));
+    running(&us, "eu")?;
+    let (_, error) = link(&us, "invite eu --cluster --topic t/#", 1)?;
+    assert!(error.contains("--replace"), "{error}");
+    Ok(())
+}
+
+#[test]
+fn invited_cluster_does_not_trust_another_clusters_certificate() -> Result<()> {
+    let (us, eu, impostor) = (production("us", 1)?, production("eu", 1)?, production("us", 1)?);
+    let address = impostor.nodes[0].addresses().mqtt["ssl:default"];
+    let token = invite(&us, &format!("eu --cluster --topic t/# --server {address}"))?;
+    refused(&eu, &token, "tls_")
+}

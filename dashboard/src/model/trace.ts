@@ -1,0 +1,42 @@
+/** Groups the events of a trace into one timeline for each message. */
+import type { TraceEvent } from "../api/traces";
+import type { Tone } from "./status";
+
+/** The steps of one message, or a single step of a client, such as a connection. */
+export interface Timeline {
+  key: string;
+  steps: [TraceEvent, ...TraceEvent[]];
+}
+
+const LOST = new Set(["connect_refused", "subscribe_refused", "denied", "refused", "dropped"]);
+const UNWANTED = new Set(["no_subscriber", "not_requested", "retrying"]);
+const ARRIVED = new Set(["delivered", "acknowledged", "sent"]);
+
+export function toneOf({ event, cause }: TraceEvent): Tone {
+  if (LOST.has(event)) return "bad";
+  // A message that waits has a cause, such as an offline client or a paused link.
+  if (UNWANTED.has(event) || (cause && ["queued", "buffered", "link_changed"].includes(event))) return "warn";
+  return ARRIVED.has(event) ? "good" : "off";
+}
+
+/** The timelines, newest first, each with its steps by time. */
+export function timelines(events: readonly TraceEvent[]): Timeline[] {
+  const all = new Map<string, Timeline>();
+  const byTime = events.map((event, index) => ({ event, key: event.message_id ?? `#${index}` })).sort((a, b) => compare(a.event.time, b.event.time));
+  for (const { event, key } of byTime) {
+    const known = all.get(key);
+    if (known) known.steps.push(event);
+    else all.set(key, { key, steps: [event] });
+  }
+  return [...all.values()].reverse();
+}
+
+const compare = (a: string, b: string) => Number(a > b) - Number(a < b);
+
+export const hasProblem = ({ steps }: Timeline): boolean => steps.some((step) => ["bad", "warn"].includes(toneOf(step)));
+
+/** Microseconds from one step to a later one. `Date` keeps only the milliseconds of a time. */
+export function microsBetween(from: TraceEvent, to: TraceEvent): number {
+  const rest = ({ time }: TraceEvent) => Number(time.slice(23, 26));
+  return (Date.parse(to.time) - Date.parse(from.time)) * 1000 + rest(to) - rest(from);
+}

@@ -1,0 +1,93 @@
+//! The control messages that two SpanMQ clusters exchange besides routes and reports (decision 58).
+//!
+//! They are JSON objects at QoS 0. A cluster link sends them on its route topic, a site on its report
+//! topic, and a hub on [`crate::topics::site_control`].
+
+use std::num::NonZeroU16;
+
+use serde::{Deserialize, Serialize};
+use spanmq_trace::{Page, Selector};
+
+/// The CONNACK user property with which a cluster announces that it reads control messages.
+pub const CONTROL_OFFER: (&str, &str) = ("spanmq-control", "1");
+/// The packet ID of a site's subscription to the control messages of its hub.
+pub const SUBSCRIBE_ID: NonZeroU16 = NonZeroU16::new(u16::MAX - 1).expect("not zero");
+/// A larger control message is ignored.
+const BYTES_MAX: usize = 256 << 10;
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Control {
+    Trace {
+        id: String,
+        news: TraceNews,
+    },
+    Edit(HubEdit),
+    /// The token with which an invited cluster invites the other in return.
+    Counterpart(String),
+}
+
+/// What one side says about a trace that both share. Topics are named as they cross the link.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TraceNews {
+    /// Asks the receiver to record for `seconds`. A repetition can only shorten that.
+    Start {
+        selector: Selector,
+        seconds: u64,
+    },
+    Refused,
+    Events {
+        node: String,
+        page: Page,
+    },
+    /// Traced messages were published to these topics. The receiver records why it lacks any.
+    Topics(Vec<String>),
+}
+
+/// The topics that a hub has set for a site after inviting it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HubEdit {
+    /// The time of the edit at the hub, which identifies it.
+    pub edited_ms: u64,
+    pub to_site: Vec<String>,
+    pub from_site: Vec<String>,
+}
+
+impl HubEdit {
+    /// The key of the replicated setting in which a site stores the `edited_ms` that it has applied.
+    pub fn key(link: &crate::config::LinkConfig) -> String {
+        format!("links.edited/{}/{}", link.name, link.clientid)
+    }
+}
+
+impl Control {
+    /// Whether a payload on a route topic is JSON, and not an Erlang term.
+    pub fn is_json(payload: &[u8]) -> bool {
+        payload.starts_with(b"{")
+    }
+
+    /// `None` for anything else, including the control messages of later versions.
+    pub fn parse(payload: &[u8]) -> Option<Self> {
+        serde_json::from_slice(Some(payload).filter(|it| it.len() <= BYTES_MAX)?).ok()
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("a control message has string keys only")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hub::SiteReport;
+
+    #[test]
+    fn control_messages_keep_their_format_and_differ_from_reports() {
+        let text = br#"{"trace":{"id":"t","news":{"topics":["a/1"]}}}"#;
+        let news = TraceNews::Topics(vec!["a/1".into()]);
+        assert_eq!(Control::Trace { id: "t".into(), news }.encode(), text);
+        assert!(Control::is_json(text) && Control::parse(text).is_some());
+        assert!(Control::parse(&serde_json::to_vec(&SiteReport::default()).unwrap()).is_none());
+    }
+}
