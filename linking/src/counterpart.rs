@@ -19,6 +19,8 @@ use crate::ports::Ports;
 use crate::probe::LIMIT;
 use crate::spec::link_spec;
 
+const NO_QUORUM: &str = "this cluster has no quorum";
+
 /// Logs in at the remote of `link`, and sends it `token` if there is one. `own` is this cluster's name.
 pub(crate) async fn send(
     link: Arc<LinkConfig>,
@@ -76,14 +78,16 @@ pub(crate) async fn accept(
 async fn store(ports: &Ports, cluster: &str, token: &str) -> Result<(), String> {
     let invitation = Invitation::parse(token).map_err(|error| error.to_string())?;
     let accepted = ports.cluster.get(|state| invitation.clone().accept_counterpart(state, cluster));
-    let Acceptance { link, replaces, .. } = accepted.map_err(|error| error.to_string())?;
+    let (Acceptance { link, replaces, .. }, used) = accepted.map_err(|error| error.to_string())?;
     let command = match replaces {
         None => LinkCommand::Create(link_spec(&link)),
         expected => LinkCommand::Update { spec: link_spec(&link), expected },
     };
     let replies = ports.learnt.propose(vec![Command::Link(command)]).await;
-    match replies.map_err(|_| "this cluster has no quorum")?.pop() {
-        Some(Reply::Link(LinkReply::Done { .. } | LinkReply::Unchanged { .. })) => Ok(()),
+    match replies.map_err(|_| NO_QUORUM)?.pop() {
+        Some(Reply::Link(LinkReply::Done { .. } | LinkReply::Unchanged { .. })) => {
+            ports.learnt.propose(vec![used]).await.map(drop).map_err(|_| NO_QUORUM.to_owned())
+        }
         reply => Err(format!("{reply:?}")),
     }
 }

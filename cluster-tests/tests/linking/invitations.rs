@@ -87,6 +87,23 @@ fn invited_link_survives_restarts_and_loses_its_login_when_the_remote_removes_it
 }
 
 #[test]
+fn accepting_again_does_not_undo_the_edits_of_the_inviting_cluster() -> Result<()> {
+    let (us, eu) = (production("us", 1)?, production("eu", 1)?);
+    let token = invite(&us, "eu --cluster --topic t/# --allow-trace")?;
+    accept(&eu, &token)?;
+    link(&us, "edit eu --topic t/1 --allow-trace=false", 0)?;
+    accept(&eu, &token)?;
+    let shown = link_becomes(&us, "eu", |link| link["status"] == "running")?;
+    assert!(shown["topics"] == json!(["t/1"]) && shown["allow_trace"] != true, "{shown}");
+
+    us.nodes[0].rest().put("/cluster/links", &json!([]))?.expect(200)?;
+    refused(&eu, &token, "has not created its half")?;
+    accept(&eu, &invite(&us, "eu --cluster --topic u/# --replace")?)?;
+    link_becomes(&us, "eu", |link| link["status"] == "running" && link["topics"][0] == "u/#")
+        .map(drop)
+}
+
+#[test]
 fn invitation_works_only_for_the_invited_cluster_and_only_once() -> Result<()> {
     let (us, eu, other) = (production("us", 1)?, production("eu", 1)?, production("eu", 1)?);
     let asia = production("asia", 1)?;

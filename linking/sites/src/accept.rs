@@ -74,6 +74,8 @@ pub enum NotAcceptable {
     OtherProtocol(String),
     #[error("the counterpart does not match the invitation")]
     NoCounterpart,
+    #[error("the link from this invitation has been deleted; invite the cluster again")]
+    Deleted,
     #[error("the link cannot be created: {0}")]
     Link(String),
 }
@@ -188,7 +190,7 @@ impl Invitation {
     }
 }
 
-fn links<'a>(
+pub(crate) fn links<'a>(
     state: &'a State,
     own: &'a Identity,
 ) -> impl Iterator<Item = (LinkConfig, Revision)> + 'a {

@@ -1,9 +1,12 @@
 //! The second half of an invited cluster link (decision 59). The invited cluster issues an invitation
 //! in return, and the inviting cluster accepts it by itself.
 
-use spanmq_state::State;
+use spanmq_link_protocol::config::Reveal;
+use spanmq_state::command::ClusterCommand;
+use spanmq_state::{Command, State};
 
-use crate::{Acceptance, Invitation, Invitee, NotAcceptable, Site, Terms};
+use crate::accept::links;
+use crate::{Acceptance, Identity, Invitation, Invitee, NotAcceptable, Site, Terms};
 
 impl Terms {
     /// The terms for the other direction, without an address.
@@ -22,7 +25,8 @@ impl Terms {
 
 impl Invitation {
     /// Builds the link to `cluster`, which has sent this invitation in return for its own. Only its
-    /// address and login count; the topics are those that this cluster has set.
+    /// address and login count; the rest is what this cluster has set, in its invitation or in later
+    /// edits of the link. Propose the command once the link is stored.
     ///
     /// # Errors
     /// [`NotAcceptable`].
@@ -30,13 +34,24 @@ impl Invitation {
         mut self,
         state: &State,
         cluster: &str,
-    ) -> Result<Acceptance, NotAcceptable> {
-        let invited = Site::of(state, Invitee::Cluster, cluster).map(|it| it.terms);
+    ) -> Result<(Acceptance, Command), NotAcceptable> {
         let Terms { server, plaintext, authorities, server_name, .. } = self.terms;
-        let is_secure = |invited: &Terms| invited.plaintext || !plaintext;
-        let invited = invited.filter(|it| self.hub == cluster && is_secure(it));
-        let reversed = invited.ok_or(NotAcceptable::NoCounterpart)?.reversed();
+        let invited = Site::of(state, Invitee::Cluster, cluster)
+            .filter(|it| self.hub == cluster && (it.terms.plaintext || !plaintext))
+            .ok_or(NotAcceptable::NoCounterpart)?;
+        let reversed = invited.terms.reversed();
         self.terms = Terms { server, plaintext, authorities, server_name, ..reversed };
-        self.accept(state, None)
+        let (key, issued) = (format!("links.invited/{cluster}"), invited.issued_ms.to_string());
+        if state.cluster().setting(&key).is_some_and(|it| *it.value == issued) {
+            let own = Identity::of(state).ok_or(NotAcceptable::NoCluster)?;
+            let stored = links(state, &own).find(|(link, _)| link.name == cluster);
+            let (link, _) = stored.ok_or(NotAcceptable::Deleted)?;
+            let topics = link.to_json(Reveal::Stored)["topics"].take();
+            self.terms.to_site = serde_json::from_value(topics).unwrap_or_default();
+            (self.terms.sync_retained, self.terms.allow_trace) =
+                (link.syncs_retained, link.allow_trace);
+        }
+        let used = ClusterCommand::PutSetting { key: key.into(), value: Some(issued.into()) };
+        Ok((self.accept(state, None)?, Command::Cluster(used)))
     }
 }
