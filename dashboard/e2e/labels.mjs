@@ -6,6 +6,7 @@ const TEXTS = {
   en: {
     menu: ["Management", "Cluster Linking"],
     create: "Create",
+    invite: "Invite a cluster",
     accept: "Accept invitation",
     kind: "Link Type",
     list: ["Cluster Name", "Server", "Topics", "Status", "Routes", "Enable", "Actions"],
@@ -32,6 +33,7 @@ const TEXTS = {
   zh: {
     menu: ["管理", "集群连接"],
     create: "创建",
+    invite: "邀请集群",
     accept: "接受邀请",
     kind: "连接类型",
     list: ["集群名称", "服务器地址", "主题", "状态", "路由", "是否启用", "操作"],
@@ -76,7 +78,7 @@ export async function checkLabels(browser, base, { user, password, link }) {
 
     await page.locator(".vrow").first().waitFor();
     inOrder(await all("#menu h2, #menu a"), texts.menu, "U-1 menu");
-    assert.deepEqual(await all(".page-actions button"), [texts.accept, texts.create], "U-2 create");
+    assert.deepEqual(await all(".page-actions button"), [texts.invite, texts.accept, texts.create], "U-2 create");
     assert.deepEqual(await all(".vhead [role=columnheader]"), texts.list, "U-2 columns");
     assert.deepEqual(await all(".vrow .c-actions button"), texts.row, "U-2 actions");
     for (const [open, title] of [[page.getByRole("switch").first(), texts.disable], [page.locator(".vrow .c-actions button").last(), texts.remove]]) {
