@@ -39,6 +39,13 @@ impl<'a> Trace<'a> {
         })
     }
 
+    /// Waits until every node of `remote` records. The status `tracing` says so only of the first.
+    pub(crate) fn reaches_all_of(&self, remote: &Cluster) -> Result<()> {
+        Trace { node: &remote.nodes[0], path: self.path.clone() }
+            .becomes(|page| page["unreachable"] == json!([]))
+            .map(drop)
+    }
+
     /// Waits for an event in `cluster` whose text begins with `text`, and returns it.
     pub(crate) fn step(&self, cluster: &str, text: &str) -> Result<Value> {
         let find = |page: &Value| {
@@ -89,6 +96,7 @@ fn one_command_names_six_causes_of_missing_messages_in_two_clusters() -> Result<
         })?;
         let trace = Trace { node: &a.nodes[1], path: format!("/traces/{id}") };
         trace.becomes(|page| page["remotes"][0]["status"] == "tracing")?;
+        trace.reaches_all_of(&b)?;
         plant_six_causes(&a, &b, &trace)?;
         // The command ends when its trace is deleted, as when somebody ends it in the web UI.
         thread::sleep(Duration::from_secs(1));

@@ -1,18 +1,21 @@
+use std::time::{Duration, Instant};
+
 use crate::trace::{EVENTS_MAX, MESSAGES_MAX};
 use crate::*;
 
+const ENDS_MS: u64 = 3_600_000;
 const DEVICE: Who<'_> = Who { id: "device", ip: None };
 const APP: Who<'_> = Who { id: "app", ip: None };
 
 fn spec(client: Option<&str>, topic: Option<&str>) -> Spec {
     let selector =
         Selector { client: client.map(Into::into), topic: topic.map(Into::into), ip: None };
-    Spec { selector, ends_ms: 10, ..Spec::default() }
+    Spec { selector, ends_ms: ENDS_MS, ..Spec::default() }
 }
 
 fn running(spec: Spec) -> Tracer {
     let tracer = Tracer::new();
-    tracer.configure(vec![("t".into(), spec)], 0);
+    tracer.configure(vec![("t".into(), spec)], Instant::now(), 0);
     tracer
 }
 
@@ -92,9 +95,18 @@ fn flood_keeps_the_first_messages_whole_and_counts_the_rest() {
 fn ended_trace_keeps_its_events_and_records_no_more() {
     let tracer = running(spec(None, Some("#")));
     tracer.message(&message(1, "a"), Step::new(Kind::Received));
-    tracer.configure(vec![("t".into(), spec(None, Some("#")))], 10);
+    tracer.configure(vec![("t".into(), spec(None, Some("#")))], Instant::now(), ENDS_MS);
     assert!(!tracer.is_on() && !tracer.message(&message(2, "a"), Step::new(Kind::Received)));
     assert_eq!(kinds(&tracer), [Kind::Received]);
+}
+
+#[test]
+fn trace_stops_recording_at_its_end_without_being_configured_again() {
+    let tracer = Tracer::new();
+    tracer.configure(vec![("t".into(), spec(None, Some("#")))], Instant::now(), ENDS_MS - 20);
+    std::thread::sleep(Duration::from_millis(20));
+    assert!(!tracer.message(&message(1, "a"), Step::new(Kind::Received)));
+    assert_eq!(kinds(&tracer), []);
 }
 
 #[test]

@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -49,7 +50,7 @@ pub struct Page {
 pub struct Trace {
     pub id: String,
     pub spec: Spec,
-    pub(crate) is_running: AtomicBool,
+    pub(crate) ends_at: RwLock<Instant>,
     dropped: AtomicU64,
     log: RwLock<Log>,
 }
@@ -82,12 +83,12 @@ fn is_own(event: &Event) -> bool {
 }
 
 impl Trace {
-    pub(crate) fn new(id: String, spec: Spec) -> Self {
-        Self { id, spec, is_running: false.into(), dropped: 0.into(), log: RwLock::default() }
+    pub(crate) fn new(id: String, spec: Spec, ends_at: Instant) -> Self {
+        Self { id, spec, ends_at: ends_at.into(), dropped: 0.into(), log: RwLock::default() }
     }
 
     pub fn is_running(&self) -> bool {
-        self.is_running.load(Ordering::Relaxed)
+        Instant::now() < *self.ends_at.read()
     }
 
     fn count_dropped(&self, events: u64) {

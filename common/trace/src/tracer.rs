@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
 
@@ -28,14 +29,15 @@ impl Tracer {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Makes `specs` the traces of this node. Those that it has already keep their events.
-    pub fn configure(&self, specs: Vec<(String, Spec)>, now_ms: u64) {
+    /// Makes `specs` the traces of this node. Those that it has already keep their events. Each stops
+    /// recording at its end, without another call. `now_ms` is the cluster's date at `now`.
+    pub fn configure(&self, specs: Vec<(String, Spec)>, now: Instant, now_ms: u64) {
         let mut traces = self.traces.write();
         let trace = |(id, spec): (String, Spec)| {
-            let is_running = now_ms < spec.ends_ms;
+            let ends_at = now + Duration::from_millis(spec.ends_ms.saturating_sub(now_ms));
             let known = traces.iter().find(|it| it.id == id && it.spec.origin == spec.origin);
-            let trace = known.cloned().unwrap_or_else(|| Arc::new(Trace::new(id, spec)));
-            trace.is_running.store(is_running, Ordering::Relaxed);
+            let trace = known.cloned().unwrap_or_else(|| Arc::new(Trace::new(id, spec, ends_at)));
+            *trace.ends_at.write() = ends_at;
             trace
         };
         let configured: Vec<_> = specs.into_iter().map(trace).collect();

@@ -1,5 +1,7 @@
 //! The traces in the replicated settings, which every node follows.
 
+use std::time::Instant;
+
 use spanmq_state::State;
 use spanmq_trace::{Spec, tracer};
 
@@ -27,7 +29,7 @@ pub(super) async fn put(common: &Common, id: &str, spec: Option<&Spec>) -> bool 
 
 /// Makes this node record the stored traces that have not ended.
 pub(super) fn follow(common: &Common) {
-    let now_ms = common.ports.cluster.date_ms();
+    let (now, now_ms) = (Instant::now(), common.ports.cluster.date_ms());
     // Configure while the state is locked, so that an older list cannot replace a newer one.
-    common.ports.cluster.get(|state| tracer().configure(all(state), now_ms));
+    common.ports.cluster.get(|state| tracer().configure(all(state), now, now_ms));
 }

@@ -1,5 +1,5 @@
-//! The task that runs this node's part of all traces: it ends them in time, asks remotes to continue
-//! them, and sends a remote the events of its own. Without traces it sleeps.
+//! The task that runs this node's part of all traces: it deletes ended ones, asks remotes to continue
+//! running ones, and sends a remote the events of its own. Without traces it sleeps.
 
 use std::collections::HashMap;
 use std::sync::Arc;
