@@ -191,6 +191,7 @@ impl World {
             node: it.node,
             zone: None,
             is_up: it.is_available(),
+            is_voter: true,
             is_on_probation: false,
         };
         let members: Vec<_> = self.nodes.iter().map(member).collect();

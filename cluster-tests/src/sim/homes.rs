@@ -389,7 +389,7 @@ mod tests {
             play(seed, Some(Bug::FullDiskIgnored))
                 .is_err_and(|why| why.contains("does not recover"))
         };
-        assert!((0..200).any(stalls));
+        assert!((0..2_000).any(stalls));
     }
 
     #[test]

@@ -64,6 +64,22 @@ fn session_resumes_while_its_node_is_dead_and_gets_its_old_queue_once() -> anyho
     collect(&cluster.nodes[0], "restarts", 0..0)
 }
 
+// P3: the other node keeps its lease for a moment, and can propose. Only the return would commit that.
+#[test]
+fn restart_of_one_of_two_nodes_keeps_the_order_of_its_queues() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("pair", 2)?;
+    offline_session(&cluster.nodes[1], "s")?;
+    publish(&cluster.nodes[0], "s", 0..10)?;
+    cluster.nodes[1].stop()?;
+    let connect = Connect::new("s").persistent();
+    ensure!(Client::connect(cluster.nodes[0].mqtt_port(), &connect).is_err(), "no quorum");
+    cluster.nodes[1].start()?;
+    publish(&cluster.nodes[0], "s", 10..20)?;
+    collect(&cluster.nodes[0], "s", 0..20)?;
+    ensure!(!cluster.nodes[0].log().contains("the only copy of a home is unreachable"));
+    Ok(())
+}
+
 #[test]
 fn retained_value_in_an_old_queue_is_followed_by_the_newest() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("late", 3, &NodeOptions::without_copies())?;

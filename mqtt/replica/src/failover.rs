@@ -168,8 +168,7 @@ impl Watcher {
         let has_records = own.status.position != Position::default();
         let others = facts.members.iter().map(|it| it.node).filter(|node| *node != facts.me);
         let is_demanded = self.demanded_at.is_some_and(|at| now - at < DEMAND_FOR);
-        let can_adopt =
-            !home.has_mirrors() && !facts.is_up(home.server) && own.is_willing && facts.has_lease;
+        let can_adopt = is_adoptable(home, facts) && own.is_willing && facts.has_lease;
         if holders.is_empty() {
             // With one copy, any other is left over from a move, and would deliver old messages.
             // A member that is down then has nothing to contribute either.
@@ -222,7 +221,7 @@ impl Watcher {
         let has_lost_it = |it: &Answer| {
             matches!(it, Answer::Gone | Answer::Status { reaches_primary: false, .. })
         };
-        (!home.has_mirrors() && answers.iter().all(|(_, it)| has_lost_it(it)))
+        (is_adoptable(home, facts) && answers.iter().all(|(_, it)| has_lost_it(it)))
             .then(|| Takeover::Adopt(alone()))
     }
 
@@ -277,6 +276,12 @@ impl Watcher {
             && facts.is_member(home.server)
             && !facts.has_sessions
     }
+}
+
+/// Whether the home's only copy is unreachable, and the cluster can do without its node. Otherwise an
+/// adoption would be committed only once that node is back, and would reorder its queues for nothing.
+fn is_adoptable(home: &Home, facts: &Facts<'_>) -> bool {
+    !home.has_mirrors() && !facts.is_up(home.server) && facts.reaches_majority()
 }
 
 /// The members with a copy in sync, in failover order: the node whose first home it is, then by the

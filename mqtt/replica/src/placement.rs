@@ -12,6 +12,8 @@ pub struct Member {
     pub zone: Option<Arc<str>>,
     /// Whether this node can reach it.
     pub is_up: bool,
+    /// Whether it votes in Raft.
+    pub is_voter: bool,
     /// Whether it has failed repeatedly, and should get only homes that no other node can serve.
     pub is_on_probation: bool,
 }
@@ -36,6 +38,12 @@ impl Facts<'_> {
 
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.members.iter().any(|it| it.node == node && it.is_up)
+    }
+
+    /// Whether the voters that this node reaches are a majority. A lease outlasts that by seconds.
+    pub(crate) fn reaches_majority(&self) -> bool {
+        let voters = || self.members.iter().filter(|it| it.is_voter);
+        voters().filter(|it| it.is_up).count() * 2 > voters().count()
     }
 
     pub(crate) fn is_on_probation(&self, node: NodeId) -> bool {
@@ -96,8 +104,13 @@ pub(crate) mod tests {
     /// One reachable member for each character, which is its zone. Their IDs start at 1.
     pub(crate) fn members(zones: &str) -> Vec<Member> {
         let zone = |name: char| (name != '-').then(|| name.to_string().into());
-        let member =
-            |(node, name)| Member { node, zone: zone(name), is_up: true, is_on_probation: false };
+        let member = |(node, name)| Member {
+            node,
+            zone: zone(name),
+            is_up: true,
+            is_voter: true,
+            is_on_probation: false,
+        };
         (1..).zip(zones.chars()).map(member).collect()
     }
 

@@ -43,6 +43,7 @@ impl Homes {
     /// Call this after reading the home's register, so that it has all members that the register
     /// names.
     pub(super) fn view(&self, home: NodeId) -> View {
+        let voters = self.raft.voters();
         let mut members: Vec<_> = {
             let state = self.raft.state();
             let cluster = state.cluster();
@@ -50,6 +51,7 @@ impl Homes {
                 node,
                 zone: zone_of(cluster, node),
                 is_up: false,
+                is_voter: voters.contains(&node),
                 is_on_probation: failures(cluster, node).is_on_probation,
             };
             cluster.members().map(|it| member(it.id)).collect()

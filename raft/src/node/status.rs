@@ -158,6 +158,11 @@ impl RaftNode {
         self.0.core.leases.without_lease()
     }
 
+    /// The members that vote. During a change of voters, these are the old and the new ones.
+    pub fn voters(&self) -> Vec<NodeId> {
+        self.0.core.consensus.metrics().membership_config.membership().voter_ids().collect()
+    }
+
     /// This node's current view of itself and its cluster.
     pub fn status(&self) -> Status {
         let core = &self.0.core;

@@ -16,6 +16,7 @@ impl World {
             node: to as u64,
             zone: None,
             is_up: self.reaches(at, to),
+            is_voter: true,
             is_on_probation: false,
         };
         (0..self.nodes.len()).map(member).collect()

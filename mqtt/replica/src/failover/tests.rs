@@ -82,6 +82,21 @@ fn home_with_one_copy_is_adopted_only_for_a_client_and_only_if_nobody_reaches_it
 }
 
 #[test]
+fn home_is_not_adopted_if_the_quorum_needs_its_node() {
+    let (home, empty, now) = (home(1, &[1]), own(2, 0, 0), Instant::now());
+    let adopts = |all: &[Member]| {
+        let (mut watcher, facts) = (Watcher::default(), facts(2, all, 1));
+        watcher.demand(now);
+        let asks = watcher.tick(now, &home, &empty, &facts) != Step::Rest;
+        [asks, watcher.answered(now, &home, &empty, &[(1, Answer::Gone)], &facts).is_some()]
+    };
+    let mut all = first_is_down();
+    assert_eq!([adopts(&all), adopts(&all[..2])], [[true; 2], [false; 2]]);
+    all[2].is_voter = false;
+    assert_eq!(adopts(&all), [false; 2]);
+}
+
+#[test]
 fn copy_that_was_left_behind_is_set_aside_instead_of_deleted() {
     let (all, home, now) = (first_is_down(), home(1, &[1]), Instant::now());
     let (mut watcher, own) = (Watcher::default(), OwnCopy { is_left_behind: true, ..own(2, 0, 5) });
