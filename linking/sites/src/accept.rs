@@ -56,7 +56,7 @@ pub fn edited_link(link: &LinkConfig, edit: &HubEdit, cluster: &str) -> Result<L
 pub enum NotAcceptable {
     #[error("this cluster is not formed yet; try again")]
     NoCluster,
-    #[error("this cluster issued the invitation; accept it at the site")]
+    #[error("this cluster issued the invitation; accept it at the invited site or cluster")]
     Own,
     #[error(
         "link {0} already exists and was not created by an invitation from this hub; delete it, or choose another name with `spanmq link accept TOKEN --name NAME`"

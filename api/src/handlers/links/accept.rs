@@ -6,6 +6,7 @@ use std::sync::Arc;
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::AcceptInvitation;
 use spanmq_link_protocol::config::PathBase;
+use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_link_protocol::status::Dialect;
 use spanmq_linking::link_spec;
 use spanmq_sites::{Acceptance, Invitation};
@@ -57,7 +58,9 @@ pub(super) async fn accept(
         invitation::answer(&shared, &invitation, &link, body.0).await?;
     } else {
         let probe = test::probe(&shared, link.clone()).await?;
-        if let Some((reason, message)) = probe.reason.zip(probe.message) {
+        // The hub may have withdrawn topics of the token. The link then gets the new ones from it.
+        let reason = probe.reason.filter(|it| it != ReasonWord::SubscriptionDenied.as_str());
+        if let Some((reason, message)) = reason.zip(probe.message) {
             return Err(ApiError::new(409, "NOT_ACCEPTED", format!("{reason}: {message}")));
         }
     }

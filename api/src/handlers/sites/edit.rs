@@ -2,17 +2,21 @@
 //! its new topics when it has reconnected.
 
 use actix_web::{HttpResponse, web};
-use spanmq_api_model::SiteChange;
+use spanmq_api_model::{NewSubscription, SiteChange};
 use spanmq_link_protocol::topics::PREFIX;
+use spanmq_reason_code::ReasonCode;
 use spanmq_sites::{Site, Terms, login_name};
+use spanmq_state::command::{CONTROL_LEVEL, Subscription};
 use spanmq_state::State;
-use spanmq_state::command::CONTROL_LEVEL;
-use spanmq_topic::is_subset;
+use spanmq_topic::{intersect, is_subset};
 
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
-use crate::question::{Question, ask_all};
+use crate::question::{Question, ask_all, gather};
 use crate::shared::Shared;
+
+/// The Retain Handling that sends no retained messages.
+const NO_RETAINED: u8 = 2;
 
 pub(super) async fn edit(
     shared: web::Data<Shared>,
@@ -38,29 +42,47 @@ pub(super) async fn edit(
     let site = site.map_err(|error| ApiError::bad_request(error.to_string()))?;
     crate::handlers::access::propose(&*shared.node, site.put()).await?;
     if (site.edited_ms, site.terms.max_age_s) != (old.edited_ms, old.terms.max_age_s) {
-        apply_to_session(&shared, &site).await;
+        // A connection keeps the rights of its login, so the site must log in again.
+        ask_all(&*shared.node, &Question::CatchUp).await;
+        super::disconnect(&shared, &site.name, false).await;
     }
+    narrow_subscriptions(&shared, &site).await?;
     let reports = shared.node.linking().site_reports().await;
     let state = shared.node.get(State::clone);
     Ok(HttpResponse::Ok().json(super::view(site, None, reports.get(&*name), &state)))
 }
 
-/// Makes the site log in again, because a connection keeps the rights of its login. Also ends the
-/// subscriptions that it may no longer have, which would fill its queue while it is away.
-async fn apply_to_session(shared: &Shared, site: &Site) {
-    let (node, client_id) = (&*shared.node, login_name(&site.name));
-    ask_all(node, &Question::CatchUp).await;
-    super::disconnect(shared, &site.name, false).await;
-    let allowed = site.terms.received_at_hub();
-    let is_withdrawn = |filter: &String| {
-        !filter.starts_with(PREFIX) && !allowed.iter().any(|it| is_subset(filter, it))
-    };
+/// Reduces the site's subscriptions to its topics, because they keep filling its queue while it is
+/// away. One that is partly allowed is first replaced by that part, so that no allowed message is missed.
+async fn narrow_subscriptions(shared: &Shared, site: &Site) -> ApiResult<()> {
+    let (client_id, allowed) = (login_name(&site.name), site.terms.received_at_hub());
+    let is_allowed =
+        |filter: &str| filter.starts_with(PREFIX) || allowed.iter().any(|it| is_subset(filter, it));
     let withdrawn = shared.node.get(|state| {
-        let all =
-            state.sessions().get(&client_id).into_iter().flat_map(|it| it.subscriptions().iter());
-        Vec::from_iter(all.map(|it| it.filter.to_string()).filter(is_withdrawn))
+        let all = state.sessions().get(&client_id).into_iter().flat_map(|it| it.subscriptions());
+        Vec::from_iter(all.filter(|it| !is_allowed(&it.filter)).cloned())
     });
-    for filter in withdrawn {
-        ask_all(node, &Question::Unsubscribe(client_id.clone(), filter)).await;
+    for Subscription { filter, options, .. } in withdrawn {
+        for topic in allowed.iter().filter_map(|it| intersect(&filter, it)) {
+            let (qos, nl, rap) = (options & 3, options >> 2 & 1, options >> 3 & 1);
+            let part = NewSubscription { topic, qos, nl, rap, rh: NO_RETAINED };
+            ask_session(shared, Question::Subscribe(client_id.clone(), part)).await?;
+        }
+        ask_session(shared, Question::Unsubscribe(client_id.clone(), filter.to_string())).await?;
+    }
+    Ok(())
+}
+
+/// Fails only if asking again may help. A refused subscription must not keep a withdrawn one alive.
+async fn ask_session(shared: &Shared, question: Question) -> ApiResult<()> {
+    let (codes, _) = gather::<Option<ReasonCode>>(&*shared.node, &question, None).await;
+    match codes.into_iter().find_map(|(_, code)| code) {
+        None | Some(ReasonCode::UNSPECIFIED_ERROR | ReasonCode::SERVER_UNAVAILABLE) => {
+            Err(ApiError::unavailable(
+                "The edit is stored, but the site's session is unreachable or moving, so it still \
+                 has subscriptions to withdrawn topics; repeat the edit",
+            ))
+        }
+        Some(_) => Ok(()),
     }
 }

@@ -59,6 +59,42 @@ fn site_that_is_offline_during_an_edit_keeps_its_queue_and_follows_later() -> Re
 }
 
 #[test]
+fn narrowing_the_topics_of_an_offline_site_loses_no_message_that_stays_allowed() -> Result<()> {
+    let (mut hub, site, line) = linked(1, 1, "--prefix p/a/ --to-site orders/#")?;
+    let mut device = subscriber(&site, "orders/#")?;
+    is_routed(&hub, "p/a/orders/#")?;
+    line.set(Fault::reset());
+    link_becomes(&site, "hub", |link| link["status"] != "running")?;
+    hub.nodes[0].stop()?;
+    hub.nodes[0].start()?;
+    eventually(WAIT_TIMEOUT, || edit(&hub, "--to-site orders/urgent/#"))?;
+    ["p/a/orders/1", "p/a/orders/urgent/1"].iter().try_for_each(|it| publish(&hub, it))?;
+    assert_eq!(hub.nodes[0].rest().get("/sites")?.expect(200)?["data"][0]["queued"], 1);
+    line.heal();
+    assert_eq!(device.payload()?, b"p/a/orders/urgent/1");
+    device.expect_silence()
+}
+
+#[test]
+fn token_still_works_after_the_hub_has_withdrawn_its_topics() -> Result<()> {
+    let hub = cluster_tests::harness::links::Setup::default().start("hub", 1)?;
+    let site = cluster_tests::harness::links::Setup::default().start("plant", 1)?;
+    let words = ["link", "invite", "a", "--trust", "plaintext", "--topic", "old/#"];
+    let (token, _) = eventually(WAIT_TIMEOUT, || on_node(&hub.nodes[0], &words, 0))?;
+    edit(&hub, "--topic new/#")?;
+    let mut service = subscriber(&hub, "new/#")?;
+    // The second time, the site has followed the edit before, and has deleted its link since.
+    for topic in ["new/1", "new/2"] {
+        eventually(WAIT_TIMEOUT, || accept(&site, token.trim()))?;
+        link_becomes(&site, "hub", |it| it["send"][0] == "new/#" && it["status"] == "running")?;
+        publish(&site, topic)?;
+        assert_eq!(service.payload()?, topic.as_bytes());
+        link(&site, "rm hub --yes", 0, "deleted")?;
+    }
+    Ok(())
+}
+
+#[test]
 fn site_that_does_not_follow_its_hub_keeps_its_topics() -> Result<()> {
     let (hub, site, _line) = linked(1, 1, "--from-site data/#")?;
     let mut mqtt = site.nodes[0].rest().get("/cluster/links/hub")?.expect(200)?["mqtt"].take();
@@ -111,6 +147,7 @@ fn trace_continues_from_a_hub_to_its_site_and_back() -> Result<()> {
     is_routed(&hub, "p/a/orders/#")?;
 
     let down = Trace::start(&hub.nodes[1], &json!({ "topic": "p/a/orders/#" }), "tracing")?;
+    down.reaches_all_of(&site)?;
     service.publish("p/a/orders/1", b"stop", 1)?;
     assert_eq!(device.payload()?, b"stop");
     let published = down.step("hub", "received from service")?;
@@ -119,6 +156,7 @@ fn trace_continues_from_a_hub_to_its_site_and_back() -> Result<()> {
     assert_eq!(arrived["topic"], "orders/1");
 
     let up = Trace::start(&site.nodes[0], &json!({ "clientid": "device" }), "tracing")?;
+    up.reaches_all_of(&hub)?;
     device.publish("data/1", b"7", 1)?;
     let received = service.received()?;
     assert!(!format!("{received:?}").contains("spanmq-trace"), "{received:?}");
@@ -128,6 +166,7 @@ fn trace_continues_from_a_hub_to_its_site_and_back() -> Result<()> {
 
     // A site sees only its own topics at the hub.
     let all = Trace::start(&site.nodes[0], &json!({ "clientid": "service" }), "tracing")?;
+    all.reaches_all_of(&hub)?;
     ["p/b/orders/1", "p/a/orders/2"]
         .iter()
         .try_for_each(|it| service.publish(it, b"", 1).map(drop))?;

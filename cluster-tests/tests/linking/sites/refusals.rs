@@ -8,7 +8,7 @@ fn refused_invitation_reports_the_reason_and_creates_no_link() -> Result<()> {
     let late = hub.invite("late --topic t --valid-for 1s")?;
     listed(&hub, "expired")?;
     refused(&site, &late, "invitation_expired")?;
-    refused(&hub.cluster, &late, "accept it at the site")?;
+    refused(&hub.cluster, &late, "accept it at the invited site")?;
     link(&site, &format!("accept {}", &late[..200]), 2, "truncated or damaged")?;
     link(&hub.cluster, "revoke late --yes", 0, "revoked")?;
     refused(&site, &late, "invitation_revoked")?;
