@@ -54,7 +54,7 @@ fn one_line(wrong: &clap::Error) -> String {
 
 fn start(args: &Args) -> anyhow::Result<Verdict> {
     let out = std::path::absolute(&args.out)?;
-    let runs = Runs::new(&out, args.strict);
+    let runs = Runs::new(&out);
     let range = |from: &u64, seeds: &u64| *from..from.saturating_add(*seeds);
     match &args.command {
         Some(Command::Check { dir }) => Ok(runs.show(stored(dir)?)),

@@ -44,8 +44,15 @@ fn adapt_to_binary(plan: &mut Plan, dir: &Path) -> anyhow::Result<()> {
         plan.skip_faults("the binary does not balance homes", Fault::resizes);
     }
     if get("/authorization/sources/built_in_database/rules/clients")?.status == 404 {
-        let is_newer = |fault: &Fault| matches!(fault, Fault::Rules | Fault::Reload { .. });
-        plan.skip_faults("the binary is older than 0.4.0", is_newer);
+        let why = "the binary is older than 0.4.0";
+        plan.skip_faults(why, |it| {
+            matches!(it, Fault::Rules | Fault::Reload { .. } | Fault::SiteEdit)
+        });
+        for feature in [Feature::Invited, Feature::Traces] {
+            if plan.has(feature) {
+                plan.skip_feature(why, feature);
+            }
+        }
     }
     Ok(())
 }

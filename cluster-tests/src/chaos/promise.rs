@@ -1,10 +1,10 @@
 //! The guarantees that chaos runs check, and the violations that checkers report.
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use strum::EnumIter;
 
 /// The guarantees that the suite checks (docs/dev/chaos.md).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub enum Promise {
     /// An acknowledged QoS 1 or 2 message reaches every persistent session that was subscribed.
     P1,
@@ -46,8 +46,8 @@ pub enum Promise {
     Honesty,
 }
 
-/// How a guarantee was violated. Shrinking and the list of known failures tell failures apart by it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// How a guarantee was violated. Shrinking tells failures apart by it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Symptom {
     /// The guarantee can only be violated in one way, or its checker does not distinguish.
@@ -143,15 +143,12 @@ pub struct Violation {
     /// Set if the guarantees allow what happened.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exemption: Option<Exemption>,
-    /// The name of the entry in `known-failures.toml` that this violation matches.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub known_as: Option<&'static str>,
 }
 
 impl Violation {
     pub(crate) fn new(promise: Promise, at_us: u64, text: impl Into<String>) -> Self {
         let (symptom, text) = (Symptom::Other, text.into());
-        Self { promise, symptom, at_us, text, exemption: None, known_as: None }
+        Self { promise, symptom, at_us, text, exemption: None }
     }
 
     pub(crate) fn symptom(self, symptom: Symptom) -> Self {

@@ -175,14 +175,7 @@ mod tests {
     fn violated(promise: Promise) -> Findings {
         let violations = vec![Violation::new(promise, 0, "so")];
         let (not_claimed, gaps, counts) = (Vec::new(), Vec::new(), Counts::default());
-        Findings {
-            verdict: Verdict::Fail,
-            violations,
-            not_claimed,
-            known: Vec::new(),
-            gaps,
-            counts,
-        }
+        Findings { verdict: Verdict::Fail, violations, not_claimed, gaps, counts }
     }
 
     #[test]

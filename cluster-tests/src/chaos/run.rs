@@ -17,7 +17,7 @@ use super::plan::{Fault, Feature, Plan, Workload};
 use super::report::Done;
 use super::slowness::slowness;
 use super::wait::{crossed, drained, reconnected, subscribed, while_progressing};
-use super::workload::{Worker, read_kafka, workers};
+use super::workload::{Worker, read_kafka, trace_shows_a_delivery, workers};
 use super::{abilities, nemesis, observer, report};
 use crate::harness::within;
 
@@ -119,6 +119,9 @@ fn phases(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()>
     arena.recorder.phase("heal");
     let heal = Instant::now();
     observer::recovery(arena, RECOVERY_LIMIT);
+    if arena.plan.has(Feature::Traces) {
+        arena.recorder.recovered("a trace", &trace_shows_a_delivery(arena));
+    }
     let after = Duration::from_millis(arena.plan.after_ms);
     thread::sleep(after.saturating_sub(heal.elapsed()));
     arena.recorder.phase("drain");

@@ -9,7 +9,7 @@ use cluster_tests::chaos::scenarios::SCENARIOS;
 
 /// Chaos suite of SpanMQ: runs real nodes, injects planned faults, and checks the recorded history.
 ///
-/// Exit code 0: all guarantees held, apart from known failures. 1: a guarantee was violated. 2: a planned fault or workload
+/// Exit code 0: all guarantees held. 1: a guarantee was violated. 2: a planned fault or workload
 /// did not take effect, or the suite could not run.
 #[derive(Parser)]
 #[command(name = "cluster-tests", after_help = MENU)]
@@ -41,9 +41,6 @@ pub(crate) struct Args {
     /// How the two clusters are linked [default: the seed draws it]
     #[arg(long, value_name = "KIND", value_enum, conflicts_with_all = ["plan", "target"])]
     pub(crate) link: Option<LinkKind>,
-    /// Fails on the known failures of cluster-tests/known-failures.toml too
-    #[arg(long, global = true)]
-    pub(crate) strict: bool,
     /// Folder for the results of the runs
     #[arg(long, global = true, value_name = "DIR", default_value = "target/chaos")]
     pub(crate) out: PathBuf,
@@ -61,8 +58,7 @@ pub(crate) enum Command {
     /// plan so far is always in DIR/shrunk.json.
     Shrink {
         dir: PathBuf,
-        /// The failure to keep, as the report names it: State/stale-will, or a known failure
-        /// [default: the first]
+        /// The failure to keep, as the report names it: State/stale-will [default: the first]
         #[arg(long, value_name = "NAME")]
         failure: Option<String>,
         /// How often a smaller plan runs before it counts as passing; raise it for a rare failure

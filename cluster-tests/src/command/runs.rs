@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use cluster_tests::chaos::check::{self, Findings, Verdict, Violation};
+use cluster_tests::chaos::check::{self, Findings, Verdict};
 use cluster_tests::chaos::history;
 use cluster_tests::chaos::plan::{Plan, VERSION};
 use cluster_tests::chaos::report::{self, Done, Pairs, Part};
@@ -34,16 +34,14 @@ pub(crate) fn show(part: &Part) -> Verdict {
 /// The runs of one command.
 pub(crate) struct Runs<'a> {
     out: &'a Path,
-    /// Whether a known failure fails its run.
-    is_strict: bool,
     done: Vec<Done>,
     /// The errors of the runs that did not finish.
     unfinished: Vec<String>,
 }
 
 impl<'a> Runs<'a> {
-    pub(crate) fn new(out: &'a Path, is_strict: bool) -> Self {
-        Self { out, is_strict, done: Vec::new(), unfinished: Vec::new() }
+    pub(crate) fn new(out: &'a Path) -> Self {
+        Self { out, done: Vec::new(), unfinished: Vec::new() }
     }
 
     fn play(&self, plan: Plan) -> anyhow::Result<Done> {
@@ -53,10 +51,7 @@ impl<'a> Runs<'a> {
     }
 
     /// Prints the result of a run, and returns its verdict.
-    fn add(&mut self, mut done: Done) -> Verdict {
-        if self.is_strict && !done.findings.known.is_empty() {
-            done.findings.verdict = Verdict::Fail;
-        }
+    fn add(&mut self, done: Done) -> Verdict {
         println!("{}", report::table(std::slice::from_ref(&done)));
         let verdict = done.findings.verdict;
         self.done.push(done);
@@ -126,10 +121,9 @@ impl<'a> Runs<'a> {
     }
 }
 
-/// The name of each violation as the report shows it, new ones first.
+/// The name of each violation as the report shows it.
 fn failures(findings: &Findings) -> impl Iterator<Item = String> {
-    let name = |it: &Violation| it.known_as.map_or_else(|| report::kind(it), str::to_owned);
-    findings.violations.iter().chain(&findings.known).map(name)
+    findings.violations.iter().map(report::kind)
 }
 
 /// Checks the run in `dir` again, and rewrites its report.
@@ -172,7 +166,7 @@ pub(crate) fn read_plan(path: &Path) -> anyhow::Result<Plan> {
     Ok(Plan { left_out: Vec::new(), ..plan })
 }
 
-/// The stored plans with these names, or else all that are not named after a known failure.
+/// The stored plans with these names, or else all.
 pub(crate) fn regression_plans(names: &[String]) -> anyhow::Result<Vec<Plan>> {
     let mut names = names.to_vec();
     if names.is_empty() {
@@ -180,7 +174,6 @@ pub(crate) fn regression_plans(names: &[String]) -> anyhow::Result<Vec<Plan>> {
             names
                 .extend(entry?.file_name().to_string_lossy().strip_suffix(".json").map(Into::into));
         }
-        names.retain(|name| !check::is_known(name));
         names.sort();
     }
     let read = |name: String| {

@@ -12,7 +12,6 @@ mod delivery;
 mod disk;
 mod health;
 mod honesty;
-mod known;
 mod order;
 mod queues;
 mod raft;
@@ -34,7 +33,6 @@ use super::plan::Plan;
 pub use super::promise::{Exemption, Promise, Symptom, Violation};
 pub use coverage::Gap;
 pub(crate) use coverage::masked;
-pub use known::is_known;
 pub use sessions::matches;
 pub use state::wills_have_arrived;
 
@@ -77,8 +75,6 @@ pub struct Findings {
     pub violations: Vec<Violation>,
     /// What happened under an exemption of the guarantees. It is reported, but is no failure.
     pub not_claimed: Vec<Violation>,
-    /// Violations that match a known failure.
-    pub known: Vec<Violation>,
     pub gaps: Vec<Gap>,
     pub counts: Counts,
 }
@@ -121,16 +117,14 @@ pub fn all(history: &[Event], plan: &Plan) -> Findings {
         gaps.push(Gap { text: event.key.clone() });
     }
     found.sort_by_key(|violation| violation.at_us);
-    let (not_claimed, mut found): (_, Vec<_>) =
+    let (not_claimed, violations): (_, Vec<_>) =
         found.into_iter().partition(|it| it.exemption.is_some());
-    known::name(&mut found, history, plan);
-    let (known, violations): (_, Vec<_>) = found.into_iter().partition(|it| it.known_as.is_some());
     let verdict = match (violations.is_empty(), gaps.is_empty()) {
         (false, _) => Verdict::Fail,
         (true, false) => Verdict::Unknown,
         (true, true) => Verdict::Pass,
     };
-    Findings { verdict, violations, not_claimed, known, gaps, counts }
+    Findings { verdict, violations, not_claimed, gaps, counts }
 }
 
 /// Adds the violations that need more than the deliveries, and returns the gaps.

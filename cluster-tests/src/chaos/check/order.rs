@@ -1,7 +1,8 @@
 //! P3 (and the ordering part of P7): a session first receives messages in publish order, per
 //! publisher connection, topic and QoS, within one session epoch. Three exemptions apply:
 //! - When the home of a session without copies is adopted, the messages queued on the unreachable
-//!   node arrive as one late, ordered batch. Each adoption allows one step backwards.
+//!   node arrive as one late, ordered batch. Each adoption allows one step backwards. The session
+//!   may be the subscriber's, or that in which the message waited for a site or an MQTT link.
 //! - QoS 0 may be reordered when a link's connection moves to another node of the receiving cluster.
 //! - The messages that a link has in flight when its remote stops refusing overtake the refused ones.
 
@@ -10,7 +11,7 @@ use std::collections::{HashMap, HashSet};
 use super::sessions::{Message, Overview};
 use super::windows::is_overtaken_at_repair;
 use super::{Exemption, Promise, Symptom, Violation};
-use crate::chaos::history::{Event, dials};
+use crate::chaos::history::{Event, Op, dials};
 use crate::chaos::plan::Plan;
 
 /// The scope within which order must hold: session epoch, publisher, connection, topic and QoS.
@@ -43,9 +44,14 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
             if !is_late {
                 continue;
             }
-            let late_batches = session.takeovers.iter().filter(|moved| **moved <= at).count();
-            let is_late_batch = steps_back <= late_batches && !plan.has_copies(session.cluster);
-            let local = message.operation.invoke.cluster() == session.cluster;
+            let origin = message.operation.invoke.cluster();
+            let local = origin == session.cluster;
+            let takeovers = session.takeovers.iter().filter(|moved| **moved <= at).count();
+            let mut late_batches = if plan.has_copies(session.cluster) { 0 } else { takeovers };
+            if !local && plan.link.session_cluster() == Some(origin) {
+                late_batches += adoptions(history, origin, at);
+            }
+            let is_late_batch = steps_back <= late_batches;
             let published_us = message.operation.start_us();
             let exemption = if is_overtaken {
                 Some(Exemption::LinkQos0Order)
@@ -65,6 +71,12 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
         }
     }
     found
+}
+
+/// How many homes `cluster` has adopted until `until_us`.
+fn adoptions(history: &[Event], cluster: &str, until_us: u64) -> usize {
+    let adoptions = history.iter().filter(|it| it.op == Op::Adopted && it.cluster() == cluster);
+    adoptions.filter(|it| it.t_us.saturating_sub(it.number("within_us")) <= until_us).count()
 }
 
 /// Whether a link reconnect explains that a newer message, received at `overtaken_us`, overtook

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::{Exemption, Promise, Violation, delivery, order};
 use crate::chaos::history::build::event;
 use crate::chaos::history::{Event, Kind, Op};
-use crate::chaos::plan::Plan;
+use crate::chaos::plan::{LinkKind, Plan};
 
 /// A history in which a persistent client on `a/n1` is subscribed to `#` at QoS 2 from 2 ms on.
 fn subscribed() -> Vec<Event> {
@@ -258,6 +258,20 @@ fn adoption_allows_a_late_batch_only_for_a_client_that_reconnected() {
         promises(&order::check(&history, &without_copies())).len()
     };
     assert_eq!([breaks(true, true), breaks(true, false), breaks(false, true)], [0, 1, 1]);
+}
+
+#[test]
+fn adoption_at_a_hub_allows_a_late_batch_at_its_site() {
+    let breaks = |link, is_adopted: bool| {
+        let mut history = Vec::from_iter(subscribed().into_iter().map(|it| it.on("b/n1")));
+        history.extend([published(3, 1, 1, 0), published(5, 2, 1, 0)].concat());
+        let adoption = event(12, Kind::State, "observer", Op::Adopted, "", json!({}));
+        history.extend(is_adopted.then_some(adoption));
+        history.extend([received(20, 2, 1), received(21, 1, 1)].map(|it| it.on("b/n1")));
+        promises(&order::check(&history, &Plan { link, ..without_copies() })).len()
+    };
+    assert_eq!([breaks(LinkKind::Site, true), breaks(LinkKind::Site, false)], [0, 1]);
+    assert_eq!([breaks(LinkKind::Cluster, true), breaks(LinkKind::Mqtt, true)], [1, 1]);
 }
 
 #[test]

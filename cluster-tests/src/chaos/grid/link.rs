@@ -7,15 +7,14 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use super::{Grid, Hop};
-use crate::chaos::plan::{
-    CAP_BYTES_PER_S, Class, DEVICE_FILTER, Feature, LINKED_FILTER, LinkKind, ONE_WAY_FILTER, Plan,
-};
+use crate::chaos::plan::{CAP_BYTES_PER_S, Class, DEVICE_FILTER, Feature, LinkKind, Plan};
 use crate::harness::{Rest, RestResponse, within};
 
 /// Timeout for creating a link. A new cluster refuses MQTT links and sites until it knows the
 /// feature level of all members.
 pub(super) const CREATE_LIMIT: Duration = Duration::from_secs(60);
 const LINKS: &str = "/cluster/links";
+const ACCEPT: &str = "/cluster/invitation";
 
 /// The link between the two test clusters, which faults may pause, edit, disable or recreate.
 pub(in crate::chaos) struct Link {
@@ -33,7 +32,9 @@ impl Link {
     /// Creates the plan's link in each cluster that needs one, and returns the first of them.
     pub(in crate::chaos) fn start(grid: &Grid, plan: &Plan) -> anyhow::Result<Self> {
         let mut links = Vec::new();
-        for (from, to) in plan.link.halves() {
+        // Accepting an invitation creates both halves.
+        let count = if plan.has(Feature::Invited) { 1 } else { 2 };
+        for (from, to) in plan.link.halves().iter().take(count) {
             links.push(Self::start_half(grid, plan, from, to)?);
         }
         Ok(links.swap_remove(0))
@@ -58,7 +59,7 @@ impl Link {
         Ok(Self { path, settings, creation, is_edited })
     }
 
-    /// Recreates the link after a deletion. A site accepts the same invitation token again.
+    /// Recreates the link after a deletion. An invited side accepts the same token again.
     pub(in crate::chaos) fn create(&self, rest: &Rest) -> anyhow::Result<RestResponse> {
         let answer = rest.post(self.creation.0, &self.creation.1)?;
         if self.is_edited && answer.status < 300 {
@@ -110,44 +111,62 @@ fn first_node(grid: &Grid, cluster: &str) -> anyhow::Result<Rest> {
     Ok(grid.direct(*grid.in_cluster(cluster).first().context("a node")?, CREATE_LIMIT))
 }
 
-/// The request that creates the link at `from`. For a site, this issues the invitation at `to`.
+/// The addresses at which links reach `cluster`.
+fn server(grid: &Grid, cluster: &str) -> String {
+    let places = grid.in_cluster(cluster).into_iter();
+    let proxies = places.filter_map(|to| grid.address(Hop::Link { to }));
+    proxies.map(|address| address.to_string()).collect::<Vec<_>>().join(",")
+}
+
+/// The request that creates the link at `from`. If that needs an invitation, this issues it at `to`.
 fn creation(
     grid: &Grid,
     plan: &Plan,
     from: &str,
     to: &str,
 ) -> anyhow::Result<(&'static str, Value)> {
-    let proxies = grid.in_cluster(to).into_iter().filter_map(|to| grid.address(Hop::Link { to }));
-    let server = proxies.map(|address| address.to_string()).collect::<Vec<_>>().join(",");
-    let (to_b, mut to_a) = (vec![LINKED_FILTER, ONE_WAY_FILTER], vec![LINKED_FILTER]);
-    to_a.extend(plan.has(Feature::RetainedSync).then_some(DEVICE_FILTER));
-    let (send, topics) = if from == "a" { (to_b, to_a) } else { (to_a, to_b) };
+    let (send, topics) = plan.filters_of(from);
+    // Released versions lack some fields, so those are only sent when they are on.
+    let complete = |mut body: Value| {
+        body["server"] = server(grid, to).into();
+        if plan.has(Feature::Traces) && plan.link != LinkKind::Mqtt {
+            body["allow_trace"] = true.into();
+        }
+        if plan.link == LinkKind::OnDemand {
+            body["on_demand"] = true.into();
+        }
+        body
+    };
+    let invite = |path, body| {
+        let (rest, body) = (first_node(grid, to)?, complete(body));
+        anyhow::Ok(within(CREATE_LIMIT, || rest.post(path, &body)?.expect(201))?["token"].take())
+    };
     Ok(match plan.link {
+        LinkKind::Cluster if plan.has(Feature::Invited) => {
+            let invitation = json!({
+                "name": from, "trust": "plaintext", "topics": send, "topics_back": topics,
+                "sync_retained": plan.has(Feature::RetainedSync),
+            });
+            let token = invite("/cluster/invitations", invitation)?;
+            (ACCEPT, json!({"token": token, "server": server(grid, from)}))
+        }
         LinkKind::Cluster => {
             let link = json!({
-                "name": to, "server": server, "clientid": format!("clink-{from}-"),
-                "topics": topics, "pool_size": 2,
+                "name": to, "clientid": format!("clink-{from}-"), "topics": topics, "pool_size": 2,
             });
-            (LINKS, link)
+            (LINKS, complete(link))
         }
         LinkKind::Mqtt => {
             let link = json!({
-                "name": to, "server": server, "protocol": "mqtt", "topics": topics, "send": send,
+                "name": to, "protocol": "mqtt", "topics": topics, "send": send,
                 "clientid": format!("clink-{from}"),
             });
-            (LINKS, link)
+            (LINKS, complete(link))
         }
         LinkKind::Site | LinkKind::OnDemand => {
-            let mut invitation = json!({
-                "name": from, "server": server, "trust": "plaintext",
-                "to_site": topics, "from_site": send,
-            });
-            if plan.link == LinkKind::OnDemand {
-                invitation["on_demand"] = true.into();
-            }
-            let hub = first_node(grid, to)?;
-            let issued = within(CREATE_LIMIT, || hub.post("/sites", &invitation)?.expect(201))?;
-            ("/cluster/invitation", json!({"token": issued["token"]}))
+            let invitation =
+                json!({"name": from, "trust": "plaintext", "to_site": topics, "from_site": send});
+            (ACCEPT, json!({"token": invite("/sites", invitation)?}))
         }
     })
 }

@@ -125,6 +125,7 @@ fn one(arena: &Arena, number: usize, step: &Step) {
             act.class_backlog(*sender, during.as_deref(), after.as_deref())
         }
         Planned::DeviceCrash => act.crash_devices(),
+        Planned::SiteEdit => act.edit_site(),
         Planned::Rules => act.rules(),
         Planned::Reload { target } => act.reload(*target),
     }

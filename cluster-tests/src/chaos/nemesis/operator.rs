@@ -1,5 +1,5 @@
-//! What an operator does to a running cluster: restarts (N19), and changes of rules and
-//! configuration (N23).
+//! What an operator does to a running cluster: restarts (N19), and changes of rules,
+//! configuration and sites (N23).
 
 use std::thread;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::json;
 
 use super::{Act, BACK_LIMIT, PROCESSES};
+use crate::chaos::observer::link_report;
 use crate::chaos::plan::Target;
 use crate::chaos::usage;
 use crate::chaos::workload::{Writer, ping};
@@ -17,6 +18,7 @@ const CLIENT_RULES: &str = "/authorization/sources/built_in_database/rules/clien
 const NOT_AUTHORIZED: u8 = 0x87;
 /// The time for a change to apply. Overlapping faults may take the quorum away for most of it.
 const CHANGE_LIMIT: Duration = Duration::from_secs(90);
+const REST_LIMIT: Duration = Duration::from_secs(8);
 
 impl Act<'_> {
     pub(super) fn restart(&self, target: Target) {
@@ -45,8 +47,7 @@ impl Act<'_> {
         let applied =
             [("PUT", true), ("DELETE", false)].into_iter().try_for_each(|(method, denies)| {
                 within(CHANGE_LIMIT, || {
-                    let rest =
-                        grid.direct(places.next().context("a node")?, Duration::from_secs(8));
+                    let rest = grid.direct(places.next().context("a node")?, REST_LIMIT);
                     let answer = rest.call(method, &path, &body)?;
                     ensure!(
                         answer.status < 300 || !denies && answer.status == 404,
@@ -65,6 +66,33 @@ impl Act<'_> {
                 Ok(())
             });
         self.arena.recorder.recovered("a change of rules", &applied);
+        self.finish(applied);
+    }
+
+    /// Adds a filter to both directions of the site's topics, and withdraws it again. The site must
+    /// follow each edit.
+    pub(super) fn edit_site(&self) {
+        let (grid, (site, hub)) = (&self.arena.grid, self.arena.plan.link.halves()[0]);
+        let mut places = grid.in_cluster(hub).into_iter().cycle();
+        let mut rest = || anyhow::Ok(grid.direct(places.next().context("a node")?, REST_LIMIT));
+        self.begin(&[]);
+        let applied = [Some("z/#"), None].into_iter().try_for_each(|added| {
+            let (mut send, mut topics) = self.arena.plan.filters_of(site);
+            send.extend(added);
+            topics.extend(added);
+            let terms = json!({"to_site": topics, "from_site": send});
+            within(CHANGE_LIMIT, || rest()?.put(&format!("/sites/{site}"), &terms)?.expect(200))?;
+            within(CHANGE_LIMIT, || {
+                let link = link_report(self.arena, (site, hub), "")?;
+                ensure!(link["send"] == json!(send), "the site sends {}", link["send"]);
+                let shown = rest()?.get("/sites")?.expect(200)?["data"][0].take();
+                ensure!(shown["edit_pending"] == false, "the hub shows {shown}");
+                Ok(())
+            })?;
+            thread::sleep(self.time / 2);
+            Ok(())
+        });
+        self.arena.recorder.recovered("an edit of the site", &applied);
         self.finish(applied);
     }
 

@@ -11,7 +11,7 @@ use super::{
 };
 
 /// The chance of each feature in percent, in a plan that meets its requirements.
-const FEATURES: [(Feature, u32); 19] = [
+const FEATURES: [(Feature, u32); 21] = [
     (Feature::Defaults, 12),
     (Feature::SmallDisk, 12),
     (Feature::SmallMemory, 12),
@@ -22,6 +22,8 @@ const FEATURES: [(Feature, u32); 19] = [
     (Feature::Latest, 40),
     (Feature::Cap, 20),
     (Feature::RetainedSync, 35),
+    (Feature::Invited, 40),
+    (Feature::Traces, 35),
     (Feature::Http, 45),
     (Feature::HttpBatches, 40),
     (Feature::Kafka, 15),
@@ -242,9 +244,10 @@ impl Draw {
 
     /// Adds changes that an operator makes while the first faults go on.
     fn administration(&mut self) {
-        for fault in [Fault::Rules, Fault::Reload { target: self.target() }] {
+        let reload = Fault::Reload { target: self.target() };
+        for (fault, percent) in [(Fault::Rules, 25), (reload, 25), (Fault::SiteEdit, 60)] {
             let at_ms = self.random.random_range(0..12_000);
-            if self.chance(25) {
+            if self.chance(percent) {
                 self.plan.steps.push(Step { at_ms, for_ms: 2_000, fault });
             }
         }

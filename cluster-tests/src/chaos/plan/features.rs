@@ -6,7 +6,10 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::menu::label;
-use super::{Departure, Fault, LinkFault, LinkKind, Plan, RemoteFault, Shape, Workload};
+use super::{
+    DEVICE_FILTER, Departure, Fault, LINKED_FILTER, LinkFault, LinkKind, ONE_WAY_FILTER, Plan,
+    RemoteFault, Shape, Workload,
+};
 
 /// The size of a node's file system with [`Feature::SmallDisk`].
 pub const SMALL_DISK_BYTES: u64 = 50 << 20;
@@ -39,6 +42,10 @@ pub enum Feature {
     /// The link has a `cap.rate`.
     Cap,
     RetainedSync,
+    /// The cluster link is created from an invitation.
+    Invited,
+    /// Traces run all the time, and continue in cluster `b` if the kind of link can do that.
+    Traces,
     /// Cluster `a` also has a link to an HTTP receiver.
     Http,
     HttpBatches,
@@ -87,6 +94,14 @@ impl Plan {
     pub fn links(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let halves = if self.remote_nodes > 0 { self.link.halves() } else { &[] };
         halves.iter().copied().chain(self.sinks().map(|name| ("a", name)))
+    }
+
+    /// The filters of the messages that cross the link from `cluster`, and of those that cross to it.
+    #[must_use]
+    pub fn filters_of(&self, cluster: &str) -> (Vec<&'static str>, Vec<&'static str>) {
+        let (to_b, mut to_a) = (vec![LINKED_FILTER, ONE_WAY_FILTER], vec![LINKED_FILTER]);
+        to_a.extend(self.has(Feature::RetainedSync).then_some(DEVICE_FILTER));
+        if cluster == "a" { (to_b, to_a) } else { (to_a, to_b) }
     }
 
     /// Whether devices resume their sessions when they reconnect.
@@ -151,7 +166,8 @@ impl Plan {
         // Classes and caps govern what the owner of a link sends, and a hub owns no link.
         let sends = self.remote_nodes > 0 && self.link != LinkKind::Site;
         match feature {
-            Defaults | Http | Kafka | SlowReaders => true,
+            Defaults | Http | Kafka | SlowReaders | Traces => true,
+            Invited => self.remote_nodes > 0 && self.link == LinkKind::Cluster,
             SmallDisk | SmallMemory | SmallQueues => is_tuned && self.durability != "memory",
             RateLimits | Mountpoint => is_tuned && has_devices,
             Classes | Cap => is_tuned && sends,
@@ -204,7 +220,9 @@ impl Plan {
                 self.has(Feature::Http) || links_by(LinkKind::Mqtt)
             }
             Remote { what: RemoteFault::RefusesAll } => {
-                has_sinks || links_by(LinkKind::Mqtt) || links_by(LinkKind::Cluster)
+                // Access rules do not apply to the login of an invitation.
+                let obeys_rules = links_by(LinkKind::Cluster) && !self.has(Feature::Invited);
+                has_sinks || links_by(LinkKind::Mqtt) || obeys_rules
             }
             Remote { .. } | Outage { .. } => is_linked || has_sinks,
             // A remote that syncs fetches retained values ahead of the backlog.
@@ -213,6 +231,7 @@ impl Plan {
                     && !(self.has(Feature::RetainedSync) && self.link == LinkKind::Cluster)
             }
             DeviceCrash => runs(Workload::Devices),
+            SiteEdit => links_by(LinkKind::Site) || links_by(LinkKind::OnDemand),
             Rules => !self.has(Feature::Defaults),
             Unanswered { .. } | Reset { .. } | Kill { .. } | KillAll | Restart { .. } => true,
             Pause { .. } | Clock { .. } | Disk { .. } | PowerLoss | Storm { .. } => true,

@@ -178,6 +178,8 @@ pub enum Fault {
     Rules,
     /// N23: the target reloads its configuration with another listener, and then without it.
     Reload { target: Target },
+    /// N23: the hub adds a topic to those of its site, and withdraws it again.
+    SiteEdit,
 }
 
 /// The name of an enum variant in `plan.json`.
@@ -348,6 +350,7 @@ impl fmt::Display for Fault {
             Self::DeviceCrash => write!(f, "N22 devices crash"),
             Self::Rules => write!(f, "N23 a client's rules change"),
             Self::Reload { target } => write!(f, "N23 {target:?} reloads"),
+            Self::SiteEdit => write!(f, "N23 the hub edits its site"),
         }
     }
 }

@@ -111,7 +111,7 @@ fn list(
 }
 
 fn details(done: &Done) -> String {
-    let Findings { violations, not_claimed, known, gaps, counts, .. } = &done.findings;
+    let Findings { violations, not_claimed, gaps, counts, .. } = &done.findings;
     let mut text = format!(
         "seed {} ({:.0} s, slowness {:.1}): {}\n",
         done.plan.seed,
@@ -126,7 +126,6 @@ fn details(done: &Done) -> String {
         let _ = writeln!(text, "  after the heal: {}", recovered.join(", "));
     }
     list(&mut text, violations, SHOWN_MAX, |it| format!("FAIL {}", kind(it)));
-    list(&mut text, known, 1, |it| format!("KNOWN {}", it.known_as.unwrap_or_default()));
     list(&mut text, not_claimed, 1, |it| format!("not promised ({})", label(&it.exemption)));
     for fault in &done.plan.left_out {
         let _ = writeln!(text, "  left out: {fault}");

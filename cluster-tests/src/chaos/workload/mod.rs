@@ -10,6 +10,7 @@ mod routes;
 mod sinks;
 mod storm;
 mod subscriber;
+mod traces;
 mod writer;
 
 use std::time::Duration;
@@ -24,6 +25,7 @@ use publisher::Publisher;
 pub(crate) use sinks::read_kafka;
 pub(crate) use storm::storm;
 use subscriber::Subscriber;
+pub(crate) use traces::trace_shows_a_delivery;
 pub(crate) use writer::Writer;
 
 /// The number of consumers of a backlog. Together, their queues can fill a small memory.
@@ -38,6 +40,7 @@ pub(crate) enum Worker {
     Config(usize),
     Device(usize),
     Http,
+    Traces,
 }
 
 impl Worker {
@@ -56,6 +59,7 @@ impl Worker {
             Self::Config(number) => config::run(arena, number),
             Self::Device(number) => device::run(arena, number),
             Self::Http => sinks::receive_http(arena),
+            Self::Traces => traces::run(arena),
         }
     }
 }
@@ -79,6 +83,7 @@ pub(crate) fn workers(arena: &Arena) -> Vec<Worker> {
     streams(arena, &mut all);
     sinks(arena, &mut all);
     backlog_readers(arena, &mut all);
+    all.extend(arena.plan.has(Feature::Traces).then_some(Worker::Traces));
     all
 }
 
