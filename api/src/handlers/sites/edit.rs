@@ -6,8 +6,8 @@ use spanmq_api_model::{NewSubscription, SiteChange};
 use spanmq_link_protocol::topics::PREFIX;
 use spanmq_reason_code::ReasonCode;
 use spanmq_sites::{Site, Terms, login_name};
-use spanmq_state::command::{CONTROL_LEVEL, Subscription};
 use spanmq_state::State;
+use spanmq_state::command::{CONTROL_LEVEL, Subscription};
 use spanmq_topic::{intersect, is_subset};
 
 use crate::body::Body;
