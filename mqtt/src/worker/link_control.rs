@@ -116,7 +116,11 @@ impl Worker {
             }
             match (verdict, flow) {
                 (Verdict::Disconnect(code), _) => {
-                    self.close(key, Close::code(code, "cluster link protocol error"));
+                    let text = match code {
+                        ReasonCode::SERVER_BUSY => "the node cannot take the link's messages now",
+                        _ => "cluster link protocol error",
+                    };
+                    self.close(key, Close::code(code, text));
                     return;
                 }
                 (Verdict::Ack(code), Some(flow)) => self.answer_control(key, flow, code),

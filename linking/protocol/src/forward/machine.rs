@@ -40,6 +40,9 @@ pub struct Forwarder {
     is_full: bool,
     /// Whether the remote has answered nothing since the last acknowledgement timeout.
     is_silent: bool,
+    /// A busy remote refuses a message by closing the connection. Only one is then sent until it takes
+    /// that, because later ones would overtake it if the remote recovered between them.
+    is_probing: bool,
     shown: (ConnectionState, Option<Reason>),
     counters: ForwardCounters,
 }
@@ -73,6 +76,7 @@ impl Forwarder {
             progress: None,
             is_full: false,
             is_silent: false,
+            is_probing: false,
             shown: (ConnectionState::Connecting, Some(ReasonWord::Starting.into())),
             counters: ForwardCounters::default(),
         }
@@ -95,7 +99,8 @@ impl Forwarder {
     /// How many more QoS 1 messages may be sent; `None` unless connected.
     pub fn room(&self) -> Option<usize> {
         let State::Connected(window) = self.state else { return None };
-        Some(window.size().saturating_sub(self.flights.len()))
+        let size = if self.is_probing { 1 } else { window.size() };
+        Some(size.saturating_sub(self.flights.len()))
     }
 
     /// How many connections the link needs, given this one's round-trip time and window limit.
@@ -107,7 +112,7 @@ impl Forwarder {
     pub fn sent(&mut self, now: Instant, seq: u64) {
         self.sent += 1;
         self.flights.push_back(Flight { seq, number: self.sent, at: now });
-        self.is_full |= self.room() == Some(0);
+        self.is_full |= self.room() == Some(0) && !self.is_probing;
     }
 
     /// Handles an event and returns the commands to perform, in order. An event that no longer
@@ -187,7 +192,7 @@ impl Forwarder {
         if let (Some(sent_at), State::Connected(window)) = (sent_at, &mut self.state) {
             let took = now.saturating_duration_since(sent_at);
             window.answered(answers.len(), took, std::mem::take(&mut self.is_full));
-            self.is_silent = false;
+            (self.is_silent, self.is_probing) = (false, false);
             out.push(Command::Settle(answers));
         }
     }
@@ -215,6 +220,7 @@ impl Forwarder {
 
     fn disconnect(&mut self, now: Instant, reason: Reason, out: &mut Vec<Command>) {
         if !self.flights.is_empty() {
+            self.is_probing |= reason.word == ReasonWord::ServerBusy;
             let lost = self.flights.drain(..).map(|it| (it.seq, Answer::Unanswered));
             out.push(Command::Settle(lost.collect()));
         }

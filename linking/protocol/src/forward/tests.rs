@@ -72,6 +72,18 @@ fn lost_connection_returns_its_messages_and_the_next_has_its_own_window() {
 }
 
 #[test]
+fn busy_remote_gets_one_message_at_a_time_until_it_acknowledges_one() {
+    let mut rig = Rig::new(8, 3);
+    for word in [ReasonWord::ServerBusy, ReasonWord::ConnectionLost] {
+        rig.feed(Event::Lost(word.into()));
+        rig.connect(32, 1);
+        assert_eq!(rig.forwarder.room(), Some(0), "{word:?}");
+    }
+    rig.ack(1, 0);
+    assert_eq!(rig.forwarder.room(), Some(8));
+}
+
+#[test]
 fn no_error_code_drops_a_message_by_itself() {
     let mut rig = Rig::new(8, 4);
     assert!(matches!(rig.ack(1, 0x87)[..], [(1, Answer::Down(..))]));
