@@ -74,6 +74,8 @@ fn restart_of_one_of_two_nodes_keeps_the_order_of_its_queues() -> anyhow::Result
     let connect = Connect::new("s").persistent();
     ensure!(Client::connect(cluster.nodes[0].mqtt_port(), &connect).is_err(), "no quorum");
     cluster.nodes[1].start()?;
+    wait_for_home(&cluster.nodes[0], "n2", |home| home["state"] == "ok")?;
+    eventually(WAIT_TIMEOUT, || Client::simple(cluster.nodes[0].mqtt_port(), ""))?;
     publish(&cluster.nodes[0], "s", 10..20)?;
     collect(&cluster.nodes[0], "s", 0..20)?;
     ensure!(!cluster.nodes[0].log().contains("the only copy of a home is unreachable"));

@@ -87,8 +87,12 @@ fn token_still_works_after_the_hub_has_withdrawn_its_topics() -> Result<()> {
     for topic in ["new/1", "new/2"] {
         eventually(WAIT_TIMEOUT, || accept(&site, token.trim()))?;
         link_becomes(&site, "hub", |it| it["send"][0] == "new/#" && it["status"] == "running")?;
-        publish(&site, topic)?;
-        assert_eq!(service.payload()?, topic.as_bytes());
+        // The stored link is ahead of the running one for a moment.
+        eventually(WAIT_TIMEOUT, || {
+            publish(&site, topic)?;
+            anyhow::ensure!(service.payloads_until_silence()?.contains(&topic.into()));
+            Ok(())
+        })?;
         link(&site, "rm hub --yes", 0, "deleted")?;
     }
     Ok(())
