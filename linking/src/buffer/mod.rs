@@ -91,6 +91,9 @@ pub(crate) struct LinkBuffer {
     reordered_ms: u64,
     /// When the newest message that was recovered from a lost buffer had been appended there.
     adopted_ms: u64,
+    /// When messages of a lost buffer may have been added last: by recovering them, or by opening
+    /// files that can contain some.
+    pub(crate) recovered_ms: u64,
     /// The classes that wait for another node's backlog, each with the time after which it does.
     holds: Vec<(Arc<str>, u64)>,
     pub(crate) sent_values: SentValues,
@@ -141,6 +144,7 @@ impl LinkBuffer {
             turn: 0,
             reordered_ms: wall_ms(),
             adopted_ms: 0,
+            recovered_ms: wall_ms(),
             holds: Vec::new(),
             sent_values: SentValues::default(),
             is_failing: false,

@@ -37,14 +37,20 @@ pub(crate) struct Front {
     oldest_ms: Option<Millis>,
     /// Changes whenever this class's backlog moves, or one that is sent before it.
     progress: u64,
+    /// Messages up to this date may have been recovered from the buffer of a lost node.
+    #[serde(default)]
+    recovered_ms: Millis,
 }
 
 impl Front {
     pub(crate) fn here(common: &Common, state: &LinkState, class: &str) -> Option<Self> {
         let buffer = state.buffer.read().clone()?;
-        let (oldest_ms, progress) = buffer.lock().front(class);
         let offset_ms = common.clock_offset_ms();
-        Some(Self { oldest_ms: oldest_ms.map(|it| it.saturating_add_signed(offset_ms)), progress })
+        let date = |wall_ms: u64| wall_ms.saturating_add_signed(offset_ms);
+        let buffer = buffer.lock();
+        let (oldest_ms, progress) = buffer.front(class);
+        let recovered_ms = date(buffer.recovered_ms);
+        Some(Self { oldest_ms: oldest_ms.map(date), progress, recovered_ms })
     }
 
     /// `None` if the node does not answer, or has not opened the link's buffer.

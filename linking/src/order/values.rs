@@ -7,8 +7,9 @@ use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures_util::future::join_all;
 use spanmq_link_protocol::config::DEFAULT_CLASS;
-use spanmq_state::{Millis, Stamp};
+use spanmq_state::{Millis, NodeId, Stamp};
 
 use super::{Front, PERIOD};
 use crate::buffer::Landed;
@@ -43,15 +44,11 @@ async fn correct_link(common: &Common, state: &Arc<LinkState>) {
                 checked.push((topic, landed));
                 continue;
             };
-            // A correction must not overtake the original, nor what its publisher sent before.
             let class = link.class_of(topic).map_or(DEFAULT_CLASS, |class| &class.name);
-            let source = (newer.writer.node, class);
-            if let Entry::Vacant(unknown) = fronts.entry(source) {
-                let mut members = crate::nodes::others(common).into_iter();
-                let node = members.find(|it| *it as u32 == source.0).unwrap_or(common.node_id);
-                unknown.insert(Front::of(common, node, &link.name, class).await);
+            if let Entry::Vacant(unknown) = fronts.entry(class) {
+                unknown.insert(all_fronts(common, &link.name, class).await);
             }
-            if fronts[&source].is_none_or(|it| it.has_passed(newer.at_ms)) {
+            if is_sent(&newer, common.node_id, &fronts[class]) {
                 outdated.push((topic, landed));
             }
         }
@@ -66,9 +63,54 @@ async fn correct_link(common: &Common, state: &Arc<LinkState>) {
     }
 }
 
+/// How far each node that answers has sent a class.
+async fn all_fronts(common: &Common, link: &str, class: &str) -> Vec<(NodeId, Front)> {
+    let nodes = crate::nodes::others(common).into_iter().chain([common.node_id]);
+    let ask = |node| async move { Some((node, Front::of(common, node, link, class).await?)) };
+    join_all(nodes.map(ask)).await.into_iter().flatten().collect()
+}
+
+/// Whether the original of `value`, and what its publisher sent before, have left the buffers. A
+/// correction must not overtake them. They wait at the node that received them or, if that node's
+/// buffer was lost, at the one that has recovered it.
+fn is_sent(value: &Stamp, me: NodeId, fronts: &[(NodeId, Front)]) -> bool {
+    let writer = if value.writer.node == 0 { me as u32 } else { value.writer.node };
+    fronts.iter().all(|(node, front)| {
+        let may_have_it = *node as u32 == writer || value.at_ms <= front.recovered_ms;
+        !may_have_it || front.has_passed(value.at_ms)
+    })
+}
+
 /// The stored value of `topic`, if the remote may have got it before the older message `landed`.
 fn overtaken_by(common: &Common, topic: &str, landed: &Landed) -> Option<Stamp> {
     let stored = common.ports.cluster.get(|state| state.retained().stamp(topic))?;
     let landed_ms = || common.ports.cluster.date_ms() - landed.at.elapsed().as_millis() as Millis;
     (stored.replaces(&landed.stamp) && stored.at_ms <= landed_ms()).then_some(stored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether node 1 may repeat a value that node 2 received at time 100. Each node is given as the
+    /// date of its oldest waiting message, and the time of its last recovery.
+    fn may_repeat(nodes: [(Option<Millis>, Millis); 3]) -> bool {
+        let mut value = Stamp::new(100, None, "c", &[]);
+        value.writer.node = 2;
+        let front = |(oldest_ms, recovered_ms)| Front { oldest_ms, progress: 0, recovered_ms };
+        is_sent(&value, 1, &Vec::from_iter((1..).zip(nodes.map(front))))
+    }
+
+    #[test]
+    fn correction_waits_for_the_backlog_of_the_node_that_received_the_value() {
+        assert!(!may_repeat([(None, 0), (Some(100), 0), (None, 0)]));
+        assert!(may_repeat([(Some(50), 0), (Some(101), 0), (Some(50), 0)]));
+    }
+
+    #[test]
+    fn correction_waits_for_any_node_that_may_have_recovered_the_value() {
+        assert!(!may_repeat([(Some(50), 200), (None, 300), (None, 0)]));
+        assert!(!may_repeat([(None, 0), (None, 300), (Some(50), 200)]));
+        assert!(may_repeat([(Some(150), 200), (None, 300), (None, 200)]));
+    }
 }
