@@ -26,7 +26,8 @@ pub(super) fn run(arena: &Arena) {
     let places = arena.grid.in_cluster("a");
     let ask = |random: &mut StdRng, method, path: &str, body: &Value| {
         let rest = arena.grid.rest(*places.choose(random)?, REST_LIMIT);
-        let response = rest.call(method, path, body).ok()?;
+        // The server answers 408 if a network fault has held the request back for 5 s.
+        let response = rest.call(method, path, body).ok().filter(|it| it.status != 408)?;
         if !matches!(response.status, 200 | 201 | 204 | 404 | 503) {
             let error = anyhow::anyhow!("{method} {path}: {}: {}", response.status, response.text);
             arena.recorder.recovered("a trace", &Err(error));
