@@ -30,7 +30,8 @@ pub struct Limits {
     pub spool_delay: Duration,
     /// How long the acknowledgement to a remote is delayed if its message is only in the spool
     /// although the peer is connected. This gives the peer time to answer first. Default: 5 s; the
-    /// connection to a silent peer is closed sooner.
+    /// connection to a silent peer is closed sooner. A node that is cut off also delays it for this
+    /// long after it has lost the peer, which outlasts its lease and so its MQTT links.
     pub link_ack_delay: Duration,
     /// How long sending pauses after the peer answers [`BUSY`]. Default: 500 ms.
     pub pause: Duration,
@@ -120,6 +121,8 @@ pub struct Sender<T> {
     choosing_evictions: bool,
     /// Whether the peer's sessions are replicated; see [`Sender::set_replicated`].
     replicated: bool,
+    /// See [`Sender::set_cut_off`].
+    is_cut_off: bool,
     stats: Stats,
 }
 
@@ -190,6 +193,7 @@ impl<T: Token> Sender<T> {
             busy_until: None,
             choosing_evictions: false,
             replicated: false,
+            is_cut_off: false,
             stats: Stats::default(),
         }
     }

@@ -127,6 +127,24 @@ fn spooled_message_from_a_link_stays_unacknowledged_while_the_peer_is_slow_but_u
 }
 
 #[test]
+fn node_that_is_cut_off_leaves_messages_from_a_link_unacknowledged_until_its_lease_has_ended() {
+    let (now, limits) = (Instant::now(), Limits::default());
+    let mut sender = Sender::new(limits, 1);
+    sender.handle(now, Event::Up);
+    sender.handle(now, Event::Down);
+    sender.set_cut_off(true);
+    let late = now + limits.spool_delay;
+    for (byte, from_link) in [(1, true), (2, false)] {
+        let (item, token) = (item(byte), Some(byte));
+        sender.handle(late, Event::Append { item, token, elsewhere: false, from_link });
+    }
+    assert!(matches!(&sender.flush(late)[..], [Command::Spool(_)]));
+    assert_eq!(sender.handle(late, Event::Spooled(2)), [Command::Done(2, Outcome::Held)]);
+    let answered = sender.handle(now + limits.link_ack_delay, Event::Tick);
+    assert_eq!(answered, [Command::Done(1, Outcome::Held)]);
+}
+
+#[test]
 fn messages_for_an_unreachable_peer_are_spooled_immediately() {
     let now = Instant::now();
     let limits = Limits::default();

@@ -15,6 +15,12 @@ impl<T: Token> Sender<T> {
         self.replicated = replicated;
     }
 
+    /// Sets whether this node is cut off from a majority of the voters. If so, a link may be about to
+    /// continue through another node, so its remote must keep what has reached only this node's spool.
+    pub fn set_cut_off(&mut self, is_cut_off: bool) {
+        self.is_cut_off = is_cut_off;
+    }
+
     pub(super) fn spooled(&mut self, now: Instant, upto: u64, out: &mut Vec<Command<T>>) {
         let awaited = self.queue.iter_mut_from(self.first_awaited);
         for entry in awaited.take_while(|e| e.item.sequence <= upto) {
@@ -32,9 +38,11 @@ impl<T: Token> Sender<T> {
         if self.stats.spooled == 0 {
             return;
         }
-        let (up, spool_delay) = (self.up, self.limits.link_ack_delay);
+        let (up, delay) = (self.up, self.limits.link_ack_delay);
+        let is_recent = |since| now.saturating_duration_since(since) < delay;
+        let may_fail_over = self.is_cut_off && self.down_since.is_some_and(is_recent);
         let keeps_waiting = |entry: &Unanswered<T>| {
-            up && entry.from_link && now.saturating_duration_since(entry.since) < spool_delay
+            entry.from_link && (may_fail_over || up && is_recent(entry.since))
         };
         for entry in self.queue.iter_mut_from(self.first_awaited) {
             if entry.spool == SpoolState::Held && !keeps_waiting(entry) {

@@ -319,6 +319,7 @@ impl PeerQueue {
         if self.session.is_none() && self.opening.is_none() {
             self.open();
         }
+        self.machine.set_cut_off(self.session.is_none() && self.is_cut_off());
         let commands = self.machine.handle(Instant::now(), Event::Tick);
         self.perform(commands).await;
         self.count_losses();
@@ -336,6 +337,13 @@ impl PeerQueue {
         let state = self.common.raft.state();
         state.cluster().home(self.node).is_some_and(|it| it.has_mirrors())
             && state.sessions().persistent_in(self.node) > 0
+    }
+
+    /// Whether the voters that this node cannot reach are a majority, and so can go on without it.
+    fn is_cut_off(&self) -> bool {
+        let members = self.common.raft.status().members;
+        let voters = members.iter().filter(|member| member.voter);
+        voters.clone().filter(|member| !member.reachable).count() > voters.count() / 2
     }
 
     /// Whether the home has ended for good. Only a node with a lease can tell, because a lagging
