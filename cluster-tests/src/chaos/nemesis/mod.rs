@@ -22,6 +22,7 @@ use super::check::masked;
 use super::damage;
 use super::grid::{Effect, Hop};
 use super::history::{Ending, Event, Kind, Op};
+use super::observer::link_report;
 use super::plan::{Fault as Planned, Feature, Lost, Mode, Shape, Step, Target};
 use super::usage;
 use super::workload::storm;
@@ -203,7 +204,7 @@ impl Act<'_> {
         self.arena.recorder.add(Kind::Nemesis, "nemesis", op, &key, value, "");
     }
 
-    /// Resolves `target` to a node index. Without a leader, `Target::Leader` means the first node.
+    /// Resolves `target` to a node index. Without a leader or owner, that target means the first node.
     fn place(&self, target: Target) -> usize {
         let places = self.arena.grid.in_cluster("a");
         let leader = self.arena.grid.leader();
@@ -212,6 +213,13 @@ impl Act<'_> {
             _ if places.len() == 1 => places[0],
             (Target::Leader, Some(leader)) => leader,
             (Target::Leader, None) => places[0],
+            (Target::LinkOwner, _) => {
+                let link = link_report(self.arena, ("a", "b"), "").unwrap_or_default();
+                let owns = |place: &usize| {
+                    link["session"]["node"] == *self.arena.grid.node(*place).options.name
+                };
+                places.iter().copied().find(owns).unwrap_or(places[0])
+            }
             (Target::Follower(number), _) => {
                 let others: Vec<usize> =
                     places.into_iter().filter(|place| Some(*place) != leader).collect();

@@ -18,6 +18,8 @@ pub enum Target {
     Follower(u8),
     /// The node with this index, modulo the number of nodes.
     Node(u8),
+    /// The node that holds the connection of the MQTT link or site. Only stored plans use it.
+    LinkOwner,
 }
 
 /// The topology of a network partition (N1).
