@@ -133,6 +133,7 @@ async fn move_here(
     Barrier::raise(&shared.workers, old).await.ok()?;
     let client_id = client.client_id.clone();
     let left = ask(mailbox, move |worker| worker.leave(&client_id)).await.flatten()?;
+    worker.borrow_mut().inherit_qos2(&client.client_id, left.qos2);
     arrival.export = Some(left.export);
     arrival.seen = left.seen;
     Some(arrival)

@@ -61,6 +61,20 @@ impl Qos2History {
         }
     }
 
+    /// Removes and returns the deliveries to a session that moves to another worker, oldest first.
+    /// Each has the `repeated` flag for [`Self::note`].
+    pub(crate) fn take(&mut self, client_id: &str) -> Vec<(MessageId, bool)> {
+        let (session, mut taken) = (self.names.hash_one(client_id), Vec::new());
+        self.deliveries.retain(|delivery @ (id, to)| {
+            if *to == session {
+                taken.push((*id, self.repeats.contains(delivery)));
+            }
+            *to != session
+        });
+        self.asked.take_if(|_| !taken.is_empty());
+        taken
+    }
+
     /// Whether the session already received this message. `repeated` marks it as a possible
     /// duplicate; an unmarked original can also arrive after its duplicate.
     pub(crate) fn had(&mut self, message: MessageId, repeated: bool, client_id: &str) -> bool {
@@ -111,6 +125,16 @@ mod tests {
             history.note(id(number), true, "a");
         }
         assert!(!history.had(id(1), false, "a"), "the oldest is forgotten first");
+    }
+
+    #[test]
+    fn moving_session_takes_only_its_own_deliveries() {
+        let mut history = Qos2History::default();
+        for (number, repeated, client_id) in [(1, false, "a"), (1, false, "b"), (2, true, "a")] {
+            history.note(id(number), repeated, client_id);
+        }
+        assert_eq!(history.take("a"), [(id(1), false), (id(2), true)]);
+        assert!(history.take("a").is_empty() && history.had(id(1), true, "b"));
     }
 
     #[test]

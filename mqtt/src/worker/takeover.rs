@@ -34,6 +34,8 @@ pub(crate) struct Transfer {
     /// IDs of the messages that the session received on its old worker during the takeover, so that
     /// the new worker can skip duplicates.
     pub(crate) seen: HashSet<MessageId>,
+    /// The session's recent QoS 2 deliveries, which a publisher may still send again.
+    pub(crate) qos2: Vec<(MessageId, bool)>,
 }
 
 impl Worker {
@@ -92,7 +94,14 @@ impl Worker {
         let slot = self.slots.get_mut(place.key).filter(|_| place.worker == self.id)?;
         let seen = slot.residence.thaw();
         let export = self.give_up(client_id, true)?;
-        Some(Transfer { export, seen })
+        Some(Transfer { export, seen, qos2: self.qos2_history.take(client_id) })
+    }
+
+    /// Takeover step 5, on the new worker: continues the session's history of QoS 2 deliveries.
+    pub(crate) fn inherit_qos2(&mut self, client_id: &str, deliveries: Vec<(MessageId, bool)>) {
+        for (message, repeated) in deliveries {
+            self.qos2_history.note(message, repeated, client_id);
+        }
     }
 
     /// Takeover step 5, on the new worker: removes the placeholder slot and returns its buffer.

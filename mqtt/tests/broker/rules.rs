@@ -272,6 +272,40 @@ fn link_clients_are_exempt_from_the_maximum_qos() {
     assert_eq!(link.read_ack(4).unwrap().id, 1);
 }
 
+#[test]
+fn resent_qos_2_publish_is_not_repeated_for_a_subscriber_that_has_moved_to_another_worker() {
+    let broker = TestBroker::with(|config| {
+        config.limits.overflow = Overflow::DropNewest;
+        config.limits.inbox_messages_max = 1;
+    });
+    let resume = |name, version| {
+        let mut client = client::dial(broker.address(), version);
+        client.handshake(&client::resume(name, 60)).unwrap();
+        client
+    };
+    resume("full", V5).try_subscribe("t", 2).unwrap();
+    eventually("the disconnect", || broker.handle.metrics().clients.get() == 0);
+    let mut publisher = resume("publisher", V311);
+    publisher.publish_raw(2, "t", 1, b"fills the queue").unwrap();
+    publisher.read_ack(4).unwrap();
+
+    let mut moving = resume("moving", V5);
+    moving.try_subscribe("t", 2).unwrap();
+    publisher.publish_raw(4, "t", 2, b"refused by one").unwrap();
+    assert_eq!(moving.read_publish().unwrap().payload, b"refused by one");
+    assert_eq!(publisher.read_until_closed().unwrap(), None);
+    // Connections go to the workers in turn, so use both an odd and an even number of them.
+    for reconnects in [1, 2, 1, 2] {
+        moving.ping().unwrap();
+        (0..reconnects).for_each(|_| moving = resume("moving", V5));
+        publisher = resume("publisher", V311);
+        publisher.publish_raw(12, "t", 2, b"refused by one").unwrap();
+        assert_eq!(publisher.read_until_closed().unwrap(), None);
+        resume("marker", V311).publish_raw(2, "t", 1, b"marker").unwrap();
+        assert_eq!(moving.read_publish().unwrap().payload, b"marker");
+    }
+}
+
 // MQTT-4.3.3-10: MQTT 3.1.1 cannot report a refusal, so the client is disconnected and resends.
 #[test]
 fn qos_2_publish_resent_after_one_session_refused_it_reaches_the_others_only_once() {
