@@ -292,17 +292,24 @@ fn resent_qos_2_publish_is_not_repeated_for_a_subscriber_that_has_moved_to_anoth
     let mut moving = resume("moving", V5);
     moving.try_subscribe("t", 2).unwrap();
     publisher.publish_raw(4, "t", 2, b"refused by one").unwrap();
-    assert_eq!(moving.read_publish().unwrap().payload, b"refused by one");
+    let first = moving.read_publish().unwrap();
+    assert_eq!(first.payload, b"refused by one");
+    moving.ack(5, first.id).unwrap();
+    moving.read_ack(6).unwrap();
+    moving.ack(7, first.id).unwrap();
     assert_eq!(publisher.read_until_closed().unwrap(), None);
     // Connections go to the workers in turn, so use both an odd and an even number of them.
     for reconnects in [1, 2, 1, 2] {
-        moving.ping().unwrap();
+        moving.expect_idle().unwrap();
         (0..reconnects).for_each(|_| moving = resume("moving", V5));
         publisher = resume("publisher", V311);
         publisher.publish_raw(12, "t", 2, b"refused by one").unwrap();
         assert_eq!(publisher.read_until_closed().unwrap(), None);
-        resume("marker", V311).publish_raw(2, "t", 1, b"marker").unwrap();
-        assert_eq!(moving.read_publish().unwrap().payload, b"marker");
+        let mut other = resume("other", V311);
+        other.publish_raw(2, "t", 1, b"later").unwrap();
+        let next = moving.read_publish().unwrap();
+        assert_eq!(next.payload, b"later");
+        moving.ack(4, next.id).unwrap();
     }
 }
 
