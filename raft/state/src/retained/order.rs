@@ -10,7 +10,7 @@ use crate::types::Millis;
 
 /// Prompt writes whose dates differ by at most this are concurrent, and take effect in the order of
 /// their arrival. It covers the error of the cluster clock, which is at most half a round trip to
-/// the leader.
+/// the leader. It does not apply to a will, which yields to any later date.
 pub const CONCURRENT_MS: Millis = 500;
 /// A date that is this far ahead of a clock comes from a wrong clock, and is ignored.
 pub const AHEAD_MAX_MS: Millis = 86_400_000;
@@ -49,7 +49,9 @@ impl Stamp {
                 current.writer.is_will && !self.writer.is_will && !is_alive
             }
             Timing::Prompt => {
-                current.came_over(None) && behind_ms > CONCURRENT_MS && behind_ms <= AHEAD_MAX_MS
+                // A device can return under a new client ID much sooner than `CONCURRENT_MS`.
+                let margin_ms = if self.writer.is_will { 0 } else { CONCURRENT_MS };
+                current.came_over(None) && behind_ms > margin_ms && behind_ms <= AHEAD_MAX_MS
             }
             Timing::Backdated => behind_ms > 0,
         }
@@ -118,6 +120,13 @@ mod tests {
         assert!(old_id.is_superseded(Backdated, &write(10_001, "gateway-2", 1)));
         assert!(old_id.is_superseded(Backdated, &over_link(10_001, "gateway-1")));
         assert!(!old_id.is_superseded(Backdated, &write(10_000, "controller", 1)));
+    }
+
+    #[test]
+    fn prompt_will_that_arrives_late_yields_to_the_devices_quick_return_under_a_new_id() {
+        let old_id = will(10_000, "gateway-1", 1);
+        assert!(old_id.is_superseded(Prompt, &write(10_200, "gateway-2", 1)));
+        assert!(!old_id.is_superseded(Prompt, &write(10_000, "controller", 1)));
     }
 
     #[test]
