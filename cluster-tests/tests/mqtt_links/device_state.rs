@@ -1,5 +1,6 @@
 //! Device state across a link, when devices change their connection, node or region during an outage.
 
+use cluster_tests::client::Property;
 use cluster_tests::harness::links::{change_link, metrics_become, routes_learnt};
 use cluster_tests::harness::receiver::Receiver;
 use cluster_tests::harness::{Fault, Node, on_node};
@@ -90,6 +91,34 @@ fn superseded_wills_in_a_backlog_do_not_reach_the_remote() -> Result<()> {
     let all = read_until(&mut far, |all| all.iter().any(|it| it == "up/gone=offline"))?;
     assert!(!all.contains(&"up/returns=offline".to_owned()), "{all:?}");
     wait_for_retained(port(&hub), &["up/gone=offline", "up/returns=online"])
+}
+
+#[test]
+fn newest_value_crosses_although_an_older_will_has_replaced_it_in_a_latest_class() -> Result<()> {
+    let hub = single(HUB)?;
+    let classes = json!([{ "name": "state", "topics": ["up/#"], "latest": true }]);
+    let site = site(port(&hub), json!({ "buffer": { "classes": classes } }))?;
+    let (node, link) = (&site.nodes[0], format!("/cluster/links/link/{HUB}"));
+    let apply = |actions| {
+        node.rest()
+            .put("/debug/fail-points/raft::apply", &json!({ "actions": actions }))?
+            .expect(204)
+    };
+    let mut connect = Connect::new("old-id").persistent().will("up/state", b"offline", 1, true);
+    connect.will.iter_mut().for_each(|will| will.properties.push(Property::Four(0x18, 2)));
+    let (old, mut new) = (Client::connect(port(&site), &connect)?.0, client(port(&site))?);
+    node.rest().post(&format!("{link}/pause"), &json!({}))?.expect(200)?;
+    drop(old);
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    // The delayed will is published because the newer value is not stored yet.
+    apply("pause")?;
+    let id = new.send_publish("up/state", b"online", 1, true, &[])?;
+    let replaced = metrics_become(node, HUB, |it| it["forwarding"]["dropped_replaced"] == 1);
+    apply("off")?;
+    replaced?;
+    ensure!(new.finish_publish(id, 1)? < 0x80);
+    node.rest().post(&format!("{link}/resume"), &json!({}))?.expect(200)?;
+    wait_for_retained(port(&hub), &["up/state=online"])
 }
 
 /// Region `dies` is killed, and one of its two devices connects to region `stays`. Meanwhile the

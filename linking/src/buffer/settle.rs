@@ -8,7 +8,7 @@ use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::send::{Answer, Changes, Fate};
 
 use super::class::Class;
-use super::fetch::targets;
+use super::fetch::{entry, targets};
 use super::{Dropped, LinkBuffer, traced};
 
 /// What some answers have led to, for the link's status.
@@ -32,7 +32,7 @@ impl LinkBuffer {
     ) -> Settled {
         if spanmq_trace::is_on() {
             let found = |(seq, answer): &(u64, _)| {
-                Some((super::fetch::entry(&self.classes, *seq)?, Answer::clone(answer)))
+                Some((entry(&self.classes, *seq)?, Answer::clone(answer)))
             };
             for ((log, entry), answer) in answers.iter().filter_map(found) {
                 traced::answered(log, entry, &self.link, &answer);
@@ -59,7 +59,7 @@ impl LinkBuffer {
 
     /// Whether a message is queued and not in flight.
     fn is_waiting(&self, seq: u64) -> bool {
-        super::fetch::entry(&self.classes, seq).is_some_and(|(log, _)| !log.is_in_flight(seq))
+        entry(&self.classes, seq).is_some_and(|(log, _)| !log.is_in_flight(seq))
     }
 
     /// Applies the changes to messages that stay in the buffer.
@@ -77,9 +77,13 @@ impl LinkBuffer {
     }
 
     fn remove(&mut self, seq: u64, fate: Fate, now: Instant, settled: &mut Settled) {
-        match fate {
-            Fate::Delivered | Fate::Written => self.sent_values.acknowledged(seq, || now),
-            Fate::Expired | Fate::GivenUp(_) => self.sent_values.unsent(seq),
+        let is_latest = || entry(&self.classes, seq).is_some_and(|(log, _)| log.is_latest());
+        // With `latest`, an older message may have replaced the newest value in the buffer. That value
+        // must then be repeated, even if the older one never arrives.
+        if matches!(fate, Fate::Delivered | Fate::Written) || is_latest() {
+            self.sent_values.acknowledged(seq, || now);
+        } else {
+            self.sent_values.unsent(seq);
         }
         let is_any_dropped = !self.dropped_in_flight.is_empty();
         let dropped = is_any_dropped.then(|| self.dropped_in_flight.remove(&seq)).flatten();

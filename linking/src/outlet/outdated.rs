@@ -14,7 +14,7 @@ use crate::buffer::{SentValue, decode};
 use crate::context::LinkContext;
 
 /// Prepares a message that is about to be sent, and that may be retained or may have waited. Returns
-/// what must be checked once the remote has acknowledged it.
+/// what must be checked once it has left the buffer.
 pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> Option<SentValue> {
     let LinkContext { common, link, .. } = context;
     let record = decode(item.payload.clone())?;
@@ -39,11 +39,9 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
     let is_behind = |it: &Stamp| keeps_order && it.is_same_client(&stamp) && is_from_here(it);
     let may_overtake = |it: &Stamp| item.may_be_overtaken || it.came_over(None) && !is_behind(it);
     let is_outdated = newer.as_ref().is_some_and(may_overtake);
-    if is_outdated && record.retain {
-        if IdFlag::Will.is_set(&record.id) {
-            item.expires_at = Some(now);
-            return None;
-        }
+    if is_outdated && record.retain && IdFlag::Will.is_set(&record.id) {
+        item.expires_at = Some(now);
+    } else if is_outdated && record.retain {
         let (plain, mut out) = (MessageRecord { retain: false, ..record }, Vec::new());
         item.payload = match is_compact(&item.payload) {
             true => {
