@@ -225,11 +225,9 @@ fn subscription_between_routing_and_storing_gets_the_write_or_deletion() -> Resu
     regular.expect_silence()
 }
 
-#[test]
-fn value_that_arrives_late_from_another_node_is_followed_by_the_newest() -> Result<()> {
-    let cluster = start("late", 3, "")?;
-    let [reads, slow, fast] = roles(&cluster)?.map(|at| &cluster.nodes[at]);
-    let (mut watcher, mut old, mut new) = (watch(reads, "t")?, client(slow)?, client(fast)?);
+/// Makes "old" from node `slow` reach a subscriber of `t` after "new" from node `fast`.
+fn deliver_late(watcher: &mut Client, slow: &Node, fast: &Node) -> Result<()> {
+    let (mut old, mut new) = (client(slow)?, client(fast)?);
     // Writes and subscriptions that are closer than half a second count as concurrent.
     let pause = || std::thread::sleep(std::time::Duration::from_millis(600));
     pause();
@@ -240,9 +238,48 @@ fn value_that_arrives_late_from_another_node_is_followed_by_the_newest() -> Resu
     retain(&mut new, "t", "new")?;
     assert_eq!(watcher.payload()?, b"new");
     fail_point(slow, "peers::queue", "off")?;
-    assert_eq!([watcher.payload()?, watcher.payload()?], [b"old", b"new"]);
+    assert_eq!(watcher.payload()?, b"old");
+    Ok(())
+}
+
+#[test]
+fn value_that_arrives_late_from_another_node_is_followed_by_the_newest() -> Result<()> {
+    let cluster = start("late", 3, "")?;
+    let [reads, slow, fast] = roles(&cluster)?.map(|at| &cluster.nodes[at]);
+    let mut watcher = watch(reads, "t")?;
+    deliver_late(&mut watcher, slow, fast)?;
+    assert_eq!(watcher.payload()?, b"new");
     watcher.expect_silence()?;
     counts(&cluster.nodes, "retained_corrections", 1)
+}
+
+#[test]
+fn newest_value_follows_a_late_one_if_the_session_moves_in_between() -> Result<()> {
+    for is_drained in [false, true] {
+        let cluster = start("late-move", 3, "node.workers = 2")?;
+        let [reads, slow, fast] = roles(&cluster)?.map(|at| &cluster.nodes[at]);
+        let connect = Connect::new("watcher").persistent();
+        let (mut watcher, _) = Client::connect(reads.mqtt_port(), &connect)?;
+        watcher.subscribe("t", 1)?;
+        fail_point(reads, "retained::corrections", "return")?;
+        deliver_late(&mut watcher, slow, fast)?;
+        watcher.expect_silence()?;
+        if is_drained {
+            let drain = format!("/nodes/{}/drain", reads.options.name);
+            reads.rest().post(&drain, &json!({}))?.expect(200)?;
+        }
+        // Sooner or later, a new connection lands on the other worker, or finds its home moved.
+        let port = if is_drained { fast.mqtt_port() } else { reads.mqtt_port() };
+        let mut former = vec![watcher];
+        eventually(WAIT_TIMEOUT, || {
+            let (mut watcher, mut got) = (Client::connect(port, &connect)?.0, Vec::new());
+            let read = watcher.read_until_silence(&mut got);
+            former.push(watcher);
+            ensure!(got == [b"new"], "drained: {is_drained}, got {got:?}, {read:?}");
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 #[test]

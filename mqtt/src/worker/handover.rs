@@ -49,6 +49,9 @@ impl Worker {
 
     /// Adds one page of sessions to the hand-over. Returns false past the last page.
     fn save_page(&mut self, page: usize, writer: &mut Writer) -> bool {
+        if page == 0 {
+            self.correct_before_move();
+        }
         // The position of a replay is right only if the journal has what it has queued.
         self.store.send_now();
         let Some(slots) = self.slots.page(page).filter(|_| self.store.is_enabled()) else {

@@ -180,8 +180,23 @@ impl Worker {
         }
     }
 
+    /// Sends the corrections that are due.
+    pub(super) fn correct_in_time(&mut self) {
+        #[cfg(feature = "testing")]
+        fail::fail_point!("retained::corrections", |_| ());
+        self.correct_last_values();
+    }
+
+    /// Sends all corrections at once. Call it before sessions leave this worker, because their next
+    /// worker does not know what they have got last.
+    pub(super) fn correct_before_move(&mut self) {
+        self.begin();
+        self.replayer.make_doubts_due(self.now);
+        self.correct_last_values();
+    }
+
     /// Sends the stored value again for each topic whose subscribers have got an older one last.
-    pub(super) fn correct_last_values(&mut self) {
+    fn correct_last_values(&mut self) {
         for (topic, last) in self.replayer.due_doubts(self.now) {
             let stored = self.shared.ports.retained.stamp(&topic);
             let Some(stamp) = stored.filter(|it| needs_correction(&last, it)) else { continue };

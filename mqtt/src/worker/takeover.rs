@@ -90,6 +90,7 @@ impl Worker {
 
     /// Takeover step 5, on the old worker: removes the session and returns it for transfer.
     pub(crate) fn leave(&mut self, client_id: &str) -> Option<Transfer> {
+        self.correct_before_move();
         let place = self.shared.clients.place(client_id)?;
         let slot = self.slots.get_mut(place.key).filter(|_| place.worker == self.id)?;
         let seen = slot.residence.thaw();

@@ -91,7 +91,7 @@ impl Worker {
         if !self.dating.of_input(now).is_backdated {
             self.replayer.expire(now);
         }
-        self.correct_last_values();
+        self.correct_in_time();
         while let Some((key, due)) = self.timers.next_due(now) {
             self.guarded(key, |worker| worker.on_due(key, due, now));
         }

@@ -96,6 +96,11 @@ impl Replayer {
         self.recent.doubt_until_stored(now, topic, late, stored)
     }
 
+    /// See [`RecentValues::make_doubts_due`].
+    pub(super) fn make_doubts_due(&mut self, now: Instant) {
+        self.recent.make_doubts_due(now);
+    }
+
     /// Takes the topics whose last delivery must now be compared with the store.
     pub(super) fn due_doubts(&mut self, now: Instant) -> Vec<(TopicName, Stamp)> {
         self.recent.due_doubts(now, |topic| self.source.stamp(topic))

@@ -155,6 +155,11 @@ impl RecentValues {
         pending_ms.is_some()
     }
 
+    /// Ends the wait of all topics for their newest value to arrive live.
+    pub(super) fn make_doubts_due(&mut self, now: Instant) {
+        self.doubts.values_mut().for_each(|doubt| doubt.due = now);
+    }
+
     /// Takes the topics that are due for a comparison with the store, each with its last delivery.
     pub(super) fn due_doubts(
         &mut self,
