@@ -7,7 +7,7 @@ use anyhow::Context;
 
 use crate::broker::{Broker, Recipe};
 use crate::clients::{Clients, FILTER, ms};
-use crate::cluster::growth;
+use crate::cluster::{devices, growth};
 use crate::pair::{Pair, Setup};
 use crate::process::Monitored;
 use crate::report::{Numbers, Run};
@@ -69,6 +69,10 @@ pub(crate) struct Options {
     /// Also runs link workloads between two clusters of three nodes each.
     #[arg(long)]
     pub(crate) three: bool,
+    /// Also runs the xfleet workloads on Debian's RabbitMQ, except xfleetgroup: RabbitMQ has no shared
+    /// subscriptions.
+    #[arg(long)]
+    pub(crate) rabbitmq: bool,
     /// Route counts for the lboot and xroute workloads; each count gets its own run.
     #[arg(long, value_delimiter = ',', default_values_t = [10_000, 100_000])]
     pub(crate) routes: Vec<usize>,
@@ -132,7 +136,11 @@ pub(crate) fn setups(
             let has_single =
                 matches!(workload, "x0" | "x1" | "xmix0" | "xmix1" | "xlat0" | "xlat1");
             let single = has_single.then(|| Setup::Single(Recipe::spanmq(&binary)));
-            return [cluster(binary, false)].into_iter().chain(older).chain(single).collect();
+            let rabbitmq = devices::shape(workload)
+                .filter(|shape| options.rabbitmq && !shape.is_shared())
+                .map(|_| Setup::RabbitMq);
+            let others = rabbitmq.into_iter().chain(older).chain(single);
+            return [cluster(binary, false)].into_iter().chain(others).collect();
         }
         _ => {}
     }
@@ -207,6 +215,9 @@ pub(crate) fn run(
             options.routes.iter().map(step).collect()
         }
         "lcut" | "lwancut" => outage(workload, setup, version, options),
+        _ if let Some(shape) = devices::shape(workload) => {
+            devices::run(shape, setup, length).map(one)
+        }
         _ if growth::WORKLOADS.contains(&workload) => {
             growing(workload, setup, version, length, options)
         }

@@ -294,11 +294,7 @@ impl Broker {
 }
 
 impl Monitored for Broker {
-    fn cpu(&self) -> anyhow::Result<Duration> {
-        self.process.cpu()
-    }
-
-    fn memory(&self) -> anyhow::Result<u64> {
-        self.process.memory()
+    fn pids(&self) -> Vec<u32> {
+        self.process.pids()
     }
 }

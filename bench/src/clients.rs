@@ -12,8 +12,8 @@ use crate::wire::Version;
 pub(crate) const FILTER: &str = "bench/#";
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Connected publishers and subscribers, one topic per pair. Each subscriber has received a probe
-/// message.
+/// Connected publishers with one topic each, and their subscribers: one per topic, or a shared group.
+/// Each subscriber has received a probe message.
 pub(crate) struct Clients {
     net: Net,
     topics: Vec<String>,
@@ -33,7 +33,7 @@ impl Clients {
         let names = |role: &str, count| -> Vec<String> {
             (0..count).map(|i| format!("bench-{prefix}-{role}{i}")).collect()
         };
-        net.connect(from, version, &names("p", shape.publishers), 90, false)?;
+        net.connect(from, version, &names("p", shape.publishers), 90, shape.keep_publishers)?;
         net.connect(to, version, &names("s", shape.subscribers), 90, shape.keep)?;
         let topic = |i| match i < shape.publishers - shape.unmatched {
             true => format!("{prefix}/wanted/{i}"),
@@ -41,8 +41,11 @@ impl Clients {
         };
         let topics: Vec<_> = (0..shape.publishers).map(topic).collect();
         let below = if shape.subtopics.is_empty() { "" } else { "/#" };
-        let filters =
-            topics[..shape.subscribers].iter().map(|t| vec![format!("{t}{below}")]).collect();
+        let filter = |topic: &String| match shape.is_shared() {
+            true => vec![format!("$share/bench/{prefix}/wanted/#")],
+            false => vec![format!("{topic}{below}")],
+        };
+        let filters = topics[..shape.subscribers].iter().map(filter).collect();
         let mut subscribing = Subscribing::new(version, shape.publishers, filters, shape.qos);
         net.run(&mut subscribing, LIMIT)?;
         let mut probing = Probing::new(version, topics.clone(), shape.subscribers, shape.qos);

@@ -392,12 +392,8 @@ impl Fleet {
 }
 
 impl Monitored for Fleet {
-    fn cpu(&self) -> anyhow::Result<Duration> {
-        self.nodes.iter().map(|node| node.process.cpu()).sum()
-    }
-
-    fn memory(&self) -> anyhow::Result<u64> {
-        self.nodes.iter().map(|node| node.process.memory()).sum()
+    fn pids(&self) -> Vec<u32> {
+        self.nodes.iter().map(|node| node.process.id()).collect()
     }
 }
 

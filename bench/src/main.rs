@@ -176,8 +176,8 @@ impl CompareArgs {
 #[derive(clap::Args)]
 struct RunArgs {
     /// Workload names from `bench list`, or a group. `realistic` is r0, r0mix, r1, r1hash, r1mix,
-    /// rdevices, rfanin, rbig, rgateway, rkeep and rws. `all` is all others, except xmillion,
-    /// xbacklog and those that need root.
+    /// rdevices, rfanin, rbig, rgateway, rkeep, rfleet, rplus and rws. `all` is all others, except
+    /// xmillion, xbacklog and those that need root.
     #[arg(required = true)]
     workloads: Vec<String>,
     #[command(flatten)]

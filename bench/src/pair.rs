@@ -2,7 +2,6 @@
 //! nodes of one cluster, or two bridged mosquittos.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -27,6 +26,8 @@ pub(crate) enum Setup {
     Site { binary: String },
     /// One three-node cluster. If a publisher is on node `i`, its subscriber is on the next node.
     Cluster { binary: String, is_older: bool },
+    /// Three nodes of RabbitMQ, with quorum queues for persistent sessions.
+    RabbitMq,
     /// Two mosquittos with a bridge for `#`, or for just the subscribed filter.
     Bridge { everything: bool },
     /// Two linked nodes, or two bridged mosquittos if `binary` is `None`, across the emulated WAN.
@@ -52,6 +53,7 @@ impl Setup {
             Self::Site { .. } => "SpanMQ MQTT link".to_owned(),
             Self::Cluster { is_older: true, .. } => "three nodes, baseline".to_owned(),
             Self::Cluster { .. } => "three nodes".to_owned(),
+            Self::RabbitMq => "three nodes of RabbitMQ".to_owned(),
             Self::Bridge { everything: true } => "mosquitto bridge on #".to_owned(),
             Self::Bridge { everything: false } => "mosquitto bridge, exact filter".to_owned(),
             Self::OverWan { binary: Some(_) } => "SpanMQ link".to_owned(),
@@ -136,7 +138,7 @@ impl Pair {
                 (Parts::Bridge(local, remote), from, to)
             }
             Setup::SlowLine(transport) => anyhow::bail!("{} is not a pair", transport.name()),
-            Setup::Noisy { .. } | Setup::Sink { .. } => {
+            Setup::Noisy { .. } | Setup::Sink { .. } | Setup::RabbitMq => {
                 anyhow::bail!("{} is not a pair", setup.name())
             }
         };
@@ -166,12 +168,8 @@ impl Pair {
 }
 
 impl Monitored for Pair {
-    fn cpu(&self) -> anyhow::Result<Duration> {
-        self.sides().iter().map(|side| side.cpu()).sum()
-    }
-
-    fn memory(&self) -> anyhow::Result<u64> {
-        self.sides().iter().map(|side| side.memory()).sum()
+    fn pids(&self) -> Vec<u32> {
+        self.sides().iter().flat_map(|side| side.pids()).collect()
     }
 }
 

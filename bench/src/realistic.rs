@@ -30,6 +30,8 @@ pub(crate) const WORKLOADS: &[(&str, &str)] = &[
         "5,000 topics of six levels, JSON, QoS 1, 50 access rules, always MQTT 5 with properties",
     ),
     ("rkeep", "r1mix to persistent sessions"),
+    ("rfleet", "1,500 persistent pairs, QoS 1, 5,000 messages/s, one message a write"),
+    ("rplus", "r1 to subscribers with filters like `+/+/+/ID/state`"),
     ("rws", "r1mix over WebSocket"),
 ];
 
@@ -42,6 +44,11 @@ const EXACT: Topics = Topics { topic: device_topic, filter: device_topic };
 /// Each subscriber has a `#` filter for the subtopics of its publisher.
 const BELOW: Topics =
     Topics { topic: |i| format!("fleet/{i}"), filter: |i| format!("fleet/{i}/#") };
+/// Each filter begins with wildcards, so that no topic prefix tells the filters apart.
+const BY_DEVICE: Topics = Topics {
+    topic: |i| format!("fleet/region-{}/line-{}/{i}/state", i % 3, i % 7),
+    filter: |i| format!("+/+/+/{i}/state"),
+};
 const SHARED: Topics =
     Topics { topic: device_topic, filter: |_| "$share/ingest/fleet/#".to_owned() };
 const BY_SITE: Topics = Topics {
@@ -111,6 +118,11 @@ pub(crate) fn plan(workload: &str) -> Option<Plan> {
             Plan { rules: (0..SITES).flat_map(site_rules).collect(), ..tcp(shape, BY_SITE) }
         }
         "rkeep" => tcp(Shape { keep: true, ..cycling(1, 1_000) }, BELOW),
+        "rfleet" => {
+            let shape = Shape { rate: Some(5_000.0), ..Shape::pairs(1_500, 1, 64, 1, 1) };
+            tcp(Shape { keep: true, keep_publishers: true, ..shape }, EXACT)
+        }
+        "rplus" => tcp(pairs(1), BY_DEVICE),
         "rws" => Plan { listener: Listener::WebSocket, ..tcp(cycling(1, 1_000), BELOW) },
         _ => return None,
     })

@@ -42,6 +42,8 @@ pub(crate) struct Shape {
     pub(crate) unmatched: usize,
     /// Subscribers have persistent sessions.
     pub(crate) keep: bool,
+    /// Publishers have persistent sessions.
+    pub(crate) keep_publishers: bool,
     /// Total messages per second of an open loop. `None` means a closed loop.
     pub(crate) rate: Option<f64>,
 }
@@ -67,8 +69,14 @@ impl Shape {
             copies: 1,
             unmatched: 0,
             keep: false,
+            keep_publishers: false,
             rate: None,
         }
+    }
+
+    /// Whether there are too few subscribers for one topic each, so that they must share them.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.subscribers < self.publishers - self.unmatched
     }
 }
 

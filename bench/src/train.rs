@@ -29,6 +29,7 @@ pub(crate) fn run(binary: &str) -> anyhow::Result<()> {
     let options = across::Options {
         older: None,
         three: false,
+        rabbitmq: false,
         routes,
         cut,
         cut_seconds: 0,

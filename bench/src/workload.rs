@@ -165,7 +165,7 @@ pub(crate) fn messages(
     let mut net = broker.net()?;
     let names: Vec<String> = (0..shape.publishers + shape.subscribers).map(client_id).collect();
     let (publishers, subscribers) = names.split_at(shape.publishers);
-    net.connect(&[broker.address], version, publishers, 90, false)?;
+    net.connect(&[broker.address], version, publishers, 90, shape.keep_publishers)?;
     net.connect(&[broker.address], version, subscribers, 90, shape.keep)?;
     let filters = (0..shape.subscribers).map(|i| vec![(topics.filter)(i)]).collect();
     let mut subscribing = Subscribing::new(version, shape.publishers, filters, shape.qos);

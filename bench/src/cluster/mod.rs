@@ -1,6 +1,7 @@
 //! Workloads for a cluster: operations that go through the Raft log, node failures and growth.
 
 mod connect;
+pub(crate) mod devices;
 pub(crate) mod growth;
 mod homes;
 mod kill;
@@ -24,6 +25,10 @@ use crate::wire::Version;
 
 /// Workload names and descriptions, as shown by `bench list` and in the report.
 pub(crate) const WORKLOADS: &[(&str, &str)] = &[
+    ("xfleet", "1,000 persistent pairs on three nodes, QoS 1, 2,000 messages/s, default window"),
+    ("xfleetmax", "xfleet saturated, with one undelivered message for each pair"),
+    ("xfleetgroup", "xfleet with 3,000 devices and 3,000 messages/s, to a shared group of six"),
+    ("xfleet0", "xfleet with clean sessions, QoS 0 and 3,000 messages/s"),
     (
         "xsub",
         "200 clients on three nodes subscribe, one filter per packet, one packet in flight each",

@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::fleet::{SETTLE, eventually};
-use crate::process::Process;
+use crate::process::{Monitored, Process};
 
 const SERVER: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 const CONFIG: &str = "\
@@ -86,8 +86,19 @@ impl Rabbits {
     /// Sends SIGKILL to the node that joined last.
     pub(super) fn kill_last(&mut self) -> anyhow::Result<()> {
         let _script = self.nodes.pop();
-        let pid = fs::read_to_string(self.dir.path().join(format!("{}.pid", self.nodes.len())))?;
-        Ok(kill(Pid::from_raw(pid.trim().parse()?), Signal::SIGKILL)?)
+        Ok(kill(Pid::from_raw(self.pid(self.nodes.len())?.try_into()?), Signal::SIGKILL)?)
+    }
+
+    /// The process ID of a node's Erlang runtime.
+    fn pid(&self, node: usize) -> anyhow::Result<u32> {
+        Ok(fs::read_to_string(self.dir.path().join(format!("{node}.pid")))?.trim().parse()?)
+    }
+}
+
+impl Monitored for Rabbits {
+    fn pids(&self) -> Vec<u32> {
+        let pid = |node| self.pid(node).expect("a node that has started has a PID file");
+        (0..self.nodes.len()).map(pid).collect()
     }
 }
 
