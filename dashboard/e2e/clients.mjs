@@ -31,6 +31,8 @@ export async function clients({ page, A, A_MQTT, A2_MQTT, restA, shots }) {
   await page.getByRole("link", { name: "truck-17", exact: true }).click();
   const got = all[0].received.length;
   for (const fact of [`Queued${300 - got}`, `In flight${got}`, "Keep-alive60 s", "ExpiresOn disconnect", "Connected since2.*"]) await see(".facts div", new RegExp(`^${fact}$`));
+  await see(".facts div", new RegExp(`^In-flight window${got}$`));
+  await see(".notice", /window is full.*raise mqtt\.max_inflight/);
   await see("tr", "orders/0");
   await see("tr", /Subscribesecret\/#.*acl\.conf/);
   await see('tr:has(td > :text-is("2"))', "secret/plan");

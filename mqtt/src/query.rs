@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use spanmq_session::ProtocolVersion;
+use spanmq_session::{ProtocolVersion, WindowLimit};
 
 /// Filter, order and paging for a list of clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -108,6 +108,10 @@ pub struct ClientInfo {
     pub spilled_messages: usize,
     /// QoS 1/2 messages sent to the client and not yet acknowledged.
     pub in_flight: usize,
+    /// The most messages that may be in flight, while connected.
+    pub in_flight_max: Option<usize>,
+    /// Set when messages wait for room in the window, and the client's socket has room for them.
+    pub window_limit: Option<WindowLimit>,
     /// The session's epoch, which increases with each new owner (docs/guarantees.md).
     pub epoch: u64,
     /// Set when the client does not keep up with its messages.

@@ -127,6 +127,14 @@ pub struct Client {
     pub spilled_cnt: usize,
     /// Number of QoS 1 and 2 messages in flight to the client.
     pub inflight_cnt: usize,
+    /// The in-flight window: the lower of `mqtt.max_inflight` and the client's Receive Maximum.
+    /// Present only while the client is connected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inflight_max: Option<usize>,
+    /// Present while queued messages wait for acknowledgements because the window is full. Names
+    /// the limit: `max_inflight`, the client's `receive_maximum`, or `session_memory_bytes`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inflight_limited_by: Option<String>,
     /// Messages received from the client on its current connection.
     #[serde(default)]
     pub recv_msg: u64,

@@ -8,7 +8,7 @@ use spanmq_mqtt::query::{
     self, ClientInfo, ClientQuery, Congestion, Ranking, SubscriptionInfo, SubscriptionQuery,
 };
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{ProtocolVersion, QoS, RetainHandling, SubscriptionOptions};
+use spanmq_session::{ProtocolVersion, QoS, RetainHandling, SubscriptionOptions, WindowLimit};
 
 use crate::ports::Node;
 use crate::time::rfc3339_ms;
@@ -141,6 +141,12 @@ fn client(node: &dyn Node, info: ClientInfo) -> Client {
         mqueue_len: info.inbox_messages,
         spilled_cnt: info.spilled_messages,
         inflight_cnt: info.in_flight,
+        inflight_max: info.in_flight_max,
+        inflight_limited_by: info.window_limit.map(|limit| match limit {
+            WindowLimit::InFlightMax => "max_inflight".to_owned(),
+            WindowLimit::ReceiveMaximum => "receive_maximum".to_owned(),
+            WindowLimit::Bytes => "session_memory_bytes".to_owned(),
+        }),
         recv_msg: info.activity.messages_received,
         send_msg: info.activity.messages_sent,
         recv_oct: info.activity.bytes_received,

@@ -170,6 +170,12 @@ fn congested_first_query_lists_a_slow_client_first_and_not_again_on_later_pages(
     http.post("/publish/bulk", &json!(vec![json!({ "topic": "flood", "qos": 1 }); 300]))
         .expect(200);
     eventually("congestion", || get(&http, "/clients/c")["congestion"] == "slow");
+    let window = |id: &str| {
+        let client = get(&http, &format!("/clients/{id}"));
+        json!([client["inflight_cnt"] == client["inflight_max"], client["inflight_limited_by"]])
+    };
+    eventually("a full window", || window("c") == json!([true, "max_inflight"]));
+    assert_eq!(window("a"), json!([false, null]));
     let mut cursor = String::new();
     for expected in ["c", "a", "b"] {
         let page = get(&http, &format!("/clients?congested_first=true&limit=1&cursor={cursor}"));

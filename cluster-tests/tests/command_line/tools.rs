@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cluster_tests::client::{Client, Connect};
+use cluster_tests::client::{Client, Connect, Property};
 use cluster_tests::harness::{
     API_KEY, API_SECRET, NodeOptions, SharedNode, at_terminal, command, eventually, on_node,
     on_node_with,
@@ -61,6 +61,31 @@ fn as_admin(words: &[&str], input: &[u8], code: i32) -> anyhow::Result<(String, 
 
 fn json(text: &str) -> anyhow::Result<Value> {
     serde_json::from_str(text).with_context(|| text.to_owned())
+}
+
+#[test]
+fn clients_show_names_the_limit_of_a_full_window() -> anyhow::Result<()> {
+    let (node, mut publisher) = (NODE.lease(), client("fills-windows")?);
+    let receive_maximum = Property::Two(0x21, 5);
+    for (id, property, parts) in [
+        ("default-window", None, ["32, full", "raise mqtt.max_inflight"]),
+        ("own-window", Some(receive_maximum), ["5, full", "raise the client's Receive Maximum"]),
+    ] {
+        let connect = Connect::new(id).login("ann", "ann-password");
+        let connect = property.into_iter().fold(connect, Connect::property);
+        let (mut subscriber, topic) =
+            (Client::connect(node.mqtt_port(), &connect)?.0, format!("t/{id}"));
+        subscriber.subscribe(&topic, 1)?;
+        let shown = || on_node(&node, &["clients", "show", id], 0).map(|(shown, _)| shown);
+        assert!(!shown()?.contains("full"));
+        (0..40).try_for_each(|_| publisher.publish(&topic, b"x", 1).map(drop))?;
+        eventually(SETTLE, || {
+            let shown = shown()?;
+            anyhow::ensure!(parts.iter().all(|part| shown.contains(part)), "{shown}");
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -354,6 +354,8 @@ export interface Client {
   mqueue_len?: number;
   spilled_cnt?: number;
   inflight_cnt?: number;
+  inflight_max?: number;
+  inflight_limited_by?: "max_inflight" | "receive_maximum" | "session_memory_bytes";
   recv_msg?: number;
   send_msg?: number;
   recv_oct?: number;

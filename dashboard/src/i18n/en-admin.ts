@@ -82,6 +82,7 @@ export const enAdmin = {
   "client.queued": "Queued",
   "client.spilled": "{count} ({disk} on disk)",
   "client.inflight": "In flight",
+  "client.window": "In-flight window",
   "client.expiry.now": "On disconnect",
   "client.expiry.after": "{time} after disconnect",
   "client.denied": "Denied actions",
@@ -92,6 +93,9 @@ export const enAdmin = {
   "congestion.slow": "Slow",
   "congestion.full": "Queue full",
   "congestion.slow.advice": "Messages arrive faster than this client can receive them. Check the client and its network, or spread the load with a shared subscription.",
+  "congestion.window.max_inflight": "The in-flight window is full, so messages wait for this client's acknowledgements. If the client can take more, raise mqtt.max_inflight.",
+  "congestion.window.receive_maximum": "The in-flight window is full, so messages wait for this client's acknowledgements. If the client can take more, raise the Receive Maximum that it sends when it connects.",
+  "congestion.window.session_memory_bytes": "Large messages have filled the in-flight window, so others wait for this client's acknowledgements. If the client can take more, raise limits.session_memory_bytes.",
   "congestion.full.advice": "This session is losing messages because its queue is full. Get the client to catch up, end the session, or raise the queue limits.",
 
   "action": "Action",

@@ -84,6 +84,7 @@ export const zhAdmin: Record<keyof typeof enAdmin, string> = {
   "client.queued": "排队消息",
   "client.spilled": "{count}（{disk} 条在磁盘上）",
   "client.inflight": "已发送未确认",
+  "client.window": "在途窗口",
   "client.expiry.now": "断开时立即过期",
   "client.expiry.after": "断开后 {time}",
   "client.denied": "被拒绝的操作",
@@ -94,6 +95,9 @@ export const zhAdmin: Record<keyof typeof enAdmin, string> = {
   "congestion.slow": "消费缓慢",
   "congestion.full": "队列已满",
   "congestion.slow.advice": "消息到达的速度超过了该客户端的消费速度。请检查客户端及其网络，或使用共享订阅分担负载。",
+  "congestion.window.max_inflight": "在途窗口已满，消息正在等待该客户端确认。如果客户端还能处理更多消息，请提高 mqtt.max_inflight。",
+  "congestion.window.receive_maximum": "在途窗口已满，消息正在等待该客户端确认。如果客户端还能处理更多消息，请提高它在连接时声明的 Receive Maximum。",
+  "congestion.window.session_memory_bytes": "大消息已占满在途窗口，其他消息正在等待该客户端确认。如果客户端还能处理更多消息，请提高 limits.session_memory_bytes。",
   "congestion.full.advice": "该会话的队列已满，正在丢失消息。请让客户端尽快消费、清除会话，或提高队列上限。",
 
   "action": "动作",

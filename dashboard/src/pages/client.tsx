@@ -60,11 +60,12 @@ export function ClientDetail({ id }: { id: string }) {
 }
 
 function Summary({ client }: { client: Client }) {
-  const { expiry_interval: expiry, keepalive, congestion } = client;
+  const { expiry_interval: expiry, keepalive, congestion, inflight_limited_by: limit } = client;
   return (
     <>
       {client.is_link ? <Notice tone="off">{t("client.is_link")}</Notice> : null}
       {congestion ? <Notice tone={congestion === "full" ? "bad" : "warn"}>{t(`congestion.${congestion}.advice`)}</Notice> : null}
+      {limit ? <Notice tone="off">{t(`congestion.window.${limit}`)}</Notice> : null}
       <div class="grid overview">
         <Card title={t("client.connection")}>
           <Facts
@@ -87,6 +88,7 @@ function Summary({ client }: { client: Client }) {
               [t("node"), nodeOf(client)],
               [t("client.queued"), client.spilled_cnt ? t("client.spilled", { count: queued(client), disk: client.spilled_cnt }) : queued(client)],
               [t("client.inflight"), client.inflight_cnt ?? "–"],
+              [t("client.window"), client.inflight_max ?? "–"],
               [t("measure.drops"), client.mqueue_dropped ?? "–"],
               [t("expires"), expiry === undefined ? t("never") : expiry === 0 ? t("client.expiry.now") : t("client.expiry.after", { time: showDuration(expiry * 1000) })],
             ]}

@@ -49,7 +49,7 @@ pub use subscriptions::{
     SubscriptionOptions,
 };
 pub use will::{CloseCause, Will, WillVerdict};
-pub use window::{AckOutcome, PubrecOutcome};
+pub use window::{AckOutcome, PubrecOutcome, WindowLimit};
 
 /// Removes an item from a queue. Flows usually end in order, and `pop_front` is much cheaper than
 /// `remove(0)`.

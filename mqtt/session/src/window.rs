@@ -217,6 +217,17 @@ pub(crate) struct Released {
     pub(crate) seq: u64,
 }
 
+/// The limit that has filled a session's window, so that queued messages wait for acknowledgements.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WindowLimit {
+    /// [`Limits::in_flight_max`].
+    InFlightMax,
+    /// The client's Receive Maximum, which is lower than that.
+    ReceiveMaximum,
+    /// [`Limits::inbox_bytes_max`], which also applies to the messages in flight.
+    Bytes,
+}
+
 /// The result of handling a PUBACK or PUBCOMP from the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AckOutcome {

@@ -263,6 +263,10 @@ fn info(slot: &Slot) -> ClientInfo {
         inbox_messages: slot.session.inbox_messages(),
         spilled_messages: slot.session.spilled_messages(),
         in_flight: slot.session.in_flight(),
+        in_flight_max: slot.session.window_max(),
+        window_limit: conn
+            .filter(|conn| conn.stalled_since.is_none())
+            .and_then(|_| slot.session.window_limit()),
         epoch: slot.session.meta().epoch,
         congestion: congestion(slot),
         clean_start: slot.conn.as_ref().map(|conn| conn.clean_start),

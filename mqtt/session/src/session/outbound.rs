@@ -13,7 +13,7 @@ use crate::window::Released;
 use crate::{
     AckOutcome, AliasUse, Delivered, DropReason, InboxEntry, JournalOp, Limits, MatchedOptions,
     Message, MessageId, Outgoing, OutgoingPublish, Overflow, PubrecOutcome, QoS, Redispatch,
-    packet_size,
+    WindowLimit, packet_size,
 };
 
 /// Maximum number of message IDs that a session keeps for deduplication. Duplicates of messages
@@ -267,6 +267,28 @@ impl Session {
         let repeating = self.window.next_unsent().is_some();
         in_use < connection.window_max
             && (repeating || in_use == 0 || self.window.bytes() < self.limits.inbox_bytes_max)
+    }
+
+    /// How many QoS 1 and 2 messages may be in flight to the connected client.
+    #[must_use]
+    pub fn window_max(&self) -> Option<usize> {
+        Some(self.connection.as_ref()?.window_max)
+    }
+
+    /// Why the window is full, if messages are waiting for room in it.
+    #[must_use]
+    pub fn window_limit(&self) -> Option<WindowLimit> {
+        let window_max = self.window_max()?;
+        let is_waiting = self.inbox.acknowledged() > 0 || self.window.next_unsent().is_some();
+        if !is_waiting || self.window_has_room() {
+            None
+        } else if self.window.in_use() < window_max {
+            Some(WindowLimit::Bytes)
+        } else if window_max < self.limits.in_flight_max.into() {
+            Some(WindowLimit::ReceiveMaximum)
+        } else {
+            Some(WindowLimit::InFlightMax)
+        }
     }
 
     fn drop_queued(&mut self, queued: &Queued, reason: DropReason, ops: &mut Vec<JournalOp>) {

@@ -1,6 +1,6 @@
-use super::rig::{QOS1, QOS2, Rig, v5};
+use super::rig::{QOS0, QOS1, QOS2, Rig, message, v5};
 use crate::window::distance;
-use crate::{Limits, SessionExpiry};
+use crate::{ConnectTerms, Limits, Message, SessionExpiry, WindowLimit};
 
 #[test]
 fn distance_between_packet_ids_skips_id_0_at_wraparound() {
@@ -45,4 +45,57 @@ fn successive_blocks_of_packet_ids_do_not_overlap_and_hold_the_window() {
     }
     let all = Limits { in_flight_max: u16::MAX, packet_id_block: 7, ..Limits::default() };
     assert_eq!(all.qos2_packet_ids(), 1..=u16::MAX);
+}
+
+#[test]
+fn window_limit_names_the_lower_limit_only_while_a_message_waits() {
+    for (receive_max, size, limit) in [
+        (2, 2, WindowLimit::ReceiveMaximum),
+        (3, 3, WindowLimit::InFlightMax),
+        (u16::MAX, 3, WindowLimit::InFlightMax),
+    ] {
+        let terms = ConnectTerms { receive_max, ..v5(SessionExpiry::After(60)) };
+        let mut rig = Rig::new(Limits { in_flight_max: 3, ..Limits::default() }, &terms);
+        (0..size).for_each(|number| _ = rig.deliver(number, QOS1));
+        let (_, first, _) = rig.pumped()[0];
+        rig.deliver(8, QOS0);
+        assert_eq!(rig.session.window_max(), Some(size.into()));
+        assert_eq!(rig.session.window_limit(), None, "QoS 0 needs no room in the window");
+        rig.deliver(9, QOS1);
+        assert_eq!(rig.session.window_limit(), Some(limit));
+        rig.session.on_puback(first, &mut rig.ops);
+        assert_eq!(rig.session.window_limit(), None);
+        rig.pump();
+        rig.deliver(10, QOS1);
+        rig.disconnect();
+        assert_eq!((rig.session.window_max(), rig.session.window_limit()), (None, None));
+    }
+}
+
+#[test]
+fn retransmissions_wait_for_a_smaller_receive_maximum() {
+    let mut rig = Rig::persistent();
+    (0..2).for_each(|number| _ = rig.deliver(number, QOS1));
+    rig.pump();
+    rig.disconnect();
+    rig.connect(&ConnectTerms { receive_max: 1, ..v5(SessionExpiry::After(60)) });
+    rig.pump();
+    assert_eq!(rig.session.window_limit(), Some(WindowLimit::ReceiveMaximum));
+}
+
+#[test]
+fn large_messages_fill_the_window_by_their_bytes() {
+    let limits = Limits { inbox_bytes_max: 3_000, ..Limits::default() };
+    let mut rig = Rig::new(limits, &v5(SessionExpiry::AtClose));
+    for number in 0..3 {
+        rig.deliver_message(Message {
+            payload: vec![number; 2_000].into(),
+            ..message(number, QOS1)
+        });
+        rig.pump();
+    }
+    assert_eq!(
+        (rig.session.in_flight(), rig.session.window_limit()),
+        (2, Some(WindowLimit::Bytes))
+    );
 }

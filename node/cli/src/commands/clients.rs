@@ -225,6 +225,7 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         ("keep-alive", format!("{} s", client["keepalive"])),
         ("session ends", expiry),
         ("waiting", format!("{} ({} in flight)", queued(&client), client["inflight_cnt"])),
+        ("window", window(&client)),
         ("dropped", cell(&client["mqueue_dropped"])),
     ]);
     let denied = items(&client["denied"]);
@@ -237,6 +238,20 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         return Ok(out::print("no subscriptions\n"));
     }
     Ok(subs::table_of(subscriptions))
+}
+
+/// The size of a client's in-flight window and, if messages wait for it, the limit to raise.
+fn window(client: &Value) -> String {
+    let size = cell(&client["inflight_max"]);
+    let limit = match client["inflight_limited_by"].as_str() {
+        None => return size,
+        Some("receive_maximum") => "the client's Receive Maximum",
+        Some("session_memory_bytes") => "limits.session_memory_bytes",
+        Some(_) => "mqtt.max_inflight",
+    };
+    format!(
+        "{size}, full: messages wait for acknowledgements. If the client can take more, raise {limit}"
+    )
 }
 
 fn run_kick(args: &KickArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
