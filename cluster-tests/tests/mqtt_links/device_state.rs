@@ -97,7 +97,7 @@ fn superseded_wills_in_a_backlog_do_not_reach_the_remote() -> Result<()> {
 fn newest_value_crosses_although_an_older_will_has_replaced_it_in_a_latest_class() -> Result<()> {
     let hub = single(HUB)?;
     let classes = json!([{ "name": "state", "topics": ["up/#"], "latest": true }]);
-    let site = site(port(&hub), json!({ "buffer": { "classes": classes } }))?;
+    let site = site(port(&hub), json!({ "classes": classes }))?;
     let (node, link) = (&site.nodes[0], format!("/cluster/links/link/{HUB}"));
     let apply = |actions| {
         node.rest()
@@ -109,7 +109,12 @@ fn newest_value_crosses_although_an_older_will_has_replaced_it_in_a_latest_class
     let (old, mut new) = (Client::connect(port(&site), &connect)?.0, client(port(&site))?);
     node.rest().post(&format!("{link}/pause"), &json!({}))?.expect(200)?;
     drop(old);
-    std::thread::sleep(std::time::Duration::from_secs(1));
+    eventually(SETTLE, || {
+        ensure!(node.rest().get("/clients/old-id")?.expect(200)?["connected"] == false);
+        Ok(())
+    })?;
+    // Writes that are closer than half a second count as concurrent.
+    std::thread::sleep(std::time::Duration::from_millis(600));
     // The delayed will is published because the newer value is not stored yet.
     apply("pause")?;
     let id = new.send_publish("up/state", b"online", 1, true, &[])?;
