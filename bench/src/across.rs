@@ -130,18 +130,7 @@ pub(crate) fn setups(
             let all = [slow_line::Transport::ClusterLink, slow_line::Transport::MqttLinkOut];
             return all.map(|link| Setup::SlowLine(link(binary.clone()))).into();
         }
-        _ if workload.starts_with('x') => {
-            let cluster = |binary, is_older| Setup::Cluster { binary, is_older };
-            let older = options.older.clone().map(|binary| cluster(binary, true));
-            let has_single =
-                matches!(workload, "x0" | "x1" | "xmix0" | "xmix1" | "xlat0" | "xlat1");
-            let single = has_single.then(|| Setup::Single(Recipe::spanmq(&binary)));
-            let rabbitmq = devices::shape(workload)
-                .filter(|shape| options.rabbitmq && !shape.is_shared())
-                .map(|_| Setup::RabbitMq);
-            let others = rabbitmq.into_iter().chain(older).chain(single);
-            return [cluster(binary, false)].into_iter().chain(others).collect();
-        }
+        _ if workload.starts_with('x') => return cluster_setups(workload, binary, options),
         _ => {}
     }
     let linked = |binary, nodes, is_older| Setup::Linked { binary, nodes, is_older };
@@ -229,6 +218,19 @@ pub(crate) fn run(
         _ => throughput(workload, setup, version, length).map(one),
     }
     .with_context(|| format!("{workload} with {}", setup.name()))
+}
+
+fn cluster_setups(workload: &str, binary: String, options: &Options) -> Vec<Setup> {
+    let cluster = |binary, is_older| Setup::Cluster { binary, is_older };
+    let has_rabbitmq =
+        options.rabbitmq && devices::shape(workload).is_some_and(|it| !it.is_shared());
+    let has_single = matches!(workload, "x0" | "x1" | "xmix0" | "xmix1" | "xlat0" | "xlat1");
+    let others = [
+        has_rabbitmq.then_some(Setup::RabbitMq),
+        options.older.clone().map(|binary| cluster(binary, true)),
+        has_single.then(|| Setup::Single(Recipe::spanmq(&binary))),
+    ];
+    [cluster(binary, false)].into_iter().chain(others.into_iter().flatten()).collect()
 }
 
 fn sink_setups(binary: String, options: &Options) -> Vec<Setup> {
