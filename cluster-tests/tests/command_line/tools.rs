@@ -89,6 +89,20 @@ fn clients_show_names_the_limit_of_a_full_window() -> anyhow::Result<()> {
 }
 
 #[test]
+fn clients_show_reports_a_retained_replay_that_waits_for_the_window() -> anyhow::Result<()> {
+    let (node, mut silent) = (NODE.lease(), client("never-acknowledges")?);
+    for number in 0..100 {
+        silent.publish_retained(&format!("t/unacknowledged/{number}"), b"x", 1)?;
+    }
+    silent.subscribe("t/unacknowledged/#", 1)?;
+    eventually(SETTLE, || {
+        let (shown, _) = on_node(&node, &["clients", "show", "never-acknowledges"], 0)?;
+        anyhow::ensure!(shown.contains("32, full"), "{shown}");
+        Ok(())
+    })
+}
+
+#[test]
 fn clients_and_their_subscriptions_are_listed_in_pages_and_kicked() -> anyhow::Result<()> {
     let node = NODE.lease();
     let mut connected = Vec::new();

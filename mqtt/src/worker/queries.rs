@@ -266,7 +266,7 @@ fn info(slot: &Slot) -> ClientInfo {
         in_flight_max: slot.session.window_max(),
         window_limit: conn
             .filter(|conn| conn.stalled_since.is_none())
-            .and_then(|_| slot.session.window_limit()),
+            .and_then(|_| slot.session.window_limit(slot.replays.is_some())),
         epoch: slot.session.meta().epoch,
         congestion: congestion(slot),
         clean_start: slot.conn.as_ref().map(|conn| conn.clean_start),

@@ -275,11 +275,13 @@ impl Session {
         Some(self.connection.as_ref()?.window_max)
     }
 
-    /// Why the window is full, if messages are waiting for room in it.
+    /// Why the window is full, if messages are waiting for room in it. Those of a retained replay wait
+    /// outside the session, so the caller says whether one is running.
     #[must_use]
-    pub fn window_limit(&self) -> Option<WindowLimit> {
+    pub fn window_limit(&self, is_replaying: bool) -> Option<WindowLimit> {
         let window_max = self.window_max()?;
-        let is_waiting = self.inbox.acknowledged() > 0 || self.window.next_unsent().is_some();
+        let is_waiting =
+            is_replaying || self.inbox.acknowledged() > 0 || self.window.next_unsent().is_some();
         if !is_waiting || self.window_has_room() {
             None
         } else if self.window.in_use() < window_max {

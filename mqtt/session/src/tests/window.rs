@@ -60,15 +60,15 @@ fn window_limit_names_the_lower_limit_only_while_a_message_waits() {
         let (_, first, _) = rig.pumped()[0];
         rig.deliver(8, QOS0);
         assert_eq!(rig.session.window_max(), Some(size.into()));
-        assert_eq!(rig.session.window_limit(), None, "QoS 0 needs no room in the window");
+        assert_eq!(rig.session.window_limit(false), None, "QoS 0 needs no room in the window");
         rig.deliver(9, QOS1);
-        assert_eq!(rig.session.window_limit(), Some(limit));
+        assert_eq!(rig.session.window_limit(false), Some(limit));
         rig.session.on_puback(first, &mut rig.ops);
-        assert_eq!(rig.session.window_limit(), None);
+        assert_eq!(rig.session.window_limit(false), None);
         rig.pump();
         rig.deliver(10, QOS1);
         rig.disconnect();
-        assert_eq!((rig.session.window_max(), rig.session.window_limit()), (None, None));
+        assert_eq!((rig.session.window_max(), rig.session.window_limit(false)), (None, None));
     }
 }
 
@@ -80,7 +80,7 @@ fn retransmissions_wait_for_a_smaller_receive_maximum() {
     rig.disconnect();
     rig.connect(&ConnectTerms { receive_max: 1, ..v5(SessionExpiry::After(60)) });
     rig.pump();
-    assert_eq!(rig.session.window_limit(), Some(WindowLimit::ReceiveMaximum));
+    assert_eq!(rig.session.window_limit(false), Some(WindowLimit::ReceiveMaximum));
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn large_messages_fill_the_window_by_their_bytes() {
         rig.pump();
     }
     assert_eq!(
-        (rig.session.in_flight(), rig.session.window_limit()),
+        (rig.session.in_flight(), rig.session.window_limit(false)),
         (2, Some(WindowLimit::Bytes))
     );
 }
