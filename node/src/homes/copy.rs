@@ -387,3 +387,6 @@ fn write(log: &mut SegmentLog, append: &Append<'_>, fsync: bool) -> Result<u64, 
     }
     Ok(log.next())
 }
+
+#[cfg(test)]
+mod tests;
