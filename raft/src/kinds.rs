@@ -23,7 +23,8 @@ pub(crate) const MOVED: u16 = 5;
 /// to 0.3.0 reject it as an unknown kind.
 pub(crate) const HEARTBEAT: u16 = 6;
 
-/// Request kinds on join connections.
+/// Request kinds on join connections. The response to `JOIN` is the ID of the cluster that has
+/// admitted the node; versions up to 0.3.0 leave it empty.
 pub(crate) const JOIN: u16 = 1;
 
 /// First query kind that other crates may use.

@@ -79,6 +79,37 @@ fn cluster_init_forms_exactly_one_cluster_from_identical_nodes() -> anyhow::Resu
 }
 
 #[test]
+fn node_that_asks_during_a_failed_cluster_init_joins_the_cluster_of_the_next() -> anyhow::Result<()>
+{
+    // This seed delays each `init`, and lets it fail unless it has `--alone`.
+    let silent = TcpListener::bind("127.0.0.1:0")?;
+    let (port, silent_address) = (free_port()?, silent.local_addr()?);
+    std::thread::spawn(move || {
+        silent.incoming().for_each(|_connection| std::thread::sleep(Duration::from_millis(600)))
+    });
+    let dir = tempfile::tempdir()?;
+    let (secret, _) = command(&["cluster", "secret"], &[], b"", 0)?;
+    let joining = |number, seed: SocketAddr| {
+        let flags = ["--join", &seed.to_string(), "--join-token", &secret, "--allow-anonymous"];
+        node(dir.path(), number, "retried", &flags)
+    };
+    let mut nodes = [joining(1, silent_address)?, joining(2, port)?];
+    nodes[0].options.listen_cluster = Some(port);
+    for node in &mut nodes {
+        node.spawn()?;
+        eventually(SETTLE, || Ok(std::fs::read(node.data_dir().join("waiting.json"))?))?;
+    }
+    let refusal = cluster(&nodes[0], &["init"], 1)?;
+    assert!(refusal.contains("does not answer"), "{refusal}");
+    cluster(&nodes[0], &["init", "--alone"], 0)?;
+    for node in &mut nodes {
+        node.wait_ready()?;
+    }
+    assert_eq!(members(&nodes[1])?, [name(1), name(2)]);
+    Ok(())
+}
+
+#[test]
 fn node_without_a_cluster_keeps_its_api_port_bound_during_cluster_init() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut alone = node(dir.path(), 1, "holds", &[])?;

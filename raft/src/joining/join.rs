@@ -126,7 +126,10 @@ impl Joiner {
         let body = codec::encode(&request).into();
         let (verdict, cluster) =
             match self.port.ask_joining(seed, kinds::JOIN, body, ASK_TIMEOUT).await {
-                Ok((peer, _)) => (JoinAnswer::Admitted, peer.cluster_id),
+                Ok((peer, id)) => {
+                    let of_handshake = peer.cluster_id.map(|id| id.0);
+                    (JoinAnswer::Admitted, id[..].try_into().ok().or(of_handshake))
+                }
                 Err(RequestError::Failed { code: kinds::REFUSED, message }) => {
                     (JoinAnswer::Refused(message), None)
                 }
@@ -136,7 +139,7 @@ impl Joiner {
         if is_in {
             tracing::info!(%seed, "this node was let in; waiting for the cluster's log");
         }
-        cluster.map_or(Ok(()), |id| self.adopt(id.0))?;
+        cluster.map_or(Ok(()), |id| self.adopt(id))?;
         Ok(is_in)
     }
 

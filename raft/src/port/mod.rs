@@ -100,6 +100,11 @@ impl ClusterPort {
         })
     }
 
+    /// The ID of the cluster that this node belongs to.
+    pub(crate) fn cluster_id(&self) -> Option<[u8; 16]> {
+        self.identity.cluster_id()
+    }
+
     /// Sets the cluster ID that this node sends in the handshake of new peer connections.
     pub(crate) fn present_cluster(&self, id: Option<[u8; 16]>) {
         self.context.update_identity(|identity| identity.cluster_id = id.map(ClusterId));

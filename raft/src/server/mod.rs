@@ -243,7 +243,9 @@ impl RequestHandler for Joins {
             kinds::JOIN => {
                 let request = LeaderRequest::Admit(own_request(&from, &body)?);
                 server.check_level_of(&from).await?;
-                server.ask_leader(request, server.options.propose_timeout).await
+                server.ask_leader(request, server.options.propose_timeout).await?;
+                // The handshake may have shown the ID of a `cluster init` that has failed since.
+                Ok(server.port.cluster_id().into_iter().flatten().collect())
             }
             kinds::MOVED => server.moved(&from, &body).await,
             kind => Err(RequestError::UnknownKind { kind }),
