@@ -67,9 +67,10 @@ impl Binary {
 
 /// Tests of a behaviour that the node guarantees only within a fixed time. Other tests could take
 /// that time away, so these run alone.
-const ALONE: [&str; 1] = [
+const ALONE: [&str; 2] = [
     // A SUBACK waits for a link for at most one second.
     "requests::every_request_over_",
+    "sites::demand::request_right_after_the_suback_",
 ];
 
 /// Tests that each start six nodes under steady load. Several at once starve each other's nodes.
