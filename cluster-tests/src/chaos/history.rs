@@ -39,6 +39,9 @@ pub enum Op {
     Unsubscribe,
     Publish,
     Deliver,
+    /// The arrival of a `Publish` that deletes a retained value. It is empty, so its publisher and
+    /// number are unknown.
+    Cleared,
     /// A publish that its workload's own checker judges, not P1 to P4 and P13.
     Write,
     /// The arrival of a `Write` at a subscriber, or of any message at HTTP or Kafka.

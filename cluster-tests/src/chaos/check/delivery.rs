@@ -196,7 +196,8 @@ impl Duplicate<'_> {
             || publisher.is_some_and(|it| it.disconnects.iter().any(repeated))
     }
 
-    /// Whether the message is a retained value, and an older value of its topic arrived in between.
+    /// Whether the message is a retained value, and an older value or deletion of its topic arrived
+    /// in between.
     fn corrects_older_value(&self) -> bool {
         let Self { session, overview, message, first, again } = *self;
         let is_retained = |it: &Message<'_>| it.operation.invoke.flag("retain");
@@ -208,9 +209,19 @@ impl Duplicate<'_> {
                 && it.topic() == message.topic()
                 && (it.operation.start_us() < message.operation.start_us() || was_superseded(it))
         };
-        let between = session.receipts.iter().filter(|it| (first..again).contains(&it.event.t_us));
+        // A deletion carries no number, so it counts only if every one that it can be is older.
+        let is_older_deletion = |arrival: &Event| {
+            let candidates: Vec<_> = (overview.messages.values())
+                .filter(|it| it.topic() == arrival.key && it.operation.invoke.flag("clear"))
+                .filter(|it| it.operation.start_us() <= arrival.t_us)
+                .collect();
+            !candidates.is_empty() && candidates.into_iter().all(is_older_value)
+        };
+        let is_between = |event: &Event| (first..again).contains(&event.t_us);
+        let values = session.receipts.iter().filter(|it| is_between(it.event));
         is_retained(message)
-            && between.filter_map(|it| overview.messages.get(&it.id())).any(is_older_value)
+            && (values.filter_map(|it| overview.messages.get(&it.id())).any(is_older_value)
+                || session.deletions.iter().any(|it| is_between(it) && is_older_deletion(it)))
     }
 
     fn exemption(&self, qos: u64, has_copies: bool) -> Option<Exemption> {

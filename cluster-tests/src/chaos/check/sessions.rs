@@ -58,6 +58,8 @@ pub(crate) struct Session<'a> {
     pub(crate) cluster: &'a str,
     pub(crate) subscriptions: Vec<Subscription<'a>>,
     pub(crate) receipts: Vec<Receipt<'a>>,
+    /// Arrivals of messages that delete a retained value.
+    pub(crate) deletions: Vec<&'a Event>,
     /// Times at which the client's connection was lost or closed.
     pub(crate) disconnects: Vec<u64>,
     /// Times at which the client reconnected and found that its persistent session was lost.
@@ -196,6 +198,7 @@ impl<'a> Session<'a> {
             (Op::Deliver, Kind::Recv) if !event.flag("retain") => {
                 self.receipts.push(Receipt { event, epoch: self.epoch });
             }
+            (Op::Cleared, Kind::Recv) => self.deletions.push(event),
             _ => {}
         }
     }

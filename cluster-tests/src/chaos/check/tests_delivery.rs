@@ -102,6 +102,27 @@ fn qos_2_duplicate_after_a_takeover_is_exempt_only_without_copies() {
     assert_eq!(found[0].exemption, Some(Exemption::DuplicateWithoutCopies));
 }
 
+#[test]
+fn retained_value_may_be_repeated_only_after_an_older_deletion_has_arrived() {
+    let write = |at, number, clear| {
+        let invoke = json!({"s": number, "c": 1, "qos": 1, "retain": true, "clear": clear});
+        event(at, Kind::Invoke, "pub", Op::Publish, "x/1", invoke)
+    };
+    let cleared = |at, topic| event(at, Kind::Recv, "sub", Op::Cleared, topic, json!({"qos": 1}));
+    for (between, violated) in [
+        (vec![cleared(8, "x/1")], &[][..]),
+        (vec![], &[Promise::P1]),
+        (vec![cleared(8, "x/2")], &[Promise::P1]),
+        (vec![write(7, 3, true), cleared(8, "x/1")], &[Promise::P1]),
+    ] {
+        let mut history = subscribed();
+        history.extend([write(3, 1, true), write(4, 2, false), received(5, 2, 1)]);
+        history.extend(between);
+        history.push(received(9, 2, 1));
+        assert_eq!(delivered(&history), violated);
+    }
+}
+
 fn kill() -> Event {
     event(2, Kind::Nemesis, "nemesis", Op::Fault, "1", json!({"fault": "N8 kill Leader"}))
 }

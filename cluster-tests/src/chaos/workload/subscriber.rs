@@ -226,17 +226,18 @@ impl Subscriber {
     }
 
     fn note(&self, arena: &Arena, topic: &str, payload: &[u8], mut value: Value) {
-        // A message that clears a retained value has no payload, and so no number to check.
         let message = payload::decode(payload).unwrap_or_default();
-        if message.is_null() && self.records == Op::Deliver {
-            return;
-        }
+        let op = match self.records {
+            Op::Deliver if payload.is_empty() => Op::Cleared,
+            Op::Deliver if message.is_null() => return,
+            op => op,
+        };
         if let Some(connection) = message.get("will") {
             value["will"] = connection.clone();
         }
         value["p"] = message["p"].clone();
         value["s"] = message["s"].clone();
         let node = arena.name(self.places[self.at]);
-        arena.recorder.add(Kind::Recv, &self.connect.client_id, self.records, topic, value, node);
+        arena.recorder.add(Kind::Recv, &self.connect.client_id, op, topic, value, node);
     }
 }
