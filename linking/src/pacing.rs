@@ -14,7 +14,7 @@ use crate::ports::Ports;
 use crate::sources::Source;
 
 /// Minimum and maximum pause before asking whether a subscriber is behind. The first pause lets the
-/// last portion reach the subscribers, and it doubles while one is behind.
+/// last portion reach the subscribers, and it doubles while one is behind. Steady traffic skips it.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(64));
 /// A node that does not answer within this time counts as keeping up.
 const ASK_LIMIT: Duration = Duration::from_millis(500);
@@ -39,10 +39,14 @@ impl Pacer {
     /// number that it has delivered since the last call.
     pub async fn next_portion(&self, taken: usize) -> usize {
         let Source { intake, turn, .. } = &*self.source;
+        let (asked_at, since) = (Instant::now(), *self.granted_at.lock());
         let _turn = turn.lock().await;
-        let (deadline, mut pause) = (intake.lock().requested(Instant::now(), taken), PAUSES.0);
+        let deadline = intake.lock().requested(Instant::now(), taken);
+        let mut pause = (!intake.lock().is_steady(asked_at, since)).then_some(PAUSES.0);
         while let Some(deadline) = deadline {
-            tokio::time::sleep_until(deadline.min(Instant::now() + pause).into()).await;
+            if let Some(pause) = pause {
+                tokio::time::sleep_until(deadline.min(Instant::now() + pause).into()).await;
+            }
             if !self.is_behind().await {
                 break;
             }
@@ -50,10 +54,10 @@ impl Pacer {
             if Instant::now() >= deadline {
                 break;
             }
-            pause = PAUSES.1.min(pause * 2);
+            pause = Some(pause.map_or(PAUSES.0, |pause| PAUSES.1.min(pause * 2)));
         }
         let now = Instant::now();
-        let since = std::mem::replace(&mut *self.granted_at.lock(), now);
+        *self.granted_at.lock() = now;
         intake.lock().grant(now, taken, since)
     }
 

@@ -84,6 +84,13 @@ impl Intake {
         (now < self.paced_until).then(|| self.granted_at + wait.min(WAIT_MAX))
     }
 
+    /// Whether a connection's last portion, granted at `since`, looks like steady traffic: it has
+    /// taken its time, and no subscriber has been behind lately. Its messages have then reached the
+    /// subscribers, so they can be asked without a pause.
+    pub fn is_steady(&self, now: Instant, since: Instant) -> bool {
+        self.lag.is_none() && now >= since + PORTION_TIME / 2
+    }
+
     /// Records that a subscriber is behind on the source's messages.
     pub fn is_behind(&mut self, now: Instant) {
         let trusted = if self.usual_per_s().is_some() { TRUST_PERIODS.0 } else { TRUST_PERIODS.1 };
@@ -209,6 +216,15 @@ mod tests {
         assert_eq!(rate_after([9_000, 8_000]), [false, false]);
         assert_eq!(rate_after([8_000, 9_000]), [true, true]);
         assert_eq!(rate_after([0, 9_000]), [false, true]);
+    }
+
+    #[test]
+    fn portion_is_steady_only_if_it_took_its_time_and_no_subscriber_lags() {
+        let Rig { mut intake, now } = Rig::after_outage(0, 0);
+        assert!(intake.is_steady(now + PORTION_TIME, now));
+        assert!(!intake.is_steady(now + PORTION_TIME / 10, now));
+        intake.is_behind(now);
+        assert!(!intake.is_steady(now + PORTION_TIME, now));
     }
 
     #[test]
