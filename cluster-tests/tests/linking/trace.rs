@@ -1,14 +1,17 @@
 //! `spanmq trace` and `/traces` in linked clusters.
 
-use std::thread;
+use std::process::{Command, Stdio};
 use std::time::Duration;
+use std::{fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::client::{Client, Connect, Property};
 use cluster_tests::harness::links::{
     ACL, Setup, change_link, create_link, link_becomes, link_body, linked, routes_learnt, running,
 };
-use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually, on_node};
+use cluster_tests::harness::{
+    API_KEY, API_SECRET, Cluster, Node, WAIT_TIMEOUT, binary, eventually, on_node,
+};
 use serde_json::{Value, json};
 
 /// The property Message Expiry Interval.
@@ -87,23 +90,23 @@ fn one_command_names_six_causes_of_missing_messages_in_two_clusters() -> Result<
     offline_subscriber(&b.nodes[2], "planner", "fleet/route")?;
     a.nodes.iter().try_for_each(|node| routes_learnt(node, "b", 4))?;
 
-    let words = ["trace", "--client", "truck", "--duration", "3m"];
-    let (shown, notes) = thread::scope(|scope| {
-        let command = scope.spawn(|| on_node(&a.nodes[2], &words, 0));
-        let id = eventually(WAIT_TIMEOUT, || {
-            let all = a.nodes[1].rest().get("/traces")?.expect(200)?;
-            Ok(all[0]["id"].as_str().context("no trace yet")?.to_owned())
-        })?;
-        let trace = Trace { node: &a.nodes[1], path: format!("/traces/{id}") };
-        trace.becomes(|page| page["remotes"][0]["status"] == "tracing")?;
-        trace.reaches_all_of(&b)?;
-        plant_six_causes(&a, &b, &trace)?;
-        // The command ends when its trace is deleted, as when somebody ends it in the web UI.
-        thread::sleep(Duration::from_secs(1));
-        a.nodes[0].rest().delete(&trace.path)?.expect(204)?;
-        command.join().unwrap()
+    let (output, api) = (tempfile::NamedTempFile::new()?, a.nodes[2].addresses().api);
+    let command = Command::new(binary()?)
+        .args(["trace", "--client", "truck", "--duration", "3m"])
+        .env_clear()
+        .env("SPANMQ_API", format!("http://{api}"))
+        .envs([("SPANMQ_API_KEY", API_KEY), ("SPANMQ_API_SECRET", API_SECRET)])
+        .stdout(output.reopen()?)
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let id = eventually(WAIT_TIMEOUT, || {
+        let all = a.nodes[1].rest().get("/traces")?.expect(200)?;
+        Ok(all[0]["id"].as_str().context("no trace yet")?.to_owned())
     })?;
-    assert!(notes.contains("the trace continues in b"), "{notes}");
+    let trace = Trace { node: &a.nodes[1], path: format!("/traces/{id}") };
+    trace.becomes(|page| page["remotes"][0]["status"] == "tracing")?;
+    trace.reaches_all_of(&b)?;
+    plant_six_causes(&a, &b, &trace)?;
     for (cluster, topic, text) in [
         ("a", "fleet/secret", "denied for truck: "),
         ("a", "fleet/positon", "no subscriber here, and no link or site wants it"),
@@ -114,9 +117,18 @@ fn one_command_names_six_causes_of_missing_messages_in_two_clusters() -> Result<
         ("b", "fleet/position", "delivered to service"),
     ] {
         let parts = [&*format!(" {cluster}/n"), topic, text];
-        let is_named = shown.lines().any(|line| parts.iter().all(|part| line.contains(part)));
-        assert!(is_named, "no {parts:?} in\n{shown}");
+        eventually(WAIT_TIMEOUT, || {
+            let shown = fs::read_to_string(&output)?;
+            let is_named = shown.lines().any(|line| parts.iter().all(|part| line.contains(part)));
+            ensure!(is_named, "no {parts:?} in\n{shown}");
+            Ok(())
+        })?;
     }
+    // The command ends when its trace is deleted, as when somebody ends it in the web UI.
+    a.nodes[0].rest().delete(&trace.path)?.expect(204)?;
+    let ended = command.wait_with_output()?;
+    let (shown, notes) = (fs::read_to_string(&output)?, String::from_utf8(ended.stderr)?);
+    assert!(ended.status.success() && notes.contains("the trace continues in b"), "{notes}");
     assert!(!shown.contains("private"), "payloads are shown only on request:\n{shown}");
     Ok(())
 }
@@ -139,8 +151,10 @@ fn plant_six_causes(a: &Cluster, b: &Cluster, trace: &Trace<'_>) -> Result<()> {
     let noise: Vec<u8> = (0..5_000).map(|_| rand::random()).collect();
     eventually(WAIT_TIMEOUT, || {
         truck.publish("fleet/image", &noise, 1)?;
-        let page = trace.becomes(|_| true)?.to_string();
-        ensure!(page.contains("volume_used_up"), "{page}");
+        // The link's own event with this cause can come before any message has met the used-up cap.
+        let waits = |it: &Value| it["topic"] == "fleet/image" && it["cause"] == "volume_used_up";
+        let page = trace.becomes(|_| true)?;
+        ensure!(page["data"].as_array().is_some_and(|all| all.iter().any(waits)), "{page}");
         Ok(())
     })
 }
