@@ -50,9 +50,6 @@ impl Clients {
         net.run(&mut subscribing, LIMIT)?;
         let mut probing = Probing::new(version, topics.clone(), shape.subscribers, shape.qos);
         net.run(&mut probing, LIMIT).context("probe messages do not reach the subscribers")?;
-        if let Some(rate) = shape.rate {
-            net.tick_every(Duration::from_secs_f64(1.0 / rate))?;
-        }
         Ok(Self { net, topics, version, shape })
     }
 

@@ -47,6 +47,11 @@ pub(crate) trait Scenario {
     }
     /// Called once per tick, with the time; open-loop scenarios send here.
     fn on_tick(&mut self, _net: &mut Outputs<'_>, _now: Instant) {}
+    /// When the next message is due. A scenario that measures latency from that time must be woken
+    /// exactly then: a periodic tick would add up to one period, by its chance phase.
+    fn next_due(&self) -> Option<Instant> {
+        None
+    }
     /// Whether the run is over.
     fn done(&self) -> bool;
 }
@@ -85,7 +90,9 @@ pub(crate) struct Net {
     dirty: Vec<usize>,
     redials: Vec<(usize, SocketAddr)>,
     chunk: Vec<u8>,
-    ticker: Option<TimerFd>,
+    timer: Option<TimerFd>,
+    /// The last [`Scenario::next_due`] for which the timer was set.
+    due: Option<Instant>,
     tls: Option<Arc<ClientConfig>>,
     is_websocket: bool,
 }
@@ -104,7 +111,8 @@ impl Net {
             dirty: Vec::new(),
             redials: Vec::new(),
             chunk: vec![0; 64 * 1024],
-            ticker: None,
+            timer: None,
+            due: None,
             tls,
             is_websocket: false,
         })
@@ -118,14 +126,21 @@ impl Net {
     /// Wakes the loop at least once per `period`. The poll timeout has only millisecond precision,
     /// which an open-loop workload would report as broker latency.
     pub(crate) fn tick_every(&mut self, period: Duration) -> anyhow::Result<()> {
-        let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
-        let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, flags)?;
-        let every = Expiration::Interval(TimeSpec::from_duration(period));
-        timer.set(every, TimerSetTimeFlags::empty())?;
-        let fd = timer.as_fd().as_raw_fd();
-        self.poll.registry().register(&mut SourceFd(&fd), TICK, Interest::READABLE)?;
-        self.ticker = Some(timer);
-        Ok(())
+        self.set_timer(Expiration::Interval(TimeSpec::from_duration(period)))
+    }
+
+    fn set_timer(&mut self, expiration: Expiration) -> anyhow::Result<()> {
+        let timer = match &self.timer {
+            Some(timer) => timer,
+            None => {
+                let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
+                let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, flags)?;
+                let fd = timer.as_fd().as_raw_fd();
+                self.poll.registry().register(&mut SourceFd(&fd), TICK, Interest::READABLE)?;
+                self.timer.insert(timer)
+            }
+        };
+        Ok(timer.set(expiration, TimerSetTimeFlags::empty())?)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -223,6 +238,11 @@ impl Net {
         scenario: &mut dyn Scenario,
         wait: Duration,
     ) -> anyhow::Result<()> {
+        if let Some(due) = scenario.next_due().filter(|due| self.due.replace(*due) != Some(*due)) {
+            // A delay of zero would stop the timer.
+            let delay = due.saturating_duration_since(Instant::now()).max(Duration::from_nanos(1));
+            self.set_timer(Expiration::OneShot(TimeSpec::from_duration(delay)))?;
+        }
         self.poll.poll(&mut self.events, Some(wait))?;
         let mut net = Outputs {
             buffers: &mut self.outputs,
@@ -232,7 +252,7 @@ impl Net {
         for event in &self.events {
             if event.token() == TICK {
                 // Read the timer, so that its next expiration raises an event again.
-                let _ = self.ticker.as_ref().map(TimerFd::wait);
+                let _ = self.timer.as_ref().map(TimerFd::wait);
                 continue;
             }
             let index = event.token().0;

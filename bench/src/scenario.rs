@@ -253,19 +253,18 @@ impl Scenario for Messages {
     }
 
     fn on_tick(&mut self, net: &mut Outputs<'_>, now: Instant) {
-        let Some(rate) = self.shape.rate else {
-            if self.sent == 0 {
-                self.fill(net);
-            }
-            return;
-        };
-        let due = |sent: u64| self.start + Duration::from_secs_f64(sent as f64 / rate);
-        let mut at = due(self.sent);
-        while at <= now && at < self.end {
-            let publisher = usize::try_from(self.sent).unwrap_or(0) % self.shape.publishers;
-            self.send(net, publisher, 1, at);
-            at = self.start + Duration::from_secs_f64(self.sent as f64 / rate);
+        if self.shape.rate.is_none() && self.sent == 0 {
+            self.fill(net);
         }
+        while let Some(due) = self.next_due().filter(|due| *due <= now) {
+            let publisher = usize::try_from(self.sent).unwrap_or(0) % self.shape.publishers;
+            self.send(net, publisher, 1, due);
+        }
+    }
+
+    fn next_due(&self) -> Option<Instant> {
+        let due = self.start + Duration::from_secs_f64(self.sent as f64 / self.shape.rate?);
+        (due < self.end).then_some(due)
     }
 
     fn done(&self) -> bool {

@@ -176,9 +176,6 @@ pub(crate) fn messages(
     let warm_up = Duration::from_secs(1).min(length / 5);
     let mut warming = Messages::new(shape.clone(), version, topics, warm_up);
     deliver(&mut net, &mut warming, limit)?;
-    if let Some(rate) = shape.rate {
-        net.tick_every(Duration::from_secs_f64(1.0 / rate))?;
-    }
     let mut scenario = warming.again(length);
     let measure = Measure::start(broker, workload, broker_name)?;
     deliver(&mut net, &mut scenario, limit)?;
