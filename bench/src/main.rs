@@ -34,6 +34,7 @@ mod scenario;
 mod sinks;
 mod slow_line;
 mod steal;
+mod system_calls;
 mod tls;
 mod train;
 mod wan;

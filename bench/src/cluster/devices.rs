@@ -13,11 +13,13 @@ use crate::pair::Setup;
 use crate::process::Monitored;
 use crate::report::Numbers;
 use crate::scenario::Shape;
+use crate::system_calls::SystemCalls;
 use crate::wire::Version;
 
 const DEFAULT_WINDOW: &str = "mqtt.max_inflight = 32\n";
 /// Long enough for the session homes that the connects have opened to get their copies.
 const WARM_UP: Duration = Duration::from_secs(3);
+const COUNT_CALLS_FOR: Duration = Duration::from_secs(1);
 
 /// The traffic of a workload of this module, or `None` for any other name.
 pub(crate) fn shape(workload: &str) -> Option<Shape> {
@@ -71,5 +73,13 @@ fn measure(
         ("p99 ms", ms(&messages, 0.99)),
         ("threads", after.count() as f64),
         ("memory MB", nodes.memory()? as f64 / 1e6),
+        ("system calls each", system_calls(nodes, &mut clients)?),
     ])
+}
+
+/// The system calls per delivery in a further run; NaN if they cannot be counted.
+fn system_calls(nodes: &dyn Monitored, clients: &mut Clients) -> anyhow::Result<f64> {
+    let Some(calls) = SystemCalls::start(&nodes.pids()) else { return Ok(f64::NAN) };
+    let delivered = clients.run(COUNT_CALLS_FOR)?.delivered() as f64;
+    Ok(calls.finish().map_or(f64::NAN, |calls| calls as f64 / delivered))
 }
