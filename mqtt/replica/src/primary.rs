@@ -113,6 +113,7 @@ impl Primary {
 
     /// Notes that the primary's own journal has the records before `end`.
     pub fn appended(&mut self, end: u64) {
+        debug_assert!(end >= self.end, "the journal only grows during an epoch");
         self.end = self.end.max(end);
         self.confirm();
     }
@@ -166,6 +167,10 @@ impl Primary {
         }
         if self.proposed.is_none() && !self.deposed {
             let in_sync = self.next_in_sync(now, wanted, copies.min(IN_SYNC_MIN));
+            debug_assert!(
+                in_sync.len() >= copies.min(IN_SYNC_MIN).min(self.home.in_sync.len()),
+                "failures never shrink the in-sync set below its minimum"
+            );
             if in_sync != self.home.in_sync {
                 self.proposed =
                     Some(Home { version: self.home.version + 1, in_sync, ..self.home.clone() });
