@@ -1,11 +1,12 @@
 //! Runs a connection after its handshake: batched writes, incoming frames, pings and closing.
 
 mod duplex;
+mod socket;
 
 use std::{
     io,
     os::fd::AsFd,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -18,6 +19,7 @@ use tokio::{
 };
 
 use self::duplex::Duplex;
+pub(crate) use self::socket::Socket;
 use crate::counters::{Counters, count};
 use crate::frame::{self, Frame, FrameDecoder, FrameError, FrameKind};
 use crate::queue::{Held, QueueRx};
@@ -25,7 +27,6 @@ use crate::tuning::PortTuning;
 
 /// Maximum number of frames in one write batch.
 const BATCH_FRAMES_MAX: usize = 256;
-const WRITE_BYTES: usize = 256 * 1024;
 const READ_BYTES: usize = 16 * 1024;
 /// Maximum number of queued pongs. Further ones are dropped, because the peer needs only one.
 const PONGS_MAX: usize = 4;
@@ -125,8 +126,13 @@ async fn read_more<R: AsyncRead + Unpin>(
     io: &mut R,
     decoder: &mut FrameDecoder,
 ) -> Result<(), CloseReason> {
-    decoder.buffer_mut().reserve(READ_BYTES);
-    match io.read_buf(decoder.buffer_mut()).await? {
+    // Use up most of the buffer first. The last frame usually still shares it, so reserving the full
+    // size would allocate a new one for each read.
+    let buffer = decoder.buffer_mut();
+    if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
+        buffer.reserve(READ_BYTES);
+    }
+    match io.read_buf(buffer).await? {
         0 => Err(CloseReason::Eof),
         _ => Ok(()),
     }
@@ -217,22 +223,40 @@ pub(crate) struct Outbox {
     pub(crate) rest: Option<QueueRx<OutFrame>>,
 }
 
+/// A connection whose handshake is complete.
+pub(crate) struct Connection {
+    socket: Arc<Socket>,
+    decoder: FrameDecoder,
+}
+
+impl From<FrameIo> for Connection {
+    fn from(FrameIo { io, decoder }: FrameIo) -> Self {
+        Self { socket: Socket::new(io), decoder }
+    }
+}
+
+impl Connection {
+    /// The socket, for other threads to write to. They do not keep it open.
+    pub(crate) fn socket(&self) -> Weak<Socket> {
+        Arc::downgrade(&self.socket)
+    }
+}
+
 /// Runs a connection until it ends. Dropping the future closes it.
 pub(crate) async fn run(
-    connection: FrameIo,
+    connection: impl Into<Connection>,
     outbox: Outbox,
     tuning: &PortTuning,
     counters: &Arc<Counters>,
     sink: &mut impl FrameSink,
 ) -> CloseReason {
-    let FrameIo { io, mut decoder } = connection;
+    let Connection { socket, mut decoder } = connection.into();
     decoder.set_length_max(tuning.frame_bytes_max);
-    let io = Duplex(parking_lot::Mutex::new(io));
     let (pongs_tx, pongs_rx) = mpsc::channel(PONGS_MAX);
     let epoch = Instant::now();
     let reading = async {
         loop {
-            let frame = read_frame(&io, &mut decoder, tuning.dead_after).await?;
+            let frame = read_frame(&socket.io, &mut decoder, tuning.dead_after).await?;
             count(&counters.frames_in);
             match frame.kind {
                 FrameKind::Ping => drop(pongs_tx.try_send(stamp(&frame.body, "ping")?)),
@@ -245,10 +269,9 @@ pub(crate) async fn run(
             }
         }
     };
-    let mut writer = Writer { io: &io, out: BytesMut::new(), epoch };
     let ended: Result<(), CloseReason> = tokio::select! {
         ended = reading => ended,
-        ended = writer.run(outbox, pongs_rx, tuning) => ended,
+        ended = write_frames(&socket, outbox, pongs_rx, epoch, tuning) => ended,
     };
     let reason = ended.err().unwrap_or(CloseReason::Local("closed by this node"));
     match &reason {
@@ -266,74 +289,53 @@ fn stamp(mut body: &[u8], kind: &'static str) -> Result<u64, FrameError> {
     }
 }
 
-struct Writer<W> {
-    io: W,
-    out: BytesMut,
+/// Writes queued frames in batches, and a ping at every interval unless the peer pings. Returns when
+/// all senders are dropped.
+async fn write_frames(
+    socket: &Socket,
+    outbox: Outbox,
+    mut pongs: mpsc::Receiver<u64>,
     epoch: Instant,
-}
-
-impl<W: AsyncWrite + Unpin> Writer<W> {
-    /// Writes queued frames in batches, and a ping at every interval unless the peer pings. Returns when all senders are
-    /// dropped.
-    async fn run(
-        &mut self,
-        outbox: Outbox,
-        mut pongs: mpsc::Receiver<u64>,
-        tuning: &PortTuning,
-    ) -> Result<(), CloseReason> {
-        let Outbox { mut first, mut rest } = outbox;
-        let mut batch: Vec<Held<OutFrame>> = Vec::new();
-        let mut ping = tokio::time::interval(tuning.ping_every.max(Duration::from_millis(1)));
-        ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            tokio::select! {
-                biased;
-                _ = ping.tick() => {
-                    let now = u64::try_from(self.epoch.elapsed().as_micros()).unwrap_or(u64::MAX);
-                    self.push(&OutFrame::new(FrameKind::Ping, |head| head.put_u64(now), Bytes::new()));
-                }
-                Some(stamp) = pongs.recv() => {
-                    self.push(&OutFrame::new(FrameKind::Pong, |head| head.put_u64(stamp), Bytes::new()));
-                    // A ping and its pong show both sides that the other is alive, so leave the next
-                    // ping to the peer. That halves the packets of an idle cluster.
-                    ping.reset_after(tuning.ping_every * 3 / 2);
-                }
-                n = first.recv_many(&mut batch, BATCH_FRAMES_MAX) => {
-                    if n == 0 {
-                        break;
-                    }
-                }
-                // Take one low-priority frame at a time, so that a priority frame waits for at most
-                // one.
-                one = recv_one(&mut rest) => match one {
-                    Some(frame) => self.push(&frame),
-                    None => rest = None,
-                },
+    tuning: &PortTuning,
+) -> Result<(), CloseReason> {
+    let Outbox { mut first, mut rest } = outbox;
+    let mut batch: Vec<Held<OutFrame>> = Vec::new();
+    let mut ping = tokio::time::interval(tuning.ping_every.max(Duration::from_millis(1)));
+    ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let stamped = |kind, stamp| Some(OutFrame::new(kind, |head| head.put_u64(stamp), Bytes::new()));
+    loop {
+        let single = tokio::select! {
+            biased;
+            _ = ping.tick() => {
+                stamped(FrameKind::Ping, epoch.elapsed().as_micros().try_into().unwrap_or(u64::MAX))
             }
-            for held in batch.drain(..) {
-                self.push(&held.item);
-                if self.out.len() >= WRITE_BYTES {
-                    self.write().await?;
-                }
+            Some(stamp) = pongs.recv() => {
+                // A ping and its pong show both sides that the other is alive, so leave the next
+                // ping to the peer. That halves the packets of an idle cluster.
+                ping.reset_after(tuning.ping_every * 3 / 2);
+                stamped(FrameKind::Pong, stamp)
             }
-            self.write().await?;
-            self.io.flush().await?;
+            n = first.recv_many(&mut batch, BATCH_FRAMES_MAX) => match n {
+                0 => return Ok(socket.writer().await?.close().await?),
+                _ => None,
+            },
+            // Take one low-priority frame at a time, so that a priority frame waits for at most one.
+            one = recv_one(&mut rest) => {
+                rest.take_if(|_| one.is_none());
+                one
+            }
+            () = socket.unfinished.notified() => None,
+        };
+        // The frames of `batch` count as queued until the socket is locked, so that no other thread
+        // can write a later frame before them.
+        let mut writer = socket.writer().await?;
+        if let Some(frame) = single {
+            writer.push(&frame).await?;
         }
-        self.io.shutdown().await?;
-        Ok(())
-    }
-
-    fn push(&mut self, frame: &OutFrame) {
-        frame.encode(&mut self.out);
-    }
-
-    async fn write(&mut self) -> io::Result<()> {
-        self.io.write_all(&self.out).await?;
-        self.out.clear();
-        if self.out.capacity() > 4 * WRITE_BYTES {
-            self.out = BytesMut::new();
+        for held in batch.drain(..) {
+            writer.push(&held.item).await?;
         }
-        Ok(())
+        writer.flush().await?;
     }
 }
 

@@ -74,6 +74,11 @@ impl<T> QueueTx<T> {
         })
     }
 
+    /// Whether no item is queued, and the receiver has dropped every [`Held`].
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bytes.available_permits() == self.bytes_max as usize
+    }
+
     /// Completes when the receiver has been dropped.
     pub(crate) async fn closed(&self) {
         self.items.closed().await;

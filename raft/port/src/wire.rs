@@ -4,11 +4,13 @@
 //! caller resends its unacknowledged frames in the next one. The port closes the old session before
 //! the receiver gets the new one, so two sessions are never active at the same time.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::connection::{self, CloseReason, FrameIo, FrameSink, OutFrame, Outbox};
+use crate::connection::{
+    self, CloseReason, Connection, FrameIo, FrameSink, OutFrame, Outbox, Socket,
+};
 use crate::counters::{Counters, count};
 use crate::error::{WireClosed, WireSendError};
 use crate::frame::{Frame, FrameError, FrameKind};
@@ -16,6 +18,9 @@ use crate::peer::{Connected, Path, Peer, PeerShared};
 use crate::peer_info::PeerId;
 use crate::queue::{self, Closed, QueueRx, QueueTx, TryPushError};
 use crate::tuning::PortTuning;
+
+/// A larger frame is always left to the connection's task, which encrypts it on another core.
+const WRITE_NOW_BYTES_MAX: usize = 16 << 10;
 
 /// One message on a wire. `body` shares the connection's read buffer, so copy it before keeping it
 /// for long.
@@ -65,6 +70,8 @@ impl Ending {
 struct Numbered {
     kind: FrameKind,
     queue: QueueTx<OutFrame>,
+    /// Dangling for an in-process wire.
+    socket: Weak<Socket>,
     body_bytes_max: usize,
     counters: Arc<Counters>,
     ending: Ending,
@@ -80,7 +87,19 @@ impl Numbered {
 
     fn try_send(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
         self.check(&body)?;
+        self.try_push(numbered(self.kind, seq, body))
+    }
+
+    fn try_send_now(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
+        self.check(&body)?;
         let frame = numbered(self.kind, seq, body);
+        let is_written = frame.wire_len() <= WRITE_NOW_BYTES_MAX
+            && self.queue.is_empty()
+            && self.socket.upgrade().is_some_and(|socket| socket.try_write(&frame));
+        if is_written { Ok(()) } else { self.try_push(frame) }
+    }
+
+    fn try_push(&self, frame: OutFrame) -> Result<(), WireSendError> {
         let cost = frame.wire_len();
         self.queue.try_push(frame, cost).map_err(|error| match error {
             TryPushError::Full => {
@@ -121,6 +140,20 @@ impl WireTx {
     /// [`WireSendError`].
     pub fn try_send(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
         self.0.try_send(seq, body)
+    }
+
+    /// As [`Self::try_send`], but the calling thread writes a small message itself if the wire is
+    /// idle. That saves a wake-up and costs a system call, so use it for what is already a batch.
+    ///
+    /// # Errors
+    /// [`WireSendError`].
+    pub fn try_send_now(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
+        self.0.try_send_now(seq, body)
+    }
+
+    /// Whether no message is queued.
+    pub fn is_idle(&self) -> bool {
+        self.0.queue.is_empty()
     }
 
     /// Completes when the wire's connection has ended.
@@ -193,7 +226,8 @@ fn relay<T: Send + 'static>(kind: FrameKind, make: fn(u64, Bytes) -> T) -> (Numb
         }
     });
     let (body_bytes_max, counters) = (connection::body_bytes_max(&tuning), Arc::default());
-    (Numbered { kind, queue, body_bytes_max, counters, ending: Ending::default() }, received)
+    let (socket, ending) = (Weak::new(), Ending::default());
+    (Numbered { kind, queue, socket, body_bytes_max, counters, ending }, received)
 }
 
 /// One channel to one peer. Each channel must have a single owner, because a second session closes
@@ -223,10 +257,11 @@ fn start_session(shared: &Arc<PeerShared>, connected: Connected) -> WireSession 
     let counters = Arc::clone(&shared.counters);
     let (queue, first) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
     let (acks_tx, acks) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
-    let ending = Ending::default();
+    let (io, ending) = (Connection::from(io), Ending::default());
     let numbered = Numbered {
         kind: FrameKind::Wire,
         queue,
+        socket: io.socket(),
         body_bytes_max: connection::body_bytes_max(&tuning),
         counters: Arc::clone(&counters),
         ending: ending.clone(),
@@ -328,6 +363,14 @@ impl WireAcker {
     pub fn try_ack(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
         self.0.try_send(seq, body)
     }
+
+    /// As [`WireTx::try_send_now`], for an acknowledgement.
+    ///
+    /// # Errors
+    /// [`WireSendError`].
+    pub fn try_ack_now(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
+        self.0.try_send_now(seq, body)
+    }
 }
 
 /// Runs the receiving side until the connection ends or the handler drops its `WireInbound`.
@@ -339,10 +382,11 @@ pub(crate) async fn serve_wire(
 ) -> CloseReason {
     let (frames_tx, frames) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
     let (acks, first) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
-    let ending = Ending::default();
+    let (io, ending) = (Connection::from(io), Ending::default());
     let numbered = Numbered {
         kind: FrameKind::Ack,
         queue: acks,
+        socket: io.socket(),
         body_bytes_max: connection::body_bytes_max(tuning),
         counters: Arc::clone(counters),
         ending: ending.clone(),

@@ -1,5 +1,5 @@
-//! Shares one stream between a reader and a writer on the same task. Unlike `tokio::io::split`, it
-//! keeps the underlying socket accessible.
+//! Shares one stream between a reader and a writer. Unlike `tokio::io::split`, it keeps the
+//! underlying socket accessible.
 
 use std::{
     io,
