@@ -38,6 +38,9 @@ pub(super) struct Feeds {
     pub(super) journal: Arc<HomeJournal>,
     reader: SegmentReader,
     metrics: Arc<Metrics>,
+    /// Held during writes to the sockets, so it is separate from `state`, which acknowledgements
+    /// need. Lock it before `state`.
+    feeds: Mutex<BTreeMap<NodeId, Feed>>,
     state: Mutex<State>,
     /// Notified when a mirror connects or disconnects.
     pub(super) changed: Notify,
@@ -45,7 +48,6 @@ pub(super) struct Feeds {
 
 struct State {
     primary: Primary,
-    feeds: BTreeMap<NodeId, Feed>,
     /// The last stream error of each node, kept until replication to that node works again.
     problems: BTreeMap<NodeId, String>,
 }
@@ -62,39 +64,27 @@ struct Feed {
     polled_keep: u64,
 }
 
-impl State {
-    fn disks(&self) -> Vec<MirrorDisk> {
-        let disk = |(&node, feed): (&NodeId, &Feed)| MirrorDisk {
-            node,
-            room: feed.room,
-            is_in_sync: self.primary.is_in_sync(node),
-        };
-        self.feeds.iter().map(disk).collect()
-    }
-}
-
 impl Mirrors for Feeds {
     fn appended(&self, from: u64, records: Vec<&[u8]>) {
         let end = from + records.len() as u64;
         let append = Append { from, keep: self.reader.first(), records };
         let mut encoded = None;
-        self.with(|state| {
-            state.primary.appended(end);
-            for feed in state.feeds.values_mut().filter(|feed| feed.is_live) {
-                let bytes = encoded.get_or_insert_with(|| Bytes::from(append.encode()));
-                if feed.sent == from && feed.wire.try_send(LAST, bytes.clone()).is_ok() {
-                    feed.sent = end;
-                    self.metrics.home_bytes_copied.add(bytes.len() as u64);
-                } else {
-                    feed.is_live = false;
-                    feed.behind.notify_one();
-                }
+        let mut feeds = self.feeds.lock();
+        self.primary(|primary| primary.appended(end));
+        for feed in feeds.values_mut().filter(|feed| feed.is_live) {
+            let bytes = encoded.get_or_insert_with(|| Bytes::from(append.encode()));
+            if feed.sent == from && feed.wire.try_send_now(LAST, bytes.clone()).is_ok() {
+                feed.sent = end;
+                self.metrics.home_bytes_copied.add(bytes.len() as u64);
+            } else {
+                feed.is_live = false;
+                feed.behind.notify_one();
             }
-        });
+        }
     }
 
     fn needed_from(&self) -> u64 {
-        self.state.lock().feeds.values().map(|feed| feed.sent).min().unwrap_or(u64::MAX)
+        self.feeds.lock().values().map(|feed| feed.sent).min().unwrap_or(u64::MAX)
     }
 
     fn can_take_over(&self) -> bool {
@@ -113,8 +103,7 @@ impl Feeds {
     ) -> anyhow::Result<Arc<Self>> {
         let reader = journal.reader().context("there is no journal")?;
         let primary = Primary::new(Instant::now(), home.clone(), reader.next());
-        let state =
-            Mutex::new(State { primary, feeds: BTreeMap::new(), problems: BTreeMap::new() });
+        let state = Mutex::new(State { primary, problems: BTreeMap::new() });
         let metrics = homes.broker.metrics();
         let feeds = Arc::new(Self {
             homes,
@@ -123,6 +112,7 @@ impl Feeds {
             journal,
             reader,
             metrics,
+            feeds: Mutex::default(),
             state,
             changed: Notify::new(),
         });
@@ -150,9 +140,9 @@ impl Feeds {
     /// Sends an empty append to the mirrors that an idle journal would leave uninformed: it lets
     /// them delete purged records, and makes them report their disk space while any is short.
     pub(super) fn poll(&self) {
-        let (mut state, keep) = (self.state.lock(), self.reader.first());
+        let (mut feeds, keep) = (self.feeds.lock(), self.reader.first());
         let is_tight = self.homes.launcher.space.room() > Room::Ample;
-        for feed in state.feeds.values_mut().filter(|feed| feed.is_live) {
+        for feed in feeds.values_mut().filter(|feed| feed.is_live) {
             if is_tight || feed.room > Room::Ample || feed.polled_keep != keep {
                 let append = Append { from: feed.sent, keep, records: Vec::new() };
                 if feed.wire.try_send(LAST, append.encode().into()).is_ok() {
@@ -160,13 +150,19 @@ impl Feeds {
                 }
             }
         }
-        self.update_disks(&state);
+        self.update_disks(&feeds);
     }
 
     /// Tells the journal about its mirrors' disks, and returns them. While no mirror in sync is
     /// connected, their last state stays: a primary that gives up its home disconnects them itself.
-    fn update_disks(&self, state: &State) -> Vec<MirrorDisk> {
-        let disks = state.disks();
+    fn update_disks(&self, feeds: &BTreeMap<NodeId, Feed>) -> Vec<MirrorDisk> {
+        let state = self.state.lock();
+        let disk = |(&node, feed): (&NodeId, &Feed)| MirrorDisk {
+            node,
+            room: feed.room,
+            is_in_sync: state.primary.is_in_sync(node),
+        };
+        let disks = Vec::from_iter(feeds.iter().map(disk));
         let range = mirror_disks::range(&disks);
         if range.is_some() || !state.primary.has_mirrors() {
             self.journal.set_mirror_disks(range);
@@ -179,9 +175,9 @@ impl Feeds {
     /// # Errors
     /// The stream must end, to leave the mirror the rest of its reserve.
     fn note_room(&self, node: NodeId, room: Room) -> anyhow::Result<()> {
-        let mut state = self.state.lock();
-        state.feeds.entry(node).and_modify(|feed| feed.room = room);
-        let disks = self.update_disks(&state);
+        let mut feeds = self.feeds.lock();
+        feeds.entry(node).and_modify(|feed| feed.room = room);
+        let disks = self.update_disks(&feeds);
         ensure!(!mirror_disks::must_spare(node, &disks), "its disk has almost no space left");
         Ok(())
     }
@@ -206,8 +202,8 @@ impl Feeds {
 
     /// Returns the nodes with an active or a failed replication stream.
     pub(super) fn nodes(&self) -> Vec<NodeId> {
-        let state = self.state.lock();
-        state.feeds.keys().chain(state.problems.keys()).copied().collect()
+        let (feeds, state) = (self.feeds.lock(), self.state.lock());
+        feeds.keys().chain(state.problems.keys()).copied().collect()
     }
 
     /// Drops all state of a node that is no longer a replication target.
@@ -217,10 +213,8 @@ impl Feeds {
     }
 
     fn lose(&self, node: NodeId) {
-        self.with(|state| {
-            state.feeds.remove(&node);
-            state.primary.lost(node);
-        });
+        self.feeds.lock().remove(&node);
+        self.primary(|primary| primary.lost(node));
     }
 
     /// Replicates the journal to `node` and reconnects after errors, until the future is dropped.
@@ -252,22 +246,20 @@ impl Feeds {
         let behind = Arc::new(Notify::new());
         let is_in_sync = self.with(|state| {
             state.primary.connected(Instant::now(), Replica { node, run }, next);
-            state.feeds.insert(
-                node,
-                Feed {
-                    wire: wire.clone(),
-                    sent: next,
-                    is_live: false,
-                    behind: behind.clone(),
-                    room,
-                    polled_keep: 0,
-                },
-            );
             if next >= backlog && room < Room::Critical {
                 state.problems.remove(&node);
             }
             state.primary.is_in_sync(node)
         });
+        let feed = Feed {
+            wire: wire.clone(),
+            sent: next,
+            is_live: false,
+            behind: behind.clone(),
+            room,
+            polled_keep: 0,
+        };
+        self.feeds.lock().insert(node, feed);
         self.note_room(node, room)?;
         self.changed.notify_one();
         let sending = async {
@@ -309,13 +301,13 @@ impl Feeds {
     async fn catch_up(&self, node: NodeId, wire: &WireTx, backlog: u64) -> anyhow::Result<()> {
         loop {
             let keep = self.reader.first();
-            let (from, end) = self
-                .with(|state| {
-                    let (feed, end) = (state.feeds.get_mut(&node)?, state.primary.end());
-                    feed.is_live = feed.sent >= end;
-                    Some((feed.sent, end))
-                })
-                .context("the stream was ended")?;
+            let (from, end) = {
+                let mut feeds = self.feeds.lock();
+                let feed = feeds.get_mut(&node).context("the stream was ended")?;
+                let end = self.primary(|primary| primary.end());
+                feed.is_live = feed.sent >= end;
+                (feed.sent, end)
+            };
             if from >= end {
                 return Ok(());
             }
@@ -332,7 +324,7 @@ impl Feeds {
                 wire.send(MORE, bytes.split_to(PIECE_BYTES)).await?;
             }
             wire.send(LAST, bytes).await?;
-            self.state.lock().feeds.entry(node).and_modify(|feed| feed.sent = sent);
+            self.feeds.lock().entry(node).and_modify(|feed| feed.sent = sent);
             if let Some(at) = next_at {
                 tokio::time::sleep_until(at).await;
             }

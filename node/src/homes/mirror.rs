@@ -88,7 +88,9 @@ impl Stream<'_> {
                 self.space.wrote(whole.iter().map(|bytes| bytes.len() as u64).sum());
                 let is_ample = self.space.room() == Room::Ample;
                 let body = if is_ample { Bytes::new() } else { self.follows(next) };
-                runtime.block_on(wire.acker().ack(next, body))?;
+                if wire.acker().try_ack_now(next, body.clone()).is_err() {
+                    runtime.block_on(wire.acker().ack(next, body))?;
+                }
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Lets tests override durations through fail points.
+//! Lets tests change behaviour through fail points.
 
 use std::time::Duration;
 
@@ -10,4 +10,14 @@ pub(crate) fn duration_at(point: &str, usual: Duration) -> Duration {
     }
     let _ = point;
     usual
+}
+
+/// Whether a test has configured the fail point.
+pub(crate) fn is_set(point: &str) -> bool {
+    #[cfg(feature = "testing")]
+    if fail::list().iter().any(|(name, _)| name == point) {
+        return true;
+    }
+    let _ = point;
+    false
 }

@@ -1,8 +1,10 @@
 //! Receives messages from peers, and sends the outcome of each message back to its peer.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_forward::{
     ANSWER_DELAY, Delayed, Frame, Item, RangeOutcome, Receiver, Urgency, Version, push_answer,
@@ -24,61 +26,72 @@ use super::fail_points::duration_at;
 const ANSWERS_WAITING_MAX: usize = 16_384;
 
 /// An encoded frame with the outcomes of received messages.
-#[derive(Debug, PartialEq, Eq)]
 struct Reply {
     sequence: u64,
-    body: Vec<u8>,
+    body: Bytes,
     urgency: Urgency,
 }
 
 /// The queue of outcome frames that wait to be sent back to a peer on one wire.
 struct Answers {
     sender: mpsc::Sender<Reply>,
-    /// Notified to flush the outcome frames that are being held back for batching.
-    hurry: Arc<Notify>,
+    wire: Arc<AnswerWire>,
     overflow: Notify,
     /// The frame version that the peer sends, and therefore also understands.
     version: Mutex<Version>,
 }
 
+/// What [`Answers`] shares with the task that sends the queued frames.
+struct AnswerWire {
+    acker: WireAcker,
+    /// The number of queued frames that the task has not passed to `acker` yet.
+    queued: AtomicUsize,
+    /// Notified to flush the outcome frames that are being held back for batching.
+    hurry: Notify,
+}
+
 impl Answers {
-    /// Queues a frame of outcomes for the peer. If the queue is full, the frame is dropped and the
+    /// Sends a frame of outcomes to the peer. If the queue is full, the frame is dropped and the
     /// wire is closed. The peer then resends the messages on a new wire, and gets the outcomes that
     /// this node has remembered for them.
     fn give(&self, sequence: u64, frame: &Frame, urgency: Urgency) {
-        let reply = Reply { sequence, body: frame.encode(*self.version.lock()), urgency };
+        let body = Bytes::from(frame.encode(*self.version.lock()));
+        if urgency == Urgency::Now
+            && self.wire.queued.load(Ordering::Acquire) == 0
+            && self.wire.acker.try_ack_now(sequence, body.clone()).is_ok()
+        {
+            return;
+        }
+        self.wire.queued.fetch_add(1, Ordering::AcqRel);
+        let reply = Reply { sequence, body, urgency };
         if let Err(TrySendError::Full(_)) = self.sender.try_send(reply) {
             self.overflow.notify_one();
         }
         if urgency == Urgency::Now {
-            self.hurry.notify_one();
+            self.wire.hurry.notify_one();
         }
     }
 }
 
 impl Drop for Answers {
     fn drop(&mut self) {
-        self.hurry.notify_one();
+        self.wire.hurry.notify_one();
     }
 }
 
 /// Writes queued answers to the wire, so that the workers that produce them never wait for a
 /// socket.
-async fn send_answers(
-    mut outgoing: mpsc::Receiver<Reply>,
-    hurry: Arc<Notify>,
-    acker: WireAcker,
-    delay: Duration,
-) {
+async fn send_answers(mut outgoing: mpsc::Receiver<Reply>, wire: Arc<AnswerWire>, delay: Duration) {
     while let Some(first) = outgoing.recv().await {
         if first.urgency == Urgency::Soon && !outgoing.is_closed() {
-            let _ = tokio::time::timeout(delay, hurry.notified()).await;
+            let _ = tokio::time::timeout(delay, wire.hurry.notified()).await;
         }
         let mut next = Some(first);
         while let Some(Reply { sequence, body, .. }) = next {
-            if acker.ack(sequence, body.into()).await.is_err() {
+            if wire.acker.ack(sequence, body).await.is_err() {
                 return;
             }
+            wire.queued.fetch_sub(1, Ordering::AcqRel);
             next = outgoing.try_recv().ok();
         }
     }
@@ -93,14 +106,17 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    /// Registers a wire. It stays registered until its [`Answers`] is dropped.
-    fn open(&mut self) -> (Arc<Answers>, mpsc::Receiver<Reply>) {
+    /// Registers a wire. It stays registered until its [`Answers`] is dropped. Outcomes that
+    /// are not urgent wait up to `delay` for others.
+    fn open(&mut self, acker: WireAcker, delay: Duration) -> Arc<Answers> {
         let (sender, outgoing) = mpsc::channel(ANSWERS_WAITING_MAX);
-        let (hurry, overflow, version) = Default::default();
-        let answers = Arc::new(Answers { sender, hurry, overflow, version });
+        let (queued, hurry, overflow, version) = Default::default();
+        let wire = Arc::new(AnswerWire { acker, queued, hurry });
+        tokio::spawn(send_answers(outgoing, wire.clone(), delay));
+        let answers = Arc::new(Answers { sender, wire, overflow, version });
         self.wires.retain(|wire| wire.strong_count() > 0);
         self.wires.push(Arc::downgrade(&answers));
-        (answers, outgoing)
+        answers
     }
 
     /// Records the outcomes of a peer's messages, and sends them on every wire from that peer. All
@@ -127,9 +143,8 @@ pub(super) async fn receive(
     inbox: Arc<Mutex<Inbox>>,
     mut wire: WireInbound,
 ) {
-    let (answers, outgoing) = inbox.lock().open();
     let delay = duration_at("peers::answer-delay", ANSWER_DELAY);
-    tokio::spawn(send_answers(outgoing, answers.hurry.clone(), wire.acker().clone(), delay));
+    let answers = inbox.lock().open(wire.acker().clone(), delay);
     loop {
         let frame = tokio::select! {
             frame = wire.recv() => frame,
@@ -210,7 +225,7 @@ fn deliver(
 #[cfg(test)]
 mod tests {
     use spanmq_forward::BUSY;
-    use spanmq_port::WireSession;
+    use spanmq_port::{WireAck, WireSession};
 
     use super::*;
 
@@ -218,25 +233,23 @@ mod tests {
         Item { sequence: 1, acknowledged: true, ..Item::default() }
     }
 
-    #[test]
-    fn in_flight_message_is_answered_on_the_new_wire_after_a_reconnect() {
+    #[tokio::test]
+    async fn in_flight_message_is_answered_on_the_new_wire_after_a_reconnect() {
         let mut inbox = Inbox::default();
-        let _broken = inbox.open();
+        let _broken = wire(&mut inbox, ANSWER_DELAY);
         assert_eq!(inbox.receiver.items(7, vec![item()]).deliver.len(), 1);
-        let (_next, mut outgoing) = inbox.open();
+        let (mut session, _answers) = wire(&mut inbox, ANSWER_DELAY);
         assert_eq!(inbox.receiver.items(7, vec![item()]), Default::default());
         let outcomes = vec![(1..2, Outcome::Held)];
         inbox.done(7, outcomes.clone(), Urgency::Now);
         let body = Frame::Answers { stream: 7, outcomes }.encode(Version::Singles);
-        assert_eq!(outgoing.try_recv(), Ok(Reply { sequence: 1, body, urgency: Urgency::Now }));
+        assert_eq!(session.ack().await.ok(), Some(WireAck { seq: 1, body: body.into() }));
     }
 
     /// Opens a local wire. Returns the peer's end, and the handle that keeps our end open.
     fn wire(inbox: &mut Inbox, delay: Duration) -> (WireSession, Arc<Answers>) {
         let (session, wire) = WireSession::local();
-        let (answers, outgoing) = inbox.open();
-        tokio::spawn(send_answers(outgoing, answers.hurry.clone(), wire.acker().clone(), delay));
-        (session, answers)
+        (session, inbox.open(wire.acker().clone(), delay))
     }
 
     async fn next(session: &mut WireSession, millis: u64) -> Option<u64> {

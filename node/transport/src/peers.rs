@@ -3,6 +3,7 @@
 
 mod batch;
 mod inlet;
+mod outbound;
 mod queue;
 
 use std::collections::{BTreeMap, HashMap};

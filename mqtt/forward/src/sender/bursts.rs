@@ -26,10 +26,7 @@ impl<T: Token> Sender<T> {
     /// Queues a burst. If the queue would be more than half full, the burst is split and each
     /// message is admitted separately.
     pub(super) fn append_burst(&mut self, burst: Unanswered<T>, out: &mut Vec<Command<T>>) {
-        let used = self.queue.total();
-        if used.messages + burst.messages() <= self.limits.items_max / 2
-            && used.bytes + burst.size() <= self.limits.bytes_max / 2
-        {
+        if self.is_half_empty_with(burst.messages(), burst.size()) {
             self.first_burst.get_or_insert(self.next);
             self.push(burst);
         } else {

@@ -3,7 +3,7 @@
 use spanmq_queue::Outcome;
 use spanmq_reason_code::ReasonCode;
 
-use super::{Limits, Overflow, Sender, SpoolState};
+use super::{Limits, Overflow, Sender, SpoolState, WIRE};
 use crate::event::{Command, Token};
 use crate::frame::Item;
 
@@ -62,8 +62,23 @@ impl<T: Token> Sender<T> {
     /// overflowing.
     #[must_use]
     pub fn is_half_empty(&self) -> bool {
-        let Limits { items_max, bytes_max, .. } = self.limits;
-        self.stats().waiting <= items_max / 2 && self.stats().waiting_bytes <= bytes_max / 2
+        self.is_half_empty_with(0, 0)
+    }
+
+    /// Whether appending this much and flushing would yield nothing but [`Command::Send`], with only
+    /// the new items.
+    #[must_use]
+    pub fn would_only_send(&self, messages: usize, bytes: usize) -> bool {
+        self.up
+            && self.busy_until.is_none()
+            && !self.choosing_evictions
+            && self.queue.next_unsent(WIRE).is_none()
+            && self.is_half_empty_with(messages, bytes)
+    }
+
+    pub(super) fn is_half_empty_with(&self, messages: usize, bytes: usize) -> bool {
+        let (used, Limits { items_max, bytes_max, .. }) = (self.queue.total(), self.limits);
+        used.messages + messages <= items_max / 2 && used.bytes + bytes <= bytes_max / 2
     }
 }
 
@@ -87,6 +102,27 @@ mod tests {
             }
             _ => None,
         })
+    }
+
+    #[test]
+    fn append_only_sends_while_the_peer_takes_messages_and_the_queue_is_half_empty() {
+        let now = Instant::now();
+        let mut sender =
+            Sender::new(Limits { items_max: 8, bytes_max: 100, ..Limits::default() }, 1);
+        assert!(!sender.would_only_send(1, 1), "not connected");
+        sender.handle(now, Event::Up);
+        assert!(!sender.would_only_send(1, 51), "too many bytes");
+        for byte in 1..=4 {
+            assert!(sender.would_only_send(1, 1));
+            assert_eq!(append(&mut sender, now, byte), []);
+            assert!(!sender.would_only_send(0, 0), "not flushed");
+            assert!(matches!(&sender.flush(now)[..], [Command::Send(items)] if items.len() == 1));
+        }
+        assert!(!sender.would_only_send(1, 1), "too many messages");
+        sender.handle(now, Event::Answers(vec![(1..4, Outcome::Held)]));
+        assert!(sender.would_only_send(1, 1));
+        sender.handle(now, Event::Answers(vec![(4..5, Outcome::Refused(crate::BUSY))]));
+        assert!(!sender.would_only_send(1, 1), "the peer is busy");
     }
 
     #[test]

@@ -2,12 +2,14 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use spanmq_forward::{Item, Token};
+use spanmq_forward::{Command, Event, Item, Sender, Token};
 use spanmq_mqtt::ports::{Done, Forward, Outcome, Outcomes};
 use spanmq_queue::Gather;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::{BurstRest, MessageWriter};
 use spanmq_session::{Origin, QoS};
 
@@ -53,6 +55,47 @@ impl Batch {
         Self { entries: entries.collect(), done, was_sent: false }
     }
 
+    /// Appends the messages to a queue. The batch is answered once they all have an outcome.
+    pub(super) fn append_to(self, machine: &mut Sender<Waiting>) {
+        let now = Instant::now();
+        let (messages, Self { entries, done, was_sent }) = (self.messages(), self);
+        let awaited = entries.iter().map(|entry| &entry.item).filter(|item| item.acknowledged);
+        // The batch is answered once `parts` outcomes have arrived. Count one extra, supplied at
+        // the end of this function, so that a batch of only unacknowledged messages is answered
+        // too.
+        let parts = awaited.map(Item::messages).sum::<usize>() + 1;
+        let gather = Arc::new(Mutex::new(Gather::new(vec![Outcome::Held; messages], parts, done)));
+        let waiting = |indexes| Waiting { gather: gather.clone(), indexes };
+        let mut indexes = 0..0;
+        for Entry { item, elsewhere, from_link } in entries {
+            indexes = indexes.end..indexes.end + item.messages();
+            let token = item.acknowledged.then(|| waiting(indexes.clone()));
+            if was_sent && !item.acknowledged {
+                // Never send QoS 0 twice: the next primary cannot recognize it as a duplicate.
+                continue;
+            }
+            if item.message.is_empty() {
+                let too_large = Outcome::Refused(ReasonCode::PACKET_TOO_LARGE);
+                token.into_iter().for_each(|token| token.answer(too_large));
+                continue;
+            }
+            let commands = machine.handle(now, Event::Append { item, token, elsewhere, from_link });
+            // Execute only the commands that report a message's outcome, such as a refusal.
+            // Appending yields no frames to send, and trimming the spool can wait.
+            for command in commands {
+                if let Command::Done(token, outcome) = command {
+                    token.answer(outcome);
+                }
+            }
+        }
+        waiting(messages..messages + 1).answer(Outcome::Held);
+    }
+
+    /// Returns the size with which the batch counts against the limit of a queue.
+    pub(super) fn bytes(&self) -> usize {
+        self.entries.iter().map(|entry| entry.item.weight()).sum()
+    }
+
     /// Returns the total number of messages in all entries.
     pub(super) fn messages(&self) -> usize {
         self.entries.iter().map(|entry| entry.item.messages()).sum()
@@ -79,8 +122,8 @@ impl Entry {
 /// Stands for a range of a batch's messages whose outcome is not known yet. It is used to report
 /// their outcome to the batch.
 pub(super) struct Waiting {
-    pub(super) gather: Arc<Mutex<Gather<Outcome, Done<Outcomes>>>>,
-    pub(super) indexes: Range<usize>,
+    gather: Arc<Mutex<Gather<Outcome, Done<Outcomes>>>>,
+    indexes: Range<usize>,
 }
 
 impl Waiting {

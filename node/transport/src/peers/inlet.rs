@@ -5,9 +5,11 @@
 //! former primary left unanswered. So does a batch for which the worker has no room. To keep the
 //! order of messages, the short way opens only once the queue is empty, and new batches are held
 //! back until then.
+//!
+//! A batch for a home on another node enters the queue, but skips its task if it can ([`Outbound`]).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use spanmq_mqtt::BrokerHandle;
@@ -16,6 +18,7 @@ use spanmq_mqtt::ports::{BUSY, Done, Outcome, Outcomes, PeerMessage};
 use tokio::sync::mpsc;
 
 use super::batch::{Batch, Entry};
+use super::outbound::Outbound;
 
 pub(super) struct Inlet {
     queue: mpsc::Sender<Batch>,
@@ -38,6 +41,8 @@ struct State {
 enum Way {
     #[default]
     Queue,
+    /// No batch waits for the queue's task, so a worker may try to send its own.
+    Wire(Weak<Outbound>),
     Holding,
     Short(BrokerHandle),
 }
@@ -57,8 +62,18 @@ impl Inlet {
     /// Takes the batch of one worker's tick.
     pub(super) fn send(self: &Arc<Self>, worker: u16, mut batch: Batch) {
         let mut state = self.state.lock();
+        if let Way::Wire(outbound) = &state.way
+            && let Some(outbound) = outbound.upgrade()
+        {
+            drop(state);
+            let Err(unsent) = outbound.try_send(batch) else { return };
+            (batch, state) = (unsent, self.state.lock());
+        }
         let broker = match &state.way {
-            Way::Queue => return self.enqueue(batch),
+            Way::Queue | Way::Wire(_) => {
+                state.way = Way::Queue;
+                return self.enqueue(batch);
+            }
             Way::Holding => None,
             Way::Short(broker) => Some(broker.clone()),
         };
@@ -107,6 +122,14 @@ impl Inlet {
         // The callback takes the lock when it is dropped.
         drop((state, unused));
         false
+    }
+
+    /// Lets workers send by themselves, unless they would overtake a batch in the queue's `channel`.
+    pub(super) fn open_wire(&self, outbound: &Arc<Outbound>, channel: &mpsc::Receiver<Batch>) {
+        let mut state = self.state.lock();
+        if matches!(state.way, Way::Queue) && channel.is_empty() {
+            state.way = Way::Wire(Arc::downgrade(outbound));
+        }
     }
 
     /// Holds new batches back, so that the queue can become empty.
@@ -169,5 +192,89 @@ impl Direct {
             lane: item.lane,
         };
         Self { number, worker, messages: batch.entries.iter().map(message).collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use spanmq_forward::{Event, Frame, Item, Limits, Sender};
+    use spanmq_port::{WireInbound, WireSession};
+
+    use super::*;
+
+    /// An inlet whose queue is connected. The test plays the queue's task.
+    struct Connected {
+        inlet: Arc<Inlet>,
+        channel: mpsc::Receiver<Batch>,
+        outbound: Arc<Outbound>,
+        session: WireSession,
+        peer: WireInbound,
+    }
+
+    impl Connected {
+        fn new() -> Self {
+            let ((queue, channel), (session, peer)) = (mpsc::channel(8), WireSession::local());
+            let outbound = Outbound::new(Sender::new(Limits::default(), 1), 7, Arc::default());
+            outbound.machine().handle(Instant::now(), Event::Up);
+            let inlet = Arc::new(Inlet::new(queue, Arc::default()));
+            let connected = Self { inlet, channel, outbound, session, peer };
+            connected.lend();
+            connected
+        }
+
+        fn lend(&self) {
+            self.outbound.lend(self.session.tx());
+            self.inlet.open_wire(&self.outbound, &self.channel);
+        }
+
+        /// Sends one message of this size. Returns how many batches then wait for the task.
+        fn send(&self, bytes: usize) -> usize {
+            let item =
+                Item { message: vec![1; bytes].into(), acknowledged: true, ..Item::default() };
+            let entries = vec![Entry { item, elsewhere: false, from_link: false }];
+            self.inlet.send(0, Batch { entries, done: Done::ignore(), was_sent: false });
+            self.channel.len()
+        }
+    }
+
+    #[tokio::test]
+    async fn worker_sends_a_small_batch_itself_and_the_queue_keeps_it_until_it_is_answered() {
+        let mut queue = Connected::new();
+        assert_eq!(queue.send(64), 0);
+        let frame = Frame::decode(&queue.peer.recv().await.unwrap().body).unwrap().0;
+        assert!(matches!(frame, Frame::Items { stream: 7, items } if items[0].sequence == 1));
+        assert_eq!(queue.outbound.machine().stats().waiting, 1);
+    }
+
+    #[tokio::test]
+    async fn small_batch_does_not_overtake_a_large_one_that_waits_for_the_task() {
+        let mut queue = Connected::new();
+        assert_eq!((queue.send(100_000), queue.send(64)), (1, 2));
+        queue.lend();
+        assert_eq!(queue.send(64), 3);
+        let _taken = Vec::from_iter(std::iter::from_fn(|| queue.channel.try_recv().ok()));
+        assert_eq!(queue.send(64), 1, "the task has taken the others, but not sent them");
+    }
+
+    #[tokio::test]
+    async fn worker_does_not_overtake_messages_that_the_task_is_about_to_resend() {
+        let mut queue = Connected::new();
+        queue.send(64);
+        queue.peer.recv().await.unwrap();
+        let resends = queue.outbound.machine().handle(Instant::now(), Event::Up);
+        assert_eq!((resends.len(), queue.send(64)), (1, 1));
+    }
+
+    #[tokio::test]
+    async fn worker_leaves_its_batch_to_the_task_if_the_wire_or_the_task_is_busy() {
+        let queue = Connected::new();
+        queue.session.tx().try_send(0, "earlier".into()).unwrap();
+        assert_eq!(queue.send(64), 1);
+
+        let queue = Connected::new();
+        let _locked = queue.outbound.machine();
+        assert_eq!(queue.send(64), 1);
     }
 }

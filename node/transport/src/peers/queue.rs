@@ -7,20 +7,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use spanmq_forward::{
     Command, Event, Frame, Item, Process, Sender, Stats, Version, first_sequence,
 };
-use spanmq_mqtt::ports::Outcome;
 use spanmq_port::WireSession;
-use spanmq_queue::Gather;
-use spanmq_reason_code::ReasonCode;
 use spanmq_state::NodeId;
 use spanmq_supervisor::ticker;
 use tokio::sync::{mpsc, oneshot};
 
-use super::batch::{Batch, Entry, Waiting};
+use super::batch::{Batch, Waiting};
 use super::inlet::Inlet;
+use super::outbound::Outbound;
 use super::{Common, spool_dir};
 use crate::home_router::{Channel, Location, Served};
 use crate::regroup;
@@ -36,6 +33,9 @@ const CHOSEN_WAITING_MAX: usize = 256;
 const TICK: Duration = Duration::from_millis(100);
 /// The same, while the queue is empty.
 const IDLE_TICK: Duration = Duration::from_secs(2);
+/// An empty queue keeps the short interval for this long after its last message. Only meanwhile may
+/// workers send by themselves, because they do not wake the queue's task.
+const IDLE_AFTER: Duration = Duration::from_millis(500);
 /// How long a queue outlives its home, for the messages that were routed before the home ended.
 const END_AFTER: Duration = Duration::from_secs(3);
 
@@ -44,10 +44,9 @@ pub(super) struct PeerQueue {
     common: Arc<Common>,
     node: NodeId,
     location: Location,
-    machine: Sender<Waiting>,
-    /// The next sequence number, kept outside the task so that it survives a restart of the queue.
-    next: Arc<AtomicU64>,
-    stream: u64,
+    outbound: Arc<Outbound>,
+    /// The next sequence number at the last tick, and the time of the last tick that found it changed.
+    used: (u64, Option<Instant>),
     session: Option<WireSession>,
     /// The pending connection attempt to the peer, if any.
     opening: Option<oneshot::Receiver<WireSession>>,
@@ -88,9 +87,8 @@ impl PeerQueue {
             location: common.router.location(node),
             common,
             node,
-            machine,
-            next,
-            stream,
+            used: (machine.next_sequence(), None),
+            outbound: Outbound::new(machine, stream, next),
             session,
             opening,
             spool,
@@ -120,9 +118,9 @@ impl PeerQueue {
         // `local` is the home's primary while it is on this node.
         let (mut waiting, mut local) = (inlet.close(&mut batches, true), None::<Served>);
         loop {
-            queue.machine.set_bytes_max(queue.common.bytes_max.load(Ordering::Relaxed));
+            queue.outbound.machine().set_bytes_max(queue.common.bytes_max.load(Ordering::Relaxed));
             queue.take(&mut waiting).await;
-            let is_empty = queue.machine.stats().waiting == 0;
+            let is_empty = queue.outbound.machine().stats().waiting == 0;
             let here = || router.served().get(&node).filter(|it| !it.fence.is_raised()).cloned();
             local = local.or_else(here);
             if let Some(home) = local.as_ref().filter(|_| !inlet.is_short()) {
@@ -131,12 +129,14 @@ impl PeerQueue {
                     inlet.open(&home.broker);
                 }
             }
-            let is_removed = queue.removed_at.is_some();
             if is_empty && queue.removed_at.is_some_and(|at| at.elapsed() >= END_AFTER) {
                 return queue.end(&files).await;
             }
-            let is_idle =
-                is_empty && (queue.session.is_some() || queue.opening.is_some() || is_removed);
+            let is_idle = is_empty && queue.may_idle();
+            if let Some(session) = queue.session.as_ref().filter(|_| !is_idle && local.is_none()) {
+                queue.outbound.lend(session.tx());
+                inlet.open_wire(&queue.outbound, &batches);
+            }
             tokio::select! {
                 // Take no batches while messages are being chosen for eviction, or new ones could
                 // push out messages that should be kept.
@@ -151,10 +151,7 @@ impl PeerQueue {
                 ack = next_ack(&mut queue.session) => queue.acknowledged(ack).await,
                 session = answer_to(&mut queue.opening) => queue.opened(session).await,
                 choice = answer_to(&mut queue.choosing) => queue.evict(choice).await,
-                Some(sequences) = queue.chosen.1.recv() => {
-                    let commands = queue.machine.handle(Instant::now(), Event::Chosen(sequences));
-                    queue.perform(commands).await;
-                }
+                Some(sequences) = queue.chosen.1.recv() => queue.handle(Event::Chosen(sequences)).await,
                 _ = registers.changed() => queue.tick().await,
                 _ = served.changed(), if local.is_none() => {}
                 () = has_left(local.as_ref()) => {
@@ -170,6 +167,12 @@ impl PeerQueue {
         }
     }
 
+    /// Whether an empty queue may check its timers rarely: it is not in use, and need not connect.
+    fn may_idle(&self) -> bool {
+        self.used.1.is_none_or(|at| at.elapsed() >= IDLE_AFTER)
+            && (self.session.is_some() || self.opening.is_some() || self.removed_at.is_some())
+    }
+
     /// Deletes the spool of a home that has ended.
     async fn end(self, files: &tokio::sync::Mutex<()>) {
         let dir = spool_dir(&self.common.spools, self.node);
@@ -181,49 +184,19 @@ impl PeerQueue {
 
     async fn take(&mut self, batches: &mut Vec<Batch>) {
         if !batches.is_empty() {
-            batches.drain(..).for_each(|batch| self.append(batch));
-            self.next.store(self.machine.next_sequence(), Ordering::Release);
-            let commands = self.machine.flush(Instant::now());
+            for batch in batches.drain(..) {
+                #[cfg(feature = "testing")]
+                fail::fail_point!("peers::queue");
+                self.outbound.append(batch);
+            }
+            let commands = self.outbound.machine().flush(Instant::now());
             self.perform(commands).await;
         }
     }
 
-    fn append(&mut self, batch: Batch) {
-        let now = Instant::now();
-        #[cfg(feature = "testing")]
-        fail::fail_point!("peers::queue");
-        let (messages, Batch { entries, done, was_sent }) = (batch.messages(), batch);
-        let awaited = entries.iter().map(|entry| &entry.item).filter(|item| item.acknowledged);
-        // The batch is answered once `parts` outcomes have arrived. Count one extra, supplied at
-        // the end of this function, so that a batch of only unacknowledged messages is answered
-        // too.
-        let parts = awaited.map(Item::messages).sum::<usize>() + 1;
-        let gather = Arc::new(Mutex::new(Gather::new(vec![Outcome::Held; messages], parts, done)));
-        let waiting = |indexes| Waiting { gather: gather.clone(), indexes };
-        let mut indexes = 0..0;
-        for Entry { item, elsewhere, from_link } in entries {
-            indexes = indexes.end..indexes.end + item.messages();
-            let token = item.acknowledged.then(|| waiting(indexes.clone()));
-            if was_sent && !item.acknowledged {
-                // Never send QoS 0 twice: the next primary cannot recognize it as a duplicate.
-                continue;
-            }
-            if item.message.is_empty() {
-                let too_large = Outcome::Refused(ReasonCode::PACKET_TOO_LARGE);
-                token.into_iter().for_each(|token| token.answer(too_large));
-                continue;
-            }
-            let commands =
-                self.machine.handle(now, Event::Append { item, token, elsewhere, from_link });
-            // Execute only the commands that report a message's outcome, such as a refusal.
-            // Appending yields no frames to send, and trimming the spool can wait.
-            for command in commands {
-                if let Command::Done(token, outcome) = command {
-                    token.answer(outcome);
-                }
-            }
-        }
-        waiting(messages..messages + 1).answer(Outcome::Held);
+    async fn handle(&mut self, event: Event<Waiting>) {
+        let commands = self.outbound.machine().handle(Instant::now(), event);
+        self.perform(commands).await;
     }
 
     async fn perform(&mut self, commands: Vec<Command<Waiting>>) {
@@ -231,7 +204,7 @@ impl PeerQueue {
             match command {
                 Command::Send(items) => self.send(items).await,
                 Command::Spool(items) => {
-                    self.spool.add(Work::Append { stream: self.stream, items });
+                    self.spool.add(Work::Append { stream: self.outbound.stream, items });
                 }
                 Command::Forget(upto) => self.spool.add(Work::Forget(upto)),
                 Command::ChooseAgain(items) => {
@@ -247,23 +220,23 @@ impl PeerQueue {
     async fn spooled(&mut self, written: Vec<Written>) {
         for Written { upto, is_kept } in written {
             let event = if is_kept { Event::Spooled(upto) } else { Event::SpoolFailed(upto) };
-            let commands = self.machine.handle(Instant::now(), event);
-            self.perform(commands).await;
+            self.handle(event).await;
         }
     }
 
     async fn send(&mut self, items: Vec<Item>) {
         let Some(session) = &self.session else { return };
-        let last = items.last().map_or(0, |item| item.sequence);
-        let frame = Frame::Items { stream: self.stream, items }.encode(self.machine.version());
+        let (last, frame) = self.outbound.frame(items, self.outbound.machine().version());
         // Ignore a send error: the queue notices a closed wire when it reads acknowledgements, and
         // resends the items on the next wire.
-        let _ = session.tx().send(last, frame.into()).await;
+        let _ = session.tx().send(last, frame).await;
     }
 
     async fn acknowledged(&mut self, ack: Option<Bytes>) {
         let event = match ack.map(|body| Frame::decode(&body)) {
-            Some(Ok((Frame::Answers { stream, outcomes }, _))) if stream == self.stream => {
+            Some(Ok((Frame::Answers { stream, outcomes }, _)))
+                if stream == self.outbound.stream =>
+            {
                 Event::Answers(outcomes)
             }
             Some(Ok(_)) => return,
@@ -276,8 +249,7 @@ impl PeerQueue {
                 Event::Down
             }
         };
-        let commands = self.machine.handle(Instant::now(), event);
-        self.perform(commands).await;
+        self.handle(event).await;
     }
 
     /// Connects to the peer in a separate task, so that the queue keeps running meanwhile.
@@ -300,17 +272,22 @@ impl PeerQueue {
         let Some(session) = session else { return };
         let peer = session.peer();
         let process = peer.map(|it| Process { node: it.node_id.0, incarnation: it.incarnation });
-        self.machine
+        self.outbound
+            .machine()
             .set_version(peer.map_or(Version::Bursts, |it| Version::for_protocol(it.protocol)));
         self.session = Some(session);
         let now = Instant::now();
-        let mut commands = self.machine.handle(now, Event::Reached(process));
-        commands.extend(self.machine.handle(now, Event::Up));
+        let mut commands = self.outbound.machine().handle(now, Event::Reached(process));
+        commands.extend(self.outbound.machine().handle(now, Event::Up));
         self.perform(commands).await;
     }
 
     async fn tick(&mut self) {
-        self.machine.set_replicated(self.is_mirrored());
+        let next = self.outbound.machine().next_sequence();
+        if next != self.used.0 {
+            self.used = (next, Some(Instant::now()));
+        }
+        self.outbound.machine().set_replicated(self.is_mirrored());
         let location = self.common.router.location(self.node);
         if std::mem::replace(&mut self.location, location) != location {
             self.opening = None;
@@ -319,14 +296,13 @@ impl PeerQueue {
         if self.session.is_none() && self.opening.is_none() {
             self.open();
         }
-        self.machine.set_cut_off(self.session.is_none() && self.is_cut_off());
-        let commands = self.machine.handle(Instant::now(), Event::Tick);
-        self.perform(commands).await;
+        self.outbound.machine().set_cut_off(self.session.is_none() && self.is_cut_off());
+        self.handle(Event::Tick).await;
         self.count_losses();
         let is_removed = self.session.is_none() && self.is_removed();
         self.removed_at = is_removed.then(|| self.removed_at.unwrap_or_else(Instant::now));
-        if is_removed && self.machine.stats().waiting > 0 {
-            let commands = self.machine.abandon();
+        if is_removed && self.outbound.machine().stats().waiting > 0 {
+            let commands = self.outbound.machine().abandon();
             self.perform(commands).await;
         }
     }

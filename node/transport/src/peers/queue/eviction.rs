@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use spanmq_forward::eviction::{Held, Interest, choose_evictions};
 use spanmq_forward::{Event, Item};
@@ -143,18 +143,17 @@ impl PeerQueue {
             self.common.full.lock().insert(self.node, losers);
             sequences
         });
-        let commands = self.machine.handle(Instant::now(), Event::Evict(sequences));
-        self.perform(commands).await;
+        self.handle(Event::Evict(sequences)).await;
         // Compact the spool if it is mostly obsolete records, as evicted items stay on disk.
-        if self.spool.records() > 2 * self.machine.stats().spooled + WASTE_MAX {
-            let items: Vec<Item> = self.machine.spooled_items().cloned().collect();
-            self.spool.rewrite(self.stream, items);
+        if self.spool.records() > 2 * self.outbound.machine().stats().spooled + WASTE_MAX {
+            let items: Vec<Item> = self.outbound.machine().spooled_items().cloned().collect();
+            self.spool.rewrite(self.outbound.stream, items);
         }
     }
 
     /// Adds to the node's counters what this queue has lost and refused since the last call.
     pub(super) fn count_losses(&mut self) {
-        let (now, before) = (self.machine.stats(), self.counted);
+        let (now, before) = (self.outbound.machine().stats(), self.counted);
         self.common.refused.add(now.refused_full - before.refused_full);
         if let Some(metrics) = self.common.broker.get().map(|broker| broker.metrics()) {
             let evicted = &metrics.dropped[DropReason::Evicted as usize];
@@ -163,7 +162,7 @@ impl PeerQueue {
             metrics.peer_unreachable_dropped.add(unreachable);
         }
         self.counted = now;
-        if self.machine.is_half_empty() {
+        if self.outbound.machine().is_half_empty() {
             self.common.full.lock().remove(&self.node);
         }
     }

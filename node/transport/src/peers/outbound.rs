@@ -1,0 +1,92 @@
+//! The state machine of a home's queue, shared between the queue's task and the workers.
+//!
+//! While the task waits, it lends its wire to the workers. A worker then numbers a small batch and
+//! writes it to the socket itself, so that a single message wakes no other thread of this node. The
+//! task takes the wire back whenever it uses the state machine, which keeps the frames in order.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use bytes::Bytes;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use spanmq_forward::{Command, Frame, Item, Sender, Version};
+use spanmq_port::WireTx;
+
+use super::batch::{Batch, Waiting};
+
+/// A worker leaves a batch above this size to the queue's task. Its many messages share the cost of
+/// the wake-up, and are encrypted on another core.
+const SMALL_BATCH_BYTES: usize = 4 << 10;
+
+pub(super) struct Outbound {
+    pub(super) stream: u64,
+    /// The next sequence number, shared so that it survives a restart of the queue's task.
+    next: Arc<AtomicU64>,
+    state: Mutex<State>,
+}
+
+struct State {
+    machine: Sender<Waiting>,
+    lent: Option<WireTx>,
+}
+
+impl Outbound {
+    pub(super) fn new(machine: Sender<Waiting>, stream: u64, next: Arc<AtomicU64>) -> Arc<Self> {
+        Arc::new(Self { stream, next, state: Mutex::new(State { machine, lent: None }) })
+    }
+
+    /// Gives the queue's task the state machine. Workers cannot send until the next [`Self::lend`].
+    pub(super) fn machine(&self) -> MappedMutexGuard<'_, Sender<Waiting>> {
+        MutexGuard::map(self.state.lock(), |state| {
+            state.lent = None;
+            &mut state.machine
+        })
+    }
+
+    /// Lets the workers send. The task must have carried out all commands of the state machine.
+    pub(super) fn lend(&self, wire: &WireTx) {
+        self.state.lock().lent = Some(wire.clone());
+    }
+
+    /// Queues a batch for the task, which then flushes the state machine.
+    pub(super) fn append(&self, batch: Batch) {
+        self.append_to(&mut self.machine(), batch);
+    }
+
+    fn append_to(&self, machine: &mut Sender<Waiting>, batch: Batch) {
+        batch.append_to(machine);
+        self.next.store(machine.next_sequence(), Ordering::Release);
+    }
+
+    /// Queues a batch and sends it from the calling thread, without waiting for the task.
+    ///
+    /// # Errors
+    /// The batch, if the task has to send it.
+    pub(super) fn try_send(&self, batch: Batch) -> Result<(), Batch> {
+        let (messages, bytes) = (batch.messages(), batch.bytes());
+        if bytes > SMALL_BATCH_BYTES || crate::fail_points::is_set("peers::queue") {
+            return Err(batch);
+        }
+        let Some(mut state) = self.state.try_lock() else { return Err(batch) };
+        let State { machine, lent: Some(wire) } = &mut *state else { return Err(batch) };
+        if !wire.is_idle() || !machine.would_only_send(messages, bytes) {
+            return Err(batch);
+        }
+        self.append_to(machine, batch);
+        for command in machine.flush(Instant::now()) {
+            let Command::Send(items) = command else { unreachable!("`would_only_send` held") };
+            let (last, frame) = self.frame(items, machine.version());
+            // An idle wire has room, so this fails only if it has closed. The task notices that, and
+            // resends the items on the next wire.
+            let _ = wire.try_send_now(last, frame);
+        }
+        Ok(())
+    }
+
+    /// Returns the sequence number and the body of the frame with these items.
+    pub(super) fn frame(&self, items: Vec<Item>, version: Version) -> (u64, Bytes) {
+        let last = items.last().map_or(0, |item| item.sequence);
+        (last, Frame::Items { stream: self.stream, items }.encode(version).into())
+    }
+}
