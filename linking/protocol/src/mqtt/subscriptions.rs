@@ -166,7 +166,9 @@ impl Subscriptions {
         use ReasonWord as W;
         let first = std::mem::take(&mut self.requests).pop_first();
         let is_other = matches!(word, W::KeepAliveTimeout | W::ServerBusy | W::ClientIdConflict);
-        let Some((_, Request::Subscribe(filters))) = first.filter(|_| !is_other) else {
+        // The link has closed the connection itself, because of a message.
+        let is_own = matches!(word, W::NoQuorum | W::UnackedTooLong);
+        let Some((_, Request::Subscribe(filters))) = first.filter(|_| !is_other && !is_own) else {
             return false;
         };
         self.denials.hung_up(now, word, filters);

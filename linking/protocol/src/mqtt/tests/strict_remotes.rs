@@ -76,6 +76,24 @@ fn link_stays_mostly_online_despite_filters_that_cause_disconnects() {
     }
 }
 
+/// The messages of a resumed session arrive before the SUBACK, and a full disk refuses them.
+#[test]
+fn filter_is_not_blamed_if_the_link_itself_closes_the_connection_before_the_suback() {
+    let mut rig = Rig::new(|_| {});
+    rig.acl = |_| Err(ReasonWord::NoQuorum);
+    rig.want(["t/valve"]);
+    let blames =
+        |it: &Command| matches!(it, Command::Warn(it) if it.word == ReasonWord::SubscriptionDenied);
+    while rig.logins < 8 {
+        assert!(!rig.wait(1).iter().any(blames));
+    }
+    rig.acl = |_| Ok(1);
+    while rig.logins < 9 {
+        rig.wait(1);
+    }
+    assert_eq!(rig.subscribed, Filters::from(["t/valve".to_owned()]));
+}
+
 #[test]
 fn link_subscribes_to_its_configured_filter_if_the_remote_refuses_a_narrower_one() {
     let mut rig = Rig::new(|_| {});
