@@ -93,17 +93,22 @@ fn superseded_wills_in_a_backlog_do_not_reach_the_remote() -> Result<()> {
     wait_for_retained(port(&hub), &["up/gone=offline", "up/returns=online"])
 }
 
-#[test]
-fn newest_value_crosses_although_an_older_will_has_replaced_it_in_a_latest_class() -> Result<()> {
-    let hub = single(HUB)?;
+fn fail_point(node: &Node, name: &str, actions: &str) -> Result<()> {
+    let path = format!("/debug/fail-points/{name}");
+    node.rest().put(&path, &json!({ "actions": actions }))?.expect(204).map(drop)
+}
+
+fn resume_link(node: &Node) -> Result<()> {
+    let path = format!("/cluster/links/link/{HUB}/resume");
+    node.rest().post(&path, &json!({}))?.expect(200).map(drop)
+}
+
+/// Starts a site with a paused link, in whose buffer an older will has replaced `up/state=online`.
+fn site_with_replaced_value(hub: &Cluster) -> Result<Cluster> {
     let classes = json!([{ "name": "state", "topics": ["up/#"], "latest": true }]);
-    let site = site(port(&hub), json!({ "classes": classes }))?;
+    let site = site(port(hub), json!({ "classes": classes }))?;
     let (node, link) = (&site.nodes[0], format!("/cluster/links/link/{HUB}"));
-    let apply = |actions| {
-        node.rest()
-            .put("/debug/fail-points/raft::apply", &json!({ "actions": actions }))?
-            .expect(204)
-    };
+    let apply = |actions| fail_point(node, "raft::apply", actions);
     let mut connect = Connect::new("old-id").persistent().will("up/state", b"offline", 1, true);
     connect.will.iter_mut().for_each(|will| will.properties.push(Property::Four(0x18, 2)));
     let (old, mut new) = (Client::connect(port(&site), &connect)?.0, client(port(&site))?);
@@ -122,7 +127,30 @@ fn newest_value_crosses_although_an_older_will_has_replaced_it_in_a_latest_class
     apply("off")?;
     replaced?;
     ensure!(new.finish_publish(id, 1)? < 0x80);
-    node.rest().post(&format!("{link}/resume"), &json!({}))?.expect(200)?;
+    Ok(site)
+}
+
+#[test]
+fn newest_value_crosses_although_an_older_will_has_replaced_it_in_a_latest_class() -> Result<()> {
+    let hub = single(HUB)?;
+    let site = site_with_replaced_value(&hub)?;
+    resume_link(&site.nodes[0])?;
+    wait_for_retained(port(&hub), &["up/state=online"])
+}
+
+#[test]
+fn newest_value_is_repeated_once_a_full_disk_has_space_again() -> Result<()> {
+    let hub = single(HUB)?;
+    let mut site = site_with_replaced_value(&hub)?;
+    let node = &mut site.nodes[0];
+    node.disable_log_check();
+    // Hold the repeat back until the disk is full, because resuming the link needs a disk write.
+    fail_point(node, "link-store::round", "pause")?;
+    resume_link(node)?;
+    fail_point(node, "disk::write", "return(full)")?;
+    fail_point(node, "link-store::round", "off")?;
+    metrics_become(node, HUB, |it| it["classes"][0]["dropped_queue_full"].as_u64() > Some(0))?;
+    fail_point(node, "disk::write", "off")?;
     wait_for_retained(port(&hub), &["up/state=online"])
 }
 

@@ -10,6 +10,8 @@ use spanmq_state::Stamp;
 /// When a message is compared with the store, counted from its acknowledgement. A newer value is
 /// normally stored by the first time. By the second, its proposal has timed out if it is not.
 const CHECKS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(6)];
+/// The pause before the next attempt, if the buffer has refused to repeat the newest value.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Above this number of topics, only messages that are known to be outdated are remembered. Those are
 /// limited by the number of retained messages.
 const TOPICS_MAX: usize = 100_000;
@@ -34,6 +36,14 @@ pub(crate) struct Landed {
     /// The last message that another connection has delivered, and when it was acknowledged.
     rival: Option<(Stamp, Instant)>,
     checks: usize,
+    /// When the buffer last refused to repeat the newest value.
+    pub(crate) refused_at: Option<Instant>,
+}
+
+impl Landed {
+    fn due_at(&self) -> Instant {
+        self.refused_at.map_or(self.at + CHECKS[self.checks], |at| at + REFUSED_PAUSE)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -77,7 +87,7 @@ impl SentValues {
         // Two connections deliver in either order, so assume that the older message came last.
         let older = rival.filter(|(it, at)| *at >= sent_at && it.at_ms < value.stamp.at_ms);
         let stamp = older.map_or(value.stamp, |(stamp, _)| stamp);
-        let landed = Landed { stamp, at: now(), connection, rival, checks: 0 };
+        let landed = Landed { stamp, at: now(), connection, rival, checks: 0, refused_at: None };
         self.landed.insert(value.topic, landed);
     }
 
@@ -85,7 +95,7 @@ impl SentValues {
     /// [`Self::forget`]. A topic with a message in flight is not due, because that message may be newer
     /// than the stored value.
     pub(crate) fn due(&self, now: Instant) -> Vec<(Arc<str>, Landed)> {
-        let due = self.landed.iter().filter(|(_, it)| now >= it.at + CHECKS[it.checks]);
+        let due = self.landed.iter().filter(|(_, it)| now >= it.due_at());
         let busy: HashSet<_> = self.in_flight.values().map(|(value, ..)| &value.topic).collect();
         let due = due.filter(|(topic, _)| !busy.contains(topic));
         due.map(|(topic, landed)| (topic.clone(), *landed)).collect()
@@ -98,6 +108,12 @@ impl SentValues {
         } else if let Some(known) = self.landed.get_mut(topic).filter(|it| *it == landed) {
             known.checks += 1;
         }
+    }
+
+    /// Remembers a forgotten topic again, because the buffer has refused its newest value. A message
+    /// that has landed since takes precedence.
+    pub(crate) fn refused(&mut self, now: Instant, topic: Arc<str>, landed: Landed) {
+        self.landed.entry(topic).or_insert(Landed { refused_at: Some(now), ..landed });
     }
 
     /// Forgets a topic. Returns false, and keeps it, if another message has landed since.
@@ -151,6 +167,22 @@ mod tests {
         assert!(values.due(start + CHECKS[1]).is_empty(), "the newest is still in flight");
         values.acknowledged(3, || start + MS);
         assert_eq!(values.due(start + CHECKS[1])[0].1.stamp.at_ms, 100);
+    }
+
+    #[test]
+    fn refused_topic_is_due_again_after_a_pause_unless_another_message_has_landed() {
+        let (mut values, start) = (SentValues::default(), Instant::now());
+        values.sent(start, 1, 0, value(100));
+        values.acknowledged(1, || start);
+        let now = start + CHECKS[1];
+        let (topic, landed) = values.due(now).remove(0);
+        assert!(values.forget(&topic, &landed));
+        values.refused(now, topic.clone(), landed);
+        assert_eq!([now, now + REFUSED_PAUSE].map(|at| values.due(at).len()), [0, 1]);
+        values.sent(now, 2, 0, value(200));
+        values.acknowledged(2, || now);
+        values.refused(now, topic, landed);
+        assert_eq!(values.due(now + CHECKS[0])[0].1.stamp.at_ms, 200);
     }
 
     #[test]

@@ -57,8 +57,11 @@ async fn correct_link(common: &Common, state: &Arc<LinkState>) {
             checked.into_iter().for_each(|(topic, landed)| sent.checked(topic, landed));
             outdated.retain(|(topic, landed)| sent.forget(topic, landed));
         }
-        let topics = outdated.into_iter().map(|(topic, _)| topic.clone()).collect();
-        crate::retained::send_again(&context, topics).await;
+        let topics = outdated.iter().map(|(topic, _)| Arc::clone(topic)).collect();
+        let refused = crate::retained::send_again(&context, topics).await;
+        for (topic, landed) in outdated.into_iter().filter(|(topic, _)| refused.contains(*topic)) {
+            buffer.lock().sent_values.refused(Instant::now(), topic.clone(), *landed);
+        }
         tokio::task::yield_now().await;
     }
 }
@@ -85,7 +88,9 @@ fn is_sent(value: &Stamp, me: NodeId, fronts: &[(NodeId, Front)]) -> bool {
 fn overtaken_by(common: &Common, topic: &str, landed: &Landed) -> Option<Stamp> {
     let stored = common.ports.cluster.get(|state| state.retained().stamp(topic))?;
     let landed_ms = || common.ports.cluster.date_ms() - landed.at.elapsed().as_millis() as Millis;
-    (stored.replaces(&landed.stamp) && stored.at_ms <= landed_ms()).then_some(stored)
+    // A later value normally crosses by itself, but a buffer that refuses may have refused it too.
+    let may_be_missing = || landed.refused_at.is_some() || stored.at_ms <= landed_ms();
+    (stored.replaces(&landed.stamp) && may_be_missing()).then_some(stored)
 }
 
 #[cfg(test)]

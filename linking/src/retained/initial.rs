@@ -8,7 +8,6 @@ use std::time::Duration;
 use spanmq_link_protocol::crossing::Trail;
 use spanmq_link_protocol::message::Qos;
 use spanmq_link_protocol::retained::{Provenance, initial};
-use spanmq_queue::Outcome;
 use tokio::task::spawn_blocking;
 
 use super::entries::matching;
@@ -42,11 +41,9 @@ pub(super) async fn send(context: &Arc<LinkContext>, until: u64) -> Option<()> {
         let (values, rest) =
             spawn_blocking(move || (portion(&own, &mut topics, until), topics)).await.ok()?;
         topics = rest;
-        let given: Vec<_> = values.iter().map(|it| it.record.topic.clone()).collect();
-        let (outcomes, left) = (give(context, values).await, topics.len());
-        let is_refused = |at| outcomes.get(at).is_none_or(|it| matches!(it, Outcome::Refused(_)));
-        topics.extend(given.into_iter().enumerate().filter(|it| is_refused(it.0)).map(|it| it.1));
-        if topics.len() > left {
+        let refused = give(context, values).await;
+        if !refused.is_empty() {
+            topics.extend(refused);
             tokio::time::sleep(REFUSED_PAUSE).await;
         }
     }

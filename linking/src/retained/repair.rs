@@ -278,25 +278,27 @@ pub(super) fn redate(record: &mut MessageRecord, at_ms: u64) {
     record.timestamp_ms = i64::try_from(at_ms).unwrap_or(i64::MAX);
 }
 
-/// Sends the stored values of these local topics again, as new messages.
-pub(crate) async fn send_again(context: &LinkContext, topics: Vec<Arc<str>>) {
+/// Sends the stored values of these local topics again, as new messages. Returns the topics that the
+/// buffer has refused.
+pub(crate) async fn send_again(context: &LinkContext, topics: Vec<Arc<str>>) -> BTreeSet<Arc<str>> {
     if topics.is_empty() {
-        return;
+        return BTreeSet::new();
     }
     context.common.ports.cluster.flush_retained().await;
     let stored = context.common.ports.cluster.get(|state| state.retained().clone());
     let values = topics.iter().filter_map(|topic| ours(context, &stored, topic));
     let mut values = Vec::from_iter(values.filter(|it| it.provenance == Provenance::Here));
     values.iter_mut().for_each(|it| it.record.id = rand::random());
-    give(context, values).await;
+    give(context, values).await.into_iter().collect()
 }
 
-/// Appends the values to the link's buffer, and returns the outcome of each.
-pub(super) async fn give(context: &LinkContext, values: Vec<Ours>) -> Vec<Outcome> {
+/// Appends the values to the link's buffer, and returns the topics of those that it has refused.
+pub(super) async fn give(context: &LinkContext, values: Vec<Ours>) -> Vec<Arc<str>> {
     if values.is_empty() {
         return Vec::new();
     }
     let (link, count): (Arc<str>, _) = (context.link.name.as_str().into(), values.len());
+    let topics = Vec::from_iter(values.iter().map(|it| it.record.topic.clone()));
     let outbound = move |Ours { record, came_over, .. }| Outbound {
         links: [link.clone()].into(),
         lane: 0,
@@ -309,5 +311,7 @@ pub(super) async fn give(context: &LinkContext, values: Vec<Ours>) -> Vec<Outcom
         Box::new(|all| all.extend(values.into_iter().map(outbound))),
         Box::new(|kept| drop(sender.send(kept))),
     );
-    receiver.await.unwrap_or_default()
+    let mut outcomes = receiver.await.unwrap_or_default().into_iter();
+    let is_refused = |_: &_| outcomes.next().is_none_or(|it| matches!(it, Outcome::Refused(_)));
+    topics.into_iter().filter(is_refused).collect()
 }
