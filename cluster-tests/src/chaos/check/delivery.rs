@@ -204,10 +204,18 @@ impl Duplicate<'_> {
         // A node dates the writes that may have waited in it earlier, and refuses those that are then too old.
         let was_superseded =
             |it: &Message<'_>| it.operation.end.is_some_and(|end| end.number("code") == 0x83);
+        // A write is dated when its node reads it. Of two clients, the one that sent first can be
+        // read last, unless it was acknowledged before the other sent.
+        let may_be_dated_earlier = |it: &Message<'_>| {
+            let (other, own) = (&it.operation, &message.operation);
+            let is_concurrent = other.invoke.proc != own.invoke.proc
+                && own.end.is_some_and(|end| other.start_us() < end.t_us);
+            other.start_us() < own.start_us() || is_concurrent
+        };
         let is_older_value = |it: &Message<'_>| {
             is_retained(it)
                 && it.topic() == message.topic()
-                && (it.operation.start_us() < message.operation.start_us() || was_superseded(it))
+                && (may_be_dated_earlier(it) || was_superseded(it))
         };
         // A deletion carries no number, so it counts only if every one that it can be is older.
         let is_older_deletion = |arrival: &Event| {

@@ -123,6 +123,25 @@ fn retained_value_may_be_repeated_only_after_an_older_deletion_has_arrived() {
     }
 }
 
+#[test]
+fn retained_value_may_be_repeated_behind_a_concurrent_write_but_not_a_later_one() {
+    for (other_sent_at, violated) in [(11, &[][..]), (21, &[Promise::P1])] {
+        let write = json!({"s": 1, "c": 1, "qos": 1, "retain": true});
+        let of_other = json!({"p": "other", "s": 1, "qos": 1});
+        let mut history = subscribed();
+        history.extend([
+            event(10, Kind::Invoke, "pub", Op::Publish, "x/1", write.clone()),
+            event(20, Kind::Ok, "pub", Op::Publish, "x/1", json!({"s": 1, "code": 0})),
+            event(other_sent_at, Kind::Invoke, "other", Op::Publish, "x/1", write),
+            received(30, 1, 1),
+            event(31, Kind::Recv, "sub", Op::Deliver, "x/1", of_other),
+            received(32, 1, 1),
+        ]);
+        history.sort_by_key(|event| event.t_us);
+        assert_eq!(delivered(&history), violated);
+    }
+}
+
 fn kill() -> Event {
     event(2, Kind::Nemesis, "nemesis", Op::Fault, "1", json!({"fault": "N8 kill Leader"}))
 }
