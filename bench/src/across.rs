@@ -25,6 +25,7 @@ const WORKLOADS: &[(&str, &str)] = &[
     ("login", "10,000 password logins with a client timeout of 8 s: first uncached, then cached"),
     ("loginhttp", "10,000 logins through an HTTP service that takes 100 ms, with pool_size = 128"),
     ("noisy", "connect and retained publish latency on one of three nodes, under each flood"),
+    ("homes", "1,500 persistent pairs on one node at 5,000 messages/s, in twelve homes and in one"),
     ("dur", "q1 to persistent sessions, for each durability setting"),
     ("x0", "q0 in a three-node cluster, with publisher and subscriber on different nodes"),
     ("x1", "x0 at QoS 1"),
@@ -113,6 +114,10 @@ pub(crate) fn setups(
             let floods =
                 noisy::Flood::ALL.into_iter().filter(|flood| options.has_row(flood.name()));
             return floods.map(|flood| Setup::Noisy { binary: binary.clone(), flood }).collect();
+        }
+        "homes" => {
+            let one = Recipe::changed(&binary, "one home", "session.homes_per_node = 1");
+            return [Recipe::spanmq(&binary), one].map(Setup::Single).into();
         }
         "dur" => {
             let each = ["local_fsync", "local", "memory"];

@@ -165,10 +165,14 @@ impl Recipe {
 
     /// [`Recipe::spanmq`] with the given `durability` setting.
     pub(crate) fn durable(binary: &str, durability: &str) -> Self {
-        let mut recipe = Self::spanmq(binary);
-        recipe.name = format!("spanmq, {durability}");
-        recipe.config = recipe.config.map(|config| format!("{config}durability = {durability}\n"));
-        recipe
+        Self::changed(binary, durability, &format!("durability = {durability}"))
+    }
+
+    /// [`Recipe::spanmq`] with one more line of configuration, which `label` names in the results.
+    pub(crate) fn changed(binary: &str, label: &str, setting: &str) -> Self {
+        let recipe = Self::spanmq(binary);
+        let config = recipe.config.as_ref().map(|config| format!("{config}{setting}\n"));
+        Self { name: format!("spanmq, {label}"), config, ..recipe }
     }
 }
 

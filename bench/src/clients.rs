@@ -11,6 +11,8 @@ use crate::wire::Version;
 /// The topic filter of the benchmark's links and bridges.
 pub(crate) const FILTER: &str = "bench/#";
 const LIMIT: Duration = Duration::from_secs(60);
+/// RabbitMQ creates a replicated queue for each persistent subscriber.
+const SUBSCRIBE_LIMIT: Duration = Duration::from_secs(600);
 
 /// Connected publishers with one topic each, and their subscribers: one per topic, or a shared group.
 /// Each subscriber has received a probe message.
@@ -47,7 +49,7 @@ impl Clients {
         };
         let filters = topics[..shape.subscribers].iter().map(filter).collect();
         let mut subscribing = Subscribing::new(version, shape.publishers, filters, shape.qos);
-        net.run(&mut subscribing, LIMIT)?;
+        net.run(&mut subscribing, SUBSCRIBE_LIMIT).context("subscriptions are not answered")?;
         let mut probing = Probing::new(version, topics.clone(), shape.subscribers, shape.qos);
         net.run(&mut probing, LIMIT).context("probe messages do not reach the subscribers")?;
         Ok(Self { net, topics, version, shape })
@@ -56,7 +58,8 @@ impl Clients {
     pub(crate) fn run(&mut self, length: Duration) -> anyhow::Result<Messages> {
         let mut scenario =
             Messages::new(self.shape.clone(), self.version, self.topics.clone(), length);
-        self.net.run(&mut scenario, length + LIMIT)?;
+        let ended = self.net.run(&mut scenario, length + LIMIT);
+        ended.with_context(|| format!("{} deliveries are missing", scenario.missing()))?;
         Ok(scenario)
     }
 }

@@ -382,11 +382,14 @@ impl Scenario for Probing {
         if now < self.next {
             return;
         }
-        self.next = now + Duration::from_millis(100);
+        // A slow broker must get time for the earlier probes, or it falls ever further behind.
+        self.next = now + Duration::from_millis(100) * u32::from(self.id + 1).min(20);
         self.id = self.id % PROBES_MAX + 1;
         let mut payload = [0; 16];
         payload[8..].copy_from_slice(&PROBE.to_be_bytes());
-        for (publisher, topic) in self.topics.iter().enumerate() {
+        let are_pairs = self.topics.len() == self.received.len();
+        let is_needed = |publisher: &usize| !are_pairs || !self.received[*publisher];
+        for (publisher, topic) in self.topics.iter().enumerate().filter(|(at, _)| is_needed(at)) {
             wire::publish(
                 net.out(publisher),
                 self.version,

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 
 use super::rabbitmq::Rabbits;
+use crate::broker::Broker;
 use crate::clients::{Clients, ms};
 use crate::fleet::Fleet;
 use crate::pair::Setup;
@@ -30,6 +31,7 @@ pub(crate) fn shape(workload: &str) -> Option<Shape> {
         "xfleetmax" => persistent(1_000),
         "xfleetgroup" => Shape { rate: Some(3_000.0), subscribers: 6, ..persistent(3_000) },
         "xfleet0" => Shape { rate: Some(3_000.0), ..clean(1_000, 0) },
+        "homes" => Shape { rate: Some(5_000.0), ..persistent(1_500) },
         _ => return None,
     })
 }
@@ -42,11 +44,15 @@ pub(crate) fn run(shape: Shape, setup: &Setup, length: Duration) -> anyhow::Resu
             let fleet = Fleet::start_with(binary, "bench", 3, host, DEFAULT_WINDOW)?;
             measure(&fleet, &fleet.mqtt(), shape, length)
         }
+        Setup::Single(recipe) => {
+            let broker = Broker::start(recipe)?;
+            measure(&broker, &[broker.address], shape, length)
+        }
         Setup::RabbitMq => {
             let rabbits = Rabbits::start()?.context("install the package rabbitmq-server")?;
             measure(&rabbits, &rabbits.mqtt(), shape, length)
         }
-        _ => bail!("{} is not a cluster", setup.name()),
+        _ => bail!("{} cannot run this workload", setup.name()),
     }
 }
 
@@ -65,12 +71,18 @@ fn measure(
     let messages = clients.run(length)?;
     let (cpu, took, after) = (nodes.cpu()?.saturating_sub(cpu), start.elapsed(), nodes.threads()?);
     let delivered = messages.delivered() as f64;
+    let acknowledged_ms = |quantile| match messages.answered.is_empty() {
+        true => f64::NAN,
+        false => messages.answered.value_at_quantile(quantile) as f64 / 1e3,
+    };
     Ok(vec![
         ("CPU µs each", cpu.as_secs_f64() * 1e6 / delivered),
         ("wake-ups each", after.wake_ups_since(&before) as f64 / delivered),
         ("messages/s", delivered / took.as_secs_f64()),
         ("p50 ms", ms(&messages, 0.5)),
         ("p99 ms", ms(&messages, 0.99)),
+        ("PUBACK p50 ms", acknowledged_ms(0.5)),
+        ("PUBACK p99 ms", acknowledged_ms(0.99)),
         ("threads", after.count() as f64),
         ("memory MB", nodes.memory()? as f64 / 1e6),
         ("system calls each", system_calls(nodes, &mut clients)?),
