@@ -28,6 +28,7 @@ pub mod tap;
 mod worker;
 
 pub use broker::events::LostClient;
+pub use broker::peers::PeerLanes;
 pub use broker::reload::PreparedReload;
 pub use broker::standby::Standby;
 pub use broker::sys::SysTopic;
@@ -43,7 +44,9 @@ pub use net::revocation::Revocation;
 pub use net::tls::TlsError;
 pub use ports::UNCLAIMED;
 pub use routing::interest::{InterestChange, InterestEvent, InterestStream};
-pub use session_store::{BufferId, HomeJournal, LinkBatch, Mirrors, OldQueues, StoreError};
+pub use session_store::{
+    BufferId, DiskThread, HomeJournal, LinkBatch, Mirrors, OldQueues, StoreError,
+};
 pub use worker::event_order::EVENT_WAIT_MAX;
 pub use worker::events::DISCONNECTED as DISCONNECTED_EVENT;
 pub use worker::full_queues::FullQueues;

@@ -289,6 +289,7 @@ impl Node {
         })
         .await;
         self.raft.shutdown().await;
+        self.homes.broker.end_threads(STOP_LIMIT).await;
         tracing::info!("stopped");
     }
 }

@@ -15,7 +15,7 @@ use crate::config::BrokerConfig;
 use crate::mailbox::Mailbox;
 use crate::ports::Ports;
 use crate::routing::announce::Announcer;
-use crate::session_store::{self, HomeJournal, StoreHandle, Updates};
+use crate::session_store::{self, DiskThread, HomeJournal, StoreHandle, Updates, Writer};
 use crate::worker::mail::Mail;
 use crate::worker::shared::{NodeWide, Shared};
 use crate::worker::{self, Close, Worker, WorkerCell, ask};
@@ -32,6 +32,7 @@ pub(crate) struct NodeResources {
     pub(crate) config: BrokerConfig,
     pub(crate) node: NodeWide,
     pub(crate) threads: Threads,
+    pub(crate) store: DiskThread,
 }
 
 pub(crate) struct Instance {
@@ -45,6 +46,7 @@ pub(crate) struct Instance {
 pub(crate) struct Starting {
     shared: Arc<Shared>,
     journal: JournalTracking,
+    disk: DiskThread,
     steps: mpsc::UnboundedSender<(Step, Finished)>,
     ended: oneshot::Receiver<()>,
 }
@@ -75,9 +77,10 @@ impl Starting {
         ports: Ports,
         journal: Option<Arc<HomeJournal>>,
     ) -> Self {
-        let NodeResources { config, node, threads } = resources;
+        let NodeResources { config, node, threads, store } = resources;
         let mailboxes: Vec<Mailbox<Mail>> =
             threads.workers.iter().map(|_| Mailbox::new()).collect();
+        let disk = store.clone();
         let store = journal.clone().map(|it| StoreHandle::new(it, config.store.space.clone()));
         let shared = Shared::new(config.clone(), ports, mailboxes, store, node.clone());
         let shared = Arc::new(shared);
@@ -87,7 +90,7 @@ impl Starting {
             run(instance, workers, taken).await;
             drop(ending);
         });
-        Self { shared, journal: JournalTracking(journal.unwrap_or_default()), steps, ended }
+        Self { shared, journal: JournalTracking(journal.unwrap_or_default()), disk, steps, ended }
     }
 
     /// Passes the journal's changes since the last call to the workers.
@@ -106,7 +109,8 @@ impl Starting {
         let (directory, workers) = (&*ports.propose, &self.shared.recipients(Mail::Stored));
         let opened = match store {
             Some(store) => {
-                session_store::open(&config.store, has_mirrors, limits, directory, workers, store)?
+                let writer = Writer { disk: &self.disk, handle: store, workers };
+                session_store::open(&config.store, has_mirrors, limits, directory, writer)?
             }
             None => session_store::Opened::from_directory(limits, directory),
         };
@@ -211,7 +215,7 @@ async fn run(
             None => return,
         }
     };
-    let session_store::Opened { sessions, volatile, thread, is_written, spent } = store;
+    let session_store::Opened { sessions, volatile, task, is_written, spent } = store;
     workers.recover(&shared, sessions, None).await;
     workers.recover(&shared, volatile, Some(is_written)).await;
     routes.recover();
@@ -229,7 +233,7 @@ async fn run(
     drop(tasks);
     workers.stop().await;
     // Stop the store after the workers, so that all their records are written.
-    let _ = tokio::task::spawn_blocking(move || drop(thread)).await;
+    let _ = tokio::task::spawn_blocking(move || drop(task)).await;
 }
 
 /// One worker's share of the recovered sessions.

@@ -7,6 +7,7 @@ mod instance;
 mod link_copies;
 mod listeners;
 mod listing;
+pub(crate) mod peers;
 mod presence;
 mod relay;
 pub(crate) mod reload;
@@ -18,13 +19,10 @@ pub(crate) mod sys;
 mod threads;
 
 use std::net::SocketAddr;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock};
-use spanmq_queue::Gather;
-use spanmq_reason_code::ReasonCode;
+use parking_lot::RwLock;
 use spanmq_session::Message;
 
 use self::instance::{Instance, NodeResources, Starting};
@@ -34,9 +32,9 @@ use crate::config::BrokerConfig;
 use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
 use crate::net::tls::TlsError;
-use crate::ports::{BUSY, Client, Done, Forward, Outcome, Outcomes, PeerMessage, Ports};
+use crate::ports::{BUSY, Client, Done, Forward, Outcome, Outcomes, Ports};
 use crate::routing::interest::InterestStream;
-use crate::session_store::{HomeJournal, StoreError};
+use crate::session_store::{DiskThread, HomeJournal, StoreError};
 use crate::worker::full_queues::FullQueues;
 use crate::worker::mail::Mail;
 use crate::worker::shared::{NodeWide, Shared};
@@ -108,7 +106,8 @@ impl Broker {
         let threads =
             Threads::start(config.workers.clamp(1, WORKERS_MAX)).map_err(StartError::Threads)?;
         let node = NodeWide::new(&config, &ports.identity);
-        let resources = NodeResources { config, node, threads };
+        let store = DiskThread::start("store", false).map_err(StartError::Threads)?;
+        let resources = NodeResources { config, node, threads, store };
         let front = Starting::new(&resources, ports, journal).run(false)?;
         listeners.replace(prepared, &resources.threads.system, &front.shared);
         let instances = RwLock::new(vec![front.clone()]);
@@ -220,79 +219,6 @@ impl BrokerHandle {
             self.shared().metrics.worker_inbox_full.add(messages as u64);
         }
         fits
-    }
-
-    /// Delivers messages from another home through the worker of `lane`, unless its mailbox is full.
-    /// For a home of this node, `lane` is the number of the sending worker, which saves a change of
-    /// thread.
-    ///
-    /// # Errors
-    /// The mailbox is full. The callback is returned unanswered.
-    pub fn try_receive(
-        &self,
-        lane: u64,
-        batch: Vec<PeerMessage>,
-        done: Done<Outcomes>,
-    ) -> Result<(), Done<Outcomes>> {
-        let mailbox = self.worker(lane);
-        let (messages, bytes) = PeerMessage::measure(&batch);
-        if !self.reserve_capacity(&mailbox, messages, bytes) {
-            return Err(done);
-        }
-        mailbox.send(Mail::FromPeer { batch, done });
-        Ok(())
-    }
-
-    fn receive_in(&self, lane: u64, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
-        if let Err(done) = self.try_receive(lane, batch, done) {
-            done.answer(Outcomes::All(Outcome::Refused(BUSY)));
-        }
-    }
-
-    /// Delivers messages forwarded by another home to local sessions. Order is kept per lane.
-    pub fn receive_peer(&self, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
-        let Some(first) = batch.first() else {
-            return done.answer(Outcomes::Each(Vec::new()));
-        };
-        let lane = first.lane;
-        if batch.iter().all(|forward| forward.lane == lane) || self.shared().workers.len() == 1 {
-            self.receive_in(lane, batch, done);
-        } else {
-            self.receive_mixed(batch, done);
-        }
-    }
-
-    /// Splits a peer's batch among the workers by lane, and calls `done` once every worker has
-    /// reported the outcomes of its part.
-    fn receive_mixed(&self, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
-        let workers = self.shared().workers.len();
-        let (mut total, share) = (0, batch.len() * 3 / 2 / workers);
-        let mut parts: Vec<(Vec<Range<usize>>, Vec<PeerMessage>)> =
-            (0..workers).map(|_| (Vec::with_capacity(share), Vec::with_capacity(share))).collect();
-        for forward in batch {
-            let part = &mut parts[(forward.lane % workers as u64) as usize];
-            part.0.push(total..total + forward.messages());
-            total += forward.messages();
-            part.1.push(forward);
-        }
-        parts.retain(|(indexes, _)| !indexes.is_empty());
-        let unanswered = vec![Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR); total];
-        let gather = Gather::new(unanswered, parts.len(), done);
-        let gather = Arc::new(Mutex::new(gather));
-        for (indexes, part) in parts {
-            let gather = gather.clone();
-            let lane = part.first().map_or(0, |forward| forward.lane);
-            let done = Done::new(move |outcomes: Option<Outcomes>| {
-                // If a worker ended without reporting outcomes, return, so that the whole batch
-                // stays unanswered.
-                let Some(outcomes) = outcomes else { return };
-                let part = indexes.into_iter().flatten().zip((0..).map(|at| outcomes.get(at)));
-                if let Some((done, all)) = gather.lock().add(part) {
-                    done.answer(Outcomes::Each(all));
-                }
-            });
-            self.receive_in(lane, part, done);
-        }
     }
 
     /// Reassigns shared-subscription messages that were queued for group members that have left.
@@ -438,15 +364,18 @@ impl BrokerHandle {
         self.shared().is_stopping()
     }
 
-    /// Stops accepting, sends DISCONNECT 0x8B to every client, and ends the threads. Sessions stay
-    /// in the store and the directory. Waits at most `deadline`.
+    /// Stops accepting, and sends DISCONNECT 0x8B to every client. Sessions stay in the store and the
+    /// directory. Waits at most `deadline` for each step.
     pub async fn stop(&self, deadline: Duration) {
         let instances: Vec<_> = self.each().into_iter().filter_map(|it| it.only).collect();
         // Disconnect the clients of all homes before any ends, so that each still gets the wills.
         futures_util::future::join_all(instances.iter().map(|it| it.drain(deadline))).await;
         futures_util::future::join_all(instances.iter().map(|it| it.end(deadline))).await;
-        let threads = self.host.resources.threads.stop();
-        if self.only.is_none() && tokio::time::timeout(deadline, threads).await.is_err() {
+    }
+
+    /// Ends the threads of a stopped broker, and with them the wires that they read.
+    pub async fn end_threads(&self, deadline: Duration) {
+        if tokio::time::timeout(deadline, self.host.resources.threads.stop()).await.is_err() {
             tracing::error!("the MQTT threads did not end in time");
         }
     }

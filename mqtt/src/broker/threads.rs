@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use ntex_rt::{Arbiter, BlockFuture, Runner, System};
 use parking_lot::Mutex;
 use spanmq_supervisor::Critical;
-use tokio::runtime::{Builder, LocalOptions};
+use tokio::runtime::{Builder, Handle, LocalOptions};
 use tokio::sync::{mpsc, oneshot};
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -27,11 +27,20 @@ impl Spawner {
             .0
             .send(Box::new(move || drop(tokio::task::spawn_local(Critical::of(name, make())))));
     }
+
+    /// Waits until the thread runs, and returns its runtime.
+    fn runtime(&self) -> Option<Handle> {
+        let (reply, runtime) = std::sync::mpsc::channel();
+        self.0.send(Box::new(move || drop(reply.send(Handle::current())))).ok()?;
+        runtime.recv().ok()
+    }
 }
 
 pub(crate) struct Threads {
     pub(crate) system: Spawner,
     pub(crate) workers: Vec<Spawner>,
+    /// The runtime of each worker's thread, for tasks of other crates.
+    pub(crate) runtimes: Vec<Handle>,
     stop: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
 }
 
@@ -66,7 +75,9 @@ impl Threads {
                 }
             });
         })?;
-        Ok(Self { system, workers, stop: Mutex::new(Some((stop, thread))) })
+        let runtimes = workers.iter().map(Spawner::runtime).collect::<Option<_>>();
+        let runtimes = runtimes.ok_or_else(|| std::io::Error::other("a worker has not started"))?;
+        Ok(Self { system, workers, runtimes, stop: Mutex::new(Some((stop, thread))) })
     }
 
     /// Ends the threads, and waits until they have ended.

@@ -35,7 +35,4 @@ pub enum StoreError {
         /// Maximum bytes that may be loaded into memory.
         max: u64,
     },
-    /// The store thread could not be spawned.
-    #[error("the store thread could not be started")]
-    Thread(#[source] std::io::Error),
 }

@@ -20,7 +20,7 @@ use super::record::{self, Read};
 use super::records::Change;
 use super::reduce::{reduce, took};
 use super::round::{IndexUpdate, Payloads, Round};
-use super::{Loaded, Queue, StoreBatch};
+use super::{Loaded, Queue, StoreBatch, run_long};
 use crate::clock::expiry_clock_ms;
 
 /// How long a failing write waits for a mirror to take over, and the pause between its attempts.
@@ -34,7 +34,7 @@ const HANDOVER_PART_BYTES: usize = 256 << 10;
 pub(super) const UNUSED_ID: &str = "\0";
 
 pub(super) struct Journal {
-    /// The queue of the store thread that writes this journal.
+    /// The queue of the task that writes this journal.
     pub(super) queue: Weak<Queue>,
     /// The disk that the files are on.
     pub(super) space: DiskSpace,
@@ -231,7 +231,7 @@ impl Journal {
             match self.queue.upgrade() {
                 Some(queue) if may_fail_over && !queue.stopped.load(Ordering::Relaxed) => {
                     queue.failing.store(true, Ordering::Relaxed);
-                    std::thread::sleep(ATTEMPT_PAUSE);
+                    run_long(|| std::thread::sleep(ATTEMPT_PAUSE));
                 }
                 _ => return Err(error),
             }
@@ -272,6 +272,11 @@ impl Journal {
                 }
             }
         }
+    }
+
+    /// Whether each write waits for the disk.
+    pub(super) fn syncs(&self) -> bool {
+        self.sync
     }
 
     /// Whether the last write failed.

@@ -1,6 +1,6 @@
 //! The session store: a journal of persistent sessions in segment files (docs/guarantees.md).
 //!
-//! A single thread writes. Each *round* appends all pending requests with one `write(2)` and, if
+//! One task writes each journal. Each *round* appends all pending requests with one `write(2)` and, if
 //! configured, one sync. A message is written once, however many sessions receive it. Cleaning
 //! copies only live data out of old segments.
 
@@ -8,6 +8,7 @@ mod bodies;
 mod body_table;
 mod budget;
 mod deliveries;
+mod disk_thread;
 mod error;
 pub(crate) mod handover;
 mod home;
@@ -17,6 +18,7 @@ mod known;
 mod links;
 mod old_queues;
 mod owed;
+mod queue;
 mod rebuild;
 mod received;
 mod record;
@@ -25,98 +27,47 @@ mod recovery;
 mod reduce;
 mod round;
 mod sequential;
+mod writer;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
 use spanmq_segment::{DiskSpace, Room};
 use spanmq_session::{Limits, Message, MessageId};
-use spanmq_supervisor::Critical;
 use tokio::sync::oneshot;
 
+use self::disk_thread::run_long;
 use self::journal::Journal;
-use self::journal::cleaning::PAUSE_WHILE_WATCHING;
+use self::queue::Queue;
 use self::rebuild::Rebuild;
+use self::writer::{Request, StoreTask};
 use crate::config::{Durability, StoreConfig};
-use crate::mailbox::Recipient;
 use crate::ports::Directory;
 
+pub use disk_thread::DiskThread;
 pub use error::StoreError;
 pub use home::{HomeJournal, Mirrors};
 pub use links::{BufferId, LinkBatch};
 pub use old_queues::OldQueues;
 pub(crate) use rebuild::{Update, Updates};
-pub(crate) use records::{Records, Stored, Unwritten};
+pub(crate) use records::{Records, StoreBatch, Stored, Unwritten};
+pub(crate) use writer::Writer;
 
-/// Interval for retrying a failed journal while no other writes arrive.
-const RETRY: Duration = Duration::from_secs(1);
 /// Worker number for batches that need no acknowledgement.
 const NO_WORKER: u16 = u16::MAX;
-
-/// The records that one worker wants to persist from one tick.
-#[derive(Debug)]
-pub(crate) struct StoreBatch {
-    pub(crate) worker: u16,
-    pub(crate) batch: u64,
-    pub(crate) records: Records,
-}
 
 /// The result of loading messages by ID; `None` for a message that was not found.
 pub(crate) type Loaded = Vec<(MessageId, Option<Arc<Message>>)>;
 
-enum Request {
-    Write(StoreBatch),
-    Load(Box<dyn FnOnce(&Journal) + Send>),
-    /// Stops the store thread. It drops the enclosed sender once it has closed the journal files,
-    /// which wakes the caller.
-    Stop(Option<oneshot::Sender<()>>),
-}
-
-/// Sends requests to the store thread. The queue is bounded indirectly: publishers wait for their
-/// acknowledgements, within the Receive Maximum.
+/// Sends requests to the journal's task.
 #[derive(Clone)]
 pub(crate) struct StoreHandle(Arc<Queue>);
-
-#[derive(Default)]
-struct Queue {
-    requests: Mutex<Vec<Request>>,
-    arrived: Condvar,
-    /// The last write has failed.
-    failing: AtomicBool,
-    /// Start time of the write in progress, if any.
-    busy_since: Mutex<Option<Instant>>,
-    /// A stop has been requested, so further requests are dropped.
-    stopped: AtomicBool,
-    /// The records to write last.
-    handover: Mutex<Vec<Vec<u8>>>,
-    home: Arc<HomeJournal>,
-    space: DiskSpace,
-}
-
-impl Queue {
-    /// Waits for requests and moves them to `into`. It returns after `limit` even without a
-    /// request, or after `RETRY` while journal writes are failing, so that the write is retried.
-    fn take(&self, into: &mut Vec<Request>, limit: Option<Duration>) {
-        let limit = if self.failing.load(Ordering::Relaxed) { Some(RETRY) } else { limit };
-        let mut waiting = self.requests.lock();
-        while waiting.is_empty() {
-            match limit {
-                None => self.arrived.wait(&mut waiting),
-                Some(limit) if self.arrived.wait_for(&mut waiting, limit).timed_out() => break,
-                Some(_) => {}
-            }
-        }
-        std::mem::swap(&mut *waiting, into);
-    }
-}
 
 impl StoreHandle {
     /// Creates the handle. Requests are queued until [`open`] starts the store.
     pub(crate) fn new(home: Arc<HomeJournal>, space: DiskSpace) -> Self {
-        Self(Arc::new(Queue { home, space, ..Queue::default() }))
+        Self(Arc::new(Queue::new(home, space)))
     }
 
     /// As [`HomeJournal::best_mirror`].
@@ -135,9 +86,9 @@ impl StoreHandle {
         self.0.failing.load(Ordering::Relaxed)
     }
 
-    /// How long the current write has been running; zero if the store is idle.
+    /// How long the oldest unfinished request has taken; zero if the store is idle.
     pub(crate) fn busy_for(&self) -> Duration {
-        self.0.busy_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
+        self.0.busy_for()
     }
 
     /// Whether the journal records that the session of `client_id` received this QoS 2 message.
@@ -184,23 +135,18 @@ impl StoreHandle {
     }
 
     fn send(&self, request: Request) {
-        let mut requests = self.0.requests.lock();
-        if !self.0.stopped.fetch_or(matches!(request, Request::Stop(_)), Ordering::Relaxed) {
-            requests.push(request);
-        }
-        drop(requests);
-        self.0.arrived.notify_one();
+        self.0.send(request);
     }
 }
 
-/// The result of opening the store: the recovered sessions and the writer thread.
+/// The result of opening the store: the recovered sessions and the task that writes.
 #[derive(Default)]
 pub(crate) struct Opened {
     pub(crate) sessions: Updates,
     /// The updates from a hand-over, to apply after `sessions`.
     pub(crate) volatile: Updates,
-    /// The writer thread; `None` without a journal.
-    pub(crate) thread: Option<StoreThread>,
+    /// `None` without a journal.
+    pub(crate) task: Option<StoreTask>,
     /// Whether the workers write their changes to the journal.
     pub(crate) is_written: bool,
     /// Journal operations that were read in advance for a failover and are no longer needed.
@@ -220,24 +166,7 @@ impl Opened {
     }
 }
 
-/// Owns the store thread. Dropping it writes all pending requests and stops the thread.
-pub(crate) struct StoreThread {
-    handle: StoreHandle,
-    thread: Option<JoinHandle<index::Index>>,
-}
-
-impl Drop for StoreThread {
-    fn drop(&mut self) {
-        self.handle.send(Request::Stop(None));
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            tracing::error!("the store thread panicked");
-        }
-    }
-}
-
-/// Recovers the sessions in the journal, and starts the thread that writes the requests of `handle`.
+/// Recovers the sessions in the journal, and starts the task that writes it.
 /// With `durability = memory` and without mirrors, the journal is emptied, so that a later run
 /// cannot recover stale state from it.
 ///
@@ -248,9 +177,9 @@ pub(crate) fn open(
     has_mirrors: bool,
     limits: &Arc<Limits>,
     directory: &dyn Directory,
-    workers: &[Recipient<Stored>],
-    handle: &StoreHandle,
+    writer: Writer<'_>,
 ) -> Result<Opened, StoreError> {
+    let handle = writer.handle;
     let (home, in_memory) = (handle.0.home.clone(), config.durability == Durability::Memory);
     let (mut log, mut found) = home.read_all()?;
     found.index.settle_remembered();
@@ -279,19 +208,10 @@ pub(crate) fn open(
         Journal::new(log, found.index, config.durability == Durability::LocalFsync, home);
     journal.queue = Arc::downgrade(&handle.0);
     journal.space = handle.0.space.clone();
-    let thread = std::thread::Builder::new().name("store".into()).spawn({
-        let (queue, workers) = (handle.0.clone(), workers.to_vec());
-        move || {
-            let _critical = Critical("the writer of the session journal");
-            run(journal, &queue, &workers)
-        }
-    });
-    let thread = thread.map_err(StoreError::Thread)?;
-    let thread = StoreThread { handle: handle.clone(), thread: Some(thread) };
     Ok(Opened {
         sessions,
         volatile: volatile.unwrap_or_default(),
-        thread: Some(thread),
+        task: Some(writer.start(journal)),
         is_written,
         spent: Some(Box::new(found.sessions)),
     })
@@ -312,75 +232,5 @@ fn check_size(config: &StoreConfig, bytes: u64) -> Result<(), StoreError> {
     match config.taken_out_max.filter(|_| config.durability == Durability::Memory) {
         Some(max) if bytes > max => Err(StoreError::TooLargeForMemory { bytes, max }),
         _ => Ok(()),
-    }
-}
-
-/// The main loop of the store thread.
-fn run(mut journal: Journal, queue: &Queue, workers: &[Recipient<Stored>]) -> index::Index {
-    let (mut requests, mut clean_after) = (Vec::new(), Some(PAUSE_WHILE_WATCHING));
-    loop {
-        *queue.busy_since.lock() = None;
-        queue.take(&mut requests, clean_after);
-        *queue.busy_since.lock() = Some(Instant::now());
-        if requests.is_empty() && journal.is_failing() {
-            journal.try_again();
-        }
-        let mut batches = Vec::new();
-        let mut loads = Vec::new();
-        let mut stop = None;
-        for request in requests.drain(..) {
-            match request {
-                Request::Write(batch) => batches.push(batch),
-                Request::Load(load) => loads.push(load),
-                Request::Stop(free) => stop = Some(free),
-            }
-        }
-        #[cfg(feature = "testing")]
-        fail::fail_point!("store::round");
-        #[cfg(feature = "mutants")]
-        answer_early(&batches, workers);
-        let written = journal.write(&batches);
-        queue.failing.store(journal.is_failing(), Ordering::Relaxed);
-        let end = journal.end();
-        answer(&batches, written, workers, |worker, stored| queue.home.answer(end, worker, stored));
-        // Read messages from the journal only after the writes, so that each read sees every record
-        // that was submitted before it.
-        for load in loads {
-            load(&journal);
-        }
-        clean_after = journal.clean();
-        queue.failing.store(journal.is_failing(), Ordering::Relaxed);
-        if stop.is_some() {
-            let handover = std::mem::take(&mut *queue.handover.lock());
-            journal.write_handover(handover);
-            return journal.finish();
-        }
-    }
-}
-
-/// A deliberate bug for mutation tests: acknowledges batches before they are written.
-#[cfg(feature = "mutants")]
-fn answer_early(batches: &[StoreBatch], workers: &[Recipient<Stored>]) {
-    fail::fail_point!("mutant::ack-before-write", |_| {
-        answer(batches, true, workers, |worker, stored| worker(stored));
-        std::thread::sleep(std::time::Duration::from_millis(150));
-    });
-}
-
-/// Acknowledges to each worker the last of its batches in this write.
-fn answer(
-    batches: &[StoreBatch],
-    written: bool,
-    workers: &[Recipient<Stored>],
-    reply: impl Fn(&Recipient<Stored>, Stored),
-) {
-    for (index, worker) in workers.iter().enumerate() {
-        let last = batches.iter().rfind(|batch| usize::from(batch.worker) == index);
-        if let Some(StoreBatch { batch, .. }) = last {
-            let its = batches.iter().filter(|batch| usize::from(batch.worker) == index);
-            let unwritten =
-                (!written).then(|| its.flat_map(|batch| batch.records.unwritten()).collect());
-            reply(worker, Stored { batch: *batch, unwritten });
-        }
     }
 }

@@ -12,6 +12,14 @@ use super::owed::Owed;
 /// The most entries of a kind for which [`Records::take`] leaves room.
 const RESERVED_MAX: usize = 2_048;
 
+/// The records that one worker wants to persist from one tick.
+#[derive(Debug)]
+pub(crate) struct StoreBatch {
+    pub(crate) worker: u16,
+    pub(crate) batch: u64,
+    pub(crate) records: Records,
+}
+
 /// Message bodies and ordered session changes to persist. Consecutive changes of one session are
 /// merged into one entry, and become one record.
 #[derive(Debug, Default)]
@@ -90,6 +98,15 @@ impl Records {
     /// Counts the payloads against the free disk space for as long as these records exist.
     pub(crate) fn claim(&mut self, space: &DiskSpace) {
         self.owed.set(space, self.bodies.iter().map(|it| it.payload.len() as u64).sum());
+    }
+
+    /// About how many records these become.
+    pub(super) fn count(&self) -> usize {
+        self.bodies.len() + self.queued_bodies.len() + self.changes.len()
+    }
+
+    pub(super) fn payload_bytes(&self) -> usize {
+        self.bodies.iter().chain(&self.queued_bodies).map(|it| it.payload.len()).sum()
     }
 
     /// Number of session ops collected.

@@ -11,8 +11,9 @@ use spanmq_session::{Message, QoS};
 use spanmq_topic::{SharedFilter, TopicFilter};
 
 use super::Worker;
-use super::mail::{Delivery, DeliveryRest, TicketAddress};
+use super::mail::{Delivery, DeliveryRest, Mail, TicketAddress};
 use super::ticket::{Matched, Owner};
+use crate::mailbox::Mailbox;
 use crate::ports::{Done, Outcome, Outcomes, PeerMessage};
 
 impl Worker {
@@ -21,12 +22,22 @@ impl Worker {
         let forwards = reordered(forwards);
         let (messages, bytes) = PeerMessage::measure(&forwards);
         self.mailbox().release(messages, bytes);
-        let batch = self.tickets.open_batch(messages, done);
-        let (mut reader, mut index) = (MessageReader::new(self.now), 0);
+        let mut reader = MessageReader::new(self.now);
+        let mut read = |forward: &PeerMessage| {
+            let first = reader.read(&forward.record)?;
+            Ok(Arc::new(Message { repeated: first.repeated || forward.is_repeated, ..first }))
+        };
+        let mut first = forwards.first().map(&mut read);
+        if let ([forward], Some(Ok(message))) = (&forwards[..], &first)
+            && let Some(mailbox) = self.reserve_only_worker(forward, message)
+        {
+            return mailbox.send(Mail::DeliverAlone { message: message.clone(), done });
+        }
+        let (batch, mut index) = (self.tickets.open_batch(messages, done), 0);
         for forward in &forwards {
             let arrival = Arrival { forward, batch, index };
             index += forward.messages();
-            match reader.read(&forward.record) {
+            match first.take().unwrap_or_else(|| read(forward)) {
                 Ok(first) => self.take_from_peer(arrival, first),
                 Err(error) => self.refuse_unread(batch, arrival.index..index, &error),
             }
@@ -35,10 +46,40 @@ impl Worker {
         self.tickets.close_batch(batch);
     }
 
+    /// If a single QoS 1 or 2 message has subscribers on one other worker only, reserves room for it in
+    /// that worker's mailbox. That worker can then answer the peer itself, without waking this one.
+    fn reserve_only_worker(
+        &mut self,
+        forward: &PeerMessage,
+        message: &Message,
+    ) -> Option<&Mailbox<Mail>> {
+        let is_plain = forward.plain && forward.groups.is_empty() && forward.rest.is_none();
+        if !is_plain || !message.qos.is_acknowledged() {
+            return None;
+        }
+        let workers = Some(self.workers_for(&message.topic)).filter(|it| it.is_power_of_two())?;
+        let worker = workers.trailing_zeros() as u16;
+        let mailbox = self.shared.workers.get(usize::from(worker))?;
+        // The message must not overtake the deliveries that wait for the end of the tick.
+        let may_pass = worker != self.id && !self.outbox.has_deliveries_for(worker);
+        (may_pass && mailbox.reserve(1, message.payload.len())).then_some(mailbox)
+    }
+
+    /// Handles [`Mail::DeliverAlone`].
+    pub(super) fn deliver_alone(&mut self, message: &Arc<Message>, done: Done<Outcomes>) {
+        self.mailbox().release(1, message.payload.len());
+        let batch = self.tickets.open_batch(1, done);
+        let ticket = self.tickets.open(Owner::of_peer(batch, 0));
+        self.tickets.close_batch(batch);
+        self.deliver_plain(message, Some(ticket));
+        // A subscriber matched when the message was routed.
+        self.release(ticket, Outcome::Held);
+        self.count_mail(1, message.payload.len());
+    }
+
     /// Delivers a message from a peer, followed by the rest of its burst.
-    fn take_from_peer(&mut self, mut arrival: Arrival<'_>, mut first: Message) {
-        first.repeated |= arrival.forward.is_repeated;
-        let (first, end) = (Arc::new(first), arrival.index + arrival.forward.messages());
+    fn take_from_peer(&mut self, mut arrival: Arrival<'_>, first: Arc<Message>) {
+        let end = arrival.index + arrival.forward.messages();
         // Find the workers with subscribers up front, not before each delivery: the whole burst has
         // arrived, so clients that subscribe later need not receive it.
         let workers = self.workers_for(&first.topic);

@@ -64,6 +64,17 @@ impl Delivery {
     }
 }
 
+/// Counts batches whose messages have not all reached their sessions or the mailboxes of those: each
+/// such batch holds a clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Unrouted(Arc<()>);
+
+impl Unrouted {
+    pub(crate) fn is_empty(&mut self) -> bool {
+        Arc::get_mut(&mut self.0).is_some()
+    }
+}
+
 /// A closure to run on a worker's thread.
 pub(crate) type Task = Box<dyn FnOnce(&mut Worker) + Send>;
 
@@ -82,6 +93,12 @@ pub(crate) enum Mail {
     /// Messages from another home, for this home's sessions only.
     FromPeer {
         batch: Vec<PeerMessage>,
+        done: Done<Outcomes>,
+        unrouted: Option<Unrouted>,
+    },
+    /// A single message from another home, which another worker has routed to this one only.
+    DeliverAlone {
+        message: Arc<Message>,
         done: Done<Outcomes>,
     },
     /// The outcomes of messages that this worker forwarded to a peer or link, with the tickets that

@@ -294,7 +294,11 @@ impl Worker {
                 }
             }
             Mail::Publish { messages, done } => self.publish_batch(messages, done),
-            Mail::FromPeer { batch, done } => self.on_peer_batch(batch, done),
+            Mail::FromPeer { batch, done, unrouted } => {
+                self.on_peer_batch(batch, done);
+                self.outbox.unrouted.extend(unrouted);
+            }
+            Mail::DeliverAlone { message, done } => self.deliver_alone(&message, done),
             Mail::External { tickets, outcomes } => self.on_external(&tickets, outcomes.as_ref()),
             Mail::Verdicts { connection, key, flows, verdicts } => {
                 self.guarded(key, |worker| worker.on_verdicts(key, connection, flows, verdicts));

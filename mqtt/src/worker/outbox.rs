@@ -9,7 +9,7 @@ use spanmq_state::{Command, NodeId, Reply, portions};
 use tokio::sync::oneshot;
 
 use super::barrier::Barrier;
-use super::mail::{Delivery, Mail, SlotKey};
+use super::mail::{Delivery, Mail, SlotKey, Unrouted};
 use super::shared::Shared;
 use super::throttle::Charge;
 use super::ticket::NO_TICKET;
@@ -33,6 +33,8 @@ pub(crate) struct Outbox {
     /// Number of publishes and bytes received in this tick, from sockets or the mailbox.
     read: (u64, usize),
     deliveries: Vec<Vec<Delivery>>,
+    /// The batches from other nodes that `deliveries` may have messages of.
+    pub(super) unrouted: Vec<Unrouted>,
     answers: Vec<Vec<(u32, Outcome)>>,
     peers: Vec<PeerBatch>,
     /// QoS 2 publishes for peers. They may be sent only after the journal has recorded that the
@@ -105,6 +107,7 @@ impl Outbox {
             unstored: hashbrown::HashSet::new(),
             read: (0, 0),
             deliveries: (0..workers).map(|_| Vec::new()).collect(),
+            unrouted: Vec::new(),
             answers: (0..workers).map(|_| Vec::new()).collect(),
             peers: Vec::new(),
             peers_stored: Vec::new(),
@@ -142,6 +145,10 @@ impl Outbox {
         if let Some(batch) = self.deliveries.get_mut(usize::from(worker)) {
             batch.push(delivery);
         }
+    }
+
+    pub(super) fn has_deliveries_for(&self, worker: u16) -> bool {
+        self.deliveries.get(usize::from(worker)).is_some_and(|batch| !batch.is_empty())
     }
 
     pub(crate) fn answer(&mut self, worker: u16, ticket: u32, outcome: Outcome) {
@@ -280,6 +287,7 @@ impl Outbox {
                 self.refuse_deliveries(&batch);
             }
         }
+        self.unrouted.clear();
     }
 
     /// Handles a full mailbox at the target worker: drops QoS 0, and refuses QoS 1/2 as `BUSY`.

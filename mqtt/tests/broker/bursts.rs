@@ -195,7 +195,11 @@ fn from_peer(broker: &TestBroker, lane: u64, qos: QoS, bursts: &[&[&str]]) -> Ve
     };
     let (reply, answer) = std::sync::mpsc::channel();
     let done = Done::new(move |outcomes| reply.send(outcomes).unwrap());
-    broker.handle.receive_peer(bursts.iter().map(burst).collect(), done);
+    broker.handle.receive_peer(
+        (2, &mut Default::default()),
+        bursts.iter().map(burst).collect(),
+        done,
+    );
     let outcomes = answer.recv_timeout(std::time::Duration::from_secs(10)).unwrap().unwrap();
     (0..count.into()).map(|index| outcomes.get(index)).collect()
 }

@@ -174,7 +174,8 @@ fn peer_batch_from_several_publishers_reaches_local_sessions() {
         ..PeerMessage::plain(&message(topic, Origin::Local), lane).unwrap()
     };
     let batch = vec![forward(1, true, "a"), forward(2, true, "b"), forward(2, false, "s")];
-    let outcomes = answer(|done| broker.handle.receive_peer(batch, done));
+    let outcomes =
+        answer(|done| broker.handle.receive_peer((2, &mut Default::default()), batch, done));
     assert!((0..3).all(|index| outcomes.get(index) == Outcome::Held));
     let mut topics: Vec<_> = (0..3).map(|_| client.read_publish().unwrap().topic).collect();
     topics.sort_unstable();
@@ -247,7 +248,7 @@ fn message_waiting_for_a_full_group_reports_no_subscribers_when_its_last_member_
     };
     let (sender, receiver) = std::sync::mpsc::channel();
     let done = Done::new(move |outcomes: Option<Outcomes>| sender.send(outcomes).unwrap());
-    broker.handle.receive_peer((0..4).map(forward).collect(), done);
+    broker.handle.receive_peer((2, &mut Default::default()), (0..4).map(forward).collect(), done);
     // Wait for the first message. By then all four have been routed, because that happens in one
     // tick.
     member.read_publish().unwrap();
@@ -264,7 +265,9 @@ fn undecodable_message_from_a_peer_does_not_affect_the_rest_of_its_batch() {
     client.try_subscribe("a", 1).unwrap();
     let good = PeerMessage::plain(&message("a", Origin::Local), 0).unwrap();
     let cut = PeerMessage { record: good.record.slice(..20), ..good.clone() };
-    let outcomes = answer(|done| broker.handle.receive_peer(vec![cut, good], done));
+    let outcomes = answer(|done| {
+        broker.handle.receive_peer((2, &mut Default::default()), vec![cut, good], done)
+    });
     assert_eq!((outcomes.get(0), outcomes.get(1)), (Outcome::Refused(0x99.into()), Outcome::Held));
     assert_eq!(client.read_publish().unwrap().topic, "a");
 }
@@ -284,7 +287,8 @@ fn each_message_gets_its_own_outcome_even_in_a_truncated_burst() {
         ..PeerMessage::plain(&first, lane).unwrap()
     };
     let batch = vec![burst(0, count + 2), burst(1, count)];
-    let outcomes = answer(|done| broker.handle.receive_peer(batch, done));
+    let outcomes =
+        answer(|done| broker.handle.receive_peer((2, &mut Default::default()), batch, done));
     let (held, nobody, unread) =
         (Outcome::Held, Outcome::NoSubscribers, Outcome::Refused(0x99.into()));
     let expected = [held, nobody, held, unread, unread, held, nobody, held];

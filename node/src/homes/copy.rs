@@ -266,6 +266,14 @@ impl JournalCopy {
         Ok((files.stream, next))
     }
 
+    /// Whether [`Self::append`] would do no more than one write: it need not wait for the files, open
+    /// them, start a new one or delete an old one. Does not block.
+    pub(super) fn only_appends(&self, append: &Append<'_>) -> bool {
+        let Some(files) = self.files.try_lock() else { return false };
+        files.log.as_ref().is_some_and(|log| !log.frees_file(append.keep))
+            && !append.records.iter().any(|record| HomeJournal::starts_file(record))
+    }
+
     /// Appends records from a replication stream. Returns the number of the next expected record.
     pub(super) fn append(
         &self,

@@ -1,6 +1,6 @@
 //! The primary's side of journal replication: one stream to each mirror.
 //!
-//! A mirror that has been sent all records is *live*: the session store's thread writes each new
+//! A mirror that has been sent all records is *live*: the journal's task writes each new
 //! batch directly to its wire. A mirror that is behind, or whose wire is full, is fed from the
 //! files by its own task, so its backlog needs no memory.
 
@@ -50,6 +50,19 @@ struct State {
     primary: Primary,
     /// The last stream error of each node, kept until replication to that node works again.
     problems: BTreeMap<NodeId, String>,
+    /// The present stream to each mirror whose disk has ample space. Workers record the plain
+    /// acknowledgements of these streams as they read them.
+    healthy: BTreeMap<NodeId, StreamId>,
+}
+
+/// Tells a stream from earlier ones to the same mirror, whose acknowledgements no longer count.
+type StreamId = u64;
+
+impl State {
+    fn acked(&mut self, node: NodeId, next: u64) {
+        self.problems.remove(&node);
+        self.primary.acked(node, next);
+    }
 }
 
 struct Feed {
@@ -103,7 +116,8 @@ impl Feeds {
     ) -> anyhow::Result<Arc<Self>> {
         let reader = journal.reader().context("there is no journal")?;
         let primary = Primary::new(Instant::now(), home.clone(), reader.next());
-        let state = Mutex::new(State { primary, problems: BTreeMap::new() });
+        let state =
+            Mutex::new(State { primary, problems: BTreeMap::new(), healthy: BTreeMap::new() });
         let metrics = homes.broker.metrics();
         let feeds = Arc::new(Self {
             homes,
@@ -214,7 +228,10 @@ impl Feeds {
 
     fn lose(&self, node: NodeId) {
         self.feeds.lock().remove(&node);
-        self.primary(|primary| primary.lost(node));
+        self.with(|state| {
+            state.healthy.remove(&node);
+            state.primary.lost(node);
+        });
     }
 
     /// Replicates the journal to `node` and reconnects after errors, until the future is dropped.
@@ -234,9 +251,12 @@ impl Feeds {
         }
     }
 
-    async fn stream(&self, node: NodeId) -> anyhow::Result<std::convert::Infallible> {
+    async fn stream(self: &Arc<Self>, node: NodeId) -> anyhow::Result<std::convert::Infallible> {
         let wire = self.homes.raft.peers().wire(node, Channel::Journal.of_home(self.home.number));
-        let mut session = wire.context("its node is not a member")?.connect().await?;
+        // One worker reads the acknowledgements of all mirrors, because they tend to arrive together.
+        let reader = self.homes.broker.reader_for(self.homes.raft.id());
+        let mut session =
+            wire.context("its node is not a member")?.read_on(reader).connect().await?;
         let wire = session.tx().clone();
         let records = self.reader.first()..self.primary(|primary| primary.end());
         let (backlog, fsync) = (records.end, self.homes.durability == Durability::LocalFsync);
@@ -276,21 +296,28 @@ impl Feeds {
     }
 
     async fn take_acks(
-        &self,
+        self: &Arc<Self>,
         node: NodeId,
         session: &mut WireSession,
     ) -> anyhow::Result<std::convert::Infallible> {
-        let mut was_ample = false;
+        let (feeds, stream) = (Arc::downgrade(self), rand::random());
+        session.on_ack(move |ack| {
+            let acked = |state: &mut State| {
+                let is_healthy = state.healthy.get(&node) == Some(&stream);
+                is_healthy.then(|| state.acked(node, ack.seq)).is_some()
+            };
+            ack.body.is_empty() && feeds.upgrade().is_some_and(|feeds| feeds.with(acked))
+        });
         loop {
             let ack = session.ack().await?;
             let room = if ack.body.is_empty() { Room::Ample } else { parse_reply(&ack.body)?.2 };
-            if room > Room::Ample || !was_ample {
-                was_ample = room == Room::Ample;
-                self.note_room(node, room)?;
-            }
+            self.note_room(node, room)?;
             self.with(|state| {
-                state.problems.remove(&node);
-                state.primary.acked(node, ack.seq);
+                match room {
+                    Room::Ample => state.healthy.insert(node, stream),
+                    _ => state.healthy.remove(&node),
+                };
+                state.acked(node, ack.seq);
             });
         }
     }

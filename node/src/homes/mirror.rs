@@ -1,14 +1,15 @@
-//! The mirror's side of journal replication. Each stream has its own thread, so a slow disk blocks
-//! nothing else.
+//! The mirror's side of journal replication. All streams share one thread, which also reads their
+//! sockets, so a slow disk blocks nothing else.
 
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use bytes::{Bytes, BytesMut};
+use spanmq_mqtt::DiskThread;
 use spanmq_port::{WireFrame, WireInbound};
 use spanmq_replica::Append;
 use spanmq_segment::{DiskSpace, Room};
-use tokio::runtime::Handle;
+use spanmq_supervisor::Critical;
 
 use super::copy::JournalCopy;
 use super::wire::{Hello, LAST, MirrorReply, json};
@@ -19,6 +20,8 @@ const FRAMES_AT_ONCE: usize = 256;
 /// Size limit of one journal append from the primary that is split over several frames. Such an
 /// append holds only a few records, each at most 32 MiB.
 const APPEND_BYTES_MAX: usize = 64 << 20;
+/// A larger write takes long enough to be worth a thread of its own.
+const QUICK_BYTES_MAX: usize = 1 << 20;
 
 /// Mirrors a primary's journal until the wire closes or a newer primary takes over.
 pub(super) async fn follow(homes: Arc<Homes>, mut wire: WireInbound) {
@@ -43,29 +46,37 @@ pub(super) async fn follow(homes: Arc<Homes>, mut wire: WireInbound) {
     if may_be_adopted {
         return copy.note_epoch(hello.history.epoch());
     }
-    let runtime = Handle::current();
-    let (followed, wire) = blocking(move || {
-        let followed = copy.follow(&hello, may_discard).and_then(|(number, next)| {
-            let (space, pieces) = (&homes.launcher.space, BytesMut::new());
-            let mut stream = Stream { copy: &copy, space, number, fsync: hello.fsync, pieces };
-            let ended = stream.run(&runtime, &mut wire, next);
-            copy.unfollow(stream.number);
-            ended
-        });
-        (followed, wire)
+    let followed = copy.clone();
+    let (hello, followed) = blocking(move || {
+        let stream = followed.follow(&hello, may_discard);
+        (hello, stream)
     })
     .await;
-    if let Err(error) = followed
-        && wire.acker().try_ack(0, json(&MirrorReply::Failed(format!("{error:#}")))).is_ok()
-    {
-        // Wait briefly, because closing the wire immediately would discard the error reply.
-        tokio::time::sleep(TICK).await;
-    }
+    let runtime = homes.mirrors.runtime().clone();
+    runtime.spawn(Critical::of("the mirror of a session journal", async move {
+        let ended = async {
+            let (number, next) = followed?;
+            let (space, disk, pieces) = (&homes.launcher.space, &homes.mirrors, BytesMut::new());
+            let mut stream =
+                Stream { copy: &copy, space, disk, number, fsync: hello.fsync, pieces };
+            let ended = stream.run(&mut wire, next).await;
+            disk.run(false, || copy.unfollow(number));
+            ended
+        };
+        if let Err(error) = ended.await
+            && wire.acker().try_send(0, json(&MirrorReply::Failed(format!("{error:#}")))).is_ok()
+        {
+            // Wait briefly: a released primary has a socket for this wire, and closing that with
+            // unread input would discard the reply.
+            tokio::time::sleep(TICK).await;
+        }
+    }));
 }
 
 struct Stream<'a> {
     copy: &'a JournalCopy,
     space: &'a DiskSpace,
+    disk: &'a DiskThread,
     number: u64,
     fsync: bool,
     /// The frames received so far of an append that spans several frames.
@@ -73,27 +84,36 @@ struct Stream<'a> {
 }
 
 impl Stream<'_> {
-    fn run(&mut self, runtime: &Handle, wire: &mut WireInbound, next: u64) -> anyhow::Result<()> {
+    async fn run(&mut self, wire: &mut WireInbound, next: u64) -> anyhow::Result<()> {
         // The handshake may have emptied the copy.
         self.space.measure();
-        runtime.block_on(wire.acker().ack(0, self.follows(next)))?;
-        let mut frames = Vec::new();
-        while runtime.block_on(wire.recv_many(&mut frames, FRAMES_AT_ONCE)) > 0 {
-            let whole: Vec<Bytes> = frames.drain(..).filter_map(|frame| self.join(frame)).collect();
+        wire.acker().send(0, self.follows(next)).await?;
+        let (mut frames, mut whole) = (Vec::new(), Vec::new());
+        while wire.recv_many(&mut frames, FRAMES_AT_ONCE).await > 0 {
+            whole.extend(frames.drain(..).filter_map(|frame| self.join(frame)));
             ensure!(self.pieces.len() <= APPEND_BYTES_MAX, "an append is too long");
             if let Some(append) = merge(&whole)? {
-                #[cfg(feature = "testing")]
-                fail::fail_point!("homes::mirror", |_| anyhow::bail!("a fail point is on"));
-                let next = self.copy.append(self.number, &append, self.fsync)?;
-                self.space.wrote(whole.iter().map(|bytes| bytes.len() as u64).sum());
+                let bytes = whole.iter().map(Bytes::len).sum();
+                let is_quick =
+                    !self.fsync && bytes <= QUICK_BYTES_MAX && self.copy.only_appends(&append);
+                let next = self.disk.run(is_quick, || self.write(&append, bytes))?;
                 let is_ample = self.space.room() == Room::Ample;
                 let body = if is_ample { Bytes::new() } else { self.follows(next) };
-                if wire.acker().try_ack_now(next, body.clone()).is_err() {
-                    runtime.block_on(wire.acker().ack(next, body))?;
+                if wire.acker().try_send_now(next, body.clone()).is_err() {
+                    wire.acker().send(next, body).await?;
                 }
             }
+            whole.clear();
         }
         Ok(())
+    }
+
+    fn write(&self, append: &Append<'_>, bytes: usize) -> anyhow::Result<u64> {
+        #[cfg(feature = "testing")]
+        fail::fail_point!("homes::mirror", |_| anyhow::bail!("a fail point is on"));
+        let next = self.copy.append(self.number, append, self.fsync)?;
+        self.space.wrote(bytes as u64);
+        Ok(next)
     }
 
     fn follows(&self, next: u64) -> Bytes {

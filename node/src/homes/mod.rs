@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use spanmq_config::{Config, Durability, SessionConfig};
-use spanmq_mqtt::BrokerHandle;
+use spanmq_mqtt::{BrokerHandle, DiskThread};
 use spanmq_port::{PeerId, WireHandler, WireInbound};
 use spanmq_raft::RaftNode;
 use spanmq_segment::{DiskSpace, Room};
@@ -65,6 +65,8 @@ pub(crate) struct Homes {
     launcher: Launcher,
     /// Handle to all broker instances on this node.
     pub(crate) broker: BrokerHandle,
+    /// Reads the journals of other nodes, and writes this node's copies of them.
+    mirrors: DiskThread,
     data_dir: PathBuf,
     config: SessionConfig,
     durability: Durability,
@@ -89,6 +91,7 @@ impl Homes {
             raft: launcher.raft.clone(),
             router: launcher.router.clone(),
             broker: launcher.start(config)?,
+            mirrors: DiskThread::start("mirror", true)?,
             launcher,
             data_dir: config.node.data_dir.clone(),
             config: config.session.clone(),
@@ -100,6 +103,7 @@ impl Homes {
             failure: Mutex::default(),
             stopping: AtomicBool::new(false),
         });
+        homes.router.set_broker(homes.broker.clone());
         let mut irreplaceable = BTreeSet::from_iter(homes.only_here());
         irreplaceable.insert(homes.raft.id());
         for id in irreplaceable {
@@ -295,6 +299,14 @@ struct Wires(Arc<Homes>);
 impl WireHandler for Wires {
     fn runtime(&self) -> Option<tokio::runtime::Handle> {
         Some(self.0.launcher.runtime.clone())
+    }
+
+    fn reader(&self, from: &PeerId, channel: u16) -> Option<tokio::runtime::Handle> {
+        match Channel::parse(channel)?.0 {
+            Channel::Messages => Some(self.0.broker.reader_for(from.node_id.0)),
+            Channel::Journal => Some(self.0.mirrors.runtime().clone()),
+            Channel::Clients => None,
+        }
     }
 
     fn open(&self, from: PeerId, channel: u16, wire: WireInbound) {

@@ -9,11 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_mqtt::{BrokerHandle, ports};
-use spanmq_port::{Pipe, WireInbound, WireSession, serve_pipes};
+use spanmq_port::{Pipe, WIRE_KINDS, WireInbound, WireSession, serve_pipes};
 use spanmq_raft::RaftNode;
 use spanmq_state::{Event, Home, NodeId};
 use tokio::io::ReadBuf;
-use tokio::sync::watch;
+use tokio::runtime::Handle;
+use tokio::sync::{SetOnce, watch};
 
 use super::fence::Fence;
 use super::inbox;
@@ -21,8 +22,8 @@ use super::inbox;
 /// The first per-home channel number. Lower channels lead to a node's own home, as in releases
 /// without homes.
 const FIRST_HOME_CHANNEL: u16 = 16;
-/// Number of channels reserved for each home.
-const CHANNELS_PER_HOME: u16 = 4;
+/// Number of channels reserved for each home. All homes share one trunk for each of them.
+const CHANNELS_PER_HOME: u16 = WIRE_KINDS;
 /// How long an incoming wire waits for a home whose journal is still being read. After that, the
 /// sender reconnects.
 const OPEN_LIMIT: Duration = Duration::from_secs(10);
@@ -70,7 +71,7 @@ pub struct Served {
     pub broker: BrokerHandle,
     pub fence: Fence,
     /// The receive state for the messages from each peer.
-    inboxes: Arc<Mutex<HashMap<NodeId, Arc<Mutex<inbox::Inbox>>>>>,
+    inboxes: Arc<Mutex<HashMap<NodeId, Arc<inbox::Inbox>>>>,
 }
 
 impl Served {
@@ -88,13 +89,21 @@ pub struct HomeRouter {
     name: Arc<str>,
     registers: watch::Sender<Registers>,
     served: watch::Sender<BTreeMap<NodeId, Served>>,
+    /// The broker, whose workers read the wires with messages.
+    broker: SetOnce<BrokerHandle>,
 }
 
 impl HomeRouter {
     pub fn new(raft: RaftNode, name: Arc<str>) -> Arc<Self> {
-        let router = Self { raft, name, registers: Default::default(), served: Default::default() };
+        let (registers, served, broker) = Default::default();
+        let router = Self { raft, name, registers, served, broker };
         router.read_registers();
         Arc::new(router)
+    }
+
+    /// Names the node's broker. No wire with messages is dialled before.
+    pub fn set_broker(&self, broker: BrokerHandle) {
+        drop(self.broker.set(broker));
     }
 
     /// Keeps `registers` in sync with the replicated state.
@@ -189,8 +198,12 @@ impl HomeRouter {
             ));
             return Some(session);
         }
+        let reader = match channel {
+            Channel::Messages => self.broker.wait().await.reader_for(location.primary),
+            Channel::Clients | Channel::Journal => Handle::current(),
+        };
         let channel = location.number.map_or(channel as u16, |number| channel.of_home(number));
-        self.raft.peers().wire(location.primary, channel)?.connect().await.ok()
+        self.raft.peers().wire(location.primary, channel)?.read_on(reader).connect().await.ok()
     }
 
     /// Handles an incoming wire with messages or relayed clients for as long as this node serves
@@ -211,8 +224,10 @@ impl HomeRouter {
         }
         if channel == Channel::Messages {
             let inbox = inboxes.lock().entry(from).or_default().clone();
-            let raft = self.raft.clone();
-            return fence.guard(inbox::receive(broker, from, raft, inbox, wire)).await;
+            let (raft, reader) = (self.raft.clone(), broker.reader_for(from));
+            return drop(
+                reader.spawn(fence.guard(inbox::receive(broker, from, raft, inbox, wire))),
+            );
         }
         let mut serving = std::pin::pin!(accept_relayed(broker, name, wire));
         tokio::select! {

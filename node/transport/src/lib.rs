@@ -6,6 +6,7 @@
 //! crate `spanmq-forward`, and the sockets in `spanmq-port`.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+mod answers;
 mod fail_points;
 mod fence;
 mod home_router;

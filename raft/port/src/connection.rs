@@ -1,32 +1,29 @@
 //! Runs a connection after its handshake: batched writes, incoming frames, pings and closing.
 
 mod duplex;
+mod reader;
 mod socket;
+mod writer;
 
-use std::{
-    io,
-    os::fd::AsFd,
-    sync::{Arc, Weak, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{io, os::fd::AsFd, sync::Arc, time::Duration};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
+    runtime::Handle,
     sync::mpsc,
-    time::{Instant, MissedTickBehavior},
+    time::Instant,
 };
 
-use self::duplex::Duplex;
-pub(crate) use self::socket::Socket;
-use crate::counters::{Counters, count};
+pub(crate) use self::reader::{FrameSink, Reader};
+pub(crate) use self::socket::{Output, Socket};
+pub(crate) use self::writer::{FrameSource, Outbox, Writer};
+use crate::counters::Counters;
 use crate::frame::{self, Frame, FrameDecoder, FrameError, FrameKind};
-use crate::queue::{Held, QueueRx};
+use crate::task::AbortOnDrop;
 use crate::tuning::PortTuning;
 
-/// Maximum number of frames in one write batch.
-const BATCH_FRAMES_MAX: usize = 256;
 const READ_BYTES: usize = 16 * 1024;
 /// Maximum number of queued pongs. Further ones are dropped, because the peer needs only one.
 const PONGS_MAX: usize = 4;
@@ -60,7 +57,6 @@ impl Io for Box<dyn Io> {
     }
 }
 
-#[cfg(test)]
 impl Io for tokio::io::DuplexStream {
     fn socket(&mut self) -> Option<&mut TcpStream> {
         None
@@ -88,19 +84,38 @@ pub(crate) enum CloseReason {
     Local(&'static str),
 }
 
+impl AbortOnDrop<CloseReason> {
+    /// Waits for a connection that runs in a task of its own, and passes on its panic.
+    pub(crate) async fn or_stopped(mut self) -> CloseReason {
+        match (&mut self.0).await {
+            Ok(reason) => reason,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(_) => CloseReason::Local("this node is stopping"),
+        }
+    }
+}
+
 impl FrameIo {
     pub(crate) fn new(io: Box<dyn Io>, length_max: u32) -> Self {
         Self { io, decoder: FrameDecoder::new(length_max) }
     }
 
-    /// Moves the socket from the tokio runtime that created it to the current runtime.
-    pub(crate) fn move_here(&mut self) -> io::Result<()> {
+    /// Moves the socket to `runtime`, whose threads then wait for it. If that fails, for example for
+    /// lack of file descriptors, the socket still works, with more wake-ups between threads.
+    pub(crate) fn moved_to(mut self, runtime: &Handle) -> Self {
+        let _entered = runtime.enter();
         if let Some(socket) = self.io.socket() {
-            // Register a duplicate of the socket with this runtime and swap it in, because the
-            // original cannot be moved out of the TLS stream.
-            *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+            // Register a duplicate of the socket and swap it in, because the original cannot be
+            // moved out of the TLS stream.
+            let duplicate = socket.as_fd().try_clone_to_owned();
+            match duplicate.and_then(|it| TcpStream::from_std(it.into())) {
+                Ok(moved) => *socket = moved,
+                Err(error) => {
+                    tracing::debug!(%error, "a socket stays on the runtime that opened it")
+                }
+            }
         }
-        Ok(())
+        self
     }
 
     /// Reads the next frame. The caller must apply a timeout.
@@ -138,33 +153,6 @@ async fn read_more<R: AsyncRead + Unpin>(
     }
 }
 
-/// Reads until a frame is complete. The peer counts as dead when no byte arrives for `silence_max`.
-/// On a slow network one frame or TLS record may take longer than that, so progress is checked with
-/// the kernel's count of received bytes.
-async fn read_frame(
-    mut io: &Duplex<Box<dyn Io>>,
-    decoder: &mut FrameDecoder,
-    silence_max: Duration,
-) -> Result<Frame, CloseReason> {
-    let (mut received, mut silent_halves) = (None, 0);
-    loop {
-        if let Some(frame) = decoder.decode()? {
-            return Ok(frame);
-        }
-        if let Ok(read) = tokio::time::timeout(silence_max / 2, read_more(&mut io, decoder)).await {
-            read?;
-            (received, silent_halves) = (None, 0);
-            continue;
-        }
-        let counters = io.0.lock().socket().and_then(|socket| spanmq_tcp::counters(&*socket));
-        let before = std::mem::replace(&mut received, counters.map(|it| it.received));
-        silent_halves = if before.is_some() && received > before { 0 } else { silent_halves + 1 };
-        if silent_halves == 2 {
-            return Err(CloseReason::Dead(silence_max));
-        }
-    }
-}
-
 /// An outgoing frame: a short header and the caller's body, kept separate to avoid a copy.
 #[derive(Debug)]
 pub(crate) struct OutFrame {
@@ -184,11 +172,6 @@ impl OutFrame {
         head(&mut rest);
         let head_len = HEAD_MAX - rest.len();
         Self { kind, head: bytes, head_len, body }
-    }
-
-    /// Splits a wire frame into its sequence number and body.
-    pub(crate) fn into_numbered(self) -> (u64, Bytes) {
-        (self.head.first_chunk().copied().map_or(0, u64::from_be_bytes), self.body)
     }
 
     pub(crate) fn wire_len(&self) -> usize {
@@ -211,138 +194,33 @@ pub(crate) fn body_bytes_max(tuning: &PortTuning) -> usize {
     length_max.saturating_sub(HEAD_MAX + 2)
 }
 
-/// Consumes incoming frames in order. Nothing is read while `accept` is pending, which provides
-/// back-pressure.
-pub(crate) trait FrameSink: Send {
-    fn accept(&mut self, frame: Frame) -> impl Future<Output = Result<(), CloseReason>> + Send;
-}
-
-/// The queues of outgoing frames. Frames in `first` have priority over those in `rest`.
-pub(crate) struct Outbox {
-    pub(crate) first: QueueRx<OutFrame>,
-    pub(crate) rest: Option<QueueRx<OutFrame>>,
-}
-
-/// A connection whose handshake is complete.
-pub(crate) struct Connection {
-    socket: Arc<Socket>,
-    decoder: FrameDecoder,
-}
-
-impl From<FrameIo> for Connection {
-    fn from(FrameIo { io, decoder }: FrameIo) -> Self {
-        Self { socket: Socket::new(io), decoder }
-    }
-}
-
-impl Connection {
-    /// The socket, for other threads to write to. They do not keep it open.
-    pub(crate) fn socket(&self) -> Weak<Socket> {
-        Arc::downgrade(&self.socket)
-    }
+/// Splits a connection whose handshake is complete into its halves, which may run on different
+/// threads. The connection closes when both are dropped.
+pub(crate) fn split(
+    FrameIo { io, mut decoder }: FrameIo,
+    tuning: &PortTuning,
+    counters: &Arc<Counters>,
+) -> (Reader, Writer) {
+    decoder.set_length_max(tuning.frame_bytes_max);
+    let (socket, epoch, counters) = (Socket::new(io), Instant::now(), Arc::clone(counters));
+    let (pings, pongs) = mpsc::channel(PONGS_MAX);
+    let writer =
+        Writer { socket: Arc::clone(&socket), pongs, epoch, ping_every: tuning.ping_every };
+    (Reader { socket, decoder, pings, epoch, dead_after: tuning.dead_after, counters }, writer)
 }
 
 /// Runs a connection until it ends. Dropping the future closes it.
 pub(crate) async fn run(
-    connection: impl Into<Connection>,
+    io: FrameIo,
     outbox: Outbox,
     tuning: &PortTuning,
     counters: &Arc<Counters>,
     sink: &mut impl FrameSink,
 ) -> CloseReason {
-    let Connection { socket, mut decoder } = connection.into();
-    decoder.set_length_max(tuning.frame_bytes_max);
-    let (pongs_tx, pongs_rx) = mpsc::channel(PONGS_MAX);
-    let epoch = Instant::now();
-    let reading = async {
-        loop {
-            let frame = read_frame(&socket.io, &mut decoder, tuning.dead_after).await?;
-            count(&counters.frames_in);
-            match frame.kind {
-                FrameKind::Ping => drop(pongs_tx.try_send(stamp(&frame.body, "ping")?)),
-                FrameKind::Pong => {
-                    let sent = Duration::from_micros(stamp(&frame.body, "pong")?);
-                    let rtt = epoch.elapsed().saturating_sub(sent).as_micros();
-                    counters.rtt_us.store(u64::try_from(rtt).unwrap_or(u64::MAX), Relaxed);
-                }
-                _ => sink.accept(frame).await?,
-            }
-        }
-    };
-    let ended: Result<(), CloseReason> = tokio::select! {
-        ended = reading => ended,
-        ended = write_frames(&socket, outbox, pongs_rx, epoch, tuning) => ended,
-    };
-    let reason = ended.err().unwrap_or(CloseReason::Local("closed by this node"));
-    match &reason {
-        CloseReason::Dead(_) => count(&counters.dead),
-        CloseReason::Frame(_) => count(&counters.bad_frames),
-        _ => {}
-    }
-    reason
-}
-
-fn stamp(mut body: &[u8], kind: &'static str) -> Result<u64, FrameError> {
-    match body.try_get_u64() {
-        Ok(stamp) if body.is_empty() => Ok(stamp),
-        _ => Err(FrameError::Body { kind }),
-    }
-}
-
-/// Writes queued frames in batches, and a ping at every interval unless the peer pings. Returns when
-/// all senders are dropped.
-async fn write_frames(
-    socket: &Socket,
-    outbox: Outbox,
-    mut pongs: mpsc::Receiver<u64>,
-    epoch: Instant,
-    tuning: &PortTuning,
-) -> Result<(), CloseReason> {
-    let Outbox { mut first, mut rest } = outbox;
-    let mut batch: Vec<Held<OutFrame>> = Vec::new();
-    let mut ping = tokio::time::interval(tuning.ping_every.max(Duration::from_millis(1)));
-    ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let stamped = |kind, stamp| Some(OutFrame::new(kind, |head| head.put_u64(stamp), Bytes::new()));
-    loop {
-        let single = tokio::select! {
-            biased;
-            _ = ping.tick() => {
-                stamped(FrameKind::Ping, epoch.elapsed().as_micros().try_into().unwrap_or(u64::MAX))
-            }
-            Some(stamp) = pongs.recv() => {
-                // A ping and its pong show both sides that the other is alive, so leave the next
-                // ping to the peer. That halves the packets of an idle cluster.
-                ping.reset_after(tuning.ping_every * 3 / 2);
-                stamped(FrameKind::Pong, stamp)
-            }
-            n = first.recv_many(&mut batch, BATCH_FRAMES_MAX) => match n {
-                0 => return Ok(socket.writer().await?.close().await?),
-                _ => None,
-            },
-            // Take one low-priority frame at a time, so that a priority frame waits for at most one.
-            one = recv_one(&mut rest) => {
-                rest.take_if(|_| one.is_none());
-                one
-            }
-            () = socket.unfinished.notified() => None,
-        };
-        // The frames of `batch` count as queued until the socket is locked, so that no other thread
-        // can write a later frame before them.
-        let mut writer = socket.writer().await?;
-        if let Some(frame) = single {
-            writer.push(&frame).await?;
-        }
-        for held in batch.drain(..) {
-            writer.push(&held.item).await?;
-        }
-        writer.flush().await?;
-    }
-}
-
-async fn recv_one(rest: &mut Option<QueueRx<OutFrame>>) -> Option<OutFrame> {
-    match rest {
-        Some(rest) => rest.recv().await,
-        None => std::future::pending().await,
+    let (reader, writer) = split(io, tuning, counters);
+    tokio::select! {
+        reason = reader.run(sink) => reason,
+        reason = writer.run(outbox) => reason,
     }
 }
 
@@ -381,7 +259,7 @@ mod tests {
         let (counters, mut sink) = (Arc::default(), Ignore);
         let running = run(
             FrameIo::new(Box::new(near), frame::FRAME_BYTES_MAX),
-            Outbox { first, rest: Some(rest) },
+            Outbox::new(first, rest),
             &tuning,
             &counters,
             &mut sink,
@@ -402,13 +280,5 @@ mod tests {
         };
         assert_eq!(order, [3, 4, 1, 2]);
         drop((first_tx, rest_tx));
-    }
-
-    #[test]
-    fn ping_body_must_be_exactly_eight_bytes() {
-        assert_eq!(stamp(&[0, 0, 0, 0, 0, 0, 1, 0], "ping"), Ok(256));
-        for body in [&[][..], &[1; 7], &[1; 9]] {
-            assert_eq!(stamp(body, "ping"), Err(FrameError::Body { kind: "ping" }));
-        }
     }
 }

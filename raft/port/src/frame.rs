@@ -39,6 +39,13 @@ pub enum FrameKind {
     Ack = 10,
     Enrol = 11,
     Enrolled = 12,
+    // The frames of a connection that several wires share. From protocol version 3.
+    Open = 13,
+    Opened = 14,
+    Part = 15,
+    Data = 16,
+    Credit = 17,
+    Close = 18,
 }
 
 impl FrameKind {
@@ -208,13 +215,19 @@ mod tests {
             FrameKind::Ack,
             FrameKind::Enrol,
             FrameKind::Enrolled,
+            FrameKind::Open,
+            FrameKind::Opened,
+            FrameKind::Part,
+            FrameKind::Data,
+            FrameKind::Credit,
+            FrameKind::Close,
         ];
         for (number, kind) in (1u8..).zip(kinds) {
             assert_eq!(kind as u8, number);
             assert_eq!(FrameKind::from_repr(number), Some(kind));
         }
         assert_eq!(FrameKind::from_repr(0), None);
-        assert_eq!(FrameKind::from_repr(13), None);
+        assert_eq!(FrameKind::from_repr(19), None);
     }
 
     #[test]

@@ -26,15 +26,24 @@ pub trait RequestHandler: Send + Sync + 'static {
 
 /// Receives the inbound ends of wires.
 pub trait WireHandler: Send + Sync + 'static {
-    /// Called when a peer opens a wire on `channel`. Any earlier connection of that peer and
-    /// channel has been closed. Must not block: spawn a task that reads `wire`. Dropping `wire`
-    /// closes it.
+    /// Called when a peer opens a wire on `channel`. Any earlier wire of that peer and channel has
+    /// been closed. Must not block: spawn a task that reads `wire`. Dropping `wire` closes it.
     fn open(&self, from: PeerId, channel: u16, wire: WireInbound);
 
-    /// The runtime that reads the wires; `None` means the port's runtime. The sockets move there,
-    /// so frames reach the reader without a thread switch and their TLS work does not delay
-    /// requests.
+    /// Whether the other methods can answer yet. Until then, a trunk is closed as soon as it opens.
+    fn is_ready(&self) -> bool {
+        true
+    }
+
+    /// The runtime that serves trunks and tunnels, so that a flood does not delay requests. `None`
+    /// means the port's runtime.
     fn runtime(&self) -> Option<Handle> {
+        None
+    }
+
+    /// The runtime that reads a peer's wires of the same kind as `channel`, so that their frames
+    /// reach their consumer without a thread switch. `None` means [`Self::runtime`].
+    fn reader(&self, _from: &PeerId, _channel: u16) -> Option<Handle> {
         None
     }
 }

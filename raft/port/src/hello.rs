@@ -9,8 +9,8 @@ use crate::{
 };
 
 /// The newest protocol version that this build supports. From version 2, message wires can carry
-/// bursts.
-pub const PROTOCOL_VERSION: u16 = 2;
+/// bursts. From version 3, wires share connections.
+pub const PROTOCOL_VERSION: u16 = 3;
 /// The oldest protocol version that this build still supports, for rolling upgrades.
 pub const PROTOCOL_OLDEST: u16 = 1;
 /// Maximum length of a peer's node name or cluster name.
@@ -21,7 +21,7 @@ const NAME_BYTES_MAX: usize = 255;
 pub enum Purpose {
     /// Raft's consensus requests, which are small.
     Raft,
-    /// Ordered one-way messages. The value is the channel number.
+    /// A trunk, which carries wires. The value is the channel of its first wire.
     Wire(u16),
     /// Requests between members: status, metrics, old queues and forwarded requests.
     Query,

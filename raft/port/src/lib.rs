@@ -9,7 +9,7 @@
 //!
 //! Invariants: no request is served before the handshake is complete (C1); a frame's length is
 //! checked before memory is allocated for it (C3); every queue is bounded in items and bytes; raft,
-//! query and each wire use separate sockets, so that a flood on one does not delay the others.
+//! query and each kind of wire use separate sockets, so that a flood on one does not delay the others.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod ca;
@@ -44,6 +44,7 @@ mod target;
 mod task;
 mod tls;
 mod token;
+mod trunk;
 mod tuning;
 mod tunnel;
 mod wire;
@@ -69,5 +70,6 @@ pub use pool::PeerPool;
 pub use refused::{Meaning, Refused};
 pub use secret::ClusterSecret;
 pub use token::{CaFingerprint, JoinToken, TokenError};
+pub use trunk::{WIRE_KINDS, WireFrame};
 pub use tuning::PortTuning;
-pub use wire::{Wire, WireAck, WireAcker, WireFrame, WireInbound, WireSession, WireTx};
+pub use wire::{Wire, WireInbound, WireSession, WireTx};

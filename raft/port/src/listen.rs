@@ -324,44 +324,25 @@ impl Shared {
 
     async fn run(&self, io: FrameIo, peer: &PeerId) -> CloseReason {
         let (tuning, from) = (self.context.tuning(), peer.clone());
+        let wires = self.acceptor.wire_handler();
+        let runtime = wires.as_ref().and_then(|it| it.runtime()).unwrap_or_else(Handle::current);
         if let Purpose::Tunnel(to) = peer.purpose {
-            let context = self.context.clone();
-            let serve = move |io| tunnel::serve(io, context, from.node_id, to);
-            return self.beside_requests(io, serve).await;
+            let serving =
+                tunnel::serve(io.moved_to(&runtime), self.context.clone(), from.node_id, to);
+            return AbortOnDrop(runtime.spawn(serving)).or_stopped().await;
         }
         if let Purpose::Wire(channel) = peer.purpose
-            && let Some(handler) = self.acceptor.wire_handler()
+            && let Some(handler) = wires.filter(|it| it.is_ready())
         {
-            let (tuning, counters) = (tuning.clone(), Arc::clone(&self.counters));
-            let open = move |inbound| handler.open(from, channel, inbound);
-            let serve = |io| async move { wire::serve_wire(io, &tuning, &counters, open).await };
-            return self.beside_requests(io, serve).await;
+            let reader = handler.reader(peer, channel).unwrap_or_else(|| runtime.clone());
+            let limits = (tuning.clone(), Arc::clone(&self.counters));
+            let open = move |channel, inbound| handler.open(from.clone(), channel, inbound);
+            let serving = wire::serve(io, (peer.clone(), channel), reader, limits, open);
+            return AbortOnDrop(runtime.spawn(serving)).or_stopped().await;
         }
         match self.acceptor.requests(peer.purpose) {
             Some(handler) => serve::serve_requests(io, from, handler, tuning, &self.counters).await,
             None => CloseReason::Local("no handler for this connection purpose"),
-        }
-    }
-
-    /// Serves a wire or tunnel on the runtime of the wires, so that a flood does not delay requests.
-    async fn beside_requests<F: Future<Output = CloseReason> + Send>(
-        &self,
-        mut io: FrameIo,
-        serve: impl FnOnce(FrameIo) -> F + Send + 'static,
-    ) -> CloseReason {
-        let runtime = self.acceptor.wire_handler().and_then(|handler| handler.runtime());
-        let mut serving = AbortOnDrop(runtime.unwrap_or_else(Handle::current).spawn(async move {
-            if let Err(error) = io.move_here() {
-                // Carry on if the socket cannot move to the handler's runtime, for example for lack
-                // of file descriptors. The wire still works, with more cross-thread wake-ups.
-                tracing::debug!(%error, "the socket of a wire stays on the port's runtime");
-            }
-            serve(io).await
-        }));
-        match (&mut serving.0).await {
-            Ok(reason) => reason,
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            Err(_) => CloseReason::Local("the receiver's runtime has stopped"),
         }
     }
 
@@ -406,6 +387,7 @@ impl Shared {
 fn stream_key(id: u64, peer: &PeerId) -> (NodeId, Purpose) {
     match peer.purpose {
         Purpose::Join | Purpose::Tunnel(_) => (NodeId(u64::MAX - id), peer.purpose),
+        Purpose::Wire(channel) => (peer.node_id, Purpose::Wire(wire::trunk_of(peer, channel))),
         purpose => (peer.node_id, purpose),
     }
 }

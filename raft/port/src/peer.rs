@@ -26,6 +26,7 @@ use crate::peer_info::PeerId;
 use crate::request::{RequestClient, ResponseSink};
 use crate::target::Target;
 use crate::task::AbortOnDrop;
+use crate::trunk::Trunks;
 use crate::tuning::PortTuning;
 use crate::tunnel;
 
@@ -73,6 +74,7 @@ pub(crate) struct PeerShared {
     pub(crate) target: watch::Sender<Option<Target>>,
     /// The member through which new connections go, while the direct path is broken.
     via: watch::Sender<Option<Target>>,
+    pub(crate) trunks: Trunks,
 }
 
 /// The path of one connection. For a tunnel, it watches [`PeerShared::via`].
@@ -228,6 +230,7 @@ impl Peer {
             counters: Arc::default(),
             target: watch::Sender::new(Some(target)),
             via: watch::Sender::new(None),
+            trunks: Trunks::default(),
         });
         let (state_tx, state) = watch::channel(PeerState::Connecting);
         let (raft_tx, raft) = watch::channel(StreamState::Connecting);

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::{io::ReadBuf, sync::mpsc};
 
 use crate::frame::FrameError;
-use crate::wire::{WireAcker, WireInbound, WireSession, WireTx};
+use crate::wire::{WireInbound, WireSession, WireTx};
 
 /// Maximum number of unread bytes of a pipe in one direction.
 const WINDOW: usize = 64 * 1024;
@@ -308,7 +308,7 @@ impl Pipes {
             };
             tokio::select! {
                 () = reading => {}
-                () = write(pieces, Out::Wire(tx)) => {}
+                () = write(pieces, tx) => {}
             }
         };
         (pipes, run)
@@ -337,18 +337,12 @@ pub async fn serve_pipes(mut wire: WireInbound, mut opened: impl FnMut(Bytes, Pi
     };
     tokio::select! {
         () = reading => {}
-        () = write(pieces, Out::Ack(acker)) => {}
+        () = write(pieces, acker) => {}
     }
 }
 
-/// The sending handle of either end of a wire.
-enum Out {
-    Wire(WireTx),
-    Ack(WireAcker),
-}
-
 /// Writes the outgoing data and control messages of all pipes, batching many into one frame.
-async fn write(mut pieces: mpsc::UnboundedReceiver<Piece>, out: Out) {
+async fn write(mut pieces: mpsc::UnboundedReceiver<Piece>, wire: WireTx) {
     let mut waiting = Vec::new();
     let mut frame = BytesMut::new();
     while pieces.recv_many(&mut waiting, PIECES_AT_ONCE).await > 0 {
@@ -359,12 +353,7 @@ async fn write(mut pieces: mpsc::UnboundedReceiver<Piece>, out: Out) {
             if frame.len() + next < FRAME_BYTES {
                 continue;
             }
-            let body = frame.split().freeze();
-            let sent = match &out {
-                Out::Wire(tx) => tx.send(0, body).await,
-                Out::Ack(acker) => acker.ack(0, body).await,
-            };
-            if let Err(error) = sent {
+            if let Err(error) = wire.send(0, frame.split().freeze()).await {
                 return tracing::debug!(%error, "pipes have ended");
             }
         }

@@ -74,29 +74,14 @@ impl<T> QueueTx<T> {
         })
     }
 
-    /// Whether no item is queued, and the receiver has dropped every [`Held`].
-    pub(crate) fn is_empty(&self) -> bool {
-        self.bytes.available_permits() == self.bytes_max as usize
-    }
-
-    /// Completes when the receiver has been dropped.
-    pub(crate) async fn closed(&self) {
-        self.items.closed().await;
-    }
-
     fn cost(&self, bytes: usize) -> u32 {
         u32::try_from(bytes).unwrap_or(u32::MAX).clamp(1, self.bytes_max)
     }
 }
 
 impl<T> QueueRx<T> {
-    /// Whether all senders have been dropped. Items may still be waiting.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.items.is_closed()
-    }
-
-    pub(crate) async fn recv(&mut self) -> Option<T> {
-        self.items.recv().await.map(|held| held.item)
+    pub(crate) async fn recv(&mut self) -> Option<Held<T>> {
+        self.items.recv().await
     }
 
     /// As [`mpsc::Receiver::recv_many`]: 0 means closed and empty. Safe to cancel.
@@ -121,13 +106,13 @@ mod tests {
         assert_eq!(by_items.try_push(1, 1), Ok(()));
         assert_eq!(by_items.try_push(2, 1), Ok(()));
         assert_eq!(by_items.try_push(3, 1), Err(TryPushError::Full));
-        assert_eq!(items.recv().await, Some(1));
+        assert_eq!(items.recv().await.map(|it| it.item), Some(1));
         assert_eq!(by_items.try_push(3, 1), Ok(()));
 
         let (by_bytes, mut bytes) = bounded(100, 10);
         assert_eq!(by_bytes.try_push(1, 6), Ok(()));
         assert_eq!(by_bytes.try_push(2, 6), Err(TryPushError::Full));
-        assert_eq!(bytes.recv().await, Some(1));
+        assert_eq!(bytes.recv().await.map(|it| it.item), Some(1));
         assert_eq!(by_bytes.try_push(2, 6_000), Ok(()), "a huge item takes the whole queue");
     }
 

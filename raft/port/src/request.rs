@@ -128,7 +128,7 @@ impl RequestClient {
             small_bytes_max: tuning.small_frame_bytes_max as usize,
             body_bytes_max: connection::body_bytes_max(tuning),
         };
-        (Arc::new(client), Outbox { first: first_rx, rest: Some(rest_rx) })
+        (Arc::new(client), Outbox::new(first_rx, rest_rx))
     }
 
     /// Sends a request and waits for the response until `deadline` plus `travel`, the allowance for

@@ -43,7 +43,7 @@ pub(crate) async fn serve_requests(
         in_flight: Arc::new(Semaphore::new(in_flight_max as usize)),
         responder,
     };
-    let outbox = Outbox { first: first_rx, rest: Some(rest_rx) };
+    let outbox = Outbox::new(first_rx, rest_rx);
     connection::run(io, outbox, tuning, counters, &mut sink).await
 }
 

@@ -1,199 +1,166 @@
-//! Wires: ordered one-way frames with acknowledgements, on one socket per peer and channel.
+//! Wires: ordered one-way frames with acknowledgements, one for each peer and channel. The wires of
+//! one kind share a [trunk](crate::trunk).
 //!
-//! A session is one connection. Nothing is kept for retransmission here: when a session ends, the
-//! caller resends its unacknowledged frames in the next one. The port closes the old session before
-//! the receiver gets the new one, so two sessions are never active at the same time.
+//! A session is a wire from its opening to its end. Nothing is kept for retransmission here: when a
+//! session ends, the caller resends its unacknowledged frames in the next one. The port closes the old
+//! session before the receiver gets the new one, so two sessions are never active at the same time.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::future::poll_fn;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
+use tokio::runtime::Handle;
 
-use crate::connection::{
-    self, CloseReason, Connection, FrameIo, FrameSink, OutFrame, Outbox, Socket,
-};
-use crate::counters::{Counters, count};
+use crate::connection::{CloseReason, FrameIo};
+use crate::counters::Counters;
 use crate::error::{WireClosed, WireSendError};
-use crate::frame::{Frame, FrameError, FrameKind};
+use crate::frame::FRAME_BYTES_MAX;
+use crate::hello::Purpose;
 use crate::peer::{Connected, Path, Peer, PeerShared};
 use crate::peer_info::PeerId;
-use crate::queue::{self, Closed, QueueRx, QueueTx, TryPushError};
+use crate::trunk::{IsBusy, Role, Setup, Trunk, WIRE_KINDS, WireFrame, WireId};
 use crate::tuning::PortTuning;
 
-/// A larger frame is always left to the connection's task, which encrypts it on another core.
-const WRITE_NOW_BYTES_MAX: usize = 16 << 10;
+/// The first protocol version in which wires share their connection.
+const SHARED_FROM: u16 = 3;
+/// The buffer of each direction of a wire within one process.
+const LOCAL_BUFFER_BYTES: usize = 64 << 10;
 
-/// One message on a wire. `body` shares the connection's read buffer, so copy it before keeping it
-/// for long.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WireFrame {
-    /// The frame's sequence number, chosen by the sender. The transport neither assigns nor checks
-    /// it.
-    pub seq: u64,
-    pub body: Bytes,
+/// The number of the trunk on which `peer` has the wire of `channel`.
+pub(crate) fn trunk_of(peer: &PeerId, channel: u16) -> u16 {
+    if peer.protocol >= SHARED_FROM { channel % WIRE_KINDS } else { channel }
 }
 
-/// An acknowledgement on a wire. By convention it confirms all frames up to `seq`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WireAck {
-    pub seq: u64,
-    /// Extra data of the acknowledgement, defined by the wire's user, such as a list of refused
-    /// messages or an applied index. Usually empty.
-    pub body: Bytes,
+/// This side's end of a wire. Dropping it closes the wire.
+#[derive(Debug)]
+struct End {
+    trunk: Arc<Trunk>,
+    wire: WireId,
 }
 
-fn numbered(kind: FrameKind, seq: u64, body: Bytes) -> OutFrame {
-    OutFrame::new(kind, |head| head.put_u64(seq), body)
-}
-
-fn parse(mut body: Bytes, kind: &'static str) -> Result<(u64, Bytes), FrameError> {
-    let seq = body.try_get_u64().map_err(|_| FrameError::Body { kind })?;
-    Ok((seq, body))
-}
-
-/// The reason why a connection ended, shared with all remaining handles to it.
-#[derive(Debug, Clone, Default)]
-struct Ending(Arc<OnceLock<String>>);
-
-impl Ending {
-    fn closed(&self) -> WireClosed {
-        let reason = self.0.get().cloned();
-        WireClosed { reason: reason.unwrap_or_else(|| "closed by this node".to_owned()) }
+impl End {
+    fn open(trunk: Arc<Trunk>, channel: u16) -> Self {
+        Self { wire: trunk.with(|mux| mux.open(channel)), trunk }
     }
 
-    fn set(&self, reason: &CloseReason) {
-        drop(self.0.set(reason.to_string()));
-    }
-}
-
-/// A sender of sequence-numbered frames: messages on one end of a wire, acks on the other.
-#[derive(Debug, Clone)]
-struct Numbered {
-    kind: FrameKind,
-    queue: QueueTx<OutFrame>,
-    /// Dangling for an in-process wire.
-    socket: Weak<Socket>,
-    body_bytes_max: usize,
-    counters: Arc<Counters>,
-    ending: Ending,
-}
-
-impl Numbered {
-    async fn send(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
-        self.check(&body)?;
-        let frame = numbered(self.kind, seq, body);
-        let cost = frame.wire_len();
-        self.queue.push(frame, cost).await.map_err(|Closed| self.ending.closed().into())
-    }
-
-    fn try_send(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
-        self.check(&body)?;
-        self.try_push(numbered(self.kind, seq, body))
-    }
-
-    fn try_send_now(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
-        self.check(&body)?;
-        let frame = numbered(self.kind, seq, body);
-        let is_written = frame.wire_len() <= WRITE_NOW_BYTES_MAX
-            && self.queue.is_empty()
-            && self.socket.upgrade().is_some_and(|socket| socket.try_write(&frame));
-        if is_written { Ok(()) } else { self.try_push(frame) }
-    }
-
-    fn try_push(&self, frame: OutFrame) -> Result<(), WireSendError> {
-        let cost = frame.wire_len();
-        self.queue.try_push(frame, cost).map_err(|error| match error {
-            TryPushError::Full => {
-                count(&self.counters.queue_full);
-                WireSendError::Full
-            }
-            TryPushError::Closed => self.ending.closed().into(),
-        })
-    }
-
-    fn check(&self, body: &Bytes) -> Result<(), WireSendError> {
-        match body.len() {
-            bytes if bytes > self.body_bytes_max => {
-                Err(WireSendError::TooLarge { bytes, limit: self.body_bytes_max })
-            }
-            _ => Ok(()),
+    fn frame(&self, seq: u64, body: Bytes) -> Result<WireFrame, WireSendError> {
+        match (body.len(), self.trunk.body_bytes_max) {
+            (bytes, limit) if bytes > limit => Err(WireSendError::TooLarge { bytes, limit }),
+            _ => Ok(WireFrame { seq, body }),
         }
     }
+
+    async fn recv(&self) -> Option<WireFrame> {
+        let mut frame = None;
+        self.recv_many(1, |taken| frame = Some(taken)).await;
+        frame
+    }
+
+    async fn recv_many(&self, limit: usize, mut take: impl FnMut(WireFrame)) -> usize {
+        tokio::task::coop::consume_budget().await;
+        poll_fn(|cx| self.trunk.with(|mux| mux.poll_take(self.wire, limit, cx, &mut take))).await
+    }
+
+    fn closed_reason(&self) -> WireClosed {
+        let error = self.trunk.with(|mux| mux.error(self.wire));
+        error.unwrap_or_else(|| WireClosed { reason: "closed by this node".to_owned() })
+    }
 }
 
-/// The sending end of one connection of a wire. The connection is flushed and closed when all
-/// clones are dropped.
+impl Drop for End {
+    fn drop(&mut self) {
+        self.trunk.with(|mux| mux.release(self.wire));
+    }
+}
+
+/// Sends on a wire: messages at the end that has opened it, and acknowledgements at the other. Cheap
+/// to clone. Frames leave in the order of the calls.
 #[derive(Debug, Clone)]
-pub struct WireTx(Numbered);
+pub struct WireTx(Arc<End>);
 
 impl WireTx {
-    /// Queues one message; waits while the queue is full. Frames leave in the order of the calls.
+    /// Queues one frame; waits while the queue is full.
     ///
     /// # Errors
     /// [`WireSendError`]; `Full` does not occur.
     pub async fn send(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
-        self.0.send(seq, body).await
+        let (End { trunk, wire }, frame) = (&*self.0, self.0.frame(seq, body)?);
+        tokio::task::coop::consume_budget().await;
+        poll_fn(|cx| trunk.with(|mux| mux.poll_send(*wire, &frame, cx))).await
     }
 
-    /// Queues one message if the queue has space.
+    /// Queues one frame if the queue has space.
     ///
     /// # Errors
     /// [`WireSendError`].
     pub fn try_send(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
-        self.0.try_send(seq, body)
+        self.0.trunk.try_send(self.0.wire, self.0.frame(seq, body)?)
     }
 
-    /// As [`Self::try_send`], but the calling thread writes a small message itself if the wire is
-    /// idle. That saves a wake-up and costs a system call, so use it for what is already a batch.
+    /// As [`Self::try_send`], but the calling thread writes a small frame itself, which saves a
+    /// wake-up. On a busy trunk it first runs its other ready tasks, whose frames share the write.
     ///
     /// # Errors
     /// [`WireSendError`].
     pub fn try_send_now(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
-        self.0.try_send_now(seq, body)
+        self.0.trunk.try_send_now(self.0.wire, self.0.frame(seq, body)?)
     }
 
-    /// Whether no message is queued.
-    pub fn is_idle(&self) -> bool {
-        self.0.queue.is_empty()
+    /// Whether the queue has space for a frame of this size.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.0.trunk.with(|mux| mux.has_room(self.0.wire, bytes))
     }
 
-    /// Completes when the wire's connection has ended.
+    /// Completes when the session has ended.
     pub async fn closed(&self) {
-        self.0.queue.closed().await;
+        poll_fn(|cx| self.0.trunk.with(|mux| mux.poll_closed(self.0.wire, cx))).await;
     }
 }
 
-/// Tells whether closing a wire now would disconnect clients.
-type IsBusy = Arc<OnceLock<Box<dyn Fn() -> bool + Send + Sync>>>;
-
-/// One connection of a wire, on the sending side.
+/// One session of a wire, on the sending side. It is flushed and closed when this and all clones of
+/// its [`WireTx`] are dropped.
 #[derive(derive_more::Debug)]
 pub struct WireSession {
     tx: WireTx,
-    acks: QueueRx<WireAck>,
-    ending: Ending,
-    peer: Option<PeerId>,
     #[debug(skip)]
-    is_busy: IsBusy,
+    is_busy: Option<Arc<IsBusy>>,
 }
 
 impl WireSession {
-    /// Creates both ends of an in-process wire. Must be called within a tokio runtime.
+    fn new(end: End) -> Self {
+        Self { tx: WireTx(Arc::new(end)), is_busy: None }
+    }
+
+    /// Creates both ends of a wire within this process. Must be called within a tokio runtime.
     pub fn local() -> (Self, WireInbound) {
-        let (tx, frames) = relay(FrameKind::Wire, |seq, body| WireFrame { seq, body });
-        let (acker, acks) = relay(FrameKind::Ack, |seq, body| WireAck { seq, body });
-        let (ending, is_busy) = Default::default();
-        let session = Self { tx: WireTx(tx), acks, ending, peer: None, is_busy };
-        (session, WireInbound { frames, acker: WireAcker(acker) })
+        const DAY: Duration = Duration::from_secs(86_400);
+        let tuning =
+            &PortTuning { ping_every: DAY, dead_after: DAY * 365, ..PortTuning::default() };
+        let start = |io, is_dialler| {
+            let (io, role) = (
+                FrameIo::new(Box::new(io), FRAME_BYTES_MAX),
+                Role { is_dialler, is_shared: false },
+            );
+            let (reader, counters) = (&Handle::current(), &Arc::default());
+            let setup = Setup { role, peer: None, reader, tuning, counters };
+            let (trunk, running) = Trunk::new(io, setup, Box::new(|_, _, _| {}));
+            let end = End::open(trunk, 0);
+            tokio::spawn(running);
+            end
+        };
+        let (near, far) = tokio::io::duplex(LOCAL_BUFFER_BYTES);
+        (Self::new(start(near, true)), WireInbound::new(start(far, false)))
     }
 
-    /// The peer at the other end; `None` for an in-process wire.
+    /// The peer at the other end; `None` within one process.
     pub fn peer(&self) -> Option<&PeerId> {
-        self.peer.as_ref()
+        self.tx.0.trunk.peer.as_ref()
     }
 
-    /// Keeps this session on a detour that has ended, for as long as `is_busy` returns true.
-    pub(crate) fn keep_path_while(&self, is_busy: impl Fn() -> bool + Send + Sync + 'static) {
-        self.is_busy.get_or_init(|| Box::new(is_busy));
+    /// Keeps this session's trunk on a detour that has ended, for as long as `is_busy` returns true.
+    pub(crate) fn keep_path_while(&mut self, is_busy: impl Fn() -> bool + Send + Sync + 'static) {
+        self.tx.0.trunk.ask_if_busy(self.is_busy.insert(Arc::new(is_busy)));
     }
 
     /// The sending end, which can be cloned.
@@ -201,33 +168,29 @@ impl WireSession {
         &self.tx
     }
 
-    /// Receives the next acknowledgement. The caller must keep receiving them, because a full ack
-    /// queue stalls the connection. Cancel-safe.
+    /// Receives the next acknowledgement. The caller must keep receiving them, because unread ones
+    /// stall the wire. Cancel-safe.
     ///
     /// # Errors
-    /// [`WireClosed`] when the session has ended and all acks have been received.
-    pub async fn ack(&mut self) -> Result<WireAck, WireClosed> {
-        self.acks.recv().await.ok_or_else(|| self.ending.closed())
+    /// [`WireClosed`] when the session has ended and all acknowledgements have been received.
+    pub async fn ack(&mut self) -> Result<WireFrame, WireClosed> {
+        self.tx.0.recv().await.ok_or_else(|| self.tx.0.closed_reason())
+    }
+
+    /// Lets the thread that reads the socket handle acknowledgements, which saves a wake-up. `handle`
+    /// must not block, and returns false to leave one to [`Self::ack`].
+    ///
+    /// It gets an acknowledgement only if `ack` was called again after returning all earlier ones. A
+    /// call may still be running when the session has been dropped.
+    pub fn on_ack(&mut self, handle: impl Fn(&WireFrame) -> bool + Send + Sync + 'static) {
+        self.tx.0.trunk.with(|mux| mux.set_shortcut(self.tx.0.wire, Arc::new(handle)));
     }
 }
 
-/// Creates one direction of an in-process wire.
-fn relay<T: Send + 'static>(kind: FrameKind, make: fn(u64, Bytes) -> T) -> (Numbered, QueueRx<T>) {
-    let tuning = PortTuning::default();
-    let (queue, mut sent) =
-        queue::bounded::<OutFrame>(tuning.queue_frames_max, tuning.queue_bytes_max);
-    let (onward, received) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
-    tokio::spawn(async move {
-        while let Some((seq, body)) = sent.recv().await.map(OutFrame::into_numbered) {
-            let cost = body.len();
-            if onward.push(make(seq, body), cost).await.is_err() {
-                return;
-            }
-        }
-    });
-    let (body_bytes_max, counters) = (connection::body_bytes_max(&tuning), Arc::default());
-    let (socket, ending) = (Weak::new(), Ending::default());
-    (Numbered { kind, queue, socket, body_bytes_max, counters, ending }, received)
+impl Drop for WireSession {
+    fn drop(&mut self) {
+        drop(self.tx.0.trunk.with(|mux| mux.stop_reading(self.tx.0.wire)));
+    }
 }
 
 /// One channel to one peer. Each channel must have a single owner, because a second session closes
@@ -236,203 +199,144 @@ fn relay<T: Send + 'static>(kind: FrameKind, make: fn(u64, Bytes) -> T) -> (Numb
 pub struct Wire {
     shared: Arc<PeerShared>,
     channel: u16,
+    reader: Option<Handle>,
 }
 
 impl Wire {
-    /// Dials with back-off until a session is established. The socket lives on the caller's
-    /// runtime, so frames are sent without a thread switch. Cancel-safe.
+    /// Names the runtime that reads the acknowledgements, instead of the caller's. All wires of one
+    /// kind to one peer must name the same.
+    #[must_use]
+    pub fn read_on(self, reader: Handle) -> Self {
+        Self { reader: Some(reader), ..self }
+    }
+
+    /// Opens a session, and dials with back-off if there is no trunk. The caller's runtime writes
+    /// the socket. If the peer does not take wires yet, the session has ended already. Cancel-safe.
     ///
     /// # Errors
     /// [`WireClosed`] when the peer was removed from the pool.
     pub async fn connect(&mut self) -> Result<WireSession, WireClosed> {
-        let connected = self.shared.dial_until_connected(crate::Purpose::Wire(self.channel)).await;
-        let session = connected.map(|connected| start_session(&self.shared, connected));
-        session.ok_or_else(|| WireClosed { reason: "the peer was removed".to_owned() })
-    }
-}
-
-fn start_session(shared: &Arc<PeerShared>, connected: Connected) -> WireSession {
-    let Connected { io, peer, path, mut target } = connected;
-    let tuning = shared.context.tuning().clone();
-    let counters = Arc::clone(&shared.counters);
-    let (queue, first) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
-    let (acks_tx, acks) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
-    let (io, ending) = (Connection::from(io), Ending::default());
-    let numbered = Numbered {
-        kind: FrameKind::Wire,
-        queue,
-        socket: io.socket(),
-        body_bytes_max: connection::body_bytes_max(&tuning),
-        counters: Arc::clone(&counters),
-        ending: ending.clone(),
-    };
-    let (tx, peer, is_busy) = (WireTx(numbered), Some(peer), IsBusy::default());
-    let session = WireSession { tx, acks, ending: ending.clone(), peer, is_busy: is_busy.clone() };
-    tokio::spawn(async move {
-        let mut sink = AckSink(acks_tx);
-        let outbox = Outbox { first, rest: None };
-        let reason = tokio::select! {
-            reason = connection::run(io, outbox, &tuning, &counters, &mut sink) => reason,
-            _ = target.changed() => CloseReason::Local("the peer was removed or has moved"),
-            () = leave_detour(path, is_busy, &tuning) => CloseReason::Local("the detour has ended"),
-        };
-        ending.set(&reason);
-    });
-    session
-}
-
-/// Completes when the wire must reconnect, because its detour has ended.
-async fn leave_detour(path: Path, is_busy: IsBusy, tuning: &PortTuning) {
-    path.outdated().await;
-    while is_busy.get().is_some_and(|is_busy| is_busy()) {
-        tokio::time::sleep(tuning.ping_every).await;
-    }
-}
-
-struct AckSink(QueueTx<WireAck>);
-
-impl FrameSink for AckSink {
-    async fn accept(&mut self, frame: Frame) -> Result<(), CloseReason> {
-        if frame.kind != FrameKind::Ack {
-            return Err(FrameError::Unexpected { found: frame.kind.name() }.into());
+        loop {
+            let mut slot = self.shared.trunks[usize::from(self.channel % WIRE_KINDS)].lock().await;
+            let known = slot.upgrade().filter(|it| !it.with(|mux| mux.has_ended()));
+            let removed = || WireClosed { reason: "the peer was removed".to_owned() };
+            let (end, is_new) = match known {
+                Some(trunk) => (End::open(trunk, self.channel), false),
+                None => (self.dial(&mut slot).await.ok_or_else(removed)?, true),
+            };
+            drop(slot);
+            // An earlier trunk may have died unnoticed, so wait for the peer's answer.
+            if poll_fn(|cx| end.trunk.with(|mux| mux.poll_open(end.wire, cx))).await || is_new {
+                return Ok(WireSession::new(end));
+            }
         }
-        let cost = frame.body.len();
-        let (seq, body) = parse(frame.body, "ack")?;
-        // Discard the ack if nobody reads acks: the caller dropped its `WireSession` and kept only
-        // a `WireTx`.
-        drop(self.0.push(WireAck { seq, body }, cost).await);
-        Ok(())
+    }
+
+    /// Starts a trunk with this wire, and puts it into `slot` if other wires can share it.
+    async fn dial(&self, slot: &mut Weak<Trunk>) -> Option<End> {
+        let Connected { io, peer, path, mut target } =
+            self.shared.dial_until_connected(Purpose::Wire(self.channel)).await?;
+        let role = Role { is_dialler: true, is_shared: peer.protocol >= SHARED_FROM };
+        let (tuning, counters) = (self.shared.context.tuning(), &self.shared.counters);
+        let reader = &self.reader.clone().unwrap_or_else(Handle::current);
+        let setup = Setup { role, peer: Some(peer), reader, tuning, counters };
+        let (trunk, running) = Trunk::new(io, setup, Box::new(|_, _, _| {}));
+        if role.is_shared {
+            *slot = Arc::downgrade(&trunk);
+        }
+        let (end, pause) = (End::open(Arc::clone(&trunk), self.channel), tuning.ping_every);
+        tokio::spawn(async move {
+            let mut running = std::pin::pin!(running);
+            trunk.end(&tokio::select! {
+                reason = &mut running => reason,
+                _ = target.changed() => CloseReason::Local("the peer was removed or has moved"),
+                () = leave_detour(path, &trunk, pause) => CloseReason::Local("the detour has ended"),
+            });
+        });
+        Some(end)
     }
 }
 
-/// The receiving end of one connection of a wire.
-#[derive(Debug)]
-pub struct WireInbound {
-    frames: QueueRx<WireFrame>,
-    acker: WireAcker,
+/// Completes when the trunk must reconnect, because its detour has ended.
+async fn leave_detour(path: Path, trunk: &Trunk, pause: Duration) {
+    path.outdated().await;
+    while trunk.is_busy() {
+        tokio::time::sleep(pause).await;
+    }
 }
 
-/// Sends acknowledgements back to the sending end of a wire. Cheap to clone.
-#[derive(Debug, Clone)]
-pub struct WireAcker(Numbered);
+/// One session of a wire, on the receiving side. It is flushed and closed when this is dropped.
+#[derive(Debug)]
+pub struct WireInbound(WireTx);
 
 impl WireInbound {
-    /// The next frame; `None` when the wire's connection has ended. Safe to cancel.
+    fn new(end: End) -> Self {
+        Self(WireTx(Arc::new(end)))
+    }
+
+    /// The next frame; `None` when the session has ended. Cancel-safe.
     pub async fn recv(&mut self) -> Option<WireFrame> {
-        self.frames.recv().await
+        self.0.0.recv().await
     }
 
     /// Waits for at least one frame and receives up to `limit`. Returns 0 if the session has ended.
     /// Cancel-safe.
     pub async fn recv_many(&mut self, out: &mut Vec<WireFrame>, limit: usize) -> usize {
-        let mut held = Vec::new();
-        let n = self.frames.recv_many(&mut held, limit).await;
-        out.extend(held.into_iter().map(|held| held.item));
-        n
+        self.0.0.recv_many(limit, |frame| out.push(frame)).await
     }
 
     /// The handle for sending acknowledgements, which can be cloned.
-    pub fn acker(&self) -> &WireAcker {
-        &self.acker
+    pub fn acker(&self) -> &WireTx {
+        &self.0
     }
 
-    /// Whether the wire's connection has ended. Frames may still be waiting.
+    /// Whether the session has ended. Frames may still be waiting.
     pub fn is_closed(&self) -> bool {
-        self.frames.is_closed()
+        self.0.0.trunk.with(|mux| mux.error(self.0.0.wire)).is_some()
     }
 
-    /// Why the wire's connection has ended.
+    /// Why the session has ended.
     pub fn closed_reason(&self) -> WireClosed {
-        self.acker.0.ending.closed()
+        self.0.0.closed_reason()
     }
 }
 
-impl WireAcker {
-    /// Queues an acknowledgement for `seq`; waits while the queue is full.
-    ///
-    /// # Errors
-    /// [`WireSendError`]; `Full` does not occur.
-    pub async fn ack(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
-        self.0.send(seq, body).await
-    }
-
-    /// Queues an acknowledgement if the queue has space.
-    ///
-    /// # Errors
-    /// [`WireSendError`].
-    pub fn try_ack(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
-        self.0.try_send(seq, body)
-    }
-
-    /// As [`WireTx::try_send_now`], for an acknowledgement.
-    ///
-    /// # Errors
-    /// [`WireSendError`].
-    pub fn try_ack_now(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
-        self.0.try_send_now(seq, body)
-    }
-}
-
-/// Runs the receiving side until the connection ends or the handler drops its `WireInbound`.
-pub(crate) async fn serve_wire(
-    io: FrameIo,
-    tuning: &PortTuning,
-    counters: &Arc<Counters>,
-    open: impl FnOnce(WireInbound),
-) -> CloseReason {
-    let (frames_tx, frames) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
-    let (acks, first) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
-    let (io, ending) = (Connection::from(io), Ending::default());
-    let numbered = Numbered {
-        kind: FrameKind::Ack,
-        queue: acks,
-        socket: io.socket(),
-        body_bytes_max: connection::body_bytes_max(tuning),
-        counters: Arc::clone(counters),
-        ending: ending.clone(),
-    };
-    // Record a close reason even if this future is dropped, which happens when a newer connection
-    // replaces this one or the cluster port shuts down.
-    let _end = EndOnDrop(ending.clone());
-    let acker = WireAcker(numbered);
-    let _keep_open = acker.clone();
-    let mut sink = WireSink(frames_tx.clone());
-    open(WireInbound { frames, acker });
-    let outbox = Outbox { first, rest: None };
-    let reason = tokio::select! {
-        reason = connection::run(io, outbox, tuning, counters, &mut sink) => reason,
-        () = frames_tx.closed() => CloseReason::Local("the receiver closed the wire"),
-    };
-    ending.set(&reason);
-    reason
-}
-
-struct EndOnDrop(Ending);
-
-impl Drop for EndOnDrop {
+impl Drop for WireInbound {
     fn drop(&mut self) {
-        self.0.set(&CloseReason::Local("a newer session took over, or the port was closed"));
+        let End { trunk, wire } = &*self.0.0;
+        trunk.with(|mux| {
+            mux.stop_reading(*wire);
+            mux.close(*wire);
+        });
     }
 }
 
-struct WireSink(QueueTx<WireFrame>);
-
-impl FrameSink for WireSink {
-    async fn accept(&mut self, frame: Frame) -> Result<(), CloseReason> {
-        if frame.kind != FrameKind::Wire {
-            return Err(FrameError::Unexpected { found: frame.kind.name() }.into());
-        }
-        let cost = frame.body.len();
-        let (seq, body) = parse(frame.body, "wire")?;
-        let pushed = self.0.push(WireFrame { seq, body }, cost).await;
-        pushed.map_err(|Closed| CloseReason::Local("the receiver closed the wire"))
+/// Runs the receiving side of a trunk that `peer` has dialled for `channel`, and passes each of its
+/// wires to `open`.
+pub(crate) async fn serve(
+    io: FrameIo,
+    (peer, channel): (PeerId, u16),
+    reader: Handle,
+    (tuning, counters): (PortTuning, Arc<Counters>),
+    open: impl Fn(u16, WireInbound) + Clone + Send + Sync + 'static,
+) -> CloseReason {
+    let role = Role { is_dialler: false, is_shared: peer.protocol >= SHARED_FROM };
+    let (reader, tuning, counters, open_later) = (&reader, &tuning, &counters, open.clone());
+    let accept = move |trunk: &Arc<Trunk>, wire, channel| {
+        open_later(channel, WireInbound::new(End { trunk: Arc::clone(trunk), wire }));
+    };
+    let setup = Setup { role, peer: Some(peer), reader, tuning, counters };
+    let (trunk, running) = Trunk::new(io, setup, Box::new(accept));
+    if !role.is_shared {
+        open(channel, WireInbound::new(End::open(trunk, channel)));
     }
+    running.await
 }
 
 impl Peer {
     /// The wire to this peer on `channel`. Nothing is dialled before [`Wire::connect`]. Each
     /// channel must have a single owner.
     pub fn wire(&self, channel: u16) -> Wire {
-        Wire { shared: Arc::clone(self.shared()), channel }
+        Wire { shared: Arc::clone(self.shared()), channel, reader: None }
     }
 }

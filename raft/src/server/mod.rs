@@ -273,17 +273,21 @@ impl Wires {
 }
 
 impl WireHandler for Wires {
+    fn is_ready(&self) -> bool {
+        self.handler().is_some()
+    }
+
     fn runtime(&self) -> Option<tokio::runtime::Handle> {
         self.handler()?.runtime()
     }
 
+    fn reader(&self, from: &PeerId, channel: u16) -> Option<tokio::runtime::Handle> {
+        self.handler()?.reader(from, channel)
+    }
+
     fn open(&self, from: PeerId, channel: u16, wire: WireInbound) {
-        match self.handler() {
-            Some(handler) => handler.open(from, channel, wire),
-            // No handler yet: drop the wire, which closes it. The peer will dial again.
-            None => {
-                tracing::debug!(node = %from.node_id, channel, "no wire handler is registered yet")
-            }
+        if let Some(handler) = self.handler() {
+            handler.open(from, channel, wire);
         }
     }
 }

@@ -5,7 +5,7 @@ use spanmq_reason_code::ReasonCode;
 
 use super::{Limits, Overflow, Sender, SpoolState, WIRE};
 use crate::event::{Command, Token};
-use crate::frame::Item;
+use crate::frame::{Item, RangeOutcome};
 
 impl<T: Token> Sender<T> {
     /// The overflow policy in effect. If the peer's sessions are replicated, it is always to refuse
@@ -74,6 +74,18 @@ impl<T: Token> Sender<T> {
             && !self.choosing_evictions
             && self.queue.next_unsent(WIRE).is_none()
             && self.is_half_empty_with(messages, bytes)
+    }
+
+    /// Whether these answers would yield nothing but [`Command::Done`].
+    #[must_use]
+    pub fn would_only_finish(&self, outcomes: &[RangeOutcome]) -> bool {
+        let is_plain = |(sequences, outcome): &RangeOutcome| {
+            let entries = self.queue.iter_from(sequences.start);
+            matches!(outcome, Outcome::Held | Outcome::NoSubscribers)
+                && (entries.take_while(|it| it.item.sequence < sequences.end))
+                    .all(|it| it.spool == SpoolState::Not && !it.is_acked_for_groups_only())
+        };
+        self.busy_until.is_none() && outcomes.iter().all(is_plain)
     }
 
     pub(super) fn is_half_empty_with(&self, messages: usize, bytes: usize) -> bool {

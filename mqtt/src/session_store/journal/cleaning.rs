@@ -6,6 +6,7 @@ use std::time::Duration;
 use spanmq_segment::Room;
 
 use super::super::budget::{Budget, Pressure};
+use super::super::disk_thread::run_long;
 use super::super::record;
 use super::super::round::Round;
 use super::Journal;
@@ -39,7 +40,7 @@ impl Journal {
         let budget =
             Budget::new(self.space.cleaning_bytes(), self.space.journals(), has_tight_mirror);
         if self.log.newest_bytes() >= budget.file_bytes {
-            self.start_file();
+            run_long(|| self.start_file());
         }
         let estimate = self.index.bodies.bytes()
             + self.index.bodies.references() * ENTRY_BYTES
@@ -55,6 +56,13 @@ impl Journal {
             Some(at) if at.elapsed() < IDLE_AFTER => Pressure::Busy,
             _ => Pressure::Idle,
         };
+        if self.log.bytes_on_disk() <= budget.allowed(self.live.bytes(estimate), pressure) {
+            return Some(PAUSE_WHILE_WATCHING);
+        }
+        run_long(|| self.reclaim(&budget, estimate, pressure))
+    }
+
+    fn reclaim(&mut self, budget: &Budget, estimate: u64, pressure: Pressure) -> Option<Duration> {
         for _ in 0..MOVES_PER_ROUND {
             let allowed = budget.allowed(self.live.bytes(estimate), pressure);
             if self.log.bytes_on_disk() <= allowed {

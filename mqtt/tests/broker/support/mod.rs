@@ -181,6 +181,7 @@ impl TestBroker {
     pub fn stop(&self) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(self.handle.stop(Duration::from_secs(5)));
+        runtime.block_on(self.handle.end_threads(Duration::from_secs(5)));
     }
 }
 

@@ -115,7 +115,7 @@ impl Inlet {
                 answered.zip(outcomes).into_iter().for_each(|((_, it), all)| it.done.answer(all));
             }
         });
-        let Err(unused) = broker.try_receive(worker.into(), messages, done) else { return true };
+        let Err(unused) = broker.try_receive(worker, messages, done) else { return true };
         let mut state = self.state.lock();
         state.batches.entry(number).and_modify(|(_, batch)| batch.was_sent = false);
         state.take(false).for_each(|batch| self.enqueue(batch));
@@ -249,6 +249,32 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn worker_handles_an_answer_only_if_that_needs_nothing_from_the_task() {
+        let answer = |outcome| {
+            let answers = Frame::Answers { stream: 7, outcomes: vec![(1..2, outcome)] };
+            answers.encode(spanmq_forward::Version::Bursts).into()
+        };
+        let queue = Connected::new();
+        queue.send(64);
+        assert!(!queue.outbound.try_answer(&answer(Outcome::Refused(BUSY))));
+        assert_eq!(queue.outbound.machine().stats().waiting, 1);
+        assert!(!queue.outbound.try_answer(&answer(Outcome::Held)), "the task has the wire");
+        queue.lend();
+        assert!(queue.outbound.try_answer(&answer(Outcome::Held)));
+        assert_eq!(queue.outbound.machine().stats().waiting, 0);
+
+        queue.lend();
+        queue.send(64);
+        queue
+            .outbound
+            .machine()
+            .handle(Instant::now() + Limits::default().spool_delay, Event::Tick);
+        queue.lend();
+        let spooled = Frame::Answers { stream: 7, outcomes: vec![(2..3, Outcome::Held)] };
+        assert!(!queue.outbound.try_answer(&spooled.encode(Default::default()).into()));
+    }
+
+    #[tokio::test]
     async fn small_batch_does_not_overtake_a_large_one_that_waits_for_the_task() {
         let mut queue = Connected::new();
         assert_eq!((queue.send(100_000), queue.send(64)), (1, 2));
@@ -268,9 +294,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn worker_leaves_its_batch_to_the_task_if_the_wire_or_the_task_is_busy() {
+    async fn worker_leaves_its_batch_to_the_task_if_the_wire_is_full_or_the_task_is_busy() {
         let queue = Connected::new();
-        queue.session.tx().try_send(0, "earlier".into()).unwrap();
+        while queue.session.tx().try_send(0, "earlier".into()).is_ok() {}
         assert_eq!(queue.send(64), 1);
 
         let queue = Connected::new();

@@ -1,16 +1,16 @@
 //! The state machine of a home's queue, shared between the queue's task and the workers.
 //!
 //! While the task waits, it lends its wire to the workers. A worker then numbers a small batch and
-//! writes it to the socket itself, so that a single message wakes no other thread of this node. The
+//! writes it to the socket itself, and the worker that reads the answer reports it to the publisher. The
 //! task takes the wire back whenever it uses the state machine, which keeps the frames in order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use spanmq_forward::{Command, Frame, Item, Sender, Version};
+use spanmq_forward::{Command, Event, Frame, Item, Sender, Version};
 use spanmq_port::WireTx;
 
 use super::batch::{Batch, Waiting};
@@ -18,6 +18,9 @@ use super::batch::{Batch, Waiting};
 /// A worker leaves a batch above this size to the queue's task. Its many messages share the cost of
 /// the wake-up, and are encrypted on another core.
 const SMALL_BATCH_BYTES: usize = 4 << 10;
+/// How long a worker waits for the state machine. Another worker holds it for less, but the task may
+/// be scanning a long queue.
+const LOCK_LIMIT: Duration = Duration::from_micros(20);
 
 pub(super) struct Outbound {
     pub(super) stream: u64,
@@ -68,20 +71,45 @@ impl Outbound {
         if bytes > SMALL_BATCH_BYTES || crate::fail_points::is_set("peers::queue") {
             return Err(batch);
         }
-        let Some(mut state) = self.state.try_lock() else { return Err(batch) };
+        let Some(mut state) = self.state.try_lock_for(LOCK_LIMIT) else { return Err(batch) };
         let State { machine, lent: Some(wire) } = &mut *state else { return Err(batch) };
-        if !wire.is_idle() || !machine.would_only_send(messages, bytes) {
+        if !wire.has_room(2 * SMALL_BATCH_BYTES + 64 * messages)
+            || !machine.would_only_send(messages, bytes)
+        {
             return Err(batch);
         }
         self.append_to(machine, batch);
         for command in machine.flush(Instant::now()) {
             let Command::Send(items) = command else { unreachable!("`would_only_send` held") };
             let (last, frame) = self.frame(items, machine.version());
-            // An idle wire has room, so this fails only if it has closed. The task notices that, and
+            // The wire has room, so this fails only if it has closed. The task notices that, and
             // resends the items on the next wire.
             let _ = wire.try_send_now(last, frame);
         }
         Ok(())
+    }
+
+    /// Handles the peer's answers on the calling thread. Returns false if the task has to.
+    pub(super) fn try_answer(&self, body: &Bytes) -> bool {
+        let Ok((Frame::Answers { stream, outcomes }, _)) = Frame::decode(body) else {
+            return false;
+        };
+        let Some(mut state) = self.state.try_lock_for(LOCK_LIMIT) else { return false };
+        if stream != self.stream
+            || state.lent.is_none()
+            || !state.machine.would_only_finish(&outcomes)
+        {
+            return false;
+        }
+        let commands = state.machine.handle(Instant::now(), Event::Answers(outcomes));
+        drop(state);
+        for command in commands {
+            let Command::Done(token, outcome) = command else {
+                unreachable!("`would_only_finish` held")
+            };
+            token.answer(outcome);
+        }
+        true
     }
 
     /// Returns the sequence number and the body of the frame with these items.

@@ -269,7 +269,9 @@ impl PeerQueue {
 
     async fn opened(&mut self, session: Option<WireSession>) {
         self.opening = None;
-        let Some(session) = session else { return };
+        let Some(mut session) = session else { return };
+        let outbound = Arc::downgrade(&self.outbound);
+        session.on_ack(move |ack| outbound.upgrade().is_some_and(|it| it.try_answer(&ack.body)));
         let peer = session.peer();
         let process = peer.map(|it| Process { node: it.node_id.0, incarnation: it.incarnation });
         self.outbound

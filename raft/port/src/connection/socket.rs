@@ -1,5 +1,5 @@
-//! The socket of a running connection. The connection's task writes batches to it. While that task
-//! has nothing to write, any thread can write a frame itself, which saves the task's wake-up.
+//! The socket of a running connection. The connection's [`Writer`](super::Writer) writes batches to
+//! it. While that has nothing to write, any thread can write, which saves the writer's wake-up.
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use futures_util::FutureExt as _;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::duplex::Duplex;
 use super::{Io, OutFrame};
@@ -18,13 +18,11 @@ const WRITE_BYTES: usize = 256 * 1024;
 pub(crate) struct Socket {
     pub(super) io: Duplex<Box<dyn Io>>,
     /// Locked for a whole write, so that frames never interleave.
-    output: Mutex<Output>,
-    /// Notified when the connection's task has to finish another thread's write.
-    pub(super) unfinished: Notify,
+    unwritten: Mutex<Unwritten>,
 }
 
 #[derive(Default)]
-struct Output {
+struct Unwritten {
     /// Encoded frames that the socket has not accepted yet.
     bytes: BytesMut,
     /// The error of another thread's write, which ends the connection.
@@ -32,47 +30,46 @@ struct Output {
 }
 
 /// Exclusive write access to a [`Socket`].
-pub(super) struct Writer<'a> {
+pub(crate) struct Output<'a> {
     io: &'a Duplex<Box<dyn Io>>,
-    output: MutexGuard<'a, Output>,
+    unwritten: MutexGuard<'a, Unwritten>,
 }
 
 impl Socket {
     pub(super) fn new(io: Box<dyn Io>) -> Arc<Self> {
-        let io = Duplex(parking_lot::Mutex::new(io));
-        Arc::new(Self { io, output: Mutex::default(), unfinished: Notify::new() })
+        Arc::new(Self { io: Duplex(parking_lot::Mutex::new(io)), unwritten: Mutex::default() })
     }
 
-    pub(super) async fn writer(&self) -> io::Result<Writer<'_>> {
-        let mut output = self.output.lock().await;
-        output.error.take().map_or(Ok(Writer { io: &self.io, output }), Err)
+    pub(super) async fn output(&self) -> io::Result<Output<'_>> {
+        let mut unwritten = self.unwritten.lock().await;
+        unwritten.error.take().map_or(Ok(Output { io: &self.io, unwritten }), Err)
     }
 
-    /// Writes a frame from the calling thread, and leaves to the connection's task whatever the
-    /// socket does not accept at once. Returns false, and does nothing, if an earlier write is
-    /// unfinished.
-    pub(crate) fn try_write(&self, frame: &OutFrame) -> bool {
-        let is_idle = |it: &MutexGuard<'_, Output>| it.bytes.is_empty() && it.error.is_none();
-        let Some(output) = self.output.try_lock().ok().filter(is_idle) else { return false };
-        let mut writer = Writer { io: &self.io, output };
-        frame.encode(&mut writer.output.bytes);
-        // This cannot displace the waker of the connection's task, which holds the lock whenever it
-        // waits to write.
-        match writer.flush().now_or_never() {
-            Some(Ok(())) => return true,
-            Some(Err(error)) => writer.output.error = Some(error),
-            None => {}
-        }
-        self.unfinished.notify_one();
-        true
+    /// Writes the frames that `encode` appends, without waiting. Does not call it while an earlier
+    /// write is unfinished. Returns false if the caller must wake the connection's writer.
+    pub(crate) fn try_write(&self, encode: impl FnOnce(&mut BytesMut)) -> bool {
+        let is_idle = |it: &MutexGuard<'_, Unwritten>| it.bytes.is_empty() && it.error.is_none();
+        let Some(unwritten) = self.unwritten.try_lock().ok().filter(is_idle) else { return false };
+        let mut output = Output { io: &self.io, unwritten };
+        encode(&mut output.unwritten.bytes);
+        // This cannot displace the waker of the connection's writer, which holds the lock whenever
+        // it waits to write.
+        let Some(written) = output.flush().now_or_never() else { return false };
+        output.unwritten.error = written.err();
+        output.unwritten.error.is_none()
     }
 }
 
-impl Writer<'_> {
+impl Output<'_> {
+    /// The batch, to which the caller appends whole frames.
+    pub(crate) fn buffer(&mut self) -> &mut BytesMut {
+        &mut self.unwritten.bytes
+    }
+
     /// Adds a frame to the batch.
     pub(super) async fn push(&mut self, frame: &OutFrame) -> io::Result<()> {
-        frame.encode(&mut self.output.bytes);
-        if self.output.bytes.len() >= WRITE_BYTES { self.write().await } else { Ok(()) }
+        frame.encode(self.buffer());
+        if self.buffer().len() >= WRITE_BYTES { self.write().await } else { Ok(()) }
     }
 
     /// Writes the rest of the batch. Cancel-safe.
@@ -87,7 +84,7 @@ impl Writer<'_> {
     }
 
     async fn write(&mut self) -> io::Result<()> {
-        let bytes = &mut self.output.bytes;
+        let bytes = &mut self.unwritten.bytes;
         let is_large = bytes.capacity() > 4 * WRITE_BYTES;
         self.io.write_all_buf(bytes).await?;
         if is_large {
@@ -103,26 +100,24 @@ mod tests {
     use super::*;
     use crate::frame::FrameKind;
 
-    fn frame() -> OutFrame {
-        OutFrame::new(FrameKind::Wire, |_| {}, vec![7; 100].into())
+    fn encode(out: &mut BytesMut) {
+        OutFrame::new(FrameKind::Wire, |_| {}, vec![7; 100].into()).encode(out);
     }
 
     #[tokio::test]
-    async fn partly_written_frame_wakes_the_task_and_keeps_other_threads_out() {
+    async fn partly_written_frame_is_left_to_the_writer_and_keeps_other_threads_out() {
         let (near, far) = tokio::io::duplex(10);
         let (socket, mut far) = (Socket::new(Box::new(near)), FrameIo::new(Box::new(far), 1_000));
-        assert!(socket.try_write(&frame()) && !socket.try_write(&frame()));
-        assert!(socket.unfinished.notified().now_or_never().is_some());
-        let (closed, read) = tokio::join!(socket.writer().await.unwrap().close(), far.read());
-        assert!(closed.is_ok() && read.unwrap().body == frame().body);
+        assert!(!socket.try_write(encode) && !socket.try_write(encode));
+        let (closed, read) = tokio::join!(socket.output().await.unwrap().close(), far.read());
+        assert!(closed.is_ok() && read.unwrap().body == vec![7; 100]);
         assert!(far.read().await.is_err(), "only one frame was accepted");
     }
 
     #[tokio::test]
-    async fn write_error_of_another_thread_reaches_the_task() {
+    async fn write_error_of_another_thread_reaches_the_writer() {
         let socket = Socket::new(Box::new(tokio::io::duplex(10).0));
-        assert!(socket.try_write(&frame()) && !socket.try_write(&frame()));
-        assert!(socket.unfinished.notified().now_or_never().is_some());
-        assert_eq!(socket.writer().await.err().unwrap().kind(), io::ErrorKind::BrokenPipe);
+        assert!(!socket.try_write(encode));
+        assert_eq!(socket.output().await.err().unwrap().kind(), io::ErrorKind::BrokenPipe);
     }
 }

@@ -10,3 +10,4 @@ mod runtimes;
 mod security;
 mod slow_line;
 mod streams;
+mod trunks;

@@ -70,7 +70,7 @@ fn wire_keeps_working_while_the_port_runtime_is_stalled() {
             for seq in 1..=3 {
                 wired.session.tx().send(seq, body.clone()).await.unwrap();
                 assert_eq!(soon(wired.inbound.recv()).await.unwrap().body, body);
-                wired.inbound.acker().ack(seq, Bytes::new()).await.unwrap();
+                wired.inbound.acker().send(seq, Bytes::new()).await.unwrap();
                 assert_eq!(soon(wired.session.ack()).await.unwrap().seq, seq);
             }
         });
@@ -106,7 +106,6 @@ fn frames_that_their_sender_writes_stay_whole_and_in_order_when_the_socket_fills
         });
         let stalled = stall(&wired.users);
         tx.try_send_now(1, body(1)).unwrap();
-        assert!(tx.is_idle(), "this thread has written the frame");
         let full = (2..).find(|seq| tx.try_send_now(*seq, body(*seq)).is_err()).unwrap();
         assert!(matches!(tx.try_send_now(full, body(full)), Err(WireSendError::Full)));
         drop(stalled);
@@ -129,7 +128,7 @@ fn small_frames_do_not_overtake_large_ones_that_the_connection_writes() {
             for seq in all {
                 let frame = wired.users.block_on(soon(wired.inbound.recv())).unwrap();
                 assert!(frame.seq == seq && frame.body == body(seq), "frame {seq}");
-                wired.inbound.acker().try_ack_now(seq, Bytes::new()).unwrap();
+                wired.inbound.acker().try_send_now(seq, Bytes::new()).unwrap();
                 assert_eq!(wired.users.block_on(soon(wired.session.ack())).unwrap().seq, seq);
             }
         }

@@ -106,7 +106,7 @@ async fn a_wire_keeps_order_and_carries_acks_back() {
         let frame = soon(inbound.recv()).await.unwrap();
         assert_eq!(frame, WireFrame { seq, body: seq.to_string().into() });
     }
-    inbound.acker().ack(1_000, Bytes::from_static(b"note")).await.unwrap();
+    inbound.acker().send(1_000, Bytes::from_static(b"note")).await.unwrap();
     let ack = soon(session.ack()).await.unwrap();
     assert_eq!((ack.seq, ack.body.as_ref()), (1_000, &b"note"[..]));
 }

@@ -1,0 +1,85 @@
+//! The requests that wait for a journal's task, and what the task reports about itself.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use spanmq_segment::DiskSpace;
+use tokio::sync::Notify;
+
+use super::home::HomeJournal;
+use super::writer::Request;
+
+/// Interval for retrying a failed journal while no other writes arrive.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The queue is bounded indirectly: publishers wait for their acknowledgements, within the Receive
+/// Maximum.
+#[derive(Default)]
+pub(super) struct Queue {
+    pending: Mutex<Pending>,
+    arrived: Notify,
+    /// The last write has failed.
+    pub(super) failing: AtomicBool,
+    /// A stop has been requested, so further requests are dropped.
+    pub(super) stopped: AtomicBool,
+    /// The records to write last.
+    pub(super) handover: Mutex<Vec<Vec<u8>>>,
+    pub(super) home: Arc<HomeJournal>,
+    pub(super) space: DiskSpace,
+}
+
+#[derive(Default)]
+struct Pending {
+    requests: Vec<Request>,
+    /// When the task began its round or, if it is idle, when the first request arrived. Another
+    /// journal's write may hang, and keep the task from running.
+    busy_since: Option<Instant>,
+}
+
+impl Queue {
+    pub(super) fn new(home: Arc<HomeJournal>, space: DiskSpace) -> Self {
+        Self { home, space, ..Self::default() }
+    }
+
+    pub(super) fn send(&self, request: Request) {
+        let mut pending = self.pending.lock();
+        if self.stopped.fetch_or(matches!(request, Request::Stop(_)), Ordering::Relaxed) {
+            return;
+        }
+        pending.requests.push(request);
+        if pending.busy_since.is_none() {
+            pending.busy_since = Some(Instant::now());
+            drop(pending);
+            self.arrived.notify_one();
+        }
+    }
+
+    pub(super) fn busy_for(&self) -> Duration {
+        self.pending.lock().busy_since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Ends a round, waits for requests and moves them to `into`. It returns after `limit` even
+    /// without a request, or after `RETRY` while writes are failing, so that the write is retried.
+    pub(super) async fn take(&self, into: &mut Vec<Request>, limit: Option<Duration>) {
+        let limit = if self.failing.load(Ordering::Relaxed) { Some(RETRY) } else { limit };
+        match limit {
+            // Let the other journals take their turns.
+            Some(Duration::ZERO) => tokio::task::yield_now().await,
+            _ if !self.rest() => tokio::task::yield_now().await,
+            Some(limit) => drop(tokio::time::timeout(limit, self.arrived.notified()).await),
+            None => self.arrived.notified().await,
+        }
+        let mut pending = self.pending.lock();
+        pending.busy_since = Some(Instant::now());
+        std::mem::swap(&mut pending.requests, into);
+    }
+
+    /// Marks the task as idle, unless requests are waiting.
+    fn rest(&self) -> bool {
+        let mut pending = self.pending.lock();
+        pending.busy_since = (!pending.requests.is_empty()).then(Instant::now);
+        pending.busy_since.is_none()
+    }
+}

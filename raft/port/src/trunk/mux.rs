@@ -1,0 +1,397 @@
+//! The wires of one trunk: their queues, flow control, and the order in which they send. Does no I/O.
+//!
+//! | frame | body after the `u32` number of the wire | meaning |
+//! |---|---|---|
+//! | `Open` | `u16` channel | The dialler opens a wire. It replaces an open one on that channel. |
+//! | `Opened` | | The acceptor has the wire. |
+//! | `Part` | bytes | The beginning of a large message. |
+//! | `Data` | `u64` sequence number, bytes | A message, or the end of a large one. |
+//! | `Credit` | `u32` bytes | The consumer has taken this much. |
+//! | `Close` | reason | The wire has ended in both directions. |
+//!
+//! A wire begins a message only while less than [`WINDOW`] of its bytes are unread at the other end.
+//! The trunk can therefore always be read, and a wire that nobody reads delays no other.
+
+mod receive;
+mod single;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use smallvec::SmallVec;
+
+pub(crate) use self::receive::Received;
+use crate::connection::OutFrame;
+use crate::error::{WireClosed, WireSendError};
+use crate::frame::{self, FrameKind};
+use crate::tuning::PortTuning;
+
+/// The flow-control window of a wire in each direction. Part of the protocol.
+const WINDOW: usize = 8 << 20;
+/// What a message costs in the window besides its body, so that empty ones are limited too.
+const MESSAGE_BYTES: usize = 64;
+/// The most that a wire sends in one turn.
+const PART_BYTES: usize = 256 << 10;
+
+pub(crate) const REPLACED: &str = "a newer session took over";
+
+type Wakers = SmallVec<[Waker; 2]>;
+
+/// The number of a wire within its trunk.
+pub(crate) type WireId = u32;
+
+/// Handles a message on the thread that has read it. Returns false to leave it to the consumer.
+pub(crate) type Shortcut = Arc<dyn Fn(&WireFrame) -> bool + Send + Sync>;
+
+/// One message or acknowledgement on a wire. `body` shares the connection's read buffer, so copy it
+/// before keeping it for long.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WireFrame {
+    /// The frame's sequence number, chosen by its sender. The port neither assigns nor checks it.
+    pub seq: u64,
+    pub body: Bytes,
+}
+
+impl WireFrame {
+    fn cost(&self) -> usize {
+        self.body.len() + MESSAGE_BYTES
+    }
+}
+
+/// Which side of a trunk this is, and how its frames look.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Role {
+    pub(crate) is_dialler: bool,
+    /// False for the format with a [single] wire.
+    pub(crate) is_shared: bool,
+}
+
+/// The messages of one direction, with their total cost.
+#[derive(Default)]
+struct Queue {
+    frames: VecDeque<WireFrame>,
+    bytes: usize,
+}
+
+impl Queue {
+    fn push(&mut self, frame: WireFrame) {
+        self.bytes += frame.cost();
+        self.frames.push_back(frame);
+    }
+
+    fn pop(&mut self) -> Option<WireFrame> {
+        self.frames.pop_front().inspect(|frame| self.bytes -= frame.cost())
+    }
+}
+
+/// This side's end of a wire.
+#[derive(Default)]
+struct End {
+    channel: u16,
+    is_open: bool,
+    /// Why the wire has ended.
+    closed: Option<Arc<str>>,
+    /// This side has closed the wire, which ends when `outgoing` is sent.
+    is_closing: bool,
+    /// No handle refers to the wire any more.
+    is_released: bool,
+
+    outgoing: Queue,
+    /// The rest of a large message whose first parts are sent.
+    begun: Option<WireFrame>,
+    /// The cost of the sent messages for which no credit has come back.
+    in_flight: usize,
+    has_turn: bool,
+    senders: Vec<Waker>,
+
+    incoming: Queue,
+    parts: BytesMut,
+    /// The cost of the messages that the consumer has taken since the last credit.
+    consumed: usize,
+    /// Nobody takes messages any more.
+    discards: bool,
+    /// Set while the consumer waits, which means that it has dealt with all earlier messages.
+    consumer: Option<Waker>,
+    shortcut: Option<Shortcut>,
+}
+
+impl End {
+    fn can_send(&self) -> bool {
+        self.begun.is_some() || !self.outgoing.frames.is_empty() && self.in_flight < WINDOW
+    }
+
+    fn error(&self) -> Option<WireClosed> {
+        let closing = self.is_closing.then_some("closed by this node");
+        self.closed.as_deref().or(closing).map(|reason| WireClosed { reason: reason.to_owned() })
+    }
+
+    fn end(&mut self, reason: &Arc<str>, woken: &mut Wakers) {
+        self.closed.get_or_insert_with(|| reason.clone());
+        (self.outgoing, self.begun, self.parts) = Default::default();
+        woken.extend(self.senders.drain(..).chain(self.consumer.take()));
+    }
+}
+
+pub(crate) struct Mux {
+    role: Role,
+    frames_max: usize,
+    bytes_max: usize,
+    wires: BTreeMap<WireId, End>,
+    next: WireId,
+    /// The wires that can send or must close, in the order of their turns.
+    turns: VecDeque<WireId>,
+    control: Vec<OutFrame>,
+    /// Why the trunk has ended.
+    ended: Option<Arc<str>>,
+    /// The trunk's reader, while it waits for the consumer of a single wire.
+    reader: Option<Waker>,
+    /// The tasks to wake, which the caller does after it has released its lock.
+    pub(super) woken: Wakers,
+    /// Whether output was added since the caller last reset this.
+    pub(super) has_new_output: bool,
+}
+
+impl Mux {
+    pub(crate) fn new(role: Role, tuning: &PortTuning) -> Self {
+        Self {
+            role,
+            frames_max: tuning.queue_frames_max.max(1) as usize,
+            bytes_max: tuning.queue_bytes_max as usize,
+            wires: BTreeMap::new(),
+            next: 0,
+            turns: VecDeque::new(),
+            control: Vec::new(),
+            ended: None,
+            reader: None,
+            woken: Wakers::new(),
+            has_new_output: false,
+        }
+    }
+
+    /// Adds a wire. On a shared trunk, it is open once the acceptor has answered.
+    pub(crate) fn open(&mut self, channel: u16) -> WireId {
+        let (wire, is_open) = (self.next, !self.role.is_shared);
+        self.next = wire.wrapping_add(1);
+        self.wires
+            .insert(wire, End { channel, is_open, closed: self.ended.clone(), ..End::default() });
+        self.control(FrameKind::Open, wire, Bytes::copy_from_slice(&channel.to_be_bytes()));
+        wire
+    }
+
+    pub(crate) fn poll_open(&mut self, wire: WireId, cx: &Context<'_>) -> Poll<bool> {
+        match self.wires.get_mut(&wire) {
+            Some(end) if !end.is_open && end.closed.is_none() => wait(&mut end.senders, cx),
+            end => Poll::Ready(end.is_some_and(|end| end.is_open)),
+        }
+    }
+
+    /// Why the wire has ended, if it has.
+    pub(crate) fn error(&self, wire: WireId) -> Option<WireClosed> {
+        self.wires.get(&wire).map_or_else(|| Some(gone()), End::error)
+    }
+
+    pub(crate) fn poll_closed(&mut self, wire: WireId, cx: &Context<'_>) -> Poll<()> {
+        match self.wires.get_mut(&wire) {
+            Some(end) if end.error().is_none() => wait(&mut end.senders, cx),
+            _ => Poll::Ready(()),
+        }
+    }
+
+    /// Whether the wire's queue takes a body of this size. An empty queue takes any.
+    pub(crate) fn has_room(&self, wire: WireId, bytes: usize) -> bool {
+        self.wires.get(&wire).is_none_or(|End { outgoing: queue, .. }| {
+            queue.frames.is_empty()
+                || queue.frames.len() < self.frames_max && queue.bytes + bytes <= self.bytes_max
+        })
+    }
+
+    pub(crate) fn try_send(&mut self, wire: WireId, frame: WireFrame) -> Result<(), WireSendError> {
+        let has_room = self.has_room(wire, frame.cost());
+        let end = self.wires.get_mut(&wire).ok_or_else(gone)?;
+        match end.error() {
+            Some(closed) => return Err(closed.into()),
+            None if has_room => end.outgoing.push(frame),
+            None => return Err(WireSendError::Full),
+        }
+        self.schedule(wire);
+        Ok(())
+    }
+
+    pub(crate) fn poll_send(
+        &mut self,
+        wire: WireId,
+        frame: &WireFrame,
+        cx: &Context<'_>,
+    ) -> Poll<Result<(), WireSendError>> {
+        match (self.try_send(wire, frame.clone()), self.wires.get_mut(&wire)) {
+            (Err(WireSendError::Full), Some(end)) => wait(&mut end.senders, cx),
+            (sent, _) => Poll::Ready(sent),
+        }
+    }
+
+    /// Passes up to `limit` messages to `take`, and returns their number: 0 if the wire has ended.
+    pub(crate) fn poll_take(
+        &mut self,
+        wire: WireId,
+        limit: usize,
+        cx: &Context<'_>,
+        mut take: impl FnMut(WireFrame),
+    ) -> Poll<usize> {
+        let Some(end) = self.wires.get_mut(&wire) else { return Poll::Ready(0) };
+        let (count, before) = (limit.min(end.incoming.frames.len()), end.incoming.bytes);
+        if count == 0 && end.closed.is_none() {
+            end.consumer = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        (0..count).filter_map(|_| end.incoming.pop()).for_each(&mut take);
+        let cost = before - end.incoming.bytes;
+        self.consume(wire, cost);
+        self.woken.extend(self.reader.take());
+        Poll::Ready(count)
+    }
+
+    pub(crate) fn set_shortcut(&mut self, wire: WireId, shortcut: Shortcut) {
+        self.wires.entry(wire).and_modify(|end| end.shortcut = Some(shortcut));
+    }
+
+    /// Discards the unread messages and all later ones. Returns the shortcut, for the caller to drop
+    /// without its lock.
+    pub(crate) fn stop_reading(&mut self, wire: WireId) -> Option<Shortcut> {
+        let end = self.wires.get_mut(&wire)?;
+        let (unread, shortcut) = (std::mem::take(&mut end.incoming), end.shortcut.take());
+        (end.discards, end.consumer) = (true, None);
+        self.consume(wire, unread.bytes);
+        self.woken.extend(self.reader.take());
+        shortcut
+    }
+
+    /// Ends the wire after the queued messages that its window allows.
+    pub(crate) fn close(&mut self, wire: WireId) {
+        if let Some(end) = self.wires.get_mut(&wire) {
+            end.is_closing = true;
+            self.woken.extend(end.senders.drain(..));
+            self.schedule(wire);
+        }
+    }
+
+    /// Closes the wire, and forgets it once it has ended.
+    pub(crate) fn release(&mut self, wire: WireId) {
+        self.wires.entry(wire).and_modify(|end| end.is_released = true);
+        self.close(wire);
+        self.forget_if_unused(wire);
+    }
+
+    /// Ends the trunk, and with it all wires.
+    pub(crate) fn end(&mut self, reason: &str) {
+        let reason = self.ended.get_or_insert_with(|| reason.into());
+        self.wires.values_mut().for_each(|end| end.end(reason, &mut self.woken));
+        self.wires.retain(|_, end| !end.is_released);
+        (self.turns, self.control) = Default::default();
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.ended.is_some()
+    }
+
+    pub(crate) fn has_output(&self) -> bool {
+        !self.turns.is_empty() || !self.control.is_empty()
+    }
+
+    /// An upper bound of the bytes that the wires can send now.
+    pub(crate) fn output_bytes(&self) -> usize {
+        let ends = self.turns.iter().filter_map(|wire| self.wires.get(wire));
+        ends.map(|end| end.outgoing.bytes + end.begun.as_ref().map_or(0, WireFrame::cost)).sum()
+    }
+
+    /// Appends frames until `out` has `limit` bytes. The wires take turns.
+    pub(crate) fn write(&mut self, out: &mut BytesMut, limit: usize) {
+        while out.len() < limit {
+            // Control frames go first, because a wire's `Open` must precede its data.
+            self.control.drain(..).for_each(|frame| frame.encode(out));
+            let Some(wire) = self.turns.pop_front() else { return };
+            self.take_turn(wire, out);
+        }
+    }
+
+    fn take_turn(&mut self, wire: WireId, out: &mut BytesMut) {
+        let Some(end) = self.wires.get_mut(&wire) else { return };
+        let until = out.len() + PART_BYTES;
+        while out.len() < until && end.can_send() {
+            match self.role.is_shared {
+                true => write_next(wire, end, out),
+                false => single::write_next(self.role, end, out),
+            }
+        }
+        end.has_turn = false;
+        self.woken.extend(end.senders.drain(..));
+        if end.is_closing && !end.can_send() {
+            self.end_wire(wire, "closed by this node", "");
+        }
+        self.schedule(wire);
+    }
+
+    /// Gives the wire a turn, if it has a use for one.
+    fn schedule(&mut self, wire: WireId) {
+        let Some(end) = self.wires.get_mut(&wire) else { return };
+        if end.can_send() || end.is_closing && end.closed.is_none() {
+            self.has_new_output = true;
+            if !std::mem::replace(&mut end.has_turn, true) {
+                self.turns.push_back(wire);
+            }
+        }
+    }
+
+    fn control(&mut self, kind: FrameKind, wire: WireId, body: Bytes) {
+        if self.role.is_shared && self.ended.is_none() {
+            self.control.push(OutFrame::new(kind, |head| head.put_u32(wire), body));
+            self.has_new_output = true;
+        }
+    }
+
+    fn end_wire(&mut self, wire: WireId, reason: &str, for_peer: &'static str) {
+        if let Some(end) = self.wires.get_mut(&wire).filter(|end| end.closed.is_none()) {
+            end.end(&reason.into(), &mut self.woken);
+            self.control(FrameKind::Close, wire, for_peer.into());
+            self.forget_if_unused(wire);
+        }
+    }
+
+    fn forget_if_unused(&mut self, wire: WireId) {
+        if self.wires.get(&wire).is_some_and(|end| end.is_released && end.closed.is_some()) {
+            self.wires.remove(&wire);
+        }
+    }
+}
+
+/// Appends the wire's next message, or the next part of a large one.
+fn write_next(wire: WireId, end: &mut End, out: &mut BytesMut) {
+    let next = || end.outgoing.pop().inspect(|frame| end.in_flight += frame.cost());
+    let Some(mut frame) = end.begun.take().or_else(next) else { return };
+    if frame.body.len() > PART_BYTES {
+        let part = frame.body.split_to(PART_BYTES);
+        frame::encode_parts(out, FrameKind::Part, &wire.to_be_bytes(), &part);
+        end.begun = Some(frame);
+    } else {
+        let head = |head: &mut &mut [u8]| {
+            head.put_u32(wire);
+            head.put_u64(frame.seq);
+        };
+        OutFrame::new(FrameKind::Data, head, frame.body).encode(out);
+    }
+}
+
+fn wait<T>(wakers: &mut Vec<Waker>, cx: &Context<'_>) -> Poll<T> {
+    if !wakers.iter().any(|known| known.will_wake(cx.waker())) {
+        wakers.push(cx.waker().clone());
+    }
+    Poll::Pending
+}
+
+fn gone() -> WireClosed {
+    WireClosed { reason: "closed by this node".to_owned() }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,243 @@
+//! Two [`Mux`]es, joined by byte buffers.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::frame::{Frame, FrameDecoder, FrameError};
+
+const DIALLER: usize = 0;
+const ACCEPTOR: usize = 1;
+
+struct Pair {
+    sides: [Mux; 2],
+    /// The bytes on their way to each side.
+    lines: [FrameDecoder; 2],
+}
+
+fn cx() -> Context<'static> {
+    Context::from_waker(Waker::noop())
+}
+
+fn message(seq: u64, bytes: usize) -> WireFrame {
+    WireFrame { seq, body: vec![seq as u8; bytes].into() }
+}
+
+impl Pair {
+    fn new(is_shared: bool) -> Self {
+        let side = |is_dialler| Mux::new(Role { is_dialler, is_shared }, &PortTuning::default());
+        let lines = [(); 2].map(|()| FrameDecoder::new(frame::FRAME_BYTES_MAX));
+        Self { sides: [side(true), side(false)], lines }
+    }
+
+    /// A shared trunk whose wires have the numbers and channels `0..count`.
+    fn with_wires(count: u16) -> Self {
+        let mut pair = Self::new(true);
+        (0..count).for_each(|channel| _ = pair.sides[DIALLER].open(channel));
+        pair.settle();
+        pair
+    }
+
+    /// Moves one batch from a side to the other.
+    fn carry(&mut self, from: usize, limit: usize) -> Result<(), FrameError> {
+        self.sides[from].write(self.lines[1 - from].buffer_mut(), limit);
+        while let Some(frame) = self.lines[1 - from].decode()? {
+            self.sides[1 - from].receive(frame)?;
+        }
+        Ok(())
+    }
+
+    fn settle(&mut self) {
+        while let Some(side) = self.sides.iter().position(Mux::has_output) {
+            self.carry(side, 1).unwrap();
+        }
+    }
+
+    fn take(&mut self, side: usize, wire: WireId, limit: usize) -> Vec<WireFrame> {
+        let mut frames = Vec::new();
+        let _ = self.sides[side].poll_take(wire, limit, &cx(), |frame| frames.push(frame));
+        frames
+    }
+
+    /// Sends on a wire that nobody reads until its queue is full. Returns the number of messages.
+    fn fill(&mut self, wire: WireId, bytes: usize) -> u64 {
+        let is_full = |seq: &u64| {
+            self.settle();
+            self.sides[DIALLER].try_send(wire, message(*seq, bytes)).is_err()
+        };
+        (0..).find(is_full).unwrap()
+    }
+}
+
+#[test]
+fn frames_of_a_shared_trunk_match_their_golden_bytes() {
+    let (mut pair, mut out) = (Pair::new(true), BytesMut::new());
+    let dialler = &mut pair.sides[DIALLER];
+    let wire = dialler.open(0x0102);
+    dialler.try_send(wire, message(7, 1)).unwrap();
+    dialler.release(wire);
+    dialler.write(&mut out, usize::MAX);
+    let open = [0, 0, 0, 8, 1, 13, 0, 0, 0, 0, 1, 2];
+    let data = [0, 0, 0, 15, 1, 16, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7, 7];
+    assert_eq!(out, [&open[..], &data, &[0, 0, 0, 6, 1, 18, 0, 0, 0, 0]].concat());
+}
+
+#[test]
+fn single_wire_has_the_frames_of_released_versions() {
+    let mut pair = Pair::new(false);
+    for (side, kind) in [(DIALLER, 9), (ACCEPTOR, 10)] {
+        let (wire, mut out) = (pair.sides[side].open(5), BytesMut::new());
+        pair.sides[side].try_send(wire, message(7, 1)).unwrap();
+        pair.sides[side].close(wire);
+        assert!(!pair.sides[side].is_finished());
+        pair.sides[side].write(&mut out, usize::MAX);
+        assert_eq!(out[..], [0, 0, 0, 11, 1, kind, 0, 0, 0, 0, 0, 0, 0, 7, 7]);
+        assert!(pair.sides[side].is_finished());
+    }
+}
+
+#[test]
+fn single_wire_stops_the_reading_while_its_queue_is_full() {
+    let mut pair = Pair::new(false);
+    let [wire, _] = [DIALLER, ACCEPTOR].map(|side| pair.sides[side].open(0));
+    (0..1_024).for_each(|seq| pair.sides[DIALLER].try_send(wire, message(seq, 1)).unwrap());
+    pair.settle();
+    assert!(pair.sides[ACCEPTOR].poll_receivable(&cx()).is_pending());
+    pair.take(ACCEPTOR, wire, 1);
+    assert!(pair.sides[ACCEPTOR].poll_receivable(&cx()).is_ready());
+}
+
+#[test]
+fn unread_wire_holds_one_window_and_delays_no_other() {
+    for bytes in [0, 100_000, 3 << 20] {
+        let mut pair = Pair::with_wires(2);
+        let sent = pair.fill(0, bytes);
+        assert!(pair.sides[ACCEPTOR].wires[&0].incoming.bytes < WINDOW + bytes + MESSAGE_BYTES);
+        pair.sides[DIALLER].try_send(1, message(1, 10)).unwrap();
+        pair.settle();
+        assert_eq!(pair.take(ACCEPTOR, 1, 9), [message(1, 10)]);
+        for seq in 0..sent {
+            assert!(pair.take(ACCEPTOR, 0, 1) == [message(seq, bytes)], "message {seq}");
+            pair.settle();
+        }
+    }
+}
+
+#[test]
+fn small_message_waits_for_one_part_of_a_large_one() {
+    let mut pair = Pair::with_wires(2);
+    pair.sides[DIALLER].try_send(0, message(1, 10 << 20)).unwrap();
+    pair.sides[DIALLER].try_send(1, message(2, 10)).unwrap();
+    pair.carry(DIALLER, PART_BYTES + 100).unwrap();
+    assert_eq!(
+        (pair.take(ACCEPTOR, 0, 9), pair.take(ACCEPTOR, 1, 9)),
+        (vec![], vec![message(2, 10)])
+    );
+    pair.settle();
+    assert!(pair.take(ACCEPTOR, 0, 9) == [message(1, 10 << 20)]);
+}
+
+#[test]
+fn wire_without_credit_closes_at_once() {
+    let mut pair = Pair::with_wires(1);
+    pair.fill(0, 100_000);
+    pair.sides[DIALLER].release(0);
+    pair.settle();
+    assert!(pair.sides[DIALLER].wires.is_empty() && pair.sides[ACCEPTOR].error(0).is_some());
+}
+
+#[test]
+fn shortcut_gets_a_message_only_while_the_consumer_waits() {
+    let mut pair = Pair::with_wires(1);
+    pair.sides[DIALLER].set_shortcut(0, Arc::new(|_| true));
+    let is_offered = |pair: &mut Pair| {
+        let ack = Frame::new(FrameKind::Data, vec![0; 12]);
+        matches!(pair.sides[DIALLER].receive(ack), Ok(Received::Shortcut(..)))
+    };
+    assert!(!is_offered(&mut pair));
+    assert_eq!(pair.take(DIALLER, 0, 1).len(), 1);
+    assert!(!is_offered(&mut pair), "the consumer may still be handling the first");
+    assert_eq!([(); 2].map(|()| pair.take(DIALLER, 0, 1).len()), [1, 0]);
+    assert!(is_offered(&mut pair) && is_offered(&mut pair));
+}
+
+#[test]
+fn peer_that_breaks_the_protocol_ends_the_trunk() {
+    let frame = |kind, rest: &[u8]| Frame::new(kind, [&[0; 4], rest].concat());
+    for (frame, times) in [
+        (frame(FrameKind::Data, &[0; 1 << 20]), 9),
+        (frame(FrameKind::Part, &[0; 1 << 20]), 17),
+        (frame(FrameKind::Data, &[0; 7]), 1),
+        (frame(FrameKind::Credit, &[0, 0, 0, 1]), 1),
+        (frame(FrameKind::Open, &[0, 9]), 1),
+        (frame(FrameKind::Request, &[]), 1),
+    ] {
+        let acceptor = &mut Pair::with_wires(1).sides[ACCEPTOR];
+        let refused = (1..=20).find(|_| acceptor.receive(frame.clone()).is_err());
+        assert_eq!(refused, Some(times), "{:?}", frame.kind);
+    }
+}
+
+#[derive(Debug, Clone)]
+enum Step {
+    Send(usize),
+    Take(usize),
+    Carry(usize),
+    Release,
+}
+
+fn step() -> impl Strategy<Value = (usize, WireId, Step)> {
+    let step = prop_oneof![
+        20 => prop_oneof![0..100_usize, PART_BYTES - 1..PART_BYTES + 2, Just(3 << 20)].prop_map(Step::Send),
+        5 => (1..5_usize).prop_map(Step::Take),
+        15 => prop_oneof![Just(1), Just(usize::MAX)].prop_map(Step::Carry),
+        1 => Just(Step::Release),
+    ];
+    (0..2_usize, 0..3_u32, step)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn each_wire_delivers_in_order_and_loses_a_tail_only_if_it_was_closed(
+        steps in proptest::collection::vec(step(), 0..150),
+    ) {
+        let mut pair = Pair::with_wires(3);
+        // By the receiving side and the wire.
+        let mut due = BTreeMap::<(usize, WireId), VecDeque<WireFrame>>::new();
+        let mut released = Vec::new();
+        for (seq, (side, wire, step)) in (0..).zip(steps) {
+            match step {
+                Step::Carry(limit) => pair.carry(side, limit).unwrap(),
+                _ if released.contains(&(side, wire)) => {}
+                Step::Send(bytes) => {
+                    let frame = message(seq, bytes);
+                    if pair.sides[side].try_send(wire, frame.clone()).is_ok() {
+                        due.entry((1 - side, wire)).or_default().push_back(frame);
+                    }
+                }
+                Step::Take(limit) => for frame in pair.take(side, wire, limit) {
+                    prop_assert!(due.entry((side, wire)).or_default().pop_front() == Some(frame));
+                },
+                Step::Release => {
+                    pair.sides[side].stop_reading(wire);
+                    pair.sides[side].release(wire);
+                    released.push((side, wire));
+                }
+            }
+        }
+        for ((side, wire), frames) in due {
+            let may_end = released.iter().any(|(_, closed)| *closed == wire);
+            for frame in frames {
+                pair.settle();
+                let taken = pair.take(side, wire, 1);
+                prop_assert!(taken == [frame] || may_end && taken.is_empty());
+            }
+        }
+        pair.settle();
+        for (side, wire) in released {
+            prop_assert!(!pair.sides[side].wires.contains_key(&wire));
+            prop_assert!(pair.sides[1 - side].error(wire).is_some());
+        }
+    }
+}
