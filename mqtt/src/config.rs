@@ -342,8 +342,6 @@ pub enum Durability {
 pub struct StoreConfig {
     /// How a message must be stored before it is acknowledged.
     pub durability: Durability,
-    /// Folder of the journal of a broker that has no homes. Without one, it keeps sessions in memory.
-    pub dir: Option<PathBuf>,
     /// With `durability = memory`, the maximum message bytes to load from a journal left by an
     /// earlier run. If the journal holds more, its home is not served. Default: no limit.
     pub taken_out_max: Option<u64>,

@@ -173,7 +173,8 @@ impl Housekeeping {
         loop {
             let (last, commands) = self.detachments(&members, &absent, after.as_deref());
             for commands in portions(commands) {
-                if !lost_clients::detach(&self.raft, &self.broker, commands, None).await {
+                let announce = |lost: &[_]| self.broker.announce_lost(lost);
+                if !lost_clients::detach(&self.raft, announce, commands, None).await {
                     // Retry in the next round.
                     return;
                 }

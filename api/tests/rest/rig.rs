@@ -1,6 +1,7 @@
 //! The test rig: one or two nodes that share one state, each with its own broker, linking and API.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -15,8 +16,8 @@ use spanmq_api::{Api, ApiConfig, AuditLog};
 use spanmq_link_protocol::config::{ParseContext, parse_stored};
 use spanmq_linking::{LinkEntry, Linking, LinkingConfig};
 use spanmq_mqtt::config::{BrokerConfig, Durability, ListenerConfig, StoreConfig, Transport};
-use spanmq_mqtt::ports::{Identity, Ports};
-use spanmq_mqtt::{Broker, BrokerHandle};
+use spanmq_mqtt::ports::{Identity, NO_HOME, Ports};
+use spanmq_mqtt::{Broker, BrokerHandle, HomeJournal};
 use spanmq_state::command::{AccessCommand, ClusterCommand, Member};
 use spanmq_state::{AccessKind, Applied, Command, NodeId, SecretText, State};
 
@@ -351,7 +352,7 @@ fn make_node(
     let linking = Arc::new(Linking::start(&config, ports, runtime.clone()).unwrap());
     Arc::new(TestNode {
         id,
-        broker: start_broker(id, replicated),
+        broker: start_broker(id, replicated, &data.path().join("sessions")),
         replicated: replicated.clone(),
         linking,
         audit: Arc::default(),
@@ -364,7 +365,7 @@ fn make_node(
     })
 }
 
-fn start_broker(id: NodeId, replicated: &Arc<Replicated>) -> BrokerHandle {
+fn start_broker(id: NodeId, replicated: &Arc<Replicated>, journal_dir: &Path) -> BrokerHandle {
     let local = "127.0.0.1:0".parse().unwrap();
     let config = BrokerConfig {
         listeners: vec![ListenerConfig::new("tcp", local, Transport::Tcp)],
@@ -373,9 +374,9 @@ fn start_broker(id: NodeId, replicated: &Arc<Replicated>) -> BrokerHandle {
         store: StoreConfig { durability: Durability::Memory, ..StoreConfig::default() },
         ..Default::default()
     };
-    let port = Arc::new(BrokerPort(replicated.clone()));
-    let ports = Ports {
-        identity: Identity { node: id, name: name(id), epoch: 1 },
+    let port = Arc::new(BrokerPort(replicated.clone(), id));
+    let ports = |home| Ports {
+        identity: Identity { node: home, name: name(id), epoch: 1 },
         propose: port.clone(),
         routes: port.clone(),
         peers: port.clone(),
@@ -383,9 +384,14 @@ fn start_broker(id: NodeId, replicated: &Arc<Replicated>) -> BrokerHandle {
         link_in: port.clone(),
         authenticate: port.clone(),
         authorize: port.clone(),
-        retained: port,
+        retained: port.clone(),
     };
-    Broker::start(config, ports).unwrap()
+    let broker = Broker::start(config, ports(NO_HOME)).unwrap();
+    let log = HomeJournal::open_files(journal_dir).unwrap();
+    let journal = Arc::new(HomeJournal::of(log.reader()));
+    journal.give_files(log);
+    broker.prepare(ports(id), journal).serve(false).unwrap().publish_through_this();
+    broker
 }
 
 fn member() -> Member {

@@ -12,8 +12,8 @@ use spanmq_linking::ports as linking;
 use spanmq_mqtt::ports::{
     Action, Authenticate, Authenticated, Authorize, BoxFuture, Client, ControlPublish, Credentials,
     Directory, Done, Forward, KnownSession, LinkClient, LinkForward, LinkIn, LinkOut, OrphanedWill,
-    Outcome, Outcomes, Peers, Propose, ProposeError, Retained, RetainedPage, RetainedSource,
-    Routes, RoutesReader, Verdict,
+    Outcome, Outcomes, Peers, Placement, Propose, ProposeError, Retained, RetainedPage,
+    RetainedSource, Routes, RoutesReader, Verdict,
 };
 use spanmq_state::view::{ViewReaderFactory, ViewWriter};
 use spanmq_state::{Batch, Changes, Command, Epoch, NodeId, Reply, State};
@@ -56,7 +56,7 @@ impl Replicated {
 }
 
 /// Implements every interface through which the broker reaches the cluster.
-pub struct BrokerPort(pub Arc<Replicated>);
+pub struct BrokerPort(pub Arc<Replicated>, pub NodeId);
 
 impl Directory for BrokerPort {
     fn sessions_here(&self) -> Vec<Arc<str>> {
@@ -106,6 +106,10 @@ impl RetainedSource for BrokerPort {
 }
 
 impl Peers for BrokerPort {
+    fn place(&self, _: &str, _: bool, _: bool) -> Placement {
+        Placement::Local(self.1)
+    }
+
     fn forward(&self, _: u16, _: NodeId, _: Vec<Forward>, done: Done<Outcomes>) {
         done.answer(Outcomes::All(Outcome::Held));
     }

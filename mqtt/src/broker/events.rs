@@ -4,16 +4,18 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use spanmq_session::{ProtocolVersion, Publisher};
+use spanmq_session::{Message, ProtocolVersion, Publisher};
 use spanmq_state::Epoch;
 
 use super::BrokerHandle;
+use super::home::HomeHandle;
 use crate::clock::expiry_clock_ms;
 use crate::ids::MessageIds;
 use crate::ports::Done;
 use crate::worker::event_order::EVENT_WAIT_MAX;
 use crate::worker::events::{DISCONNECTED, for_links, message, topic};
-use crate::worker::{Worker, ask};
+use crate::worker::shared::Shared;
+use crate::worker::{Worker, ask, lane_of};
 
 /// A connection that was lost when its node failed, as recorded in the session directory.
 #[derive(Debug, Clone)]
@@ -26,7 +28,7 @@ pub struct LostClient {
     pub principal: Arc<str>,
 }
 
-impl BrokerHandle {
+impl HomeHandle {
     /// Closes the client's connection if it is older than `epoch`, and waits until its
     /// `disconnected` event is delivered, for [`EVENT_WAIT_MAX`] at most.
     pub async fn finish_connection(&self, client_id: &Arc<str>, epoch: Epoch) {
@@ -49,32 +51,46 @@ impl BrokerHandle {
         let _ = tokio::time::timeout(EVENT_WAIT_MAX, finished).await;
     }
 
-    /// Publishes `disconnected` events on behalf of the failed node that served these clients.
+    /// As [`BrokerHandle::announce_lost`], for the clients of this home's former primary.
     pub fn announce_lost(&self, clients: &[LostClient]) {
-        let shared = self.shared();
-        let (mut ids, now_ms) = (MessageIds::new(), expiry_clock_ms());
-        let (mut messages, mut forwards) = (Vec::new(), Vec::new());
-        for client in clients {
-            let username = shared.ports.authenticate.username(&client.principal);
-            let fields = json!({
-                "clientid": client.client_id,
-                "username": username.as_deref().unwrap_or("undefined"),
-                "protocol": "mqtt",
-                "reason": "node_down",
-                "disconnected_at": now_ms,
-                "ts": now_ms,
-            });
-            if shared.config.client_events.disconnected {
-                let topic = topic(&client.node, &client.client_id, "disconnected");
-                messages.extend(topic.map(|topic| message(topic, &fields, &mut ids)));
-            }
-            let publisher = Publisher { username, peer: None, version: ProtocolVersion::V5 };
-            let event = || (client.node.clone(), client.client_id.clone(), publisher, fields);
-            forwards.extend(for_links(&*shared.ports.link_out, DISCONNECTED, event, &mut ids));
-        }
-        self.publish(messages, Done::ignore());
-        if !forwards.is_empty() {
-            shared.ports.link_out.append(forwards, Done::ignore());
+        let messages = lost_events(self.shared(), clients);
+        if let Some(lane) = messages.first().map(|first| lane_of(&first.from)) {
+            self.shared().publish(lane, messages, Done::ignore());
         }
     }
+}
+
+impl BrokerHandle {
+    /// Publishes `disconnected` events on behalf of the failed node that served these clients.
+    pub fn announce_lost(&self, clients: &[LostClient]) {
+        self.publish(lost_events(&self.shared(), clients), Done::ignore());
+    }
+}
+
+/// Sends the events to the links, and returns those for subscribers.
+fn lost_events(shared: &Shared, clients: &[LostClient]) -> Vec<Arc<Message>> {
+    let (mut ids, now_ms) = (MessageIds::new(), expiry_clock_ms());
+    let (mut messages, mut forwards) = (Vec::new(), Vec::new());
+    for client in clients {
+        let username = shared.ports.authenticate.username(&client.principal);
+        let fields = json!({
+            "clientid": client.client_id,
+            "username": username.as_deref().unwrap_or("undefined"),
+            "protocol": "mqtt",
+            "reason": "node_down",
+            "disconnected_at": now_ms,
+            "ts": now_ms,
+        });
+        if shared.config.client_events.disconnected {
+            let topic = topic(&client.node, &client.client_id, "disconnected");
+            messages.extend(topic.map(|topic| message(topic, &fields, &mut ids)));
+        }
+        let publisher = Publisher { username, peer: None, version: ProtocolVersion::V5 };
+        let event = || (client.node.clone(), client.client_id.clone(), publisher, fields);
+        forwards.extend(for_links(&*shared.ports.link_out, DISCONNECTED, event, &mut ids));
+    }
+    if !forwards.is_empty() {
+        shared.ports.link_out.append(forwards, Done::ignore());
+    }
+    messages
 }

@@ -71,7 +71,7 @@ enum Step {
 type Finished = std::sync::mpsc::Sender<()>;
 
 impl Starting {
-    /// Without a journal, the sessions exist only in memory.
+    /// Only the front has no journal.
     pub(crate) fn new(
         resources: &NodeResources,
         ports: Ports,
@@ -112,7 +112,7 @@ impl Starting {
                 let writer = Writer { disk: &self.disk, handle: store, workers };
                 session_store::open(&config.store, has_mirrors, limits, directory, writer)?
             }
-            None => session_store::Opened::from_directory(limits, directory),
+            None => session_store::Opened::default(),
         };
         let (stop, stopped) = oneshot::channel();
         self.shared.serves_since_ms.store(crate::clock::expiry_clock_ms(), Ordering::Relaxed);

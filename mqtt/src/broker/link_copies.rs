@@ -2,11 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-use super::BrokerHandle;
+use super::home::HomeHandle;
 use crate::session_store::{BufferId, LinkBatch, Records, StoreHandle};
 use crate::worker::ask;
 
-impl BrokerHandle {
+impl HomeHandle {
     /// Writes a batch of link buffer messages to the journal and waits until it is replicated.
     /// Returns false if replication is not confirmed.
     pub async fn keep_link_batch(&self, batch: LinkBatch) -> bool {

@@ -17,7 +17,8 @@ use crate::query::{
 };
 use crate::worker::clients::{Clients, Place};
 use crate::worker::mail::SlotKey;
-use crate::worker::{SubscriptionSearch, Worker, ask};
+use crate::worker::shared::Shared;
+use crate::worker::{SubscriptionSearch, Worker, ask, ask_all};
 
 /// Maximum number of sessions examined in one query to the workers.
 const PART: usize = 1_000;
@@ -60,7 +61,7 @@ impl BrokerHandle {
             Some(ranking) => found = self.ranked(&query, ranking, limit).await,
             None => {
                 for instance in self.each() {
-                    found.extend(instance.clients_of_instance(&query).await);
+                    found.extend(clients_of(&instance, &query).await);
                 }
                 first(&mut found, limit, |a, b| a.client_id.cmp(&b.client_id));
             }
@@ -112,49 +113,12 @@ impl BrokerHandle {
         found
     }
 
-    async fn clients_of_instance(&self, query: &ClientQuery) -> Vec<ClientInfo> {
-        let limit = if query.limit == 0 { usize::MAX } else { query.limit };
-        if query.congested == Some(true) {
-            let mut found = self.ask_all(|worker| worker.congested()).await;
-            found.retain(|info| is_client_wanted(query, info));
-            first(&mut found, limit, |a, b| a.client_id.cmp(&b.client_id));
-            return found;
-        }
-        // Check whether the query filters by more than the client ID, because such filters need
-        // data from the sessions themselves.
-        let picks = query.username.is_some()
-            || query.like_username.is_some()
-            || query.connected.is_some()
-            || query.links == Some(true);
-        let mut walk = Walk {
-            clients: &self.shared().clients,
-            only: query.client_id.as_ref(),
-            part: query.like_client_id.as_deref().unwrap_or_default(),
-            from: query.after.clone().map_or(Bound::Unbounded, Bound::Excluded),
-        };
-        let mut found: Vec<ClientInfo> = Vec::new();
-        while found.len() < limit {
-            let next = walk.next(if picks { PART } else { PART.min(limit - found.len()) });
-            if next.is_empty() {
-                break;
-            }
-            let mut part = self.ask_each(next, Worker::clients).await;
-            part.retain(|info| is_client_wanted(query, info));
-            part.sort_unstable_by(|a, b| a.client_id.cmp(&b.client_id));
-            found.extend(part);
-        }
-        found.truncate(limit);
-        found
-    }
-
     /// Counts the connections, sessions and subscriptions on this node that belong to links from
     /// other clusters.
     pub async fn link_share(&self) -> LinkShare {
         let mut all = Vec::new();
         for instance in self.each() {
-            all.extend(
-                instance.ask_each(instance.shared().clients.of_links(), Worker::clients).await,
-            );
+            all.extend(ask_each(&instance, instance.clients.of_links(), Worker::clients).await);
         }
         LinkShare {
             connections: all.iter().filter(|info| info.connected).count(),
@@ -177,7 +141,7 @@ impl BrokerHandle {
             Ok(None) => {
                 let mut found = Vec::new();
                 for instance in self.each() {
-                    found.extend(instance.subscriptions_by_client(&query, limit).await);
+                    found.extend(subscriptions_by_client(&instance, &query, limit).await);
                 }
                 found
             }
@@ -188,48 +152,83 @@ impl BrokerHandle {
         first(&mut found, limit, |a, b| key(a).cmp(&key(b)));
         found
     }
+}
 
-    async fn subscriptions_by_client(
-        &self,
-        query: &SubscriptionQuery,
-        limit: usize,
-    ) -> Vec<SubscriptionInfo> {
-        let mut walk = Walk {
-            clients: &self.shared().clients,
-            only: query.client_id.as_ref(),
-            part: "",
-            // Include the last client of the previous page, which may have more subscriptions.
-            from: query.after.clone().map_or(Bound::Unbounded, |(id, _)| Bound::Included(id)),
-        };
-        let mut found = Vec::new();
-        while found.len() < limit {
-            let next = walk.next(PART.min(limit - found.len()));
-            if next.is_empty() {
-                break;
-            }
-            let part = self.ask_each(next, Worker::subscriptions_of).await;
-            found.extend(part.into_iter().filter(|info| is_subscription_wanted(query, info)));
-        }
-        found
+async fn clients_of(shared: &Shared, query: &ClientQuery) -> Vec<ClientInfo> {
+    let limit = if query.limit == 0 { usize::MAX } else { query.limit };
+    if query.congested == Some(true) {
+        let mut found = ask_all(&shared.workers, |worker| worker.congested()).await;
+        found.retain(|info| is_client_wanted(query, info));
+        first(&mut found, limit, |a, b| a.client_id.cmp(&b.client_id));
+        return found;
     }
+    // Check whether the query filters by more than the client ID, because such filters need
+    // data from the sessions themselves.
+    let picks = query.username.is_some()
+        || query.like_username.is_some()
+        || query.connected.is_some()
+        || query.links == Some(true);
+    let mut walk = Walk {
+        clients: &shared.clients,
+        only: query.client_id.as_ref(),
+        part: query.like_client_id.as_deref().unwrap_or_default(),
+        from: query.after.clone().map_or(Bound::Unbounded, Bound::Excluded),
+    };
+    let mut found: Vec<ClientInfo> = Vec::new();
+    while found.len() < limit {
+        let next = walk.next(if picks { PART } else { PART.min(limit - found.len()) });
+        if next.is_empty() {
+            break;
+        }
+        let mut part = ask_each(shared, next, Worker::clients).await;
+        part.retain(|info| is_client_wanted(query, info));
+        part.sort_unstable_by(|a, b| a.client_id.cmp(&b.client_id));
+        found.extend(part);
+    }
+    found.truncate(limit);
+    found
+}
 
-    /// Runs `question` on each worker with the sessions in `places` that the worker holds.
-    async fn ask_each<R: Send + 'static>(
-        &self,
-        places: Vec<(Arc<str>, Place)>,
-        question: fn(&Worker, &[SlotKey]) -> Vec<R>,
-    ) -> Vec<R> {
-        let mut answers = Vec::new();
-        for (number, mailbox) in self.shared().workers.iter().enumerate() {
-            let mine = places.iter().filter(|(_, place)| usize::from(place.worker) == number);
-            let keys: Vec<SlotKey> = mine.map(|(_, place)| place.key).collect();
-            if !keys.is_empty() {
-                let answer = ask(mailbox, move |worker| question(worker, &keys)).await;
-                answers.extend(answer.unwrap_or_default());
-            }
+async fn subscriptions_by_client(
+    shared: &Shared,
+    query: &SubscriptionQuery,
+    limit: usize,
+) -> Vec<SubscriptionInfo> {
+    let mut walk = Walk {
+        clients: &shared.clients,
+        only: query.client_id.as_ref(),
+        part: "",
+        // Include the last client of the previous page, which may have more subscriptions.
+        from: query.after.clone().map_or(Bound::Unbounded, |(id, _)| Bound::Included(id)),
+    };
+    let mut found = Vec::new();
+    while found.len() < limit {
+        let next = walk.next(PART.min(limit - found.len()));
+        if next.is_empty() {
+            break;
         }
-        answers
+        let part = ask_each(shared, next, Worker::subscriptions_of).await;
+        found.extend(part.into_iter().filter(|info| is_subscription_wanted(query, info)));
     }
+    found
+}
+
+/// Runs `question` on each worker with the sessions in `places` that the worker holds.
+async fn ask_each<R: Send + 'static>(
+    shared: &Shared,
+    places: Vec<(Arc<str>, Place)>,
+    question: fn(&Worker, &[SlotKey]) -> Vec<R>,
+) -> Vec<R> {
+    let mut answers = Vec::new();
+    for (number, mailbox) in shared.workers.iter().enumerate() {
+        let mine = places.iter().filter(|(_, place)| usize::from(place.worker) == number);
+        let keys: Vec<SlotKey> = mine.map(|(_, place)| place.key).collect();
+        if !keys.is_empty() {
+            let answer = ask(mailbox, move |worker| question(worker, &keys)).await;
+            answers.extend(answer.unwrap_or_default());
+        }
+    }
+    answers
 }
 
 /// The search key for the subscription tables. `None` if the query has no filter or topic, or if it

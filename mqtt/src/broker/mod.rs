@@ -2,7 +2,7 @@
 
 mod drain;
 pub(crate) mod events;
-mod homes;
+pub(crate) mod home;
 mod instance;
 mod link_copies;
 mod listeners;
@@ -13,7 +13,6 @@ mod relay;
 pub(crate) mod reload;
 mod retained;
 mod rights;
-pub(crate) mod standby;
 mod subscribing;
 pub(crate) mod sys;
 mod threads;
@@ -32,13 +31,13 @@ use crate::config::BrokerConfig;
 use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
 use crate::net::tls::TlsError;
-use crate::ports::{BUSY, Client, Done, Forward, Outcome, Outcomes, Ports};
+use crate::ports::{Client, Done, Forward, Outcomes, Ports};
 use crate::routing::interest::InterestStream;
-use crate::session_store::{DiskThread, HomeJournal, StoreError};
+use crate::session_store::{DiskThread, StoreError};
 use crate::worker::full_queues::FullQueues;
 use crate::worker::mail::Mail;
 use crate::worker::shared::{NodeWide, Shared};
-use crate::worker::{self, Worker, ask};
+use crate::worker::{self, Worker, ask, ask_all};
 
 /// Maximum number of workers, because sets of workers are 64-bit masks.
 const WORKERS_MAX: usize = 64;
@@ -90,9 +89,8 @@ pub struct BoundListener {
 pub struct Broker;
 
 impl Broker {
-    /// Opens the listeners, and starts the threads and a first broker instance, the *front*. It
-    /// accepts all connections, and passes each to the home that [`Peers::place`] names. If that is
-    /// the front itself, it keeps its sessions in the folder `config.store.dir`.
+    /// Opens the listeners, and starts the threads and a first broker instance, the *front*. It has no
+    /// sessions: it accepts all connections, and passes each to the home that [`Peers::place`] names.
     ///
     /// [`Peers::place`]: crate::ports::Peers::place
     ///
@@ -102,13 +100,12 @@ impl Broker {
         let listeners = Listeners::default();
         listeners.gate.set_limits(config.connections.clone());
         let prepared = listeners.prepare(&config.listeners, &config.limits)?;
-        let journal = config.store.dir.as_deref().map(HomeJournal::open).transpose()?;
         let threads =
             Threads::start(config.workers.clamp(1, WORKERS_MAX)).map_err(StartError::Threads)?;
         let node = NodeWide::new(&config, &ports.identity);
         let store = DiskThread::start("store", false).map_err(StartError::Threads)?;
         let resources = NodeResources { config, node, threads, store };
-        let front = Starting::new(&resources, ports, journal).run(false)?;
+        let front = Starting::new(&resources, ports, None).run(false)?;
         listeners.replace(prepared, &resources.threads.system, &front.shared);
         let instances = RwLock::new(vec![front.clone()]);
         Ok(BrokerHandle {
@@ -119,20 +116,16 @@ impl Broker {
                 instances,
                 front_publishes: Arc::default(),
             }),
-            only: None,
         })
     }
 }
 
 /// The handle through which the rest of the node uses the broker. Cheap to clone; thread-safe.
 ///
-/// A node runs one broker instance for each home that it serves. The handle that [`Broker::start`]
-/// returns covers all of them. It publishes through the one that has the clean sessions, if any.
+/// It covers all homes that the node serves. A [`HomeHandle`](home::HomeHandle) acts on one of them.
 #[derive(Clone)]
 pub struct BrokerHandle {
     host: Arc<Host>,
-    /// If set, the handle acts only on this broker instance, not on all instances of the node.
-    only: Option<Arc<Instance>>,
 }
 
 struct Host {
@@ -152,31 +145,19 @@ impl std::fmt::Debug for BrokerHandle {
 }
 
 impl BrokerHandle {
+    /// The broker instance through which the node publishes: the one with the clean sessions, if any.
     pub(crate) fn shared(&self) -> Arc<Shared> {
-        match &self.only {
-            Some(only) => only.shared.clone(),
-            None => self.host.instances.read()[0].shared.clone(),
-        }
+        self.host.instances.read()[0].shared.clone()
     }
 
-    fn of(&self, instance: Arc<Instance>) -> Self {
-        Self { host: self.host.clone(), only: Some(instance) }
+    fn each(&self) -> Vec<Arc<Shared>> {
+        self.host.instances.read().iter().map(|it| it.shared.clone()).collect()
     }
 
-    /// Returns a separate handle for each broker instance that this handle covers.
-    pub(crate) fn each(&self) -> Vec<Self> {
-        match self.only {
-            Some(_) => vec![self.clone()],
-            None => self.host.instances.read().iter().map(|it| self.of(it.clone())).collect(),
-        }
-    }
-
-    /// The state of the broker instance that has the client's session. If none has it, the state of
-    /// the first instance that this handle covers.
+    /// The broker instance that has the client's session. If none has it, [`Self::shared`].
     pub(crate) fn holder_of(&self, client_id: &str) -> Arc<Shared> {
-        let mut all = self.each().into_iter().map(|it| it.shared());
-        all.find(|shared| shared.clients.place(client_id).is_some())
-            .unwrap_or_else(|| self.shared())
+        let has_it = |shared: &Arc<Shared>| shared.clients.place(client_id).is_some();
+        self.each().into_iter().find(has_it).unwrap_or_else(|| self.shared())
     }
 
     /// Publishes messages from links, REST, bridges and wills of dead nodes. They are routed to
@@ -203,22 +184,7 @@ impl BrokerHandle {
                 }
             });
         }
-        let mailbox = &shared.workers[(lane % shared.workers.len() as u64) as usize];
-        let bytes = messages.iter().map(|message| message.payload.len()).sum();
-        if self.reserve_capacity(mailbox, messages.len(), bytes) {
-            mailbox.send(Mail::Publish { messages, done });
-        } else {
-            done.answer(Outcomes::All(Outcome::Refused(BUSY)));
-        }
-    }
-
-    /// Reserves capacity in a worker's mailbox. If it is full, counts the rejected messages.
-    fn reserve_capacity(&self, mailbox: &Mailbox<Mail>, messages: usize, bytes: usize) -> bool {
-        let fits = mailbox.reserve(messages, bytes);
-        if !fits {
-            self.shared().metrics.worker_inbox_full.add(messages as u64);
-        }
-        fits
+        shared.publish(lane, messages, done);
     }
 
     /// Reassigns shared-subscription messages that were queued for group members that have left.
@@ -226,22 +192,17 @@ impl BrokerHandle {
     pub fn choose_again(&self, batch: Vec<Forward>, done: Done<Outcomes>) {
         let lane = batch.first().map_or(0, |forward| forward.lane);
         let task = move |worker: &mut Worker| worker.choose_again(batch, done);
-        self.worker(lane).send(Mail::Task(Box::new(task)));
-    }
-
-    fn worker(&self, lane: u64) -> Mailbox<Mail> {
-        let workers = &self.shared().workers;
-        workers[(lane % workers.len() as u64) as usize].clone()
+        self.shared().worker(lane).send(Mail::Task(Box::new(task)));
     }
 
     pub(crate) fn all_workers(&self) -> Vec<Mailbox<Mail>> {
-        self.each().iter().flat_map(|it| it.shared().workers.clone()).collect()
+        self.each().iter().flat_map(|it| it.workers.clone()).collect()
     }
 
     /// Streams the plain and shared filters of this node's clients: a snapshot, then changes.
     #[must_use]
     pub fn local_interest(&self) -> InterestStream {
-        let count = || self.each().iter().for_each(|it| it.shared().routes.count_interest());
+        let count = || self.each().iter().for_each(|it| it.routes.count_interest());
         self.shared().interest.follow(count)
     }
 
@@ -250,19 +211,13 @@ impl BrokerHandle {
     /// the call.
     #[must_use]
     pub fn withheld_routes(&self) -> Vec<spanmq_topic::TopicFilter> {
-        self.each().iter().flat_map(|it| it.shared().routes.withheld()).collect()
+        self.each().iter().flat_map(|it| it.routes.withheld()).collect()
     }
 
     /// Number of filters that a single-node cluster has withheld from the replicated state.
     #[must_use]
     pub fn withheld_route_count(&self) -> usize {
-        self.each().iter().map(|it| it.shared().routes.withheld_count()).sum()
-    }
-
-    /// Announces all routes of this node again, because the cluster may have removed them while the
-    /// node was unreachable.
-    pub fn announce_routes(&self) {
-        self.shared().routes.forgotten();
+        self.each().iter().map(|it| it.routes.withheld_count()).sum()
     }
 
     /// Disconnects a client (0x98); `purge` also ends its session. False if it is not on this node.
@@ -310,7 +265,7 @@ impl BrokerHandle {
     #[must_use]
     pub fn full_queues(&self) -> FullQueues {
         let mut all = FullQueues::default();
-        self.each().iter().for_each(|it| all.join(&it.shared().full.all()));
+        self.each().iter().for_each(|it| all.join(&it.full.all()));
         all
     }
 
@@ -332,12 +287,7 @@ impl BrokerHandle {
         &self,
         question: impl Fn(&mut Worker) -> Vec<R> + Send + Clone + 'static,
     ) -> Vec<R> {
-        let mut answers = Vec::new();
-        for mailbox in &self.all_workers() {
-            let question = question.clone();
-            answers.extend(ask(mailbox, move |worker| question(worker)).await.unwrap_or_default());
-        }
-        answers
+        ask_all(&self.all_workers(), question).await
     }
 
     /// Whether `source`, a link's name or a bridge's client ID, should wait for a subscriber on this
@@ -349,25 +299,13 @@ impl BrokerHandle {
     /// Whether every session store is writable. False after a write failure, until it recovers.
     #[must_use]
     pub fn keeps(&self) -> bool {
-        !self.each().iter().any(|it| it.shared().store.as_ref().is_some_and(|it| it.is_failing()))
-    }
-
-    /// How long the journal's current disk operation has been running.
-    #[must_use]
-    pub fn journal_busy_for(&self) -> Duration {
-        self.shared().store.as_ref().map_or(Duration::ZERO, |store| store.busy_for())
-    }
-
-    /// Whether the broker is stopping. Requests that are still pending will not be answered.
-    #[must_use]
-    pub fn is_stopping(&self) -> bool {
-        self.shared().is_stopping()
+        !self.each().iter().any(|it| it.store.as_ref().is_some_and(|it| it.is_failing()))
     }
 
     /// Stops accepting, and sends DISCONNECT 0x8B to every client. Sessions stay in the store and the
     /// directory. Waits at most `deadline` for each step.
     pub async fn stop(&self, deadline: Duration) {
-        let instances: Vec<_> = self.each().into_iter().filter_map(|it| it.only).collect();
+        let instances = self.host.instances.read().clone();
         // Disconnect the clients of all homes before any ends, so that each still gets the wills.
         futures_util::future::join_all(instances.iter().map(|it| it.drain(deadline))).await;
         futures_util::future::join_all(instances.iter().map(|it| it.end(deadline))).await;

@@ -14,6 +14,7 @@ use spanmq_state::NodeId;
 use tokio::runtime::Handle;
 
 use super::BrokerHandle;
+use super::home::HomeHandle;
 use crate::mailbox::Mailbox;
 use crate::ports::{BUSY, Done, Outcome, Outcomes, PeerMessage};
 use crate::worker::mail::{Mail, Unrouted};
@@ -45,7 +46,9 @@ impl BrokerHandle {
         let runtimes = &self.host.resources.threads.runtimes;
         runtimes[(node % runtimes.len() as u64) as usize].clone()
     }
+}
 
+impl HomeHandle {
     /// Delivers messages from another home of this node through the worker with the same number as the
     /// sending one, which saves a change of thread.
     ///
@@ -57,7 +60,7 @@ impl BrokerHandle {
         batch: Vec<PeerMessage>,
         done: Done<Outcomes>,
     ) -> Result<(), Done<Outcomes>> {
-        self.try_post(&self.worker(worker.into()), batch, done, None)
+        self.try_post(self.shared().worker(worker.into()), batch, done, None)
     }
 
     /// Delivers messages that `node` has forwarded to local sessions. Order is kept per lane among the
@@ -114,7 +117,9 @@ impl BrokerHandle {
     }
 
     fn post(&self, lane: u64, batch: Vec<PeerMessage>, done: Done<Outcomes>, unrouted: &Unrouted) {
-        if let Err(done) = self.try_post(&self.worker(lane), batch, done, Some(unrouted.clone())) {
+        if let Err(done) =
+            self.try_post(self.shared().worker(lane), batch, done, Some(unrouted.clone()))
+        {
             done.answer(Outcomes::All(Outcome::Refused(BUSY)));
         }
     }
@@ -127,7 +132,7 @@ impl BrokerHandle {
         unrouted: Option<Unrouted>,
     ) -> Result<(), Done<Outcomes>> {
         let (messages, bytes) = PeerMessage::measure(&batch);
-        if !self.reserve_capacity(mailbox, messages, bytes) {
+        if !self.shared().reserve(mailbox, messages, bytes) {
             return Err(done);
         }
         mailbox.send(Mail::FromPeer { batch, done, unrouted });

@@ -7,20 +7,16 @@ use std::sync::Arc;
 use spanmq_state::Epoch;
 
 use super::BrokerHandle;
+use super::home::HomeHandle;
 use crate::ports::UNCLAIMED;
-use crate::worker::ask;
 use crate::worker::directory::sync_presence;
 use crate::worker::presence::Countdown;
 use crate::worker::shared::Shared;
 use crate::worker::slot::Slot;
 use crate::worker::throttle::read_rest;
+use crate::worker::{ask, ask_all};
 
 impl BrokerHandle {
-    /// The clients connected to this node, with the epochs of their sessions.
-    pub async fn connected(&self) -> Vec<(Arc<str>, Epoch)> {
-        self.ask_all(|worker| worker.connected()).await
-    }
-
     /// Returns, for each client, which of its expiry and will timers still run on this node. The
     /// session's own node measures the time since the disconnect, as other clocks may be wrong.
     pub async fn countdowns(&self, clients: Vec<(Arc<str>, Epoch)>) -> Vec<Countdown> {
@@ -39,10 +35,17 @@ impl BrokerHandle {
         }
         all
     }
+}
+
+impl HomeHandle {
+    /// The connected clients, with the epochs of their sessions.
+    pub async fn connected(&self) -> Vec<(Arc<str>, Epoch)> {
+        ask_all(&self.shared().workers, |worker| worker.connected()).await
+    }
 
     /// Whether the client is connected to this node under `epoch`. Waits for a CONNECT in progress.
     pub async fn is_connected(&self, client_id: &Arc<str>, epoch: Epoch) -> bool {
-        let shared = &self.shared();
+        let shared = self.shared();
         let _claim = shared.clients.claim(client_id.clone()).await;
         let Some(place) = shared.clients.place(client_id) else { return false };
         let (mailbox, name) = (&shared.workers[usize::from(place.worker)], client_id.clone());
@@ -53,14 +56,14 @@ impl BrokerHandle {
     /// subscriptions if the directory dropped those. If the client has connected to another node in
     /// the meantime, the local connection is closed instead.
     pub async fn confirm_presence(&self, client_id: Arc<str>, epoch: Epoch) {
-        let shared = &self.shared();
+        let shared = self.shared();
         let _claim = shared.clients.claim(client_id.clone()).await;
         sync_presence(shared, client_id, epoch).await;
     }
 
     /// Registers a recovered session whose claim the directory has lost.
     pub async fn register_recovered(&self, client_id: Arc<str>) {
-        let shared = &self.shared();
+        let shared = self.shared();
         let _claim = shared.clients.claim(client_id.clone()).await;
         if crate::worker::unlisted::register_recovered(shared, client_id.clone()).await.is_none() {
             tracing::warn!(%client_id, "a recovered session could not be registered again");
@@ -81,7 +84,7 @@ impl BrokerHandle {
 
     /// Removes the local copy of a session from memory and the store, if it is older than `epoch`.
     pub async fn forget_session(&self, client_id: Arc<str>, epoch: Epoch) {
-        let shared = &self.shared();
+        let shared = self.shared();
         if shared.clients.place(&client_id).is_none() {
             return;
         }
@@ -94,7 +97,7 @@ impl BrokerHandle {
     /// client has since connected without a directory entry, as it can in a single-node cluster;
     /// such a connection has no epoch to compare.
     pub async fn session_ended(&self, client_id: Arc<str>, epoch: Epoch) {
-        let shared = &self.shared();
+        let shared = self.shared();
         let _claim = shared.clients.claim(client_id.clone()).await;
         let Some(place) = shared.clients.place(&client_id) else { return };
         let (mailbox, name) = (&shared.workers[usize::from(place.worker)], client_id.clone());
@@ -119,7 +122,7 @@ impl BrokerHandle {
     /// Proposes the subscription changes of recovered sessions that their former primary could not
     /// store in the directory. This node's copy of the directory must be up to date.
     pub async fn repair_recovered_subscriptions(&self) {
-        for mailbox in &self.all_workers() {
+        for mailbox in &self.shared().workers {
             for page in 0.. {
                 let repaired = ask(mailbox, move |it| it.repair_recovered_subscriptions(page));
                 if repaired.await.flatten().is_none() {
@@ -131,7 +134,7 @@ impl BrokerHandle {
 
     async fn epochs(&self, wanted: fn(&Slot) -> bool) -> Vec<(Arc<str>, Epoch)> {
         let mut all = Vec::new();
-        for mailbox in &self.all_workers() {
+        for mailbox in &self.shared().workers {
             let mut page = 0;
             while let Some(Some(some)) =
                 ask(mailbox, move |worker| worker.epochs(page, wanted)).await

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use super::BrokerHandle;
+use super::home::HomeHandle;
 use crate::connection::relay::RelayedConnection;
 use crate::connection::spawn_relayed;
 use crate::net::relay_handshake::RelayHandshake;
 use crate::ports::Pipe;
 use crate::worker::mail::Mail;
 
-impl BrokerHandle {
+impl HomeHandle {
     /// Accepts a client connection that another node relays here because this node holds the
     /// session. This is the receiving end of [`Peers::relay`](crate::ports::Peers::relay).
     pub fn accept_relayed(&self, via: Arc<str>, handshake: &[u8], pipe: Box<dyn Pipe>) {
         let Some(handshake) = RelayHandshake::decode(handshake) else { return };
-        let shared = &self.shared();
+        let shared = self.shared();
         let client_id = &handshake.client.client_id;
         let any = || (crate::worker::lane_of(client_id) % shared.workers.len() as u64) as usize;
         let worker = shared.clients.place(client_id).map_or_else(any, |place| place.worker.into());

@@ -19,9 +19,7 @@ impl BrokerHandle {
         (epoch, ended_ms): (Epoch, Option<Millis>),
         done: Done<Outcomes>,
     ) {
-        let workers = &self.shared().workers;
-        let mailbox = &workers[(lane_of(&will.from) % workers.len() as u64) as usize];
-        mailbox.send(Mail::Task(Box::new(move |worker| {
+        self.shared().worker(lane_of(&will.from)).send(Mail::Task(Box::new(move |worker| {
             worker.publish_lost_will((will, epoch, ended_ms), done);
         })));
     }

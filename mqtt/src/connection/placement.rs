@@ -41,7 +41,6 @@ pub(super) async fn find_home(
     let shared = front.borrow().shared.clone();
     let place = || shared.ports.peers.place(&client.client_id, !connect.clean_start, is_persistent);
     let local = |placement| match placement {
-        Placement::Here => Some(front.clone()),
         Placement::Local(home) => siblings::of(home),
         _ => None,
     };

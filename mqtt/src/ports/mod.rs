@@ -258,9 +258,7 @@ pub trait Pipe: Send {
 /// Where a connecting client is served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placement {
-    /// By the broker instance that asks.
-    Here,
-    /// By this home, which another instance on this node serves.
+    /// By this home, which this node serves.
     Local(NodeId),
     /// By this home, to whose primary the connection is relayed.
     Remote(NodeId),
@@ -283,12 +281,10 @@ pub trait Peers: Send + Sync + 'static {
 
     /// Chooses the home for a connecting client: that of its session, if it has one and `resumes`
     /// it, and otherwise one for a new session.
-    fn place(&self, _client_id: &str, _resumes: bool, _is_persistent: bool) -> Placement {
-        Placement::Here
-    }
+    fn place(&self, client_id: &str, resumes: bool, is_persistent: bool) -> Placement;
 
     /// Opens a pipe that relays a client to a home. Its primary passes the greeting bytes to
-    /// `BrokerHandle::accept_relayed`.
+    /// `HomeHandle::accept_relayed`.
     fn relay(&self, _to: NodeId, _greeting: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
         Box::pin(async { None })
     }

@@ -97,11 +97,6 @@ impl HomeJournal {
         self.has_tight_mirror.load(Ordering::Relaxed)
     }
 
-    /// Opens a journal that has no mirrors.
-    pub(crate) fn open(dir: &Path) -> Result<Arc<Self>, StoreError> {
-        Ok(Arc::new(Self { files: Mutex::new(Some(Self::open_files(dir)?)), ..Self::default() }))
-    }
-
     /// Creates a read-only journal over a copy that a mirror is still writing.
     #[must_use]
     pub fn of(reader: SegmentReader) -> Self {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use spanmq_session::{JournalOp, Limits, Session, SessionExpiry, SessionMeta};
+use spanmq_session::{JournalOp, Session, SessionExpiry, SessionMeta};
 
 use crate::ports::{KnownSession, from_stored};
 
@@ -40,13 +40,6 @@ impl KnownSession {
             _ => None,
         });
         epoch.is_none_or(|epoch| epoch < self.meta.epoch)
-    }
-
-    /// Builds the session from the directory entry alone, for when the journal has no record of it.
-    pub(super) fn recover(self, limits: &Arc<Limits>) -> Option<Recovered> {
-        let client_id = self.client_id.clone();
-        let session = Session::replay(client_id, limits.clone(), self.ops(Vec::new()), |_| None);
-        Some(Recovered { session: session.ok()?, is_written: false })
     }
 
     /// Returns the journal operations that rebuild the session: its metadata and subscriptions from

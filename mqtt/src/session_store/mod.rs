@@ -154,18 +154,6 @@ pub(crate) struct Opened {
     pub(crate) spent: Option<Box<dyn Send>>,
 }
 
-impl Opened {
-    /// The sessions of a broker without a journal: those in the directory, with empty queues.
-    pub(crate) fn from_directory(limits: &Arc<Limits>, directory: &dyn Directory) -> Self {
-        let recover = |client_id| {
-            let session = directory.session_here(&client_id)?.recover(limits)?;
-            Some((client_id, Update::Whole(Box::new(session))))
-        };
-        let sessions = directory.sessions_here().into_iter().filter_map(recover).collect();
-        Self { sessions, ..Self::default() }
-    }
-}
-
 /// Recovers the sessions in the journal, and starts the task that writes it.
 /// With `durability = memory` and without mirrors, the journal is emptied, so that a later run
 /// cannot recover stale state from it.

@@ -377,3 +377,15 @@ pub(crate) async fn ask<R: Send + 'static>(
     })));
     answer.await.ok()
 }
+
+/// Runs a closure on each of these workers in turn, and returns all their results.
+pub(crate) async fn ask_all<R: Send + 'static>(
+    workers: &[Mailbox<Mail>],
+    question: impl Fn(&mut Worker) -> Vec<R> + Send + Clone + 'static,
+) -> Vec<R> {
+    let mut answers = Vec::new();
+    for mailbox in workers {
+        answers.extend(ask(mailbox, question.clone()).await.unwrap_or_default());
+    }
+    answers
+}

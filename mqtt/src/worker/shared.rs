@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{Limits, MessageId};
+use spanmq_session::{Limits, Message, MessageId};
 use spanmq_state::Epoch;
 use spanmq_topic::TopicFilter;
 use tokio::sync::{Semaphore, watch};
@@ -23,7 +23,7 @@ use crate::log_limit::LogLimit;
 use crate::mailbox::{Mailbox, Recipient};
 use crate::metrics::Metrics;
 use crate::net::relay_handshake::RemoteListeners;
-use crate::ports::{Identity, Ports, Retained};
+use crate::ports::{BUSY, Done, Identity, Outcome, Outcomes, Ports, Retained};
 use crate::reconnects::Reconnects;
 use crate::routing::balancers::GroupBalancers;
 use crate::routing::interest::InterestHub;
@@ -160,6 +160,30 @@ impl Shared {
             limits.spill_messages_max = 0;
         }
         limits
+    }
+
+    /// The mailbox of the worker that keeps the order of `lane`.
+    pub(crate) fn worker(&self, lane: u64) -> &Mailbox<Mail> {
+        &self.workers[(lane % self.workers.len() as u64) as usize]
+    }
+
+    /// Reserves capacity in a worker's mailbox. If it is full, counts the rejected messages.
+    pub(crate) fn reserve(&self, mailbox: &Mailbox<Mail>, messages: usize, bytes: usize) -> bool {
+        let fits = mailbox.reserve(messages, bytes);
+        if !fits {
+            self.metrics.worker_inbox_full.add(messages as u64);
+        }
+        fits
+    }
+
+    /// Publishes messages that no client of this instance has sent.
+    pub(crate) fn publish(&self, lane: u64, messages: Vec<Arc<Message>>, done: Done<Outcomes>) {
+        let bytes = messages.iter().map(|message| message.payload.len()).sum();
+        if self.reserve(self.worker(lane), messages.len(), bytes) {
+            self.worker(lane).send(Mail::Publish { messages, done });
+        } else {
+            done.answer(Outcomes::All(Outcome::Refused(BUSY)));
+        }
     }
 
     /// Returns a sender for each worker's mailbox, which converts values with `wrap`.

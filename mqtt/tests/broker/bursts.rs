@@ -195,7 +195,7 @@ fn from_peer(broker: &TestBroker, lane: u64, qos: QoS, bursts: &[&[&str]]) -> Ve
     };
     let (reply, answer) = std::sync::mpsc::channel();
     let done = Done::new(move |outcomes| reply.send(outcomes).unwrap());
-    broker.handle.receive_peer(
+    broker.home.receive_peer(
         (2, &mut Default::default()),
         bursts.iter().map(burst).collect(),
         done,

@@ -10,10 +10,7 @@ use crate::support::node::Step;
 use crate::support::{OneNode, TestBroker, client, eventually};
 
 fn start(node: &std::sync::Arc<OneNode>, dir: &Path, durability: Durability) -> TestBroker {
-    TestBroker::on(node.clone(), |config| {
-        config.store =
-            StoreConfig { durability, dir: Some(dir.to_owned()), ..StoreConfig::default() };
-    })
+    TestBroker::in_dir(node.clone(), dir, |config| config.store.durability = durability).unwrap()
 }
 
 fn resume(broker: &TestBroker, id: &str) -> (Client, bool) {
@@ -90,10 +87,11 @@ fn an_unfinished_qos_2_message_is_not_routed_again_after_a_restart() {
 #[test]
 fn messages_beyond_the_memory_limit_are_spilled_and_delivered() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
-    let broker = TestBroker::on(node.clone(), |config| {
-        config.store = StoreConfig { dir: Some(dir.path().to_owned()), ..StoreConfig::default() };
+    let broker = TestBroker::in_dir(node.clone(), dir.path(), |config| {
+        config.store = StoreConfig::default();
         config.limits.inbox_messages_max = 10;
-    });
+    })
+    .unwrap();
     let (mut client, _) = resume(&broker, "keeper");
     client.try_subscribe("t", 1).unwrap();
     drop(client);
@@ -157,10 +155,9 @@ fn new_and_resumed_clients_can_subscribe_to_a_filter_restored_after_a_restart() 
 /// back from disk right after moving them there.
 #[test]
 fn queued_message_read_back_right_after_moving_to_disk_is_not_lost() {
-    let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
-    let broker = TestBroker::on(node, |config| {
+    let broker = TestBroker::with(|config| {
         config.workers = 1;
-        config.store = StoreConfig { dir: Some(dir.path().to_owned()), ..StoreConfig::default() };
+        config.store = StoreConfig::default();
         config.limits.inbox_messages_max = 2;
         config.limits.in_flight_max = 2;
     });
@@ -269,10 +266,9 @@ fn start_in_memory_mode_fails_if_the_journal_is_too_large_to_load() {
     eventually("the client is gone", || broker.handle.metrics().clients.get() == 0);
     assert_eq!(publish(&broker, "t", &[7; 1_000]), 0);
     drop(broker);
-    let refused = TestBroker::try_on(node.clone(), |config| {
+    let refused = TestBroker::in_dir(node.clone(), dir.path(), |config| {
         config.store = StoreConfig {
             durability: Durability::Memory,
-            dir: Some(dir.path().to_owned()),
             taken_out_max: Some(999),
             ..StoreConfig::default()
         };

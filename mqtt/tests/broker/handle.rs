@@ -29,11 +29,11 @@ fn claim_of_another_home_ends_a_session_only_if_it_is_newer() {
     let broker = TestBroker::start();
     let mut client = client::dial(broker.address(), V5);
     client.handshake(&client::resume("c", 600)).unwrap();
-    block_on(broker.handle.forget_session("c".into(), 0));
+    block_on(broker.home.forget_session("c".into(), 0));
     client.try_subscribe("t", 1).unwrap();
-    block_on(broker.handle.forget_session("c".into(), u64::MAX));
+    block_on(broker.home.forget_session("c".into(), u64::MAX));
     assert_eq!(client.read_until_closed().unwrap(), Some(0x8e));
-    assert!(!broker.handle.has_session("c"));
+    assert!(!broker.home.has_session("c"));
 }
 
 #[test]

@@ -175,7 +175,7 @@ fn peer_batch_from_several_publishers_reaches_local_sessions() {
     };
     let batch = vec![forward(1, true, "a"), forward(2, true, "b"), forward(2, false, "s")];
     let outcomes =
-        answer(|done| broker.handle.receive_peer((2, &mut Default::default()), batch, done));
+        answer(|done| broker.home.receive_peer((2, &mut Default::default()), batch, done));
     assert!((0..3).all(|index| outcomes.get(index) == Outcome::Held));
     let mut topics: Vec<_> = (0..3).map(|_| client.read_publish().unwrap().topic).collect();
     topics.sort_unstable();
@@ -248,7 +248,7 @@ fn message_waiting_for_a_full_group_reports_no_subscribers_when_its_last_member_
     };
     let (sender, receiver) = std::sync::mpsc::channel();
     let done = Done::new(move |outcomes: Option<Outcomes>| sender.send(outcomes).unwrap());
-    broker.handle.receive_peer((2, &mut Default::default()), (0..4).map(forward).collect(), done);
+    broker.home.receive_peer((2, &mut Default::default()), (0..4).map(forward).collect(), done);
     // Wait for the first message. By then all four have been routed, because that happens in one
     // tick.
     member.read_publish().unwrap();
@@ -266,7 +266,7 @@ fn undecodable_message_from_a_peer_does_not_affect_the_rest_of_its_batch() {
     let good = PeerMessage::plain(&message("a", Origin::Local), 0).unwrap();
     let cut = PeerMessage { record: good.record.slice(..20), ..good.clone() };
     let outcomes = answer(|done| {
-        broker.handle.receive_peer((2, &mut Default::default()), vec![cut, good], done)
+        broker.home.receive_peer((2, &mut Default::default()), vec![cut, good], done)
     });
     assert_eq!((outcomes.get(0), outcomes.get(1)), (Outcome::Refused(0x99.into()), Outcome::Held));
     assert_eq!(client.read_publish().unwrap().topic, "a");
@@ -288,7 +288,7 @@ fn each_message_gets_its_own_outcome_even_in_a_truncated_burst() {
     };
     let batch = vec![burst(0, count + 2), burst(1, count)];
     let outcomes =
-        answer(|done| broker.handle.receive_peer((2, &mut Default::default()), batch, done));
+        answer(|done| broker.home.receive_peer((2, &mut Default::default()), batch, done));
     let (held, nobody, unread) =
         (Outcome::Held, Outcome::NoSubscribers, Outcome::Refused(0x99.into()));
     let expected = [held, nobody, held, unread, unread, held, nobody, held];

@@ -36,7 +36,7 @@ fn stopped_node_leaves_peer_messages_unanswered_instead_of_refusing() {
     broker.stop();
     let (sender, receiver) = std::sync::mpsc::channel();
     let done = Done::new(move |outcomes: Option<Outcomes>| sender.send(outcomes).unwrap());
-    broker.handle.receive_peer(
+    broker.home.receive_peer(
         (2, &mut Default::default()),
         (0..2).map(|lane| forward(1, lane)).collect(),
         done,

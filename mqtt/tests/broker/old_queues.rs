@@ -1,10 +1,10 @@
 //! The queues in a journal that was set aside reach the sessions that have continued without it.
 
-use spanmq_mqtt::config::{Durability, StoreConfig};
+use spanmq_mqtt::config::{BrokerConfig, Durability};
 use spanmq_mqtt::{HomeJournal, OldQueues};
 use spanmq_test_client::Version::V5;
 
-use crate::support::{TestBroker, block_on, client, eventually};
+use crate::support::{OneNode, TestBroker, block_on, client, eventually};
 
 const MESSAGES: u16 = 2_500;
 
@@ -19,12 +19,8 @@ fn offline_session(broker: &TestBroker) {
 #[test]
 fn long_old_queue_arrives_in_order_in_several_batches() {
     let dir = tempfile::tempdir().unwrap();
-    let store = StoreConfig {
-        durability: Durability::Local,
-        dir: Some(dir.path().into()),
-        ..StoreConfig::default()
-    };
-    let former = TestBroker::with(|config| config.store = store);
+    let durable = |config: &mut BrokerConfig| config.store.durability = Durability::Local;
+    let former = TestBroker::in_dir(OneNode::new(), dir.path(), durable).unwrap();
     offline_session(&former);
     let mut publisher = client::v5(former.address(), "pub");
     for number in 0..MESSAGES {

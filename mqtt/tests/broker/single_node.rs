@@ -47,11 +47,11 @@ fn stale_session_ended_event_does_not_close_the_clients_new_connection() {
     let broker = alone();
     let mut first = client::dial(broker.address(), V5);
     first.handshake(&client::clean("c").will("w", b"gone", 0, false)).unwrap();
-    let [(_, epoch)] = block_on(broker.handle.connected())[..] else { panic!("not one client") };
+    let [(_, epoch)] = block_on(broker.home.connected())[..] else { panic!("not one client") };
     first.send_packet(0xe0, &[]).unwrap();
     eventually("its session ends", || !broker.node.has_session("c"));
     let mut second = client::v5(broker.address(), "c");
-    block_on(broker.handle.session_ended("c".into(), epoch));
+    block_on(broker.home.session_ended("c".into(), epoch));
     assert_eq!(second.try_subscribe("t", 0).unwrap(), 0);
 }
 
@@ -59,9 +59,9 @@ fn stale_session_ended_event_does_not_close_the_clients_new_connection() {
 fn clean_session_added_to_the_directory_later_is_removed_on_disconnect() {
     let broker = alone();
     let client = client::v5(broker.address(), "c");
-    let here = block_on(broker.handle.connected());
+    let here = block_on(broker.home.connected());
     assert_eq!(here, [("c".into(), spanmq_mqtt::UNCLAIMED)]);
-    block_on(broker.handle.confirm_presence("c".into(), spanmq_mqtt::UNCLAIMED));
+    block_on(broker.home.confirm_presence("c".into(), spanmq_mqtt::UNCLAIMED));
     assert!(broker.node.has_session("c"));
     drop(client);
     eventually("its session ends", || !broker.node.has_session("c"));

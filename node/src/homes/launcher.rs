@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use spanmq_auth::AccessPort;
 use spanmq_config::Config;
 use spanmq_mqtt::ports::{Identity, NO_HOME, Ports};
-use spanmq_mqtt::{Broker, BrokerHandle, HomeJournal, Standby};
+use spanmq_mqtt::{Broker, BrokerHandle, HomeHandle, HomeJournal, Standby};
 use spanmq_raft::RaftNode;
 use spanmq_segment::DiskSpace;
 use spanmq_state::{Home, Incarnation, NodeId};
@@ -109,18 +109,18 @@ impl Launcher {
         // A node that gets its first home back has restarted, which ends the wait for its clients.
         let former = former.filter(|_| home.id != self.raft.id());
         let (id, has_mirrors, raft) = (home.id, home.has_mirrors(), self.raft.clone());
-        let broker = blocking(move || {
+        let handle = blocking(move || {
             let attached = former.iter().flat_map(|_| raft.scan_sessions(|it| it.attached_to(id)));
             inherited.get_or_init(|| attached.map(|(id, epoch, _)| (id, epoch)).collect());
             standby.serve(has_mirrors)
         })
         .await?;
-        let served = Served::new(broker.clone(), fence.clone());
+        let served = Served::new(handle.clone(), fence.clone());
         let (raft, runtime) = (self.raft.clone(), self.runtime.clone());
         let former =
             FormerPrimary { run: former, left_at: Instant::now(), lost_after: self.lost_after };
         let upgrading = (id == raft.id()).then(|| self.upgrading.clone());
-        DirectoryFollower { raft, home: id, broker, journal, upgrading, fence, runtime }
+        DirectoryFollower { raft, home: id, handle, journal, upgrading, fence, runtime }
             .follow(origin, former, &self.supervisor)
             .await;
         self.router.start_serving(id, served.clone());
@@ -128,13 +128,13 @@ impl Launcher {
     }
 
     /// Stops a broker instance in the background, after a delay.
-    pub(super) fn retire(&self, broker: BrokerHandle, after: Duration) {
+    pub(super) fn retire(&self, home: HomeHandle, after: Duration) {
         let retiring = self.retiring.subscribe();
         self.runtime.spawn(async move {
             if !after.is_zero() {
                 tokio::time::sleep(after).await;
             }
-            broker.stop(RETIRE_LIMIT).await;
+            home.stop(RETIRE_LIMIT).await;
             drop(retiring);
         });
     }

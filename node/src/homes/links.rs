@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use spanmq_linking::{BufferCopies, BufferProgress, CopiedBatch, Linking};
-use spanmq_mqtt::{BrokerHandle, BufferId, LinkBatch};
+use spanmq_mqtt::{BufferId, HomeHandle, LinkBatch};
 use spanmq_segment::Room;
 use spanmq_state::NodeId;
 use tokio::sync::Semaphore;
@@ -144,7 +144,7 @@ impl LinkCopies {
             return false;
         };
         tokio::select! {
-            is_safe = served.broker.keep_link_batch(batch) => is_safe,
+            is_safe = served.home.keep_link_batch(batch) => is_safe,
             () = served.fence.raised() => false,
         }
     }
@@ -194,12 +194,11 @@ impl LinkCopies {
             let last_seen =
                 |node| seen.get(&node).copied().filter(|_| !homes.is_up(node)).unwrap_or(now);
             seen = homes.members().into_iter().map(|node| (node, last_seen(node))).collect();
-            let served: Vec<_> =
-                homes.router.served().values().map(|it| it.broker.clone()).collect();
-            for broker in served {
+            let served: Vec<_> = homes.router.served().values().map(|it| it.home.clone()).collect();
+            for handle in served {
                 // List the stored batches before querying their buffer's progress. Otherwise a
                 // batch could be from a newer run of the buffer's node than the progress report.
-                for (buffer, oldest) in broker.link_buffers() {
+                for (buffer, oldest) in handle.link_buffers() {
                     let is_lost = seen
                         .get(&buffer.node)
                         .is_none_or(|at| now - *at >= homes.launcher.lost_after);
@@ -210,10 +209,10 @@ impl LinkCopies {
                     };
                     let (done, lost) = progress.of(buffer.run);
                     if oldest <= done {
-                        broker.release_link_batches(&buffer, 0..=done);
+                        handle.release_link_batches(&buffer, 0..=done);
                     }
                     if let Some(lost) = lost {
-                        self.adopt(&broker, &buffer, lost).await;
+                        self.adopt(&handle, &buffer, lost).await;
                     }
                 }
             }
@@ -222,10 +221,10 @@ impl LinkCopies {
 
     /// Takes over the replicated batches that their original link buffer has lost, those that end
     /// after position `lost`. Moves as many as fit into this node's link buffer.
-    async fn adopt(&self, broker: &BrokerHandle, buffer: &BufferId, lost: u64) {
+    async fn adopt(&self, handle: &HomeHandle, buffer: &BufferId, lost: u64) {
         let mut after = lost;
         loop {
-            let batches = broker.link_batches(buffer, after).await;
+            let batches = handle.link_batches(buffer, after).await;
             let Some(last) = batches.last().map(|batch| batch.end) else { break };
             let (linking, link) = (self.linking.clone(), buffer.link.clone());
             let contents = batches.into_iter().map(|batch| batch.bytes).collect();
@@ -233,7 +232,7 @@ impl LinkCopies {
             let Some(written) = blocking(adopt).await else { break };
             let link: Arc<str> = split(&buffer.link).0.into();
             self.keep_all(written.into_iter().map(|batch| (link.clone(), batch))).await;
-            broker.release_link_batches(buffer, after + 1..=last);
+            handle.release_link_batches(buffer, after + 1..=last);
             after = last;
         }
         if after > lost {

@@ -129,7 +129,7 @@ impl HomeRole {
             if homes.launcher.placer.anchor() == Some(self.id)
                 && homes.launcher.peers.is_direct(self.id)
             {
-                served.broker.publish_through_this();
+                served.home.publish_through_this();
             }
             if let Some(to) = self.copy.wishes.lock().requested.take() {
                 serving.steward.request_move(Instant::now(), to);
@@ -171,21 +171,21 @@ impl HomeRole {
             served.fence.raise();
             if homes.durability == Durability::Memory {
                 // The home may have been adopted, and its queues are then delivered from the journal.
-                let _ = tokio::time::timeout(DISK_LIMIT, served.broker.start_journal()).await;
+                let _ = tokio::time::timeout(DISK_LIMIT, served.home.start_journal()).await;
             }
         }
-        served.broker.release(moving.map(|_| FLUSH_LIMIT)).await;
+        served.home.release(moving.map(|_| FLUSH_LIMIT)).await;
         if let Some(serving) = moving {
             tokio::join!(serving.flush(), homes.launcher.links.mark_backlogs());
         }
         served.fence.raise();
         let is_large = homes.sessions_in(self.id) >= MANY_SESSIONS;
-        homes.launcher.retire(served.broker, if is_large { FREE_AFTER } else { Duration::ZERO });
+        homes.launcher.retire(served.home, if is_large { FREE_AFTER } else { Duration::ZERO });
     }
 }
 
 fn cannot_write(served: &Served) -> bool {
-    !served.broker.keeps() || served.broker.journal_busy_for() >= DISK_LIMIT
+    !served.home.keeps() || served.home.journal_busy_for() >= DISK_LIMIT
 }
 
 impl Serving {
@@ -216,7 +216,7 @@ impl Serving {
             },
             is_anchor: homes.launcher.placer.anchor() == Some(home.id),
             is_in_use: served
-                .is_none_or(|it| it.broker.has_sessions() || !it.broker.link_buffers().is_empty()),
+                .is_none_or(|it| it.home.has_sessions() || !it.home.link_buffers().is_empty()),
             cannot_write: served.is_some_and(cannot_write)
                 || homes.is_low() && self.feeds.journal.best_mirror() == Some(Room::Ample),
             failing: failing.map(|it| it.node).collect(),
@@ -274,7 +274,7 @@ impl Serving {
             .steward
             .moving_to()
             .filter(|it| self.feeds.primary(|primary| primary.is_in_sync(*it)));
-        let (homes, home, broker) = (self.homes.clone(), home.clone(), served.broker.clone());
+        let (homes, home, broker) = (self.homes.clone(), home.clone(), served.home.clone());
         self.searching.spawn(async move {
             for node in successors {
                 let report = homes.ask(node, home.id).await;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_mqtt::{BrokerHandle, HomeJournal};
+use spanmq_mqtt::{HomeHandle, HomeJournal};
 use spanmq_raft::{Events, RaftNode, StateNotification};
 use spanmq_state::command::Holder;
 use spanmq_state::{Event, NodeId, portions};
@@ -38,7 +38,7 @@ pub(crate) enum Origin {
 pub(crate) struct DirectoryFollower {
     pub(crate) raft: RaftNode,
     pub(crate) home: NodeId,
-    pub(crate) broker: BrokerHandle,
+    pub(crate) handle: HomeHandle,
     pub(crate) journal: Arc<HomeJournal>,
     /// Present for this node's first home, whose journal may be that of a released version.
     pub(crate) upgrading: Option<legacy::Marker>,
@@ -72,7 +72,7 @@ impl DirectoryFollower {
         }
         self.supervise(supervisor, "session directory", move |it| it.run(first.take()));
         self.supervise(supervisor, "presence sync", move |it| {
-            presence::follow(it.raft, it.home, it.broker, former)
+            presence::follow(it.raft, it.home, it.handle, former)
         });
     }
 
@@ -81,7 +81,7 @@ impl DirectoryFollower {
         if !self.raft.is_alone() {
             return;
         }
-        let mut unlisted = self.broker.recovered_sessions().await;
+        let mut unlisted = self.handle.recovered_sessions().await;
         unlisted.retain(|(client_id, epoch)| {
             let state = self.raft.state();
             let is_behind =
@@ -99,8 +99,8 @@ impl DirectoryFollower {
         for portion in unlisted.chunks(REGISTERED_AT_ONCE) {
             let mut registering = JoinSet::new();
             for (client_id, _) in portion {
-                let (broker, client_id) = (self.broker.clone(), client_id.clone());
-                registering.spawn(async move { broker.register_recovered(client_id).await });
+                let (handle, client_id) = (self.handle.clone(), client_id.clone());
+                registering.spawn(async move { handle.register_recovered(client_id).await });
             }
             registering.join_all().await;
         }
@@ -124,14 +124,14 @@ impl DirectoryFollower {
     /// Subscribes to the directory events that affect this home. In a connection storm nearly all
     /// events concern new clients, and the filter avoids waking the task for them.
     fn events(&self) -> Events {
-        let (me, broker) = (self.home, self.broker.clone());
+        let (me, handle) = (self.home, self.handle.clone());
         self.raft.events(move |event| match event {
             Event::SessionClaimed { client_id, claim, previous, installed: true, .. } => {
                 claim.node != me
-                    && (previous.is_some_and(|it| it.node == me) || broker.has_session(client_id))
+                    && (previous.is_some_and(|it| it.node == me) || handle.has_session(client_id))
             }
             Event::SessionEnded { client_id, owner } => {
-                owner.node == me || broker.has_session(client_id)
+                owner.node == me || handle.has_session(client_id)
             }
             _ => false,
         })
@@ -167,14 +167,14 @@ impl DirectoryFollower {
                 if previous.node != self.home
                     && self.upgrading.as_ref().is_some_and(legacy::Marker::is_set) => {}
             Event::SessionClaimed { client_id, claim, previous, .. } => {
-                let (Self { raft, home, broker, .. }, client_id) =
+                let (Self { raft, home, handle, .. }, client_id) =
                     (self.clone(), client_id.clone());
                 let (epoch, previous) = (claim.epoch, *previous);
                 self.spawn(async move {
-                    let end = broker.forget_session(client_id.clone(), epoch);
+                    let end = handle.forget_session(client_id.clone(), epoch);
                     match previous {
                         Some(of) => {
-                            wills::end_former(&raft, home, &broker, &client_id, of, end).await
+                            wills::end_former(&raft, home, &handle, &client_id, of, end).await
                         }
                         None => end.await,
                     }
@@ -190,15 +190,15 @@ impl DirectoryFollower {
 
     async fn ended(&self, client_id: Arc<str>, owner: Holder) {
         let is_ours = owner.node == self.home;
-        if is_ours && self.broker.is_connected(&client_id, owner.epoch).await {
+        if is_ours && self.handle.is_connected(&client_id, owner.epoch).await {
             let is_taken = self.raft.state().sessions().get(&client_id).is_some();
             if !is_taken {
                 // The directory dropped this connected client because the cluster wrongly
                 // considered this node lost, so register the client again.
-                return self.broker.confirm_presence(client_id, owner.epoch).await;
+                return self.handle.confirm_presence(client_id, owner.epoch).await;
             }
         }
-        self.broker.session_ended(client_id, owner.epoch).await;
+        self.handle.session_ended(client_id, owner.epoch).await;
     }
 
     /// Reconciles all local sessions with the directory: once with their `origin`, and again after
@@ -206,7 +206,7 @@ impl DirectoryFollower {
     async fn compare(&self, origin: Option<Origin>) {
         let (mut left_over, mut abandoned) = (Vec::new(), Vec::new());
         let is_upgraded = self.upgrading.as_ref().is_some_and(legacy::Marker::is_set);
-        for (client_id, epoch) in self.broker.held_sessions().await {
+        for (client_id, epoch) in self.handle.held_sessions().await {
             consume_budget().await;
             let owner = {
                 let state = self.raft.state();
@@ -221,12 +221,12 @@ impl DirectoryFollower {
             // Skip sessions that are not in the directory. They are non-persistent or have ended,
             // and `reconcile_recovered` handles them.
             if let Some(owner) = owner.filter(|it| it.node != self.home) {
-                self.broker.forget_session(client_id, owner.epoch).await;
+                self.handle.forget_session(client_id, owner.epoch).await;
             }
         }
         if origin.is_some() {
             let (node, upgrading) =
-                ((self.raft.clone(), self.broker.clone()), self.upgrading.clone());
+                ((self.raft.clone(), self.handle.clone()), self.upgrading.clone());
             let finishing = legacy::finish(node, (self.home, self.journal.clone()), left_over);
             self.spawn(async move {
                 finishing.await;
@@ -247,7 +247,7 @@ impl DirectoryFollower {
     /// directory can decide that: the clock may have been changed since, and a lagging state may not
     /// know a session yet. Then repairs the directory's subscriptions of the others.
     async fn reconcile_recovered(&self) {
-        let waiting = self.broker.recovered_sessions().await;
+        let waiting = self.handle.recovered_sessions().await;
         if waiting.is_empty() {
             return;
         }
@@ -266,8 +266,8 @@ impl DirectoryFollower {
             tracing::info!(count = ended.len(), "sessions have ended while this node was down");
         }
         for (client_id, epoch) in ended {
-            self.broker.forget_session(client_id, epoch.saturating_add(1)).await;
+            self.handle.forget_session(client_id, epoch.saturating_add(1)).await;
         }
-        self.broker.repair_recovered_subscriptions().await;
+        self.handle.repair_recovered_subscriptions().await;
     }
 }

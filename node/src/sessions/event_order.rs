@@ -103,12 +103,12 @@ fn record(raft: &RaftNode) -> (Arc<Mutex<RecentEnds>>, Events) {
 /// Finishes the client's older connections in this node's homes. Skips the home `own`, in which the
 /// new connection holds the lock on the client ID.
 async fn finish_here(router: &HomeRouter, client_id: &Arc<str>, epoch: Epoch, own: Option<NodeId>) {
-    let brokers: Vec<_> = {
+    let homes: Vec<_> = {
         let served = router.served();
         let others = served.iter().filter(|(home, _)| Some(**home) != own);
-        others.map(|(_, it)| it.broker.clone()).collect()
+        others.map(|(_, it)| it.home.clone()).collect()
     };
-    for broker in brokers {
-        broker.finish_connection(client_id, epoch).await;
+    for home in homes {
+        home.finish_connection(client_id, epoch).await;
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use spanmq_mqtt::{BrokerHandle, HomeJournal, OldQueues};
+use spanmq_mqtt::{BrokerHandle, HomeHandle, HomeJournal, OldQueues};
 use spanmq_raft::RaftNode;
 use spanmq_state::command::SessionCommand;
 use spanmq_state::{Command, Epoch, NodeId, Session};
@@ -68,7 +68,7 @@ pub(super) fn abandon(client_id: &Arc<str>, entry: &Session) -> Option<Command> 
 
 /// Delivers the queues of the `left_over` sessions of a home, and ends those sessions.
 pub(super) async fn finish(
-    (raft, broker): (RaftNode, BrokerHandle),
+    (raft, handle): (RaftNode, HomeHandle),
     (home, journal): (NodeId, Arc<HomeJournal>),
     left_over: Vec<(Arc<str>, Epoch)>,
 ) {
@@ -84,10 +84,10 @@ pub(super) async fn finish(
         let log = journal.reader().context("the home has no journal")?;
         let queues = Arc::new(tokio::task::spawn_blocking(|| OldQueues::read(log)).await??);
         for (name, epoch) in &left_over {
-            if !hand_over((&raft, &broker), home, &queues, name).await? {
+            if !hand_over((&raft, handle.broker()), home, &queues, name).await? {
                 continue;
             }
-            broker.forget_session(name.clone(), epoch.saturating_add(1)).await;
+            handle.forget_session(name.clone(), epoch.saturating_add(1)).await;
         }
         anyhow::Ok(())
     };

@@ -1,16 +1,17 @@
 //! Publishes `disconnected` events for connections that ended because their node died.
 
-use spanmq_mqtt::{BrokerHandle, LostClient};
+use spanmq_mqtt::LostClient;
 use spanmq_raft::RaftNode;
 use spanmq_state::command::{SessionCommand, SessionReply};
 use spanmq_state::{Command, NodeId, Reply};
 
 /// Proposes `Detached` commands, which mark sessions as disconnected in the directory, and
-/// publishes a `disconnected` event for each that took effect. Returns false without a quorum.
+/// has `announce` publish a `disconnected` event for each that took effect.
+/// Returns false without a quorum.
 /// `former` is the node that served the connections, if their home has a new primary.
 pub(crate) async fn detach(
     raft: &RaftNode,
-    broker: &BrokerHandle,
+    announce: impl FnOnce(&[LostClient]),
     commands: Vec<Command>,
     former: Option<NodeId>,
 ) -> bool {
@@ -21,7 +22,7 @@ pub(crate) async fn detach(
         .into_iter()
         .zip(replies)
         .filter_map(|(client, reply)| client.filter(|_| is_done(reply)));
-    broker.announce_lost(&lost.collect::<Vec<_>>());
+    announce(&lost.collect::<Vec<_>>());
     true
 }
 

@@ -77,9 +77,8 @@ impl Placer {
     fn choose(&self, client_id: &str, is_persistent: bool) -> Choice {
         // A single node leaves clean sessions out of the directory, so only their own home can check
         // who takes over their client ID.
-        let has_session = |home| {
-            self.router.served().get(&home).is_some_and(|it| it.broker.has_session(client_id))
-        };
+        let has_session =
+            |home| self.router.served().get(&home).is_some_and(|it| it.home.has_session(client_id));
         match self.anchor() {
             Some(anchor) if !is_persistent || has_session(anchor) => Choice::Home(anchor),
             _ => {

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use spanmq_mqtt::{BrokerHandle, UNCLAIMED, expiry_clock_ms};
+use spanmq_mqtt::{HomeHandle, UNCLAIMED, expiry_clock_ms};
 use spanmq_raft::RaftNode;
 use spanmq_state::command::{Holder, PLANNED_MOVES_LEVEL, SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch, Incarnation, Millis, NodeId};
@@ -62,7 +62,7 @@ impl FormerPrimary {
 pub(crate) async fn follow(
     raft: RaftNode,
     home: NodeId,
-    broker: BrokerHandle,
+    handle: HomeHandle,
     former: FormerPrimary,
 ) {
     let (lease, mut checks) = (raft.lease(), ticker(CHECK_INTERVAL));
@@ -70,18 +70,18 @@ pub(crate) async fn follow(
     let mut synced_at = None::<Instant>;
     let mut omits_subgroups = raft.level() < PLANNED_MOVES_LEVEL;
     let former_node = former.run.map_or(raft.id(), |(node, _)| node);
-    let ended_ms = super::will_dates::date_left_behind(&raft, (home, &broker), former_node).await;
+    let ended_ms = super::will_dates::date_left_behind(&raft, (home, &handle), former_node).await;
     let former = ended_ms.map_or(former, |ended_ms| former.since(&raft, ended_ms));
     loop {
         checks.tick().await;
         if omits_subgroups && raft.level() >= PLANNED_MOVES_LEVEL {
             omits_subgroups = false;
-            broker.announce_routes();
+            handle.announce_routes();
         }
         let has_lapsed = std::mem::replace(&mut lapses, lease.lapses()) != lapses;
         if has_lapsed {
             tracing::info!("the lease is back: announcing this node's routes and clients again");
-            broker.announce_routes();
+            handle.announce_routes();
         }
         // Sync as soon as a second member joins, because a single node does not register clean
         // sessions in the directory.
@@ -92,12 +92,12 @@ pub(crate) async fn follow(
                 // A stale will must not wait for the next interval: if this node died meanwhile, it
                 // would get the date of that death.
                 let may_check = at.elapsed() >= STALE_WILLS_PAUSE && raft.lease_held();
-                let has_stale_wills = may_check && broker.take_stale_wills();
+                let has_stale_wills = may_check && handle.take_stale_wills();
                 has_lapsed || has_company || has_stale_wills || at.elapsed() >= SYNC_INTERVAL
             }
         };
         if is_due {
-            sync_presence(&raft, home, &broker, synced_at.is_none().then_some(former)).await;
+            sync_presence(&raft, home, &handle, synced_at.is_none().then_some(former)).await;
             synced_at = Some(Instant::now());
         }
     }
@@ -108,10 +108,10 @@ pub(crate) async fn follow(
 async fn sync_presence(
     raft: &RaftNode,
     me: NodeId,
-    broker: &BrokerHandle,
+    handle: &HomeHandle,
     former: Option<FormerPrimary>,
 ) {
-    let here: HashMap<Arc<str>, Epoch> = broker.connected().await.into_iter().collect();
+    let here: HashMap<Arc<str>, Epoch> = handle.connected().await.into_iter().collect();
     let alone = raft.is_alone();
     let is_forgotten = |client_id: &str, epoch: Epoch| {
         if epoch == UNCLAIMED && alone {
@@ -129,8 +129,8 @@ async fn sync_presence(
             confirming.join_next().await;
         }
         if is_forgotten(client_id, *epoch) {
-            let (broker, client_id, epoch) = (broker.clone(), client_id.clone(), *epoch);
-            confirming.spawn(async move { broker.confirm_presence(client_id, epoch).await });
+            let (handle, client_id, epoch) = (handle.clone(), client_id.clone(), *epoch);
+            confirming.spawn(async move { handle.confirm_presence(client_id, epoch).await });
         }
     }
     confirming.join_all().await;
@@ -138,7 +138,7 @@ async fn sync_presence(
     let attached = spawn_blocking(move || state.scan_sessions(|part| part.attached_to(me)));
     for (client_id, epoch, expiry_s) in attached.await.unwrap_or_default() {
         let is_here = here.get(&client_id) == Some(&epoch);
-        if !is_here && !broker.is_connected(&client_id, epoch).await {
+        if !is_here && !handle.is_connected(&client_id, epoch).await {
             ended.extend(super::will_dates::of_stale(raft, &client_id, epoch));
             let (at_ms, will) = (expiry_clock_ms(), WillAction::Publish);
             let detached = SessionCommand::Detached { client_id, epoch, at_ms, expiry_s, will };
@@ -152,7 +152,8 @@ async fn sync_presence(
         // Mark the closed connections as ended in the directory. If that fails for lack of a
         // quorum, the next sync tries again.
         if let Some(FormerPrimary { run, .. }) = former {
-            super::lost_clients::detach(raft, broker, portion, run.map(|(node, _)| node)).await;
+            let announce = |lost: &[_]| handle.announce_lost(lost);
+            super::lost_clients::detach(raft, announce, portion, run.map(|(node, _)| node)).await;
         } else {
             // Only update the directory, because the workers have already published the
             // `disconnected` events of these clients.

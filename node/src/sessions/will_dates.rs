@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_mqtt::{BrokerHandle, expiry_clock_ms};
+use spanmq_mqtt::{HomeHandle, expiry_clock_ms};
 use spanmq_raft::RaftNode;
 use spanmq_session::codec::decode_message;
 use spanmq_state::command::{DATES_LEVEL, SessionCommand, Will};
@@ -47,7 +47,7 @@ pub(crate) fn command(
 /// last of them. Returns the oldest date, if there are any such wills.
 pub(crate) async fn date_left_behind(
     raft: &RaftNode,
-    (home, broker): (NodeId, &BrokerHandle),
+    (home, handle): (NodeId, &HomeHandle),
     former: NodeId,
 ) -> Option<Millis> {
     // The leader reports the last leases with each renewal.
@@ -58,7 +58,7 @@ pub(crate) async fn date_left_behind(
     let wills = tokio::task::spawn_blocking(move || state.scan_sessions(|it| it.wills_in(home)));
     let (mut commands, mut oldest_ms) = (Vec::new(), None);
     for (client_id, epoch, will) in wills.await.ok().filter(|_| raft.level() >= DATES_LEVEL)? {
-        if !broker.is_connected(&client_id, epoch).await {
+        if !handle.is_connected(&client_id, epoch).await {
             commands.extend(command((&client_id, epoch, &will), last_lease_ms));
             oldest_ms = oldest_ms.into_iter().chain(end_of(&will, last_lease_ms)).min();
         }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_mqtt::BrokerHandle;
+use spanmq_mqtt::HomeHandle;
 use spanmq_mqtt::ports::OrphanedWill;
 use spanmq_raft::{LEASE, LeaseTime, RaftNode};
 use spanmq_session::codec::decode_message;
@@ -25,7 +25,7 @@ struct UnsentWill {
 /// The broker instance that a client is connecting to.
 pub(crate) struct LocalInstance {
     pub(crate) home: NodeId,
-    pub(crate) broker: Option<BrokerHandle>,
+    pub(crate) handle: Option<HomeHandle>,
     /// If the client was connected when the home lost its previous primary, the epoch of that
     /// connection. Its will was left behind by that primary.
     pub(crate) inherited: Option<Epoch>,
@@ -64,10 +64,10 @@ pub(crate) async fn former(
             }
             // Stop waiting for a will of this home unless this broker is publishing it right now.
             // Any other will is left over from a previous run, or was cancelled.
-            let publishes = |broker: &BrokerHandle| {
-                waited < LEASE && broker.publishes_will(&client_id, will.left.epoch)
+            let publishes = |handle: &HomeHandle| {
+                waited < LEASE && handle.publishes_will(&client_id, will.left.epoch)
             };
-            !own.broker.as_ref().is_some_and(publishes)
+            !own.handle.as_ref().is_some_and(publishes)
         };
         if waiting.iter().all(is_late) {
             return take(&raft, &own, &client_id, waiting).await;
@@ -89,14 +89,14 @@ fn waiting(raft: &RaftNode, client_id: &str, before: Epoch) -> Vec<UnsentWill> {
 
 /// Whether the will was left by an earlier primary of the home, or by an earlier run of this node.
 fn is_inherited(own: &LocalInstance, will: &OrphanedWill) -> bool {
-    let is_older = |broker| predates(&will.message, broker);
-    Some(will.epoch) == own.inherited || own.broker.as_ref().is_some_and(is_older)
+    let is_older = |handle| predates(&will.message, handle);
+    Some(will.epoch) == own.inherited || own.handle.as_ref().is_some_and(is_older)
 }
 
 /// Whether a will was set before `broker` began to serve its home.
-fn predates(will: &Opaque, broker: &BrokerHandle) -> bool {
+fn predates(will: &Opaque, handle: &HomeHandle) -> bool {
     let message = decode_message(&will.0, spanmq_clock::Instant::now(), Duration::ZERO);
-    message.is_ok_and(|it| it.timestamp_ms < broker.serves_since_ms())
+    message.is_ok_and(|it| it.timestamp_ms < handle.serves_since_ms())
 }
 
 /// Returns the wills left by another node or a previous run, which the client's new node must
@@ -132,7 +132,7 @@ async fn take(
 pub(crate) async fn end_former(
     raft: &RaftNode,
     home: NodeId,
-    broker: &BrokerHandle,
+    handle: &HomeHandle,
     client_id: &Arc<str>,
     previous: Holder,
     end: impl Future<Output = ()>,
@@ -142,7 +142,7 @@ pub(crate) async fn end_former(
     let had_lease = raft.lease_held();
     end.await;
     let is_ours = previous.node == home && had_lease && raft.lease_held();
-    if !is_ours || broker.publishes_will(client_id, previous.epoch) {
+    if !is_ours || handle.publishes_will(client_id, previous.epoch) {
         return;
     }
     let is_kept = {
@@ -150,7 +150,7 @@ pub(crate) async fn end_former(
         state
             .sessions()
             .wills_of(client_id)
-            .any(|(epoch, it)| epoch == previous.epoch && !predates(&it.will.message, broker))
+            .any(|(epoch, it)| epoch == previous.epoch && !predates(&it.will.message, handle))
     };
     if is_kept {
         done(raft, client_id, previous.epoch).await;

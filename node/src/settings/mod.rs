@@ -133,7 +133,6 @@ pub(crate) fn broker(config: &Config) -> anyhow::Result<BrokerConfig> {
                 ConfigDurability::Local => Durability::Local,
                 ConfigDurability::LocalFsync => Durability::LocalFsync,
             },
-            dir: None,
             taken_out_max: crate::process::available_memory().map(|free| free / 2),
             ..StoreConfig::default()
         },

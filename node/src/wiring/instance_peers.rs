@@ -59,12 +59,12 @@ impl Peers for InstancePeers {
             return Box::pin(std::future::ready(Vec::new()));
         }
         let raft = raft.clone();
-        let broker = self.router.served().get(&self.home).map(|it| it.broker.clone());
+        let handle = self.router.served().get(&self.home).map(|it| it.home.clone());
         // Look up the wills on the `node` runtime instead of this worker, because locking the
         // replicated state may block briefly.
         let own = wills::LocalInstance {
             home: self.home,
-            broker,
+            handle,
             inherited: self.inherited.get().and_then(|all| all.get(&client_id)).copied(),
         };
         let asked = self.runtime.spawn(wills::former(raft, own, client_id, epoch));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use spanmq_mqtt::{BrokerHandle, ports};
+use spanmq_mqtt::{BrokerHandle, HomeHandle, ports};
 use spanmq_port::{Pipe, WIRE_KINDS, WireInbound, WireSession, serve_pipes};
 use spanmq_raft::RaftNode;
 use spanmq_state::{Event, Home, NodeId};
@@ -68,15 +68,15 @@ pub struct Location {
 /// A home that this node serves.
 #[derive(Clone)]
 pub struct Served {
-    pub broker: BrokerHandle,
+    pub home: HomeHandle,
     pub fence: Fence,
     /// The receive state for the messages from each peer.
     inboxes: Arc<Mutex<HashMap<NodeId, Arc<inbox::Inbox>>>>,
 }
 
 impl Served {
-    pub fn new(broker: BrokerHandle, fence: Fence) -> Self {
-        Self { broker, fence, inboxes: Arc::default() }
+    pub fn new(home: HomeHandle, fence: Fence) -> Self {
+        Self { home, fence, inboxes: Arc::default() }
     }
 }
 
@@ -216,7 +216,7 @@ impl HomeRouter {
         wire: WireInbound,
     ) {
         let found = tokio::time::timeout(OPEN_LIMIT, self.until_served(number)).await;
-        let Ok(Some(Served { broker, fence, inboxes })) = found else { return };
+        let Ok(Some(Served { home, fence, inboxes })) = found else { return };
         // The sender has given this wire up while it waited. Another primary may have served the home
         // meanwhile, so its frames would arrive after newer ones.
         if wire.is_closed() {
@@ -224,12 +224,10 @@ impl HomeRouter {
         }
         if channel == Channel::Messages {
             let inbox = inboxes.lock().entry(from).or_default().clone();
-            let (raft, reader) = (self.raft.clone(), broker.reader_for(from));
-            return drop(
-                reader.spawn(fence.guard(inbox::receive(broker, from, raft, inbox, wire))),
-            );
+            let (raft, reader) = (self.raft.clone(), home.broker().reader_for(from));
+            return drop(reader.spawn(fence.guard(inbox::receive(home, from, raft, inbox, wire))));
         }
-        let mut serving = std::pin::pin!(accept_relayed(broker, name, wire));
+        let mut serving = std::pin::pin!(accept_relayed(home, name, wire));
         tokio::select! {
             () = &mut serving => {}
             () = fence.raised() => drop(tokio::time::timeout(CLOSE_GRACE, serving).await),
@@ -267,9 +265,9 @@ fn location(registers: &Registers, id: NodeId) -> Location {
 }
 
 /// Accepts the client connections that another node relays to this one.
-async fn accept_relayed(broker: BrokerHandle, via: Arc<str>, wire: WireInbound) {
+async fn accept_relayed(home: HomeHandle, via: Arc<str>, wire: WireInbound) {
     let opened = |handshake: Bytes, pipe| {
-        broker.accept_relayed(via.clone(), &handshake, Box::new(RelayedPipe(pipe)));
+        home.accept_relayed(via.clone(), &handshake, Box::new(RelayedPipe(pipe)));
     };
     serve_pipes(wire, opened).await;
 }

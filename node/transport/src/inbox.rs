@@ -8,7 +8,7 @@ use spanmq_forward::{
     ANSWER_DELAY, BadFrame, Delayed, Frame, Item, RangeOutcome, Receiver, Urgency, push_answer,
 };
 use spanmq_mqtt::ports::{BUSY, Done, NO_SPACE, Outcome, Outcomes, PeerMessage};
-use spanmq_mqtt::{BrokerHandle, PeerLanes};
+use spanmq_mqtt::{HomeHandle, PeerLanes};
 use spanmq_port::{WireFrame, WireInbound, WireTx};
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
@@ -118,26 +118,26 @@ impl Drop for Wire {
 
 /// Receives a peer's messages from a wire until it closes. Runs on a worker's thread.
 pub(super) async fn receive(
-    broker: BrokerHandle,
+    home: HomeHandle,
     from: NodeId,
     raft: RaftNode,
     inbox: Arc<Inbox>,
     inbound: WireInbound,
 ) {
-    let (answers, metrics) = (inbox.open(inbound.acker().clone()), broker.metrics());
+    let (answers, metrics) = (inbox.open(inbound.acker().clone()), home.broker().metrics());
     let mut wire = Wire { inbound, answers: answers.clone() };
     let (mut frames, mut all, is_peer) = (Vec::new(), Vec::new(), from != raft.id());
-    let home = Arc::new(Home { broker, raft, inbox });
+    let receiving = Arc::new(Receiving { home, raft, inbox });
     let reading = async {
         while wire.inbound.recv_many(&mut frames, FRAMES_AT_ONCE).await > 0 {
-            let lanes = &mut *home.inbox.lanes.lock();
-            let taken = home.inbox.take(frames.drain(..), &answers, &mut all);
+            let lanes = &mut *receiving.inbox.lanes.lock();
+            let taken = receiving.inbox.take(frames.drain(..), &answers, &mut all);
             for arrivals in all.drain(..).filter(|it| !it.messages.is_empty()) {
                 if is_peer {
                     let counts = arrivals.sequences.iter().map(|it| it.end - it.start);
                     metrics.messages_from_peers.add(counts.sum());
                 }
-                deliver(&home, (from, lanes), arrivals);
+                deliver(&receiving, (from, lanes), arrivals);
             }
             if let Err(error) = taken {
                 return tracing::warn!(%error, "a peer sent an unreadable frame; closing the wire");
@@ -155,19 +155,19 @@ pub(super) async fn receive(
 }
 
 /// What the outcomes of a wire's messages need.
-struct Home {
-    broker: BrokerHandle,
+struct Receiving {
+    home: HomeHandle,
     raft: RaftNode,
     inbox: Arc<Inbox>,
 }
 
-fn deliver(home: &Arc<Home>, from: (NodeId, &mut PeerLanes), arrivals: Arrivals) {
+fn deliver(receiving: &Arc<Receiving>, from: (NodeId, &mut PeerLanes), arrivals: Arrivals) {
     let Arrivals { stream, messages, sequences, urgency } = arrivals;
-    let held = home.clone();
+    let held = receiving.clone();
     let done = Done::new(move |outcomes: Option<Outcomes>| {
-        let Home { broker, raft, inbox } = &*held;
-        if outcomes.is_none() && broker.is_stopping() {
-            // The broker is stopping, so send no outcome and let the peer retry. A refusal would
+        let Receiving { home, raft, inbox } = &*held;
+        if outcomes.is_none() && home.is_stopping() {
+            // The home is stopping, so send no outcome and let the peer retry. A refusal would
             // lose acknowledged messages.
             return;
         }
@@ -184,7 +184,7 @@ fn deliver(home: &Arc<Home>, from: (NodeId, &mut PeerLanes), arrivals: Arrivals)
         }
         inbox.done(stream, &known, urgency);
     });
-    home.broker.receive_peer(from, messages, done);
+    receiving.home.receive_peer(from, messages, done);
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ pub use rules::Rules;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,12 +20,14 @@ use parking_lot::Mutex;
 use spanmq_mqtt::config::{BrokerConfig, ListenerConfig, StoreConfig, Transport};
 use spanmq_mqtt::ports::{
     Authenticate, Authenticated, BoxFuture, ControlPublish, Credentials, Done, Forward, Identity,
-    LinkClient, LinkForward, LinkIn, LinkOut, OrphanedWill, Outcome, Outcomes, Peers, Ports,
-    Verdict,
+    LinkClient, LinkForward, LinkIn, LinkOut, NO_HOME, OrphanedWill, Outcome, Outcomes, Peers,
+    Placement, Ports, Verdict,
 };
-use spanmq_mqtt::{Broker, BrokerHandle, StartError};
+use spanmq_mqtt::{Broker, BrokerHandle, HomeHandle, HomeJournal, StartError};
 use spanmq_state::NodeId;
 
+/// The ID of the node, and so of its only home.
+const HOME: NodeId = 1;
 /// Timeout for expected events. It is generous, because tests are much slower on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -45,6 +48,10 @@ pub struct Outside {
 pub struct OutsidePort(pub Arc<Outside>, pub Arc<OneNode>);
 
 impl Peers for OutsidePort {
+    fn place(&self, _: &str, _: bool, _: bool) -> Placement {
+        Placement::Local(HOME)
+    }
+
     fn forward(&self, _: u16, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
         self.0.bursts.lock().extend(batch.iter().map(|forward| 1 + forward.rest.count()));
         let batch: Vec<_> = batch.into_iter().flat_map(forward::singles).collect();
@@ -65,7 +72,7 @@ impl Peers for OutsidePort {
         Box::pin(async move {
             loop {
                 let wills = node.wills_of(&client_id, epoch);
-                if wills.iter().all(|(node, _)| *node != 1) {
+                if wills.iter().all(|(node, _)| *node != HOME) {
                     return wills.into_iter().map(|(_, will)| will).collect();
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -117,12 +124,15 @@ impl Authenticate for Users {
     }
 }
 
-/// A running broker. Stops when dropped.
+/// A running broker with one home, started in the way that a node does it. Stops when dropped.
 pub struct TestBroker {
     pub handle: BrokerHandle,
+    pub home: HomeHandle,
     pub node: Arc<OneNode>,
     pub outside: Arc<Outside>,
     pub rules: Arc<Rules>,
+    /// The folder of the journal, unless the test has its own.
+    _dir: Option<tempfile::TempDir>,
 }
 
 impl TestBroker {
@@ -136,11 +146,16 @@ impl TestBroker {
 
     /// Starts a broker on existing replicated state, for example to simulate a restart.
     pub fn on(node: Arc<OneNode>, change: impl FnOnce(&mut BrokerConfig)) -> Self {
-        Self::try_on(node, change).unwrap()
+        let dir = tempfile::tempdir().unwrap();
+        let mut broker = Self::in_dir(node, dir.path(), change).unwrap();
+        broker._dir = Some(dir);
+        broker
     }
 
-    pub fn try_on(
+    /// As [`Self::on`], with the home's journal in `dir`.
+    pub fn in_dir(
         node: Arc<OneNode>,
+        dir: &Path,
         change: impl FnOnce(&mut BrokerConfig),
     ) -> Result<Self, StartError> {
         let mut config = BrokerConfig {
@@ -155,8 +170,8 @@ impl TestBroker {
         };
         change(&mut config);
         let (outside, rules) = (Arc::new(Outside::default()), Arc::new(Rules::default()));
-        let ports = Ports {
-            identity: Identity { node: 1, name: "n1".into(), epoch: next_epoch() },
+        let ports = |home, epoch| Ports {
+            identity: Identity { node: home, name: "n1".into(), epoch },
             propose: Arc::new(ProposeHere(node.clone())),
             routes: Arc::new(RoutesHere(node.clone())),
             peers: Arc::new(OutsidePort(outside.clone(), node.clone())),
@@ -166,8 +181,13 @@ impl TestBroker {
             authorize: rules.clone(),
             retained: Arc::new(RetainedHere(node.clone())),
         };
-        let handle = Broker::start(config, ports)?;
-        Ok(Self { handle, node, outside, rules })
+        let handle = Broker::start(config, ports(NO_HOME, 0))?;
+        let log = HomeJournal::open_files(dir).unwrap();
+        let journal = Arc::new(HomeJournal::of(log.reader()));
+        journal.give_files(log);
+        let home = handle.prepare(ports(HOME, next_epoch()), journal).serve(false)?;
+        home.publish_through_this();
+        Ok(Self { handle, home, node, outside, rules, _dir: None })
     }
 
     pub fn address(&self) -> SocketAddr {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use spanmq_mqtt::BrokerHandle;
+use spanmq_mqtt::HomeHandle;
 use spanmq_mqtt::metrics::Counter;
 use spanmq_mqtt::ports::{BUSY, Done, Outcome, Outcomes, PeerMessage};
 use tokio::sync::mpsc;
@@ -44,7 +44,7 @@ enum Way {
     /// No batch waits for the queue's task, so a worker may try to send its own.
     Wire(Weak<Outbound>),
     Holding,
-    Short(BrokerHandle),
+    Short(HomeHandle),
 }
 
 /// A batch on the short way.
@@ -69,21 +69,21 @@ impl Inlet {
             let Err(unsent) = outbound.try_send(batch) else { return };
             (batch, state) = (unsent, self.state.lock());
         }
-        let broker = match &state.way {
+        let home = match &state.way {
             Way::Queue | Way::Wire(_) => {
                 state.way = Way::Queue;
                 return self.enqueue(batch);
             }
             Way::Holding => None,
-            Way::Short(broker) => Some(broker.clone()),
+            Way::Short(home) => Some(home.clone()),
         };
         let number = state.next;
-        let direct = broker.map(|broker| (broker, Direct::of(number, worker, &mut batch)));
+        let direct = home.map(|home| (home, Direct::of(number, worker, &mut batch)));
         state.next += 1;
         state.batches.insert(number, (worker, batch));
         drop(state);
-        if let Some((broker, direct)) = direct {
-            self.deliver(&broker, direct);
+        if let Some((home, direct)) = direct {
+            self.deliver(&home, direct);
         }
     }
 
@@ -105,17 +105,17 @@ impl Inlet {
     }
 
     /// Returns false if the worker is full. The batch and all that are held back then enter the queue.
-    fn deliver(self: &Arc<Self>, broker: &BrokerHandle, direct: Direct) -> bool {
+    fn deliver(self: &Arc<Self>, home: &HomeHandle, direct: Direct) -> bool {
         let Direct { number, worker, messages } = direct;
-        let (inlet, home) = (self.clone(), broker.clone());
+        let (inlet, stopping) = (self.clone(), home.clone());
         let done = Done::new(move |outcomes: Option<Outcomes>| {
             // Keep the batch for the next primary if this one stops without an answer.
-            if outcomes.is_some() || !home.is_stopping() {
+            if outcomes.is_some() || !stopping.is_stopping() {
                 let answered = inlet.state.lock().batches.remove(&number);
                 answered.zip(outcomes).into_iter().for_each(|((_, it), all)| it.done.answer(all));
             }
         });
-        let Err(unused) = broker.try_receive(worker, messages, done) else { return true };
+        let Err(unused) = home.try_receive(worker, messages, done) else { return true };
         let mut state = self.state.lock();
         state.batches.entry(number).and_modify(|(_, batch)| batch.was_sent = false);
         state.take(false).for_each(|batch| self.enqueue(batch));
@@ -138,21 +138,21 @@ impl Inlet {
     }
 
     /// Opens the short way, first for the batches that were held back. The queue must be empty.
-    pub(super) fn open(self: &Arc<Self>, broker: &BrokerHandle) {
+    pub(super) fn open(self: &Arc<Self>, home: &HomeHandle) {
         let mut next = 0;
         loop {
             let mut state = self.state.lock();
             let held = state.batches.range_mut(next..).find(|(_, (_, batch))| !batch.was_sent);
             let Some((number, (worker, batch))) = held else {
                 if matches!(state.way, Way::Holding) {
-                    state.way = Way::Short(broker.clone());
+                    state.way = Way::Short(home.clone());
                 }
                 return;
             };
             let direct = Direct::of(*number, *worker, batch);
             next = *number;
             drop(state);
-            if !self.deliver(broker, direct) {
+            if !self.deliver(home, direct) {
                 return;
             }
         }

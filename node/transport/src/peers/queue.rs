@@ -123,10 +123,10 @@ impl PeerQueue {
             let is_empty = queue.outbound.machine().stats().waiting == 0;
             let here = || router.served().get(&node).filter(|it| !it.fence.is_raised()).cloned();
             local = local.or_else(here);
-            if let Some(home) = local.as_ref().filter(|_| !inlet.is_short()) {
+            if let Some(served) = local.as_ref().filter(|_| !inlet.is_short()) {
                 inlet.hold();
                 if is_empty && batches.is_empty() {
-                    inlet.open(&home.broker);
+                    inlet.open(&served.home);
                 }
             }
             if is_empty && queue.removed_at.is_some_and(|at| at.elapsed() >= END_AFTER) {
