@@ -148,6 +148,14 @@ impl HomeHandle {
         is_written
     }
 
+    /// Waits until the workers have answered the messages whose journal writes are confirmed.
+    pub async fn send_answers(&self) {
+        // An answer may pass from one worker to another first.
+        for mailbox in self.shared().workers.iter().chain(&self.shared().workers) {
+            ask(mailbox, Worker::flush).await;
+        }
+    }
+
     /// The fast first half of [`HomeHandle::stop`]: disconnects the clients and releases the
     /// journal's files. A planned move passes how long to wait for wills and redeliveries; the
     /// wills of persistent clients are then deferred.

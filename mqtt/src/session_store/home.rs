@@ -23,7 +23,7 @@ const SEGMENT_BYTES: u64 = 2 * FILE_BYTES.1;
 /// Maximum journal records that one call of `read_ahead` reads.
 const READ_AHEAD: usize = 16_384;
 
-/// The copies of a journal on other nodes. Called on the store thread, so methods must not block.
+/// The copies of a journal on other nodes. Called by its task, so methods must not block.
 pub trait Mirrors: Send + Sync {
     /// Called with newly appended records, numbered from `from`.
     fn appended(&self, from: u64, records: Vec<&[u8]>);
@@ -39,7 +39,7 @@ pub trait Mirrors: Send + Sync {
 /// delayed.
 #[derive(Default)]
 pub struct HomeJournal {
-    /// The journal files, while the store thread does not own them.
+    /// The journal files, while its task does not own them.
     pub(super) files: Mutex<Option<SegmentLog>>,
     pub(super) reader: OnceLock<SegmentReader>,
     recovery: Mutex<Recovery>,
@@ -178,8 +178,8 @@ impl HomeJournal {
         self.files.lock().take()
     }
 
-    /// Whether a primary confirms this journal's records, which it does even with one copy. Only a
-    /// broker that runs without a node has none.
+    /// Whether a primary confirms this journal's records, which it does even with one copy. Only
+    /// tests of the broker alone have none.
     pub(super) fn has_primary(&self) -> bool {
         self.mirrors.get().is_some()
     }

@@ -2,7 +2,7 @@
 
 pub(super) mod cleaning;
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use spanmq_segment::{DiskSpace, SegmentError, SegmentLog};
 use spanmq_session::MessageId;
 
 use super::budget::LiveData;
+use super::disk_thread::run_long;
 use super::home::HomeJournal;
 use super::index::{Index, OldReferences};
 use super::links::LinkBatch;
@@ -20,7 +21,7 @@ use super::record::{self, Read};
 use super::records::Change;
 use super::reduce::{reduce, took};
 use super::round::{IndexUpdate, Payloads, Round};
-use super::{Loaded, Queue, StoreBatch, run_long};
+use super::{Loaded, StoreBatch};
 use crate::clock::expiry_clock_ms;
 
 /// How long a failing write waits for a mirror to take over, and the pause between its attempts.
@@ -33,9 +34,18 @@ const HANDOVER_PART_BYTES: usize = 256 << 10;
 /// A client ID that MQTT does not allow, for records that must change no session.
 pub(super) const UNUSED_ID: &str = "\0";
 
+/// What a journal shares with the senders of its requests.
+#[derive(Default)]
+pub(super) struct Flags {
+    /// The last write has failed.
+    pub(super) failing: AtomicBool,
+    /// A stop has been requested, so further requests are dropped.
+    pub(super) stopped: AtomicBool,
+}
+
 pub(super) struct Journal {
-    /// The queue of the task that writes this journal.
-    pub(super) queue: Weak<Queue>,
+    /// Dangling while no task writes this journal.
+    pub(super) flags: Weak<Flags>,
     /// The disk that the files are on.
     pub(super) space: DiskSpace,
     owed: Owed,
@@ -66,9 +76,8 @@ impl Journal {
     /// Continues a journal whose records have been read into `index`.
     pub(super) fn new(log: SegmentLog, index: Index, sync: bool, home: Arc<HomeJournal>) -> Self {
         let (new_bodies, to_compact) = (Vec::new(), Vec::new());
-        let queue = Weak::new();
         Self {
-            queue,
+            flags: Weak::new(),
             space: DiskSpace::default(),
             owed: Owed::default(),
             live: LiveData::default(),
@@ -130,7 +139,7 @@ impl Journal {
         let mut to_compact = std::mem::take(&mut self.to_compact);
         to_compact.dedup();
         for client_id in to_compact {
-            self.rewrite_session(&client_id);
+            run_long(|| self.rewrite_session(&client_id));
         }
         written
     }
@@ -228,9 +237,9 @@ impl Journal {
             let may_fail_over = self.index.sessions() > 0
                 && self.home.mirrors().is_some_and(|it| it.can_take_over())
                 && failed_at.get_or_insert_with(Instant::now).elapsed() < TAKEOVER_LIMIT;
-            match self.queue.upgrade() {
-                Some(queue) if may_fail_over && !queue.stopped.load(Ordering::Relaxed) => {
-                    queue.failing.store(true, Ordering::Relaxed);
+            match self.flags.upgrade() {
+                Some(flags) if may_fail_over && !flags.stopped.load(Ordering::Relaxed) => {
+                    flags.failing.store(true, Ordering::Relaxed);
                     run_long(|| std::thread::sleep(ATTEMPT_PAUSE));
                 }
                 _ => return Err(error),

@@ -37,11 +37,10 @@ use spanmq_segment::{DiskSpace, Room};
 use spanmq_session::{Limits, Message, MessageId};
 use tokio::sync::oneshot;
 
-use self::disk_thread::run_long;
 use self::journal::Journal;
-use self::queue::Queue;
+use self::queue::{Queue, Request};
 use self::rebuild::Rebuild;
-use self::writer::{Request, StoreTask};
+use self::writer::StoreTask;
 use crate::config::{Durability, StoreConfig};
 use crate::ports::Directory;
 
@@ -83,7 +82,7 @@ impl StoreHandle {
 
     /// Whether the last journal write failed.
     pub(crate) fn is_failing(&self) -> bool {
-        self.0.failing.load(Ordering::Relaxed)
+        self.0.flags.failing.load(Ordering::Relaxed)
     }
 
     /// How long the oldest unfinished request has taken; zero if the store is idle.
@@ -98,7 +97,7 @@ impl StoreHandle {
 
     /// Whether the store is running and has no hand-over yet.
     pub(crate) fn takes_handover(&self) -> bool {
-        !self.0.stopped.load(Ordering::Relaxed) && self.0.handover.lock().is_empty()
+        !self.0.flags.stopped.load(Ordering::Relaxed) && self.0.handover.lock().is_empty()
     }
 
     /// Sets the records that the store writes when it stops.
@@ -194,7 +193,7 @@ pub(crate) fn open(
     }
     let mut journal =
         Journal::new(log, found.index, config.durability == Durability::LocalFsync, home);
-    journal.queue = Arc::downgrade(&handle.0);
+    journal.flags = Arc::downgrade(&handle.0.flags);
     journal.space = handle.0.space.clone();
     Ok(Opened {
         sessions,

@@ -1,18 +1,27 @@
 //! The requests that wait for a journal's task, and what the task reports about itself.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use spanmq_segment::DiskSpace;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::home::HomeJournal;
-use super::writer::Request;
+use super::journal::{Flags, Journal};
+use super::records::StoreBatch;
 
 /// Interval for retrying a failed journal while no other writes arrive.
 const RETRY: Duration = Duration::from_secs(1);
+
+pub(super) enum Request {
+    Write(StoreBatch),
+    Load(Box<dyn FnOnce(&Journal) + Send>),
+    /// Ends the task. It drops the enclosed sender once it has closed the journal files, which wakes
+    /// the caller.
+    Stop(Option<oneshot::Sender<()>>),
+}
 
 /// The queue is bounded indirectly: publishers wait for their acknowledgements, within the Receive
 /// Maximum.
@@ -20,10 +29,7 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) struct Queue {
     pending: Mutex<Pending>,
     arrived: Notify,
-    /// The last write has failed.
-    pub(super) failing: AtomicBool,
-    /// A stop has been requested, so further requests are dropped.
-    pub(super) stopped: AtomicBool,
+    pub(super) flags: Arc<Flags>,
     /// The records to write last.
     pub(super) handover: Mutex<Vec<Vec<u8>>>,
     pub(super) home: Arc<HomeJournal>,
@@ -45,7 +51,7 @@ impl Queue {
 
     pub(super) fn send(&self, request: Request) {
         let mut pending = self.pending.lock();
-        if self.stopped.fetch_or(matches!(request, Request::Stop(_)), Ordering::Relaxed) {
+        if self.flags.stopped.fetch_or(matches!(request, Request::Stop(_)), Ordering::Relaxed) {
             return;
         }
         pending.requests.push(request);
@@ -63,7 +69,7 @@ impl Queue {
     /// Ends a round, waits for requests and moves them to `into`. It returns after `limit` even
     /// without a request, or after `RETRY` while writes are failing, so that the write is retried.
     pub(super) async fn take(&self, into: &mut Vec<Request>, limit: Option<Duration>) {
-        let limit = if self.failing.load(Ordering::Relaxed) { Some(RETRY) } else { limit };
+        let limit = if self.flags.failing.load(Ordering::Relaxed) { Some(RETRY) } else { limit };
         match limit {
             // Let the other journals take their turns.
             Some(Duration::ZERO) => tokio::task::yield_now().await,

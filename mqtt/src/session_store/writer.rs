@@ -4,28 +4,19 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 
 use spanmq_supervisor::Critical;
-use tokio::sync::oneshot;
 
 use super::StoreHandle;
 use super::disk_thread::{DiskThread, run_long};
 use super::index::Index;
 use super::journal::Journal;
 use super::journal::cleaning::PAUSE_WHILE_WATCHING;
-use super::queue::Queue;
+use super::queue::{Queue, Request};
 use super::records::{StoreBatch, Stored};
 use crate::mailbox::Recipient;
 
 /// A round with more records or payload bytes takes long enough to be worth a thread of its own.
 const QUICK_RECORDS_MAX: usize = 4_096;
 const QUICK_BYTES_MAX: usize = 1 << 20;
-
-pub(super) enum Request {
-    Write(StoreBatch),
-    Load(Box<dyn FnOnce(&Journal) + Send>),
-    /// Ends the task. It drops the enclosed sender once it has closed the journal files, which wakes
-    /// the caller.
-    Stop(Option<oneshot::Sender<()>>),
-}
 
 /// Where a journal's task runs, where its requests come from, and where its answers go.
 pub(crate) struct Writer<'a> {
@@ -91,7 +82,7 @@ async fn run(
             run_long(|| loads.into_iter().for_each(|load| load(&journal)));
         }
         clean_after = journal.clean();
-        queue.failing.store(journal.is_failing(), Ordering::Relaxed);
+        queue.flags.failing.store(journal.is_failing(), Ordering::Relaxed);
         if stop.is_some() {
             let handover = std::mem::take(&mut *queue.handover.lock());
             return run_long(|| {
@@ -119,7 +110,7 @@ fn write(
     #[cfg(feature = "mutants")]
     answer_early(batches, workers);
     let written = journal.write(batches);
-    queue.failing.store(journal.is_failing(), Ordering::Relaxed);
+    queue.flags.failing.store(journal.is_failing(), Ordering::Relaxed);
     let end = journal.end();
     answer(batches, written, workers, |worker, stored| queue.home.answer(end, worker, stored));
 }

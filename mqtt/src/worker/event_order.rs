@@ -2,7 +2,8 @@
 //! connection can hold back its `connected` event until then.
 //!
 //! Events are QoS 0, so other homes do not confirm them. A *marker* therefore follows the event in
-//! its lane: a QoS 1 message for no subscriber, whose outcome shows that the event has arrived.
+//! its lane: a QoS 1 message for no subscriber, whose outcome shows that the event has arrived. QoS 0
+//! wills use markers too.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,8 +12,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use spanmq_session::{Message, QoS};
 use spanmq_state::NodeId;
-use tokio::sync::watch;
+use spanmq_topic::TopicName;
+use tokio::sync::{oneshot, watch};
 
+use super::mail::Mail;
 use super::ticket::Owner;
 use super::{Worker, lane_of, sys_topics};
 use crate::ports::{Done, Forward, LinkForward, Outcome, Outcomes, PeerMessage};
@@ -75,27 +78,54 @@ impl Worker {
             // Bypass `publish`, which would make a message with a ticket wait for the lease.
             self.tickets.hold(ticket);
             self.route_and_release(&event, lane, Some(ticket));
-            self.send_markers(&event, lane, ticket);
+            let homes = self.other_homes_of(&event.topic);
+            self.send_markers(&homes, &event.topic, lane, ticket);
         }
         self.release(ticket, Outcome::Held);
     }
 
-    fn send_markers(&mut self, event: &Message, lane: u64, ticket: u32) {
-        let empty = sys_topics::message(event.topic.clone(), String::new(), &mut self.ids);
+    /// Runs `then` when the QoS 0 messages of a lane that are queued for the subscribers of `topic` on
+    /// other nodes have been routed there, or after [`EVENT_WAIT_MAX`].
+    pub(super) fn when_routed(
+        &mut self,
+        (topic, lane): (&TopicName, u64),
+        then: impl FnOnce(&mut Self) + Send + 'static,
+    ) {
+        let mut homes = self.other_homes_of(topic);
+        homes.retain(|home| self.shared.ports.peers.is_on_peer(*home));
+        if homes.is_empty() {
+            return then(self);
+        }
+        let (answer, answered) = oneshot::channel::<()>();
+        let batch = self.tickets.open_batch(1, Done::new(move |_| drop(answer)));
+        let ticket = self.tickets.open(Owner::Batch { batch, index: 0, is_publisher: true });
+        self.tickets.close_batch(batch);
+        self.send_markers(&homes, topic, lane, ticket);
+        self.release(ticket, Outcome::Held);
+        self.flusher.arm();
+        let mailbox = self.mailbox().clone();
+        tokio::task::spawn_local(async move {
+            let _ = tokio::time::timeout(EVENT_WAIT_MAX, answered).await;
+            mailbox.send(Mail::Task(Box::new(then)));
+        });
+    }
+
+    fn send_markers(&mut self, homes: &[NodeId], topic: &TopicName, lane: u64, ticket: u32) {
+        let empty = sys_topics::message(topic.clone(), String::new(), &mut self.ids);
         let marker = Arc::new(Message { qos: QoS::AtLeastOnce, retain: false, ..empty });
-        for home in self.other_homes_of(event) {
+        for home in homes {
             self.tickets.hold(ticket);
             // With `elsewhere`, the queue of an unreachable home refuses the marker instead of
             // keeping it.
             let marker = Forward::to_groups(marker.clone(), Vec::new(), lane, true);
-            self.outbox.peer(home).push(marker, Some(ticket));
+            self.outbox.peer(*home).push(marker, Some(ticket));
         }
     }
 
-    /// The other homes that have a subscriber or a member of a shared group for the event.
-    fn other_homes_of(&mut self, event: &Message) -> Vec<NodeId> {
+    /// The other homes that have a subscriber or a member of a shared group for the topic.
+    fn other_homes_of(&mut self, topic: &TopicName) -> Vec<NodeId> {
         let targets = self.scratch.targets.get_or_insert_default();
-        self.routes.targets(&event.topic, targets);
+        self.routes.targets(topic, targets);
         let members = targets.groups.iter().flat_map(|group| group.members.iter());
         let mut homes: Vec<_> =
             targets.nodes.iter().copied().chain(members.map(|(home, _)| *home)).collect();

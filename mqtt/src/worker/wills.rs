@@ -1,5 +1,8 @@
 //! Publishes wills. The directory keeps a will until it is published, so that another node can
 //! publish it if this one fails. The client's next connection waits until then.
+//!
+//! That connection may be on another node, whose messages another worker of the subscriber's node
+//! reads. A QoS 0 will therefore counts as published only when the other nodes have routed it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +11,11 @@ use spanmq_session::codec::decode_message;
 use spanmq_session::{Message, WillVerdict};
 use spanmq_state::command::{SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch};
+use spanmq_topic::TopicName;
 
 use super::Worker;
 use super::dating::{Date, Dating};
-use super::mail::SlotKey;
+use super::mail::{Mail, SlotKey};
 use super::outbox::CommandWaiter;
 use super::ticket::Owner;
 use crate::clock::expiry_clock_ms;
@@ -23,6 +27,8 @@ pub(crate) struct PendingWill {
     epoch: Epoch,
     /// Whether all destinations of the will have answered.
     is_published: bool,
+    /// The topic of a QoS 0 will, until its markers are sent.
+    unconfirmed: Option<TopicName>,
 }
 
 impl Worker {
@@ -85,7 +91,17 @@ impl Worker {
         let Some(will) = self.dated_will(will, epoch, ended_ms.map(Date::backdated)) else {
             return done.answer(Outcomes::All(Outcome::NoSubscribers));
         };
-        let (batch, lane) = (self.tickets.open_batch(1, done), super::lane_of(&will.from));
+        let (lane, mailbox) = (super::lane_of(&will.from), self.mailbox().clone());
+        let done = match unconfirmed_topic(&will) {
+            None => done,
+            Some(topic) => Done::new(move |outcomes: Option<Outcomes>| {
+                let Some(outcomes) = outcomes else { return };
+                let answer = move |_: &mut Self| done.answer(outcomes);
+                mailbox
+                    .send(Mail::Task(Box::new(move |it| it.when_routed((&topic, lane), answer))));
+            }),
+        };
+        let batch = self.tickets.open_batch(1, done);
         let owner = Owner::Batch { batch, index: 0, is_publisher: true };
         self.publish(&Arc::new(will), epoch, lane, Some(owner));
         self.tickets.close_batch(batch);
@@ -99,7 +115,12 @@ impl Worker {
         ended: Option<Date>,
     ) -> WillAction {
         let client_id = client.client_id.clone();
-        let leaving = PendingWill { client_id: client_id.clone(), epoch, is_published: false };
+        let leaving = PendingWill {
+            client_id: client_id.clone(),
+            epoch,
+            is_published: false,
+            unconfirmed: None,
+        };
         let index = u32::try_from(self.wills.insert(leaving)).expect("fewer than 2^32 wills");
         self.shared.wills.begin(client_id, epoch);
         let action = Action::Publish { qos: message.qos, retain: message.retain };
@@ -109,6 +130,7 @@ impl Worker {
             self.on_will_published(index, Outcome::NoSubscribers);
         } else if let Some(message) = self.dated_will(message, epoch, ended) {
             self.shared.metrics.wills_published.inc();
+            self.wills[index as usize].unconfirmed = unconfirmed_topic(&message);
             let lane = super::lane_of(&message.from);
             self.publish(&Arc::new(message), epoch, lane, Some(Owner::Will { index }));
         } else {
@@ -124,6 +146,11 @@ impl Worker {
     /// records the will as published in the directory.
     pub(super) fn on_will_published(&mut self, index: u32, outcome: Outcome) {
         let Some(will) = self.wills.get_mut(index as usize) else { return };
+        if let Some(topic) = will.unconfirmed.take() {
+            let lane = super::lane_of(&will.client_id);
+            return self
+                .when_routed((&topic, lane), move |it| it.on_will_published(index, outcome));
+        }
         will.is_published = true;
         let (client_id, epoch) = (will.client_id.clone(), will.epoch);
         if epoch == UNCLAIMED || !outcome.is_final() {
@@ -152,4 +179,9 @@ impl Worker {
         let slot = self.slots.get(place.key).filter(|slot| slot.will.is_some())?;
         Some(slot.session.meta().epoch)
     }
+}
+
+/// The will's topic, if other nodes do not confirm its arrival.
+fn unconfirmed_topic(will: &Message) -> Option<TopicName> {
+    (!will.qos.is_acknowledged()).then(|| will.topic.clone())
 }

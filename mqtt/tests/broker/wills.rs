@@ -1,5 +1,6 @@
 //! Wills, session expiry and takeover.
 
+use spanmq_mqtt::ports::{Forward, Outcome, UNREACHABLE};
 use spanmq_test_client::Version::{V5, V311};
 use spanmq_test_client::{Client, Connect, Packet, Property};
 
@@ -208,4 +209,26 @@ fn will_of_the_previous_connection_precedes_messages_after_reconnect() {
     client.send(&[0xe0, 0]).unwrap();
     client.read_until_closed().unwrap();
     assert!(!broker.node.keeps_will("c"));
+}
+
+// The client's next connection may be on a node whose messages another worker of node 2 reads.
+#[test]
+fn qos_0_will_for_another_node_is_followed_by_a_marker_whose_refusal_does_not_matter() {
+    for (qos, markers) in [(0, 1), (1, 0)] {
+        let broker = TestBroker::start();
+        broker.node.add_route(2, "w/#");
+        broker.outside.outcomes.lock().extend([Outcome::Held, Outcome::Refused(UNREACHABLE)]);
+        let mut client = client::dial(broker.address(), V5);
+        client.handshake(&client::resume("c", 60).will("w/c", b"gone", qos, false)).unwrap();
+        drop(client);
+        eventually("the will is done", || {
+            !broker.outside.forwards.lock().is_empty() && !broker.node.keeps_will("c")
+        });
+        let forwards = broker.outside.forwards.lock();
+        let ((_, will), others) = forwards.split_first().unwrap();
+        assert!(will.plain && will.message.payload == b"gone"[..]);
+        let is_marker =
+            |(node, it): &&(u64, Forward)| *node == 2 && !it.plain && it.lane == will.lane;
+        assert_eq!((others.len(), others.iter().filter(is_marker).count()), (markers, markers));
+    }
 }

@@ -177,6 +177,8 @@ impl HomeRole {
         served.home.release(moving.map(|_| FLUSH_LIMIT)).await;
         if let Some(serving) = moving {
             tokio::join!(serving.flush(), homes.launcher.links.mark_backlogs());
+            // The fence closes the wires, and their unanswered messages are then sent again.
+            let _ = tokio::time::timeout(FLUSH_LIMIT, served.home.send_answers()).await;
         }
         served.fence.raise();
         let is_large = homes.sessions_in(self.id) >= MANY_SESSIONS;
