@@ -1,5 +1,6 @@
 //! Starts and stops broker instances, and connects each to the rest of the node.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -109,16 +110,21 @@ impl Launcher {
         // A node that gets its first home back has restarted, which ends the wait for its clients.
         let former = former.filter(|_| home.id != self.raft.id());
         let (id, has_mirrors, raft) = (home.id, home.has_mirrors(), self.raft.clone());
-        let handle = blocking(move || {
-            let attached = former.iter().flat_map(|_| raft.scan_sessions(|it| it.attached_to(id)));
-            inherited.get_or_init(|| attached.map(|(id, epoch, _)| (id, epoch)).collect());
-            standby.serve(has_mirrors)
+        let (handle, connections) = blocking(move || {
+            let attached = raft.scan_sessions(|it| it.attached_to(id)).into_iter();
+            let connections: HashMap<_, _> = attached.map(|(id, epoch, _)| (id, epoch)).collect();
+            inherited.get_or_init(|| former.map(|_| connections.clone()).unwrap_or_default());
+            standby.serve(has_mirrors).map(|handle| (handle, Arc::new(connections)))
         })
         .await?;
         let served = Served::new(handle.clone(), fence.clone());
         let (raft, runtime) = (self.raft.clone(), self.runtime.clone());
-        let former =
-            FormerPrimary { run: former, left_at: Instant::now(), lost_after: self.lost_after };
+        let former = FormerPrimary {
+            connections,
+            run: former,
+            left_at: Instant::now(),
+            lost_after: self.lost_after,
+        };
         let upgrading = (id == raft.id()).then(|| self.upgrading.clone());
         DirectoryFollower { raft, home: id, handle, journal, upgrading, fence, runtime }
             .follow(origin, former, &self.supervisor)

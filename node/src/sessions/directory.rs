@@ -72,7 +72,7 @@ impl DirectoryFollower {
         }
         self.supervise(supervisor, "session directory", move |it| it.run(first.take()));
         self.supervise(supervisor, "presence sync", move |it| {
-            presence::follow(it.raft, it.home, it.handle, former)
+            presence::follow(it.raft, it.home, it.handle, former.clone())
         });
     }
 

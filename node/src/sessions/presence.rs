@@ -24,8 +24,10 @@ const STALE_WILLS_PAUSE: Duration = Duration::from_secs(2);
 const AT_ONCE: usize = 256;
 
 /// The node that served a home before this one, and may have left connections behind.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) struct FormerPrimary {
+    /// The connections that the directory listed before this node began to serve the home.
+    pub(crate) connections: Arc<HashMap<Arc<str>, Epoch>>,
     /// Its ID and incarnation. `None` if there is no reason to wait for its clients.
     pub(crate) run: Option<(NodeId, Incarnation)>,
     /// When its clients lost it. They count as disconnected `lost_after` later, unless it restarts or
@@ -71,7 +73,10 @@ pub(crate) async fn follow(
     let mut omits_subgroups = raft.level() < PLANNED_MOVES_LEVEL;
     let former_node = former.run.map_or(raft.id(), |(node, _)| node);
     let ended_ms = super::will_dates::date_left_behind(&raft, (home, &handle), former_node).await;
-    let former = ended_ms.map_or(former, |ended_ms| former.since(&raft, ended_ms));
+    let former = match ended_ms {
+        Some(ended_ms) => former.since(&raft, ended_ms),
+        None => former,
+    };
     loop {
         checks.tick().await;
         if omits_subgroups && raft.level() >= PLANNED_MOVES_LEVEL {
@@ -97,7 +102,7 @@ pub(crate) async fn follow(
             }
         };
         if is_due {
-            sync_presence(&raft, home, &handle, synced_at.is_none().then_some(former)).await;
+            sync_presence(&raft, home, &handle, synced_at.is_none().then_some(&former)).await;
             synced_at = Some(Instant::now());
         }
     }
@@ -109,7 +114,7 @@ async fn sync_presence(
     raft: &RaftNode,
     me: NodeId,
     handle: &HomeHandle,
-    former: Option<FormerPrimary>,
+    former: Option<&FormerPrimary>,
 ) {
     let here: HashMap<Arc<str>, Epoch> = handle.connected().await.into_iter().collect();
     let alone = raft.is_alone();
@@ -134,30 +139,31 @@ async fn sync_presence(
         }
     }
     confirming.join_all().await;
-    let (state, mut ended) = (raft.clone(), Vec::new());
+    let (state, mut lost, mut stale) = (raft.clone(), Vec::new(), Vec::new());
     let attached = spawn_blocking(move || state.scan_sessions(|part| part.attached_to(me)));
     for (client_id, epoch, expiry_s) in attached.await.unwrap_or_default() {
         let is_here = here.get(&client_id) == Some(&epoch);
         if !is_here && !handle.is_connected(&client_id, epoch).await {
+            // A client of this primary may have just left, before the directory knows.
+            let is_lost = former.is_some_and(|it| it.connections.get(&client_id) == Some(&epoch));
+            let ended = if is_lost { &mut lost } else { &mut stale };
             ended.extend(super::will_dates::of_stale(raft, &client_id, epoch));
             let (at_ms, will) = (expiry_clock_ms(), WillAction::Publish);
             let detached = SessionCommand::Detached { client_id, epoch, at_ms, expiry_s, will };
             ended.push(Command::Session(detached));
         }
     }
-    if !ended.is_empty() {
-        tracing::info!(count = ended.len(), "marking stale connections of this node as ended");
+    if let count @ 1.. = lost.len() + stale.len() {
+        tracing::info!(count, "marking stale connections of this node as ended");
     }
-    for portion in spanmq_state::portions(ended) {
-        // Mark the closed connections as ended in the directory. If that fails for lack of a
-        // quorum, the next sync tries again.
-        if let Some(FormerPrimary { run, .. }) = former {
-            let announce = |lost: &[_]| handle.announce_lost(lost);
-            super::lost_clients::detach(raft, announce, portion, run.map(|(node, _)| node)).await;
-        } else {
-            // Only update the directory, because the workers have already published the
-            // `disconnected` events of these clients.
-            let _ = raft.propose(portion).await;
-        }
+    // If a proposal fails for lack of a quorum, the next sync tries again.
+    let former_node = former.and_then(|it| it.run).map(|(node, _)| node);
+    for portion in spanmq_state::portions(lost) {
+        let announce = |clients: &[_]| handle.announce_lost(clients);
+        super::lost_clients::detach(raft, announce, portion, former_node).await;
+    }
+    // The workers have already published the `disconnected` events of these clients.
+    for portion in spanmq_state::portions(stale) {
+        let _ = raft.propose(portion).await;
     }
 }
