@@ -222,6 +222,8 @@ pub trait Node: Send + Sync + 'static {
     /// Number of homes that depend on this node: it is their primary, or they would have too few
     /// mirrors without it.
     fn dependent_homes(&self) -> usize;
+    /// Whether other nodes have copies of this node's link buffers.
+    fn has_link_copies(&self) -> bool;
     /// Sends an encoded internal API request to a peer, which handles it with [`crate::answer`],
     /// and returns the response.
     fn ask(&self, node: NodeId, question: Vec<u8>) -> BoxFuture<Option<Vec<u8>>>;

@@ -416,6 +416,16 @@ impl Linking {
         (classes.collect(), volume.map(metrics))
     }
 
+    /// The number of messages in this node's buffers. A buffer that is in use counts as not empty.
+    #[must_use]
+    pub fn buffered_messages(&self) -> u64 {
+        let of = |link: &Arc<registry::LinkState>| {
+            let is_in_use = link.buffer.read().as_ref()?.is_locked();
+            Some(link.buffer_stats()?.messages.max(is_in_use.into()))
+        };
+        self.registry.all().iter().filter_map(of).sum()
+    }
+
     /// Returns the messages queued for all links and received from them, since start or reset.
     #[must_use]
     pub fn totals(&self) -> (u64, u64) {

@@ -238,6 +238,11 @@ impl Node for ApiPort {
         self.homes.depending()
     }
 
+    fn has_link_copies(&self) -> bool {
+        // They are in the journal of this node's first home.
+        self.raft.state().cluster().home(self.raft.id()).is_some_and(|home| home.has_mirrors())
+    }
+
     fn join_token(&self, valid_s: Option<u64>) -> Result<JoinTokenView, String> {
         let valid_for = valid_s.map(std::time::Duration::from_secs);
         let token = self.raft.join_token(valid_for).map_err(|error| error.to_string())?;

@@ -200,6 +200,10 @@ impl Node for TestNode {
         Box::pin(async { Default::default() })
     }
 
+    fn has_link_copies(&self) -> bool {
+        false
+    }
+
     fn dependent_homes(&self) -> usize {
         0
     }

@@ -33,6 +33,17 @@ fn link_buffer_is_delivered_without_delay_after_its_node_leaves() -> anyhow::Res
 }
 
 #[test]
+fn node_without_copies_leaves_only_when_its_link_buffer_is_delivered() -> anyhow::Result<()> {
+    let (a, mut b) = linked_with_backlog(&Setup::default().config("session.copies = 1"))?;
+    on_node(&a.nodes[2], &["cluster", "drain", "--timeout", "120s"], 0)?;
+    let (_, refusal) = on_node(&a.nodes[2], &["cluster", "leave", "--yes", "--timeout", "2s"], 5)?;
+    assert!(refusal.contains("wait for a link: 20;"), "{refusal}");
+    b.nodes[0].start()?;
+    on_node(&a.nodes[2], &["cluster", "leave", "--yes", "--timeout", "120s"], 0)?;
+    collect(&b.nodes[0], "s", 0..20)
+}
+
+#[test]
 fn deleted_link_buffer_is_restored_from_the_mirrors() -> anyhow::Result<()> {
     let (mut a, mut b) = linked_with_backlog(&Setup::default())?;
     a.nodes[2].kill();

@@ -49,8 +49,8 @@ pub(crate) struct DrainArgs {
 /// Removes the node behind --api from its cluster permanently; the node then stops.
 ///
 /// Its clients and sessions move to other nodes first. The node stays a member if sessions would be
-/// left with too few copies. With `session.copies = 1`, messages queued on this node for offline
-/// clients are lost.
+/// left with too few copies, or if messages that only it has still wait for a link. With
+/// `session.copies = 1`, messages queued on this node for offline clients are lost.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -80,12 +80,18 @@ fn homes(state: &Value) -> u64 {
     state["homes"].as_u64().unwrap_or(0)
 }
 
-/// Starts the drain and waits until it is complete or `--timeout` expires.
+/// The number of messages for links that only the draining node has. 0 for versions up to 0.3.0.
+fn link_messages(state: &Value) -> u64 {
+    state["link_messages"].as_u64().unwrap_or(0)
+}
+
+/// Starts the drain and waits until it `is_done` or `--timeout` expires.
 fn drain(
     client: &Client,
     node: &str,
     body: &Value,
     remote: &RemoteArgs,
+    is_done: fn(&Value) -> bool,
 ) -> Result<(Value, bool), Failure> {
     let path = path(node);
     if client.post(&path, body)?["waiting"] == true {
@@ -96,7 +102,7 @@ fn drain(
             std::thread::sleep(POLL_PERIOD);
         }
     }
-    wait_for(remote, |client| client.get(&path), is_drained)
+    wait_for(remote, |client| client.get(&path), is_done)
 }
 
 fn ensure_copies_elsewhere(node: &str, state: &Value) -> Result<(), Failure> {
@@ -106,6 +112,19 @@ fn ensure_copies_elsewhere(node: &str, state: &Value) -> Result<(), Failure> {
     let what = format!(
         "sessions still depend on the copies on {node}; `spanmq cluster status` shows which \
          other copies are missing"
+    );
+    Err(Failure::new(Exit::ConditionNotMet, what))
+}
+
+fn ensure_links_are_empty(node: &str, state: &Value) -> Result<(), Failure> {
+    let count = link_messages(state);
+    if count == 0 {
+        return Ok(());
+    }
+    let what = format!(
+        "{node} stays a member, because it has the only copy of messages that wait for a link: \
+         {count}; try again when `spanmq link ls` shows that the links run, or give the messages \
+         up with `spanmq cluster remove {node}`"
     );
     Err(Failure::new(Exit::ConditionNotMet, what))
 }
@@ -123,7 +142,7 @@ pub(crate) fn run_drain(args: &DrainArgs, remote: &RemoteArgs) -> Result<Exit, F
     if let Some(wait) = args.wait_health_check {
         body["wait_health_check"] = wait.as_secs().into();
     }
-    let (state, drained) = drain(&client, &node, &body, remote)?;
+    let (state, drained) = drain(&client, &node, &body, remote, is_drained)?;
     if remote.output != Format::Table {
         out::document(&state, remote.output);
     }
@@ -144,8 +163,10 @@ pub(crate) fn run_leave(args: &LeaveArgs, remote: &RemoteArgs) -> Result<Exit, F
     let node = own_name(&client)?;
     let question = format!("Permanently remove {node} from its cluster?");
     confirm(args.yes, &question, "nothing was changed")?;
-    let (state, _) = drain(&client, &node, &json!({}), remote)?;
+    let may_leave = |state: &Value| is_drained(state) && link_messages(state) == 0;
+    let (state, _) = drain(&client, &node, &json!({}), remote, may_leave)?;
     let left = ensure_copies_elsewhere(&node, &state)
+        .and_then(|()| ensure_links_are_empty(&node, &state))
         .and_then(|()| client.delete(&format!("/cluster/{}/force_leave", segment(&node))));
     if let Err(failure) = left {
         // Leaving failed and the node is still a member, so cancel the drain.
