@@ -32,6 +32,8 @@ use crate::harness::{Fault, within};
 const BACK_LIMIT: Duration = Duration::from_secs(40);
 /// In short chaos runs, the pause between a killed node's restart and the next kill or pause.
 const SETTLE: Duration = Duration::from_secs(3);
+/// How long the devices get to crash, before they are asked again.
+const CRASH_PAUSE: Duration = Duration::from_millis(300);
 /// Timeout for the Raft log to be purged up to a snapshot.
 const PURGE_LIMIT: Duration = Duration::from_secs(12);
 
@@ -438,10 +440,15 @@ impl Act<'_> {
             |it: &Event| it.op == Op::Disconnect && it.value["ending"] == json!(Ending::Crashed);
         let before = self.arena.recorder.select(has_crashed).len();
         self.begin(&[]);
-        self.arena.crash_devices();
-        thread::sleep(self.time);
-        let crashed = self.arena.recorder.select(has_crashed).len() - before;
-        self.end(crashed > 0, json!({"crashed": crashed}));
+        let (begun, crashed) =
+            (Instant::now(), || self.arena.recorder.select(has_crashed).len() - before);
+        // Only a connected device can crash, and all may still be returning from the last fault.
+        while crashed() == 0 && begun.elapsed() < self.time {
+            self.arena.crash_devices();
+            thread::sleep(CRASH_PAUSE);
+        }
+        thread::sleep(self.time.saturating_sub(begun.elapsed()));
+        self.end(crashed() > 0, json!({"crashed": crashed()}));
     }
 
     fn storm(&self, clients: u32) {
