@@ -110,14 +110,15 @@ impl Launcher {
         // A node that gets its first home back has restarted, which ends the wait for its clients.
         let former = former.filter(|_| home.id != self.raft.id());
         let (id, has_mirrors, raft) = (home.id, home.has_mirrors(), self.raft.clone());
-        let (handle, connections) = blocking(move || {
+        let (loading, connections) = blocking(move || {
             let attached = raft.scan_sessions(|it| it.attached_to(id)).into_iter();
             let connections: HashMap<_, _> = attached.map(|(id, epoch, _)| (id, epoch)).collect();
             inherited.get_or_init(|| former.map(|_| connections.clone()).unwrap_or_default());
-            standby.serve(has_mirrors).map(|handle| (handle, Arc::new(connections)))
+            standby.serve(has_mirrors).map(|loading| (loading, Arc::new(connections)))
         })
         .await?;
-        let served = Served::new(handle.clone(), fence.clone());
+        let handle = loading.await?;
+        let served = Served::new(handle.clone(), fence.clone(), home.epoch);
         let (raft, runtime) = (self.raft.clone(), self.runtime.clone());
         let former = FormerPrimary {
             connections,

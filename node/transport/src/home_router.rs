@@ -70,13 +70,14 @@ pub struct Location {
 pub struct Served {
     pub home: HomeHandle,
     pub fence: Fence,
+    epoch: u64,
     /// The receive state for the messages from each peer.
     inboxes: Arc<Mutex<HashMap<NodeId, Arc<inbox::Inbox>>>>,
 }
 
 impl Served {
-    pub fn new(home: HomeHandle, fence: Fence) -> Self {
-        Self { home, fence, inboxes: Arc::default() }
+    pub fn new(home: HomeHandle, fence: Fence, epoch: u64) -> Self {
+        Self { home, fence, epoch, inboxes: Arc::default() }
     }
 }
 
@@ -203,7 +204,8 @@ impl HomeRouter {
             Channel::Clients | Channel::Journal => Handle::current(),
         };
         let channel = location.number.map_or(channel as u16, |number| channel.of_home(number));
-        self.raft.peers().wire(location.primary, channel)?.read_on(reader).connect().await.ok()
+        let wire = self.raft.peers().wire(location.primary, channel)?;
+        wire.labelled(location.epoch).read_on(reader).connect().await.ok()
     }
 
     /// Handles an incoming wire with messages or relayed clients for as long as this node serves
@@ -216,10 +218,9 @@ impl HomeRouter {
         wire: WireInbound,
     ) {
         let found = tokio::time::timeout(OPEN_LIMIT, self.until_served(number)).await;
-        let Ok(Some(Served { home, fence, inboxes })) = found else { return };
-        // The sender has given this wire up while it waited. Another primary may have served the home
-        // meanwhile, so its frames would arrive after newer ones.
-        if wire.is_closed() {
+        let Ok(Some(Served { home, fence, epoch, inboxes })) = found else { return };
+        // The sender may have given this wire up while it waited, and the news may still be on its way.
+        if wire.is_closed() || is_outdated(wire.label(), epoch) {
             return;
         }
         if channel == Channel::Messages {
@@ -249,6 +250,12 @@ impl HomeRouter {
             .get(&home)
             .cloned()
     }
+}
+
+/// Whether another primary may have served a home between the epoch for which a wire was `opened` and
+/// the `served` one. The wire's frames would then arrive after newer ones that went to that primary.
+fn is_outdated(opened: Option<u64>, served: u64) -> bool {
+    opened.is_some_and(|opened| served.saturating_sub(opened) > 1)
 }
 
 fn location(registers: &Registers, id: NodeId) -> Location {
@@ -302,5 +309,19 @@ impl ports::Pipe for RelayedPipe {
 
     fn arrivals(&self) -> (u64, u64) {
         self.0.arrivals()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wire_outlasts_a_restart_of_its_primary_but_not_an_epoch_in_between() {
+        assert_eq!(
+            [3, 4, 5, 6].map(|served| is_outdated(Some(4), served)),
+            [false, false, false, true]
+        );
+        assert!(!is_outdated(None, 6), "a released version names no epoch");
     }
 }

@@ -40,8 +40,8 @@ struct End {
 }
 
 impl End {
-    fn open(trunk: Arc<Trunk>, channel: u16) -> Self {
-        Self { wire: trunk.with(|mux| mux.open(channel)), trunk }
+    fn open(trunk: Arc<Trunk>, channel: u16, label: Option<u64>) -> Self {
+        Self { wire: trunk.with(|mux| mux.open(channel, label)), trunk }
     }
 
     fn frame(&self, seq: u64, body: Bytes) -> Result<WireFrame, WireSendError> {
@@ -145,7 +145,7 @@ impl WireSession {
             let (reader, counters) = (&Handle::current(), &Arc::default());
             let setup = Setup { role, peer: None, reader, tuning, counters };
             let (trunk, running) = Trunk::new(io, setup, Box::new(|_, _, _| {}));
-            let end = End::open(trunk, 0);
+            let end = End::open(trunk, 0, None);
             tokio::spawn(running);
             end
         };
@@ -199,6 +199,7 @@ impl Drop for WireSession {
 pub struct Wire {
     shared: Arc<PeerShared>,
     channel: u16,
+    label: Option<u64>,
     reader: Option<Handle>,
 }
 
@@ -208,6 +209,12 @@ impl Wire {
     #[must_use]
     pub fn read_on(self, reader: Handle) -> Self {
         Self { reader: Some(reader), ..self }
+    }
+
+    /// Sets the number that the receiver gets as [`WireInbound::label`].
+    #[must_use]
+    pub fn labelled(self, label: u64) -> Self {
+        Self { label: Some(label), ..self }
     }
 
     /// Opens a session, and dials with back-off if there is no trunk. The caller's runtime writes
@@ -221,7 +228,7 @@ impl Wire {
             let known = slot.upgrade().filter(|it| !it.with(|mux| mux.has_ended()));
             let removed = || WireClosed { reason: "the peer was removed".to_owned() };
             let (end, is_new) = match known {
-                Some(trunk) => (End::open(trunk, self.channel), false),
+                Some(trunk) => (End::open(trunk, self.channel, self.label), false),
                 None => (self.dial(&mut slot).await.ok_or_else(removed)?, true),
             };
             drop(slot);
@@ -244,7 +251,8 @@ impl Wire {
         if role.is_shared {
             *slot = Arc::downgrade(&trunk);
         }
-        let (end, pause) = (End::open(Arc::clone(&trunk), self.channel), tuning.ping_every);
+        let (end, pause) =
+            (End::open(Arc::clone(&trunk), self.channel, self.label), tuning.ping_every);
         tokio::spawn(async move {
             let mut running = std::pin::pin!(running);
             trunk.end(&tokio::select! {
@@ -290,6 +298,11 @@ impl WireInbound {
         &self.0
     }
 
+    /// What the sender has set with [`Wire::labelled`]. A peer before protocol version 3 sends none.
+    pub fn label(&self) -> Option<u64> {
+        self.0.0.trunk.with(|mux| mux.label(self.0.0.wire))
+    }
+
     /// Whether the session has ended. Frames may still be waiting.
     pub fn is_closed(&self) -> bool {
         self.0.0.trunk.with(|mux| mux.error(self.0.0.wire)).is_some()
@@ -328,7 +341,7 @@ pub(crate) async fn serve(
     let setup = Setup { role, peer: Some(peer), reader, tuning, counters };
     let (trunk, running) = Trunk::new(io, setup, Box::new(accept));
     if !role.is_shared {
-        open(channel, WireInbound::new(End::open(trunk, channel)));
+        open(channel, WireInbound::new(End::open(trunk, channel, None)));
     }
     running.await
 }
@@ -337,6 +350,6 @@ impl Peer {
     /// The wire to this peer on `channel`. Nothing is dialled before [`Wire::connect`]. Each
     /// channel must have a single owner.
     pub fn wire(&self, channel: u16) -> Wire {
-        Wire { shared: Arc::clone(self.shared()), channel, reader: None }
+        Wire { shared: Arc::clone(self.shared()), channel, label: None, reader: None }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! | frame | body after the `u32` number of the wire | meaning |
 //! |---|---|---|
-//! | `Open` | `u16` channel | The dialler opens a wire. It replaces an open one on that channel. |
+//! | `Open` | `u16` channel, optional `u64` label | The dialler opens a wire. It replaces an open one on that channel. |
 //! | `Opened` | | The acceptor has the wire. |
 //! | `Part` | bytes | The beginning of a large message. |
 //! | `Data` | `u64` sequence number, bytes | A message, or the end of a large one. |
@@ -90,6 +90,7 @@ impl Queue {
 #[derive(Default)]
 struct End {
     channel: u16,
+    label: Option<u64>,
     is_open: bool,
     /// Why the wire has ended.
     closed: Option<Arc<str>>,
@@ -171,13 +172,20 @@ impl Mux {
     }
 
     /// Adds a wire. On a shared trunk, it is open once the acceptor has answered.
-    pub(crate) fn open(&mut self, channel: u16) -> WireId {
+    pub(crate) fn open(&mut self, channel: u16, label: Option<u64>) -> WireId {
         let (wire, is_open) = (self.next, !self.role.is_shared);
         self.next = wire.wrapping_add(1);
         self.wires
             .insert(wire, End { channel, is_open, closed: self.ended.clone(), ..End::default() });
-        self.control(FrameKind::Open, wire, Bytes::copy_from_slice(&channel.to_be_bytes()));
+        let body =
+            channel.to_be_bytes().into_iter().chain(label.into_iter().flat_map(u64::to_be_bytes));
+        self.control(FrameKind::Open, wire, body.collect());
         wire
+    }
+
+    /// The label with which the dialler has opened a wire.
+    pub(crate) fn label(&self, wire: WireId) -> Option<u64> {
+        self.wires.get(&wire)?.label
     }
 
     pub(crate) fn poll_open(&mut self, wire: WireId, cx: &Context<'_>) -> Poll<bool> {

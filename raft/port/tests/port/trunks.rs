@@ -105,3 +105,12 @@ async fn acknowledgements_that_the_reader_handles_return_their_credit() {
     }
     assert_eq!(soon(waiting).await.unwrap(), 0);
 }
+
+#[tokio::test]
+async fn each_wire_of_a_trunk_arrives_with_its_own_label() {
+    let (_a, mut b, peer) = pair().await;
+    let (_first, unlabelled) = open(&peer, &mut b, 0).await;
+    let _second = soon(peer.wire(WIRE_KINDS).labelled(7).connect()).await.unwrap();
+    let (.., labelled) = soon(b.wires.recv()).await.unwrap();
+    assert_eq!([unlabelled.label(), labelled.label()], [None, Some(7)]);
+}

@@ -39,7 +39,8 @@ impl Mux {
         let unexpected = FrameError::Unexpected { found: kind.name() };
         let wire = body.try_get_u32().map_err(bad)?;
         if kind == FrameKind::Open && !self.role.is_dialler {
-            return self.accept(wire, body.try_get_u16().map_err(bad)?).ok_or(unexpected);
+            let channel = body.try_get_u16().map_err(bad)?;
+            return self.accept(wire, channel, body.try_get_u64().ok()).ok_or(unexpected);
         }
         let Some(end) = self.wires.get_mut(&wire).filter(|end| end.closed.is_none()) else {
             return Ok(Received::Nothing);
@@ -75,7 +76,7 @@ impl Mux {
         Ok(Received::Nothing)
     }
 
-    fn accept(&mut self, wire: WireId, channel: u16) -> Option<Received> {
+    fn accept(&mut self, wire: WireId, channel: u16, label: Option<u64>) -> Option<Received> {
         if self.wires.contains_key(&wire) || self.control.len() >= CONTROL_FRAMES_MAX {
             return None;
         }
@@ -86,7 +87,7 @@ impl Mux {
         if let Some((&earlier, _)) = self.wires.iter().find(|(_, end)| is_replaced(end)) {
             self.end_wire(earlier, REPLACED, REPLACED);
         }
-        self.wires.insert(wire, End { channel, is_open: true, ..End::default() });
+        self.wires.insert(wire, End { channel, label, is_open: true, ..End::default() });
         self.control(FrameKind::Opened, wire, Bytes::new());
         Some(Received::Opened { wire, channel })
     }

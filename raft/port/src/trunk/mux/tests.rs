@@ -32,7 +32,7 @@ impl Pair {
     /// A shared trunk whose wires have the numbers and channels `0..count`.
     fn with_wires(count: u16) -> Self {
         let mut pair = Self::new(true);
-        (0..count).for_each(|channel| _ = pair.sides[DIALLER].open(channel));
+        (0..count).for_each(|channel| _ = pair.sides[DIALLER].open(channel, None));
         pair.settle();
         pair
     }
@@ -72,7 +72,7 @@ impl Pair {
 fn frames_of_a_shared_trunk_match_their_golden_bytes() {
     let (mut pair, mut out) = (Pair::new(true), BytesMut::new());
     let dialler = &mut pair.sides[DIALLER];
-    let wire = dialler.open(0x0102);
+    let wire = dialler.open(0x0102, None);
     dialler.try_send(wire, message(7, 1)).unwrap();
     dialler.release(wire);
     dialler.write(&mut out, usize::MAX);
@@ -82,10 +82,18 @@ fn frames_of_a_shared_trunk_match_their_golden_bytes() {
 }
 
 #[test]
+fn label_follows_the_channel_in_the_frame_that_opens_a_wire() {
+    let (mut pair, mut out) = (Pair::new(true), BytesMut::new());
+    pair.sides[DIALLER].open(0x0102, Some(9));
+    pair.sides[DIALLER].write(&mut out, usize::MAX);
+    assert_eq!(out, [0, 0, 0, 16, 1, 13, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0, 0, 9][..]);
+}
+
+#[test]
 fn single_wire_has_the_frames_of_released_versions() {
     let mut pair = Pair::new(false);
     for (side, kind) in [(DIALLER, 9), (ACCEPTOR, 10)] {
-        let (wire, mut out) = (pair.sides[side].open(5), BytesMut::new());
+        let (wire, mut out) = (pair.sides[side].open(5, None), BytesMut::new());
         pair.sides[side].try_send(wire, message(7, 1)).unwrap();
         pair.sides[side].close(wire);
         assert!(!pair.sides[side].is_finished());
@@ -98,7 +106,7 @@ fn single_wire_has_the_frames_of_released_versions() {
 #[test]
 fn single_wire_stops_the_reading_while_its_queue_is_full() {
     let mut pair = Pair::new(false);
-    let [wire, _] = [DIALLER, ACCEPTOR].map(|side| pair.sides[side].open(0));
+    let [wire, _] = [DIALLER, ACCEPTOR].map(|side| pair.sides[side].open(0, None));
     (0..1_024).for_each(|seq| pair.sides[DIALLER].try_send(wire, message(seq, 1)).unwrap());
     pair.settle();
     assert!(pair.sides[ACCEPTOR].poll_receivable(&cx()).is_pending());
