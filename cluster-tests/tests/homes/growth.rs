@@ -205,6 +205,31 @@ fn clean_client_stays_connected_when_the_first_home_of_its_node_returns_late() -
 }
 
 #[test]
+fn first_home_that_stays_for_the_clean_sessions_of_another_node_is_shown_as_ok()
+-> anyhow::Result<()> {
+    let mut cluster = Cluster::start("stays", 3)?;
+    for (node, client_id) in cluster.nodes.iter().zip(["s1", "s2", "s3"]) {
+        offline_session(node, client_id)?;
+    }
+    let is_on = |home: &Value, node| home["server"].as_str().is_some_and(|it| it.starts_with(node));
+    // Keep the first home of n1 away, so that n1 has no home for clean sessions.
+    on_node(&cluster.nodes[0], &["cluster", "drain", "--timeout", "120s"], 0)?;
+    fail_point(&cluster.nodes[0], "homes::standby", "return")?;
+    on_node(&cluster.nodes[0], &["cluster", "drain", "--cancel"], 0)?;
+    // First homes go to the next node of a ring, so that of the third node fails over to n1.
+    let moved = wait_for_home(&cluster.nodes[0], "n1", is_elsewhere)?;
+    let (third, name) = if is_on(&moved, "n2") { (2, "n3") } else { (1, "n2") };
+    cluster.nodes[third].kill();
+    wait_for_home(&cluster.nodes[0], name, |home| is_on(home, "n1") && is_elsewhere(home))?;
+    let port = cluster.nodes[0].mqtt_port();
+    let mut clean = eventually(WAIT_TIMEOUT, || Client::simple(port, "clean"))?;
+
+    cluster.nodes[third].start()?;
+    wait_for_home(&cluster.nodes[0], name, |home| is_on(home, "n1") && home["state"] == "ok")?;
+    clean.subscribe("t", 1).map(drop)
+}
+
+#[test]
 fn sessions_stay_where_they_are_if_one_node_turns_balancing_off() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("off", 1, &small_homes(""))?;
     with_queues(&cluster.nodes[0], &names(8))?;

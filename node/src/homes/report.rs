@@ -32,6 +32,9 @@ pub(super) struct Report {
     /// Whether the node's disk is down to its reserve.
     #[serde(default)]
     pub(super) is_low: bool,
+    /// Whether the home takes the clean sessions of the reporting node, which keeps it there.
+    #[serde(default)]
+    is_anchor: bool,
 }
 
 impl From<Report> for Answer {
@@ -88,6 +91,7 @@ impl Homes {
             reaches_primary: self.is_up(home.server),
             moving_to,
             is_low: self.is_low(),
+            is_anchor: self.launcher.placer.anchor() == Some(id),
         })
     }
 
@@ -169,8 +173,8 @@ impl Homes {
 
     async fn registered(self: Arc<Self>, home: Home) -> HomeInfo {
         let report = self.ask(home.server, home.id).await;
-        let (mut copies, moving_to) =
-            report.map(|it| (it.copies, it.moving_to)).unwrap_or_default();
+        let (mut copies, moving_to, is_anchor) =
+            report.map(|it| (it.copies, it.moving_to, it.is_anchor)).unwrap_or_default();
         let sessions = self.sessions_in(home.id);
         let in_sync = copies.iter().filter(|copy| copy.in_sync).count();
         let broken = copies.iter().find_map(|copy| Some((&copy.node, copy.problem.as_ref()?)));
@@ -187,7 +191,10 @@ impl Homes {
                 };
                 (HomeState::Unavailable, Some(advice.to_owned()))
             }
-            _ if is_filling || moving_to.is_some() || self.is_returning(&home).await => {
+            _ if is_filling
+                || moving_to.is_some()
+                || !is_anchor && self.is_returning(&home).await =>
+            {
                 (HomeState::Copying, None)
             }
             _ if in_sync >= self.copies_due() => (HomeState::Ok, None),
