@@ -17,7 +17,6 @@ use crate::broker::BrokerHandle;
 use crate::codec::{self, Connect, Version, kind};
 use crate::config::{ListenerConfig, Transport};
 use crate::net::listener::ListenerState;
-use crate::net::socket;
 use crate::net::transport::Opened;
 use crate::ports::{Client, Pipe};
 use crate::worker::mail::Mail;
@@ -126,21 +125,7 @@ impl Opening {
             has_auth_method: false,
         };
         let listener = Arc::new(ListenerState::new(config, None, &shared.limits()));
-        let (io, socket) = socket::open_relayed(
-            Box::new(pipe),
-            listener.io_config.clone(),
-            shared.metrics.clone(),
-        );
-        let opened = Opened {
-            io: io.seal(),
-            socket,
-            plain: None,
-            listener,
-            permit: None,
-            peer,
-            subject: None,
-            via: None,
-        };
+        let opened = Opened::over(Box::new(pipe), listener, peer, shared.metrics.clone());
         (opened, Box::new(connect), Arc::new(client))
     }
 }

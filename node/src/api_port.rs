@@ -116,7 +116,7 @@ impl Node for ApiPort {
             self.raft.state().links().list().map(|link| link.name.clone()).collect();
         let (all, broker, linking) =
             (self.certificates.clone(), self.broker.clone(), self.linking.clone());
-        let listing = tokio::task::spawn_blocking(move || all.list(&broker, &linking, &links));
+        let listing = spanmq_host::spawn_blocking(move || all.list(&broker, &linking, &links));
         Box::pin(async move { listing.await.unwrap_or_default() })
     }
 
@@ -260,7 +260,7 @@ impl Node for ApiPort {
     fn update_bans(&self, name: Option<String>) -> BoxFuture<()> {
         let (access, raft) = (self.access.clone(), self.raft.clone());
         let updating =
-            tokio::task::spawn_blocking(move || access.update_bans(&raft, name.as_deref()));
+            spanmq_host::spawn_blocking(move || access.update_bans(&raft, name.as_deref()));
         Box::pin(async { drop(updating.await) })
     }
 

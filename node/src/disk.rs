@@ -17,6 +17,7 @@ use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 use spanmq_api::ports::LocalAlarm;
 use spanmq_config::Config;
+use spanmq_host::spawn_blocking;
 use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::metrics::Gauge;
@@ -24,7 +25,6 @@ use spanmq_raft::RaftNode;
 use spanmq_segment::{DiskSpace, DiskUsage};
 use spanmq_state::AlarmKind;
 use spanmq_supervisor::{Critical, Supervisor};
-use tokio::task::spawn_blocking;
 
 use crate::settings;
 

@@ -86,7 +86,7 @@ async fn link_list(
             owners.follow_links(&entries);
             if seen.is_none() {
                 #[cfg(feature = "testing")]
-                let _ = tokio::task::spawn_blocking(|| fail::fail_point!("links::list")).await;
+                let _ = spanmq_host::spawn_blocking(|| fail::fail_point!("links::list")).await;
                 linking.begin(entries).await;
                 port.open();
             } else {

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use spanmq_auth::Access;
 use spanmq_config::{Config, Effective, Inputs, LinksSource, Loaded, load, waiting_for_restart};
+use spanmq_host::spawn_blocking;
 use spanmq_linking::Linking;
 use spanmq_mqtt::{BrokerHandle, PreparedReload, ServerCertificate};
 use spanmq_raft::RaftNode;
 use spanmq_supervisor::restarting;
 use spanmq_transport::PeerPort;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::task::spawn_blocking;
 
 use crate::addresses::Announcer;
 use crate::api_port::ApiPort;

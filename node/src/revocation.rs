@@ -128,7 +128,7 @@ impl CrlUpdater {
 
     async fn read_file(&mut self) {
         let (Some(path), known) = (self.revocation.config.file.clone(), self.file) else { return };
-        let read = tokio::task::spawn_blocking(move || {
+        let read = spanmq_host::spawn_blocking(move || {
             let version = version(&path);
             (version.is_none() || version != known).then(|| (version, RevocationList::read(&path)))
         });
@@ -156,7 +156,7 @@ impl CrlUpdater {
         self.reads.spawn(async move {
             tokio::time::sleep(STORED_AFTER).await;
             let read = move || store.read(&source).map(|list| (source, list));
-            tokio::task::spawn_blocking(read).await.ok()?
+            spanmq_host::spawn_blocking(read).await.ok()?
         });
     }
 

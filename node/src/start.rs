@@ -6,13 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_api::{Api, ApiConfig, AuditLog};
-use spanmq_auth::{Access, AccessPort};
-use spanmq_config::{ClusterName, Config, Durability, Inputs, Loaded, SessionOverflow};
-use spanmq_forward::Overflow;
+use spanmq_auth::Access;
+use spanmq_config::{ClusterName, Config, Inputs, Loaded};
 use spanmq_linking::Linking;
 use spanmq_raft::{Phase, RaftNode};
 use spanmq_supervisor::Supervisor;
-use spanmq_transport::{BrokerSlot, HomeRouter, Parts, PeerPort};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::addresses::Announcer;
@@ -20,20 +18,18 @@ use crate::api_port::certificates::Certificates;
 use crate::api_port::{ApiPort, QuorumLoss};
 use crate::disk::{self, Disk};
 use crate::file_links::FileLinks;
-use crate::homes::{Homes, Launcher};
+use crate::homes::Homes;
 use crate::link_tasks::{follow_links, follow_remotes, report_heartbeats};
 use crate::log::Log;
+use crate::messaging::{Messaging, Started};
 use crate::query_kind::QueryKind;
 use crate::reload::{Reload, ReloadTargets};
 use crate::seed::{first_administrator, put_limits, rule_sets, seed};
-use crate::sessions::event_order::EventOrder;
-use crate::sessions::placer::Placer;
-use crate::sessions::{countdown, old_queues};
 use crate::settings::{self, https};
 use crate::validate::Checked;
 use crate::wiring::links::durable::DurableHub;
 use crate::wiring::links::owners::LinkOwners;
-use crate::wiring::links::{LinkPort, LinkingPorts, LinkingSlot};
+use crate::wiring::links::{LinkingPorts, LinkingSlot};
 use crate::wiring::retained_writes;
 use crate::{
     alarms, bootstrap, housekeeping, link_topics, preflight, revocation, sys_topics, systemd,
@@ -41,7 +37,7 @@ use crate::{
 };
 
 /// How long shutdown waits for clients to be disconnected cleanly.
-const STOP_LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const STOP_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs a node until it is asked to stop.
 ///
@@ -180,9 +176,7 @@ impl Node {
     ) -> anyhow::Result<Self> {
         let supervisor = Supervisor::new(runtime.clone());
         let raft = disk::start_raft(&config).await?;
-        let (broker_slot, linking_slot) = (BrokerSlot::default(), LinkingSlot::default());
-        old_queues::serve(&raft, &broker_slot);
-        countdown::serve(&raft, &broker_slot);
+        let messaging = Messaging::new(raft.clone(), runtime.clone());
         let https = https::certificate(&config)?;
         let (api, sockets) = bootstrap::until_member(&raft, &config, https.clone()).await?;
         unless_expelled(&raft, rule_sets::seed(&raft, &config)).await?;
@@ -191,18 +185,12 @@ impl Node {
         // mostly empty buffers of the parts below, and it would stay resident.
         mimalloc::collect(true);
         watch::persist_clock(&config, &supervisor);
-        let link_port = Arc::new(LinkPort::new(linking_slot.clone(), &raft));
-        access.catch_up(&raft);
-        let launcher =
-            launcher(&config, &raft, &runtime, &broker_slot, &supervisor, &link_port, &access)?;
-        let (peers, last_subscribe) = (launcher.peers.clone(), launcher.last_subscribe.clone());
-        let homes = Homes::start(&config, launcher).await?;
+        let (space, linking_slot) = (disk::space(&config), LinkingSlot::default());
+        let Started { homes, peers, links: link_port } =
+            messaging.start(&config, &access, space, linking_slot.clone()).await?;
         let broker = homes.broker.clone();
-        broker_slot.get_or_init(|| broker.clone());
-        retained_writes::follow(&raft, &broker, &last_subscribe, &supervisor);
         let crls = revocation::watch(&broker, &config, &supervisor);
         sys_topics::start(&raft, &broker, &supervisor);
-        access.follow(&raft, &broker, &supervisor);
         let linking = start_linking(&config, &raft, &homes, &runtime, &supervisor)?;
         linking_slot.get_or_init(|| linking.clone());
         let link_owners = LinkOwners::start(&raft, &broker, config.session.balance, &supervisor);
@@ -243,7 +231,7 @@ impl Node {
     fn announce(&self) -> anyhow::Result<()> {
         let addresses = self.announcer.ready(&self.api);
         let dir = self.config.node.data_dir.clone();
-        tokio::task::spawn_blocking(move || disk::keep_reserve(&dir));
+        spanmq_host::spawn_blocking(move || disk::keep_reserve(&dir));
         let status = self.raft.status();
         tracing::info!(
             node = %self.config.node.name.as_str(),
@@ -275,7 +263,7 @@ impl Node {
         tracing::info!("stopping");
         systemd::stopping();
         #[cfg(feature = "testing")]
-        let _ = tokio::task::spawn_blocking(|| fail::fail_point!("node::stop")).await;
+        let _ = spanmq_host::spawn_blocking(|| fail::fail_point!("node::stop")).await;
         self.link_owners.leave().await;
         // The links still run, so that they can send what the moving clients have published.
         self.homes.leave(STOP_LIMIT).await;
@@ -283,7 +271,7 @@ impl Node {
         self.homes.stop(STOP_LIMIT).await;
         self.api.stop().await;
         let (linking, audit) = (self.linking, self.audit);
-        let _ = tokio::task::spawn_blocking(move || {
+        let _ = spanmq_host::spawn_blocking(move || {
             linking.close_buffers();
             audit.close();
         })
@@ -292,52 +280,6 @@ impl Node {
         self.homes.broker.end_threads(STOP_LIMIT).await;
         tracing::info!("stopped");
     }
-}
-
-/// Builds the launcher, which holds everything that broker instances need from the rest of the
-/// node.
-fn launcher(
-    config: &Config,
-    raft: &RaftNode,
-    runtime: &tokio::runtime::Handle,
-    broker: &BrokerSlot,
-    supervisor: &Supervisor,
-    links: &Arc<LinkPort>,
-    access: &Arc<Access>,
-) -> anyhow::Result<Launcher> {
-    let name = Arc::<str>::from(config.node.name.as_str());
-    let router = HomeRouter::new(raft.clone(), name.clone());
-    let space = disk::space(config);
-    let parts = Parts {
-        raft: raft.clone(),
-        router: router.clone(),
-        broker: broker.clone(),
-        supervisor: supervisor.clone(),
-        fsync: config.durability == Durability::LocalFsync,
-        space: space.clone(),
-        bytes_max: usize::try_from(config.limits.peer_spool.0).unwrap_or(usize::MAX),
-        overflow: match config.limits.session_overflow {
-            SessionOverflow::DropOldest => Overflow::DropOldest,
-            SessionOverflow::DropNewest => Overflow::Refuse,
-        },
-    };
-    Ok(Launcher {
-        upgrading: crate::sessions::legacy::Marker::new(&config.node.data_dir),
-        peers: PeerPort::new(parts, &config.node.data_dir)?,
-        placer: Arc::new(Placer::new(raft.clone(), router.clone(), space.clone(), config)),
-        events: EventOrder::start(raft.clone(), router.clone(), links.clone()),
-        raft: raft.clone(),
-        name,
-        router,
-        links: links.clone(),
-        access: Arc::new(AccessPort::new(access.clone(), raft.clone())),
-        space,
-        lost_after: config.cluster.lost_after,
-        last_subscribe: Default::default(),
-        runtime: runtime.clone(),
-        supervisor: supervisor.clone(),
-        retiring: Default::default(),
-    })
 }
 
 fn serve_questions(raft: &RaftNode, port: Arc<ApiPort>) {

@@ -33,7 +33,7 @@ pub(crate) fn persist_clock(config: &Config, supervisor: &Supervisor) {
             loop {
                 let clock = clock.clone();
                 // Ignore a panic of the task: it is already logged, and the next iteration retries.
-                let _ = tokio::task::spawn_blocking(move || clock.lock().note()).await;
+                let _ = spanmq_host::spawn_blocking(move || clock.lock().note()).await;
                 tokio::time::sleep(CLOCK_PERIOD).await;
             }
         }

@@ -13,6 +13,6 @@ pub(crate) async fn sleep_until(due: Option<Instant>) {
 /// A fail point at which the chaos suite can pause a task without blocking its thread.
 pub(crate) async fn fail_point(name: &'static str) {
     #[cfg(feature = "testing")]
-    let _ = tokio::task::spawn_blocking(move || fail::fail_point!(name)).await;
+    let _ = spanmq_host::spawn_blocking(move || fail::fail_point!(name)).await;
     let _ = name;
 }

@@ -14,9 +14,18 @@ pub(crate) fn run(quick: bool) -> anyhow::Result<()> {
         return Ok(());
     }
     cargo(&["clippy", "--workspace", "--all-targets", "--", "--deny", "warnings"])?;
-    // The planted bugs are in no other build. Naming a test keeps the features of the libraries as
-    // above, so that they are not checked again.
-    let mutants = ["--features", "spanmq/mutants", "--bin", "spanmq", "--test", "membership"];
+    // The planted bugs and the simulation are not in that build. Naming a test keeps the features of
+    // most libraries as above, so that they are not checked again.
+    let mutants = [
+        "--features",
+        "spanmq-sim/mutants",
+        "--bin",
+        "spanmq",
+        "--bin",
+        "spanmq-sim",
+        "--test",
+        "membership",
+    ];
     cargo(&[&["clippy", "--workspace"][..], &mutants, &["--", "--deny", "warnings"]].concat())?;
     docs()?;
     cargo(&[&["test", "--doc", "--quiet"][..], &suite::WORKSPACE].concat())

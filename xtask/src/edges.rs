@@ -15,6 +15,7 @@ use serde_json::Value;
 /// The layer of each crate. A crate may depend only on crates in lower layers.
 const LAYERS: &[(&str, u8)] = &[
     ("spanmq-clock", 0),
+    ("spanmq-host", 0),
     ("spanmq-http", 0),
     ("spanmq-supervisor", 0),
     ("spanmq-tcp", 0),
@@ -49,6 +50,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-demo", 6),
     ("spanmq", 7),
     ("cluster-tests", 8),
+    ("spanmq-sim", 8),
     ("spanmq-bench", 8),
     ("spanmq-cost", 8),
     ("xtask", 9),

@@ -394,7 +394,10 @@ fn start_broker(id: NodeId, replicated: &Arc<Replicated>, journal_dir: &Path) ->
     let log = HomeJournal::open_files(journal_dir).unwrap();
     let journal = Arc::new(HomeJournal::of(log.reader()));
     journal.give_files(log);
-    broker.prepare(ports(id), journal).serve(false).unwrap().publish_through_this();
+    let loading = broker.prepare(ports(id), journal).serve(false).unwrap();
+    // Wait on another thread, because this one may be inside a runtime.
+    let home = std::thread::spawn(|| actix_rt::System::new().block_on(loading));
+    home.join().unwrap().unwrap().publish_through_this();
     broker
 }
 

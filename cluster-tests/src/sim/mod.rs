@@ -2,10 +2,9 @@
 //! clock.
 //!
 //! A seed fixes every random choice, so a schedule replays exactly. Its trace is hashed into one
-//! number. Raft itself is not simulated.
+//! number. Raft and the copies of journals are not here: `cluster-tests/sim` runs their real code.
 
 mod balance;
-mod homes;
 mod link_messages;
 mod link_routes;
 mod members;
@@ -50,8 +49,7 @@ pub struct Machine {
 }
 
 /// All simulations.
-pub static MACHINES: [Machine; 8] = [
-    Machine { name: "copies of a journal", schedule: homes::schedule },
+pub static MACHINES: [Machine; 7] = [
     Machine { name: "balance of homes", schedule: balance::schedule },
     Machine { name: "session", schedule: sessions::schedule },
     Machine { name: "peer queue and spool", schedule: queue::schedule },

@@ -27,6 +27,10 @@ impl Instant {
     /// The current time.
     #[must_use]
     pub fn now() -> Self {
+        #[cfg(feature = "testing")]
+        if let Some(nanos) = testing::simulated_nanos() {
+            return Self { nanos };
+        }
         let time = clock_gettime(ClockId::Boottime);
         // Cannot overflow: `i64` nanoseconds cover 292 years of uptime.
         Self { nanos: time.tv_sec * 1_000_000_000 + time.tv_nsec + slept_nanos() }
@@ -111,16 +115,28 @@ fn slept_nanos() -> i64 {
 }
 
 #[cfg(feature = "testing")]
-pub use testing::sleep;
-#[cfg(feature = "testing")]
 use testing::slept_nanos;
+#[cfg(feature = "testing")]
+pub use testing::{follow_system_time, sleep};
 
 #[cfg(feature = "testing")]
 mod testing {
-    use std::sync::atomic::{AtomicI64, Ordering};
-    use std::time::Duration;
+    use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+    use std::time::{Duration, UNIX_EPOCH};
 
     static SLEPT: AtomicI64 = AtomicI64::new(0);
+    static FOLLOWS_SYSTEM_TIME: AtomicBool = AtomicBool::new(false);
+
+    /// Makes this crate's monotonic clock read [`std::time::SystemTime`], which a simulation can
+    /// replace. Its usual clock is read without the C library.
+    pub fn follow_system_time() {
+        FOLLOWS_SYSTEM_TIME.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn simulated_nanos() -> Option<i64> {
+        let since = FOLLOWS_SYSTEM_TIME.load(Ordering::Relaxed).then(|| UNIX_EPOCH.elapsed())?;
+        Some(i64::try_from(since.ok()?.as_nanos()).ok()? + slept_nanos())
+    }
 
     /// Simulates a machine suspend in this process: this crate's monotonic and wall clocks advance
     /// by `duration`, while all other clocks and timers do not.

@@ -56,12 +56,24 @@ pub fn default_faults() -> Arc<dyn Faults> {
 }
 
 /// The fault injector for logs that are opened without one. In this test build it obeys the fail
-/// points.
+/// points, unless [`set_default_faults`] has replaced it.
 #[must_use]
 #[cfg(feature = "testing")]
 pub fn default_faults() -> Arc<dyn Faults> {
-    Arc::new(points::FailPoints)
+    DEFAULT.get_or_init(|| Arc::new(points::FailPoints)).clone()
 }
+
+/// Replaces [`default_faults`] for this process.
+///
+/// # Panics
+/// If a log has been opened already.
+#[cfg(feature = "testing")]
+pub fn set_default_faults(faults: impl Faults) {
+    assert!(DEFAULT.set(Arc::new(faults)).is_ok(), "the default faults are in use already");
+}
+
+#[cfg(feature = "testing")]
+static DEFAULT: std::sync::OnceLock<Arc<dyn Faults>> = std::sync::OnceLock::new();
 
 #[cfg(feature = "testing")]
 mod points {

@@ -32,6 +32,8 @@ mod spool;
 pub use background::sync_in_background;
 pub use closed::NAME as CLOSED;
 pub use error::SegmentError;
+#[cfg(feature = "testing")]
+pub use fault::set_default_faults;
 pub use fault::{Faults, NoFaults, WriteFault, default_faults};
 pub use files::{create_private_dir, replace_file, sync_dir};
 pub use log::SegmentLog;

@@ -120,6 +120,8 @@ impl Primary {
 
     /// Notes that a mirror has connected, and that its journal matches ours before record `acked`.
     pub fn connected(&mut self, now: Instant, copy: Replica, acked: u64) {
+        debug_assert!(acked <= self.end, "a mirror has truncated what its primary lacks");
+        debug_assert_ne!(copy.node, self.home.server, "a primary does not mirror itself");
         let mirror = Mirror {
             run: copy.run,
             acked,
@@ -136,6 +138,10 @@ impl Primary {
     /// Notes that a mirror has acknowledged the records before `next`.
     pub fn acked(&mut self, node: NodeId, next: u64) {
         if let Some(mirror) = self.mirrors.get_mut(&node) {
+            debug_assert!(
+                (mirror.acked..=self.end).contains(&next),
+                "a mirror acknowledges in order, and only records that exist"
+            );
             mirror.acked = next;
         }
         self.confirm();
@@ -152,6 +158,11 @@ impl Primary {
     /// primary's own proposed change of the register.
     pub fn registered(&mut self, home: &Home) {
         if home.version > self.home.version {
+            debug_assert!(
+                home.epoch > self.home.epoch
+                    || (home.epoch, home.server) == (self.home.epoch, self.home.server),
+                "epochs only grow, and each has one primary"
+            );
             self.deposed |= home.epoch != self.home.epoch;
             (self.home, self.proposed) = (home.clone(), None);
             self.confirm();

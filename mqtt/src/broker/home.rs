@@ -20,7 +20,8 @@ pub struct HomeHandle {
     instance: Arc<Instance>,
 }
 
-/// A broker instance that loads sessions but does not write or send anything. Its methods block.
+/// A broker instance that loads sessions but does not write or send anything. Its methods block while
+/// they read the journal, and return a future that completes when the workers have the sessions.
 pub struct Standby {
     broker: BrokerHandle,
     starting: Starting,
@@ -31,7 +32,9 @@ impl Standby {
     ///
     /// # Errors
     /// [`StartError`]: the journal cannot be read.
-    pub fn catch_up(&self) -> Result<(), StartError> {
+    pub fn catch_up(
+        &self,
+    ) -> Result<impl Future<Output = Result<(), StartError>> + Send + use<>, StartError> {
         self.starting.catch_up()
     }
 
@@ -40,8 +43,12 @@ impl Standby {
     ///
     /// # Errors
     /// [`StartError`]; nothing has changed.
-    pub fn serve(self, has_mirrors: bool) -> Result<HomeHandle, StartError> {
-        Ok(self.broker.add(self.starting.run(has_mirrors)?))
+    pub fn serve(
+        self,
+        has_mirrors: bool,
+    ) -> Result<impl Future<Output = Result<HomeHandle, StartError>> + Send, StartError> {
+        let (broker, (instance, loading)) = (self.broker, self.starting.run(has_mirrors)?);
+        Ok(async move { loading.await.map(|()| broker.add(instance)) })
     }
 }
 

@@ -61,14 +61,19 @@ impl Drop for JournalTracking {
     }
 }
 
-/// A startup command for the instance's tasks. The sender waits for each step to finish, so at most
-/// one is queued.
+/// A startup command for the instance's tasks. A standby waits for each round, so at most one round and
+/// the start are queued.
 enum Step {
     Recover(Updates),
     Run(session_store::Opened, oneshot::Receiver<()>),
 }
 
-type Finished = std::sync::mpsc::Sender<()>;
+type Finished = oneshot::Sender<()>;
+
+/// Completes when the workers have loaded the sessions that were read for them.
+pub(crate) trait Loading: Future<Output = Result<(), StartError>> + Send + 'static {}
+
+impl<T: Future<Output = Result<(), StartError>> + Send + 'static> Loading for T {}
 
 impl Starting {
     /// Only the front has no journal.
@@ -86,24 +91,27 @@ impl Starting {
         let shared = Arc::new(shared);
         let ((steps, taken), (ending, ended)) = (mpsc::unbounded_channel(), oneshot::channel());
         let (workers, instance) = (Workers::start(threads, &shared), shared.clone());
-        threads.system.spawn("a broker instance", move || async move {
+        threads.system.spawn("a broker instance", move |_| async move {
             run(instance, workers, taken).await;
             drop(ending);
         });
         Self { shared, journal: JournalTracking(journal.unwrap_or_default()), disk, steps, ended }
     }
 
-    /// Passes the journal's changes since the last call to the workers.
-    pub(crate) fn catch_up(&self) -> Result<(), StartError> {
+    /// Passes the journal's changes since the last call to the workers. Blocks.
+    pub(crate) fn catch_up(&self) -> Result<impl Loading + use<>, StartError> {
         let Shared { config, ports, .. } = &*self.shared;
         let limits = &Arc::new(self.shared.limits());
         let updates = self.journal.0.updates(&config.store, limits, &*ports.propose)?;
-        self.step(Step::Recover(updates))
+        Ok(self.step(Step::Recover(updates)))
     }
 
     /// Reads the rest of the journal and starts to serve its sessions. `has_mirrors` keeps the
-    /// journal in use even with `durability = memory`.
-    pub(crate) fn run(self, has_mirrors: bool) -> Result<Arc<Instance>, StartError> {
+    /// journal in use even with `durability = memory`. Blocks.
+    pub(crate) fn run(
+        self,
+        has_mirrors: bool,
+    ) -> Result<(Arc<Instance>, impl Loading), StartError> {
         let Shared { config, ports, store, .. } = &*self.shared;
         let limits = &Arc::new(self.shared.limits());
         let (directory, workers) = (&*ports.propose, &self.shared.recipients(Mail::Stored));
@@ -116,16 +124,16 @@ impl Starting {
         };
         let (stop, stopped) = oneshot::channel();
         self.shared.serves_since_ms.store(crate::clock::expiry_clock_ms(), Ordering::Relaxed);
-        self.step(Step::Run(opened, stopped))?;
-        Ok(Arc::new(Instance { shared: self.shared, stop: Mutex::new(Some((stop, self.ended))) }))
+        let loading = self.step(Step::Run(opened, stopped));
+        let stop = Mutex::new(Some((stop, self.ended)));
+        Ok((Arc::new(Instance { shared: self.shared, stop }), loading))
     }
 
-    fn step(&self, step: Step) -> Result<(), StartError> {
-        let (finished, has_finished) = std::sync::mpsc::channel();
+    fn step(&self, step: Step) -> impl Loading + use<> {
+        let (finished, has_finished) = oneshot::channel();
         let _ = self.steps.send((step, finished));
-        has_finished.recv().map_err(|_| {
-            StartError::Threads(std::io::Error::other("the MQTT thread ended while starting"))
-        })
+        let ended = |_| std::io::Error::other("the MQTT thread ended while starting");
+        async move { has_finished.await.map_err(ended).map_err(StartError::Threads) }
     }
 }
 
@@ -223,17 +231,19 @@ async fn run(
     if shared.ports.identity.has_home() {
         tasks.spawn_local(Critical::of("the route announcer", routes.run()));
     }
-    // Notify the thread that started the instance. A send error means it no longer waits.
+    // A send error means that the starter does not wait.
     let _ = started.send(());
     tokio::task::spawn_local(async move {
         tokio::time::sleep(FREE_AFTER).await;
-        tokio::task::spawn_blocking(move || drop(spent));
+        spanmq_host::spawn_blocking(move || drop(spent));
     });
     let _ = stopped.await;
     drop(tasks);
     workers.stop().await;
     // Stop the store after the workers, so that all their records are written.
-    let _ = tokio::task::spawn_blocking(move || drop(task)).await;
+    if let Some(task) = task {
+        task.stop().await;
+    }
 }
 
 /// One worker's share of the recovered sessions.
@@ -258,8 +268,8 @@ impl Workers {
         let start = |(id, thread): (u16, &super::threads::Spawner)| {
             let (shared, reader) = (shared.clone(), shared.routes.reader());
             let ((give, shares), is_running) = (mpsc::channel(1), is_running.clone());
-            thread.spawn("a worker", move || async move {
-                let worker = Worker::new(id, shared, reader);
+            thread.spawn("a worker", move |siblings| async move {
+                let worker = Worker::new(id, shared, reader, siblings);
                 recover_and_run(&worker, shares).await;
                 drop(is_running);
                 worker::free(worker).await;

@@ -145,7 +145,7 @@ impl Listeners {
         let (state, versions) = watch::channel(state);
         let open = Open { configured, socket: Arc::downgrade(&socket), state };
         let (shared, gate, mut removed) = (front.clone(), self.gate.clone(), versions.clone());
-        system.spawn("the task that accepts clients", || async move {
+        system.spawn("the task that accepts clients", |_| async move {
             tokio::select! {
                 biased;
                 () = shared.stopped() => {}

@@ -13,6 +13,8 @@ mod relay;
 pub(crate) mod reload;
 mod retained;
 mod rights;
+#[cfg(feature = "testing")]
+mod simulated;
 mod subscribing;
 pub(crate) mod sys;
 mod threads;
@@ -105,7 +107,8 @@ impl Broker {
         let node = NodeWide::new(&config, &ports.identity);
         let store = DiskThread::start("store", false).map_err(StartError::Threads)?;
         let resources = NodeResources { config, node, threads, store };
-        let front = Starting::new(&resources, ports, None).run(false)?;
+        // The front has no sessions to load, and its mail waits until its workers run.
+        let (front, _) = Starting::new(&resources, ports, None).run(false)?;
         listeners.replace(prepared, &resources.threads.system, &front.shared);
         let instances = RwLock::new(vec![front.clone()]);
         Ok(BrokerHandle {

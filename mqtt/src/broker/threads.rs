@@ -9,7 +9,10 @@ use spanmq_supervisor::Critical;
 use tokio::runtime::{Builder, Handle, LocalOptions};
 use tokio::sync::{mpsc, oneshot};
 
-type Job = Box<dyn FnOnce() + Send>;
+use crate::worker::siblings::Siblings;
+
+/// Gets the workers of the thread on which it runs.
+type Job = Box<dyn FnOnce(&Siblings) + Send>;
 
 /// Starts tasks on one thread. The queue holds one entry for each instance that is starting.
 #[derive(Clone)]
@@ -20,18 +23,19 @@ impl Spawner {
     pub(crate) fn spawn<T: Future<Output = ()> + 'static>(
         &self,
         name: &'static str,
-        make: impl FnOnce() -> T + Send + 'static,
+        make: impl FnOnce(Siblings) -> T + Send + 'static,
     ) {
+        let job = move |siblings: &Siblings| {
+            tokio::task::spawn_local(Critical::of(name, make(siblings.clone())));
+        };
         // Ignore a send error: the threads have ended because the node is stopping.
-        let _ = self
-            .0
-            .send(Box::new(move || drop(tokio::task::spawn_local(Critical::of(name, make())))));
+        let _ = self.0.send(Box::new(job));
     }
 
     /// Waits until the thread runs, and returns its runtime.
     fn runtime(&self) -> Option<Handle> {
         let (reply, runtime) = std::sync::mpsc::channel();
-        self.0.send(Box::new(move || drop(reply.send(Handle::current())))).ok()?;
+        self.0.send(Box::new(move |_| drop(reply.send(Handle::current())))).ok()?;
         runtime.recv().ok()
     }
 }
@@ -53,6 +57,13 @@ impl Threads {
         };
         let ((system, jobs), (stop, stopped)) = (queue(0), oneshot::channel());
         let (workers, worker_jobs): (Vec<_>, Vec<_>) = (0..workers).map(queue).unzip();
+        if spanmq_host::is_simulated() {
+            for jobs in worker_jobs.into_iter().chain([jobs]) {
+                tokio::task::spawn_local(run_jobs(jobs));
+            }
+            let runtimes = vec![Handle::current(); workers.len()];
+            return Ok(Self { system, workers, runtimes, stop: Mutex::default() });
+        }
         let thread = std::thread::Builder::new().name("mqtt-sys".into()).spawn(move || {
             let _critical = Critical("the main thread of MQTT");
             // Disable ntex's pings between threads: they would only wake idle workers.
@@ -61,7 +72,7 @@ impl Threads {
                     let arbiter = Arbiter::with_name(format!("mqtt:worker:{id}"));
                     arbiter.handle().spawn(async {
                         crate::net::socket::keep_pages();
-                        run_jobs(jobs).await;
+                        tokio::task::spawn_local(run_jobs(jobs));
                     });
                     arbiter
                 };
@@ -84,13 +95,14 @@ impl Threads {
     pub(crate) async fn stop(&self) {
         let Some((stop, thread)) = self.stop.lock().take() else { return };
         drop(stop);
-        let _ = tokio::task::spawn_blocking(move || thread.join()).await;
+        let _ = spanmq_host::spawn_blocking(move || thread.join()).await;
     }
 }
 
 async fn run_jobs(mut jobs: mpsc::UnboundedReceiver<Job>) {
+    let siblings = Siblings::default();
     while let Some(job) = jobs.recv().await {
-        job();
+        job(&siblings);
     }
 }
 

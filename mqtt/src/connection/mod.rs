@@ -31,7 +31,7 @@ use self::refusal::Refusal;
 use self::relay::{Relay, RelayedConnection};
 use crate::codec::{self, BadPacket, ConnAck, Connect, Encoder, Packet, Version, kind};
 use crate::net::bypass::{Handled, PacketReader};
-use crate::net::listener::{Accepted, Permit};
+use crate::net::listener::{Accepted, ListenerState, Permit};
 use crate::net::plain::{PlainSocket, Reading};
 use crate::net::transport::{self, Opened};
 use crate::net::{tls, wrong_protocol};
@@ -61,10 +61,20 @@ enum Served {
 
 /// Serves one accepted socket on this thread.
 pub(crate) fn spawn(worker: WorkerCell, accepted: Accepted) {
+    spawn_opening(worker, accepted.listener.clone(), accepted.peer, || transport::open(accepted));
+}
+
+/// Serves the connection from `peer` that `open` yields.
+pub(crate) fn spawn_opening<F: Future<Output = io::Result<Opened>> + 'static>(
+    worker: WorkerCell,
+    listener: Arc<ListenerState>,
+    peer: SocketAddr,
+    open: impl FnOnce() -> F + 'static,
+) {
     let shared = worker.borrow().shared.clone();
     // Box the handshake separately from the task, which lives as long as the connection. Most
     // connections are idle, and handling CONNECT needs many times the memory of waiting for input.
-    let beginning = Box::pin(begin(worker.clone(), shared.clone(), accepted));
+    let beginning = Box::pin(begin(worker.clone(), shared.clone(), (listener, peer), open));
     tokio::task::spawn_local(async move {
         let _open = shared.open.clone();
         let served = beginning.await;
@@ -114,11 +124,15 @@ async fn serve(worker: &WorkerCell, shared: &Shared, served: Option<Served>) {
 
 /// Runs the handshakes up to CONNACK. Returns `None` if they fail or the client is refused; any
 /// error response has then been sent.
-async fn begin(worker: WorkerCell, shared: Arc<Shared>, accepted: Accepted) -> Option<Served> {
-    let limit = accepted.listener.config.connect_timeout;
-    let (listener, peer) = (accepted.listener.clone(), accepted.peer);
+async fn begin<F: Future<Output = io::Result<Opened>>>(
+    worker: WorkerCell,
+    shared: Arc<Shared>,
+    (listener, peer): (Arc<ListenerState>, SocketAddr),
+    open: impl FnOnce() -> F,
+) -> Option<Served> {
+    let limit = listener.config.connect_timeout;
     let opening = async {
-        let opened = transport::open(accepted).await?;
+        let opened = open().await?;
         let connect = read_connect(&opened).await;
         io::Result::Ok((opened, connect))
     };

@@ -12,7 +12,7 @@ use crate::codec::Connect;
 use crate::net::relay_handshake::RelayHandshake;
 use crate::net::transport::Opened;
 use crate::ports::{Client, Pipe, Placement};
-use crate::worker::{WorkerCell, siblings};
+use crate::worker::WorkerCell;
 
 /// How long a client waits for its home to have a primary.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(9);
@@ -41,7 +41,7 @@ pub(super) async fn find_home(
     let shared = front.borrow().shared.clone();
     let place = || shared.ports.peers.place(&client.client_id, !connect.clean_start, is_persistent);
     let local = |placement| match placement {
-        Placement::Local(home) => siblings::of(home),
+        Placement::Local(home) => front.borrow().siblings.of(home),
         _ => None,
     };
     let mut placement = place();

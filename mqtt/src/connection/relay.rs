@@ -27,7 +27,6 @@ use self::reporter::Reporter;
 use crate::codec::{Connect, Disconnect, Encoder};
 use crate::net::listener::{ListenerState, Permit};
 use crate::net::relay_handshake::RelayHandshake;
-use crate::net::socket;
 use crate::net::transport::Opened;
 use crate::ports::{Client, Pipe};
 use crate::worker::shared::Shared;
@@ -238,19 +237,8 @@ impl RelayedConnection {
             return None;
         }
         let listener = shared.remote_listeners.find(&handshake, &shared.limits());
-        let config = listener.io_config.clone();
-        let (io, socket) = socket::open_relayed(pipe, config, shared.metrics.clone());
-        let peer = handshake.client.peer?;
-        let opened = Opened {
-            io: io.seal(),
-            socket,
-            plain: None,
-            listener,
-            permit: None,
-            peer,
-            subject: None,
-            via: Some(via),
-        };
+        let opened = Opened::over(pipe, listener, handshake.client.peer?, shared.metrics.clone());
+        let opened = Opened { via: Some(via), ..opened };
         Some((opened, Box::new(handshake.connect), Arc::new(handshake.client)))
     }
 }

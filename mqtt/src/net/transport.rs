@@ -18,6 +18,7 @@ use super::tls;
 use super::{proxy, socket, ws};
 use crate::config::{TlsConfig, Transport};
 use crate::metrics::Metrics;
+use crate::ports::Pipe;
 
 /// A byte stream that is ready for MQTT.
 pub(crate) struct Opened {
@@ -33,6 +34,20 @@ pub(crate) struct Opened {
     pub(crate) subject: Option<Subject>,
     /// The name of the relaying node, if the connection is relayed.
     pub(crate) via: Option<Arc<str>>,
+}
+
+impl Opened {
+    /// A connection without a socket on this node, which needs no handshake and no permit.
+    pub(crate) fn over(
+        pipe: Box<dyn Pipe>,
+        listener: Arc<ListenerState>,
+        peer: SocketAddr,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let (io, socket) = socket::open_relayed(pipe, listener.io_config.clone(), metrics);
+        let (plain, permit, subject, via) = Default::default();
+        Self { io: io.seal(), socket, plain, listener, permit, peer, subject, via }
+    }
 }
 
 /// Runs the handshakes of the listener's transport.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use spanmq_host::block_in_place;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 /// A call that should be quick and takes this long shows that the disk is slow.
@@ -32,6 +33,10 @@ impl DiskThread {
     /// # Errors
     /// The operating system refuses the thread or its descriptors.
     pub fn start(name: &str, has_sockets: bool) -> io::Result<Self> {
+        if spanmq_host::is_simulated() {
+            let (handle, slow_at) = (Handle::current(), Mutex::default());
+            return Ok(Self(Arc::new(Inner { runtime: None, handle, slow_at })));
+        }
         let mut builder = Builder::new_multi_thread();
         if has_sockets {
             builder.enable_io();
@@ -51,17 +56,12 @@ impl DiskThread {
     pub fn run<T>(&self, is_quick: bool, work: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         let is_slow = self.0.slow_at.lock().is_some_and(|at| began.duration_since(at) < SLOW_FOR);
-        let result = if is_quick && !is_slow { work() } else { run_long(work) };
+        let result = if is_quick && !is_slow { work() } else { block_in_place(work) };
         if is_quick && began.elapsed() >= SLOW_FROM {
             *self.0.slow_at.lock() = Some(Instant::now());
         }
         result
     }
-}
-
-/// Runs blocking work that may take long, while the other tasks of a [`DiskThread`] continue.
-pub(super) fn run_long<T>(work: impl FnOnce() -> T) -> T {
-    tokio::task::block_in_place(work)
 }
 
 impl Drop for Inner {

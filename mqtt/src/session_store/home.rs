@@ -202,6 +202,10 @@ impl HomeJournal {
         }
         let mut acks = self.acks.lock();
         if self.has_primary() && acks.confirmed < end {
+            debug_assert!(
+                acks.waiting.back().is_none_or(|(last, ..)| *last <= end),
+                "acknowledgements wait in the order of their records"
+            );
             acks.waiting.push_back((end, worker.clone(), stored));
         } else {
             worker(stored);

@@ -7,11 +7,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use spanmq_clock::Instant;
+use spanmq_host::{Simulator, block_in_place};
 use spanmq_segment::{DiskSpace, SegmentError, SegmentLog};
 use spanmq_session::MessageId;
 
 use super::budget::LiveData;
-use super::disk_thread::run_long;
 use super::home::HomeJournal;
 use super::index::{Index, OldReferences};
 use super::links::LinkBatch;
@@ -139,7 +139,7 @@ impl Journal {
         let mut to_compact = std::mem::take(&mut self.to_compact);
         to_compact.dedup();
         for client_id in to_compact {
-            run_long(|| self.rewrite_session(&client_id));
+            block_in_place(|| self.rewrite_session(&client_id));
         }
         written
     }
@@ -234,17 +234,31 @@ impl Journal {
             if fail::eval("mutant::full-disk-ignored", |_| ()).is_some() {
                 return Err(error);
             }
-            let may_fail_over = self.index.sessions() > 0
-                && self.home.mirrors().is_some_and(|it| it.can_take_over())
-                && failed_at.get_or_insert_with(Instant::now).elapsed() < TAKEOVER_LIMIT;
-            match self.flags.upgrade() {
-                Some(flags) if may_fail_over && !flags.stopped.load(Ordering::Relaxed) => {
-                    flags.failing.store(true, Ordering::Relaxed);
-                    run_long(|| std::thread::sleep(ATTEMPT_PAUSE));
-                }
-                _ => return Err(error),
+            if spanmq_host::is_simulated() || !self.awaits_takeover(&mut failed_at) {
+                return Err(error);
             }
+            block_in_place(|| std::thread::sleep(ATTEMPT_PAUSE));
         }
+    }
+
+    /// Does the waiting of [`Self::append_records`] before a round, because the clock of a
+    /// simulation stands still within one.
+    pub(super) async fn await_simulated_disk(&mut self, simulator: &dyn Simulator) {
+        let mut failed_at = None;
+        while simulator.is_disk_full() && !self.failing && self.awaits_takeover(&mut failed_at) {
+            tokio::time::sleep(ATTEMPT_PAUSE).await;
+        }
+    }
+
+    /// Whether a write that first found the disk full at `failed_at` is tried again. If so, the
+    /// journal reports that it is failing, which makes its home fail over.
+    fn awaits_takeover(&self, failed_at: &mut Option<Instant>) -> bool {
+        let may_fail_over = self.index.sessions() > 0
+            && self.home.mirrors().is_some_and(|it| it.can_take_over())
+            && failed_at.get_or_insert_with(Instant::now).elapsed() < TAKEOVER_LIMIT;
+        let is_running = |flags: &Arc<Flags>| !flags.stopped.load(Ordering::Relaxed);
+        let flags = self.flags.upgrade().filter(|flags| may_fail_over && is_running(flags));
+        flags.inspect(|flags| flags.failing.store(true, Ordering::Relaxed)).is_some()
     }
 
     fn update_index(&mut self, first: u64, entries: Vec<(usize, IndexUpdate<'_>)>) {

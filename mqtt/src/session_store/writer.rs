@@ -1,12 +1,14 @@
 //! The task that writes one journal, on the thread that all journals of the node share.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, mpsc};
 
+use spanmq_host::{block_in_place, blocking};
 use spanmq_supervisor::Critical;
+use tokio::sync::oneshot;
 
 use super::StoreHandle;
-use super::disk_thread::{DiskThread, run_long};
+use super::disk_thread::DiskThread;
 use super::index::Index;
 use super::journal::Journal;
 use super::journal::cleaning::PAUSE_WHILE_WATCHING;
@@ -29,7 +31,7 @@ impl Writer<'_> {
     pub(super) fn start(self, journal: Journal) -> StoreTask {
         let (queue, disk, workers) =
             (self.handle.0.clone(), self.disk.clone(), self.workers.to_vec());
-        let (end, ended) = mpsc::channel();
+        let (end, ended) = oneshot::channel();
         self.disk.runtime().spawn(Critical::of("the writer of the session journal", async move {
             drop(end.send(run(journal, &queue, &disk, &workers).await));
         }));
@@ -37,17 +39,25 @@ impl Writer<'_> {
     }
 }
 
-/// Owns a journal's task. Dropping it blocks until all pending requests are written.
+/// Owns a journal's task. When this is dropped, the task writes all pending requests and ends.
 pub(crate) struct StoreTask {
     queue: Arc<Queue>,
     /// Gets the journal's index, which is slow to free and must not delay the other journals.
-    ended: mpsc::Receiver<Index>,
+    ended: oneshot::Receiver<Index>,
+}
+
+impl StoreTask {
+    /// Waits until all pending requests are written and the task has ended.
+    pub(crate) async fn stop(mut self) {
+        self.queue.send(Request::Stop(None));
+        let index = (&mut self.ended).await;
+        blocking(move || drop(index)).await;
+    }
 }
 
 impl Drop for StoreTask {
     fn drop(&mut self) {
         self.queue.send(Request::Stop(None));
-        drop(self.ended.recv());
     }
 }
 
@@ -61,8 +71,11 @@ async fn run(
     let mut clean_after = Some(PAUSE_WHILE_WATCHING);
     loop {
         queue.take(&mut requests, clean_after).await;
+        if let Some(simulator) = spanmq_host::simulator() {
+            journal.await_simulated_disk(simulator).await;
+        }
         if requests.is_empty() && journal.is_failing() {
-            run_long(|| journal.try_again());
+            block_in_place(|| journal.try_again());
         }
         let (mut loads, mut stop) = (Vec::new(), None);
         for request in requests.drain(..) {
@@ -79,13 +92,13 @@ async fn run(
         if !loads.is_empty() {
             // Read messages only after the writes, so that each read sees every record that was
             // submitted before it.
-            run_long(|| loads.into_iter().for_each(|load| load(&journal)));
+            block_in_place(|| loads.into_iter().for_each(|load| load(&journal)));
         }
         clean_after = journal.clean();
         queue.flags.failing.store(journal.is_failing(), Ordering::Relaxed);
         if stop.is_some() {
             let handover = std::mem::take(&mut *queue.handover.lock());
-            return run_long(|| {
+            return block_in_place(|| {
                 journal.write_handover(handover);
                 journal.finish()
             });

@@ -11,10 +11,10 @@ use spanmq_session::{DropReason, Message, SharedStrategy};
 use spanmq_state::{NodeId, SharedGroup, subgroup};
 use spanmq_topic::{SharedFilter, TopicFilter};
 
+use super::Worker;
 use super::groups::{Attempt, Chosen, Dispatch, Next, Preferred, preferred};
 use super::mail::{Delivery, Mail, TicketAddress};
 use super::ticket::{Matched, Owner};
-use super::{Worker, siblings};
 use crate::mailbox::Mailbox;
 use crate::ports::{Done, Forward, Outcome, Outcomes, members_of};
 use crate::routing::group::whole_group;
@@ -58,7 +58,7 @@ impl Worker {
     ) -> Option<(Arc<SharedFilter>, Chosen)> {
         let node = self.outbox.publisher.and_then(|key| self.slots.get(key)?.node.as_ref());
         let node = node.unwrap_or(&self.shared.ports.identity.name);
-        let preferred = preferred(group, subgroups, node, siblings::is_local);
+        let preferred = preferred(group, subgroups, node, |home| self.siblings.is_local(home));
         let (group, members) = match &preferred {
             Preferred::All => return None,
             Preferred::Subgroup(subgroup) => (*subgroup, &subgroup.members[..]),
@@ -233,7 +233,7 @@ impl Worker {
         }
         // Nobody chooses again for QoS 0, so try the rest of this node from here.
         if !message.qos.is_acknowledged()
-            && Self::pass_to_siblings(message, filter, siblings::with_members(filter))
+            && Self::pass_to_siblings(message, filter, self.siblings.with_members(filter))
         {
             return Matched::Taken;
         }

@@ -90,6 +90,7 @@ use self::outbox::Outbox;
 use self::replay::Replayer;
 use self::route_waits::RouteWaits;
 use self::shared::Shared;
+use self::siblings::Siblings;
 use self::slot::Slots;
 use self::store_gate::StoreGate;
 use self::subscribe::PendingSuback;
@@ -118,6 +119,7 @@ pub(crate) struct Worker {
     pub(crate) shared: Arc<Shared>,
     /// A copy of the current limits, shared by all sessions of this worker.
     limits: Arc<Limits>,
+    pub(crate) siblings: Siblings,
     pub(crate) slots: Slots,
     table: Table,
     view: ViewReader,
@@ -200,11 +202,17 @@ impl Flusher {
 pub(crate) type WorkerCell = Rc<RefCell<Worker>>;
 
 impl Worker {
-    pub(crate) fn new(id: u16, shared: Arc<Shared>, view: ViewReader) -> WorkerCell {
+    pub(crate) fn new(
+        id: u16,
+        shared: Arc<Shared>,
+        view: ViewReader,
+        siblings: Siblings,
+    ) -> WorkerCell {
         let flusher = Rc::<Flusher>::default();
         Rc::new(RefCell::new(Self {
             id,
             limits: Arc::new(shared.limits()),
+            siblings,
             slots: Slots::default(),
             table: Table::new(shared.config.shared_strategy),
             view,

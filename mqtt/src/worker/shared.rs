@@ -221,6 +221,8 @@ impl Shared {
 
     /// Whether the journal shows that a session already received this QoS 2 message.
     pub(crate) fn has_received(&self, message: MessageId, client_id: &str) -> bool {
+        #[cfg(feature = "mutants")]
+        fail::fail_point!("mutant::resent-stored-again", |_| false);
         self.store.as_ref().is_some_and(|store| store.has_received(message, client_id))
     }
 

@@ -2,6 +2,7 @@
 //! accepted by the front's worker, and continues with that of its home without changing threads.
 
 use std::cell::RefCell;
+use std::rc::Rc;
 
 use hashbrown::HashMap;
 use rand::seq::SliceRandom as _;
@@ -12,42 +13,42 @@ use super::WorkerCell;
 use super::mail::Mail;
 use crate::mailbox::Mailbox;
 
-thread_local! {
-    static WORKERS: RefCell<HashMap<NodeId, WorkerCell>> = RefCell::default();
-}
+/// The list of one thread. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Siblings(Rc<RefCell<HashMap<NodeId, WorkerCell>>>);
 
 /// Keeps a worker listed. A later worker of the same home replaces it.
-pub(super) struct Registered<'a>(NodeId, &'a WorkerCell);
+pub(super) struct Registered<'a>(Siblings, NodeId, &'a WorkerCell);
 
 pub(super) fn register(worker: &WorkerCell) -> Registered<'_> {
-    let home = worker.borrow().shared.ports.identity.node;
-    WORKERS.with_borrow_mut(|all| all.insert(home, worker.clone()));
-    Registered(home, worker)
+    let (siblings, home) = {
+        let worker = worker.borrow();
+        (worker.siblings.clone(), worker.shared.ports.identity.node)
+    };
+    siblings.0.borrow_mut().insert(home, worker.clone());
+    Registered(siblings, home, worker)
 }
 
 impl Drop for Registered<'_> {
     fn drop(&mut self) {
-        // Ignore an error: the thread is ending, and has dropped the list already.
-        let _ = WORKERS.try_with(|all| {
-            all.borrow_mut().retain(|home, it| *home != self.0 || !std::rc::Rc::ptr_eq(it, self.1));
-        });
+        self.0.0.borrow_mut().retain(|home, it| *home != self.1 || !Rc::ptr_eq(it, self.2));
     }
 }
 
-pub(crate) fn of(home: NodeId) -> Option<WorkerCell> {
-    WORKERS.with_borrow(|all| all.get(&home).cloned())
-}
+impl Siblings {
+    pub(crate) fn of(&self, home: NodeId) -> Option<WorkerCell> {
+        self.0.borrow().get(&home).cloned()
+    }
 
-/// Whether this node serves the home.
-pub(super) fn is_local(home: NodeId) -> bool {
-    WORKERS.with_borrow(|all| all.contains_key(&home))
-}
+    /// Whether this node serves the home.
+    pub(super) fn is_local(&self, home: NodeId) -> bool {
+        self.0.borrow().contains_key(&home)
+    }
 
-/// The workers of this node's other homes that have online members of a group, in random order.
-#[cold]
-pub(super) fn with_members(filter: &SharedFilter) -> Vec<Mailbox<Mail>> {
-    let (mut found, mut shares) = (Vec::new(), Vec::new());
-    WORKERS.with_borrow(|all| {
+    /// The workers of this node's other homes that have online members of a group, in random order.
+    #[cold]
+    pub(super) fn with_members(&self, filter: &SharedFilter) -> Vec<Mailbox<Mail>> {
+        let (all, mut found, mut shares) = (self.0.borrow(), Vec::new(), Vec::new());
         // Only the calling worker is borrowed.
         let others = all.values().filter_map(|it| it.try_borrow().ok());
         for other in others.filter(|it| it.view.has_online_besides(filter, u64::MAX)) {
@@ -55,7 +56,7 @@ pub(super) fn with_members(filter: &SharedFilter) -> Vec<Mailbox<Mail>> {
             let online = shares.iter().filter(|(_, members)| *members > 0);
             found.extend(online.map(|(worker, _)| other.shared.workers[*worker as usize].clone()));
         }
-    });
-    found.shuffle(&mut rand::rng());
-    found
+        found.shuffle(&mut rand::rng());
+        found
+    }
 }

@@ -96,7 +96,7 @@ impl Bans {
         let mut heard = StateNotification::Missed;
         loop {
             let (bans, raft) = (self.clone(), raft.clone());
-            let updating = tokio::task::spawn_blocking(move || match heard {
+            let updating = spanmq_host::spawn_blocking(move || match heard {
                 StateNotification::Missed => bans.update(&raft, None),
                 StateNotification::Events(events) => events.iter().for_each(|event| {
                     if let Event::Ban { name } = event {

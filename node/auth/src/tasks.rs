@@ -77,7 +77,7 @@ async fn rules(raft: RaftNode, access: Arc<Access>, broker: BrokerHandle) {
         let waiting = first.take().into_iter().chain(std::iter::from_fn(|| events.try_next()));
         let names = changed_names(waiting.collect());
         let (node, rules, clients) = (raft.clone(), access.clone(), broker.clone());
-        let updating = tokio::task::spawn_blocking(move || update(&node, &rules, &clients, names));
+        let updating = spanmq_host::spawn_blocking(move || update(&node, &rules, &clients, names));
         let changed = match updating.await.map_err(tokio::task::JoinError::try_into_panic) {
             Ok(changed) => changed,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),

@@ -54,7 +54,7 @@ impl Homes {
         }
     }
 
-    fn request_move(&self, home: NodeId, to: NodeId) {
+    pub(crate) fn request_move(&self, home: NodeId, to: NodeId) {
         if let Some(copy) = self.copy(home) {
             copy.wishes.lock().requested = Some(to);
             copy.changed.notify_one();

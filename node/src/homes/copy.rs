@@ -301,6 +301,7 @@ impl JournalCopy {
                 self.distrust(&mut files);
             }
         })?;
+        debug_assert_eq!(next, append.from + append.records.len() as u64, "all records are stored");
         self.status.lock().position = files.history.position(next);
         self.reached(&mut files, next);
         Ok(next)

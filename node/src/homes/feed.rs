@@ -12,6 +12,7 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_config::Durability;
+use spanmq_host::blocking;
 use spanmq_mqtt::metrics::Metrics;
 use spanmq_mqtt::{HomeJournal, Mirrors};
 use spanmq_port::{WireSession, WireTx};
@@ -21,9 +22,9 @@ use spanmq_state::{Home, NodeId, Replica};
 use spanmq_transport::Channel;
 use tokio::sync::Notify;
 
+use super::Homes;
 use super::mirror_disks::{self, MirrorDisk};
 use super::wire::{Hello, LAST, MORE, MirrorReply, PIECE_BYTES, json};
-use super::{Homes, blocking};
 
 /// Bytes read from the files at a time.
 const READ_BYTES: u64 = 512 << 10;
@@ -83,7 +84,10 @@ impl Mirrors for Feeds {
         let append = Append { from, keep: self.reader.first(), records };
         let mut encoded = None;
         let mut feeds = self.feeds.lock();
-        self.primary(|primary| primary.appended(end));
+        self.primary(|primary| {
+            debug_assert_eq!(from, primary.end(), "the mirrors are told of every record");
+            primary.appended(end);
+        });
         for feed in feeds.values_mut().filter(|feed| feed.is_live) {
             let bytes = encoded.get_or_insert_with(|| Bytes::from(append.encode()));
             if feed.sent == from && feed.wire.try_send_now(LAST, bytes.clone()).is_ok() {

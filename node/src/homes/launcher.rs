@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use spanmq_auth::AccessPort;
 use spanmq_config::Config;
+use spanmq_host::blocking;
 use spanmq_mqtt::ports::{Identity, NO_HOME, Ports};
 use spanmq_mqtt::{Broker, BrokerHandle, HomeHandle, HomeJournal, Standby};
 use spanmq_raft::RaftNode;
@@ -16,7 +17,6 @@ use spanmq_transport::{Fence, HomeRouter, PeerPort, Served};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::blocking;
 use crate::sessions::directory::{DirectoryFollower, Origin};
 use crate::sessions::event_order::EventOrder;
 use crate::sessions::placer::Placer;
@@ -77,7 +77,9 @@ impl Launcher {
     pub(super) fn start(&self, config: &Config) -> anyhow::Result<BrokerHandle> {
         let mut settings = settings::broker(config)?;
         settings.store.space = self.space.clone();
-        crate::watch::watch_memory(config, settings.connections.memory_is_high.clone());
+        if !spanmq_host::is_simulated() {
+            crate::watch::watch_memory(config, settings.connections.memory_is_high.clone());
+        }
         Ok(Broker::start(settings, self.plan(NO_HOME, 0).0)?)
     }
 

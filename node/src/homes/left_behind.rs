@@ -8,12 +8,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::ensure;
+use spanmq_host::blocking;
 use spanmq_mqtt::{HomeJournal, OldQueues};
 use spanmq_state::NodeId;
 use spanmq_state::command::ClusterCommand;
 
+use super::Homes;
 use super::copy::JournalCopy;
-use super::{Homes, blocking};
 use crate::sessions::legacy;
 use crate::sessions::old_queues::{RETRY, deliver, record};
 
@@ -28,6 +29,10 @@ impl Homes {
         // Wait for a quorum first, or each attempt would leave an empty folder.
         if self.raft.read_barrier().await.is_err() {
             return;
+        }
+        #[cfg(feature = "mutants")]
+        if fail::eval("mutant::left-behind-discarded", |_| ()).is_some() {
+            copy.delete();
         }
         let aside =
             self.data_dir.join(FOLDER).join(format!("{home}-{:020}", spanmq_clock::wall_ms()));

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use spanmq_host::blocking;
 use spanmq_linking::{BufferCopies, BufferProgress, CopiedBatch, Linking};
 use spanmq_mqtt::{BufferId, HomeHandle, LinkBatch};
 use spanmq_segment::Room;
@@ -14,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::wire::json;
-use super::{Homes, TICK, blocking};
+use super::{Homes, TICK};
 use crate::query_kind::QueryKind;
 
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);

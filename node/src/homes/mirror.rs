@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use bytes::{Bytes, BytesMut};
+use spanmq_host::blocking;
 use spanmq_mqtt::DiskThread;
 use spanmq_port::{WireFrame, WireInbound};
 use spanmq_replica::Append;
@@ -13,7 +14,7 @@ use spanmq_supervisor::Critical;
 
 use super::copy::JournalCopy;
 use super::wire::{Hello, LAST, MirrorReply, json};
-use super::{Homes, TICK, blocking};
+use super::{Homes, TICK};
 
 /// Maximum number of frames that are combined into one disk write.
 const FRAMES_AT_ONCE: usize = 256;

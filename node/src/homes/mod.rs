@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use spanmq_config::{Config, Durability, SessionConfig};
+use spanmq_host::blocking;
 use spanmq_mqtt::{BrokerHandle, DiskThread};
 use spanmq_port::{PeerId, WireHandler, WireInbound};
 use spanmq_raft::RaftNode;
@@ -250,6 +251,11 @@ impl Homes {
 
     /// Proposes a change of the cluster. Returns false if it was rejected or the outcome is unknown.
     async fn propose(&self, command: ClusterCommand) -> bool {
+        if let ClusterCommand::PutHome(home) | ClusterCommand::AdoptHome(home) = &command {
+            let nodes = || BTreeSet::from_iter(home.in_sync.iter().map(|copy| copy.node));
+            debug_assert!(home.is_on(home.server), "a primary's copy is in sync: {home:?}");
+            debug_assert_eq!(nodes().len(), home.in_sync.len(), "a node has one copy: {home:?}");
+        }
         let replies = self.raft.propose(vec![Command::Cluster(command)]).await;
         matches!(replies.as_deref(), Ok([Reply::Cluster(ClusterReply::Done { .. })]))
     }
@@ -280,16 +286,6 @@ impl Homes {
         self.launcher.wait_for_retired().await;
         let copies: Vec<_> = self.copies.lock().values().cloned().collect();
         blocking(move || copies.iter().for_each(|copy| copy.close())).await;
-    }
-}
-
-/// Runs blocking file I/O on the blocking thread pool.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The blocking task was cancelled because the node is shutting down, so never return.
-        Err(_) => std::future::pending().await,
     }
 }
 

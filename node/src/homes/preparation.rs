@@ -46,6 +46,14 @@ impl Preparation {
         standby.map(|(prepared, _)| prepared)
     }
 
+    /// Notes that the standby for `epoch` has caught up, unless it has been taken since.
+    pub(super) fn set_ready(&self, epoch: u64) {
+        let wanted = self.wanted.lock();
+        if wanted.is_some_and(|(it, _)| it == epoch) {
+            self.ready.send_replace(Some(epoch));
+        }
+    }
+
     pub(crate) fn wanted(&self) -> Option<u64> {
         self.wanted.lock().filter(|(_, at)| at.elapsed() < WANTED_FOR).map(|(epoch, _)| epoch)
     }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use spanmq_host::blocking;
 use spanmq_replica::{OwnCopy, Step, Takeover, Watcher};
 use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Home, Incarnation, NodeId};
@@ -13,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Interval;
 
 use super::copy::JournalCopy;
-use super::{Homes, SLOW_TICK, TICK, blocking};
+use super::{Homes, SLOW_TICK, TICK};
 
 /// A takeover that this node has proposed.
 struct Proposed {

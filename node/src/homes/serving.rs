@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use spanmq_config::Durability;
+use spanmq_host::blocking;
 use spanmq_replica::{Change, Condition, Departure, Steward, is_spare};
 use spanmq_segment::Room;
 use spanmq_state::command::{ClusterCommand, RouteCommand};
@@ -13,9 +14,9 @@ use spanmq_supervisor::Critical;
 use spanmq_transport::Served;
 use tokio::task::{JoinHandle, JoinSet};
 
+use super::Homes;
 use super::feed::Feeds;
 use super::role::HomeRole;
-use super::{Homes, blocking};
 use crate::disk::is_no_space;
 
 /// A disk that takes this long for one write counts as failed.

@@ -8,14 +8,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use spanmq_host::blocking;
+use spanmq_mqtt::StartError;
+use spanmq_mqtt::ports::BoxFuture;
 use spanmq_port::RequestError;
 use spanmq_state::{Home, NodeId};
 
+use super::Homes;
 use super::copy::JournalCopy;
 use super::launcher::Prepared;
 use super::preparation::{READ_AHEAD_FROM, READY_LIMIT, WANTED_FOR};
 use super::wire::json;
-use super::{Homes, blocking};
 use crate::query_kind::QueryKind;
 
 /// Pause between the rounds in which a standby broker instance reads new journal records. The
@@ -29,6 +32,14 @@ const ROUNDS_MAX: u32 = 10;
 const AFTER_A_MOVE: Duration = Duration::from_secs(3);
 /// Interval at which a mirror updates the index of a large journal copy.
 const READ_AHEAD_EVERY: Duration = Duration::from_millis(500);
+
+/// What one read of a journal copy has done.
+enum Read {
+    /// There is no standby to feed.
+    Index { pause: Option<Duration> },
+    /// The standby of `epoch` is loading the new records.
+    Standby { epoch: u64, rounds: u32, loading: BoxFuture<Result<(), StartError>> },
+}
 
 pub(super) fn serve(homes: &Arc<Homes>) {
     let asked = homes.clone();
@@ -67,21 +78,19 @@ impl Homes {
                 pause = AFTER_A_MOVE;
                 continue;
             }
-            let (homes, read) = (self.clone(), copy.clone());
-            let next = blocking(move || {
-                let copy = read;
-                homes.catch_up_once(home, &copy).unwrap_or_else(|error| {
+            pause = match self.catch_up(home, &copy).await {
+                Ok(pause) => pause.unwrap_or(Duration::MAX),
+                Err(error) => {
                     tracing::error!(
                         home,
                         "the copy of a session journal cannot be read: {error:#}"
                     );
                     copy.note_failure();
-                    copy.preparation.take();
-                    Some(WANTED_FOR)
-                })
-            })
-            .await;
-            pause = next.unwrap_or(Duration::MAX);
+                    let copy = copy.clone();
+                    blocking(move || drop(copy.preparation.take())).await;
+                    WANTED_FOR
+                }
+            };
         }
         blocking(move || drop(copy.preparation.take())).await;
     }
@@ -89,8 +98,30 @@ impl Homes {
     /// Reads the new records of a journal copy into its index, or into the broker instance that is
     /// prepared to take over. Returns the pause before the next call, or `None` if there is nothing to
     /// do until the copy grows or a standby is requested.
-    fn catch_up_once(&self, home: NodeId, copy: &JournalCopy) -> anyhow::Result<Option<Duration>> {
-        let (preparation, began) = (&copy.preparation, Instant::now());
+    async fn catch_up(
+        self: &Arc<Self>,
+        home: NodeId,
+        copy: &Arc<JournalCopy>,
+    ) -> anyhow::Result<Option<Duration>> {
+        let (homes, read, began) = (self.clone(), copy.clone(), Instant::now());
+        let (epoch, rounds, loading) = match blocking(move || homes.read(home, &read)).await? {
+            Read::Index { pause } => return Ok(pause),
+            Read::Standby { epoch, rounds, loading } => (epoch, rounds, loading),
+        };
+        loading.await?;
+        #[cfg(feature = "testing")]
+        if blocking(|| fail::eval("homes::standby", |_| ())).await.is_some() {
+            return Ok(Some(ROUND));
+        }
+        if began.elapsed() <= ROUND || rounds >= ROUNDS_MAX {
+            copy.preparation.set_ready(epoch);
+        }
+        Ok(Some(ROUND))
+    }
+
+    /// The part of [`Self::catch_up`] that blocks.
+    fn read(&self, home: NodeId, copy: &JournalCopy) -> anyhow::Result<Read> {
+        let preparation = &copy.preparation;
         let mut standby = preparation.standby.lock();
         let (journal, wanted) = (copy.journal(), preparation.wanted());
         // Keep the standby broker instance if the copy has no journal: the files may just have been
@@ -100,26 +131,22 @@ impl Homes {
             preparation.ready.send_replace(None);
         }
         let Some(journal) = journal else {
-            return Ok(standby.is_some().then_some(READ_AHEAD_EVERY));
+            return Ok(Read::Index { pause: standby.is_some().then_some(READ_AHEAD_EVERY) });
         };
         let Some(epoch) = wanted else {
             if copy.bytes() < READ_AHEAD_FROM {
                 copy.forget_journal();
-                return Ok(None);
+                return Ok(Read::Index { pause: None });
             }
-            return Ok(Some(if journal.read_ahead()? { READ_AHEAD_EVERY } else { Duration::ZERO }));
+            let pause = if journal.read_ahead()? { READ_AHEAD_EVERY } else { Duration::ZERO };
+            return Ok(Read::Index { pause: Some(pause) });
         };
         let (prepared, rounds) = match &mut *standby {
             Some(standby) => standby,
             None => standby.insert((self.launcher.prepare(&self.broker, home, epoch, journal), 0)),
         };
-        prepared.standby.catch_up()?;
+        let loading = Box::pin(prepared.standby.catch_up()?);
         *rounds += 1;
-        #[cfg(feature = "testing")]
-        fail::fail_point!("homes::standby", |_| Ok(Some(ROUND)));
-        if began.elapsed() <= ROUND || *rounds >= ROUNDS_MAX {
-            preparation.ready.send_replace(Some(epoch));
-        }
-        Ok(Some(ROUND))
+        Ok(Read::Standby { epoch, rounds: *rounds, loading })
     }
 }

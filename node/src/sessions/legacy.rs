@@ -82,7 +82,7 @@ pub(super) async fn finish(
     tokio::time::sleep(SPOOLS_WAIT).await;
     let delivering = async || {
         let log = journal.reader().context("the home has no journal")?;
-        let queues = Arc::new(tokio::task::spawn_blocking(|| OldQueues::read(log)).await??);
+        let queues = Arc::new(spanmq_host::spawn_blocking(|| OldQueues::read(log)).await??);
         for (name, epoch) in &left_over {
             if !hand_over((&raft, handle.broker()), home, &queues, name).await? {
                 continue;

@@ -47,7 +47,7 @@ pub(crate) async fn deliver(
     let mut entries = queues.entries(name);
     while !entries.is_empty() {
         let (queues, id) = (queues.clone(), client_id.clone());
-        let read = tokio::task::spawn_blocking(move || (queues.batch(&id, &entries), entries));
+        let read = spanmq_host::spawn_blocking(move || (queues.batch(&id, &entries), entries));
         let (batch, left) = read.await?;
         let (count, batch) = batch.context("a queued message cannot be read")?;
         let batch = Bytes::from(batch);

@@ -5,13 +5,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use spanmq_host::spawn_blocking;
 use spanmq_mqtt::{HomeHandle, UNCLAIMED, expiry_clock_ms};
 use spanmq_raft::RaftNode;
 use spanmq_state::command::{Holder, PLANNED_MOVES_LEVEL, SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch, Incarnation, Millis, NodeId};
 use spanmq_supervisor::ticker;
+use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
-use tokio::task::{JoinSet, spawn_blocking};
 
 /// Interval between checks for a lapse of this node's lease.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);

@@ -55,7 +55,7 @@ pub(crate) async fn date_left_behind(
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     let (last_lease_ms, state) = (raft.last_lease_ms(former), raft.clone());
-    let wills = tokio::task::spawn_blocking(move || state.scan_sessions(|it| it.wills_in(home)));
+    let wills = spanmq_host::spawn_blocking(move || state.scan_sessions(|it| it.wills_in(home)));
     let (mut commands, mut oldest_ms) = (Vec::new(), None);
     for (client_id, epoch, will) in wills.await.ok().filter(|_| raft.level() >= DATES_LEVEL)? {
         if !handle.is_connected(&client_id, epoch).await {

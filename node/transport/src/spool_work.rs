@@ -79,7 +79,7 @@ impl SpoolWork {
         }
         let Some(mut held) = self.held.take() else { return };
         let works = std::mem::take(&mut self.waiting);
-        self.round = Some(tokio::task::spawn_blocking(move || {
+        self.round = Some(spanmq_host::spawn_blocking(move || {
             let written = perform(works, |work| held.perform(work));
             (held, written)
         }));

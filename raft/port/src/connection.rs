@@ -57,6 +57,12 @@ impl Io for Box<dyn Io> {
     }
 }
 
+impl Io for Box<dyn spanmq_host::Connection> {
+    fn socket(&mut self) -> Option<&mut TcpStream> {
+        None
+    }
+}
+
 impl Io for tokio::io::DuplexStream {
     fn socket(&mut self) -> Option<&mut TcpStream> {
         None

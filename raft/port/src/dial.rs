@@ -20,7 +20,23 @@ pub(crate) fn is_loopback(ip: IpAddr) -> bool {
     ip.to_canonical().is_loopback()
 }
 
-/// Opens the TCP connection without sending anything.
+/// Opens a connection without sending anything.
+pub(crate) async fn connect(
+    address: &str,
+    context: &PortContext,
+) -> Result<Box<dyn Io>, DialError> {
+    let Some(simulator) = spanmq_host::simulator() else {
+        return Ok(Box::new(connect_tcp(address, context.is_dev(), context.tuning()).await?));
+    };
+    let (limit, address) = (context.tuning().connect_timeout, address.to_owned());
+    match timeout(limit, simulator.connect(&address)).await {
+        Ok(Ok(stream)) => Ok(Box::new(stream)),
+        Ok(Err(source)) => Err(DialError::Connect { address, source }),
+        Err(_) => Err(DialError::Timeout { address, limit }),
+    }
+}
+
+/// Opens a socket of the operating system.
 pub(crate) async fn connect_tcp(
     address: &str,
     dev: bool,
@@ -58,10 +74,9 @@ pub(crate) async fn dial(
     purpose: Purpose,
 ) -> Result<(FrameIo, PeerId), DialError> {
     let address = target.rewritten(context.dial_map());
-    let tuning = context.tuning();
-    let tcp = connect_tcp(address, context.is_dev(), tuning).await?;
-    let limit = tuning.handshake_timeout;
-    timeout(limit, run_handshake(context, target, address, purpose, tcp))
+    let stream = connect(address, context).await?;
+    let limit = context.tuning().handshake_timeout;
+    timeout(limit, run_handshake(context, target, address, purpose, stream))
         .await
         .map_err(|_| DialError::Timeout { address: address.to_owned(), limit })?
 }
@@ -72,7 +87,7 @@ pub(crate) async fn run_handshake(
     target: &Target,
     address: &str,
     purpose: Purpose,
-    stream: impl Io + 'static,
+    stream: Box<dyn Io>,
 ) -> Result<(FrameIo, PeerId), DialError> {
     let io = secure(context, address, stream).await?;
     let mut io = FrameIo::new(io, HANDSHAKE_FRAME_BYTES_MAX);
@@ -106,10 +121,10 @@ pub(crate) fn peer_id(hello: crate::Hello) -> PeerId {
 async fn secure(
     context: &PortContext,
     address: &str,
-    stream: impl Io + 'static,
+    stream: Box<dyn Io>,
 ) -> Result<Box<dyn Io>, DialError> {
     match context.security() {
-        Security::Dev => Ok(Box::new(stream)),
+        Security::Dev => Ok(stream),
         Security::Tls(credentials) => {
             let tls = credentials.tls();
             let connector = TlsConnector::from(Arc::clone(&tls.client));

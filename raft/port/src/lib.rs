@@ -31,6 +31,7 @@ mod hello;
 mod identity;
 mod incarnations;
 mod listen;
+mod listener;
 mod peer;
 mod peer_info;
 mod pipes;

@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
     task::{AbortHandle, JoinSet},
@@ -29,6 +29,7 @@ use crate::handshake::{self, HandshakeError};
 use crate::hello::{Hello, Purpose, Refusal};
 use crate::identity::NodeId;
 use crate::incarnations::Runs;
+use crate::listener::{Arrival, Listener};
 use crate::peer_info::PeerId;
 use crate::refused::Meaning;
 use crate::task::AbortOnDrop;
@@ -61,9 +62,8 @@ impl Port {
         if context.is_dev() && !is_loopback(address.ip()) {
             return Err(ListenError::DevNotLoopback { address });
         }
-        let bind = |source| ListenError::Bind { address, source };
-        let listener = TcpListener::bind(address).await.map_err(bind)?;
-        let address = listener.local_addr().map_err(bind)?;
+        let bound = Listener::bind(address).await;
+        let (listener, address) = bound.map_err(|source| ListenError::Bind { address, source })?;
         tracing::info!(%address, dev = context.is_dev(), "cluster port is listening");
         let established = context.tuning().established_max as usize;
         let shared = Arc::new(Shared {
@@ -110,18 +110,18 @@ struct Latest {
     streams: HashMap<(NodeId, Purpose), (u64, oneshot::Sender<()>)>,
 }
 
-async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
+async fn accept_all(mut listener: Listener, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
     let mut next_id: u64 = 0;
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((tcp, address)) => {
+                Ok((arrival, address)) => {
                     next_id += 1;
                     // Lock the list of pending handshakes before spawning, so that the connection's
                     // task cannot finish before it has been added to the list.
                     let mut pending = shared.pending.lock();
-                    let one = connection(Arc::clone(&shared), next_id, tcp, address);
+                    let one = connection(Arc::clone(&shared), next_id, arrival, address);
                     pending.push_back((next_id, connections.spawn(one)));
                     evict(&mut pending, &shared);
                 }
@@ -151,9 +151,9 @@ fn evict(pending: &mut VecDeque<(u64, AbortHandle)>, shared: &Shared) {
     }
 }
 
-async fn connection(shared: Arc<Shared>, id: u64, tcp: TcpStream, address: SocketAddr) {
+async fn connection(shared: Arc<Shared>, id: u64, arrival: Arrival, address: SocketAddr) {
     let limit = shared.context.tuning().handshake_timeout;
-    let admitted = tokio::time::timeout(limit, admit(&shared, tcp, address)).await;
+    let admitted = tokio::time::timeout(limit, admit(&shared, arrival, address)).await;
     shared.pending.lock().retain(|&(pending, _)| pending != id);
     match admitted {
         Ok(Ok(Some(member))) => shared.serve(id, member).await,
@@ -198,32 +198,14 @@ struct Member {
 /// that only asked for a certificate (enrolment), which has been answered.
 async fn admit(
     shared: &Shared,
-    tcp: TcpStream,
+    arrival: Arrival,
     address: SocketAddr,
 ) -> Result<Option<Member>, AdmitError> {
-    tcp.set_nodelay(true)?;
-    let local = tcp.local_addr()?;
-    let mut first = [0];
-    if tcp.peek(&mut first).await? == 0 {
-        return Err(HandshakeError::from(CloseReason::Eof).into());
-    }
-    let speaks_tls = first == [TLS_FIRST_BYTE];
-    let io: Box<dyn Io> = match shared.context.security() {
-        Security::Dev if speaks_tls => return Err(AdmitError::Transport),
-        Security::Dev if !is_loopback(address.ip()) || !is_loopback(local.ip()) => {
-            return Err(AdmitError::DevNotLoopback);
-        }
-        Security::Dev => Box::new(tcp),
-        Security::Tls(_) if !speaks_tls => {
-            let mut io = FrameIo::new(Box::new(tcp), HANDSHAKE_FRAME_BYTES_MAX);
-            handshake::refuse(&mut io, SPEAKS_TLS, Meaning::Final).await;
-            return Err(AdmitError::Transport);
-        }
-        Security::Tls(credentials) => match accept_tls(shared, tcp, &credentials).await? {
-            Some(io) => io,
-            None => return Ok(None),
-        },
+    let io = match arrival {
+        Arrival::Tcp(tcp) => secure(shared, tcp, address).await?,
+        Arrival::Simulated(io) => Some(io),
     };
+    let Some(io) = io else { return Ok(None) };
     let mut io = FrameIo::new(io, HANDSHAKE_FRAME_BYTES_MAX);
     let mut permit = None;
     let extra = |hello: &Hello| {
@@ -236,6 +218,34 @@ async fn admit(
     let too_many = || HandshakeError::from(Refusal::TooManyConnections { limit });
     let permit = permit.ok_or_else(too_many)?;
     Ok(Some(Member { io, peer: peer_id(hello), permit }))
+}
+
+/// Checks that a socket is protected as this port requires, and returns a member's stream.
+async fn secure(
+    shared: &Shared,
+    tcp: TcpStream,
+    address: SocketAddr,
+) -> Result<Option<Box<dyn Io>>, AdmitError> {
+    tcp.set_nodelay(true)?;
+    let local = tcp.local_addr()?;
+    let mut first = [0];
+    if tcp.peek(&mut first).await? == 0 {
+        return Err(HandshakeError::from(CloseReason::Eof).into());
+    }
+    let speaks_tls = first == [TLS_FIRST_BYTE];
+    match shared.context.security() {
+        Security::Dev if speaks_tls => Err(AdmitError::Transport),
+        Security::Dev if !is_loopback(address.ip()) || !is_loopback(local.ip()) => {
+            Err(AdmitError::DevNotLoopback)
+        }
+        Security::Dev => Ok(Some(Box::new(tcp))),
+        Security::Tls(_) if !speaks_tls => {
+            let mut io = FrameIo::new(Box::new(tcp), HANDSHAKE_FRAME_BYTES_MAX);
+            handshake::refuse(&mut io, SPEAKS_TLS, Meaning::Final).await;
+            Err(AdmitError::Transport)
+        }
+        Security::Tls(credentials) => accept_tls(shared, tcp, &credentials).await,
+    }
 }
 
 /// Accepts TLS and returns a member's stream. A new node that asks for a certificate (enrolment) is

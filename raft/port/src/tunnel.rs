@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::timeout;
 
-use crate::connection::{CloseReason, FrameIo};
+use crate::connection::{CloseReason, FrameIo, Io};
 use crate::context::PortContext;
 use crate::dial::{self, chain};
 use crate::error::DialError;
@@ -56,7 +56,7 @@ pub(crate) async fn serve(
     from: NodeId,
     to: NodeId,
 ) -> CloseReason {
-    let mut far = match connect(&context, from, to).await {
+    let far = match connect(&context, from, to).await {
         Ok(far) => far,
         Err(why) => {
             handshake::refuse(&mut near, &why, Meaning::Later).await;
@@ -66,7 +66,8 @@ pub(crate) async fn serve(
     if let Err(error) = near.write(&Frame::new(FrameKind::Accepted, Vec::new())).await {
         return error.into();
     }
-    let ((from_near, to_near), (from_far, to_far)) = (tokio::io::split(near.io), far.split());
+    let (from_near, to_near) = tokio::io::split(near.io);
+    let (from_far, to_far) = tokio::io::split(far);
     let ended = tokio::select! {
         ended = forward(from_near, to_far) => ended,
         ended = forward(from_far, to_near) => ended,
@@ -75,15 +76,14 @@ pub(crate) async fn serve(
 }
 
 /// Opens the socket to `to`. The error is the reason that the dialler gets.
-async fn connect(context: &PortContext, from: NodeId, to: NodeId) -> Result<TcpStream, String> {
+async fn connect(context: &PortContext, from: NodeId, to: NodeId) -> Result<Box<dyn Io>, String> {
     if !matches!(context.membership().known(from), Known::Member(_)) {
         return Err(format!("this node does not know node {from} as a member yet"));
     }
     let target = context.neighbours().get(to);
     let target = target.ok_or_else(|| format!("this node does not reach node {to} either"))?;
     let address = target.rewritten(context.dial_map());
-    let connected = dial::connect_tcp(address, context.is_dev(), context.tuning()).await;
-    connected.map_err(|error| chain(&error))
+    dial::connect(address, context).await.map_err(|error| chain(&error))
 }
 
 async fn forward(

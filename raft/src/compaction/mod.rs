@@ -61,7 +61,7 @@ pub(crate) async fn compact(options: &RaftOptions, consensus: &Consensus, dir: &
 
 async fn measure(consensus: &Consensus, dir: &SnapshotDir, is_quiet: bool) -> Usage {
     let (dir, payloads) = (dir.clone(), consensus.payloads().clone());
-    let sizes = tokio::task::spawn_blocking(move || (dir.room_for_next(), payloads.file_bytes()));
+    let sizes = spanmq_host::spawn_blocking(move || (dir.room_for_next(), payloads.file_bytes()));
     let (free, payloads) = sizes.await.unwrap_or((u64::MAX, 0));
     let (log, replica) = (consensus.log(), consensus.replica());
     let (snapshot, first_fresh) =
@@ -95,7 +95,7 @@ fn purge_target(consensus: &Consensus, kept_entries: u64, kept_bytes: u64) -> Op
 
 async fn remove_snapshots(dir: &SnapshotDir, before: u64) {
     let dir = dir.clone();
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || dir.remove_before(before)).await {
+    if let Ok(Err(error)) = spanmq_host::spawn_blocking(move || dir.remove_before(before)).await {
         tracing::warn!(%error, "cannot delete old snapshots");
     }
 }

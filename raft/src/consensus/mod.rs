@@ -180,7 +180,7 @@ impl Consensus {
     pub(crate) async fn stop(&self) {
         let log = self.log.clone();
         // Unblock Raft if a write is waiting on a full disk.
-        let _ = tokio::task::spawn_blocking(move || log.stop_waiting()).await;
+        let _ = spanmq_host::spawn_blocking(move || log.stop_waiting()).await;
         if tokio::time::timeout(STOP_TIMEOUT, self.raft.shutdown()).await.is_err() {
             tracing::warn!("raft did not stop in time");
         }
@@ -188,7 +188,7 @@ impl Consensus {
 
     pub(crate) async fn close_log(&self) {
         let log = self.log.clone();
-        let _ = tokio::task::spawn_blocking(move || log.stop()).await;
+        let _ = spanmq_host::spawn_blocking(move || log.stop()).await;
     }
 }
 

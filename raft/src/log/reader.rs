@@ -45,7 +45,7 @@ impl LogReader {
         };
         let reader = self.clone();
         let end = to.min(cached_from);
-        let found = tokio::task::spawn_blocking(move || reader.read_segments(from, end, bytes_max))
+        let found = spanmq_host::spawn_blocking(move || reader.read_segments(from, end, bytes_max))
             .await
             .map_err(|panic| storage_error(from, &panic))??;
         if found.is_empty() {

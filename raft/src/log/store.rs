@@ -1,11 +1,6 @@
 //! The implementation of openraft's log storage traits.
 
-use std::{
-    fmt::Debug,
-    io,
-    ops::RangeBounds,
-    sync::{Arc, mpsc::SyncSender},
-};
+use std::{fmt::Debug, io, ops::RangeBounds, sync::Arc};
 
 use openraft::{
     AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError,
@@ -16,7 +11,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::{
     reader::LogReader,
-    writer::{Append, Committed, Done, Job, Thread},
+    writer::{Append, Committed, Done, Job, Jobs, Thread},
 };
 use crate::{
     codec,
@@ -31,7 +26,7 @@ const GROWTH_STEP_BYTES: usize = 64 << 10;
 pub(crate) struct LogStore {
     reader: LogReader,
     // Declared before `thread` so that it is dropped first: the thread ends when no sender is left.
-    jobs: SyncSender<Job>,
+    jobs: Jobs,
     /// The current vote, as read when the log was opened or saved since.
     vote: Arc<Mutex<Option<Vote>>>,
     committed: Arc<Mutex<Committed>>,
@@ -49,7 +44,7 @@ pub(crate) struct LogStore {
 impl LogStore {
     pub(super) fn new(
         reader: LogReader,
-        jobs: SyncSender<Job>,
+        jobs: Jobs,
         thread: Thread,
         vote: Option<Vote>,
         committed: Arc<Mutex<Committed>>,
@@ -199,7 +194,7 @@ impl LogStore {
     }
 
     fn send(&self, job: Job) -> Result<(), io::Error> {
-        self.jobs.send(job).map_err(|_| stopped())
+        self.jobs.send(job).map_err(|()| stopped())
     }
 }
 

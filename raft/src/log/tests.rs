@@ -196,7 +196,7 @@ async fn full_disk_does_not_block_shutdown() {
         tokio::spawn(async move { log.blocking_append(entries(0..3)).await })
     };
     eventually(|| log.disk_full()).await;
-    tokio::task::spawn_blocking(move || log.stop()).await.unwrap();
+    spanmq_host::spawn_blocking(move || log.stop()).await.unwrap();
     assert!(appending.await.unwrap().is_err());
 }
 

@@ -15,15 +15,17 @@ use std::{
 
 use openraft::storage::LogFlushed;
 use parking_lot::Mutex;
+use spanmq_host::Simulator;
 use spanmq_segment::{SegmentError, SegmentLog};
 use spanmq_supervisor::Critical;
 use spanmq_text::with_causes;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::marks;
 use super::marks::Hint;
 use super::view::View;
 use crate::{
+    blocking::sleep_until,
     fatal::{FatalCause, FatalHook},
     types::{LogId, TypeConfig, Vote},
 };
@@ -97,6 +99,24 @@ pub(super) struct Writer {
     pub(super) fatal: FatalHook,
 }
 
+/// Sends jobs to the writer.
+#[derive(Clone)]
+pub(super) struct Jobs {
+    sender: SyncSender<Job>,
+    /// Wakes the task that replaces the thread in a simulation.
+    sent: Option<Arc<Notify>>,
+}
+
+impl Jobs {
+    /// # Errors
+    /// The writer has ended.
+    pub(super) fn send(&self, job: Job) -> Result<(), ()> {
+        self.sender.send(job).map_err(drop)?;
+        self.sent.iter().for_each(|sent| sent.notify_one());
+        Ok(())
+    }
+}
+
 /// The store's handle to the writer thread. The thread ends when the last job sender is dropped.
 pub(super) struct Thread {
     fail_fast: Arc<AtomicBool>,
@@ -131,7 +151,7 @@ impl Drop for Thread {
     }
 }
 
-pub(super) fn start(writer: Writer) -> io::Result<(SyncSender<Job>, Thread)> {
+pub(super) fn start(writer: Writer) -> io::Result<(Jobs, Thread)> {
     let (sender, jobs) = sync_channel(JOBS_MAX);
     let [fail_fast, full] = std::array::from_fn(|_| Arc::new(AtomicBool::new(false)));
     let mut running = Running {
@@ -142,11 +162,16 @@ pub(super) fn start(writer: Writer) -> io::Result<(SyncSender<Job>, Thread)> {
         hinted: None,
         hint_due: None,
     };
+    if let Some(simulator) = spanmq_host::simulator() {
+        let sent = Arc::<Notify>::default();
+        tokio::spawn(running.simulate(simulator, jobs, sent.clone()));
+        return Ok((Jobs { sender, sent: Some(sent) }, Thread { fail_fast, full, handle: None }));
+    }
     let handle = std::thread::Builder::new().name("raft-log".into()).spawn(move || {
         let _critical = Critical("the writer of the Raft log");
         running.run(&jobs);
     })?;
-    Ok((sender, Thread { fail_fast, full, handle: Some(handle) }))
+    Ok((Jobs { sender, sent: None }, Thread { fail_fast, full, handle: Some(handle) }))
 }
 
 struct Running {
@@ -169,6 +194,25 @@ impl Running {
             match held.take().or_else(|| self.next(jobs)) {
                 None | Some(Job::Stop) => return self.close(),
                 Some(job) => held = self.perform(job, jobs),
+            }
+        }
+    }
+
+    /// [`Self::run`] as a task, in which each job takes simulated time.
+    async fn simulate(mut self, simulator: &dyn Simulator, jobs: Receiver<Job>, sent: Arc<Notify>) {
+        let mut held = None;
+        loop {
+            let job = match held.take().or_else(|| jobs.try_recv().ok()) {
+                Some(job) => job,
+                None => tokio::select! {
+                    () = sent.notified() => continue,
+                    () = sleep_until(self.hint_due) => Job::Committed,
+                },
+            };
+            tokio::time::sleep(simulator.blocking_time()).await;
+            match job {
+                Job::Stop => return self.close(),
+                job => held = self.perform(job, &jobs),
             }
         }
     }

@@ -116,7 +116,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             let signature = Some(attempt.meta.signature());
             let (dir, current, replica) =
                 (self.dir.clone(), self.current.clone(), self.replica.clone());
-            match tokio::task::spawn_blocking(move || attempt.run(&dir, &current, &replica)).await {
+            match spanmq_host::spawn_blocking(move || attempt.run(&dir, &current, &replica)).await {
                 Ok(Ok(snapshot)) => return Ok(snapshot),
                 Ok(Err(error)) => {
                     let full = error.is_no_space();

@@ -114,6 +114,10 @@ impl PayloadStore {
             wake_writer,
             reads,
         });
+        if spanmq_host::is_simulated() {
+            // The payloads stay in memory.
+            return Ok(store);
+        }
         let weak = Arc::downgrade(&store);
         store.spawn("retained-write", move || write_when_woken(&weak, &wakes))?;
         store.spawn("retained-read", move || jobs.into_iter().for_each(|job: ReadJob| job()))?;
@@ -162,7 +166,10 @@ impl PayloadStore {
 
     /// Runs `job` on the reader thread.
     pub fn read_in_background(&self, job: ReadJob) {
-        let _ = self.reads.send(job);
+        match spanmq_host::is_simulated() {
+            true => drop(spanmq_host::spawn_blocking(job)),
+            false => drop(self.reads.send(job)),
+        }
     }
 
     /// Total size of the payloads that are on disk.

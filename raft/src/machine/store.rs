@@ -246,7 +246,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         blocking::fail_point("raft::install").await;
         let (meta, dir, payloads) = (meta.clone(), self.dir.clone(), self.payloads.clone());
         let signature = meta.signature();
-        let installed = tokio::task::spawn_blocking(move || {
+        let installed = spanmq_host::spawn_blocking(move || {
             let (meta_inside, state) =
                 read_state(&snapshot.path, |new| payloads.add_and_wait(new))?;
             let path = dir.path_of(&meta);
@@ -274,7 +274,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.replica.replace(Inner { state, applied, membership });
         self.current.send_replace(Some(snapshot));
         let dir = self.dir.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || dir.retain_newest()).await {
+        if let Ok(Err(error)) = spanmq_host::spawn_blocking(move || dir.retain_newest()).await {
             tracing::warn!(%error, "cannot delete old snapshots");
         }
         Ok(())

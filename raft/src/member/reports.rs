@@ -95,6 +95,6 @@ pub(crate) async fn catch_up(consensus: &Consensus, announcer: &Announcer, votin
 /// caller must not use its timers.
 async fn run_blocking(voting: &Arc<Voting>, write: fn(&Voting)) -> bool {
     let voting = voting.clone();
-    let written = tokio::task::spawn_blocking(move || write(&voting)).await;
+    let written = spanmq_host::spawn_blocking(move || write(&voting)).await;
     !written.is_err_and(|error| error.is_cancelled())
 }

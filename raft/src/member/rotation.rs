@@ -71,7 +71,7 @@ async fn follow_replacement(
     let is_done = |node| replacement.is_done_by(&state, node);
     let command: Command = if !is_done(consensus.me()) {
         let (port, step) = (port.clone(), replacement.clone());
-        tokio::task::spawn_blocking(move || port.rotate_ca(&step)).await??;
+        spanmq_host::spawn_blocking(move || port.rotate_ca(&step)).await??;
         replacement.done_by(consensus.me())
     } else if consensus.is_leader() && members(consensus).into_iter().all(is_done) {
         replacement.advance()

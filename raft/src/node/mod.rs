@@ -70,28 +70,39 @@ impl RaftNode {
             .enable_all()
             .build()
             .map_err(StartError::Runtime)?;
-        let handle = runtime.handle().clone();
         // Wait on a channel, because `block_on` panics if the caller is inside another runtime.
         let (sender, receiver) = std_mpsc::sync_channel(1);
-        handle.spawn(async move {
+        runtime.spawn(async move {
             // The send cannot fail, because the caller is waiting on the receiver.
-            let _ = sender.send(start::open(Arc::new(options), Arc::new(identity)).await);
+            let _ = sender.send(Self::open(options, identity).await);
         });
         let opened = receiver.recv();
-        let (core, views) =
-            match opened.unwrap_or_else(|_| Err(StartError::Raft("the start panicked".into()))) {
-                Ok(opened) => opened,
-                Err(error) => {
-                    // Shut the runtime down in the background, because dropping it would block,
-                    // which is not allowed inside another runtime.
-                    runtime.shutdown_background();
-                    return Err(error);
-                }
-            };
+        let opened = opened.unwrap_or_else(|_| Err(StartError::Raft("the start panicked".into())));
+        match &opened {
+            Ok(node) => *node.0.runtime.lock() = Some(runtime),
+            // Dropping the runtime would block, which is not allowed inside another runtime.
+            Err(_) => runtime.shutdown_background(),
+        }
+        opened
+    }
+
+    /// [`Self::start`] on the caller's runtime, for a simulation.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    #[cfg(feature = "testing")]
+    pub async fn start_here(options: RaftOptions) -> Result<Self, StartError> {
+        let identity =
+            Identity::open(&options.data_dir, &options.node_name, &options.cluster_name)?;
+        Self::open(options, identity).await
+    }
+
+    async fn open(options: RaftOptions, identity: Identity) -> Result<Self, StartError> {
+        let (core, views) = start::open(Arc::new(options), Arc::new(identity)).await?;
+        let (handle, runtime) = (Handle::current(), Mutex::new(None));
         let proposer = tasks::spawn_all(&handle, &core);
         let joiner = core.joiner.clone();
         handle.spawn(async move { joiner.enter_cluster().await });
-        let runtime = Mutex::new(Some(runtime));
         let was_repaired = repair_marker(&core).exists();
         Ok(Self(Arc::new(Inner { core, views, was_repaired, proposer, handle, runtime })))
     }

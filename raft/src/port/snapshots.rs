@@ -126,7 +126,7 @@ impl SnapshotReceiver {
         // Write at the part's offset, so that a part whose request was cancelled can be sent again.
         let file = receiving.file.try_clone();
         let write = move || file?.write_all_at(&part.data, part.offset);
-        let written = tokio::task::spawn_blocking(write).await.unwrap_or_else(|it| Err(it.into()));
+        let written = spanmq_host::spawn_blocking(write).await.unwrap_or_else(|it| Err(it.into()));
         written.map_err(|error| refused(&error.to_string()))?;
         receiving.received = end;
         Ok(())
@@ -155,7 +155,7 @@ impl SnapshotReceiver {
                 && known.total == install.total
         });
         let Some(receiving) = current.take().filter(|_| whole) else { return Err(out_of_place()) };
-        let checked = tokio::task::spawn_blocking(move || {
+        let checked = spanmq_host::spawn_blocking(move || {
             receiving.file.sync_all()?;
             let meta = machine::verify(&receiving.path).map_err(std::io::Error::other)?;
             let file = SnapshotFile::open(&receiving.path).map_err(std::io::Error::other)?;

@@ -21,9 +21,9 @@ const JOBS_MAX: usize = 24;
 /// messages.
 const TEST_TIME_MAX: Duration = Duration::from_secs(900);
 
-/// Cargo options that build the node with fail points, together with all tests. Building the node
+/// Cargo options that build the node with fail points, the simulation and all tests. Building the node
 /// separately would compile most libraries a second time, with different features.
-pub(crate) const WORKSPACE: [&str; 3] = ["--workspace", "--features", "spanmq/testing"];
+pub(crate) const WORKSPACE: [&str; 3] = ["--workspace", "--features", "spanmq-sim/testing"];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

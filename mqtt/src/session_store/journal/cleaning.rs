@@ -6,7 +6,8 @@ use std::time::Duration;
 use spanmq_segment::Room;
 
 use super::super::budget::{Budget, Pressure};
-use super::super::disk_thread::run_long;
+use spanmq_host::block_in_place;
+
 use super::super::record;
 use super::super::round::Round;
 use super::Journal;
@@ -40,7 +41,7 @@ impl Journal {
         let budget =
             Budget::new(self.space.cleaning_bytes(), self.space.journals(), has_tight_mirror);
         if self.log.newest_bytes() >= budget.file_bytes {
-            run_long(|| self.start_file());
+            block_in_place(|| self.start_file());
         }
         let estimate = self.index.bodies.bytes()
             + self.index.bodies.references() * ENTRY_BYTES
@@ -59,7 +60,7 @@ impl Journal {
         if self.log.bytes_on_disk() <= budget.allowed(self.live.bytes(estimate), pressure) {
             return Some(PAUSE_WHILE_WATCHING);
         }
-        run_long(|| self.reclaim(&budget, estimate, pressure))
+        block_in_place(|| self.reclaim(&budget, estimate, pressure))
     }
 
     fn reclaim(&mut self, budget: &Budget, estimate: u64, pressure: Pressure) -> Option<Duration> {

@@ -185,7 +185,7 @@ impl TestBroker {
         let log = HomeJournal::open_files(dir).unwrap();
         let journal = Arc::new(HomeJournal::of(log.reader()));
         journal.give_files(log);
-        let home = handle.prepare(ports(HOME, next_epoch()), journal).serve(false)?;
+        let home = block_on(handle.prepare(ports(HOME, next_epoch()), journal).serve(false)?)?;
         home.publish_through_this();
         Ok(Self { handle, home, node, outside, rules, _dir: None })
     }

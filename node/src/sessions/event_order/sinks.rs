@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_clock::wall_ms;
+use spanmq_host::spawn_blocking;
 use spanmq_mqtt::ports::LinkOut;
 use spanmq_mqtt::{DISCONNECTED_EVENT, EVENT_WAIT_MAX};
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 

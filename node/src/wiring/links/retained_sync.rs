@@ -47,7 +47,7 @@ impl RetainedSync {
                 drop(retained);
                 Some(query.answer(entries))
             };
-            tokio::task::spawn_blocking(answer).await.ok()?
+            spanmq_host::spawn_blocking(answer).await.ok()?
         })
     }
 

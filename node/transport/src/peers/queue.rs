@@ -179,7 +179,7 @@ impl PeerQueue {
         drop(self);
         let _closed = files.lock().await;
         // Ignore an error: most queues have no folder, and a later run tries again.
-        let _ = tokio::task::spawn_blocking(|| std::fs::remove_dir_all(dir)).await;
+        let _ = spanmq_host::spawn_blocking(|| std::fs::remove_dir_all(dir)).await;
     }
 
     async fn take(&mut self, batches: &mut Vec<Batch>) {
@@ -341,16 +341,11 @@ async fn open_spool(common: &Common, node: NodeId) -> Opened {
         return opened;
     }
     let (dir, fsync) = (spool_dir(&common.spools, node), common.fsync);
-    let opening = tokio::task::spawn_blocking(move || {
+    spanmq_host::blocking(move || {
         PeerSpool::open(dir.clone(), fsync)
             .unwrap_or_else(|error| PeerSpool::unread(dir, fsync, &error))
-    });
-    match opening.await {
-        Ok(opened) => opened,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // Wait forever: opening the spool was cancelled because the node is shutting down.
-        Err(_) => std::future::pending().await,
-    }
+    })
+    .await
 }
 
 /// Completes when a home has stopped being served by this node.

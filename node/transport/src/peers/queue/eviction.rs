@@ -123,7 +123,7 @@ impl PeerQueue {
         let (node, state) = (self.node, State::clone(&self.common.raft.state()));
         let (sender, choosing) = oneshot::channel();
         self.choosing = Some(choosing);
-        tokio::task::spawn_blocking(move || {
+        spanmq_host::spawn_blocking(move || {
             // Ignore a send error, which means that the peer's queue has stopped meanwhile.
             let _ = sender.send(choose(&state, node, &items));
         });

@@ -1,0 +1,171 @@
+//! Begins and ends the faults of a plan.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use spanmq::SimulatedNode;
+
+use crate::cluster::Cluster;
+use crate::files;
+use crate::machines::{self, Disk, name};
+use crate::plan::{Damage, Fault, Machine, Outage, Round, Timed};
+
+const DRAINED_PER_SECOND: u32 = 100;
+
+impl Cluster {
+    pub(crate) fn play(&mut self, round: &Round) -> anyhow::Result<()> {
+        let loses_data = round.faults.iter().any(|it| it.fault.loses_data());
+        if loses_data {
+            self.until_healthy()?;
+        } else {
+            self.back_up()?;
+        }
+        let events =
+            |&Timed { fault, after, lasts }| [(after, true, fault), (after + lasts, false, fault)];
+        let mut events = Vec::from_iter(round.faults.iter().flat_map(events));
+        events.sort_by_key(|(at, ..)| *at);
+        let start = self.sim.elapsed();
+        for (at, begins, fault) in events {
+            self.run_to(start + at)?;
+            let verb = if begins { "begins" } else { "ends" };
+            tracing::info!("==== {:.3} s: {fault:?} {verb}", self.sim.elapsed().as_secs_f64());
+            if begins { self.begin(fault)? } else { self.end(fault)? }
+        }
+        if loses_data { self.until_healthy() } else { self.run_for(round.pause) }
+    }
+
+    fn back_up(&self) -> anyhow::Result<()> {
+        Ok(self
+            .nodes
+            .iter()
+            .try_for_each(|it| files::restore_journals(&it.backup(), &it.data()))?)
+    }
+
+    fn begin(&mut self, fault: Fault) -> anyhow::Result<()> {
+        match fault {
+            Fault::Kill(node) => self.kill(node)?,
+            Fault::KillAll => (0..self.nodes.len()).try_for_each(|node| self.kill(node))?,
+            Fault::PowerOff(node) => self.power_off(node)?,
+            Fault::Stop(node) => self.nodes[node].stop(),
+            Fault::Isolate(node, outage) => {
+                self.others(node).for_each(|it| self.cut(node, it, outage))
+            }
+            Fault::Cut(node, other, outage) => self.cut(node, other, outage),
+            Fault::LowDisk(node) => machines::set_disk(node, Disk::Low),
+            Fault::FullDisk(node) => machines::set_disk(node, Disk::Full),
+            Fault::SlowDisk(node) => machines::set_disk(node, Disk::Slow),
+            Fault::Drain(node) => drop(self.nodes[node].ask(async |it| {
+                it.broker.drain(None, DRAINED_PER_SECOND, Duration::ZERO).await;
+            })),
+            Fault::Move(from, to) => self.request_moves(from, to),
+            Fault::Damage(node, damage) => self.damage(node, damage)?,
+            Fault::Replace(node) => self.power_off(node)?,
+        }
+        Ok(())
+    }
+
+    fn end(&mut self, fault: Fault) -> anyhow::Result<()> {
+        match fault {
+            Fault::Kill(node) | Fault::Damage(node, _) => self.restart(node),
+            Fault::KillAll => (0..self.nodes.len()).for_each(|node| self.restart(node)),
+            Fault::PowerOff(node) => self.power_on(node),
+            Fault::Stop(node) => {
+                let has_stopped = |it: &mut Self| Ok(!it.nodes[node].is_stopping());
+                self.run_until("a node does not stop", has_stopped)?;
+                self.restart(node);
+            }
+            Fault::Isolate(node, _) => self.others(node).for_each(|it| self.repair(node, it)),
+            Fault::Cut(node, other, _) => self.repair(node, other),
+            Fault::LowDisk(node) | Fault::FullDisk(node) | Fault::SlowDisk(node) => {
+                machines::set_disk(node, Disk::Healthy);
+            }
+            Fault::Drain(node) => drop(self.nodes[node].ask(async |it| it.broker.end_drain())),
+            Fault::Move(..) => {}
+            Fault::Replace(node) => self.replace(node)?,
+        }
+        Ok(())
+    }
+
+    fn others(&self, node: Machine) -> impl Iterator<Item = Machine> + use<> {
+        (0..self.nodes.len()).filter(move |other| *other != node)
+    }
+
+    fn kill(&mut self, node: Machine) -> anyhow::Result<()> {
+        Ok(self.nodes[node].kill(&mut self.sim)?)
+    }
+
+    fn restart(&mut self, node: Machine) {
+        self.nodes[node].start(&mut self.sim, false);
+    }
+
+    fn power_off(&mut self, node: Machine) -> anyhow::Result<()> {
+        self.others(node).for_each(|other| self.cut(node, other, Outage::Dropped));
+        self.kill(node)
+    }
+
+    fn power_on(&mut self, node: Machine) {
+        self.others(node).for_each(|other| self.repair(node, other));
+        self.restart(node);
+    }
+
+    fn cut(&self, from: Machine, to: Machine, outage: Outage) {
+        // turmoil cannot change one kind of outage into another.
+        self.repair(from, to);
+        match outage {
+            Outage::Dropped => self.sim.partition(name(from), name(to)),
+            Outage::Delayed => self.sim.hold(name(from), name(to)),
+            Outage::DroppedOneWay => self.sim.partition_oneway(name(from), name(to)),
+        }
+    }
+
+    fn repair(&self, from: Machine, to: Machine) {
+        self.sim.release(name(from), name(to));
+        self.sim.repair(name(from), name(to));
+    }
+
+    fn request_moves(&self, from: Machine, to: Machine) {
+        drop(self.nodes[from].ask(async move |node| {
+            let Some(to) = id_of(&node, to) else { return };
+            let state = node.raft.state().clone();
+            for home in state.cluster().homes().filter(|home| home.server == node.raft.id()) {
+                node.request_move(home.id, to);
+            }
+        }));
+    }
+
+    fn damage(&mut self, machine: Machine, damage: Damage) -> anyhow::Result<()> {
+        self.kill(machine)?;
+        let node = &self.nodes[machine];
+        Ok(match damage {
+            Damage::LostTail => files::cut_journals(&node.data()),
+            Damage::OldBackup => files::restore_journals(&node.data(), &node.backup()),
+            Damage::Emptied => files::restore_journals(&node.data(), &node.data().join("nothing")),
+        }?)
+    }
+
+    /// Does what an operator does about a lost machine.
+    fn replace(&mut self, lost: Machine) -> anyhow::Result<()> {
+        let helper = self.others(lost).next().context("a cluster has several nodes")?;
+        self.run_until("a lost node cannot be removed", |cluster| {
+            let is_removed = cluster.ask(helper, async move |node| match id_of(&node, lost) {
+                Some(id) => node.raft.remove(id).await.is_ok(),
+                None => true,
+            });
+            Ok(is_removed? == Some(true))
+        })?;
+        let node = &self.nodes[lost];
+        [node.data(), node.backup()]
+            .iter()
+            .filter(|it| it.exists())
+            .try_for_each(fs::remove_dir_all)?;
+        self.power_on(lost);
+        Ok(())
+    }
+}
+
+/// The ID of the member on `machine`, as `node` knows it.
+fn id_of(node: &SimulatedNode, machine: Machine) -> Option<u64> {
+    let (state, name) = (node.raft.state(), name(machine));
+    state.cluster().members().find(|it| it.name.starts_with(&name)).map(|it| it.id)
+}

@@ -1,0 +1,57 @@
+//! Copies and damages the data folder of a node.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// The folders with the copies of session journals.
+const JOURNALS: [&str; 2] = ["sessions", "homes"];
+/// A journal file keeps at least this much, which covers its header.
+const KEPT_BYTES: u64 = 64;
+
+/// The entries of a folder by name, because the order of the file system would change the run.
+fn entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let listed = fs::read_dir(folder).into_iter().flatten();
+    let mut paths = listed.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.sort();
+    Ok(paths)
+}
+
+pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    spanmq_segment::create_private_dir(to).map_err(io::Error::other)?;
+    for path in entries(from)? {
+        let target = to.join(path.file_name().unwrap_or_default());
+        if path.is_dir() {
+            copy(&path, &target)?;
+        } else {
+            fs::copy(&path, &target)?;
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the journals in a data folder by those in `backup`, which need not exist.
+pub(crate) fn restore_journals(data: &Path, backup: &Path) -> io::Result<()> {
+    for name in JOURNALS {
+        if data.join(name).exists() {
+            fs::remove_dir_all(data.join(name))?;
+        }
+        if backup.join(name).exists() {
+            copy(&backup.join(name), &data.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+/// Cuts the newest file of each journal in a data folder at a random place.
+pub(crate) fn cut_journals(data: &Path) -> io::Result<()> {
+    let [first, others] = JOURNALS.map(|name| data.join(name));
+    for journal in entries(&others)?.iter().chain([&first]) {
+        let is_segment = |path: &PathBuf| path.extension().is_some_and(|it| it == "seg");
+        if let Some(newest) = entries(journal)?.into_iter().rfind(is_segment) {
+            let file = fs::OpenOptions::new().write(true).open(newest)?;
+            let bytes = file.metadata()?.len();
+            file.set_len(rand::random_range(bytes.min(KEPT_BYTES)..=bytes))?;
+        }
+    }
+    Ok(())
+}

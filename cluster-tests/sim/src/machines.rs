@@ -1,0 +1,131 @@
+//! The simulated machines, as the nodes see them: their connections, and the state of their disks.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
+use spanmq_host::{Connection, Simulator};
+use spanmq_segment::{DiskSpace, DiskUsage, Faults, WriteFault};
+use tokio::runtime::{self, Handle};
+use turmoil::net::{TcpListener, TcpStream};
+
+use crate::plan::Machine;
+
+pub(crate) const MQTT_PORT: u16 = 1883;
+/// A `--dev` node has a loopback address, so its port tells its machine: this number plus the index.
+const FIRST_CLUSTER_PORT: u16 = 7000;
+/// So small that journals have short files, and are cleaned during a run.
+const RESERVE_BYTES: u64 = 4 << 20;
+const DISK_BYTES: u64 = 1 << 30;
+const MACHINES_MAX: usize = 5;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Disk {
+    Healthy,
+    Low,
+    Full,
+    Slow,
+}
+
+#[derive(Clone, Copy)]
+struct State {
+    runtime: Option<runtime::Id>,
+    disk: Disk,
+}
+
+static MACHINES: Mutex<[State; MACHINES_MAX]> =
+    Mutex::new([State { runtime: None, disk: Disk::Healthy }; MACHINES_MAX]);
+
+/// Makes the nodes of this process use the simulated machines.
+pub(crate) fn install() {
+    spanmq_host::simulate(Machines);
+    spanmq_segment::set_default_faults(Machines);
+}
+
+/// The name of a machine's host, and of the folder with its files.
+pub(crate) fn name(machine: Machine) -> String {
+    format!("n{machine}")
+}
+
+pub(crate) fn cluster_address(machine: Machine) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, FIRST_CLUSTER_PORT + machine as u16).into()
+}
+
+/// Notes that the caller's runtime is that of `machine`.
+pub(crate) fn enter(machine: Machine) {
+    MACHINES.lock()[machine].runtime = Some(Handle::current().id());
+}
+
+/// The machine on which the caller runs.
+pub(crate) fn current() -> Option<Machine> {
+    let runtime = Handle::try_current().ok()?.id();
+    MACHINES.lock().iter().position(|it| it.runtime == Some(runtime))
+}
+
+pub(crate) fn set_disk(machine: Machine, disk: Disk) {
+    MACHINES.lock()[machine].disk = disk;
+}
+
+fn disk(machine: Machine) -> Disk {
+    MACHINES.lock()[machine].disk
+}
+
+pub(crate) fn disk_space(machine: Machine) -> DiskSpace {
+    DiskSpace::new(Some(RESERVE_BYTES), move || {
+        let free = match disk(machine) {
+            Disk::Healthy | Disk::Slow => DISK_BYTES,
+            Disk::Low => RESERVE_BYTES * 3 / 4,
+            Disk::Full => 0,
+        };
+        Some(DiskUsage { capacity: DISK_BYTES, free })
+    })
+}
+
+struct Machines;
+
+impl Simulator for Machines {
+    fn blocking_time(&self) -> Duration {
+        let is_slow = current().map(disk) == Some(Disk::Slow);
+        Duration::from_millis(rand::random_range(if is_slow { 20..1_500 } else { 0..3 }))
+    }
+
+    fn is_disk_full(&self) -> bool {
+        current().map(disk) == Some(Disk::Full)
+    }
+
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Connection>>> {
+        let address = address.parse::<SocketAddr>();
+        let connecting = async move {
+            let port = address.map_err(io::Error::other)?.port();
+            let host = name((port - FIRST_CLUSTER_PORT).into());
+            Ok(Box::new(TcpStream::connect((host, port)).await?) as Box<dyn Connection>)
+        };
+        connecting.boxed()
+    }
+
+    fn listen(&self, address: SocketAddr) -> BoxStream<'static, Box<dyn Connection>> {
+        let accept = |listener: TcpListener| async {
+            let (stream, _) = listener.accept().await.ok()?;
+            Some((Box::new(stream) as Box<dyn Connection>, listener))
+        };
+        stream::once(listen(address.port())).flat_map(move |it| stream::unfold(it, accept)).boxed()
+    }
+}
+
+pub(crate) async fn listen(port: u16) -> TcpListener {
+    TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await.expect("each port is bound once")
+}
+
+impl Faults for Machines {
+    fn on_write(&self, file: &Path, _: usize) -> Option<WriteFault> {
+        // The writer of the Raft log would block the simulation until there is space.
+        let is_raft = file.parent().is_some_and(|it| it.ends_with("raft/log"));
+        (self.is_disk_full() && !is_raft)
+            .then(|| WriteFault::Fail(io::ErrorKind::StorageFull.into()))
+    }
+}

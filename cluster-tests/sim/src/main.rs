@@ -1,0 +1,155 @@
+//! `spanmq-sim`: runs the real code of a cluster and its clients on one thread, with a simulated
+//! network and clock, under the faults that a seed draws (docs/dev/simulation.md).
+//!
+//! | module | job |
+//! |---|---|
+//! | `plan` | draws the faults |
+//! | `machines`, `files`, `node` | a node and the machine under it |
+//! | `clients`, `history` | the load, and the guarantees that it checks |
+//! | `cluster`, `faults`, `run` | plays one plan |
+//! | `process` | gives each seed a process of its own |
+
+mod clients;
+mod cluster;
+mod faults;
+mod files;
+mod history;
+mod machines;
+mod node;
+mod plan;
+mod process;
+mod run;
+
+use std::io::{Write as _, stdout};
+use std::num::NonZero;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Parser, ValueEnum};
+use parking_lot::Mutex;
+
+use self::process::Finished;
+
+/// Runs a cluster's real code under deterministic simulation. A seed draws the faults, and gives
+/// the same run each time.
+#[derive(Parser)]
+#[command(name = "spanmq-sim")]
+struct Args {
+    /// The first seed
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    seed: u64,
+    /// How many seeds to run [default: 1, or as many as fit into --time]
+    #[arg(long, value_name = "COUNT")]
+    seeds: Option<u64>,
+    /// Starts no further seed after this time: 90s, 30m
+    #[arg(long, value_parser = humantime::parse_duration)]
+    time: Option<Duration>,
+    /// How many seeds run at once [default: one for each core]
+    #[arg(short, long, value_name = "N")]
+    jobs: Option<NonZero<usize>>,
+    /// Keeps the log and the data folders of the seeds that pass, too
+    #[arg(long)]
+    keep: bool,
+    /// Plants a bug, and succeeds when a seed finds it. Needs a build with `--features mutants`
+    #[arg(long, value_name = "NAME")]
+    mutant: Option<String>,
+    /// The format of the results, one for each line
+    #[arg(short, long, value_enum, default_value_t = Format::Text)]
+    output: Format,
+    /// Plays the first seed in this process, with its files in this folder.
+    #[arg(long, hide = true)]
+    here: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Format {
+    Text,
+    Json,
+}
+
+fn main() -> anyhow::Result<ExitCode> {
+    let args = Args::parse();
+    anyhow::ensure!(
+        args.mutant.is_none() || cfg!(feature = "mutants"),
+        "this build has no planted bugs; build it with `--features mutants`"
+    );
+    if let Some(folder) = &args.here {
+        return process::play_here(args.seed, folder, args.mutant.as_deref());
+    }
+    let Totals { runs, failures } = play_all(&args)?;
+    let (summary, is_success) = match &args.mutant {
+        None => (format!("{} of {runs} seeds passed", runs - failures), failures == 0),
+        Some(name) if failures > 0 => (format!("the mutant {name} was found"), true),
+        Some(name) => (format!("{runs} seeds have not found a mutant {name}"), false),
+    };
+    if args.output == Format::Text {
+        writeln!(stdout(), "{summary}")?;
+    }
+    Ok(if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+#[derive(Default)]
+struct Totals {
+    runs: u64,
+    failures: u64,
+}
+
+fn play_all(args: &Args) -> anyhow::Result<Totals> {
+    // The clock of the standard library stands still in this program.
+    let begun = spanmq_clock::Instant::now();
+    let count = args.seeds.unwrap_or(if args.time.is_some() { u64::MAX } else { 1 });
+    let seeds = Mutex::new(args.seed..args.seed.saturating_add(count));
+    let totals = Mutex::<Totals>::default();
+    let next = || {
+        let is_found = args.mutant.is_some() && totals.lock().failures > 0;
+        let has_time = args.time.is_none_or(|time| begun.elapsed() < time);
+        seeds.lock().next().filter(|_| has_time && !is_found)
+    };
+    let work = || {
+        while let Some(seed) = next() {
+            let finished = play(seed, args)?;
+            let mut totals = totals.lock();
+            totals.runs += 1;
+            totals.failures += u64::from(finished.outcome.problem.is_some());
+            report(&finished, args)?;
+        }
+        anyhow::Ok(())
+    };
+    let jobs = args.jobs.or(std::thread::available_parallelism().ok()).map_or(1, usize::from);
+    std::thread::scope(|scope| {
+        let workers = Vec::from_iter((0..jobs).map(|_| scope.spawn(work)));
+        workers.into_iter().try_for_each(|it| it.join().expect("a worker returns its errors"))
+    })?;
+    Ok(totals.into_inner())
+}
+
+fn play(seed: u64, args: &Args) -> anyhow::Result<Finished> {
+    let finished = process::play(seed, args.mutant.as_deref(), args.keep)?;
+    if args.mutant.is_some()
+        && finished.outcome.problem.is_some()
+        && let Some(problem) = process::play(seed, None, false)?.outcome.problem
+    {
+        anyhow::bail!("seed {seed} fails without the mutant too: {problem}");
+    }
+    Ok(finished)
+}
+
+fn report(Finished { outcome, kept }: &Finished, args: &Args) -> anyhow::Result<()> {
+    let run::Outcome { seed, trace, simulated_s, acknowledged, epochs, problem } = outcome;
+    let mut out = stdout().lock();
+    if args.output == Format::Json {
+        let mut line = serde_json::json!(outcome);
+        line["folder"] = serde_json::json!(kept);
+        return Ok(writeln!(out, "{line}")?);
+    }
+    let counts = format!("{simulated_s} s, {acknowledged} messages, {epochs} new epochs");
+    match problem {
+        Some(problem) => writeln!(out, "seed {seed}: FAILED: {problem}")?,
+        None => writeln!(out, "seed {seed}: passed: {counts}, trace {trace}")?,
+    }
+    if let Some(folder) = kept {
+        writeln!(out, "  log: {}", folder.join(process::LOG).display())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,84 @@
+//! Runs each seed in a new process, because a run depends on the state of the whole process: its
+//! random numbers, its statics, and its addresses, from which some hash maps take their order.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+use anyhow::Context as _;
+use nix::sys::signal::Signal;
+use nix::sys::statvfs::{Statvfs, statvfs};
+
+use crate::run::{self, Outcome};
+
+pub(crate) const LOG: &str = "run.log";
+/// A file system in memory, where the nodes' syncs take no time.
+const MEMORY: &str = "/dev/shm";
+const MEMORY_FREE_BYTES_MIN: u128 = 1 << 30;
+const STACK_BYTES: usize = 64 << 20;
+
+pub(crate) struct Finished {
+    pub(crate) outcome: Outcome,
+    /// The folder with the log and the nodes' files, unless it is deleted.
+    pub(crate) kept: Option<PathBuf>,
+}
+
+pub(crate) fn play(seed: u64, mutant: Option<&str>, keep: bool) -> anyhow::Result<Finished> {
+    fix_addresses();
+    let folder = tempfile::Builder::new().prefix("spanmq-sim-").tempdir_in(scratch())?;
+    let mut child = Command::new(std::env::current_exe()?);
+    child.args(["--seed", &seed.to_string(), "--here"]).arg(folder.path());
+    child.args(mutant.into_iter().flat_map(|name| ["--mutant", name]));
+    let output = child.output().context("cannot start the process of a seed")?;
+    let outcome = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
+        let problem = match output.status.signal() == Some(Signal::SIGALRM as i32) {
+            true => "a task blocks its thread or never waits, so the clock stands still".to_owned(),
+            false => {
+                format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim())
+            }
+        };
+        Outcome { seed, problem: Some(problem), ..Outcome::default() }
+    });
+    let kept = (keep || outcome.problem.is_some() && mutant.is_none()).then(|| folder.keep());
+    Ok(Finished { outcome, kept })
+}
+
+/// Turns address randomization off for child processes. A container may forbid that, and a seed
+/// can then give different runs.
+fn fix_addresses() {
+    #[cfg(target_os = "linux")]
+    let _ = nix::sys::personality::set(nix::sys::personality::Persona::ADDR_NO_RANDOMIZE);
+}
+
+fn scratch() -> PathBuf {
+    let free = |it: Statvfs| u128::from(it.blocks_available()) * u128::from(it.fragment_size());
+    let has_room = statvfs(MEMORY).is_ok_and(|it| free(it) >= MEMORY_FREE_BYTES_MIN);
+    if has_room { MEMORY.into() } else { std::env::temp_dir() }
+}
+
+/// The child's side of [`play`]. Any panic fails the run, even one that a node would survive.
+pub(crate) fn play_here(
+    seed: u64,
+    folder: &Path,
+    mutant: Option<&str>,
+) -> anyhow::Result<ExitCode> {
+    let print_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print_panic(panic);
+        std::process::exit(101);
+    }));
+    if let Some(name) = mutant {
+        fail::cfg(format!("mutant::{name}"), "return").map_err(anyhow::Error::msg)?;
+    }
+    let (log, folder) = (File::create(folder.join(LOG))?, folder.to_owned());
+    // The stack of the main thread is at an address that depends on the environment.
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
+        let outcome = run::play(seed, &folder, log);
+        let written = writeln!(std::io::stdout(), "{}", serde_json::json!(outcome));
+        // Exit here, because the thread-local values of the nodes cannot be dropped without them.
+        std::process::exit(written.is_err().into())
+    })?;
+    thread.join().map_err(|_| anyhow::anyhow!("the simulation has panicked"))
+}
