@@ -154,7 +154,7 @@ Clients cannot publish to `$SYS`, with one exception: a rule can let a mosquitto
         }
         assert!(
             std::fs::read_to_string(&file).unwrap_or_default() == wanted,
-            "docs/sys-topics.md is out of date: run `UPDATE=1 cargo test -p spanmq --bin spanmq reference`"
+            "docs/sys-topics.md is out of date: run `UPDATE=1 cargo test -p spanmq --lib reference`"
         );
     }
 }
