@@ -367,8 +367,8 @@ pub struct DrainState {
     /// Number of homes that the node still serves, or that would have too few copies without it.
     #[serde(default)]
     pub homes: u64,
-    /// Number of messages that wait for a link and have no copy on another node. They survive a
-    /// restart of the node, but not its removal.
+    /// Number of messages that wait for a link and have no copy on another node. Removing the node
+    /// would lose them.
     #[serde(default)]
     pub link_messages: u64,
 }

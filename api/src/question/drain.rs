@@ -57,6 +57,6 @@ pub(crate) fn state(node: &dyn Node) -> DrainState {
         sessions: count(sessions - served),
         leader: leads_others(node),
         homes: node.dependent_homes() as u64,
-        link_messages: if node.has_link_copies() { 0 } else { node.linking().buffered_messages() },
+        link_messages: node.linking().messages_only_here(node.has_link_copies()),
     }
 }

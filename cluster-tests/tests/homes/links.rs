@@ -34,7 +34,23 @@ fn link_buffer_is_delivered_without_delay_after_its_node_leaves() -> anyhow::Res
 
 #[test]
 fn node_without_copies_leaves_only_when_its_link_buffer_is_delivered() -> anyhow::Result<()> {
-    let (a, mut b) = linked_with_backlog(&Setup::default().config("session.copies = 1"))?;
+    let (a, b) = linked_with_backlog(&Setup::default().config("session.copies = 1"))?;
+    leave_waits_for_the_backlog(&a, b)
+}
+
+#[test]
+fn node_with_a_memory_buffer_leaves_only_when_that_is_delivered() -> anyhow::Result<()> {
+    let (a, mut b) = linked(&Setup::default(), 3, 1, &["s"])?;
+    change_link(&a, "b", &json!({ "buffer": { "mode": "memory" } }))?;
+    running(&a, "b")?;
+    offline_session(&b.nodes[0], "s")?;
+    routes_learnt(&a.nodes[2], "b", 1)?;
+    b.nodes[0].stop()?;
+    publish(&a.nodes[2], "s", 0..20)?;
+    leave_waits_for_the_backlog(&a, b)
+}
+
+fn leave_waits_for_the_backlog(a: &Cluster, mut b: Cluster) -> anyhow::Result<()> {
     on_node(&a.nodes[2], &["cluster", "drain", "--timeout", "120s"], 0)?;
     let (_, refusal) = on_node(&a.nodes[2], &["cluster", "leave", "--yes", "--timeout", "2s"], 5)?;
     assert!(refusal.contains("wait for a link: 20;"), "{refusal}");
