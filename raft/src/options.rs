@@ -196,11 +196,17 @@ impl RaftOptions {
     pub(crate) fn raft_config(&self) -> openraft::Config {
         let heartbeat = ms(self.heartbeat).max(1);
         let longest = (ms(self.election) / 2).max(heartbeat + 2);
+        let mut timeouts = (longest * 3 / 5).max(heartbeat + 1)..longest;
+        if spanmq_host::is_simulated() {
+            // openraft would draw its timeout from the kernel, where a simulation cannot seed it.
+            let drawn = rand::random_range(timeouts);
+            timeouts = drawn..drawn + 1;
+        }
         openraft::Config {
             cluster_name: self.cluster_name.clone(),
             heartbeat_interval: heartbeat,
-            election_timeout_max: longest,
-            election_timeout_min: (longest * 3 / 5).max(heartbeat + 1),
+            election_timeout_max: timeouts.end,
+            election_timeout_min: timeouts.start,
             install_snapshot_timeout: 120_000,
             max_payload_entries: 256,
             replication_lag_threshold: self.snapshot_after.saturating_mul(2).max(1_000),

@@ -30,6 +30,7 @@ use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
 
 use self::process::Finished;
+use self::run::Seeds;
 
 /// Runs a cluster's real code under deterministic simulation. A seed draws the faults, and gives
 /// the same run each time.
@@ -42,6 +43,9 @@ struct Args {
     /// How many seeds to run [default: 1, or as many as fit into --time]
     #[arg(long, value_name = "COUNT")]
     seeds: Option<u64>,
+    /// Plays the faults of this seed in every run, so that the seeds vary only the timing
+    #[arg(long, value_name = "N")]
+    plan_of: Option<u64>,
     /// Starts no further seed after this time: 90s, 30m
     #[arg(long, value_parser = humantime::parse_duration)]
     time: Option<Duration>,
@@ -62,6 +66,12 @@ struct Args {
     here: Option<PathBuf>,
 }
 
+impl Args {
+    fn seeds_of(&self, seed: u64) -> Seeds {
+        Seeds { plan: self.plan_of.unwrap_or(seed), timing: seed }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
     Text,
@@ -75,7 +85,7 @@ fn main() -> anyhow::Result<ExitCode> {
         "this build has no planted bugs; build it with `--features mutants`"
     );
     if let Some(folder) = &args.here {
-        return process::play_here(args.seed, folder, args.mutant.as_deref());
+        return process::play_here(args.seeds_of(args.seed), folder, args.mutant.as_deref());
     }
     let Totals { runs, failures } = play_all(&args)?;
     let (summary, is_success) = match &args.mutant {
@@ -125,10 +135,10 @@ fn play_all(args: &Args) -> anyhow::Result<Totals> {
 }
 
 fn play(seed: u64, args: &Args) -> anyhow::Result<Finished> {
-    let finished = process::play(seed, args.mutant.as_deref(), args.keep)?;
+    let finished = process::play(args.seeds_of(seed), args.mutant.as_deref(), args.keep)?;
     if args.mutant.is_some()
         && finished.outcome.problem.is_some()
-        && let Some(problem) = process::play(seed, None, false)?.outcome.problem
+        && let Some(problem) = process::play(args.seeds_of(seed), None, false)?.outcome.problem
     {
         anyhow::bail!("seed {seed} fails without the mutant too: {problem}");
     }

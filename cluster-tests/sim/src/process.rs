@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use nix::sys::signal::Signal;
 use nix::sys::statvfs::{Statvfs, statvfs};
 
-use crate::run::{self, Outcome};
+use crate::run::{self, Outcome, Seeds};
 
 pub(crate) const LOG: &str = "run.log";
 /// A file system in memory, where the nodes' syncs take no time.
@@ -25,11 +25,14 @@ pub(crate) struct Finished {
     pub(crate) kept: Option<PathBuf>,
 }
 
-pub(crate) fn play(seed: u64, mutant: Option<&str>, keep: bool) -> anyhow::Result<Finished> {
+pub(crate) fn play(seeds: Seeds, mutant: Option<&str>, keep: bool) -> anyhow::Result<Finished> {
     fix_addresses();
+    let Seeds { plan, timing: seed } = seeds;
     let folder = tempfile::Builder::new().prefix("spanmq-sim-").tempdir_in(scratch())?;
     let mut child = Command::new(std::env::current_exe()?);
-    child.args(["--seed", &seed.to_string(), "--here"]).arg(folder.path());
+    child
+        .args(["--seed", &seed.to_string(), "--plan-of", &plan.to_string(), "--here"])
+        .arg(folder.path());
     child.args(mutant.into_iter().flat_map(|name| ["--mutant", name]));
     let output = child.output().context("cannot start the process of a seed")?;
     let outcome = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
@@ -60,7 +63,7 @@ fn scratch() -> PathBuf {
 
 /// The child's side of [`play`]. Any panic fails the run, even one that a node would survive.
 pub(crate) fn play_here(
-    seed: u64,
+    seeds: Seeds,
     folder: &Path,
     mutant: Option<&str>,
 ) -> anyhow::Result<ExitCode> {
@@ -75,7 +78,7 @@ pub(crate) fn play_here(
     let (log, folder) = (File::create(folder.join(LOG))?, folder.to_owned());
     // The stack of the main thread is at an address that depends on the environment.
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
-        let outcome = run::play(seed, &folder, log);
+        let outcome = run::play(seeds, &folder, log);
         let written = writeln!(std::io::stdout(), "{}", serde_json::json!(outcome));
         // Exit here, because the thread-local values of the nodes cannot be dropped without them.
         std::process::exit(written.is_err().into())

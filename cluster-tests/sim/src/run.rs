@@ -26,6 +26,14 @@ const DUPLICATES_TIME: Duration = Duration::from_secs(2);
 /// The main thread, and the one that runs the simulation.
 const THREADS: usize = 2;
 
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Seeds {
+    /// Draws the settings and the faults.
+    pub(crate) plan: u64,
+    /// Draws everything else: latencies, the clients' behaviour, and the nodes' random numbers.
+    pub(crate) timing: u64,
+}
+
 /// The result of one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outcome {
@@ -39,14 +47,14 @@ pub(crate) struct Outcome {
     pub(crate) problem: Option<String>,
 }
 
-pub(crate) fn play(seed: u64, folder: &Path, log: File) -> Outcome {
+pub(crate) fn play(Seeds { plan, timing: seed }: Seeds, folder: &Path, log: File) -> Outcome {
     mad_turmoil::rand::set_rng(rand_next::rngs::StdRng::seed_from_u64(seed));
     let _clocks = mad_turmoil::time::SimClocksGuard::init();
     spanmq_clock::follow_system_time();
     spanmq_clock::sleep(CLOCK_OFFSET);
     machines::install();
     start_log(log);
-    let (plan, mut outcome) = (Plan::of_seed(seed), Outcome { seed, ..Outcome::default() });
+    let (plan, mut outcome) = (Plan::of_seed(plan), Outcome { seed, ..Outcome::default() });
     tracing::info!("seed {seed}: {plan}");
     let played = Cluster::start(seed, &plan, folder).and_then(|mut cluster| {
         let played = play_plan(&mut cluster, &plan, &mut outcome);

@@ -255,6 +255,8 @@ impl HomeRouter {
 /// Whether another primary may have served a home between the epoch for which a wire was `opened` and
 /// the `served` one. The wire's frames would then arrive after newer ones that went to that primary.
 fn is_outdated(opened: Option<u64>, served: u64) -> bool {
+    #[cfg(feature = "mutants")]
+    fail::fail_point!("mutant::outdated-wire-read", |_| false);
     opened.is_some_and(|opened| served.saturating_sub(opened) > 1)
 }
 
