@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use spanmq_link_protocol::config::BufferMode;
 use spanmq_segment::Room;
 
 use crate::Linking;
@@ -28,6 +29,21 @@ impl Linking {
     /// messages.
     pub fn copy_buffers_with(&self, copies: Box<dyn BufferCopies>) {
         self.registry.copies.get_or_init(|| copies);
+    }
+
+    /// The number of buffered messages that only this node has. Even if it `has_copies`, those in
+    /// memory buffers have none. A buffer that is in use or not open counts as not empty.
+    #[must_use]
+    pub fn messages_only_here(&self, has_copies: bool) -> u64 {
+        let counts = self.registry.all().into_iter().map(|link| {
+            let config = link.entry.read().config.clone();
+            if !config.enable || has_copies && config.buffer.mode == BufferMode::Disk {
+                return 0;
+            }
+            let is_unknown = link.buffer.read().as_ref().is_none_or(|it| it.is_locked());
+            link.buffer_stats().map_or(0, |it| it.messages).max(is_unknown.into())
+        });
+        counts.sum()
     }
 
     /// Fits the files of the link buffers to the disk, and frees those that are no longer needed. May

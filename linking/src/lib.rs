@@ -88,7 +88,7 @@ use std::time::Duration;
 
 use actix::{Actor, Addr};
 use spanmq_link_protocol::cap::Volume;
-use spanmq_link_protocol::config::{BufferMode, LinkConfig};
+use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::expiry::ExpirySettings;
 use spanmq_link_protocol::mqtt::SessionReport;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
@@ -414,21 +414,6 @@ impl Linking {
             resets_at_ms: it.resets_at_s * 1_000,
         };
         (classes.collect(), volume.map(metrics))
-    }
-
-    /// The number of buffered messages that only this node has. Even if it `has_copies`, those in
-    /// memory buffers have none. A buffer that is in use or not open counts as not empty.
-    #[must_use]
-    pub fn messages_only_here(&self, has_copies: bool) -> u64 {
-        let count = |link: Arc<registry::LinkState>| {
-            let config = link.entry.read().config.clone();
-            if !config.enable || has_copies && config.buffer.mode == BufferMode::Disk {
-                return 0;
-            }
-            let is_unknown = link.buffer.read().as_ref().is_none_or(|it| it.is_locked());
-            link.buffer_stats().map_or(0, |it| it.messages).max(is_unknown.into())
-        };
-        self.registry.all().into_iter().map(count).sum()
     }
 
     /// Returns the messages queued for all links and received from them, since start or reset.
