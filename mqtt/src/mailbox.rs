@@ -118,7 +118,10 @@ impl<M> Mailbox<M> {
 pub(crate) type Recipient<T> = Arc<dyn Fn(T) + Send + Sync>;
 
 impl<M: Send + 'static> Mailbox<M> {
-    pub(crate) fn recipient<T: 'static>(&self, wrap: fn(T) -> M) -> Recipient<T> {
+    pub(crate) fn recipient<T: 'static>(
+        &self,
+        wrap: impl Fn(T) -> M + Send + Sync + 'static,
+    ) -> Recipient<T> {
         let mailbox = self.clone();
         Arc::new(move |value| mailbox.send(wrap(value)))
     }

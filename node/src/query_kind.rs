@@ -28,8 +28,8 @@ pub(crate) enum QueryKind {
     /// Asks how far the messages in one log of a link's buffer have been forwarded. The request is
     /// the name of the log.
     LinkProgress = APPLICATION_KINDS + 18,
-    /// Asks a mirror to start a standby broker instance for a home. The request is the home ID and
-    /// the epoch to prepare for, as JSON. The response says whether the instance is ready.
+    /// Asks a mirror to start a standby for a home. The request is the home ID and
+    /// the epoch to prepare for, as JSON. The response says whether the standby is ready.
     PrepareStandby = APPLICATION_KINDS + 19,
     /// Asks whether a node would serve more homes, and which home has its clean sessions.
     BalanceStatus = APPLICATION_KINDS + 20,

@@ -16,7 +16,7 @@ use spanmq_api::{Api, ApiConfig, AuditLog};
 use spanmq_link_protocol::config::{ParseContext, parse_stored};
 use spanmq_linking::{LinkEntry, Linking, LinkingConfig};
 use spanmq_mqtt::config::{BrokerConfig, Durability, ListenerConfig, StoreConfig, Transport};
-use spanmq_mqtt::ports::{Identity, NO_HOME, Ports};
+use spanmq_mqtt::ports::{HomePorts, Identity, Ports};
 use spanmq_mqtt::{Broker, BrokerHandle, HomeJournal};
 use spanmq_state::command::{AccessCommand, ClusterCommand, Member};
 use spanmq_state::{AccessKind, Applied, Command, NodeId, SecretText, State};
@@ -379,8 +379,8 @@ fn start_broker(id: NodeId, replicated: &Arc<Replicated>, journal_dir: &Path) ->
         ..Default::default()
     };
     let port = Arc::new(BrokerPort(replicated.clone(), id));
-    let ports = |home| Ports {
-        identity: Identity { node: home, name: name(id), epoch: 1 },
+    let ports = Ports {
+        identity: Identity { node: id, name: name(id) },
         propose: port.clone(),
         routes: port.clone(),
         peers: port.clone(),
@@ -390,14 +390,15 @@ fn start_broker(id: NodeId, replicated: &Arc<Replicated>, journal_dir: &Path) ->
         authorize: port.clone(),
         retained: port.clone(),
     };
-    let broker = Broker::start(config, ports(NO_HOME)).unwrap();
+    let broker = Broker::start(config, ports).unwrap();
     let log = HomeJournal::open_files(journal_dir).unwrap();
     let journal = Arc::new(HomeJournal::of(log.reader()));
     journal.give_files(log);
-    let loading = broker.prepare(ports(id), journal).serve(false).unwrap();
+    let home = HomePorts { id, epoch: 1, directory: port.clone(), former: port };
+    let loading = broker.prepare(home, journal).serve(false).unwrap();
     // Wait on another thread, because this one may be inside a runtime.
     let home = std::thread::spawn(|| actix_rt::System::new().block_on(loading));
-    home.join().unwrap().unwrap().publish_through_this();
+    home.join().unwrap().unwrap();
     broker
 }
 

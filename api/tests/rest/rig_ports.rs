@@ -11,9 +11,9 @@ use spanmq_link_protocol::message::MessageRecord;
 use spanmq_linking::ports as linking;
 use spanmq_mqtt::ports::{
     Action, Authenticate, Authenticated, Authorize, BoxFuture, Client, ControlPublish, Credentials,
-    Directory, Done, Forward, KnownSession, LinkClient, LinkForward, LinkIn, LinkOut, OrphanedWill,
-    Outcome, Outcomes, Peers, Placement, Propose, ProposeError, Retained, RetainedPage,
-    RetainedSource, Routes, RoutesReader, Verdict,
+    Directory, Done, FormerConnections, Forward, KnownSession, LinkClient, LinkForward, LinkIn,
+    LinkOut, OrphanedWill, Outcome, Outcomes, Peers, Placement, Propose, ProposeError, Retained,
+    RetainedPage, RetainedSource, Routes, RoutesReader, Verdict,
 };
 use spanmq_state::view::{ViewReaderFactory, ViewWriter};
 use spanmq_state::{Batch, Changes, Command, Epoch, NodeId, Reply, State};
@@ -110,11 +110,13 @@ impl Peers for BrokerPort {
         Placement::Local(self.1)
     }
 
-    fn forward(&self, _: u16, _: NodeId, _: Vec<Forward>, done: Done<Outcomes>) {
+    fn forward(&self, _: NodeId, _: Vec<Forward>, done: Done<Outcomes>) {
         done.answer(Outcomes::All(Outcome::Held));
     }
+}
 
-    fn former_wills(&self, _: Arc<str>, _: Epoch) -> BoxFuture<Vec<OrphanedWill>> {
+impl FormerConnections for BrokerPort {
+    fn wills(&self, _: Arc<str>, _: Epoch) -> BoxFuture<Vec<OrphanedWill>> {
         Box::pin(async { Vec::new() })
     }
 }

@@ -57,7 +57,7 @@ impl BrokerHandle {
         while shared.drain.is_on() {
             let portion = per_second.div_ceil(steps) as usize;
             let mut left = portion;
-            for mailbox in &self.all_workers() {
+            for mailbox in &self.shared().workers {
                 left -=
                     ask(mailbox, move |worker| worker.redirect_clients(left)).await.unwrap_or(0);
             }
@@ -76,17 +76,14 @@ impl BrokerHandle {
 
     /// Begins a shutdown: accepts no more connections, and closes those that this node relays.
     pub async fn stop_accepting(&self) {
-        self.host.front.disconnect(Close::shutdown()).await;
+        let close = self.shared().stop.begin(Close::shutdown());
+        self.ask_all(move |worker| worker.relayed.close(usize::MAX, close)).await;
     }
 
     /// Disconnects all clients with persistent sessions, because this node is cut off from the
     /// cluster. Returns their number.
     pub async fn disconnect_isolated(&self) -> usize {
-        let mut closed = 0;
-        for mailbox in &self.all_workers() {
-            closed += ask(mailbox, Worker::disconnect_isolated).await.unwrap_or(0);
-        }
-        closed
+        self.ask_all(Worker::disconnect_isolated).await.into_iter().sum()
     }
 
     /// Ends the drain, so that clients are accepted again.

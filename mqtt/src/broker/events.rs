@@ -15,7 +15,8 @@ use crate::ports::Done;
 use crate::worker::event_order::EVENT_WAIT_MAX;
 use crate::worker::events::{DISCONNECTED, for_links, message, topic};
 use crate::worker::shared::Shared;
-use crate::worker::{Worker, ask, lane_of};
+use crate::worker::source::Source;
+use crate::worker::{Worker, lane_of};
 
 /// A connection that was lost when its node failed, as recorded in the session directory.
 #[derive(Debug, Clone)]
@@ -32,20 +33,18 @@ impl HomeHandle {
     /// Closes the client's connection if it is older than `epoch`, and waits until its
     /// `disconnected` event is delivered, for [`EVENT_WAIT_MAX`] at most.
     pub async fn finish_connection(&self, client_id: &Arc<str>, epoch: Epoch) {
-        let shared = self.shared();
+        let home = self.home();
         let finished = async {
             // Wait for a CONNECT in progress, which may be the connection to close.
-            let claim = shared.clients.claim(client_id.clone()).await;
-            if let Some(place) = shared.clients.place(client_id) {
-                let close = move |worker: &mut Worker| {
-                    if worker.has_connection(place.key) {
-                        worker.forget_older(place.key, epoch);
-                    }
-                };
-                ask(&shared.workers[usize::from(place.worker)], close).await;
-            }
+            let claim = home.clients.claim(client_id.clone()).await;
+            let close = move |worker: &mut Worker, key| {
+                if worker.homes.slot(key).is_some_and(|it| it.conn.is_some()) {
+                    worker.forget_older(key, epoch);
+                }
+            };
+            home.ask_session(client_id, close).await;
             drop(claim);
-            shared.events.delivered(client_id).await;
+            home.events.delivered(client_id).await;
         };
         // Ignore a timeout: the new connection has stopped waiting by then, and logs that.
         let _ = tokio::time::timeout(EVENT_WAIT_MAX, finished).await;
@@ -53,9 +52,10 @@ impl HomeHandle {
 
     /// As [`BrokerHandle::announce_lost`], for the clients of this home's former primary.
     pub fn announce_lost(&self, clients: &[LostClient]) {
-        let messages = lost_events(self.shared(), clients);
+        let home = self.home();
+        let messages = lost_events(&home.shared, clients);
         if let Some(lane) = messages.first().map(|first| lane_of(&first.from)) {
-            self.shared().publish(lane, messages, Done::ignore());
+            home.shared.publish(Source::new(home.key, lane), messages, Done::ignore());
         }
     }
 }
@@ -63,7 +63,7 @@ impl HomeHandle {
 impl BrokerHandle {
     /// Publishes `disconnected` events on behalf of the failed node that served these clients.
     pub fn announce_lost(&self, clients: &[LostClient]) {
-        self.publish(lost_events(&self.shared(), clients), Done::ignore());
+        self.publish(lost_events(self.shared(), clients), Done::ignore());
     }
 }
 

@@ -1,26 +1,27 @@
-//! Adds and removes the broker instances of homes, and the handle that acts on one of them.
+//! Adds homes to the broker, and the handle that acts on one of them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_session::codec::decode_export;
 
-use super::instance::{Instance, Starting};
+use super::Host;
+use super::lifecycle::{self, Running, Starting};
 use super::{BrokerHandle, StartError};
-use crate::ports::Ports;
+use crate::ports::{Fence, HomePorts};
 use crate::session_store::{HomeJournal, StoreHandle};
-use crate::worker::mail::Mail;
-use crate::worker::shared::Shared;
+use crate::worker::Partition;
+use crate::worker::home::Home;
 use crate::worker::{Close, CloseReason, Worker, ask, handover};
 
 /// The handle of one home that this node serves. Cheap to clone; thread-safe.
 #[derive(Clone)]
 pub struct HomeHandle {
     broker: BrokerHandle,
-    instance: Arc<Instance>,
+    running: Arc<Running>,
 }
 
-/// A broker instance that loads sessions but does not write or send anything. Its methods block while
+/// A home that loads its sessions but does not write or send anything. Its methods block while
 /// they read the journal, and return a future that completes when the workers have the sessions.
 pub struct Standby {
     broker: BrokerHandle,
@@ -47,40 +48,40 @@ impl Standby {
         self,
         has_mirrors: bool,
     ) -> Result<impl Future<Output = Result<HomeHandle, StartError>> + Send, StartError> {
-        let (broker, (instance, loading)) = (self.broker, self.starting.run(has_mirrors)?);
-        Ok(async move { loading.await.map(|()| broker.add(instance)) })
+        let (broker, (running, loading)) = (self.broker, self.starting.run(has_mirrors)?);
+        Ok(async move { loading.await.map(|()| broker.add(running)) })
     }
 }
 
 impl BrokerHandle {
-    /// Starts a broker instance for a home. It does not serve clients yet.
+    /// Adds a home as a standby. It does not serve clients yet.
     #[must_use]
-    pub fn prepare(&self, ports: Ports, journal: Arc<HomeJournal>) -> Standby {
-        let starting = Starting::new(&self.host.resources, ports, Some(journal));
-        Standby { broker: self.clone(), starting }
+    pub fn prepare(&self, ports: HomePorts, journal: Arc<HomeJournal>) -> Standby {
+        let Host { shared, threads, store, .. } = &*self.host;
+        let handle = StoreHandle::new(journal.clone(), shared.config.store.space.clone());
+        let home = Arc::new(Home::new(shared.clone(), ports, handle));
+        Standby {
+            broker: self.clone(),
+            starting: Starting::new(home, journal, (&threads.system, store.clone())),
+        }
     }
 
-    fn add(self, instance: Arc<Instance>) -> HomeHandle {
-        self.host.instances.write().push(instance.clone());
-        // A reload may have missed the instance while it was starting.
-        for mailbox in &instance.shared.workers {
-            mailbox.send(Mail::Task(Box::new(|worker| {
-                worker.reload_limits();
-                worker.reload_listeners();
-            })));
-        }
-        HomeHandle { broker: self, instance }
+    fn add(self, running: Arc<Running>) -> HomeHandle {
+        self.host.served.write().push(running.clone());
+        HomeHandle { broker: self, running }
     }
 
     /// Appends a batch from [`OldQueues`](crate::OldQueues) to its session's queue. Returns false if
     /// the session is not on this node or the batch could not be stored.
     pub async fn take_old_queue(&self, batch: &[u8]) -> bool {
         let Ok(export) = decode_export(batch, spanmq_clock::Instant::now()) else { return false };
-        let shared = &self.holder_of(&export.client_id);
-        let _claim = shared.clients.claim(export.client_id.clone()).await;
-        let Some(place) = shared.clients.place(&export.client_id) else { return false };
-        let mailbox = &shared.workers[usize::from(place.worker)];
-        match ask(mailbox, move |worker| worker.take_old_queue(place.key, &export)).await.flatten()
+        let client_id = export.client_id.clone();
+        let Some(home) = self.home_of(&client_id) else { return false };
+        let _claim = home.clients.claim(client_id.clone()).await;
+        match home
+            .ask_session(&client_id, move |worker, key| worker.take_old_queue(key, &export))
+            .await
+            .flatten()
         {
             Some(stored) => stored.await == Ok(true),
             None => false,
@@ -89,8 +90,20 @@ impl BrokerHandle {
 }
 
 impl HomeHandle {
-    pub(super) fn shared(&self) -> &Arc<Shared> {
-        &self.instance.shared
+    pub(super) fn home(&self) -> &Arc<Home> {
+        &self.running.home
+    }
+
+    /// Shows whether this node may still act for the home.
+    #[must_use]
+    pub fn fence(&self) -> &Fence {
+        &self.home().fence
+    }
+
+    /// Ends this node's work for the home: it proposes nothing more, and its next primary gets all
+    /// messages that it has not confirmed.
+    pub fn raise_fence(&self) {
+        lifecycle::fence(self.home());
     }
 
     /// The broker of the whole node.
@@ -102,52 +115,41 @@ impl HomeHandle {
     /// Announces all routes of this home again, because the cluster may have removed them while the
     /// node was unreachable.
     pub fn announce_routes(&self) {
-        self.shared().routes.forgotten();
+        self.home().routes.forgotten();
     }
 
     /// Whether the journal is writable. False after a write failure, until it recovers.
     #[must_use]
     pub fn keeps(&self) -> bool {
-        !self.shared().store.as_ref().is_some_and(StoreHandle::is_failing)
+        !self.home().store.is_failing()
     }
 
     /// How long the journal's oldest unfinished request has taken.
     #[must_use]
     pub fn journal_busy_for(&self) -> Duration {
-        self.shared().store.as_ref().map_or(Duration::ZERO, StoreHandle::busy_for)
+        self.home().store.busy_for()
     }
 
     /// Whether the home is stopping. Requests that are still pending will not be answered.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
-        self.shared().is_stopping()
+        self.home().stop.has_begun()
     }
 
-    /// Disconnects the home's clients and ends its tasks. Waits at most `deadline` for each step.
+    /// Disconnects the home's clients and removes it from the broker. Waits at most `deadline` for each step.
     pub async fn stop(&self, deadline: Duration) {
-        self.instance.drain(deadline).await;
-        self.instance.end(deadline).await;
-    }
-
-    /// Makes this home the one through which the node publishes. Does nothing while a
-    /// publish through the front is unanswered, because a later one could overtake it.
-    pub fn publish_through_this(&self) {
-        let (host, instance) = (&self.broker.host, &self.instance);
-        if Arc::ptr_eq(&host.instances.read()[0], instance) {
-            return;
-        }
-        let mut instances = host.instances.write();
-        if Arc::strong_count(&host.front_publishes) == 1 {
-            put_first(&mut instances, instance);
-        }
+        self.running.drain(deadline).await;
+        self.running.end(deadline).await;
     }
 
     /// Writes all persistent sessions to the journal, and from then on all their changes. With
     /// `durability = memory` this must precede a move. Returns whether the journal has them.
     pub async fn start_journal(&self) -> bool {
         let mut is_written = true;
-        for mailbox in &self.shared().workers {
-            let Some(stored) = ask(mailbox, Worker::start_journal).await.flatten() else {
+        for mailbox in &self.broker.shared().workers {
+            let Some(stored) =
+                self.home().ask_partition(mailbox, Partition::start_journal).await.flatten()
+            else {
                 return false;
             };
             is_written &= stored.await == Ok(true);
@@ -158,7 +160,7 @@ impl HomeHandle {
     /// Waits until the workers have answered the messages whose journal writes are confirmed.
     pub async fn send_answers(&self) {
         // An answer may pass from one worker to another first.
-        for mailbox in self.shared().workers.iter().chain(&self.shared().workers) {
+        for mailbox in self.broker.shared().workers.iter().chain(&self.broker.shared().workers) {
             ask(mailbox, Worker::flush).await;
         }
     }
@@ -167,31 +169,17 @@ impl HomeHandle {
     /// journal's files. A planned move passes how long to wait for wills and redeliveries; the
     /// wills of persistent clients are then deferred.
     pub async fn release(&self, planned: Option<Duration>) {
-        let (host, instance) = (&self.broker.host, &self.instance);
-        {
-            let mut instances = host.instances.write();
-            if Arc::ptr_eq(&instances[0], instance) {
-                put_first(&mut instances, &host.front);
-            }
-            instances.retain(|it| !Arc::ptr_eq(it, instance));
-        }
-        let close = host.front.shared.forced_close(false).unwrap_or(match planned {
+        let (running, shared) = (&self.running, self.broker.shared());
+        self.broker.host.served.write().retain(|it| !Arc::ptr_eq(it, running));
+        let close = shared.forced_close(&shared.stop, false).unwrap_or(match planned {
             Some(_) => Close::moved(),
             None => Close::reason(CloseReason::Deposed),
         });
-        instance.disconnect(close).await;
-        instance.settle(planned.unwrap_or_default()).await;
+        running.disconnect(close).await;
+        running.settle(planned.unwrap_or_default()).await;
         if planned.is_some() {
-            handover::save(&instance.shared).await;
+            handover::save(&running.home).await;
         }
-        if let Some(store) = &instance.shared.store {
-            store.release().await;
-        }
-    }
-}
-
-fn put_first(instances: &mut [Arc<Instance>], instance: &Arc<Instance>) {
-    if let Some(at) = instances.iter().position(|it| Arc::ptr_eq(it, instance)) {
-        instances.swap(0, at);
+        running.home.store.release().await;
     }
 }

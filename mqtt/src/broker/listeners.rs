@@ -109,7 +109,7 @@ impl Listeners {
         &self,
         prepared: Vec<Prepared>,
         system: &Spawner,
-        front: &Arc<Shared>,
+        shared: &Arc<Shared>,
     ) -> Replaced {
         let (mut open, mut replaced) = (self.open.lock(), Replaced::default());
         for old in open.iter() {
@@ -122,11 +122,11 @@ impl Listeners {
             replaced.affects_clients |= state.retire(next);
             log_change(&state, next);
         }
-        *open = prepared.into_iter().map(|new| self.start(new, system, front)).collect();
+        *open = prepared.into_iter().map(|new| self.start(new, system, shared)).collect();
         replaced
     }
 
-    fn start(&self, prepared: Prepared, system: &Spawner, front: &Arc<Shared>) -> Open {
+    fn start(&self, prepared: Prepared, system: &Spawner, shared: &Arc<Shared>) -> Open {
         let Prepared { configured, socket, state } = prepared;
         let (listener, address) = (&state.config.name, state.config.bind);
         let socket = match socket {
@@ -144,11 +144,11 @@ impl Listeners {
         tracing::info!(%listener, %address, "listening");
         let (state, versions) = watch::channel(state);
         let open = Open { configured, socket: Arc::downgrade(&socket), state };
-        let (shared, gate, mut removed) = (front.clone(), self.gate.clone(), versions.clone());
-        system.spawn("the task that accepts clients", |_| async move {
+        let (shared, gate, mut removed) = (shared.clone(), self.gate.clone(), versions.clone());
+        system.spawn("the task that accepts clients", || async move {
             tokio::select! {
                 biased;
-                () = shared.stopped() => {}
+                () = shared.stop.begun() => {}
                 () = async { while removed.changed().await.is_ok() {} } => {}
                 () = accept(shared.clone(), gate, versions, socket) => {}
             }

@@ -16,9 +16,9 @@ use crate::query::{
     is_link_id,
 };
 use crate::worker::clients::{Clients, Place};
+use crate::worker::home::Home;
 use crate::worker::mail::SlotKey;
-use crate::worker::shared::Shared;
-use crate::worker::{SubscriptionSearch, Worker, ask, ask_all};
+use crate::worker::{Partition, SubscriptionSearch};
 
 /// Maximum number of sessions examined in one query to the workers.
 const PART: usize = 1_000;
@@ -60,8 +60,8 @@ impl BrokerHandle {
             Some(Ranking::Reconnects) => found = self.reconnecting(&query, limit).await,
             Some(ranking) => found = self.ranked(&query, ranking, limit).await,
             None => {
-                for instance in self.each() {
-                    found.extend(clients_of(&instance, &query).await);
+                for home in self.served() {
+                    found.extend(clients_of(&home, &query).await);
                 }
                 first(&mut found, limit, |a, b| a.client_id.cmp(&b.client_id));
             }
@@ -77,10 +77,14 @@ impl BrokerHandle {
     async fn ranked(&self, query: &ClientQuery, ranking: Ranking, limit: usize) -> Vec<ClientInfo> {
         let score = |info: &ClientInfo| ranking.score(&info.activity);
         let mut found: Vec<ClientInfo> = Vec::new();
-        for mailbox in &self.all_workers() {
+        let homes = self.served();
+        for (home, mailbox) in
+            homes.iter().flat_map(|it| std::iter::repeat(it).zip(&it.shared.workers))
+        {
             for page in 0.. {
                 let floor = found.last().filter(|_| found.len() >= limit).map(score);
-                let more = ask(mailbox, move |worker| worker.ranked(page, ranking, floor)).await;
+                let more =
+                    home.ask_partition(mailbox, move |it| it.ranked(page, ranking, floor)).await;
                 let Some(more) = more.flatten() else { break };
                 found.extend(more.into_iter().filter(|info| is_client_wanted(query, info)));
                 first(&mut found, limit, |a, b| {
@@ -98,11 +102,12 @@ impl BrokerHandle {
         all.sort_unstable_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
         let mut found = Vec::new();
         for (client_id, _) in all {
-            let shared = self.holder_of(&client_id);
             let mut info = None;
-            if let Some(Place { worker, key }) = shared.clients.place(&client_id) {
-                let mailbox = &shared.workers[usize::from(worker)];
-                info = ask(mailbox, move |worker| worker.clients(&[key]).pop()).await.flatten();
+            if let Some(home) = self.home_of(&client_id) {
+                let places = Vec::from_iter(
+                    home.clients.place(&client_id).map(|it| (client_id.clone(), it)),
+                );
+                info = ask_each(&home, places, Partition::clients).await.pop();
             }
             let info = info.unwrap_or_else(|| ClientInfo { client_id, ..ClientInfo::default() });
             found.extend(is_client_wanted(query, &info).then_some(info));
@@ -117,8 +122,8 @@ impl BrokerHandle {
     /// other clusters.
     pub async fn link_share(&self) -> LinkShare {
         let mut all = Vec::new();
-        for instance in self.each() {
-            all.extend(ask_each(&instance, instance.clients.of_links(), Worker::clients).await);
+        for home in self.served() {
+            all.extend(ask_each(&home, home.clients.of_links(), Partition::clients).await);
         }
         LinkShare {
             connections: all.iter().filter(|info| info.connected).count(),
@@ -133,15 +138,14 @@ impl BrokerHandle {
         let mut found = match wanted(&query) {
             Ok(Some(wanted)) => {
                 let (after, links) = (query.after.clone(), query.links);
-                let question = move |worker: &mut Worker| {
-                    worker.subscriptions_to(&wanted, &after, links, limit)
-                };
-                self.ask_all(question).await
+                let question =
+                    move |it: &mut Partition| it.subscriptions_to(&wanted, &after, links, limit);
+                self.collect(question).await
             }
             Ok(None) => {
                 let mut found = Vec::new();
-                for instance in self.each() {
-                    found.extend(subscriptions_by_client(&instance, &query, limit).await);
+                for home in self.served() {
+                    found.extend(subscriptions_by_client(&home, &query, limit).await);
                 }
                 found
             }
@@ -154,10 +158,10 @@ impl BrokerHandle {
     }
 }
 
-async fn clients_of(shared: &Shared, query: &ClientQuery) -> Vec<ClientInfo> {
+async fn clients_of(home: &Home, query: &ClientQuery) -> Vec<ClientInfo> {
     let limit = if query.limit == 0 { usize::MAX } else { query.limit };
     if query.congested == Some(true) {
-        let mut found = ask_all(&shared.workers, |worker| worker.congested()).await;
+        let mut found = home.collect(|it| it.congested()).await;
         found.retain(|info| is_client_wanted(query, info));
         first(&mut found, limit, |a, b| a.client_id.cmp(&b.client_id));
         return found;
@@ -169,7 +173,7 @@ async fn clients_of(shared: &Shared, query: &ClientQuery) -> Vec<ClientInfo> {
         || query.connected.is_some()
         || query.links == Some(true);
     let mut walk = Walk {
-        clients: &shared.clients,
+        clients: &home.clients,
         only: query.client_id.as_ref(),
         part: query.like_client_id.as_deref().unwrap_or_default(),
         from: query.after.clone().map_or(Bound::Unbounded, Bound::Excluded),
@@ -180,7 +184,7 @@ async fn clients_of(shared: &Shared, query: &ClientQuery) -> Vec<ClientInfo> {
         if next.is_empty() {
             break;
         }
-        let mut part = ask_each(shared, next, Worker::clients).await;
+        let mut part = ask_each(home, next, Partition::clients).await;
         part.retain(|info| is_client_wanted(query, info));
         part.sort_unstable_by(|a, b| a.client_id.cmp(&b.client_id));
         found.extend(part);
@@ -190,12 +194,12 @@ async fn clients_of(shared: &Shared, query: &ClientQuery) -> Vec<ClientInfo> {
 }
 
 async fn subscriptions_by_client(
-    shared: &Shared,
+    home: &Home,
     query: &SubscriptionQuery,
     limit: usize,
 ) -> Vec<SubscriptionInfo> {
     let mut walk = Walk {
-        clients: &shared.clients,
+        clients: &home.clients,
         only: query.client_id.as_ref(),
         part: "",
         // Include the last client of the previous page, which may have more subscriptions.
@@ -207,7 +211,7 @@ async fn subscriptions_by_client(
         if next.is_empty() {
             break;
         }
-        let part = ask_each(shared, next, Worker::subscriptions_of).await;
+        let part = ask_each(home, next, Partition::subscriptions_of).await;
         found.extend(part.into_iter().filter(|info| is_subscription_wanted(query, info)));
     }
     found
@@ -215,16 +219,16 @@ async fn subscriptions_by_client(
 
 /// Runs `question` on each worker with the sessions in `places` that the worker holds.
 async fn ask_each<R: Send + 'static>(
-    shared: &Shared,
+    home: &Home,
     places: Vec<(Arc<str>, Place)>,
-    question: fn(&Worker, &[SlotKey]) -> Vec<R>,
+    question: fn(&Partition, &[SlotKey]) -> Vec<R>,
 ) -> Vec<R> {
     let mut answers = Vec::new();
-    for (number, mailbox) in shared.workers.iter().enumerate() {
+    for (number, mailbox) in home.shared.workers.iter().enumerate() {
         let mine = places.iter().filter(|(_, place)| usize::from(place.worker) == number);
         let keys: Vec<SlotKey> = mine.map(|(_, place)| place.key).collect();
         if !keys.is_empty() {
-            let answer = ask(mailbox, move |worker| question(worker, &keys)).await;
+            let answer = home.ask_partition(mailbox, move |it| question(it, &keys)).await;
             answers.extend(answer.unwrap_or_default());
         }
     }

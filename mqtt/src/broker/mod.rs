@@ -3,7 +3,7 @@
 mod drain;
 pub(crate) mod events;
 pub(crate) mod home;
-mod instance;
+mod lifecycle;
 mod link_copies;
 mod listeners;
 mod listing;
@@ -23,23 +23,25 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::RwLock;
 use spanmq_session::Message;
 
-use self::instance::{Instance, NodeResources, Starting};
+use self::lifecycle::Running;
 use self::listeners::Listeners;
 use self::threads::Threads;
 use crate::config::BrokerConfig;
-use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
 use crate::net::tls::TlsError;
 use crate::ports::{Client, Done, Forward, Outcomes, Ports};
 use crate::routing::interest::InterestStream;
 use crate::session_store::{DiskThread, StoreError};
 use crate::worker::full_queues::FullQueues;
+use crate::worker::home::Home;
 use crate::worker::mail::Mail;
-use crate::worker::shared::{NodeWide, Shared};
-use crate::worker::{self, Worker, ask, ask_all};
+use crate::worker::shared::Shared;
+use crate::worker::source::Source;
+use crate::worker::{self, Close, Partition, Worker, ask};
 
 /// Maximum number of workers, because sets of workers are 64-bit masks.
 const WORKERS_MAX: usize = 64;
@@ -91,10 +93,8 @@ pub struct BoundListener {
 pub struct Broker;
 
 impl Broker {
-    /// Opens the listeners, and starts the threads and a first broker instance, the *front*. It has no
-    /// sessions: it accepts all connections, and passes each to the home that [`Peers::place`] names.
-    ///
-    /// [`Peers::place`]: crate::ports::Peers::place
+    /// Opens the listeners and starts the workers. Clients wait until [`BrokerHandle::prepare`] has
+    /// added their home.
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running.
@@ -104,21 +104,16 @@ impl Broker {
         let prepared = listeners.prepare(&config.listeners, &config.limits)?;
         let threads =
             Threads::start(config.workers.clamp(1, WORKERS_MAX)).map_err(StartError::Threads)?;
-        let node = NodeWide::new(&config, &ports.identity);
         let store = DiskThread::start("store", false).map_err(StartError::Threads)?;
-        let resources = NodeResources { config, node, threads, store };
-        // The front has no sessions to load, and its mail waits until its workers run.
-        let (front, _) = Starting::new(&resources, ports, None).run(false)?;
-        listeners.replace(prepared, &resources.threads.system, &front.shared);
-        let instances = RwLock::new(vec![front.clone()]);
+        let shared = Arc::new(Shared::new(config, ports, threads.workers.len()));
+
+        for (id, thread) in (0..).zip(&threads.workers) {
+            let shared = shared.clone();
+            thread.spawn("a worker's mail task", move || worker::run(Worker::new(id, shared)));
+        }
+        listeners.replace(prepared, &threads.system, &shared);
         Ok(BrokerHandle {
-            host: Arc::new(Host {
-                resources,
-                listeners,
-                front,
-                instances,
-                front_publishes: Arc::default(),
-            }),
+            host: Arc::new(Host { shared, threads, store, listeners, served: RwLock::default() }),
         })
     }
 }
@@ -132,13 +127,11 @@ pub struct BrokerHandle {
 }
 
 struct Host {
-    resources: NodeResources,
+    shared: Arc<Shared>,
+    threads: Threads,
+    store: DiskThread,
     listeners: Listeners,
-    front: Arc<Instance>,
-    /// The front, and one broker instance per served home. The node publishes through the first.
-    instances: RwLock<Vec<Arc<Instance>>>,
-    /// Counts the unanswered publishes through the front: each holds a clone.
-    front_publishes: Arc<()>,
+    served: RwLock<Vec<Arc<Running>>>,
 }
 
 impl std::fmt::Debug for BrokerHandle {
@@ -148,19 +141,17 @@ impl std::fmt::Debug for BrokerHandle {
 }
 
 impl BrokerHandle {
-    /// The broker instance through which the node publishes: the one with the clean sessions, if any.
-    pub(crate) fn shared(&self) -> Arc<Shared> {
-        self.host.instances.read()[0].shared.clone()
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.host.shared
     }
 
-    fn each(&self) -> Vec<Arc<Shared>> {
-        self.host.instances.read().iter().map(|it| it.shared.clone()).collect()
+    fn served(&self) -> Vec<Arc<Home>> {
+        self.host.served.read().iter().map(|it| it.home.clone()).collect()
     }
 
-    /// The broker instance that has the client's session. If none has it, [`Self::shared`].
-    pub(crate) fn holder_of(&self, client_id: &str) -> Arc<Shared> {
-        let has_it = |shared: &Arc<Shared>| shared.clients.place(client_id).is_some();
-        self.each().into_iter().find(has_it).unwrap_or_else(|| self.shared())
+    /// The home that has the client's session.
+    fn home_of(&self, client_id: &str) -> Option<Arc<Home>> {
+        self.served().into_iter().find(|it| it.clients.place(client_id).is_some())
     }
 
     /// Publishes messages from links, REST, bridges and wills of dead nodes. They are routed to
@@ -175,19 +166,8 @@ impl BrokerHandle {
 
     /// Like [`Self::publish`], but order is kept per `lane` instead of per publisher, so a batch
     /// from many publishers goes through one worker.
-    pub fn publish_in(&self, lane: u64, messages: Vec<Arc<Message>>, mut done: Done<Outcomes>) {
-        // Count the publish before choosing the instance; see `publish_through_this`.
-        let counted = self.host.front_publishes.clone();
-        let shared = self.shared();
-        if Arc::ptr_eq(&shared, &self.host.front.shared) {
-            done = Done::new(move |outcomes| {
-                drop(counted);
-                if let Some(outcomes) = outcomes {
-                    done.answer(outcomes);
-                }
-            });
-        }
-        shared.publish(lane, messages, done);
+    pub fn publish_in(&self, lane: u64, messages: Vec<Arc<Message>>, done: Done<Outcomes>) {
+        self.shared().publish(Source::new(None, lane), messages, done);
     }
 
     /// Reassigns shared-subscription messages that were queued for group members that have left.
@@ -198,14 +178,10 @@ impl BrokerHandle {
         self.shared().worker(lane).send(Mail::Task(Box::new(task)));
     }
 
-    pub(crate) fn all_workers(&self) -> Vec<Mailbox<Mail>> {
-        self.each().iter().flat_map(|it| it.workers.clone()).collect()
-    }
-
     /// Streams the plain and shared filters of this node's clients: a snapshot, then changes.
     #[must_use]
     pub fn local_interest(&self) -> InterestStream {
-        let count = || self.each().iter().for_each(|it| it.routes.count_interest());
+        let count = || self.served().iter().for_each(|it| it.routes.count_interest());
         self.shared().interest.follow(count)
     }
 
@@ -214,40 +190,35 @@ impl BrokerHandle {
     /// the call.
     #[must_use]
     pub fn withheld_routes(&self) -> Vec<spanmq_topic::TopicFilter> {
-        self.each().iter().flat_map(|it| it.routes.withheld()).collect()
+        self.served().iter().flat_map(|it| it.routes.withheld()).collect()
     }
 
     /// Number of filters that a single-node cluster has withheld from the replicated state.
     #[must_use]
     pub fn withheld_route_count(&self) -> usize {
-        self.each().iter().map(|it| it.routes.withheld_count()).sum()
+        self.served().iter().map(|it| it.routes.withheld_count()).sum()
     }
 
     /// Disconnects a client (0x98); `purge` also ends its session. False if it is not on this node.
     pub async fn kick(&self, client_id: Arc<str>, purge: bool) -> bool {
-        let shared = self.holder_of(&client_id);
-        let Some(place) = shared.clients.place(&client_id) else { return false };
-        let mailbox = &shared.workers[usize::from(place.worker)];
-        ask(mailbox, move |worker| worker.kick(&client_id, purge)).await.unwrap_or(false)
+        let Some(home) = self.home_of(&client_id) else { return false };
+        home.ask_session(&client_id, move |worker, key| worker.kick(key, purge)).await.is_some()
     }
 
     /// Disconnects the clients that match `is_banned`, in pages so that workers stay responsive.
     pub async fn close_banned(&self, is_banned: Arc<dyn Fn(&Client) -> bool + Send + Sync>) {
-        for mailbox in &self.all_workers() {
-            for page in 0.. {
-                let is_banned = is_banned.clone();
-                if ask(mailbox, move |worker| worker.close_banned(page, &*is_banned)).await
-                    != Some(true)
-                {
-                    break;
-                }
-            }
+        let close = move |worker: &mut Worker, key| {
+            worker.homes.slot(key).filter(|it| it.conn.is_some() && is_banned(&it.client))?;
+            Some(worker.close(key, Close::banned()))
+        };
+        for home in self.served() {
+            home.visit(close.clone()).await;
         }
     }
 
     /// After an ACL change, removes the subscriptions that are no longer allowed (A7).
     pub fn rights_changed(&self) {
-        for mailbox in &self.all_workers() {
+        for mailbox in &self.shared().workers {
             mailbox.send(Mail::Task(Box::new(Worker::recheck_rights)));
         }
     }
@@ -267,14 +238,12 @@ impl BrokerHandle {
     /// The sessions and shared groups whose queues are full.
     #[must_use]
     pub fn full_queues(&self) -> FullQueues {
-        let mut all = FullQueues::default();
-        self.each().iter().for_each(|it| all.join(&it.full.all()));
-        all
+        self.shared().full.all()
     }
 
     /// The `count` persistent sessions with the most queued bytes, largest first.
     pub async fn largest_queues(&self, count: usize) -> Vec<(u64, Arc<str>)> {
-        let mut queues = self.ask_all(move |worker| worker.largest_queues(count)).await;
+        let mut queues = self.collect(move |it| it.largest_queues(count)).await;
         queues.sort_unstable_by(|a, b| b.cmp(a));
         queues.truncate(count);
         queues
@@ -286,37 +255,61 @@ impl BrokerHandle {
         self.shared().metrics.clone()
     }
 
-    pub(crate) async fn ask_all<R: Send + 'static>(
+    /// Runs a closure on each worker in turn, and returns the results.
+    async fn ask_all<R: Send + 'static>(
         &self,
-        question: impl Fn(&mut Worker) -> Vec<R> + Send + Clone + 'static,
+        question: impl FnOnce(&mut Worker) -> R + Send + Clone + 'static,
     ) -> Vec<R> {
-        ask_all(&self.all_workers(), question).await
+        let mut answers = Vec::new();
+        for mailbox in &self.shared().workers {
+            answers.extend(ask(mailbox, question.clone()).await);
+        }
+        answers
+    }
+
+    /// Runs a closure on each partition of the served homes, and returns all their results.
+    async fn collect<R: Send + 'static>(
+        &self,
+        question: impl Fn(&mut Partition) -> Vec<R> + Send + Clone + 'static,
+    ) -> Vec<R> {
+        let mut answers = Vec::new();
+        for home in self.served() {
+            answers.extend(home.collect(question.clone()).await);
+        }
+        answers
     }
 
     /// Whether `source`, a link's name or a bridge's client ID, should wait for a subscriber on this
     /// node. Only messages that arrive after a recent call for `source` are considered.
     pub async fn is_behind(&self, source: Arc<str>) -> bool {
-        self.ask_all(move |worker| vec![worker.is_behind(&source)]).await.contains(&true)
+        self.ask_all(move |worker| worker.is_behind(&source)).await.contains(&true)
     }
 
     /// Whether every session store is writable. False after a write failure, until it recovers.
     #[must_use]
     pub fn keeps(&self) -> bool {
-        !self.each().iter().any(|it| it.store.as_ref().is_some_and(|it| it.is_failing()))
+        !self.served().iter().any(|it| it.store.is_failing())
     }
 
     /// Stops accepting, and sends DISCONNECT 0x8B to every client. Sessions stay in the store and the
     /// directory. Waits at most `deadline` for each step.
     pub async fn stop(&self, deadline: Duration) {
-        let instances = self.host.instances.read().clone();
+        let homes = self.host.served.read().clone();
+        let closed = async {
+            self.stop_accepting().await;
+            lifecycle::all_closed(&self.shared().open).await;
+        };
         // Disconnect the clients of all homes before any ends, so that each still gets the wills.
-        futures_util::future::join_all(instances.iter().map(|it| it.drain(deadline))).await;
-        futures_util::future::join_all(instances.iter().map(|it| it.end(deadline))).await;
+        let drained = join_all(homes.iter().map(|it| it.drain(deadline)));
+        if tokio::join!(tokio::time::timeout(deadline, closed), drained).0.is_err() {
+            tracing::warn!("some connections did not end in time");
+        }
+        join_all(homes.iter().map(|it| it.end(deadline))).await;
     }
 
     /// Ends the threads of a stopped broker, and with them the wires that they read.
     pub async fn end_threads(&self, deadline: Duration) {
-        if tokio::time::timeout(deadline, self.host.resources.threads.stop()).await.is_err() {
+        if tokio::time::timeout(deadline, self.host.threads.stop()).await.is_err() {
             tracing::error!("the MQTT threads did not end in time");
         }
     }

@@ -1,4 +1,4 @@
-//! Passes the messages of other homes to the workers.
+//! Passes the messages from the queues of peers to the workers.
 //!
 //! A few messages stay on the worker whose thread has read them, which saves a wake-up. A large batch
 //! is spread by lane, so that all workers decode it. To keep each lane in order, the choice changes
@@ -15,7 +15,6 @@ use tokio::runtime::Handle;
 
 use super::BrokerHandle;
 use super::home::HomeHandle;
-use crate::mailbox::Mailbox;
 use crate::ports::{BUSY, Done, Outcome, Outcomes, PeerMessage};
 use crate::worker::mail::{Mail, Unrouted};
 
@@ -43,26 +42,12 @@ impl BrokerHandle {
     /// The runtime of the worker that should read the frames of `node`.
     #[must_use]
     pub fn reader_for(&self, node: NodeId) -> Handle {
-        let runtimes = &self.host.resources.threads.runtimes;
+        let runtimes = &self.host.threads.runtimes;
         runtimes[(node % runtimes.len() as u64) as usize].clone()
     }
 }
 
 impl HomeHandle {
-    /// Delivers messages from another home of this node through the worker with the same number as the
-    /// sending one, which saves a change of thread.
-    ///
-    /// # Errors
-    /// The worker's mailbox is full. The callback is returned unanswered.
-    pub fn try_receive(
-        &self,
-        worker: u16,
-        batch: Vec<PeerMessage>,
-        done: Done<Outcomes>,
-    ) -> Result<(), Done<Outcomes>> {
-        self.try_post(self.shared().worker(worker.into()), batch, done, None)
-    }
-
     /// Delivers messages that `node` has forwarded to local sessions. Order is kept per lane among the
     /// calls with the same `lanes`.
     pub fn receive_peer(
@@ -76,7 +61,7 @@ impl HomeHandle {
         };
         if !lanes.spreads(batch.iter().map(PeerMessage::messages).sum()) {
             self.post(node, batch, done, &lanes.unrouted);
-        } else if batch.iter().all(|it| it.lane == lane) || self.shared().workers.len() == 1 {
+        } else if batch.iter().all(|it| it.lane == lane) || self.home().shared.workers.len() == 1 {
             self.post(lane, batch, done, &lanes.unrouted);
         } else {
             self.spread(batch, done, &lanes.unrouted);
@@ -86,7 +71,7 @@ impl HomeHandle {
     /// Splits a batch among the workers by lane, and calls `done` once every worker has reported the
     /// outcomes of its part.
     fn spread(&self, batch: Vec<PeerMessage>, done: Done<Outcomes>, unrouted: &Unrouted) {
-        let workers = self.shared().workers.len();
+        let workers = self.home().shared.workers.len();
         let (mut total, share) = (0, batch.len() * 3 / 2 / workers);
         let mut parts: Vec<(Vec<Range<usize>>, Vec<PeerMessage>)> =
             (0..workers).map(|_| (Vec::with_capacity(share), Vec::with_capacity(share))).collect();
@@ -117,26 +102,12 @@ impl HomeHandle {
     }
 
     fn post(&self, lane: u64, batch: Vec<PeerMessage>, done: Done<Outcomes>, unrouted: &Unrouted) {
-        if let Err(done) =
-            self.try_post(self.shared().worker(lane), batch, done, Some(unrouted.clone()))
-        {
-            done.answer(Outcomes::All(Outcome::Refused(BUSY)));
+        let (home, (messages, bytes)) = (self.home(), PeerMessage::measure(&batch));
+        let mailbox = home.shared.worker(lane);
+        if !home.shared.reserve(mailbox, messages, bytes) {
+            return done.answer(Outcomes::All(Outcome::Refused(BUSY)));
         }
-    }
-
-    fn try_post(
-        &self,
-        mailbox: &Mailbox<Mail>,
-        batch: Vec<PeerMessage>,
-        done: Done<Outcomes>,
-        unrouted: Option<Unrouted>,
-    ) -> Result<(), Done<Outcomes>> {
-        let (messages, bytes) = PeerMessage::measure(&batch);
-        if !self.shared().reserve(mailbox, messages, bytes) {
-            return Err(done);
-        }
-        mailbox.send(Mail::FromPeer { batch, done, unrouted });
-        Ok(())
+        mailbox.send(Mail::FromPeer { home: home.key, batch, done, unrouted: unrouted.clone() });
     }
 }
 

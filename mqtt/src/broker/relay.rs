@@ -14,13 +14,13 @@ impl HomeHandle {
     /// session. This is the receiving end of [`Peers::relay`](crate::ports::Peers::relay).
     pub fn accept_relayed(&self, via: Arc<str>, handshake: &[u8], pipe: Box<dyn Pipe>) {
         let Some(handshake) = RelayHandshake::decode(handshake) else { return };
-        let shared = self.shared();
+        let (home, shared) = (self.home().clone(), self.broker().shared());
         let client_id = &handshake.client.client_id;
         let any = || (crate::worker::lane_of(client_id) % shared.workers.len() as u64) as usize;
-        let worker = shared.clients.place(client_id).map_or_else(any, |place| place.worker.into());
+        let worker = home.clients.place(client_id).map_or_else(any, |place| place.worker.into());
         if let Some(worker) = shared.workers.get(worker) {
             let arriving = RelayedConnection { via, handshake, pipe };
-            worker.send(Mail::Spawn(Box::new(|cell| spawn_relayed(cell, arriving))));
+            worker.send(Mail::Spawn(Box::new(|cell| spawn_relayed(cell, home, arriving))));
         }
     }
 }

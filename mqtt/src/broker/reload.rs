@@ -27,23 +27,23 @@ impl BrokerHandle {
     /// # Errors
     /// A listener's address or TLS files cannot be used.
     pub fn prepare_reload(&self, config: BrokerConfig) -> Result<PreparedReload, StartError> {
-        let limits = self.host.front.shared.limits();
+        let limits = self.host.shared.limits();
         let listeners = self.host.listeners.prepare(&config.listeners, &limits)?;
         Ok(PreparedReload { broker: self.clone(), config, listeners })
     }
 }
 
 impl PreparedReload {
-    /// Applies the configuration, and waits until the workers of all homes use it.
+    /// Applies the configuration, and waits until all workers use it.
     pub async fn apply(self) {
         let Self { broker, config, listeners } = self;
         let (host, gate) = (&broker.host, &broker.host.listeners.gate);
-        host.resources.node.limits.write().reload(&config.limits);
+        host.shared.reload_limits(&config.limits);
         let memory_is_high = gate.limits().memory_is_high;
         gate.set_limits(ConnectionLimits { memory_is_high, ..config.connections });
         let Replaced { affects_clients, closing } =
-            host.listeners.replace(listeners, &host.resources.threads.system, &host.front.shared);
-        for mailbox in &broker.all_workers() {
+            host.listeners.replace(listeners, &host.threads.system, &host.shared);
+        for mailbox in &broker.shared().workers {
             ask(mailbox, move |worker| {
                 worker.reload_limits();
                 if affects_clients {

@@ -4,28 +4,29 @@ use std::sync::Arc;
 
 use super::BrokerHandle;
 use crate::ports::Client;
-use crate::worker::ask;
+use crate::worker::Worker;
 
 impl BrokerHandle {
     /// Removes the subscriptions of the affected clients that are no longer allowed (A7), in pages
     /// so that workers stay responsive.
     pub async fn recheck_clients(&self, is_affected: Arc<dyn Fn(&Client) -> bool + Send + Sync>) {
-        for mailbox in &self.all_workers() {
-            for page in 0.. {
-                let is_affected = is_affected.clone();
-                let checked = ask(mailbox, move |worker| worker.recheck_page(page, &*is_affected));
-                if checked.await != Some(true) {
-                    break;
-                }
-            }
+        let recheck = move |worker: &mut Worker, key| {
+            is_affected(&worker.homes.slot(key)?.client).then(|| worker.recheck_session(key))
+        };
+        for home in self.served() {
+            home.visit(recheck.clone()).await;
         }
     }
 
     /// A connected client as the access rules see it. `None` if its session is not on this node.
     pub async fn connected_client(&self, client_id: &str) -> Option<Client> {
-        let shared = self.holder_of(client_id);
-        let place = shared.clients.place(client_id)?;
-        let mailbox = &shared.workers[usize::from(place.worker)];
-        ask(mailbox, move |worker| worker.connected_client(place.key)).await?
+        let client = |worker: &mut Worker, key| {
+            worker
+                .homes
+                .slot(key)
+                .filter(|it| it.conn.is_some())
+                .map(|it| Client::clone(&it.client))
+        };
+        self.home_of(client_id)?.ask_session(&client_id.into(), client).await?
     }
 }

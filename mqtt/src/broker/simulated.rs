@@ -15,13 +15,13 @@ use crate::worker::mail::Mail;
 impl BrokerHandle {
     /// Serves a client as if it had connected from `peer` to a TCP listener with default settings.
     pub fn accept_simulated(&self, pipe: Box<dyn Pipe>, peer: SocketAddr) {
-        let front = self.host.front.shared.clone();
-        let worker = front.workers.choose(&mut rand::rng()).filter(|_| !front.is_stopping());
+        let shared = self.host.shared.clone();
+        let worker = shared.workers.choose(&mut rand::rng()).filter(|_| !shared.stop.has_begun());
         let Some(worker) = worker.cloned() else { return };
         worker.send(Mail::Spawn(Box::new(move |cell| {
             let config = ListenerConfig::new("simulated", peer, Transport::Tcp);
-            let listener = Arc::new(ListenerState::new(config, None, &front.limits()));
-            let opened = Opened::over(pipe, listener.clone(), peer, front.metrics.clone());
+            let listener = Arc::new(ListenerState::new(config, None, &shared.limits()));
+            let opened = Opened::over(pipe, listener.clone(), peer, shared.metrics.clone());
             crate::connection::spawn_opening(cell, listener, peer, || async { Ok(opened) });
         })));
     }

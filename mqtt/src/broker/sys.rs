@@ -99,7 +99,7 @@ impl BrokerHandle {
     pub fn publish_statistics(&self) {
         let shared = self.shared();
         self.publish_sys(
-            STATISTICS.map(|(topic, value)| (topic.name.to_owned(), value(&shared))).into(),
+            STATISTICS.map(|(topic, value)| (topic.name.to_owned(), value(shared))).into(),
         );
     }
 
@@ -137,7 +137,7 @@ impl BrokerHandle {
     /// A worker whose mailbox is full misses the values.
     fn send_sys(&self, messages: &Arc<[Arc<Message>]>, node: Option<&Arc<str>>) {
         let bytes = messages.iter().map(|it| it.payload.len()).sum();
-        for mailbox in self.all_workers().iter().filter(|it| it.reserve(messages.len(), bytes)) {
+        for mailbox in self.shared().workers.iter().filter(|it| it.reserve(messages.len(), bytes)) {
             let (messages, node) = (messages.clone(), node.cloned());
             mailbox.send(Mail::Task(Box::new(move |worker| {
                 worker.mailbox().release(messages.len(), bytes);

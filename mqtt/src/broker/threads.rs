@@ -1,4 +1,4 @@
-//! The threads that all broker instances of a node share: `mqtt-sys` and the workers.
+//! The threads of the broker: `mqtt-sys` and the workers.
 
 use std::any::Any;
 use std::thread::JoinHandle;
@@ -9,12 +9,9 @@ use spanmq_supervisor::Critical;
 use tokio::runtime::{Builder, Handle, LocalOptions};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::worker::siblings::Siblings;
+type Job = Box<dyn FnOnce() + Send>;
 
-/// Gets the workers of the thread on which it runs.
-type Job = Box<dyn FnOnce(&Siblings) + Send>;
-
-/// Starts tasks on one thread. The queue holds one entry for each instance that is starting.
+/// Starts tasks on one thread. The queue holds one entry for each home or listener that is starting.
 #[derive(Clone)]
 pub(crate) struct Spawner(mpsc::UnboundedSender<Job>);
 
@@ -23,10 +20,10 @@ impl Spawner {
     pub(crate) fn spawn<T: Future<Output = ()> + 'static>(
         &self,
         name: &'static str,
-        make: impl FnOnce(Siblings) -> T + Send + 'static,
+        make: impl FnOnce() -> T + Send + 'static,
     ) {
-        let job = move |siblings: &Siblings| {
-            tokio::task::spawn_local(Critical::of(name, make(siblings.clone())));
+        let job = move || {
+            tokio::task::spawn_local(Critical::of(name, make()));
         };
         // Ignore a send error: the threads have ended because the node is stopping.
         let _ = self.0.send(Box::new(job));
@@ -35,7 +32,7 @@ impl Spawner {
     /// Waits until the thread runs, and returns its runtime.
     fn runtime(&self) -> Option<Handle> {
         let (reply, runtime) = std::sync::mpsc::channel();
-        self.0.send(Box::new(move |_| drop(reply.send(Handle::current())))).ok()?;
+        self.0.send(Box::new(move || drop(reply.send(Handle::current())))).ok()?;
         runtime.recv().ok()
     }
 }
@@ -100,9 +97,8 @@ impl Threads {
 }
 
 async fn run_jobs(mut jobs: mpsc::UnboundedReceiver<Job>) {
-    let siblings = Siblings::default();
     while let Some(job) = jobs.recv().await {
-        job(&siblings);
+        job();
     }
 }
 

@@ -93,7 +93,7 @@ impl Acceptor {
     async fn accept_run(self, worker: WorkerCell, run: usize) -> usize {
         let listener = self.watch().await;
         let mut count = 0;
-        while count < run && !self.shared.is_stopping() && self.state.has_changed().is_ok() {
+        while count < run && !self.shared.stop.has_begun() && self.state.has_changed().is_ok() {
             if self.ready_at(spanmq_clock::Instant::now()).is_some() {
                 break;
             }
@@ -173,7 +173,7 @@ impl Acceptor {
         if shared.ports.authenticate.uses_services() {
             gate.wait_for_capacity(limits, &shared.metrics).await;
         }
-        if shared.is_stopping() {
+        if shared.stop.has_begun() {
             return None;
         }
         let permit = gate.admit(limits, &state, &shared.metrics, peer.ip())?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ntex_io::{Io, Sealed};
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{ConnectTerms, SessionExpiry, Will};
+use spanmq_session::{ConnectTerms, Will};
 use spanmq_state::Epoch;
 use spanmq_state::command::Subscription;
 use tokio::time::timeout;
@@ -18,28 +18,28 @@ use super::login::identify;
 use super::low_memory;
 use super::placement::{Found, RETRY_PAUSE, find_home};
 use super::refusal::Refusal;
+use super::terms::{connack, granted_keep_alive, silence_max, terms};
 use super::will::admit_will;
 use crate::codec::{ConnAck, Connect, Encoder};
 use crate::net::listener::Permit;
 use crate::net::transport::Opened;
-use crate::ports::{Client, LinkOffer, Pipe, UNCLAIMED};
+use crate::ports::{Client, Pipe, UNCLAIMED};
 use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
 use crate::worker::close_reason::Close;
 use crate::worker::dating::Date;
 use crate::worker::directory::{Claimed, abandon, claim_session, withdraw};
+use crate::worker::home::{HeldWill, Home};
 use crate::worker::link_meter::VOLUME_USED_UP;
 use crate::worker::mail::SlotKey;
 use crate::worker::output::Output;
-use crate::worker::shared::{HeldWill, Shared};
+use crate::worker::shared::{Shared, Stop};
 use crate::worker::slot::ConnStart;
 use crate::worker::throttle::read_rest;
-use crate::worker::{Attach, Worker, WorkerCell, ask, lane_of};
+use crate::worker::{Attach, Worker, WorkerCell, lane_of};
 
 /// Timeout for authentication, finding the client's home and claiming its session.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Lower bound of the keep-alive timeout (L5).
-const SILENCE_FLOOR: Duration = Duration::from_secs(2);
 
 /// The node that serves an accepted client: this one or a peer.
 pub(crate) enum Destination {
@@ -50,8 +50,7 @@ pub(crate) enum Destination {
 
 /// An accepted client whose session can be attached without any further `await`.
 pub(crate) struct Admitted {
-    /// The worker of the session's home.
-    pub(crate) worker: WorkerCell,
+    pub(crate) home: Arc<Home>,
     attach: AttachParts,
     /// A lock on the client ID, which blocks other connections with it until the session is
     /// attached.
@@ -79,8 +78,8 @@ struct AttachParts {
 
 impl Admitted {
     /// Attaches the connection to its session. Returns the stream, slot key and connection number.
-    pub(crate) fn attach(self, opened: Opened) -> (Io<Sealed>, SlotKey, u64) {
-        let (cell, shared) = (&self.worker, &self.worker.borrow().shared.clone());
+    pub(crate) fn attach(self, cell: &WorkerCell, opened: Opened) -> (Io<Sealed>, SlotKey, u64) {
+        let (home, shared) = (&self.home, &self.home.shared);
         let Opened { io, socket, plain, mut permit, listener, via, .. } = opened;
         permit.iter_mut().for_each(Permit::authenticated);
         let (parts, is_relayed, number) = (self.attach, via.is_some(), shared.next_connection());
@@ -104,19 +103,13 @@ impl Admitted {
         let mut worker = cell.borrow_mut();
         worker.begin();
         // Keep the IDs of the messages that the session got in a recent move, to skip duplicates.
-        let seen = worker.take_seen(&parts.client.client_id);
+        let former = worker.homes.get(home.key).and_then(|it| it.key_of(&client.client_id));
+        let seen = former.and_then(|key| worker.homes.slot_mut(key)?.seen.take());
         // There must be no `await` between detaching the session and reattaching it.
-        let (session, moved) = match parts.fetched {
-            Fetched::Nothing => (None, None),
-            Fetched::Moved(mut arrival) => {
-                (arrival.export.take(), arrival.take().map(|key| (key, arrival.take_seen())))
-            }
-            Fetched::Here => {
-                (worker.give_up(&client.client_id, parts.connack.session_present), None)
-            }
-        };
+        let (session, moved) =
+            parts.fetched.take(&mut worker, former, parts.connack.session_present);
         let came_from_elsewhere = moved.is_some();
-        let key = worker.attach(Attach {
+        let attach = Attach {
             client: parts.client,
             terms: parts.terms,
             will: parts.will,
@@ -126,16 +119,17 @@ impl Admitted {
             conn,
             connack: parts.connack,
             moved,
-        });
+        };
+        let key = worker.attach(home.key, attach);
         worker.after_attach(key, parts.clean_start, parts.is_event_wanted);
-        if let Some(slot) = worker.slots.get_mut(key) {
+        if let Some(slot) = worker.homes.slot_mut(key) {
             (slot.seen, slot.will_date) = (seen.or(slot.seen.take()), parts.will_date);
         }
-        yield_to_claim(&mut worker, &client.client_id, parts.epoch);
+        yield_to_claim(&mut worker, (key, &client.client_id), parts.epoch);
         drop(worker);
-        close_if_missed(cell, client, is_relayed, is_dismissed, key, number);
+        close_if_missed((cell, home), client, is_relayed, is_dismissed, (key, number));
         if came_from_elsewhere {
-            Barrier::settle(cell, shared, key);
+            Barrier::settle(cell, key);
         }
         (io, key, number)
     }
@@ -143,9 +137,9 @@ impl Admitted {
 
 /// Ends a session that skipped its claim, if another home of this node has claimed the client ID
 /// since.
-fn yield_to_claim(worker: &mut Worker, client_id: &Arc<str>, epoch: Epoch) {
+fn yield_to_claim(worker: &mut Worker, (key, client_id): (SlotKey, &str), epoch: Epoch) {
     if epoch == UNCLAIMED && worker.shared.ports.propose.has_session(client_id) {
-        worker.give_up(client_id, false);
+        worker.give_up(key, false);
     }
 }
 
@@ -156,24 +150,26 @@ fn is_banned(shared: &Shared, client: &Client) -> bool {
 /// Closes a connection that a shutdown, drain, reload or ban has missed because it was not attached
 /// yet. Does so right after its CONNACK, which waits for the pending journal write.
 fn close_if_missed(
-    cell: &WorkerCell,
+    (cell, home): (&WorkerCell, &Arc<Home>),
     client: Arc<Client>,
     is_relayed: bool,
     is_dismissed: bool,
-    key: SlotKey,
-    number: u64,
+    (key, number): (SlotKey, u64),
 ) {
-    let shared = cell.borrow().shared.clone();
-    if shared.forced_close(is_relayed).is_none() && !is_dismissed && !is_banned(&shared, &client) {
+    if home.forced_close(is_relayed).is_none() && !is_dismissed && !is_banned(&home.shared, &client)
+    {
         return;
     }
-    let cell = cell.clone();
-    let stored = cell.borrow_mut().store.when_stored();
+    let (cell, home) = (cell.clone(), home.clone());
+    let Some(stored) = cell.borrow_mut().homes.get_mut(key.home).map(|it| it.store.when_stored())
+    else {
+        return;
+    };
     tokio::task::spawn_local(async move {
         // Continue even if the store has stopped; no CONNACK is sent in that case.
         let _ = stored.await;
-        let forced = shared.forced_close(false).or(is_dismissed.then(Close::listener_changed));
-        if let Some(close) = is_banned(&shared, &client).then(Close::banned).or(forced) {
+        let forced = home.forced_close(false).or(is_dismissed.then(Close::listener_changed));
+        if let Some(close) = is_banned(&home.shared, &client).then(Close::banned).or(forced) {
             let mut worker = cell.borrow_mut();
             worker.begin();
             worker.close_if(key, number, close);
@@ -181,20 +177,30 @@ fn close_if_missed(
     });
 }
 
-/// Accepts or refuses a CONNECT. `known` is the client's identity if it is already authenticated,
-/// for example by the node that relays the connection here.
+/// What is known about a client before its CONNECT is handled.
+pub(crate) enum Known {
+    Nothing,
+    /// The client is authenticated.
+    Client(Arc<Client>),
+    /// Another node has authenticated the client, and relays it to this home.
+    Relayed(Arc<Client>, Arc<Home>),
+}
+
+/// Accepts or refuses a CONNECT.
 ///
 /// # Errors
-/// The CONNACK reason code, and an explanation for the log. `SERVER_MOVED` means that this broker
-/// instance is stopping or does not have the session.
+/// The CONNACK reason code, and an explanation for the log. `SERVER_MOVED` means that the node or the
+/// home is stopping, or that the home does not have the session.
 pub(crate) async fn admit(
     worker: &WorkerCell,
     shared: &Arc<Shared>,
     opened: &Opened,
     connect: Connect,
-    known: Option<Arc<Client>>,
+    known: Known,
 ) -> Result<Destination, Refusal> {
-    check_accepting_clients(shared, opened)?;
+    let home = if let Known::Relayed(_, home) = &known { Some(home.clone()) } else { None };
+    let stop = home.as_ref().map_or(&shared.stop, |home| &home.stop);
+    check_accepting_clients(shared, stop, opened)?;
     if connect.has_auth_method {
         return Err(ReasonCode::BAD_AUTHENTICATION_METHOD.into());
     }
@@ -209,7 +215,7 @@ pub(crate) async fn admit(
         }
         // Refuse at once on shutdown. Waiting would delay both the shutdown and the client's
         // reconnect to another node. In a home, `enter` first withdraws the will.
-        () = shared.stopped(), if is_cancellable => Err(ReasonCode::SERVER_MOVED.into()),
+        () = stop.begun(), if is_cancellable => Err(ReasonCode::SERVER_MOVED.into()),
     }?;
     // A client that has given up this attempt may have been back for a while, under another ID.
     if let Destination::Here(admitted) = &mut destination {
@@ -219,11 +225,15 @@ pub(crate) async fn admit(
     Ok(destination)
 }
 
-fn check_accepting_clients(shared: &Shared, opened: &Opened) -> Result<(), ReasonCode> {
-    match shared.forced_close(opened.via.is_some()) {
+fn check_accepting_clients(
+    shared: &Shared,
+    stop: &Stop,
+    opened: &Opened,
+) -> Result<(), ReasonCode> {
+    match shared.forced_close(stop, opened.via.is_some()) {
         None if opened.listener.is_dismissed() => Err(ReasonCode::SERVER_UNAVAILABLE),
         None => Ok(()),
-        Some(_) if shared.is_stopping() => Err(ReasonCode::SERVER_MOVED),
+        Some(_) if stop.has_begun() => Err(ReasonCode::SERVER_MOVED),
         Some(_) => Err(ReasonCode::USE_ANOTHER_SERVER),
     }
 }
@@ -233,34 +243,37 @@ async fn admit_inner(
     shared: &Arc<Shared>,
     opened: &Opened,
     connect: Connect,
-    known: Option<Arc<Client>>,
+    known: Known,
 ) -> Result<Destination, Refusal> {
     shared.config.rules.check_client_id(&connect.client_id)?;
-    let assigned = connect.client_id.is_empty().then(|| assign_client_id(known.as_deref()));
+    let known_id = match &known {
+        Known::Nothing => None,
+        Known::Client(client) | Known::Relayed(client, _) => Some(&*client.client_id),
+    };
+    let assigned = connect.client_id.is_empty().then(|| assign_client_id(known_id));
     let client_id: Arc<str> = assigned.as_deref().unwrap_or(&connect.client_id).into();
     let client = match known {
-        Some(known) if opened.via.is_some() => {
-            return enter(worker, opened, &connect, &known, &assigned).await;
+        Known::Relayed(client, home) => {
+            return enter((worker, &home), opened, &connect, &client, &assigned).await;
         }
-        Some(known) => known,
-        None => identify(shared, opened, &connect, client_id).await?,
+        Known::Client(client) => client,
+        Known::Nothing => identify(shared, opened, &connect, client_id).await?,
     };
-    low_memory::check_at_front(shared, &client)?;
+    low_memory::check_at_node(shared, &client)?;
     if shared.ports.link_in.meter(&client).is_some_and(|it| it.is_used_up()) {
         let refusal = Refusal::new(ReasonCode::QUOTA_EXCEEDED, VOLUME_USED_UP);
         return Err(Refusal { reason_string: Some(VOLUME_USED_UP), ..refusal });
     }
     let is_persistent = terms(&connect, shared).expiry.is_persistent();
     loop {
-        let worker = match find_home(worker, opened, &client, &connect, is_persistent).await? {
+        let home = match find_home(worker, opened, &client, &connect, is_persistent).await? {
             Found::Remote(pipe) => return Ok(Destination::Elsewhere(pipe)),
-            Found::Local(worker) => worker,
+            Found::Local(home) => home,
         };
-        let home = worker.borrow().shared.clone();
         let entered = tokio::select! {
             biased;
-            entered = enter(&worker, opened, &connect, &client, &assigned) => entered,
-            () = home.stopped(), if connect.will.is_none() => Err(ReasonCode::SERVER_MOVED.into()),
+            entered = enter((worker, &home), opened, &connect, &client, &assigned) => entered,
+            () = home.stop.begun(), if connect.will.is_none() => Err(ReasonCode::SERVER_MOVED.into()),
         };
         match entered {
             Err(Refusal { code: ReasonCode::SERVER_MOVED, .. }) => {
@@ -271,37 +284,37 @@ async fn admit_inner(
     }
 }
 
-/// Obtains the session of an authenticated client in the home of `worker`.
+/// Obtains the session of an authenticated client in its home.
 async fn enter(
-    worker: &WorkerCell,
+    (worker, home): (&WorkerCell, &Arc<Home>),
     opened: &Opened,
     connect: &Connect,
     client: &Arc<Client>,
     assigned: &Option<String>,
 ) -> Result<Destination, Refusal> {
-    let (shared, client_id) = (&worker.borrow().shared.clone(), &client.client_id);
+    let (shared, client_id) = (&home.shared, &client.client_id);
     let will = admit_will(shared, client, connect.will.as_ref()).await?;
     let max_age_s = client.grant.as_ref().and_then(|grant| grant.max_age_s());
     let terms = ConnectTerms { max_age_s, ..terms(connect, shared) };
-    let claim = shared.clients.claim(client_id.clone()).await;
+    let claim = home.clients.claim(client_id.clone()).await;
     // Check again for a shutdown or drain, which may have begun while waiting for the client ID.
-    check_accepting_clients(shared, opened)?;
-    if is_abandoned(&opened.io) && is_connected(shared, client_id).await {
+    check_accepting_clients(shared, &home.stop, opened)?;
+    if is_abandoned(&opened.io) && is_connected(home, client_id).await {
         return Err(ReasonCode::SERVER_UNAVAILABLE.into());
     }
-    low_memory::check_at_home(shared, client).await?;
-    let (claimed, mut held) = claim_here(worker, shared, client, connect, (&terms, &will)).await?;
+    low_memory::check_at_home(home, client).await?;
+    let (claimed, mut held) = claim_here(worker, home, client, connect, (&terms, &will)).await?;
     let epoch = claimed.epoch;
     let obtaining = async {
-        read_rest(shared, client_id, epoch).await;
-        let obtained = obtain(worker, shared, client, claimed, claim).await?;
-        former_wills(worker, shared, client, obtained.1.epoch).await;
-        Ok::<_, Refusal>((obtained, former_events(worker, shared, client, epoch).await))
+        read_rest(home, client_id, epoch).await;
+        let obtained = obtain(worker, home, client, claimed, claim).await?;
+        former_wills(worker, home, client, obtained.1.epoch).await;
+        Ok::<_, Refusal>((obtained, former_events(worker, home, client, epoch).await))
     };
     let ((fetched, claimed, claim), is_event_wanted) = tokio::select! {
         biased;
-        () = shared.stopped() => {
-            withdraw(shared, client_id, epoch, terms.expiry).await;
+        () = home.stop.begun() => {
+            withdraw(home, client_id, epoch, terms.expiry).await;
             return Err(ReasonCode::SERVER_MOVED.into());
         }
         obtained = obtaining => obtained?,
@@ -330,28 +343,26 @@ async fn enter(
             opened.listener.config.idle_timeout,
         ),
     };
-    Ok(Destination::Here(Box::new(Admitted { worker: worker.clone(), attach, _claim: claim })))
+    Ok(Destination::Here(Box::new(Admitted { home: home.clone(), attach, _claim: claim })))
 }
 
 /// Claims the session for this home. The held will keeps the home from moving while the directory may
 /// have a will without a connection.
 async fn claim_here<'a>(
     worker: &WorkerCell,
-    shared: &'a Shared,
+    home: &'a Home,
     client: &Client,
     connect: &Connect,
     (terms, will): (&ConnectTerms, &Option<Will>),
 ) -> Result<(Claimed, Option<HeldWill<'a>>), ReasonCode> {
-    let mut held = will.as_ref().map(|_| shared.wills.hold(client.client_id.clone()));
-    let claimed = claim_session(worker, shared, client, connect, terms, will.as_ref()).await;
+    let mut held = will.as_ref().map(|_| home.wills.hold(client.client_id.clone()));
+    let claimed = claim_session(worker, home, client, connect, terms, will.as_ref()).await;
     if claimed.as_ref().is_err_and(|code| *code != ReasonCode::SERVER_UNAVAILABLE) {
         held.iter_mut().for_each(HeldWill::settle);
     }
     let claimed = claimed?;
-    if claimed.session_present
-        && claimed.previous.is_some_and(|it| it.node != shared.ports.identity.node)
-    {
-        abandon(shared, &client.client_id, claimed.epoch).await;
+    if claimed.session_present && claimed.previous.is_some_and(|it| it.node != home.ports.id) {
+        abandon(home, &client.client_id, claimed.epoch).await;
         return Err(ReasonCode::SERVER_UNAVAILABLE);
     }
     Ok((claimed, held))
@@ -360,11 +371,12 @@ async fn claim_here<'a>(
 /// Ensures that the wills of a client's earlier connections are published before its new messages.
 /// Does not wait for a will that is pending on this worker, because that will is sent along the
 /// same path as the new connection's messages, ahead of them.
-async fn former_wills(worker: &WorkerCell, shared: &Shared, client: &Client, epoch: Epoch) {
+async fn former_wills(worker: &WorkerCell, home: &Home, client: &Client, epoch: Epoch) {
     if epoch != UNCLAIMED {
-        let before = worker.borrow().holds_will(&client.client_id).unwrap_or(epoch);
-        let left = shared.ports.peers.former_wills(client.client_id.clone(), before).await;
-        worker.borrow_mut().publish_orphaned_wills(client, &left);
+        let held =
+            worker.borrow().homes.get(home.key).and_then(|it| it.holds_will(&client.client_id));
+        let left = home.ports.former.wills(client.client_id.clone(), held.unwrap_or(epoch)).await;
+        worker.borrow_mut().publish_orphaned_wills(home.key, client, &left);
     }
 }
 
@@ -375,88 +387,16 @@ impl ConnAck {
     }
 }
 
-/// Whether the client is connected to this node. The caller must hold this node's lock on the
-/// client ID.
-async fn is_connected(shared: &Shared, client_id: &Arc<str>) -> bool {
-    let Some(place) = shared.clients.place(client_id) else { return false };
-    let mailbox = &shared.workers[usize::from(place.worker)];
-    ask(mailbox, move |worker| worker.has_connection(place.key)).await.unwrap_or(false)
+/// Whether the client is connected to the home. The caller must hold the lock on the client ID.
+async fn is_connected(home: &Home, client_id: &Arc<str>) -> bool {
+    let is_connected =
+        |worker: &mut Worker, key| worker.homes.slot(key).is_some_and(|it| it.conn.is_some());
+    home.ask_session(client_id, is_connected).await == Some(true)
 }
 
 /// Generates an unguessable client ID, or reuses the one that the relaying node assigned.
-fn assign_client_id(known: Option<&Client>) -> String {
-    if let Some(known) = known {
-        return known.client_id.to_string();
-    }
-    format!("auto-{:032x}", rand::random::<u128>())
-}
-
-fn terms(connect: &Connect, shared: &Shared) -> ConnectTerms {
-    let cap = shared.limits().session_expiry_max_s;
-    let expiry = if connect.version.is_v5() {
-        SessionExpiry::from_v5(Some(connect.session_expiry_secs), cap)
-    } else {
-        let stays = shared.config.rules.session_expiry_v3_s;
-        SessionExpiry::from_v3(connect.clean_start, Some(cap.map_or(stays, |cap| cap.min(stays))))
-    };
-    ConnectTerms {
-        receive_max: connect.receive_max.unwrap_or(u16::MAX),
-        packet_size_max: connect.max_packet_size,
-        topic_alias_max: connect.topic_alias_max,
-        send_max: link_offer(connect, shared).map(|offer| offer.receive_max),
-        ..ConnectTerms::plain(connect.version, expiry)
-    }
-}
-
-fn link_offer(connect: &Connect, shared: &Shared) -> Option<LinkOffer> {
-    let is_bridge = connect.is_bridge && connect.version.is_v5();
-    shared.ports.link_in.offer(&connect.client_id, is_bridge)
-}
-
-/// The effective keep-alive: the client's value, limited by the listener's cap. If there is a cap,
-/// it also replaces a keep-alive of 0.
-pub(super) fn granted_keep_alive(connect: &Connect, opened: &Opened) -> u16 {
-    match (connect.keep_alive, opened.listener.config.keep_alive_max_s) {
-        (asked, 0) => asked,
-        (0, cap) => cap,
-        (asked, cap) => asked.min(cap),
-    }
-}
-
-/// The keep-alive timeout: `factor` (normally 1.5) times the keep-alive [MQTT-3.1.2-22], at least 2
-/// s. Without a keep-alive it is the idle timeout.
-fn silence_max(keep_alive_s: u16, factor: f64, idle: Duration) -> Duration {
-    match keep_alive_s {
-        0 => idle,
-        seconds => Duration::from_secs(seconds.into()).mul_f64(factor).max(SILENCE_FLOOR),
-    }
-}
-
-fn connack(
-    connect: &Connect,
-    terms: &ConnectTerms,
-    shared: &Shared,
-    opened: &Opened,
-    assigned: Option<String>,
-    keep_alive_s: u16,
-) -> ConnAck {
-    let granted = terms.expiry.interval();
-    let (rules, limits) = (&shared.config.rules, shared.limits());
-    ConnAck {
-        code: ReasonCode::SUCCESS,
-        session_present: false,
-        assigned_client_id: assigned,
-        session_expiry_secs: (granted != connect.session_expiry_secs).then_some(granted),
-        receive_max: terms.send_max.unwrap_or(limits.receive_max),
-        max_packet_size: opened.listener.config.packet_bytes_max,
-        topic_alias_max: limits.topic_aliases_max,
-        server_keep_alive: (keep_alive_s != connect.keep_alive).then_some(keep_alive_s),
-        response_info: rules.response_information.clone().filter(|_| connect.request_response_info),
-        offers: rules.into(),
-        reason: None,
-        reference: None,
-        offer: link_offer(connect, shared),
-    }
+fn assign_client_id(known: Option<&str>) -> String {
+    known.map_or_else(|| format!("auto-{:032x}", rand::random::<u128>()), str::to_owned)
 }
 
 #[cfg(test)]

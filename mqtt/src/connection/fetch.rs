@@ -8,13 +8,15 @@ use spanmq_session::MessageId;
 use spanmq_state::Epoch;
 
 use crate::ports::Client;
+use crate::worker::Partition;
+use crate::worker::attach::Moved;
 use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
 use crate::worker::directory::Claimed;
+use crate::worker::home::Home;
 use crate::worker::mail::SlotKey;
-use crate::worker::shared::Shared;
 use crate::worker::slot::Detached;
-use crate::worker::{Worker, WorkerCell, ask};
+use crate::worker::{Worker, WorkerCell};
 
 /// Where the session for a CONNECT was found.
 pub(crate) enum Fetched {
@@ -26,6 +28,25 @@ pub(crate) enum Fetched {
     Moved(Arrival),
 }
 
+impl Fetched {
+    /// Takes the session for its new connection. `former` is its slot on this worker, if it has one.
+    pub(super) fn take(
+        self,
+        worker: &mut Worker,
+        former: Option<SlotKey>,
+        keep: bool,
+    ) -> (Option<Box<Detached>>, Option<Moved>) {
+        match self {
+            Self::Nothing => (None, None),
+            Self::Here => (former.and_then(|key| worker.give_up(key, keep)), None),
+            Self::Moved(mut arrival) => (
+                arrival.export.take(),
+                arrival.buffer.take().map(|key| (key, std::mem::take(&mut arrival.seen))),
+            ),
+        }
+    }
+}
+
 /// A session moved from another worker, and the slot that buffers its messages during the move. If
 /// the connection ends before it is attached, both stay on this worker as an offline session.
 pub(crate) struct Arrival {
@@ -33,93 +54,79 @@ pub(crate) struct Arrival {
     client: Arc<Client>,
     epoch: Epoch,
     buffer: Option<SlotKey>,
-    pub(crate) export: Option<Box<Detached>>,
+    export: Option<Box<Detached>>,
     seen: HashSet<MessageId>,
-}
-
-impl Arrival {
-    /// Takes the key of the slot that buffered the session's messages during the move between
-    /// workers. The caller must then drain that slot.
-    pub(crate) fn take(&mut self) -> Option<SlotKey> {
-        self.buffer.take()
-    }
-
-    /// Takes the IDs of the messages that the session received on its old worker during the move.
-    pub(crate) fn take_seen(&mut self) -> HashSet<MessageId> {
-        std::mem::take(&mut self.seen)
-    }
 }
 
 impl Drop for Arrival {
     fn drop(&mut self) {
         if let Some(key) = self.buffer.take() {
             let (client, export) = (self.client.clone(), self.export.take());
-            let seen = self.take_seen();
-            let (kept, shared) = {
-                let mut worker = self.worker.borrow_mut();
-                let kept = worker.keep_arrived(key, client, self.epoch, export, seen);
-                (kept, worker.shared.clone())
-            };
+            let seen = std::mem::take(&mut self.seen);
+            let kept = self.worker.borrow_mut().keep_arrived(key, client, self.epoch, export, seen);
             if let Some(key) = kept {
-                Barrier::settle(&self.worker, &shared, key);
+                Barrier::settle(&self.worker, key);
             }
         }
     }
 }
 
 /// Whether no earlier session exists for this client ID, so there is nothing to fetch or discard.
-fn is_new(shared: &Shared, client_id: &str, claimed: &Claimed) -> bool {
-    !claimed.session_present && shared.clients.place(client_id).is_none()
+fn is_new(home: &Home, client_id: &str, claimed: &Claimed) -> bool {
+    !claimed.session_present && home.clients.place(client_id).is_none()
 }
 
 /// Fetches the session from another worker. A session on this worker stays in place until
 /// the new connection is attached.
 async fn fetch(
     worker: &WorkerCell,
-    shared: &Arc<Shared>,
+    home: &Arc<Home>,
     client: &Arc<Client>,
     claimed: &Claimed,
 ) -> Fetched {
     let (client_id, keep) = (&client.client_id, claimed.session_present);
-    let Some(place) = shared.clients.place(client_id) else { return Fetched::Nothing };
+    let Some(place) = home.clients.place(client_id) else { return Fetched::Nothing };
     let here = worker.borrow().id;
     if place.worker == here {
         return Fetched::Here;
     }
     if keep {
-        let arrival = move_here(worker, shared, client, claimed.epoch, place.worker).await;
+        let arrival = move_here(worker, home, client, claimed.epoch, place.worker).await;
         return arrival.map_or(Fetched::Nothing, Fetched::Moved);
     }
-    let client_id = client_id.clone();
-    let end = move |worker: &mut Worker| {
-        worker.give_up(&client_id, false);
+    let end = |worker: &mut Worker, key: SlotKey| {
+        worker.give_up(key, false);
         // Remove the session's routes now, so that what the client publishes on its new connection
         // is not routed to that worker.
-        worker.send_routes();
+        worker.homes.get_mut(key.home).map(Partition::send_routes)
     };
-    ask(&shared.workers[usize::from(place.worker)], end).await;
+    home.ask_session(client_id, end).await;
     Fetched::Nothing
 }
 
 /// Moves a session from another worker of this node; the steps are those of `worker::takeover`.
 async fn move_here(
     worker: &WorkerCell,
-    shared: &Shared,
+    home: &Home,
     client: &Arc<Client>,
     epoch: Epoch,
     old: u16,
 ) -> Option<Arrival> {
-    let mailbox = &shared.workers[usize::from(old)];
-    let client_id = client.client_id.clone();
-    let subscriptions = ask(mailbox, move |worker| worker.freeze(&client_id)).await.flatten()?;
+    let subscriptions = home.ask_session(&client.client_id, Worker::freeze).await??;
     // Wait until this worker has handled its pending mail. Otherwise a message that the session
     // already got on its old worker could also be buffered here, and be delivered twice.
     let here = worker.borrow().id;
-    Barrier::raise(&shared.workers, here).await.ok()?;
-    let buffer = worker.borrow_mut().expect_session(client, subscriptions);
-    // Add this worker's new routes to the node's view. Do not wait for the cluster, because the
-    // routes of the node as a whole stay the same.
-    worker.borrow_mut().send_routes();
+    Barrier::raise(&home.shared.workers, here).await.ok()?;
+    let buffer = {
+        let mut worker = worker.borrow_mut();
+        worker.begin();
+        let partition = worker.homes.get_mut(home.key)?;
+        let buffer = partition.expect_session(client, subscriptions);
+        // Add this worker's new routes to the home's view. Do not wait for the cluster, because the
+        // routes of the home as a whole stay the same.
+        partition.send_routes();
+        buffer
+    };
     let mut arrival = Arrival {
         worker: worker.clone(),
         client: client.clone(),
@@ -130,10 +137,9 @@ async fn move_here(
     };
     // Wait until the old worker has handled its pending mail. This fails only if a worker has
     // stopped.
-    Barrier::raise(&shared.workers, old).await.ok()?;
-    let client_id = client.client_id.clone();
-    let left = ask(mailbox, move |worker| worker.leave(&client_id)).await.flatten()?;
-    worker.borrow_mut().inherit_qos2(&client.client_id, left.qos2);
+    Barrier::raise(&home.shared.workers, old).await.ok()?;
+    let left = home.ask_session(&client.client_id, Worker::leave).await??;
+    worker.borrow_mut().homes.get_mut(home.key)?.inherit_qos2(&client.client_id, left.qos2);
     arrival.export = Some(left.export);
     arrival.seen = left.seen;
     Some(arrival)
@@ -142,20 +148,20 @@ async fn move_here(
 /// Runs [`fetch`] if an earlier session exists, and holds `claim` until it has finished.
 pub(crate) async fn obtain(
     worker: &WorkerCell,
-    shared: &Arc<Shared>,
+    home: &Arc<Home>,
     client: &Arc<Client>,
     claimed: Claimed,
     claim: Claim,
 ) -> Result<(Fetched, Claimed, Claim), ReasonCode> {
-    Ok(if is_new(shared, &client.client_id, &claimed) {
+    Ok(if is_new(home, &client.client_id, &claimed) {
         (Fetched::Nothing, claimed, claim)
     } else {
         // Use a separate task, so that a move completes even if this connection is closed.
         let fetching = tokio::task::spawn_local({
-            let (worker, shared) = (worker.clone(), shared.clone());
+            let (worker, home) = (worker.clone(), home.clone());
             let client = client.clone();
             async move {
-                let fetched = fetch(&worker, &shared, &client, &claimed).await;
+                let fetched = fetch(&worker, &home, &client, &claimed).await;
                 (fetched, claimed, claim)
             }
         });

@@ -5,24 +5,24 @@ use tokio::time::timeout;
 
 use crate::ports::Client;
 use crate::worker::event_order::EVENT_WAIT_MAX;
-use crate::worker::shared::Shared;
+use crate::worker::home::Home;
 use crate::worker::{WorkerCell, ask};
 
 /// Returns whether a subscriber or a link wants the client's `connected` event. If so, first waits
 /// until that event cannot overtake an earlier `disconnected`, for [`EVENT_WAIT_MAX`] at most.
 pub(super) async fn former_events(
     worker: &WorkerCell,
-    shared: &Shared,
+    home: &Home,
     client: &Client,
     epoch: Epoch,
 ) -> bool {
-    if !worker.borrow_mut().is_connected_wanted(client) {
+    if !worker.borrow_mut().is_connected_wanted(home.key, client) {
         return false;
     }
-    let (client_id, here) = (&client.client_id, worker.borrow().id);
+    let (shared, client_id, here) = (&home.shared, &client.client_id, worker.borrow().id);
     let delivered = async {
-        shared.ports.peers.former_events(client_id.clone(), epoch).await;
-        shared.events.delivered(client_id).await;
+        home.ports.former.events(client_id.clone(), epoch).await;
+        home.events.delivered(client_id).await;
         // An event for a subscriber on this worker may still be in its mailbox.
         ask(&shared.workers[usize::from(here)], |_| ()).await;
     };

@@ -5,12 +5,13 @@ use spanmq_reason_code::ReasonCode;
 
 use super::refusal::Refusal;
 use crate::ports::{Client, Placement};
-use crate::worker::ask;
+use crate::worker::home::Home;
 use crate::worker::shared::Shared;
+use crate::worker::slot::Slot;
 
 /// The check of the node that the client connects to, which cannot see the queue of a session on
 /// another node. Close to its limit it relays nobody, as the session's own node still admits them.
-pub(super) fn check_at_front(shared: &Shared, client: &Client) -> Result<(), Refusal> {
+pub(super) fn check_at_node(shared: &Shared, client: &Client) -> Result<(), Refusal> {
     let memory = &shared.config.connections.memory_is_high;
     let is_relayed =
         || matches!(shared.ports.peers.place(&client.client_id, true, true), Placement::Remote(_));
@@ -21,16 +22,14 @@ pub(super) fn check_at_front(shared: &Shared, client: &Client) -> Result<(), Ref
 }
 
 /// The check of the session's home. The caller must hold the lock on the client ID.
-pub(super) async fn check_at_home(shared: &Shared, client: &Client) -> Result<(), Refusal> {
-    if !shared.config.connections.memory_is_high.is_high() {
+pub(super) async fn check_at_home(home: &Home, client: &Client) -> Result<(), Refusal> {
+    if !home.shared.config.connections.memory_is_high.is_high() {
         return Ok(());
     }
-    let Some(place) = shared.clients.place(&client.client_id) else { return Err(refuse(shared)) };
-    let mailbox = &shared.workers[usize::from(place.worker)];
-    match ask(mailbox, move |worker| worker.has_queue(place.key)).await {
-        Some(true) => Ok(()),
-        _ => Err(refuse(shared)),
-    }
+    let has_queue = home.ask_session(&client.client_id, |worker, key| {
+        worker.homes.slot(key).is_some_and(Slot::has_queue)
+    });
+    if has_queue.await == Some(true) { Ok(()) } else { Err(refuse(&home.shared)) }
 }
 
 fn refuse(shared: &Shared) -> Refusal {

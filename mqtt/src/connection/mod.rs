@@ -12,6 +12,7 @@ mod placement;
 mod refusal;
 pub(crate) mod relay;
 mod storm;
+mod terms;
 mod will;
 
 use std::future::poll_fn;
@@ -26,9 +27,10 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_trace::{Kind, Who};
 use tokio::time::timeout;
 
-use self::connect::{Destination, granted_keep_alive};
+use self::connect::{Destination, Known};
 use self::refusal::Refusal;
 use self::relay::{Relay, RelayedConnection};
+use self::terms::granted_keep_alive;
 use crate::codec::{self, BadPacket, ConnAck, Connect, Encoder, Packet, Version, kind};
 use crate::net::bypass::{Handled, PacketReader};
 use crate::net::listener::{Accepted, ListenerState, Permit};
@@ -37,6 +39,7 @@ use crate::net::transport::{self, Opened};
 use crate::net::{tls, wrong_protocol};
 use crate::ports::Client;
 use crate::worker::external_authorization::look_up;
+use crate::worker::home::Home;
 use crate::worker::mail::SlotKey;
 use crate::worker::shared::Shared;
 use crate::worker::throttle::pause;
@@ -49,7 +52,8 @@ const LINGER: Duration = Duration::from_secs(2);
 enum Served {
     /// The connection is attached to its session on this worker.
     Here {
-        worker: WorkerCell,
+        /// Counts the connection as open in its home.
+        open: Arc<()>,
         io: Io<Sealed>,
         plain: Option<PlainSocket>,
         key: SlotKey,
@@ -83,12 +87,13 @@ pub(crate) fn spawn_opening<F: Future<Output = io::Result<Opened>> + 'static>(
 }
 
 /// Serves a connection that another node relays here.
-pub(crate) fn spawn_relayed(worker: WorkerCell, arriving: RelayedConnection) {
-    let shared = worker.borrow().shared.clone();
+pub(crate) fn spawn_relayed(worker: WorkerCell, home: Arc<Home>, arriving: RelayedConnection) {
+    let shared = home.shared.clone();
     tokio::task::spawn_local(async move {
-        let _open = shared.open.clone();
-        let Some((opened, connect, client)) = arriving.open(&shared) else { return };
-        let admitting = admit(worker.clone(), shared.clone(), opened, connect, Some(client));
+        let _open = home.open.clone();
+        let Some((opened, connect, client)) = arriving.open(&home) else { return };
+        let admitting =
+            admit(worker.clone(), shared.clone(), opened, connect, Known::Relayed(client, home));
         let served = Box::pin(admitting).await;
         serve(&worker, &shared, served).await;
     });
@@ -101,7 +106,8 @@ pub(crate) fn spawn_tap(
 ) {
     let shared = worker.borrow().shared.clone();
     tokio::task::spawn_local(async move {
-        let admitting = admit(worker.clone(), shared.clone(), opened, connect, Some(client));
+        let admitting =
+            admit(worker.clone(), shared.clone(), opened, connect, Known::Client(client));
         serve(&worker, &shared, Box::pin(admitting).await).await;
     });
 }
@@ -109,8 +115,7 @@ pub(crate) fn spawn_tap(
 async fn serve(worker: &WorkerCell, shared: &Shared, served: Option<Served>) {
     match served {
         None => {}
-        Some(Served::Here { worker, io, plain, key, number }) => {
-            let (worker, _open) = (&worker, worker.borrow().shared.open.clone());
+        Some(Served::Here { open: _open, io, plain, key, number }) => {
             let reading = plain.map(|it| it.reading(packet_reader(worker, &io, key, number)));
             read_packets(worker, &io, reading, key, number).await;
             Box::pin(linger(&io)).await;
@@ -138,7 +143,7 @@ async fn begin<F: Future<Output = io::Result<Opened>>>(
     };
     match timeout(limit, opening).await {
         Ok(Ok((opened, Ok(connect)))) => {
-            return admit(worker, shared, opened, connect, None).await;
+            return admit(worker, shared, opened, connect, Known::Nothing).await;
         }
         Ok(Ok((opened, Err(refused)))) => refuse(&shared, opened, refused).await,
         Ok(Err(error)) => not_opened(&shared, &listener.config.name, peer, &error),
@@ -266,7 +271,7 @@ async fn admit(
     shared: Arc<Shared>,
     mut opened: Opened,
     connect: Box<Connect>,
-    known: Option<Arc<Client>>,
+    known: Known,
 ) -> Option<Served> {
     let (encoder, client_id) = (Encoder::of(&connect), connect.client_id.clone());
     let (version, keep_alive_s) = (encoder.version, granted_keep_alive(&connect, &opened));
@@ -278,9 +283,9 @@ async fn admit(
             Some(Served::Elsewhere(Box::new(Relay::new(opened, pipe, encoder, keep_alive_s))))
         }
         Ok(Destination::Here(admitted)) => {
-            let (worker, plain) = (admitted.worker.clone(), opened.plain.clone());
-            let (io, key, number) = admitted.attach(opened);
-            Some(Served::Here { worker, io, plain, key, number })
+            let (open, plain) = (admitted.home.open.clone(), opened.plain.clone());
+            let (io, key, number) = admitted.attach(&worker, opened);
+            Some(Served::Here { open, io, plain, key, number })
         }
         Err(_) if opened.io.is_closed() => {
             shared.metrics.connects_left.inc();

@@ -13,6 +13,7 @@ use crate::net::relay_handshake::RelayHandshake;
 use crate::net::transport::Opened;
 use crate::ports::{Client, Pipe, Placement};
 use crate::worker::WorkerCell;
+use crate::worker::home::Home;
 
 /// How long a client waits for its home to have a primary.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(9);
@@ -22,8 +23,7 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const RECHECK_PAUSE: Duration = Duration::from_millis(250);
 
 pub(super) enum Found {
-    /// The home's worker on this thread.
-    Local(WorkerCell),
+    Local(Arc<Home>),
     Remote(Box<dyn Pipe>),
 }
 
@@ -32,21 +32,21 @@ pub(super) enum Found {
 /// # Errors
 /// The reason code for CONNACK, mainly when the home has no primary.
 pub(super) async fn find_home(
-    front: &WorkerCell,
+    worker: &WorkerCell,
     opened: &Opened,
     client: &Arc<Client>,
     connect: &Connect,
     is_persistent: bool,
 ) -> Result<Found, ReasonCode> {
-    let shared = front.borrow().shared.clone();
+    let shared = worker.borrow().shared.clone();
     let place = || shared.ports.peers.place(&client.client_id, !connect.clean_start, is_persistent);
     let local = |placement| match placement {
-        Placement::Local(home) => front.borrow().siblings.of(home),
+        Placement::Local(home) => worker.borrow().served_home(home),
         _ => None,
     };
     let mut placement = place();
-    if let Some(worker) = local(placement) {
-        return Ok(Found::Local(worker));
+    if let Some(home) = local(placement) {
+        return Ok(Found::Local(home));
     }
     let waiting = async {
         loop {
@@ -72,8 +72,8 @@ pub(super) async fn find_home(
             }
             tokio::time::sleep(RETRY_PAUSE).await;
             placement = place();
-            if let Some(worker) = local(placement) {
-                return Ok(Found::Local(worker));
+            if let Some(home) = local(placement) {
+                return Ok(Found::Local(home));
             }
         }
     };

@@ -29,6 +29,7 @@ use crate::net::listener::{ListenerState, Permit};
 use crate::net::relay_handshake::RelayHandshake;
 use crate::net::transport::Opened;
 use crate::ports::{Client, Pipe};
+use crate::worker::home::Home;
 use crate::worker::shared::Shared;
 use crate::worker::{Close, CloseReason, WorkerCell};
 
@@ -93,7 +94,7 @@ impl Relay {
         shared.metrics.clients_carried.add(1);
         let mut leave = worker.borrow_mut().relayed.add(self.listener.clone());
         let outdated = self.listener.is_outdated_for_relays().then(Close::listener_changed);
-        if let Some(close) = shared.forced_close(false).or(outdated) {
+        if let Some(close) = shared.forced_close(&shared.stop, false).or(outdated) {
             // A shutdown, drain or reload may have closed the other relays before this one was
             // registered. Close the newest relay, which is this one.
             worker.borrow_mut().relayed.close(1, close);
@@ -231,9 +232,9 @@ pub(crate) struct RelayedConnection {
 impl RelayedConnection {
     /// Accepts the relayed connection unless the home is stopping; the client is then served like a
     /// local one. Otherwise the pipe is dropped, which the relaying node sees as a refusal.
-    pub(crate) fn open(self, shared: &Shared) -> Option<(Opened, Box<Connect>, Arc<Client>)> {
-        let Self { via, handshake, mut pipe } = self;
-        if shared.is_stopping() || pipe.try_write(&[ACCEPTED]).ok()? == 0 {
+    pub(crate) fn open(self, home: &Home) -> Option<(Opened, Box<Connect>, Arc<Client>)> {
+        let (Self { via, handshake, mut pipe }, shared) = (self, &home.shared);
+        if home.stop.has_begun() || pipe.try_write(&[ACCEPTED]).ok()? == 0 {
             return None;
         }
         let listener = shared.remote_listeners.find(&handshake, &shared.limits());

@@ -11,7 +11,7 @@ use spanmq_topic::Subscription;
 pub const UNCLAIMED: Epoch = 0;
 
 /// Read access to this node's replica of the session directory.
-pub trait Directory {
+pub trait Directory: Send + Sync + 'static {
     /// The client IDs of the persistent sessions that the directory assigns to this home.
     fn sessions_here(&self) -> Vec<Arc<str>>;
 

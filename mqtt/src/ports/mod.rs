@@ -7,7 +7,8 @@ mod access;
 mod digest;
 mod directory;
 mod done;
-mod identity;
+mod fence;
+mod home;
 mod links;
 mod retained;
 
@@ -20,7 +21,7 @@ use bytes::Bytes;
 use spanmq_session::Message;
 use spanmq_session::codec::{BurstRest, BurstWriter, encode_message};
 use spanmq_state::view::ViewReader;
-use spanmq_state::{Command, Epoch, NodeId, Reply};
+use spanmq_state::{Command, NodeId, Reply};
 use spanmq_topic::TopicName;
 use tokio::io::ReadBuf;
 
@@ -34,7 +35,8 @@ pub use self::digest::{DigestQuery, VisibleName};
 pub use self::directory::{Directory, KnownSession, OrphanedWill, UNCLAIMED};
 pub(crate) use self::directory::{from_stored, stored_form};
 pub use self::done::Done;
-pub use self::identity::{Identity, NO_HOME};
+pub use self::fence::Fence;
+pub use self::home::{FormerConnections, HomeId, HomePorts};
 pub use self::links::{
     ControlKind, ControlPublish, LinkClient, LinkForward, LinkIn, LinkMeter, LinkOffer, LinkOut,
     LinkPacer, UserProperty, Verdict,
@@ -79,7 +81,7 @@ pub enum ProposeError {
 pub type Waiter = Box<dyn Send>;
 
 /// Proposes changes to the replicated state.
-pub trait Propose: Directory + Send + Sync + 'static {
+pub trait Propose: Send + Sync + 'static {
     /// Commits the commands in order, and returns their replies once this node has applied them.
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>>;
 
@@ -99,15 +101,29 @@ pub trait Propose: Directory + Send + Sync + 'static {
     /// Whether this node is certainly the only member, and has applied all committed entries.
     fn is_alone(&self) -> bool;
 
-    /// Returns `None` if all routes of this node must be in the replicated state. Otherwise the
+    /// Returns `None` if all routes of the home must be in the replicated state. Otherwise the
     /// broker need not propose the routes of non-persistent sessions until the returned future
     /// completes.
-    fn routes_needed(&self) -> Option<BoxFuture<Waiter>> {
+    fn routes_needed(&self, _home: HomeId) -> Option<BoxFuture<Waiter>> {
         None
     }
 
     /// Whether this node's applied state of the session directory contains the client.
     fn has_session(&self, client_id: &str) -> bool;
+}
+
+impl Fence {
+    /// Proposes commands for the home, unless the fence is raised.
+    pub(crate) fn propose(
+        &self,
+        port: &dyn Propose,
+        commands: Vec<Command>,
+    ) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
+        if self.is_raised() {
+            return Box::pin(std::future::ready(Err(ProposeError::Stopping)));
+        }
+        port.propose(commands)
+    }
 }
 
 /// The node's view of routes (docs/ARCHITECTURE.md).
@@ -259,9 +275,9 @@ pub trait Pipe: Send {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placement {
     /// By this home, which this node serves.
-    Local(NodeId),
+    Local(HomeId),
     /// By this home, to whose primary the connection is relayed.
-    Remote(NodeId),
+    Remote(HomeId),
     /// The client's home is moving or starting, so ask again soon.
     Wait,
     /// The client's home is unavailable, and waiting would not help.
@@ -270,12 +286,18 @@ pub enum Placement {
 
 /// The connections to the other homes of the cluster.
 pub trait Peers: Send + Sync + 'static {
-    /// Sends a batch of messages from `worker` to one home. `done` is called once the messages are
-    /// held by that home's sessions or by a spool.
-    fn forward(&self, worker: u16, home: NodeId, batch: Vec<Forward>, done: Done<Outcomes>);
+    /// Sends a batch of messages to one home, through its queue. `done` is called once the messages
+    /// are held by that home's sessions or by a spool.
+    fn forward(&self, home: HomeId, batch: Vec<Forward>, done: Done<Outcomes>);
+
+    /// Calls `done` once the queue of a home is empty, including the batches that were forwarded
+    /// before this call. It may also be dropped unanswered.
+    fn when_drained(&self, _home: HomeId, done: Done<()>) {
+        done.answer(());
+    }
 
     /// Whether messages for `home` leave this node.
-    fn is_on_peer(&self, _home: NodeId) -> bool {
+    fn is_on_peer(&self, _home: HomeId) -> bool {
         true
     }
 
@@ -285,19 +307,8 @@ pub trait Peers: Send + Sync + 'static {
 
     /// Opens a pipe that relays a client to a home. Its primary passes the greeting bytes to
     /// `HomeHandle::accept_relayed`.
-    fn relay(&self, _to: NodeId, _greeting: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
+    fn relay(&self, _to: HomeId, _greeting: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
         Box::pin(async { None })
-    }
-
-    /// Waits until the wills of the client's connections before `epoch` are published. Returns the
-    /// wills that the nodes of those connections cannot publish, oldest first. The caller must
-    /// publish them before any message of the new connection.
-    fn former_wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<OrphanedWill>>;
-
-    /// Waits until the client's connections before `epoch` in other homes are closed, and their
-    /// `disconnected` events delivered. The caller limits the time.
-    fn former_events(&self, _client_id: Arc<str>, _epoch: Epoch) -> BoxFuture<()> {
-        Box::pin(async {})
     }
 }
 
@@ -312,7 +323,15 @@ pub(crate) fn members_of<'a>(
     targets.groups.iter().find(is_it).map_or(&[], |group| &group.members)
 }
 
-/// All interfaces that the broker depends on.
+/// The node on which the broker runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Identity {
+    pub node: NodeId,
+    /// For `$SYS` and REST.
+    pub name: Arc<str>,
+}
+
+/// The interfaces that the broker depends on. Each home adds its [`HomePorts`].
 #[derive(Clone)]
 pub struct Ports {
     /// The identity of this node.

@@ -16,7 +16,7 @@ use super::node_routes::{Applied, NodeRoutes, RouteSharing};
 use super::visibility::{InFlight, OutcomeNotifier, Replies, RouteOutcome, is_done};
 use crate::config::Visibility;
 use crate::mailbox::Recipient;
-use crate::ports::{BoxFuture, Identity, Ports, Propose, ProposeError, Waiter};
+use crate::ports::{BoxFuture, Fence, HomePorts, Propose, ProposeError, Waiter};
 
 /// After a start, proposing the full route set is delayed if more routes than this were recovered
 /// from the journal.
@@ -56,7 +56,8 @@ struct Deferred {
 pub(crate) struct Announcer {
     routes: Arc<NodeRoutes>,
     gatherer: Gatherer,
-    identity: Identity,
+    home: HomePorts,
+    fence: Fence,
     propose: Arc<dyn Propose>,
     visibility: Visibility,
     workers: Vec<Recipient<(u64, RouteOutcome)>>,
@@ -73,15 +74,17 @@ pub(crate) struct Announcer {
 impl Announcer {
     pub(crate) fn new(
         routes: Arc<NodeRoutes>,
-        ports: &Ports,
+        propose: Arc<dyn Propose>,
+        (home, fence): (HomePorts, Fence),
         visibility: Visibility,
         workers: Vec<Recipient<(u64, RouteOutcome)>>,
     ) -> Self {
         Self {
             gatherer: Gatherer::new(routes.applied.clone()),
             routes,
-            identity: ports.identity.clone(),
-            propose: ports.propose.clone(),
+            home,
+            fence,
+            propose,
             visibility,
             workers,
             recovered: Vec::new(),
@@ -163,7 +166,9 @@ impl Announcer {
     /// Stops proposing the routes of non-persistent sessions if no other node needs them. The
     /// returned future completes once a node does.
     fn withhold(&self) -> Fuse<BoxFuture<Waiter>> {
-        let Some(needed) = self.propose.routes_needed() else { return Fuse::terminated() };
+        let Some(needed) = self.propose.routes_needed(self.home.id) else {
+            return Fuse::terminated();
+        };
         self.routes.set_sharing(RouteSharing::Withheld);
         needed.fuse()
     }
@@ -223,18 +228,19 @@ impl Announcer {
     }
 
     fn propose_changes(&self, changes: Vec<RouteChange>) -> Replies {
-        let (node, incarnation) = (self.identity.node, self.identity.incarnation());
+        let (node, incarnation) = (self.home.id, self.home.incarnation());
         let batch = RouteCommand::RouteBatch { node, incarnation, changes };
-        self.propose.propose(vec![Command::Route(batch)])
+        self.fence.propose(&*self.propose, vec![Command::Route(batch)])
     }
 
     /// Announces this incarnation of the node with all its current routes. The parts are proposed
     /// one at a time, so that session claims and heartbeats need not wait for all of them.
     fn announce(&self) -> Announcing {
-        let (propose, parts) = (self.propose.clone(), self.replacement());
+        let (propose, fence, parts) =
+            (self.propose.clone(), self.fence.clone(), self.replacement());
         Announcing::InProgress(Box::pin(async move {
             for part in parts {
-                match propose.propose(vec![part]).await {
+                match fence.propose(&*propose, vec![part]).await {
                     Ok(replies) if replies.iter().all(is_done) => continue,
                     Ok(replies) => tracing::warn!(?replies, "the routes of this node were refused"),
                     Err(error) => {
@@ -256,8 +262,8 @@ impl Announcer {
         let count = parts.len();
         let part = |(part, routes): (usize, _)| {
             Command::Route(RouteCommand::ReplaceNode {
-                node: self.identity.node,
-                incarnation: self.identity.incarnation(),
+                node: self.home.id,
+                incarnation: self.home.incarnation(),
                 part: u32::try_from(part).unwrap_or(u32::MAX),
                 last: part + 1 == count,
                 routes,

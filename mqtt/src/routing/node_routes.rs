@@ -19,6 +19,7 @@ use spanmq_topic::{SharedFilter, Subscription, TopicFilter};
 use tokio::sync::Notify;
 
 use super::interest::{InterestHub, Subscribed};
+use super::view::count;
 use super::view::{Members, View, ViewOp, ViewReader, ViewWriter, Workers, view};
 use crate::mailbox::Mailbox;
 
@@ -353,11 +354,6 @@ fn is_only_transient(workers: Workers) -> bool {
 
 fn has_transient(counts: &[Members]) -> bool {
     counts.iter().any(|of| of.has_transient)
-}
-
-fn count(workers: &[Members]) -> MemberCount {
-    let (all, online) = (workers.iter().map(|of| of.members), workers.iter().map(|of| of.online));
-    MemberCount { all: all.sum(), online: online.sum() }
 }
 
 fn shared_change(filter: &SharedFilter, members: MemberCount) -> RouteChange {

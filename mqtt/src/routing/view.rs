@@ -6,6 +6,7 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use left_right::{Absorb, ReadHandle, ReadHandleFactory, WriteHandle};
 use spanmq_session::Share;
+use spanmq_state::MemberCount;
 use spanmq_topic::{FilterTable, LastMatch, SharedFilter, TopicFilter};
 
 /// A bit set of workers; a node never starts more than 64.
@@ -153,6 +154,12 @@ impl ViewReader {
         }
     }
 
+    /// The number of a group's members on all workers.
+    pub(crate) fn count(&self, filter: &SharedFilter) -> MemberCount {
+        let view = self.handle.enter();
+        count(view.as_ref().and_then(|it| it.shared.get(filter)).map_or(&[], Vec::as_slice))
+    }
+
     /// Whether a group has a connected member on any worker other than `worker`.
     pub(crate) fn has_online_besides(&self, filter: &SharedFilter, worker: u64) -> bool {
         self.handle.enter().is_some_and(|view| {
@@ -162,6 +169,11 @@ impl ViewReader {
             })
         })
     }
+}
+
+pub(super) fn count(workers: &[Members]) -> MemberCount {
+    let (all, online) = (workers.iter().map(|of| of.members), workers.iter().map(|of| of.online));
+    MemberCount { all: all.sum(), online: online.sum() }
 }
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ impl HomeJournal {
     }
 
     /// Forgets which sessions `updates` has already returned, so that its next call returns all
-    /// sessions. Used when the standby broker instance that received them has stopped.
+    /// sessions. Used when the standby that received them has stopped.
     pub(crate) fn forget_updates(&self) {
         self.recovery.lock().changed = None;
     }
@@ -159,7 +159,7 @@ impl HomeJournal {
     /// dropped.
     pub fn replicate(&self, mirrors: Weak<dyn Mirrors>) {
         // Ignore the result: `set` fails only on a second call, and there is none, because each
-        // epoch of a home gets a new broker instance.
+        // epoch of a home gets a new `HomeJournal`.
         let _ = self.mirrors.set(mirrors);
     }
 

@@ -40,7 +40,7 @@ use tokio::sync::oneshot;
 use self::journal::Journal;
 use self::queue::{Queue, Request};
 use self::rebuild::Rebuild;
-use self::writer::StoreTask;
+pub(crate) use self::writer::StoreTask;
 use crate::config::{Durability, StoreConfig};
 use crate::ports::Directory;
 

@@ -10,13 +10,13 @@ use spanmq_state::Epoch;
 use spanmq_state::command::Subscription as StoredSubscription;
 
 use super::Worker;
-use super::clients::Place;
 use super::close_reason::Close;
+use super::mail::HomeKey;
 use super::mail::SlotKey;
+use super::partition::Partition;
 use super::slot::{Conn, ConnStart, Detached, Slot};
 use crate::codec::ConnAck;
 use crate::ports::{Client, from_stored};
-use crate::routing::table::Subscriber;
 
 /// The parameters for attaching a connection to its session.
 pub(crate) struct Attach {
@@ -30,21 +30,25 @@ pub(crate) struct Attach {
     pub(crate) subscriptions: Vec<StoredSubscription>,
     pub(crate) conn: ConnStart,
     pub(crate) connack: ConnAck,
-    /// If the session moved from another worker: the slot that buffered messages during the move,
-    /// and the IDs of the messages that the session already has.
-    pub(crate) moved: Option<(SlotKey, HashSet<MessageId>)>,
+    pub(crate) moved: Option<Moved>,
 }
+
+/// For a session that comes from another worker: the slot that buffered messages during the move, and
+/// the IDs of the messages that the session already has.
+pub(crate) type Moved = (SlotKey, HashSet<MessageId>);
 
 impl Worker {
     /// Attaches the connection to its session and sends CONNACK.
-    pub(crate) fn attach(&mut self, attach: Attach) -> SlotKey {
+    pub(crate) fn attach(&mut self, home: HomeKey, attach: Attach) -> SlotKey {
+        self.read_clock();
+        let partition = self.homes.get_mut(home).expect("a stopping home admits nobody");
         let Attach { client, terms, will, epoch, session, subscriptions, conn, connack, moved } =
             attach;
         let client_id = client.client_id.clone();
         let (export, replays, dropped) =
             session.map(|it| (Some(it.export), it.replays, it.dropped)).unwrap_or_default();
         let messages = export.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
-        let mut session = self.session_for(&client, &terms, epoch, export, &subscriptions);
+        let mut session = partition.session_for(&client, &terms, epoch, export, &subscriptions);
         if spanmq_trace::is_on() {
             session.list_dropped();
         }
@@ -52,7 +56,6 @@ impl Worker {
         // Discard the journal operations of `connect`, because the whole session is journaled
         // below.
         self.scratch.ops.clear();
-        self.read_clock();
         let conn = Conn {
             inflow: connack.offer.as_ref().map(|_| Box::default()),
             pacing: (conn.is_bridge || connack.offer.is_some()).then(Box::default),
@@ -62,20 +65,21 @@ impl Worker {
         slot.node = Some(conn.via.as_ref().unwrap_or(&self.shared.ports.identity.name).clone());
         (slot.conn, slot.will) = (Some(conn), will.map(Box::new));
         (slot.replays, slot.dropped) = (replays, dropped);
-        let key = self.adopt(slot);
+        let key = partition.insert(slot);
+        partition.journal_whole(key, &messages);
         self.resume_replays(key);
         self.shared.reconnects.lock().connected(self.now, &client_id);
-        self.shared.clients.put(client_id, Place { worker: self.id, key });
+
         self.shared.metrics.clients.add(1);
         self.shared.metrics.connects_accepted.inc();
-        self.store.journal_whole(&mut self.slots, key, &messages);
+
         self.repair_subscriptions(key, &subscriptions);
         let seen_count = moved.as_ref().map(|(_, seen)| seen.len());
         if let Some((buffer, seen)) = moved {
             let buffer = self.take_buffer(buffer);
             self.deliver_buffered(buffer, key, seen);
         }
-        if let Some(slot) = self.slots.get(key) {
+        if let Some(slot) = self.homes.slot(key) {
             tracing::debug!(
                 client_id = ?slot.client.client_id, worker = self.id, epoch, present = connack.session_present,
                 waiting = slot.session.inbox_messages() + slot.session.spilled_messages(),
@@ -83,7 +87,9 @@ impl Worker {
             );
         }
         self.write(key, |encoder, out| encoder.connack(&connack, out));
-        self.store.hold_for_copies(&mut self.slots, key);
+        if let Some(it) = self.homes.get_mut(home) {
+            it.store.hold_for_copies(&mut it.slots, key);
+        }
         self.mark_dirty(key);
         key
     }
@@ -92,7 +98,7 @@ impl Worker {
     /// because a new token or HTTP response may grant less than the previous one, and the rules may
     /// have changed while no worker had the session.
     pub(crate) fn after_attach(&mut self, key: SlotKey, clean_start: bool, is_event_wanted: bool) {
-        if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
+        if let Some(conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut()) {
             conn.clean_start = clean_start;
         }
         if spanmq_trace::is_on() {
@@ -105,32 +111,33 @@ impl Worker {
         }
     }
 
-    /// Inserts a session and adds its subscriptions to the table. Returns its slot.
-    pub(super) fn adopt(&mut self, slot: Slot) -> SlotKey {
-        let online = slot.conn.is_some();
-        let filters: Vec<_> = slot
-            .session
-            .subscriptions()
-            .map(|(filter, options)| (filter.clone(), *options))
-            .collect();
-        let (is_transient, node) = (slot.transient, slot.node.clone());
-        let key = self.slots.insert(slot);
-        let subscriber = Subscriber { slot: key.index, is_transient, node: node.as_ref() };
-        for (filter, options) in &filters {
-            let added =
-                self.table.add(subscriber, filter, *options, online, self.outbox.route_batch());
-            if let Some(op) = added.op {
-                self.outbox.route(op);
-            }
+    /// Removes a session from this worker and closes its connection (0x8E). If `keep` is true,
+    /// returns the session so that it can continue elsewhere; otherwise the session ends.
+    pub(crate) fn give_up(&mut self, key: SlotKey, keep: bool) -> Option<Box<Detached>> {
+        self.close(key, Close::taken_over(!keep));
+        let delayed_will = self.homes.slot(key).is_some_and(|slot| slot.will_due.is_some());
+        if !keep && delayed_will {
+            // The session ends, so publish its delayed will now [MQTT-3.1.2-8].
+            self.publish_will(key);
         }
-        let count = i64::try_from(filters.len()).unwrap_or(0);
-        self.shared.metrics.subscriptions.add(count);
-        self.shared.metrics.sessions.add(1);
-        key
+        if keep {
+            self.cancel_redeliveries(key);
+        } else {
+            self.keep_leftovers(key);
+        }
+        let partition = self.homes.get_mut(key.home)?;
+        let mut slot = if keep { partition.remove(key) } else { partition.forget(key) }?;
+        // Send the pending journal records now, because the worker that takes the session rewrites
+        // its journal.
+        partition.store.send_now();
+        let (replays, dropped) = (slot.replays.take(), slot.dropped);
+        keep.then(|| Box::new(Detached { export: slot.session.export(), replays, dropped }))
     }
+}
 
+impl Partition {
     fn session_for(
-        &mut self,
+        &self,
         client: &Client,
         terms: &ConnectTerms,
         epoch: Epoch,
@@ -170,32 +177,6 @@ impl Worker {
         Session::import(export, epoch, limits)
             .inspect_err(|error| tracing::error!(%error, "a session could not be resumed"))
             .ok()
-    }
-
-    /// Removes a session from this worker and closes its connection (0x8E). If `keep` is true,
-    /// returns the session so that it can continue elsewhere; otherwise the session ends.
-    pub(crate) fn give_up(&mut self, client_id: &str, keep: bool) -> Option<Box<Detached>> {
-        let place = self.shared.clients.place(client_id)?;
-        if place.worker != self.id {
-            return None;
-        }
-        self.close(place.key, Close::taken_over(!keep));
-        let delayed_will = self.slots.get(place.key).is_some_and(|slot| slot.will_due.is_some());
-        if !keep && delayed_will {
-            // The session ends, so publish its delayed will now [MQTT-3.1.2-8].
-            self.publish_will(place.key);
-        }
-        if keep {
-            self.cancel_redeliveries(place.key);
-        } else {
-            self.keep_leftovers(place.key);
-        }
-        let mut slot = if keep { self.remove(place.key) } else { self.forget(place.key) }?;
-        // Send the pending journal records now, because the worker that takes the session rewrites
-        // its journal.
-        self.store.send_now();
-        let (replays, dropped) = (slot.replays.take(), slot.dropped);
-        keep.then(|| Box::new(Detached { export: slot.session.export(), replays, dropped }))
     }
 }
 

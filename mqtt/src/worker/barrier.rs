@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::mail::{Mail, SlotKey};
-use super::shared::Shared;
 use super::{Worker, WorkerCell};
 use crate::mailbox::Mailbox;
 
@@ -36,9 +35,11 @@ impl Barrier {
     /// Step 6 of `takeover`: clears the message IDs that a session remembers to detect duplicates
     /// after moving to this worker. Waits in the background until no duplicate can still be in
     /// transit.
-    pub(crate) fn settle(worker: &WorkerCell, shared: &Shared, key: SlotKey) {
-        let here = worker.borrow().id;
-        let arrived = Self::raise(&shared.workers, here);
+    pub(crate) fn settle(worker: &WorkerCell, key: SlotKey) {
+        let arrived = {
+            let worker = worker.borrow();
+            Self::raise(&worker.shared.workers, worker.id)
+        };
         let worker = worker.clone();
         tokio::task::spawn_local(async move {
             if arrived.await.is_ok() {

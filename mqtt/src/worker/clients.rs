@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     fn place(worker: u16) -> Place {
-        Place { worker, key: SlotKey { index: 0, generation: 0 } }
+        Place { worker, key: SlotKey::default() }
     }
 
     #[test]

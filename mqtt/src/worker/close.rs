@@ -6,7 +6,6 @@ use spanmq_state::command::{DEFERRED_WILL_S, SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch};
 
 use super::Worker;
-use super::clients::Place;
 use super::close_reason::{Close, CloseReason};
 use super::mail::SlotKey;
 use super::outbox::CommandWaiter;
@@ -32,7 +31,7 @@ impl Worker {
         code: ReasonCode,
         expiry: Option<u32>,
     ) -> Result<(), Close> {
-        let Some(slot) = self.slots.get_mut(key) else { return Ok(()) };
+        let Some(slot) = self.homes.slot_mut(key) else { return Ok(()) };
         let cap = self.limits.session_expiry_max_s;
         let before = slot.session.meta().expiry;
         let after = before
@@ -53,7 +52,7 @@ impl Worker {
     /// Closes a session's connection. A persistent session remains.
     pub(crate) fn close(&mut self, key: SlotKey, close: Close) -> Step {
         let now = self.now;
-        let Some(slot) = self.slots.get_mut(key) else { return Step::End };
+        let Some(slot) = self.homes.slot_mut(key) else { return Step::End };
         let Some(mut conn) = slot.conn.take() else { return Step::End };
         // For a relayed client, the shutdown of this node is only a move.
         let code = close.code.filter(|_| close != Close::shutdown() || conn.via.is_none());
@@ -77,7 +76,7 @@ impl Worker {
         drop(conn);
         #[cfg(feature = "mutants")]
         leak_descriptor();
-        let Some(slot) = self.slots.get_mut(key) else { return Step::End };
+        let Some(slot) = self.homes.slot_mut(key) else { return Step::End };
         let expiry = slot.session.meta().expiry;
         slot.session.disconnect(expiry_clock_ms(), &mut self.scratch.ops);
         let is_expected_back = is_moved && expiry.is_persistent();
@@ -92,7 +91,7 @@ impl Worker {
         self.pause_replays(key);
         self.shared.metrics.clients.add(-1);
         let moves = matches!(close.cause, CloseCause::TakenOver | CloseCause::TakenOverClean);
-        self.set_online(key, false);
+        self.homes.get_mut(key.home).into_iter().for_each(|it| it.set_offline(key));
         // Pass a persistent session's undelivered shared-subscription messages to other group
         // members. For a non-persistent session, `detach` does that.
         if !moves && expiry.is_persistent() {
@@ -103,9 +102,9 @@ impl Worker {
             action => action,
         };
         if let Some(command) = will_date.filter(|_| will != WillAction::Discard) {
-            self.outbox.command(Command::Session(command), CommandWaiter::WillDate);
+            self.propose(key.home, Command::Session(command), CommandWaiter::WillDate(key.home));
         }
-        self.announce_disconnected(&client, connected_at_ms, close);
+        self.announce_disconnected(key.home, &client, connected_at_ms, close);
         if !moves {
             self.detach(key, expiry, will);
         }
@@ -168,7 +167,7 @@ impl Worker {
 
     /// Reports the disconnect to the directory, then ends the session or starts its expiry timer.
     fn detach(&mut self, key: SlotKey, expiry: SessionExpiry, will: WillAction) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.homes.slot_mut(key) else { return };
         let epoch = slot.session.meta().epoch;
         let command = SessionCommand::Detached {
             client_id: slot.client.client_id.clone(),
@@ -180,14 +179,13 @@ impl Worker {
         slot.ends_at = expiry.ends_at(self.now);
         let ends_at = slot.ends_at;
         if epoch != UNCLAIMED {
-            let waiter = match will {
-                WillAction::Defer => CommandWaiter::Shutdown { _open: self.shared.open.clone() },
-                _ => CommandWaiter::Nobody,
-            };
-            self.outbox.command(Command::Session(command), waiter);
+            let deferring = self.homes.get(key.home).filter(|_| will == WillAction::Defer);
+            let waiter = deferring.map_or(CommandWaiter::Nobody, |it| CommandWaiter::Shutdown {
+                _open: it.home.open.clone(),
+            });
+            self.propose(key.home, Command::Session(command), waiter);
         }
         if !expiry.is_persistent() {
-            self.keep_leftovers(key);
             self.forget(key);
         } else if let Some(at) = ends_at {
             self.timers.add(at, key, Due::SessionEnd);
@@ -202,18 +200,18 @@ impl Worker {
             // Leave the will to the nodes that have a quorum. From here, it would reach them only
             // when the network heals, long after the client has reconnected to one of them.
             _ if why == CloseReason::Isolated => {
-                let will = self.slots.get_mut(key).and_then(|slot| slot.will.take());
+                let will = self.homes.slot_mut(key).and_then(|slot| slot.will.take());
                 will.map_or(WillAction::Discard, |_| WillAction::Publish)
             }
             WillVerdict::Discard => {
-                if let Some(slot) = self.slots.get_mut(key) {
+                if let Some(slot) = self.homes.slot_mut(key) {
                     slot.will = None;
                 }
                 WillAction::Discard
             }
             WillVerdict::Publish => self.publish_will(key),
             WillVerdict::PublishAt(due) => {
-                if let Some(slot) = self.slots.get_mut(key) {
+                if let Some(slot) = self.homes.slot_mut(key) {
                     slot.will_due = Some(due);
                     self.timers.add(due, key, Due::Will);
                 }
@@ -226,45 +224,21 @@ impl Worker {
     pub(super) fn end_session(&mut self, key: SlotKey) {
         // A delayed will must be published when the session ends, at the latest [MQTT-3.1.2-8].
         let will = self.publish_will(key);
-        let Some(slot) = self.slots.get(key) else { return };
+        let Some(slot) = self.homes.slot(key) else { return };
         let command = SessionCommand::End {
             client_id: slot.client.client_id.clone(),
             epoch: slot.session.meta().epoch,
             will,
             at_ms: expiry_clock_ms(),
         };
-        self.outbox.command(Command::Session(command), CommandWaiter::Nobody);
-        self.keep_leftovers(key);
+        self.propose(key.home, Command::Session(command), CommandWaiter::Nobody);
         self.forget(key);
     }
 
-    /// Removes a session from this worker and from the store.
-    pub(super) fn forget(&mut self, key: SlotKey) -> Option<Box<super::slot::Slot>> {
-        let slot = self.remove(key)?;
-        self.store.forget(&slot);
-        Some(slot)
-    }
-
-    /// Removes a session with its subscriptions from this worker.
-    pub(super) fn remove(&mut self, key: SlotKey) -> Option<Box<super::slot::Slot>> {
-        let slot = self.take_slot(key)?;
-        for (filter, _) in slot.session.subscriptions() {
-            if let Some(op) = self.table.remove(slot.subscriber(key), filter) {
-                self.outbox.route(op);
-            }
-        }
-        Some(slot)
-    }
-
-    /// Like [`Self::remove`], but leaves the subscription table as it is.
-    pub(super) fn take_slot(&mut self, key: SlotKey) -> Option<Box<super::slot::Slot>> {
-        let slot = self.slots.remove(key)?;
-        let count = i64::try_from(slot.session.subscription_count()).unwrap_or(0);
-        self.shared.metrics.subscriptions.add(-count);
-        self.shared.metrics.sessions.add(-1);
-        let place = Place { worker: self.id, key };
-        self.shared.clients.remove(&slot.client.client_id, place);
-        Some(slot)
+    /// Removes a session from this worker and from the store. Other members get its shared-group messages.
+    fn forget(&mut self, key: SlotKey) {
+        self.keep_leftovers(key);
+        self.homes.get_mut(key.home).and_then(|it| it.forget(key));
     }
 
     /// Ends a session that is older than `epoch`, because another home has its client ID or the
@@ -272,33 +246,22 @@ impl Worker {
     pub(crate) fn forget_older(&mut self, key: SlotKey, epoch: Epoch) {
         self.begin();
         let has_lease = self.routes.has_lease();
-        let Some(slot) = self.slots.get_mut(key).filter(|it| it.session.meta().epoch < epoch)
+        let Some(slot) = self.homes.slot_mut(key).filter(|it| it.session.meta().epoch < epoch)
         else {
             return;
         };
         // A node without a lease may lag arbitrarily, so the client's new node publishes the will
         // instead, without waiting for this one. The directory keeps the will until then.
         slot.will.take_if(|_| !has_lease);
-        let client_id = slot.client.client_id.clone();
-        self.give_up(&client_id, false);
+        self.give_up(key, false);
     }
 
     /// Ends connection and session after a panic: their state cannot be trusted.
     pub(super) fn end_after_panic(&mut self, key: SlotKey) {
-        if let Some(mut conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.take()) {
+        if let Some(mut conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.take()) {
             conn.output.close(|_| ());
             self.shared.metrics.clients.add(-1);
         }
         self.end_session(key);
-    }
-
-    fn set_online(&mut self, key: SlotKey, online: bool) {
-        let Some(slot) = self.slots.get(key) else { return };
-        for (filter, _) in slot.session.subscriptions() {
-            if let spanmq_topic::Subscription::Shared(shared) = filter {
-                let op = self.table.set_online(key.index, shared, online);
-                op.into_iter().for_each(|op| self.outbox.route(op));
-            }
-        }
     }
 }

@@ -6,19 +6,21 @@ use std::sync::Arc;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{
     AliasUse, Delivered, DropReason, Drops, MatchedOptions, Message, Outgoing, OutgoingPublish,
-    QoS, RetainFlag,
+    RetainFlag,
 };
 use spanmq_topic::TopicName;
 
+use super::mail::HomeKey;
 use super::mail::{Delivery, SlotKey};
 use super::output::gate::Passing;
 use super::retained_order::late_date;
 use super::slot::Slot;
+use super::ticket::HOME_LEFT;
 use super::ticket::{Matched, Owner};
 use super::{Scratch, Worker, trace};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
 use crate::mountpoint::unmounted;
-use crate::ports::{BUSY, Outcome, UserProperty};
+use crate::ports::{Outcome, UserProperty};
 
 /// Maximum bytes that one `pump` call writes before backpressure is checked again.
 const PUMP_BYTES: usize = 64 * 1024;
@@ -41,16 +43,23 @@ impl Worker {
         while let Some(delivery) = batch.next() {
             // The messages are in the cache of another core.
             spanmq_session::prefetch(batch.as_slice().iter().map(|it| &*it.message));
+            let home = delivery.home;
+            if self.homes.get(home).is_none() {
+                delivery
+                    .tickets()
+                    .for_each(|it| self.outbox.answer(it.worker, it.ticket, HOME_LEFT));
+                continue;
+            }
             if let Some(rest) = &delivery.rest {
                 let owners = delivery.tickets().map(Owner::Worker);
-                self.deliver_burst(&delivery.message, &rest.messages, owners);
+                self.deliver_burst(home, &delivery.message, &rest.messages, owners);
                 continue;
             }
             let Delivery { message, group, passed, ticket, .. } = delivery;
             let ticket = ticket.map(|address| self.tickets.open(Owner::Worker(address)));
             let met = match &group {
-                None => Matched::of(self.deliver_plain(&message, ticket)),
-                Some(filter) => self.deliver_group(&message, filter, ticket, passed),
+                None => Matched::of(self.deliver_plain(home, &message, ticket)),
+                Some(filter) => self.deliver_group(home, &message, filter, ticket, passed),
             };
             if let Some(ticket) = ticket {
                 self.release(ticket, met.outcome());
@@ -59,30 +68,38 @@ impl Worker {
         }
     }
 
-    /// Returns this worker's sessions that have a non-shared subscription matching the message. The
+    /// Returns a partition's sessions that have a non-shared subscription matching the message. The
     /// caller must put the list back into `self.scratch.matches`, so that its memory is reused.
     #[inline]
-    pub(super) fn plain_matches(&mut self, message: &Message) -> Vec<(u32, MatchedOptions)> {
+    pub(super) fn plain_matches(
+        &mut self,
+        home: HomeKey,
+        message: &Message,
+    ) -> Vec<(u32, MatchedOptions)> {
         let mut matches = std::mem::take(&mut self.scratch.matches);
         matches.clear();
-        let slots = &mut self.slots;
-        let is_own =
-            |slot| slots.at_mut(slot).is_some_and(|slot| *slot.session.client_id() == message.from);
-        self.table.matches(message, is_own, &mut matches);
+        if let Some(partition) = self.homes.get_mut(home) {
+            partition.plain_matches(message, &mut matches);
+        }
         matches
     }
 
     /// Delivers the message to all its [`Self::plain_matches`]. Returns whether there were any.
-    pub(super) fn deliver_plain(&mut self, message: &Arc<Message>, ticket: Option<u32>) -> bool {
-        let mut matches = self.plain_matches(message);
-        if !matches.is_empty() && !self.admit_live(message) {
+    pub(super) fn deliver_plain(
+        &mut self,
+        home: HomeKey,
+        message: &Arc<Message>,
+        ticket: Option<u32>,
+    ) -> bool {
+        let mut matches = self.plain_matches(home, message);
+        if !matches.is_empty() && !self.admit_live(home, message) {
             matches.clear();
         }
         let copied = (matches.len() >= COPIED_FROM && Arc::strong_count(message) > 1)
             .then(|| Arc::new(Message::clone(message)));
         let message = copied.as_ref().unwrap_or(message);
         for (slot, options) in &matches {
-            self.deliver_one(*slot, message, options, ticket);
+            self.deliver_one((home, *slot), message, options, ticket);
         }
         let matched = !matches.is_empty();
         self.scratch.matches = matches;
@@ -91,17 +108,21 @@ impl Worker {
 
     /// Delivers `$SYS` values to the subscribers whose client is connected to `node`, or to all.
     pub(crate) fn deliver_sys(&mut self, messages: &[Arc<Message>], node: Option<&Arc<str>>) {
-        for message in messages {
-            let matches = self.plain_matches(message);
-            if !matches.is_empty() && message.retain {
-                self.replayer.note_live(self.now, message, Default::default());
+        let homes = self.local.keys();
+        for (message, &home) in messages.iter().flat_map(|it| std::iter::repeat(it).zip(&homes)) {
+            let mut matches = self.plain_matches(home, message);
+            if let Some(partition) = self.homes.get_mut(home).filter(|_| !matches.is_empty()) {
+                if message.retain {
+                    partition.replayer.note_live(self.now, message, Default::default());
+                }
+                let slots = &mut partition.slots;
+                matches.retain(|(index, _)| {
+                    node.is_none()
+                        || slots.at_mut(*index).is_some_and(|it| it.node.as_ref() == node)
+                });
             }
             for (index, options) in &matches {
-                if node.is_none()
-                    || self.slots.at_mut(*index).is_some_and(|it| it.node.as_ref() == node)
-                {
-                    self.deliver_one(*index, message, options, None);
-                }
+                self.deliver_one((home, *index), message, options, None);
             }
             self.scratch.matches = matches;
             self.count_mail(1, message.payload.len());
@@ -124,18 +145,19 @@ impl Worker {
     /// full (`drop_newest`), the publisher gets a refusal. Any other loss is only counted.
     pub(super) fn deliver_one(
         &mut self,
-        index: u32,
+        (home, index): (HomeKey, u32),
         message: &Arc<Message>,
         options: &MatchedOptions,
         ticket: Option<u32>,
     ) {
-        if self.offer(index, message, options, ticket) != Some(DropReason::QueueFull) {
+        if self.offer((home, index), message, options, ticket) != Some(DropReason::QueueFull) {
             return;
         }
         if options.shared.is_some() {
             self.shared.metrics.count_drop(DropReason::QueueFull);
         }
-        if self.slots.at_mut(index).is_some_and(|slot| slot.session.is_persistent()) {
+        let slot = self.homes.get_mut(home).and_then(|it| it.slots.at_mut(index));
+        if slot.is_some_and(|slot| slot.session.is_persistent()) {
             self.refuse_ticket(ticket);
         }
     }
@@ -144,81 +166,37 @@ impl Worker {
     /// it.
     pub(super) fn offer(
         &mut self,
-        index: u32,
+        (home, index): (HomeKey, u32),
         message: &Arc<Message>,
         options: &MatchedOptions,
         ticket: Option<u32>,
     ) -> Option<DropReason> {
-        let key = self.slots.key_of(index)?;
-        let slot = self.slots.at_mut(index)?;
+        let mut partition = self.homes.get_mut(home)?;
+        let key = partition.slots.key_of(index)?;
+        let slot = partition.slots.at_mut(index)?;
         if !self.shared.ports.authorize.may_receive(&slot.client, options.qos, &message.topic) {
             trace::withheld(message, &slot.client);
             return None;
         }
-        let has_replays = slot.replays.is_some();
-        if slot.residence.is_expected() {
-            self.buffer_delivery(index, message, options, ticket);
-            return None;
-        }
-        if has_replays
-            && options.retain != RetainFlag::Set
-            && !self.precede_live(key, message, options)
-        {
-            return None;
-        }
-        let slot = self.slots.at_mut(index)?;
-        // Check for duplicates only on non-shared subscriptions. A message for a shared group takes
-        // a single path, so moving the session cannot duplicate it; if it arrives again, it is a
-        // deliberate redelivery.
-        let plain = options.shared.is_none();
-        if plain && slot.seen.as_ref().is_some_and(|seen| seen.contains(&message.id)) {
-            self.store.await_copies(ticket, &mut self.tickets);
-            return None;
-        }
-        let qos = message.qos.min(options.qos);
-        if slot.unsaved && qos.is_acknowledged() && ticket.is_some() {
-            self.refuse_with(ticket, BUSY);
-            return None;
-        }
-        let once = plain && qos == QoS::ExactlyOnce;
-        let client_id = slot.session.client_id();
-        // Skip the journal's duplicate check for retained messages (they have no ticket), because
-        // each new subscription must get them.
-        let is_journaled = || ticket.is_some() && self.shared.has_received(message.id, client_id);
-        if once
-            && (self.qos2_history.had(message.id, message.repeated, client_id) || is_journaled())
-        {
-            let has_spilled = slot.session.spilled_messages() > 0;
-            self.on_qos2_duplicate(message, has_spilled, ticket);
-            return None;
-        }
-        let is_stored = ticket.is_some() && qos.is_acknowledged() && slot.session.is_persistent();
-        if is_stored && let Some(code) = self.shared.space_refusal(message, !plain, &self.store) {
-            self.refuse_with(ticket, code);
-            return None;
-        }
-        let delivered = slot.session.deliver(self.now, message, options, &mut self.scratch.ops);
-        if once && !matches!(delivered, Delivered::Dropped(_)) {
-            self.qos2_history.note(message.id, message.repeated, slot.session.client_id());
-        }
-        if plain && slot.residence.is_frozen() && !matches!(delivered, Delivered::Dropped(_)) {
-            slot.residence.note_received(message.id);
-        }
-        self.after_offer(key, delivered, message, ticket)
-    }
 
-    fn on_qos2_duplicate(
-        &mut self,
-        message: &Arc<Message>,
-        has_spilled: bool,
-        ticket: Option<u32>,
-    ) {
-        // If the first delivery was spilled and its write failed, the queue has no body for it.
-        if has_spilled && self.store.is_enabled() {
-            self.store.journal_body(message, None, &mut self.tickets);
-            self.qos2_history.bodies_rewritten += 1;
+        if slot.residence.is_expected() {
+            self.buffer_delivery(key, message, options, ticket);
+            return None;
         }
-        self.store.await_copies(ticket, &mut self.tickets);
+        if slot.replays.is_some() && options.retain != RetainFlag::Set {
+            if !self.precede_live(key, message, options) {
+                return None;
+            }
+            partition = self.homes.get_mut(home)?;
+        }
+        let (ops, tickets) = (&mut self.scratch.ops, &mut self.tickets);
+        match partition.admit((self.now, index), (message, options), (ticket, tickets), ops)? {
+            Ok(delivered) => self.after_offer(key, delivered, message, ticket),
+            Err(code) => {
+                self.refuse_with(ticket, code);
+                None
+            }
+        }
     }
 
     /// Updates the metrics and the journal, and schedules sending, after a session has queued or
@@ -234,7 +212,8 @@ impl Worker {
         if spanmq_trace::is_on() {
             self.trace_offer(key, message, delivered);
         }
-        let slot = self.slots.at_mut(key.index)?;
+        let partition = self.homes.get_mut(key.home)?;
+        let slot = partition.slots.at_mut(key.index)?;
         let (mut dropped, is_offline) = (None, slot.conn.is_none());
         // Collect the session's drop counts now, unless it queued the message for a connected
         // client: then `pump` collects them when it sends.
@@ -251,17 +230,17 @@ impl Worker {
                 }
             }
             Delivered::Spilled => {}
-            Delivered::Repeat => self.store.await_copies(ticket, &mut self.tickets),
+            Delivered::Repeat => partition.store.await_copies(ticket, &mut self.tickets),
             Delivered::Dropped(reason) => dropped = Some(reason),
+        }
+        let ops = &mut self.scratch.ops;
+        if !ops.is_empty() && partition.store.journal(&mut partition.slots, key, ops) {
+            partition.store.journal_body(message, ticket, &mut self.tickets);
         }
         if self.lagging.is_watching() {
             self.note_lag(key, message);
         }
         self.count_drops(key, &drops);
-        let ops = &mut self.scratch.ops;
-        if !ops.is_empty() && self.store.journal(&mut self.slots, key, ops) {
-            self.store.journal_body(message, ticket, &mut self.tickets);
-        }
         if is_offline && delivered == Delivered::Queued {
             self.charge_offline(key);
         }
@@ -270,7 +249,7 @@ impl Worker {
 
     /// Schedules the session's output to be written at the end of the tick.
     pub(crate) fn mark_dirty(&mut self, key: SlotKey) {
-        if let Some(slot) = self.slots.get_mut(key)
+        if let Some(slot) = self.homes.slot_mut(key)
             && !slot.dirty
         {
             slot.dirty = true;
@@ -280,11 +259,11 @@ impl Worker {
 
     /// Writes the packets that the session is currently allowed to send.
     pub(super) fn pump(&mut self, key: SlotKey) {
-        if self.slots.get(key).is_some_and(|slot| slot.replays.is_some()) {
+        if self.homes.slot(key).is_some_and(|slot| slot.replays.is_some()) {
             self.feed_replays(key);
         }
         let now = self.now;
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.homes.slot_mut(key) else { return };
         slot.dirty = false;
         let Some(conn) = slot.conn.as_mut() else { return };
         let is_stalled = conn.output.io.is_wr_backpressure();
@@ -317,7 +296,7 @@ impl Worker {
         self.write_outgoing(key, &outgoing, used);
         outgoing.clear();
         self.scratch.outgoing = outgoing;
-        if used >= room || self.slots.get(key).is_some_and(Slot::can_replay) {
+        if used >= room || self.homes.slot(key).is_some_and(Slot::can_replay) {
             self.mark_dirty(key);
         }
         self.refill(key);
@@ -328,7 +307,7 @@ impl Worker {
             return;
         }
         let Scratch { properties, packets: out, .. } = &mut self.scratch;
-        let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) else {
+        let Some(conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut()) else {
             return;
         };
         let encoder = conn.encoder;
@@ -367,7 +346,7 @@ impl Worker {
     /// Resumes sending messages to a client whose connection could take no more output, for example
     /// after its write buffer has drained.
     pub(crate) fn unstall(&mut self, key: SlotKey, number: u64) {
-        if let Some(slot) = self.slots.get_mut(key)
+        if let Some(slot) = self.homes.slot_mut(key)
             && let Some(conn) = slot.conn.as_mut().filter(|conn| conn.number == number)
             && conn.stalled_since.take().is_some()
         {

@@ -29,7 +29,7 @@ impl Worker {
         topic: &str,
         why: Option<&'static str>,
     ) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.homes.slot_mut(key) else { return };
         let refusal = slot.ruling(action, topic).and_then(|ruling| ruling.refusal.as_ref());
         let ruled = refusal.map(|refusal| refusal.why.clone());
         let why = ruled.as_deref().or(why);
@@ -67,7 +67,7 @@ impl Worker {
             ),
             _ => return None,
         };
-        let slot = self.slots.get_mut(key)?;
+        let slot = self.homes.slot_mut(key)?;
         let logged = &mut slot.conn.as_mut()?.logged_denials;
         let suppressed = logged.is_due(true, prefix).then(|| self.shared.log_limit.allow())??;
         logged.0.push((true, prefix.into()));

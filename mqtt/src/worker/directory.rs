@@ -10,7 +10,7 @@ use spanmq_state::command::{
 };
 use spanmq_state::{Command, Epoch, Opaque, Reply};
 
-use super::shared::Shared;
+use super::home::Home;
 use super::{Presence, WorkerCell, ask};
 use crate::clock::expiry_clock_ms;
 use crate::codec::Connect;
@@ -26,7 +26,7 @@ pub(crate) struct Claimed {
     pub(crate) subscriptions: Vec<Subscription>,
 }
 
-/// Claims the session for this node, batched with the other claims of the worker's tick.
+/// Claims the session for a home, batched with the other claims of the worker's tick.
 ///
 /// A single-node cluster skips the claim, and its disk write, for a non-persistent session without
 /// a will. The presence sync registers such sessions when a second node joins.
@@ -36,32 +36,35 @@ pub(crate) struct Claimed {
 /// or there is no quorum. `SERVER_MOVED` if the session is in another home, or this home has moved.
 pub(crate) async fn claim_session(
     worker: &WorkerCell,
-    shared: &Shared,
+    home: &Home,
     client: &Client,
     connect: &Connect,
     terms: &ConnectTerms,
     will: Option<&Will>,
 ) -> Result<Claimed, ReasonCode> {
-    let (client_id, propose) = (&client.client_id, &shared.ports.propose);
+    let (client_id, propose) = (&client.client_id, &home.shared.ports.propose);
     let ends = !terms.expiry.is_persistent() && will.is_none();
-    if shared.clients.place(client_id).is_some() {
+    if home.clients.place(client_id).is_some() {
         if !propose.has_session(client_id) {
             // This node has a session for the client ID that the directory lacks. Register it
             // first, so that the claim can check that the same user is connecting.
-            sync_presence(shared, client_id.clone(), UNCLAIMED).await;
+            sync_presence(home, client_id.clone(), UNCLAIMED).await;
         }
     } else if ends && propose.is_alone() && !propose.has_session(client_id) {
         let (previous, subscriptions) = (None, Vec::new());
         return Ok(Claimed { epoch: UNCLAIMED, previous, session_present: false, subscriptions });
     }
-    let clean_start = connect.clean_start || has_expired(shared, client_id).await;
-    let command = claim(shared, client, clean_start, terms.expiry, will);
+    let clean_start = connect.clean_start || has_expired(home, client_id).await;
+    let command = claim(home, client, clean_start, terms.expiry, will);
     if let Some(will) = will {
         let is_large = will.payload.len() + will.topic.len() > LARGE_WILL_BYTES;
-        let _turn = if is_large { shared.large_wills.acquire().await.ok() } else { None };
+        let _turn = if is_large { home.shared.large_wills.acquire().await.ok() } else { None };
         // Propose a claim with a will on its own, so that a will too large for the Raft log does
         // not fail a whole batch of claims.
-        return claimed(propose_one(shared, command).await);
+        return claimed(propose_one(home, command).await);
+    }
+    if home.fence.is_raised() {
+        return claimed(Err(ProposeError::Stopping));
     }
     let reply = worker.borrow_mut().ask_directory(command);
     // Report a dropped reply channel as `Stopping`, because only a stopping worker drops it.
@@ -70,35 +73,32 @@ pub(crate) async fn claim_session(
 
 /// Whether the directory still lists a session whose expiry interval has passed [MQTT-4.1.0-2]. Its
 /// timer may not have fired yet, or the proposal to end it may have failed.
-async fn has_expired(shared: &Shared, client_id: &Arc<str>) -> bool {
-    let Some(known) = shared.ports.propose.session_here(client_id) else { return false };
+async fn has_expired(home: &Home, client_id: &Arc<str>) -> bool {
+    let Some(known) = home.ports.directory.session_here(client_id) else { return false };
     if known.meta.time_left(expiry_clock_ms()).is_none_or(|left| !left.is_zero()) {
         return false;
     }
-    let Some(place) = shared.clients.place(client_id) else { return true };
+    let Some(place) = home.clients.place(client_id) else { return true };
     // The worker decides, because the directory can list a connected client as lost.
     let is_over = move |worker: &mut super::Worker| {
         let now = spanmq_clock::Instant::now();
-        worker.slots.get(place.key).is_none_or(|slot| slot.ends_at.is_some_and(|at| at <= now))
+        worker.homes.slot(place.key).is_none_or(|slot| slot.ends_at.is_some_and(|at| at <= now))
     };
-    ask(&shared.workers[usize::from(place.worker)], is_over).await == Some(true)
+    ask(&home.shared.workers[usize::from(place.worker)], is_over).await == Some(true)
 }
 
 /// Claims the session again for a connection that is already established.
 ///
 /// # Errors
 /// As [`claim_session`].
-pub(crate) async fn claim_again(
-    shared: &Shared,
-    presence: &Presence,
-) -> Result<Claimed, ReasonCode> {
+pub(crate) async fn claim_again(home: &Home, presence: &Presence) -> Result<Claimed, ReasonCode> {
     let Presence { client, expiry, will } = presence;
-    let command = claim(shared, client, false, *expiry, will.as_ref());
-    claimed(propose_one(shared, command).await)
+    let command = claim(home, client, false, *expiry, will.as_ref());
+    claimed(propose_one(home, command).await)
 }
 
 fn claim(
-    shared: &Shared,
+    home: &Home,
     client: &Client,
     clean_start: bool,
     expiry: SessionExpiry,
@@ -106,7 +106,7 @@ fn claim(
 ) -> SessionCommand {
     SessionCommand::Claim {
         client_id: client.client_id.clone(),
-        node: shared.ports.identity.node,
+        node: home.ports.id,
         clean_start,
         principal: client.principal.clone(),
         expiry_s: expiry.interval(),
@@ -128,10 +128,11 @@ pub(super) fn claimed(reply: Result<Reply, ProposeError>) -> Result<Claimed, Rea
 }
 
 pub(super) async fn propose_one(
-    shared: &Shared,
+    home: &Home,
     command: SessionCommand,
 ) -> Result<Reply, ProposeError> {
-    let replies = shared.ports.propose.propose(vec![Command::Session(command)]).await;
+    let replies =
+        home.fence.propose(&*home.shared.ports.propose, vec![Command::Session(command)]).await;
     replies.and_then(|mut replies| replies.pop().ok_or(ProposeError::Open))
 }
 
@@ -171,15 +172,15 @@ fn stored_will(will: &Will, client: &Client) -> StoredWill {
 
 /// Abandons a claim for a session in another home, which keeps the session. The directory accepts
 /// such a claim only while a member runs a release that hands sessions over.
-pub(crate) async fn abandon(shared: &Shared, client_id: &Arc<str>, epoch: Epoch) {
+pub(crate) async fn abandon(home: &Home, client_id: &Arc<str>, epoch: Epoch) {
     let command = SessionCommand::Abandon { client_id: client_id.clone(), epoch };
     // Ignore failure: without a quorum, the claim remains until the next claim replaces it.
-    let _ = propose_one(shared, command).await;
+    let _ = propose_one(home, command).await;
 }
 
 /// Ends a claim whose connection was never accepted, so that its will is not published.
 pub(crate) async fn withdraw(
-    shared: &Shared,
+    home: &Home,
     client_id: &Arc<str>,
     epoch: Epoch,
     expiry: SessionExpiry,
@@ -187,35 +188,29 @@ pub(crate) async fn withdraw(
     let (client_id, at_ms, expiry_s) = (client_id.clone(), expiry_clock_ms(), expiry.interval());
     let will = WillAction::Discard;
     // Ignore failure: the home's next primary then treats the client as lost.
-    let _ =
-        propose_one(shared, SessionCommand::Detached { client_id, epoch, at_ms, expiry_s, will })
-            .await;
+    let _ = propose_one(home, SessionCommand::Detached { client_id, epoch, at_ms, expiry_s, will })
+        .await;
 }
 
 /// Registers a live connection in the session directory, or closes it if its session is now on
 /// another node. Implements `BrokerHandle::confirm_presence`. The caller must hold the lock on the
 /// client ID.
-pub(crate) async fn sync_presence(shared: &Shared, client_id: Arc<str>, epoch: Epoch) {
-    let Some(place) = shared.clients.place(&client_id) else { return };
-    let mailbox = &shared.workers[usize::from(place.worker)];
-    let name = client_id.clone();
-    let presence = ask(mailbox, move |worker| worker.presence(&name, epoch)).await.flatten();
-    let Some(presence) = presence else { return };
+pub(crate) async fn sync_presence(home: &Home, client_id: Arc<str>, epoch: Epoch) {
+    let presence =
+        home.ask_session(&client_id, move |worker, key| worker.homes.slot(key)?.presence(epoch));
+    let Some(Some(presence)) = presence.await else { return };
     // Give up if the claim fails: the node's next periodic comparison of its connections with the
     // directory tries again.
-    let Ok(claimed) = claim_again(shared, &presence).await else { return };
-    let me = shared.ports.identity.node;
-    let elsewhere = claimed.previous.is_some_and(|previous| previous.node != me);
-    if elsewhere {
-        abandon(shared, &client_id, claimed.epoch).await;
-        let _ = ask(mailbox, move |worker| worker.end_presence(&client_id, epoch)).await;
+    let Ok(claimed) = claim_again(home, &presence).await else { return };
+    if claimed.previous.is_some_and(|previous| previous.node != home.ports.id) {
+        abandon(home, &client_id, claimed.epoch).await;
+        home.ask_session(&client_id, move |worker, key| worker.end_presence(key, epoch)).await;
         return;
     }
     tracing::debug!(%client_id, "registered a live connection in the directory");
     let stored = if claimed.session_present { claimed.subscriptions } else { Vec::new() };
-    let renew = move |worker: &mut crate::worker::Worker| {
-        worker.renew(&client_id, epoch, claimed.epoch, &stored);
-    };
-    // Ignore the result: the request fails only if the worker has stopped.
-    let _ = ask(mailbox, renew).await;
+    home.ask_session(&client_id, move |worker, key| {
+        worker.renew(key, epoch, claimed.epoch, &stored)
+    })
+    .await;
 }

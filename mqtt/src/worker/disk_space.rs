@@ -7,8 +7,9 @@ use spanmq_segment::Room;
 use spanmq_session::Message;
 
 use super::Worker;
-use super::shared::Shared;
-use super::store_gate::StoreGate;
+use super::home::Home;
+use super::partition::Partition;
+use super::source::Source;
 use crate::ports::{BUSY, NO_SPACE};
 
 /// The refusal for a message that a home would have to store, if any. `is_closed` and `own` describe
@@ -31,11 +32,11 @@ pub(super) fn rerouted(message: &Message) -> Arc<Message> {
     Arc::new(Message { repeated: true, ..message.clone() })
 }
 
-impl Shared {
+impl Home {
     /// Whether this node's disk, or those of all the home's mirrors, are down to their reserve.
     #[inline]
     pub(crate) fn lacks_space(&self) -> bool {
-        self.config.store.space.is_closed() || self.best_mirror() >= Some(Room::Low)
+        self.shared.config.store.space.is_closed() || self.store.best_mirror() >= Some(Room::Low)
     }
 
     /// The refusal of a QoS 1 or 2 message for a persistent session, if it may not be stored.
@@ -44,46 +45,40 @@ impl Shared {
         &self,
         message: &Message,
         is_for_group: bool,
-        store: &StoreGate,
     ) -> Option<ReasonCode> {
-        if self.lacks_space() && store.is_enabled() {
-            self.refuse(message, is_for_group)
-        } else {
-            None
-        }
+        if self.lacks_space() { self.refuse(message, is_for_group) } else { None }
     }
 
     #[cold]
     fn refuse(&self, message: &Message, is_for_group: bool) -> Option<ReasonCode> {
-        let space = &self.config.store.space;
+        let space = &self.shared.config.store.space;
         let is_rerouted = is_for_group && message.repeated && space.room() < Room::Critical;
         // A client cannot connect again until its will is published.
         if message.id.is_will() || is_rerouted {
             return None;
         }
-        let code = refusal(space.is_closed(), space.room(), self.best_mirror())?;
+        let code = refusal(space.is_closed(), space.room(), self.store.best_mirror())?;
         space.count_refusals(1);
         Some(code)
-    }
-
-    #[inline]
-    fn best_mirror(&self) -> Option<Room> {
-        self.store.as_ref()?.best_mirror()
     }
 }
 
 impl Worker {
     /// Whether a retained message may be stored. Deletions and wills always may.
-    pub(super) fn has_space_to_retain(&self, message: &Message) -> bool {
+    pub(super) fn has_space_to_retain(&self, message: &Message, source: &Source) -> bool {
         let space = &self.shared.config.store.space;
-        if self.shared.lacks_space() && !message.payload.is_empty() && !message.id.is_will() {
+        let near = self.near(source).and_then(|it| self.homes.get(it));
+        let lacks_space = near.map_or_else(|| space.is_closed(), |it| it.home.lacks_space());
+        if lacks_space && !message.payload.is_empty() && !message.id.is_will() {
             space.count_refusals(1);
             return false;
         }
         space.wrote(message.weight() as u64);
         true
     }
+}
 
+impl Partition {
     /// The `count` persistent sessions with the most queued bytes.
     pub(crate) fn largest_queues(&self, count: usize) -> Vec<(u64, Arc<str>)> {
         let sessions = self.slots.iter().map(|(_, slot)| &slot.session);

@@ -15,7 +15,9 @@ use spanmq_state::NodeId;
 use spanmq_topic::TopicName;
 use tokio::sync::{oneshot, watch};
 
+use super::mail::HomeKey;
 use super::mail::Mail;
+use super::source::Source;
 use super::ticket::Owner;
 use super::{Worker, lane_of, sys_topics};
 use crate::ports::{Done, Forward, LinkForward, Outcome, Outcomes, PeerMessage};
@@ -59,14 +61,15 @@ impl Worker {
     /// Sends a `disconnected` event to its subscribers and links, and tracks it until they have it.
     pub(super) fn send_tracked(
         &mut self,
-        client_id: &Arc<str>,
+        (home, client_id): (HomeKey, &Arc<str>),
         for_subscribers: Option<Arc<Message>>,
         for_links: Option<LinkForward>,
     ) {
         if for_subscribers.is_none() && for_links.is_none() {
             return;
         }
-        let batch = self.tickets.open_batch(1, self.shared.events.begin(client_id.clone()));
+        let Some(partition) = self.homes.get(home) else { return };
+        let batch = self.tickets.open_batch(1, partition.home.events.begin(client_id.clone()));
         let ticket = self.tickets.open(Owner::Batch { batch, index: 0, is_publisher: true });
         self.tickets.close_batch(batch);
         if let Some(forward) = for_links {
@@ -74,12 +77,12 @@ impl Worker {
             self.outbox.link(forward, Some(ticket));
         }
         if let Some(event) = for_subscribers {
-            let lane = lane_of(client_id);
+            let source = Source::new(home, lane_of(client_id));
             // Bypass `publish`, which would make a message with a ticket wait for the lease.
             self.tickets.hold(ticket);
-            self.route_and_release(&event, lane, Some(ticket));
-            let homes = self.other_homes_of(&event.topic);
-            self.send_markers(&homes, &event.topic, lane, ticket);
+            self.route_and_release(&event, &source, Some(ticket));
+            let homes = self.other_homes_of(&event.topic, &source);
+            self.send_markers(&homes, &event.topic, source.lane, ticket);
         }
         self.release(ticket, Outcome::Held);
     }
@@ -88,10 +91,10 @@ impl Worker {
     /// other nodes have been routed there, or after [`EVENT_WAIT_MAX`].
     pub(super) fn when_routed(
         &mut self,
-        (topic, lane): (&TopicName, u64),
+        (topic, source): (&TopicName, Source),
         then: impl FnOnce(&mut Self) + Send + 'static,
     ) {
-        let mut homes = self.other_homes_of(topic);
+        let mut homes = self.other_homes_of(topic, &source);
         homes.retain(|home| self.shared.ports.peers.is_on_peer(*home));
         if homes.is_empty() {
             return then(self);
@@ -100,7 +103,7 @@ impl Worker {
         let batch = self.tickets.open_batch(1, Done::new(move |_| drop(answer)));
         let ticket = self.tickets.open(Owner::Batch { batch, index: 0, is_publisher: true });
         self.tickets.close_batch(batch);
-        self.send_markers(&homes, topic, lane, ticket);
+        self.send_markers(&homes, topic, source.lane, ticket);
         self.release(ticket, Outcome::Held);
         self.flusher.arm();
         let mailbox = self.mailbox().clone();
@@ -118,18 +121,19 @@ impl Worker {
             // With `elsewhere`, the queue of an unreachable home refuses the marker instead of
             // keeping it.
             let marker = Forward::to_groups(marker.clone(), Vec::new(), lane, true);
-            self.outbox.peer(*home).push(marker, Some(ticket));
+            self.outbox.peers.of(*home).push(marker, Some(ticket));
         }
     }
 
     /// The other homes that have a subscriber or a member of a shared group for the topic.
-    fn other_homes_of(&mut self, topic: &TopicName) -> Vec<NodeId> {
+    fn other_homes_of(&mut self, topic: &TopicName, source: &Source) -> Vec<NodeId> {
         let targets = self.scratch.targets.get_or_insert_default();
         self.routes.targets(topic, targets);
         let members = targets.groups.iter().flat_map(|group| group.members.iter());
         let mut homes: Vec<_> =
             targets.nodes.iter().copied().chain(members.map(|(home, _)| *home)).collect();
-        homes.retain(|home| *home != self.shared.ports.identity.node);
+        let own = source.home.and_then(|it| self.homes.get(it)).map(|it| it.id);
+        homes.retain(|home| Some(*home) != own);
         homes.sort_unstable();
         homes.dedup();
         homes

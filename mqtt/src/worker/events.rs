@@ -13,7 +13,9 @@ use spanmq_session::{CloseCause, Message, Publisher, QoS};
 use spanmq_topic::TopicName;
 use spanmq_trace::{Kind, Step};
 
+use super::mail::HomeKey;
 use super::mail::SlotKey;
+use super::source::Source;
 use super::{Close, CloseReason, Worker, lane_of, trace};
 use crate::clock::expiry_clock_ms;
 use crate::ids::MessageIds;
@@ -26,14 +28,14 @@ pub const DISCONNECTED: &str = "$events/client_disconnected";
 
 impl Worker {
     /// Whether a subscriber or a link wants the `connected` event of this client.
-    pub(crate) fn is_connected_wanted(&mut self, client: &Client) -> bool {
+    pub(crate) fn is_connected_wanted(&mut self, home: HomeKey, client: &Client) -> bool {
         !self.shared.ports.link_out.of_event(CONNECTED).is_empty()
             || self.shared.config.client_events.connected
-                && self.subscribed_topic(client, "connected").is_some()
+                && self.subscribed_topic((home, client), "connected").is_some()
     }
 
     pub(super) fn announce_connected(&mut self, key: SlotKey, clean_start: bool) {
-        let Some(slot) = self.slots.get(key) else { return };
+        let Some(slot) = self.homes.slot(key) else { return };
         let Some(conn) = &slot.conn else { return };
         let (client, at_ms, keepalive) =
             (slot.client.clone(), conn.connected_at_ms, conn.keep_alive_s);
@@ -51,14 +53,21 @@ impl Worker {
         }
         // The event has the session expiry interval in milliseconds, as in EMQX 5.
         if self.shared.config.client_events.connected
-            && let Some(event) = self.sys_event("connected", &client, || fields(expiry_s * 1_000))
+            && let Some(event) =
+                self.sys_event("connected", (key.home, &client), || fields(expiry_s * 1_000))
         {
-            self.publish(&event, UNCLAIMED, lane_of(&client.client_id), None);
+            self.publish(
+                &event,
+                UNCLAIMED,
+                &Source::new(key.home, lane_of(&client.client_id)),
+                None,
+            );
         }
     }
 
     pub(super) fn announce_disconnected(
         &mut self,
+        home: HomeKey,
         client: &Client,
         connected_at_ms: u64,
         close: Close,
@@ -75,18 +84,19 @@ impl Worker {
         };
         let for_links = self.link_event(DISCONNECTED, client, fields);
         let is_enabled = self.shared.config.client_events.disconnected;
-        let event = is_enabled.then(|| self.sys_event("disconnected", client, fields)).flatten();
-        self.send_tracked(&client.client_id, event, for_links);
+        let event =
+            is_enabled.then(|| self.sys_event("disconnected", (home, client), fields)).flatten();
+        self.send_tracked((home, &client.client_id), event, for_links);
     }
 
     /// Builds an event for its `$SYS` topic, if that has a subscriber.
     fn sys_event(
         &mut self,
         event: &str,
-        client: &Client,
+        (home, client): (HomeKey, &Client),
         fields: impl FnOnce() -> Value,
     ) -> Option<Arc<Message>> {
-        let topic = self.subscribed_topic(client, event)?;
+        let topic = self.subscribed_topic((home, client), event)?;
         Some(message(topic, &fields(), &mut self.ids))
     }
 
@@ -109,12 +119,16 @@ impl Worker {
 
     /// Returns the topic of a client event, or `None` if nobody in the cluster subscribes to it, so
     /// that the caller can skip building the JSON.
-    fn subscribed_topic(&mut self, client: &Client, event: &str) -> Option<TopicName> {
+    fn subscribed_topic(
+        &mut self,
+        (home, client): (HomeKey, &Client),
+        event: &str,
+    ) -> Option<TopicName> {
         let topic = topic(&self.shared.ports.identity.name, &client.client_id, event)?;
         let targets = self.scratch.targets.get_or_insert_default();
         self.routes.targets(&topic, targets);
         let is_routed = !targets.nodes.is_empty() || !targets.groups.is_empty();
-        (is_routed || self.view.workers(&topic) != 0).then_some(topic)
+        (is_routed || self.homes.get_mut(home)?.view.workers(&topic) != 0).then_some(topic)
     }
 }
 

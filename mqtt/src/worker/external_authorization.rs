@@ -56,7 +56,7 @@ impl Worker {
         cached_max: usize,
     ) -> bool {
         let Some(mut questions) = self.questions(key, version, frame, bytes) else { return false };
-        let Some(slot) = self.slots.get_mut(key) else { return false };
+        let Some(slot) = self.homes.slot_mut(key) else { return false };
         let Some(conn) = slot.conn.as_mut() else { return false };
         let (rules, lookups) = (&self.shared.ports.authorize, conn.lookups.get_or_insert_default());
         let (revision, is_answered) =
@@ -139,7 +139,7 @@ async fn answer_pings(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: 
 
 async fn ask(cell: &WorkerCell, key: SlotKey, number: u64) -> Option<()> {
     let questions = cell.borrow_mut().conn(key, number)?.lookups.as_ref()?.open.clone();
-    let client = cell.borrow().slots.get(key)?.client.clone();
+    let client = cell.borrow().homes.slot(key)?.client.clone();
     let rules = cell.borrow().shared.ports.authorize.clone();
     // Once the authorization service has failed, give the packet's remaining filters the same
     // failure, so that they do not each wait for a timeout.

@@ -11,9 +11,12 @@ use spanmq_state::{Command, Reply};
 use tokio::sync::oneshot;
 
 use super::Worker;
+use super::mail::HomeKey;
 use super::mail::Mail;
 use super::outbox::CommandWaiter;
 use super::output::gate::Passing;
+use super::partition::Partition;
+use super::peer_batch::PeerBatch;
 use super::store_gate::Released;
 use super::ticket::NO_TICKET;
 use crate::ports::{BUSY, Outcome, Outcomes, ProposeError};
@@ -42,37 +45,66 @@ impl Worker {
     pub(crate) fn flush(&mut self) {
         self.now = Instant::now();
         self.outbox.reset_read();
-        self.close_v3_refused();
+        self.for_listed(Self::close_v3_refused);
         // Propose retained writes first, so that later subscribes and connects are ordered after
         // them.
         self.send_commands();
         // Apply route changes early, so that publishers on other workers see new subscribers.
-        self.send_routes();
-        self.route_leftovers();
+        self.homes.for_listed(Partition::send_routes);
+        self.for_listed(Self::route_leftovers);
         self.send_control();
-        if !self.store.has_records() {
+        let mut has_records = false;
+        self.homes.for_listed(|it| has_records |= it.store.has_records());
+        if !has_records {
             // Send deliveries to other workers early, so that they can start while this worker
             // writes to its sockets.
             self.outbox.send_deliveries(&self.shared);
             self.outbox.send_answers(&self.shared);
         }
         self.pump_dirty();
-        if self.serve_waiting() {
+        if self.serve_backlogs() {
             self.pump_dirty();
         }
-        self.move_queues();
+        self.for_listed(Self::unload_stored);
+        self.start_reads();
         self.send_commands();
-        self.send_routes();
+        self.homes.for_listed(Partition::send_routes);
         self.outbox.send_claims(&self.shared);
         // Write to the store before delivering, so that the start of a QoS 2 flow is journaled
         // before the records that other workers write for the same message.
-        self.store.send_if_due();
+        self.homes.for_listed(|it| {
+            if it.store.is_due() {
+                it.store.send_now();
+            }
+        });
         self.outbox.send_deliveries(&self.shared);
         self.send_peers();
+        self.for_listed(Self::send_gated);
         self.outbox.send_links(&self.shared);
         self.outbox.send_barriers(&self.shared);
         self.outbox.send_answers(&self.shared);
         self.send_unsent();
+        self.homes.unlist_idle();
+    }
+
+    /// Runs a step of the tick's end for each partition that has had work.
+    #[inline]
+    fn for_listed(&mut self, mut step: impl FnMut(&mut Self, HomeKey)) {
+        let mut position = 0;
+        while let Some(home) = self.homes.listed(position) {
+            step(self, home);
+            position += 1;
+        }
+    }
+
+    /// Returns whether any message was waiting for a member of its shared group.
+    fn serve_backlogs(&mut self) -> bool {
+        let mut is_waiting = false;
+        self.homes.for_listed(|it| is_waiting |= !it.groups.backlog.is_empty());
+        if is_waiting {
+            self.for_listed(Self::serve_waiting);
+        }
+        is_waiting
     }
 
     /// Writes the pending output of each session that is marked as having some (dirty). A session
@@ -89,8 +121,17 @@ impl Worker {
         }
     }
 
-    pub(crate) fn send_routes(&mut self) {
-        self.outbox.send_routes(&self.shared);
+    /// Queues a command for the end of the tick. One of a fenced home fails at once.
+    pub(super) fn propose(
+        &mut self,
+        home: impl Into<Option<HomeKey>>,
+        command: Command,
+        waiter: CommandWaiter,
+    ) {
+        if home.into().is_some_and(|it| self.homes.is_fenced(it)) {
+            return self.on_reply(&waiter, Err(Some(&ProposeError::Stopping)));
+        }
+        self.outbox.command(command, waiter);
     }
 
     fn send_commands(&mut self) {
@@ -137,45 +178,41 @@ impl Worker {
         }
         for (index, waiter) in waiters.iter().enumerate() {
             let reply = replies.as_ref().ok().and_then(|replies| replies.get(index));
-            match waiter {
-                CommandWaiter::WillDate if reply.is_none() => self.shared.wills.note_stale(),
-                CommandWaiter::Nobody
-                | CommandWaiter::WillDate
-                | CommandWaiter::Shutdown { .. } => {}
-                CommandWaiter::Subscriptions(charge, key) => {
-                    self.refund(*charge);
-                    if replies.as_ref().is_err_and(|it| {
-                        !matches!(it, ProposeError::TooLarge | ProposeError::Stopping)
-                    }) {
-                        self.store_subscriptions_later(*key);
-                    }
-                }
-                CommandWaiter::Retained { ticket, charge, id, is_local, .. } => {
-                    self.refund(*charge);
-                    self.shared.retained_in_flight.fetch_sub(1, Ordering::SeqCst);
-                    let reply = reply.ok_or(replies.as_ref().err());
-                    self.on_retained_reply(*ticket, *id, *is_local, reply);
-                }
-                CommandWaiter::Will { index } => self.finish_will(*index),
-            }
+            self.on_reply(waiter, reply.ok_or(replies.as_ref().err()));
         }
     }
 
-    pub(super) fn send_peers(&mut self) {
-        let gated = self.outbox.send_peers(&self.shared);
-        if !gated.is_empty()
-            && let Some(batches) = self.store.hold_peers(gated)
-        {
-            self.outbox.forward(&self.shared, batches);
+    fn on_reply(&mut self, waiter: &CommandWaiter, reply: Result<&Reply, Option<&ProposeError>>) {
+        match waiter {
+            CommandWaiter::WillDate(home) if reply.is_err() => {
+                self.homes.get(*home).into_iter().for_each(|it| it.home.wills.note_stale())
+            }
+            CommandWaiter::Nobody | CommandWaiter::WillDate(_) | CommandWaiter::Shutdown { .. } => {
+            }
+            CommandWaiter::Subscriptions(charge, key) => {
+                self.refund(*charge);
+                if let Err(Some(error)) = reply
+                    && !matches!(error, ProposeError::TooLarge | ProposeError::Stopping)
+                {
+                    self.store_subscriptions_later(*key);
+                }
+            }
+            CommandWaiter::Retained { ticket, charge, id, is_local, .. } => {
+                self.refund(*charge);
+                self.shared.retained_in_flight.fetch_sub(1, Ordering::SeqCst);
+                self.on_retained_reply(*ticket, *id, *is_local, reply);
+            }
+            CommandWaiter::Will { index } => self.finish_will(*index),
         }
     }
 
     /// Handles the result of a journal write, and releases the acknowledgements, client output and
-    /// messages for peers that waited for that write.
-    pub(super) fn on_stored(&mut self, stored: Stored) {
-        let batch = stored.batch;
-        let outcome = self.store.confirm(stored, &mut self.slots, &self.shared.clients);
-        while let Some(released) = self.store.next_released() {
+    /// messages for other homes that waited for that write.
+    pub(super) fn on_stored(&mut self, home: HomeKey, stored: Stored) {
+        let (batch, Some(it)) = (stored.batch, self.homes.get_mut(home)) else { return };
+        let outcome = it.store.confirm(stored, &mut it.slots, &it.home.clients);
+        while let Some(released) = self.homes.get_mut(home).and_then(|it| it.store.next_released())
+        {
             match released {
                 Released::Tickets(tickets) => {
                     for ticket in tickets {
@@ -183,7 +220,7 @@ impl Worker {
                     }
                 }
                 Released::Output(key) => {
-                    let Some(output) = self.slots.output(key) else { continue };
+                    let Some(output) = self.homes.output(key) else { continue };
                     let has_paused =
                         output.gate.is_full() || output.gate.passing() == Passing::Qos0;
                     output.stored(batch);
@@ -192,17 +229,18 @@ impl Worker {
                         self.mark_dirty(key);
                     }
                 }
-                Released::Peers(batches) => self.outbox.forward(&self.shared, batches),
+                Released::Peers(batches) => self.forward(batches),
                 Released::RefusedPeers(batches) => {
-                    let refused = Outcomes::All(Outcome::Refused(BUSY));
-                    batches.iter().for_each(|it| self.on_external(it.tickets(), Some(&refused)));
+                    for ticket in batches.iter().flat_map(PeerBatch::awaited) {
+                        self.release(ticket, Outcome::Refused(BUSY));
+                    }
                 }
             }
         }
     }
 
     pub(super) fn on_external(&mut self, tickets: &[u32], outcomes: Option<&Outcomes>) {
-        if outcomes.is_none() && self.shared.is_stopping() {
+        if outcomes.is_none() && self.shared.stop.has_begun() {
             // During shutdown, the messages' destination may stop just before this worker. Leave
             // the publishers without an acknowledgement instead of refusing their messages.
             return;

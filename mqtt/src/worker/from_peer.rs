@@ -11,17 +11,26 @@ use spanmq_session::{Message, QoS};
 use spanmq_topic::{SharedFilter, TopicFilter};
 
 use super::Worker;
+use super::mail::HomeKey;
 use super::mail::{Delivery, DeliveryRest, Mail, TicketAddress};
 use super::ticket::{Matched, Owner};
 use crate::mailbox::Mailbox;
 use crate::ports::{Done, Outcome, Outcomes, PeerMessage};
 
 impl Worker {
-    pub(super) fn on_peer_batch(&mut self, forwards: Vec<PeerMessage>, done: Done<Outcomes>) {
+    pub(super) fn on_peer_batch(
+        &mut self,
+        home: HomeKey,
+        forwards: Vec<PeerMessage>,
+        done: Done<Outcomes>,
+    ) {
         #[cfg(feature = "mutants")]
         let forwards = reordered(forwards);
         let (messages, bytes) = PeerMessage::measure(&forwards);
         self.mailbox().release(messages, bytes);
+        if self.homes.get(home).is_none() {
+            return;
+        }
         let mut reader = MessageReader::new(self.now);
         let mut read = |forward: &PeerMessage| {
             let first = reader.read(&forward.record)?;
@@ -29,13 +38,13 @@ impl Worker {
         };
         let mut first = forwards.first().map(&mut read);
         if let ([forward], Some(Ok(message))) = (&forwards[..], &first)
-            && let Some(mailbox) = self.reserve_only_worker(forward, message)
+            && let Some(mailbox) = self.reserve_only_worker(home, forward, message)
         {
-            return mailbox.send(Mail::DeliverAlone { message: message.clone(), done });
+            return mailbox.send(Mail::DeliverAlone { home, message: message.clone(), done });
         }
         let (batch, mut index) = (self.tickets.open_batch(messages, done), 0);
         for forward in &forwards {
-            let arrival = Arrival { forward, batch, index };
+            let arrival = Arrival { home, forward, batch, index };
             index += forward.messages();
             match first.take().unwrap_or_else(|| read(forward)) {
                 Ok(first) => self.take_from_peer(arrival, first),
@@ -50,6 +59,7 @@ impl Worker {
     /// that worker's mailbox. That worker can then answer the peer itself, without waking this one.
     fn reserve_only_worker(
         &mut self,
+        home: HomeKey,
         forward: &PeerMessage,
         message: &Message,
     ) -> Option<&Mailbox<Mail>> {
@@ -57,7 +67,8 @@ impl Worker {
         if !is_plain || !message.qos.is_acknowledged() {
             return None;
         }
-        let workers = Some(self.workers_for(&message.topic)).filter(|it| it.is_power_of_two())?;
+        let workers =
+            Some(self.workers_for(home, &message.topic)).filter(|it| it.is_power_of_two())?;
         let worker = workers.trailing_zeros() as u16;
         let mailbox = self.shared.workers.get(usize::from(worker))?;
         // The message must not overtake the deliveries that wait for the end of the tick.
@@ -66,12 +77,20 @@ impl Worker {
     }
 
     /// Handles [`Mail::DeliverAlone`].
-    pub(super) fn deliver_alone(&mut self, message: &Arc<Message>, done: Done<Outcomes>) {
+    pub(super) fn deliver_alone(
+        &mut self,
+        home: HomeKey,
+        message: &Arc<Message>,
+        done: Done<Outcomes>,
+    ) {
         self.mailbox().release(1, message.payload.len());
+        if self.homes.get(home).is_none() {
+            return;
+        }
         let batch = self.tickets.open_batch(1, done);
         let ticket = self.tickets.open(Owner::of_peer(batch, 0));
         self.tickets.close_batch(batch);
-        self.deliver_plain(message, Some(ticket));
+        self.deliver_plain(home, message, Some(ticket));
         // A subscriber matched when the message was routed.
         self.release(ticket, Outcome::Held);
         self.count_mail(1, message.payload.len());
@@ -79,16 +98,16 @@ impl Worker {
 
     /// Delivers a message from a peer, followed by the rest of its burst.
     fn take_from_peer(&mut self, mut arrival: Arrival<'_>, first: Arc<Message>) {
-        let end = arrival.index + arrival.forward.messages();
+        let (home, end) = (arrival.home, arrival.index + arrival.forward.messages());
         // Find the workers with subscribers up front, not before each delivery: the whole burst has
         // arrived, so clients that subscribe later need not receive it.
-        let workers = self.workers_for(&first.topic);
+        let workers = self.workers_for(home, &first.topic);
         let PeerMessage { rest, plain, groups, .. } = arrival.forward;
         if let Some(rest) = rest
             && workers.is_power_of_two()
             && *plain
             && groups.is_empty()
-            && rest.all_topics(|topic| self.workers_for(topic) == workers)
+            && rest.all_topics(|topic| self.workers_for(home, topic) == workers)
         {
             let worker = workers.trailing_zeros() as u16;
             return self.pass_burst(arrival, first, rest, worker);
@@ -102,7 +121,7 @@ impl Worker {
                 Err(error) => return self.refuse_unread(arrival.batch, arrival.index..end, &error),
             };
             let is_same = message.topic == first.topic;
-            let workers = if is_same { workers } else { self.workers_for(&message.topic) };
+            let workers = if is_same { workers } else { self.workers_for(home, &message.topic) };
             self.deliver_from_peer(arrival, &message, workers);
         }
     }
@@ -116,13 +135,13 @@ impl Worker {
         rest: &BurstRest,
         worker: u16,
     ) {
-        let Arrival { forward, batch, index } = arrival;
+        let Arrival { home, forward, batch, index } = arrival;
         let all = index..index + forward.messages();
         // Await the outcomes of QoS 1 and 2 only, so that the peer never resends QoS 0.
         let (awaited, others) = if first.qos.is_acknowledged() { (all, 0..0) } else { (0..0, all) };
         let owners = awaited.map(|index| Owner::of_peer(batch, index));
         if worker == self.id {
-            self.deliver_burst(&first, rest, owners);
+            self.deliver_burst(home, &first, rest, owners);
         } else {
             let tickets = owners.map(|owner| self.tickets.open_matched(owner));
             let mut tickets = tickets.map(|ticket| TicketAddress { worker: self.id, ticket });
@@ -132,7 +151,7 @@ impl Worker {
             // slice would count against the size limit of the other worker's mailbox.
             let messages = BurstRest { count, bytes: Bytes::copy_from_slice(&rest.bytes) };
             let rest = Some(Box::new(DeliveryRest { messages, tickets }));
-            let delivery = Delivery { message: first, group: None, passed: 0, ticket, rest };
+            let delivery = Delivery { home, message: first, group: None, passed: 0, ticket, rest };
             self.outbox.deliver(worker, delivery);
             self.count_mail(1 + count, bytes);
         }
@@ -143,6 +162,7 @@ impl Worker {
     /// waits for each message's outcome, and is empty for QoS 0.
     pub(super) fn deliver_burst(
         &mut self,
+        home: HomeKey,
         first: &Arc<Message>,
         rest: &BurstRest,
         mut owners: impl Iterator<Item = Owner>,
@@ -155,12 +175,12 @@ impl Worker {
             let is_new = matched.as_ref().is_none_or(|it| it.topic != message.topic);
             if is_new {
                 self.scratch.matches = matches;
-                matches = self.plain_matches(&message);
+                matches = self.plain_matches(home, &message);
             }
             let ticket = owners.next().map(|owner| self.tickets.open(owner));
-            if !matches.is_empty() && self.admit_live(&message) {
+            if !matches.is_empty() && self.admit_live(home, &message) {
                 for (slot, options) in &matches {
-                    self.deliver_one(*slot, &message, options, ticket);
+                    self.deliver_one((home, *slot), &message, options, ticket);
                 }
             }
             if let Some(ticket) = ticket {
@@ -178,23 +198,25 @@ impl Worker {
     }
 
     fn deliver_from_peer(&mut self, arrival: Arrival<'_>, message: &Arc<Message>, workers: u64) {
-        let Arrival { forward, batch, index } = arrival;
+        let Arrival { home, forward, batch, index } = arrival;
         // QoS 0 gets no ticket, as on the publisher's node. Otherwise one worker's full mailbox
         // would make the peer resend the message, duplicating it for the other workers.
         if message.qos == QoS::AtMostOnce && forward.groups.is_empty() {
-            let met = Matched::of(forward.plain && self.route_to_workers(message, workers, None));
+            let met =
+                Matched::of(forward.plain && self.route_to_workers((home, workers), message, None));
             self.tickets.answer_batch(batch, index, met.outcome());
             self.count_mail(1, message.payload.len());
             return;
         }
         let ticket = self.tickets.open(Owner::of_peer(batch, index));
-        let is_taken = forward.plain && self.route_to_workers(message, workers, Some(ticket));
+        let is_taken =
+            forward.plain && self.route_to_workers((home, workers), message, Some(ticket));
         let mut met = Matched::of(is_taken);
         for (group, filter) in &forward.groups {
-            // Choose among local members only: the publisher's node has already picked this node.
+            // Choose among local members only: the publisher's node has already picked this home.
             let Ok(filter) = TopicFilter::new(filter.as_str()) else { continue };
             let filter = Arc::new(SharedFilter { group: group.as_str().into(), filter });
-            met = met.max(self.route_group_here(message, &filter, Some(ticket)));
+            met = met.max(self.route_group_in(home, message, &filter, Some(ticket)));
         }
         self.release(ticket, met.outcome());
         self.count_mail(1, message.payload.len());
@@ -213,6 +235,7 @@ impl Worker {
 /// outcomes are reported back together.
 #[derive(Clone, Copy)]
 struct Arrival<'a> {
+    home: HomeKey,
     forward: &'a PeerMessage,
     batch: u32,
     index: usize,

@@ -7,8 +7,9 @@ use std::time::Duration;
 use spanmq_session::DropReason;
 
 use super::denied::Denied;
+use super::home::Home;
 use super::mail::SlotKey;
-use super::shared::Shared;
+use super::partition::Partition;
 use super::{Worker, ask};
 use crate::clock::unix_ms;
 use crate::session_store::handover::{Messages, Volatile, Writer};
@@ -16,22 +17,32 @@ use crate::session_store::handover::{Messages, Volatile, Writer};
 /// How long a hand-over waits for sessions that are moving between workers.
 const TAKEOVERS_LIMIT: Duration = Duration::from_millis(500);
 
-/// Gives the store the hand-over of an instance whose clients are disconnected.
-pub(crate) async fn save(shared: &Shared) {
-    let store = shared.store.as_ref().filter(|store| store.takes_handover());
-    let Some(store) = store.filter(|_| shared.ports.propose.knows_handovers()) else { return };
+/// Gives the store the hand-over of a home whose clients are disconnected.
+pub(crate) async fn save(home: &Home) {
+    let (store, key) = (&home.store, home.key);
+    if !store.takes_handover() || !home.ports.directory.knows_handovers() {
+        return;
+    }
     let takeovers = async {
-        for mailbox in &shared.workers {
-            while ask(mailbox, |worker| worker.has_takeovers()).await == Some(true) {
+        for mailbox in &home.shared.workers {
+            while home.ask_partition(mailbox, |it| it.has_takeovers()).await == Some(true) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         }
     };
     let _ = tokio::time::timeout(TAKEOVERS_LIMIT, takeovers).await;
     let mut writer = Writer::default();
-    for mailbox in &shared.workers {
+    for mailbox in &home.shared.workers {
         for page in 0.. {
-            let save = move |worker: &mut Worker| (worker.save_page(page, &mut writer), writer);
+            let save = move |worker: &mut Worker| {
+                if page == 0 {
+                    worker.correct_before_move(key);
+                }
+                (
+                    worker.homes.get_mut(key).is_some_and(|it| it.save_page(page, &mut writer)),
+                    writer,
+                )
+            };
             let Some((exists, returned)) = ask(mailbox, save).await else { return };
             writer = returned;
             if !exists {
@@ -42,22 +53,19 @@ pub(crate) async fn save(shared: &Shared) {
     store.set_handover(writer);
 }
 
-impl Worker {
+impl Partition {
     fn has_takeovers(&self) -> bool {
         self.slots.iter().any(|(_, it)| it.residence.is_frozen() || it.residence.is_expected())
     }
 
     /// Adds one page of sessions to the hand-over. Returns false past the last page.
     fn save_page(&mut self, page: usize, writer: &mut Writer) -> bool {
-        if page == 0 {
-            self.correct_before_move();
-        }
         // The position of a replay is right only if the journal has what it has queued.
         self.store.send_now();
         let Some(slots) = self.slots.page(page).filter(|_| self.store.is_enabled()) else {
             return false;
         };
-        for slot in slots.filter(|it| it.session.is_persistent() && it.conn.is_none()) {
+        for (_, slot) in slots.filter(|(_, it)| it.session.is_persistent() && it.conn.is_none()) {
             let (qos0, messages) = slot.session.qos0_queue();
             let volatile = Volatile {
                 client: slot.client.clone(),
@@ -68,17 +76,20 @@ impl Worker {
                 denied: slot.denied.0.clone(),
             };
             for _ in 0..writer.add(volatile, &messages) {
-                self.shared.metrics.count_drop(DropReason::Moved);
+                self.home.shared.metrics.count_drop(DropReason::Moved);
             }
         }
         true
     }
+}
 
+impl Worker {
     /// Completes a session that was rebuilt from the journal.
     pub(super) fn restore(&mut self, key: SlotKey, volatile: Volatile, messages: &Messages) {
         let Volatile { mut client, qos0, replays, dropped, is_full, denied } = volatile;
-        self.begin();
-        let slot = self.slots.get_mut(key).filter(|it| it.client.principal == client.principal);
+        let Some(partition) = self.homes.get_mut(key.home) else { return };
+        let slot =
+            partition.slots.get_mut(key).filter(|it| it.client.principal == client.principal);
         let Some(slot) = slot else { return };
         if let Some(grant) = client.grant.as_ref().and_then(|it| it.without_rights(unix_ms())) {
             Arc::make_mut(&mut client).grant = Some(grant.into());
@@ -86,11 +97,10 @@ impl Worker {
         (slot.client, slot.dropped, slot.denied) = (client, dropped, Denied(denied));
         slot.session.restore_qos0(qos0, |id| messages.get(&id).cloned());
         for saved in replays {
-            let context = self.replayer.context(self.now, &slot.session);
+            let context = partition.replayer.context(self.now, &slot.session);
             slot.replays.get_or_insert_default().restore(&context, saved);
         }
         let drops = slot.session.take_drops();
-        self.resume_replays(key);
         self.count_drops(key, &drops);
         if is_full {
             self.mark_full(key);

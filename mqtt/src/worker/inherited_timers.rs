@@ -24,16 +24,17 @@ fn will_delay_left(due_at_ms: u64, now_ms: u64) -> Option<Duration> {
 }
 
 impl Worker {
-    pub(super) fn continue_timers(&mut self, key: SlotKey) {
+    pub(crate) fn continue_timers(&mut self, key: SlotKey) {
         let (now, now_ms) = (self.now, expiry_clock_ms_at(self.now));
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(partition) = self.homes.get_mut(key.home) else { return };
+        let Some(slot) = partition.slots.get_mut(key) else { return };
         slot.session.start_expiry(now_ms, &mut self.scratch.ops);
         let meta = slot.session.meta();
         slot.ends_at = meta.time_left(now_ms).and_then(|left| now.checked_add(left));
         // The directory has the delay that the client asked for, without the configured limit.
         let delay_max_ms = u64::from(self.limits.will_delay_max_s) * 1_000;
         let latest_ms = meta.offline_since_ms.unwrap_or(now_ms).saturating_add(delay_max_ms);
-        let will = self.shared.ports.propose.delayed_will(&slot.client.client_id, meta.epoch);
+        let will = partition.home.ports.directory.delayed_will(&slot.client.client_id, meta.epoch);
         slot.will_due = will
             .and_then(|(due_at_ms, _)| will_delay_left(due_at_ms.min(latest_ms), now_ms))
             .and_then(|left| now.checked_add(left));
@@ -43,21 +44,25 @@ impl Worker {
             }
         }
         self.journal(key);
+        self.resume_replays(key);
     }
 
     /// Publishes the session's delayed will from the directory, if its timer was inherited.
     pub(super) fn publish_inherited_will(&mut self, key: SlotKey) {
-        let Some(slot) = self.slots.get_mut(key).filter(|it| it.will.is_none()) else { return };
+        let Some(partition) = self.homes.get_mut(key.home) else { return };
+        let Some(slot) = partition.slots.get_mut(key).filter(|it| it.will.is_none()) else {
+            return;
+        };
         let (client, epoch, ports) =
             (slot.client.clone(), slot.session.meta().epoch, &self.shared.ports);
-        let pending = |_| ports.propose.delayed_will(&client.client_id, epoch);
+        let pending = |_| partition.home.ports.directory.delayed_will(&client.client_id, epoch);
         let Some((_, will)) = slot.will_due.take().and_then(pending) else { return };
         let Ok(message) = decode_message(&will.message.0, self.now, Duration::ZERO) else { return };
         let action = Action::Publish { qos: message.qos, retain: message.retain };
         // After a failover, the rules may deny the will only because the client's address or token
         // is unknown. The leader allows for that.
         if client.peer.is_some() || !ports.authorize.denies(&client, action, &message.topic) {
-            self.publish_orphaned_wills(&client, &[will]);
+            self.publish_orphaned_wills(key.home, &client, &[will]);
         }
     }
 }

@@ -10,7 +10,8 @@ use spanmq_clock::Instant;
 use spanmq_session::Message;
 
 use super::Worker;
-use super::mail::SlotKey;
+use super::source::Source;
+use super::ticket::HOME_LEFT;
 use crate::config::Minority;
 use crate::ports::{NO_MAJORITY, Outcome};
 
@@ -23,13 +24,9 @@ const WAIT_BEHIND_MAX: Duration = Duration::from_secs(10);
 /// A message that waits for the lease.
 pub(super) struct AwaitingLease {
     message: Arc<Message>,
-    lane: u64,
+    source: Source,
     ticket: u32,
-    publisher: Option<SlotKey>,
     since: Instant,
-    /// True if the message may go to peers only after the journal has recorded its QoS 2 packet ID;
-    /// false if it may go at once.
-    only_when_stored: bool,
 }
 
 /// The action to take for a message that waits for the lease.
@@ -51,13 +48,16 @@ fn next(waited: Duration, has_lease: bool, is_behind: bool, minority: Minority) 
 
 impl Worker {
     /// Queues a QoS 1/2 message if this node has no lease, or if earlier messages are still queued,
-    /// to preserve order. Returns whether it was queued.
+    /// to preserve order. Returns false if it may be routed now.
     pub(super) fn wait_for_lease(
         &mut self,
         message: &Arc<Message>,
-        lane: u64,
+        source: &Source,
         ticket: u32,
     ) -> bool {
+        if self.abandon_if_fenced(source, ticket) {
+            return true;
+        }
         // Read the clock once for all messages that had arrived by `self.now`. A lease at a later
         // time proves that the routes include every subscription that was acknowledged before them.
         if self.awaiting_lease.is_empty()
@@ -66,15 +66,19 @@ impl Worker {
             self.leased_at = Some(self.now);
             return false;
         }
-        self.awaiting_lease.push_back(AwaitingLease {
-            message: message.clone(),
-            lane,
-            ticket,
-            publisher: self.outbox.publisher,
-            since: self.now,
-            only_when_stored: self.outbox.only_when_stored,
-        });
+        let (message, since) = (message.clone(), self.now);
+        self.awaiting_lease.push_back(AwaitingLease { message, source: *source, ticket, since });
         true
+    }
+
+    /// Leaves a message without an answer if its home is fenced. The next primary gets it from its
+    /// publisher, or from the directory if it is a will.
+    fn abandon_if_fenced(&mut self, source: &Source, ticket: u32) -> bool {
+        let is_fenced = source.home.is_some_and(|it| self.homes.is_fenced(it));
+        if is_fenced {
+            self.release(ticket, HOME_LEFT);
+        }
+        is_fenced
     }
 
     /// Routes or refuses the queued messages if the lease is back or their wait has timed out.
@@ -86,17 +90,17 @@ impl Worker {
             if next == Next::Wait {
                 return;
             }
-            let Some(AwaitingLease { message, lane, ticket, publisher, only_when_stored, .. }) =
+            let Some(AwaitingLease { message, source, ticket, .. }) =
                 self.awaiting_lease.pop_front()
             else {
                 return;
             };
             tracing::debug!(from = ?message.from, id = ?message.id, worker = self.id, has_lease, "the wait for the lease ended");
+            if self.abandon_if_fenced(&source, ticket) {
+                continue;
+            }
             if next == Next::Route {
-                (self.outbox.only_when_stored, self.outbox.publisher) =
-                    (only_when_stored, publisher);
-                self.route_and_release(&message, lane, Some(ticket));
-                (self.outbox.only_when_stored, self.outbox.publisher) = (false, None);
+                self.route_and_release(&message, &source, Some(ticket));
             } else {
                 self.release(ticket, Outcome::Refused(NO_MAJORITY));
             }

@@ -54,7 +54,7 @@ impl Worker {
         control: ControlPublish,
         flow: Option<FlowId>,
     ) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.homes.slot_mut(key) else { return };
         let client = &slot.client;
         let Some(conn) = slot.conn.as_mut() else { return };
         conn.link.get_or_insert_with(|| {
@@ -79,7 +79,7 @@ impl Worker {
 
     pub(super) fn send_control_of(&mut self, key: SlotKey) {
         let mailbox = self.mailbox().clone();
-        let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) else {
+        let Some(conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut()) else {
             return;
         };
         let Some(client) = conn.link.clone() else { return };

@@ -41,7 +41,7 @@ impl Worker {
     /// Starts the accounting of a new connection, if it belongs to a link.
     pub(super) fn start_metering(&mut self, key: SlotKey) {
         let (link_in, now) = (&self.shared.ports.link_in, self.now);
-        let slot = self.slots.get_mut(key).filter(|it| link_in.is_link(&it.client.client_id));
+        let slot = self.homes.slot_mut(key).filter(|it| link_in.is_link(&it.client.client_id));
         let Some(conn) = slot.and_then(|slot| slot.conn.as_mut()) else { return };
         let metering =
             Metering { meter: None, counted: (0, 0), opened_at: now, due_at: now, pacer: None };
@@ -50,7 +50,7 @@ impl Worker {
     }
 
     pub(super) fn on_meter_timer(&mut self, key: SlotKey) {
-        let Some(metering) = self.slots.output(key).and_then(|it| it.metering.as_ref()) else {
+        let Some(metering) = self.homes.output(key).and_then(|it| it.metering.as_ref()) else {
             return;
         };
         let (is_due, was_paced) = (metering.due_at <= self.now, metering.pacer.is_some());
@@ -65,7 +65,7 @@ impl Worker {
     /// Counts the connection's bytes, renews its allowance and sets the next timer. Returns why the
     /// connection must end, if it must.
     fn meter(&mut self, key: SlotKey) -> Option<Close> {
-        let (slot, now) = (self.slots.get_mut(key)?, self.now);
+        let (slot, now) = (self.homes.slot_mut(key)?, self.now);
         let conn = slot.conn.as_mut()?;
         let metering = conn.output.metering.as_mut()?;
         if metering.meter.is_none() {

@@ -12,9 +12,19 @@ use crate::ports::{Done, Outcome, Outcomes, PeerMessage, Verdict};
 use crate::routing::visibility::RouteOutcome;
 use crate::session_store::Stored;
 
+/// Identifies a home, for one epoch, on all workers. The generation detects a reused index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(test, derive(Default))]
+pub(crate) struct HomeKey {
+    pub(crate) index: u16,
+    pub(crate) generation: u16,
+}
+
 /// Identifies a session's slot on a worker. The generation detects a reused slot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(test, derive(Default))]
 pub(crate) struct SlotKey {
+    pub(crate) home: HomeKey,
     pub(crate) index: u32,
     pub(crate) generation: u32,
 }
@@ -26,9 +36,10 @@ pub(crate) struct TicketAddress {
     pub(crate) ticket: u32,
 }
 
-/// A message for the sessions of another worker.
+/// A message for one home's sessions on another worker.
 #[derive(Debug)]
 pub(crate) struct Delivery {
+    pub(crate) home: HomeKey,
     pub(crate) message: Arc<Message>,
     /// The shared group for which the worker was picked, or `None` for plain subscribers.
     pub(crate) group: Option<Arc<SharedFilter>>,
@@ -87,17 +98,21 @@ pub(crate) enum Mail {
     Answers(Vec<(u32, Outcome)>),
     /// Messages to publish for other components of this node: wills, links and the API.
     Publish {
+        /// The home in whose name they are published, if any.
+        home: Option<HomeKey>,
         messages: Vec<Arc<Message>>,
         done: Done<Outcomes>,
     },
-    /// Messages from another home, for this home's sessions only.
+    /// Messages from a peer's queue, for the sessions of one home.
     FromPeer {
+        home: HomeKey,
         batch: Vec<PeerMessage>,
         done: Done<Outcomes>,
-        unrouted: Option<Unrouted>,
+        unrouted: Unrouted,
     },
-    /// A single message from another home, which another worker has routed to this one only.
+    /// A single message from a peer, which another worker has routed to this one only.
     DeliverAlone {
+        home: HomeKey,
         message: Arc<Message>,
         done: Done<Outcomes>,
     },
@@ -120,10 +135,11 @@ pub(crate) enum Mail {
     /// This worker's route changes up to this batch number now apply to all publishers in the
     /// cluster, or have failed.
     Routes {
+        home: HomeKey,
         batch: u64,
         outcome: RouteOutcome,
     },
-    Stored(Stored),
+    Stored(HomeKey, Stored),
     Task(Task),
 }
 

@@ -1,12 +1,15 @@
-//! A worker: the connections and sessions that one home has on one thread.
+//! A worker: the connections and sessions that the node has on one thread.
 //!
 //! One tick of its loop parses all input that was read, routes it, and collects the output for
 //! sockets, other workers, peers, links, the store and Raft. At the end of the tick,
 //! [`Worker::flush`] sends one batch to each of them.
 //!
-//! [`Worker`] coordinates. The types in `ticket`, `outbox`, `store_gate`, `groups` and `replay` own
-//! their state, take what else they need as arguments, and return what the worker must do.
+//! [`Worker`] coordinates. Each home has a `partition` with its sessions. That and the types in
+//! `ticket`, `outbox`, `local_homes`, `store_gate`, `groups` and `replay` own their state, take what
+//! else they need as arguments, and return what the worker must do.
 
+mod admission;
+mod ask;
 pub(crate) mod attach;
 pub(crate) mod barrier;
 pub(crate) mod bridge;
@@ -29,16 +32,21 @@ pub(crate) mod full_queues;
 mod group_delivery;
 mod groups;
 pub(crate) mod handover;
+pub(crate) mod home;
 mod inherited_timers;
 mod lease_wait;
 mod link_control;
 pub(crate) mod link_meter;
+mod local_homes;
 pub(crate) mod mail;
 mod outbox;
 pub(crate) mod output;
 mod overflow;
 mod pacing;
 mod packets;
+mod partition;
+mod partitions;
+mod peer_batch;
 pub(crate) mod pings;
 pub(crate) mod presence;
 mod properties;
@@ -56,8 +64,8 @@ mod retained_order;
 mod retained_sync;
 mod route_waits;
 pub(crate) mod shared;
-pub(crate) mod siblings;
 pub(crate) mod slot;
+pub(crate) mod source;
 mod store_gate;
 mod subscribe;
 pub(crate) mod sys_topics;
@@ -66,8 +74,10 @@ mod tentative;
 pub(crate) mod throttle;
 mod ticket;
 pub(crate) mod timers;
+mod to_homes;
 mod trace;
 pub(crate) mod unlisted;
+mod unsubscribe;
 mod v3_refusal;
 mod wills;
 
@@ -81,66 +91,54 @@ use std::task::{Poll, Waker};
 use spanmq_clock::Instant;
 use spanmq_session::{JournalOp, Limits, MatchedOptions, MessageId, Outgoing};
 use spanmq_supervisor::Critical;
-use tokio::sync::oneshot;
 
-use self::groups::Groups;
+use self::groups::{Dispatches, HomeChooser};
 use self::lease_wait::AwaitingLease;
+use self::local_homes::LocalHomes;
 use self::mail::{Mail, SlotKey};
 use self::outbox::Outbox;
-use self::replay::Replayer;
-use self::route_waits::RouteWaits;
+use self::partitions::Partitions;
 use self::shared::Shared;
-use self::siblings::Siblings;
-use self::slot::Slots;
-use self::store_gate::StoreGate;
-use self::subscribe::PendingSuback;
-use self::tentative::Tentative;
 use self::ticket::Tickets;
 use self::timers::Timers;
 use crate::ids::MessageIds;
 use crate::mailbox::Mailbox;
 use crate::ports::{RoutesReader, Targets};
-use crate::routing::table::Table;
-use crate::routing::view::ViewReader;
 
+pub(crate) use ask::ask;
 pub(crate) use attach::Attach;
 pub(crate) use close_reason::{Close, CloseReason};
+pub(crate) use partition::Partition;
 pub(crate) use presence::Presence;
 pub(crate) use queries::SubscriptionSearch;
 pub(crate) use slot::Step;
 pub(crate) use spanmq_queue::lane_of;
 
-/// How many sessions of an ended worker are freed before the other tasks of its thread run.
-const FREED_AT_ONCE: usize = 256;
-
 /// The state of one worker.
 pub(crate) struct Worker {
     pub(crate) id: u16,
     pub(crate) shared: Arc<Shared>,
-    /// A copy of the current limits, shared by all sessions of this worker.
-    limits: Arc<Limits>,
-    pub(crate) siblings: Siblings,
-    pub(crate) slots: Slots,
-    table: Table,
-    view: ViewReader,
+    /// A copy of the node's current limits.
+    limits: Limits,
+    pub(crate) homes: Partitions,
+    local: LocalHomes,
     routes: Box<dyn RoutesReader>,
     tickets: Tickets,
     /// The open tickets of traced messages.
     traced_tickets: HashMap<u32, MessageId>,
     outbox: Outbox,
-    pub(crate) store: StoreGate,
     queue_memory: queue_memory::QueueMemory,
-    groups: Groups,
-    replayer: Replayer,
+    /// Picks the home that receives a message for a shared group.
+    chooser: HomeChooser,
+    /// Tries other homes if the chosen one does not accept the message.
+    dispatches: Dispatches,
     dating: dating::Dating,
-    route_waits: RouteWaits<PendingSuback>,
-    tentative: Tentative<(SlotKey, spanmq_topic::Subscription)>,
     awaiting_lease: VecDeque<AwaitingLease>,
     /// The value of `now` when the lease was last found to be held.
     leased_at: Option<Instant>,
-    qos2_history: qos2_history::Qos2History,
+
     wills: slab::Slab<wills::PendingWill>,
-    v3_refused: Vec<v3_refusal::V3Refusal>,
+
     full: overflow::Full,
     lagging: pacing::Lagging,
     pub(crate) relayed: relay::Relayed,
@@ -202,43 +200,30 @@ impl Flusher {
 pub(crate) type WorkerCell = Rc<RefCell<Worker>>;
 
 impl Worker {
-    pub(crate) fn new(
-        id: u16,
-        shared: Arc<Shared>,
-        view: ViewReader,
-        siblings: Siblings,
-    ) -> WorkerCell {
-        let flusher = Rc::<Flusher>::default();
+    pub(crate) fn new(id: u16, shared: Arc<Shared>) -> WorkerCell {
         Rc::new(RefCell::new(Self {
             id,
-            limits: Arc::new(shared.limits()),
-            siblings,
-            slots: Slots::default(),
-            table: Table::new(shared.config.shared_strategy),
-            view,
+            limits: shared.limits(),
+            homes: Partitions::default(),
+            local: LocalHomes::default(),
             routes: shared.ports.routes.reader(),
             tickets: Tickets::new(shared.limits().overflow),
             traced_tickets: HashMap::new(),
             outbox: Outbox::new(id, shared.workers.len()),
-            store: StoreGate::new(id, None, flusher.clone()),
             queue_memory: queue_memory::QueueMemory::default(),
-            groups: Groups::new(&shared),
-            replayer: Replayer::new(shared.ports.retained.clone()),
+            chooser: HomeChooser::new(shared.balancers.clone()),
+            dispatches: Dispatches::default(),
             dating: dating::Dating::default(),
-            route_waits: RouteWaits::new(),
-            tentative: Tentative::new(),
             awaiting_lease: VecDeque::new(),
             leased_at: None,
-            qos2_history: qos2_history::Qos2History::default(),
             wills: slab::Slab::new(),
-            v3_refused: Vec::new(),
             full: overflow::Full::default(),
             lagging: pacing::Lagging::default(),
             relayed: relay::Relayed::default(),
             proposed: 0,
             timers: Timers::default(),
             ids: MessageIds::new(),
-            flusher,
+            flusher: Rc::default(),
             shared,
             now: Instant::now(),
             scratch: Scratch::default(),
@@ -258,7 +243,10 @@ impl Worker {
     /// Passes the journal ops that a session has collected in the `scratch` buffer to the store.
     fn journal(&mut self, key: SlotKey) {
         if !self.scratch.ops.is_empty() {
-            self.store.journal(&mut self.slots, key, &mut self.scratch.ops);
+            match self.homes.get_mut(key.home) {
+                Some(it) => _ = it.store.journal(&mut it.slots, key, &mut self.scratch.ops),
+                None => self.scratch.ops.clear(),
+            }
         }
     }
 
@@ -272,7 +260,7 @@ impl Worker {
             Ok(result) => Some(result),
             Err(_) => {
                 self.shared.metrics.closed_panic.inc();
-                let client_id = self.slots.get(key).map(|slot| slot.client.client_id.clone());
+                let client_id = self.homes.slot(key).map(|slot| slot.client.client_id.clone());
                 tracing::error!(?client_id, "a connection ended by a panic");
                 // The session's state may be inconsistent, so discard it.
                 let _ = catch_unwind(AssertUnwindSafe(|| self.end_after_panic(key)));
@@ -301,53 +289,37 @@ impl Worker {
                     self.release(ticket, outcome);
                 }
             }
-            Mail::Publish { messages, done } => self.publish_batch(messages, done),
-            Mail::FromPeer { batch, done, unrouted } => {
-                self.on_peer_batch(batch, done);
-                self.outbox.unrouted.extend(unrouted);
+            Mail::Publish { home, messages, done } => self.publish_batch(home, messages, done),
+            Mail::FromPeer { home, batch, done, unrouted } => {
+                self.on_peer_batch(home, batch, done);
+                self.outbox.unrouted.push(unrouted);
             }
-            Mail::DeliverAlone { message, done } => self.deliver_alone(&message, done),
+            Mail::DeliverAlone { home, message, done } => self.deliver_alone(home, &message, done),
             Mail::External { tickets, outcomes } => self.on_external(&tickets, outcomes.as_ref()),
             Mail::Verdicts { connection, key, flows, verdicts } => {
                 self.guarded(key, |worker| worker.on_verdicts(key, connection, flows, verdicts));
             }
-            Mail::Routes { batch, outcome } => self.on_routes(batch, outcome),
-            Mail::Stored(stored) => self.on_stored(stored),
+            Mail::Routes { home, batch, outcome } => self.on_routes(home, batch, outcome),
+            Mail::Stored(home, stored) => self.on_stored(home, stored),
             Mail::Task(task) => task(self),
         }
     }
 }
 
-/// Runs a worker's mailbox, flush and timer tasks until `stop` completes.
-pub(crate) async fn run(worker: &WorkerCell, stop: impl Future) {
-    let (flusher, mut tasks) = (worker.borrow().flusher.clone(), tokio::task::JoinSet::new());
-    tasks.spawn_local(Critical::of("a worker's flush task", flush_ticks(worker.clone(), flusher)));
-    tasks.spawn_local(Critical::of("a worker's timer task", timers::run(worker.clone())));
-    tasks.spawn_local(Critical::of("a worker's mail task", read_mail(worker.clone())));
-    let _registered = siblings::register(worker);
-    stop.await;
-    tasks.shutdown().await;
-}
-
-/// Removes the sessions of a worker that no longer runs, a few at a time.
-pub(crate) async fn free(worker: WorkerCell) {
-    let keys: Vec<_> = {
-        let worker = &mut *worker.borrow_mut();
-        // Wake the tasks that wait for this worker, because they keep it alive.
-        worker.outbox = Outbox::new(worker.id, 0);
-        worker.store = StoreGate::new(worker.id, None, worker.flusher.clone());
-        drop(worker.mailbox().reader());
-        worker.slots.iter().map(|(key, _)| key).collect()
-    };
-    for keys in keys.chunks(FREED_AT_ONCE) {
-        keys.iter().for_each(|key| drop(worker.borrow_mut().take_slot(*key)));
-        tokio::task::yield_now().await;
-    }
+/// Runs a worker until its thread ends.
+pub(crate) async fn run(worker: WorkerCell) {
+    let flusher = worker.borrow().flusher.clone();
+    tokio::task::spawn_local(Critical::of(
+        "a worker's flush task",
+        flush_ticks(worker.clone(), flusher),
+    ));
+    tokio::task::spawn_local(Critical::of("a worker's timer task", timers::run(worker.clone())));
+    read_mail(worker).await;
 }
 
 async fn read_mail(worker: WorkerCell) {
     let mailbox = worker.borrow().mailbox().clone();
-    let mut mail = Vec::new();
+    let (_reading, mut mail) = (mailbox.reader(), Vec::new());
     loop {
         mailbox.arrived().await;
         mailbox.take(&mut mail);
@@ -371,29 +343,4 @@ async fn flush_ticks(worker: WorkerCell, flusher: Rc<Flusher>) {
             tokio::task::yield_now().await;
         }
     }
-}
-
-/// Runs a closure on a worker and returns its result, or `None` if the worker has stopped.
-pub(crate) async fn ask<R: Send + 'static>(
-    mailbox: &Mailbox<Mail>,
-    question: impl FnOnce(&mut Worker) -> R + Send + 'static,
-) -> Option<R> {
-    let (reply, answer) = oneshot::channel();
-    mailbox.send(Mail::Task(Box::new(move |worker| {
-        // Ignore a send error: the caller may have stopped waiting for the result.
-        let _ = reply.send(question(worker));
-    })));
-    answer.await.ok()
-}
-
-/// Runs a closure on each of these workers in turn, and returns all their results.
-pub(crate) async fn ask_all<R: Send + 'static>(
-    workers: &[Mailbox<Mail>],
-    question: impl Fn(&mut Worker) -> Vec<R> + Send + Clone + 'static,
-) -> Vec<R> {
-    let mut answers = Vec::new();
-    for mailbox in workers {
-        answers.extend(ask(mailbox, question.clone()).await.unwrap_or_default());
-    }
-    answers
 }

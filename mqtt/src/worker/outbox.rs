@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
-use spanmq_session::Message;
 use spanmq_state::command::SessionCommand;
-use spanmq_state::{Command, NodeId, Reply, portions};
+use spanmq_state::{Command, Reply, portions};
 use tokio::sync::oneshot;
 
 use super::barrier::Barrier;
+use super::mail::HomeKey;
 use super::mail::{Delivery, Mail, SlotKey, Unrouted};
+use super::peer_batch::{PeerBatch, PeerBatches};
 use super::shared::Shared;
 use super::throttle::Charge;
 use super::ticket::NO_TICKET;
-use crate::ports::{BUSY, BoxFuture, Done, Forward, LinkForward, Outcome, Outcomes, ProposeError};
-use crate::routing::node_routes::{RouteBatch, RouteOp};
+use crate::ports::{BUSY, BoxFuture, Done, LinkForward, Outcome, Outcomes, ProposeError};
 
 /// Maximum session claims per proposal. Even with client IDs and user names of 64 KiB each, they
 /// fill at most half of a proposal's size limit.
@@ -36,18 +36,10 @@ pub(crate) struct Outbox {
     /// The batches from other nodes that `deliveries` may have messages of.
     pub(super) unrouted: Vec<Unrouted>,
     answers: Vec<Vec<(u32, Outcome)>>,
-    peers: Vec<PeerBatch>,
-    /// QoS 2 publishes for peers. They may be sent only after the journal has recorded that the
-    /// publisher's session received them.
-    peers_stored: Vec<PeerBatch>,
-    /// Whether the message being routed goes into `peers_stored` instead of `peers`.
-    pub(super) only_when_stored: bool,
-    /// The session that published the message being routed.
-    pub(super) publisher: Option<SlotKey>,
+    pub(super) peers: PeerBatches,
     links: Vec<LinkForward>,
     link_tickets: Vec<u32>,
-    routes: Vec<RouteOp>,
-    route_batch: u64,
+
     commands: Vec<Command>,
     /// The recipient of each reply, parallel to `commands`.
     waiters: Vec<CommandWaiter>,
@@ -74,7 +66,7 @@ type ReplySender = oneshot::Sender<Result<Reply, ProposeError>>;
 pub(crate) enum CommandWaiter {
     Nobody,
     /// The command dates a will. If it fails, the directory may keep the connection.
-    WillDate,
+    WillDate(HomeKey),
     /// The command defers a will. It counts as an open connection, so that a shutdown waits for it.
     Shutdown {
         _open: Arc<()>,
@@ -109,14 +101,10 @@ impl Outbox {
             deliveries: (0..workers).map(|_| Vec::new()).collect(),
             unrouted: Vec::new(),
             answers: (0..workers).map(|_| Vec::new()).collect(),
-            peers: Vec::new(),
-            peers_stored: Vec::new(),
-            only_when_stored: false,
-            publisher: None,
+            peers: PeerBatches::default(),
             links: Vec::new(),
             link_tickets: Vec::new(),
-            routes: Vec::new(),
-            route_batch: 1,
+
             commands: Vec::new(),
             waiters: Vec::new(),
             claims: Vec::new(),
@@ -157,31 +145,12 @@ impl Outbox {
         }
     }
 
-    /// The batch for a peer; the caller adds a message to it.
-    pub(super) fn peer(&mut self, node: NodeId) -> &mut PeerBatch {
-        let peers = if self.only_when_stored { &mut self.peers_stored } else { &mut self.peers };
-        let at = peers.iter().position(|batch| batch.node == node).unwrap_or_else(|| {
-            peers.push(PeerBatch::new(node));
-            peers.len() - 1
-        });
-        &mut peers[at]
-    }
-
     pub(crate) fn link(&mut self, forward: LinkForward, ticket: Option<u32>) {
         self.links.push(forward);
         self.link_tickets.push(ticket.unwrap_or(NO_TICKET));
     }
 
-    pub(crate) fn route(&mut self, op: RouteOp) {
-        self.routes.push(op);
-    }
-
-    /// The sequence number that this tick's batch of route changes will have.
-    pub(super) fn route_batch(&self) -> u64 {
-        self.route_batch
-    }
-
-    pub(crate) fn command(&mut self, command: Command, waiter: CommandWaiter) {
+    pub(super) fn command(&mut self, command: Command, waiter: CommandWaiter) {
         self.commands.push(command);
         self.waiters.push(waiter);
     }
@@ -238,16 +207,6 @@ impl Outbox {
 
     pub(crate) fn barrier(&mut self, to: u16, barrier: Arc<Barrier>) {
         self.barriers.push((to, barrier));
-    }
-
-    pub(super) fn send_routes(&mut self, shared: &Shared) {
-        if self.routes.is_empty() {
-            return;
-        }
-        let ops = std::mem::take(&mut self.routes);
-        let batch = RouteBatch { worker: self.worker, batch: self.route_batch, ops };
-        self.route_batch += 1;
-        shared.routes.report(batch, &shared.retained_in_flight);
     }
 
     /// Takes the commands, divided into proposals, with the recipients of their replies.
@@ -327,22 +286,13 @@ impl Outbox {
         shared.ports.link_out.append(batch, done);
     }
 
-    /// Sends the message batches to the peers. Returns the batches of QoS 2 messages, which may be
-    /// sent only after the journal has recorded their receipt from the publisher.
-    pub(super) fn send_peers(&mut self, shared: &Shared) -> Vec<PeerBatch> {
-        let batches = std::mem::take(&mut self.peers);
-        self.forward(shared, batches);
-        std::mem::take(&mut self.peers_stored)
-    }
-
-    pub(super) fn forward(&self, shared: &Shared, batches: Vec<PeerBatch>) {
-        for PeerBatch { node, forwards, tickets } in batches {
-            if shared.ports.peers.is_on_peer(node) {
-                shared.metrics.messages_forwarded.add(tickets.len() as u64);
-            }
-            let done = self.external(shared, tickets);
-            shared.ports.peers.forward(self.worker, node, forwards, done);
+    /// Passes a batch to the queue of its home.
+    pub(super) fn enqueue(&self, shared: &Shared, batch: PeerBatch) {
+        let PeerBatch { home, forwards, tickets } = batch;
+        if shared.ports.peers.is_on_peer(home) {
+            shared.metrics.messages_forwarded.add(tickets.len() as u64);
         }
+        shared.ports.peers.forward(home, forwards, self.external(shared, tickets));
     }
 
     /// Returns a callback that sends the outcomes to this worker's mailbox, if any ticket needs
@@ -367,42 +317,5 @@ async fn answer_claims(
     for reply in waiting {
         // Ignore a send error: the connection that waited for this reply may have ended.
         let _ = reply.send(replies.next().ok_or_else(|| error.clone()));
-    }
-}
-
-/// The messages for one peer. They are grouped into bursts as they are added (decision 25).
-pub(super) struct PeerBatch {
-    node: NodeId,
-    forwards: Vec<Forward>,
-    /// One ticket per message, including the messages within bursts.
-    tickets: Vec<u32>,
-}
-
-impl PeerBatch {
-    fn new(node: NodeId) -> Self {
-        Self { node, forwards: Vec::new(), tickets: Vec::new() }
-    }
-
-    pub(super) fn tickets(&self) -> &[u32] {
-        &self.tickets
-    }
-
-    /// Adds a message outside any burst, because a shared-group message may need to be rerouted
-    /// alone.
-    pub(super) fn push(&mut self, forward: Forward, ticket: Option<u32>) {
-        self.forwards.push(forward);
-        self.tickets.push(ticket.unwrap_or(NO_TICKET));
-    }
-
-    /// Adds a message for subscribers outside shared groups. It joins the last burst if it fits.
-    pub(super) fn push_plain(&mut self, message: &Arc<Message>, lane: u64, ticket: Option<u32>) {
-        if !self.last_burst(lane).is_some_and(|last| last.rest.push(&last.message, message)) {
-            self.forwards.push(Forward::plain(message.clone(), lane));
-        }
-        self.tickets.push(ticket.unwrap_or(NO_TICKET));
-    }
-
-    fn last_burst(&mut self, lane: u64) -> Option<&mut Forward> {
-        self.forwards.last_mut().filter(|it| it.lane == lane && it.plain && it.groups.is_empty())
     }
 }

@@ -14,6 +14,7 @@ use spanmq_compress::Compressor;
 use self::gate::{Gate, Passing};
 use self::pacer::Pacer;
 use super::Worker;
+use super::mail::HomeKey;
 use super::mail::SlotKey;
 use crate::mountpoint::unmounted;
 use crate::net::plain::PlainSocket;
@@ -179,13 +180,14 @@ impl Output {
 
 impl Worker {
     /// Lets packets overtake held output while the journal confirms nothing.
-    pub(super) fn open_gates(&mut self) {
-        let passing = Passing::after(self.store.stuck_for(self.now), self.routes.has_lease());
+    pub(super) fn open_gates(&mut self, home: HomeKey) {
+        let Some(partition) = self.homes.get_mut(home) else { return };
+        let passing = Passing::after(partition.store.stuck_for(self.now), self.routes.has_lease());
         if passing == Passing::Nothing {
             return;
         }
-        for key in self.store.held_outputs() {
-            let Some(slot) = self.slots.get_mut(key) else { continue };
+        for key in partition.store.held_outputs() {
+            let Some(slot) = self.homes.slot_mut(key) else { continue };
             let Some(conn) = slot.conn.as_mut().filter(|it| it.output.gate.passing() < passing)
             else {
                 continue;
@@ -201,7 +203,7 @@ impl Worker {
 
     /// Schedules the connection's buffered output to be written at the end of the tick.
     pub(super) fn send_later(&mut self, key: SlotKey) {
-        if let Some(output) = self.slots.output(key)
+        if let Some(output) = self.homes.output(key)
             && !output.unsent.is_empty()
             && !std::mem::replace(&mut output.is_listed, true)
         {
@@ -214,7 +216,7 @@ impl Worker {
     /// acknowledge has already been submitted.
     pub(super) fn send_unsent(&mut self) {
         for key in self.outbox.drain_unsent() {
-            if let Some(output) = self.slots.output(key) {
+            if let Some(output) = self.homes.output(key) {
                 output.is_listed = false;
                 output.write(&[]);
             }

@@ -28,7 +28,7 @@ impl Worker {
         }
         self.shared.metrics.count_drops(drops);
         self.trace_dropped(key);
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.homes.slot_mut(key) else { return };
         slot.dropped += drops.iter().map(|(_, count)| u64::from(count)).sum::<u64>();
         if [DropReason::QueueFull, DropReason::Evicted].map(|reason| drops.get(reason)) == [0, 0] {
             return;
@@ -40,16 +40,16 @@ impl Worker {
     }
 
     pub(super) fn mark_full(&mut self, key: SlotKey) {
-        if self.slots.get_mut(key).is_some_and(|slot| slot.full.replace(self.now).is_none()) {
+        if self.homes.slot_mut(key).is_some_and(|slot| slot.full.replace(self.now).is_none()) {
             self.full.sessions.push(key);
         }
     }
 
     /// Reports the sessions and groups whose queues are still full to the node-wide summary.
     pub(super) fn report_full(&mut self) {
-        let (now, slots, mut queues) = (self.now, &mut self.slots, FullQueues::default());
+        let (now, homes, mut queues) = (self.now, &mut self.homes, FullQueues::default());
         self.full.sessions.retain(|key| {
-            let Some(slot) = slots.get_mut(*key) else { return false };
+            let Some(slot) = homes.slot_mut(*key) else { return false };
             let is_recent = |lost| now.saturating_duration_since(lost) < RECENT;
             slot.full = slot.full.filter(|at| is_recent(*at) || !slot.session.is_half_empty());
             if slot.full.is_some() {
@@ -57,7 +57,7 @@ impl Worker {
             }
             slot.full.is_some()
         });
-        self.groups.backlog.report_full(self.now, &mut queues);
+        homes.iter_mut().for_each(|it| it.groups.backlog.report_full(now, &mut queues));
         let found = queues.count > 0;
         if std::mem::replace(&mut self.full.reported, found) || found {
             self.shared.full.report(self.id, queues);

@@ -62,7 +62,7 @@ impl Lag {
 impl Worker {
     /// Whether the packet at the start of `input` has to wait for the connection's next portion.
     pub(super) fn is_paced(&mut self, key: SlotKey, frame: Frame, input: &[u8]) -> bool {
-        let Some(slot) = self.slots.get_mut(key) else { return false };
+        let Some(slot) = self.homes.slot_mut(key) else { return false };
         let pacing = slot.conn.as_mut().and_then(|conn| conn.pacing.as_mut());
         let Some(pacing) = pacing.filter(|_| frame.kind() == kind::PUBLISH) else { return false };
         if pacing.pacer.is_none() {
@@ -77,7 +77,7 @@ impl Worker {
     /// Records the source of a message that was offered to a session, if the session is behind.
     #[inline(never)]
     pub(super) fn note_lag(&mut self, key: SlotKey, message: &Message) {
-        let slot = self.slots.get(key).filter(|slot| slot.session.is_quarter_full());
+        let slot = self.homes.slot(key).filter(|slot| slot.session.is_quarter_full());
         let Some(conn) = slot.and_then(|slot| slot.conn.as_ref()) else { return };
         let source = message.origin.link().unwrap_or(&message.from);
         if self.lagging.watched.contains_key(source) {
@@ -93,7 +93,7 @@ impl Worker {
         self.lagging.watched.insert(source.clone(), self.now);
         self.measure_lags();
         self.lagging.sessions.iter().any(|(key, lag)| {
-            let is_behind = || self.slots.get(*key).is_some_and(|it| it.session.is_quarter_full());
+            let is_behind = || self.homes.slot(*key).is_some_and(|it| it.session.is_quarter_full());
             lag.is_reading && lag.sources.contains(source) && is_behind()
         })
     }
@@ -107,7 +107,7 @@ impl Worker {
 
     fn measure_lags(&mut self) {
         self.lagging.sessions.retain(|key, lag| {
-            let Some(slot) = self.slots.get(*key) else { return false };
+            let Some(slot) = self.homes.slot(*key) else { return false };
             let Some(conn) = &slot.conn else { return false };
             lag.measure(self.now, conn.activity.messages_sent);
             let queued = slot.session.inbox_messages() + slot.session.spilled_messages();

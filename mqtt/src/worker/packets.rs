@@ -17,6 +17,7 @@ use super::link_control::intercept;
 use super::mail::SlotKey;
 use super::properties::LastProperties;
 use super::slot::{ReadyAck, Slot, Step};
+use super::source::Source;
 use super::subscribe::SUBACKS_PENDING_MAX;
 use super::throttle::may_propose;
 use super::ticket::Owner;
@@ -107,7 +108,7 @@ impl Worker {
         if !is_publish && !matches!(frame.kind(), kind::SUBSCRIBE | kind::UNSUBSCRIBE) {
             return false;
         }
-        let Some(slot) = self.slots.get_mut(key) else { return false };
+        let Some(slot) = self.homes.slot_mut(key) else { return false };
         let Some(conn) = slot.conn.as_mut() else { return false };
         conn.is_backpressured = match is_publish {
             true => slot.session.is_full(),
@@ -148,12 +149,12 @@ impl Worker {
     }
 
     pub(super) fn conn(&mut self, key: SlotKey, number: u64) -> Option<&mut super::slot::Conn> {
-        let conn = self.slots.get_mut(key)?.conn.as_mut()?;
+        let conn = self.homes.slot_mut(key)?.conn.as_mut()?;
         (conn.number == number).then_some(conn)
     }
 
     pub(super) fn write(&mut self, key: SlotKey, write: impl FnOnce(Encoder, &mut Vec<u8>)) {
-        if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
+        if let Some(conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut()) {
             write(conn.encoder, conn.output.buffer());
             self.send_later(key);
         }
@@ -203,7 +204,9 @@ impl Worker {
             return Ok(());
         }
         let Begun { message: id, repeated, noted } = self.begin_routing(key, flow, packet.dup);
-        let Some(slot @ Slot { conn: Some(conn), .. }) = self.slots.get(key) else { return Ok(()) };
+        let Some(slot @ Slot { conn: Some(conn), .. }) = self.homes.slot(key) else {
+            return Ok(());
+        };
         let mut message = Arc::new(Message {
             id,
             payload: Bytes::copy_from_slice(packet.payload),
@@ -220,10 +223,8 @@ impl Worker {
         });
         let (lane, owner) = (conn.lane, flow.map(|flow| Owner::Flow { key, flow }));
         let epoch = if packet.retain { self.date_write(key, &mut message) } else { UNCLAIMED };
-        (self.outbox.only_when_stored, self.outbox.publisher) =
-            (noted && self.store.is_enabled(), Some(key));
-        self.publish(&message, epoch, lane, owner);
-        (self.outbox.only_when_stored, self.outbox.publisher) = (false, None);
+        let is_gated = noted && self.homes.get(key.home).is_some_and(|it| it.store.is_enabled());
+        self.publish(&message, epoch, &Source::client(key, lane, is_gated), owner);
         Ok(())
     }
 
@@ -235,7 +236,7 @@ impl Worker {
         action: Action,
         topic: &TopicName,
     ) -> Result<(), ReasonCode> {
-        let slot = self.slots.get_mut(key).ok_or(ReasonCode::NOT_AUTHORIZED)?;
+        let slot = self.homes.slot_mut(key).ok_or(ReasonCode::NOT_AUTHORIZED)?;
         let conn = slot.conn.as_mut().ok_or(ReasonCode::NOT_AUTHORIZED)?;
         let authorize = &self.shared.ports.authorize;
         let noted = (action, authorize.revision());
@@ -270,7 +271,7 @@ impl Worker {
     fn begin_routing(&mut self, key: SlotKey, flow: Option<FlowId>, is_dup: bool) -> Begun {
         let message = self.ids.next();
         let flow = flow.filter(|flow| flow.qos == QoS::ExactlyOnce);
-        let Some((flow, slot)) = flow.and_then(|flow| Some((flow, self.slots.get_mut(key)?)))
+        let Some((flow, slot)) = flow.and_then(|flow| Some((flow, self.homes.slot_mut(key)?)))
         else {
             return Begun { message, repeated: false, noted: false };
         };
@@ -287,7 +288,7 @@ impl Worker {
         packet: &PublishIn<'_>,
     ) -> Result<TopicName, Close> {
         let limits = self.limits.topics();
-        let Some(slot) = self.slots.get_mut(key) else {
+        let Some(slot) = self.homes.slot_mut(key) else {
             return Err(Close::reason(CloseReason::Gone));
         };
         let Some(conn) = slot.conn.as_mut() else {
@@ -336,12 +337,12 @@ impl Worker {
         let Some(id) = packet_id.filter(|_| qos.is_acknowledged()) else {
             return Ok(Some(None));
         };
-        let Some(slot) = self.slots.get_mut(key) else { return Ok(None) };
+        let Some(slot) = self.homes.slot_mut(key) else { return Ok(None) };
         let decision = slot.session.on_publish(id.get(), qos, &mut self.scratch.ops);
         self.journal(key);
         match decision {
             InboundDecision::Route(flow) => {
-                if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
+                if let Some(conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut()) {
                     conn.reserve_ack(flow);
                 }
                 Ok(Some(Some(flow)))
@@ -360,7 +361,7 @@ impl Worker {
     /// Refuses a QoS 2 publish with a PUBREC error (or, in MQTT 3.1.1, by disconnecting).
     fn refuse_flow(&mut self, key: SlotKey, id: NonZeroU16, code: ReasonCode) -> Result<(), Close> {
         self.shared.metrics.publishes_refused.inc();
-        let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) else {
+        let Some(conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut()) else {
             return Ok(());
         };
         if !conn.version().is_v5() {
@@ -405,13 +406,13 @@ impl Worker {
         if spanmq_trace::is_on() {
             self.trace_ack(key, ack.id.get(), ack.code);
         }
-        let Some(slot) = self.slots.get_mut(key) else { return Ok(()) };
+        let Some(slot) = self.homes.slot_mut(key) else { return Ok(()) };
         let outcome = slot.session.on_puback(ack.id.get(), &mut self.scratch.ops);
         self.after_ack(key, outcome)
     }
 
     fn on_pubcomp(&mut self, key: SlotKey, ack: codec::Ack) -> Result<(), Close> {
-        let Some(slot) = self.slots.get_mut(key) else { return Ok(()) };
+        let Some(slot) = self.homes.slot_mut(key) else { return Ok(()) };
         let outcome = slot.session.on_pubcomp(ack.id.get(), &mut self.scratch.ops);
         self.after_ack(key, outcome)
     }
@@ -430,7 +431,7 @@ impl Worker {
         if spanmq_trace::is_on() {
             self.trace_ack(key, ack.id.get(), ack.code);
         }
-        let Some(slot) = self.slots.get_mut(key) else { return Ok(()) };
+        let Some(slot) = self.homes.slot_mut(key) else { return Ok(()) };
         let outcome = slot.session.on_pubrec(ack.id.get(), ack.code, &mut self.scratch.ops);
         self.journal(key);
         let pubrel = |worker: &mut Self, code: ReasonCode| {
@@ -447,7 +448,7 @@ impl Worker {
     }
 
     fn on_pubrel(&mut self, key: SlotKey, ack: codec::Ack) -> Result<(), Close> {
-        let Some(slot) = self.slots.get_mut(key) else { return Ok(()) };
+        let Some(slot) = self.homes.slot_mut(key) else { return Ok(()) };
         let code = match slot.session.on_pubrel(ack.id.get(), &mut self.scratch.ops) {
             PubrelOutcome::Complete => ReasonCode::SUCCESS,
             PubrelOutcome::Unknown => ReasonCode::PACKET_IDENTIFIER_NOT_FOUND,

@@ -39,7 +39,7 @@ impl Conn {
 impl Worker {
     /// Returns `step`, which stops reading, or [`Step::Stuck`] if that may outlast a ping timeout.
     pub(super) fn stuck_or(&self, key: SlotKey, step: Step) -> Step {
-        let Some(conn) = self.slots.get(key).and_then(|it| it.conn.as_ref()) else { return step };
+        let Some(conn) = self.homes.slot(key).and_then(|it| it.conn.as_ref()) else { return step };
         let is_stuck = match step {
             Step::Pause => conn.proposed > 0 && !self.routes.has_lease(),
             _ => conn.is_stuck(),
@@ -49,7 +49,7 @@ impl Worker {
 
     /// Handles a PINGREQ whose turn has come.
     pub(super) fn answer_ping(&mut self, key: SlotKey) {
-        let Some(conn) = self.slots.get_mut(key).and_then(|it| it.conn.as_mut()) else { return };
+        let Some(conn) = self.homes.slot_mut(key).and_then(|it| it.conn.as_mut()) else { return };
         match conn.ping_search.as_mut().filter(|it| it.answered > 0) {
             Some(search) => search.answered -= 1,
             None => Encoder::pingresp(conn.output.response_buffer()),

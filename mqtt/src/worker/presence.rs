@@ -13,6 +13,9 @@ use spanmq_state::command::{Subscription, SubscriptionChange};
 use super::Worker;
 use super::close_reason::Close;
 use super::mail::{Mail, SlotKey};
+use super::partition::Partition;
+use super::slot::Slot;
+use crate::ports::KnownSession;
 use crate::ports::{Client, stored_form};
 
 /// The details of a connection that the session directory records.
@@ -39,35 +42,27 @@ impl Worker {
     /// Proposes the subscription changes that the directory has missed. The retries of a failed
     /// proposal end with the session's slot, so this must follow a reconnect or a recovery.
     pub(super) fn repair_subscriptions(&mut self, key: SlotKey, stored: &[Subscription]) {
-        if let Some(slot) = self.slots.get(key).filter(|it| it.session.is_persistent()) {
+        if let Some(slot) = self.homes.slot(key).filter(|it| it.session.is_persistent()) {
             self.store_subscriptions(key, differences(&slot.session, stored));
         }
     }
 
-    /// Repairs the subscriptions of the recovered sessions on one page of slots. `None` past the
-    /// last page.
-    pub(crate) fn repair_recovered_subscriptions(&mut self, page: usize) -> Option<()> {
-        self.begin();
-        for (client_id, _) in self.epochs(page, |slot| slot.recovered)? {
-            if let Some(known) = self.shared.ports.propose.session_here(&client_id)
-                && let Some(place) = self.shared.clients.place(&client_id)
-                && place.worker == self.id
-            {
-                self.repair_subscriptions(place.key, &known.subscriptions);
-            }
+    /// Like [`Self::repair_subscriptions`], with what the directory lists now.
+    pub(crate) fn compare_subscriptions(&mut self, key: SlotKey) {
+        if let Some(known) = self.homes.get(key.home).and_then(|it| it.in_directory(key)) {
+            self.repair_subscriptions(key, &known.subscriptions);
         }
-        Some(())
     }
 
     /// Makes the directory list exactly the subscriptions of a persistent session.
     fn store_all_subscriptions(&mut self, key: SlotKey) {
-        let Some(slot) = self.slots.get(key).filter(|it| it.session.is_persistent()) else {
+        let Some(slot) = self.homes.slot(key).filter(|it| it.session.is_persistent()) else {
             return;
         };
         let wanted = slot.session.subscriptions().map(|(filter, it)| stored_form(filter, *it));
         let wanted = Vec::from_iter(wanted);
         let filters: HashSet<_> = wanted.iter().map(|it| it.filter.clone()).collect();
-        let known = self.shared.ports.propose.session_here(&slot.client.client_id);
+        let known = self.homes.get(key.home).and_then(|it| it.in_directory(key));
         let stored = known.into_iter().flat_map(|it| it.subscriptions).map(|it| it.filter);
         let removed = stored.filter(|it| !filters.contains(it)).map(SubscriptionChange::Remove);
         let changes = removed.chain(wanted.into_iter().map(SubscriptionChange::Put));
@@ -94,42 +89,18 @@ impl Worker {
         });
     }
 
-    fn connected_as(&self, client_id: &str, epoch: Epoch) -> Option<SlotKey> {
-        let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
-        let slot = self.slots.get(place.key)?;
-        let here = slot.conn.is_some() && slot.session.meta().epoch == epoch;
-        here.then_some(place.key)
-    }
-
-    pub(crate) fn has_connection(&self, key: SlotKey) -> bool {
-        self.slots.get(key).is_some_and(|slot| slot.conn.is_some())
-    }
-
-    /// The clients connected to this worker, with the epochs of their sessions.
-    pub(crate) fn connected(&self) -> Vec<(Arc<str>, Epoch)> {
-        let open = self.slots.iter().filter(|(_, slot)| slot.conn.is_some());
-        open.map(|(_, slot)| (slot.client.client_id.clone(), slot.session.meta().epoch)).collect()
-    }
-
-    /// The details of a client's connection, if it is connected under `epoch`.
-    pub(crate) fn presence(&self, client_id: &str, epoch: Epoch) -> Option<Presence> {
-        let slot = self.slots.get(self.connected_as(client_id, epoch)?)?;
-        let (client, will) = (slot.client.clone(), slot.will.as_deref().cloned());
-        Some(Presence { client, expiry: slot.session.meta().expiry, will })
-    }
-
     /// Moves a live connection's session from `epoch` to the epoch `new`, whose claim found the
     /// subscriptions `stored` in the directory.
     pub(crate) fn renew(
         &mut self,
-        client_id: &str,
+        key: SlotKey,
         epoch: Epoch,
         new: Epoch,
         stored: &[Subscription],
     ) {
-        self.begin();
-        let Some(key) = self.connected_as(client_id, epoch) else { return };
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.homes.slot_mut(key).filter(|it| it.is_connected_as(epoch)) else {
+            return;
+        };
         slot.session.renew(new, &mut self.scratch.ops);
         self.journal(key);
         self.repair_subscriptions(key, stored);
@@ -141,27 +112,48 @@ impl Worker {
     }
 
     /// Closes a connection that was superseded by the client's connection to another node.
-    pub(crate) fn end_presence(&mut self, client_id: &str, epoch: Epoch) {
-        self.begin();
-        if let Some(key) = self.connected_as(client_id, epoch) {
+    pub(crate) fn end_presence(&mut self, key: SlotKey, epoch: Epoch) {
+        if let Some(slot) = self.homes.slot_mut(key).filter(|it| it.is_connected_as(epoch)) {
             // Discard the will, because the cluster considered this connection lost and has already
             // handled the will.
-            if let Some(slot) = self.slots.get_mut(key) {
-                slot.will = None;
-            }
+            slot.will = None;
             self.close(key, Close::taken_over(false));
         }
+    }
+}
+
+impl Partition {
+    /// What the directory lists for a persistent session of this home.
+    fn in_directory(&self, key: SlotKey) -> Option<KnownSession> {
+        self.home.ports.directory.session_here(&self.slots.get(key)?.client.client_id)
     }
 
     /// Which of a session's expiry and will timers are still running on this worker.
     pub(crate) fn countdown(&self, client_id: &str, epoch: Epoch) -> Option<Countdown> {
-        let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
-        let slot = self.slots.get(place.key).filter(|slot| slot.session.meta().epoch == epoch)?;
+        let slot = self
+            .slots
+            .get(self.key_of(client_id)?)
+            .filter(|slot| slot.session.meta().epoch == epoch)?;
         let now = Instant::now();
         let runs = |due: Option<Instant>| due.is_some_and(|at| at > now);
         Some(Countdown {
             session: slot.conn.is_some() || runs(slot.ends_at),
             will: runs(slot.will_due),
+        })
+    }
+}
+
+impl Slot {
+    pub(crate) fn is_connected_as(&self, epoch: Epoch) -> bool {
+        self.conn.is_some() && self.session.meta().epoch == epoch
+    }
+
+    /// The details of the client's connection, if it is connected under `epoch`.
+    pub(crate) fn presence(&self, epoch: Epoch) -> Option<Presence> {
+        self.is_connected_as(epoch).then(|| Presence {
+            client: self.client.clone(),
+            expiry: self.session.meta().expiry,
+            will: self.will.as_deref().cloned(),
         })
     }
 }

@@ -11,12 +11,16 @@ use spanmq_state::{Epoch, Timing};
 use spanmq_topic::SharedFilter;
 use spanmq_trace::Kind;
 
+use super::mail::HomeKey;
 use super::mail::{Delivery, SlotKey, TicketAddress};
 use super::outbox::CommandWaiter;
 use super::slot::{PendingAck, ReadyAck};
+use super::source::Source;
+use super::ticket::HOME_LEFT;
 use super::ticket::{Matched, Owner};
 use super::{Worker, trace, v3_refusal};
 use crate::codec::kind;
+use crate::ports::HomeId;
 use crate::ports::{
     BUSY, Done, LinkForward, LinkOut, NO_MAJORITY, NO_SPACE, Outcome, Outcomes, UNCLAIMED,
 };
@@ -28,11 +32,11 @@ impl Worker {
         &mut self,
         message: &Arc<Message>,
         epoch: Epoch,
-        lane: u64,
+        source: &Source,
         owner: Option<Owner>,
     ) {
         if super::retained_sync::is_initial(message) {
-            return self.publish_initial(message, epoch, lane, owner);
+            return self.publish_initial(message, epoch, source, owner);
         }
         let ticket = owner.map(|owner| self.tickets.open(owner));
         if spanmq_trace::is_on() {
@@ -51,7 +55,7 @@ impl Worker {
         // updates would stop arriving without subscribers, and the stored value would become stale.
         let should_store = || message.origin.link().is_none_or(|link| links.syncs_retained(link));
         if message.retain && should_store() && self.shared.config.rules.retainer.keeps {
-            self.keep_retained(message, epoch, ticket);
+            self.keep_retained(message, epoch, source, ticket);
             if message.payload.is_empty() && self.shared.config.rules.retainer.hides_clearing {
                 if let Some(ticket) = ticket {
                     self.release(ticket, Outcome::NoSubscribers);
@@ -60,27 +64,23 @@ impl Worker {
             }
         }
         if let Some(ticket) = ticket
-            && self.wait_for_lease(message, lane, ticket)
+            && self.wait_for_lease(message, source, ticket)
         {
             return;
         }
-        self.route_and_release(message, lane, ticket);
+        self.route_and_release(message, source, ticket);
     }
 
     pub(super) fn route_and_release(
         &mut self,
         message: &Arc<Message>,
-        lane: u64,
+        source: &Source,
         ticket: Option<u32>,
     ) {
         // If the journal lacks the ID of this QoS 2 message, a retry after a failover would get a
         // new one, and subscribers could not recognise it.
-        if self.outbox.only_when_stored
-            && self
-                .outbox
-                .publisher
-                .and_then(|key| self.slots.get(key))
-                .is_some_and(|it| it.unsaved)
+        if source.is_gated
+            && source.publisher.and_then(|key| self.homes.slot(key)).is_some_and(|it| it.unsaved)
         {
             return ticket.into_iter().for_each(|it| self.release(it, Outcome::Refused(BUSY)));
         }
@@ -89,7 +89,7 @@ impl Worker {
                 .into_iter()
                 .for_each(|it| self.release(it, Outcome::Refused(NO_MAJORITY)));
         }
-        let met = self.route(message, lane, ticket);
+        let met = self.route(message, source, ticket);
         if let Some(ticket) = ticket {
             self.release(ticket, met.outcome());
         }
@@ -102,25 +102,16 @@ impl Worker {
     }
 
     /// Routes the message to all local subscribers, shared groups, peers and links.
-    fn route(&mut self, message: &Arc<Message>, lane: u64, ticket: Option<u32>) -> Matched {
+    fn route(&mut self, message: &Arc<Message>, source: &Source, ticket: Option<u32>) -> Matched {
         let mut targets = self.scratch.targets.take().unwrap_or_default();
         let known = self.routes.targets(&message.topic, &mut targets);
         if !known && let Some(ticket) = ticket {
             self.tickets.hold(ticket);
             self.release(ticket, Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR));
         }
-        let mut met = Matched::of(self.route_local(message, ticket));
+        let mut met = self.route_plain(message, &mut targets.nodes, source, ticket);
         if !targets.groups.is_empty() {
-            met = met.max(self.route_groups(message, &targets.groups, lane, ticket));
-        }
-        let me = self.shared.ports.identity.node;
-        for &node in targets.nodes.iter().filter(|node| **node != me) {
-            met = Matched::Taken;
-            self.tickets.hold(ticket);
-            self.outbox.peer(node).push_plain(message, lane, ticket);
-            if spanmq_trace::is_on() {
-                trace::message(message, Kind::Forwarded, None);
-            }
+            met = met.max(self.route_groups(message, &targets.groups, source, ticket));
         }
         let links = &*self.shared.ports.link_out;
         links.choose(&message.topic, &mut *self.routes, &mut targets.links);
@@ -128,55 +119,99 @@ impl Worker {
             met = Matched::Taken;
             self.tickets.hold(ticket);
             let links = targets.links.drain(..).collect();
-            self.outbox.link(LinkForward { message: message.clone(), links, lane }, ticket);
+            self.outbox
+                .link(LinkForward { message: message.clone(), links, lane: source.lane }, ticket);
         }
         self.scratch.targets = Some(targets);
         met
     }
 
-    /// Routes the message to the plain subscribers on all workers of this node.
-    pub(super) fn route_local(&mut self, message: &Arc<Message>, ticket: Option<u32>) -> bool {
-        let workers = self.workers_for(&message.topic);
-        self.route_to_workers(message, workers, ticket)
+    /// The home whose own view of its subscribers is used besides the replicated routes, which may lag
+    /// or be withheld: the source's, or else the one that this node has served for the longest time.
+    pub(super) fn near(&self, source: &Source) -> Option<HomeKey> {
+        source.home.or_else(|| self.local.first())
+    }
+
+    /// Routes the message to the non-shared subscriptions in the [near](Self::near) home and in `homes`.
+    fn route_plain(
+        &mut self,
+        message: &Arc<Message>,
+        homes: &mut Vec<HomeId>,
+        source: &Source,
+        ticket: Option<u32>,
+    ) -> Matched {
+        let mut met = Matched::Nobody;
+        if let Some(near) = self.near(source).and_then(|it| self.homes.get_mut(it)) {
+            let (key, id) = (near.key, near.id);
+            if source.home.is_some() {
+                homes.retain(|it| *it != id);
+                met = Matched::of(self.route_in(key, message, ticket));
+            } else if !homes.contains(&id) && near.view.workers(&message.topic) != 0 {
+                homes.push(id);
+            }
+        }
+        for home in homes {
+            met = met.max(self.send_to_home((*home, None), message, source, ticket));
+        }
+        met
+    }
+
+    /// Routes the message to a home's non-shared subscribers on all workers.
+    pub(super) fn route_in(
+        &mut self,
+        home: HomeKey,
+        message: &Arc<Message>,
+        ticket: Option<u32>,
+    ) -> bool {
+        let workers = self.workers_for(home, &message.topic);
+        self.route_to_workers((home, workers), message, ticket)
     }
 
     /// Bit mask of the workers that may have non-shared subscriptions that match `topic`.
-    pub(super) fn workers_for(&mut self, topic: &str) -> u64 {
-        if self.shared.workers.len() == 1 { 1 << self.id } else { self.view.workers(topic) }
+    pub(super) fn workers_for(&mut self, home: HomeKey, topic: &str) -> u64 {
+        if self.shared.workers.len() == 1 {
+            return 1 << self.id;
+        }
+        self.homes.get_mut(home).map_or(0, |it| it.view.workers(topic))
     }
 
     pub(super) fn route_to_workers(
         &mut self,
+        (home, workers): (HomeKey, u64),
         message: &Arc<Message>,
-        workers: u64,
         ticket: Option<u32>,
     ) -> bool {
         let own = 1u64 << self.id;
         let mut matched = false;
         if workers & own != 0 {
-            matched |= self.deliver_plain(message, ticket);
+            matched |= self.deliver_plain(home, message, ticket);
         }
         let mut others = workers & !own;
         while others != 0 {
             let worker = others.trailing_zeros() as u16;
             others &= others - 1;
             matched = true;
-            self.deliver_to(worker, message, None, ticket);
+            self.deliver_to((worker, home), message, None, ticket);
         }
         matched
     }
 
+    /// Sends a message to a home's sessions on another worker. `group` is the shared group that it is
+    /// for, with the bit mask of the workers whose members have not accepted it.
     pub(super) fn deliver_to(
         &mut self,
-        worker: u16,
+        (worker, home): (u16, HomeKey),
         message: &Arc<Message>,
-        group: Option<Arc<SharedFilter>>,
+        group: Option<(Arc<SharedFilter>, u64)>,
         ticket: Option<u32>,
     ) {
         self.tickets.hold(ticket);
         let ticket = ticket.map(|ticket| TicketAddress { worker: self.id, ticket });
-        let message = message.clone();
-        self.outbox.deliver(worker, Delivery { message, group, passed: 0, ticket, rest: None });
+        let (group, passed) = group.map_or((None, 0), |(group, passed)| (Some(group), passed));
+        self.outbox.deliver(
+            worker,
+            Delivery { home, message: message.clone(), group, passed, ticket, rest: None },
+        );
     }
 
     /// Records one destination's outcome, and notifies the ticket's owner after the last one.
@@ -186,14 +221,20 @@ impl Worker {
             self.trace_outcome(ticket, outcome);
         }
         match owner {
+            Owner::Flow { .. } if outcome == HOME_LEFT => {}
             Owner::Flow { key, flow } => self.answer_flow(key, flow, outcome),
             Owner::Worker(address) => self.outbox.answer(address.worker, address.ticket, outcome),
             Owner::Batch { batch, index, .. } => {
                 self.tickets.answer_batch(batch, index as usize, outcome)
             }
+            Owner::Direct { index } => {
+                if let Some(ticket) = self.local.confirm(index) {
+                    self.release(ticket, outcome);
+                }
+            }
             Owner::GroupDispatch { index } => self.on_dispatched(index, outcome),
-            Owner::Redelivery { index } => self.on_redelivered(index, outcome),
-            Owner::Leftover => self.on_leftover_routed(outcome),
+            Owner::Redelivery { home, index } => self.on_redelivered(home, index, outcome),
+            Owner::Leftover { home } => self.on_leftover_routed(home, outcome),
             Owner::Will { index } => self.on_will_published(index, outcome),
         }
     }
@@ -205,7 +246,7 @@ impl Worker {
         flow: spanmq_session::FlowId,
         outcome: Outcome,
     ) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.homes.slot_mut(key) else { return };
         let mut ops = std::mem::take(&mut self.scratch.ops);
         let is_v5 = slot.conn.as_ref().is_some_and(|conn| conn.version().is_v5());
         let can_report = is_v5 || v3_refusal::is_answered(outcome);
@@ -226,7 +267,7 @@ impl Worker {
         if is_v3_refusal {
             self.refuse_v3(key, outcome);
         }
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.homes.slot_mut(key) else { return };
         let is_full = slot.session.is_full();
         let Some(conn) = slot.conn.as_mut() else { return };
         if !is_full {
@@ -242,35 +283,47 @@ impl Worker {
     }
 
     /// Publishes a batch from another component of this node.
-    pub(super) fn publish_batch(&mut self, messages: Vec<Arc<Message>>, done: Done<Outcomes>) {
+    pub(super) fn publish_batch(
+        &mut self,
+        home: Option<HomeKey>,
+        messages: Vec<Arc<Message>>,
+        done: Done<Outcomes>,
+    ) {
         let bytes = messages.iter().map(|message| message.payload.len()).sum();
         self.mailbox().release(messages.len(), bytes);
         let batch = self.tickets.open_batch(messages.len(), done);
         for (index, message) in messages.iter().enumerate() {
             let index = u32::try_from(index).unwrap_or(u32::MAX);
-            let lane = lane_of(&message.from);
+            let source = Source::new(home, lane_of(&message.from));
             let owner = Owner::Batch { batch, index, is_publisher: true };
             let dated = message.retain.then(|| self.date_relayed(message)).flatten();
-            self.publish(dated.as_ref().unwrap_or(message), UNCLAIMED, lane, Some(owner));
+            self.publish(dated.as_ref().unwrap_or(message), UNCLAIMED, &source, Some(owner));
         }
         self.tickets.close_batch(batch);
     }
 
     /// Proposes the message through Raft as its topic's retained message. The publisher's
     /// acknowledgement also waits for this write.
-    fn keep_retained(&mut self, message: &Arc<Message>, epoch: Epoch, ticket: Option<u32>) {
+    fn keep_retained(
+        &mut self,
+        message: &Arc<Message>,
+        epoch: Epoch,
+        source: &Source,
+        ticket: Option<u32>,
+    ) {
         let (rules, stamp) = (self.shared.config.rules.retainer, self.stamp_of(message, epoch));
         match super::retained::command(message, stamp, self.now, &self.limits, rules) {
-            Ok(_) if !self.has_space_to_retain(message) => self.refuse_with(ticket, NO_SPACE),
+            Ok(_) if !self.has_space_to_retain(message, source) => {
+                self.refuse_with(ticket, NO_SPACE)
+            }
             Ok(command) => {
                 self.tickets.hold(ticket);
                 self.shared.retained_in_flight.fetch_add(1, Ordering::SeqCst);
-                let charge =
-                    self.outbox.publisher.and_then(|key| self.charge(key, message.weight()));
+                let charge = source.publisher.and_then(|key| self.charge(key, message.weight()));
                 let (id, is_local) = (message.id, message.origin.link().is_none());
                 let may_defer = ticket.is_none() && stamp.1 == Timing::Prompt && !id.is_will();
                 let waiter = CommandWaiter::Retained { ticket, charge, id, is_local, may_defer };
-                self.outbox.command(command, waiter);
+                self.propose(source.home, command, waiter);
             }
             Err(code) => {
                 self.shared.metrics.retained_refused.inc();

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use spanmq_session::SubscriptionOptions;
-use spanmq_state::Epoch;
 use spanmq_topic::Subscription;
 
 use super::Worker;
 use super::close_reason::Close;
+use super::mail::HomeKey;
 use super::mail::SlotKey;
+use super::partition::Partition;
 use super::slot::Slot;
-use crate::ports::Client;
 use crate::query::{
     Activity, ClientInfo, Congestion, Ranking, SubscriptionInfo, first, is_link_id,
 };
@@ -36,18 +36,7 @@ impl SubscriptionSearch {
     }
 }
 
-impl Worker {
-    /// The client IDs and epochs of the `wanted` sessions on one page of this worker's slots.
-    /// `None` past the last page.
-    pub(crate) fn epochs(
-        &self,
-        page: usize,
-        wanted: fn(&Slot) -> bool,
-    ) -> Option<Vec<(Arc<str>, Epoch)>> {
-        let slots = self.slots.page(page)?.filter(|slot| wanted(slot));
-        Some(slots.map(|slot| (slot.client.client_id.clone(), slot.session.meta().epoch)).collect())
-    }
-
+impl Partition {
     /// The client details of the sessions in `keys` that still exist.
     pub(crate) fn clients(&self, keys: &[SlotKey]) -> Vec<ClientInfo> {
         self.sessions(keys).map(info).collect()
@@ -60,7 +49,7 @@ impl Worker {
         here.filter(|slot| congestion(slot).is_some()).map(info).collect()
     }
 
-    /// The sessions on one page of this worker's slots whose score under `ranking` is above
+    /// The sessions on one page of slots whose score under `ranking` is above
     /// `floor`. `None` past the last page.
     pub(crate) fn ranked(
         &self,
@@ -68,7 +57,11 @@ impl Worker {
         ranking: Ranking,
         floor: Option<u64>,
     ) -> Option<Vec<ClientInfo>> {
-        let here = self.slots.page(page)?.filter(|slot| !slot.residence.is_expected());
+        let here = self
+            .slots
+            .page(page)?
+            .map(|(_, slot)| slot)
+            .filter(|slot| !slot.residence.is_expected());
         Some(here.filter(|slot| Some(ranking.score(&activity(slot))) > floor).map(info).collect())
     }
 
@@ -115,48 +108,23 @@ impl Worker {
         let slots = keys.iter().filter_map(|key| self.slots.get(*key));
         slots.filter(|slot| !slot.residence.is_expected())
     }
+}
 
+impl Worker {
     /// Ends the connection of a client (DISCONNECT 0x98) and, with `purge`, its session.
-    pub(crate) fn kick(&mut self, client_id: &str, purge: bool) -> bool {
-        let Some(place) = self.shared.clients.place(client_id) else { return false };
-        if place.worker != self.id || self.slots.get(place.key).is_none() {
-            return false;
-        }
-        self.begin();
-        self.close(place.key, Close::kicked());
+    pub(crate) fn kick(&mut self, key: SlotKey, purge: bool) {
+        self.close(key, Close::kicked());
         if purge {
-            self.end_session(place.key);
+            self.end_session(key);
         }
-        true
     }
 
-    /// Disconnects the banned clients on one page of sessions. Returns false past the last page.
-    pub(crate) fn close_banned(
-        &mut self,
-        page: usize,
-        is_banned: &dyn Fn(&Client) -> bool,
-    ) -> bool {
-        let Some(slots) = self.slots.page(page) else { return false };
-        let banned = slots.filter(|slot| slot.conn.is_some() && is_banned(&slot.client));
-        let places: Vec<_> =
-            banned.filter_map(|slot| self.shared.clients.place(&slot.client.client_id)).collect();
-        for place in places {
-            if place.worker == self.id {
-                self.close(place.key, Close::banned());
-            }
-        }
-        true
-    }
-
-    /// Disconnects all clients. Their sessions remain.
-    pub(crate) fn disconnect_all(&mut self, close: Close) {
-        self.begin();
-        let keys: Vec<_> =
-            self.slots.iter().filter(|(_, slot)| slot.conn.is_some()).map(|(key, _)| key).collect();
-        for key in keys {
+    /// Disconnects all clients of a home. Their sessions remain.
+    pub(crate) fn disconnect_all(&mut self, home: HomeKey, close: Close) {
+        let connected = self.homes.get(home).map(|it| it.slots.keys(|slot| slot.conn.is_some()));
+        for key in connected.unwrap_or_default() {
             self.close(key, close);
         }
-        self.relayed.close(usize::MAX, close);
         self.flush();
     }
 
@@ -164,9 +132,7 @@ impl Worker {
     /// DISCONNECT, for the reason given at [`Close::moved`].
     pub(crate) fn disconnect_isolated(&mut self) -> usize {
         self.begin();
-        let leaving =
-            self.slots.iter().filter(|(_, it)| it.conn.is_some() && it.session.is_persistent());
-        let keys: Vec<_> = leaving.map(|(key, _)| key).collect();
+        let keys = self.homes.keys(|it| it.conn.is_some() && it.session.is_persistent());
         for key in &keys {
             self.close(*key, Close::reason(super::CloseReason::Isolated));
         }
@@ -178,12 +144,10 @@ impl Worker {
     /// how many it redirected.
     pub(crate) fn redirect_clients(&mut self, count: usize) -> usize {
         self.begin();
-        let leaving = self.slots.iter().filter(|(_, slot)| {
-            slot.conn
-                .as_ref()
-                .is_some_and(|conn| self.shared.forced_close(conn.via.is_some()).is_some())
-        });
-        let keys: Vec<_> = leaving.map(|(key, _)| key).take(count).collect();
+        // A client that another node relays here stays connected until its whole home moves.
+        let mut keys =
+            self.homes.keys(|slot| slot.conn.as_ref().is_some_and(|conn| conn.via.is_none()));
+        keys.truncate(if self.shared.drain.is_on() { count } else { 0 });
         let redirected = keys.len() + self.relayed.close(count - keys.len(), Close::elsewhere());
         for key in keys {
             self.close(key, Close::elsewhere());
@@ -192,39 +156,10 @@ impl Worker {
         redirected
     }
 
-    /// Like [`Self::recheck_rights`], for the affected clients on one page of sessions. Returns false
-    /// past the last page.
-    pub(crate) fn recheck_page(
-        &mut self,
-        page: usize,
-        is_affected: &dyn Fn(&Client) -> bool,
-    ) -> bool {
-        self.begin();
-        let Some(slots) = self.slots.page(page) else { return false };
-        let affected = slots.filter(|slot| is_affected(&slot.client));
-        let places: Vec<_> =
-            affected.filter_map(|slot| self.shared.clients.place(&slot.client.client_id)).collect();
-        for place in places {
-            if place.worker == self.id {
-                self.recheck_session(place.key);
-            }
-        }
-        true
-    }
-
-    /// The client of a session, if it is connected.
-    pub(crate) fn connected_client(&self, key: super::mail::SlotKey) -> Option<Client> {
-        self.slots
-            .get(key)
-            .filter(|slot| slot.conn.is_some())
-            .map(|slot| Client::clone(&slot.client))
-    }
-
     /// After an ACL change, removes the subscriptions that are no longer allowed (A7).
     pub(crate) fn recheck_rights(&mut self) {
         self.begin();
-        let keys: Vec<_> = self.slots.iter().map(|(key, _)| key).collect();
-        for key in keys {
+        for key in self.homes.keys(|_| true) {
             self.recheck_session(key);
         }
     }

@@ -9,6 +9,7 @@ use spanmq_session::Session;
 use spanmq_topic::{Subscription, TopicFilter, TopicName};
 
 use super::Worker;
+use super::mail::HomeKey;
 use super::mail::{Mail, SlotKey};
 use super::slot::Slot;
 use crate::memory::{Charge, MemoryGauge};
@@ -18,11 +19,9 @@ use crate::session_store::Loaded;
 /// clients that do not acknowledge would stop the reads of all others.
 const CHARGED_FOR: Duration = Duration::from_secs(1);
 
-/// A worker's sessions that wait to leave memory or to be read back.
+/// A worker's sessions whose queues are read back.
 #[derive(Default)]
 pub(super) struct QueueMemory {
-    /// Sessions to unload, each once the store has answered the given batch. One entry per session.
-    unloading: VecDeque<(u64, SlotKey)>,
     /// Sessions that wait for the budget for reads. One entry per session.
     waiting: VecDeque<SlotKey>,
     /// The reads of the last [`CHARGED_FOR`], with their times.
@@ -40,7 +39,7 @@ impl Worker {
     /// it after the session's changes were passed to the store.
     pub(super) fn charge_offline(&mut self, key: SlotKey) {
         let budget = self.shared.config.connections.memory_is_high.offline();
-        let Some(slot) = self.slots.get_mut(key).filter(|it| it.conn.is_none()) else { return };
+        let Some(slot) = self.homes.slot_mut(key).filter(|it| it.conn.is_none()) else { return };
         let bytes = slot.session.inbox_bytes();
         if bytes == 0 {
             slot.memory.offline = None;
@@ -58,8 +57,10 @@ impl Worker {
         let is_high = self.memory().is_high();
         if std::mem::replace(&mut self.queue_memory.was_high, is_high) && !is_high {
             // Resume the reads that waited for an acknowledgement.
-            let slots = self.slots.iter().filter(|(_, it)| it.session.in_flight() > 0);
-            Vec::from_iter(slots.map(|(key, _)| key)).into_iter().for_each(|key| self.refill(key));
+            self.homes
+                .keys(|it| it.session.in_flight() > 0)
+                .into_iter()
+                .for_each(|key| self.refill(key));
         }
         if !is_high && !self.memory().is_near() {
             return;
@@ -72,35 +73,38 @@ impl Worker {
             slot.conn.is_some()
                 && (!is_high || slot.memory.loaded.is_some() || is_member(&slot.session))
         };
-        let slots = self.slots.iter().filter(|(_, it)| it.session.can_unload() && !stays(it));
-        for key in Vec::from_iter(slots.map(|(key, _)| key)) {
+        for key in self.homes.keys(|it| it.session.can_unload() && !stays(it)) {
             self.unload_when_stored(key);
         }
     }
 
     fn unload_when_stored(&mut self, key: SlotKey) {
-        if self.store.is_enabled()
-            && let Some(slot) = self.slots.get_mut(key).filter(|it| it.session.can_unload())
+        if let Some(partition) = self.homes.get_mut(key.home).filter(|it| it.store.is_enabled())
+            && let Some(slot) = partition.slots.get_mut(key).filter(|it| it.session.can_unload())
             && !std::mem::replace(&mut slot.memory.is_unloading, true)
         {
-            self.queue_memory.unloading.push_back((self.store.newest_batch(), key));
+            partition.unloading.push_back((partition.store.newest_batch(), key));
         }
     }
 
-    /// Unloads the queues that have reached the journal, and starts the reads for which the budget
-    /// has room again. Called in every tick.
-    pub(super) fn move_queues(&mut self) {
-        while let Some((_, key)) =
-            self.queue_memory.unloading.pop_front_if(|(batch, _)| self.store.has_answered(*batch))
+    /// Unloads a partition's queues that have reached the journal.
+    pub(super) fn unload_stored(&mut self, home: HomeKey) {
+        while let Some(it) = self.homes.get_mut(home)
+            && let Some((_, key)) =
+                it.unloading.pop_front_if(|(batch, _)| it.store.has_answered(*batch))
         {
             self.unload(key);
         }
+    }
+
+    /// Starts the reads for which the budget has room again. Called in every tick.
+    pub(super) fn start_reads(&mut self) {
         // A worker without recent reads always gets one, or busier workers could starve it.
         while !self.queue_memory.waiting.is_empty()
             && (!self.memory().loaded().is_spent() || self.queue_memory.reads.is_empty())
             && let Some(key) = self.queue_memory.waiting.pop_front()
         {
-            if let Some(slot) = self.slots.get_mut(key) {
+            if let Some(slot) = self.homes.slot_mut(key) {
                 slot.memory.is_waiting = false;
             }
             if self.wants_read(key) {
@@ -110,7 +114,7 @@ impl Worker {
     }
 
     fn unload(&mut self, key: SlotKey) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.homes.slot_mut(key) else { return };
         slot.memory.is_unloading = false;
         // After a failed write, memory may have the only copy.
         if slot.unsaved || !slot.journaled || !slot.session.can_unload() {
@@ -129,7 +133,7 @@ impl Worker {
     /// once the part in memory has drained.
     #[inline]
     pub(super) fn refill(&mut self, key: SlotKey) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.homes.slot_mut(key) else { return };
         if let Some((charge, _)) = &mut slot.memory.loaded {
             charge.set(charge.bytes().min(slot.session.held_bytes()));
             if charge.bytes() == 0 {
@@ -141,7 +145,7 @@ impl Worker {
         }
         if self.queue_memory.waiting.is_empty() && !self.memory().loaded().is_spent() {
             self.read_back(key);
-        } else if let Some(slot) = self.slots.get_mut(key) {
+        } else if let Some(slot) = self.homes.slot_mut(key) {
             slot.memory.is_waiting = true;
             self.queue_memory.waiting.push_back(key);
             self.shared.metrics.queue_reads_delayed.inc();
@@ -149,17 +153,19 @@ impl Worker {
     }
 
     fn wants_read(&self, key: SlotKey) -> bool {
-        let Some(slot) = self.slots.get(key).filter(|it| it.conn.is_some()) else { return false };
+        let Some(slot) = self.homes.slot(key).filter(|it| it.conn.is_some()) else { return false };
         // Above the high-water mark, only an acknowledgement makes room for the next message.
         let is_paced = self.memory().is_high() && slot.session.in_flight() > 0;
-        self.store.is_enabled()
+        self.homes.get(key.home).is_some_and(|it| it.store.is_enabled())
             && !is_paced
             && slot.session.wants_refill(self.memory().read_bytes())
     }
 
     fn read_back(&mut self, key: SlotKey) {
         let memory = &self.shared.config.connections.memory_is_high;
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let mailbox = self.mailbox().clone();
+        let Some(partition) = self.homes.get_mut(key.home) else { return };
+        let Some(slot) = partition.slots.get_mut(key) else { return };
         let mut ids = Vec::new();
         let bytes = slot.session.refill(memory.read_bytes(), &mut ids);
         let earlier = slot.memory.loaded.take().map(|(charge, _)| charge);
@@ -167,8 +173,8 @@ impl Worker {
         charge.set(charge.bytes() + bytes);
         slot.memory.loaded = Some((charge, self.now));
         self.queue_memory.reads.push_back((self.now, key));
-        let (mailbox, rewritten) = (self.mailbox().clone(), self.qos2_history.bodies_rewritten);
-        self.store.load(ids, move |messages| {
+        let rewritten = partition.qos2_history.bodies_rewritten;
+        partition.store.load(ids, move |messages| {
             mailbox.send(Mail::Task(Box::new(move |it| it.on_loaded(key, messages, rewritten))));
         });
     }
@@ -178,7 +184,7 @@ impl Worker {
     pub(super) fn end_old_charges(&mut self) {
         let (now, reads) = (self.now, &mut self.queue_memory.reads);
         while let Some((at, key)) = reads.pop_front_if(|(at, _)| *at + CHARGED_FOR <= now) {
-            let Some(slot) = self.slots.get_mut(key) else { continue };
+            let Some(slot) = self.homes.slot_mut(key) else { continue };
             let is_loading = slot.session.is_loading();
             match &mut slot.memory.loaded {
                 Some((_, since)) if *since == at && is_loading => {
@@ -193,13 +199,14 @@ impl Worker {
     /// Gives a session the messages that it has requested. One that the store lacks is dropped, so
     /// its sender's retry must not count as a duplicate.
     fn on_loaded(&mut self, key: SlotKey, mut messages: Loaded, rewritten_before: u64) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
-        if self.qos2_history.bodies_rewritten != rewritten_before {
+        let Some(partition) = self.homes.get_mut(key.home) else { return };
+        let Some(slot) = partition.slots.get_mut(key) else { return };
+        if partition.qos2_history.bodies_rewritten != rewritten_before {
             // That retry may have come during the load. The session requests the rest again.
             messages.truncate(messages.iter().take_while(|(_, body)| body.is_some()).count());
         }
         let lost = messages.iter().filter(|(_, body)| body.is_none()).map(|(id, _)| *id).collect();
-        self.qos2_history.forget(&lost, slot.session.client_id());
+        partition.qos2_history.forget(&lost, slot.session.client_id());
         slot.session.loaded(messages, &mut self.scratch.ops);
         self.journal(key);
         self.mark_dirty(key);
@@ -217,11 +224,5 @@ impl Worker {
         topic.as_str().parse::<TopicFilter>().is_ok_and(|filter| {
             self.shared.ports.retained.page(&filter, 0, 1).is_none_or(|page| !page.0.is_empty())
         })
-    }
-
-    /// Whether a session has messages that its client has yet to receive or acknowledge.
-    pub(crate) fn has_queue(&self, key: SlotKey) -> bool {
-        let count = |it: &Session| it.inbox_messages() + it.spilled_messages() + it.in_flight();
-        self.slots.get(key).is_some_and(|slot| count(&slot.session) > 0)
     }
 }

@@ -1,5 +1,5 @@
-//! Moves sessions between a worker and journals: restores them before the worker starts to run,
-//! writes them all when it starts to use its journal, and takes queues from an old journal.
+//! The life of a partition: restores its sessions from the journal, starts to write to that, takes queues
+//! from an old journal, and frees the sessions at the end.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,22 +10,97 @@ use spanmq_session::{
 use tokio::sync::oneshot;
 
 use super::Worker;
-use super::clients::Place;
+use super::home::Home;
+use super::mail::HomeKey;
 use super::mail::SlotKey;
+use super::partition::Partition;
 use super::slot::Slot;
+use super::store_gate::StoreGate;
+use super::ticket::HOME_LEFT;
 use crate::ports::Client;
 use crate::session_store::Update;
+use crate::session_store::Updates;
+
+/// How many sessions of an ended home are freed before the other tasks of the thread run.
+const FREED_AT_ONCE: usize = 256;
+
+impl Partition {
+    fn insert_recovered(&mut self, mut session: Session, is_written: bool) {
+        session.set_limits(self.limits.clone());
+        let client_id = session.client_id().clone();
+        tracing::debug!(
+            ?client_id,
+            worker = self.worker,
+            epoch = session.meta().epoch,
+            in_flight = session.in_flight(),
+            waiting = session.inbox_messages() + session.spilled_messages(),
+            "a session was recovered"
+        );
+        let owner = session.meta().owner.clone().unwrap_or_else(|| "".into());
+        let username = self.home.shared.ports.authenticate.username(&owner);
+        let mut slot = Slot::new(session, Arc::new(unknown_client(&client_id, owner, username)));
+        (slot.journaled, slot.recovered) = (is_written, true);
+        self.insert(slot);
+    }
+
+    /// Ends the standby. All partitions of the home must do so before any of them routes a message.
+    pub(crate) fn end_recovery(&mut self, is_journaled: bool) {
+        self.is_running = true;
+        if is_journaled {
+            self.store.enable(&self.home.store);
+        }
+        for key in self.slots.keys(|slot| !slot.journaled) {
+            self.journal_whole(key, &[]);
+        }
+    }
+
+    /// Writes all persistent sessions to the journal, if this partition has not used it so far. The
+    /// result tells whether that succeeded, and is `None` until an earlier failure is repaired.
+    pub(crate) fn start_journal(&mut self) -> Option<oneshot::Receiver<bool>> {
+        if self.store.enable(&self.home.store) {
+            let messages = |(key, slot): (_, &Slot)| (key, Vec::from_iter(slot.session.messages()));
+            for (key, messages) in Vec::from_iter(self.slots.iter().map(messages)) {
+                self.journal_whole(key, &messages);
+            }
+        }
+        Some(self.store.when_stored()).filter(|_| !self.store.has_unsaved())
+    }
+
+    async fn free(mut self: Box<Self>) {
+        for keys in self.slots.keys(|_| true).chunks(FREED_AT_ONCE) {
+            keys.iter().for_each(|key| drop(self.take_slot(*key)));
+            tokio::task::yield_now().await;
+        }
+    }
+}
 
 impl Worker {
-    /// Applies journal updates to this worker's sessions and to the node's routes.
-    pub(crate) fn recover(&mut self, updates: impl Iterator<Item = (Arc<str>, Update)>) {
-        // A standby reads no mail, so it learns of a reload here.
-        self.reload_limits();
+    /// Adds an empty partition for a standby.
+    pub(crate) fn add_partition(&mut self, home: Arc<Home>) {
+        self.homes.insert(Partition::new(home, self.id, self.flusher.clone()));
+    }
+
+    /// Removes the partition of a standby or a fenced home, and frees it in the background.
+    pub(crate) fn remove_partition(&mut self, home: HomeKey) {
+        self.flush();
+        let Some(mut partition) = self.homes.remove(home) else { return };
+        self.timers.remove_home(home);
+        for ticket in partition.take_tickets() {
+            self.release(ticket, HOME_LEFT);
+        }
+        // Wake the tasks that wait for the journal.
+        partition.store = StoreGate::new(self.id, None, self.flusher.clone());
+        tokio::task::spawn_local(partition.free());
+    }
+
+    /// Applies journal updates to a standby's sessions and routes.
+    pub(crate) fn recover(&mut self, home: HomeKey, updates: Updates) {
         for (client_id, update) in updates {
-            let before = self.shared.clients.place(&client_id).map(|place| place.key);
+            let Some(partition) = self.homes.get_mut(home) else { return };
+            let before = partition.key_of(&client_id);
             match update {
                 Update::Queue(ops) => {
-                    if let Some(slot) = before.and_then(|key| self.slots.get_mut(key)) {
+                    if let Some(slot) = before.and_then(|key| partition.slots.get_mut(key)) {
                         slot.session.replay_queue(ops);
                     }
                     continue;
@@ -37,62 +112,15 @@ impl Worker {
                     continue;
                 }
                 Update::Whole(recovered) => {
-                    self.adopt_recovered(recovered.session, recovered.is_written);
+                    partition.insert_recovered(recovered.session, recovered.is_written)
                 }
                 Update::Ended => {}
             }
             // Remove the session's previous state only after adding the new one, so that routes
             // used by both stay in place.
-            before.and_then(|key| self.remove(key));
+            before.and_then(|key| partition.remove(key));
         }
-        self.send_routes();
-    }
-
-    fn adopt_recovered(&mut self, mut session: Session, is_written: bool) {
-        session.set_limits(self.limits.clone());
-        let client_id = session.client_id().clone();
-        tracing::debug!(
-            ?client_id,
-            worker = self.id,
-            epoch = session.meta().epoch,
-            in_flight = session.in_flight(),
-            waiting = session.inbox_messages() + session.spilled_messages(),
-            "a session was recovered"
-        );
-        let owner = session.meta().owner.clone().unwrap_or_else(|| "".into());
-        let username = self.shared.ports.authenticate.username(&owner);
-        let mut slot = Slot::new(session, Arc::new(unknown_client(&client_id, owner, username)));
-        (slot.journaled, slot.recovered) = (is_written, true);
-        let key = self.adopt(slot);
-        self.shared.clients.put(client_id, Place { worker: self.id, key });
-    }
-
-    /// Starts the timers of the recovered sessions, with the time that they have left.
-    pub(crate) fn end_recovery(&mut self, is_journaled: bool) {
-        self.begin();
-        self.reload_limits();
-        if let Some(store) = self.shared.store.as_ref().filter(|_| is_journaled) {
-            self.store.enable(store);
-        }
-        let keys: Vec<_> = self.slots.iter().map(|(key, _)| key).collect();
-        for key in keys {
-            if self.slots.get(key).is_some_and(|slot| !slot.journaled) {
-                self.store.journal_whole(&mut self.slots, key, &[]);
-            }
-            self.continue_timers(key);
-        }
-    }
-
-    /// Writes all persistent sessions to the journal, if this worker has not used it so far. The
-    /// result tells whether that succeeded, and is `None` until an earlier failure is repaired.
-    pub(crate) fn start_journal(&mut self) -> Option<oneshot::Receiver<bool>> {
-        if self.shared.store.as_ref().is_some_and(|store| self.store.enable(store)) {
-            let messages = |(key, slot): (_, &Slot)| (key, Vec::from_iter(slot.session.messages()));
-            for (key, messages) in Vec::from_iter(self.slots.iter().map(messages)) {
-                self.store.journal_whole(&mut self.slots, key, &messages);
-            }
-        }
-        Some(self.store.when_stored()).filter(|_| !self.store.has_unsaved())
+        self.homes.get_mut(home).into_iter().for_each(Partition::send_routes);
     }
 
     /// Appends the messages of an old queue to a session. The result tells whether they are stored.
@@ -101,21 +129,19 @@ impl Worker {
         key: SlotKey,
         queue: &SessionExport,
     ) -> Option<oneshot::Receiver<bool>> {
-        self.begin();
-        self.slots.get(key).filter(|slot| !slot.unsaved)?;
+        self.homes.slot(key).filter(|slot| !slot.unsaved)?;
+        let home = self.homes.get(key.home)?.home.clone();
         let (messages, mut last_values) = (queue.by_id(), BTreeMap::new());
         for op in &queue.ops {
             let JournalOp::Enqueued(entry) = op else { continue };
             let message = messages.get(&entry.message)?;
-            if entry.qos == QoS::ExactlyOnce
-                && self.shared.has_received(entry.message, &queue.client_id)
-            {
+            if entry.qos == QoS::ExactlyOnce && home.has_received(entry.message, &queue.client_id) {
                 continue;
             }
             let retain = if entry.retain { RetainFlag::Set } else { RetainFlag::Clear };
             let (ids, shared) = (entry.ids.clone(), entry.shared.clone());
             let options = MatchedOptions { qos: entry.qos, retain, ids, shared };
-            self.deliver_one(key.index, message, &options, None);
+            self.deliver_one((key.home, key.index), message, &options, None);
             if message.retain && options.shared.is_none() {
                 last_values.insert(message.topic.as_str(), (message, options));
             }
@@ -123,7 +149,7 @@ impl Worker {
         for (message, options) in last_values.into_values() {
             self.correct_late_value(key, message, &options);
         }
-        Some(self.store.when_stored())
+        Some(self.homes.get_mut(key.home)?.store.when_stored())
     }
 }
 

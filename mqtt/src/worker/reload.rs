@@ -1,32 +1,26 @@
 //! Applies a reloaded configuration to the sessions and connections of a worker.
 
-use std::sync::Arc;
-
+use super::partition::Partition;
 use super::{Close, Worker};
 use crate::rate::PublishLimiter;
 
 impl Worker {
     /// Gives all sessions the node's current limits.
     pub(crate) fn reload_limits(&mut self) {
-        let limits = self.shared.limits();
-        if limits != *self.limits {
-            self.limits = Arc::new(limits);
-            self.slots.iter_mut().for_each(|slot| slot.session.set_limits(self.limits.clone()));
-        }
+        self.limits = self.shared.limits();
+        self.homes.iter_mut().for_each(Partition::reload_limits);
     }
 
     /// Closes the connections that their listener has dismissed, and gives the others its current
     /// rates.
     pub(crate) fn reload_listeners(&mut self) {
         self.relayed.close_outdated();
-        let dismissed = self
-            .slots
-            .iter()
-            .filter_map(|(key, slot)| slot.conn.as_ref()?.listener.is_dismissed().then_some(key));
-        for key in Vec::from_iter(dismissed) {
+        for key in
+            self.homes.keys(|slot| slot.conn.as_ref().is_some_and(|it| it.listener.is_dismissed()))
+        {
             self.close(key, Close::listener_changed());
         }
-        for conn in self.slots.iter_mut().filter_map(|slot| slot.conn.as_mut()) {
+        for conn in self.homes.connections() {
             let rates = conn.listener.publish_rates();
             if conn.limiter.as_ref().map(|it| it.rates) != rates {
                 conn.limiter = rates.map(|rates| PublishLimiter::new(rates, self.now));

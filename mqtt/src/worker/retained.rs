@@ -14,12 +14,13 @@ use spanmq_state::command::{RetainedCommand, RetainedReply};
 use spanmq_state::{Command, Opaque, Reply, Stamp, Timing};
 
 use super::Worker;
+use super::mail::HomeKey;
 use super::mail::{Mail, SlotKey};
+use super::partition::Partition;
 use super::replay::{Actions, DiskRead, Next};
 use super::timers::Due;
 use crate::clock::expiry_clock_ms_at;
 use crate::ports::{BUSY, NO_MAJORITY, NOT_RETAINED, Outcome, ProposeError};
-use crate::routing::node_routes::RouteOp;
 use crate::rules::RetainerRules;
 
 /// Time budget per tick for one session's retained replays.
@@ -107,23 +108,23 @@ impl Worker {
 
     /// Has the retained writes that a single node has deferred stored now, so that a new subscription
     /// does not get the values before them. Returns the route batch that its SUBACK must wait for, or 0.
-    pub(super) fn await_retained_writes(&mut self) -> u64 {
+    pub(super) fn await_retained_writes(&mut self, home: HomeKey) -> u64 {
         let is_pending = self.shared.retained_in_flight.load(Ordering::SeqCst) > 0;
         if !is_pending || !self.shared.ports.propose.is_alone() {
             return 0;
         }
-        self.outbox.route(RouteOp::Barrier);
-        self.outbox.route_batch()
+        self.homes.get_mut(home).map_or(0, Partition::route_barrier)
     }
 
     /// Gives the session as many retained messages as it can send now.
     #[inline(never)] // Keeps `pump` small.
     pub(super) fn feed_replays(&mut self, key: SlotKey) {
         let until = Instant::now() + FEED_TIME;
-        while let Some(slot) = self.slots.get_mut(key)
+        while let Some(Partition { slots, replayer, .. }) = self.homes.get_mut(key.home)
+            && let Some(slot) = slots.get_mut(key)
             && let Some(replays) = slot.replays.as_mut().filter(|it| it.can_continue(&slot.session))
         {
-            match replays.step(&self.replayer.context(self.now, &slot.session), until) {
+            match replays.step(&replayer.context(self.now, &slot.session), until) {
                 Next::Continue(actions) => self.perform_replay(key, actions),
                 Next::Read(read) => {
                     self.read_from_disk(key, read);
@@ -132,7 +133,7 @@ impl Worker {
                 Next::Yield => break,
             }
         }
-        if let Some(slot) = self.slots.get_mut(key) {
+        if let Some(slot) = self.homes.slot_mut(key) {
             slot.replays.take_if(|replays| replays.is_empty());
         }
     }
@@ -140,19 +141,20 @@ impl Worker {
     /// Pauses the replays on disconnect. A persistent session first queues as many of the retained
     /// messages as its memory limit allows, because its queue also survives a crash.
     pub(super) fn pause_replays(&mut self, key: SlotKey) {
-        let Some(replays) = self.slots.replays(key) else { return };
+        let Some(replays) = self.homes.replays(key) else { return };
         replays.read_inline();
         self.feed_replays(key);
-        if let Some(replays) = self.slots.replays(key) {
+        if let Some(replays) = self.homes.replays(key) {
             replays.pause();
         }
     }
 
     /// Continues the replays that a session has brought from its previous slot.
     pub(super) fn resume_replays(&mut self, key: SlotKey) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(Partition { slots, replayer, .. }) = self.homes.get_mut(key.home) else { return };
+        let Some(slot) = slots.get_mut(key) else { return };
         if let Some(replays) = &mut slot.replays
-            && replays.resume(&self.replayer.context(self.now, &slot.session))
+            && replays.resume(&replayer.context(self.now, &slot.session))
         {
             self.timers.add(self.now, key, Due::Replay);
         }
@@ -167,16 +169,19 @@ impl Worker {
         live: &Message,
         options: &MatchedOptions,
     ) -> bool {
-        let Some(slot) = self.slots.get_mut(key) else { return true };
+        let Some(Partition { slots, replayer, .. }) = self.homes.get_mut(key.home) else {
+            return true;
+        };
+        let Some(slot) = slots.get_mut(key) else { return true };
         let Some(replays) = &mut slot.replays else { return true };
-        let context = self.replayer.context(self.now, &slot.session);
+        let context = replayer.context(self.now, &slot.session);
         let Some(first) = replays.precede(&context, live, options) else { return false };
         first.into_iter().for_each(|actions| self.perform_replay(key, actions));
         true
     }
 
     pub(super) fn on_replay_timer(&mut self, key: SlotKey) {
-        let Some(replays) = self.slots.replays(key) else { return };
+        let Some(replays) = self.homes.replays(key) else { return };
         if replays.on_timer(self.now) {
             self.timers.add(self.now + Duration::from_millis(1), key, Due::Replay);
         }
@@ -188,7 +193,7 @@ impl Worker {
             self.timers.add(self.now, key, Due::Replay);
         }
         if let Some((message, options)) = actions.deliver {
-            self.deliver_one(key.index, &message, &options, None);
+            self.deliver_one((key.home, key.index), &message, &options, None);
         }
     }
 
@@ -196,8 +201,8 @@ impl Worker {
     /// client. A link that syncs retained messages takes an UNSUBACK with no messages before it as
     /// proof that none are stored.
     pub(super) fn send_unsuback(&mut self, key: SlotKey, id: NonZeroU16, codes: Vec<ReasonCode>) {
-        let is_reading = self.slots.replays(key).is_some_and(|replays| replays.is_reading());
-        let conn = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut());
+        let is_reading = self.homes.replays(key).is_some_and(|replays| replays.is_reading());
+        let conn = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut());
         let Some(conn) = conn.filter(|_| is_reading) else {
             return self.write(key, |encoder, out| encoder.unsuback(id, &codes, out));
         };
@@ -224,7 +229,7 @@ impl Worker {
         self.shared.ports.retained.read_in_background(Box::new(move || {
             let payloads = read.run();
             mailbox.send(Mail::Task(Box::new(move |worker| {
-                if let Some(replays) = worker.slots.replays(key) {
+                if let Some(replays) = worker.homes.replays(key) {
                     replays.on_read(payloads);
                     worker.mark_dirty(key);
                 }

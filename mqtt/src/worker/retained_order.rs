@@ -12,6 +12,7 @@ use spanmq_topic::{Subscription, TopicFilter, TopicName};
 
 use super::Worker;
 use super::dating::Date;
+use super::mail::HomeKey;
 use super::mail::SlotKey;
 use super::replay::{deletion, needs_correction, read};
 use super::shared::Shared;
@@ -72,7 +73,7 @@ impl Worker {
     /// epoch.
     pub(super) fn date_write(&mut self, key: SlotKey, message: &mut Arc<Message>) -> Epoch {
         self.read_clock();
-        let Some(slot) = self.slots.get_mut(key) else { return 0 };
+        let Some(slot) = self.homes.slot_mut(key) else { return 0 };
         if let Some(conn) = &mut slot.conn {
             set_date(Arc::make_mut(message), self.dating.of_write(self.now, &mut conn.dates));
         }
@@ -152,59 +153,67 @@ impl Worker {
         is_write && stored.is_some_and(|it| stamp.is_superseded(timing, &it))
     }
 
-    /// Whether a live message is delivered to this worker's non-shared subscriptions. Call it only if
+    /// Whether a live message is delivered to a partition's non-shared subscriptions. Call it only if
     /// there are any.
     #[inline]
-    pub(super) fn admit_live(&mut self, message: &Message) -> bool {
-        !message.retain || self.admit_retained(message)
+    pub(super) fn admit_live(&mut self, home: HomeKey, message: &Message) -> bool {
+        !message.retain || self.admit_retained(home, message)
     }
 
     #[inline(never)]
-    fn admit_retained(&mut self, message: &Message) -> bool {
+    fn admit_retained(&mut self, home: HomeKey, message: &Message) -> bool {
         let (stamp, now_ms) = (self.stamp_of(message, 0), self.read_clock());
-        self.replayer.admit((self.now, now_ms), message, stamp)
+        self.homes
+            .get_mut(home)
+            .is_some_and(|it| it.replayer.admit((self.now, now_ms), message, stamp))
     }
 
     /// Handles retained writes that this node has stored, and that a subscriber may lack.
     pub(crate) fn on_stored_writes(&mut self, writes: &[StoredWrite]) {
-        for write in writes {
-            for young in self.replayer.on_stored(self.now, write) {
-                let Some(slot) = self.slots.get_mut(young.key) else { continue };
-                let subscription = Subscription::Plain(young.filter.clone());
-                let Some(&options) = slot.session.subscription(&subscription) else { continue };
-                let replays = slot.replays.get_or_insert_default();
-                if replays.add_missed(&write.topic, options, &young) {
-                    self.timers.add(self.now, young.key, Due::Replay);
+        for partition in self.homes.iter_mut().filter(|it| it.is_running) {
+            for write in writes {
+                for young in partition.replayer.on_stored(self.now, write) {
+                    let Some(slot) = partition.slots.get_mut(young.key) else { continue };
+                    let subscription = Subscription::Plain(young.filter.clone());
+                    let Some(&options) = slot.session.subscription(&subscription) else { continue };
+                    let replays = slot.replays.get_or_insert_default();
+                    if replays.add_missed(&write.topic, options, &young) {
+                        self.timers.add(self.now, young.key, Due::Replay);
+                    }
                 }
             }
         }
     }
 
     /// Sends the corrections that are due.
-    pub(super) fn correct_in_time(&mut self) {
+    pub(super) fn correct_in_time(&mut self, home: HomeKey) {
         #[cfg(feature = "testing")]
         fail::fail_point!("retained::corrections", |_| ());
-        self.correct_last_values();
+        self.correct_last_values(home);
     }
 
     /// Sends all corrections at once. Call it before sessions leave this worker, because their next
     /// worker does not know what they have got last.
-    pub(super) fn correct_before_move(&mut self) {
+    pub(super) fn correct_before_move(&mut self, home: HomeKey) {
         self.begin();
-        self.replayer.make_doubts_due(self.now);
-        self.correct_last_values();
+        self.homes.get_mut(home).into_iter().for_each(|it| it.replayer.make_doubts_due(self.now));
+        self.correct_last_values(home);
     }
 
     /// Sends the stored value again for each topic whose subscribers have got an older one last.
-    fn correct_last_values(&mut self) {
-        for (topic, last) in self.replayer.due_doubts(self.now) {
+    fn correct_last_values(&mut self, home: HomeKey) {
+        let Some(partition) = self.homes.get_mut(home) else { return };
+        for (topic, last) in partition.replayer.due_doubts(self.now) {
             let stored = self.shared.ports.retained.stamp(&topic);
             let Some(stamp) = stored.filter(|it| needs_correction(&last, it)) else { continue };
             let Some(message) = self.stored_value(topic, stamp.at_ms) else { continue };
-            self.replayer.note_live(self.now, &message, stamp);
-            let (matches, message) = (self.plain_matches(&message), Arc::new(message));
+            self.homes
+                .get_mut(home)
+                .into_iter()
+                .for_each(|it| it.replayer.note_live(self.now, &message, stamp));
+            let (matches, message) = (self.plain_matches(home, &message), Arc::new(message));
             for (slot, options) in &matches {
-                self.deliver_one(*slot, &message, options, None);
+                self.deliver_one((home, *slot), &message, options, None);
             }
             self.shared.metrics.retained_corrections.add(matches.len() as u64);
             self.scratch.matches = matches;
@@ -221,13 +230,14 @@ impl Worker {
     ) {
         let (last, _) = self.stamp_of(late, 0);
         let stored = self.shared.ports.retained.stamp(&late.topic);
-        if self.replayer.doubt_until_stored(self.now, &late.topic, last, stored) {
+        let Some(partition) = self.homes.get_mut(key.home) else { return };
+        if partition.replayer.doubt_until_stored(self.now, &late.topic, last, stored) {
             return;
         }
         let newer = stored.filter(|it| it.replaces(&last));
         if let Some(message) = newer.and_then(|it| self.stored_value(late.topic.clone(), it.at_ms))
         {
-            self.deliver_one(key.index, &Arc::new(message), options, None);
+            self.deliver_one((key.home, key.index), &Arc::new(message), options, None);
             self.shared.metrics.retained_corrections.inc();
         }
     }

@@ -11,6 +11,7 @@ use spanmq_topic::Subscription;
 
 use super::Worker;
 use super::mail::{Mail, SlotKey};
+use super::source::Source;
 use super::subscribe::{Requester, SUBACKS_PENDING_MAX};
 use super::ticket::Owner;
 use crate::codec::{PublishOut, Subscribe, Version};
@@ -39,13 +40,13 @@ impl Worker {
         &mut self,
         message: &Message,
         epoch: Epoch,
-        lane: u64,
+        source: &Source,
         owner: Option<Owner>,
     ) {
         if message.retain && self.shared.ports.link_in.wants_initial(message) {
             let mut message = message.clone();
             message.properties.user.retain(|(name, _)| &**name != INITIAL_PROPERTY);
-            return self.publish(&Arc::new(message), epoch, lane, owner);
+            return self.publish(&Arc::new(message), epoch, source, owner);
         }
         self.shared.metrics.publishes_unmatched.inc();
         if let Some(owner) = owner {
@@ -98,7 +99,7 @@ impl Worker {
             Subscription::Plain(filter) if self.shared.config.rules.retainer.keeps => filter,
             _ => return Err(ReasonCode::UNSPECIFIED_ERROR),
         };
-        let client = self.slots.get(key).ok_or(ReasonCode::UNSPECIFIED_ERROR)?.client.clone();
+        let client = self.homes.slot(key).ok_or(ReasonCode::UNSPECIFIED_ERROR)?.client.clone();
         let rules = self.shared.ports.authorize.clone();
         let name = move |topic: &str| {
             let name = topic.strip_prefix(client.mountpoint()).filter(|it| !it.is_empty())?;

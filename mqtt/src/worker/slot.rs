@@ -19,7 +19,7 @@ use spanmq_topic::{Subscription, TopicName};
 
 use super::dating::{ConnDates, Date};
 use super::denial_log::LoggedDenials;
-use super::mail::SlotKey;
+use super::mail::{HomeKey, SlotKey};
 use super::output::Output;
 use super::replay::Replays;
 use crate::codec::{Encoder, Version};
@@ -34,6 +34,9 @@ use crate::routing::table::Subscriber;
 
 use portion::Pacing;
 pub(crate) use residence::{Buffer, Residence};
+
+/// The number of slots in a page.
+const PAGE: usize = 1_024;
 
 /// A session together with the worker's runtime state for it.
 pub(crate) struct Slot {
@@ -90,6 +93,12 @@ pub(super) struct SlotMemory {
 }
 
 impl Slot {
+    /// Whether the session has messages that its client has yet to receive or acknowledge.
+    pub(crate) fn has_queue(&self) -> bool {
+        let session = &self.session;
+        session.inbox_messages() + session.spilled_messages() + session.in_flight() > 0
+    }
+
     /// The session's identity in the subscription table.
     pub(crate) fn subscriber(&self, key: SlotKey) -> Subscriber<'_> {
         Subscriber { slot: key.index, is_transient: self.transient, node: self.node.as_ref() }
@@ -307,11 +316,12 @@ impl Conn {
     }
 }
 
-/// The session slots of a worker. A stale key is harmless, because its generation differs.
+/// The session slots of a partition. A stale key is harmless, because its generation differs.
 /// `slotmap` is not used because its keys hide the bare 32-bit index that the subscription table
 /// needs.
-#[derive(Default)]
+#[cfg_attr(test, derive(Default))]
 pub(crate) struct Slots {
+    home: HomeKey,
     entries: Vec<SlotCell>,
     free: Vec<u32>,
 }
@@ -323,17 +333,21 @@ struct SlotCell {
 }
 
 impl Slots {
+    pub(super) fn new(home: HomeKey) -> Self {
+        Self { home, entries: Vec::new(), free: Vec::new() }
+    }
+
     pub(crate) fn insert(&mut self, slot: Slot) -> SlotKey {
         let slot = Some(Box::new(slot));
         if let Some(index) = self.free.pop()
             && let Some(entry) = self.entries.get_mut(index as usize)
         {
             entry.slot = slot;
-            return SlotKey { index, generation: entry.generation };
+            return SlotKey { home: self.home, index, generation: entry.generation };
         }
         let index = u32::try_from(self.entries.len()).expect("fewer than 2^32 sessions");
         self.entries.push(SlotCell { generation: 0, slot });
-        SlotKey { index, generation: 0 }
+        SlotKey { home: self.home, index, generation: 0 }
     }
 
     pub(crate) fn remove(&mut self, key: SlotKey) -> Option<Box<Slot>> {
@@ -357,14 +371,6 @@ impl Slots {
         entry.slot.as_deref_mut().filter(|_| entry.generation == key.generation)
     }
 
-    pub(super) fn output(&mut self, key: SlotKey) -> Option<&mut Output> {
-        Some(&mut self.get_mut(key)?.conn.as_mut()?.output)
-    }
-
-    pub(super) fn replays(&mut self, key: SlotKey) -> Option<&mut Replays> {
-        self.get_mut(key)?.replays.as_deref_mut()
-    }
-
     /// Looks up a slot without the generation check. Safe for indexes from the subscription table,
     /// because subscriptions are removed together with their session.
     pub(crate) fn at_mut(&mut self, index: u32) -> Option<&mut Slot> {
@@ -373,12 +379,17 @@ impl Slots {
 
     pub(crate) fn key_of(&self, index: u32) -> Option<SlotKey> {
         let entry = self.entries.get(index as usize)?;
-        entry.slot.as_ref().map(|_| SlotKey { index, generation: entry.generation })
+        entry.slot.as_ref().map(|_| SlotKey {
+            home: self.home,
+            index,
+            generation: entry.generation,
+        })
     }
 
     /// One page of sessions, small enough to scan without delaying clients. `None` past the last.
-    pub(crate) fn page(&self, page: usize) -> Option<impl Iterator<Item = &Slot>> {
-        Some(self.entries.chunks(1_024).nth(page)?.iter().filter_map(|entry| entry.slot.as_deref()))
+    pub(crate) fn page(&self, page: usize) -> Option<impl Iterator<Item = (SlotKey, &Slot)>> {
+        let entries = self.entries.chunks(PAGE).nth(page)?;
+        Some(self.with_keys(page * PAGE, entries))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Slot> {
@@ -386,10 +397,22 @@ impl Slots {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (SlotKey, &Slot)> {
-        self.entries.iter().enumerate().filter_map(|(index, entry)| {
-            let index = u32::try_from(index).ok()?;
-            let slot = entry.slot.as_deref()?;
-            Some((SlotKey { index, generation: entry.generation }, slot))
+        self.with_keys(0, &self.entries)
+    }
+
+    /// The keys of the sessions that are `wanted`.
+    pub(crate) fn keys(&self, mut wanted: impl FnMut(&Slot) -> bool) -> Vec<SlotKey> {
+        self.iter().filter(|(_, slot)| wanted(slot)).map(|(key, _)| key).collect()
+    }
+
+    fn with_keys<'a>(
+        &self,
+        first: usize,
+        entries: &'a [SlotCell],
+    ) -> impl Iterator<Item = (SlotKey, &'a Slot)> + use<'a> {
+        let home = self.home;
+        (first as u32..).zip(entries).filter_map(move |(index, entry)| {
+            Some((SlotKey { home, index, generation: entry.generation }, entry.slot.as_deref()?))
         })
     }
 }

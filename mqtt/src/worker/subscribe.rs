@@ -1,4 +1,4 @@
-//! Handles SUBSCRIBE and UNSUBSCRIBE. Each filter is checked separately. SUBACK is sent when the
+//! Handles SUBSCRIBE. Each filter is checked separately. SUBACK is sent when the
 //! routes are visible in this cluster (docs/guarantees.md, subscribe visibility) and at the remotes
 //! of links (decision 29).
 
@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use super::Worker;
 use super::close_reason::Close;
+use super::mail::HomeKey;
 use super::mail::{Mail, SlotKey};
 use super::outbox::CommandWaiter;
 use crate::codec::{Subscribe, Version};
@@ -85,7 +86,7 @@ impl Worker {
     ) {
         self.begin();
         let connection = self.connection_number(key).unwrap_or(0);
-        let residence = self.slots.get(key).map(|slot| &slot.residence);
+        let residence = self.homes.slot(key).map(|slot| &slot.residence);
         if residence.is_some_and(|it| !it.is_frozen() && !it.is_expected()) {
             // Ignore an error: the operator sees the reply channel close, and the client's
             // connection must stay open.
@@ -101,6 +102,7 @@ impl Worker {
         filters: &[(String, SubscriptionOptions)],
     ) -> Result<(), Close> {
         let speaks_3_1 = matches!(requester, Requester::Client(_)) && self.speaks_3_1(key);
+        let Some(partition) = self.homes.get_mut(key.home) else { return Ok(()) };
         let mut pending = PendingSuback {
             key,
             connection,
@@ -109,7 +111,7 @@ impl Worker {
             batch: 0,
             added: Vec::new(),
             granted: SmallVec::new(),
-            number: self.replayer.next_subscribe(),
+            number: partition.replayer.next_subscribe(),
         };
         let too_many = filters.len() > self.limits.filters_per_subscribe_max as usize;
         let mut stored = Vec::new();
@@ -138,27 +140,34 @@ impl Worker {
         }
         self.journal(key);
         self.store_subscriptions(key, stored);
-        if self.route_waits.is_visible(pending.batch) {
-            self.await_links(pending, RouteOutcome::Visible);
-        } else {
-            if let Some(conn) = self.conn(key, connection) {
-                conn.subacks_pending += pending.codes.len();
-            }
-            self.route_waits.hold_suback(pending.batch, pending);
-        }
+        self.await_routes(pending);
         Ok(())
+    }
+
+    /// Continues with a SUBACK once its route changes are visible to publishers.
+    fn await_routes(&mut self, pending: PendingSuback) {
+        let home = pending.key.home;
+        if self.homes.get(home).is_none_or(|it| it.route_waits.is_visible(pending.batch)) {
+            return self.await_links(pending, RouteOutcome::Visible);
+        }
+        if let Some(conn) = self.conn(pending.key, pending.connection) {
+            conn.subacks_pending += pending.codes.len();
+        }
+        if let Some(partition) = self.homes.get_mut(home) {
+            partition.route_waits.hold_suback(pending.batch, pending);
+        }
     }
 
     /// Parses a filter and prefixes it with the client's mountpoint.
     pub(super) fn filter_of(&self, key: SlotKey, text: &str) -> Result<Subscription, ReasonCode> {
-        let mountpoint = self.slots.get(key).map_or("", |slot| slot.client.mountpoint());
+        let mountpoint = self.homes.slot(key).map_or("", |slot| slot.client.mountpoint());
         Subscription::parse(text)
             .and_then(|it| it.prefixed(mountpoint))
             .map_err(|_| ReasonCode::TOPIC_FILTER_INVALID)
     }
 
     fn connection_number(&self, key: SlotKey) -> Option<u64> {
-        Some(self.slots.get(key)?.conn.as_ref()?.number)
+        Some(self.homes.slot(key)?.conn.as_ref()?.number)
     }
 
     /// Subscribes to one filter and returns its SUBACK reason code.
@@ -178,7 +187,9 @@ impl Worker {
             Err(code) => return Ok(code),
         };
         self.add_v3_options(key, &filter, &mut options);
-        let Some(slot) = self.slots.get_mut(key) else { return Ok(ReasonCode::UNSPECIFIED_ERROR) };
+        let gone = Ok(ReasonCode::UNSPECIFIED_ERROR);
+        let Some(partition) = self.homes.get_mut(key.home) else { return gone };
+        let Some(slot) = partition.slots.get_mut(key) else { return gone };
         let subscribed =
             match slot.session.subscribe(filter.clone(), options, &mut self.scratch.ops) {
                 Ok(subscribed) => subscribed,
@@ -189,24 +200,22 @@ impl Worker {
             };
         let is_new = subscribed.before.is_none();
         self.shared.metrics.subscriptions.add(is_new.into());
-        if self.tentative.request((key, filter.clone()), pending.number, is_new) {
+        if partition.tentative.request((key, filter.clone()), pending.number, is_new) {
             pending.added.push((pending.codes.len(), filter.clone()));
         }
         if slot.session.is_persistent() {
             stored.push(SubscriptionChange::Put(stored_form(&filter, options)));
         }
-        let added =
-            self.table.add(slot.subscriber(key), &filter, options, true, self.outbox.route_batch());
-        pending.batch = pending.batch.max(added.batch);
-        if let Some(op) = added.op {
-            self.outbox.route(op);
-        }
-        if subscribed.wants_retained && self.shared.config.rules.retainer.keeps {
-            let context = self.replayer.context(self.now, &slot.session);
+        let wants_retained = subscribed.wants_retained && self.shared.config.rules.retainer.keeps;
+        if wants_retained {
+            let context = partition.replayer.context(self.now, &slot.session);
             let local = self.shared.sys_retained(slot.node.as_ref(), filter.filter());
             let replays = slot.replays.get_or_insert_default();
             replays.add(&context, pending.number, (filter.filter(), options), is_new, local);
-            pending.batch = pending.batch.max(self.await_retained_writes());
+        }
+        pending.batch = pending.batch.max(partition.add_route(key, &filter, options));
+        if wants_retained {
+            pending.batch = pending.batch.max(self.await_retained_writes(key.home));
         }
         pending.granted.push(filter);
         Ok(options.qos.as_u8().into())
@@ -226,7 +235,7 @@ impl Worker {
         check_limits(filter.filter(), &self.limits.topics())
             .map_err(|_| ReasonCode::QUOTA_EXCEEDED)?;
         self.shared.config.rules.check_filter(&filter)?;
-        let slot = self.slots.get(key).ok_or(ReasonCode::UNSPECIFIED_ERROR)?;
+        let slot = self.homes.slot(key).ok_or(ReasonCode::UNSPECIFIED_ERROR)?;
         let action = Action::Subscribe { qos: options.qos };
         // A shared subscription is authorized by its inner filter (A5).
         let rules = &*self.shared.ports.authorize;
@@ -257,7 +266,7 @@ impl Worker {
         filter: &Subscription,
         options: &mut SubscriptionOptions,
     ) {
-        let conn = self.slots.get(key).and_then(|slot| slot.conn.as_ref());
+        let conn = self.homes.slot(key).and_then(|slot| slot.conn.as_ref());
         let Some(conn) = conn.filter(|conn| !conn.version().is_v5()) else { return };
         let suppresses_echo = conn.is_bridge || !self.shared.config.rules.echo_v3;
         options.no_local |= suppresses_echo && matches!(filter, Subscription::Plain(_));
@@ -265,7 +274,7 @@ impl Worker {
     }
 
     fn speaks_3_1(&self, key: SlotKey) -> bool {
-        let conn = self.slots.get(key).and_then(|slot| slot.conn.as_ref());
+        let conn = self.homes.slot(key).and_then(|slot| slot.conn.as_ref());
         conn.is_some_and(|conn| conn.version() == Version::V31)
     }
 
@@ -275,7 +284,7 @@ impl Worker {
         if changes.is_empty() {
             return;
         }
-        let Some(slot) = self.slots.get(key) else { return };
+        let Some(slot) = self.homes.slot(key) else { return };
         let (client_id, epoch) = (slot.client.client_id.clone(), slot.session.meta().epoch);
         for changes in spanmq_state::portions(changes) {
             let bytes = |change: &SubscriptionChange| match change {
@@ -285,16 +294,21 @@ impl Worker {
             let charge = self.charge(key, changes.iter().map(bytes).sum());
             let command =
                 SessionCommand::Subscriptions { client_id: client_id.clone(), epoch, changes };
-            self.outbox
-                .command(Command::Session(command), CommandWaiter::Subscriptions(charge, key));
+            self.propose(
+                key.home,
+                Command::Session(command),
+                CommandWaiter::Subscriptions(charge, key),
+            );
         }
     }
 
     /// Handles the news that this worker's route changes up to `batch` have become visible to
     /// publishers, or have failed: continues the SUBACKs and other work that waited for them.
-    pub(super) fn on_routes(&mut self, batch: u64, outcome: RouteOutcome) {
-        self.route_waits.advance(batch);
-        while let Some((subacks, outcome)) = self.route_waits.next_subacks(batch, outcome) {
+    pub(super) fn on_routes(&mut self, home: HomeKey, batch: u64, outcome: RouteOutcome) {
+        self.homes.get_mut(home).into_iter().for_each(|it| it.route_waits.advance(batch));
+        while let Some((subacks, outcome)) =
+            self.homes.get_mut(home).and_then(|it| it.route_waits.next_subacks(batch, outcome))
+        {
             for pending in subacks {
                 let key = pending.key;
                 if let Some(conn) = self.conn(key, pending.connection) {
@@ -309,11 +323,16 @@ impl Worker {
     /// Sends the SUBACK once the links that cover its filters have announced them to their remotes.
     fn await_links(&mut self, mut pending: PendingSuback, outcome: RouteOutcome) {
         let (key, connection) = (pending.key, pending.connection);
-        if outcome == RouteOutcome::Visible {
-            pending.added.drain(..).for_each(|(_, filter)| self.tentative.grant(&(key, filter)));
+        if outcome == RouteOutcome::Visible
+            && let Some(partition) = self.homes.get_mut(key.home)
+        {
+            pending
+                .added
+                .drain(..)
+                .for_each(|(_, filter)| partition.tentative.grant(&(key, filter)));
         }
         let announced =
-            self.slots.get(key).filter(|_| outcome == RouteOutcome::Visible).and_then(|slot| {
+            self.homes.slot(key).filter(|_| outcome == RouteOutcome::Visible).and_then(|slot| {
                 let session = (!slot.transient).then_some(&*slot.client.client_id);
                 self.shared.ports.link_out.announced(session, &pending.granted)
             });
@@ -353,8 +372,11 @@ impl Worker {
             }
         }
         let now = (self.now, self.read_clock());
-        if let Some(replays) = self.slots.replays(key) {
-            self.replayer.release(now, (key, replays), pending.number);
+        if let Some(partition) = self.homes.get_mut(key.home)
+            && let Some(replays) =
+                partition.slots.get_mut(key).and_then(|it| it.replays.as_deref_mut())
+        {
+            partition.replayer.release(now, (key, replays), pending.number);
             self.mark_dirty(key);
         }
     }
@@ -364,12 +386,13 @@ impl Worker {
     /// were any.
     fn roll_back(&mut self, pending: &mut PendingSuback) -> bool {
         let was_new = !pending.added.is_empty();
-        if let Some(replays) = self.slots.replays(pending.key) {
+        if let Some(replays) = self.homes.replays(pending.key) {
             replays.cancel(pending.number);
         }
         let mut removed = Vec::new();
         for (place, filter) in std::mem::take(&mut pending.added) {
-            if self.tentative.refuse(&(pending.key, filter.clone()), pending.number)
+            if let Some(partition) = self.homes.get_mut(pending.key.home)
+                && partition.tentative.refuse(&(pending.key, filter.clone()), pending.number)
                 && self.unsubscribe_one(pending.key, &filter)
             {
                 removed.push(SubscriptionChange::Remove(filter.to_string().into()));
@@ -379,109 +402,9 @@ impl Worker {
             }
         }
         self.journal(pending.key);
-        if self.slots.get(pending.key).is_some_and(|slot| slot.session.is_persistent()) {
+        if self.homes.slot(pending.key).is_some_and(|slot| slot.session.is_persistent()) {
             self.store_subscriptions(pending.key, removed);
         }
         was_new
-    }
-
-    fn unsubscribe_one(&mut self, key: SlotKey, filter: &Subscription) -> bool {
-        let Some(slot) = self.slots.get_mut(key) else { return false };
-        if slot.session.unsubscribe(filter, &mut self.scratch.ops).is_none() {
-            return false;
-        }
-        self.shared.metrics.subscriptions.add(-1);
-        if let Some(op) = self.table.remove(slot.subscriber(key), filter) {
-            self.outbox.route(op);
-        }
-        true
-    }
-
-    pub(super) fn on_unsubscribe(
-        &mut self,
-        key: SlotKey,
-        id: NonZeroU16,
-        filters: &[String],
-    ) -> Result<(), Close> {
-        let filters = filters.iter().map(|text| self.filter_of(key, text)).collect();
-        let codes = self.unsubscribe(key, filters);
-        // Send the UNSUBACK without waiting for Raft. The route removal is proposed at the end of
-        // this tick, before the UNSUBACK reaches the socket.
-        self.send_unsuback(key, id, codes);
-        Ok(())
-    }
-
-    /// Unsubscribes a session at an operator's request. `text` is the filter as the API lists it,
-    /// with the mountpoint, or else as the client wrote it.
-    pub(crate) fn unsubscribe_for(&mut self, key: SlotKey, text: &str) -> Option<ReasonCode> {
-        let session = &self.slots.get(key)?.session;
-        let is_listed = |filter: &Subscription| session.subscriptions().any(|it| it.0 == filter);
-        let listed = Subscription::parse(text).ok().filter(is_listed);
-        let filter = listed.map_or_else(|| self.filter_of(key, text), Ok);
-        self.unsubscribe(key, vec![filter]).pop()
-    }
-
-    /// Removes subscriptions and returns the UNSUBACK reason code for each filter.
-    fn unsubscribe(
-        &mut self,
-        key: SlotKey,
-        filters: Vec<Result<Subscription, ReasonCode>>,
-    ) -> Vec<ReasonCode> {
-        let mut codes = Vec::with_capacity(filters.len());
-        let mut stored = Vec::new();
-        for filter in filters {
-            let code = match filter {
-                Err(code) => code,
-                Ok(filter) if self.unsubscribe_one(key, &filter) => {
-                    let text = filter.to_string();
-                    if let Some(slot) = self.slots.get(key).filter(|_| spanmq_trace::is_on()) {
-                        let step = spanmq_trace::Step::new(spanmq_trace::Kind::Unsubscribed);
-                        super::trace::client(&slot.client, Some(&text), step);
-                    }
-                    stored.push(SubscriptionChange::Remove(text.into()));
-                    ReasonCode::SUCCESS
-                }
-                Ok(_) => ReasonCode::NO_SUBSCRIPTION_EXISTED,
-            };
-            codes.push(code);
-        }
-        self.journal(key);
-        if self.slots.get(key).is_some_and(|slot| slot.session.is_persistent()) {
-            self.store_subscriptions(key, stored);
-        }
-        codes
-    }
-}
-
-impl Worker {
-    /// Removes the subscriptions of one session that the ACL no longer allows (A7).
-    pub(super) fn recheck_session(&mut self, key: SlotKey) {
-        let Some(slot) = self.slots.get(key) else { return };
-        let authorize = self.shared.ports.authorize.clone();
-        let revoked: Vec<Subscription> = slot
-            .session
-            .subscriptions()
-            .filter(|(filter, options)| {
-                let action = Action::Subscribe { qos: options.qos };
-                authorize.denies(&slot.client, action, filter.filter())
-            })
-            .map(|(filter, _)| filter.clone())
-            .collect();
-        if revoked.is_empty() {
-            return;
-        }
-        let persistent = slot.session.is_persistent();
-        for filter in &revoked {
-            self.unsubscribe_one(key, filter);
-        }
-        self.journal(key);
-        if persistent {
-            let removed =
-                revoked.iter().map(|filter| SubscriptionChange::Remove(filter.to_string().into()));
-            self.store_subscriptions(key, removed.collect());
-        }
-        if let Some(replays) = self.slots.replays(key) {
-            replays.revoke(&revoked);
-        }
     }
 }

@@ -21,9 +21,9 @@ use spanmq_session::{MatchedOptions, Message, MessageId, Session, SessionExpiry,
 use spanmq_state::Epoch;
 
 use super::Worker;
-use super::clients::Place;
 use super::close_reason::Close;
 use super::mail::SlotKey;
+use super::partition::Partition;
 use super::slot::{Buffer, Detached, Residence, Slot, Subscriptions};
 use super::timers::Due;
 use crate::ports::{BUSY, Client, Outcome};
@@ -41,23 +41,137 @@ pub(crate) struct Transfer {
 impl Worker {
     /// Takeover step 1, on the old worker: closes the connection and starts to record the IDs of
     /// the messages that the session still receives. Returns the session's subscriptions.
-    pub(crate) fn freeze(&mut self, client_id: &str) -> Option<Subscriptions> {
-        let place = self.shared.clients.place(client_id)?;
-        if place.worker != self.id {
-            return None;
-        }
-        self.close(place.key, Close::taken_over(false));
-        let slot = self.slots.get_mut(place.key)?;
+    pub(crate) fn freeze(&mut self, key: SlotKey) -> Option<Subscriptions> {
+        self.close(key, Close::taken_over(false));
+        let slot = self.homes.slot_mut(key)?;
         slot.residence.freeze();
         // Start the expiry timer, in case the move never completes.
         slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
         if let Some(at) = slot.ends_at {
-            self.timers.add(at, place.key, Due::SessionEnd);
+            self.timers.add(at, key, Due::SessionEnd);
         }
         let subscriptions = slot.session.subscriptions();
         Some(subscriptions.map(|(filter, options)| (filter.clone(), *options)).collect())
     }
 
+    /// Takeover step 5, on the old worker: removes the session and returns it for transfer.
+    pub(crate) fn leave(&mut self, key: SlotKey) -> Option<Transfer> {
+        self.correct_before_move(key.home);
+        let slot = self.homes.slot_mut(key)?;
+        let (seen, client_id) = (slot.residence.thaw(), slot.client.client_id.clone());
+        let export = self.give_up(key, true)?;
+        Some(Transfer {
+            export,
+            seen,
+            qos2: self.homes.get_mut(key.home)?.qos2_history.take(&client_id),
+        })
+    }
+
+    /// Takeover step 5, on the new worker: removes the placeholder slot and returns its buffer.
+    pub(crate) fn take_buffer(&mut self, key: SlotKey) -> Buffer {
+        match self.homes.get_mut(key.home).and_then(|it| it.remove(key)).map(|slot| slot.residence)
+        {
+            Some(Residence::Expected(buffer)) => buffer,
+            _ => Buffer::default(),
+        }
+    }
+
+    /// Delivers the messages that were buffered during the move. Messages whose IDs are in `seen`
+    /// are skipped as duplicates, here and until [`Worker::forget_seen`].
+    pub(crate) fn deliver_buffered(
+        &mut self,
+        buffer: Buffer,
+        key: SlotKey,
+        seen: HashSet<MessageId>,
+    ) {
+        if let Some(slot) = self.homes.slot_mut(key) {
+            slot.seen = Some(seen);
+        }
+        for (message, options, ticket) in buffer.into_deliveries() {
+            self.deliver_one((key.home, key.index), &message, &options, ticket);
+            if let Some(ticket) = ticket {
+                self.release(ticket, Outcome::Held);
+            }
+        }
+    }
+
+    /// Clears a moved session's duplicate filter, once no duplicate can still be in transit.
+    pub(crate) fn forget_seen(&mut self, key: SlotKey) {
+        if let Some(slot) = self.homes.slot_mut(key) {
+            slot.seen = None;
+        }
+    }
+
+    /// Installs a session that arrived from another worker as offline, because the connection that
+    /// requested the takeover has ended.
+    pub(crate) fn keep_arrived(
+        &mut self,
+        buffer: SlotKey,
+        client: Arc<Client>,
+        epoch: Epoch,
+        export: Option<Box<Detached>>,
+        seen: HashSet<MessageId>,
+    ) -> Option<SlotKey> {
+        self.begin();
+        let (export, replays, dropped) =
+            export.map(|it| (Some(it.export), it.replays, it.dropped)).unwrap_or_default();
+        let messages = export.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
+        let partition = self.homes.get_mut(buffer.home)?;
+        let Some(session) = export.and_then(|export| partition.import(export, epoch)) else {
+            self.refuse_buffered(buffer);
+            return None;
+        };
+        let mut slot = Slot::new(session, client);
+        slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
+        let ends_at = slot.ends_at;
+        (slot.replays, slot.dropped) = (replays, dropped);
+        let key = partition.insert(slot);
+        partition.journal_whole(key, &messages);
+        self.resume_replays(key);
+
+        if let Some(at) = ends_at {
+            self.timers.add(at, key, Due::SessionEnd);
+        }
+
+        let buffer = self.take_buffer(buffer);
+        self.deliver_buffered(buffer, key, seen);
+        self.compare_subscriptions(key);
+        Some(key)
+    }
+
+    /// Refuses with `BUSY` the messages that were buffered for a session whose move to this worker
+    /// failed.
+    pub(crate) fn refuse_buffered(&mut self, key: SlotKey) {
+        for (_, _, ticket) in self.take_buffer(key).into_deliveries() {
+            if let Some(ticket) = ticket {
+                self.release(ticket, Outcome::Refused(BUSY));
+            }
+        }
+    }
+
+    /// Buffers a message for a session that is still moving to this worker, or refuses the message
+    /// if the buffer is full.
+    pub(super) fn buffer_delivery(
+        &mut self,
+        key: SlotKey,
+        message: &Arc<Message>,
+        options: &MatchedOptions,
+        ticket: Option<u32>,
+    ) {
+        let Some(Slot { residence: Residence::Expected(buffer), .. }) = self.homes.slot_mut(key)
+        else {
+            return;
+        };
+        self.tickets.hold(ticket);
+        if !buffer.push(message, options, ticket)
+            && let Some(ticket) = ticket
+        {
+            self.release(ticket, Outcome::Refused(BUSY));
+        }
+    }
+}
+
+impl Partition {
     /// Takeover step 3, on the new worker: creates a placeholder session that buffers messages
     /// until the real one arrives. Returns its slot.
     pub(crate) fn expect_session(
@@ -65,7 +179,6 @@ impl Worker {
         client: &Arc<Client>,
         subscriptions: Subscriptions,
     ) -> SlotKey {
-        self.begin();
         let meta = SessionMeta {
             epoch: 0,
             owner: None,
@@ -85,132 +198,13 @@ impl Worker {
         // Mark the placeholder as persistent, so that this worker does not report its subscriptions
         // to links: links read persistent subscriptions from the directory.
         slot.transient = false;
-        self.adopt(slot)
-    }
-
-    /// Takeover step 5, on the old worker: removes the session and returns it for transfer.
-    pub(crate) fn leave(&mut self, client_id: &str) -> Option<Transfer> {
-        self.correct_before_move();
-        let place = self.shared.clients.place(client_id)?;
-        let slot = self.slots.get_mut(place.key).filter(|_| place.worker == self.id)?;
-        let seen = slot.residence.thaw();
-        let export = self.give_up(client_id, true)?;
-        Some(Transfer { export, seen, qos2: self.qos2_history.take(client_id) })
+        self.insert_unlisted(slot)
     }
 
     /// Takeover step 5, on the new worker: continues the session's history of QoS 2 deliveries.
     pub(crate) fn inherit_qos2(&mut self, client_id: &str, deliveries: Vec<(MessageId, bool)>) {
         for (message, repeated) in deliveries {
             self.qos2_history.note(message, repeated, client_id);
-        }
-    }
-
-    /// Takeover step 5, on the new worker: removes the placeholder slot and returns its buffer.
-    pub(crate) fn take_buffer(&mut self, key: SlotKey) -> Buffer {
-        match self.remove(key).map(|slot| slot.residence) {
-            Some(Residence::Expected(buffer)) => buffer,
-            _ => Buffer::default(),
-        }
-    }
-
-    /// Delivers the messages that were buffered during the move. Messages whose IDs are in `seen`
-    /// are skipped as duplicates, here and until [`Worker::forget_seen`].
-    pub(crate) fn deliver_buffered(
-        &mut self,
-        buffer: Buffer,
-        key: SlotKey,
-        seen: HashSet<MessageId>,
-    ) {
-        if let Some(slot) = self.slots.get_mut(key) {
-            slot.seen = Some(seen);
-        }
-        for (message, options, ticket) in buffer.into_deliveries() {
-            self.deliver_one(key.index, &message, &options, ticket);
-            if let Some(ticket) = ticket {
-                self.release(ticket, Outcome::Held);
-            }
-        }
-    }
-
-    /// Clears a moved session's duplicate filter, once no duplicate can still be in transit.
-    pub(crate) fn forget_seen(&mut self, key: SlotKey) {
-        if let Some(slot) = self.slots.get_mut(key) {
-            slot.seen = None;
-        }
-    }
-
-    /// Removes and returns the duplicate filter of a session that has just moved to this worker, so
-    /// that it can be kept when the session gets another slot.
-    pub(crate) fn take_seen(&mut self, client_id: &str) -> Option<HashSet<MessageId>> {
-        let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
-        self.slots.get_mut(place.key)?.seen.take()
-    }
-
-    /// Installs a session that arrived from another worker as offline, because the connection that
-    /// requested the takeover has ended.
-    pub(crate) fn keep_arrived(
-        &mut self,
-        buffer: SlotKey,
-        client: Arc<Client>,
-        epoch: Epoch,
-        export: Option<Box<Detached>>,
-        seen: HashSet<MessageId>,
-    ) -> Option<SlotKey> {
-        self.begin();
-        let (export, replays, dropped) =
-            export.map(|it| (Some(it.export), it.replays, it.dropped)).unwrap_or_default();
-        let messages = export.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
-        let Some(session) = export.and_then(|export| self.import(export, epoch)) else {
-            self.refuse_buffered(buffer);
-            return None;
-        };
-        let mut slot = Slot::new(session, client.clone());
-        slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
-        let ends_at = slot.ends_at;
-        (slot.replays, slot.dropped) = (replays, dropped);
-        let key = self.adopt(slot);
-        self.resume_replays(key);
-        self.shared.clients.put(client.client_id.clone(), Place { worker: self.id, key });
-        if let Some(at) = ends_at {
-            self.timers.add(at, key, Due::SessionEnd);
-        }
-        self.store.journal_whole(&mut self.slots, key, &messages);
-        let buffer = self.take_buffer(buffer);
-        self.deliver_buffered(buffer, key, seen);
-        if let Some(known) = self.shared.ports.propose.session_here(&client.client_id) {
-            self.repair_subscriptions(key, &known.subscriptions);
-        }
-        Some(key)
-    }
-
-    /// Refuses with `BUSY` the messages that were buffered for a session whose move to this worker
-    /// failed.
-    pub(crate) fn refuse_buffered(&mut self, key: SlotKey) {
-        for (_, _, ticket) in self.take_buffer(key).into_deliveries() {
-            if let Some(ticket) = ticket {
-                self.release(ticket, Outcome::Refused(BUSY));
-            }
-        }
-    }
-
-    /// Buffers a message for a session that is still moving to this worker, or refuses the message
-    /// if the buffer is full.
-    pub(super) fn buffer_delivery(
-        &mut self,
-        index: u32,
-        message: &Arc<Message>,
-        options: &MatchedOptions,
-        ticket: Option<u32>,
-    ) {
-        let Some(Slot { residence: Residence::Expected(buffer), .. }) = self.slots.at_mut(index)
-        else {
-            return;
-        };
-        self.tickets.hold(ticket);
-        if !buffer.push(message, options, ticket)
-            && let Some(ticket) = ticket
-        {
-            self.release(ticket, Outcome::Refused(BUSY));
         }
     }
 }

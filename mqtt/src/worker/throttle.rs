@@ -1,16 +1,17 @@
 //! Pauses reading from a client that has too many uncommitted Raft commands or exceeds a rate
 //! limit. Its packets stay in the socket, so nothing is lost and other clients are not affected.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_clock::Instant;
 use spanmq_state::Epoch;
 use tokio::sync::oneshot;
 
+use super::home::Home;
 use super::mail::SlotKey;
-use super::shared::Shared;
 use super::slot::Conn;
-use super::{Worker, WorkerCell, ask};
+use super::{Worker, WorkerCell};
 use crate::codec::{Frame, kind};
 
 /// Bytes added to the size of each Raft command when it counts against the limit on a connection's
@@ -54,7 +55,7 @@ impl Worker {
     /// Adds a Raft command of `bytes` to the connection's total of uncommitted commands, until
     /// [`Self::refund`] subtracts it.
     pub(super) fn charge(&mut self, key: SlotKey, bytes: usize) -> Option<Charge> {
-        let (conn, weight) = (self.slots.get_mut(key)?.conn.as_mut()?, COMMAND_WEIGHT + bytes);
+        let (conn, weight) = (self.homes.slot_mut(key)?.conn.as_mut()?, COMMAND_WEIGHT + bytes);
         conn.proposed += weight;
         self.proposed += weight;
         Some(Charge { key, connection: conn.number, weight })
@@ -71,7 +72,7 @@ impl Worker {
 
     /// Whether the packet has to stay in the socket until [`pause`] ends.
     pub(super) fn is_throttled(&mut self, key: SlotKey, frame: Frame) -> bool {
-        let Some(slot) = self.slots.get_mut(key) else { return false };
+        let Some(slot) = self.homes.slot_mut(key) else { return false };
         let Some(conn) = slot.conn.as_mut() else { return false };
         let proposed_max = if self.proposed < WORKER_PROPOSED_MAX { PROPOSED_MAX } else { 1 };
         if may_propose(frame) && conn.proposed >= proposed_max {
@@ -92,7 +93,7 @@ impl Worker {
     /// Lets a throttled connection continue regardless of its rates, if its epoch is less than `before`.
     /// Returns whether it may have unread input. `was_throttled` is the previous answer.
     fn release_input(&mut self, key: SlotKey, before: Epoch, was_throttled: bool) -> bool {
-        let slot = self.slots.get_mut(key).filter(|it| it.session.meta().epoch < before);
+        let slot = self.homes.slot_mut(key).filter(|it| it.session.meta().epoch < before);
         let conn = slot.and_then(|slot| slot.conn.as_mut());
         let Some(conn) = conn.filter(|it| was_throttled || it.resume.is_some()) else {
             return false;
@@ -105,7 +106,7 @@ impl Worker {
 
     /// Counts a PUBLISH of `bytes` against the rate limits and the portion of a paced connection.
     pub(super) fn spend(&mut self, key: SlotKey, bytes: usize) {
-        let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) else {
+        let Some(conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut()) else {
             return;
         };
         if let Some(limiter) = &mut conn.limiter {
@@ -151,16 +152,16 @@ pub(crate) async fn pause(cell: &WorkerCell, key: SlotKey, number: u64) -> Optio
 /// Before the connection `epoch` replaces an older one, waits until the input that a throttle has held
 /// back is handled. It may end with a DISCONNECT that cancels the will. The caller must hold the lock on
 /// the client ID.
-pub(crate) async fn read_rest(shared: &Shared, client_id: &str, epoch: Epoch) {
+pub(crate) async fn read_rest(home: &Home, client_id: &Arc<str>, epoch: Epoch) {
     let (began, mut was_throttled) = (Instant::now(), false);
-    while let Some(place) = shared.clients.place(client_id) {
+    loop {
         let release =
-            move |worker: &mut Worker| worker.release_input(place.key, epoch, was_throttled);
-        if ask(&shared.workers[usize::from(place.worker)], release).await != Some(true) {
+            move |worker: &mut Worker, key| worker.release_input(key, epoch, was_throttled);
+        if home.ask_session(client_id, release).await != Some(true) {
             return;
         }
         if Instant::now() - began >= REST_TIME_MAX {
-            return shared.metrics.takeovers_with_input.inc();
+            return home.shared.metrics.takeovers_with_input.inc();
         }
         was_throttled = true;
         tokio::time::sleep(REST_POLL).await;

@@ -7,7 +7,9 @@ use std::time::Duration;
 use spanmq_clock::Instant;
 
 use super::close_reason::Close;
+use super::mail::HomeKey;
 use super::mail::SlotKey;
+use super::partition::Partition;
 use super::slot::Conn;
 use super::{Worker, WorkerCell};
 use crate::net::progress::{Sampler, is_nearly_silent};
@@ -35,8 +37,7 @@ pub(super) enum Due {
 struct Timer {
     at: Instant,
     due: Due,
-    index: u32,
-    generation: u32,
+    key: SlotKey,
 }
 
 /// A heap of timers. They are never cancelled: a timer that fires is checked against the session's
@@ -50,8 +51,11 @@ pub(super) struct Timers {
 
 impl Timers {
     pub(super) fn add(&mut self, at: Instant, key: SlotKey, due: Due) {
-        let SlotKey { index, generation } = key;
-        self.heap.push(Reverse(Timer { at, due, index, generation }));
+        self.heap.push(Reverse(Timer { at, due, key }));
+    }
+
+    pub(super) fn remove_home(&mut self, home: HomeKey) {
+        self.heap.retain(|it| it.0.key.home != home);
     }
 
     /// The time since the last housekeeping pass if the worker was paused (the machine slept or the
@@ -65,8 +69,8 @@ impl Timers {
         if self.heap.peek()?.0.at > now {
             return None;
         }
-        let Reverse(Timer { due, index, generation, .. }) = self.heap.pop()?;
-        Some((SlotKey { index, generation }, due))
+        let Reverse(Timer { due, key, .. }) = self.heap.pop()?;
+        Some((key, due))
     }
 }
 
@@ -87,17 +91,23 @@ impl Worker {
         self.discount_pause(missed);
         self.recheck_lease(now);
         self.read_clock();
+        self.end_holding();
+        let homes = self.homes.running();
         // After a lapse, the store may still have to catch up.
         if !self.dating.of_input(now).is_backdated {
-            self.replayer.expire(now);
+            self.homes.iter_mut().for_each(|it| it.replayer.expire(now));
         }
-        self.correct_in_time();
+        homes.iter().for_each(|home| self.correct_in_time(*home));
         while let Some((key, due)) = self.timers.next_due(now) {
             self.guarded(key, |worker| worker.on_due(key, due, now));
         }
-        self.store.flush_unawaited();
-        self.open_gates();
-        self.store.probe_disk(&mut self.slots);
+        for home in homes {
+            self.open_gates(home);
+            if let Some(Partition { store, slots, .. }) = self.homes.get_mut(home) {
+                store.flush_unawaited();
+                store.probe_disk(slots);
+            }
+        }
         self.end_old_charges();
         self.timers.passes = self.timers.passes.wrapping_add(1);
         if self.timers.passes.is_multiple_of(SCAN_EVERY) {
@@ -116,14 +126,14 @@ impl Worker {
         if missed.is_zero() {
             return;
         }
-        for conn in self.slots.iter_mut().filter_map(|slot| slot.conn.as_mut()) {
+        for conn in self.homes.connections() {
             conn.last_seen += missed;
             conn.stalled_since = conn.stalled_since.map(|since| since + missed);
         }
     }
 
     fn on_due(&mut self, key: SlotKey, due: Due, now: Instant) {
-        let Some(slot) = self.slots.get(key) else { return };
+        let Some(slot) = self.homes.slot(key) else { return };
         match due {
             Due::Will if slot.will_due.is_some_and(|at| at <= now) => {
                 self.publish_inherited_will(key);
@@ -140,11 +150,11 @@ impl Worker {
     }
 
     fn end_expired_rights(&mut self, unix_ms: u64) {
-        let ended = self.slots.iter().filter_map(|(key, slot)| {
+        let ended = self.homes.slots().filter_map(|(key, slot)| {
             Some((key, slot.client.grant.as_ref()?.without_rights(unix_ms)?))
         });
         for (key, grant) in Vec::from_iter(ended) {
-            let Some(slot) = self.slots.get_mut(key) else { continue };
+            let Some(slot) = self.homes.slot_mut(key) else { continue };
             std::sync::Arc::make_mut(&mut slot.client).grant = Some(grant.into());
             slot.conn.iter_mut().for_each(|conn| conn.allowed = None);
         }
@@ -156,8 +166,8 @@ impl Worker {
         let (mut ended, mut suspects, mut unreleased) = (Vec::new(), Vec::new(), Vec::new());
         let unix_ms = crate::clock::unix_ms();
         self.end_expired_rights(unix_ms);
-        self.slots.iter_mut().filter_map(|it| it.conn.as_mut()).for_each(Conn::note_backpressure);
-        for (key, slot) in self.slots.iter() {
+        self.homes.connections().for_each(Conn::note_backpressure);
+        for (key, slot) in self.homes.slots() {
             let Some(conn) = &slot.conn else { continue };
             let expires_at_ms = slot.client.grant.as_ref().and_then(|grant| grant.expires_at_ms());
             if expires_at_ms.is_some_and(|at| at <= unix_ms) {
@@ -174,11 +184,11 @@ impl Worker {
             }
         }
         for key in suspects {
-            let conn = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut());
+            let conn = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut());
             ended.extend(conn.and_then(|conn| conn.check_progress(now)).map(|close| (key, close)));
         }
         for key in unreleased {
-            if let Some(slot) = self.slots.get_mut(key) {
+            if let Some(slot) = self.homes.slot_mut(key) {
                 slot.session.forget_unreleased(now, &mut self.scratch.ops);
             }
             self.journal(key);
@@ -190,10 +200,8 @@ impl Worker {
 
     /// Drops the expired messages of offline sessions.
     fn sweep(&mut self, now: Instant) {
-        let keys: Vec<SlotKey> =
-            self.slots.iter().filter(|(_, slot)| slot.conn.is_none()).map(|(key, _)| key).collect();
-        for key in keys {
-            if let Some(slot) = self.slots.get_mut(key) {
+        for key in self.homes.keys(|slot| slot.conn.is_none()) {
+            if let Some(slot) = self.homes.slot_mut(key) {
                 slot.session.sweep(now, &mut self.scratch.ops);
                 let drops = slot.session.take_drops();
                 self.count_drops(key, &drops);
@@ -265,7 +273,7 @@ mod tests {
     #[test]
     fn timers_fire_in_deadline_order() {
         let now = Instant::now();
-        let key = |index| SlotKey { index, generation: 0 };
+        let key = |index| SlotKey { index, ..SlotKey::default() };
         let mut timers = Timers::default();
         timers.add(now + Duration::from_secs(2), key(2), Due::Will);
         timers.add(now + Duration::from_secs(1), key(1), Due::SessionEnd);

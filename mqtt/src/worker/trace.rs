@@ -57,7 +57,7 @@ pub(super) fn client(client: &Client, filter: Option<&str>, step: Step<'_>) {
 impl Worker {
     #[cold]
     pub(super) fn trace_connected(&self, key: SlotKey, clean_start: bool) {
-        let Some(slot) = self.slots.get(key) else { return };
+        let Some(slot) = self.homes.slot(key) else { return };
         let Some(conn) = &slot.conn else { return };
         let detail = || {
             let Client { peer, listener, username, .. } = &*slot.client;
@@ -106,7 +106,7 @@ impl Worker {
             return;
         }
         let id = self.ids.next().0;
-        let Some(slot) = self.slots.get(key) else { return };
+        let Some(slot) = self.homes.slot(key) else { return };
         let (publisher, &PublishIn { qos, retain, payload, .. }) = (who(&slot.client), packet);
         let message =
             spanmq_trace::Message { id, topic, publisher, qos, retain, payload, mark: None };
@@ -119,7 +119,7 @@ impl Worker {
     }
 
     fn why_denied(&self, key: SlotKey, action: Action, topic: &str) -> String {
-        let Some(slot) = self.slots.get(key) else { return String::new() };
+        let Some(slot) = self.homes.slot(key) else { return String::new() };
         let refusal = slot.ruling(action, topic).and_then(|ruling| ruling.refusal.as_ref());
         let of_rules = || self.shared.ports.authorize.why_not(&slot.client, action, topic);
         refusal.map_or_else(of_rules, |refusal| refusal.why.clone())
@@ -135,7 +135,7 @@ impl Worker {
         code: ReasonCode,
         why: Option<&'static str>,
     ) {
-        let Some(slot) = self.slots.get(key) else { return };
+        let Some(slot) = self.homes.slot(key) else { return };
         let detail = || match code.is_failure() {
             true => why.map_or_else(|| self.why_denied(key, action, filter), str::to_owned),
             false => format!("QoS {}", u8::from(code)),
@@ -147,7 +147,7 @@ impl Worker {
 
     #[cold]
     pub(super) fn trace_offer(&mut self, key: SlotKey, message: &Message, delivered: Delivered) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.homes.slot_mut(key) else { return };
         let step = match delivered {
             Delivered::Queued | Delivered::Spilled => {
                 Step::new(Kind::Queued).cause(slot.conn.is_none().then_some("offline"))
@@ -163,7 +163,7 @@ impl Worker {
     /// Reports the traced messages that have left a session's queue without being sent. Call it even
     /// without a trace, to end the session's list.
     pub(super) fn trace_dropped(&mut self, key: SlotKey) {
-        let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(slot) = self.homes.slot_mut(key) else { return };
         let Some(dropped) = slot.session.take_dropped().filter(|_| spanmq_trace::is_on()) else {
             return;
         };
@@ -178,7 +178,7 @@ impl Worker {
     /// to a site.
     #[cold]
     pub(super) fn trace_outgoing(&self, key: SlotKey, outgoing: &mut [Outgoing]) {
-        let Some(slot) = self.slots.get(key) else { return };
+        let Some(slot) = self.homes.slot(key) else { return };
         let (client, bytes_max) = (&slot.client, slot.session.packet_size_max().unwrap_or(0));
         for packet in outgoing {
             let Outgoing::Publish(publish) = packet else { continue };
@@ -203,7 +203,7 @@ impl Worker {
     /// Reports a PUBACK or PUBREC, before the session handles it.
     #[cold]
     pub(super) fn trace_ack(&self, key: SlotKey, packet_id: u16, code: ReasonCode) {
-        let Some(slot) = self.slots.get(key) else { return };
+        let Some(slot) = self.homes.slot(key) else { return };
         let Some(message) = slot.session.in_flight_as(packet_id) else { return };
         let detail =
             || if code.is_failure() { format!("reason code 0x{code:02X}") } else { String::new() };

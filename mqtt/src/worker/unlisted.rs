@@ -9,22 +9,22 @@ use spanmq_state::command::{SessionCommand, WillAction};
 use super::Worker;
 use super::ask;
 use super::directory::{claimed, propose_one};
-use super::shared::Shared;
+use super::home::Home;
 use crate::clock::expiry_clock_ms;
 
 /// Claims the session of a client that is offline. The caller must hold the lock on the client ID.
-pub(crate) async fn register_recovered(shared: &Shared, client_id: Arc<str>) -> Option<()> {
-    let place = shared.clients.place(&client_id)?;
-    let mailbox = &shared.workers[usize::from(place.worker)];
+pub(crate) async fn register_recovered(home: &Home, client_id: Arc<str>) -> Option<()> {
+    let place = home.clients.place(&client_id)?;
+    let mailbox = &home.shared.workers[usize::from(place.worker)];
     let meta = move |worker: &mut Worker| {
-        let slot = worker.slots.get(place.key).filter(|slot| slot.conn.is_none())?;
+        let slot = worker.homes.slot(place.key).filter(|slot| slot.conn.is_none())?;
         Some(slot.session.meta().clone())
     };
     let SessionMeta { owner, expiry, offline_since_ms, .. } = ask(mailbox, meta).await??;
     let (at_ms, expiry_s) = (offline_since_ms.unwrap_or_else(expiry_clock_ms), expiry.interval());
     let claim = SessionCommand::Claim {
         client_id: client_id.clone(),
-        node: shared.ports.identity.node,
+        node: home.ports.id,
         clean_start: false,
         principal: owner.unwrap_or_default(),
         expiry_s,
@@ -32,11 +32,11 @@ pub(crate) async fn register_recovered(shared: &Shared, client_id: Arc<str>) -> 
         will: None,
         at_ms,
     };
-    let claimed = claimed(propose_one(shared, claim).await).ok()?;
+    let claimed = claimed(propose_one(home, claim).await).ok()?;
     let (epoch, stored) = (claimed.epoch, claimed.subscriptions);
     let renew = move |worker: &mut Worker| {
         worker.begin();
-        let Some(slot) = worker.slots.get_mut(place.key) else { return };
+        let Some(slot) = worker.homes.slot_mut(place.key) else { return };
         slot.session.renew(epoch, &mut worker.scratch.ops);
         worker.journal(place.key);
         worker.repair_subscriptions(place.key, &stored);
@@ -44,5 +44,5 @@ pub(crate) async fn register_recovered(shared: &Shared, client_id: Arc<str>) -> 
     ask(mailbox, renew).await?;
     let will = WillAction::Discard;
     let detached = SessionCommand::Detached { client_id, epoch, at_ms, expiry_s, will };
-    propose_one(shared, detached).await.ok().map(drop)
+    propose_one(home, detached).await.ok().map(drop)
 }

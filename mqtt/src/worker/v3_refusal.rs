@@ -6,6 +6,7 @@ use spanmq_reason_code::ReasonCode;
 
 use super::Worker;
 use super::close_reason::Close;
+use super::mail::HomeKey;
 use super::mail::SlotKey;
 use crate::ports::{NOT_RETAINED, Outcome};
 
@@ -29,7 +30,7 @@ pub(super) fn is_answered(outcome: Outcome) -> bool {
 
 impl Worker {
     pub(super) fn refuse_v3(&mut self, key: SlotKey, outcome: Outcome) {
-        let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) else {
+        let Some(conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut()) else {
             return;
         };
         if std::mem::replace(&mut conn.v3_refused, true) {
@@ -37,23 +38,26 @@ impl Worker {
         }
         let Outcome::Refused(code) = outcome.for_publisher() else { return };
         let v3_refused = V3Refusal { key, number: conn.number, close: Close::v3_refused(code) };
-        self.v3_refused.push(v3_refused);
+        if let Some(partition) = self.homes.get_mut(key.home) {
+            partition.v3_refused.push(v3_refused);
+        }
         self.flusher.arm();
     }
 
     /// Closes the MQTT 3.x connections that had a publish refused, which that version cannot
     /// report. Waits until their clients could reconnect: the node has a lease, enough memory and a
     /// writable disk. Called in every tick.
-    pub(super) fn close_v3_refused(&mut self) {
-        let can_return = |worker: &mut Self| {
-            let memory_is_high = worker.shared.config.connections.memory_is_high.is_high();
-            let can_store = !worker.store.has_unsaved() && !worker.shared.lacks_space();
-            worker.routes.has_lease() && !memory_is_high && can_store
+    pub(super) fn close_v3_refused(&mut self, home: HomeKey) {
+        let Some(partition) = self.homes.get_mut(home).filter(|it| !it.v3_refused.is_empty())
+        else {
+            return;
         };
-        if self.v3_refused.is_empty() || !can_return(self) {
+        let memory_is_high = self.shared.config.connections.memory_is_high.is_high();
+        let can_store = !partition.store.has_unsaved() && !partition.home.lacks_space();
+        if !self.routes.has_lease() || memory_is_high || !can_store {
             return;
         }
-        for V3Refusal { key, number, close } in std::mem::take(&mut self.v3_refused) {
+        for V3Refusal { key, number, close } in std::mem::take(&mut partition.v3_refused) {
             self.guarded(key, |worker| worker.close_if(key, number, close));
         }
     }

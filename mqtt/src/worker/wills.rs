@@ -15,14 +15,19 @@ use spanmq_topic::TopicName;
 
 use super::Worker;
 use super::dating::{Date, Dating};
+use super::home::Home;
+use super::mail::HomeKey;
 use super::mail::{Mail, SlotKey};
 use super::outbox::CommandWaiter;
+use super::partition::Partition;
+use super::source::Source;
 use super::ticket::Owner;
 use crate::clock::expiry_clock_ms;
 use crate::ports::{Action, Client, Done, OrphanedWill, Outcome, Outcomes, UNCLAIMED};
 
 /// A will that is being published.
 pub(crate) struct PendingWill {
+    home: Arc<Home>,
     client_id: Arc<str>,
     epoch: Epoch,
     /// Whether all destinations of the will have answered.
@@ -40,9 +45,9 @@ impl Worker {
         verdict: WillVerdict,
         date: impl FnOnce(&Dating) -> Date,
     ) -> Option<SessionCommand> {
-        let is_retained = self.slots.get(key)?.will.as_ref()?.retain;
+        let is_retained = self.homes.slot(key)?.will.as_ref()?.retain;
         (is_retained && verdict != WillVerdict::Discard).then(|| self.read_clock())?;
-        let slot = self.slots.get_mut(key).filter(|_| self.dating.is_enabled())?;
+        let slot = self.homes.slot_mut(key).filter(|_| self.dating.is_enabled())?;
         let date = slot.will_date.get_or_insert_with(|| date(&self.dating));
         date.is_backdated |= verdict != WillVerdict::Publish;
         let (client_id, epoch) = (slot.client.client_id.clone(), slot.session.meta().epoch);
@@ -52,7 +57,7 @@ impl Worker {
     /// Publishes the session's will, if the client is still authorized (A6). Returns whether the
     /// directory must keep or discard the will when it records the disconnect.
     pub(super) fn publish_will(&mut self, key: SlotKey) -> WillAction {
-        let Some(slot) = self.slots.get_mut(key) else { return WillAction::Discard };
+        let Some(slot) = self.homes.slot_mut(key) else { return WillAction::Discard };
         slot.will_due = None;
         let Some(will) = slot.will.take().map(|will| *will) else { return WillAction::Discard };
         let (client, epoch) = (slot.client.clone(), slot.session.meta().epoch);
@@ -60,11 +65,16 @@ impl Worker {
         let id = self.ids.next();
         let from = client.client_id.clone();
         let message = will.into_message(self.now, expiry_clock_ms(), id, from, publisher);
-        self.send_will(&client, epoch, message, ended)
+        self.send_will((key.home, &client), epoch, message, ended)
     }
 
     /// Publishes the wills of the client's earlier connections, whose nodes can no longer do so.
-    pub(crate) fn publish_orphaned_wills(&mut self, client: &Client, left: &[OrphanedWill]) {
+    pub(crate) fn publish_orphaned_wills(
+        &mut self,
+        home: HomeKey,
+        client: &Client,
+        left: &[OrphanedWill],
+    ) {
         if left.is_empty() {
             return;
         }
@@ -73,7 +83,7 @@ impl Worker {
             match decode_message(&message.0, self.now, Duration::ZERO) {
                 Ok(message) => {
                     let message = Message { id: self.ids.next(), ..message };
-                    self.send_will(client, *epoch, message, ended_ms.map(Date::backdated));
+                    self.send_will((home, client), *epoch, message, ended_ms.map(Date::backdated));
                 }
                 Err(error) => {
                     tracing::error!(%error, client_id = ?client.client_id, "a will cannot be read");
@@ -91,38 +101,39 @@ impl Worker {
         let Some(will) = self.dated_will(will, epoch, ended_ms.map(Date::backdated)) else {
             return done.answer(Outcomes::All(Outcome::NoSubscribers));
         };
-        let (lane, mailbox) = (super::lane_of(&will.from), self.mailbox().clone());
+        let (source, mailbox) =
+            (Source::new(None, super::lane_of(&will.from)), self.mailbox().clone());
         let done = match unconfirmed_topic(&will) {
             None => done,
             Some(topic) => Done::new(move |outcomes: Option<Outcomes>| {
                 let Some(outcomes) = outcomes else { return };
                 let answer = move |_: &mut Self| done.answer(outcomes);
                 mailbox
-                    .send(Mail::Task(Box::new(move |it| it.when_routed((&topic, lane), answer))));
+                    .send(Mail::Task(Box::new(move |it| it.when_routed((&topic, source), answer))));
             }),
         };
         let batch = self.tickets.open_batch(1, done);
         let owner = Owner::Batch { batch, index: 0, is_publisher: true };
-        self.publish(&Arc::new(will), epoch, lane, Some(owner));
+        self.publish(&Arc::new(will), epoch, &source, Some(owner));
         self.tickets.close_batch(batch);
     }
 
     fn send_will(
         &mut self,
-        client: &Client,
+        (key, client): (HomeKey, &Client),
         epoch: Epoch,
         message: Message,
         ended: Option<Date>,
     ) -> WillAction {
-        let client_id = client.client_id.clone();
-        let leaving = PendingWill {
-            client_id: client_id.clone(),
-            epoch,
-            is_published: false,
-            unconfirmed: None,
+        let Some(home) = self.homes.get(key).map(|it| it.home.clone()) else {
+            return WillAction::Publish;
         };
+        let client_id = client.client_id.clone();
+        home.wills.begin(client_id.clone(), epoch);
+        let leaving =
+            PendingWill { home, client_id, epoch, is_published: false, unconfirmed: None };
         let index = u32::try_from(self.wills.insert(leaving)).expect("fewer than 2^32 wills");
-        self.shared.wills.begin(client_id, epoch);
+
         let action = Action::Publish { qos: message.qos, retain: message.retain };
         if self.shared.ports.authorize.denies(client, action, &message.topic) {
             self.shared.metrics.wills_denied.inc();
@@ -131,8 +142,8 @@ impl Worker {
         } else if let Some(message) = self.dated_will(message, epoch, ended) {
             self.shared.metrics.wills_published.inc();
             self.wills[index as usize].unconfirmed = unconfirmed_topic(&message);
-            let lane = super::lane_of(&message.from);
-            self.publish(&Arc::new(message), epoch, lane, Some(Owner::Will { index }));
+            let source = Source::new(key, super::lane_of(&message.from));
+            self.publish(&Arc::new(message), epoch, &source, Some(Owner::Will { index }));
         } else {
             self.on_will_published(index, Outcome::NoSubscribers);
         }
@@ -147,19 +158,19 @@ impl Worker {
     pub(super) fn on_will_published(&mut self, index: u32, outcome: Outcome) {
         let Some(will) = self.wills.get_mut(index as usize) else { return };
         if let Some(topic) = will.unconfirmed.take() {
-            let lane = super::lane_of(&will.client_id);
+            let source = Source::new(will.home.key, super::lane_of(&will.client_id));
             return self
-                .when_routed((&topic, lane), move |it| it.on_will_published(index, outcome));
+                .when_routed((&topic, source), move |it| it.on_will_published(index, outcome));
         }
         will.is_published = true;
-        let (client_id, epoch) = (will.client_id.clone(), will.epoch);
+        let (home, client_id, epoch) = (will.home.key, will.client_id.clone(), will.epoch);
         if epoch == UNCLAIMED || !outcome.is_final() {
             // Do not mark the will as published. If it is in the directory, it stays there, and the
             // leader tries again to publish it unless the client reconnects first.
             return self.finish_will(index);
         }
         let command = SessionCommand::WillDone { client_id, epoch };
-        self.outbox.command(Command::Session(command), CommandWaiter::Will { index });
+        self.propose(home, Command::Session(command), CommandWaiter::Will { index });
         self.flusher.arm();
     }
 
@@ -167,16 +178,17 @@ impl Worker {
     /// updated.
     pub(super) fn finish_will(&mut self, index: u32) {
         if let Some(will) = self.wills.try_remove(index as usize) {
-            self.shared.wills.end(will.client_id, will.epoch);
+            will.home.wills.end(will.client_id, will.epoch);
         }
     }
+}
 
+impl Partition {
     /// If this worker has an unpublished will in the client's session, returns the epoch of the
     /// connection that set it. That will is handled when the next connection takes over the
     /// session, before any message of the new connection.
     pub(crate) fn holds_will(&self, client_id: &str) -> Option<Epoch> {
-        let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
-        let slot = self.slots.get(place.key).filter(|slot| slot.will.is_some())?;
+        let slot = self.slots.get(self.key_of(client_id)?).filter(|slot| slot.will.is_some())?;
         Some(slot.session.meta().epoch)
     }
 }

@@ -7,6 +7,7 @@ mod durable;
 mod full;
 mod gateways;
 mod handle;
+mod homes;
 mod limits;
 mod links;
 mod maintenance;

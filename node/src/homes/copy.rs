@@ -61,12 +61,12 @@ pub(super) struct Wishes {
 
 #[derive(Default)]
 struct Files {
-    /// The open journal files. `None` until they are opened, and while a broker instance owns them.
+    /// The open journal files. `None` until they are opened, and while the broker owns them.
     log: Option<SegmentLog>,
     /// The journal index, built in advance to speed up a failover. Dropped when the log is
     /// truncated or reset.
     journal: Option<Arc<HomeJournal>>,
-    /// True while a broker instance writes the files, and once the node is stopping. This copy then
+    /// True while the broker writes the files, and once the node is stopping. This copy then
     /// accepts no records from a primary.
     is_lent: bool,
     history: History,
@@ -168,7 +168,7 @@ impl JournalCopy {
         Ok(())
     }
 
-    /// Stops mirroring and gives the files to the broker instance that serves `epoch`. Fails if the
+    /// Stops mirroring and gives the files to the broker, which serves `epoch`. Fails if the
     /// copy's run ID, which changes when its files are reopened, no longer matches `run`.
     pub(super) fn begin(
         &self,
@@ -189,7 +189,7 @@ impl JournalCopy {
         Ok((journal, history))
     }
 
-    /// Returns the journal that [`Self::begin`] will give to the broker instance, unless the copy
+    /// Returns the journal that [`Self::begin`] will give to the broker, unless the copy
     /// is truncated or closed first.
     pub(super) fn journal(&self) -> Option<Arc<HomeJournal>> {
         let mut files = self.files.lock();
@@ -206,7 +206,7 @@ impl JournalCopy {
         self.files.lock().log.as_ref().map_or(0, SegmentLog::bytes_on_disk)
     }
 
-    /// Resumes control of the files after the broker instance has stopped writing them.
+    /// Resumes control of the files after the broker has stopped writing them.
     pub(super) fn end(&self, journal: &HomeJournal) {
         let mut files = self.files.lock();
         (files.is_lent, files.log) = (false, journal.take_files());

@@ -1,4 +1,4 @@
-//! Starts and stops broker instances, and connects each to the rest of the node.
+//! Starts the broker, adds and removes its homes, and connects both to the rest of the node.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use spanmq_auth::AccessPort;
 use spanmq_config::Config;
 use spanmq_host::blocking;
-use spanmq_mqtt::ports::{Identity, NO_HOME, Ports};
+use spanmq_mqtt::ports::{HomePorts, Identity, Ports};
 use spanmq_mqtt::{Broker, BrokerHandle, HomeHandle, HomeJournal, Standby};
 use spanmq_raft::RaftNode;
 use spanmq_segment::DiskSpace;
 use spanmq_state::{Home, Incarnation, NodeId};
 use spanmq_supervisor::Supervisor;
-use spanmq_transport::{Fence, HomeRouter, PeerPort, Served};
+use spanmq_transport::{HomeRouter, PeerPort, Served};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -22,15 +22,15 @@ use crate::sessions::event_order::EventOrder;
 use crate::sessions::placer::Placer;
 use crate::sessions::presence::FormerPrimary;
 use crate::settings;
-use crate::wiring::broker::RaftPort;
-use crate::wiring::instance_peers::{Inherited, InstancePeers};
+use crate::wiring::broker::{HomeDirectory, RaftPort};
 use crate::wiring::links::LinkPort;
+use crate::wiring::peers::{FormerPort, Inherited, NodePeers};
 use crate::wiring::retained_writes::LastSubscribe;
 
-/// How long a stopping broker instance waits for its clients to disconnect.
+/// How long a stopping home waits for its clients to disconnect.
 const RETIRE_LIMIT: Duration = Duration::from_secs(3);
 
-/// The node components that all broker instances share.
+/// The node components that the broker and its homes use.
 pub(crate) struct Launcher {
     pub(crate) raft: RaftNode,
     pub(crate) name: Arc<str>,
@@ -46,22 +46,16 @@ pub(crate) struct Launcher {
     pub(crate) upgrading: crate::sessions::legacy::Marker,
     pub(crate) runtime: Handle,
     pub(crate) supervisor: Supervisor,
-    /// Lets the node wait for stopping broker instances: each holds a receiver until it has
+    /// Lets the node wait for stopping homes: each holds a receiver until it has
     /// stopped.
     pub(crate) retiring: watch::Sender<()>,
 }
 
-/// The per-instance state that is created before a broker instance starts.
-struct Planned {
-    fence: Fence,
-    inherited: Inherited,
-}
-
-/// A broker instance that is started in advance, so that it can quickly begin to serve a home. It
-/// is valid only for this epoch and this journal of the home.
+/// A standby that has loaded a home in advance, so that it can quickly begin to serve it. It is valid
+/// only for this epoch and this journal of the home.
 pub(super) struct Prepared {
     pub(super) standby: Standby,
-    planned: Planned,
+    inherited: Inherited,
     epoch: u64,
     journal: Arc<HomeJournal>,
 }
@@ -80,10 +74,10 @@ impl Launcher {
         if !spanmq_host::is_simulated() {
             crate::watch::watch_memory(config, settings.connections.memory_is_high.clone());
         }
-        Ok(Broker::start(settings, self.plan(NO_HOME, 0).0)?)
+        Ok(Broker::start(settings, self.ports())?)
     }
 
-    /// Starts a standby broker instance for a home.
+    /// Starts a standby for a home.
     pub(super) fn prepare(
         &self,
         all: &BrokerHandle,
@@ -91,8 +85,18 @@ impl Launcher {
         epoch: u64,
         journal: Arc<HomeJournal>,
     ) -> Prepared {
-        let (ports, planned) = self.plan(home, epoch);
-        Prepared { standby: all.prepare(ports, journal.clone()), planned, epoch, journal }
+        let (raft, inherited) = (self.raft.clone(), Inherited::default());
+        let former = FormerPort {
+            raft: raft.clone(),
+            router: self.router.clone(),
+            runtime: self.runtime.clone(),
+            events: self.events.clone(),
+            home,
+            inherited: inherited.clone(),
+        };
+        let (directory, former) = (Arc::new(HomeDirectory { raft, home }), Arc::new(former));
+        let ports = HomePorts { id: home, epoch, directory, former };
+        Prepared { standby: all.prepare(ports, journal.clone()), inherited, epoch, journal }
     }
 
     /// Reads the rest of a home's journal and starts serving the home, using the prepared standby
@@ -107,7 +111,7 @@ impl Launcher {
         let prepared = prepared.filter(|it| it.is_for(home.epoch, &journal));
         let origin = if prepared.is_some() { Origin::Standby } else { Origin::Journal };
         all.metrics().home_standbys_used.add(prepared.is_some().into());
-        let Prepared { standby, planned: Planned { fence, inherited }, journal, .. } =
+        let Prepared { standby, inherited, journal, .. } =
             prepared.unwrap_or_else(|| self.prepare(all, home.id, home.epoch, journal));
         // A node that gets its first home back has restarted, which ends the wait for its clients.
         let former = former.filter(|_| home.id != self.raft.id());
@@ -120,7 +124,7 @@ impl Launcher {
         })
         .await?;
         let handle = loading.await?;
-        let served = Served::new(handle.clone(), fence.clone(), home.epoch);
+        let served = Served::new(handle.clone(), home.epoch);
         let (raft, runtime) = (self.raft.clone(), self.runtime.clone());
         let former = FormerPrimary {
             connections,
@@ -129,14 +133,14 @@ impl Launcher {
             lost_after: self.lost_after,
         };
         let upgrading = (id == raft.id()).then(|| self.upgrading.clone());
-        DirectoryFollower { raft, home: id, handle, journal, upgrading, fence, runtime }
+        DirectoryFollower { raft, home: id, handle, journal, upgrading, runtime }
             .follow(origin, former, &self.supervisor)
             .await;
         self.router.start_serving(id, served.clone());
         Ok(served)
     }
 
-    /// Stops a broker instance in the background, after a delay.
+    /// Stops a home in the background, after a delay.
     pub(super) fn retire(&self, home: HomeHandle, after: Duration) {
         let retiring = self.retiring.subscribe();
         self.runtime.spawn(async move {
@@ -152,32 +156,22 @@ impl Launcher {
         self.retiring.closed().await;
     }
 
-    fn plan(&self, home: NodeId, epoch: u64) -> (Ports, Planned) {
-        let planned = Planned { fence: Fence::default(), inherited: Arc::default() };
-        let (fence, last_subscribe) = (planned.fence.clone(), self.last_subscribe.clone());
-        let raft = Arc::new(RaftPort { raft: self.raft.clone(), home, fence, last_subscribe });
-        let inherited = planned.inherited.clone();
-        let peers = InstancePeers {
+    fn ports(&self) -> Ports {
+        let raft = Arc::new(RaftPort {
             raft: self.raft.clone(),
-            router: self.router.clone(),
-            runtime: self.runtime.clone(),
-            port: self.peers.clone(),
-            placer: self.placer.clone(),
-            events: self.events.clone(),
-            home,
-            inherited,
-        };
-        let ports = Ports {
-            identity: Identity { node: home, name: self.name.clone(), epoch },
+            last_subscribe: self.last_subscribe.clone(),
+        });
+        let (router, port, placer) = (self.router.clone(), self.peers.clone(), self.placer.clone());
+        Ports {
+            identity: Identity { node: self.raft.id(), name: self.name.clone() },
             propose: raft.clone(),
             routes: raft.clone(),
-            peers: Arc::new(peers),
+            peers: Arc::new(NodePeers { router, port, placer }),
             link_out: self.links.clone(),
             link_in: self.links.clone(),
             authenticate: self.access.clone(),
             authorize: self.access.clone(),
             retained: raft,
-        };
-        (ports, planned)
+        }
     }
 }

@@ -146,7 +146,7 @@ impl LinkCopies {
         };
         tokio::select! {
             is_safe = served.home.keep_link_batch(batch) => is_safe,
-            () = served.fence.raised() => false,
+            () = served.home.fence().raised() => false,
         }
     }
 

@@ -64,7 +64,7 @@ pub(crate) struct Homes {
     raft: RaftNode,
     router: Arc<HomeRouter>,
     launcher: Launcher,
-    /// Handle to all broker instances on this node.
+    /// The broker of this node.
     pub(crate) broker: BrokerHandle,
     /// Reads the journals of other nodes, and writes this node's copies of them.
     mirrors: DiskThread,

@@ -1,4 +1,4 @@
-//! Holds a home's standby: a broker instance on a mirror that loads the sessions in advance, so
+//! Holds a home's standby: its sessions, which a mirror loads in advance so
 //! that it can take over quickly. Also tracks the requests to start one.
 
 use std::time::{Duration, Instant};
@@ -8,33 +8,33 @@ use tokio::sync::{Notify, watch};
 
 use super::launcher::Prepared;
 
-/// How long a request for a standby broker instance waits for the instance to become ready.
+/// How long a request for a standby waits for it to become ready.
 pub(crate) const READY_LIMIT: Duration = Duration::from_millis(500);
-/// A standby broker instance is stopped if it has not been requested for this long.
+/// A standby is stopped if it has not been requested for this long.
 pub(crate) const WANTED_FOR: Duration = Duration::from_secs(5);
 
 /// Size in bytes from which a mirror indexes its copy of a journal in advance; smaller copies load
 /// quickly. A busy home with short queues stays below this, so its mirrors never read their copies.
 pub(super) const READ_AHEAD_FROM: u64 = 64 << 20;
 
-/// A mirror's standby broker instance, which loads a home's sessions before the mirror becomes the
-/// primary, and the requests to start that instance.
+/// A mirror's standby, which loads a home's sessions before the mirror becomes the
+/// primary, and the requests to start it.
 #[derive(Default)]
 pub(super) struct Preparation {
     /// The epoch and time of the latest request for a standby.
     pub(crate) wanted: Mutex<Option<(u64, Instant)>>,
     /// Notified when a standby is requested, the copy has become large, or the home has ended.
     pub(crate) asked: Notify,
-    /// The standby broker instance, and how many times it has read new journal records to catch up.
+    /// The standby, and how many times it has read new journal records to catch up.
     /// Locked during each read.
     pub(crate) standby: Mutex<Option<(Prepared, u32)>>,
-    /// The home's epoch for which the standby broker instance has caught up and can take over, if
+    /// The home's epoch for which the standby has caught up and can take over, if
     /// any.
     pub(crate) ready: watch::Sender<Option<u64>>,
 }
 
 impl Preparation {
-    /// Removes and returns the standby broker instance, after waiting for its current read of the
+    /// Removes and returns the standby, after waiting for its current read of the
     /// journal. Call this only after the journal's files were passed to the broker that will serve
     /// the home, so that no further read starts.
     pub(super) fn take(&self) -> Option<Prepared> {
@@ -58,7 +58,7 @@ impl Preparation {
         self.wanted.lock().filter(|(_, at)| at.elapsed() < WANTED_FOR).map(|(epoch, _)| epoch)
     }
 
-    /// Requests a standby broker instance for the home's `epoch`, or keeps the existing one alive
+    /// Requests a standby for the home's `epoch`, or keeps the existing one alive
     /// longer.
     pub(super) fn want(&self, epoch: u64) {
         *self.wanted.lock() = Some((epoch, Instant::now()));

@@ -26,7 +26,7 @@ const DISK_LIMIT: Duration = Duration::from_secs(5);
 const FLUSH_LIMIT: Duration = Duration::from_millis(500);
 /// How much longer it waits for a successor that confirms nothing.
 const HANDOVER_STALL_LIMIT: Duration = Duration::from_secs(2);
-/// With at least this many sessions, freeing the memory of a stopped broker instance keeps a core
+/// With at least this many sessions, freeing the memory of a stopped home keeps a core
 /// busy, so the freeing is delayed until the home has moved to its next primary.
 const MANY_SESSIONS: u64 = 10_000;
 const FREE_AFTER: Duration = Duration::from_secs(1);
@@ -126,12 +126,6 @@ impl HomeRole {
                 self.offer(&home);
                 counted_at = Some(Instant::now());
             }
-            // The front's messages for this home must not be overtaken by those that start in it.
-            if homes.launcher.placer.anchor() == Some(self.id)
-                && homes.launcher.peers.is_direct(self.id)
-            {
-                served.home.publish_through_this();
-            }
             if let Some(to) = self.copy.wishes.lock().requested.take() {
                 serving.steward.request_move(Instant::now(), to);
             }
@@ -169,7 +163,7 @@ impl HomeRole {
         homes.launcher.placer.with_intake(|intake| intake.withdraw(self.id));
         homes.router.stop_serving(self.id);
         if moving.is_none() {
-            served.fence.raise();
+            served.home.raise_fence();
             if homes.durability == Durability::Memory {
                 // The home may have been adopted, and its queues are then delivered from the journal.
                 let _ = tokio::time::timeout(DISK_LIMIT, served.home.start_journal()).await;
@@ -181,7 +175,7 @@ impl HomeRole {
             // The fence closes the wires, and their unanswered messages are then sent again.
             let _ = tokio::time::timeout(FLUSH_LIMIT, served.home.send_answers()).await;
         }
-        served.fence.raise();
+        served.home.raise_fence();
         let is_large = homes.sessions_in(self.id) >= MANY_SESSIONS;
         homes.launcher.retire(served.home, if is_large { FREE_AFTER } else { Duration::ZERO });
     }

@@ -2,7 +2,7 @@
 //! journal to be read.
 //!
 //! A mirror always keeps an index of a large copy. Before a planned move it also starts a
-//! *standby*: a broker instance that has loaded all sessions, and tails the copy until the primary
+//! *standby*: it loads all sessions into its workers, and tails the copy until the primary
 //! steps down.
 
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use super::preparation::{READ_AHEAD_FROM, READY_LIMIT, WANTED_FOR};
 use super::wire::json;
 use crate::query_kind::QueryKind;
 
-/// Pause between the rounds in which a standby broker instance reads new journal records. The
-/// instance is ready once a round takes no longer than this.
+/// Pause between the rounds in which a standby reads new journal records. The
+/// standby is ready once a round takes no longer than this.
 const ROUND: Duration = Duration::from_millis(5);
-/// After this many rounds of reading new journal records, a standby broker instance counts as
+/// After this many rounds of reading new journal records, a standby counts as
 /// ready, because more rounds would not reduce its lag.
 const ROUNDS_MAX: u32 = 10;
 /// A mirror stops indexing a home's journal copy for this long after the home has moved, while the
@@ -54,7 +54,7 @@ pub(super) fn serve(homes: &Arc<Homes>) {
 }
 
 impl Homes {
-    /// Asks `successor` to start a standby: a broker instance that loads the home's sessions before
+    /// Asks `successor` to start a standby, which loads the home's sessions before
     /// the home moves there. Returns false if the standby is not ready yet.
     pub(super) async fn prepare_on(&self, successor: NodeId, home: &Home) -> bool {
         let question = json(&(home.id, home.epoch + 1));
@@ -67,8 +67,8 @@ impl Homes {
         }
     }
 
-    /// Keeps reading new records of a home's journal copy into the copy's index, or into the broker
-    /// instance that is prepared to take over, for as long as this node has the copy.
+    /// Keeps reading new records of a home's journal copy into the copy's index, or into its
+    /// standby, for as long as this node has the copy.
     pub(super) async fn read_ahead(self: Arc<Self>, home: NodeId, copy: Arc<JournalCopy>) {
         let (mut pause, mut location) = (READ_AHEAD_EVERY, self.router.location(home));
         while self.copies.lock().contains_key(&home) && !self.is_stopping() {
@@ -95,8 +95,8 @@ impl Homes {
         blocking(move || drop(copy.preparation.take())).await;
     }
 
-    /// Reads the new records of a journal copy into its index, or into the broker instance that is
-    /// prepared to take over. Returns the pause before the next call, or `None` if there is nothing to
+    /// Reads the new records of a journal copy into its index, or into its standby.
+    /// Returns the pause before the next call, or `None` if there is nothing to
     /// do until the copy grows or a standby is requested.
     async fn catch_up(
         self: &Arc<Self>,
@@ -124,8 +124,8 @@ impl Homes {
         let preparation = &copy.preparation;
         let mut standby = preparation.standby.lock();
         let (journal, wanted) = (copy.journal(), preparation.wanted());
-        // Keep the standby broker instance if the copy has no journal: the files may just have been
-        // handed over for that instance to serve.
+        // Keep the standby if the copy has no journal: the files may just have been
+        // handed over for it to serve.
         let fits = |it: &Prepared, epoch| journal.as_ref().is_none_or(|of| it.is_for(epoch, of));
         if standby.take_if(|(it, _)| !wanted.is_some_and(|epoch| fits(it, epoch))).is_some() {
             preparation.ready.send_replace(None);

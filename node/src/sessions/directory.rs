@@ -8,7 +8,7 @@ use spanmq_raft::{Events, RaftNode, StateNotification};
 use spanmq_state::command::Holder;
 use spanmq_state::{Event, NodeId, portions};
 use spanmq_supervisor::Supervisor;
-use spanmq_transport::Fence;
+
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
@@ -25,7 +25,7 @@ const COMPARE_AFTER: Duration = Duration::from_millis(500);
 /// Maximum number of recovered sessions that are registered in the directory concurrently.
 const REGISTERED_AT_ONCE: usize = 256;
 
-/// Where a broker instance got its sessions from.
+/// Where a home got its sessions from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
     Journal,
@@ -42,7 +42,7 @@ pub(crate) struct DirectoryFollower {
     pub(crate) journal: Arc<HomeJournal>,
     /// Present for this node's first home, whose journal may be that of a released version.
     pub(crate) upgrading: Option<legacy::Marker>,
-    pub(crate) fence: Fence,
+
     pub(crate) runtime: Handle,
 }
 
@@ -114,11 +114,12 @@ impl DirectoryFollower {
         mut make: impl FnMut(Self) -> W + Send + 'static,
     ) {
         let follower = self.clone();
-        supervisor.spawn(name, move || follower.fence.clone().guard(make(follower.clone())));
+        supervisor
+            .spawn(name, move || follower.handle.fence().clone().guard(make(follower.clone())));
     }
 
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.runtime.spawn(self.fence.clone().guard(work));
+        self.runtime.spawn(self.handle.fence().clone().guard(work));
     }
 
     /// Subscribes to the directory events that affect this home. In a connection storm nearly all

@@ -22,8 +22,8 @@ struct UnsentWill {
     left: OrphanedWill,
 }
 
-/// The broker instance that a client is connecting to.
-pub(crate) struct LocalInstance {
+/// The home that a client is connecting to.
+pub(crate) struct OwnHome {
     pub(crate) home: NodeId,
     pub(crate) handle: Option<HomeHandle>,
     /// If the client was connected when the home lost its previous primary, the epoch of that
@@ -41,7 +41,7 @@ fn wait_limit(is_connected: bool) -> Duration {
 /// that their nodes can no longer publish.
 pub(crate) async fn former(
     raft: RaftNode,
-    own: LocalInstance,
+    own: OwnHome,
     client_id: Arc<str>,
     epoch: Epoch,
 ) -> Vec<OrphanedWill> {
@@ -88,7 +88,7 @@ fn waiting(raft: &RaftNode, client_id: &str, before: Epoch) -> Vec<UnsentWill> {
 }
 
 /// Whether the will was left by an earlier primary of the home, or by an earlier run of this node.
-fn is_inherited(own: &LocalInstance, will: &OrphanedWill) -> bool {
+fn is_inherited(own: &OwnHome, will: &OrphanedWill) -> bool {
     let is_older = |handle| predates(&will.message, handle);
     Some(will.epoch) == own.inherited || own.handle.as_ref().is_some_and(is_older)
 }
@@ -104,7 +104,7 @@ fn predates(will: &Opaque, handle: &HomeHandle) -> bool {
 /// disconnect.
 async fn take(
     raft: &RaftNode,
-    own: &LocalInstance,
+    own: &OwnHome,
     client_id: &Arc<str>,
     waiting: Vec<UnsentWill>,
 ) -> Vec<OrphanedWill> {

@@ -15,16 +15,19 @@ use spanmq_state::command::{
 use spanmq_state::view::{Targets, ViewReader};
 use spanmq_state::{Command, Epoch, Millis, NodeId, Reply, Revision, Stamp};
 use spanmq_topic::{TopicFilter, TopicName};
-use spanmq_transport::Fence;
 
 use super::retained_writes::LastSubscribe;
 
-/// Gives one broker instance access to the Raft node.
+/// Gives the broker access to the Raft node.
 pub(crate) struct RaftPort {
     pub(crate) raft: RaftNode,
-    pub(crate) home: NodeId,
-    pub(crate) fence: Fence,
     pub(crate) last_subscribe: LastSubscribe,
+}
+
+/// One home's part of the session directory.
+pub(crate) struct HomeDirectory {
+    pub(crate) raft: RaftNode,
+    pub(crate) home: NodeId,
 }
 
 /// Time limit for one page of retained messages, so that a filter with few matches among many
@@ -50,7 +53,7 @@ fn refusal(error: &spanmq_raft::ProposeError) -> ProposeError {
     }
 }
 
-impl Directory for RaftPort {
+impl Directory for HomeDirectory {
     fn sessions_here(&self) -> Vec<Arc<str>> {
         self.raft.scan_sessions(|part| part.persistent_of(self.home))
     }
@@ -82,9 +85,6 @@ impl RaftPort {
         mut commands: Vec<Command>,
         may_defer: bool,
     ) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
-        if self.fence.is_raised() {
-            return Box::pin(std::future::ready(Err(ProposeError::Stopping)));
-        }
         let raft = self.raft.clone();
         let level = raft.level();
         for command in &mut commands {
@@ -144,9 +144,9 @@ impl Propose for RaftPort {
         self.raft.is_alone()
     }
 
-    fn routes_needed(&self) -> Option<BoxFuture<Waiter>> {
+    fn routes_needed(&self, home: NodeId) -> Option<BoxFuture<Waiter>> {
         // Another home would need this one's routes, even on the same node.
-        let is_only_home = || self.raft.state().cluster().homes().all(|it| it.id == self.home);
+        let is_only_home = || self.raft.state().cluster().homes().all(|it| it.id == home);
         let mut withholding = self.raft.withhold_routes().filter(|_| is_only_home())?;
         Some(Box::pin(async move {
             withholding.needed().await;
@@ -162,7 +162,7 @@ impl Propose for RaftPort {
 impl Routes for RaftPort {
     fn reader(&self) -> Box<dyn RoutesReader> {
         let (raft, lease) = (self.raft.clone(), self.raft.lease());
-        Box::new(Reader { raft, lease, fence: self.fence.clone(), reader: self.raft.reader() })
+        Box::new(Reader { raft, lease, reader: self.raft.reader() })
     }
 }
 
@@ -170,9 +170,6 @@ impl Routes for RaftPort {
 struct Reader {
     raft: RaftNode,
     lease: Arc<HeldLease>,
-    /// A flag that is set when the home moves to another node. From then on this reader routes no
-    /// messages, not even the wills of the home's clients.
-    fence: Fence,
     reader: ViewReader,
 }
 
@@ -182,11 +179,11 @@ impl RoutesReader for Reader {
     }
 
     fn has_lease(&self) -> bool {
-        self.lease.is_held(LeaseTime::now()) && !self.fence.is_raised()
+        self.lease.is_held(LeaseTime::now())
     }
 
     fn is_behind(&self) -> bool {
-        self.raft.is_behind() || self.fence.is_raised()
+        self.raft.is_behind()
     }
 }
 

@@ -2,6 +2,6 @@
 //! implements them.
 
 pub(crate) mod broker;
-pub(crate) mod instance_peers;
 pub(crate) mod links;
+pub(crate) mod peers;
 pub(crate) mod retained_writes;

@@ -16,7 +16,6 @@ use tokio::io::ReadBuf;
 use tokio::runtime::Handle;
 use tokio::sync::{SetOnce, watch};
 
-use super::fence::Fence;
 use super::inbox;
 
 /// The first per-home channel number. Lower channels lead to a node's own home, as in releases
@@ -69,15 +68,15 @@ pub struct Location {
 #[derive(Clone)]
 pub struct Served {
     pub home: HomeHandle,
-    pub fence: Fence,
+
     epoch: u64,
     /// The receive state for the messages from each peer.
     inboxes: Arc<Mutex<HashMap<NodeId, Arc<inbox::Inbox>>>>,
 }
 
 impl Served {
-    pub fn new(home: HomeHandle, fence: Fence, epoch: u64) -> Self {
-        Self { home, fence, epoch, inboxes: Arc::default() }
+    pub fn new(home: HomeHandle, epoch: u64) -> Self {
+        Self { home, epoch, inboxes: Arc::default() }
     }
 }
 
@@ -149,7 +148,7 @@ impl HomeRouter {
         self.served.subscribe()
     }
 
-    /// Passes new wires for `home` to a broker instance of this node.
+    /// Passes new wires for `home` to the broker.
     pub fn start_serving(&self, home: NodeId, served: Served) {
         self.served.send_modify(|all| drop(all.insert(home, served)));
     }
@@ -218,7 +217,8 @@ impl HomeRouter {
         wire: WireInbound,
     ) {
         let found = tokio::time::timeout(OPEN_LIMIT, self.until_served(number)).await;
-        let Ok(Some(Served { home, fence, epoch, inboxes })) = found else { return };
+        let Ok(Some(Served { home, epoch, inboxes })) = found else { return };
+        let fence = home.fence().clone();
         // The sender may have given this wire up while it waited, and the news may still be on its way.
         if wire.is_closed() || is_outdated(wire.label(), epoch) {
             return;

@@ -8,7 +8,7 @@
 
 mod answers;
 mod fail_points;
-mod fence;
+
 mod home_router;
 mod inbox;
 mod peers;
@@ -21,7 +21,6 @@ use std::sync::{Arc, OnceLock};
 
 use spanmq_mqtt::BrokerHandle;
 
-pub use fence::Fence;
 pub use home_router::{Channel, HomeRouter, Location, Registers, Served};
 pub use peers::{Parts, PeerPort};
 

@@ -2,7 +2,7 @@
 //! `spanmq-forward`.
 
 mod batch;
-mod inlet;
+mod handle;
 mod outbound;
 mod queue;
 
@@ -24,7 +24,7 @@ use spanmq_supervisor::Supervisor;
 use tokio::sync::mpsc;
 
 use self::batch::Batch;
-use self::inlet::Inlet;
+use self::handle::{QueueHandle, Request};
 use self::queue::PeerQueue;
 use super::BrokerSlot;
 use super::fail_points::duration_at;
@@ -39,7 +39,7 @@ const BATCHES_WAITING_MAX: usize = 4_096;
 pub struct PeerPort {
     common: Arc<Common>,
     supervisor: Supervisor,
-    queues: Mutex<HashMap<NodeId, Arc<Inlet>>>,
+    queues: Mutex<HashMap<NodeId, Arc<QueueHandle>>>,
     relays: Relays,
 }
 
@@ -114,10 +114,10 @@ impl PeerPort {
         Ok(port)
     }
 
-    /// Passes the messages of one tick of `worker` to `home`. Refuses them if too many batches are
+    /// Passes the messages of one worker's tick to `home`. Refuses them if too many batches are
     /// already waiting for the task of its queue.
-    pub fn forward(&self, worker: u16, home: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
-        self.queue(home).send(worker, Batch::encode(batch, done));
+    pub fn forward(&self, home: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+        self.queue(home).send(Batch::encode(batch, done));
     }
 
     /// Opens a pipe for one relayed client to the home `to`, waiting until a wire is available.
@@ -141,28 +141,32 @@ impl PeerPort {
         self.common.full.lock().iter().map(|(node, queues)| (*node, queues.clone())).collect()
     }
 
-    /// Whether messages for a home of this node reach it without waiting in a queue.
-    pub fn is_direct(&self, home: NodeId) -> bool {
-        self.queues.lock().get(&home).is_none_or(|inlet| inlet.is_short())
+    /// Calls `done` once the queue of `home` is empty. Drops it if too many batches or such calls wait.
+    pub fn when_drained(&self, home: NodeId, done: Done<()>) {
+        let queue = self.queues.lock().get(&home).filter(|it| !it.has_ended()).cloned();
+        match queue {
+            Some(queue) => drop(queue.request(Request::WhenDrained(done))),
+            None => done.answer(()),
+        }
     }
 
-    fn queue(&self, node: NodeId) -> Arc<Inlet> {
+    fn queue(&self, node: NodeId) -> Arc<QueueHandle> {
         let mut queues = self.queues.lock();
-        if queues.get(&node).is_none_or(|inlet| inlet.has_ended()) {
-            queues.retain(|_, inlet| !inlet.has_ended());
+        if queues.get(&node).is_none_or(|handle| handle.has_ended()) {
+            queues.retain(|_, handle| !handle.has_ended());
         }
         let queue = queues.entry(node).or_insert_with(|| {
             let (sender, batches) = mpsc::channel(BATCHES_WAITING_MAX);
             let (common, next) = (self.common.clone(), Arc::<AtomicU64>::default());
             let batches = Arc::new(tokio::sync::Mutex::new(batches));
             let files = Arc::<tokio::sync::Mutex<()>>::default();
-            let inlet = Arc::new(Inlet::new(sender, common.refused.clone()));
-            let entrance = inlet.clone();
+            let handle = Arc::new(QueueHandle::new(sender, common.refused.clone()));
+            let own = handle.clone();
             self.supervisor.spawn(format!("queue for node {node}"), move || {
                 let (batches, next, files) = (batches.clone(), next.clone(), files.clone());
-                PeerQueue::run(common.clone(), node, (entrance.clone(), batches), next, files)
+                PeerQueue::run(common.clone(), node, (own.clone(), batches), next, files)
             });
-            inlet
+            handle
         });
         queue.clone()
     }

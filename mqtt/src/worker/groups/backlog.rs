@@ -105,6 +105,12 @@ impl Backlog {
         None
     }
 
+    /// Removes all waiting messages, and returns their tickets.
+    pub(crate) fn take_tickets(&mut self) -> Vec<u32> {
+        self.len = 0;
+        self.groups.drain().flat_map(|(_, queue)| queue).map(|it| it.ticket).collect()
+    }
+
     /// Records that a member has accepted a message, so the shared group no longer counts as full.
     pub(crate) fn mark_progress(&mut self, filter: &SharedFilter) {
         if !self.stuck.is_empty() {

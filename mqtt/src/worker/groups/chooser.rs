@@ -1,12 +1,13 @@
-//! Chooses the node, and on this node the worker, that receives a shared-subscription message.
+//! Chooses the home, and in that home the worker, that receives a shared-subscription message.
 
 use std::sync::Arc;
 
 use hashbrown::HashMap;
 use spanmq_session::{Message, Share};
-use spanmq_state::{MemberCount, NodeId, SharedGroup};
+use spanmq_state::{MemberCount, SharedGroup};
 use spanmq_topic::{SharedFilter, TopicFilter};
 
+use crate::ports::HomeId;
 use crate::routing::balancers::{GroupBalancer, GroupBalancers};
 use crate::routing::view::ViewReader;
 
@@ -14,24 +15,23 @@ use crate::routing::view::ViewReader;
 /// load-balancing state.
 const GROUPS_MAX: usize = 4_096;
 
-/// The location of the chosen group member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Chosen {
-    Node(NodeId),
-    Worker(u16),
-}
-
-pub(crate) struct Chooser {
-    node: NodeId,
+/// Chooses the home that receives a message.
+pub(crate) struct HomeChooser {
     /// Parsed filters, keyed by the memory address of the replicated group.
     filters: HashMap<usize, (Arc<SharedGroup>, Arc<SharedFilter>)>,
     balancers: BalancerCache,
-    among_homes: BalancerCache,
-    // The workers and nodes among which the current message's recipient is chosen. They are fields
-    // so that their allocations are reused.
-    workers: Vec<Share>,
-    nodes: Vec<Share>,
+    /// The candidates for the current message. A field, so that its allocation is reused.
+    homes: Vec<Share>,
 }
+
+/// Chooses the worker that receives a message for one home.
+pub(crate) struct WorkerChooser {
+    balancers: BalancerCache,
+    workers: Vec<Share>,
+}
+
+/// A home of this node and its view, whose member counts are newer than the replicated ones.
+pub(crate) type Near<'a> = Option<(HomeId, &'a ViewReader)>;
 
 /// One worker's cache of the node's balancers, each of which spreads the messages of one shared
 /// group over its members.
@@ -41,6 +41,10 @@ struct BalancerCache {
 }
 
 impl BalancerCache {
+    fn new(all: Arc<GroupBalancers>) -> Self {
+        Self { all, cached: HashMap::new() }
+    }
+
     /// Returns the group's balancer by reference. Cloning it would make workers contend on its
     /// reference count.
     fn of(&mut self, filter: &Arc<SharedFilter>) -> &GroupBalancer {
@@ -51,12 +55,13 @@ impl BalancerCache {
     }
 }
 
-impl Chooser {
-    pub(super) fn new(node: NodeId, all: [&Arc<GroupBalancers>; 2]) -> Self {
-        let [balancers, among_homes] =
-            all.map(|all| BalancerCache { all: all.clone(), cached: HashMap::new() });
-        let (workers, nodes) = (Vec::new(), Vec::new());
-        Self { node, filters: HashMap::new(), balancers, among_homes, workers, nodes }
+impl HomeChooser {
+    pub(crate) fn new(balancers: Arc<GroupBalancers>) -> Self {
+        Self {
+            filters: HashMap::new(),
+            balancers: BalancerCache::new(balancers),
+            homes: Vec::new(),
+        }
     }
 
     /// Returns the group's parsed name and filter, cached per version of the replicated group.
@@ -75,77 +80,41 @@ impl Chooser {
         Some(filter)
     }
 
-    /// Chooses among all members in the cluster. `replicated` has the member counts per node. For
-    /// this node, the counts in `view` apply instead, because they are newer.
+    /// Whether even an only candidate must be chosen: `sticky` records its home, to keep it when a
+    /// member joins in another.
+    pub(crate) fn is_sticky(&self) -> bool {
+        self.balancers.all.is_sticky()
+    }
+
+    /// Chooses among the homes that are not in `tried`. `replicated` has their member counts.
     pub(crate) fn choose(
         &mut self,
-        view: &ViewReader,
+        near: Near<'_>,
         message: &Message,
         filter: &Arc<SharedFilter>,
-        replicated: &[(NodeId, u32)],
-    ) -> Option<Chosen> {
-        view.members(filter, &mut self.workers);
-        self.choose_node(view, message, filter, replicated)
+        (replicated, tried): (&[(HomeId, u32)], &[HomeId]),
+    ) -> Option<HomeId> {
+        let near = near.map(|(home, view)| (home, view.count(filter)));
+        let others = replicated.iter().filter(|(home, _)| near.is_none_or(|it| it.0 != *home));
+        let counts = others.map(|(home, count)| (*home, MemberCount::from(*count))).chain(near);
+        let counts = counts.filter(|(home, _)| !tried.contains(home));
+        // Offline members are chosen only if no member is online in any home.
+        let any_online = counts.clone().any(|(_, count)| count.online > 0);
+        self.homes.clear();
+        self.homes
+            .extend(counts.map(|(home, it)| (home, if any_online { it.online } else { it.all })));
+        self.homes.sort_unstable();
+        self.balancers.of(filter).lock().node(&self.homes, message)
+    }
+}
+
+impl WorkerChooser {
+    pub(super) fn new(balancers: Arc<GroupBalancers>) -> Self {
+        Self { balancers: BalancerCache::new(balancers), workers: Vec::new() }
     }
 
-    /// Like [`Self::choose`], without the nodes in `tried`.
-    pub(crate) fn choose_untried(
-        &mut self,
-        view: &ViewReader,
-        message: &Message,
-        filter: &Arc<SharedFilter>,
-        replicated: &[(NodeId, u32)],
-        tried: &[NodeId],
-    ) -> Option<Chosen> {
-        let left = replicated.iter().copied().filter(|(node, _)| !tried.contains(node));
-        if tried.contains(&self.node) {
-            self.workers.clear();
-        } else {
-            view.members(filter, &mut self.workers);
-        }
-        self.choose_node(view, message, filter, &Vec::from_iter(left))
-    }
-
-    fn choose_node(
-        &mut self,
-        view: &ViewReader,
-        message: &Message,
-        filter: &Arc<SharedFilter>,
-        replicated: &[(NodeId, u32)],
-    ) -> Option<Chosen> {
-        let (me, workers, nodes) = (self.node, &self.workers, &mut self.nodes);
-        nodes.clear();
-        let mut here = workers.iter().map(|(_, members)| members).sum();
-        let others = replicated.iter().filter(|(node, _)| *node != me);
-        if others.clone().next().is_some() {
-            // Offline members are chosen only if no member is online on any node.
-            let others = others.map(|(node, count)| (*node, MemberCount::from(*count)));
-            let is_online_here = here > 0 && view.has_online_besides(filter, u64::MAX);
-            let any_online = is_online_here || others.clone().any(|(_, count)| count.online > 0);
-            nodes.extend(
-                others.map(|(node, it)| (node, if any_online { it.online } else { it.all })),
-            );
-            here = if any_online && !is_online_here { 0 } else { here };
-        }
-        nodes.insert(nodes.partition_point(|(node, _)| *node < me), (me, here));
-        // All homes of this node take turns together, unless only this one has members. Even
-        // then `sticky` must record its home, to keep it when a member joins in another.
-        let is_joint = nodes.len() > 1 || self.balancers.all.is_sticky();
-        let turns = if is_joint { &mut self.among_homes } else { &mut self.balancers };
-        let mut balancer = turns.of(filter).lock();
-        let node = balancer.node(nodes, message)?;
-        if node != me {
-            return Some(Chosen::Node(node));
-        }
-        if is_joint {
-            drop(balancer);
-            balancer = self.balancers.of(filter).lock();
-        }
-        u16::try_from(balancer.worker(workers, message)?).ok().map(Chosen::Worker)
-    }
-
-    /// Chooses the worker of this node that receives a message for the shared group.
-    pub(crate) fn choose_worker(
+    /// Chooses the worker of the home that receives a message for the shared group.
+    pub(crate) fn choose(
         &mut self,
         view: &ViewReader,
         message: &Message,
@@ -155,8 +124,8 @@ impl Chooser {
         u16::try_from(self.balancers.of(filter).lock().worker(&self.workers, message)?).ok()
     }
 
-    /// Chooses among the workers of this node that are not in the bit mask `passed`.
-    pub(crate) fn choose_other_worker(
+    /// Chooses among the workers of the home that are not in the bit mask `passed`.
+    pub(crate) fn choose_other(
         &mut self,
         view: &ViewReader,
         message: &Message,

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::Message;
-use spanmq_state::NodeId;
+
 use spanmq_topic::SharedFilter;
 
-use super::chooser::Chosen;
+use crate::ports::HomeId;
 use crate::ports::{BUSY, NO_SPACE, Outcome, UNREACHABLE};
 use crate::routing::group::whole_group;
+use crate::worker::source::Source;
 use crate::worker::ticket::Tickets;
 
 /// A message in transit to a member of a shared subscription that spans several nodes. The
@@ -18,13 +19,13 @@ use crate::worker::ticket::Tickets;
 pub(crate) struct Dispatch {
     message: Arc<Message>,
     filter: Arc<SharedFilter>,
-    lane: u64,
+    source: Source,
     /// The ticket that receives the final outcome.
     ticket: u32,
-    tried: Vec<NodeId>,
+    tried: Vec<HomeId>,
     /// The first unreachable node that has members of the shared subscription. The message is
     /// queued for it if no other node accepts the message.
-    unreachable: Option<NodeId>,
+    unreachable: Option<HomeId>,
     /// The refusal code, if a node refused the message because all its subscribers in the shared
     /// group had full queues or were busy.
     full: Option<ReasonCode>,
@@ -37,32 +38,29 @@ impl Dispatch {
     pub(crate) fn new(
         message: &Arc<Message>,
         filter: &Arc<SharedFilter>,
-        lane: u64,
+        source: Source,
         ticket: u32,
-        tried: Vec<NodeId>,
+        tried: Vec<HomeId>,
     ) -> Self {
         let (message, filter) = (message.clone(), filter.clone());
-        Self { message, filter, lane, ticket, tried, unreachable: None, full: None, kept: false }
+        Self { message, filter, source, ticket, tried, unreachable: None, full: None, kept: false }
     }
 
-    fn attempt(&mut self, index: u32, to: Chosen, me: NodeId) -> Attempt {
-        self.tried.push(match to {
-            Chosen::Node(node) => node,
-            Chosen::Worker(_) => me,
-        });
+    fn attempt(&mut self, index: u32, to: HomeId) -> Attempt {
+        self.tried.push(to);
         let (message, filter) = (self.message.clone(), self.filter.clone());
-        Attempt { index, to, message, filter, lane: self.lane, has_alternative: !self.kept }
+        Attempt { index, to, message, filter, source: self.source, has_alternative: !self.kept }
     }
 }
 
-/// One attempt to send a shared-group message to a chosen node or worker. Its outcome goes to
+/// One attempt to send a shared-group message to a chosen home. Its outcome goes to
 /// [`Dispatches::on_outcome`], with `index`.
 pub(crate) struct Attempt {
     pub(crate) index: u32,
-    pub(crate) to: Chosen,
+    pub(crate) to: HomeId,
     pub(crate) message: Arc<Message>,
     pub(crate) filter: Arc<SharedFilter>,
-    pub(crate) lane: u64,
+    pub(crate) source: Source,
     /// Whether an unreachable node should refuse the message instead of queueing it.
     pub(crate) has_alternative: bool,
 }
@@ -79,38 +77,34 @@ pub(crate) enum Next {
     },
 }
 
+#[derive(Default)]
 pub(crate) struct Dispatches {
-    node: NodeId,
     open: slab::Slab<Dispatch>,
 }
 
 impl Dispatches {
-    pub(super) fn new(node: NodeId) -> Self {
-        Self { node, open: slab::Slab::new() }
-    }
-
     /// Starts to track a shared-subscription message, and keeps the publisher's ticket open until a
     /// final outcome is known. Returns the first send attempt.
     pub(crate) fn begin(
         &mut self,
         dispatch: Dispatch,
-        to: Chosen,
+        to: HomeId,
         tickets: &mut Tickets,
     ) -> Attempt {
         tickets.hold(dispatch.ticket);
         let entry = self.open.vacant_entry();
         let index = u32::try_from(entry.key()).expect("fewer than 2^32 messages");
-        entry.insert(dispatch).attempt(index, to, self.node)
+        entry.insert(dispatch).attempt(index, to)
     }
 
-    /// Handles the outcome of sending a shared-subscription message to the chosen node or worker.
+    /// Handles the outcome of sending a shared-subscription message to the chosen home.
     /// If the subscribers there have left, have full queues or are unreachable, calls `choose` with
     /// the nodes already tried to pick another one.
     pub(crate) fn on_outcome(
         &mut self,
         index: u32,
         outcome: Outcome,
-        mut choose: impl FnMut(&Message, &Arc<SharedFilter>, &[NodeId]) -> Option<Chosen>,
+        mut choose: impl FnMut((&Message, &Source), &Arc<SharedFilter>, &[HomeId]) -> Option<HomeId>,
     ) -> Option<Next> {
         let dispatch = self.open.get_mut(index as usize)?;
         match outcome {
@@ -133,21 +127,22 @@ impl Dispatches {
             Outcome::Held | Outcome::Refused(_) => return self.end(index, outcome, false),
         }
         if !dispatch.kept
-            && let Some(to) = choose(&dispatch.message, &dispatch.filter, &dispatch.tried)
+            && let Some(to) =
+                choose((&dispatch.message, &dispatch.source), &dispatch.filter, &dispatch.tried)
         {
-            return Some(Next::Try(dispatch.attempt(index, to, self.node)));
+            return Some(Next::Try(dispatch.attempt(index, to)));
         }
         // No member on the publisher's node accepts the message, so start again with all members.
         if let Some(whole) = whole_group(&dispatch.filter) {
             (dispatch.filter, dispatch.tried) = (Arc::new(whole), Vec::new());
-            if let Some(to) = choose(&dispatch.message, &dispatch.filter, &[]) {
-                return Some(Next::Try(dispatch.attempt(index, to, self.node)));
+            if let Some(to) = choose((&dispatch.message, &dispatch.source), &dispatch.filter, &[]) {
+                return Some(Next::Try(dispatch.attempt(index, to)));
             }
         }
         // No reachable member accepts the message, so queue it for an unreachable one.
         if let Some(node) = dispatch.unreachable.take() {
             dispatch.kept = true;
-            return Some(Next::Try(dispatch.attempt(index, Chosen::Node(node), self.node)));
+            return Some(Next::Try(dispatch.attempt(index, node)));
         }
         // Count the drop here only if several nodes were tried; a single node counts it itself.
         let is_uncounted =
@@ -170,22 +165,18 @@ mod tests {
     /// Sends a shared-subscription message to node 2, then to node 3, which answer with these
     /// outcomes. Returns the worker's next action.
     fn after(first: Outcome, second: Outcome) -> Option<Next> {
-        let ((message, filter), mut dispatches) = (sample(), Dispatches::new(1));
-        let dispatch = Dispatch::new(&message, &filter, 0, 7, Vec::new());
+        let ((message, filter), mut dispatches) = (sample(), Dispatches::default());
+        let dispatch = Dispatch::new(&message, &filter, Source::new(None, 0), 7, Vec::new());
         let mut tickets = Tickets::new(spanmq_session::Overflow::DropOldest);
-        let index = dispatches.begin(dispatch, Chosen::Node(2), &mut tickets).index;
-        dispatches
-            .on_outcome(index, first, |_, _, tried| (tried == [2]).then_some(Chosen::Node(3)));
+        let index = dispatches.begin(dispatch, 2, &mut tickets).index;
+        dispatches.on_outcome(index, first, |_, _, tried| (tried == [2]).then_some(3));
         dispatches.on_outcome(index, second, |_, _, _| None)
     }
 
     #[test]
     fn message_is_queued_for_an_unreachable_node_if_no_other_accepts() {
         let next = after(Outcome::Refused(UNREACHABLE), Outcome::NoSubscribers);
-        assert!(matches!(
-            next,
-            Some(Next::Try(Attempt { to: Chosen::Node(2), has_alternative: false, .. }))
-        ));
+        assert!(matches!(next, Some(Next::Try(Attempt { to: 2, has_alternative: false, .. }))));
     }
 
     #[test]
@@ -203,15 +194,15 @@ mod tests {
 
     #[test]
     fn message_that_no_member_of_a_subgroup_takes_goes_to_the_whole_group() {
-        let ((message, whole), mut dispatches) = (sample(), Dispatches::new(1));
+        let ((message, whole), mut dispatches) = (sample(), Dispatches::default());
         let group = spanmq_state::subgroup::name(&whole.group, "n1");
         let local = Arc::new(SharedFilter { group, filter: whole.filter.clone() });
-        let dispatch = Dispatch::new(&message, &local, 0, 7, Vec::new());
+        let dispatch = Dispatch::new(&message, &local, Source::new(None, 0), 7, Vec::new());
         let mut tickets = Tickets::new(spanmq_session::Overflow::DropOldest);
-        let index = dispatches.begin(dispatch, Chosen::Node(2), &mut tickets).index;
+        let index = dispatches.begin(dispatch, 2, &mut tickets).index;
         let mut refuse = || {
             dispatches.on_outcome(index, Outcome::NoSubscribers, |_, _, tried| {
-                tried.is_empty().then_some(Chosen::Node(2))
+                tried.is_empty().then_some(2)
             })
         };
         assert!(matches!(refuse(), Some(Next::Try(Attempt { filter, .. })) if filter == whole));

@@ -8,24 +8,23 @@ mod leftovers;
 mod local;
 mod redeliveries;
 
+use std::sync::Arc;
+
 use self::backlog::Backlog;
-use self::chooser::Chooser;
-use self::dispatches::Dispatches;
+use self::chooser::WorkerChooser;
 use self::leftovers::Leftovers;
 use self::redeliveries::Redeliveries;
-use crate::worker::shared::Shared;
+use crate::routing::balancers::GroupBalancers;
 
-pub(super) use chooser::Chosen;
-pub(super) use dispatches::{Attempt, Dispatch, Next};
+pub(super) use chooser::HomeChooser;
+pub(super) use dispatches::{Attempt, Dispatch, Dispatches, Next};
 pub(super) use local::{Preferred, preferred};
 
-/// A worker's state for shared subscriptions. Each field is a stage that a message can pass
-/// through, in that order.
+/// A partition's state for shared subscriptions. Each field is a stage that a message can pass
+/// through, in that order, after [`HomeChooser`] and [`Dispatches`] have sent it to this home.
 pub(super) struct Groups {
-    /// Picks the node, and on this node the worker, that receives a shared-group message.
-    pub(super) chooser: Chooser,
-    /// Tries other nodes if the chosen one does not accept the message.
-    pub(super) dispatches: Dispatches,
+    /// Picks the worker that receives a shared-group message.
+    pub(super) chooser: WorkerChooser,
     /// Keeps messages waiting while all members of their shared group on this node have full
     /// queues.
     pub(super) backlog: Backlog,
@@ -36,12 +35,9 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    pub(super) fn new(shared: &Shared) -> Self {
-        let (node, balancers) =
-            (shared.ports.identity.node, [&shared.balancers, &shared.home_balancers]);
+    pub(super) fn new(balancers: Arc<GroupBalancers>) -> Self {
         Self {
-            chooser: Chooser::new(node, balancers),
-            dispatches: Dispatches::new(node),
+            chooser: WorkerChooser::new(balancers),
             backlog: Backlog::default(),
             redeliveries: Redeliveries::default(),
             leftovers: Leftovers::default(),
@@ -51,11 +47,10 @@ impl Groups {
 
 /// A message and a group for unit tests.
 #[cfg(test)]
-fn sample() -> (std::sync::Arc<spanmq_session::Message>, std::sync::Arc<spanmq_topic::SharedFilter>)
-{
+pub(super) fn sample() -> (Arc<spanmq_session::Message>, Arc<spanmq_topic::SharedFilter>) {
     let mut ids = crate::ids::MessageIds::new();
     let mut message = super::sys_topics::message("t".parse().unwrap(), "x".into(), &mut ids);
     message.qos = spanmq_session::QoS::AtLeastOnce;
     let filter = spanmq_topic::SharedFilter { group: "g".into(), filter: "t".parse().unwrap() };
-    (std::sync::Arc::new(message), std::sync::Arc::new(filter))
+    (Arc::new(message), Arc::new(filter))
 }

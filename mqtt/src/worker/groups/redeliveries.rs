@@ -65,7 +65,7 @@ mod tests {
     fn ending_or_cancelling_a_redelivery_returns_its_message_exactly_once() {
         let ((message, filter), mut redeliveries) = (sample(), Redeliveries::default());
         let back = Redispatch { qos: message.qos, filter, message, op: None };
-        let key = SlotKey { index: 0, generation: 0 };
+        let key = SlotKey::default();
         let [ended, cancelled] = [back.clone(), back].map(|back| redeliveries.begin(key, back));
         assert!(redeliveries.end(ended).is_some());
         assert_eq!(redeliveries.cancel(key).len(), 1);

@@ -58,6 +58,12 @@ impl Residence {
         matches!(self, Self::Frozen(_))
     }
 
+    /// Removes the buffered messages, and returns their tickets.
+    pub(crate) fn take_tickets(&mut self) -> Vec<u32> {
+        let Self::Expected(buffer) = self else { return Vec::new() };
+        buffer.0.drain(..).filter_map(|(_, _, ticket)| ticket).collect()
+    }
+
     /// Freezes the session for a move, and starts to record the IDs of the messages that it
     /// receives. A session that is still frozen for an earlier move keeps the IDs recorded so far.
     pub(crate) fn freeze(&mut self) {

@@ -16,7 +16,7 @@ use self::unsaved::Unsaved;
 use super::Flusher;
 use super::clients::Clients;
 use super::mail::SlotKey;
-use super::outbox::PeerBatch;
+use super::peer_batch::PeerBatch;
 use super::slot::{Slot, Slots};
 use super::ticket::Tickets;
 use crate::ports::{BUSY, Outcome};
@@ -281,11 +281,22 @@ impl StoreGate {
         }
     }
 
-    /// Sends the tick's batch to the store if something waits for it or it has become large.
-    pub(super) fn send_if_due(&mut self) {
-        if self.awaited || self.records.len() >= UNAWAITED_MAX {
-            self.send_now();
-        }
+    /// Whether the tick's batch must be sent, because something waits for it or it has become large.
+    pub(super) fn is_due(&self) -> bool {
+        self.awaited && (self.has_records() || !self.tickets.is_empty()) && self.is_enabled()
+            || self.records.len() >= UNAWAITED_MAX
+    }
+
+    /// Removes all tickets that wait for the journal.
+    pub(super) fn take_tickets(&mut self) -> Vec<u32> {
+        let peers = self
+            .held_peers
+            .drain(..)
+            .flat_map(|(_, held)| held)
+            .chain(self.refused_peers.drain(..));
+        let held =
+            self.held_tickets.drain(..).flat_map(|(_, held)| held).chain(self.tickets.drain(..));
+        held.chain(peers.flat_map(|it| Vec::from_iter(it.awaited()))).collect()
     }
 
     /// Sends all pending records to the store.

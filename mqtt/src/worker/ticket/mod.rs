@@ -5,11 +5,16 @@ use spanmq_queue::Gather;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{FlowId, Overflow};
 
+use super::mail::HomeKey;
 use super::mail::{SlotKey, TicketAddress};
 use crate::ports::{Done, NOT_RETAINED, Outcome, Outcomes};
 
 /// Placeholder in a batch's ticket list for a message whose outcome is not needed.
 pub(super) const NO_TICKET: u32 = u32::MAX;
+
+/// The outcome of a message whose home has left this node. Its sender gets no answer, as if the node
+/// had failed, and so sends it again to the next primary.
+pub(super) const HOME_LEFT: Outcome = Outcome::Refused(ReasonCode::SERVER_MOVED);
 
 /// The recipient of a ticket's combined outcome.
 #[derive(Debug, Clone, Copy)]
@@ -21,15 +26,17 @@ pub(crate) enum Owner {
     /// One message of a batch from outside the workers: from a local publisher such as the API
     /// (`is_publisher`), or from another node.
     Batch { batch: u32, index: u32, is_publisher: bool },
+    /// The outcome confirms a message that went directly to another home of this node.
+    Direct { index: u32 },
     /// The outcome goes to the pending dispatch of a message to the chosen member of a shared
     /// group.
     GroupDispatch { index: u32 },
     /// The outcome goes to the pending redelivery of a shared-group message from a session of this
     /// worker.
-    Redelivery { index: u32 },
+    Redelivery { home: HomeKey, index: u32 },
     /// The ticket tracks a shared-group message that is routed again, because its session ended
     /// without delivering it.
-    Leftover,
+    Leftover { home: HomeKey },
     /// The ticket tracks a will message. Once the will is published, that is reported to the
     /// directory.
     Will { index: u32 },
@@ -155,7 +162,9 @@ impl Tickets {
         let Some(gather) = self.batches.get_mut(batch as usize) else { return };
         if let Some((done, outcomes)) = gather.add(answer) {
             self.batches.remove(batch as usize);
-            done.answer(outcomes.into());
+            if !outcomes.contains(&HOME_LEFT) {
+                done.answer(outcomes.into());
+            }
         }
     }
 }
@@ -169,9 +178,10 @@ fn despite_full_queues(outcome: Outcome, overflow: Overflow) -> Outcome {
 }
 
 /// Combines two outcomes. A refusal wins over `Held`, which wins over `NoSubscribers`. Among
-/// refusals, a temporary one has the highest priority and `NOT_RETAINED` the lowest.
+/// refusals, [`HOME_LEFT`] has the highest priority, then a temporary one, and `NOT_RETAINED` the lowest.
 fn sum(a: Outcome, b: Outcome) -> Outcome {
     match (a, b) {
+        (HOME_LEFT, _) | (_, HOME_LEFT) => HOME_LEFT,
         (Outcome::Refused(_), Outcome::Refused(NOT_RETAINED)) => a,
         (Outcome::Refused(_), Outcome::Refused(_)) if a.is_final() => b,
         (Outcome::Refused(code), _) | (_, Outcome::Refused(code)) => Outcome::Refused(code),

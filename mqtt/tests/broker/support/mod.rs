@@ -19,14 +19,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use spanmq_mqtt::config::{BrokerConfig, ListenerConfig, StoreConfig, Transport};
 use spanmq_mqtt::ports::{
-    Authenticate, Authenticated, BoxFuture, ControlPublish, Credentials, Done, Forward, Identity,
-    LinkClient, LinkForward, LinkIn, LinkOut, NO_HOME, OrphanedWill, Outcome, Outcomes, Peers,
-    Placement, Ports, Verdict,
+    Authenticate, Authenticated, BoxFuture, ControlPublish, Credentials, Done, FormerConnections,
+    Forward, HomePorts, Identity, LinkClient, LinkForward, LinkIn, LinkOut, OrphanedWill, Outcome,
+    Outcomes, Peers, Placement, Ports, Verdict,
 };
 use spanmq_mqtt::{Broker, BrokerHandle, HomeHandle, HomeJournal, StartError};
 use spanmq_state::NodeId;
 
-/// The ID of the node, and so of its only home.
+/// The ID of the node, and so of its first home.
 const HOME: NodeId = 1;
 /// Timeout for expected events. It is generous, because tests are much slower on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,6 +39,8 @@ pub struct Outside {
     pub forwards: Mutex<Vec<(NodeId, Forward)>>,
     /// The number of messages in each forwarded burst.
     pub bursts: Mutex<Vec<u32>>,
+    /// If set, the queues are not empty, and the questions about them are collected here.
+    pub draining: Mutex<Option<Vec<Done<()>>>>,
     pub linked: Mutex<Vec<LinkForward>>,
     pub control: Mutex<Vec<ControlPublish>>,
     pub closed: Mutex<Vec<u64>>,
@@ -48,11 +50,21 @@ pub struct Outside {
 pub struct OutsidePort(pub Arc<Outside>, pub Arc<OneNode>);
 
 impl Peers for OutsidePort {
-    fn place(&self, _: &str, _: bool, _: bool) -> Placement {
-        Placement::Local(HOME)
+    /// A client ID such as `2:name` belongs to home 2.
+    fn place(&self, client_id: &str, _: bool, _: bool) -> Placement {
+        Placement::Local(
+            client_id.split_once(':').and_then(|(home, _)| home.parse().ok()).unwrap_or(HOME),
+        )
     }
 
-    fn forward(&self, _: u16, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+    fn when_drained(&self, _: NodeId, done: Done<()>) {
+        match &mut *self.0.draining.lock() {
+            Some(waiting) => waiting.push(done),
+            None => done.answer(()),
+        }
+    }
+
+    fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
         self.0.bursts.lock().extend(batch.iter().map(|forward| 1 + forward.rest.count()));
         let batch: Vec<_> = batch.into_iter().flat_map(forward::singles).collect();
         let mut next = self.0.outcomes.lock();
@@ -60,10 +72,12 @@ impl Peers for OutsidePort {
         self.0.forwards.lock().extend(batch.into_iter().map(|forward| (node, forward)));
         done.answer(Outcomes::Each(outcomes));
     }
+}
 
+impl FormerConnections for OutsidePort {
     /// Waits until the wills of the client's earlier connections to this node are published.
     /// Returns its unpublished wills on other nodes, which this test double treats as dead.
-    fn former_wills(
+    fn wills(
         &self,
         client_id: Arc<str>,
         epoch: spanmq_state::Epoch,
@@ -170,8 +184,8 @@ impl TestBroker {
         };
         change(&mut config);
         let (outside, rules) = (Arc::new(Outside::default()), Arc::new(Rules::default()));
-        let ports = |home, epoch| Ports {
-            identity: Identity { node: home, name: "n1".into(), epoch },
+        let ports = Ports {
+            identity: Identity { node: HOME, name: "n1".into() },
             propose: Arc::new(ProposeHere(node.clone())),
             routes: Arc::new(RoutesHere(node.clone())),
             peers: Arc::new(OutsidePort(outside.clone(), node.clone())),
@@ -181,13 +195,14 @@ impl TestBroker {
             authorize: rules.clone(),
             retained: Arc::new(RetainedHere(node.clone())),
         };
-        let handle = Broker::start(config, ports(NO_HOME, 0))?;
-        let log = HomeJournal::open_files(dir).unwrap();
-        let journal = Arc::new(HomeJournal::of(log.reader()));
-        journal.give_files(log);
-        let home = block_on(handle.prepare(ports(HOME, next_epoch()), journal).serve(false)?)?;
-        home.publish_through_this();
+        let handle = Broker::start(config, ports)?;
+        let home = serve(&handle, HOME, open_journal(dir), (&node, &outside))?;
         Ok(Self { handle, home, node, outside, rules, _dir: None })
+    }
+
+    /// Serves another home.
+    pub fn add_home(&self, id: NodeId, journal: Arc<HomeJournal>) -> HomeHandle {
+        serve(&self.handle, id, journal, (&self.node, &self.outside)).unwrap()
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -209,6 +224,28 @@ impl Drop for TestBroker {
     fn drop(&mut self) {
         self.stop();
     }
+}
+
+pub fn open_journal(dir: &Path) -> Arc<HomeJournal> {
+    let log = HomeJournal::open_files(dir).unwrap();
+    let journal = Arc::new(HomeJournal::of(log.reader()));
+    journal.give_files(log);
+    journal
+}
+
+fn serve(
+    broker: &BrokerHandle,
+    id: NodeId,
+    journal: Arc<HomeJournal>,
+    (node, outside): (&Arc<OneNode>, &Arc<Outside>),
+) -> Result<HomeHandle, StartError> {
+    let directory = Arc::new(node::DirectoryOf(node.clone(), id));
+    let former = Arc::new(OutsidePort(outside.clone(), node.clone()));
+    block_on(
+        broker
+            .prepare(HomePorts { id, epoch: next_epoch(), directory, former }, journal)
+            .serve(false)?,
+    )
 }
 
 fn next_epoch() -> u64 {

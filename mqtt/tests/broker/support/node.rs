@@ -184,18 +184,21 @@ impl OneNode {
 
 pub(super) struct ProposeHere(pub(super) Arc<OneNode>);
 
-impl Directory for ProposeHere {
+/// The part of the directory that belongs to one home.
+pub(super) struct DirectoryOf(pub(super) Arc<OneNode>, pub(super) NodeId);
+
+impl Directory for DirectoryOf {
     fn sessions_here(&self) -> Vec<Arc<str>> {
         let inner = self.0.inner.lock();
         let parts = (0..).map_while(|number| inner.0.sessions().part(number));
-        parts.flat_map(|part| part.persistent_of(1)).collect()
+        parts.flat_map(|part| part.persistent_of(self.1)).collect()
     }
 
     fn session_here(&self, client_id: &Arc<str>) -> Option<KnownSession> {
         let state = &self.0.inner.lock().0;
         KnownSession::of(
             client_id,
-            state.sessions().get(client_id).filter(|it| it.owner.node == 1)?,
+            state.sessions().get(client_id).filter(|it| it.owner.node == self.1)?,
         )
     }
 }

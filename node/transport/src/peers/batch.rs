@@ -17,8 +17,6 @@ use spanmq_session::{Origin, QoS};
 pub(super) struct Batch {
     pub(super) entries: Vec<Entry>,
     pub(super) done: Done<Outcomes>,
-    /// Whether a former primary on this node has had the messages, and did not answer.
-    pub(super) was_sent: bool,
 }
 
 /// One message of a [`Batch`], or a burst.
@@ -52,13 +50,13 @@ impl Batch {
             let rest = (count > 0).then(|| BurstRest { count, bytes: records.slice(rest) });
             Entry::new(forward, records.slice(first), rest)
         });
-        Self { entries: entries.collect(), done, was_sent: false }
+        Self { entries: entries.collect(), done }
     }
 
     /// Appends the messages to a queue. The batch is answered once they all have an outcome.
     pub(super) fn append_to(self, machine: &mut Sender<Waiting>) {
         let now = Instant::now();
-        let (messages, Self { entries, done, was_sent }) = (self.messages(), self);
+        let (messages, Self { entries, done }) = (self.messages(), self);
         let awaited = entries.iter().map(|entry| &entry.item).filter(|item| item.acknowledged);
         // The batch is answered once `parts` outcomes have arrived. Count one extra, supplied at
         // the end of this function, so that a batch of only unacknowledged messages is answered
@@ -70,10 +68,6 @@ impl Batch {
         for Entry { item, elsewhere, from_link } in entries {
             indexes = indexes.end..indexes.end + item.messages();
             let token = item.acknowledged.then(|| waiting(indexes.clone()));
-            if was_sent && !item.acknowledged {
-                // Never send QoS 0 twice: the next primary cannot recognize it as a duplicate.
-                continue;
-            }
             if item.message.is_empty() {
                 let too_large = Outcome::Refused(ReasonCode::PACKET_TOO_LARGE);
                 token.into_iter().for_each(|token| token.answer(too_large));

@@ -2,6 +2,7 @@
 
 mod eviction;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -10,16 +11,17 @@ use bytes::Bytes;
 use spanmq_forward::{
     Command, Event, Frame, Item, Process, Sender, Stats, Version, first_sequence,
 };
+use spanmq_mqtt::ports::Done;
 use spanmq_port::WireSession;
 use spanmq_state::NodeId;
 use spanmq_supervisor::ticker;
 use tokio::sync::{mpsc, oneshot};
 
-use super::batch::{Batch, Waiting};
-use super::inlet::Inlet;
+use super::batch::Waiting;
+use super::handle::{QueueHandle, Request};
 use super::outbound::Outbound;
 use super::{Common, spool_dir};
-use crate::home_router::{Channel, Location, Served};
+use crate::home_router::{Channel, Location};
 use crate::regroup;
 use crate::spool::{Opened, PeerSpool};
 use crate::spool_work::{SpoolWork, Work, Written};
@@ -29,6 +31,9 @@ const BATCHES_AT_ONCE: usize = 64;
 /// Capacity of the channel that reports spooled messages as reassigned to other shared group
 /// members.
 const CHOSEN_WAITING_MAX: usize = 256;
+/// Maximum number of waiting questions whether the queue has drained. Workers repeat them, so the
+/// oldest is dropped.
+const DRAINED_WAITING_MAX: usize = 128;
 /// Interval at which a peer queue checks its timers.
 const TICK: Duration = Duration::from_millis(100);
 /// The same, while the queue is empty.
@@ -59,6 +64,8 @@ pub(super) struct PeerQueue {
     choosing: Option<oneshot::Receiver<eviction::Choice>>,
     /// The queue's statistics when they were last added to the node's metrics.
     counted: Stats,
+    /// The workers that wait for the queue to become empty, because its home is on this node.
+    drained: VecDeque<Done<()>>,
     /// When the queue noticed that its home has ended.
     removed_at: Option<Instant>,
 }
@@ -95,6 +102,7 @@ impl PeerQueue {
             chosen,
             choosing,
             counted,
+            drained: VecDeque::new(),
             removed_at: None,
         }
     }
@@ -105,65 +113,49 @@ impl PeerQueue {
     pub(super) async fn run(
         common: Arc<Common>,
         node: NodeId,
-        (inlet, batches): (Arc<Inlet>, Arc<tokio::sync::Mutex<mpsc::Receiver<Batch>>>),
+        (handle, batches): (Arc<QueueHandle>, Arc<tokio::sync::Mutex<mpsc::Receiver<Request>>>),
         next: Arc<AtomicU64>,
         files: Arc<tokio::sync::Mutex<()>>,
     ) {
         let mut batches = batches.lock().await;
         let mut queue = Self::new(common, node, next, files.clone()).await;
         let router = queue.common.router.clone();
-        let (mut registers, mut served) = (router.watch_registers(), router.watch_served());
+        let (mut registers, mut waiting) = (router.watch_registers(), Vec::new());
         queue.tick().await;
         let (mut ticks, mut idle_ticks) = (ticker(TICK), ticker(IDLE_TICK));
-        // `local` is the home's primary while it is on this node.
-        let (mut waiting, mut local) = (inlet.close(&mut batches, true), None::<Served>);
         loop {
             queue.outbound.machine().set_bytes_max(queue.common.bytes_max.load(Ordering::Relaxed));
             queue.take(&mut waiting).await;
             let is_empty = queue.outbound.machine().stats().waiting == 0;
-            let here = || router.served().get(&node).filter(|it| !it.fence.is_raised()).cloned();
-            local = local.or_else(here);
-            if let Some(served) = local.as_ref().filter(|_| !inlet.is_short()) {
-                inlet.hold();
-                if is_empty && batches.is_empty() {
-                    inlet.open(&served.home);
-                }
+            if is_empty {
+                queue.drained.drain(..).for_each(|done| done.answer(()));
             }
             if is_empty && queue.removed_at.is_some_and(|at| at.elapsed() >= END_AFTER) {
                 return queue.end(&files).await;
             }
             let is_idle = is_empty && queue.may_idle();
-            if let Some(session) = queue.session.as_ref().filter(|_| !is_idle && local.is_none()) {
+            if let Some(session) = queue.session.as_ref().filter(|_| !is_idle) {
                 queue.outbound.lend(session.tx());
-                inlet.open_wire(&queue.outbound, &batches);
+                handle.open_wire(&queue.outbound, &batches);
             }
             tokio::select! {
-                // Take no batches while messages are being chosen for eviction, or new ones could
-                // push out messages that should be kept.
-                count = batches.recv_many(&mut waiting, BATCHES_AT_ONCE),
-                    if queue.choosing.is_none() =>
-                {
-                    if count == 0 {
-                        return;
-                    }
-                }
-                written = queue.spool.done() => queue.spooled(written).await,
-                ack = next_ack(&mut queue.session) => queue.acknowledged(ack).await,
-                session = answer_to(&mut queue.opening) => queue.opened(session).await,
-                choice = answer_to(&mut queue.choosing) => queue.evict(choice).await,
-                Some(sequences) = queue.chosen.1.recv() => queue.handle(Event::Chosen(sequences)).await,
-                _ = registers.changed() => queue.tick().await,
-                _ = served.changed(), if local.is_none() => {}
-                () = has_left(local.as_ref()) => {
-                    (local, waiting) = (None, inlet.close(&mut batches, true));
-                }
-                _ = if is_idle { idle_ticks.tick() } else { ticks.tick() } => {
-                    if !inlet.is_short() && queue.choosing.is_none() {
-                        waiting = inlet.close(&mut batches, false);
-                    }
-                    queue.tick().await;
-                }
-            }
+                            // Take no batches while messages are being chosen for eviction, or new ones could
+                            // push out messages that should be kept.
+                            count = batches.recv_many(&mut waiting, BATCHES_AT_ONCE),
+                                if queue.choosing.is_none() =>
+                            {
+                                if count == 0 {
+                                    return;
+                                }
+                            }
+                            written = queue.spool.done() => queue.spooled(written).await,
+                            ack = next_ack(&mut queue.session) => queue.acknowledged(ack).await,
+                            session = answer_to(&mut queue.opening) => queue.opened(session).await,
+                            choice = answer_to(&mut queue.choosing) => queue.evict(choice).await,
+                            Some(sequences) = queue.chosen.1.recv() => queue.handle(Event::Chosen(sequences)).await,
+                            _ = registers.changed() => queue.tick().await,
+            _ = if is_idle { idle_ticks.tick() } else { ticks.tick() } => queue.tick().await,
+                        }
         }
     }
 
@@ -182,16 +174,26 @@ impl PeerQueue {
         let _ = spanmq_host::spawn_blocking(|| std::fs::remove_dir_all(dir)).await;
     }
 
-    async fn take(&mut self, batches: &mut Vec<Batch>) {
-        if !batches.is_empty() {
-            for batch in batches.drain(..) {
-                #[cfg(feature = "testing")]
-                fail::fail_point!("peers::queue");
-                self.outbound.append(batch);
-            }
-            let commands = self.outbound.machine().flush(Instant::now());
-            self.perform(commands).await;
+    async fn take(&mut self, requests: &mut Vec<Request>) {
+        if requests.is_empty() {
+            return;
         }
+        for request in requests.drain(..) {
+            match request {
+                Request::Send(batch) => {
+                    #[cfg(feature = "testing")]
+                    fail::fail_point!("peers::queue");
+                    self.outbound.append(batch);
+                }
+                Request::WhenDrained(done) => {
+                    self.drained
+                        .drain(..self.drained.len().saturating_sub(DRAINED_WAITING_MAX - 1));
+                    self.drained.push_back(done);
+                }
+            }
+        }
+        let commands = self.outbound.machine().flush(Instant::now());
+        self.perform(commands).await;
     }
 
     async fn handle(&mut self, event: Event<Waiting>) {
@@ -346,14 +348,6 @@ async fn open_spool(common: &Common, node: NodeId) -> Opened {
             .unwrap_or_else(|error| PeerSpool::unread(dir, fsync, &error))
     })
     .await
-}
-
-/// Completes when a home has stopped being served by this node.
-async fn has_left(home: Option<&Served>) {
-    match home {
-        Some(home) => home.fence.raised().await,
-        None => std::future::pending().await,
-    }
 }
 
 async fn next_ack(session: &mut Option<WireSession>) -> Option<Bytes> {

@@ -1,16 +1,16 @@
-//! Stops the work of a broker instance whose home has moved to another node.
+//! Stops the work for a home that this node no longer serves.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 
-/// A flag that is raised when a broker instance may no longer act for its home. Cheap to clone.
+/// A flag that is raised when this node may no longer act for a home. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Fence(Arc<(AtomicBool, Notify)>);
 
 impl Fence {
-    pub fn raise(&self) {
+    pub(crate) fn raise(&self) {
         self.0.0.store(true, Ordering::Release);
         self.0.1.notify_waiters();
     }

@@ -1,11 +1,11 @@
-//! Implements the broker's `Peers` trait.
+//! Implements the broker's traits `Peers` and `FormerConnections`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use spanmq_mqtt::ports::{
-    BoxFuture, Done, Forward, OrphanedWill, Outcomes, Peers, Pipe, Placement,
+    BoxFuture, Done, FormerConnections, Forward, OrphanedWill, Outcomes, Peers, Pipe, Placement,
 };
 use spanmq_raft::RaftNode;
 use spanmq_state::{Epoch, NodeId};
@@ -19,22 +19,30 @@ use crate::sessions::wills;
 /// their wills.
 pub(crate) type Inherited = Arc<OnceLock<HashMap<Arc<str>, Epoch>>>;
 
-/// Lets the broker instance that serves one home reach the other homes. All instances on a node
-/// share its outbound queues to peers.
-pub(crate) struct InstancePeers {
+/// Lets the broker reach the homes of the cluster.
+pub(crate) struct NodePeers {
+    pub(crate) router: Arc<HomeRouter>,
+    pub(crate) port: Arc<PeerPort>,
+    pub(crate) placer: Arc<Placer>,
+}
+
+/// Finds the earlier connections of a client that connects to one home.
+pub(crate) struct FormerPort {
     pub(crate) raft: RaftNode,
     pub(crate) router: Arc<HomeRouter>,
     pub(crate) runtime: tokio::runtime::Handle,
-    pub(crate) port: Arc<PeerPort>,
-    pub(crate) placer: Arc<Placer>,
     pub(crate) events: Arc<EventOrder>,
     pub(crate) home: NodeId,
     pub(crate) inherited: Inherited,
 }
 
-impl Peers for InstancePeers {
-    fn forward(&self, worker: u16, home: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
-        self.port.forward(worker, home, batch, done);
+impl Peers for NodePeers {
+    fn forward(&self, home: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+        self.port.forward(home, batch, done);
+    }
+
+    fn when_drained(&self, home: NodeId, done: Done<()>) {
+        self.port.when_drained(home, done);
     }
 
     fn is_on_peer(&self, home: NodeId) -> bool {
@@ -48,12 +56,14 @@ impl Peers for InstancePeers {
     fn relay(&self, to: NodeId, handshake: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
         self.port.relay(to, handshake)
     }
+}
 
-    fn former_events(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<()> {
+impl FormerConnections for FormerPort {
+    fn events(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<()> {
         Box::pin(self.events.clone().former(self.home, client_id, epoch))
     }
 
-    fn former_wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<OrphanedWill>> {
+    fn wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<OrphanedWill>> {
         let raft = &self.raft;
         if raft.try_state().is_some_and(|it| it.sessions().wills_of(&client_id).next().is_none()) {
             return Box::pin(std::future::ready(Vec::new()));
@@ -62,7 +72,7 @@ impl Peers for InstancePeers {
         let handle = self.router.served().get(&self.home).map(|it| it.home.clone());
         // Look up the wills on the `node` runtime instead of this worker, because locking the
         // replicated state may block briefly.
-        let own = wills::LocalInstance {
+        let own = wills::OwnHome {
             home: self.home,
             handle,
             inherited: self.inherited.get().and_then(|all| all.get(&client_id)).copied(),
