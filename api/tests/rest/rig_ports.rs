@@ -110,7 +110,7 @@ impl Peers for BrokerPort {
         Placement::Local(self.1)
     }
 
-    fn forward(&self, _: NodeId, _: Vec<Forward>, done: Done<Outcomes>) {
+    fn forward(&self, _: NodeId, _: Vec<Forward>, _: spanmq_clock::Instant, done: Done<Outcomes>) {
         done.answer(Outcomes::All(Outcome::Held));
     }
 }

@@ -162,6 +162,7 @@ impl World {
             acknowledged: true,
             message,
             rest: None,
+            is_fanned_out: false,
         };
         let (token, from_link) = (Some(number), number.is_multiple_of(2));
         self.event(Event::Append { item, token, elsewhere: false, from_link })?;

@@ -1,5 +1,6 @@
 //! Low-bandwidth connections: to a relayed client, and between nodes.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -69,6 +70,36 @@ fn a_large_message_and_a_session_copy_cross_a_slow_line_between_nodes() -> Resul
     assert_eq!(publisher.publish("t", &large, 1)?, 0);
     assert!(subscriber.payload()? == large);
     cluster.wait_for_copies()
+}
+
+#[test]
+fn a_message_for_several_homes_of_a_node_crosses_to_it_once() -> Result<()> {
+    let config = Some("session { home_size = 2, balance = false }".to_owned());
+    let (cluster, line) =
+        with_remote_node("once", NodeOptions { config, ..NodeOptions::default() })?;
+    let mut subscribers = Vec::new();
+    for number in 0..8 {
+        let connect = Connect::new(&format!("s{number}")).persistent();
+        subscribers.push(Client::connect(cluster.nodes[2].mqtt_port(), &connect)?.0);
+        subscribers[number].subscribe("t", 1)?;
+    }
+    assert!(cluster.nodes[2].metric("spanmq_homes_served")? >= 4.0);
+    let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "publisher")?;
+    let crossed = || line.effects.request_bytes.load(Ordering::Relaxed);
+    // The worker sends a small message itself, and the tasks of the queues send a large one.
+    for (size, count) in [(3_000, 100), (600_000, 2)] {
+        let before = crossed();
+        for number in 0..count {
+            let payload = Vec::from_iter((0..size).map(|at| (at % 251 + number) as u8));
+            assert_eq!(publisher.publish("t", &payload, 1)?, 0);
+            for subscriber in &mut subscribers {
+                assert!(subscriber.payload()? == payload);
+            }
+        }
+        let copies = (crossed() - before) as f64 / f64::from(size * count);
+        assert!((1.0..2.0).contains(&copies), "{copies} copies of {size} bytes");
+    }
+    Ok(())
 }
 
 #[test]

@@ -47,6 +47,8 @@ pub struct Item {
     pub message: Bytes,
     /// The remaining messages of a burst, which take the following sequence numbers.
     pub rest: Option<Box<BurstRest>>,
+    /// Whether other homes get the same bytes. Only the sender knows this, and not from its spool.
+    pub is_fanned_out: bool,
 }
 
 impl Item {
@@ -152,6 +154,15 @@ impl Frame {
     /// messages.
     #[must_use]
     pub fn encode(&self, version: Version) -> Vec<u8> {
+        self.encode_marking(version, drop)
+    }
+
+    /// Like [`Self::encode`], and tells `mark` where the messages of the items that are
+    /// [fanned out](Item::is_fanned_out) lie.
+    ///
+    /// # Panics
+    /// As [`Self::encode`].
+    pub fn encode_marking(&self, version: Version, mut mark: impl FnMut(Range<usize>)) -> Vec<u8> {
         let mut out = Vec::with_capacity(match self {
             Self::Items { items, .. } => items.iter().map(|item| item.bytes() + 40).sum(),
             Self::Answers { outcomes, .. } => (outcomes.len() + 1) * 16,
@@ -163,7 +174,20 @@ impl Frame {
                 write(&Written::<_, ()>::Items(*stream, items.iter().map(single).collect()), out)
             }
             (Self::Items { stream, items }, Version::Bursts) => {
-                write(&Written::<_, ()>::Items(*stream, items.iter().map(burst).collect()), out)
+                // The same bytes as `Written::Items`, piece by piece.
+                out = write(&(0_u32, *stream, items.len()), out);
+                for item in items {
+                    let (first, rest) = burst(item);
+                    out = write(&first, out);
+                    if item.is_fanned_out {
+                        mark(out.len() - item.message.len()..out.len());
+                    }
+                    out = write(&rest, out);
+                    if let Some((_, rest)) = rest.filter(|_| item.is_fanned_out) {
+                        mark(out.len() - rest.len()..out.len());
+                    }
+                }
+                out
             }
             (Self::Answers { stream, outcomes }, Version::Singles) => {
                 let each =
@@ -216,7 +240,7 @@ fn item(frame: &Bytes, (single, rest): Burst<'_, Groups>) -> Result<Item, BadFra
         None => None,
     };
     let message = frame.slice_ref(message);
-    Ok(Item { sequence, lane, plain, groups, acknowledged, message, rest })
+    Ok(Item { sequence, lane, plain, groups, acknowledged, message, rest, is_fanned_out: false })
 }
 
 fn write(frame: &impl Encode, mut out: Vec<u8>) -> Vec<u8> {

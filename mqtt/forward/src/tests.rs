@@ -17,6 +17,7 @@ pub(crate) fn item(byte: u8) -> Item {
         acknowledged: false,
         message: Bytes::from(vec![byte]),
         rest: None,
+        is_fanned_out: false,
     }
 }
 

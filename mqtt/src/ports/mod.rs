@@ -174,6 +174,8 @@ pub struct Forward {
     /// target node is unreachable before the message is sent, the message is refused with
     /// [`UNREACHABLE`] instead of being queued.
     pub elsewhere: bool,
+    /// Whether the message goes to other homes too.
+    pub is_fanned_out: bool,
 }
 
 impl Forward {
@@ -185,7 +187,15 @@ impl Forward {
         lane: u64,
         elsewhere: bool,
     ) -> Self {
-        Self { message, rest: BurstWriter::default(), plain: false, groups, lane, elsewhere }
+        Self {
+            message,
+            rest: BurstWriter::default(),
+            plain: false,
+            groups,
+            lane,
+            elsewhere,
+            is_fanned_out: false,
+        }
     }
 
     /// Creates a message that is delivered only to non-shared subscriptions.
@@ -287,8 +297,15 @@ pub enum Placement {
 /// The connections to the other homes of the cluster.
 pub trait Peers: Send + Sync + 'static {
     /// Sends a batch of messages to one home, through its queue. `done` is called once the messages
-    /// are held by that home's sessions or by a spool.
-    fn forward(&self, home: HomeId, batch: Vec<Forward>, done: Done<Outcomes>);
+    /// are held by that home's sessions or by a spool. `now` is the same throughout a tick, so that a
+    /// message is encoded alike for all homes.
+    fn forward(
+        &self,
+        home: HomeId,
+        batch: Vec<Forward>,
+        now: spanmq_clock::Instant,
+        done: Done<Outcomes>,
+    );
 
     /// Calls `done` once the queue of a home is empty, including the batches that were forwarded
     /// before this call. It may also be dropped unanswered.

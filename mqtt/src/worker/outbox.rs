@@ -287,12 +287,12 @@ impl Outbox {
     }
 
     /// Passes a batch to the queue of its home.
-    pub(super) fn enqueue(&self, shared: &Shared, batch: PeerBatch) {
+    pub(super) fn enqueue(&self, shared: &Shared, batch: PeerBatch, now: spanmq_clock::Instant) {
         let PeerBatch { home, forwards, tickets } = batch;
         if shared.ports.peers.is_on_peer(home) {
             shared.metrics.messages_forwarded.add(tickets.len() as u64);
         }
-        shared.ports.peers.forward(home, forwards, self.external(shared, tickets));
+        shared.ports.peers.forward(home, forwards, now, self.external(shared, tickets));
     }
 
     /// Returns a callback that sends the outcomes to this worker's mailbox, if any ticket needs

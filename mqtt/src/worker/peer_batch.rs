@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use spanmq_session::Message;
 
+use super::source::Source;
 use super::ticket::NO_TICKET;
 use crate::ports::{Forward, HomeId};
 
@@ -56,9 +57,15 @@ impl PeerBatch {
     }
 
     /// Adds a message for subscribers outside shared groups. It joins the last burst if it fits.
-    pub(super) fn push_plain(&mut self, message: &Arc<Message>, lane: u64, ticket: Option<u32>) {
+    pub(super) fn push_plain(
+        &mut self,
+        message: &Arc<Message>,
+        source: &Source,
+        ticket: Option<u32>,
+    ) {
+        let Source { lane, is_fanned_out, .. } = *source;
         if !self.last_burst(lane).is_some_and(|last| last.rest.push(&last.message, message)) {
-            self.forwards.push(Forward::plain(message.clone(), lane));
+            self.forwards.push(Forward { is_fanned_out, ..Forward::plain(message.clone(), lane) });
         }
         self.tickets.push(ticket.unwrap_or(NO_TICKET));
     }

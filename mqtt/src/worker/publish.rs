@@ -109,9 +109,14 @@ impl Worker {
             self.tickets.hold(ticket);
             self.release(ticket, Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR));
         }
-        let mut met = self.route_plain(message, &mut targets.nodes, source, ticket);
+        let source =
+            &Source { is_fanned_out: targets.nodes.len() + targets.groups.len() > 1, ..*source };
+        let mut met = Matched::of(self.route_near(message, &mut targets.nodes, source, ticket));
         if !targets.groups.is_empty() {
             met = met.max(self.route_groups(message, &targets.groups, source, ticket));
+        }
+        for home in &targets.nodes {
+            met = met.max(self.send_to_home((*home, None), message, source, ticket));
         }
         let links = &*self.shared.ports.link_out;
         links.choose(&message.topic, &mut *self.routes, &mut targets.links);
@@ -132,28 +137,27 @@ impl Worker {
         source.home.or_else(|| self.local.first())
     }
 
-    /// Routes the message to the non-shared subscriptions in the [near](Self::near) home and in `homes`.
-    fn route_plain(
+    /// Routes the message to the non-shared subscriptions of its own home, and removes that from `homes`.
+    /// Without one, adds the [near](Self::near) home if it has such subscriptions.
+    fn route_near(
         &mut self,
         message: &Arc<Message>,
         homes: &mut Vec<HomeId>,
         source: &Source,
         ticket: Option<u32>,
-    ) -> Matched {
-        let mut met = Matched::Nobody;
-        if let Some(near) = self.near(source).and_then(|it| self.homes.get_mut(it)) {
-            let (key, id) = (near.key, near.id);
-            if source.home.is_some() {
-                homes.retain(|it| *it != id);
-                met = Matched::of(self.route_in(key, message, ticket));
-            } else if !homes.contains(&id) && near.view.workers(&message.topic) != 0 {
-                homes.push(id);
-            }
+    ) -> bool {
+        let Some(near) = self.near(source).and_then(|it| self.homes.get_mut(it)) else {
+            return false;
+        };
+        let (key, id) = (near.key, near.id);
+        if source.home.is_some() {
+            homes.retain(|it| *it != id);
+            return self.route_in(key, message, ticket);
         }
-        for home in homes {
-            met = met.max(self.send_to_home((*home, None), message, source, ticket));
+        if !homes.contains(&id) && near.view.workers(&message.topic) != 0 {
+            homes.push(id);
         }
-        met
+        false
     }
 
     /// Routes the message to a home's non-shared subscribers on all workers.

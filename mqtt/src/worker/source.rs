@@ -13,15 +13,17 @@ pub(crate) struct Source {
     pub(crate) publisher: Option<SlotKey>,
     /// Whether the message may leave its home only after the journal has its QoS 2 packet ID.
     pub(crate) is_gated: bool,
+    /// Whether the message has several destinations among the homes.
+    pub(crate) is_fanned_out: bool,
 }
 
 impl Source {
     /// A message that no client of this worker has published.
     pub(crate) fn new(home: impl Into<Option<HomeKey>>, lane: u64) -> Self {
-        Self { lane, home: home.into(), publisher: None, is_gated: false }
+        Self { lane, home: home.into(), publisher: None, is_gated: false, is_fanned_out: false }
     }
 
     pub(super) fn client(key: SlotKey, lane: u64, is_gated: bool) -> Self {
-        Self { lane, home: Some(key.home), publisher: Some(key), is_gated }
+        Self { lane, home: Some(key.home), publisher: Some(key), is_gated, is_fanned_out: false }
     }
 }

@@ -44,10 +44,11 @@ impl Worker {
             }
         };
         if audience.is_some() {
-            batches.of(id).push(addressed(message, audience, source.lane).into_forward(), ticket);
+            let forward = addressed(message, audience, source.lane).into_forward();
+            batches.of(id).push(Forward { is_fanned_out: source.is_fanned_out, ..forward }, ticket);
             return Matched::Asked;
         }
-        batches.of(id).push_plain(message, source.lane, ticket);
+        batches.of(id).push_plain(message, source, ticket);
         if spanmq_trace::is_on() {
             trace::message(message, spanmq_trace::Kind::Forwarded, None);
         }
@@ -98,7 +99,7 @@ impl Worker {
         for batch in batches {
             match self.local.way_of(batch) {
                 Way::Direct(home, batch) => self.deliver_batch(home, batch),
-                Way::Queue(batch) => self.outbox.enqueue(&self.shared, batch),
+                Way::Queue(batch) => self.outbox.enqueue(&self.shared, batch, self.now),
                 Way::Held => {}
             }
         }
@@ -109,7 +110,7 @@ impl Worker {
         self.flusher.arm();
         let mut tickets =
             batch.tickets.into_iter().map(|it| Some(it).filter(|it| *it != NO_TICKET));
-        for Forward { message: first, rest, plain, groups, lane, elsewhere } in batch.forwards {
+        for Forward { message: first, rest, plain, groups, lane, elsewhere, .. } in batch.forwards {
             let rest = BurstRest { count: rest.count(), bytes: rest.bytes().to_vec().into() };
             let later =
                 rest.messages(&first).map(|it| Arc::new(it.expect("this worker has encoded it")));
@@ -143,14 +144,14 @@ impl Worker {
     /// Leaves the messages for a fenced home to its queue, beginning with the unconfirmed ones.
     pub(crate) fn on_fenced(&mut self, home: HomeKey) {
         for batch in self.local.remove(home) {
-            self.outbox.enqueue(&self.shared, batch);
+            self.outbox.enqueue(&self.shared, batch, self.now);
         }
     }
 
     /// Queues the messages that are held for homes whose queues have not drained, and asks again.
     pub(super) fn end_holding(&mut self) {
         let (batches, questions) = self.local.end_holding();
-        batches.into_iter().for_each(|batch| self.outbox.enqueue(&self.shared, batch));
+        batches.into_iter().for_each(|batch| self.outbox.enqueue(&self.shared, batch, self.now));
         questions.into_iter().for_each(|question| self.ask_queue(question));
     }
 

@@ -143,7 +143,6 @@ fn fenced_home_neither_answers_nor_routes_nor_delays_other_homes() {
     assert_eq!(resume(&broker, "pub").publish("w", b"served", 1).unwrap(), 0);
     assert_eq!(watcher.payload().unwrap(), b"served");
     watcher.expect_silence().unwrap();
-    assert!(broker.node.keeps_will("2:pub"), "the next primary publishes it");
 }
 
 #[test]

@@ -37,8 +37,14 @@ pub(crate) struct FormerPort {
 }
 
 impl Peers for NodePeers {
-    fn forward(&self, home: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
-        self.port.forward(home, batch, done);
+    fn forward(
+        &self,
+        home: NodeId,
+        batch: Vec<Forward>,
+        now: spanmq_clock::Instant,
+        done: Done<Outcomes>,
+    ) {
+        self.port.forward(home, batch, now, done);
     }
 
     fn when_drained(&self, home: NodeId, done: Done<()>) {

@@ -170,6 +170,11 @@ impl HomeRouter {
         primary.map_or_else(|| self.raft.peers().state(home).is_some(), |it| it != self.raft.id())
     }
 
+    /// How many homes the primary of a location serves.
+    pub(crate) fn homes_at(&self, location: Location) -> usize {
+        self.registers.borrow().values().filter(|it| it.server == location.primary).count()
+    }
+
     pub(crate) fn is_here(&self, location: Location) -> bool {
         location.primary == self.raft.id()
     }

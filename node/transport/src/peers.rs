@@ -116,8 +116,14 @@ impl PeerPort {
 
     /// Passes the messages of one worker's tick to `home`. Refuses them if too many batches are
     /// already waiting for the task of its queue.
-    pub fn forward(&self, home: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
-        self.queue(home).send(Batch::encode(batch, done));
+    pub fn forward(
+        &self,
+        home: NodeId,
+        batch: Vec<Forward>,
+        now: spanmq_clock::Instant,
+        done: Done<Outcomes>,
+    ) {
+        self.queue(home).send(Batch::encode(batch, now, done));
     }
 
     /// Opens a pipe for one relayed client to the home `to`, waiting until a wire is available.

@@ -177,6 +177,7 @@ mod tests {
             acknowledged: true,
             message,
             rest: None,
+            is_fanned_out: false,
         };
         Work::Append { stream: 1, items: vec![item] }
     }

@@ -46,6 +46,7 @@ pub enum FrameKind {
     Data = 16,
     Credit = 17,
     Close = 18,
+    Pieces = 19,
 }
 
 impl FrameKind {
@@ -227,7 +228,7 @@ mod tests {
             assert_eq!(FrameKind::from_repr(number), Some(kind));
         }
         assert_eq!(FrameKind::from_repr(0), None);
-        assert_eq!(FrameKind::from_repr(19), None);
+        assert_eq!(FrameKind::from_repr(20), None);
     }
 
     #[test]

@@ -73,4 +73,4 @@ pub use secret::ClusterSecret;
 pub use token::{CaFingerprint, JoinToken, TokenError};
 pub use trunk::{WIRE_KINDS, WireFrame};
 pub use tuning::PortTuning;
-pub use wire::{Wire, WireInbound, WireSession, WireTx};
+pub use wire::{Marked, Wire, WireInbound, WireSession, WireTx};

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use self::flushes::{Flush, Flushes};
 pub use self::mux::WireFrame;
 use self::mux::{Mux, REPLACED, Received};
-pub(crate) use self::mux::{Role, WireId};
+pub(crate) use self::mux::{Outgoing, Role, WireId};
 use crate::connection::{self, CloseReason, FrameIo, FrameSink, FrameSource, Output, Socket};
 use crate::counters::{Counters, count};
 use crate::error::WireSendError;
@@ -134,7 +134,7 @@ impl Trunk {
     }
 
     /// Queues a frame for the writer.
-    pub(crate) fn try_send(&self, wire: WireId, frame: WireFrame) -> Result<(), WireSendError> {
+    pub(crate) fn try_send(&self, wire: WireId, frame: Outgoing) -> Result<(), WireSendError> {
         self.counted(self.with(|mux| mux.try_send(wire, frame)))
     }
 
@@ -142,7 +142,7 @@ impl Trunk {
     pub(crate) fn try_send_now(
         self: &Arc<Self>,
         wire: WireId,
-        frame: WireFrame,
+        frame: Outgoing,
     ) -> Result<(), WireSendError> {
         let ((sent, flush), _) = self.locked(|State { mux, flushes }| {
             let sent = mux.try_send(wire, frame);

@@ -19,13 +19,17 @@ use crate::frame::FRAME_BYTES_MAX;
 use crate::hello::Purpose;
 use crate::peer::{Connected, Path, Peer, PeerShared};
 use crate::peer_info::PeerId;
-use crate::trunk::{IsBusy, Role, Setup, Trunk, WIRE_KINDS, WireFrame, WireId};
+use crate::trunk::{IsBusy, Outgoing, Role, Setup, Trunk, WIRE_KINDS, WireFrame, WireId};
 use crate::tuning::PortTuning;
 
 /// The first protocol version in which wires share their connection.
 const SHARED_FROM: u16 = 3;
 /// The buffer of each direction of a wire within one process.
 const LOCAL_BUFFER_BYTES: usize = 64 << 10;
+
+/// A body, and in order its *spans*: the parts that other wires to the same peer may send too, and that
+/// then cross their trunk only once.
+pub type Marked<'a> = (Bytes, &'a [std::ops::Range<usize>]);
 
 /// The number of the trunk on which `peer` has the wire of `channel`.
 pub(crate) fn trunk_of(peer: &PeerId, channel: u16) -> u16 {
@@ -44,10 +48,10 @@ impl End {
         Self { wire: trunk.with(|mux| mux.open(channel, label)), trunk }
     }
 
-    fn frame(&self, seq: u64, body: Bytes) -> Result<WireFrame, WireSendError> {
+    fn frame(&self, seq: u64, (body, spans): Marked<'_>) -> Result<Outgoing, WireSendError> {
         match (body.len(), self.trunk.body_bytes_max) {
             (bytes, limit) if bytes > limit => Err(WireSendError::TooLarge { bytes, limit }),
-            _ => Ok(WireFrame { seq, body }),
+            _ => Ok(Outgoing::new(WireFrame { seq, body }, spans)),
         }
     }
 
@@ -85,6 +89,14 @@ impl WireTx {
     /// # Errors
     /// [`WireSendError`]; `Full` does not occur.
     pub async fn send(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
+        self.send_marked(seq, (body, &[])).await
+    }
+
+    /// As [`Self::send`], for a body with spans.
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    pub async fn send_marked(&self, seq: u64, body: Marked<'_>) -> Result<(), WireSendError> {
         let (End { trunk, wire }, frame) = (&*self.0, self.0.frame(seq, body)?);
         tokio::task::coop::consume_budget().await;
         poll_fn(|cx| trunk.with(|mux| mux.poll_send(*wire, &frame, cx))).await
@@ -95,7 +107,7 @@ impl WireTx {
     /// # Errors
     /// [`WireSendError`].
     pub fn try_send(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
-        self.0.trunk.try_send(self.0.wire, self.0.frame(seq, body)?)
+        self.0.trunk.try_send(self.0.wire, self.0.frame(seq, (body, &[]))?)
     }
 
     /// As [`Self::try_send`], but the calling thread writes a small frame itself, which saves a
@@ -104,6 +116,14 @@ impl WireTx {
     /// # Errors
     /// [`WireSendError`].
     pub fn try_send_now(&self, seq: u64, body: Bytes) -> Result<(), WireSendError> {
+        self.try_send_marked_now(seq, (body, &[]))
+    }
+
+    /// As [`Self::try_send_now`], for a body with spans.
+    ///
+    /// # Errors
+    /// [`WireSendError`].
+    pub fn try_send_marked_now(&self, seq: u64, body: Marked<'_>) -> Result<(), WireSendError> {
         self.0.trunk.try_send_now(self.0.wire, self.0.frame(seq, body)?)
     }
 

@@ -73,3 +73,14 @@ fn version_1_frames_match_the_serde_encoding() {
         assert_eq!(Frame::decode(&bytes).unwrap(), (frame, Version::Singles));
     }
 }
+
+#[test]
+fn only_the_bytes_of_fanned_out_items_are_marked() {
+    let rest =
+        Some(Box::new(spanmq_session::codec::BurstRest { count: 1, bytes: vec![8, 9].into() }));
+    let items = vec![item(6), Item { rest, is_fanned_out: true, ..item(7) }];
+    let mut spans = Vec::new();
+    let bytes =
+        Frame::Items { stream: 3, items }.encode_marking(Version::Bursts, |it| spans.push(it));
+    assert_eq!(Vec::from_iter(spans.into_iter().map(|it| &bytes[it])), [&[7][..], &[8, 9]]);
+}

@@ -64,7 +64,13 @@ impl Peers for OutsidePort {
         }
     }
 
-    fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+    fn forward(
+        &self,
+        node: NodeId,
+        batch: Vec<Forward>,
+        _: spanmq_clock::Instant,
+        done: Done<Outcomes>,
+    ) {
         self.0.bursts.lock().extend(batch.iter().map(|forward| 1 + forward.rest.count()));
         let batch: Vec<_> = batch.into_iter().flat_map(forward::singles).collect();
         let mut next = self.0.outcomes.lock();

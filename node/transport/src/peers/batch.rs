@@ -31,8 +31,11 @@ pub(super) struct Entry {
 impl Batch {
     /// Encodes the messages into one buffer. This runs on the worker, because the messages are
     /// still in its CPU cache, and memory is cheapest to free on the thread that allocated it.
-    pub(super) fn encode(forwards: Vec<Forward>, done: Done<Outcomes>) -> Self {
-        let now = spanmq_clock::Instant::now();
+    pub(super) fn encode(
+        forwards: Vec<Forward>,
+        now: spanmq_clock::Instant,
+        done: Done<Outcomes>,
+    ) -> Self {
         let bytes = |it: &Forward| it.message.weight() + it.rest.bytes().len();
         let mut records = Vec::with_capacity(forwards.iter().map(bytes).sum());
         let mut writer = MessageWriter::new(now, &mut records);
@@ -107,6 +110,7 @@ impl Entry {
             acknowledged: forward.message.qos != QoS::AtMostOnce,
             message,
             rest: rest.map(Box::new),
+            is_fanned_out: forward.is_fanned_out,
         };
         let from_link = forward.message.origin != Origin::Local;
         Self { item, elsewhere: forward.elsewhere, from_link }

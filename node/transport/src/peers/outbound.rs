@@ -4,8 +4,9 @@
 //! writes it to the socket itself, and the worker that reads the answer reports it to the publisher. The
 //! task takes the wire back whenever it uses the state machine, which keeps the frames in order.
 
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -26,6 +27,8 @@ pub(super) struct Outbound {
     pub(super) stream: u64,
     /// The next sequence number, shared so that it survives a restart of the queue's task.
     next: Arc<AtomicU64>,
+    /// Whether the home's primary serves other homes too, whose wires share the trunk.
+    pub(super) has_neighbours: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -36,7 +39,12 @@ struct State {
 
 impl Outbound {
     pub(super) fn new(machine: Sender<Waiting>, stream: u64, next: Arc<AtomicU64>) -> Arc<Self> {
-        Arc::new(Self { stream, next, state: Mutex::new(State { machine, lent: None }) })
+        Arc::new(Self {
+            stream,
+            next,
+            has_neighbours: false.into(),
+            state: Mutex::new(State { machine, lent: None }),
+        })
     }
 
     /// Gives the queue's task the state machine. Workers cannot send until the next [`Self::lend`].
@@ -81,10 +89,10 @@ impl Outbound {
         self.append_to(machine, batch);
         for command in machine.flush(Instant::now()) {
             let Command::Send(items) = command else { unreachable!("`would_only_send` held") };
-            let (last, frame) = self.frame(items, machine.version());
+            let (last, frame, spans) = self.frame(items, machine.version());
             // The wire has room, so this fails only if it has closed. The task notices that, and
             // resends the items on the next wire.
-            let _ = wire.try_send_now(last, frame);
+            let _ = wire.try_send_marked_now(last, (frame, &spans));
         }
         Ok(())
     }
@@ -112,9 +120,16 @@ impl Outbound {
         true
     }
 
-    /// Returns the sequence number and the body of the frame with these items.
-    pub(super) fn frame(&self, items: Vec<Item>, version: Version) -> (u64, Bytes) {
-        let last = items.last().map_or(0, |item| item.sequence);
-        (last, Frame::Items { stream: self.stream, items }.encode(version).into())
+    /// Returns the sequence number and the body of the frame with these items, and the spans in it
+    /// that other homes on the same node may get too.
+    pub(super) fn frame(
+        &self,
+        items: Vec<Item>,
+        version: Version,
+    ) -> (u64, Bytes, Vec<Range<usize>>) {
+        let (last, mut spans) = (items.last().map_or(0, |item| item.sequence), Vec::new());
+        let mark = |span| spans.extend(self.has_neighbours.load(Ordering::Relaxed).then_some(span));
+        let body = Frame::Items { stream: self.stream, items }.encode_marking(version, mark);
+        (last, body.into(), spans)
     }
 }

@@ -228,10 +228,10 @@ impl PeerQueue {
 
     async fn send(&mut self, items: Vec<Item>) {
         let Some(session) = &self.session else { return };
-        let (last, frame) = self.outbound.frame(items, self.outbound.machine().version());
+        let (last, frame, spans) = self.outbound.frame(items, self.outbound.machine().version());
         // Ignore a send error: the queue notices a closed wire when it reads acknowledgements, and
         // resends the items on the next wire.
-        let _ = session.tx().send(last, frame).await;
+        let _ = session.tx().send_marked(last, (frame, &spans)).await;
     }
 
     async fn acknowledged(&mut self, ack: Option<Bytes>) {
@@ -293,6 +293,9 @@ impl PeerQueue {
         }
         self.outbound.machine().set_replicated(self.is_mirrored());
         let location = self.common.router.location(self.node);
+        self.outbound
+            .has_neighbours
+            .store(self.common.router.homes_at(location) > 1, Ordering::Relaxed);
         if std::mem::replace(&mut self.location, location) != location {
             self.opening = None;
             self.acknowledged(None).await;

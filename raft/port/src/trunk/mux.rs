@@ -5,6 +5,7 @@
 //! | `Open` | `u16` channel, optional `u64` label | The dialler opens a wire. It replaces an open one on that channel. |
 //! | `Opened` | | The acceptor has the wire. |
 //! | `Part` | bytes | The beginning of a large message. |
+//! | `Pieces` | see [`repeats`] | The same, with bytes that other wires may send too. |
 //! | `Data` | `u64` sequence number, bytes | A message, or the end of a large one. |
 //! | `Credit` | `u32` bytes | The consumer has taken this much. |
 //! | `Close` | reason | The wire has ended in both directions. |
@@ -12,7 +13,9 @@
 //! A wire begins a message only while less than [`WINDOW`] of its bytes are unread at the other end.
 //! The trunk can therefore always be read, and a wire that nobody reads delays no other.
 
+mod outgoing;
 mod receive;
+mod repeats;
 mod single;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,17 +25,19 @@ use std::task::{Context, Poll, Waker};
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
+pub(crate) use self::outgoing::Outgoing;
 pub(crate) use self::receive::Received;
+use self::repeats::{Kept, Sent};
 use crate::connection::OutFrame;
 use crate::error::{WireClosed, WireSendError};
-use crate::frame::{self, FrameKind};
+use crate::frame::FrameKind;
 use crate::tuning::PortTuning;
 
 /// The flow-control window of a wire in each direction. Part of the protocol.
 const WINDOW: usize = 8 << 20;
 /// What a message costs in the window besides its body, so that empty ones are limited too.
 const MESSAGE_BYTES: usize = 64;
-/// The most that a wire sends in one turn.
+/// A turn of a wire ends once it has sent this much.
 const PART_BYTES: usize = 256 << 10;
 
 pub(crate) const REPLACED: &str = "a newer session took over";
@@ -68,21 +73,38 @@ pub(crate) struct Role {
     pub(crate) is_shared: bool,
 }
 
+impl AsRef<WireFrame> for WireFrame {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
+impl AsRef<WireFrame> for Outgoing {
+    fn as_ref(&self) -> &WireFrame {
+        &self.frame
+    }
+}
+
 /// The messages of one direction, with their total cost.
-#[derive(Default)]
-struct Queue {
-    frames: VecDeque<WireFrame>,
+struct Queue<T> {
+    frames: VecDeque<T>,
     bytes: usize,
 }
 
-impl Queue {
-    fn push(&mut self, frame: WireFrame) {
-        self.bytes += frame.cost();
+impl<T> Default for Queue<T> {
+    fn default() -> Self {
+        Self { frames: VecDeque::new(), bytes: 0 }
+    }
+}
+
+impl<T: AsRef<WireFrame>> Queue<T> {
+    fn push(&mut self, frame: T) {
+        self.bytes += frame.as_ref().cost();
         self.frames.push_back(frame);
     }
 
-    fn pop(&mut self) -> Option<WireFrame> {
-        self.frames.pop_front().inspect(|frame| self.bytes -= frame.cost())
+    fn pop(&mut self) -> Option<T> {
+        self.frames.pop_front().inspect(|frame| self.bytes -= frame.as_ref().cost())
     }
 }
 
@@ -99,15 +121,15 @@ struct End {
     /// No handle refers to the wire any more.
     is_released: bool,
 
-    outgoing: Queue,
-    /// The rest of a large message whose first parts are sent.
-    begun: Option<WireFrame>,
+    outgoing: Queue<Outgoing>,
+    /// A message whose first parts are sent.
+    begun: Option<Outgoing>,
     /// The cost of the sent messages for which no credit has come back.
     in_flight: usize,
     has_turn: bool,
     senders: Vec<Waker>,
 
-    incoming: Queue,
+    incoming: Queue<WireFrame>,
     parts: BytesMut,
     /// The cost of the messages that the consumer has taken since the last credit.
     consumed: usize,
@@ -144,6 +166,9 @@ pub(crate) struct Mux {
     /// The wires that can send or must close, in the order of their turns.
     turns: VecDeque<WireId>,
     control: Vec<OutFrame>,
+    /// The latest spans that this side has sent and received.
+    sent: Sent,
+    received: Kept,
     /// Why the trunk has ended.
     ended: Option<Arc<str>>,
     /// The trunk's reader, while it waits for the consumer of a single wire.
@@ -164,6 +189,8 @@ impl Mux {
             next: 0,
             turns: VecDeque::new(),
             control: Vec::new(),
+            sent: Sent::default(),
+            received: Kept::default(),
             ended: None,
             reader: None,
             woken: Wakers::new(),
@@ -215,8 +242,13 @@ impl Mux {
         })
     }
 
-    pub(crate) fn try_send(&mut self, wire: WireId, frame: WireFrame) -> Result<(), WireSendError> {
-        let has_room = self.has_room(wire, frame.cost());
+    pub(crate) fn try_send(
+        &mut self,
+        wire: WireId,
+        frame: impl Into<Outgoing>,
+    ) -> Result<(), WireSendError> {
+        let frame = frame.into();
+        let has_room = self.has_room(wire, frame.frame.cost());
         let end = self.wires.get_mut(&wire).ok_or_else(gone)?;
         match end.error() {
             Some(closed) => return Err(closed.into()),
@@ -230,7 +262,7 @@ impl Mux {
     pub(crate) fn poll_send(
         &mut self,
         wire: WireId,
-        frame: &WireFrame,
+        frame: &Outgoing,
         cx: &Context<'_>,
     ) -> Poll<Result<(), WireSendError>> {
         match (self.try_send(wire, frame.clone()), self.wires.get_mut(&wire)) {
@@ -310,7 +342,8 @@ impl Mux {
     /// An upper bound of the bytes that the wires can send now.
     pub(crate) fn output_bytes(&self) -> usize {
         let ends = self.turns.iter().filter_map(|wire| self.wires.get(wire));
-        ends.map(|end| end.outgoing.bytes + end.begun.as_ref().map_or(0, WireFrame::cost)).sum()
+        ends.map(|end| end.outgoing.bytes + end.begun.as_ref().map_or(0, |it| it.frame.cost()))
+            .sum()
     }
 
     /// Appends frames until `out` has `limit` bytes. The wires take turns.
@@ -328,7 +361,7 @@ impl Mux {
         let until = out.len() + PART_BYTES;
         while out.len() < until && end.can_send() {
             match self.role.is_shared {
-                true => write_next(wire, end, out),
+                true => write_next(wire, end, &mut self.sent, out),
                 false => single::write_next(self.role, end, out),
             }
         }
@@ -374,20 +407,9 @@ impl Mux {
 }
 
 /// Appends the wire's next message, or the next part of a large one.
-fn write_next(wire: WireId, end: &mut End, out: &mut BytesMut) {
-    let next = || end.outgoing.pop().inspect(|frame| end.in_flight += frame.cost());
-    let Some(mut frame) = end.begun.take().or_else(next) else { return };
-    if frame.body.len() > PART_BYTES {
-        let part = frame.body.split_to(PART_BYTES);
-        frame::encode_parts(out, FrameKind::Part, &wire.to_be_bytes(), &part);
-        end.begun = Some(frame);
-    } else {
-        let head = |head: &mut &mut [u8]| {
-            head.put_u32(wire);
-            head.put_u64(frame.seq);
-        };
-        OutFrame::new(FrameKind::Data, head, frame.body).encode(out);
-    }
+fn write_next(wire: WireId, end: &mut End, sent: &mut Sent, out: &mut BytesMut) {
+    let next = || end.outgoing.pop().inspect(|it| end.in_flight += it.frame.cost());
+    end.begun = end.begun.take().or_else(next).and_then(|it| it.write(wire, sent, out));
 }
 
 fn wait<T>(wakers: &mut Vec<Waker>, cx: &Context<'_>) -> Poll<T> {

@@ -234,6 +234,7 @@ mod tests {
             acknowledged: true,
             message: message.into(),
             rest: None,
+            is_fanned_out: false,
         }
     }
 

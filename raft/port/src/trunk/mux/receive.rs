@@ -25,6 +25,14 @@ pub(crate) enum Received {
     Shortcut(WireId, Shortcut, WireFrame),
 }
 
+impl End {
+    /// Whether the peer may add this much to the wire's current message.
+    fn may_receive(&self, bytes: usize) -> bool {
+        self.incoming.bytes + self.consumed < WINDOW
+            && self.parts.len() + bytes <= frame::FRAME_BYTES_MAX as usize
+    }
+}
+
 impl Mux {
     /// Handles a frame from the peer. Frames for a wire that has ended here are ignored.
     ///
@@ -42,11 +50,13 @@ impl Mux {
             let channel = body.try_get_u16().map_err(bad)?;
             return self.accept(wire, channel, body.try_get_u64().ok()).ok_or(unexpected);
         }
+        if kind == FrameKind::Pieces {
+            return self.expand(wire, &body).ok_or(FrameError::Body { kind: kind.name() });
+        }
         let Some(end) = self.wires.get_mut(&wire).filter(|end| end.closed.is_none()) else {
             return Ok(Received::Nothing);
         };
-        let is_within_limits = end.incoming.bytes + end.consumed < WINDOW
-            && end.parts.len() + body.len() <= frame::FRAME_BYTES_MAX as usize;
+        let is_within_limits = end.may_receive(body.len());
         match kind {
             FrameKind::Part if is_within_limits => end.parts.extend_from_slice(&body),
             FrameKind::Data if is_within_limits => {
@@ -74,6 +84,20 @@ impl Mux {
             _ => return Err(unexpected),
         }
         Ok(Received::Nothing)
+    }
+
+    /// Handles a `Pieces` frame. Its spans are kept even if its wire has ended, as the sender has them.
+    fn expand(&mut self, wire: WireId, pieces: &[u8]) -> Option<Received> {
+        let mut end = self.wires.get_mut(&wire).filter(|end| end.closed.is_none());
+        let append = |bytes: &[u8]| match &mut end {
+            Some(end) if !end.may_receive(bytes.len()) => false,
+            Some(end) => {
+                end.parts.extend_from_slice(bytes);
+                true
+            }
+            None => true,
+        };
+        self.received.expand(pieces, append).map(|()| Received::Nothing)
     }
 
     fn accept(&mut self, wire: WireId, channel: u16, label: Option<u64>) -> Option<Received> {

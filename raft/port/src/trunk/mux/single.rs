@@ -19,7 +19,7 @@ fn kind_of(is_dialler: bool) -> FrameKind {
 }
 
 pub(super) fn write_next(role: Role, end: &mut End, out: &mut BytesMut) {
-    if let Some(WireFrame { seq, body }) = end.outgoing.pop() {
+    if let Some(WireFrame { seq, body }) = end.outgoing.pop().map(|it| it.frame) {
         frame::encode_parts(out, kind_of(role.is_dialler), &seq.to_be_bytes(), &body);
     }
 }

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::frame::{Frame, FrameDecoder, FrameError};
+use crate::frame::{self, Frame, FrameDecoder, FrameError};
 
 const DIALLER: usize = 0;
 const ACCEPTOR: usize = 1;
@@ -144,6 +144,69 @@ fn small_message_waits_for_one_part_of_a_large_one() {
     assert!(pair.take(ACCEPTOR, 0, 9) == [message(1, 10 << 20)]);
 }
 
+/// A message whose body after the first `head` bytes is a span.
+fn marked(head: usize, span: &[u8]) -> Outgoing {
+    let body = Bytes::from([&vec![0xff; head], span].concat());
+    Outgoing::new(WireFrame { seq: 0, body }, std::slice::from_ref(&(head..head + span.len())))
+}
+
+/// Sends a message, checks that it arrives, and returns the bytes that have crossed the trunk.
+fn cross(pair: &mut Pair, wire: WireId, message: Outgoing) -> usize {
+    let mut out = BytesMut::new();
+    pair.sides[DIALLER].try_send(wire, message.clone()).unwrap();
+    pair.sides[DIALLER].write(&mut out, usize::MAX);
+    pair.lines[ACCEPTOR].buffer_mut().extend_from_slice(&out);
+    pair.carry(DIALLER, 0).unwrap();
+    assert!(pair.take(ACCEPTOR, wire, 9) == [message.frame]);
+    pair.settle();
+    out.len()
+}
+
+#[test]
+fn pieces_match_their_golden_bytes() {
+    let (mut pair, mut out) = (Pair::with_wires(2), BytesMut::new());
+    (0..2)
+        .for_each(|wire| pair.sides[DIALLER].try_send(wire, marked(wire as usize, &[7])).unwrap());
+    pair.sides[DIALLER].write(&mut out, usize::MAX);
+    let end = |wire| [0, 0, 0, 14, 1, 16, 0, 0, 0, wire, 0, 0, 0, 0, 0, 0, 0, 0];
+    let keep = [0, 0, 0, 12, 1, 19, 0, 0, 0, 0, 1, 0, 0, 0, 1, 7];
+    let repeat = [0, 0, 0, 17, 1, 19, 0, 0, 0, 1, 0, 0, 0, 0, 1, 0xff, 2, 0, 0, 0, 0];
+    assert_eq!(out, [&keep[..], &end(0), &repeat, &end(1)].concat());
+}
+
+#[test]
+fn span_crosses_once_wherever_it_lies_in_its_messages_until_it_is_forgotten() {
+    let mut pair = Pair::with_wires(3);
+    let span =
+        |seed: u32| Vec::from_iter((0..250_000).flat_map(|it| (it ^ seed << 24).to_le_bytes()));
+    assert!(cross(&mut pair, 0, marked(10, &span(0))) > 1_000_000);
+    assert!(cross(&mut pair, 1, marked(3, &span(0))) < 200);
+    (1..5).for_each(|seed| _ = cross(&mut pair, 0, marked(0, &span(seed))));
+    assert!(cross(&mut pair, 2, marked(0, &span(4))) < 200);
+    assert!(cross(&mut pair, 2, marked(0, &span(0))) > 700_000);
+}
+
+#[test]
+fn span_is_kept_even_if_its_wire_has_ended_at_the_receiver() {
+    let mut pair = Pair::with_wires(2);
+    pair.sides[DIALLER].try_send(0, marked(0, &[7; 999])).unwrap();
+    pair.sides[ACCEPTOR].release(0);
+    pair.sides[ACCEPTOR].write(pair.lines[DIALLER].buffer_mut(), usize::MAX);
+    pair.carry(DIALLER, usize::MAX).unwrap();
+    assert!(cross(&mut pair, 1, marked(0, &[7; 999])) < 99);
+}
+
+#[test]
+fn pieces_that_are_truncated_unknown_or_too_large_end_the_trunk() {
+    let keep = [&[1, 0, 16, 0, 0][..], &vec![7; 1 << 20]].concat();
+    let too_large = [keep, [2, 0, 0, 0, 0].repeat(16)].concat();
+    for pieces in [&[0, 0, 0, 0, 2, 7][..], &[2, 0, 0, 0, 0], &[3, 0, 0, 0, 0], &[1, 0], &too_large]
+    {
+        let frame = Frame::new(FrameKind::Pieces, [&[0; 4], pieces].concat());
+        assert!(Pair::with_wires(1).sides[ACCEPTOR].receive(frame).is_err());
+    }
+}
+
 #[test]
 fn wire_without_credit_closes_at_once() {
     let mut pair = Pair::with_wires(1);
@@ -219,8 +282,11 @@ proptest! {
                 Step::Carry(limit) => pair.carry(side, limit).unwrap(),
                 _ if released.contains(&(side, wire)) => {}
                 Step::Send(bytes) => {
-                    let frame = message(seq, bytes);
-                    if pair.sides[side].try_send(wire, frame.clone()).is_ok() {
+                    // Few different bodies, so that the spans of every other message repeat.
+let frame = WireFrame { seq, ..message(seq % 3, bytes) };
+let spans = [0..bytes / 4, bytes / 3..bytes];
+let marked = Outgoing::new(frame.clone(), &spans[..2 * (seq % 2) as usize]);
+if pair.sides[side].try_send(wire, marked).is_ok() {
                         due.entry((1 - side, wire)).or_default().push_back(frame);
                     }
                 }
