@@ -397,8 +397,8 @@ fn start_broker(id: NodeId, replicated: &Arc<Replicated>, journal_dir: &Path) ->
     let home = HomePorts { id, epoch: 1, directory: port.clone(), former: port };
     let loading = broker.prepare(home, journal).serve(false).unwrap();
     // Wait on another thread, because this one may be inside a runtime.
-    let home = std::thread::spawn(|| actix_rt::System::new().block_on(loading));
-    home.join().unwrap().unwrap();
+    let opening = async { loading.await.unwrap().open().await };
+std::thread::spawn(|| actix_rt::System::new().block_on(opening)).join().unwrap();
     broker
 }
 

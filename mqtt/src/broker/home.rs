@@ -94,6 +94,12 @@ impl HomeHandle {
         &self.running.home
     }
 
+    /// Begins to admit this node's clients, and to deliver its messages without the home's queue. The
+    /// caller must have checked that the home's epoch still holds.
+    pub async fn open(&self) {
+        self.running.open().await;
+    }
+
     /// Shows whether this node may still act for the home.
     #[must_use]
     pub fn fence(&self) -> &Fence {

@@ -117,6 +117,12 @@ impl Starting {
 }
 
 impl Running {
+    /// Lets the workers pass messages and new clients to the home.
+    pub(crate) async fn open(&self) {
+        let key = self.home.key;
+        on_all(&self.home, move |worker| worker.serve_home(key)).await;
+    }
+
     /// Stops accepting clients and disconnects the connected ones.
     pub(crate) async fn disconnect(&self, close: Close) {
         let (close, key) = (self.home.stop.begin(close), self.home.key);
@@ -238,7 +244,7 @@ async fn serve(
     recover(home, sessions).await?;
     recover(home, volatile).await?;
     routes.recover();
-    let (id, key) = (home.ports.id, home.key);
+    let key = home.key;
     on_all(home, move |worker| {
         worker.homes.get_mut(key).into_iter().for_each(|it| it.end_recovery(is_written))
     })
@@ -248,7 +254,7 @@ async fn serve(
         None::<()>
     })
     .await;
-    on_all(home, move |worker| worker.serve_home(id, key)).await?;
+
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn_local(Critical::of("the route announcer", routes.run()));
     // A send error means that the starter does not wait.

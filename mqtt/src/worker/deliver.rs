@@ -235,7 +235,11 @@ impl Worker {
         }
         let ops = &mut self.scratch.ops;
         if !ops.is_empty() && partition.store.journal(&mut partition.slots, key, ops) {
-            partition.store.journal_body(message, ticket, &mut self.tickets);
+            partition.store.journal_body(
+                message,
+                ticket.filter(|_| message.qos.is_acknowledged()),
+                &mut self.tickets,
+            );
         }
         if self.lagging.is_watching() {
             self.note_lag(key, message);

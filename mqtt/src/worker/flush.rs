@@ -41,6 +41,16 @@ impl Worker {
         self.end_long_tick()
     }
 
+    /// Like [`Self::count_mail`], for a message that newer ones must not overtake: a long tick only writes
+    /// to the subscribers, whose queues could otherwise overflow.
+    pub(super) fn count_held(&mut self, bytes: usize) {
+        self.outbox.count_read(1, bytes);
+        if self.outbox.is_tick_long() {
+            self.outbox.reset_read();
+            self.pump_dirty();
+        }
+    }
+
     /// Ends the tick: sends all collected output to its destinations.
     pub(crate) fn flush(&mut self) {
         self.now = Instant::now();

@@ -101,6 +101,7 @@ impl Worker {
             }
             if next == Next::Route {
                 self.route_and_release(&message, &source, Some(ticket));
+                self.count_held(message.payload.len());
             } else {
                 self.release(ticket, Outcome::Refused(NO_MAJORITY));
             }

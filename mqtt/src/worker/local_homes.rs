@@ -15,8 +15,8 @@ use super::mail::HomeKey;
 use super::peer_batch::PeerBatch;
 use crate::ports::{Forward, HomeId};
 
-/// The size of the batches in which unconfirmed messages enter a queue, as that of a long tick.
-const RESENT_AT_ONCE: usize = 512;
+/// Waiting messages are joined into batches of this size, because a queue takes only so many batches.
+const BATCH_MESSAGES: usize = 512;
 
 #[derive(Default)]
 pub(super) struct LocalHomes {
@@ -49,7 +49,6 @@ pub(super) struct Question {
 }
 
 /// A message, and which of a home's subscribers it is for.
-#[derive(Clone)]
 pub(super) struct Addressed {
     pub(super) message: Arc<Message>,
     /// The shared group and its [`Forward::elsewhere`], or `None` for non-shared subscriptions.
@@ -90,20 +89,28 @@ impl LocalHomes {
         Question { home: id, number: self.count }
     }
 
-    /// Removes a home, and returns the messages that must enter its queue, in order.
-    pub(super) fn remove(&mut self, key: HomeKey) -> Vec<PeerBatch> {
-        let Some(at) = self.served.iter().position(|it| it.key == key) else { return Vec::new() };
+    /// Removes a home. Returns the messages that must enter its queue, in order, and the tickets of
+    /// unconfirmed QoS 0 messages. The next primary could not recognize those as duplicates.
+    pub(super) fn remove(&mut self, key: HomeKey) -> (Vec<PeerBatch>, Vec<u32>) {
+        let (mut batches, mut unrepeatable) = (Vec::new(), Vec::new());
+        let Some(at) = self.served.iter().position(|it| it.key == key) else {
+            return (batches, unrepeatable);
+        };
         let Served { id, holding, .. } = self.served.remove(at);
         let all = self.unconfirmed.iter_mut().filter(|(_, it)| it.home == key);
         let mut sent = Vec::from_iter(all.filter_map(|(_, it)| Some((it.number, it.sent.take()?))));
         sent.sort_unstable_by_key(|(number, _)| *number);
-        let batches = sent.chunks(RESENT_AT_ONCE).map(|part| {
-            let mut batch = PeerBatch::new(id);
-            part.iter()
-                .for_each(|(_, (it, ticket))| batch.push(it.clone().into_forward(), Some(*ticket)));
-            batch
-        });
-        batches.chain(holding.into_iter().flat_map(|it| it.batches)).collect()
+        for (_, (sent, ticket)) in sent {
+            if sent.message.qos.is_acknowledged() {
+                let mut batch = PeerBatch::new(id);
+                batch.push(sent.into_forward(), Some(ticket));
+                append(&mut batches, batch);
+            } else {
+                unrepeatable.push(ticket);
+            }
+        }
+        batches.extend(holding.into_iter().flat_map(|it| it.batches));
+        (batches, unrepeatable)
     }
 
     /// The keys of the served homes.
@@ -131,7 +138,7 @@ impl LocalHomes {
             None => Way::Queue(batch),
             Some(Served { key, holding: None, .. }) => Way::Direct(*key, batch),
             Some(Served { holding: Some(holding), .. }) => {
-                holding.batches.push(batch);
+                append(&mut holding.batches, batch);
                 Way::Held
             }
         }
@@ -171,6 +178,16 @@ impl LocalHomes {
     /// Forgets a message that has its outcome. Returns its ticket, unless the queue has taken it over.
     pub(super) fn confirm(&mut self, index: u32) -> Option<u32> {
         Some(self.unconfirmed.try_remove(index as usize)?.sent?.1)
+    }
+}
+
+fn append(batches: &mut Vec<PeerBatch>, mut batch: PeerBatch) {
+    match batches.last_mut().filter(|last| last.tickets.len() < BATCH_MESSAGES) {
+        Some(last) => {
+            last.forwards.append(&mut batch.forwards);
+            last.tickets.append(&mut batch.tickets);
+        }
+        None => batches.push(batch),
     }
 }
 
@@ -219,11 +236,30 @@ mod tests {
     }
 
     #[test]
+    fn many_small_ticks_enter_the_queue_as_few_batches() {
+        let mut homes = LocalHomes::default();
+        homes.add(7, KEY);
+        (0..10_000).for_each(|ticket| _ = homes.way_of(batch(ticket)));
+        let (queued, _) = homes.end_holding();
+        assert_eq!((queued.len(), tickets(&queued)), (20, Vec::from_iter(0..10_000)));
+    }
+
+    #[test]
+    fn unconfirmed_qos_0_message_is_not_sent_again() {
+        let (mut homes, mut sent) = (LocalHomes::default(), message());
+        homes.add(7, KEY);
+        Arc::make_mut(&mut sent.message).qos = spanmq_session::QoS::AtMostOnce;
+        homes.keep(KEY, sent, 5);
+        let (batches, unrepeatable) = homes.remove(KEY);
+        assert_eq!((batches.len(), unrepeatable), (0, vec![5]));
+    }
+
+    #[test]
     fn answer_from_before_a_home_has_left_does_not_count_when_it_returns() {
         let mut homes = LocalHomes::default();
         let early = homes.add(7, KEY);
         homes.way_of(batch(1));
-        assert_eq!(tickets(&homes.remove(KEY)), [1]);
+        assert_eq!(tickets(&homes.remove(KEY).0), [1]);
         homes.add(7, HomeKey { generation: 2, ..KEY });
         homes.drained(early);
         assert_eq!(homes.direct(7), None);
@@ -237,7 +273,7 @@ mod tests {
         let [first, second] = [1, 2].map(|ticket| homes.keep(KEY, message(), ticket));
         assert_eq!(homes.confirm(first), Some(1));
         assert_eq!(homes.keep(KEY, message(), 3), first, "the index is reused");
-        assert_eq!(tickets(&homes.remove(KEY)), [2, 3]);
+        assert_eq!(tickets(&homes.remove(KEY).0), [2, 3]);
         assert_eq!(homes.confirm(second), None);
     }
 }

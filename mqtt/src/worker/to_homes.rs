@@ -30,7 +30,7 @@ impl Worker {
         source: &Source,
         ticket: Option<u32>,
     ) -> Matched {
-        if let Some(home) = self.local.direct(id).filter(|_| !source.is_gated) {
+        if let Some(home) = self.direct(id).filter(|_| !source.is_gated) {
             return self.send_directly((home, audience), message, source.lane, ticket);
         }
         self.tickets.hold(ticket);
@@ -62,15 +62,14 @@ impl Worker {
         lane: u64,
         ticket: Option<u32>,
     ) -> Matched {
-        // QoS 0 is not kept: the next primary could not recognize it as a duplicate.
-        let kept = ticket.filter(|_| message.qos.is_acknowledged()).map(|ticket| {
+        let kept = ticket.map(|ticket| {
             self.tickets.hold(ticket);
             let index = self.local.keep(home, addressed(message, audience, lane), ticket);
             self.tickets.open(Owner::Direct { index })
         });
         let matched = match audience {
-            None => Matched::of(self.route_in(home, message, kept.or(ticket))),
-            Some((filter, _)) => self.route_group_in(home, message, filter, kept.or(ticket)),
+            None => Matched::of(self.route_in(home, message, kept)),
+            Some((filter, _)) => self.route_group_in(home, message, filter, kept),
         };
         let Some(kept) = kept else { return matched };
         self.release(kept, matched.outcome());
@@ -97,6 +96,10 @@ impl Worker {
 
     pub(super) fn forward(&mut self, batches: Vec<PeerBatch>) {
         for batch in batches {
+            if let Some(home) = self.local.key_of(batch.home).filter(|it| self.homes.is_fenced(*it))
+            {
+                self.on_fenced(home);
+            }
             match self.local.way_of(batch) {
                 Way::Direct(home, batch) => self.deliver_batch(home, batch),
                 Way::Queue(batch) => self.outbox.enqueue(&self.shared, batch, self.now),
@@ -126,14 +129,17 @@ impl Worker {
                     .max();
                 let outcome = matched.map_or(Outcome::NoSubscribers, Matched::outcome);
                 ticket.into_iter().for_each(|it| self.release(it, outcome));
+                self.count_held(message.payload.len());
             }
         }
     }
 
     /// Begins to pass messages and new clients to a home.
-    pub(crate) fn serve_home(&mut self, id: HomeId, home: HomeKey) {
-        let question = self.local.add(id, home);
-        self.ask_queue(question);
+    pub(crate) fn serve_home(&mut self, home: HomeKey) {
+        if let Some(partition) = self.homes.get(home).filter(|it| !it.home.fence.is_raised()) {
+            let question = self.local.add(partition.id, home);
+            self.ask_queue(question);
+        }
     }
 
     /// The home with this ID, if it takes clients.
@@ -143,9 +149,22 @@ impl Worker {
 
     /// Leaves the messages for a fenced home to its queue, beginning with the unconfirmed ones.
     pub(crate) fn on_fenced(&mut self, home: HomeKey) {
-        for batch in self.local.remove(home) {
-            self.outbox.enqueue(&self.shared, batch, self.now);
+        let (batches, unrepeatable) = self.local.remove(home);
+        batches.into_iter().for_each(|batch| self.outbox.enqueue(&self.shared, batch, self.now));
+        unrepeatable
+            .into_iter()
+            .for_each(|ticket| self.outbox.answer(self.id, ticket, Outcome::Held));
+    }
+
+    /// The key of a home whose messages go directly. The mail about its fence may still be unread.
+    #[inline]
+    fn direct(&mut self, id: HomeId) -> Option<HomeKey> {
+        let home = self.local.direct(id)?;
+        if self.homes.is_fenced(home) {
+            self.on_fenced(home);
+            return None;
         }
+        Some(home)
     }
 
     /// Queues the messages that are held for homes whose queues have not drained, and asks again.

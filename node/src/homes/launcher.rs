@@ -136,7 +136,9 @@ impl Launcher {
         DirectoryFollower { raft, home: id, handle, journal, upgrading, runtime }
             .follow(origin, former, &self.supervisor)
             .await;
-        self.router.start_serving(id, served.clone());
+        // The home may have got another primary while it was loading.
+if self.router.register(id).is_some_and(|it| it.epoch == home.epoch) { served.home.open().await; }
+self.router.start_serving(id, served.clone());
         Ok(served)
     }
 

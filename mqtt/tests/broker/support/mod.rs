@@ -247,11 +247,10 @@ fn serve(
 ) -> Result<HomeHandle, StartError> {
     let directory = Arc::new(node::DirectoryOf(node.clone(), id));
     let former = Arc::new(OutsidePort(outside.clone(), node.clone()));
-    block_on(
-        broker
-            .prepare(HomePorts { id, epoch: next_epoch(), directory, former }, journal)
-            .serve(false)?,
-    )
+    let ports = HomePorts { id, epoch: next_epoch(), directory, former };
+    let home = block_on(broker.prepare(ports, journal).serve(false)?)?;
+    block_on(home.open());
+    Ok(home)
 }
 
 fn next_epoch() -> u64 {
