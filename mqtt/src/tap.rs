@@ -63,7 +63,7 @@ impl BrokerHandle {
         if let Some(worker) = self.shared().workers.last() {
             let opening = Opening { username: username.into(), peer, pipe };
             worker.send(Mail::Spawn(Box::new(|cell| {
-                let opened = opening.open(&cell.borrow().shared);
+                let opened = opening.open(&cell.borrow().cx.shared);
                 crate::connection::spawn_tap(cell, opened);
             })));
         }

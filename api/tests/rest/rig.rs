@@ -398,7 +398,7 @@ fn start_broker(id: NodeId, replicated: &Arc<Replicated>, journal_dir: &Path) ->
     let loading = broker.prepare(home, journal).serve(false).unwrap();
     // Wait on another thread, because this one may be inside a runtime.
     let opening = async { loading.await.unwrap().open().await };
-std::thread::spawn(|| actix_rt::System::new().block_on(opening)).join().unwrap();
+    std::thread::spawn(|| actix_rt::System::new().block_on(opening)).join().unwrap();
     broker
 }
 

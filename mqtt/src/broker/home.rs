@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use spanmq_session::codec::decode_export;
 
-use super::Host;
 use super::lifecycle::{self, Running, Starting};
-use super::{BrokerHandle, StartError};
+use super::{BrokerHandle, Host, StartError};
 use crate::ports::{Fence, HomePorts};
 use crate::session_store::{HomeJournal, StoreHandle};
-use crate::worker::Partition;
+use crate::worker::handlers::delivery;
 use crate::worker::home::Home;
-use crate::worker::{Close, CloseReason, Worker, ask, handover};
+use crate::worker::{Close, CloseReason, Partition, Worker, ask, handover};
 
 /// The handle of one home that this node serves. Cheap to clone; thread-safe.
 #[derive(Clone)]
@@ -79,7 +78,9 @@ impl BrokerHandle {
         let Some(home) = self.home_of(&client_id) else { return false };
         let _claim = home.clients.claim(client_id.clone()).await;
         match home
-            .ask_session(&client_id, move |worker, key| worker.take_old_queue(key, &export))
+            .ask_session(&client_id, move |worker, key| {
+                worker.handle(key, |cx| delivery::take_old_queue(cx, &export))?
+            })
             .await
             .flatten()
         {

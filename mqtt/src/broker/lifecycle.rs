@@ -13,6 +13,7 @@ use super::StartError;
 use super::threads::Spawner;
 use crate::routing::announce::Announcer;
 use crate::session_store::{self, DiskThread, HomeJournal, Updates, Writer};
+use crate::worker::handlers::recovery;
 use crate::worker::home::Home;
 use crate::worker::mail::Mail;
 use crate::worker::{self, Close, Worker, ask};
@@ -249,11 +250,7 @@ async fn serve(
         worker.homes.get_mut(key).into_iter().for_each(|it| it.end_recovery(is_written))
     })
     .await?;
-    home.visit(|worker, key| {
-        worker.continue_timers(key);
-        None::<()>
-    })
-    .await;
+    home.visit(|worker, key| worker.handle(key, recovery::continue_timers)).await;
 
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn_local(Critical::of("the route announcer", routes.run()));

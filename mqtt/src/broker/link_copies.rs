@@ -11,7 +11,7 @@ impl HomeHandle {
     pub async fn keep_link_batch(&self, batch: LinkBatch) -> bool {
         let home = self.home();
         match home
-            .ask_partition(home.shared.worker(0), move |it| it.store.journal_link_batch(batch))
+            .ask_partition(home.shared.worker(0), move |it| it.cx.store.journal_link_batch(batch))
             .await
         {
             Some(stored) => stored.await == Ok(true),

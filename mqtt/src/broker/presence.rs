@@ -11,6 +11,7 @@ use super::home::HomeHandle;
 use crate::ports::UNCLAIMED;
 use crate::worker::Worker;
 use crate::worker::directory::sync_presence;
+use crate::worker::handlers::directory;
 use crate::worker::home::Home;
 use crate::worker::presence::Countdown;
 use crate::worker::slot::Slot;
@@ -119,7 +120,11 @@ impl HomeHandle {
     pub async fn repair_recovered_subscriptions(&self) {
         self.home()
             .visit(|worker, key| {
-                worker.homes.slot(key)?.recovered.then(|| worker.compare_subscriptions(key))
+                worker
+                    .homes
+                    .slot(key)?
+                    .recovered
+                    .then(|| worker.handle(key, directory::compare_subscriptions))
             })
             .await;
     }

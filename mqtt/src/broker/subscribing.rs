@@ -5,6 +5,7 @@ use spanmq_session::SubscriptionOptions;
 use tokio::sync::oneshot;
 
 use super::BrokerHandle;
+use crate::worker::handlers::{subscribe, unsubscribe};
 
 impl BrokerHandle {
     /// Subscribes the client, and returns the SUBACK reason code once the route is visible. `None`
@@ -17,7 +18,7 @@ impl BrokerHandle {
     ) -> Option<ReasonCode> {
         let (home, (reply, codes)) = (self.home_of(client_id)?, oneshot::channel());
         home.ask_session(&client_id.into(), move |worker, key| {
-            worker.subscribe_for(key, (filter, options), reply)
+            worker.handle(key, |cx| subscribe::subscribe_for(cx, (filter, options), reply))
         })
         .await?;
         let code = codes.await.ok().and_then(|codes| codes.first().copied());
@@ -28,7 +29,9 @@ impl BrokerHandle {
     /// on this node.
     pub async fn unsubscribe_client(&self, client_id: &str, filter: String) -> Option<ReasonCode> {
         let home = self.home_of(client_id)?;
-        home.ask_session(&client_id.into(), move |worker, key| worker.unsubscribe_for(key, &filter))
-            .await?
+        home.ask_session(&client_id.into(), move |worker, key| {
+            worker.handle(key, |cx| unsubscribe::unsubscribe_for(cx, &filter))?
+        })
+        .await?
     }
 }

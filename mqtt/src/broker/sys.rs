@@ -140,7 +140,7 @@ impl BrokerHandle {
         for mailbox in self.shared().workers.iter().filter(|it| it.reserve(messages.len(), bytes)) {
             let (messages, node) = (messages.clone(), node.cloned());
             mailbox.send(Mail::Task(Box::new(move |worker| {
-                worker.mailbox().release(messages.len(), bytes);
+                worker.cx.mailbox().release(messages.len(), bytes);
                 worker.deliver_sys(&messages, node.as_ref());
             })));
         }

@@ -29,8 +29,8 @@ use crate::worker::clients::Claim;
 use crate::worker::close_reason::Close;
 use crate::worker::dating::Date;
 use crate::worker::directory::{Claimed, abandon, claim_session, withdraw};
+use crate::worker::handlers::meter::VOLUME_USED_UP;
 use crate::worker::home::{HeldWill, Home};
-use crate::worker::link_meter::VOLUME_USED_UP;
 use crate::worker::mail::SlotKey;
 use crate::worker::output::Output;
 use crate::worker::shared::{Shared, Stop};
@@ -138,7 +138,7 @@ impl Admitted {
 /// Ends a session that skipped its claim, if another home of this node has claimed the client ID
 /// since.
 fn yield_to_claim(worker: &mut Worker, (key, client_id): (SlotKey, &str), epoch: Epoch) {
-    if epoch == UNCLAIMED && worker.shared.ports.propose.has_session(client_id) {
+    if epoch == UNCLAIMED && worker.cx.shared.ports.propose.has_session(client_id) {
         worker.give_up(key, false);
     }
 }
@@ -161,7 +161,8 @@ fn close_if_missed(
         return;
     }
     let (cell, home) = (cell.clone(), home.clone());
-    let Some(stored) = cell.borrow_mut().homes.get_mut(key.home).map(|it| it.store.when_stored())
+    let Some(stored) =
+        cell.borrow_mut().homes.get_mut(key.home).map(|it| it.cx.store.when_stored())
     else {
         return;
     };
@@ -205,7 +206,7 @@ pub(crate) async fn admit(
         return Err(ReasonCode::BAD_AUTHENTICATION_METHOD.into());
     }
     let has_retained_will = connect.will.as_ref().is_some_and(|will| will.retain);
-    let arrived = has_retained_will.then(|| worker.borrow_mut().date_of_connect());
+    let arrived = has_retained_will.then(|| worker.borrow_mut().cx.date_of_connect());
     let is_cancellable = opened.via.is_none() || connect.will.is_none();
     let admitting = admit_inner(worker, shared, opened, connect, known);
     let mut destination = tokio::select! {

@@ -8,10 +8,10 @@ use spanmq_session::MessageId;
 use spanmq_state::Epoch;
 
 use crate::ports::Client;
-use crate::worker::Partition;
 use crate::worker::attach::Moved;
 use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
+use crate::worker::context::HomeCx;
 use crate::worker::directory::Claimed;
 use crate::worker::home::Home;
 use crate::worker::mail::SlotKey;
@@ -86,7 +86,7 @@ async fn fetch(
 ) -> Fetched {
     let (client_id, keep) = (&client.client_id, claimed.session_present);
     let Some(place) = home.clients.place(client_id) else { return Fetched::Nothing };
-    let here = worker.borrow().id;
+    let here = worker.borrow().cx.id;
     if place.worker == here {
         return Fetched::Here;
     }
@@ -98,7 +98,7 @@ async fn fetch(
         worker.give_up(key, false);
         // Remove the session's routes now, so that what the client publishes on its new connection
         // is not routed to that worker.
-        worker.homes.get_mut(key.home).map(Partition::send_routes)
+        worker.homes.cx(key.home).map(HomeCx::send_routes)
     };
     home.ask_session(client_id, end).await;
     Fetched::Nothing
@@ -115,7 +115,7 @@ async fn move_here(
     let subscriptions = home.ask_session(&client.client_id, Worker::freeze).await??;
     // Wait until this worker has handled its pending mail. Otherwise a message that the session
     // already got on its old worker could also be buffered here, and be delivered twice.
-    let here = worker.borrow().id;
+    let here = worker.borrow().cx.id;
     Barrier::raise(&home.shared.workers, here).await.ok()?;
     let buffer = {
         let mut worker = worker.borrow_mut();
@@ -124,7 +124,7 @@ async fn move_here(
         let buffer = partition.expect_session(client, subscriptions);
         // Add this worker's new routes to the home's view. Do not wait for the cluster, because the
         // routes of the home as a whole stay the same.
-        partition.send_routes();
+        partition.cx.send_routes();
         buffer
     };
     let mut arrival = Arrival {

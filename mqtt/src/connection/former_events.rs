@@ -19,7 +19,7 @@ pub(super) async fn former_events(
     if !worker.borrow_mut().is_connected_wanted(home.key, client) {
         return false;
     }
-    let (shared, client_id, here) = (&home.shared, &client.client_id, worker.borrow().id);
+    let (shared, client_id, here) = (&home.shared, &client.client_id, worker.borrow().cx.id);
     let delivered = async {
         home.ports.former.events(client_id.clone(), epoch).await;
         home.events.delivered(client_id).await;

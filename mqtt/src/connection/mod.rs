@@ -39,6 +39,7 @@ use crate::net::transport::{self, Opened};
 use crate::net::{tls, wrong_protocol};
 use crate::ports::Client;
 use crate::worker::external_authorization::look_up;
+use crate::worker::handlers::sending;
 use crate::worker::home::Home;
 use crate::worker::mail::SlotKey;
 use crate::worker::shared::Shared;
@@ -75,7 +76,7 @@ pub(crate) fn spawn_opening<F: Future<Output = io::Result<Opened>> + 'static>(
     peer: SocketAddr,
     open: impl FnOnce() -> F + 'static,
 ) {
-    let shared = worker.borrow().shared.clone();
+    let shared = worker.borrow().cx.shared.clone();
     // Box the handshake separately from the task, which lives as long as the connection. Most
     // connections are idle, and handling CONNECT needs many times the memory of waiting for input.
     let beginning = Box::pin(begin(worker.clone(), shared.clone(), (listener, peer), open));
@@ -104,7 +105,7 @@ pub(crate) fn spawn_tap(
     worker: WorkerCell,
     (opened, connect, client): (Opened, Box<Connect>, Arc<Client>),
 ) {
-    let shared = worker.borrow().shared.clone();
+    let shared = worker.borrow().cx.shared.clone();
     tokio::task::spawn_local(async move {
         let admitting =
             admit(worker.clone(), shared.clone(), opened, connect, Known::Client(client));
@@ -384,7 +385,7 @@ fn poll_packets(
                 Poll::Ready(Ok(())) => {
                     let mut worker = worker.borrow_mut();
                     worker.begin();
-                    worker.unstall(key, number);
+                    worker.handle(key, |cx| sending::unstall(cx, number));
                 }
                 Poll::Ready(Err(_)) => return gone(worker, key, number),
             }

@@ -38,7 +38,7 @@ pub(super) async fn find_home(
     connect: &Connect,
     is_persistent: bool,
 ) -> Result<Found, ReasonCode> {
-    let shared = worker.borrow().shared.clone();
+    let shared = worker.borrow().cx.shared.clone();
     let place = || shared.ports.peers.place(&client.client_id, !connect.clean_start, is_persistent);
     let local = |placement| match placement {
         Placement::Local(home) => worker.borrow().served_home(home),

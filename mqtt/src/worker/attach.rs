@@ -4,15 +4,15 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use spanmq_session::{
-    ConnectTerms, JournalOp, Limits, MessageId, Session, SessionExport, SessionMeta, Will,
+    ConnectTerms, JournalOp, Limits, Message, MessageId, Session, SessionExport, SessionMeta, Will,
 };
 use spanmq_state::Epoch;
 use spanmq_state::command::Subscription as StoredSubscription;
 
 use super::Worker;
 use super::close_reason::Close;
-use super::mail::HomeKey;
-use super::mail::SlotKey;
+use super::handlers::{delivery, directory, meter, replays, trace, unsubscribe};
+use super::mail::{HomeKey, SlotKey};
 use super::partition::Partition;
 use super::slot::{Conn, ConnStart, Detached, Slot};
 use crate::codec::ConnAck;
@@ -40,7 +40,7 @@ pub(crate) type Moved = (SlotKey, HashSet<MessageId>);
 impl Worker {
     /// Attaches the connection to its session and sends CONNACK.
     pub(crate) fn attach(&mut self, home: HomeKey, attach: Attach) -> SlotKey {
-        self.read_clock();
+        self.cx.read_clock();
         let partition = self.homes.get_mut(home).expect("a stopping home admits nobody");
         let Attach { client, terms, will, epoch, session, subscriptions, conn, connack, moved } =
             attach;
@@ -52,60 +52,78 @@ impl Worker {
         if spanmq_trace::is_on() {
             session.list_dropped();
         }
-        session.connect(&terms, &mut self.scratch.ops);
+        session.connect(&terms, &mut self.cx.scratch.ops);
         // Discard the journal operations of `connect`, because the whole session is journaled
         // below.
-        self.scratch.ops.clear();
+        self.cx.scratch.ops.clear();
         let conn = Conn {
             inflow: connack.offer.as_ref().map(|_| Box::default()),
             pacing: (conn.is_bridge || connack.offer.is_some()).then(Box::default),
-            ..Conn::new(conn, self.now, self.dating.open(self.now))
+            ..Conn::new(conn, self.cx.now, self.cx.dating.open(self.cx.now))
         };
         let mut slot = Slot::new(session, client);
-        slot.node = Some(conn.via.as_ref().unwrap_or(&self.shared.ports.identity.name).clone());
+        slot.node = Some(conn.via.as_ref().unwrap_or(&self.cx.shared.ports.identity.name).clone());
         (slot.conn, slot.will) = (Some(conn), will.map(Box::new));
         (slot.replays, slot.dropped) = (replays, dropped);
         let key = partition.insert(slot);
-        partition.journal_whole(key, &messages);
-        self.resume_replays(key);
-        self.shared.reconnects.lock().connected(self.now, &client_id);
 
-        self.shared.metrics.clients.add(1);
-        self.shared.metrics.connects_accepted.inc();
+        self.cx.shared.reconnects.lock().connected(self.cx.now, &client_id);
 
-        self.repair_subscriptions(key, &subscriptions);
+        self.cx.shared.metrics.clients.add(1);
+        self.cx.shared.metrics.connects_accepted.inc();
+
         let seen_count = moved.as_ref().map(|(_, seen)| seen.len());
-        if let Some((buffer, seen)) = moved {
-            let buffer = self.take_buffer(buffer);
-            self.deliver_buffered(buffer, key, seen);
-        }
-        if let Some(slot) = self.homes.slot(key) {
+        self.settle_in(key, &messages, moved);
+        self.handle(key, |cx| {
+            let session = &cx.slot.session;
             tracing::debug!(
-                client_id = ?slot.client.client_id, worker = self.id, epoch, present = connack.session_present,
-                waiting = slot.session.inbox_messages() + slot.session.spilled_messages(),
-                in_flight = slot.session.in_flight(), moved = seen_count, "session attached"
+                ?client_id,
+                worker = cx.worker.id,
+                epoch,
+                present = connack.session_present,
+                waiting = session.inbox_messages() + session.spilled_messages(),
+                in_flight = session.in_flight(),
+                moved = seen_count,
+                "session attached"
             );
-        }
-        self.write(key, |encoder, out| encoder.connack(&connack, out));
-        if let Some(it) = self.homes.get_mut(home) {
-            it.store.hold_for_copies(&mut it.slots, key);
-        }
-        self.mark_dirty(key);
+            directory::repair_subscriptions(cx, &subscriptions);
+            cx.write(|encoder, out| encoder.connack(&connack, out));
+            cx.home.store.hold_for_copies(key, cx.slot);
+            cx.mark_dirty();
+        });
         key
+    }
+
+    /// Journals a session that has got a new slot, with its `messages`, and gives it those that have
+    /// arrived while it `moved`.
+    pub(super) fn settle_in(
+        &mut self,
+        key: SlotKey,
+        messages: &[Arc<Message>],
+        moved: Option<Moved>,
+    ) {
+        let moved = moved.map(|(buffer, seen)| (self.take_buffer(buffer), seen));
+        self.handle(key, |cx| {
+            replays::resume(cx);
+            cx.journal_whole(messages);
+            if let Some((buffer, seen)) = moved {
+                delivery::deliver_buffered(cx, buffer, seen);
+            }
+        });
     }
 
     /// Runs after [`Self::attach`]: publishes the `connected` event and rechecks subscriptions,
     /// because a new token or HTTP response may grant less than the previous one, and the rules may
     /// have changed while no worker had the session.
     pub(crate) fn after_attach(&mut self, key: SlotKey, clean_start: bool, is_event_wanted: bool) {
-        if let Some(conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut()) {
-            conn.clean_start = clean_start;
-        }
-        if spanmq_trace::is_on() {
-            self.trace_connected(key, clean_start);
-        }
-        self.start_metering(key);
-        self.recheck_session(key);
+        self.handle(key, |cx| {
+            cx.slot.conn.iter_mut().for_each(|conn| conn.clean_start = clean_start);
+            if spanmq_trace::is_on() {
+                trace::connected(cx, clean_start);
+            }
+            meter::start(cx);
+            unsubscribe::recheck_session(cx);
+        });
         if is_event_wanted {
             self.announce_connected(key, clean_start);
         }
@@ -121,7 +139,7 @@ impl Worker {
             self.publish_will(key);
         }
         if keep {
-            self.cancel_redeliveries(key);
+            self.handle(key, delivery::cancel_redeliveries);
         } else {
             self.keep_leftovers(key);
         }
@@ -129,7 +147,7 @@ impl Worker {
         let mut slot = if keep { partition.remove(key) } else { partition.forget(key) }?;
         // Send the pending journal records now, because the worker that takes the session rewrites
         // its journal.
-        partition.store.send_now();
+        partition.cx.store.send_now();
         let (replays, dropped) = (slot.replays.take(), slot.dropped);
         keep.then(|| Box::new(Detached { export: slot.session.export(), replays, dropped }))
     }
@@ -144,7 +162,7 @@ impl Partition {
         session: Option<SessionExport>,
         subscriptions: &[StoredSubscription],
     ) -> Session {
-        let limits = self.limits.clone();
+        let limits = self.cx.limits.clone();
         if let Some(session) = session.and_then(|export| self.import(export, epoch)) {
             return session;
         }
@@ -167,7 +185,7 @@ impl Partition {
     }
 
     pub(super) fn import(&self, export: SessionExport, epoch: Epoch) -> Option<Session> {
-        let limits = self.limits.clone();
+        let limits = self.cx.limits.clone();
         if let Some(JournalOp::Meta(meta)) = export.ops.first()
             && meta.epoch == epoch
         {

@@ -26,7 +26,7 @@ impl Barrier {
         for worker in workers {
             let barrier = barrier.clone();
             worker.send(Mail::Task(Box::new(move |worker: &mut Worker| {
-                worker.outbox.barrier(to, barrier);
+                worker.cx.outbox.barrier(to, barrier);
             })));
         }
         complete
@@ -38,7 +38,7 @@ impl Barrier {
     pub(crate) fn settle(worker: &WorkerCell, key: SlotKey) {
         let arrived = {
             let worker = worker.borrow();
-            Self::raise(&worker.shared.workers, worker.id)
+            Self::raise(&worker.cx.shared.workers, worker.cx.id)
         };
         let worker = worker.clone();
         tokio::task::spawn_local(async move {

@@ -1,18 +1,20 @@
 //! How connections and sessions end.
 
-use spanmq_reason_code::ReasonCode;
 use spanmq_session::{CloseCause, SessionExpiry, WillVerdict};
 use spanmq_state::command::{DEFERRED_WILL_S, SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch};
 
 use super::Worker;
 use super::close_reason::{Close, CloseReason};
+use super::handlers::{memory, replays};
 use super::mail::SlotKey;
 use super::outbox::CommandWaiter;
+use super::shared::Shared;
 use super::slot::Step;
 use super::timers::Due;
 use crate::clock::expiry_clock_ms;
 use crate::codec::Disconnect;
+use crate::metrics::Metrics;
 use crate::ports::{Client, UNCLAIMED};
 
 /// A deliberate bug for mutation testing: leaks one file descriptor per closed connection.
@@ -24,34 +26,9 @@ fn leak_descriptor() {
 }
 
 impl Worker {
-    /// Handles a DISCONNECT from the client (MQTT 5.0 §3.14).
-    pub(super) fn on_disconnect(
-        &mut self,
-        key: SlotKey,
-        code: ReasonCode,
-        expiry: Option<u32>,
-    ) -> Result<(), Close> {
-        let Some(slot) = self.homes.slot_mut(key) else { return Ok(()) };
-        let cap = self.limits.session_expiry_max_s;
-        let before = slot.session.meta().expiry;
-        let after = before
-            .changed_by_disconnect(expiry, cap)
-            .map_err(|_| Close::protocol("session expiry in DISCONNECT after 0 in CONNECT"))?;
-        if after != before {
-            slot.session.set_expiry(after, &mut self.scratch.ops);
-            self.journal(key);
-        }
-        let cause = match code {
-            ReasonCode::NORMAL_DISCONNECTION => CloseCause::Disconnect,
-            ReasonCode::DISCONNECT_WITH_WILL_MESSAGE => CloseCause::DisconnectWithWill,
-            _ => CloseCause::Broken,
-        };
-        Err(Close::new(None, "", CloseReason::Disconnect, cause))
-    }
-
     /// Closes a session's connection. A persistent session remains.
     pub(crate) fn close(&mut self, key: SlotKey, close: Close) -> Step {
-        let now = self.now;
+        let now = self.cx.now;
         let Some(slot) = self.homes.slot_mut(key) else { return Step::End };
         let Some(mut conn) = slot.conn.take() else { return Step::End };
         // For a relayed client, the shutdown of this node is only a move.
@@ -59,17 +36,17 @@ impl Worker {
         conn.output.close(|out| {
             if let Some(code) = code {
                 let reason = Some(close.text).filter(|text| !text.is_empty());
-                let reference = self.shared.drain.reference_for(code);
+                let reference = self.cx.shared.drain.reference_for(code);
                 let disconnect = Disconnect { code, reason, reference: reference.as_deref() };
                 conn.encoder.disconnect(disconnect, out);
             }
         });
         conn.count_for_link();
         let client = slot.client.clone();
-        self.log_close(&client, close);
-        self.count_close(close.reason);
+        log_close(&self.cx.shared, &client, close);
+        count_close(&self.cx.shared.metrics, close.reason);
         if conn.link.is_some() {
-            self.shared.ports.link_in.closed(conn.number);
+            self.cx.shared.ports.link_in.closed(conn.number);
         }
         let (connected_at_ms, dates, heard) = (conn.connected_at_ms, conn.dates, conn.last_seen);
         let is_moved = close.reason == CloseReason::Planned || conn.socket.is_redirected();
@@ -78,20 +55,23 @@ impl Worker {
         leak_descriptor();
         let Some(slot) = self.homes.slot_mut(key) else { return Step::End };
         let expiry = slot.session.meta().expiry;
-        slot.session.disconnect(expiry_clock_ms(), &mut self.scratch.ops);
+        slot.session.disconnect(expiry_clock_ms(), &mut self.cx.scratch.ops);
         let is_expected_back = is_moved && expiry.is_persistent();
         let verdict = slot.will.as_mut().map_or(WillVerdict::Discard, |will| {
             will.delay_s = will.delay_s.max(if is_expected_back { DEFERRED_WILL_S } else { 0 });
-            will.on_close(now, close.cause, expiry, &self.limits)
+            will.on_close(now, close.cause, expiry, &self.cx.limits)
         });
-        self.journal(key);
+        self.handle(key, |cx| cx.journal());
         let will_date = self.date_connection_end(key, verdict, |dating| {
             dating.of_will(now, &dates, heard, close.reason == CloseReason::KeepAlive)
         });
-        self.pause_replays(key);
-        self.shared.metrics.clients.add(-1);
+
+        self.cx.shared.metrics.clients.add(-1);
         let moves = matches!(close.cause, CloseCause::TakenOver | CloseCause::TakenOverClean);
-        self.homes.get_mut(key.home).into_iter().for_each(|it| it.set_offline(key));
+        self.handle(key, |cx| {
+            replays::pause(cx);
+            cx.set_offline();
+        });
         // Pass a persistent session's undelivered shared-subscription messages to other group
         // members. For a non-persistent session, `detach` does that.
         if !moves && expiry.is_persistent() {
@@ -111,57 +91,10 @@ impl Worker {
         Step::End
     }
 
-    /// Logs the close, with a warning if its reason is one that the client's operator can fix.
-    fn log_close(&self, client: &Client, close: Close) {
-        tracing::debug!(
-            client_id = %client.client_id, reason = ?close.reason, text = close.text,
-            "connection closed"
-        );
-        let why = match close.reason {
-            CloseReason::Protocol | CloseReason::TooLarge => {
-                "a client broke a rule of MQTT or of this broker and was disconnected"
-            }
-            CloseReason::V3Refusal => {
-                "a client was disconnected because MQTT 3.1.1 cannot report a refusal"
-            }
-            CloseReason::Expired => "a client was disconnected",
-            CloseReason::KeepAlive => "a client exceeded its keep-alive and was disconnected",
-            CloseReason::Slow => "a client stopped reading and was disconnected",
-            _ => return,
-        };
-        if let Some(suppressed) = self.shared.log_limit.allow() {
-            let code = format_args!("{:#04x}", close.code.unwrap_or_default());
-            tracing::warn!(
-                client_id = ?client.client_id, peer = ?client.peer, listener = %client.listener,
-                %code, why = close.text, suppressed, "{why}"
-            );
-        }
-    }
-
     /// Closes the session's connection if it is still connection `number`.
     pub(crate) fn close_if(&mut self, key: SlotKey, number: u64, close: Close) {
         if self.conn(key, number).is_some() {
             self.close(key, close);
-        }
-    }
-
-    fn count_close(&self, reason: CloseReason) {
-        let metrics = &self.shared.metrics;
-        match reason {
-            CloseReason::Protocol => metrics.closed_protocol.inc(),
-            CloseReason::TooLarge => metrics.closed_too_large.inc(),
-            CloseReason::KeepAlive => metrics.closed_keep_alive.inc(),
-            CloseReason::Slow => metrics.closed_slow.inc(),
-            CloseReason::TakenOver => metrics.closed_taken_over.inc(),
-            CloseReason::Expired => metrics.closed_expired.inc(),
-            CloseReason::Kicked => metrics.closed_kicked.inc(),
-            CloseReason::Banned => metrics.closed_banned.inc(),
-            CloseReason::V3Refusal => metrics.closed_untold.inc(),
-            CloseReason::Isolated => metrics.closed_isolated.inc(),
-            CloseReason::Disconnect
-            | CloseReason::Gone
-            | CloseReason::Deposed
-            | CloseReason::Planned => {}
         }
     }
 
@@ -176,21 +109,21 @@ impl Worker {
             expiry_s: expiry.interval(),
             will,
         };
-        slot.ends_at = expiry.ends_at(self.now);
+        slot.ends_at = expiry.ends_at(self.cx.now);
         let ends_at = slot.ends_at;
         if epoch != UNCLAIMED {
             let deferring = self.homes.get(key.home).filter(|_| will == WillAction::Defer);
             let waiter = deferring.map_or(CommandWaiter::Nobody, |it| CommandWaiter::Shutdown {
-                _open: it.home.open.clone(),
+                _open: it.cx.shared.open.clone(),
             });
             self.propose(key.home, Command::Session(command), waiter);
         }
         if !expiry.is_persistent() {
             self.forget(key);
         } else if let Some(at) = ends_at {
-            self.timers.add(at, key, Due::SessionEnd);
+            self.cx.timers.add(at, key, Due::SessionEnd);
         }
-        self.charge_offline(key);
+        self.handle(key, memory::charge_offline);
     }
 
     /// Discards, publishes or schedules the will. Returns whether the directory should discard its
@@ -213,7 +146,7 @@ impl Worker {
             WillVerdict::PublishAt(due) => {
                 if let Some(slot) = self.homes.slot_mut(key) {
                     slot.will_due = Some(due);
-                    self.timers.add(due, key, Due::Will);
+                    self.cx.timers.add(due, key, Due::Will);
                 }
                 WillAction::Publish
             }
@@ -245,7 +178,7 @@ impl Worker {
     /// directory has ended it.
     pub(crate) fn forget_older(&mut self, key: SlotKey, epoch: Epoch) {
         self.begin();
-        let has_lease = self.routes.has_lease();
+        let has_lease = self.cx.routes.has_lease();
         let Some(slot) = self.homes.slot_mut(key).filter(|it| it.session.meta().epoch < epoch)
         else {
             return;
@@ -260,8 +193,54 @@ impl Worker {
     pub(super) fn end_after_panic(&mut self, key: SlotKey) {
         if let Some(mut conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.take()) {
             conn.output.close(|_| ());
-            self.shared.metrics.clients.add(-1);
+            self.cx.shared.metrics.clients.add(-1);
         }
         self.end_session(key);
+    }
+}
+
+/// Logs the close, with a warning if its reason is one that the client's operator can fix.
+fn log_close(shared: &Shared, client: &Client, close: Close) {
+    tracing::debug!(
+        client_id = %client.client_id, reason = ?close.reason, text = close.text,
+        "connection closed"
+    );
+    let why = match close.reason {
+        CloseReason::Protocol | CloseReason::TooLarge => {
+            "a client broke a rule of MQTT or of this broker and was disconnected"
+        }
+        CloseReason::V3Refusal => {
+            "a client was disconnected because MQTT 3.1.1 cannot report a refusal"
+        }
+        CloseReason::Expired => "a client was disconnected",
+        CloseReason::KeepAlive => "a client exceeded its keep-alive and was disconnected",
+        CloseReason::Slow => "a client stopped reading and was disconnected",
+        _ => return,
+    };
+    if let Some(suppressed) = shared.log_limit.allow() {
+        let code = format_args!("{:#04x}", close.code.unwrap_or_default());
+        tracing::warn!(
+            client_id = ?client.client_id, peer = ?client.peer, listener = %client.listener,
+            %code, why = close.text, suppressed, "{why}"
+        );
+    }
+}
+
+fn count_close(metrics: &Metrics, reason: CloseReason) {
+    match reason {
+        CloseReason::Protocol => metrics.closed_protocol.inc(),
+        CloseReason::TooLarge => metrics.closed_too_large.inc(),
+        CloseReason::KeepAlive => metrics.closed_keep_alive.inc(),
+        CloseReason::Slow => metrics.closed_slow.inc(),
+        CloseReason::TakenOver => metrics.closed_taken_over.inc(),
+        CloseReason::Expired => metrics.closed_expired.inc(),
+        CloseReason::Kicked => metrics.closed_kicked.inc(),
+        CloseReason::Banned => metrics.closed_banned.inc(),
+        CloseReason::V3Refusal => metrics.closed_untold.inc(),
+        CloseReason::Isolated => metrics.closed_isolated.inc(),
+        CloseReason::Disconnect
+        | CloseReason::Gone
+        | CloseReason::Deposed
+        | CloseReason::Planned => {}
     }
 }

@@ -26,7 +26,7 @@ impl Worker {
     /// [`Inflow`]. Other connections use [`Self::on_packets`].
     pub(super) fn on_link_bytes(&mut self, key: SlotKey, number: u64, buf: &mut &[u8]) -> Step {
         self.begin();
-        let now = self.now;
+        let now = self.cx.now;
         let Some(conn) = self.conn(key, number) else { return Step::End };
         conn.last_seen = now;
         let Some(mut inflow) = conn.inflow.take() else { return Step::End };

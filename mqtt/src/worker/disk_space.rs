@@ -66,9 +66,9 @@ impl Home {
 impl Worker {
     /// Whether a retained message may be stored. Deletions and wills always may.
     pub(super) fn has_space_to_retain(&self, message: &Message, source: &Source) -> bool {
-        let space = &self.shared.config.store.space;
+        let space = &self.cx.shared.config.store.space;
         let near = self.near(source).and_then(|it| self.homes.get(it));
-        let lacks_space = near.map_or_else(|| space.is_closed(), |it| it.home.lacks_space());
+        let lacks_space = near.map_or_else(|| space.is_closed(), |it| it.cx.shared.lacks_space());
         if lacks_space && !message.payload.is_empty() && !message.id.is_will() {
             space.count_refusals(1);
             return false;

@@ -15,8 +15,7 @@ use spanmq_state::NodeId;
 use spanmq_topic::TopicName;
 use tokio::sync::{oneshot, watch};
 
-use super::mail::HomeKey;
-use super::mail::Mail;
+use super::mail::{HomeKey, Mail};
 use super::source::Source;
 use super::ticket::Owner;
 use super::{Worker, lane_of, sys_topics};
@@ -69,17 +68,18 @@ impl Worker {
             return;
         }
         let Some(partition) = self.homes.get(home) else { return };
-        let batch = self.tickets.open_batch(1, partition.home.events.begin(client_id.clone()));
-        let ticket = self.tickets.open(Owner::Batch { batch, index: 0, is_publisher: true });
-        self.tickets.close_batch(batch);
+        let batch =
+            self.cx.tickets.open_batch(1, partition.cx.shared.events.begin(client_id.clone()));
+        let ticket = self.cx.tickets.open(Owner::Batch { batch, index: 0, is_publisher: true });
+        self.cx.tickets.close_batch(batch);
         if let Some(forward) = for_links {
-            self.tickets.hold(ticket);
-            self.outbox.link(forward, Some(ticket));
+            self.cx.tickets.hold(ticket);
+            self.cx.outbox.link(forward, Some(ticket));
         }
         if let Some(event) = for_subscribers {
             let source = Source::new(home, lane_of(client_id));
             // Bypass `publish`, which would make a message with a ticket wait for the lease.
-            self.tickets.hold(ticket);
+            self.cx.tickets.hold(ticket);
             self.route_and_release(&event, &source, Some(ticket));
             let homes = self.other_homes_of(&event.topic, &source);
             self.send_markers(&homes, &event.topic, source.lane, ticket);
@@ -95,18 +95,18 @@ impl Worker {
         then: impl FnOnce(&mut Self) + Send + 'static,
     ) {
         let mut homes = self.other_homes_of(topic, &source);
-        homes.retain(|home| self.shared.ports.peers.is_on_peer(*home));
+        homes.retain(|home| self.cx.shared.ports.peers.is_on_peer(*home));
         if homes.is_empty() {
             return then(self);
         }
         let (answer, answered) = oneshot::channel::<()>();
-        let batch = self.tickets.open_batch(1, Done::new(move |_| drop(answer)));
-        let ticket = self.tickets.open(Owner::Batch { batch, index: 0, is_publisher: true });
-        self.tickets.close_batch(batch);
+        let batch = self.cx.tickets.open_batch(1, Done::new(move |_| drop(answer)));
+        let ticket = self.cx.tickets.open(Owner::Batch { batch, index: 0, is_publisher: true });
+        self.cx.tickets.close_batch(batch);
         self.send_markers(&homes, topic, source.lane, ticket);
         self.release(ticket, Outcome::Held);
-        self.flusher.arm();
-        let mailbox = self.mailbox().clone();
+        self.cx.flusher.arm();
+        let mailbox = self.cx.mailbox().clone();
         tokio::task::spawn_local(async move {
             let _ = tokio::time::timeout(EVENT_WAIT_MAX, answered).await;
             mailbox.send(Mail::Task(Box::new(then)));
@@ -114,25 +114,25 @@ impl Worker {
     }
 
     fn send_markers(&mut self, homes: &[NodeId], topic: &TopicName, lane: u64, ticket: u32) {
-        let empty = sys_topics::message(topic.clone(), String::new(), &mut self.ids);
+        let empty = sys_topics::message(topic.clone(), String::new(), &mut self.cx.ids);
         let marker = Arc::new(Message { qos: QoS::AtLeastOnce, retain: false, ..empty });
         for home in homes {
-            self.tickets.hold(ticket);
+            self.cx.tickets.hold(ticket);
             // With `elsewhere`, the queue of an unreachable home refuses the marker instead of
             // keeping it.
             let marker = Forward::to_groups(marker.clone(), Vec::new(), lane, true);
-            self.outbox.peers.of(*home).push(marker, Some(ticket));
+            self.cx.outbox.peers.of(*home).push(marker, Some(ticket));
         }
     }
 
     /// The other homes that have a subscriber or a member of a shared group for the topic.
     fn other_homes_of(&mut self, topic: &TopicName, source: &Source) -> Vec<NodeId> {
-        let targets = self.scratch.targets.get_or_insert_default();
-        self.routes.targets(topic, targets);
+        let targets = self.cx.scratch.targets.get_or_insert_default();
+        self.cx.routes.targets(topic, targets);
         let members = targets.groups.iter().flat_map(|group| group.members.iter());
         let mut homes: Vec<_> =
             targets.nodes.iter().copied().chain(members.map(|(home, _)| *home)).collect();
-        let own = source.home.and_then(|it| self.homes.get(it)).map(|it| it.id);
+        let own = source.home.and_then(|it| self.homes.get(it)).map(|it| it.cx.id);
         homes.retain(|home| Some(*home) != own);
         homes.sort_unstable();
         homes.dedup();

@@ -13,8 +13,7 @@ use spanmq_session::{CloseCause, Message, Publisher, QoS};
 use spanmq_topic::TopicName;
 use spanmq_trace::{Kind, Step};
 
-use super::mail::HomeKey;
-use super::mail::SlotKey;
+use super::mail::{HomeKey, SlotKey};
 use super::source::Source;
 use super::{Close, CloseReason, Worker, lane_of, trace};
 use crate::clock::expiry_clock_ms;
@@ -29,8 +28,8 @@ pub const DISCONNECTED: &str = "$events/client_disconnected";
 impl Worker {
     /// Whether a subscriber or a link wants the `connected` event of this client.
     pub(crate) fn is_connected_wanted(&mut self, home: HomeKey, client: &Client) -> bool {
-        !self.shared.ports.link_out.of_event(CONNECTED).is_empty()
-            || self.shared.config.client_events.connected
+        !self.cx.shared.ports.link_out.of_event(CONNECTED).is_empty()
+            || self.cx.shared.config.client_events.connected
                 && self.subscribed_topic((home, client), "connected").is_some()
     }
 
@@ -49,10 +48,10 @@ impl Worker {
             fields
         };
         if let Some(forward) = self.link_event(CONNECTED, &client, || fields(expiry_s)) {
-            self.outbox.link(forward, None);
+            self.cx.outbox.link(forward, None);
         }
         // The event has the session expiry interval in milliseconds, as in EMQX 5.
-        if self.shared.config.client_events.connected
+        if self.cx.shared.config.client_events.connected
             && let Some(event) =
                 self.sys_event("connected", (key.home, &client), || fields(expiry_s * 1_000))
         {
@@ -83,7 +82,7 @@ impl Worker {
             fields
         };
         let for_links = self.link_event(DISCONNECTED, client, fields);
-        let is_enabled = self.shared.config.client_events.disconnected;
+        let is_enabled = self.cx.shared.config.client_events.disconnected;
         let event =
             is_enabled.then(|| self.sys_event("disconnected", (home, client), fields)).flatten();
         self.send_tracked((home, &client.client_id), event, for_links);
@@ -97,7 +96,7 @@ impl Worker {
         fields: impl FnOnce() -> Value,
     ) -> Option<Arc<Message>> {
         let topic = self.subscribed_topic((home, client), event)?;
-        Some(message(topic, &fields(), &mut self.ids))
+        Some(message(topic, &fields(), &mut self.cx.ids))
     }
 
     /// Builds an event for the links that forward it, if there are any.
@@ -107,14 +106,14 @@ impl Worker {
         client: &Client,
         fields: impl FnOnce() -> Value,
     ) -> Option<LinkForward> {
-        let Ports { link_out, identity, .. } = &self.shared.ports;
+        let Ports { link_out, identity, .. } = &self.cx.shared.ports;
         let publisher = || Publisher {
             username: client.username.clone(),
             peer: client.peer,
             version: client.version,
         };
         let event = || (identity.name.clone(), client.client_id.clone(), publisher(), fields());
-        for_links(&**link_out, topic, event, &mut self.ids)
+        for_links(&**link_out, topic, event, &mut self.cx.ids)
     }
 
     /// Returns the topic of a client event, or `None` if nobody in the cluster subscribes to it, so
@@ -124,11 +123,11 @@ impl Worker {
         (home, client): (HomeKey, &Client),
         event: &str,
     ) -> Option<TopicName> {
-        let topic = topic(&self.shared.ports.identity.name, &client.client_id, event)?;
-        let targets = self.scratch.targets.get_or_insert_default();
-        self.routes.targets(&topic, targets);
+        let topic = topic(&self.cx.shared.ports.identity.name, &client.client_id, event)?;
+        let targets = self.cx.scratch.targets.get_or_insert_default();
+        self.cx.routes.targets(&topic, targets);
         let is_routed = !targets.nodes.is_empty() || !targets.groups.is_empty();
-        (is_routed || self.homes.get_mut(home)?.view.workers(&topic) != 0).then_some(topic)
+        (is_routed || self.homes.get_mut(home)?.cx.view.workers(&topic) != 0).then_some(topic)
     }
 }
 

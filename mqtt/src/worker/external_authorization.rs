@@ -5,12 +5,10 @@
 use ntex_io::{Io, Sealed};
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::QoS;
 
 use super::mail::SlotKey;
-use super::slot::{Question, Slot};
-use super::{Worker, WorkerCell, pings};
-use crate::codec::{self, Frame, Packet, Version, kind};
+use super::slot::Slot;
+use super::{WorkerCell, pings};
 use crate::ports::{Action, Authorize, Ruling};
 
 impl Slot {
@@ -44,75 +42,6 @@ impl Slot {
     }
 }
 
-impl Worker {
-    /// Whether the packet has to wait until [`look_up`] has asked the external authorization
-    /// service.
-    pub(super) fn needs_lookup(
-        &mut self,
-        key: SlotKey,
-        version: Version,
-        frame: Frame,
-        bytes: &[u8],
-        cached_max: usize,
-    ) -> bool {
-        let Some(mut questions) = self.questions(key, version, frame, bytes) else { return false };
-        let Some(slot) = self.homes.slot_mut(key) else { return false };
-        let Some(conn) = slot.conn.as_mut() else { return false };
-        let (rules, lookups) = (&self.shared.ports.authorize, conn.lookups.get_or_insert_default());
-        let (revision, is_answered) =
-            (rules.revision_for(&slot.client), std::mem::take(&mut lookups.is_answered));
-        if std::mem::replace(&mut lookups.revision, revision) != revision {
-            lookups.rulings.clear();
-        } else if is_answered {
-            return false;
-        }
-        if let excess @ 1.. = lookups.rulings.len().saturating_sub(cached_max) {
-            lookups.rulings.drain(..excess);
-            self.shared.metrics.authorization_cache_evictions.add(excess as u64);
-        }
-        questions.retain(|question| {
-            let is_fresh = |(ruling, at): &(Ruling, Instant)| {
-                self.now.saturating_duration_since(*at) < ruling.ttl
-            };
-            let (action, topic) = question;
-            !lookups.rulings.get(question).is_some_and(is_fresh)
-                && !rules.allows(&slot.client, *action, topic)
-                && !rules.denies(&slot.client, *action, topic)
-        });
-        lookups.open = questions;
-        lookups.is_waiting()
-    }
-
-    /// The operations in a packet that need authorization. `None` for a malformed packet, whose
-    /// error is reported when it is handled.
-    fn questions(
-        &mut self,
-        key: SlotKey,
-        version: Version,
-        frame: Frame,
-        bytes: &[u8],
-    ) -> Option<Vec<Question>> {
-        if frame.kind() == kind::PUBLISH {
-            let packet =
-                codec::parse_publish(version, frame.first, bytes.get(frame.header..)?).ok()?;
-            let action = Action::Publish { qos: QoS::from_u8(packet.qos)?, retain: packet.retain };
-            return Some(vec![(action, self.topic_of(key, &packet).ok()?.as_str().into())]);
-        }
-        let packet =
-            (frame.kind() == kind::SUBSCRIBE).then(|| codec::decode(version, frame, bytes))?;
-        let Ok(Packet::Subscribe(packet)) = packet else { return None };
-        let questions = packet.filters.iter().filter_map(|(text, options)| {
-            let qos = options.qos.min(self.shared.config.rules.qos_max);
-            Some((
-                Action::Subscribe { qos },
-                self.filter_of(key, text).ok()?.filter().as_str().into(),
-            ))
-        });
-        let filters_max = self.limits.filters_per_subscribe_max as usize;
-        (packet.filters.len() <= filters_max).then(|| questions.collect())
-    }
-}
-
 /// Fetches, one at a time, the authorization results that the connection's next packet needs.
 /// Returns `None` if the worker has closed the connection. If the client closes its socket, its
 /// remaining packets are still handled.
@@ -140,7 +69,7 @@ async fn answer_pings(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: 
 async fn ask(cell: &WorkerCell, key: SlotKey, number: u64) -> Option<()> {
     let questions = cell.borrow_mut().conn(key, number)?.lookups.as_ref()?.open.clone();
     let client = cell.borrow().homes.slot(key)?.client.clone();
-    let rules = cell.borrow().shared.ports.authorize.clone();
+    let rules = cell.borrow().cx.shared.ports.authorize.clone();
     // Once the authorization service has failed, give the packet's remaining filters the same
     // failure, so that they do not each wait for a timeout.
     let mut failed: Option<Ruling> = None;

@@ -1,34 +1,19 @@
-//! Routes a shared-subscription message to one member of its group, as `groups` decides.
-//!
-//! A member with a full queue is skipped. If all on one worker are full, the message passes to
-//! another worker. If all in this home are full, it waits in the group's backlog, a queue on the
-//! worker, until a member has space.
+//! Chooses the home that gets a shared-subscription message, as `groups` decides, and tries others if
+//! that one refuses it.
 
 use std::sync::Arc;
 
 use rand::seq::SliceRandom as _;
-use spanmq_reason_code::ReasonCode;
 use spanmq_session::{DropReason, Message, SharedStrategy};
 use spanmq_state::{SharedGroup, subgroup};
 use spanmq_topic::{SharedFilter, TopicFilter};
 
 use super::Worker;
 use super::groups::{Attempt, Dispatch, Next, Preferred, preferred};
-use super::mail::HomeKey;
-use super::mail::Mail;
+use super::mail::{HomeKey, Mail};
 use super::source::Source;
 use super::ticket::{Matched, Owner};
-use crate::ports::HomeId;
-use crate::ports::{Done, Forward, Outcome, Outcomes, members_of};
-use crate::routing::group::whole_group;
-
-/// The result of offering a message to a group's members on this worker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Offered {
-    Taken,
-    NoMembers,
-    AllFull,
-}
+use crate::ports::{Done, Forward, HomeId, Outcome, Outcomes, members_of};
 
 impl Worker {
     /// Routes the message to one member of each group that matches its topic.
@@ -41,7 +26,7 @@ impl Worker {
     ) -> Matched {
         let mut met = Matched::Nobody;
         for (group, subgroups) in subgroup::by_group(matched) {
-            if self.shared.config.shared_strategy == SharedStrategy::Local
+            if self.cx.shared.config.shared_strategy == SharedStrategy::Local
                 && let Some((filter, to)) = self.choose_local(message, source, group, subgroups)
             {
                 met = met.max(self.send_to_chosen((to, true), message, &filter, source, ticket));
@@ -61,7 +46,7 @@ impl Worker {
         subgroups: &[Arc<SharedGroup>],
     ) -> Option<(Arc<SharedFilter>, HomeId)> {
         let node = source.publisher.and_then(|key| self.homes.slot(key)?.node.as_ref());
-        let node = node.unwrap_or(&self.shared.ports.identity.name);
+        let node = node.unwrap_or(&self.cx.shared.ports.identity.name);
         let preferred = preferred(group, subgroups, node, |home| self.local.key_of(home).is_some());
         let (group, members) = match &preferred {
             Preferred::All => return None,
@@ -80,7 +65,8 @@ impl Worker {
         filter: &Arc<SharedFilter>,
         candidates: (&[(HomeId, u32)], &[HomeId]),
     ) -> Option<HomeId> {
-        let near = self.near(source).and_then(|it| self.homes.get(it)).map(|it| (it.id, &it.view));
+        let near =
+            self.near(source).and_then(|it| self.homes.get(it)).map(|it| (it.cx.id, &it.cx.view));
         self.chooser.choose(near, message, filter, candidates)
     }
 
@@ -94,7 +80,7 @@ impl Worker {
         source: &Source,
         ticket: Option<u32>,
     ) -> Matched {
-        let near = self.near(source).and_then(|it| self.homes.get(it)).map(|it| it.id);
+        let near = self.near(source).and_then(|it| self.homes.get(it)).map(|it| it.cx.id);
         let has_others = replicated.iter().any(|(home, _)| Some(*home) != near);
         let chosen = match has_others || self.chooser.is_sticky() {
             true => self.choose_home((message, source), filter, (replicated, &[])),
@@ -130,49 +116,26 @@ impl Worker {
         source: &Source,
         ticket: Option<u32>,
     ) -> Matched {
-        match source.home.filter(|own| self.homes.get(*own).is_some_and(|it| it.id == home)) {
-            Some(own) => self.route_group_in(own, message, filter, ticket),
+        match source.home.filter(|own| self.homes.get(*own).is_some_and(|it| it.cx.id == home)) {
+            Some(own) => self
+                .in_home(own, |it, worker| it.route_group(worker, message, filter, ticket))
+                .unwrap_or(Matched::Nobody),
             None => {
                 self.send_to_home((home, Some((filter, has_alternative))), message, source, ticket)
             }
         }
     }
 
-    /// Routes a message to a group member in the home that was chosen for it.
-    pub(super) fn route_group_in(
-        &mut self,
-        home: HomeKey,
-        message: &Arc<Message>,
-        filter: &Arc<SharedFilter>,
-        ticket: Option<u32>,
-    ) -> Matched {
-        let Some(partition) = self.homes.get_mut(home) else { return Matched::Nobody };
-        match partition.groups.chooser.choose(&partition.view, message, filter) {
-            Some(worker) if worker == self.id => {
-                self.deliver_group(home, message, filter, ticket, 0)
-            }
-            Some(worker) => {
-                self.deliver_to((worker, home), message, Some((filter.clone(), 0)), ticket);
-                Matched::Asked
-            }
-            // The subgroup's members have disconnected, and nobody chooses again for QoS 0.
-            None => match whole_group(filter).filter(|_| !message.qos.is_acknowledged()) {
-                Some(whole) => self.route_group_in(home, message, &Arc::new(whole), ticket),
-                None => Matched::Nobody,
-            },
-        }
-    }
-
     /// Chooses new members, on any node, for messages that were queued for group members on another
     /// node that have since left.
     pub(crate) fn choose_again(&mut self, forwards: Vec<Forward>, done: Done<Outcomes>) {
-        let batch = self.tickets.open_batch(forwards.len(), done);
-        let mut targets = self.scratch.targets.take().unwrap_or_default();
+        let batch = self.cx.tickets.open_batch(forwards.len(), done);
+        let mut targets = self.cx.scratch.targets.take().unwrap_or_default();
         for (index, Forward { message, groups, lane, .. }) in forwards.into_iter().enumerate() {
             let (message, source) =
                 (super::disk_space::rerouted(&message), Source::new(None, lane));
-            let ticket = self.tickets.open(Owner::of_peer(batch, index));
-            self.routes.targets(&message.topic, &mut targets);
+            let ticket = self.cx.tickets.open(Owner::of_peer(batch, index));
+            self.cx.routes.targets(&message.topic, &mut targets);
             for (group, filter) in groups {
                 let Ok(filter) = TopicFilter::new(filter) else { continue };
                 let group = subgroup::group_of(&group).into();
@@ -184,19 +147,19 @@ impl Worker {
             }
             self.release(ticket, Outcome::NoSubscribers);
         }
-        self.scratch.targets = Some(targets);
-        self.tickets.close_batch(batch);
+        self.cx.scratch.targets = Some(targets);
+        self.cx.tickets.close_batch(batch);
     }
 
     /// Sends the message to the chosen home, and tries others if it is refused.
     pub(super) fn dispatch(&mut self, dispatch: Dispatch, to: HomeId) {
-        let attempt = self.dispatches.begin(dispatch, to, &mut self.tickets);
+        let attempt = self.dispatches.begin(dispatch, to, &mut self.cx.tickets);
         self.send_attempt(attempt);
     }
 
     fn send_attempt(&mut self, attempt: Attempt) {
         let Attempt { index, to, message, filter, source, has_alternative } = attempt;
-        let ticket = self.tickets.open(Owner::GroupDispatch { index });
+        let ticket = self.cx.tickets.open(Owner::GroupDispatch { index });
         let met =
             self.send_to_members((to, has_alternative), &message, &filter, &source, Some(ticket));
         self.release(ticket, met.outcome());
@@ -206,23 +169,20 @@ impl Worker {
         let first = self.local.first();
         let next =
             self.dispatches.on_outcome(index, outcome, |(message, source), filter, tried| {
-                let targets = self.scratch.targets.get_or_insert_default();
-                self.routes.targets(&message.topic, targets);
+                let targets = self.cx.scratch.targets.get_or_insert_default();
+                self.cx.routes.targets(&message.topic, targets);
                 let near = source
                     .home
                     .or(first)
                     .and_then(|it| self.homes.get(it))
-                    .map(|it| (it.id, &it.view));
+                    .map(|it| (it.cx.id, &it.cx.view));
                 self.chooser.choose(near, message, filter, (members_of(targets, filter), tried))
             });
         match next {
             Some(Next::Try(attempt)) => self.send_attempt(attempt),
             Some(Next::End { ticket, outcome, dropped }) => {
-                if let Some((home, filter)) = first.zip(dropped.as_ref()) {
-                    self.note_group_drop(home, filter);
-                }
-                if dropped.is_some() {
-                    self.shared.metrics.count_drop(DropReason::QueueFull);
+                if let Some(filter) = dropped {
+                    self.count_group_drop(first, &filter);
                 }
                 self.release(ticket, outcome);
             }
@@ -230,40 +190,25 @@ impl Worker {
         }
     }
 
-    /// Delivers the message to one group member on this worker, or passes it to a worker that is
-    /// not in the bit mask `passed`. If all members are full, the message waits on this worker.
-    pub(super) fn deliver_group(
-        &mut self,
-        home: HomeKey,
-        message: &Arc<Message>,
-        filter: &Arc<SharedFilter>,
-        ticket: Option<u32>,
-        passed: u64,
-    ) -> Matched {
-        let offered = self.offer_unless_queued(home, message, filter, ticket);
-        if offered == Offered::Taken {
-            return Matched::Taken;
+    /// Lists the group among the full queues, in one of the homes, and counts a dropped message.
+    fn count_group_drop(&mut self, home: Option<HomeKey>, filter: &Arc<SharedFilter>) {
+        if let Some(home) = home.and_then(|it| self.homes.cx(it)) {
+            home.groups.backlog.note_drop(filter, self.cx.now);
         }
-        if self.pass_on(home, message, filter, ticket, passed) {
-            return Matched::Asked;
+        self.cx.shared.metrics.count_drop(DropReason::QueueFull);
+    }
+
+    /// Offers the QoS 0 messages for which all members in a home were full to the rest of this node,
+    /// because nobody else chooses again for them.
+    pub(super) fn pass_overflow(&mut self, home: HomeKey) {
+        let Some(cx) = self.homes.cx(home).filter(|it| !it.groups.overflow.is_empty()) else {
+            return;
+        };
+        for (message, filter) in std::mem::take(&mut cx.groups.overflow) {
+            if !self.pass_to_homes(&message, &filter, self.other_members(home, &filter)) {
+                self.in_home(home, |it, worker| it.give_up_on(worker, &message, &filter));
+            }
         }
-        if offered == Offered::NoMembers {
-            return Matched::Nobody;
-        }
-        // Nobody chooses again for QoS 0, so try the rest of this node from here.
-        if !message.qos.is_acknowledged()
-            && self.pass_to_homes(message, filter, self.other_members(home, filter))
-        {
-            return Matched::Taken;
-        }
-        let backlog = self.homes.get_mut(home).map(|it| &mut it.groups.backlog);
-        if backlog.is_some_and(|it| it.push(message, filter, ticket, self.now)) {
-            self.tickets.hold(ticket);
-        } else {
-            self.give_up_on(home, message, filter);
-            self.refuse_ticket(ticket);
-        }
-        Matched::Asked
     }
 
     /// The workers on which this node's other homes have online members of a group, in random order.
@@ -276,10 +221,10 @@ impl Worker {
             .into_iter()
             .filter(|it| *it != own)
             .filter_map(|it| self.homes.get(it));
-        for other in others.filter(|it| it.view.count(filter).online > 0) {
-            other.view.members(filter, &mut shares);
+        for other in others.filter(|it| it.cx.view.count(filter).online > 0) {
+            other.cx.view.members(filter, &mut shares);
             found.extend(
-                shares.iter().filter(|(_, members)| *members > 0).map(|it| (it.0, other.key)),
+                shares.iter().filter(|(_, members)| *members > 0).map(|it| (it.0, other.cx.key)),
             );
         }
         found.shuffle(&mut rand::rng());
@@ -294,135 +239,21 @@ impl Worker {
         filter: &Arc<SharedFilter>,
         mut partitions: Vec<(u64, HomeKey)>,
     ) -> bool {
-        let (bytes, shared) = (message.payload.len(), &self.shared);
+        let (bytes, shared) = (message.payload.len(), &self.cx.shared);
         let next = std::iter::from_fn(|| partitions.pop())
             .find(|it| shared.worker(it.0).reserve(1, bytes));
         let Some((worker, home)) = next else { return false };
         let (message, filter) = (message.clone(), filter.clone());
         shared.worker(worker).send(Mail::Task(Box::new(move |worker| {
-            worker.mailbox().release(1, bytes);
-            if worker.offer_unless_queued(home, &message, &filter, None) != Offered::Taken
+            worker.cx.mailbox().release(1, bytes);
+            if worker.in_home(home, |it, worker| it.offer_qos0(worker, &message, &filter))
+                != Some(true)
                 && !worker.pass_to_homes(&message, &filter, partitions)
             {
-                worker.note_group_drop(home, &filter);
-                worker.shared.metrics.count_drop(DropReason::QueueFull);
+                worker.count_group_drop(Some(home), &filter);
             }
             worker.count_mail(1, bytes);
         })));
         true
-    }
-
-    /// Like [`Self::offer_group`], but the message does not overtake those in the group's backlog.
-    fn offer_unless_queued(
-        &mut self,
-        home: HomeKey,
-        message: &Arc<Message>,
-        filter: &Arc<SharedFilter>,
-        ticket: Option<u32>,
-    ) -> Offered {
-        if self.homes.get(home).is_some_and(|it| it.groups.backlog.has_queue(filter)) {
-            return Offered::AllFull;
-        }
-        self.offer_group(home, message, filter, ticket)
-    }
-
-    /// Offers the message to the home's members on this worker in turn.
-    fn offer_group(
-        &mut self,
-        home: HomeKey,
-        message: &Arc<Message>,
-        filter: &Arc<SharedFilter>,
-        ticket: Option<u32>,
-    ) -> Offered {
-        let mut tried = Vec::new();
-        while let Some(partition) = self.homes.get_mut(home)
-            && let Some((index, options)) = partition.table.pick(filter, message, &tried)
-        {
-            let is_full = partition.slots.at_mut(index).is_some_and(|slot| !slot.has_room())
-                || self.offer((home, index), message, &options, ticket)
-                    == Some(DropReason::QueueFull);
-            if !is_full {
-                self.homes
-                    .get_mut(home)
-                    .into_iter()
-                    .for_each(|it| it.groups.backlog.mark_progress(filter));
-                return Offered::Taken;
-            }
-            tried.push(u64::from(index));
-        }
-        if tried.is_empty() { Offered::NoMembers } else { Offered::AllFull }
-    }
-
-    /// Passes a message that no member on this worker accepted to another worker with members.
-    /// `passed` is the bit mask of workers already tried. Returns false if no worker is left.
-    pub(super) fn pass_on(
-        &mut self,
-        home: HomeKey,
-        message: &Arc<Message>,
-        filter: &Arc<SharedFilter>,
-        ticket: Option<u32>,
-        passed: u64,
-    ) -> bool {
-        let Some(partition) = self.homes.get_mut(home) else { return false };
-        let passed = passed | 1 << self.id;
-        let chosen =
-            partition.groups.chooser.choose_other(&partition.view, message, filter, passed);
-        let Some(worker) = chosen else { return false };
-        self.deliver_to((worker, home), message, Some((filter.clone(), passed)), ticket);
-        true
-    }
-
-    /// Gives up on a message because the queues of all group members in a home are full. Counts the
-    /// drop, unless the publisher's worker can still try other homes; that worker then counts any drop.
-    fn give_up_on(&mut self, home: HomeKey, message: &Message, filter: &Arc<SharedFilter>) {
-        let (targets, id) =
-            (self.scratch.targets.get_or_insert_default(), self.homes.get(home).map(|it| it.id));
-        self.routes.targets(&message.topic, targets);
-        let is_alone = members_of(targets, filter).iter().all(|(home, _)| Some(*home) == id);
-        let is_subgroup = subgroup::node_of(&filter.group).is_some();
-        if (is_alone && !is_subgroup) || !message.qos.is_acknowledged() {
-            self.note_group_drop(home, filter);
-            self.shared.metrics.count_drop(DropReason::QueueFull);
-            if spanmq_trace::is_on() {
-                super::trace::message(message, spanmq_trace::Kind::Dropped, Some("group_full"));
-            }
-        }
-    }
-
-    /// Lists the group among the full queues.
-    fn note_group_drop(&mut self, home: HomeKey, filter: &Arc<SharedFilter>) {
-        if let Some(partition) = self.homes.get_mut(home) {
-            partition.groups.backlog.note_drop(filter, self.now);
-        }
-    }
-
-    /// Delivers the messages that wait because all members of their shared group had full queues,
-    /// to members that now have space.
-    pub(super) fn serve_waiting(&mut self, home: HomeKey) {
-        let Some(partition) = self.homes.get(home).filter(|it| !it.groups.backlog.is_empty())
-        else {
-            return;
-        };
-        for filter in partition.groups.backlog.filters() {
-            while let Some(waiting) =
-                self.homes.get_mut(home).and_then(|it| it.groups.backlog.pop(&filter))
-            {
-                let ticket = waiting.ticket;
-                let outcome = match self.offer_group(home, &waiting.message, &filter, Some(ticket))
-                {
-                    Offered::Taken => Outcome::Held,
-                    Offered::NoMembers => Outcome::NoSubscribers,
-                    Offered::AllFull => {
-                        let backlog = self.homes.get_mut(home).map(|it| &mut it.groups.backlog);
-                        let expired =
-                            backlog.and_then(|it| it.put_back(&filter, waiting, self.now));
-                        let Some(message) = expired.map(|it| it.message) else { break };
-                        self.give_up_on(home, &message, &filter);
-                        Outcome::Refused(ReasonCode::QUOTA_EXCEEDED)
-                    }
-                };
-                self.release(ticket, outcome);
-            }
-        }
     }
 }

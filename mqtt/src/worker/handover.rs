@@ -1,18 +1,14 @@
 //! Saves the session state that is only in memory before a planned move or stop, and restores it on
 //! the next primary (decision 42).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_session::DropReason;
 
-use super::denied::Denied;
 use super::home::Home;
-use super::mail::SlotKey;
 use super::partition::Partition;
 use super::{Worker, ask};
-use crate::clock::unix_ms;
-use crate::session_store::handover::{Messages, Volatile, Writer};
+use crate::session_store::handover::{Volatile, Writer};
 
 /// How long a hand-over waits for sessions that are moving between workers.
 const TAKEOVERS_LIMIT: Duration = Duration::from_millis(500);
@@ -36,7 +32,7 @@ pub(crate) async fn save(home: &Home) {
         for page in 0.. {
             let save = move |worker: &mut Worker| {
                 if page == 0 {
-                    worker.correct_before_move(key);
+                    worker.in_home(key, Partition::correct_before_move);
                 }
                 (
                     worker.homes.get_mut(key).is_some_and(|it| it.save_page(page, &mut writer)),
@@ -61,8 +57,8 @@ impl Partition {
     /// Adds one page of sessions to the hand-over. Returns false past the last page.
     fn save_page(&mut self, page: usize, writer: &mut Writer) -> bool {
         // The position of a replay is right only if the journal has what it has queued.
-        self.store.send_now();
-        let Some(slots) = self.slots.page(page).filter(|_| self.store.is_enabled()) else {
+        self.cx.store.send_now();
+        let Some(slots) = self.slots.page(page).filter(|_| self.cx.store.is_enabled()) else {
             return false;
         };
         for (_, slot) in slots.filter(|(_, it)| it.session.is_persistent() && it.conn.is_none()) {
@@ -76,34 +72,9 @@ impl Partition {
                 denied: slot.denied.0.clone(),
             };
             for _ in 0..writer.add(volatile, &messages) {
-                self.home.shared.metrics.count_drop(DropReason::Moved);
+                self.cx.shared.shared.metrics.count_drop(DropReason::Moved);
             }
         }
         true
-    }
-}
-
-impl Worker {
-    /// Completes a session that was rebuilt from the journal.
-    pub(super) fn restore(&mut self, key: SlotKey, volatile: Volatile, messages: &Messages) {
-        let Volatile { mut client, qos0, replays, dropped, is_full, denied } = volatile;
-        let Some(partition) = self.homes.get_mut(key.home) else { return };
-        let slot =
-            partition.slots.get_mut(key).filter(|it| it.client.principal == client.principal);
-        let Some(slot) = slot else { return };
-        if let Some(grant) = client.grant.as_ref().and_then(|it| it.without_rights(unix_ms())) {
-            Arc::make_mut(&mut client).grant = Some(grant.into());
-        }
-        (slot.client, slot.dropped, slot.denied) = (client, dropped, Denied(denied));
-        slot.session.restore_qos0(qos0, |id| messages.get(&id).cloned());
-        for saved in replays {
-            let context = partition.replayer.context(self.now, &slot.session);
-            slot.replays.get_or_insert_default().restore(&context, saved);
-        }
-        let drops = slot.session.take_drops();
-        self.count_drops(key, &drops);
-        if is_full {
-            self.mark_full(key);
-        }
     }
 }

@@ -3,6 +3,7 @@
 //! after one second as `cluster.minority` specifies. A node that has a majority and merely lags
 //! never routes with its stale view, because it knows that a newer one exists.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,8 +22,16 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// After that, the publish is refused.
 const WAIT_BEHIND_MAX: Duration = Duration::from_secs(10);
 
+/// The messages of one worker that wait for the lease.
+#[derive(Default)]
+pub(super) struct LeaseWait {
+    waiting: VecDeque<AwaitingLease>,
+    /// The tick in which the lease was last found to be held.
+    leased_at: Option<Instant>,
+}
+
 /// A message that waits for the lease.
-pub(super) struct AwaitingLease {
+struct AwaitingLease {
     message: Arc<Message>,
     source: Source,
     ticket: u32,
@@ -58,16 +67,21 @@ impl Worker {
         if self.abandon_if_fenced(source, ticket) {
             return true;
         }
-        // Read the clock once for all messages that had arrived by `self.now`. A lease at a later
+        // Read the clock once for all messages that had arrived by `self.cx.now`. A lease at a later
         // time proves that the routes include every subscription that was acknowledged before them.
-        if self.awaiting_lease.is_empty()
-            && (self.leased_at == Some(self.now) || self.routes.has_lease())
+        if self.lease_wait.waiting.is_empty()
+            && (self.lease_wait.leased_at == Some(self.cx.now) || self.cx.routes.has_lease())
         {
-            self.leased_at = Some(self.now);
+            self.lease_wait.leased_at = Some(self.cx.now);
             return false;
         }
-        let (message, since) = (message.clone(), self.now);
-        self.awaiting_lease.push_back(AwaitingLease { message, source: *source, ticket, since });
+        let (message, since) = (message.clone(), self.cx.now);
+        self.lease_wait.waiting.push_back(AwaitingLease {
+            message,
+            source: *source,
+            ticket,
+            since,
+        });
         true
     }
 
@@ -83,19 +97,20 @@ impl Worker {
 
     /// Routes or refuses the queued messages if the lease is back or their wait has timed out.
     pub(super) fn recheck_lease(&mut self, now: Instant) {
-        while let Some(first) = self.awaiting_lease.front() {
-            let has_lease = self.routes.has_lease();
-            let is_behind = !has_lease && self.routes.is_behind();
-            let next = next(now - first.since, has_lease, is_behind, self.shared.config.minority);
+        while let Some(first) = self.lease_wait.waiting.front() {
+            let has_lease = self.cx.routes.has_lease();
+            let is_behind = !has_lease && self.cx.routes.is_behind();
+            let next =
+                next(now - first.since, has_lease, is_behind, self.cx.shared.config.minority);
             if next == Next::Wait {
                 return;
             }
             let Some(AwaitingLease { message, source, ticket, .. }) =
-                self.awaiting_lease.pop_front()
+                self.lease_wait.waiting.pop_front()
             else {
                 return;
             };
-            tracing::debug!(from = ?message.from, id = ?message.id, worker = self.id, has_lease, "the wait for the lease ended");
+            tracing::debug!(from = ?message.from, id = ?message.id, worker = self.cx.id, has_lease, "the wait for the lease ended");
             if self.abandon_if_fenced(&source, ticket) {
                 continue;
             }

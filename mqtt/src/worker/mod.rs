@@ -4,11 +4,15 @@
 //! sockets, other workers, peers, links, the store and Raft. At the end of the tick,
 //! [`Worker::flush`] sends one batch to each of them.
 //!
-//! [`Worker`] coordinates. Each home has a `partition` with its sessions. That and the types in
-//! `ticket`, `outbox`, `local_homes`, `store_gate`, `groups` and `replay` own their state, take what
-//! else they need as arguments, and return what the worker must do.
+//! [`Worker`] coordinates: it routes messages among homes, completes tickets, ends connections and ends
+//! the tick. The work is done in three smaller scopes, which cannot call back:
+//!
+//! | scope | may use | where |
+//! |---|---|---|
+//! | one home's sessions on this worker | [`Partition`] | `partition`, `fan_out`, `members`, `recovered`, `queries` |
+//! | one session | [`SlotCx`] | `handlers` |
+//! | one kind of state | its arguments | `ticket`, `outbox`, `local_homes`, `store_gate`, `groups`, `replay` |
 
-mod admission;
 mod ask;
 pub(crate) mod attach;
 pub(crate) mod barrier;
@@ -17,8 +21,8 @@ pub(crate) mod clients;
 mod close;
 pub(crate) mod close_reason;
 mod compressed;
+pub(crate) mod context;
 pub(crate) mod dating;
-mod deliver;
 mod denial_log;
 pub(crate) mod denied;
 pub(crate) mod directory;
@@ -26,19 +30,20 @@ mod disk_space;
 pub(crate) mod event_order;
 pub(crate) mod events;
 pub(crate) mod external_authorization;
+mod fan_out;
 mod flush;
 mod from_peer;
 pub(crate) mod full_queues;
 mod group_delivery;
 mod groups;
+pub(crate) mod handlers;
 pub(crate) mod handover;
 pub(crate) mod home;
-mod inherited_timers;
+mod housekeeping;
 mod lease_wait;
-mod link_control;
-pub(crate) mod link_meter;
 mod local_homes;
 pub(crate) mod mail;
+mod members;
 mod outbox;
 pub(crate) mod output;
 mod overflow;
@@ -67,7 +72,6 @@ pub(crate) mod shared;
 pub(crate) mod slot;
 pub(crate) mod source;
 mod store_gate;
-mod subscribe;
 pub(crate) mod sys_topics;
 pub(crate) mod takeover;
 mod tentative;
@@ -77,33 +81,25 @@ pub(crate) mod timers;
 mod to_homes;
 mod trace;
 pub(crate) mod unlisted;
-mod unsubscribe;
 mod v3_refusal;
 mod wills;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{HashMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use spanmq_clock::Instant;
-use spanmq_session::{JournalOp, Limits, MatchedOptions, MessageId, Outgoing};
 use spanmq_supervisor::Critical;
 
+use self::context::{SlotCx, WorkerCx};
 use self::groups::{Dispatches, HomeChooser};
-use self::lease_wait::AwaitingLease;
+use self::lease_wait::LeaseWait;
 use self::local_homes::LocalHomes;
-use self::mail::{Mail, SlotKey};
-use self::outbox::Outbox;
+use self::mail::{HomeKey, Mail, SlotKey};
 use self::partitions::Partitions;
 use self::shared::Shared;
-use self::ticket::Tickets;
-use self::timers::Timers;
-use crate::ids::MessageIds;
-use crate::mailbox::Mailbox;
-use crate::ports::{RoutesReader, Targets};
 
 pub(crate) use ask::ask;
 pub(crate) use attach::Attach;
@@ -116,54 +112,19 @@ pub(crate) use spanmq_queue::lane_of;
 
 /// The state of one worker.
 pub(crate) struct Worker {
-    pub(crate) id: u16,
-    pub(crate) shared: Arc<Shared>,
-    /// A copy of the node's current limits.
-    limits: Limits,
+    pub(crate) cx: WorkerCx,
     pub(crate) homes: Partitions,
     local: LocalHomes,
-    routes: Box<dyn RoutesReader>,
-    tickets: Tickets,
-    /// The open tickets of traced messages.
-    traced_tickets: HashMap<u32, MessageId>,
-    outbox: Outbox,
-    queue_memory: queue_memory::QueueMemory,
     /// Picks the home that receives a message for a shared group.
     chooser: HomeChooser,
     /// Tries other homes if the chosen one does not accept the message.
     dispatches: Dispatches,
-    dating: dating::Dating,
-    awaiting_lease: VecDeque<AwaitingLease>,
-    /// The value of `now` when the lease was last found to be held.
-    leased_at: Option<Instant>,
-
+    lease_wait: LeaseWait,
     wills: slab::Slab<wills::PendingWill>,
-
-    full: overflow::Full,
-    lagging: pacing::Lagging,
+    traced: trace::TracedTickets,
+    /// Whether the last report of full queues contained any.
+    has_reported_full: bool,
     pub(crate) relayed: relay::Relayed,
-    /// Total size of the uncommitted Raft commands of this worker's connections, for throttling.
-    proposed: usize,
-    timers: Timers,
-    ids: MessageIds,
-    flusher: Rc<Flusher>,
-    /// The current time, cached for this tick.
-    pub(crate) now: Instant,
-    scratch: Scratch,
-}
-
-/// Buffers that are reused from tick to tick.
-#[derive(Default)]
-struct Scratch {
-    /// Boxed, because every publish takes it out and puts it back.
-    targets: Option<Box<Targets>>,
-    matches: Vec<(u32, MatchedOptions)>,
-    outgoing: Vec<Outgoing>,
-    ops: Vec<JournalOp>,
-    properties: Vec<u8>,
-    packets: Vec<u8>,
-    /// The cluster name in the last link control publish, cached to avoid an allocation.
-    remote: Arc<str>,
 }
 
 /// Wakes the task that ends the tick. That task runs after all tasks that were ready before it.
@@ -202,52 +163,60 @@ pub(crate) type WorkerCell = Rc<RefCell<Worker>>;
 impl Worker {
     pub(crate) fn new(id: u16, shared: Arc<Shared>) -> WorkerCell {
         Rc::new(RefCell::new(Self {
-            id,
-            limits: shared.limits(),
             homes: Partitions::default(),
             local: LocalHomes::default(),
-            routes: shared.ports.routes.reader(),
-            tickets: Tickets::new(shared.limits().overflow),
-            traced_tickets: HashMap::new(),
-            outbox: Outbox::new(id, shared.workers.len()),
-            queue_memory: queue_memory::QueueMemory::default(),
             chooser: HomeChooser::new(shared.balancers.clone()),
             dispatches: Dispatches::default(),
-            dating: dating::Dating::default(),
-            awaiting_lease: VecDeque::new(),
-            leased_at: None,
+            lease_wait: LeaseWait::default(),
             wills: slab::Slab::new(),
-            full: overflow::Full::default(),
-            lagging: pacing::Lagging::default(),
+            traced: trace::TracedTickets::default(),
+            has_reported_full: false,
             relayed: relay::Relayed::default(),
-            proposed: 0,
-            timers: Timers::default(),
-            ids: MessageIds::new(),
-            flusher: Rc::default(),
-            shared,
-            now: Instant::now(),
-            scratch: Scratch::default(),
+            cx: WorkerCx::new(id, shared),
         }))
-    }
-
-    pub(crate) fn mailbox(&self) -> &Mailbox<Mail> {
-        &self.shared.workers[usize::from(self.id)]
     }
 
     /// Refreshes the cached time and makes sure that a flush is scheduled.
     pub(crate) fn begin(&mut self) {
-        self.now = Instant::now();
-        self.flusher.arm();
+        self.cx.now = Instant::now();
+        self.cx.flusher.arm();
     }
 
-    /// Passes the journal ops that a session has collected in the `scratch` buffer to the store.
-    fn journal(&mut self, key: SlotKey) {
-        if !self.scratch.ops.is_empty() {
-            match self.homes.get_mut(key.home) {
-                Some(it) => _ = it.store.journal(&mut it.slots, key, &mut self.scratch.ops),
-                None => self.scratch.ops.clear(),
-            }
+    /// Borrows a session for its handlers.
+    #[inline]
+    fn at(&mut self, key: SlotKey) -> Option<SlotCx<'_>> {
+        self.homes.get_mut(key.home)?.at(&mut self.cx, key)
+    }
+
+    /// Runs a handler for a session, unless its slot has ended.
+    #[inline]
+    pub(crate) fn handle<R>(
+        &mut self,
+        key: SlotKey,
+        handler: impl FnOnce(&mut SlotCx<'_>) -> R,
+    ) -> Option<R> {
+        Some(handler(&mut self.at(key)?))
+    }
+
+    /// Like [`Self::handle`], and closes the connection if the handler asks for that.
+    fn handle_or_close(
+        &mut self,
+        key: SlotKey,
+        handler: impl FnOnce(&mut SlotCx<'_>) -> Result<(), Close>,
+    ) {
+        if let Some(Err(close)) = self.handle(key, handler) {
+            self.close(key, close);
         }
+    }
+
+    /// Runs a step for the sessions of a home, unless it has ended.
+    #[inline]
+    fn in_home<R>(
+        &mut self,
+        home: HomeKey,
+        step: impl FnOnce(&mut Partition, &mut WorkerCx) -> R,
+    ) -> Option<R> {
+        Some(step(self.homes.get_mut(home)?, &mut self.cx))
     }
 
     /// Runs `handle` for one session; a panic in it ends that session only (L11).
@@ -259,7 +228,7 @@ impl Worker {
         match catch_unwind(AssertUnwindSafe(|| handle(self))) {
             Ok(result) => Some(result),
             Err(_) => {
-                self.shared.metrics.closed_panic.inc();
+                self.cx.shared.metrics.closed_panic.inc();
                 let client_id = self.homes.slot(key).map(|slot| slot.client.client_id.clone());
                 tracing::error!(?client_id, "a connection ended by a panic");
                 // The session's state may be inconsistent, so discard it.
@@ -273,8 +242,8 @@ impl Worker {
     /// worker continues (L11).
     fn catch_panic(&mut self, handle: impl FnOnce(&mut Self)) {
         if catch_unwind(AssertUnwindSafe(|| handle(self))).is_err() {
-            self.shared.metrics.closed_panic.inc();
-            tracing::error!(worker = self.id, "a panic was caught outside of any connection");
+            self.cx.shared.metrics.closed_panic.inc();
+            tracing::error!(worker = self.cx.id, "a panic was caught outside of any connection");
         }
     }
 
@@ -292,12 +261,15 @@ impl Worker {
             Mail::Publish { home, messages, done } => self.publish_batch(home, messages, done),
             Mail::FromPeer { home, batch, done, unrouted } => {
                 self.on_peer_batch(home, batch, done);
-                self.outbox.unrouted.push(unrouted);
+                self.cx.outbox.unrouted.push(unrouted);
             }
             Mail::DeliverAlone { home, message, done } => self.deliver_alone(home, &message, done),
             Mail::External { tickets, outcomes } => self.on_external(&tickets, outcomes.as_ref()),
             Mail::Verdicts { connection, key, flows, verdicts } => {
-                self.guarded(key, |worker| worker.on_verdicts(key, connection, flows, verdicts));
+                let answer = |cx: &mut SlotCx<'_>| {
+                    handlers::control::on_verdicts(cx, connection, flows, verdicts)
+                };
+                self.guarded(key, |worker| worker.handle_or_close(key, answer));
             }
             Mail::Routes { home, batch, outcome } => self.on_routes(home, batch, outcome),
             Mail::Stored(home, stored) => self.on_stored(home, stored),
@@ -308,17 +280,20 @@ impl Worker {
 
 /// Runs a worker until its thread ends.
 pub(crate) async fn run(worker: WorkerCell) {
-    let flusher = worker.borrow().flusher.clone();
+    let flusher = worker.borrow().cx.flusher.clone();
     tokio::task::spawn_local(Critical::of(
         "a worker's flush task",
         flush_ticks(worker.clone(), flusher),
     ));
-    tokio::task::spawn_local(Critical::of("a worker's timer task", timers::run(worker.clone())));
+    tokio::task::spawn_local(Critical::of(
+        "a worker's timer task",
+        housekeeping::run(worker.clone()),
+    ));
     read_mail(worker).await;
 }
 
 async fn read_mail(worker: WorkerCell) {
-    let mailbox = worker.borrow().mailbox().clone();
+    let mailbox = worker.borrow().cx.mailbox().clone();
     let (_reading, mut mail) = (mailbox.reader(), Vec::new());
     loop {
         mailbox.arrived().await;
@@ -339,7 +314,7 @@ async fn flush_ticks(worker: WorkerCell, flusher: Rc<Flusher>) {
         worker.borrow_mut().catch_panic(Worker::flush);
         // Let the socket and mailbox tasks run if a session has more to send, because that session
         // starts the next tick at once.
-        if worker.borrow().outbox.has_dirty() {
+        if worker.borrow().cx.outbox.has_dirty() {
             tokio::task::yield_now().await;
         }
     }

@@ -3,7 +3,6 @@
 pub(super) mod gate;
 pub(super) mod pacer;
 
-use std::collections::HashSet;
 use std::io::IoSlice;
 
 use ntex_io::IoRef;
@@ -13,10 +12,6 @@ use spanmq_compress::Compressor;
 
 use self::gate::{Gate, Passing};
 use self::pacer::Pacer;
-use super::Worker;
-use super::mail::HomeKey;
-use super::mail::SlotKey;
-use crate::mountpoint::unmounted;
 use crate::net::plain::PlainSocket;
 use crate::ports::LinkMeter;
 
@@ -66,7 +61,7 @@ impl Output {
         }
     }
 
-    /// The buffer to append a packet to; the caller must then call [`Worker::send_later`]. While
+    /// The buffer to append a packet to; the caller must then call `SlotCx::send_later`. While
     /// earlier output waits for the store, new packets queue behind it.
     pub(super) fn buffer(&mut self) -> &mut Vec<u8> {
         match self.gate.last() {
@@ -166,60 +161,32 @@ impl Output {
         self.io.close();
     }
 
+    /// Notes that the buffered output must be written at the end of the tick. Returns false if there is
+    /// none, or if that was noted before.
+    #[inline]
+    pub(super) fn list(&mut self) -> bool {
+        !self.unsent.is_empty() && !std::mem::replace(&mut self.is_listed, true)
+    }
+
+    /// Writes the buffered responses.
+    pub(super) fn send_unsent(&mut self) {
+        self.is_listed = false;
+        self.write(&[]);
+    }
+
+    /// Lets the packets that are `passing` overtake the held ones; see [`Gate::open`].
+    pub(super) fn open_gate(&mut self, passing: Passing, is_blocked: impl Fn(&str) -> bool) {
+        self.gate.open(passing, is_blocked, &mut self.unsent);
+    }
+
     /// Whether output goes straight to the socket: none is buffered or waits for the store.
     pub(super) fn is_idle(&self) -> bool {
         self.gate.is_empty() && self.io.with_write_dst_buf(|buffered| buffered.is_empty())
     }
 
     /// Releases the output that waited for store batches up to `batch`. The caller must then call
-    /// [`Worker::send_later`].
+    /// `SlotCx::send_later`.
     pub(super) fn stored(&mut self, batch: u64) {
         self.gate.release(batch, &mut self.unsent);
-    }
-}
-
-impl Worker {
-    /// Lets packets overtake held output while the journal confirms nothing.
-    pub(super) fn open_gates(&mut self, home: HomeKey) {
-        let Some(partition) = self.homes.get_mut(home) else { return };
-        let passing = Passing::after(partition.store.stuck_for(self.now), self.routes.has_lease());
-        if passing == Passing::Nothing {
-            return;
-        }
-        for key in partition.store.held_outputs() {
-            let Some(slot) = self.homes.slot_mut(key) else { continue };
-            let Some(conn) = slot.conn.as_mut().filter(|it| it.output.gate.passing() < passing)
-            else {
-                continue;
-            };
-            let retained = slot.session.pending_retained_topics();
-            let blocked: HashSet<_> =
-                retained.iter().map(|topic| unmounted(&conn.mountpoint, topic)).collect();
-            conn.output.gate.open(passing, |it| blocked.contains(it), &mut conn.output.unsent);
-            self.send_later(key);
-            self.mark_dirty(key);
-        }
-    }
-
-    /// Schedules the connection's buffered output to be written at the end of the tick.
-    pub(super) fn send_later(&mut self, key: SlotKey) {
-        if let Some(output) = self.homes.output(key)
-            && !output.unsent.is_empty()
-            && !std::mem::replace(&mut output.is_listed, true)
-        {
-            self.outbox.unsent(key);
-            self.flusher.arm();
-        }
-    }
-
-    /// Writes the buffered responses. This is the last step of a tick, so that the work they
-    /// acknowledge has already been submitted.
-    pub(super) fn send_unsent(&mut self) {
-        for key in self.outbox.drain_unsent() {
-            if let Some(output) = self.homes.output(key) {
-                output.is_listed = false;
-                output.write(&[]);
-            }
-        }
     }
 }

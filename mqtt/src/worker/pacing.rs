@@ -12,10 +12,9 @@ use spanmq_clock::Instant;
 use spanmq_session::Message;
 use tokio::sync::oneshot;
 
-use super::link_control::PREFIX;
+use super::WorkerCell;
 use super::mail::SlotKey;
-use super::{Worker, WorkerCell};
-use crate::codec::{Frame, kind};
+use super::slot::Slot;
 use crate::ports::BoxFuture;
 
 /// A link waits only for a subscriber that reads this many messages a second. It is below the
@@ -59,69 +58,52 @@ impl Lag {
     }
 }
 
-impl Worker {
-    /// Whether the packet at the start of `input` has to wait for the connection's next portion.
-    pub(super) fn is_paced(&mut self, key: SlotKey, frame: Frame, input: &[u8]) -> bool {
-        let Some(slot) = self.homes.slot_mut(key) else { return false };
-        let pacing = slot.conn.as_mut().and_then(|conn| conn.pacing.as_mut());
-        let Some(pacing) = pacing.filter(|_| frame.kind() == kind::PUBLISH) else { return false };
-        if pacing.pacer.is_none() {
-            let body = input.get(frame.header..frame.total).unwrap_or_default();
-            let source = source_of(body, &slot.client.client_id);
-            pacing.pacer = source.and_then(|source| self.shared.ports.link_in.pacer(source));
-        }
-        pacing.is_waiting = pacing.pacer.is_some() && pacing.taken >= pacing.portion;
-        pacing.is_waiting
-    }
-
+impl Lagging {
     /// Records the source of a message that was offered to a session, if the session is behind.
     #[inline(never)]
-    pub(super) fn note_lag(&mut self, key: SlotKey, message: &Message) {
-        let slot = self.homes.slot(key).filter(|slot| slot.session.is_quarter_full());
-        let Some(conn) = slot.and_then(|slot| slot.conn.as_ref()) else { return };
+    pub(super) fn note(&mut self, now: Instant, (key, slot): (SlotKey, &Slot), message: &Message) {
+        let Some(conn) = slot.conn.as_ref().filter(|_| slot.session.is_quarter_full()) else {
+            return;
+        };
         let source = message.origin.link().unwrap_or(&message.from);
-        if self.lagging.watched.contains_key(source) {
-            let measured = (self.now, conn.activity.messages_sent);
+        if self.watched.contains_key(source) {
+            let measured = (now, conn.activity.messages_sent);
             let new = || Lag { sources: HashSet::new(), measured, is_reading: true };
-            self.lagging.sessions.entry(key).or_insert_with(new).sources.insert(source.clone());
+            self.sessions.entry(key).or_insert_with(new).sources.insert(source.clone());
         }
     }
 
     /// Whether `source` should wait for a connected subscriber whose queue is a quarter full. It
     /// should not for one that reads too slowly or already drops messages.
-    pub(crate) fn is_behind(&mut self, source: &Arc<str>) -> bool {
-        self.lagging.watched.insert(source.clone(), self.now);
-        self.measure_lags();
-        self.lagging.sessions.iter().any(|(key, lag)| {
-            let is_behind = || self.homes.slot(*key).is_some_and(|it| it.session.is_quarter_full());
+    pub(super) fn is_behind<'a>(
+        &mut self,
+        now: Instant,
+        slots: impl Fn(SlotKey) -> Option<&'a Slot>,
+        source: &Arc<str>,
+    ) -> bool {
+        self.watched.insert(source.clone(), now);
+        self.measure(now, &slots);
+        self.sessions.iter().any(|(key, lag)| {
+            let is_behind = || slots(*key).is_some_and(|it| it.session.is_quarter_full());
             lag.is_reading && lag.sources.contains(source) && is_behind()
         })
     }
 
     /// Forgets the sources and sessions that no longer need tracking.
-    pub(super) fn sweep_lags(&mut self) {
-        let now = self.now;
-        self.lagging.watched.retain(|_, at| now.saturating_duration_since(*at) < WATCH_PERIOD);
-        self.measure_lags();
+    pub(super) fn sweep<'a>(&mut self, now: Instant, slots: impl Fn(SlotKey) -> Option<&'a Slot>) {
+        self.watched.retain(|_, at| now.saturating_duration_since(*at) < WATCH_PERIOD);
+        self.measure(now, &slots);
     }
 
-    fn measure_lags(&mut self) {
-        self.lagging.sessions.retain(|key, lag| {
-            let Some(slot) = self.homes.slot(*key) else { return false };
+    fn measure<'a>(&mut self, now: Instant, slots: impl Fn(SlotKey) -> Option<&'a Slot>) {
+        self.sessions.retain(|key, lag| {
+            let Some(slot) = slots(*key) else { return false };
             let Some(conn) = &slot.conn else { return false };
-            lag.measure(self.now, conn.activity.messages_sent);
+            lag.measure(now, conn.activity.messages_sent);
             let queued = slot.session.inbox_messages() + slot.session.spilled_messages();
             slot.full.is_none() && queued > 0
         });
     }
-}
-
-/// The source of a connection that sends a PUBLISH with this body. `None` for a control topic that
-/// carries no messages.
-fn source_of<'a>(body: &'a [u8], client_id: &'a str) -> Option<&'a str> {
-    let (length, rest) = body.split_first_chunk::<2>()?;
-    let topic = str::from_utf8(rest.get(..usize::from(u16::from_be_bytes(*length)))?).ok()?;
-    topic.strip_prefix(PREFIX).map_or(Some(client_id), |control| control.strip_prefix("msg/"))
 }
 
 /// Waits for a connection's next portion. Returns `None` if the worker has closed the connection.
@@ -170,14 +152,5 @@ mod tests {
         assert!(is_reading(2, 207));
         assert!(!is_reading(4, 307));
         assert!(is_reading(6, 507));
-    }
-
-    #[test]
-    fn source_is_the_remote_of_a_cluster_link_or_else_the_client() {
-        let body = |topic: &str| [&[0, topic.len() as u8], topic.as_bytes(), b"rest"].concat();
-        assert_eq!(source_of(&body("$LINK/cluster/msg/east"), "c"), Some("east"));
-        assert_eq!(source_of(&body("$LINK/cluster/route/east"), "c"), None);
-        assert_eq!(source_of(&body("data/1"), "c"), Some("c"));
-        assert_eq!(source_of(&[0, 9, b'a'], "c"), None);
     }
 }

@@ -1,11 +1,10 @@
 //! The partitions of one worker, by their keys.
 
+use super::context::HomeCx;
 use super::mail::{HomeKey, SlotKey};
 use super::output::Output;
 use super::partition::Partition;
-use super::replay::Replays;
-use super::slot::Conn;
-use super::slot::Slot;
+use super::slot::{Conn, Slot};
 
 /// One partition for each home on the node. The key of a home that has ended finds nothing.
 #[derive(Default)]
@@ -17,19 +16,19 @@ pub(crate) struct Partitions {
 
 impl Partitions {
     pub(super) fn insert(&mut self, partition: Partition) {
-        let index = usize::from(partition.key.index);
+        let index = usize::from(partition.cx.key.index);
         self.all.resize_with(self.all.len().max(index + 1), || None);
         self.all[index] = Some(Box::new(partition));
     }
 
     pub(super) fn remove(&mut self, key: HomeKey) -> Option<Box<Partition>> {
         self.listed.retain(|it| *it != key);
-        self.all.get_mut(usize::from(key.index))?.take_if(|it| it.key == key)
+        self.all.get_mut(usize::from(key.index))?.take_if(|it| it.cx.key == key)
     }
 
     #[inline]
     pub(crate) fn get(&self, key: HomeKey) -> Option<&Partition> {
-        self.all.get(usize::from(key.index))?.as_deref().filter(|it| it.key == key)
+        self.all.get(usize::from(key.index))?.as_deref().filter(|it| it.cx.key == key)
     }
 
     /// Also lists the partition for the end of the tick.
@@ -41,6 +40,12 @@ impl Partitions {
             self.listed.push(key);
         }
         Some(partition)
+    }
+
+    /// The part of a partition that its sessions share. Also lists the partition.
+    #[inline]
+    pub(crate) fn cx(&mut self, key: HomeKey) -> Option<&mut HomeCx> {
+        Some(&mut self.get_mut(key)?.cx)
     }
 
     #[inline]
@@ -57,23 +62,19 @@ impl Partitions {
         Some(&mut self.slot_mut(key)?.conn.as_mut()?.output)
     }
 
-    pub(super) fn replays(&mut self, key: SlotKey) -> Option<&mut Replays> {
-        self.slot_mut(key)?.replays.as_deref_mut()
-    }
-
     /// Whether a home may no longer act, because its fence is raised or it has ended.
     pub(super) fn is_fenced(&self, key: HomeKey) -> bool {
-        self.get(key).is_none_or(|it| it.home.fence.is_raised())
+        self.get(key).is_none_or(|it| it.cx.shared.fence.is_raised())
     }
 
     /// The keys of all partitions except standbys.
     pub(super) fn running(&self) -> Vec<HomeKey> {
-        self.all.iter().flatten().filter(|it| it.is_running).map(|it| it.key).collect()
+        self.all.iter().flatten().filter(|it| it.cx.is_running).map(|it| it.cx.key).collect()
     }
 
     /// The sessions of all partitions except standbys.
     pub(super) fn slots(&self) -> impl Iterator<Item = (SlotKey, &Slot)> {
-        self.all.iter().flatten().filter(|it| it.is_running).flat_map(|it| it.slots.iter())
+        self.all.iter().flatten().filter(|it| it.cx.is_running).flat_map(|it| it.slots.iter())
     }
 
     /// The keys of the `wanted` ones among [`Self::slots`].
@@ -97,9 +98,9 @@ impl Partitions {
 
     /// Calls `each` for the listed partitions.
     #[inline]
-    pub(super) fn for_listed(&mut self, mut each: impl FnMut(&mut Partition)) {
+    pub(super) fn for_listed(&mut self, mut each: impl FnMut(&mut HomeCx)) {
         for key in &self.listed {
-            find(&mut self.all, *key).into_iter().for_each(&mut each);
+            find(&mut self.all, *key).into_iter().for_each(|it| each(&mut it.cx));
         }
     }
 
@@ -107,7 +108,7 @@ impl Partitions {
     pub(super) fn unlist_idle(&mut self) {
         self.listed.retain(|key| {
             find(&mut self.all, *key).is_some_and(|partition| {
-                partition.is_listed = partition.has_work();
+                partition.is_listed = partition.cx.has_work();
                 partition.is_listed
             })
         });
@@ -116,5 +117,5 @@ impl Partitions {
 
 #[inline]
 fn find(all: &mut [Option<Box<Partition>>], key: HomeKey) -> Option<&mut Partition> {
-    all.get_mut(usize::from(key.index))?.as_deref_mut().filter(|it| it.key == key)
+    all.get_mut(usize::from(key.index))?.as_deref_mut().filter(|it| it.cx.key == key)
 }

@@ -10,7 +10,7 @@ use spanmq_clock::Instant;
 
 use super::mail::SlotKey;
 use super::output::gate::packets;
-use super::slot::{Conn, PingSearch, Step};
+use super::slot::{Conn, PingSearch};
 use super::{Worker, WorkerCell};
 use crate::codec::{Encoder, kind};
 
@@ -22,7 +22,7 @@ const READ_AHEAD_BYTES: usize = 1 << 20;
 const STUCK_SCANS: u8 = 2;
 
 impl Conn {
-    fn is_stuck(&self) -> bool {
+    pub(super) fn is_stuck(&self) -> bool {
         self.backpressured_scans >= STUCK_SCANS
     }
 
@@ -37,26 +37,6 @@ impl Conn {
 }
 
 impl Worker {
-    /// Returns `step`, which stops reading, or [`Step::Stuck`] if that may outlast a ping timeout.
-    pub(super) fn stuck_or(&self, key: SlotKey, step: Step) -> Step {
-        let Some(conn) = self.homes.slot(key).and_then(|it| it.conn.as_ref()) else { return step };
-        let is_stuck = match step {
-            Step::Pause => conn.proposed > 0 && !self.routes.has_lease(),
-            _ => conn.is_stuck(),
-        };
-        if is_stuck && !conn.output.io.is_closed() { Step::Stuck } else { step }
-    }
-
-    /// Handles a PINGREQ whose turn has come.
-    pub(super) fn answer_ping(&mut self, key: SlotKey) {
-        let Some(conn) = self.homes.slot_mut(key).and_then(|it| it.conn.as_mut()) else { return };
-        match conn.ping_search.as_mut().filter(|it| it.answered > 0) {
-            Some(search) => search.answered -= 1,
-            None => Encoder::pingresp(conn.output.response_buffer()),
-        }
-        self.send_later(key);
-    }
-
     /// Answers the PINGREQs in the read buffer that have no answer yet.
     fn answer_pings_ahead(&mut self, key: SlotKey, number: u64, unread: &[u8]) -> Option<()> {
         let conn = self.conn(key, number)?;
@@ -68,7 +48,7 @@ impl Worker {
         for _ in std::mem::replace(&mut search.answered, pings)..pings {
             Encoder::pingresp(conn.output.response_buffer());
         }
-        self.send_later(key);
+        self.handle(key, |cx| cx.send_later());
         Some(())
     }
 }

@@ -7,8 +7,8 @@ use spanmq_topic::Subscription;
 
 use super::Worker;
 use super::close_reason::Close;
-use super::mail::HomeKey;
-use super::mail::SlotKey;
+use super::handlers::unsubscribe;
+use super::mail::{HomeKey, SlotKey};
 use super::partition::Partition;
 use super::slot::Slot;
 use crate::query::{
@@ -83,8 +83,8 @@ impl Partition {
         limit: usize,
     ) -> Vec<SubscriptionInfo> {
         let slots = match wanted {
-            SubscriptionSearch::Filter(filter) => self.table.subscribers(filter),
-            SubscriptionSearch::Topic(topic) => self.table.interested(topic),
+            SubscriptionSearch::Filter(filter) => self.cx.table.subscribers(filter),
+            SubscriptionSearch::Topic(topic) => self.cx.table.interested(topic),
         };
         let keys: Vec<SlotKey> =
             slots.into_iter().filter_map(|index| self.slots.key_of(index)).collect();
@@ -111,6 +111,11 @@ impl Partition {
 }
 
 impl Worker {
+    /// Whether `source` should wait for a subscriber on this worker.
+    pub(crate) fn is_behind(&mut self, source: &Arc<str>) -> bool {
+        self.cx.lagging.is_behind(self.cx.now, |key| self.homes.slot(key), source)
+    }
+
     /// Ends the connection of a client (DISCONNECT 0x98) and, with `purge`, its session.
     pub(crate) fn kick(&mut self, key: SlotKey, purge: bool) {
         self.close(key, Close::kicked());
@@ -149,7 +154,7 @@ impl Worker {
         // A client that another node relays here stays connected until its whole home moves.
         let mut keys =
             self.homes.keys(|slot| slot.conn.as_ref().is_some_and(|conn| conn.via.is_none()));
-        keys.truncate(if self.shared.drain.is_on() { count } else { 0 });
+        keys.truncate(if self.cx.shared.drain.is_on() { count } else { 0 });
         let redirected = keys.len() + self.relayed.close(count - keys.len(), Close::elsewhere());
         for key in keys {
             self.close(key, Close::elsewhere());
@@ -162,7 +167,7 @@ impl Worker {
     pub(crate) fn recheck_rights(&mut self) {
         self.begin();
         for key in self.homes.keys(|_| true) {
-            self.recheck_session(key);
+            self.handle(key, unsubscribe::recheck_session);
         }
     }
 }

@@ -1,43 +1,40 @@
-//! The life of a partition: restores its sessions from the journal, starts to write to that, takes queues
-//! from an old journal, and frees the sessions at the end.
+//! The life of a partition: restores its sessions from the journal, starts to write to that, and
+//! frees the sessions at the end.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use spanmq_session::{
-    JournalOp, MatchedOptions, ProtocolVersion, QoS, RetainFlag, Session, SessionExport,
-};
+use spanmq_session::{ProtocolVersion, Session};
 use tokio::sync::oneshot;
 
 use super::Worker;
+use super::context::HomeCx;
+use super::handlers::recovery;
 use super::home::Home;
 use super::mail::HomeKey;
-use super::mail::SlotKey;
 use super::partition::Partition;
 use super::slot::Slot;
 use super::store_gate::StoreGate;
 use super::ticket::HOME_LEFT;
 use crate::ports::Client;
-use crate::session_store::Update;
-use crate::session_store::Updates;
+use crate::session_store::{Update, Updates};
 
 /// How many sessions of an ended home are freed before the other tasks of the thread run.
 const FREED_AT_ONCE: usize = 256;
 
 impl Partition {
     fn insert_recovered(&mut self, mut session: Session, is_written: bool) {
-        session.set_limits(self.limits.clone());
+        session.set_limits(self.cx.limits.clone());
         let client_id = session.client_id().clone();
         tracing::debug!(
             ?client_id,
-            worker = self.worker,
+            worker = self.cx.worker,
             epoch = session.meta().epoch,
             in_flight = session.in_flight(),
             waiting = session.inbox_messages() + session.spilled_messages(),
             "a session was recovered"
         );
         let owner = session.meta().owner.clone().unwrap_or_else(|| "".into());
-        let username = self.home.shared.ports.authenticate.username(&owner);
+        let username = self.cx.shared.shared.ports.authenticate.username(&owner);
         let mut slot = Slot::new(session, Arc::new(unknown_client(&client_id, owner, username)));
         (slot.journaled, slot.recovered) = (is_written, true);
         self.insert(slot);
@@ -45,25 +42,22 @@ impl Partition {
 
     /// Ends the standby. All partitions of the home must do so before any of them routes a message.
     pub(crate) fn end_recovery(&mut self, is_journaled: bool) {
-        self.is_running = true;
+        self.cx.is_running = true;
         if is_journaled {
-            self.store.enable(&self.home.store);
+            self.cx.store.enable(&self.cx.shared.store);
         }
-        for key in self.slots.keys(|slot| !slot.journaled) {
-            self.journal_whole(key, &[]);
+        for slot in self.slots.iter_mut().filter(|it| !it.journaled) {
+            self.cx.store.journal_whole(slot, &[]);
         }
     }
 
     /// Writes all persistent sessions to the journal, if this partition has not used it so far. The
     /// result tells whether that succeeded, and is `None` until an earlier failure is repaired.
     pub(crate) fn start_journal(&mut self) -> Option<oneshot::Receiver<bool>> {
-        if self.store.enable(&self.home.store) {
-            let messages = |(key, slot): (_, &Slot)| (key, Vec::from_iter(slot.session.messages()));
-            for (key, messages) in Vec::from_iter(self.slots.iter().map(messages)) {
-                self.journal_whole(key, &messages);
-            }
+        if self.cx.store.enable(&self.cx.shared.store) {
+            self.slots.iter_mut().for_each(|slot| self.cx.store.journal_all(slot));
         }
-        Some(self.store.when_stored()).filter(|_| !self.store.has_unsaved())
+        Some(self.cx.store.when_stored()).filter(|_| !self.cx.store.has_unsaved())
     }
 
     async fn free(mut self: Box<Self>) {
@@ -77,19 +71,19 @@ impl Partition {
 impl Worker {
     /// Adds an empty partition for a standby.
     pub(crate) fn add_partition(&mut self, home: Arc<Home>) {
-        self.homes.insert(Partition::new(home, self.id, self.flusher.clone()));
+        self.homes.insert(Partition::new(home, &self.cx));
     }
 
     /// Removes the partition of a standby or a fenced home, and frees it in the background.
     pub(crate) fn remove_partition(&mut self, home: HomeKey) {
         self.flush();
         let Some(mut partition) = self.homes.remove(home) else { return };
-        self.timers.remove_home(home);
+        self.cx.timers.remove_home(home);
         for ticket in partition.take_tickets() {
             self.release(ticket, HOME_LEFT);
         }
         // Wake the tasks that wait for the journal.
-        partition.store = StoreGate::new(self.id, None, self.flusher.clone());
+        partition.cx.store = StoreGate::new(self.cx.id, None, self.cx.flusher.clone());
         tokio::task::spawn_local(partition.free());
     }
 
@@ -107,7 +101,7 @@ impl Worker {
                 }
                 Update::Volatile(volatile, messages) => {
                     if let Some(key) = before {
-                        self.restore(key, *volatile, &messages);
+                        self.handle(key, |cx| recovery::restore(cx, *volatile, &messages));
                     }
                     continue;
                 }
@@ -120,36 +114,7 @@ impl Worker {
             // used by both stay in place.
             before.and_then(|key| partition.remove(key));
         }
-        self.homes.get_mut(home).into_iter().for_each(Partition::send_routes);
-    }
-
-    /// Appends the messages of an old queue to a session. The result tells whether they are stored.
-    pub(crate) fn take_old_queue(
-        &mut self,
-        key: SlotKey,
-        queue: &SessionExport,
-    ) -> Option<oneshot::Receiver<bool>> {
-        self.homes.slot(key).filter(|slot| !slot.unsaved)?;
-        let home = self.homes.get(key.home)?.home.clone();
-        let (messages, mut last_values) = (queue.by_id(), BTreeMap::new());
-        for op in &queue.ops {
-            let JournalOp::Enqueued(entry) = op else { continue };
-            let message = messages.get(&entry.message)?;
-            if entry.qos == QoS::ExactlyOnce && home.has_received(entry.message, &queue.client_id) {
-                continue;
-            }
-            let retain = if entry.retain { RetainFlag::Set } else { RetainFlag::Clear };
-            let (ids, shared) = (entry.ids.clone(), entry.shared.clone());
-            let options = MatchedOptions { qos: entry.qos, retain, ids, shared };
-            self.deliver_one((key.home, key.index), message, &options, None);
-            if message.retain && options.shared.is_none() {
-                last_values.insert(message.topic.as_str(), (message, options));
-            }
-        }
-        for (message, options) in last_values.into_values() {
-            self.correct_late_value(key, message, &options);
-        }
-        Some(self.homes.get_mut(key.home)?.store.when_stored())
+        self.homes.cx(home).into_iter().for_each(HomeCx::send_routes);
     }
 }
 

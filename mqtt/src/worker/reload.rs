@@ -7,7 +7,7 @@ use crate::rate::PublishLimiter;
 impl Worker {
     /// Gives all sessions the node's current limits.
     pub(crate) fn reload_limits(&mut self) {
-        self.limits = self.shared.limits();
+        self.cx.limits = self.cx.shared.limits();
         self.homes.iter_mut().for_each(Partition::reload_limits);
     }
 
@@ -23,7 +23,7 @@ impl Worker {
         for conn in self.homes.connections() {
             let rates = conn.listener.publish_rates();
             if conn.limiter.as_ref().map(|it| it.rates) != rates {
-                conn.limiter = rates.map(|rates| PublishLimiter::new(rates, self.now));
+                conn.limiter = rates.map(|rates| PublishLimiter::new(rates, self.cx.now));
                 // End a pause that the previous rates have caused.
                 conn.resume = None;
             }

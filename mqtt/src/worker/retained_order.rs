@@ -1,25 +1,23 @@
-//! Applies the order of retained values (decision 48): dates what clients publish, holds back
-//! superseded wills, and makes sure that each subscriber's last value is the newest.
+//! Applies the order of retained values (decision 48): dates what clients publish, and holds back
+//! superseded wills.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_clock::Instant;
-use spanmq_session::{MatchedOptions, Message};
+use spanmq_session::Message;
 use spanmq_state::{CONCURRENT_MS, Epoch, Millis, Stamp, Timing, Writer};
-use spanmq_topic::{Subscription, TopicFilter, TopicName};
+use spanmq_topic::{TopicFilter, TopicName};
 
-use super::Worker;
+use super::context::WorkerCx;
 use super::dating::Date;
-use super::mail::HomeKey;
-use super::mail::SlotKey;
-use super::replay::{deletion, needs_correction, read};
+use super::replay::{deletion, read};
 use super::shared::Shared;
-use super::timers::Due;
+use super::slot::Slot;
 use crate::clock::expiry_clock_ms_at;
 use crate::codec::Encoder;
-use crate::ports::{StoredWrite, UserProperty};
+use crate::ports::UserProperty;
 
 /// A checksum that tells the connections of one client apart.
 fn connection_of(peer: Option<SocketAddr>) -> u16 {
@@ -55,7 +53,7 @@ pub(super) fn late_date(
         .then(|| shared.ports.link_out.date_property(message))?
 }
 
-impl Worker {
+impl WorkerCx {
     /// Brings `self.dating` up to `self.now`, and returns the current date.
     pub(super) fn read_clock(&mut self) -> Millis {
         self.dating.update(self.now, || self.shared.ports.retained.clock());
@@ -64,16 +62,16 @@ impl Worker {
 
     /// The date of a CONNECT that was just read.
     pub(crate) fn date_of_connect(&mut self) -> Date {
-        self.begin();
+        self.now = Instant::now();
         self.read_clock();
         self.dating.of_input(self.now)
     }
 
     /// Dates a retained message that was just read from a session's connection. Returns the session's
     /// epoch.
-    pub(super) fn date_write(&mut self, key: SlotKey, message: &mut Arc<Message>) -> Epoch {
+    pub(super) fn date_write(&mut self, slot: &mut Slot, message: &mut Arc<Message>) -> Epoch {
         self.read_clock();
-        let Some(slot) = self.homes.slot_mut(key) else { return 0 };
+
         if let Some(conn) = &mut slot.conn {
             set_date(Arc::make_mut(message), self.dating.of_write(self.now, &mut conn.dates));
         }
@@ -153,97 +151,8 @@ impl Worker {
         is_write && stored.is_some_and(|it| stamp.is_superseded(timing, &it))
     }
 
-    /// Whether a live message is delivered to a partition's non-shared subscriptions. Call it only if
-    /// there are any.
-    #[inline]
-    pub(super) fn admit_live(&mut self, home: HomeKey, message: &Message) -> bool {
-        !message.retain || self.admit_retained(home, message)
-    }
-
-    #[inline(never)]
-    fn admit_retained(&mut self, home: HomeKey, message: &Message) -> bool {
-        let (stamp, now_ms) = (self.stamp_of(message, 0), self.read_clock());
-        self.homes
-            .get_mut(home)
-            .is_some_and(|it| it.replayer.admit((self.now, now_ms), message, stamp))
-    }
-
-    /// Handles retained writes that this node has stored, and that a subscriber may lack.
-    pub(crate) fn on_stored_writes(&mut self, writes: &[StoredWrite]) {
-        for partition in self.homes.iter_mut().filter(|it| it.is_running) {
-            for write in writes {
-                for young in partition.replayer.on_stored(self.now, write) {
-                    let Some(slot) = partition.slots.get_mut(young.key) else { continue };
-                    let subscription = Subscription::Plain(young.filter.clone());
-                    let Some(&options) = slot.session.subscription(&subscription) else { continue };
-                    let replays = slot.replays.get_or_insert_default();
-                    if replays.add_missed(&write.topic, options, &young) {
-                        self.timers.add(self.now, young.key, Due::Replay);
-                    }
-                }
-            }
-        }
-    }
-
-    /// Sends the corrections that are due.
-    pub(super) fn correct_in_time(&mut self, home: HomeKey) {
-        #[cfg(feature = "testing")]
-        fail::fail_point!("retained::corrections", |_| ());
-        self.correct_last_values(home);
-    }
-
-    /// Sends all corrections at once. Call it before sessions leave this worker, because their next
-    /// worker does not know what they have got last.
-    pub(super) fn correct_before_move(&mut self, home: HomeKey) {
-        self.begin();
-        self.homes.get_mut(home).into_iter().for_each(|it| it.replayer.make_doubts_due(self.now));
-        self.correct_last_values(home);
-    }
-
-    /// Sends the stored value again for each topic whose subscribers have got an older one last.
-    fn correct_last_values(&mut self, home: HomeKey) {
-        let Some(partition) = self.homes.get_mut(home) else { return };
-        for (topic, last) in partition.replayer.due_doubts(self.now) {
-            let stored = self.shared.ports.retained.stamp(&topic);
-            let Some(stamp) = stored.filter(|it| needs_correction(&last, it)) else { continue };
-            let Some(message) = self.stored_value(topic, stamp.at_ms) else { continue };
-            self.homes
-                .get_mut(home)
-                .into_iter()
-                .for_each(|it| it.replayer.note_live(self.now, &message, stamp));
-            let (matches, message) = (self.plain_matches(home, &message), Arc::new(message));
-            for (slot, options) in &matches {
-                self.deliver_one((home, *slot), &message, options, None);
-            }
-            self.shared.metrics.retained_corrections.add(matches.len() as u64);
-            self.scratch.matches = matches;
-        }
-    }
-
-    /// Follows `late`, a retained message that one session has got out of order, with its topic's newer
-    /// value, if there is one.
-    pub(super) fn correct_late_value(
-        &mut self,
-        key: SlotKey,
-        late: &Message,
-        options: &MatchedOptions,
-    ) {
-        let (last, _) = self.stamp_of(late, 0);
-        let stored = self.shared.ports.retained.stamp(&late.topic);
-        let Some(partition) = self.homes.get_mut(key.home) else { return };
-        if partition.replayer.doubt_until_stored(self.now, &late.topic, last, stored) {
-            return;
-        }
-        let newer = stored.filter(|it| it.replaces(&last));
-        if let Some(message) = newer.and_then(|it| self.stored_value(late.topic.clone(), it.at_ms))
-        {
-            self.deliver_one((key.home, key.index), &Arc::new(message), options, None);
-            self.shared.metrics.retained_corrections.inc();
-        }
-    }
-
     /// A copy of a topic's stored value with a new ID, or a deletion if it has none.
-    fn stored_value(&mut self, topic: TopicName, at_ms: Millis) -> Option<Message> {
+    pub(super) fn stored_value(&mut self, topic: TopicName, at_ms: Millis) -> Option<Message> {
         let filter = TopicFilter::new(topic.as_str()).ok()?;
         let mut page = loop {
             match self.shared.ports.retained.page(&filter, 0, 1) {

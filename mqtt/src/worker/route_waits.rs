@@ -1,8 +1,42 @@
 //! Delays SUBACKs until the route changes they need are visible to publishers.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU16;
 
+use smallvec::SmallVec;
+use spanmq_reason_code::ReasonCode;
+use spanmq_topic::Subscription;
+use tokio::sync::oneshot;
+
+use super::mail::SlotKey;
 use crate::routing::visibility::RouteOutcome;
+
+/// Maximum number of filters awaiting SUBACK per connection. Further SUBSCRIBEs stay unread (L7).
+pub(super) const SUBACKS_PENDING_MAX: usize = 1_024;
+
+/// The recipient of a subscription's reason codes.
+pub(super) enum Requester {
+    /// The client, which gets a SUBACK with this packet ID.
+    Client(NonZeroU16),
+    Operator(oneshot::Sender<Vec<ReasonCode>>),
+}
+
+/// A SUBACK that is delayed until publishers in the cluster can see the subscription's routes.
+pub(super) struct PendingSuback {
+    pub(super) key: SlotKey,
+    /// The connection number, or 0 for a session without a connection.
+    pub(super) connection: u64,
+    pub(super) requester: Requester,
+    pub(super) codes: Vec<ReasonCode>,
+    /// The number of the batch of route changes that publishers must see before the SUBACK is sent.
+    pub(super) batch: u64,
+    /// Tentative subscriptions to refuse if the route changes fail: index in `codes`, and filter.
+    pub(super) added: Vec<(usize, Subscription)>,
+    pub(super) granted: SmallVec<[Subscription; 1]>,
+    /// Sequence number of the SUBSCRIBE. It identifies the retained-message replays to start after
+    /// the SUBACK, or to cancel if the SUBSCRIBE is rolled back.
+    pub(super) number: u64,
+}
 
 /// The SUBACKs (type `S`) that wait until one worker's route changes are visible to
 /// publishers.

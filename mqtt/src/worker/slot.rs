@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use indexmap::IndexMap;
+use portion::Pacing;
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{
@@ -32,7 +33,6 @@ use crate::query::Activity;
 use crate::rate::PublishLimiter;
 use crate::routing::table::Subscriber;
 
-use portion::Pacing;
 pub(crate) use residence::{Buffer, Residence};
 
 /// The number of slots in a page.
@@ -97,6 +97,12 @@ impl Slot {
     pub(crate) fn has_queue(&self) -> bool {
         let session = &self.session;
         session.inbox_messages() + session.spilled_messages() + session.in_flight() > 0
+    }
+
+    /// The session's connection, if it is still that with this number.
+    #[inline]
+    pub(crate) fn conn_numbered(&mut self, number: u64) -> Option<&mut Conn> {
+        self.conn.as_mut().filter(|it| it.number == number)
     }
 
     /// The session's identity in the subscription table.
@@ -373,8 +379,13 @@ impl Slots {
 
     /// Looks up a slot without the generation check. Safe for indexes from the subscription table,
     /// because subscriptions are removed together with their session.
-    pub(crate) fn at_mut(&mut self, index: u32) -> Option<&mut Slot> {
-        self.entries.get_mut(index as usize)?.slot.as_deref_mut()
+    #[inline]
+    pub(super) fn at_index(&mut self, index: u32) -> Option<(SlotKey, &mut Slot)> {
+        let entry = self.entries.get_mut(index as usize)?;
+        Some((
+            SlotKey { home: self.home, index, generation: entry.generation },
+            entry.slot.as_deref_mut()?,
+        ))
     }
 
     pub(crate) fn key_of(&self, index: u32) -> Option<SlotKey> {

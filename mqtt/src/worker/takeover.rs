@@ -17,11 +17,12 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use spanmq_session::{MatchedOptions, Message, MessageId, Session, SessionExpiry, SessionMeta};
+use spanmq_session::{MessageId, Session, SessionExpiry, SessionMeta};
 use spanmq_state::Epoch;
 
 use super::Worker;
 use super::close_reason::Close;
+use super::handlers::directory;
 use super::mail::SlotKey;
 use super::partition::Partition;
 use super::slot::{Buffer, Detached, Residence, Slot, Subscriptions};
@@ -46,9 +47,9 @@ impl Worker {
         let slot = self.homes.slot_mut(key)?;
         slot.residence.freeze();
         // Start the expiry timer, in case the move never completes.
-        slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
+        slot.ends_at = slot.session.meta().expiry.ends_at(self.cx.now);
         if let Some(at) = slot.ends_at {
-            self.timers.add(at, key, Due::SessionEnd);
+            self.cx.timers.add(at, key, Due::SessionEnd);
         }
         let subscriptions = slot.session.subscriptions();
         Some(subscriptions.map(|(filter, options)| (filter.clone(), *options)).collect())
@@ -56,14 +57,14 @@ impl Worker {
 
     /// Takeover step 5, on the old worker: removes the session and returns it for transfer.
     pub(crate) fn leave(&mut self, key: SlotKey) -> Option<Transfer> {
-        self.correct_before_move(key.home);
+        self.in_home(key.home, Partition::correct_before_move);
         let slot = self.homes.slot_mut(key)?;
         let (seen, client_id) = (slot.residence.thaw(), slot.client.client_id.clone());
         let export = self.give_up(key, true)?;
         Some(Transfer {
             export,
             seen,
-            qos2: self.homes.get_mut(key.home)?.qos2_history.take(&client_id),
+            qos2: self.homes.get_mut(key.home)?.cx.qos2_history.take(&client_id),
         })
     }
 
@@ -73,25 +74,6 @@ impl Worker {
         {
             Some(Residence::Expected(buffer)) => buffer,
             _ => Buffer::default(),
-        }
-    }
-
-    /// Delivers the messages that were buffered during the move. Messages whose IDs are in `seen`
-    /// are skipped as duplicates, here and until [`Worker::forget_seen`].
-    pub(crate) fn deliver_buffered(
-        &mut self,
-        buffer: Buffer,
-        key: SlotKey,
-        seen: HashSet<MessageId>,
-    ) {
-        if let Some(slot) = self.homes.slot_mut(key) {
-            slot.seen = Some(seen);
-        }
-        for (message, options, ticket) in buffer.into_deliveries() {
-            self.deliver_one((key.home, key.index), &message, &options, ticket);
-            if let Some(ticket) = ticket {
-                self.release(ticket, Outcome::Held);
-            }
         }
     }
 
@@ -122,20 +104,17 @@ impl Worker {
             return None;
         };
         let mut slot = Slot::new(session, client);
-        slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
+        slot.ends_at = slot.session.meta().expiry.ends_at(self.cx.now);
         let ends_at = slot.ends_at;
         (slot.replays, slot.dropped) = (replays, dropped);
         let key = partition.insert(slot);
-        partition.journal_whole(key, &messages);
-        self.resume_replays(key);
 
         if let Some(at) = ends_at {
-            self.timers.add(at, key, Due::SessionEnd);
+            self.cx.timers.add(at, key, Due::SessionEnd);
         }
 
-        let buffer = self.take_buffer(buffer);
-        self.deliver_buffered(buffer, key, seen);
-        self.compare_subscriptions(key);
+        self.settle_in(key, &messages, Some((buffer, seen)));
+        self.handle(key, directory::compare_subscriptions);
         Some(key)
     }
 
@@ -146,27 +125,6 @@ impl Worker {
             if let Some(ticket) = ticket {
                 self.release(ticket, Outcome::Refused(BUSY));
             }
-        }
-    }
-
-    /// Buffers a message for a session that is still moving to this worker, or refuses the message
-    /// if the buffer is full.
-    pub(super) fn buffer_delivery(
-        &mut self,
-        key: SlotKey,
-        message: &Arc<Message>,
-        options: &MatchedOptions,
-        ticket: Option<u32>,
-    ) {
-        let Some(Slot { residence: Residence::Expected(buffer), .. }) = self.homes.slot_mut(key)
-        else {
-            return;
-        };
-        self.tickets.hold(ticket);
-        if !buffer.push(message, options, ticket)
-            && let Some(ticket) = ticket
-        {
-            self.release(ticket, Outcome::Refused(BUSY));
         }
     }
 }
@@ -185,7 +143,7 @@ impl Partition {
             expiry: SessionExpiry::AtClose,
             offline_since_ms: None,
         };
-        let limits = self.limits.clone();
+        let limits = self.cx.limits.clone();
         let mut session = Session::new(client.client_id.clone(), meta, limits);
         let mut ignored = Vec::new();
         for (filter, options) in subscriptions {
@@ -204,7 +162,7 @@ impl Partition {
     /// Takeover step 5, on the new worker: continues the session's history of QoS 2 deliveries.
     pub(crate) fn inherit_qos2(&mut self, client_id: &str, deliveries: Vec<(MessageId, bool)>) {
         for (message, repeated) in deliveries {
-            self.qos2_history.note(message, repeated, client_id);
+            self.cx.qos2_history.note(message, repeated, client_id);
         }
     }
 }

@@ -10,18 +10,12 @@ use tokio::sync::oneshot;
 
 use super::home::Home;
 use super::mail::SlotKey;
-use super::slot::Conn;
+use super::slot::{Conn, Slot};
 use super::{Worker, WorkerCell};
-use crate::codec::{Frame, kind};
 
 /// Bytes added to the size of each Raft command when it counts against the limit on a connection's
 /// uncommitted commands.
 const COMMAND_WEIGHT: usize = 512;
-/// Maximum total size in bytes of one connection's uncommitted Raft commands (L7).
-const PROPOSED_MAX: usize = 1 << 20;
-/// If the uncommitted Raft commands of all of a worker's connections reach this many bytes, each
-/// connection may have only one.
-const WORKER_PROPOSED_MAX: usize = 4 << 20;
 /// How much of its remaining input a connection may publish regardless of its rates, when another
 /// connection replaces it. This is about what the buffers of two sockets hold.
 const REST_BYTES_MAX: u64 = 4 << 20;
@@ -30,71 +24,49 @@ const REST_TIME_MAX: Duration = Duration::from_secs(2);
 const REST_POLL: Duration = Duration::from_millis(5);
 /// A connection that is still open has no input left if none has arrived for this long.
 const REST_SILENCE: Duration = Duration::from_millis(300);
-/// The prefix of the principal (the authenticated identity) of a site that logs in with an
-/// invitation.
-const SITE: &str = "site:";
 
 /// The bytes that one uncommitted Raft command counts against the limit of the connection that
 /// caused it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Charge {
-    key: SlotKey,
+    pub(super) key: SlotKey,
     connection: u64,
     weight: usize,
 }
 
-/// Whether the packet may cause a Raft command: a retained PUBLISH, SUBSCRIBE or UNSUBSCRIBE.
-pub(super) fn may_propose(frame: Frame) -> bool {
-    match frame.kind() {
-        kind::PUBLISH => frame.first & 1 != 0,
-        kind => kind == kind::SUBSCRIBE || kind == kind::UNSUBSCRIBE,
-    }
-}
+/// The total size of the uncommitted Raft commands of a worker's connections.
+#[derive(Default)]
+pub(super) struct Proposed(usize);
 
-impl Worker {
-    /// Adds a Raft command of `bytes` to the connection's total of uncommitted commands, until
+impl Proposed {
+    pub(super) fn bytes(&self) -> usize {
+        self.0
+    }
+
+    /// Adds a Raft command of `bytes` to the totals of the worker and the session's connection, until
     /// [`Self::refund`] subtracts it.
-    pub(super) fn charge(&mut self, key: SlotKey, bytes: usize) -> Option<Charge> {
-        let (conn, weight) = (self.homes.slot_mut(key)?.conn.as_mut()?, COMMAND_WEIGHT + bytes);
+    pub(super) fn charge(&mut self, key: SlotKey, slot: &mut Slot, bytes: usize) -> Option<Charge> {
+        let (conn, weight) = (slot.conn.as_mut()?, COMMAND_WEIGHT + bytes);
         conn.proposed += weight;
-        self.proposed += weight;
+        self.0 += weight;
         Some(Charge { key, connection: conn.number, weight })
     }
 
-    pub(super) fn refund(&mut self, charge: Option<Charge>) {
-        let Some(Charge { key, connection, weight }) = charge else { return };
-        self.proposed -= weight;
-        if let Some(conn) = self.conn(key, connection) {
-            conn.proposed -= weight;
+    /// `slot` is that of the charge, if it still exists.
+    pub(super) fn refund(&mut self, charge: Charge, slot: Option<&mut Slot>) {
+        self.0 -= charge.weight;
+        if let Some(conn) = slot.and_then(|it| it.conn_numbered(charge.connection)) {
+            conn.proposed -= charge.weight;
             conn.resume = None;
         }
     }
+}
 
-    /// Whether the packet has to stay in the socket until [`pause`] ends.
-    pub(super) fn is_throttled(&mut self, key: SlotKey, frame: Frame) -> bool {
-        let Some(slot) = self.homes.slot_mut(key) else { return false };
-        let Some(conn) = slot.conn.as_mut() else { return false };
-        let proposed_max = if self.proposed < WORKER_PROPOSED_MAX { PROPOSED_MAX } else { 1 };
-        if may_propose(frame) && conn.proposed >= proposed_max {
-            self.shared.metrics.writes_delayed.inc();
-            return true;
-        }
-        let is_link = conn.link.is_some() || slot.client.principal.starts_with(SITE);
-        if is_link && conn.limiter.as_ref().is_some_and(|it| !it.rates.limit_links) {
-            conn.limiter = None;
-        }
-        let is_limited = frame.kind() == kind::PUBLISH && conn.ready_at(self.now).is_some();
-        if is_limited {
-            self.shared.metrics.publishes_rate_limited.inc();
-        }
-        is_limited
-    }
-
+impl Slot {
     /// Lets a throttled connection continue regardless of its rates, if its epoch is less than `before`.
     /// Returns whether it may have unread input. `was_throttled` is the previous answer.
-    fn release_input(&mut self, key: SlotKey, before: Epoch, was_throttled: bool) -> bool {
-        let slot = self.homes.slot_mut(key).filter(|it| it.session.meta().epoch < before);
-        let conn = slot.and_then(|slot| slot.conn.as_mut());
+    fn release_input(&mut self, before: Epoch, was_throttled: bool) -> bool {
+        let conn = self.conn.as_mut().filter(|_| self.session.meta().epoch < before);
         let Some(conn) = conn.filter(|it| was_throttled || it.resume.is_some()) else {
             return false;
         };
@@ -103,22 +75,11 @@ impl Worker {
         let is_paused = conn.resume.take().is_some() || conn.is_backpressured;
         is_paused || Instant::now() - conn.last_seen < REST_SILENCE
     }
-
-    /// Counts a PUBLISH of `bytes` against the rate limits and the portion of a paced connection.
-    pub(super) fn spend(&mut self, key: SlotKey, bytes: usize) {
-        let Some(conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut()) else {
-            return;
-        };
-        if let Some(limiter) = &mut conn.limiter {
-            limiter.spend(self.now, bytes as u64);
-        }
-        conn.pacing.iter_mut().for_each(|pacing| pacing.count_publish());
-    }
 }
 
 impl Conn {
     /// The time at which the rate limits allow the next PUBLISH, or `None` if they already do.
-    fn ready_at(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn ready_at(&self, now: Instant) -> Option<Instant> {
         self.limiter.as_ref()?.ready_at(now)
     }
 }
@@ -155,8 +116,9 @@ pub(crate) async fn pause(cell: &WorkerCell, key: SlotKey, number: u64) -> Optio
 pub(crate) async fn read_rest(home: &Home, client_id: &Arc<str>, epoch: Epoch) {
     let (began, mut was_throttled) = (Instant::now(), false);
     loop {
-        let release =
-            move |worker: &mut Worker, key| worker.release_input(key, epoch, was_throttled);
+        let release = move |worker: &mut Worker, key| {
+            worker.homes.slot_mut(key).is_some_and(|it| it.release_input(epoch, was_throttled))
+        };
         if home.ask_session(client_id, release).await != Some(true) {
             return;
         }

@@ -1,4 +1,4 @@
-//! A worker's timers: keep-alive, slow readers, session expiry and delayed wills.
+//! A worker's timers: session expiry, delayed wills, replays and the caps of links.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -6,20 +6,10 @@ use std::time::Duration;
 
 use spanmq_clock::Instant;
 
-use super::close_reason::Close;
-use super::mail::HomeKey;
-use super::mail::SlotKey;
-use super::partition::Partition;
-use super::slot::Conn;
-use super::{Worker, WorkerCell};
-use crate::net::progress::{Sampler, is_nearly_silent};
+use super::mail::{HomeKey, SlotKey};
 
 /// Interval between two housekeeping passes.
-const INTERVAL: Duration = Duration::from_millis(200);
-/// Number of housekeeping passes between two scans of all connections.
-const SCAN_EVERY: u32 = 5;
-/// Number of housekeeping passes between two sweeps for expired messages.
-const SWEEP_EVERY: u32 = 300;
+pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// A gap between housekeeping passes of at least this length means that the worker was paused, and
 /// that client input may still be unread.
 const MISSED: Duration = Duration::from_secs(1);
@@ -45,7 +35,7 @@ struct Timer {
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     heap: BinaryHeap<Reverse<Timer>>,
-    passes: u32,
+    pub(super) passes: u32,
     last_pass: Option<Instant>,
 }
 
@@ -60,199 +50,17 @@ impl Timers {
 
     /// The time since the last housekeeping pass if the worker was paused (the machine slept or the
     /// process was stopped), and zero otherwise.
-    fn missed(&mut self, now: Instant) -> Duration {
+    pub(super) fn missed(&mut self, now: Instant) -> Duration {
         let before = self.last_pass.replace(now).unwrap_or(now);
         Some(now - before).filter(|passed| *passed >= MISSED).unwrap_or_default()
     }
 
-    fn next_due(&mut self, now: Instant) -> Option<(SlotKey, Due)> {
+    pub(super) fn next_due(&mut self, now: Instant) -> Option<(SlotKey, Due)> {
         if self.heap.peek()?.0.at > now {
             return None;
         }
         let Reverse(Timer { due, key, .. }) = self.heap.pop()?;
         Some((key, due))
-    }
-}
-
-/// The task that runs a worker's periodic housekeeping.
-pub(super) async fn run(worker: WorkerCell) {
-    let mut interval = spanmq_supervisor::ticker(INTERVAL);
-    loop {
-        interval.tick().await;
-        worker.borrow_mut().catch_panic(Worker::housekeeping);
-    }
-}
-
-impl Worker {
-    fn housekeeping(&mut self) {
-        self.begin();
-        let now = self.now;
-        let missed = self.timers.missed(now);
-        self.discount_pause(missed);
-        self.recheck_lease(now);
-        self.read_clock();
-        self.end_holding();
-        let homes = self.homes.running();
-        // After a lapse, the store may still have to catch up.
-        if !self.dating.of_input(now).is_backdated {
-            self.homes.iter_mut().for_each(|it| it.replayer.expire(now));
-        }
-        homes.iter().for_each(|home| self.correct_in_time(*home));
-        while let Some((key, due)) = self.timers.next_due(now) {
-            self.guarded(key, |worker| worker.on_due(key, due, now));
-        }
-        for home in homes {
-            self.open_gates(home);
-            if let Some(Partition { store, slots, .. }) = self.homes.get_mut(home) {
-                store.flush_unawaited();
-                store.probe_disk(slots);
-            }
-        }
-        self.end_old_charges();
-        self.timers.passes = self.timers.passes.wrapping_add(1);
-        if self.timers.passes.is_multiple_of(SCAN_EVERY) {
-            self.scan_connections(now);
-            self.report_full();
-            self.sweep_lags();
-            self.relieve_memory();
-        }
-        if self.timers.passes.is_multiple_of(SWEEP_EVERY) {
-            self.sweep(now);
-        }
-    }
-
-    /// Extends the keep-alive and stall timeouts by the time that this worker was paused.
-    fn discount_pause(&mut self, missed: Duration) {
-        if missed.is_zero() {
-            return;
-        }
-        for conn in self.homes.connections() {
-            conn.last_seen += missed;
-            conn.stalled_since = conn.stalled_since.map(|since| since + missed);
-        }
-    }
-
-    fn on_due(&mut self, key: SlotKey, due: Due, now: Instant) {
-        let Some(slot) = self.homes.slot(key) else { return };
-        match due {
-            Due::Will if slot.will_due.is_some_and(|at| at <= now) => {
-                self.publish_inherited_will(key);
-                self.publish_will(key);
-            }
-            Due::SessionEnd if slot.conn.is_none() && slot.ends_at.is_some_and(|at| at <= now) => {
-                self.publish_inherited_will(key);
-                self.end_session(key);
-            }
-            Due::Replay => self.on_replay_timer(key),
-            Due::Meter => self.on_meter_timer(key),
-            Due::Will | Due::SessionEnd => {}
-        }
-    }
-
-    fn end_expired_rights(&mut self, unix_ms: u64) {
-        let ended = self.homes.slots().filter_map(|(key, slot)| {
-            Some((key, slot.client.grant.as_ref()?.without_rights(unix_ms)?))
-        });
-        for (key, grant) in Vec::from_iter(ended) {
-            let Some(slot) = self.homes.slot_mut(key) else { continue };
-            std::sync::Arc::make_mut(&mut slot.client).grant = Some(grant.into());
-            slot.conn.iter_mut().for_each(|conn| conn.allowed = None);
-        }
-    }
-
-    /// Closes connections that exceed their keep-alive (L5), do not read (L9) or whose login has
-    /// expired. Also expires QoS 2 packet IDs whose PUBREL never arrived (L7).
-    fn scan_connections(&mut self, now: Instant) {
-        let (mut ended, mut suspects, mut unreleased) = (Vec::new(), Vec::new(), Vec::new());
-        let unix_ms = crate::clock::unix_ms();
-        self.end_expired_rights(unix_ms);
-        self.homes.connections().for_each(Conn::note_backpressure);
-        for (key, slot) in self.homes.slots() {
-            let Some(conn) = &slot.conn else { continue };
-            let expires_at_ms = slot.client.grant.as_ref().and_then(|grant| grant.expires_at_ms());
-            if expires_at_ms.is_some_and(|at| at <= unix_ms) {
-                ended.push((key, Close::expired()));
-                continue;
-            }
-            if conn.sampler.is_some() || conn.is_suspect(now) {
-                suspects.push(key);
-            }
-            // Expire QoS 2 packet IDs only if the connection's write buffer is not full, because
-            // the client's PUBREL is not read while it is.
-            if conn.stalled_since.is_none() && slot.session.awaits_release() {
-                unreleased.push(key);
-            }
-        }
-        for key in suspects {
-            let conn = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut());
-            ended.extend(conn.and_then(|conn| conn.check_progress(now)).map(|close| (key, close)));
-        }
-        for key in unreleased {
-            if let Some(slot) = self.homes.slot_mut(key) {
-                slot.session.forget_unreleased(now, &mut self.scratch.ops);
-            }
-            self.journal(key);
-        }
-        for (key, close) in ended {
-            self.guarded(key, |worker| worker.close(key, close));
-        }
-    }
-
-    /// Drops the expired messages of offline sessions.
-    fn sweep(&mut self, now: Instant) {
-        for key in self.homes.keys(|slot| slot.conn.is_none()) {
-            if let Some(slot) = self.homes.slot_mut(key) {
-                slot.session.sweep(now, &mut self.scratch.ops);
-                let drops = slot.session.take_drops();
-                self.count_drops(key, &drops);
-            }
-            self.journal(key);
-            self.charge_offline(key);
-        }
-    }
-}
-
-impl Conn {
-    /// Whether the write buffer is full or the keep-alive is about to expire.
-    fn is_suspect(&self, now: Instant) -> bool {
-        self.stalled_since.is_some() || is_nearly_silent(self.silence(now), self.silence_max)
-    }
-
-    fn silence(&self, now: Instant) -> Duration {
-        // A client does not count as idle while the broker has paused reading from it.
-        let is_paused = self.is_backpressured || self.resume.is_some();
-        if is_paused || self.lookups.as_ref().is_some_and(|it| it.is_waiting()) {
-            return Duration::ZERO;
-        }
-        now.saturating_duration_since(self.last_seen)
-    }
-
-    /// Samples the connection's traffic, and restarts its timeouts if it has made progress. Returns
-    /// the close reason if a timeout has expired.
-    fn check_progress(&mut self, now: Instant) -> Option<Close> {
-        let (traffic, is_stalled) = (self.socket.traffic(), self.stalled_since.is_some());
-        let mut sampler = self.sampler.take();
-        let progress =
-            sampler.as_mut().map(|it| it.sample(traffic, is_stalled)).unwrap_or_default();
-        let sampler = sampler.unwrap_or_else(|| Box::new(Sampler::new(traffic, is_stalled)));
-        if progress.is_reading || progress.is_sending {
-            self.last_seen = now;
-        }
-        if progress.is_reading && is_stalled {
-            self.stalled_since = Some(now);
-        }
-        if self.silence(now) >= self.silence_max {
-            return Some(Close::keep_alive());
-        }
-        let stall = self.stalled_since.map(|since| now.saturating_duration_since(since));
-        // Do not close a throttled connection as a slow reader: its task is paused, and cannot
-        // notice that the write buffer has drained.
-        let stall = stall.filter(|_| self.resume.is_none());
-        if stall.is_some_and(|stall| stall >= sampler.stall_max(self.silence_max)) {
-            return Some(Close::slow());
-        }
-        self.sampler = (sampler.is_busy() || self.is_suspect(now)).then_some(sampler);
-        None
     }
 }
 

@@ -33,11 +33,11 @@ impl Worker {
         if let Some(home) = self.direct(id).filter(|_| !source.is_gated) {
             return self.send_directly((home, audience), message, source.lane, ticket);
         }
-        self.tickets.hold(ticket);
+        self.cx.tickets.hold(ticket);
         let batches = match source.home.filter(|_| source.is_gated).map(|it| self.homes.get_mut(it))
         {
-            None => &mut self.outbox.peers,
-            Some(Some(partition)) => &mut partition.gated,
+            None => &mut self.cx.outbox.peers,
+            Some(Some(partition)) => &mut partition.cx.gated,
             Some(None) => {
                 ticket.into_iter().for_each(|it| self.release(it, HOME_LEFT));
                 return Matched::Asked;
@@ -63,14 +63,16 @@ impl Worker {
         ticket: Option<u32>,
     ) -> Matched {
         let kept = ticket.map(|ticket| {
-            self.tickets.hold(ticket);
+            self.cx.tickets.hold(ticket);
             let index = self.local.keep(home, addressed(message, audience, lane), ticket);
-            self.tickets.open(Owner::Direct { index })
+            self.cx.tickets.open(Owner::Direct { index })
         });
-        let matched = match audience {
-            None => Matched::of(self.route_in(home, message, kept)),
-            Some((filter, _)) => self.route_group_in(home, message, filter, kept),
-        };
+        let matched = self
+            .in_home(home, |it, worker| match audience {
+                None => Matched::of(it.route(worker, message, kept)),
+                Some((filter, _)) => it.route_group(worker, message, filter, kept),
+            })
+            .unwrap_or(Matched::Nobody);
         let Some(kept) = kept else { return matched };
         self.release(kept, matched.outcome());
         matched.min(Matched::Asked)
@@ -78,18 +80,18 @@ impl Worker {
 
     /// Sends the batches for other homes that this tick has collected.
     pub(super) fn send_peers(&mut self) {
-        if !self.outbox.peers.is_empty() {
-            let batches = self.outbox.peers.take();
+        if !self.cx.outbox.peers.is_empty() {
+            let batches = self.cx.outbox.peers.take();
             self.forward(batches);
         }
     }
 
     /// Sends a partition's QoS 2 publishes for other homes, or has its store gate hold them.
     pub(super) fn send_gated(&mut self, home: HomeKey) {
-        let Some(partition) = self.homes.get_mut(home).filter(|it| !it.gated.is_empty()) else {
+        let Some(partition) = self.homes.get_mut(home).filter(|it| !it.cx.gated.is_empty()) else {
             return;
         };
-        if let Some(batches) = partition.store.hold_peers(partition.gated.take()) {
+        if let Some(batches) = partition.cx.store.hold_peers(partition.cx.gated.take()) {
             self.forward(batches);
         }
     }
@@ -102,7 +104,7 @@ impl Worker {
             }
             match self.local.way_of(batch) {
                 Way::Direct(home, batch) => self.deliver_batch(home, batch),
-                Way::Queue(batch) => self.outbox.enqueue(&self.shared, batch, self.now),
+                Way::Queue(batch) => self.cx.outbox.enqueue(&self.cx.shared, batch, self.cx.now),
                 Way::Held => {}
             }
         }
@@ -110,7 +112,7 @@ impl Worker {
 
     /// Sends the messages directly that had to wait for the journal or for the home's queue.
     fn deliver_batch(&mut self, home: HomeKey, batch: PeerBatch) {
-        self.flusher.arm();
+        self.cx.flusher.arm();
         let mut tickets =
             batch.tickets.into_iter().map(|it| Some(it).filter(|it| *it != NO_TICKET));
         for Forward { message: first, rest, plain, groups, lane, elsewhere, .. } in batch.forwards {
@@ -136,24 +138,24 @@ impl Worker {
 
     /// Begins to pass messages and new clients to a home.
     pub(crate) fn serve_home(&mut self, home: HomeKey) {
-        if let Some(partition) = self.homes.get(home).filter(|it| !it.home.fence.is_raised()) {
-            let question = self.local.add(partition.id, home);
+        if let Some(partition) = self.homes.get(home).filter(|it| !it.cx.shared.fence.is_raised()) {
+            let question = self.local.add(partition.cx.id, home);
             self.ask_queue(question);
         }
     }
 
     /// The home with this ID, if it takes clients.
     pub(crate) fn served_home(&self, id: HomeId) -> Option<Arc<Home>> {
-        Some(self.homes.get(self.local.key_of(id)?)?.home.clone())
+        Some(self.homes.get(self.local.key_of(id)?)?.cx.shared.clone())
     }
 
     /// Leaves the messages for a fenced home to its queue, beginning with the unconfirmed ones.
     pub(crate) fn on_fenced(&mut self, home: HomeKey) {
         let (batches, unrepeatable) = self.local.remove(home);
-        batches.into_iter().for_each(|batch| self.outbox.enqueue(&self.shared, batch, self.now));
-        unrepeatable
+        batches
             .into_iter()
-            .for_each(|ticket| self.outbox.answer(self.id, ticket, Outcome::Held));
+            .for_each(|batch| self.cx.outbox.enqueue(&self.cx.shared, batch, self.cx.now));
+        unrepeatable.into_iter().for_each(|ticket| self.cx.answer(ticket, Outcome::Held));
     }
 
     /// The key of a home whose messages go directly. The mail about its fence may still be unread.
@@ -170,12 +172,14 @@ impl Worker {
     /// Queues the messages that are held for homes whose queues have not drained, and asks again.
     pub(super) fn end_holding(&mut self) {
         let (batches, questions) = self.local.end_holding();
-        batches.into_iter().for_each(|batch| self.outbox.enqueue(&self.shared, batch, self.now));
+        batches
+            .into_iter()
+            .for_each(|batch| self.cx.outbox.enqueue(&self.cx.shared, batch, self.cx.now));
         questions.into_iter().for_each(|question| self.ask_queue(question));
     }
 
     fn ask_queue(&self, question: Question) {
-        let mailbox = self.mailbox().clone();
+        let mailbox = self.cx.mailbox().clone();
         let on_drained = move |worker: &mut Self| {
             // This tick's messages join the held ones, because direct ones would overtake them.
             worker.send_peers();
@@ -187,7 +191,7 @@ impl Worker {
                 mailbox.send(Mail::Task(Box::new(on_drained)));
             }
         });
-        self.shared.ports.peers.when_drained(question.home, done);
+        self.cx.shared.ports.peers.when_drained(question.home, done);
     }
 }
 

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use spanmq_session::SessionMeta;
 use spanmq_state::command::{SessionCommand, WillAction};
 
-use super::Worker;
-use super::ask;
 use super::directory::{claimed, propose_one};
 use super::home::Home;
+use super::{Worker, ask};
 use crate::clock::expiry_clock_ms;
 
 /// Claims the session of a client that is offline. The caller must hold the lock on the client ID.
@@ -35,11 +34,7 @@ pub(crate) async fn register_recovered(home: &Home, client_id: Arc<str>) -> Opti
     let claimed = claimed(propose_one(home, claim).await).ok()?;
     let (epoch, stored) = (claimed.epoch, claimed.subscriptions);
     let renew = move |worker: &mut Worker| {
-        worker.begin();
-        let Some(slot) = worker.homes.slot_mut(place.key) else { return };
-        slot.session.renew(epoch, &mut worker.scratch.ops);
-        worker.journal(place.key);
-        worker.repair_subscriptions(place.key, &stored);
+        worker.handle(place.key, |cx| super::handlers::directory::renew(cx, epoch, &stored))
     };
     ask(mailbox, renew).await?;
     let will = WillAction::Discard;

@@ -6,16 +6,15 @@ use spanmq_reason_code::ReasonCode;
 
 use super::Worker;
 use super::close_reason::Close;
-use super::mail::HomeKey;
-use super::mail::SlotKey;
+use super::mail::{HomeKey, SlotKey};
 use crate::ports::{NOT_RETAINED, Outcome};
 
 /// An MQTT 3.x connection that must be closed because a refusal cannot be reported to it.
 pub(super) struct V3Refusal {
-    key: SlotKey,
+    pub(super) key: SlotKey,
     /// The connection number.
-    number: u64,
-    close: Close,
+    pub(super) number: u64,
+    pub(super) close: Close,
 }
 
 /// Whether an MQTT 3.1.1 client gets a normal acknowledgement for this outcome. That includes an
@@ -29,35 +28,20 @@ pub(super) fn is_answered(outcome: Outcome) -> bool {
 }
 
 impl Worker {
-    pub(super) fn refuse_v3(&mut self, key: SlotKey, outcome: Outcome) {
-        let Some(conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut()) else {
-            return;
-        };
-        if std::mem::replace(&mut conn.v3_refused, true) {
-            return;
-        }
-        let Outcome::Refused(code) = outcome.for_publisher() else { return };
-        let v3_refused = V3Refusal { key, number: conn.number, close: Close::v3_refused(code) };
-        if let Some(partition) = self.homes.get_mut(key.home) {
-            partition.v3_refused.push(v3_refused);
-        }
-        self.flusher.arm();
-    }
-
     /// Closes the MQTT 3.x connections that had a publish refused, which that version cannot
     /// report. Waits until their clients could reconnect: the node has a lease, enough memory and a
     /// writable disk. Called in every tick.
     pub(super) fn close_v3_refused(&mut self, home: HomeKey) {
-        let Some(partition) = self.homes.get_mut(home).filter(|it| !it.v3_refused.is_empty())
+        let Some(partition) = self.homes.get_mut(home).filter(|it| !it.cx.v3_refused.is_empty())
         else {
             return;
         };
-        let memory_is_high = self.shared.config.connections.memory_is_high.is_high();
-        let can_store = !partition.store.has_unsaved() && !partition.home.lacks_space();
-        if !self.routes.has_lease() || memory_is_high || !can_store {
+        let memory_is_high = self.cx.shared.config.connections.memory_is_high.is_high();
+        let can_store = !partition.cx.store.has_unsaved() && !partition.cx.shared.lacks_space();
+        if !self.cx.routes.has_lease() || memory_is_high || !can_store {
             return;
         }
-        for V3Refusal { key, number, close } in std::mem::take(&mut partition.v3_refused) {
+        for V3Refusal { key, number, close } in std::mem::take(&mut partition.cx.v3_refused) {
             self.guarded(key, |worker| worker.close_if(key, number, close));
         }
     }

@@ -15,9 +15,9 @@ use spanmq_topic::TopicName;
 
 use super::Worker;
 use super::dating::{Date, Dating};
+use super::handlers::denials;
 use super::home::Home;
-use super::mail::HomeKey;
-use super::mail::{Mail, SlotKey};
+use super::mail::{HomeKey, Mail, SlotKey};
 use super::outbox::CommandWaiter;
 use super::partition::Partition;
 use super::source::Source;
@@ -46,9 +46,9 @@ impl Worker {
         date: impl FnOnce(&Dating) -> Date,
     ) -> Option<SessionCommand> {
         let is_retained = self.homes.slot(key)?.will.as_ref()?.retain;
-        (is_retained && verdict != WillVerdict::Discard).then(|| self.read_clock())?;
-        let slot = self.homes.slot_mut(key).filter(|_| self.dating.is_enabled())?;
-        let date = slot.will_date.get_or_insert_with(|| date(&self.dating));
+        (is_retained && verdict != WillVerdict::Discard).then(|| self.cx.read_clock())?;
+        let slot = self.homes.slot_mut(key).filter(|_| self.cx.dating.is_enabled())?;
+        let date = slot.will_date.get_or_insert_with(|| date(&self.cx.dating));
         date.is_backdated |= verdict != WillVerdict::Publish;
         let (client_id, epoch) = (slot.client.client_id.clone(), slot.session.meta().epoch);
         Some(SessionCommand::DateWill { client_id, epoch, ended_ms: date.ms })
@@ -62,10 +62,32 @@ impl Worker {
         let Some(will) = slot.will.take().map(|will| *will) else { return WillAction::Discard };
         let (client, epoch) = (slot.client.clone(), slot.session.meta().epoch);
         let (publisher, ended) = (client.publisher(), slot.will_date.take());
-        let id = self.ids.next();
+        let id = self.cx.ids.next();
         let from = client.client_id.clone();
-        let message = will.into_message(self.now, expiry_clock_ms(), id, from, publisher);
+        let message = will.into_message(self.cx.now, expiry_clock_ms(), id, from, publisher);
         self.send_will((key.home, &client), epoch, message, ended)
+    }
+
+    /// Publishes the session's delayed will from the directory, if its timer was inherited.
+    pub(super) fn publish_inherited_will(&mut self, key: SlotKey) {
+        let Some(partition) = self.homes.get_mut(key.home) else { return };
+        let Some(slot) = partition.slots.get_mut(key).filter(|it| it.will.is_none()) else {
+            return;
+        };
+        let (client, epoch, ports) =
+            (slot.client.clone(), slot.session.meta().epoch, &self.cx.shared.ports);
+        let pending =
+            |_| partition.cx.shared.ports.directory.delayed_will(&client.client_id, epoch);
+        let Some((_, will)) = slot.will_due.take().and_then(pending) else { return };
+        let Ok(message) = decode_message(&will.message.0, self.cx.now, Duration::ZERO) else {
+            return;
+        };
+        let action = Action::Publish { qos: message.qos, retain: message.retain };
+        // After a failover, the rules may deny the will only because the client's address or token
+        // is unknown. The leader allows for that.
+        if client.peer.is_some() || !ports.authorize.denies(&client, action, &message.topic) {
+            self.publish_orphaned_wills(key.home, &client, &[will]);
+        }
     }
 
     /// Publishes the wills of the client's earlier connections, whose nodes can no longer do so.
@@ -80,9 +102,9 @@ impl Worker {
         }
         self.begin();
         for OrphanedWill { epoch, message, ended_ms } in left {
-            match decode_message(&message.0, self.now, Duration::ZERO) {
+            match decode_message(&message.0, self.cx.now, Duration::ZERO) {
                 Ok(message) => {
-                    let message = Message { id: self.ids.next(), ..message };
+                    let message = Message { id: self.cx.ids.next(), ..message };
                     self.send_will((home, client), *epoch, message, ended_ms.map(Date::backdated));
                 }
                 Err(error) => {
@@ -98,11 +120,11 @@ impl Worker {
         (will, epoch, ended_ms): (Message, Epoch, Option<u64>),
         done: Done<Outcomes>,
     ) {
-        let Some(will) = self.dated_will(will, epoch, ended_ms.map(Date::backdated)) else {
+        let Some(will) = self.cx.dated_will(will, epoch, ended_ms.map(Date::backdated)) else {
             return done.answer(Outcomes::All(Outcome::NoSubscribers));
         };
         let (source, mailbox) =
-            (Source::new(None, super::lane_of(&will.from)), self.mailbox().clone());
+            (Source::new(None, super::lane_of(&will.from)), self.cx.mailbox().clone());
         let done = match unconfirmed_topic(&will) {
             None => done,
             Some(topic) => Done::new(move |outcomes: Option<Outcomes>| {
@@ -112,10 +134,10 @@ impl Worker {
                     .send(Mail::Task(Box::new(move |it| it.when_routed((&topic, source), answer))));
             }),
         };
-        let batch = self.tickets.open_batch(1, done);
+        let batch = self.cx.tickets.open_batch(1, done);
         let owner = Owner::Batch { batch, index: 0, is_publisher: true };
         self.publish(&Arc::new(will), epoch, &source, Some(owner));
-        self.tickets.close_batch(batch);
+        self.cx.tickets.close_batch(batch);
     }
 
     fn send_will(
@@ -125,7 +147,7 @@ impl Worker {
         message: Message,
         ended: Option<Date>,
     ) -> WillAction {
-        let Some(home) = self.homes.get(key).map(|it| it.home.clone()) else {
+        let Some(home) = self.homes.get(key).map(|it| it.cx.shared.clone()) else {
             return WillAction::Publish;
         };
         let client_id = client.client_id.clone();
@@ -135,12 +157,12 @@ impl Worker {
         let index = u32::try_from(self.wills.insert(leaving)).expect("fewer than 2^32 wills");
 
         let action = Action::Publish { qos: message.qos, retain: message.retain };
-        if self.shared.ports.authorize.denies(client, action, &message.topic) {
-            self.shared.metrics.wills_denied.inc();
-            self.log_denied_will(client, action, &message.topic);
+        if self.cx.shared.ports.authorize.denies(client, action, &message.topic) {
+            self.cx.shared.metrics.wills_denied.inc();
+            denials::log_denied_will(&self.cx.shared, client, action, &message.topic);
             self.on_will_published(index, Outcome::NoSubscribers);
-        } else if let Some(message) = self.dated_will(message, epoch, ended) {
-            self.shared.metrics.wills_published.inc();
+        } else if let Some(message) = self.cx.dated_will(message, epoch, ended) {
+            self.cx.shared.metrics.wills_published.inc();
             self.wills[index as usize].unconfirmed = unconfirmed_topic(&message);
             let source = Source::new(key, super::lane_of(&message.from));
             self.publish(&Arc::new(message), epoch, &source, Some(Owner::Will { index }));
@@ -171,7 +193,7 @@ impl Worker {
         }
         let command = SessionCommand::WillDone { client_id, epoch };
         self.propose(home, Command::Session(command), CommandWaiter::Will { index });
-        self.flusher.arm();
+        self.cx.flusher.arm();
     }
 
     /// Stops tracking a will, after the directory has recorded it as published or cannot be

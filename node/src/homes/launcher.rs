@@ -137,8 +137,10 @@ impl Launcher {
             .follow(origin, former, &self.supervisor)
             .await;
         // The home may have got another primary while it was loading.
-if self.router.register(id).is_some_and(|it| it.epoch == home.epoch) { served.home.open().await; }
-self.router.start_serving(id, served.clone());
+        if self.router.register(id).is_some_and(|it| it.epoch == home.epoch) {
+            served.home.open().await;
+        }
+        self.router.start_serving(id, served.clone());
         Ok(served)
     }
 

@@ -10,6 +10,9 @@ mod redeliveries;
 
 use std::sync::Arc;
 
+use spanmq_session::Message;
+use spanmq_topic::SharedFilter;
+
 use self::backlog::Backlog;
 use self::chooser::WorkerChooser;
 use self::leftovers::Leftovers;
@@ -28,6 +31,8 @@ pub(super) struct Groups {
     /// Keeps messages waiting while all members of their shared group on this node have full
     /// queues.
     pub(super) backlog: Backlog,
+    /// This tick's QoS 0 messages that no member here has taken, for the node's other homes.
+    pub(super) overflow: Vec<(Arc<Message>, Arc<SharedFilter>)>,
     /// Passes a message to another member if its recipient disconnects without acknowledging it.
     pub(super) redeliveries: Redeliveries,
     /// Reroutes the undelivered messages of a group member whose session has ended.
@@ -39,6 +44,7 @@ impl Groups {
         Self {
             chooser: WorkerChooser::new(balancers),
             backlog: Backlog::default(),
+            overflow: Vec::new(),
             redeliveries: Redeliveries::default(),
             leftovers: Leftovers::default(),
         }
@@ -47,10 +53,10 @@ impl Groups {
 
 /// A message and a group for unit tests.
 #[cfg(test)]
-pub(super) fn sample() -> (Arc<spanmq_session::Message>, Arc<spanmq_topic::SharedFilter>) {
+pub(super) fn sample() -> (Arc<Message>, Arc<SharedFilter>) {
     let mut ids = crate::ids::MessageIds::new();
     let mut message = super::sys_topics::message("t".parse().unwrap(), "x".into(), &mut ids);
     message.qos = spanmq_session::QoS::AtLeastOnce;
-    let filter = spanmq_topic::SharedFilter { group: "g".into(), filter: "t".parse().unwrap() };
+    let filter = SharedFilter { group: "g".into(), filter: "t".parse().unwrap() };
     (Arc::new(message), Arc::new(filter))
 }

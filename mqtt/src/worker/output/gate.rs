@@ -28,7 +28,7 @@ pub(crate) enum Passing {
 impl Passing {
     /// What may pass once the journal has confirmed nothing for `waited`. QoS 0 passes only without a
     /// lease, so that a slow disk or mirror reorders no messages.
-    pub(super) fn after(waited: Duration, has_lease: bool) -> Self {
+    pub(crate) fn after(waited: Duration, has_lease: bool) -> Self {
         match has_lease {
             false if waited >= WAIT_WITHOUT_LEASE => Self::Qos0,
             true if waited >= WAIT_WITH_LEASE => Self::Responses,

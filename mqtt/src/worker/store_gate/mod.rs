@@ -118,14 +118,14 @@ impl StoreGate {
     /// (`JournalOp::goes_before_the_packet`).
     pub(super) fn journal(
         &mut self,
-        slots: &mut Slots,
         key: SlotKey,
+        slot: &mut Slot,
         ops: &mut Vec<JournalOp>,
     ) -> bool {
-        let Some(slot) = self.handle.as_ref().and_then(|_| slots.get_mut(key)) else {
+        if !self.is_enabled() {
             ops.clear();
             return false;
-        };
+        }
         slot.journaled = true;
         // Delay SUBACK and UNSUBACK until the change is confirmed, or a crash could lose it.
         let subscribes = |op: &JournalOp| {
@@ -157,14 +157,8 @@ impl StoreGate {
     }
 
     /// Writes a full snapshot of a new or moved persistent session to the journal.
-    pub(super) fn journal_whole(
-        &mut self,
-        slots: &mut Slots,
-        key: SlotKey,
-        messages: &[Arc<Message>],
-    ) {
-        let Some(slot) = self.handle.as_ref().and_then(|_| slots.get_mut(key)) else { return };
-        if !slot.session.is_persistent() {
+    pub(super) fn journal_whole(&mut self, slot: &mut Slot, messages: &[Arc<Message>]) {
+        if !self.is_enabled() || !slot.session.is_persistent() {
             return;
         }
         slot.journaled = true;
@@ -173,6 +167,12 @@ impl StoreGate {
         }
         self.records.replace(slot.client.client_id.clone(), slot.session.snapshot());
         self.send_this_tick();
+    }
+
+    /// Like [`Self::journal_whole`], with the bodies of all messages that the session has in memory.
+    pub(super) fn journal_all(&mut self, slot: &mut Slot) {
+        let messages = Vec::from_iter(slot.session.messages());
+        self.journal_whole(slot, &messages);
     }
 
     /// Journals a batch of messages from a link's buffer. The result is that of
@@ -217,10 +217,8 @@ impl StoreGate {
 
     /// Holds back a reconnected client's output until the journal is replicated, because the
     /// messages that are resent to it may not be replicated yet.
-    pub(super) fn hold_for_copies(&mut self, slots: &mut Slots, key: SlotKey) {
-        if self.is_enabled()
-            && let Some(slot) = slots.get_mut(key).filter(|slot| slot.journaled)
-        {
+    pub(super) fn hold_for_copies(&mut self, key: SlotKey, slot: &mut Slot) {
+        if self.is_enabled() && slot.journaled {
             self.hold_output(key, slot);
         }
     }
@@ -387,9 +385,7 @@ impl StoreGate {
     fn rewrite(&mut self, count: usize, slots: &mut Slots) {
         let Some(keys) = self.unsaved.next_to_rewrite(count) else { return };
         for &key in &keys {
-            let messages = slots.get(key).into_iter().flat_map(|slot| slot.session.messages());
-            let messages: Vec<_> = messages.collect();
-            self.journal_whole(slots, key, &messages);
+            slots.get_mut(key).into_iter().for_each(|slot| self.journal_all(slot));
         }
         self.send_now();
         self.unsaved.begin_rewrite(self.last_sent(), keys);

@@ -5,8 +5,7 @@ use spanmq_queue::Gather;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{FlowId, Overflow};
 
-use super::mail::HomeKey;
-use super::mail::{SlotKey, TicketAddress};
+use super::mail::{HomeKey, SlotKey, TicketAddress};
 use crate::ports::{Done, NOT_RETAINED, Outcome, Outcomes};
 
 /// Placeholder in a batch's ticket list for a message whose outcome is not needed.
@@ -121,6 +120,15 @@ impl Tickets {
     pub(crate) fn hold(&mut self, ticket: impl Into<Option<u32>>) {
         if let Some(ticket) = ticket.into().and_then(|it| self.entries.get_mut(it as usize)) {
             ticket.open += 1;
+        }
+    }
+
+    /// Records a refusal by a destination that was not added. The ticket stays open.
+    pub(crate) fn refuse(&mut self, ticket: Option<u32>, code: ReasonCode) {
+        if let Some(ticket) = ticket {
+            self.hold(ticket);
+            let ended = self.release(ticket, Outcome::Refused(code));
+            debug_assert!(ended.is_none(), "whoever routes a message keeps its ticket open");
         }
     }
 

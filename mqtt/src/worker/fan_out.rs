@@ -1,0 +1,188 @@
+//! Gives a message to the non-shared subscriptions of one home, and makes sure that each subscriber's
+//! last retained value is the newest (decision 48).
+
+use std::sync::Arc;
+
+use spanmq_session::{MatchedOptions, Message};
+use spanmq_topic::Subscription;
+
+use super::context::WorkerCx;
+use super::handlers::delivery;
+use super::partition::Partition;
+use super::replay::needs_correction;
+use super::timers::Due;
+use crate::ports::StoredWrite;
+
+/// The slots whose subscriptions match a message, with their options.
+pub(super) type Matches = Vec<(u32, MatchedOptions)>;
+
+/// If a message matches at least this many of a worker's sessions and other threads also hold it,
+/// the worker clones it. Otherwise the threads would contend on its reference count for every
+/// session.
+const COPIED_FROM: usize = 8;
+
+impl Partition {
+    /// Routes the message to the home's subscribers on all workers. Returns whether there are any.
+    #[inline]
+    pub(super) fn route(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        ticket: Option<u32>,
+    ) -> bool {
+        let workers = self.workers_for(worker, &message.topic);
+        self.route_to(worker, workers, message, ticket)
+    }
+
+    /// Bit mask of the workers that may have subscriptions that match `topic`.
+    #[inline]
+    pub(super) fn workers_for(&mut self, worker: &WorkerCx, topic: &str) -> u64 {
+        if worker.shared.workers.len() == 1 { 1 << worker.id } else { self.cx.view.workers(topic) }
+    }
+
+    /// Like [`Self::route`], for the result of [`Self::workers_for`].
+    pub(super) fn route_to(
+        &mut self,
+        worker: &mut WorkerCx,
+        workers: u64,
+        message: &Arc<Message>,
+        ticket: Option<u32>,
+    ) -> bool {
+        let own = 1u64 << worker.id;
+        let is_matched = workers & own != 0 && self.deliver(worker, message, ticket);
+        let mut others = workers & !own;
+        while others != 0 {
+            worker.deliver_to((others.trailing_zeros() as u16, self.cx.key), message, None, ticket);
+            others &= others - 1;
+        }
+        is_matched || workers & !own != 0
+    }
+
+    /// Returns the partition's sessions whose subscriptions match the message. The caller must put the
+    /// list back into `worker.scratch.matches`, so that its memory is reused.
+    #[inline]
+    pub(super) fn matches(&mut self, worker: &mut WorkerCx, message: &Message) -> Matches {
+        let mut matches = std::mem::take(&mut worker.scratch.matches);
+        matches.clear();
+        let is_own = |index| {
+            self.slots
+                .at_index(index)
+                .is_some_and(|(_, slot)| *slot.session.client_id() == message.from)
+        };
+        self.cx.table.matches(message, is_own, &mut matches);
+        matches
+    }
+
+    /// Delivers the message to all its [`Self::matches`]. Returns whether it has gone to any.
+    pub(super) fn deliver(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        ticket: Option<u32>,
+    ) -> bool {
+        let matches = self.matches(worker, message);
+        let copied = (matches.len() >= COPIED_FROM && Arc::strong_count(message) > 1)
+            .then(|| Arc::new(Message::clone(message)));
+        let is_delivered =
+            self.deliver_live(worker, &matches, copied.as_ref().unwrap_or(message), ticket);
+        worker.scratch.matches = matches;
+        is_delivered
+    }
+
+    /// Delivers the message to `matches`, unless it is a retained one that must yield to a newer value.
+    #[inline]
+    pub(super) fn deliver_live(
+        &mut self,
+        worker: &mut WorkerCx,
+        matches: &Matches,
+        message: &Arc<Message>,
+        ticket: Option<u32>,
+    ) -> bool {
+        let is_due =
+            !matches.is_empty() && (!message.retain || self.admit_retained(worker, message));
+        if is_due {
+            self.deliver_to_all(worker, matches, message, ticket);
+        }
+        is_due
+    }
+
+    #[inline]
+    fn deliver_to_all(
+        &mut self,
+        worker: &mut WorkerCx,
+        matches: &Matches,
+        message: &Arc<Message>,
+        ticket: Option<u32>,
+    ) {
+        for (index, options) in matches {
+            if let Some(mut cx) = self.at_index(worker, *index) {
+                delivery::deliver(&mut cx, message, options, ticket);
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn admit_retained(&mut self, worker: &mut WorkerCx, message: &Message) -> bool {
+        let (stamp, now_ms) = (worker.stamp_of(message, 0), worker.read_clock());
+        self.cx.replayer.admit((worker.now, now_ms), message, stamp)
+    }
+
+    /// Delivers a `$SYS` value to the subscribers whose client is connected to `node`, or to all.
+    pub(super) fn deliver_sys(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        node: Option<&Arc<str>>,
+    ) {
+        let mut matches = self.matches(worker, message);
+        if !matches.is_empty() && message.retain {
+            self.cx.replayer.note_live(worker.now, message, Default::default());
+        }
+        matches.retain(|(index, _)| {
+            node.is_none()
+                || self.slots.at_index(*index).is_some_and(|(_, it)| it.node.as_ref() == node)
+        });
+        self.deliver_to_all(worker, &matches, message, None);
+        worker.scratch.matches = matches;
+    }
+
+    /// Handles a retained write that this node has stored, and that a subscriber may lack.
+    pub(super) fn on_stored_write(&mut self, worker: &mut WorkerCx, write: &StoredWrite) {
+        for young in self.cx.replayer.on_stored(worker.now, write) {
+            let Some(slot) = self.slots.get_mut(young.key) else { continue };
+            let subscription = Subscription::Plain(young.filter.clone());
+            let Some(&options) = slot.session.subscription(&subscription) else { continue };
+            if slot.replays.get_or_insert_default().add_missed(&write.topic, options, &young) {
+                worker.timers.add(worker.now, young.key, Due::Replay);
+            }
+        }
+    }
+
+    /// Sends the corrections that are due.
+    pub(super) fn correct_in_time(&mut self, worker: &mut WorkerCx) {
+        #[cfg(feature = "testing")]
+        fail::fail_point!("retained::corrections", |_| ());
+        self.correct_last_values(worker);
+    }
+
+    /// Sends all corrections at once. Call it before sessions leave this worker, because their next
+    /// worker does not know what they have got last.
+    pub(super) fn correct_before_move(&mut self, worker: &mut WorkerCx) {
+        self.cx.replayer.make_doubts_due(worker.now);
+        self.correct_last_values(worker);
+    }
+
+    /// Sends the stored value again for each topic whose subscribers have got an older one last.
+    fn correct_last_values(&mut self, worker: &mut WorkerCx) {
+        for (topic, last) in self.cx.replayer.due_doubts(worker.now) {
+            let stored = worker.shared.ports.retained.stamp(&topic);
+            let Some(stamp) = stored.filter(|it| needs_correction(&last, it)) else { continue };
+            let Some(message) = worker.stored_value(topic, stamp.at_ms) else { continue };
+            self.cx.replayer.note_live(worker.now, &message, stamp);
+            let matches = self.matches(worker, &message);
+            self.deliver_to_all(worker, &matches, &Arc::new(message), None);
+            worker.shared.metrics.retained_corrections.add(matches.len() as u64);
+            worker.scratch.matches = matches;
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Counts the messages that a session drops, and lists it while its queue is full.
+
+use spanmq_session::{DropReason, Drops};
+
+use super::trace;
+use crate::worker::context::SlotCx;
+
+/// Counts a session's dropped messages, and marks it as full if they were overflow drops.
+pub(crate) fn count(cx: &mut SlotCx<'_>, drops: &Drops) {
+    if drops.is_empty() {
+        return;
+    }
+    cx.worker.shared.metrics.count_drops(drops);
+    trace::dropped(cx);
+
+    cx.slot.dropped += drops.iter().map(|(_, count)| u64::from(count)).sum::<u64>();
+    if [DropReason::QueueFull, DropReason::Evicted].map(|reason| drops.get(reason)) == [0, 0] {
+        return;
+    }
+    if let Some(replays) = &mut cx.slot.replays {
+        replays.note_overflow();
+    }
+    mark_full(cx);
+}
+
+pub(crate) fn mark_full(cx: &mut SlotCx<'_>) {
+    if cx.slot.full.replace(cx.worker.now).is_none() {
+        cx.worker.full.push(cx.key);
+    }
+}

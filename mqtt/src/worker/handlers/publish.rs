@@ -1,0 +1,275 @@
+//! Checks a client's PUBLISH, and makes the message that the worker then routes.
+
+use std::num::NonZeroU16;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use spanmq_reason_code::ReasonCode;
+use spanmq_session::{Begun, FlowId, InboundDecision, Message, Origin, QoS};
+use spanmq_state::Epoch;
+use spanmq_topic::{TopicFilter, TopicName, check_limits};
+
+use super::{answers, control, denials, trace};
+use crate::codec::{self, Frame, PublishIn, Version, kind};
+use crate::config::DenyAction;
+use crate::mountpoint::mounted;
+use crate::ports::{Action, UNCLAIMED};
+use crate::rules::ClientRules;
+use crate::worker::bridge::is_notice;
+use crate::worker::close_reason::{Close, CloseReason};
+use crate::worker::context::{SlotCx, WorkerCx};
+use crate::worker::properties::LastProperties;
+use crate::worker::slot::ReadyAck;
+use crate::worker::source::Source;
+use crate::worker::ticket::Owner;
+
+/// A client's message that the worker has to route.
+pub(crate) struct Accepted {
+    pub(crate) message: Arc<Message>,
+    /// The epoch of the publisher's session, if the message is retained.
+    pub(crate) epoch: Epoch,
+    pub(crate) source: Source,
+    pub(crate) owner: Option<Owner>,
+}
+
+/// Returns `None` if the PUBLISH is not routed: it is refused, a duplicate, or for a link.
+#[inline]
+pub(in crate::worker) fn on_publish<'a>(
+    cx: &mut SlotCx<'_>,
+    version: Version,
+    frame: Frame,
+    bytes: &'a [u8],
+    last: &mut LastProperties<'a>,
+) -> Result<Option<Accepted>, Close> {
+    let body = bytes.get(frame.header..).unwrap_or_default();
+    let packet = &codec::parse_after(version, frame.first, body, last.parsed())?;
+    #[cfg(feature = "testing")]
+    fail::fail_point!("connection::publish");
+    let qos = QoS::from_u8(packet.qos).unwrap_or_default();
+    let topic = topic_of(cx, packet)?;
+    let offered = check_offers(&cx.worker.shared.config.rules, &topic, qos, packet.retain);
+    if offered.is_err() && !is_notice(&topic) {
+        return offered.map(|()| None);
+    }
+    let Some(flow) = begin_flow(cx, packet.packet_id, qos)? else { return Ok(None) };
+    #[cfg(feature = "mutants")]
+    fail::fail_point!("mutant::refused-without-need", |_| {
+        answers::refuse(cx, flow, ReasonCode::QUOTA_EXCEEDED);
+        Ok(None)
+    });
+    let action = Action::Publish { qos, retain: packet.retain };
+    if let Err(code) =
+        offered.or(Err(ReasonCode::NOT_AUTHORIZED)).and_then(|()| may_publish(cx, action, &topic))
+    {
+        trace::unrouted(cx, (&topic, packet), Some(action));
+        return deny_publish(cx, flow, action, &topic, code).map(|()| None);
+    }
+    if let Some(control) = control::intercept(&topic, packet, qos, &mut cx.worker.scratch.remote) {
+        cx.worker.shared.metrics.publishes_control.inc();
+        control::on_control(cx, control, flow);
+        return Ok(None);
+    }
+    if cx.worker.lacks_memory_for(&topic, packet.retain && packet.payload.is_empty()) {
+        cx.worker.shared.metrics.publishes_refused.inc();
+        trace::unrouted(cx, (&topic, packet), None);
+        answers::refuse(cx, flow, ReasonCode::QUOTA_EXCEEDED);
+        return Ok(None);
+    }
+    let Begun { message: id, repeated, noted } = begin_routing(cx, flow, packet.dup);
+    let Some(conn) = &cx.slot.conn else {
+        return Ok(None);
+    };
+    let mut message = Arc::new(Message {
+        id,
+        payload: Bytes::copy_from_slice(packet.payload),
+        qos,
+        retain: packet.retain,
+        properties: last.of(&packet.properties, &cx.worker.shared.config.rules),
+        from: cx.slot.session.client_id().clone(),
+        publisher: conn.publisher.clone(),
+        timestamp_ms: crate::clock::expiry_clock_ms_at(cx.worker.now),
+        received: cx.worker.now,
+        origin: Origin::Local,
+        repeated,
+        topic,
+    });
+    let source = Source::client(cx.key, conn.lane, noted && cx.home.store.is_enabled());
+    let epoch = if packet.retain { cx.worker.date_write(cx.slot, &mut message) } else { UNCLAIMED };
+    Ok(Some(Accepted {
+        message,
+        epoch,
+        source,
+        owner: flow.map(|flow| Owner::Flow { key: cx.key, flow }),
+    }))
+}
+
+/// Checks the ACL for a publish on the topic from [`topic_of`]. The result is cached while
+/// the client repeats that topic.
+fn may_publish(cx: &mut SlotCx<'_>, action: Action, topic: &TopicName) -> Result<(), ReasonCode> {
+    let conn = cx.slot.conn.as_mut().ok_or(ReasonCode::NOT_AUTHORIZED)?;
+    let authorize = &cx.worker.shared.ports.authorize;
+    let noted = (action, authorize.revision());
+    debug_assert_eq!(conn.last_topic.as_ref(), Some(topic));
+    if conn.allowed == Some(noted) {
+        return Ok(());
+    }
+    if is_reserved(topic) {
+        return Err(ReasonCode::NOT_AUTHORIZED);
+    }
+    let allowed = authorize.allows(&cx.slot.client, action, topic);
+    conn.allowed = allowed.then_some(noted);
+    let allowed = if allowed { Ok(()) } else { cx.slot.authorize(&**authorize, action, topic) };
+    if topic.starts_with('$') {
+        denials::log_emqx_prefix(cx, topic);
+    }
+    allowed
+}
+
+/// Chooses the ID of a message. That of a QoS 2 publish is journaled, so that a retry after a
+/// crash or a refusal gets the same.
+fn begin_routing(cx: &mut SlotCx<'_>, flow: Option<FlowId>, is_dup: bool) -> Begun {
+    let message = cx.worker.ids.next();
+    let Some(flow) = flow.filter(|flow| flow.qos == QoS::ExactlyOnce) else {
+        return Begun { message, repeated: false, noted: false };
+    };
+    let begun = cx.slot.session.begin_routing(flow, is_dup, message, &mut cx.worker.scratch.ops);
+    cx.journal();
+    begun
+}
+
+/// The topic of a PUBLISH, with its alias resolved. It becomes the connection's `last_topic`,
+/// whose allocation is reused while the client repeats it.
+pub(crate) fn topic_of(cx: &mut SlotCx<'_>, packet: &PublishIn<'_>) -> Result<TopicName, Close> {
+    let limits = cx.worker.limits.topics();
+
+    let Some(conn) = cx.slot.conn.as_mut() else {
+        return Err(Close::reason(CloseReason::Gone));
+    };
+    let named = match &conn.last_topic {
+        _ if packet.topic.is_empty() => None,
+        Some(last)
+            if last.as_bytes().get(conn.mountpoint.len()..) == Some(packet.topic.as_bytes())
+                && packet.properties.topic_alias.is_none() =>
+        {
+            return Ok(last.clone());
+        }
+        _ => {
+            check_limits(packet.topic, &limits).map_err(|_| Close::topic("over a limit"))?;
+            let topic = mounted(&conn.mountpoint, packet.topic);
+            Some(TopicName::new(&*topic).map_err(|_| Close::topic("invalid"))?)
+        }
+    };
+    let topic = match (named, packet.properties.topic_alias) {
+        (Some(topic), None) => topic,
+        (named, alias) => {
+            let topic = cx.slot.session.resolve_alias(named, alias);
+            let topic = topic.map_err(|error| Close::code(error.reason_code(), "topic alias"))?;
+            if conn.last_topic.as_ref() == Some(&topic) {
+                return Ok(topic);
+            }
+            topic
+        }
+    };
+    conn.allowed = None;
+    Ok(conn.last_topic.insert(topic).clone())
+}
+
+/// Starts the QoS 1 or 2 handshake of an incoming publish and returns its ID. Returns
+/// `Some(None)` for QoS 0, and `None` if the message must not be routed (a duplicate or
+/// refused).
+fn begin_flow(
+    cx: &mut SlotCx<'_>,
+    packet_id: Option<NonZeroU16>,
+    qos: QoS,
+) -> Result<Option<Option<FlowId>>, Close> {
+    let Some(id) = packet_id.filter(|_| qos.is_acknowledged()) else {
+        return Ok(Some(None));
+    };
+
+    let decision = cx.slot.session.on_publish(id.get(), qos, &mut cx.worker.scratch.ops);
+    cx.journal();
+    match decision {
+        InboundDecision::Route(flow) => {
+            if let Some(conn) = cx.slot.conn.as_mut() {
+                conn.reserve_ack(flow);
+            }
+            Ok(Some(Some(flow)))
+        }
+        InboundDecision::Repeat => {
+            let code = ReasonCode::SUCCESS;
+            cx.write(|encoder, out| encoder.ack(kind::PUBREC, id, code, out));
+            Ok(None)
+        }
+        InboundDecision::Pending => Ok(None),
+        InboundDecision::Refuse(code) => refuse_flow(cx, id, code).map(|()| None),
+        InboundDecision::Close(code) => Err(Close::code(code, "too many unfinished publishes")),
+    }
+}
+
+/// Refuses a QoS 2 publish with a PUBREC error (or, in MQTT 3.1.1, by disconnecting).
+fn refuse_flow(cx: &mut SlotCx<'_>, id: NonZeroU16, code: ReasonCode) -> Result<(), Close> {
+    cx.worker.shared.metrics.publishes_refused.inc();
+    let Some(conn) = cx.slot.conn.as_mut() else {
+        return Ok(());
+    };
+    if !conn.version().is_v5() {
+        return Err(Close::code(code, "too many unreleased publishes"));
+    }
+    // Enforce Receive Maximum here too, because a refused publish counts until its PUBREC.
+    if conn.answers.len() >= usize::from(cx.worker.limits.receive_max) {
+        return Err(Close::code(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED, "unanswered publishes"));
+    }
+    conn.answer_in_order(ReadyAck { packet: Some(kind::PUBREC), id, code });
+    cx.send_later();
+    Ok(())
+}
+
+fn deny_publish(
+    cx: &mut SlotCx<'_>,
+    flow: Option<FlowId>,
+    action: Action,
+    topic: &str,
+    code: ReasonCode,
+) -> Result<(), Close> {
+    cx.worker.shared.metrics.publishes_denied.inc();
+    denials::log(cx, action, topic, None);
+    if code == ReasonCode::NOT_AUTHORIZED
+        && cx.worker.shared.config.deny_action == DenyAction::Disconnect
+        && !is_notice(topic)
+    {
+        return Err(Close::code(ReasonCode::NOT_AUTHORIZED, "not authorized"));
+    }
+    answers::refuse(cx, flow, code);
+    Ok(())
+}
+
+/// Whether only the broker may publish here, regardless of the ACL (A4): all of `$SYS` except
+/// bridge state notifications.
+fn is_reserved(topic: &str) -> bool {
+    (topic == "$SYS" || topic.starts_with("$SYS/")) && !is_notice(topic)
+}
+
+/// Checks a publish's QoS and retain flag against what CONNACK announced as supported. `$LINK/`
+/// topics are not checked.
+fn check_offers(rules: &ClientRules, topic: &str, qos: QoS, retain: bool) -> Result<(), Close> {
+    if topic.starts_with("$LINK/") {
+        return Ok(());
+    }
+    let checked = rules.check_message(qos, retain);
+    checked.map_err(|code| Close::code(code, "more than CONNACK offers"))
+}
+
+impl WorkerCx {
+    /// Whether a publish is refused because memory is high. Deleting a retained message frees some.
+    #[inline]
+    fn lacks_memory_for(&self, topic: &TopicName, is_deletion: bool) -> bool {
+        self.memory().is_high() && !(is_deletion && self.may_be_retained(topic))
+    }
+
+    #[cold]
+    fn may_be_retained(&self, topic: &TopicName) -> bool {
+        topic.as_str().parse::<TopicFilter>().is_ok_and(|filter| {
+            self.shared.ports.retained.page(&filter, 0, 1).is_none_or(|page| !page.0.is_empty())
+        })
+    }
+}

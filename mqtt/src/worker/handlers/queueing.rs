@@ -1,0 +1,133 @@
+//! Decides whether a message enters a session's queue, is a duplicate, or must be refused.
+
+use std::sync::Arc;
+
+use spanmq_session::{Delivered, DropReason, Drops, MatchedOptions, Message, QoS};
+
+use super::{drops, memory, trace};
+use crate::ports::BUSY;
+use crate::worker::context::SlotCx;
+use crate::worker::slot::Residence;
+
+/// Whether the session is to get the message now. It is not if the rules forbid that, or if the session
+/// is still moving to this worker: the message is then buffered, or refused if the buffer is full.
+#[inline]
+pub(super) fn is_due(
+    cx: &mut SlotCx<'_>,
+    message: &Arc<Message>,
+    options: &MatchedOptions,
+    ticket: Option<u32>,
+) -> bool {
+    if !cx.worker.shared.ports.authorize.may_receive(&cx.slot.client, options.qos, &message.topic) {
+        crate::worker::trace::withheld(message, &cx.slot.client);
+        return false;
+    }
+    let Residence::Expected(buffer) = &mut cx.slot.residence else { return true };
+    match buffer.push(message, options, ticket) {
+        true => cx.worker.tickets.hold(ticket),
+        false => cx.worker.tickets.refuse(ticket, BUSY),
+    }
+    false
+}
+
+/// Adds the message to the session's queue, and returns the reason if the session has dropped it. If
+/// the session has had it before, `ticket` waits until that copy is replicated.
+#[inline]
+pub(super) fn enqueue(
+    cx: &mut SlotCx<'_>,
+    message: &Arc<Message>,
+    options: &MatchedOptions,
+    ticket: Option<u32>,
+) -> Option<DropReason> {
+    let tickets = &mut cx.worker.tickets;
+    // Check for duplicates only on non-shared subscriptions. A message for a shared group takes
+    // a single path, so moving the session cannot duplicate it; if it arrives again, it is a
+    // deliberate redelivery.
+    let plain = options.shared.is_none();
+    if plain && cx.slot.seen.as_ref().is_some_and(|seen| seen.contains(&message.id)) {
+        cx.home.store.await_copies(ticket, tickets);
+        return None;
+    }
+    let qos = message.qos.min(options.qos);
+    if cx.slot.unsaved && qos.is_acknowledged() && ticket.is_some() {
+        tickets.refuse(ticket, BUSY);
+        return None;
+    }
+    let (once, client_id) = (plain && qos == QoS::ExactlyOnce, cx.slot.session.client_id());
+    // Skip the journal's duplicate check for retained messages (they have no ticket), because
+    // each new subscription must get them.
+    let is_journaled = || ticket.is_some() && cx.home.shared.has_received(message.id, client_id);
+    if once && (cx.home.qos2_history.had(message.id, message.repeated, client_id) || is_journaled())
+    {
+        // If the first delivery was spilled and its write failed, the queue has no body for it.
+        if cx.slot.session.spilled_messages() > 0 && cx.home.store.is_enabled() {
+            cx.home.store.journal_body(message, None, tickets);
+            cx.home.qos2_history.bodies_rewritten += 1;
+        }
+        cx.home.store.await_copies(ticket, tickets);
+        return None;
+    }
+    let is_stored = ticket.is_some() && qos.is_acknowledged() && cx.slot.session.is_persistent();
+    if is_stored
+        && cx.home.store.is_enabled()
+        && let Some(code) = cx.home.shared.space_refusal(message, !plain)
+    {
+        tickets.refuse(ticket, code);
+        return None;
+    }
+    let delivered =
+        cx.slot.session.deliver(cx.worker.now, message, options, &mut cx.worker.scratch.ops);
+    if once && !matches!(delivered, Delivered::Dropped(_)) {
+        cx.home.qos2_history.note(message.id, message.repeated, cx.slot.session.client_id());
+    }
+    if plain && cx.slot.residence.is_frozen() && !matches!(delivered, Delivered::Dropped(_)) {
+        cx.slot.residence.note_received(message.id);
+    }
+    after_offer(cx, delivered, message, ticket)
+}
+
+/// Updates the metrics and the journal, and schedules sending, after a session has queued or
+/// dropped a message.
+#[inline]
+fn after_offer(
+    cx: &mut SlotCx<'_>,
+    delivered: Delivered,
+    message: &Arc<Message>,
+    ticket: Option<u32>,
+) -> Option<DropReason> {
+    if spanmq_trace::is_on() {
+        trace::offered(cx, message, delivered);
+    }
+
+    let (mut dropped, is_offline) = (None, cx.slot.conn.is_none());
+    // Collect the session's drop counts now, unless it queued the message for a connected
+    // client: then `pump` collects them when it sends.
+    let drops = if delivered == Delivered::Queued && cx.slot.conn.is_some() {
+        Drops::default()
+    } else {
+        cx.slot.session.take_drops()
+    };
+    match delivered {
+        Delivered::Queued if is_offline => {}
+        Delivered::Queued => cx.mark_dirty(),
+        Delivered::Spilled => {}
+        Delivered::Repeat => cx.home.store.await_copies(ticket, &mut cx.worker.tickets),
+        Delivered::Dropped(reason) => dropped = Some(reason),
+    }
+    let ops = &mut cx.worker.scratch.ops;
+    if !ops.is_empty() && cx.home.store.journal(cx.key, cx.slot, ops) {
+        cx.home.store.journal_body(
+            message,
+            ticket.filter(|_| message.qos.is_acknowledged()),
+            &mut cx.worker.tickets,
+        );
+    }
+    if cx.worker.lagging.is_watching() {
+        cx.worker.lagging.note(cx.worker.now, (cx.key, cx.slot), message);
+    }
+    drops::count(cx, &drops);
+    if is_offline && delivered == Delivered::Queued {
+        memory::charge_offline(cx);
+    }
+    dropped
+}

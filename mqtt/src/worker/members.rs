@@ -1,0 +1,218 @@
+//! Gives a shared-subscription message to one of the members that its group has in one home.
+//!
+//! A member with a full queue is skipped. If all on one worker are full, the message passes to
+//! another worker. If all in the home are full, it waits in the group's backlog until one has space.
+
+use std::sync::Arc;
+
+use spanmq_reason_code::ReasonCode;
+use spanmq_session::{DropReason, Message, Redispatch};
+use spanmq_state::subgroup;
+use spanmq_topic::SharedFilter;
+
+use super::context::WorkerCx;
+use super::handlers::delivery;
+use super::mail::SlotKey;
+use super::partition::Partition;
+use super::ticket::Matched;
+use crate::ports::{Outcome, members_of};
+use crate::routing::group::whole_group;
+
+/// The result of offering a message to a group's members on this worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Offered {
+    Taken,
+    NoMembers,
+    AllFull,
+}
+
+impl Partition {
+    /// Routes a message to a member on any worker.
+    pub(super) fn route_group(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+    ) -> Matched {
+        match self.cx.groups.chooser.choose(&self.cx.view, message, filter) {
+            Some(chosen) if chosen == worker.id => {
+                self.deliver_group(worker, message, (filter, 0), ticket)
+            }
+            Some(chosen) => {
+                worker.deliver_to(
+                    (chosen, self.cx.key),
+                    message,
+                    Some((filter.clone(), 0)),
+                    ticket,
+                );
+                Matched::Asked
+            }
+            // The subgroup's members have disconnected, and nobody chooses again for QoS 0.
+            None => match whole_group(filter).filter(|_| !message.qos.is_acknowledged()) {
+                Some(whole) => self.route_group(worker, message, &Arc::new(whole), ticket),
+                None => Matched::Nobody,
+            },
+        }
+    }
+
+    /// Delivers the message to one group member on this worker, or passes it to a worker that is
+    /// not in the bit mask `passed`. If all members are full, the message waits on this worker.
+    pub(super) fn deliver_group(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        (filter, passed): (&Arc<SharedFilter>, u64),
+        ticket: Option<u32>,
+    ) -> Matched {
+        let is_queued = self.cx.groups.backlog.has_queue(filter);
+        let offered =
+            if is_queued { Offered::AllFull } else { self.offer(worker, message, filter, ticket) };
+        if offered == Offered::Taken {
+            return Matched::Taken;
+        }
+        if self.pass_on(worker, message, (filter, passed), ticket) {
+            return Matched::Asked;
+        }
+        if offered == Offered::NoMembers {
+            return Matched::Nobody;
+        }
+        if !message.qos.is_acknowledged() && !self.has_all_members(worker, message, filter) {
+            self.cx.groups.overflow.push((message.clone(), filter.clone()));
+            return Matched::Taken;
+        }
+        if self.cx.groups.backlog.push(message, filter, ticket, worker.now) {
+            worker.tickets.hold(ticket);
+        } else {
+            self.give_up_on(worker, message, filter);
+            worker.tickets.refuse(ticket, ReasonCode::QUOTA_EXCEEDED);
+        }
+        Matched::Asked
+    }
+
+    /// Offers another home's QoS 0 message to the members on this worker. Returns whether one took it.
+    pub(super) fn offer_qos0(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+    ) -> bool {
+        !self.cx.groups.backlog.has_queue(filter)
+            && self.offer(worker, message, filter, None) == Offered::Taken
+    }
+
+    /// Offers the message to the members on this worker in turn.
+    fn offer(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+    ) -> Offered {
+        let mut tried = Vec::new();
+        while let Some((index, options)) = self.cx.table.pick(filter, message, &tried) {
+            let is_full = self.at_index(worker, index).is_some_and(|mut cx| {
+                !cx.slot.has_room()
+                    || delivery::offer(&mut cx, message, &options, ticket)
+                        == Some(DropReason::QueueFull)
+            });
+            if !is_full {
+                self.cx.groups.backlog.mark_progress(filter);
+                return Offered::Taken;
+            }
+            tried.push(u64::from(index));
+        }
+        if tried.is_empty() { Offered::NoMembers } else { Offered::AllFull }
+    }
+
+    /// Passes a message that no member on this worker accepted to another worker with members.
+    /// `passed` is the bit mask of workers already tried. Returns false if no worker is left.
+    pub(super) fn pass_on(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        (filter, passed): (&Arc<SharedFilter>, u64),
+        ticket: Option<u32>,
+    ) -> bool {
+        let passed = passed | 1 << worker.id;
+        let Some(chosen) =
+            self.cx.groups.chooser.choose_other(&self.cx.view, message, filter, passed)
+        else {
+            return false;
+        };
+        worker.deliver_to((chosen, self.cx.key), message, Some((filter.clone(), passed)), ticket);
+        true
+    }
+
+    /// Whether no other home has members of the group.
+    fn has_all_members(
+        &self,
+        worker: &mut WorkerCx,
+        message: &Message,
+        filter: &SharedFilter,
+    ) -> bool {
+        let targets = worker.scratch.targets.get_or_insert_default();
+        worker.routes.targets(&message.topic, targets);
+        members_of(targets, filter).iter().all(|(home, _)| *home == self.cx.id)
+    }
+
+    /// Gives up on a message because the queues of all members in this home are full. Counts the drop,
+    /// unless the publisher's worker can still try other homes; that worker then counts any drop.
+    pub(super) fn give_up_on(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Message,
+        filter: &Arc<SharedFilter>,
+    ) {
+        let is_subgroup = subgroup::node_of(&filter.group).is_some();
+        if !message.qos.is_acknowledged()
+            || !is_subgroup && self.has_all_members(worker, message, filter)
+        {
+            self.cx.groups.backlog.note_drop(filter, worker.now);
+            worker.shared.metrics.count_drop(DropReason::QueueFull);
+            if spanmq_trace::is_on() {
+                super::trace::message(message, spanmq_trace::Kind::Dropped, Some("group_full"));
+            }
+        }
+    }
+
+    /// Delivers the messages that wait because all members of their shared group had full queues,
+    /// to members that now have space.
+    pub(super) fn serve_waiting(&mut self, worker: &mut WorkerCx) {
+        for filter in self.cx.groups.backlog.filters() {
+            while let Some(waiting) = self.cx.groups.backlog.pop(&filter) {
+                let ticket = waiting.ticket;
+                let outcome = match self.offer(worker, &waiting.message, &filter, Some(ticket)) {
+                    Offered::Taken => Outcome::Held,
+                    Offered::NoMembers => Outcome::NoSubscribers,
+                    Offered::AllFull => {
+                        let expired = self.cx.groups.backlog.put_back(&filter, waiting, worker.now);
+                        let Some(message) = expired.map(|it| it.message) else { break };
+                        self.give_up_on(worker, &message, &filter);
+                        Outcome::Refused(ReasonCode::QUOTA_EXCEEDED)
+                    }
+                };
+                worker.answer(ticket, outcome);
+            }
+        }
+    }
+
+    /// Passes the unacknowledged group messages of a disconnected session to members on this worker.
+    pub(super) fn redeliver(&mut self, worker: &mut WorkerCx, key: SlotKey) {
+        let (Some(mut cx), mut back) = (self.at(worker, key), Vec::new()) else { return };
+        let elsewhere = |filter: &SharedFilter, _: &Message, _| {
+            cx.home.table.has_other_member(filter, key.index)
+        };
+        cx.slot.session.reclaim_shared(elsewhere, &mut back);
+        cx.worker.scratch.ops.extend(back.iter_mut().filter_map(|back| back.op.take()));
+        cx.journal();
+        for Redispatch { filter, message, .. } in back {
+            if let Some((index, options)) =
+                self.cx.table.pick(&filter, &message, &[key.index.into()])
+                && let Some(mut cx) = self.at_index(worker, index)
+            {
+                delivery::deliver(&mut cx, &message, &options, None);
+            }
+        }
+    }
+}
