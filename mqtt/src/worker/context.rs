@@ -312,9 +312,18 @@ pub(super) struct Later(Mailbox<Mail>, SlotKey);
 impl Later {
     /// Runs `handler` on the session's worker, unless the slot has ended.
     pub(super) fn run(self, handler: impl FnOnce(&mut SlotCx<'_>) + Send + 'static) {
+        self.run_even_if_ended(|cx| _ = cx.map(handler));
+    }
+
+    /// Like [`Self::run`], but `handler` gets `None` if the slot has ended.
+    pub(super) fn run_even_if_ended(
+        self,
+        handler: impl FnOnce(Option<&mut SlotCx<'_>>) + Send + 'static,
+    ) {
         let Self(mailbox, key) = self;
-        mailbox.send(Mail::Task(Box::new(move |worker| {
-            _ = worker.guarded(key, |it| it.handle(key, handler))
+        mailbox.send(Mail::Task(Box::new(move |worker| match worker.homes.slot(key) {
+            Some(_) => _ = worker.guarded(key, |it| it.handle(key, |cx| handler(Some(cx)))),
+            None => handler(None),
         })));
     }
 }

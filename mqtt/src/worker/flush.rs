@@ -244,10 +244,10 @@ impl Worker {
                         it.handle(key, |cx| subscribe::on_routes(cx, pending, outcome))
                     });
                 } else if let Some(home) = self.homes.cx(home) {
-                    pending
-                        .added
-                        .into_iter()
-                        .for_each(|(_, filter)| home.tentative.grant(&(key, filter)));
+                    for (_, filter) in &pending.added {
+                        home.tentative.grant(&(key, filter.clone()));
+                    }
+                    pending.end_without_slot(outcome);
                 }
             }
         }

@@ -112,10 +112,10 @@ impl Worker {
     pub(crate) fn deliver_sys(&mut self, messages: &[Arc<Message>], node: Option<&Arc<str>>) {
         let homes = self.local.keys();
         for message in messages {
-            homes.iter().for_each(|home| {
-                _ = self.in_home(*home, |it, worker| it.deliver_sys(worker, message, node))
-            });
-            self.count_mail(1, message.payload.len());
+            for home in &homes {
+                self.in_home(*home, |it, worker| it.deliver_sys(worker, message, node));
+                self.count_mail(1, message.payload.len());
+            }
         }
     }
 
@@ -242,6 +242,10 @@ impl Worker {
             }
         }
         self.cx.scratch.matches = matches;
+        for owner in owners {
+            let ticket = self.cx.tickets.open(owner);
+            self.release(ticket, HOME_LEFT);
+        }
     }
 
     fn deliver_from_peer(&mut self, arrival: Arrival<'_>, message: &Arc<Message>, workers: u64) {

@@ -204,9 +204,14 @@ impl Worker {
         let Some(cx) = self.homes.cx(home).filter(|it| !it.groups.overflow.is_empty()) else {
             return;
         };
-        for (message, filter) in std::mem::take(&mut cx.groups.overflow) {
+        for (message, filter, ticket) in std::mem::take(&mut cx.groups.overflow) {
             if !self.pass_to_homes(&message, &filter, self.other_members(home, &filter)) {
-                self.in_home(home, |it, worker| it.give_up_on(worker, &message, &filter));
+                self.in_home(home, |it, worker| {
+                    it.wait_for_space(worker, &message, &filter, ticket)
+                });
+            }
+            if let Some(ticket) = ticket {
+                self.release(ticket, Outcome::Held);
             }
         }
     }

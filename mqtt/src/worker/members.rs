@@ -65,9 +65,7 @@ impl Partition {
         (filter, passed): (&Arc<SharedFilter>, u64),
         ticket: Option<u32>,
     ) -> Matched {
-        let is_queued = self.cx.groups.backlog.has_queue(filter);
-        let offered =
-            if is_queued { Offered::AllFull } else { self.offer(worker, message, filter, ticket) };
+        let offered = self.offer_in_order(worker, message, filter, ticket);
         if offered == Offered::Taken {
             return Matched::Taken;
         }
@@ -78,16 +76,28 @@ impl Partition {
             return Matched::Nobody;
         }
         if !message.qos.is_acknowledged() && !self.has_all_members(worker, message, filter) {
-            self.cx.groups.overflow.push((message.clone(), filter.clone()));
-            return Matched::Taken;
+            worker.tickets.hold(ticket);
+            self.cx.groups.overflow.push((message.clone(), filter.clone(), ticket));
+        } else {
+            self.wait_for_space(worker, message, filter, ticket);
         }
+        Matched::Asked
+    }
+
+    /// Puts a message that no member has taken into the group's backlog, or else drops it.
+    pub(super) fn wait_for_space(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+    ) {
         if self.cx.groups.backlog.push(message, filter, ticket, worker.now) {
             worker.tickets.hold(ticket);
         } else {
             self.give_up_on(worker, message, filter);
             worker.tickets.refuse(ticket, ReasonCode::QUOTA_EXCEEDED);
         }
-        Matched::Asked
     }
 
     /// Offers another home's QoS 0 message to the members on this worker. Returns whether one took it.
@@ -97,8 +107,25 @@ impl Partition {
         message: &Arc<Message>,
         filter: &Arc<SharedFilter>,
     ) -> bool {
-        !self.cx.groups.backlog.has_queue(filter)
-            && self.offer(worker, message, filter, None) == Offered::Taken
+        self.offer_in_order(worker, message, filter, None) == Offered::Taken
+    }
+
+    /// Like [`Self::offer`], but the message does not overtake those that wait for the group.
+    #[inline]
+    fn offer_in_order(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+    ) -> Offered {
+        let groups = &self.cx.groups;
+        if groups.backlog.has_queue(filter)
+            || groups.overflow.iter().rev().any(|(_, waiting, _)| waiting == filter)
+        {
+            return Offered::AllFull;
+        }
+        self.offer(worker, message, filter, ticket)
     }
 
     /// Offers the message to the members on this worker in turn.

@@ -117,6 +117,7 @@ impl Partition {
         let mut tickets = self.cx.store.take_tickets();
         tickets.extend(self.cx.gated.take().iter().flat_map(|it| it.awaited()));
         tickets.extend(self.cx.groups.backlog.take_tickets());
+        tickets.extend(self.cx.groups.overflow.drain(..).filter_map(|(.., ticket)| ticket));
         tickets.extend(self.slots.iter_mut().flat_map(|slot| slot.residence.take_tickets()));
         tickets
     }

@@ -103,9 +103,9 @@ impl Worker {
         if !known {
             self.cx.tickets.refuse(ticket, ReasonCode::UNSPECIFIED_ERROR);
         }
+        let mut met = Matched::of(self.route_near(message, &mut targets.nodes, source, ticket));
         let source =
             &Source { is_fanned_out: targets.nodes.len() + targets.groups.len() > 1, ..*source };
-        let mut met = Matched::of(self.route_near(message, &mut targets.nodes, source, ticket));
         if !targets.groups.is_empty() {
             met = met.max(self.route_groups(message, &targets.groups, source, ticket));
         }

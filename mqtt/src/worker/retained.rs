@@ -58,35 +58,33 @@ pub(super) fn outcome(
     reply: Result<&Reply, Option<&ProposeError>>,
 ) -> Outcome {
     match reply {
-            // Report a stored retained message as `NoSubscribers`, so that the publish's other
-            // destinations decide which reason code the publisher gets.
-            Ok(Reply::Retained(RetainedReply::Done { .. }))
-            // Also a success: the write is committed, and lagging nodes will apply it later.
-            | Err(Some(ProposeError::NotVisible)) => Outcome::NoSubscribers,
-            Ok(Reply::Retained(RetainedReply::Superseded)) if id.is_will() => {
-                metrics.wills_superseded.inc();
-                Outcome::NoSubscribers
-            }
-            // A backdated write may in fact be the newer one. Its publisher can send it again, which
-            // gives it a new date. A link would resend it with the same date, forever.
-            Ok(Reply::Retained(RetainedReply::Superseded)) => {
-                metrics.retained_superseded.inc();
-                let may_retry = is_local && id.is_backdated();
-                if may_retry { Outcome::Refused(NO_MAJORITY) } else { Outcome::NoSubscribers }
-            }
-            Ok(Reply::Retained(RetainedReply::Full { .. } | RetainedReply::TooLarge { .. }))
-            | Err(Some(ProposeError::TooLarge)) => {
-                metrics.retained_refused.inc();
-                Outcome::Refused(NOT_RETAINED)
-            }
-            Err(Some(ProposeError::DiskFull)) => {
-                metrics.retained_refused.inc();
-                Outcome::Refused(BUSY)
-            }
-            // Refuse with a generic error, because it is unknown whether the write was committed.
-            Ok(_) | Err(Some(ProposeError::Open)) => {
-                Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR)
-            }
-            Err(_) => Outcome::Refused(NO_MAJORITY),
+        // Report a stored retained message as `NoSubscribers`, so that the publish's other
+        // destinations decide which reason code the publisher gets.
+        Ok(Reply::Retained(RetainedReply::Done { .. })) => Outcome::NoSubscribers,
+        // Also a success: the write is committed, and lagging nodes will apply it later.
+        Err(Some(ProposeError::NotVisible)) => Outcome::NoSubscribers,
+        Ok(Reply::Retained(RetainedReply::Superseded)) if id.is_will() => {
+            metrics.wills_superseded.inc();
+            Outcome::NoSubscribers
         }
+        // A backdated write may in fact be the newer one. Its publisher can send it again, which
+        // gives it a new date. A link would resend it with the same date, forever.
+        Ok(Reply::Retained(RetainedReply::Superseded)) => {
+            metrics.retained_superseded.inc();
+            let may_retry = is_local && id.is_backdated();
+            if may_retry { Outcome::Refused(NO_MAJORITY) } else { Outcome::NoSubscribers }
+        }
+        Ok(Reply::Retained(RetainedReply::Full { .. } | RetainedReply::TooLarge { .. }))
+        | Err(Some(ProposeError::TooLarge)) => {
+            metrics.retained_refused.inc();
+            Outcome::Refused(NOT_RETAINED)
+        }
+        Err(Some(ProposeError::DiskFull)) => {
+            metrics.retained_refused.inc();
+            Outcome::Refused(BUSY)
+        }
+        // Refuse with a generic error, because it is unknown whether the write was committed.
+        Ok(_) | Err(Some(ProposeError::Open)) => Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR),
+        Err(_) => Outcome::Refused(NO_MAJORITY),
+    }
 }

@@ -38,6 +38,20 @@ pub(super) struct PendingSuback {
     pub(super) number: u64,
 }
 
+impl PendingSuback {
+    /// Answers an operator although the slot has ended. The subscriptions live on if the session has
+    /// only moved to a new slot.
+    pub(super) fn end_without_slot(mut self, outcome: RouteOutcome) {
+        let Requester::Operator(reply) = self.requester else { return };
+        for (place, _) in self.added.iter().filter(|_| outcome == RouteOutcome::Failed) {
+            if let Some(code) = self.codes.get_mut(*place) {
+                *code = ReasonCode::UNSPECIFIED_ERROR;
+            }
+        }
+        _ = reply.send(self.codes);
+    }
+}
+
 /// The SUBACKs (type `S`) that wait until one worker's route changes are visible to
 /// publishers.
 pub(super) struct RouteWaits<S> {

@@ -13,7 +13,7 @@ pub(crate) struct Source {
     pub(crate) publisher: Option<SlotKey>,
     /// Whether the message may leave its home only after the journal has its QoS 2 packet ID.
     pub(crate) is_gated: bool,
-    /// Whether the message has several destinations among the homes.
+    /// Whether the message has several destinations outside of its own home.
     pub(crate) is_fanned_out: bool,
 }
 

@@ -68,7 +68,8 @@ impl Worker {
         self.send_will((key.home, &client), epoch, message, ended)
     }
 
-    /// Publishes the session's delayed will from the directory, if its timer was inherited.
+    /// Publishes the session's delayed will from the directory, if its timer was inherited. Such a
+    /// will stays in the directory only, which cancels it if the client returns. The slot has its due time.
     pub(super) fn publish_inherited_will(&mut self, key: SlotKey) {
         let Some(partition) = self.homes.get_mut(key.home) else { return };
         let Some(slot) = partition.slots.get_mut(key).filter(|it| it.will.is_none()) else {

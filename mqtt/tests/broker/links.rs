@@ -257,6 +257,23 @@ fn message_waiting_for_a_full_group_reports_no_subscribers_when_its_last_member_
     assert_eq!((outcomes.get(0), outcomes.get(3)), (Outcome::Held, Outcome::NoSubscribers));
 }
 
+#[test]
+fn qos_0_from_a_peer_waits_for_a_full_member_although_the_group_has_members_elsewhere() {
+    let broker = TestBroker::with(|config| config.limits.inbox_messages_max = 1);
+    broker.node.add_member(2, "g", "s");
+    let mut member = client::v5(broker.address(), "member");
+    member.try_subscribe("$share/g/s", 0).unwrap();
+    let forward = |number: u8| {
+        let (qos, payload) = (QoS::AtMostOnce, vec![number].into());
+        let message = Message { qos, payload, ..(*message("s", Origin::Local)).clone() };
+        let groups = vec![("g".into(), "s".into())];
+        PeerMessage { plain: false, groups, ..PeerMessage::plain(&message, 0).unwrap() }
+    };
+    let forwards = (0..20).map(forward).collect();
+    broker.home.receive_peer((2, &mut Default::default()), forwards, Done::new(drop));
+    (0..20).for_each(|number| assert_eq!(member.payload().unwrap(), [number]));
+}
+
 // A peer's message that cannot be decoded is refused with 0x99, and the others are delivered.
 #[test]
 fn undecodable_message_from_a_peer_does_not_affect_the_rest_of_its_batch() {

@@ -99,7 +99,7 @@ impl Launcher {
         Prepared { standby: all.prepare(ports, journal.clone()), inherited, epoch, journal }
     }
 
-    /// Reads the rest of a home's journal and starts serving the home, using the prepared standby
+    /// Reads the rest of a home's journal and starts the home, not yet open, using the prepared standby
     /// if it matches. `former` is the previous primary and its incarnation, if it was another node.
     pub(super) async fn serve(
         &self,
@@ -136,11 +136,6 @@ impl Launcher {
         DirectoryFollower { raft, home: id, handle, journal, upgrading, runtime }
             .follow(origin, former, &self.supervisor)
             .await;
-        // The home may have got another primary while it was loading.
-        if self.router.register(id).is_some_and(|it| it.epoch == home.epoch) {
-            served.home.open().await;
-        }
-        self.router.start_serving(id, served.clone());
         Ok(served)
     }
 

@@ -82,6 +82,11 @@ impl HomeRole {
             homes.launcher.serve(&homes.broker, (home, former), journal.clone(), prepared).await;
         let mut successor = None;
         if let Ok(served) = &served {
+            // The home may have got another primary while it was loading.
+            if self.register_of(epoch).is_some() {
+                served.home.open().await;
+            }
+            homes.router.start_serving(self.id, served.clone());
             tracing::info!(home = %home.name, epoch, "this node serves a home");
             successor = self.until_end(epoch, &mut serving, served).await;
             tracing::info!(home = %home.name, successor, "this node no longer serves a home");
@@ -100,6 +105,12 @@ impl HomeRole {
         served.map(drop)
     }
 
+    /// The home's register, unless this node knows of a primary after that of `epoch`.
+    fn register_of(&self, epoch: u64) -> Option<Home> {
+        let is_current = |home: &Home| home.epoch == epoch && self.copy.handshake_epoch() <= epoch;
+        self.homes.router.register(self.id).filter(is_current)
+    }
+
     /// Serves until the home is ready to move to the returned node, or until this node is deposed.
     async fn until_end(
         &mut self,
@@ -109,8 +120,7 @@ impl HomeRole {
     ) -> Option<NodeId> {
         let (homes, mut counted_at) = (self.homes.clone(), None::<Instant>);
         loop {
-            let home = homes.router.register(self.id).filter(|home| home.epoch == epoch);
-            let Some(home) = home.filter(|_| self.copy.handshake_epoch() <= epoch) else {
+            let Some(home) = self.register_of(epoch) else {
                 #[cfg(feature = "mutants")]
                 if fail::eval("mutant::old-server-answers", |_| ()).is_some() {
                     serving.feeds.journal.confirm(u64::MAX);

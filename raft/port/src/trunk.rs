@@ -96,7 +96,7 @@ impl Trunk {
             busy_checks: Mutex::default(),
         });
         let (ending, runtime) = (EndOnDrop(Arc::clone(&trunk)), runtime.clone());
-        let mut sink = Sink { trunk: Arc::clone(&trunk), accept };
+        let mut sink = Sink { trunk: Arc::clone(&trunk), accept, expanded: 0 };
         let running = async move {
             let reading = AbortOnDrop(runtime.spawn(async move { reader.run(&mut sink).await }));
             let reason = tokio::select! {
@@ -225,6 +225,8 @@ impl Drop for EndOnDrop {
 struct Sink {
     trunk: Arc<Trunk>,
     accept: Accept,
+    /// The bytes that small frames have grown to, since the reader last let other tasks run for them.
+    expanded: usize,
 }
 
 impl FrameSink for Sink {
@@ -235,6 +237,13 @@ impl FrameSink for Sink {
         }
         match trunk.with(|mux| mux.receive(frame))? {
             Received::Nothing => {}
+            Received::Expanded(bytes) => {
+                self.expanded += bytes;
+                if self.expanded >= BATCH_BYTES {
+                    self.expanded = 0;
+                    tokio::task::yield_now().await;
+                }
+            }
             Received::Opened { wire, channel } => (self.accept)(trunk, wire, channel),
             Received::Shortcut(wire, shortcut, frame) => match shortcut(&frame) {
                 true => trunk.with(|mux| mux.handled(wire, &frame)),

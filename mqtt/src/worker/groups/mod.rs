@@ -31,8 +31,9 @@ pub(super) struct Groups {
     /// Keeps messages waiting while all members of their shared group on this node have full
     /// queues.
     pub(super) backlog: Backlog,
-    /// This tick's QoS 0 messages that no member here has taken, for the node's other homes.
-    pub(super) overflow: Vec<(Arc<Message>, Arc<SharedFilter>)>,
+    /// This tick's QoS 0 messages that no member here has taken, for the node's other homes. Each
+    /// holds its ticket.
+    pub(super) overflow: Vec<(Arc<Message>, Arc<SharedFilter>, Option<u32>)>,
     /// Passes a message to another member if its recipient disconnects without acknowledging it.
     pub(super) redeliveries: Redeliveries,
     /// Reroutes the undelivered messages of a group member whose session has ended.

@@ -182,7 +182,8 @@ fn await_links(cx: &mut SlotCx<'_>, mut pending: PendingSuback, outcome: RouteOu
     let (later, metrics) = (cx.later(), cx.worker.shared.metrics.clone());
     tokio::task::spawn_local(async move {
         metrics.subscribes_unannounced.add((!announced.await).into());
-        later.run(move |cx| {
+        later.run_even_if_ended(move |cx| {
+            let Some(cx) = cx else { return pending.end_without_slot(outcome) };
             end_wait(cx, &pending);
             send_suback(cx, pending, outcome);
         });

@@ -346,9 +346,11 @@ impl Mux {
             .sum()
     }
 
-    /// Appends frames until `out` has `limit` bytes. The wires take turns.
+    /// Appends frames until `out` has `limit` bytes. The wires take turns. A repeated span counts with
+    /// its full size, because recognising it takes as long as copying it.
     pub(crate) fn write(&mut self, out: &mut BytesMut, limit: usize) {
-        while out.len() < limit {
+        self.sent.saved = 0;
+        while out.len() + self.sent.saved < limit {
             // Control frames go first, because a wire's `Open` must precede its data.
             self.control.drain(..).for_each(|frame| frame.encode(out));
             let Some(wire) = self.turns.pop_front() else { return };
@@ -358,8 +360,8 @@ impl Mux {
 
     fn take_turn(&mut self, wire: WireId, out: &mut BytesMut) {
         let Some(end) = self.wires.get_mut(&wire) else { return };
-        let until = out.len() + PART_BYTES;
-        while out.len() < until && end.can_send() {
+        let until = out.len() + self.sent.saved + PART_BYTES;
+        while out.len() + self.sent.saved < until && end.can_send() {
             match self.role.is_shared {
                 true => write_next(wire, end, &mut self.sent, out),
                 false => single::write_next(self.role, end, out),

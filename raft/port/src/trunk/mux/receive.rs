@@ -17,6 +17,8 @@ const CONTROL_FRAMES_MAX: usize = 65_536;
 /// What the trunk must do about a received frame.
 pub(crate) enum Received {
     Nothing,
+    /// A frame has grown to this many bytes, which count towards the reader's turn.
+    Expanded(usize),
     Opened {
         wire: WireId,
         channel: u16,
@@ -89,15 +91,17 @@ impl Mux {
     /// Handles a `Pieces` frame. Its spans are kept even if its wire has ended, as the sender has them.
     fn expand(&mut self, wire: WireId, pieces: &[u8]) -> Option<Received> {
         let mut end = self.wires.get_mut(&wire).filter(|end| end.closed.is_none());
+        let mut expanded = 0;
         let append = |bytes: &[u8]| match &mut end {
             Some(end) if !end.may_receive(bytes.len()) => false,
             Some(end) => {
                 end.parts.extend_from_slice(bytes);
+                expanded += bytes.len();
                 true
             }
             None => true,
         };
-        self.received.expand(pieces, append).map(|()| Received::Nothing)
+        self.received.expand(pieces, append).map(|()| Received::Expanded(expanded))
     }
 
     fn accept(&mut self, wire: WireId, channel: u16, label: Option<u64>) -> Option<Received> {

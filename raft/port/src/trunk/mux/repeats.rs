@@ -76,6 +76,8 @@ impl Kept {
 pub(super) struct Sent {
     kept: Kept,
     numbers: HashMap<Bytes, u32>,
+    /// The bytes that numbers have replaced since the trunk last reset this.
+    pub(super) saved: usize,
 }
 
 impl Sent {
@@ -95,6 +97,7 @@ impl Sent {
             if let Some(number) = self.numbers.get(span) {
                 out.put_u8(REPEAT);
                 out.put_u32(*number);
+                self.saved += span.len();
             } else {
                 put(&mut out, KEEP, span);
                 let (span, number) = self.kept.push(span, |old| _ = self.numbers.remove(&old));

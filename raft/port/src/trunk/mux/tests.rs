@@ -187,6 +187,15 @@ fn span_crosses_once_wherever_it_lies_in_its_messages_until_it_is_forgotten() {
 }
 
 #[test]
+fn repeated_span_counts_towards_a_batch_with_its_full_size() {
+    let mut pair = Pair::with_wires(1);
+    cross(&mut pair, 0, marked(0, &[7; 100_000]));
+    (0..20).for_each(|_| pair.sides[DIALLER].try_send(0, marked(0, &[7; 100_000])).unwrap());
+    pair.carry(DIALLER, 100_000).unwrap();
+    assert_eq!(pair.take(ACCEPTOR, 0, 20).len(), 2);
+}
+
+#[test]
 fn span_is_kept_even_if_its_wire_has_ended_at_the_receiver() {
     let mut pair = Pair::with_wires(2);
     pair.sides[DIALLER].try_send(0, marked(0, &[7; 999])).unwrap();
