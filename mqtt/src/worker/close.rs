@@ -10,7 +10,7 @@ use super::handlers::{memory, replays};
 use super::mail::SlotKey;
 use super::outbox::CommandWaiter;
 use super::shared::Shared;
-use super::slot::Step;
+use super::slot::{Conn, Step};
 use super::timers::Due;
 use crate::clock::expiry_clock_ms;
 use crate::codec::Disconnect;
@@ -31,16 +31,7 @@ impl Worker {
         let now = self.cx.now;
         let Some(slot) = self.homes.slot_mut(key) else { return Step::End };
         let Some(mut conn) = slot.conn.take() else { return Step::End };
-        // For a relayed client, the shutdown of this node is only a move.
-        let code = close.code.filter(|_| close != Close::shutdown() || conn.via.is_none());
-        conn.output.close(|out| {
-            if let Some(code) = code {
-                let reason = Some(close.text).filter(|text| !text.is_empty());
-                let reference = self.cx.shared.drain.reference_for(code);
-                let disconnect = Disconnect { code, reason, reference: reference.as_deref() };
-                conn.encoder.disconnect(disconnect, out);
-            }
-        });
+        close_output(&self.cx.shared, &mut conn, close);
         conn.count_for_link();
         let client = slot.client.clone();
         log_close(&self.cx.shared, &client, close);
@@ -197,6 +188,20 @@ impl Worker {
         }
         self.end_session(key);
     }
+}
+
+/// Ends the connection's output, with a DISCONNECT if `close` has a reason code.
+fn close_output(shared: &Shared, conn: &mut Conn, close: Close) {
+    // For a relayed client, the shutdown of this node is only a move.
+    let code = close.code.filter(|_| close != Close::shutdown() || conn.via.is_none());
+    conn.output.close(|out| {
+        if let Some(code) = code {
+            let reason = Some(close.text).filter(|text| !text.is_empty());
+            let reference = shared.drain.reference_for(code);
+            let disconnect = Disconnect { code, reason, reference: reference.as_deref() };
+            conn.encoder.disconnect(disconnect, out);
+        }
+    });
 }
 
 /// Logs the close, with a warning if its reason is one that the client's operator can fix.

@@ -76,9 +76,7 @@ pub(in crate::worker) fn on_publish<'a>(
         return Ok(None);
     }
     let Begun { message: id, repeated, noted } = begin_routing(cx, flow, packet.dup);
-    let Some(conn) = &cx.slot.conn else {
-        return Ok(None);
-    };
+    let Some(conn) = &cx.slot.conn else { return Ok(None) };
     let mut message = Arc::new(Message {
         id,
         payload: Bytes::copy_from_slice(packet.payload),
@@ -95,12 +93,8 @@ pub(in crate::worker) fn on_publish<'a>(
     });
     let source = Source::client(cx.key, conn.lane, noted && cx.home.store.is_enabled());
     let epoch = if packet.retain { cx.worker.date_write(cx.slot, &mut message) } else { UNCLAIMED };
-    Ok(Some(Accepted {
-        message,
-        epoch,
-        source,
-        owner: flow.map(|flow| Owner::Flow { key: cx.key, flow }),
-    }))
+    let owner = flow.map(|flow| Owner::Flow { key: cx.key, flow });
+    Ok(Some(Accepted { message, epoch, source, owner }))
 }
 
 /// Checks the ACL for a publish on the topic from [`topic_of`]. The result is cached while
