@@ -54,6 +54,30 @@ fn retries_against_a_full_disk_deliver_each_message_once() -> anyhow::Result<()>
     Ok(())
 }
 
+// Regression test: members that could not store a message counted as full, so the group dropped it.
+#[test]
+fn shared_group_on_a_full_disk_gets_every_acknowledged_message() -> anyhow::Result<()> {
+    let cluster = Cluster::start_with("one", 1, &NodeOptions::without_copies())?;
+    let node = &cluster.nodes[0];
+    let connect = || Client::connect(node.mqtt_port(), &Connect::new("member").persistent());
+    let (mut member, _) = connect()?;
+    member.subscribe("$share/g/q", 1)?;
+    member.disconnect()?;
+    let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
+    disk(node, "return(full)")?;
+    for number in 0..5 {
+        assert_eq!(publisher.publish("q", &[number], 1)?, 0x97, "message {number}");
+    }
+    disk(node, "off")?;
+    eventually(Duration::from_secs(20), || {
+        anyhow::ensure!(publisher.publish("q", b"last", 1)? == 0, "still refused");
+        Ok(())
+    })?;
+    let (mut member, _) = connect()?;
+    while member.payload()? != b"last" {}
+    Ok(())
+}
+
 #[test]
 fn refused_qos_2_message_for_a_spilled_queue_arrives_once() -> anyhow::Result<()> {
     let mut options = NodeOptions::without_copies();

@@ -15,7 +15,7 @@ use super::handlers::delivery;
 use super::mail::SlotKey;
 use super::partition::Partition;
 use super::ticket::Matched;
-use crate::ports::{Outcome, members_of};
+use crate::ports::{BUSY, Outcome, members_of};
 use crate::routing::group::whole_group;
 
 /// The result of offering a message to a group's members on this worker.
@@ -92,12 +92,21 @@ impl Partition {
         filter: &Arc<SharedFilter>,
         ticket: Option<u32>,
     ) {
-        if self.cx.groups.backlog.push(message, filter, ticket, worker.now) {
+        if self.must_be_repeated(message) {
+            worker.tickets.refuse(ticket, BUSY);
+        } else if self.cx.groups.backlog.push(message, filter, ticket, worker.now) {
             worker.tickets.hold(ticket);
         } else {
             self.give_up_on(worker, message, filter);
             worker.tickets.refuse(ticket, ReasonCode::QUOTA_EXCEEDED);
         }
+    }
+
+    /// Whether the members may have declined a message only because they cannot store it. Its sender
+    /// must then keep it: a message for a full group is acknowledged and dropped.
+    fn must_be_repeated(&self, message: &Message) -> bool {
+        message.qos.is_acknowledged()
+            && (self.cx.store.has_unsaved() || self.cx.shared.store.is_failing())
     }
 
     /// Offers another home's QoS 0 message to the members on this worker. Returns whether one took it.
@@ -128,7 +137,7 @@ impl Partition {
         self.offer(worker, message, filter, ticket)
     }
 
-    /// Offers the message to the members on this worker in turn.
+    /// Offers the message to the members on this worker in turn. One that cannot store it counts as full.
     fn offer(
         &mut self,
         worker: &mut WorkerCx,
@@ -136,10 +145,12 @@ impl Partition {
         filter: &Arc<SharedFilter>,
         ticket: Option<u32>,
     ) -> Offered {
-        let mut tried = Vec::new();
+        let (mut tried, is_awaited) =
+            (Vec::new(), ticket.is_some() && message.qos.is_acknowledged());
         while let Some((index, options)) = self.cx.table.pick(filter, message, &tried) {
             let is_full = self.at_index(worker, index).is_some_and(|mut cx| {
-                !cx.slot.has_room()
+                cx.slot.unsaved && is_awaited && options.qos.is_acknowledged()
+                    || !cx.slot.has_room()
                     || delivery::offer(&mut cx, message, &options, ticket)
                         == Some(DropReason::QueueFull)
             });
@@ -212,6 +223,9 @@ impl Partition {
                 let outcome = match self.offer(worker, &waiting.message, &filter, Some(ticket)) {
                     Offered::Taken => Outcome::Held,
                     Offered::NoMembers => Outcome::NoSubscribers,
+                    Offered::AllFull if self.must_be_repeated(&waiting.message) => {
+                        Outcome::Refused(BUSY)
+                    }
                     Offered::AllFull => {
                         let expired = self.cx.groups.backlog.put_back(&filter, waiting, worker.now);
                         let Some(message) = expired.map(|it| it.message) else { break };

@@ -119,7 +119,7 @@ impl Slot {
     /// Whether the session can accept a message for a shared group. Checked before delivery is
     /// attempted, so that a message that then goes to another member is not counted as dropped.
     pub(super) fn has_room(&self) -> bool {
-        !self.unsaved && (self.session.is_persistent() || self.session.inbox_room() > 0)
+        self.session.is_persistent() || self.session.inbox_room() > 0
     }
 
     /// Creates a slot for a session without a connection.
