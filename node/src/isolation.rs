@@ -21,9 +21,7 @@ impl Isolation {
     /// Returns whether, for all of `lost_after`, this node has had no lease and the voters that it
     /// cannot reach have been a majority.
     fn check(&mut self, now: Instant, has_lease: bool, members: &[MemberStatus]) -> bool {
-        let voters = members.iter().filter(|member| member.voter);
-        let unreachable = voters.clone().filter(|member| !member.reachable).count();
-        let is_cut_off = !has_lease && unreachable > voters.count() / 2;
+        let is_cut_off = !has_lease && spanmq_raft::is_cut_off(members);
         self.since = is_cut_off.then(|| self.since.unwrap_or(now));
         self.since.is_some_and(|since| now - since >= self.lost_after)
     }

@@ -73,11 +73,7 @@ pub(crate) fn run(
     if let Some(interval) = config.sync_interval.finite() {
         spanmq_segment::sync_in_background(interval)?;
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .thread_name("node")
-        .enable_all()
-        .build()?;
+    let runtime = spanmq_host::runtime("node", 2).enable_all().build()?;
     log.watch(runtime.handle());
     let stop = stop_requests(exit_with_stdin);
     let system = actix_rt::System::new();

@@ -11,7 +11,12 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::runtime::Builder;
 use tokio::task::JoinHandle;
+
+/// How long a thread for blocking work waits for more. Idle threads take turns, so one job a second
+/// keeps as many of them alive as this has seconds.
+const IDLE_THREAD_LIMIT: Duration = Duration::from_millis(1_500);
 
 /// One end of a simulated TCP connection.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -61,6 +66,15 @@ pub fn is_simulated() -> bool {
     simulator().is_some()
 }
 
+/// Configures a runtime with `threads` for its tasks. The further threads that a burst of blocking work
+/// starts end soon after it.
+#[must_use]
+pub fn runtime(name: &str, threads: usize) -> Builder {
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(threads).thread_name(name).thread_keep_alive(IDLE_THREAD_LIMIT);
+    builder
+}
+
 /// Starts `work` on a thread that may block. In a simulation it runs at once from start to end, after
 /// a delay, so it must not wait for another task.
 pub fn spawn_blocking<T: Send + 'static>(
@@ -88,4 +102,33 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 /// Runs `work` in the calling task, while the other tasks of its thread move to another one.
 pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     if is_simulated() { work() } else { tokio::task::block_in_place(work) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::{Arc, Barrier};
+
+    use super::*;
+
+    #[test]
+    fn periodic_work_does_not_keep_the_threads_of_a_burst() {
+        const BURST: usize = 16;
+        static ENDED: AtomicUsize = AtomicUsize::new(0);
+        let mut builder = runtime("test", 1);
+        builder.enable_time().on_thread_stop(|| _ = ENDED.fetch_add(1, Ordering::Relaxed));
+        builder.build().unwrap().block_on(async {
+            let barrier = Arc::new(Barrier::new(BURST));
+            let burst = vec![barrier; BURST].into_iter().map(|it| blocking(move || it.wait()));
+            futures_util::future::join_all(burst).await;
+            let periodic = async {
+                while ENDED.load(Ordering::Relaxed) < BURST / 2 {
+                    blocking(|| ()).await;
+                    tokio::time::sleep(Duration::from_millis(500)).await;
+                }
+            };
+            let ended = tokio::time::timeout(Duration::from_secs(30), periodic).await;
+            assert!(ended.is_ok(), "only {ENDED:?} of {BURST} threads have ended");
+        });
+    }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use spanmq_host::block_in_place;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Handle, Runtime};
 
 /// A call that should be quick and takes this long shows that the disk is slow.
 const SLOW_FROM: Duration = Duration::from_millis(50);
@@ -37,11 +37,11 @@ impl DiskThread {
             let (handle, slow_at) = (Handle::current(), Mutex::default());
             return Ok(Self(Arc::new(Inner { runtime: None, handle, slow_at })));
         }
-        let mut builder = Builder::new_multi_thread();
+        let mut builder = spanmq_host::runtime(name, 1);
         if has_sockets {
             builder.enable_io();
         }
-        let runtime = builder.worker_threads(1).thread_name(name).enable_time().build()?;
+        let runtime = builder.enable_time().build()?;
         let (handle, slow_at) = (runtime.handle().clone(), Mutex::default());
         Ok(Self(Arc::new(Inner { runtime: Some(runtime), handle, slow_at })))
     }

@@ -20,7 +20,7 @@ use spanmq_access::http::{
 use spanmq_api::ports::AuthServiceView;
 use spanmq_clock::Instant;
 use spanmq_mqtt::metrics::{Counter, Gauge};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use pool::Pool;
@@ -34,9 +34,8 @@ const WAIT_LIMIT: Duration = Duration::from_millis(9_500);
 const UNANSWERED_MAX: u32 = 3;
 
 static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
-    let mut builder = Builder::new_multi_thread();
     // Allow several blocking threads, because DNS lookups run on them.
-    builder.worker_threads(1).max_blocking_threads(16).thread_name("auth-http").enable_all().build()
+    spanmq_host::runtime("auth-http", 1).max_blocking_threads(16).enable_all().build()
 });
 
 /// Why a service gave no decision.

@@ -21,7 +21,7 @@ use crate::start::{self, StartError};
 use crate::tasks;
 
 pub use membership::MembershipError;
-pub use status::{MemberStatus, Role, Status};
+pub use status::{MemberStatus, Role, Status, is_cut_off};
 
 /// Maximum number of threads for Raft and the cluster port. Small machines get only one, because
 /// the threads wake each other constantly.
@@ -64,9 +64,7 @@ impl RaftNode {
         let identity =
             Identity::open(&options.data_dir, &options.node_name, &options.cluster_name)?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads((cores / 2).clamp(1, THREADS_MAX))
-            .thread_name("raft")
+        let runtime = spanmq_host::runtime("raft", (cores / 2).clamp(1, THREADS_MAX))
             .enable_all()
             .build()
             .map_err(StartError::Runtime)?;

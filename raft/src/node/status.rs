@@ -35,6 +35,13 @@ pub struct MemberStatus {
     pub reachable: bool,
 }
 
+/// Whether the voters that this node cannot reach are a majority, and so can go on without it.
+#[must_use]
+pub fn is_cut_off(members: &[MemberStatus]) -> bool {
+    let voters = members.iter().filter(|member| member.voter);
+    voters.clone().filter(|member| !member.reachable).count() > voters.count() / 2
+}
+
 /// A node's view of its cluster.
 #[derive(Debug, Clone)]
 pub struct Status {

@@ -139,23 +139,23 @@ impl PeerQueue {
                 handle.open_wire(&queue.outbound, &batches);
             }
             tokio::select! {
-                            // Take no batches while messages are being chosen for eviction, or new ones could
-                            // push out messages that should be kept.
-                            count = batches.recv_many(&mut waiting, BATCHES_AT_ONCE),
-                                if queue.choosing.is_none() =>
-                            {
-                                if count == 0 {
-                                    return;
-                                }
-                            }
-                            written = queue.spool.done() => queue.spooled(written).await,
-                            ack = next_ack(&mut queue.session) => queue.acknowledged(ack).await,
-                            session = answer_to(&mut queue.opening) => queue.opened(session).await,
-                            choice = answer_to(&mut queue.choosing) => queue.evict(choice).await,
-                            Some(sequences) = queue.chosen.1.recv() => queue.handle(Event::Chosen(sequences)).await,
-                            _ = registers.changed() => queue.tick().await,
-            _ = if is_idle { idle_ticks.tick() } else { ticks.tick() } => queue.tick().await,
-                        }
+                // Take no batches while messages are being chosen for eviction, or new ones could
+                // push out messages that should be kept.
+                count = batches.recv_many(&mut waiting, BATCHES_AT_ONCE),
+                    if queue.choosing.is_none() =>
+                {
+                    if count == 0 {
+                        return;
+                    }
+                }
+                written = queue.spool.done() => queue.spooled(written).await,
+                ack = next_ack(&mut queue.session) => queue.acknowledged(ack).await,
+                session = answer_to(&mut queue.opening) => queue.opened(session).await,
+                choice = answer_to(&mut queue.choosing) => queue.evict(choice).await,
+                Some(sequences) = queue.chosen.1.recv() => queue.handle(Event::Chosen(sequences)).await,
+                _ = registers.changed() => queue.tick().await,
+                _ = if is_idle { idle_ticks.tick() } else { ticks.tick() } => queue.tick().await,
+            }
         }
     }
 
@@ -303,7 +303,9 @@ impl PeerQueue {
         if self.session.is_none() && self.opening.is_none() {
             self.open();
         }
-        self.outbound.machine().set_cut_off(self.session.is_none() && self.is_cut_off());
+        let is_cut_off =
+            self.session.is_none() && spanmq_raft::is_cut_off(&self.common.raft.status().members);
+        self.outbound.machine().set_cut_off(is_cut_off);
         self.handle(Event::Tick).await;
         self.count_losses();
         let is_removed = self.session.is_none() && self.is_removed();
@@ -320,13 +322,6 @@ impl PeerQueue {
         let state = self.common.raft.state();
         state.cluster().home(self.node).is_some_and(|it| it.has_mirrors())
             && state.sessions().persistent_in(self.node) > 0
-    }
-
-    /// Whether the voters that this node cannot reach are a majority, and so can go on without it.
-    fn is_cut_off(&self) -> bool {
-        let members = self.common.raft.status().members;
-        let voters = members.iter().filter(|member| member.voter);
-        voters.clone().filter(|member| !member.reachable).count() > voters.count() / 2
     }
 
     /// Whether the home has ended for good. Only a node with a lease can tell, because a lagging
