@@ -101,8 +101,8 @@ impl JournalOp {
     }
 
     /// Whether the operation must be stored before its packet (PUBLISH, PUBREL, PUBREC or PUBCOMP)
-    /// is sent, because a restart would otherwise break exactly-once delivery. QoS 1 allows
-    /// duplicates, so its [`Self::InFlight`] may be stored after the PUBLISH.
+    /// is sent, because a restart would otherwise break exactly-once delivery. A QoS 1 PUBLISH
+    /// waits too, so that it keeps its packet ID through a restart.
     #[must_use]
     pub const fn goes_before_the_packet(&self) -> bool {
         matches!(

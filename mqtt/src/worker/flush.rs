@@ -127,7 +127,7 @@ impl Worker {
     /// Writes the pending output of each session that is marked as having some (dirty). A session
     /// that is marked again meanwhile, during a replay of retained messages, is handled in the next
     /// tick.
-    fn pump_dirty(&mut self) {
+    pub(super) fn pump_dirty(&mut self) {
         let mut dirty = self.cx.outbox.take_dirty();
         for key in dirty.drain(..) {
             self.guarded(key, |worker| worker.handle(key, sending::pump));

@@ -60,12 +60,14 @@ pub(crate) struct DeliveryRest {
 }
 
 impl Delivery {
-    /// Returns the number of messages and bytes in a batch.
+    /// Returns the number of messages and bytes in a batch. A message for several homes counts once,
+    /// because its deliveries share it.
     pub(super) fn measure(batch: &[Self]) -> (usize, usize) {
-        batch.iter().fold((batch.len(), 0), |(messages, bytes), it| {
+        let is_same = |a: &Self, b: &Self| Arc::ptr_eq(&a.message, &b.message) && b.rest.is_none();
+        batch.chunk_by(is_same).filter_map(<[_]>::first).fold((0, 0), |(messages, bytes), it| {
             let rest = it.rest.as_ref().map(|rest| &rest.messages);
             let (count, more) = rest.map_or((0, 0), |it| (it.count as usize, it.bytes.len()));
-            (messages + count, bytes + it.message.payload.len() + more)
+            (messages + 1 + count, bytes + it.message.payload.len() + more)
         })
     }
 
@@ -146,5 +148,30 @@ pub(crate) enum Mail {
 impl std::fmt::Debug for Mail {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Mail")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::MessageIds;
+
+    #[test]
+    fn message_for_several_homes_takes_its_room_in_a_mailbox_once() {
+        let mut ids = MessageIds::new();
+        let [broadcast, single] = ["12345", "12"].map(|payload| {
+            let topic = "t".parse().unwrap();
+            Arc::new(crate::worker::sys_topics::message(topic, payload.to_owned(), &mut ids))
+        });
+        let batch =
+            [broadcast.clone(), broadcast.clone(), broadcast, single].map(|message| Delivery {
+                home: HomeKey::default(),
+                message,
+                group: None,
+                passed: 0,
+                ticket: None,
+                rest: None,
+            });
+        assert_eq!(Delivery::measure(&batch), (2, 7));
     }
 }

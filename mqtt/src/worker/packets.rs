@@ -9,6 +9,10 @@ use super::properties::LastProperties;
 use super::slot::Step;
 use crate::codec::{self, kind};
 
+/// One read can have more small publishes than a subscriber's queue holds, so they are written in
+/// portions of this many.
+const WRITE_EVERY: u64 = 256;
+
 impl Worker {
     /// Handles the complete packets at the start of `input`, and returns the bytes consumed.
     pub(crate) fn on_bytes(&mut self, key: SlotKey, number: u64, input: &[u8]) -> (usize, Step) {
@@ -48,7 +52,10 @@ impl Worker {
             *buf = rest;
             match handled {
                 Ok(Some(Accepted { message, epoch, source, owner })) => {
-                    self.publish(&message, epoch, &source, owner)
+                    self.publish(&message, epoch, &source, owner);
+                    if publishes % WRITE_EVERY == 0 {
+                        self.pump_dirty();
+                    }
                 }
                 Ok(None) => {}
                 Err(close) => break self.close(key, close),

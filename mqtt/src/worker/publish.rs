@@ -94,6 +94,10 @@ impl Worker {
                 trace::message(message, Kind::NoSubscriber, None);
             }
         }
+        // Wills, events and the API's messages can come by the thousand. A client's count by the read.
+        if source.publisher.is_none() {
+            self.count_held(message.payload.len());
+        }
     }
 
     /// Routes the message to all local subscribers, shared groups, peers and links.
@@ -160,6 +164,7 @@ impl Worker {
         let Some((owner, outcome)) = self.cx.tickets.release(ticket, outcome) else { return };
         self.traced.end(ticket, outcome);
         match owner {
+            Owner::Nobody => {}
             Owner::Flow { .. } if outcome == HOME_LEFT => {}
             Owner::Flow { key, flow } => {
                 _ = self.handle(key, |cx| answers::answer_flow(cx, flow, outcome))

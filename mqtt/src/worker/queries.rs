@@ -129,8 +129,6 @@ impl Worker {
         let connected = self.homes.get(home).map(|it| it.slots.keys(|slot| slot.conn.is_some()));
         for key in connected.unwrap_or_default() {
             self.close(key, close);
-            // Each may publish a will and an event.
-            self.count_mail(1, 0);
         }
         self.flush();
     }

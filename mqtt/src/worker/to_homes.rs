@@ -67,6 +67,7 @@ impl Worker {
             let index = self.local.keep(home, addressed(message, audience, lane), ticket);
             self.cx.tickets.open(Owner::Direct { index })
         });
+        let kept = kept.or_else(|| audience.map(|_| self.cx.tickets.open(Owner::Nobody)));
         let matched = self
             .in_home(home, |it, worker| match audience {
                 None => Matched::of(it.route(worker, message, kept)),

@@ -4,7 +4,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use spanmq_mqtt::config::Durability;
+use spanmq_mqtt::ports::Done;
 use spanmq_mqtt::{HomeHandle, HomeJournal, Mirrors};
+use spanmq_session::{Message, Origin, QoS};
 use spanmq_test_client::Client;
 use spanmq_test_client::Version::V5;
 use tempfile::TempDir;
@@ -76,6 +78,56 @@ fn messages_between_homes_of_a_node_enter_no_queue() {
     }
     assert!(queued(&broker).is_empty());
     remove(&home);
+}
+
+/// A broker with one worker, and a client in home 2 that subscribes to `filter` with a queue of this size.
+fn with_subscriber(filter: &str, queue: u32) -> (TestBroker, Client, (HomeHandle, TempDir)) {
+    let broker = TestBroker::with(|config| {
+        (config.workers, config.limits.inbox_messages_max) = (1, queue);
+        config.store.durability = Durability::Local;
+    });
+    let dir = tempfile::tempdir().unwrap();
+    let home = broker.add_home(2, open_journal(dir.path()));
+    let mut subscriber = resume(&broker, "2:sub");
+    subscriber.try_subscribe(filter, 0).unwrap();
+    (broker, subscriber, (home, dir))
+}
+
+/// Publishes `count` numbers to `t` at QoS 0, with one write.
+fn publish_numbers(publisher: &mut Client, count: u16) {
+    let packet = |[high, low]: [u8; 2]| [0x30, 6, 0, 1, b't', 0, high, low];
+    publisher.send(&Vec::from_iter((0..count).map(u16::to_be_bytes).flat_map(packet))).unwrap();
+}
+
+fn expect_numbers(subscriber: &mut Client, count: u16) {
+    (0..count).for_each(|number| assert_eq!(subscriber.payload().unwrap(), number.to_be_bytes()));
+}
+
+#[test]
+fn read_with_more_messages_than_a_queue_holds_reaches_a_reading_subscriber() {
+    let (broker, mut subscriber, _home) = with_subscriber("t", 1_000);
+    let mut publisher = resume(&broker, "pub");
+    publish_numbers(&mut publisher, 2_000);
+    expect_numbers(&mut subscriber, 2_000);
+}
+
+#[test]
+fn api_batch_with_more_messages_than_a_queue_holds_reaches_a_reading_subscriber() {
+    let (broker, mut subscriber, _home) = with_subscriber("t", 1_000);
+    let numbered = |number: u16| {
+        let (qos, payload) = (QoS::AtMostOnce, number.to_be_bytes().to_vec().into());
+        Arc::new(Message { qos, payload, ..(*crate::links::message("t", Origin::Local)).clone() })
+    };
+    broker.handle.publish((0..5_000).map(numbered).collect(), Done::ignore());
+    expect_numbers(&mut subscriber, 5_000);
+}
+
+#[test]
+fn qos_0_waits_for_a_full_group_in_another_home() {
+    let (broker, mut member, _home) = with_subscriber("$share/g/t", 1);
+    let mut publisher = resume(&broker, "pub");
+    publish_numbers(&mut publisher, 20);
+    expect_numbers(&mut member, 20);
 }
 
 #[test]

@@ -125,7 +125,7 @@ fn topic_alias_does_not_inherit_the_authorization_of_the_previous_topic() {
     }
 }
 
-fn message(topic: &str, origin: Origin) -> Arc<Message> {
+pub(crate) fn message(topic: &str, origin: Origin) -> Arc<Message> {
     Arc::new(Message {
         id: MessageId([9; 16]),
         topic: topic.parse().unwrap(),

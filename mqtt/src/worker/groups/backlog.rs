@@ -1,6 +1,7 @@
 //! Lets a QoS 1/2 message wait while all members of its group on this node are full, which slows its
 //! publisher instead of losing the message. This backpressure is meant for slow members: once a
-//! group has accepted nothing for a while, its messages no longer wait.
+//! group has accepted nothing for a while, its messages no longer wait. QoS 0 waits too if it comes
+//! from another home.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -18,6 +18,8 @@ pub(super) const HOME_LEFT: Outcome = Outcome::Refused(ReasonCode::SERVER_MOVED)
 /// The recipient of a ticket's combined outcome.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Owner {
+    /// The outcome is discarded. The ticket lets a QoS 0 message wait for a full shared group.
+    Nobody,
     /// The publishing client, which is connected to this worker.
     Flow { key: SlotKey, flow: FlowId },
     /// The outcome goes to a ticket on another worker, which passed the message to this one.
