@@ -105,9 +105,13 @@ struct Brokers {
     /// The mosquitto binary for single-broker workloads; bridges use the installed one.
     #[arg(long, value_name = "PATH", default_value = "mosquitto")]
     mosquitto: String,
-    /// Adds FlashMQ, and widens the in-flight window of all single brokers to 65,535.
+    /// Adds FlashMQ. It drops messages beyond its in-flight window, which is therefore 65,535.
     #[arg(long, value_name = "PATH")]
     flashmq: Option<String>,
+    /// The in-flight window of SpanMQ and mosquitto in single-broker workloads [default: 1,000, or
+    /// 65,535 with --flashmq].
+    #[arg(long, value_name = "MESSAGES", value_parser = clap::value_parser!(u16).range(1..))]
+    window: Option<u16>,
 }
 
 impl Brokers {
@@ -118,7 +122,8 @@ impl Brokers {
             "{} does not exist; build it with `cargo build --release -p spanmq`",
             self.spanmq
         );
-        let window = if self.flashmq.is_some() { WIDEST_WINDOW } else { WINDOW };
+        let window =
+            self.window.unwrap_or(if self.flashmq.is_some() { WIDEST_WINDOW } else { WINDOW });
         let mut recipes = vec![Recipe::spanmq_with(&self.spanmq, window)];
         recipes.extend(self.packaged.as_deref().map(|binary| Recipe::packaged(binary, window)));
         recipes.extend(self.flashmq.as_deref().map(Recipe::flashmq));
