@@ -158,7 +158,8 @@ pub static MUTANTS: [Mutant; 19] = [
         name: "forwarded-again",
         bug: "a message received over a link is forwarded over the next link",
         on: None,
-        actions: "return",
+        // Without a count, the messages circle until the recorder is full.
+        actions: "1000*return",
         found_by: FoundBy::Plan(&[Promise::P8], |plan| {
             plan.workloads = vec![Workload::Link];
             plan.remote_nodes = 1;
