@@ -117,7 +117,7 @@ mod tests {
         static ENDED: AtomicUsize = AtomicUsize::new(0);
         let mut builder = runtime("test", 1);
         builder.enable_time().on_thread_stop(|| _ = ENDED.fetch_add(1, Ordering::Relaxed));
-        builder.build().unwrap().block_on(async {
+        builder.build().expect("a runtime").block_on(async {
             let barrier = Arc::new(Barrier::new(BURST));
             let burst = vec![barrier; BURST].into_iter().map(|it| blocking(move || it.wait()));
             futures_util::future::join_all(burst).await;
