@@ -40,14 +40,14 @@ impl Worker {
             self.cx.shared.ports.link_in.closed(conn.number);
         }
         let (connected_at_ms, dates, heard) = (conn.connected_at_ms, conn.dates, conn.last_seen);
-        let is_moved = close.reason == CloseReason::Planned || conn.socket.is_redirected();
+        let should_reconnect = close.expects_reconnect() || conn.socket.is_redirected();
         drop(conn);
         #[cfg(feature = "mutants")]
         leak_descriptor();
         let Some(slot) = self.homes.slot_mut(key) else { return Step::End };
         let expiry = slot.session.meta().expiry;
         slot.session.disconnect(expiry_clock_ms(), &mut self.cx.scratch.ops);
-        let is_expected_back = is_moved && expiry.is_persistent();
+        let is_expected_back = should_reconnect && expiry.is_persistent();
         let verdict = slot.will.as_mut().map_or(WillVerdict::Discard, |will| {
             will.delay_s = will.delay_s.max(if is_expected_back { DEFERRED_WILL_S } else { 0 });
             will.on_close(now, close.cause, expiry, &self.cx.limits)

@@ -52,6 +52,16 @@ impl Close {
         Self { code, text, reason, cause }
     }
 
+    /// Whether the client only has to reconnect, so that its will would be a false alarm. A restart of
+    /// another node can cause a refusal that is over by now, but a full queue may last.
+    pub(super) fn expects_reconnect(self) -> bool {
+        match self.reason {
+            CloseReason::Planned => true,
+            CloseReason::V3Refusal => self.code != Some(ReasonCode::QUOTA_EXCEEDED),
+            _ => false,
+        }
+    }
+
     pub(crate) fn code(code: ReasonCode, text: &'static str) -> Self {
         Self::new(Some(code), text, CloseReason::Protocol, CloseCause::Broken)
     }

@@ -1,5 +1,8 @@
 //! Wills, session expiry and takeover.
 
+use std::sync::atomic::Ordering;
+
+use spanmq_mqtt::config::Minority;
 use spanmq_mqtt::ports::{Forward, Outcome, UNREACHABLE};
 use spanmq_test_client::Version::{V5, V311};
 use spanmq_test_client::{Client, Connect, Packet, Property};
@@ -25,6 +28,33 @@ fn a_lost_connection_publishes_its_will() {
     let mut late = client::v5(broker.address(), "late");
     late.try_subscribe("w/#", 0).unwrap();
     assert!(late.read_publish().unwrap().retain, "a retained will is kept");
+}
+
+#[test]
+fn v3_client_refused_without_a_quorum_has_its_will_published_only_if_its_session_ends() {
+    let broker =
+        TestBroker::with(|config| (config.workers, config.minority) = (1, Minority::Strict));
+    let mut watcher = watcher(&broker);
+    let connect = |id: &str, resume| {
+        let mut device = client::dial(broker.address(), V311);
+        let connect = Connect { resume, ..client::clean(id) }.will("w/d", id.as_bytes(), 1, false);
+        assert_eq!(device.handshake(&connect).unwrap().code, 0);
+        device
+    };
+    let mut devices = ["resumes", "starts clean"].map(|id| connect(id, true));
+    broker.node.lease.store(false, Ordering::SeqCst);
+    for device in &mut devices {
+        device.publish_raw(2, "t", 1, b"").unwrap();
+        device.expect_idle().unwrap();
+    }
+    assert_eq!(watcher.publish("t", b"refused after the others", 1).unwrap(), 0x83);
+    broker.node.lease.store(true, Ordering::SeqCst);
+    for device in &mut devices {
+        device.read_until_closed().unwrap();
+    }
+    let _returned = [connect("resumes", true), connect("starts clean", false)];
+    assert_eq!(watcher.payload().unwrap(), b"starts clean");
+    watcher.expect_silence().unwrap();
 }
 
 // [MQTT-3.1.2-10] [MQTT-3.14.4-3]
