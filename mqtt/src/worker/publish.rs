@@ -94,7 +94,7 @@ impl Worker {
                 trace::message(message, Kind::NoSubscriber, None);
             }
         }
-        // Wills, events and the API's messages can come by the thousand. A client's count by the read.
+        // Wills, events and API messages can come in bursts. `on_packets` counts those of clients.
         if source.publisher.is_none() {
             self.count_held(message.payload.len());
         }
