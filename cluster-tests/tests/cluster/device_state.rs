@@ -225,16 +225,19 @@ fn subscription_between_routing_and_storing_gets_the_write_or_deletion() -> Resu
     regular.expect_silence()
 }
 
+/// Writes and subscriptions that are closer than half a second count as concurrent.
+fn leave_concurrency_window() {
+    std::thread::sleep(std::time::Duration::from_millis(600));
+}
+
 /// Makes "old" from node `slow` reach a subscriber of `t` after "new" from node `fast`.
 fn deliver_late(watcher: &mut Client, slow: &Node, fast: &Node) -> Result<()> {
     let (mut old, mut new) = (client(slow)?, client(fast)?);
-    // Writes and subscriptions that are closer than half a second count as concurrent.
-    let pause = || std::thread::sleep(std::time::Duration::from_millis(600));
-    pause();
+    leave_concurrency_window();
     fail_point(slow, "peers::queue", "1*pause")?;
     old.send_publish("t", b"old", 1, true, &[])?;
     eventually(WAIT_TIMEOUT, || slow.rest().get("/retainer/message/t")?.expect(200).map(drop))?;
-    pause();
+    leave_concurrency_window();
     retain(&mut new, "t", "new")?;
     assert_eq!(watcher.payload()?, b"new");
     fail_point(slow, "peers::queue", "off")?;
@@ -251,6 +254,27 @@ fn value_that_arrives_late_from_another_node_is_followed_by_the_newest() -> Resu
     assert_eq!(watcher.payload()?, b"new");
     watcher.expect_silence()?;
     counts(&cluster.nodes, "retained_corrections", 1)
+}
+
+#[test]
+fn value_is_not_repeated_if_its_correction_overtakes_it() -> Result<()> {
+    let cluster = start("overtaken", 3, "")?;
+    let [reads, first, second] = roles(&cluster)?.map(|at| &cluster.nodes[at]);
+    let mut watcher = watch(reads, "t")?;
+    let mut writers = [(first, client(first)?, "old"), (second, client(second)?, "new")];
+    for (node, writer, value) in &mut writers {
+        leave_concurrency_window();
+        fail_point(node, "peers::queue", "1*pause")?;
+        writer.send_publish("t", value.as_bytes(), 1, true, &[])?;
+        eventually(WAIT_TIMEOUT, || is_retained(reads, "t", value))?;
+    }
+    fail_point(first, "peers::queue", "off")?;
+    assert_eq!([watcher.payload()?, watcher.payload()?], [b"old", b"new"]);
+    fail_point(second, "peers::queue", "off")?;
+    let [_, (_, writer, _)] = &mut writers;
+    writer.send_publish("t", b"next", 1, true, &[])?;
+    assert_eq!(watcher.payload()?, b"next");
+    Ok(())
 }
 
 #[test]

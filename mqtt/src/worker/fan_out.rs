@@ -9,7 +9,7 @@ use spanmq_topic::Subscription;
 use super::context::WorkerCx;
 use super::handlers::delivery;
 use super::partition::Partition;
-use super::replay::needs_correction;
+use super::replay::{Correction, needs_correction};
 use super::timers::Due;
 use crate::ports::StoredWrite;
 
@@ -98,12 +98,14 @@ impl Partition {
         message: &Arc<Message>,
         ticket: Option<u32>,
     ) -> bool {
-        let is_due =
-            !matches.is_empty() && (!message.retain || self.admit_retained(worker, message));
-        if is_due {
-            self.deliver_to_all(worker, matches, message, ticket);
+        if matches.is_empty() {
+            return false;
         }
-        is_due
+        if message.retain {
+            return self.deliver_retained(worker, matches, message, ticket);
+        }
+        self.deliver_to_all(worker, matches, message, ticket);
+        true
     }
 
     #[inline]
@@ -122,9 +124,27 @@ impl Partition {
     }
 
     #[inline(never)]
-    fn admit_retained(&mut self, worker: &mut WorkerCx, message: &Message) -> bool {
+    fn deliver_retained(
+        &mut self,
+        worker: &mut WorkerCx,
+        matches: &Matches,
+        message: &Arc<Message>,
+        ticket: Option<u32>,
+    ) -> bool {
         let (stamp, now_ms) = (worker.stamp_of(message, 0), worker.read_clock());
-        self.cx.replayer.admit((worker.now, now_ms), message, stamp)
+        let corrected = self.cx.replayer.take_corrected(message);
+        if !self.cx.replayer.admit((worker.now, now_ms), message, stamp) {
+            return false;
+        }
+        for (index, options) in matches {
+            let Some(mut cx) = self.at_index(worker, *index) else { continue };
+            if corrected.as_ref().is_some_and(|it| it.contains(&cx.key)) && !cx.slot.unsaved {
+                cx.home.store.await_copies(ticket, &mut cx.worker.tickets);
+            } else {
+                delivery::deliver(&mut cx, message, options, ticket);
+            }
+        }
+        true
     }
 
     /// Delivers a `$SYS` value to the subscribers whose client is connected to `node`, or to all.
@@ -177,11 +197,17 @@ impl Partition {
         for (topic, last) in self.cx.replayer.due_doubts(worker.now) {
             let stored = worker.shared.ports.retained.stamp(&topic);
             let Some(stamp) = stored.filter(|it| needs_correction(&last, it)) else { continue };
-            let Some(message) = worker.stored_value(topic, stamp.at_ms) else { continue };
+            let Some((message, live_id)) = worker.stored_value(topic, stamp.at_ms) else {
+                continue;
+            };
             self.cx.replayer.note_live(worker.now, &message, stamp);
             let matches = self.matches(worker, &message);
-            self.deliver_to_all(worker, &matches, &Arc::new(message), None);
-            worker.shared.metrics.retained_corrections.add(matches.len() as u64);
+            let queued = matches.iter().filter_map(|(index, options)| {
+                let mut cx = self.at_index(worker, *index)?;
+                delivery::correct(&mut cx, &message, options).then_some(cx.key)
+            });
+            let correction = Correction { live_id, sessions: queued.collect() };
+            self.cx.replayer.note_correction(message.topic.clone(), correction);
             worker.scratch.matches = matches;
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_clock::Instant;
-use spanmq_session::Message;
+use spanmq_session::{Message, MessageId};
 use spanmq_state::{CONCURRENT_MS, Epoch, Millis, Stamp, Timing, Writer};
 use spanmq_topic::{TopicFilter, TopicName};
 
@@ -152,7 +152,12 @@ impl WorkerCx {
     }
 
     /// A copy of a topic's stored value with a new ID, or a deletion if it has none.
-    pub(super) fn stored_value(&mut self, topic: TopicName, at_ms: Millis) -> Option<Message> {
+    /// The ID with which the value was routed live is returned beside it.
+    pub(super) fn stored_value(
+        &mut self,
+        topic: TopicName,
+        at_ms: Millis,
+    ) -> Option<(Arc<Message>, MessageId)> {
         let filter = TopicFilter::new(topic.as_str()).ok()?;
         let mut page = loop {
             match self.shared.ports.retained.page(&filter, 0, 1) {
@@ -161,7 +166,11 @@ impl WorkerCx {
                 None => drop(self.shared.ports.retained.stamp(&topic)),
             }
         };
-        let Some(stored) = page.pop() else { return Some(deletion(topic, at_ms, &mut self.ids)) };
-        Some(Message { id: self.ids.next(), ..read(&stored, self.now)? })
+        let mut value = match page.pop() {
+            Some(stored) => read(&stored, self.now)?,
+            None => deletion(topic, at_ms, &mut self.ids),
+        };
+        let live_id = std::mem::replace(&mut value.id, self.ids.next());
+        Some((Arc::new(value), live_id))
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::{queueing, replays};
 use crate::ports::Outcome;
 use crate::worker::context::SlotCx;
-use crate::worker::slot::Buffer;
+use crate::worker::slot::{Buffer, Residence};
 
 /// Delivers the message to the session. If a persistent session drops it because its queue is full
 /// (`drop_newest`), the publisher gets a refusal. Any other loss is only counted.
@@ -53,6 +53,18 @@ pub(crate) fn offer(
     queueing::enqueue(cx, message, options, ticket)
 }
 
+/// Gives the session a topic's stored value as a correction. Returns true only if it is certainly in
+/// the queue, so that the live message of that value can be acknowledged without a second copy.
+pub(crate) fn correct(cx: &mut SlotCx<'_>, value: &Arc<Message>, options: &MatchedOptions) -> bool {
+    cx.worker.shared.metrics.retained_corrections.inc();
+    let is_here = matches!(cx.slot.residence, Residence::Resident);
+    let spilled = cx.slot.session.spilled_messages();
+    // The body of a spilled message is lost if its write fails.
+    offer(cx, value, options, None).is_none()
+        && is_here
+        && cx.slot.session.spilled_messages() == spilled
+}
+
 /// Follows `late`, a retained message that one session has got out of order, with its topic's newer
 /// value, if there is one.
 pub(crate) fn correct_late_value(cx: &mut SlotCx<'_>, late: &Message, options: &MatchedOptions) {
@@ -63,10 +75,10 @@ pub(crate) fn correct_late_value(cx: &mut SlotCx<'_>, late: &Message, options: &
         return;
     }
     let newer = stored.filter(|it| it.replaces(&last));
-    if let Some(message) = newer.and_then(|it| cx.worker.stored_value(late.topic.clone(), it.at_ms))
+    if let Some((message, _)) =
+        newer.and_then(|it| cx.worker.stored_value(late.topic.clone(), it.at_ms))
     {
-        deliver(cx, &Arc::new(message), options, None);
-        cx.worker.shared.metrics.retained_corrections.inc();
+        correct(cx, &message, options);
     }
 }
 

@@ -10,6 +10,7 @@ mod young;
 
 use std::sync::Arc;
 
+use hashbrown::HashSet;
 use spanmq_clock::Instant;
 use spanmq_session::{Message, Session};
 use spanmq_state::{Millis, Stamp, Timing};
@@ -21,7 +22,7 @@ use self::young::{Young, YoungSubscriptions};
 use super::mail::SlotKey;
 use crate::ports::{RetainedSource, StoredWrite};
 
-pub(super) use order::needs_correction;
+pub(super) use order::{Correction, needs_correction};
 pub(super) use pending::{Actions, DiskRead, Next, Replays, deletion, read};
 
 /// The state that the replays of one worker share.
@@ -70,6 +71,16 @@ impl Replayer {
     /// Remembers a retained message that is delivered without [`Self::admit`].
     pub(super) fn note_live(&mut self, now: Instant, message: &Message, stamp: Stamp) {
         self.recent.note(now, message, stamp);
+    }
+
+    /// See [`RecentValues::note_correction`].
+    pub(super) fn note_correction(&mut self, topic: TopicName, correction: Correction) {
+        self.recent.note_correction(topic, correction);
+    }
+
+    /// See [`RecentValues::take_corrected`].
+    pub(super) fn take_corrected(&mut self, live: &Message) -> Option<HashSet<SlotKey>> {
+        self.recent.take_corrected(live)
     }
 
     /// Handles a write that this node has stored. Returns the subscriptions that may have missed it.
