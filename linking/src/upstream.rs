@@ -229,13 +229,11 @@ impl Connection {
             for command in self.machine.handle(event) {
                 match command {
                     Command::Ack { code, .. } => verdict = ControlReply::Ack(code),
-                    Command::Disconnect { code, cause } => {
-                        if let Some(link) =
-                            link.as_ref().filter(|_| code != ReasonCode::SERVER_BUSY)
-                        {
+                    Command::Disconnect { code, cause, is_violation } => {
+                        if let Some(link) = link.as_ref().filter(|_| is_violation) {
                             link.refuses(Reason::with_detail(ReasonWord::ProtocolError, &cause));
                         }
-                        self.log_disconnect(&cause);
+                        self.log_disconnect(&cause, is_violation);
                         return ControlReply::Disconnect(code);
                     }
                     // The remote actor has expired and its routes were deleted. Disconnect, so that
@@ -243,7 +241,7 @@ impl Connection {
                     Command::Heartbeat { actor, incarnation }
                         if !self.shared.ports.leader.is_stored(&actor, incarnation) =>
                     {
-                        self.log_disconnect("received a heartbeat from an expired actor");
+                        self.log_disconnect("received a heartbeat from an expired actor", false);
                         return ControlReply::Disconnect(ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR);
                     }
                     other => events.extend(self.perform(other, link.as_ref()).await),
@@ -287,11 +285,14 @@ impl Connection {
         }
     }
 
-    fn log_disconnect(&self, cause: &str) {
+    fn log_disconnect(&self, cause: &str, is_violation: bool) {
         let client_id = self.client.identity.client_id.as_str();
-        let event = "cluster_link_protocol_error";
+        let event = match is_violation {
+            true => "cluster_link_protocol_error",
+            false => "cluster_link_remote_disconnected",
+        };
         if let Some(omitted) = self.shared.log_limit.admit(event, client_id, cause) {
-            tracing::warn!(client_id, cause, omitted, "cluster_link_protocol_error");
+            tracing::warn!(client_id, cause, omitted, "{event}");
         }
     }
 
@@ -399,7 +400,10 @@ impl Connection {
             match self.propose(RemoteCommand::RouteOps { peer, actor, incarnation, ops }).await {
                 Some(RemoteReply::Done { invalid: more, .. }) => invalid += more,
                 Some(RemoteReply::TooManyRoutes { .. }) => return RoutesOutcome::OverCap,
-                Some(_) => return RoutesOutcome::Stale,
+                Some(RemoteReply::ProtocolError { stored: Some(_) }) => {
+                    return RoutesOutcome::Stale;
+                }
+                Some(_) => return RoutesOutcome::UnknownActor,
                 None => return RoutesOutcome::NoQuorum,
             }
         }

@@ -88,8 +88,10 @@ pub enum RoutesOutcome {
         invalid: u32,
     },
     /// The batch was refused: the remote actor's stored incarnation differs from the one in this
-    /// connection's handshake (W-16), or the link was deleted.
+    /// connection's handshake (W-16).
     Stale,
+    /// The batch was refused: the actor has expired, or its link was disabled or deleted.
+    UnknownActor,
     /// The remote has reached its route limit; nothing was applied (K6).
     OverCap,
     NoQuorum,
@@ -109,7 +111,12 @@ pub enum Command {
     /// Acknowledge the remote's PUBLISH: PUBACK or PUBREC, nothing for QoS 0.
     Ack { token: PublishToken, code: ReasonCode },
     /// Send DISCONNECT with this code; all further packets of the connection are ignored.
-    Disconnect { code: ReasonCode, cause: String },
+    Disconnect {
+        code: ReasonCode,
+        cause: String,
+        /// Whether the remote has broken the protocol. Otherwise the cause lies in this cluster.
+        is_violation: bool,
+    },
     /// Count and log an incident, at most once a minute per link and reason.
     Note(Note),
 }

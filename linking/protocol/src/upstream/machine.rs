@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 /// Maximum number of handshakes and batches per connection that await their Raft entry. A
 /// well-behaved remote has one, but Receive Maximum does not limit a remote that uses QoS 0.
 const OUTSTANDING_MAX: usize = 64;
+const LINK_GONE: &str = "the link was disabled or deleted";
 
 /// The receiving side of one route replication connection. Lives as long as the connection.
 #[derive(Debug)]
@@ -149,8 +150,7 @@ impl UpstreamConnection {
             return self.refuse(token, &actor, reply_to, word, &init.target_cluster);
         }
         if !self.may_propose() {
-            return self
-                .disconnect(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED, "too many pending requests");
+            return self.too_many_requests();
         }
         let incarnation = init.incarnation;
         self.session = Some(Session { actor: actor.clone(), incarnation, accepted: false });
@@ -206,7 +206,7 @@ impl UpstreamConnection {
                 return answer(token, &actor.actor, reply_to, result);
             }
             InitOutcome::Stale => return self.protocol_error("an older incarnation"),
-            InitOutcome::NoQuorum => return self.disconnect(ReasonCode::SERVER_BUSY, "no quorum"),
+            InitOutcome::NoQuorum => return self.no_quorum(),
             InitOutcome::HeldByOther => {
                 self.session = None;
                 let note = Note::IdentityMismatch { cluster: actor.cluster, holder: None };
@@ -225,6 +225,7 @@ impl UpstreamConnection {
     fn routes(&mut self, publish: &RoutePublish, batch: RouteBatch) -> Vec<Command> {
         let token = publish.token;
         let (actor, incarnation) = match self.sender_of(publish, &batch.actor, batch.incarnation) {
+            Ok(Some(_)) if !has_enabled_link(publish) => return self.require_handshake(LINK_GONE),
             Ok(Some(sender)) => sender,
             Ok(None) => return self.protocol_error("an operation before the handshake"),
             Err(cause) => return self.protocol_error(cause),
@@ -240,8 +241,7 @@ impl UpstreamConnection {
             out.push(Command::Heartbeat { actor, incarnation });
             out.push(Command::Ack { token, code: ReasonCode::NO_MATCHING_SUBSCRIBERS });
         } else if !self.may_propose() {
-            return self
-                .disconnect(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED, "too many pending requests");
+            return self.too_many_requests();
         } else {
             out.push(Command::RouteOps { token, actor, incarnation, ops });
         }
@@ -265,13 +265,15 @@ impl UpstreamConnection {
                 Command::Ack { token, code: ReasonCode::QUOTA_EXCEEDED },
             ],
             RoutesOutcome::Stale => self.protocol_error("an older incarnation"),
-            RoutesOutcome::NoQuorum => self.disconnect(ReasonCode::SERVER_BUSY, "no quorum"),
+            RoutesOutcome::UnknownActor => self.require_handshake("the actor is no longer stored"),
+            RoutesOutcome::NoQuorum => self.no_quorum(),
         }
     }
 
     fn heartbeat(&mut self, publish: &RoutePublish, heartbeat: &Heartbeat) -> Vec<Command> {
         let ack = Command::Ack { token: publish.token, code: ReasonCode::NO_MATCHING_SUBSCRIBERS };
         match self.sender_of(publish, &heartbeat.actor, heartbeat.incarnation) {
+            Ok(Some(_)) if !has_enabled_link(publish) => self.require_handshake(LINK_GONE),
             Ok(Some((actor, incarnation))) => {
                 vec![Command::Heartbeat { actor, incarnation }, ack]
             }
@@ -298,23 +300,36 @@ impl UpstreamConnection {
         if session.incarnation != incarnation {
             return Err("an operation whose incarnation differs from the handshake's");
         }
-        // If the link is gone or disabled, disconnect; the remote's next handshake learns why.
-        if !publish.link.as_ref().is_some_and(|link| link.enabled) {
-            return Err("the link was disabled or deleted");
-        }
         Ok(Some((session.actor.clone(), incarnation)))
     }
 
     fn protocol_error(&mut self, cause: &str) -> Vec<Command> {
-        self.disconnect(ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR, cause)
+        self.disconnect(ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR, cause, true)
     }
 
-    fn disconnect(&mut self, code: ReasonCode, cause: &str) -> Vec<Command> {
+    fn too_many_requests(&mut self) -> Vec<Command> {
+        self.disconnect(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED, "too many pending requests", true)
+    }
+
+    /// Disconnects a remote whose handshake no longer holds. Its next handshake learns why.
+    fn require_handshake(&mut self, cause: &str) -> Vec<Command> {
+        self.disconnect(ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR, cause, false)
+    }
+
+    fn no_quorum(&mut self) -> Vec<Command> {
+        self.disconnect(ReasonCode::SERVER_BUSY, "no quorum", false)
+    }
+
+    fn disconnect(&mut self, code: ReasonCode, cause: &str, is_violation: bool) -> Vec<Command> {
         self.closed = true;
         self.session = None;
         self.waiting.clear();
-        vec![Command::Disconnect { code, cause: bounded(cause) }]
+        vec![Command::Disconnect { code, cause: bounded(cause), is_violation }]
     }
+}
+
+fn has_enabled_link(publish: &RoutePublish) -> bool {
+    publish.link.as_ref().is_some_and(|link| link.enabled)
 }
 
 fn answer(token: PublishToken, actor: &str, reply_to: ReplyTo, result: InitResult) -> Vec<Command> {

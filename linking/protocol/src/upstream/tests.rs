@@ -95,7 +95,7 @@ fn refused(commands: &[Command]) -> Option<String> {
 fn assert_protocol_error(commands: &[Command]) {
     let expected = ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR;
     assert!(
-        matches!(commands, [Command::Disconnect { code, .. }] if *code == expected),
+        matches!(commands, [Command::Disconnect { code, is_violation: true, .. }] if *code == expected),
         "{commands:?}"
     );
 }
@@ -163,6 +163,22 @@ fn handshake_or_route_batch_from_a_stale_incarnation_is_a_protocol_error() {
     feed(&mut connection, publish(batch("n1@x", 1000, &["t"])));
     let stale = Event::RoutesDone { token: TOKEN, outcome: RoutesOutcome::Stale };
     assert_protocol_error(&connection.handle(stale));
+}
+
+#[test]
+fn remote_is_not_blamed_for_a_disabled_or_deleted_link_or_an_expired_actor() {
+    let is_blameless =
+        |it: &[Command]| matches!(it, [Command::Disconnect { is_violation: false, .. }]);
+    let routes = publish(batch("n1@x", 1000, &["t"]));
+    let disabled = routes.link.clone().map(|it| LinkFacts { enabled: false, ..it });
+    for link in [None, disabled] {
+        assert!(is_blameless(&feed(&mut accepted(), RoutePublish { link, ..routes.clone() })));
+    }
+    for outcome in [RoutesOutcome::UnknownActor, RoutesOutcome::NoQuorum] {
+        let mut connection = accepted();
+        feed(&mut connection, routes.clone());
+        assert!(is_blameless(&connection.handle(Event::RoutesDone { token: TOKEN, outcome })));
+    }
 }
 
 #[test]
