@@ -82,11 +82,9 @@ impl HomeHandle {
     }
 
     /// Removes the local copy of a session from memory and the store, if it is older than `epoch`.
+    /// Waits for a CONNECT in progress, which may already hold an older epoch.
     pub async fn forget_session(&self, client_id: Arc<str>, epoch: Epoch) {
         let home = self.home();
-        if home.clients.place(&client_id).is_none() {
-            return;
-        }
         let _claim = home.clients.claim(client_id.clone()).await;
         read_rest(home, &client_id, epoch).await;
         forget(home, client_id, epoch).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use spanmq_mqtt::query::{ClientQuery, SubscriptionQuery};
 use spanmq_test_client::Version::V5;
 
-use crate::support::{TestBroker, block_on, client};
+use crate::support::{HOME, TestBroker, block_on, client, eventually};
 
 #[test]
 fn broker_handle_lists_and_disconnects_clients() {
@@ -32,6 +32,21 @@ fn claim_of_another_home_ends_a_session_only_if_it_is_newer() {
     block_on(broker.home.forget_session("c".into(), 0));
     client.try_subscribe("t", 1).unwrap();
     block_on(broker.home.forget_session("c".into(), u64::MAX));
+    assert_eq!(client.read_until_closed().unwrap(), Some(0x8e));
+    assert!(!broker.home.has_session("c"));
+}
+
+#[test]
+fn claim_of_another_home_closes_a_connection_whose_connect_was_still_in_progress() {
+    let broker = TestBroker::start();
+    broker.node.leave_will(HOME, "c", "state", b"offline");
+    let mut client = client::dial(broker.address(), V5);
+    client.send_connect(&client::resume("c", 0)).unwrap();
+    eventually("the CONNECT waits for the former will", || broker.node.keeps_will("c"));
+    block_on(async {
+        let let_connect_finish = async { broker.node.finish_wills("c") };
+        tokio::join!(broker.home.forget_session("c".into(), u64::MAX), let_connect_finish)
+    });
     assert_eq!(client.read_until_closed().unwrap(), Some(0x8e));
     assert!(!broker.home.has_session("c"));
 }

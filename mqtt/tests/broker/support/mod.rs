@@ -27,7 +27,7 @@ use spanmq_mqtt::{Broker, BrokerHandle, HomeHandle, HomeJournal, StartError};
 use spanmq_state::NodeId;
 
 /// The ID of the node, and so of its first home.
-const HOME: NodeId = 1;
+pub const HOME: NodeId = 1;
 /// Timeout for expected events. It is generous, because tests are much slower on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -167,6 +167,14 @@ impl OneNode {
         self.apply(vec![Command::Session(claim)]).unwrap();
     }
 
+    /// Records that the pending wills of a client have been published.
+    pub fn finish_wills(&self, client_id: &str) {
+        for (_, will) in self.wills_of(client_id, u64::MAX) {
+            let done = SessionCommand::WillDone { client_id: client_id.into(), epoch: will.epoch };
+            self.apply(vec![Command::Session(done)]).unwrap();
+        }
+    }
+
     pub fn subscriptions_of(&self, client_id: &str) -> usize {
         self.inner.lock().0.sessions().get(client_id).map_or(0, |it| it.subscriptions().len())
     }
