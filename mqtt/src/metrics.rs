@@ -136,6 +136,8 @@ metrics! {
     closed_taken_over: Counter,
     /// Throttled connections that were taken over before all their input was read.
     takeovers_with_input: Counter,
+    /// Shared-group messages that a reconnecting member took back, and that may arrive twice.
+    redeliveries_cancelled: Counter,
     /// Connections closed by an operator.
     closed_kicked: Counter,
     /// Connections closed by a new ban.

@@ -245,6 +245,38 @@ fn inflight_messages_go_to_another_node_when_the_last_local_group_member_leaves(
     check_redelivery(&[0, 1], true)
 }
 
+#[test]
+fn member_that_reconnects_during_a_redelivery_does_not_get_its_messages_too() -> anyhow::Result<()>
+{
+    let cluster = cluster("round_robin")?;
+    let (node, connect) = (&cluster.nodes[0], Connect::new("leaver").persistent());
+    let (mut leaver, _) = Client::connect(node.mqtt_port(), &connect)?;
+    leaver.subscribe(FILTER, 1)?;
+    let slow = &cluster.nodes[1];
+    let (mut other, _) = Client::connect(slow.mqtt_port(), &Connect::new("other").persistent())?;
+    other.subscribe(FILTER, 1)?;
+    let mut publisher = Client::simple(slow.mqtt_port(), "pub")?;
+    // Further connections in between vary whether the session stays on its worker.
+    for connections_between in [0, 1, 0, 1] {
+        publish(&mut publisher, numbered(10))?;
+        let delay = serde_json::json!({ "actions": "2*sleep(150)" });
+        slow.rest().put("/debug/fail-points/store::round", &delay)?.expect(204)?;
+        for _ in 0..connections_between {
+            Client::simple(node.mqtt_port(), "")?;
+        }
+        drop(leaver);
+        (leaver, _) = Client::connect(node.mqtt_port(), &connect)?;
+        let mut count = 0;
+        cluster_tests::harness::eventually(cluster_tests::harness::WAIT_TIMEOUT, || {
+            count += leaver.payloads_until_silence()?.len() + other.payloads_until_silence()?.len();
+            anyhow::ensure!(count >= 10, "only {count} messages");
+            Ok(())
+        })?;
+        assert_eq!(count, 10);
+    }
+    Ok(())
+}
+
 // The members are on different workers, and the first never reads. Once its queue is full, its
 // worker passes messages to the other member, so none is lost or refused.
 #[test]

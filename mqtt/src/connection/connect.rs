@@ -12,7 +12,7 @@ use spanmq_state::command::Subscription;
 use tokio::time::timeout;
 
 use super::abandoned::is_abandoned;
-use super::fetch::{Fetched, obtain};
+use super::fetch::{Fetched, await_redeliveries, obtain};
 use super::former_events::former_events;
 use super::login::identify;
 use super::low_memory;
@@ -310,7 +310,11 @@ async fn enter(
         read_rest(home, client_id, epoch).await;
         let obtained = obtain(worker, home, client, claimed, claim).await?;
         former_wills(worker, home, client, obtained.1.epoch).await;
-        Ok::<_, Refusal>((obtained, former_events(worker, home, client, epoch).await))
+        let is_event_wanted = former_events(worker, home, client, epoch).await;
+        if matches!(obtained.0, Fetched::Here) && obtained.1.session_present {
+            await_redeliveries(worker, home, client_id).await;
+        }
+        Ok::<_, Refusal>((obtained, is_event_wanted))
     };
     let ((fetched, claimed, claim), is_event_wanted) = tokio::select! {
         biased;

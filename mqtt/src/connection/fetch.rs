@@ -2,7 +2,9 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::MessageId;
 use spanmq_state::Epoch;
@@ -17,6 +19,10 @@ use crate::worker::home::Home;
 use crate::worker::mail::SlotKey;
 use crate::worker::slot::Detached;
 use crate::worker::{Worker, WorkerCell};
+
+/// How long a CONNECT waits for the redeliveries of its session, and how often it checks.
+const REDELIVERY_WAIT_MAX: Duration = Duration::from_secs(1);
+const REDELIVERY_POLL: Duration = Duration::from_millis(5);
 
 /// Where the session for a CONNECT was found.
 pub(crate) enum Fetched {
@@ -113,6 +119,7 @@ async fn move_here(
     old: u16,
 ) -> Option<Arrival> {
     let subscriptions = home.ask_session(&client.client_id, Worker::freeze).await??;
+    await_redeliveries(worker, home, &client.client_id).await;
     // Wait until this worker has handled its pending mail. Otherwise a message that the session
     // already got on its old worker could also be buffered here, and be delivered twice.
     let here = worker.borrow().cx.id;
@@ -143,6 +150,25 @@ async fn move_here(
     arrival.export = Some(left.export);
     arrival.seen = left.seen;
     Some(arrival)
+}
+
+/// Waits until the shared-group messages that the session is passing to other members have their
+/// outcome. Resuming the session takes back the rest, which the group may then get twice.
+pub(super) async fn await_redeliveries(worker: &WorkerCell, home: &Home, client_id: &Arc<str>) {
+    let has_pending = |worker: &mut Worker, key| worker.is_redelivering(key);
+    let began = Instant::now();
+    loop {
+        // Do not yield for a session on this worker, because its connection could close meanwhile.
+        let here = worker.borrow().homes.get(home.key).and_then(|it| it.key_of(client_id));
+        let is_pending = match here {
+            Some(key) => has_pending(&mut worker.borrow_mut(), key),
+            None => home.ask_session(client_id, has_pending).await == Some(true),
+        };
+        if !is_pending || Instant::now() - began >= REDELIVERY_WAIT_MAX {
+            return;
+        }
+        tokio::time::sleep(REDELIVERY_POLL).await;
+    }
 }
 
 /// Runs [`fetch`] if an earlier session exists, and holds `claim` until it has finished.

@@ -24,6 +24,11 @@ impl Worker {
         self.redeliver_elsewhere(key);
     }
 
+    /// Whether messages of this session are on their way to other members.
+    pub(crate) fn is_redelivering(&self, key: SlotKey) -> bool {
+        self.homes.get(key.home).is_some_and(|it| it.cx.groups.redeliveries.has_pending(key))
+    }
+
     /// Flushes a home's completed redeliveries to the journal. Returns false while any are pending.
     pub(crate) fn finish_redeliveries(&mut self, home: HomeKey) -> bool {
         self.homes.get_mut(home).into_iter().for_each(|it| it.cx.store.flush_unawaited());

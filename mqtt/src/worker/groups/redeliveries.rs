@@ -27,6 +27,10 @@ impl Redeliveries {
         self.open.is_empty()
     }
 
+    pub(crate) fn has_pending(&self, key: SlotKey) -> bool {
+        self.by_session.contains_key(&key)
+    }
+
     /// Records that a session's shared-subscription message is on its way to another group member.
     /// Returns the index for [`Self::end`].
     pub(crate) fn begin(&mut self, key: SlotKey, back: Redispatch) -> u32 {

@@ -118,6 +118,7 @@ pub(crate) fn take_old_queue(
 /// otherwise lose them. If another member still accepts such a message, it is delivered twice.
 pub(crate) fn cancel_redeliveries(cx: &mut SlotCx<'_>) {
     for back in cx.home.groups.redeliveries.cancel(cx.key) {
+        cx.worker.shared.metrics.redeliveries_cancelled.inc();
         settle(cx, back, false);
     }
 }
