@@ -50,5 +50,5 @@ pub use session_store::{
 pub use worker::event_order::EVENT_WAIT_MAX;
 pub use worker::events::DISCONNECTED as DISCONNECTED_EVENT;
 pub use worker::full_queues::FullQueues;
-pub use worker::presence::Countdown;
+pub use worker::partition::Countdown;
 pub use worker::sys_topics::SysValues;

@@ -7,7 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::BrokerHandle;
-use crate::worker::{Close, Worker, ask};
+use crate::mailbox::Mailbox;
+use crate::worker::mail::Mail;
+use crate::worker::{Close, CloseReason, Worker, ask};
 
 /// Interval between two batches of disconnects during a drain.
 const STEP: Duration = Duration::from_millis(100);
@@ -58,8 +60,7 @@ impl BrokerHandle {
             let portion = per_second.div_ceil(steps) as usize;
             let mut left = portion;
             for mailbox in &self.shared().workers {
-                left -=
-                    ask(mailbox, move |worker| worker.redirect_clients(left)).await.unwrap_or(0);
+                left -= redirect_clients(mailbox, left).await;
             }
             if left == portion {
                 return shared.drain.done.store(true, Ordering::Release);
@@ -81,9 +82,16 @@ impl BrokerHandle {
     }
 
     /// Disconnects all clients with persistent sessions, because this node is cut off from the
-    /// cluster. Returns their number.
+    /// cluster. Returns their number. It sends no DISCONNECT, for the reason given at `Close::moved`.
     pub async fn disconnect_isolated(&self) -> usize {
-        self.ask_all(Worker::disconnect_isolated).await.into_iter().sum()
+        let disconnect = |worker: &mut Worker| {
+            worker.cx.begin();
+            let keys = worker.homes.connected_persistent();
+            worker.close_all(&keys, Close::reason(CloseReason::Isolated));
+            worker.flush();
+            keys.len()
+        };
+        self.ask_all(disconnect).await.into_iter().sum()
     }
 
     /// Ends the drain, so that clients are accepted again.
@@ -92,4 +100,20 @@ impl BrokerHandle {
         drain.announced.store(0, Ordering::Release);
         drain.on.store(false, Ordering::Release);
     }
+}
+
+/// Redirects up to `count` of a worker's clients to another server (0x9C), keeping their sessions.
+/// Returns how many it redirected.
+async fn redirect_clients(mailbox: &Mailbox<Mail>, count: usize) -> usize {
+    let redirect = move |worker: &mut Worker| {
+        worker.cx.begin();
+        // A client that another node relays here stays connected until its whole home moves.
+        let mut keys = worker.homes.connected_directly();
+        keys.truncate(if worker.cx.shared.drain.is_on() { count } else { 0 });
+        let redirected = keys.len() + worker.relayed.close(count - keys.len(), Close::elsewhere());
+        worker.close_all(&keys, Close::elsewhere());
+        worker.flush();
+        redirected
+    };
+    ask(mailbox, redirect).await.unwrap_or(0)
 }

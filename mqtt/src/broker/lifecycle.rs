@@ -16,7 +16,7 @@ use crate::session_store::{self, DiskThread, HomeJournal, Updates, Writer};
 use crate::worker::handlers::recovery;
 use crate::worker::home::Home;
 use crate::worker::mail::Mail;
-use crate::worker::{self, Close, Worker, ask};
+use crate::worker::{self, Close, Partition, Worker, ask};
 
 /// How long a stopping node waits for pending wills and shared-subscription redeliveries.
 const SETTLE_LIMIT: Duration = Duration::from_secs(1);
@@ -121,13 +121,20 @@ impl Running {
     /// Lets the workers pass messages and new clients to the home.
     pub(crate) async fn open(&self) {
         let key = self.home.key;
-        on_all(&self.home, move |worker| worker.serve_home(key)).await;
+        on_all(&self.home, move |worker| worker.router.serve_home(&worker.cx, &worker.homes, key))
+            .await;
     }
 
     /// Stops accepting clients and disconnects the connected ones.
     pub(crate) async fn disconnect(&self, close: Close) {
         let (close, key) = (self.home.stop.begin(close), self.home.key);
-        on_all(&self.home, move |worker| worker.disconnect_all(key, close)).await;
+        on_all(&self.home, move |worker| {
+            let connected =
+                worker.homes.get(key).map(|it| it.slots.keys(|slot| slot.conn.is_some()));
+            worker.close_all(&connected.unwrap_or_default(), close);
+            worker.flush();
+        })
+        .await;
     }
 
     /// Waits at most `limit` until the directory has recorded all wills as published, and the
@@ -137,12 +144,17 @@ impl Running {
     pub(crate) async fn settle(&self, limit: Duration) {
         let (home, key) = (&self.home, self.home.key);
         let pause = || tokio::time::sleep(Duration::from_millis(2));
+        let has_redeliveries = move |worker: &mut Worker| {
+            worker.homes.get_mut(key).into_iter().for_each(Partition::journal_redeliveries);
+            worker.flush();
+            worker.homes.get(key).is_some_and(Partition::has_redeliveries)
+        };
         let settled = async {
             while !home.wills.is_empty() {
                 pause().await;
             }
             for mailbox in &home.shared.workers {
-                while ask(mailbox, move |it| it.finish_redeliveries(key)).await == Some(false) {
+                while ask(mailbox, has_redeliveries).await == Some(true) {
                     pause().await;
                 }
             }
@@ -190,7 +202,8 @@ pub(super) fn fence(home: &Home) {
     let key = home.key;
     home.fence.raise();
     for mailbox in &home.shared.workers {
-        mailbox.send(Mail::Task(Box::new(move |worker| worker.on_fenced(key))));
+        mailbox
+            .send(Mail::Task(Box::new(move |worker| worker.router.on_fenced(&mut worker.cx, key))));
     }
 }
 
@@ -205,7 +218,7 @@ async fn on_all(
 /// The home's task on `mqtt-sys`.
 async fn run(home: Arc<Home>, steps: mpsc::UnboundedReceiver<(Step, Finished)>) {
     let (own, key, mut store) = (home.clone(), home.key, None);
-    on_all(&home, move |worker| worker.add_partition(own)).await;
+    on_all(&home, move |worker| worker.homes.add(&worker.cx, own)).await;
     serve(&home, steps, &mut store).await;
     // Every worker must have queued its unconfirmed messages before another gives them up.
     home.stop.begin(Close::shutdown());
@@ -276,7 +289,10 @@ async fn recover(home: &Home, updates: Updates) -> Option<()> {
         let mut share = share.into_iter();
         while share.len() > 0 {
             let updates = share.by_ref().take(LOADED_AT_ONCE).collect();
-            ask(mailbox, move |worker| worker.recover(key, updates)).await?;
+            ask(mailbox, move |worker| {
+                worker.homes.get_mut(key).map(|it| it.recover(&mut worker.cx, updates))
+            })
+            .await?;
         }
         Some(())
     });

@@ -174,7 +174,9 @@ impl BrokerHandle {
     /// Each goes to one member, chosen by the cluster's current routes.
     pub fn choose_again(&self, batch: Vec<Forward>, done: Done<Outcomes>) {
         let lane = batch.first().map_or(0, |forward| forward.lane);
-        let task = move |worker: &mut Worker| worker.choose_again(batch, done);
+        let task = move |worker: &mut Worker| {
+            worker.router.choose_again(&mut worker.cx, &mut worker.homes, batch, done)
+        };
         self.shared().worker(lane).send(Mail::Task(Box::new(task)));
     }
 
@@ -202,7 +204,13 @@ impl BrokerHandle {
     /// Disconnects a client (0x98); `purge` also ends its session. False if it is not on this node.
     pub async fn kick(&self, client_id: Arc<str>, purge: bool) -> bool {
         let Some(home) = self.home_of(&client_id) else { return false };
-        home.ask_session(&client_id, move |worker, key| worker.kick(key, purge)).await.is_some()
+        let kick = move |worker: &mut Worker, key| {
+            worker.close(key, Close::kicked());
+            if purge {
+                worker.end_session(key);
+            }
+        };
+        home.ask_session(&client_id, kick).await.is_some()
     }
 
     /// Disconnects the clients that match `is_banned`, in pages so that workers stay responsive.
@@ -219,7 +227,8 @@ impl BrokerHandle {
     /// After an ACL change, removes the subscriptions that are no longer allowed (A7).
     pub fn rights_changed(&self) {
         for mailbox in &self.shared().workers {
-            mailbox.send(Mail::Task(Box::new(Worker::recheck_rights)));
+            mailbox
+                .send(Mail::Task(Box::new(|worker| worker.homes.recheck_rights(&mut worker.cx))));
         }
     }
 
@@ -282,7 +291,9 @@ impl BrokerHandle {
     /// Whether `source`, a link's name or a bridge's client ID, should wait for a subscriber on this
     /// node. Only messages that arrive after a recent call for `source` are considered.
     pub async fn is_behind(&self, source: Arc<str>) -> bool {
-        self.ask_all(move |worker| worker.is_behind(&source)).await.contains(&true)
+        self.ask_all(move |worker| worker.homes.is_behind(&mut worker.cx, &source))
+            .await
+            .contains(&true)
     }
 
     /// Whether every session store is writable. False after a write failure, until it recovers.

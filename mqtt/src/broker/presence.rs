@@ -13,7 +13,7 @@ use crate::worker::Worker;
 use crate::worker::directory::sync_presence;
 use crate::worker::handlers::directory;
 use crate::worker::home::Home;
-use crate::worker::presence::Countdown;
+use crate::worker::partition::Countdown;
 use crate::worker::slot::Slot;
 use crate::worker::throttle::read_rest;
 

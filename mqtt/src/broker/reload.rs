@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::listeners::{Prepared, Replaced};
 use super::{BrokerHandle, StartError};
 use crate::config::{BrokerConfig, ConnectionLimits};
-use crate::worker::ask;
+use crate::worker::{Close, ask};
 
 /// How long a reload waits for the sockets of removed listeners to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,9 +45,11 @@ impl PreparedReload {
             host.listeners.replace(listeners, &host.threads.system, &host.shared);
         for mailbox in &broker.shared().workers {
             ask(mailbox, move |worker| {
-                worker.reload_limits();
+                worker.homes.reload_limits(&mut worker.cx);
                 if affects_clients {
-                    worker.reload_listeners();
+                    worker.relayed.close_outdated();
+                    worker.close_all(&worker.homes.dismissed(), Close::listener_changed());
+                    worker.homes.reload_rates(&worker.cx);
                 }
             })
             .await;

@@ -27,6 +27,6 @@ impl BrokerHandle {
     /// Reports retained writes that this node has stored, and that a subscriber may lack. Returns when
     /// all workers have handled them.
     pub async fn retained_stored(&self, writes: Arc<[StoredWrite]>) {
-        self.ask_all(move |worker| worker.on_stored_writes(&writes)).await;
+        self.ask_all(move |worker| worker.homes.on_stored_writes(&mut worker.cx, &writes)).await;
     }
 }

@@ -101,7 +101,7 @@ impl Admitted {
             permit,
         };
         let mut worker = cell.borrow_mut();
-        worker.begin();
+        worker.cx.begin();
         // Keep the IDs of the messages that the session got in a recent move, to skip duplicates.
         let former = worker.homes.get(home.key).and_then(|it| it.key_of(&client.client_id));
         let seen = former.and_then(|key| worker.homes.slot_mut(key)?.seen.take());
@@ -120,8 +120,13 @@ impl Admitted {
             connack: parts.connack,
             moved,
         };
-        let key = worker.attach(home.key, attach);
-        worker.after_attach(key, parts.clean_start, parts.is_event_wanted);
+        let Worker { cx, homes, .. } = &mut *worker;
+        let partition = homes.get_mut(home.key).expect("a stopping home admits nobody");
+        let key = partition.attach(cx, attach);
+        partition.after_attach(cx, key, parts.clean_start);
+        if parts.is_event_wanted {
+            worker.announce_connected(key, parts.clean_start);
+        }
         if let Some(slot) = worker.homes.slot_mut(key) {
             (slot.seen, slot.will_date) = (seen.or(slot.seen.take()), parts.will_date);
         }
@@ -172,7 +177,7 @@ fn close_if_missed(
         let forced = home.forced_close(false).or(is_dismissed.then(Close::listener_changed));
         if let Some(close) = is_banned(&home.shared, &client).then(Close::banned).or(forced) {
             let mut worker = cell.borrow_mut();
-            worker.begin();
+            worker.cx.begin();
             worker.close_if(key, number, close);
         }
     });

@@ -10,13 +10,13 @@ use spanmq_session::MessageId;
 use spanmq_state::Epoch;
 
 use crate::ports::Client;
-use crate::worker::attach::Moved;
 use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
 use crate::worker::context::HomeCx;
 use crate::worker::directory::Claimed;
 use crate::worker::home::Home;
 use crate::worker::mail::SlotKey;
+use crate::worker::partition::Moved;
 use crate::worker::slot::Detached;
 use crate::worker::{Worker, WorkerCell};
 
@@ -110,7 +110,7 @@ async fn fetch(
     Fetched::Nothing
 }
 
-/// Moves a session from another worker of this node; the steps are those of `worker::takeover`.
+/// Moves a session from another worker of this node; the steps are those of `partition::takeover`.
 async fn move_here(
     worker: &WorkerCell,
     home: &Home,
@@ -126,7 +126,7 @@ async fn move_here(
     Barrier::raise(&home.shared.workers, here).await.ok()?;
     let buffer = {
         let mut worker = worker.borrow_mut();
-        worker.begin();
+        worker.cx.begin();
         let partition = worker.homes.get_mut(home.key)?;
         let buffer = partition.expect_session(client, subscriptions);
         // Add this worker's new routes to the home's view. Do not wait for the cluster, because the
@@ -155,7 +155,9 @@ async fn move_here(
 /// Waits until the shared-group messages that the session is passing to other members have their
 /// outcome. Resuming the session takes back the rest, which the group may then get twice.
 pub(super) async fn await_redeliveries(worker: &WorkerCell, home: &Home, client_id: &Arc<str>) {
-    let has_pending = |worker: &mut Worker, key| worker.is_redelivering(key);
+    let has_pending = |worker: &mut Worker, key: SlotKey| {
+        worker.homes.get(key.home).is_some_and(|it| it.is_redelivering(key))
+    };
     let began = Instant::now();
     loop {
         // Do not yield for a session on this worker, because its connection could close meanwhile.

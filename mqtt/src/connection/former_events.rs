@@ -5,8 +5,9 @@ use tokio::time::timeout;
 
 use crate::ports::Client;
 use crate::worker::event_order::EVENT_WAIT_MAX;
+use crate::worker::events::is_connected_wanted;
 use crate::worker::home::Home;
-use crate::worker::{WorkerCell, ask};
+use crate::worker::{Worker, WorkerCell, ask};
 
 /// Returns whether a subscriber or a link wants the client's `connected` event. If so, first waits
 /// until that event cannot overtake an earlier `disconnected`, for [`EVENT_WAIT_MAX`] at most.
@@ -16,7 +17,9 @@ pub(super) async fn former_events(
     client: &Client,
     epoch: Epoch,
 ) -> bool {
-    if !worker.borrow_mut().is_connected_wanted(home.key, client) {
+    let is_wanted =
+        |it: &mut Worker| is_connected_wanted(&mut it.cx, &mut it.homes, home.key, client);
+    if !is_wanted(&mut worker.borrow_mut()) {
         return false;
     }
     let (shared, client_id, here) = (&home.shared, &client.client_id, worker.borrow().cx.id);

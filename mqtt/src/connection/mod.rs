@@ -384,7 +384,7 @@ fn poll_packets(
                 Poll::Pending => return gone_or(worker, io, key, number, Step::Drain),
                 Poll::Ready(Ok(())) => {
                     let mut worker = worker.borrow_mut();
-                    worker.begin();
+                    worker.cx.begin();
                     worker.handle(key, |cx| sending::unstall(cx, number));
                 }
                 Poll::Ready(Err(_)) => return gone(worker, key, number),
@@ -421,7 +421,7 @@ fn gone_or(worker: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64, step
 /// Handles a closed socket. Does nothing if the worker has already ended this connection.
 fn gone(worker: &WorkerCell, key: SlotKey, number: u64) -> Step {
     let mut worker = worker.borrow_mut();
-    worker.begin();
+    worker.cx.begin();
     worker.guarded(key, |worker| worker.close_if(key, number, Close::reason(CloseReason::Gone)));
     Step::End
 }

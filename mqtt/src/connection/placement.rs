@@ -41,7 +41,10 @@ pub(super) async fn find_home(
     let shared = worker.borrow().cx.shared.clone();
     let place = || shared.ports.peers.place(&client.client_id, !connect.clean_start, is_persistent);
     let local = |placement| match placement {
-        Placement::Local(home) => worker.borrow().served_home(home),
+        Placement::Local(home) => {
+            let worker = worker.borrow();
+            worker.router.served_home(&worker.homes, home)
+        }
         _ => None,
     };
     let mut placement = place();

@@ -32,7 +32,7 @@ impl Barrier {
         complete
     }
 
-    /// Step 6 of `takeover`: clears the message IDs that a session remembers to detect duplicates
+    /// Takeover step 6: clears the message IDs that a session remembers to detect duplicates
     /// after moving to this worker. Waits in the background until no duplicate can still be in
     /// transit.
     pub(crate) fn settle(worker: &WorkerCell, key: SlotKey) {
@@ -42,8 +42,10 @@ impl Barrier {
         };
         let worker = worker.clone();
         tokio::task::spawn_local(async move {
-            if arrived.await.is_ok() {
-                worker.borrow_mut().forget_seen(key);
+            if arrived.await.is_ok()
+                && let Some(slot) = worker.borrow_mut().homes.slot_mut(key)
+            {
+                slot.seen = None;
             }
         });
     }

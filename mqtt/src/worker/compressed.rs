@@ -2,9 +2,8 @@
 
 use spanmq_compress::{CHUNK_BYTES, Compressor, Decompressor, OfferResponse};
 
-use super::mail::SlotKey;
 use super::slot::{Conn, Inflow};
-use super::{Close, Step, Worker};
+use super::{Close, Step};
 
 /// After this many decompressed bytes, a connection lets the worker serve other connections,
 /// because one socket read may expand to megabytes.
@@ -21,68 +20,63 @@ impl Conn {
     }
 }
 
-impl Worker {
-    /// Handles bytes read from a link connection that may use compression, which is one with an
-    /// [`Inflow`]. Other connections use [`Self::on_packets`].
-    pub(super) fn on_link_bytes(&mut self, key: SlotKey, number: u64, buf: &mut &[u8]) -> Step {
-        self.begin();
-        let now = self.cx.now;
-        let Some(conn) = self.conn(key, number) else { return Step::End };
-        conn.last_seen = now;
-        let Some(mut inflow) = conn.inflow.take() else { return Step::End };
-        if inflow.decompressor.is_none() {
+impl Inflow {
+    /// Reads the client's response to the offer, unless it has already accepted. Returns whether it
+    /// has declined, so that its input is not compressed.
+    pub(super) fn is_declined(&mut self, conn: &mut Conn, buf: &mut &[u8]) -> bool {
+        if self.decompressor.is_none() {
             match OfferResponse::take(buf) {
-                OfferResponse::Declined => return self.on_packets(key, number, buf),
+                OfferResponse::Declined => return true,
                 OfferResponse::Incomplete => {}
                 OfferResponse::Accepted(effort) => {
                     conn.start_compressing(effort);
-                    inflow.decompressor = Some(Decompressor::default());
+                    self.decompressor = Some(Decompressor::default());
                 }
             }
         }
-        let step = self.on_inflow(key, number, &mut inflow, buf);
-        if inflow.packets.is_empty() {
-            inflow.packets.shrink_to(2 * CHUNK_BYTES);
+        false
+    }
+
+    /// Passes the decompressed packets to `handle`, and keeps those that it leaves unread.
+    pub(super) fn drain(&mut self, handle: impl FnOnce(&mut &[u8]) -> Step) -> Step {
+        if self.packets.is_empty() {
+            return Step::Read;
         }
-        if let Some(conn) = self.conn(key, number) {
-            conn.inflow = Some(inflow);
-        }
+        let mut rest = &self.packets[..];
+        let step = handle(&mut rest);
+        self.packets.drain(..self.packets.len() - rest.len());
         step
     }
 
-    fn on_inflow(
+    /// Decompresses the next part of `buf`, and adds its weight to the `work` of this turn. Returns
+    /// the connection's next step if the turn is over.
+    ///
+    /// # Errors
+    /// The reason to close the connection, if its input is damaged.
+    pub(super) fn decompress(
         &mut self,
-        key: SlotKey,
-        number: u64,
-        inflow: &mut Inflow,
         buf: &mut &[u8],
-    ) -> Step {
-        let Inflow { decompressor: Some(decompressor), packets } = inflow else {
-            return Step::Read;
-        };
-        let mut work = 0;
-        loop {
-            // First handle the packets that an earlier call left over because of backpressure.
-            if !packets.is_empty() {
-                let mut rest = &packets[..];
-                let step = self.on_packets(key, number, &mut rest);
-                packets.drain(..packets.len() - rest.len());
-                if step != Step::Read {
-                    return step;
-                }
-            }
-            if work >= TURN_BYTES && !buf.is_empty() {
-                return Step::Pause;
-            }
-            let (unread, held) = (buf.len(), packets.len());
-            if decompressor.read(buf, packets).is_err() {
-                return self
-                    .close(key, Close::protocol("a compressed packet is damaged or too large"));
-            }
-            if buf.len() == unread {
-                return Step::Read;
-            }
-            work += CARRIER_WEIGHT.max(packets.len() - held);
+        work: &mut usize,
+    ) -> Result<Option<Step>, Close> {
+        let Some(decompressor) = &mut self.decompressor else { return Ok(Some(Step::Read)) };
+        if *work >= TURN_BYTES && !buf.is_empty() {
+            return Ok(Some(Step::Pause));
+        }
+        let (unread, held) = (buf.len(), self.packets.len());
+        if decompressor.read(buf, &mut self.packets).is_err() {
+            return Err(Close::protocol("a compressed packet is damaged or too large"));
+        }
+        if buf.len() == unread {
+            return Ok(Some(Step::Read));
+        }
+        *work += CARRIER_WEIGHT.max(self.packets.len() - held);
+        Ok(None)
+    }
+
+    /// Frees the excess of an empty buffer.
+    pub(super) fn shrink(&mut self) {
+        if self.packets.is_empty() {
+            self.packets.shrink_to(2 * CHUNK_BYTES);
         }
     }
 }

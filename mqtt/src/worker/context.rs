@@ -106,6 +106,12 @@ impl WorkerCx {
         }
     }
 
+    /// Refreshes the cached time and makes sure that a flush is scheduled.
+    pub(crate) fn begin(&mut self) {
+        self.now = Instant::now();
+        self.flusher.arm();
+    }
+
     pub(crate) fn mailbox(&self) -> &Mailbox<Mail> {
         &self.shared.workers[usize::from(self.id)]
     }

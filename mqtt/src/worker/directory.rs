@@ -10,8 +10,9 @@ use spanmq_state::command::{
 };
 use spanmq_state::{Command, Epoch, Opaque, Reply};
 
+use super::handlers::directory;
 use super::home::Home;
-use super::{Presence, WorkerCell, ask};
+use super::{Close, Presence, WorkerCell, ask};
 use crate::clock::expiry_clock_ms;
 use crate::codec::Connect;
 use crate::ports::{Client, ProposeError, UNCLAIMED};
@@ -66,7 +67,7 @@ pub(crate) async fn claim_session(
     if home.fence.is_raised() {
         return claimed(Err(ProposeError::Stopping));
     }
-    let reply = worker.borrow_mut().ask_directory(command);
+    let reply = worker.borrow_mut().cx.ask_directory(command);
     // Report a dropped reply channel as `Stopping`, because only a stopping worker drops it.
     claimed(reply.await.unwrap_or(Err(ProposeError::Stopping)))
 }
@@ -204,13 +205,28 @@ pub(crate) async fn sync_presence(home: &Home, client_id: Arc<str>, epoch: Epoch
     let Ok(claimed) = claim_again(home, &presence).await else { return };
     if claimed.previous.is_some_and(|previous| previous.node != home.ports.id) {
         abandon(home, &client_id, claimed.epoch).await;
-        home.ask_session(&client_id, move |worker, key| worker.end_presence(key, epoch)).await;
+        home.ask_session(&client_id, move |worker, key| {
+            let slot = worker.homes.slot_mut(key).filter(|it| it.is_connected_as(epoch))?;
+            // Discard the will, because the cluster considered this connection lost and has already
+            // handled the will.
+            slot.will = None;
+            Some(worker.close(key, Close::taken_over(false)))
+        })
+        .await;
         return;
     }
     tracing::debug!(%client_id, "registered a live connection in the directory");
     let stored = if claimed.session_present { claimed.subscriptions } else { Vec::new() };
     home.ask_session(&client_id, move |worker, key| {
-        worker.renew(key, epoch, claimed.epoch, &stored)
+        if !worker.homes.slot(key).is_some_and(|it| it.is_connected_as(epoch)) {
+            return;
+        }
+        worker.handle(key, |cx| directory::renew(cx, claimed.epoch, &stored));
+        if epoch != UNCLAIMED {
+            // Announce the client as connected again, because the cluster has wrongly reported it as
+            // `disconnected`.
+            worker.announce_connected(key, false);
+        }
     })
     .await;
 }

@@ -6,10 +6,9 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_segment::Room;
 use spanmq_session::Message;
 
-use super::Worker;
 use super::home::Home;
 use super::partition::Partition;
-use super::source::Source;
+use super::shared::Shared;
 use crate::ports::{BUSY, NO_SPACE};
 
 /// The refusal for a message that a home would have to store, if any. `is_closed` and `own` describe
@@ -63,19 +62,17 @@ impl Home {
     }
 }
 
-impl Worker {
-    /// Whether a retained message may be stored. Deletions and wills always may.
-    pub(super) fn has_space_to_retain(&self, message: &Message, source: &Source) -> bool {
-        let space = &self.cx.shared.config.store.space;
-        let near = self.near(source).and_then(|it| self.homes.get(it));
-        let lacks_space = near.map_or_else(|| space.is_closed(), |it| it.cx.shared.lacks_space());
-        if lacks_space && !message.payload.is_empty() && !message.id.is_will() {
-            space.count_refusals(1);
-            return false;
-        }
-        space.wrote(message.weight() as u64);
-        true
+/// Whether a retained message may be stored, judged by the `near` home if there is one. Deletions and
+/// wills always may.
+pub(super) fn may_retain(shared: &Shared, near: Option<&Home>, message: &Message) -> bool {
+    let space = &shared.config.store.space;
+    let lacks_space = near.map_or_else(|| space.is_closed(), Home::lacks_space);
+    if lacks_space && !message.payload.is_empty() && !message.id.is_will() {
+        space.count_refusals(1);
+        return false;
     }
+    space.wrote(message.weight() as u64);
+    true
 }
 
 impl Partition {

@@ -67,7 +67,7 @@ async fn answer_pings(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: 
 }
 
 async fn ask(cell: &WorkerCell, key: SlotKey, number: u64) -> Option<()> {
-    let questions = cell.borrow_mut().conn(key, number)?.lookups.as_ref()?.open.clone();
+    let questions = cell.borrow_mut().homes.conn(key, number)?.lookups.as_ref()?.open.clone();
     let client = cell.borrow().homes.slot(key)?.client.clone();
     let rules = cell.borrow().cx.shared.ports.authorize.clone();
     // Once the authorization service has failed, give the packet's remaining filters the same
@@ -84,12 +84,12 @@ async fn ask(cell: &WorkerCell, key: SlotKey, number: u64) -> Option<()> {
             .is_some_and(|refusal| refusal.is_failure)
             .then(|| ruling.clone());
         let mut worker = cell.borrow_mut();
-        let rulings = &mut worker.conn(key, number)?.lookups.as_mut()?.rulings;
+        let rulings = &mut worker.homes.conn(key, number)?.lookups.as_mut()?.rulings;
         rulings.shift_remove(&question);
         rulings.insert(question, (ruling, Instant::now()));
     }
     let mut worker = cell.borrow_mut();
-    let conn = worker.conn(key, number)?;
+    let conn = worker.homes.conn(key, number)?;
     conn.last_seen = Instant::now();
     let lookups = conn.lookups.as_mut()?;
     (lookups.open, lookups.is_answered) = (Vec::new(), true);

@@ -31,13 +31,11 @@ pub(crate) async fn save(home: &Home) {
     for mailbox in &home.shared.workers {
         for page in 0.. {
             let save = move |worker: &mut Worker| {
+                let Some(partition) = worker.homes.get_mut(key) else { return (false, writer) };
                 if page == 0 {
-                    worker.in_home(key, Partition::correct_before_move);
+                    partition.correct_before_move(&mut worker.cx);
                 }
-                (
-                    worker.homes.get_mut(key).is_some_and(|it| it.save_page(page, &mut writer)),
-                    writer,
-                )
+                (partition.save_page(page, &mut writer), writer)
             };
             let Some((exists, returned)) = ask(mailbox, save).await else { return };
             writer = returned;

@@ -118,7 +118,7 @@ pub(super) async fn wait(
         let (resume, resumed) = oneshot::channel::<()>();
         {
             let mut worker = cell.borrow_mut();
-            let conn = worker.conn(key, number)?;
+            let conn = worker.homes.conn(key, number)?;
             conn.resume = None;
             let Some(pacing) = conn.pacing.as_mut() else { return Some(()) };
             if let Some(portion) = portion {

@@ -32,7 +32,7 @@ impl PeerBatches {
 }
 
 /// The messages for one home. They are grouped into bursts as they are added (decision 25).
-pub(super) struct PeerBatch {
+pub(crate) struct PeerBatch {
     pub(super) home: HomeId,
     pub(super) forwards: Vec<Forward>,
     /// One ticket per message, including the messages within bursts.

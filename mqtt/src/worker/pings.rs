@@ -8,10 +8,10 @@ use std::time::Duration;
 use ntex_io::{Io, Sealed};
 use spanmq_clock::Instant;
 
+use super::WorkerCell;
 use super::mail::SlotKey;
 use super::output::gate::packets;
 use super::slot::{Conn, PingSearch};
-use super::{Worker, WorkerCell};
 use crate::codec::{Encoder, kind};
 
 /// Interval between scans of the read buffer.
@@ -36,21 +36,17 @@ impl Conn {
     }
 }
 
-impl Worker {
-    /// Answers the PINGREQs in the read buffer that have no answer yet.
-    fn answer_pings_ahead(&mut self, key: SlotKey, number: u64, unread: &[u8]) -> Option<()> {
-        let conn = self.conn(key, number)?;
-        // A compressed link's buffer may start mid-packet, so do not scan it.
-        let unread = if conn.inflow.is_some() { &[] } else { unread };
-        let pings = packets(unread).filter(|(frame, _)| frame.kind() == kind::PINGREQ).count();
-        let search = conn.ping_search.as_mut()?;
-        search.next_at = Instant::now() + SEARCH_PAUSE;
-        for _ in std::mem::replace(&mut search.answered, pings)..pings {
-            Encoder::pingresp(conn.output.response_buffer());
-        }
-        self.handle(key, |cx| cx.send_later());
-        Some(())
+/// Answers the PINGREQs in the read buffer that have no answer yet.
+fn answer_ahead(conn: &mut Conn, unread: &[u8]) -> Option<()> {
+    // A compressed link's buffer may start mid-packet, so do not scan it.
+    let unread = if conn.inflow.is_some() { &[] } else { unread };
+    let pings = packets(unread).filter(|(frame, _)| frame.kind() == kind::PINGREQ).count();
+    let search = conn.ping_search.as_mut()?;
+    search.next_at = Instant::now() + SEARCH_PAUSE;
+    for _ in std::mem::replace(&mut search.answered, pings)..pings {
+        Encoder::pingresp(conn.output.response_buffer());
     }
+    Some(())
 }
 
 /// Reads ahead until the next scan is due, and answers the PINGREQs that it finds. Returns `None` if
@@ -63,11 +59,16 @@ pub(crate) async fn search(
 ) -> Option<()> {
     let now = Instant::now();
     let first = || Box::new(PingSearch { answered: 0, next_at: now + SEARCH_PAUSE });
-    let at = cell.borrow_mut().conn(key, number)?.ping_search.get_or_insert_with(first).next_at;
+    let at =
+        cell.borrow_mut().homes.conn(key, number)?.ping_search.get_or_insert_with(first).next_at;
     if io.with_read_buf(|unread| unread.len()) < READ_AHEAD_BYTES {
         // Resume reading: the socket pauses when its read buffer is large.
         let _ = poll_fn(|cx| Poll::Ready(io.poll_read_ready(cx))).await;
     }
     tokio::time::sleep(at.saturating_duration_since(now)).await;
-    io.with_read_buf(|unread| cell.borrow_mut().answer_pings_ahead(key, number, unread))
+    io.with_read_buf(|unread| {
+        let mut worker = cell.borrow_mut();
+        answer_ahead(worker.homes.conn(key, number)?, unread)?;
+        worker.handle(key, |cx| cx.send_later())
+    })
 }

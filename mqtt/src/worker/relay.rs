@@ -24,7 +24,7 @@ impl Relayed {
     }
 
     /// Closes the connections that must reconnect after a reload.
-    pub(super) fn close_outdated(&mut self) {
+    pub(crate) fn close_outdated(&mut self) {
         for (leave, _) in self.0.extract_if(.., |(_, listener)| listener.is_outdated_for_relays()) {
             // Ignore a send error: that connection has ended.
             let _ = leave.send(Close::listener_changed());

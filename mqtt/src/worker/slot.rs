@@ -59,7 +59,7 @@ pub(crate) struct Slot {
     /// Whether a journal write failed, so that the stored session is incomplete.
     pub(crate) unsaved: bool,
     /// When a message was last dropped because the session's queue was full. Cleared when the queue
-    /// has drained (see `overflow`).
+    /// has drained (see `partition::overflow`).
     pub(crate) full: Option<Instant>,
     /// The operations that were denied to the client since it last connected.
     pub(crate) denied: crate::worker::denied::Denied,
@@ -81,7 +81,7 @@ pub(crate) struct Slot {
     pub(super) memory: SlotMemory,
 }
 
-/// A session's state in `queue_memory`.
+/// A session's state in `partition::queue_memory`.
 #[derive(Default)]
 pub(super) struct SlotMemory {
     /// The size of the queue in memory, while the client is offline.

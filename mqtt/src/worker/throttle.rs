@@ -88,14 +88,14 @@ impl Conn {
 /// the client closes its socket meanwhile, its remaining packets are still handled.
 pub(crate) async fn pause(cell: &WorkerCell, key: SlotKey, number: u64) -> Option<()> {
     let portion =
-        cell.borrow_mut().conn(key, number)?.pacing.as_mut().and_then(|it| it.next_portion());
+        cell.borrow_mut().homes.conn(key, number)?.pacing.as_mut().and_then(|it| it.next_portion());
     if let Some(portion) = portion {
         return super::pacing::wait(cell, key, number, portion).await;
     }
     let ((resume, resumed), now) = (oneshot::channel::<()>(), Instant::now());
     let ready_at = {
         let mut worker = cell.borrow_mut();
-        let conn = worker.conn(key, number)?;
+        let conn = worker.homes.conn(key, number)?;
         let ready_at = conn.ready_at(now);
         conn.resume = (ready_at.is_some() || conn.proposed > 0).then_some(resume);
         ready_at
@@ -107,7 +107,7 @@ pub(crate) async fn pause(cell: &WorkerCell, key: SlotKey, number: u64) -> Optio
         None => drop(resumed.await),
     }
     tokio::task::yield_now().await;
-    cell.borrow_mut().conn(key, number).map(|conn| conn.resume = None)
+    cell.borrow_mut().homes.conn(key, number).map(|conn| conn.resume = None)
 }
 
 /// Before the connection `epoch` replaces an older one, waits until the input that a throttle has held

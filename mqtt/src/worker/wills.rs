@@ -1,5 +1,5 @@
-//! Publishes wills. The directory keeps a will until it is published, so that another node can
-//! publish it if this one fails. The client's next connection waits until then.
+//! Prepares wills, and tracks them until they are published. The directory keeps a will until then,
+//! so that another node can publish it if this one fails. The client's next connection waits as long.
 //!
 //! That connection may be on another node, whose messages another worker of the subscriber's node
 //! reads. A QoS 0 will therefore counts as published only when the other nodes have routed it.
@@ -7,26 +7,88 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use spanmq_session::Message;
 use spanmq_session::codec::decode_message;
-use spanmq_session::{Message, WillVerdict};
 use spanmq_state::command::{SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch};
 use spanmq_topic::TopicName;
 
-use super::Worker;
-use super::dating::{Date, Dating};
+use super::context::{SlotCx, WorkerCx};
+use super::dating::Date;
+use super::events::markers;
 use super::handlers::denials;
 use super::home::Home;
-use super::mail::{HomeKey, Mail, SlotKey};
+use super::lane_of;
+use super::mail::{HomeKey, Mail};
 use super::outbox::CommandWaiter;
-use super::partition::Partition;
+use super::partition::{Partition, Partitions};
+use super::proposals::{self, FollowUp};
 use super::source::Source;
-use super::ticket::Owner;
 use crate::clock::expiry_clock_ms;
 use crate::ports::{Action, Client, Done, OrphanedWill, Outcome, Outcomes, UNCLAIMED};
 
+/// A will whose time has come.
+pub(super) struct DueWill {
+    pub(super) message: Message,
+    /// The epoch of the connection that has set it.
+    pub(super) epoch: Epoch,
+    /// When that connection ended, for a retained will.
+    pub(super) ended: Option<Date>,
+}
+
+impl DueWill {
+    /// Decodes a will from the directory.
+    pub(super) fn of_orphan(
+        worker: &mut WorkerCx,
+        client: &Client,
+        will: &OrphanedWill,
+    ) -> Option<Self> {
+        let message = decode_message(&will.message.0, worker.now, Duration::ZERO)
+            .inspect_err(|error| {
+                tracing::error!(%error, client_id = ?client.client_id, "a will cannot be read");
+            })
+            .ok()?;
+        let message = Message { id: worker.ids.next(), ..message };
+        Some(Self { message, epoch: will.epoch, ended: will.ended_ms.map(Date::backdated) })
+    }
+}
+
+/// Takes the session's will, and cancels its timer.
+pub(super) fn take(cx: &mut SlotCx<'_>) -> Option<(Arc<Client>, DueWill)> {
+    cx.slot.will_due = None;
+    let will = *cx.slot.will.take()?;
+    let (client, epoch) = (cx.slot.client.clone(), cx.slot.session.meta().epoch);
+    let (id, from) = (cx.worker.ids.next(), client.client_id.clone());
+    let message = will.into_message(cx.worker.now, expiry_clock_ms(), id, from, client.publisher());
+    Some((client, DueWill { message, epoch, ended: cx.slot.will_date.take() }))
+}
+
+/// Takes the session's delayed will from the directory, if its timer was inherited. Such a will stays
+/// in the directory only, which cancels it if the client returns. The slot has its due time.
+pub(super) fn take_inherited(cx: &mut SlotCx<'_>) -> Option<(Arc<Client>, OrphanedWill)> {
+    if cx.slot.will.is_some() {
+        return None;
+    }
+    cx.slot.will_due.take()?;
+    let (client, epoch) = (cx.slot.client.clone(), cx.slot.session.meta().epoch);
+    let (_, will) = cx.home.shared.ports.directory.delayed_will(&client.client_id, epoch)?;
+    let message = decode_message(&will.message.0, cx.worker.now, Duration::ZERO).ok()?;
+    let action = Action::Publish { qos: message.qos, retain: message.retain };
+    // After a failover, the rules may deny the will only because the client's address or token
+    // is unknown. The leader allows for that.
+    let authorize = &cx.worker.shared.ports.authorize;
+    (client.peer.is_some() || !authorize.denies(&client, action, &message.topic))
+        .then_some((client, will))
+}
+
+/// The wills that one worker is publishing.
+#[derive(Default)]
+pub(super) struct Wills {
+    pending: slab::Slab<PendingWill>,
+}
+
 /// A will that is being published.
-pub(crate) struct PendingWill {
+struct PendingWill {
     home: Arc<Home>,
     client_id: Arc<str>,
     epoch: Epoch,
@@ -36,141 +98,40 @@ pub(crate) struct PendingWill {
     unconfirmed: Option<TopicName>,
 }
 
-impl Worker {
-    /// Dates the retained will of a connection that has just ended. Returns the command that tells the
-    /// directory, in case another node has to publish the will.
-    pub(super) fn date_connection_end(
+impl Wills {
+    /// Starts to track a will, and returns its index. The message to publish is `None` if the client
+    /// is no longer authorized (A6) or the will is outdated. Returns `None` if the home has ended.
+    pub(super) fn begin(
         &mut self,
-        key: SlotKey,
-        verdict: WillVerdict,
-        date: impl FnOnce(&Dating) -> Date,
-    ) -> Option<SessionCommand> {
-        let is_retained = self.homes.slot(key)?.will.as_ref()?.retain;
-        (is_retained && verdict != WillVerdict::Discard).then(|| self.cx.read_clock())?;
-        let slot = self.homes.slot_mut(key).filter(|_| self.cx.dating.is_enabled())?;
-        let date = slot.will_date.get_or_insert_with(|| date(&self.cx.dating));
-        date.is_backdated |= verdict != WillVerdict::Publish;
-        let (client_id, epoch) = (slot.client.client_id.clone(), slot.session.meta().epoch);
-        Some(SessionCommand::DateWill { client_id, epoch, ended_ms: date.ms })
-    }
-
-    /// Publishes the session's will, if the client is still authorized (A6). Returns whether the
-    /// directory must keep or discard the will when it records the disconnect.
-    pub(super) fn publish_will(&mut self, key: SlotKey) -> WillAction {
-        let Some(slot) = self.homes.slot_mut(key) else { return WillAction::Discard };
-        slot.will_due = None;
-        let Some(will) = slot.will.take().map(|will| *will) else { return WillAction::Discard };
-        let (client, epoch) = (slot.client.clone(), slot.session.meta().epoch);
-        let (publisher, ended) = (client.publisher(), slot.will_date.take());
-        let id = self.cx.ids.next();
-        let from = client.client_id.clone();
-        let message = will.into_message(self.cx.now, expiry_clock_ms(), id, from, publisher);
-        self.send_will((key.home, &client), epoch, message, ended)
-    }
-
-    /// Publishes the session's delayed will from the directory, if its timer was inherited. Such a
-    /// will stays in the directory only, which cancels it if the client returns. The slot has its due time.
-    pub(super) fn publish_inherited_will(&mut self, key: SlotKey) {
-        let Some(partition) = self.homes.get_mut(key.home) else { return };
-        let Some(slot) = partition.slots.get_mut(key).filter(|it| it.will.is_none()) else {
-            return;
-        };
-        let (client, epoch, ports) =
-            (slot.client.clone(), slot.session.meta().epoch, &self.cx.shared.ports);
-        let pending =
-            |_| partition.cx.shared.ports.directory.delayed_will(&client.client_id, epoch);
-        let Some((_, will)) = slot.will_due.take().and_then(pending) else { return };
-        let Ok(message) = decode_message(&will.message.0, self.cx.now, Duration::ZERO) else {
-            return;
-        };
-        let action = Action::Publish { qos: message.qos, retain: message.retain };
-        // After a failover, the rules may deny the will only because the client's address or token
-        // is unknown. The leader allows for that.
-        if client.peer.is_some() || !ports.authorize.denies(&client, action, &message.topic) {
-            self.publish_orphaned_wills(key.home, &client, &[will]);
-        }
-    }
-
-    /// Publishes the wills of the client's earlier connections, whose nodes can no longer do so.
-    pub(crate) fn publish_orphaned_wills(
-        &mut self,
-        home: HomeKey,
-        client: &Client,
-        left: &[OrphanedWill],
-    ) {
-        if left.is_empty() {
-            return;
-        }
-        self.begin();
-        for OrphanedWill { epoch, message, ended_ms } in left {
-            match decode_message(&message.0, self.cx.now, Duration::ZERO) {
-                Ok(message) => {
-                    let message = Message { id: self.cx.ids.next(), ..message };
-                    self.send_will((home, client), *epoch, message, ended_ms.map(Date::backdated));
-                }
-                Err(error) => {
-                    tracing::error!(%error, client_id = ?client.client_id, "a will cannot be read");
-                }
-            }
-        }
-    }
-
-    /// Publishes a will from the directory for the leader, which has authorized it.
-    pub(crate) fn publish_lost_will(
-        &mut self,
-        (will, epoch, ended_ms): (Message, Epoch, Option<u64>),
-        done: Done<Outcomes>,
-    ) {
-        let Some(will) = self.cx.dated_will(will, epoch, ended_ms.map(Date::backdated)) else {
-            return done.answer(Outcomes::All(Outcome::NoSubscribers));
-        };
-        let (source, mailbox) =
-            (Source::new(None, super::lane_of(&will.from)), self.cx.mailbox().clone());
-        let done = match unconfirmed_topic(&will) {
-            None => done,
-            Some(topic) => Done::new(move |outcomes: Option<Outcomes>| {
-                let Some(outcomes) = outcomes else { return };
-                let answer = move |_: &mut Self| done.answer(outcomes);
-                mailbox
-                    .send(Mail::Task(Box::new(move |it| it.when_routed((&topic, source), answer))));
-            }),
-        };
-        let batch = self.cx.tickets.open_batch(1, done);
-        let owner = Owner::Batch { batch, index: 0, is_publisher: true };
-        self.publish(&Arc::new(will), epoch, &source, Some(owner));
-        self.cx.tickets.close_batch(batch);
-    }
-
-    fn send_will(
-        &mut self,
-        (key, client): (HomeKey, &Client),
-        epoch: Epoch,
-        message: Message,
-        ended: Option<Date>,
-    ) -> WillAction {
-        let Some(home) = self.homes.get(key).map(|it| it.cx.shared.clone()) else {
-            return WillAction::Publish;
-        };
-        let client_id = client.client_id.clone();
+        worker: &mut WorkerCx,
+        homes: &Partitions,
+        (home, client): (HomeKey, &Client),
+        will: DueWill,
+    ) -> Option<(u32, Option<Arc<Message>>)> {
+        let DueWill { message, epoch, ended } = will;
+        let (home, client_id) = (homes.get(home)?.cx.shared.clone(), client.client_id.clone());
         home.wills.begin(client_id.clone(), epoch);
         let leaving =
             PendingWill { home, client_id, epoch, is_published: false, unconfirmed: None };
-        let index = u32::try_from(self.wills.insert(leaving)).expect("fewer than 2^32 wills");
+        let index = u32::try_from(self.pending.insert(leaving)).expect("fewer than 2^32 wills");
 
         let action = Action::Publish { qos: message.qos, retain: message.retain };
-        if self.cx.shared.ports.authorize.denies(client, action, &message.topic) {
-            self.cx.shared.metrics.wills_denied.inc();
-            denials::log_denied_will(&self.cx.shared, client, action, &message.topic);
-            self.on_will_published(index, Outcome::NoSubscribers);
-        } else if let Some(message) = self.cx.dated_will(message, epoch, ended) {
-            self.cx.shared.metrics.wills_published.inc();
-            self.wills[index as usize].unconfirmed = unconfirmed_topic(&message);
-            let source = Source::new(key, super::lane_of(&message.from));
-            self.publish(&Arc::new(message), epoch, &source, Some(Owner::Will { index }));
-        } else {
-            self.on_will_published(index, Outcome::NoSubscribers);
+        if worker.shared.ports.authorize.denies(client, action, &message.topic) {
+            worker.shared.metrics.wills_denied.inc();
+            denials::log_denied_will(&worker.shared, client, action, &message.topic);
+            return Some((index, None));
         }
-        match self.wills.get(index as usize) {
+        let message = worker.dated_will(message, epoch, ended);
+        if let Some(message) = &message {
+            worker.shared.metrics.wills_published.inc();
+            self.pending[index as usize].unconfirmed = unconfirmed_topic(message);
+        }
+        Some((index, message.map(Arc::new)))
+    }
+
+    /// Whether the directory must keep or discard a will that has just been routed.
+    pub(super) fn action(&self, index: u32) -> WillAction {
+        match self.pending.get(index as usize) {
             Some(will) if will.is_published => WillAction::Discard,
             _ => WillAction::Publish,
         }
@@ -178,32 +139,65 @@ impl Worker {
 
     /// Handles a will's outcome once all destinations have answered. If the outcome is final,
     /// records the will as published in the directory.
-    pub(super) fn on_will_published(&mut self, index: u32, outcome: Outcome) {
-        let Some(will) = self.wills.get_mut(index as usize) else { return };
+    pub(super) fn on_published(
+        &mut self,
+        worker: &mut WorkerCx,
+        homes: &mut Partitions,
+        index: u32,
+        outcome: Outcome,
+    ) {
+        let Some(will) = self.pending.get_mut(index as usize) else { return };
         if let Some(topic) = will.unconfirmed.take() {
-            let source = Source::new(will.home.key, super::lane_of(&will.client_id));
-            return self
-                .when_routed((&topic, source), move |it| it.on_will_published(index, outcome));
+            let source = Source::new(will.home.key, lane_of(&will.client_id));
+            if let Some(sent) = markers::send_to_peers(worker, homes, &topic, &source) {
+                return sent.then(Box::new(move |it| {
+                    it.wills.on_published(&mut it.cx, &mut it.homes, index, outcome)
+                }));
+            }
         }
         will.is_published = true;
         let (home, client_id, epoch) = (will.home.key, will.client_id.clone(), will.epoch);
         if epoch == UNCLAIMED || !outcome.is_final() {
             // Do not mark the will as published. If it is in the directory, it stays there, and the
             // leader tries again to publish it unless the client reconnects first.
-            return self.finish_will(index);
+            return self.finish(index);
         }
-        let command = SessionCommand::WillDone { client_id, epoch };
-        self.propose(home, Command::Session(command), CommandWaiter::Will { index });
-        self.cx.flusher.arm();
+        let command = Command::Session(SessionCommand::WillDone { client_id, epoch });
+        let failed =
+            proposals::propose(worker, homes, home, command, CommandWaiter::Will { index });
+        if let Some(FollowUp::FinishWill(index)) = failed {
+            self.finish(index);
+        }
+        worker.flusher.arm();
     }
 
     /// Stops tracking a will, after the directory has recorded it as published or cannot be
     /// updated.
-    pub(super) fn finish_will(&mut self, index: u32) {
-        if let Some(will) = self.wills.try_remove(index as usize) {
+    pub(super) fn finish(&mut self, index: u32) {
+        if let Some(will) = self.pending.try_remove(index as usize) {
             will.home.wills.end(will.client_id, will.epoch);
         }
     }
+}
+
+/// Wraps `done`, so that the outcome of a QoS 0 will reaches it only when other nodes have routed the
+/// will.
+pub(super) fn when_routed(
+    worker: &WorkerCx,
+    (will, source): (&Message, Source),
+    done: Done<Outcomes>,
+) -> Done<Outcomes> {
+    let Some(topic) = unconfirmed_topic(will) else { return done };
+    let mailbox = worker.mailbox().clone();
+    Done::new(move |outcomes: Option<Outcomes>| {
+        let Some(outcomes) = outcomes else { return };
+        mailbox.send(Mail::Task(Box::new(move |it| {
+            match markers::send_to_peers(&mut it.cx, &it.homes, &topic, &source) {
+                Some(sent) => sent.then(Box::new(move |_| done.answer(outcomes))),
+                None => done.answer(outcomes),
+            }
+        })));
+    })
 }
 
 impl Partition {

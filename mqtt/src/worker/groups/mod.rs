@@ -1,5 +1,5 @@
-//! The state and decisions of shared subscriptions on one worker. The worker carries them out in
-//! `group_delivery` and `redelivery`.
+//! The state and decisions of shared subscriptions on one worker. The `router` and
+//! `partition::members` carry them out.
 
 mod backlog;
 mod chooser;

@@ -3,6 +3,7 @@
 //! the reason for closing to the worker.
 
 pub(crate) mod answers;
+pub(crate) mod closing;
 pub(crate) mod control;
 pub(crate) mod delivery;
 pub(crate) mod denials;
@@ -10,6 +11,7 @@ pub(crate) mod digest;
 pub(crate) mod directory;
 pub(crate) mod drops;
 pub(crate) mod filters;
+pub(crate) mod leftovers;
 pub(crate) mod memory;
 pub(crate) mod meter;
 pub(crate) mod packets;

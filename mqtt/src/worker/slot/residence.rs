@@ -1,4 +1,4 @@
-//! Where a session stands in a move between workers (`takeover`).
+//! Where a session stands in a move between workers (`partition::takeover`).
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -129,9 +129,16 @@ impl Tickets {
     pub(crate) fn refuse(&mut self, ticket: Option<u32>, code: ReasonCode) {
         if let Some(ticket) = ticket {
             self.hold(ticket);
-            let ended = self.release(ticket, Outcome::Refused(code));
-            debug_assert!(ended.is_none(), "whoever routes a message keeps its ticket open");
+            self.record(ticket, Outcome::Refused(code));
         }
+    }
+
+    /// Records one destination's outcome while the message is still being routed. The ticket stays
+    /// open.
+    #[inline]
+    pub(super) fn record(&mut self, ticket: u32, outcome: Outcome) {
+        let ended = self.release(ticket, outcome);
+        debug_assert!(ended.is_none(), "whoever routes a message keeps its ticket open");
     }
 
     /// Records one destination's outcome. After the last, returns the owner and the combined
@@ -156,6 +163,26 @@ impl Tickets {
         let outcomes = vec![Outcome::NoSubscribers; len];
         let batch = self.batches.insert(Gather::new(outcomes, len + 1, done));
         u32::try_from(batch).expect("fewer than 2^32 batches")
+    }
+
+    /// Opens the ticket of a batch that has only one message.
+    pub(super) fn open_single(&mut self, done: Done<Outcomes>, is_publisher: bool) -> u32 {
+        let batch = self.open_batch(1, done);
+        let ticket = self.open(Owner::Batch { batch, index: 0, is_publisher });
+        self.close_batch(batch);
+        ticket
+    }
+
+    /// Like [`Self::release`], for a ticket that an [`Owner::Batch`] owns. Passes the combined outcome
+    /// to that batch.
+    #[inline]
+    pub(super) fn release_in_batch(&mut self, ticket: u32, outcome: Outcome) {
+        match self.release(ticket, outcome) {
+            Some((Owner::Batch { batch, index, .. }, outcome)) => {
+                self.answer_batch(batch, index as usize, outcome)
+            }
+            other => debug_assert!(other.is_none(), "the ticket belongs to a batch"),
+        }
     }
 
     /// Records the outcome of message `index` of a batch.

@@ -10,13 +10,13 @@ use spanmq_session::{DropReason, Message, Redispatch};
 use spanmq_state::subgroup;
 use spanmq_topic::SharedFilter;
 
-use super::context::WorkerCx;
-use super::handlers::delivery;
-use super::mail::SlotKey;
-use super::partition::Partition;
-use super::ticket::Matched;
+use super::{Partition, Partitions};
 use crate::ports::{BUSY, Outcome, members_of};
 use crate::routing::group::whole_group;
+use crate::worker::context::WorkerCx;
+use crate::worker::handlers::delivery;
+use crate::worker::mail::SlotKey;
+use crate::worker::ticket::Matched;
 
 /// The result of offering a message to a group's members on this worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +28,7 @@ enum Offered {
 
 impl Partition {
     /// Routes a message to a member on any worker.
-    pub(super) fn route_group(
+    pub(crate) fn route_group(
         &mut self,
         worker: &mut WorkerCx,
         message: &Arc<Message>,
@@ -58,7 +58,7 @@ impl Partition {
 
     /// Delivers the message to one group member on this worker, or passes it to a worker that is
     /// not in the bit mask `passed`. If all members are full, the message waits on this worker.
-    pub(super) fn deliver_group(
+    pub(crate) fn deliver_group(
         &mut self,
         worker: &mut WorkerCx,
         message: &Arc<Message>,
@@ -85,7 +85,7 @@ impl Partition {
     }
 
     /// Puts a message that no member has taken into the group's backlog, or else drops it.
-    pub(super) fn wait_for_space(
+    pub(crate) fn wait_for_space(
         &mut self,
         worker: &mut WorkerCx,
         message: &Arc<Message>,
@@ -110,7 +110,7 @@ impl Partition {
     }
 
     /// Offers another home's QoS 0 message to the members on this worker. Returns whether one took it.
-    pub(super) fn offer_qos0(
+    pub(crate) fn offer_qos0(
         &mut self,
         worker: &mut WorkerCx,
         message: &Arc<Message>,
@@ -165,7 +165,7 @@ impl Partition {
 
     /// Passes a message that no member on this worker accepted to another worker with members.
     /// `passed` is the bit mask of workers already tried. Returns false if no worker is left.
-    pub(super) fn pass_on(
+    pub(crate) fn pass_on(
         &mut self,
         worker: &mut WorkerCx,
         message: &Arc<Message>,
@@ -209,7 +209,11 @@ impl Partition {
             self.cx.groups.backlog.note_drop(filter, worker.now);
             worker.shared.metrics.count_drop(DropReason::QueueFull);
             if spanmq_trace::is_on() {
-                super::trace::message(message, spanmq_trace::Kind::Dropped, Some("group_full"));
+                crate::worker::trace::message(
+                    message,
+                    spanmq_trace::Kind::Dropped,
+                    Some("group_full"),
+                );
             }
         }
     }
@@ -239,7 +243,7 @@ impl Partition {
     }
 
     /// Passes the unacknowledged group messages of a disconnected session to members on this worker.
-    pub(super) fn redeliver(&mut self, worker: &mut WorkerCx, key: SlotKey) {
+    pub(crate) fn redeliver(&mut self, worker: &mut WorkerCx, key: SlotKey) {
         let (Some(mut cx), mut back) = (self.at(worker, key), Vec::new()) else { return };
         let elsewhere = |filter: &SharedFilter, _: &Message, _| {
             cx.home.table.has_other_member(filter, key.index)
@@ -255,5 +259,18 @@ impl Partition {
                 delivery::deliver(&mut cx, &message, &options, None);
             }
         }
+    }
+}
+
+impl Partitions {
+    /// Offers the backlogs of all groups to their members. Returns whether any message was waiting.
+    #[inline]
+    pub(crate) fn serve_backlogs(&mut self, worker: &mut WorkerCx) -> bool {
+        let mut is_waiting = false;
+        self.for_listed(|it| is_waiting |= !it.groups.backlog.is_empty());
+        if is_waiting {
+            self.for_listed_partitions(|it| it.serve_waiting(worker));
+        }
+        is_waiting
     }
 }

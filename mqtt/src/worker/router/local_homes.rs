@@ -11,9 +11,10 @@ use std::sync::Arc;
 use spanmq_session::Message;
 use spanmq_topic::SharedFilter;
 
-use super::mail::HomeKey;
-use super::peer_batch::PeerBatch;
 use crate::ports::{Forward, HomeId};
+use crate::worker::mail::HomeKey;
+use crate::worker::peer_batch::PeerBatch;
+use crate::worker::source::Source;
 
 /// Waiting messages are joined into batches of this size, because a queue takes only so many batches.
 const BATCH_MESSAGES: usize = 512;
@@ -43,7 +44,7 @@ struct Holding {
 
 /// The number of a question whether the queue of a home has drained.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Question {
+pub(crate) struct Question {
     pub(super) home: HomeId,
     number: u64,
 }
@@ -121,6 +122,13 @@ impl LocalHomes {
     /// The home that this node has served for the longest time.
     pub(super) fn first(&self) -> Option<HomeKey> {
         self.served.first().map(|it| it.key)
+    }
+
+    /// The home whose own view of its subscribers is used besides the replicated routes, which may lag
+    /// or be withheld: the source's, or else the [first](Self::first).
+    #[inline]
+    pub(super) fn near(&self, source: &Source) -> Option<HomeKey> {
+        source.home.or_else(|| self.first())
     }
 
     pub(super) fn key_of(&self, id: HomeId) -> Option<HomeKey> {

@@ -1,55 +1,20 @@
-//! Registers live connections again after the session directory has marked them as ended.
+//! What the session directory needs to know about live connections and running timers.
 
 use std::sync::Arc;
 
 use spanmq_clock::Instant;
 use spanmq_session::{SessionExpiry, Will};
 use spanmq_state::Epoch;
-use spanmq_state::command::Subscription;
 
-use super::Worker;
-use super::close_reason::Close;
-use super::handlers::directory;
-use super::mail::SlotKey;
-use super::partition::Partition;
-use super::slot::Slot;
+use super::Partition;
 use crate::ports::Client;
+use crate::worker::slot::Slot;
 
 /// The details of a connection that the session directory records.
 pub(crate) struct Presence {
     pub(crate) client: Arc<Client>,
     pub(crate) expiry: SessionExpiry,
     pub(crate) will: Option<Will>,
-}
-
-impl Worker {
-    /// Moves a live connection's session from `epoch` to the epoch `new`, whose claim found the
-    /// subscriptions `stored` in the directory.
-    pub(crate) fn renew(
-        &mut self,
-        key: SlotKey,
-        epoch: Epoch,
-        new: Epoch,
-        stored: &[Subscription],
-    ) {
-        let Some(mut cx) = self.at(key).filter(|it| it.slot.is_connected_as(epoch)) else { return };
-        directory::renew(&mut cx, new, stored);
-        if epoch != crate::ports::UNCLAIMED {
-            // Announce the client as connected again, because the cluster has wrongly reported it
-            // as `disconnected`.
-            self.announce_connected(key, false);
-        }
-    }
-
-    /// Closes a connection that was superseded by the client's connection to another node.
-    pub(crate) fn end_presence(&mut self, key: SlotKey, epoch: Epoch) {
-        if let Some(slot) = self.homes.slot_mut(key).filter(|it| it.is_connected_as(epoch)) {
-            // Discard the will, because the cluster considered this connection lost and has already
-            // handled the will.
-            slot.will = None;
-            self.close(key, Close::taken_over(false));
-        }
-    }
 }
 
 impl Partition {

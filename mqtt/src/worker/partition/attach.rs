@@ -9,14 +9,13 @@ use spanmq_session::{
 use spanmq_state::Epoch;
 use spanmq_state::command::Subscription as StoredSubscription;
 
-use super::Worker;
-use super::close_reason::Close;
-use super::handlers::{delivery, directory, meter, replays, trace, unsubscribe};
-use super::mail::{HomeKey, SlotKey};
-use super::partition::Partition;
-use super::slot::{Conn, ConnStart, Detached, Slot};
+use super::Partition;
 use crate::codec::ConnAck;
 use crate::ports::{Client, from_stored};
+use crate::worker::context::WorkerCx;
+use crate::worker::handlers::{delivery, directory, meter, replays, trace, unsubscribe};
+use crate::worker::mail::SlotKey;
+use crate::worker::slot::{Conn, ConnStart, Detached, Slot};
 
 /// The parameters for attaching a connection to its session.
 pub(crate) struct Attach {
@@ -37,44 +36,43 @@ pub(crate) struct Attach {
 /// the IDs of the messages that the session already has.
 pub(crate) type Moved = (SlotKey, HashSet<MessageId>);
 
-impl Worker {
+impl Partition {
     /// Attaches the connection to its session and sends CONNACK.
-    pub(crate) fn attach(&mut self, home: HomeKey, attach: Attach) -> SlotKey {
-        self.cx.read_clock();
-        let partition = self.homes.get_mut(home).expect("a stopping home admits nobody");
+    pub(crate) fn attach(&mut self, worker: &mut WorkerCx, attach: Attach) -> SlotKey {
+        worker.read_clock();
         let Attach { client, terms, will, epoch, session, subscriptions, conn, connack, moved } =
             attach;
         let client_id = client.client_id.clone();
         let (export, replays, dropped) =
             session.map(|it| (Some(it.export), it.replays, it.dropped)).unwrap_or_default();
         let messages = export.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
-        let mut session = partition.session_for(&client, &terms, epoch, export, &subscriptions);
+        let mut session = self.session_for(&client, &terms, epoch, export, &subscriptions);
         if spanmq_trace::is_on() {
             session.list_dropped();
         }
-        session.connect(&terms, &mut self.cx.scratch.ops);
+        session.connect(&terms, &mut worker.scratch.ops);
         // Discard the journal operations of `connect`, because the whole session is journaled
         // below.
-        self.cx.scratch.ops.clear();
+        worker.scratch.ops.clear();
         let conn = Conn {
             inflow: connack.offer.as_ref().map(|_| Box::default()),
             pacing: (conn.is_bridge || connack.offer.is_some()).then(Box::default),
-            ..Conn::new(conn, self.cx.now, self.cx.dating.open(self.cx.now))
+            ..Conn::new(conn, worker.now, worker.dating.open(worker.now))
         };
         let mut slot = Slot::new(session, client);
-        slot.node = Some(conn.via.as_ref().unwrap_or(&self.cx.shared.ports.identity.name).clone());
+        slot.node = Some(conn.via.as_ref().unwrap_or(&worker.shared.ports.identity.name).clone());
         (slot.conn, slot.will) = (Some(conn), will.map(Box::new));
         (slot.replays, slot.dropped) = (replays, dropped);
-        let key = partition.insert(slot);
+        let key = self.insert(slot);
 
-        self.cx.shared.reconnects.lock().connected(self.cx.now, &client_id);
+        worker.shared.reconnects.lock().connected(worker.now, &client_id);
 
-        self.cx.shared.metrics.clients.add(1);
-        self.cx.shared.metrics.connects_accepted.inc();
+        worker.shared.metrics.clients.add(1);
+        worker.shared.metrics.connects_accepted.inc();
 
         let seen_count = moved.as_ref().map(|(_, seen)| seen.len());
-        self.settle_in(key, &messages, moved);
-        self.handle(key, |cx| {
+        self.settle_in(worker, key, &messages, moved);
+        if let Some(cx) = &mut self.at(worker, key) {
             let session = &cx.slot.session;
             tracing::debug!(
                 ?client_id,
@@ -90,7 +88,7 @@ impl Worker {
             cx.write(|encoder, out| encoder.connack(&connack, out));
             cx.home.store.hold_for_copies(key, cx.slot);
             cx.mark_dirty();
-        });
+        }
         key
     }
 
@@ -98,62 +96,55 @@ impl Worker {
     /// arrived while it `moved`.
     pub(super) fn settle_in(
         &mut self,
+        worker: &mut WorkerCx,
         key: SlotKey,
         messages: &[Arc<Message>],
         moved: Option<Moved>,
     ) {
         let moved = moved.map(|(buffer, seen)| (self.take_buffer(buffer), seen));
-        self.handle(key, |cx| {
+        if let Some(cx) = &mut self.at(worker, key) {
             replays::resume(cx);
             cx.journal_whole(messages);
             if let Some((buffer, seen)) = moved {
                 delivery::deliver_buffered(cx, buffer, seen);
             }
-        });
-    }
-
-    /// Runs after [`Self::attach`]: publishes the `connected` event and rechecks subscriptions,
-    /// because a new token or HTTP response may grant less than the previous one, and the rules may
-    /// have changed while no worker had the session.
-    pub(crate) fn after_attach(&mut self, key: SlotKey, clean_start: bool, is_event_wanted: bool) {
-        self.handle(key, |cx| {
-            cx.slot.conn.iter_mut().for_each(|conn| conn.clean_start = clean_start);
-            if spanmq_trace::is_on() {
-                trace::connected(cx, clean_start);
-            }
-            meter::start(cx);
-            unsubscribe::recheck_session(cx);
-        });
-        if is_event_wanted {
-            self.announce_connected(key, clean_start);
         }
     }
 
-    /// Removes a session from this worker and closes its connection (0x8E). If `keep` is true,
-    /// returns the session so that it can continue elsewhere; otherwise the session ends.
-    pub(crate) fn give_up(&mut self, key: SlotKey, keep: bool) -> Option<Box<Detached>> {
-        self.close(key, Close::taken_over(!keep));
-        let delayed_will = self.homes.slot(key).is_some_and(|slot| slot.will_due.is_some());
-        if !keep && delayed_will {
-            // The session ends, so publish its delayed will now [MQTT-3.1.2-8].
-            self.publish_will(key);
+    /// Runs after [`Self::attach`]: rechecks subscriptions, because a new token or HTTP response may
+    /// grant less than the previous one, and the rules may have changed while no worker had the
+    /// session.
+    pub(crate) fn after_attach(&mut self, worker: &mut WorkerCx, key: SlotKey, clean_start: bool) {
+        let Some(cx) = &mut self.at(worker, key) else { return };
+        cx.slot.conn.iter_mut().for_each(|conn| conn.clean_start = clean_start);
+        if spanmq_trace::is_on() {
+            trace::connected(cx, clean_start);
         }
-        if keep {
-            self.handle(key, delivery::cancel_redeliveries);
+        meter::start(cx);
+        unsubscribe::recheck_session(cx);
+    }
+
+    /// Removes a session whose connection is closed. If `keep` is true, returns it so that it can
+    /// continue elsewhere; otherwise it ends.
+    pub(crate) fn give_up(
+        &mut self,
+        worker: &mut WorkerCx,
+        key: SlotKey,
+        keep: bool,
+    ) -> Option<Box<Detached>> {
+        let mut slot = if keep {
+            self.at(worker, key).iter_mut().for_each(delivery::cancel_redeliveries);
+            self.remove(key)
         } else {
-            self.keep_leftovers(key);
-        }
-        let partition = self.homes.get_mut(key.home)?;
-        let mut slot = if keep { partition.remove(key) } else { partition.forget(key) }?;
+            self.forget(worker, key)
+        }?;
         // Send the pending journal records now, because the worker that takes the session rewrites
         // its journal.
-        partition.cx.store.send_now();
+        self.cx.store.send_now();
         let (replays, dropped) = (slot.replays.take(), slot.dropped);
         keep.then(|| Box::new(Detached { export: slot.session.export(), replays, dropped }))
     }
-}
 
-impl Partition {
     fn session_for(
         &self,
         client: &Client,

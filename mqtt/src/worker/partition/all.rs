@@ -1,10 +1,13 @@
 //! The partitions of one worker, by their keys.
 
-use super::context::HomeCx;
-use super::mail::{HomeKey, SlotKey};
-use super::output::Output;
-use super::partition::Partition;
-use super::slot::{Conn, Slot};
+use std::sync::Arc;
+
+use super::Partition;
+use crate::worker::context::{HomeCx, SlotCx, WorkerCx};
+use crate::worker::home::Home;
+use crate::worker::mail::{HomeKey, SlotKey};
+use crate::worker::output::Output;
+use crate::worker::slot::{Conn, Slot};
 
 /// One partition for each home on the node. The key of a home that has ended finds nothing.
 #[derive(Default)]
@@ -15,13 +18,15 @@ pub(crate) struct Partitions {
 }
 
 impl Partitions {
-    pub(super) fn insert(&mut self, partition: Partition) {
+    /// Adds an empty partition for a standby.
+    pub(crate) fn add(&mut self, worker: &WorkerCx, home: Arc<Home>) {
+        let partition = Partition::new(home, worker);
         let index = usize::from(partition.cx.key.index);
         self.all.resize_with(self.all.len().max(index + 1), || None);
         self.all[index] = Some(Box::new(partition));
     }
 
-    pub(super) fn remove(&mut self, key: HomeKey) -> Option<Box<Partition>> {
+    pub(crate) fn remove(&mut self, key: HomeKey) -> Option<Box<Partition>> {
         self.listed.retain(|it| *it != key);
         self.all.get_mut(usize::from(key.index))?.take_if(|it| it.cx.key == key)
     }
@@ -58,32 +63,59 @@ impl Partitions {
         find(&mut self.all, key.home)?.slots.get_mut(key)
     }
 
-    pub(super) fn output(&mut self, key: SlotKey) -> Option<&mut Output> {
+    /// The session's connection, if it is still connection `number`.
+    #[inline]
+    pub(crate) fn conn(&mut self, key: SlotKey, number: u64) -> Option<&mut Conn> {
+        self.slot_mut(key)?.conn_numbered(number)
+    }
+
+    /// Borrows a session for its handlers.
+    #[inline]
+    pub(crate) fn at<'a>(
+        &'a mut self,
+        worker: &'a mut WorkerCx,
+        key: SlotKey,
+    ) -> Option<SlotCx<'a>> {
+        self.get_mut(key.home)?.at(worker, key)
+    }
+
+    /// Runs a handler for a session, unless its slot has ended.
+    #[inline]
+    pub(crate) fn handle<R>(
+        &mut self,
+        worker: &mut WorkerCx,
+        key: SlotKey,
+        handler: impl FnOnce(&mut SlotCx<'_>) -> R,
+    ) -> Option<R> {
+        Some(handler(&mut self.at(worker, key)?))
+    }
+
+    pub(crate) fn output(&mut self, key: SlotKey) -> Option<&mut Output> {
         Some(&mut self.slot_mut(key)?.conn.as_mut()?.output)
     }
 
     /// Whether a home may no longer act, because its fence is raised or it has ended.
-    pub(super) fn is_fenced(&self, key: HomeKey) -> bool {
+    pub(crate) fn is_fenced(&self, key: HomeKey) -> bool {
         self.get(key).is_none_or(|it| it.cx.shared.fence.is_raised())
     }
 
     /// The keys of all partitions except standbys.
-    pub(super) fn running(&self) -> Vec<HomeKey> {
+    pub(crate) fn running(&self) -> Vec<HomeKey> {
         self.all.iter().flatten().filter(|it| it.cx.is_running).map(|it| it.cx.key).collect()
     }
 
     /// The sessions of all partitions except standbys.
-    pub(super) fn slots(&self) -> impl Iterator<Item = (SlotKey, &Slot)> {
+    pub(crate) fn slots(&self) -> impl Iterator<Item = (SlotKey, &Slot)> {
         self.all.iter().flatten().filter(|it| it.cx.is_running).flat_map(|it| it.slots.iter())
     }
 
     /// The keys of the `wanted` ones among [`Self::slots`].
-    pub(super) fn keys(&self, mut wanted: impl FnMut(&Slot) -> bool) -> Vec<SlotKey> {
+    pub(crate) fn keys(&self, mut wanted: impl FnMut(&Slot) -> bool) -> Vec<SlotKey> {
         self.slots().filter(|(_, slot)| wanted(slot)).map(|(key, _)| key).collect()
     }
 
     /// All partitions, for changes that leave nothing to do at the end of the tick.
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Partition> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Partition> {
         self.all.iter_mut().filter_map(Option::as_deref_mut)
     }
 
@@ -92,20 +124,26 @@ impl Partitions {
     }
 
     /// The key of the listed partition at this position. The list may grow during a tick.
-    pub(super) fn listed(&self, position: usize) -> Option<HomeKey> {
+    pub(crate) fn listed(&self, position: usize) -> Option<HomeKey> {
         self.listed.get(position).copied()
     }
 
     /// Calls `each` for the listed partitions.
     #[inline]
-    pub(super) fn for_listed(&mut self, mut each: impl FnMut(&mut HomeCx)) {
+    pub(crate) fn for_listed(&mut self, mut each: impl FnMut(&mut HomeCx)) {
+        self.for_listed_partitions(|it| each(&mut it.cx));
+    }
+
+    /// Like [`Self::for_listed`], with the sessions.
+    #[inline]
+    pub(super) fn for_listed_partitions(&mut self, mut each: impl FnMut(&mut Partition)) {
         for key in &self.listed {
-            find(&mut self.all, *key).into_iter().for_each(|it| each(&mut it.cx));
+            find(&mut self.all, *key).into_iter().for_each(&mut each);
         }
     }
 
     /// Ends a tick: keeps only the partitions listed that have work left.
-    pub(super) fn unlist_idle(&mut self) {
+    pub(crate) fn unlist_idle(&mut self) {
         self.listed.retain(|key| {
             find(&mut self.all, *key).is_some_and(|partition| {
                 partition.is_listed = partition.cx.has_work();

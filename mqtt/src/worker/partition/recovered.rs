@@ -6,22 +6,47 @@ use std::sync::Arc;
 use spanmq_session::{ProtocolVersion, Session};
 use tokio::sync::oneshot;
 
-use super::Worker;
-use super::context::HomeCx;
-use super::handlers::recovery;
-use super::home::Home;
-use super::mail::HomeKey;
-use super::partition::Partition;
-use super::slot::Slot;
-use super::store_gate::StoreGate;
-use super::ticket::HOME_LEFT;
+use super::Partition;
 use crate::ports::Client;
 use crate::session_store::{Update, Updates};
+use crate::worker::context::WorkerCx;
+use crate::worker::handlers::recovery;
+use crate::worker::slot::Slot;
+use crate::worker::store_gate::StoreGate;
 
 /// How many sessions of an ended home are freed before the other tasks of the thread run.
 const FREED_AT_ONCE: usize = 256;
 
 impl Partition {
+    /// Applies journal updates to a standby's sessions and routes.
+    pub(crate) fn recover(&mut self, worker: &mut WorkerCx, updates: Updates) {
+        for (client_id, update) in updates {
+            let before = self.key_of(&client_id);
+            match update {
+                Update::Queue(ops) => {
+                    if let Some(slot) = before.and_then(|key| self.slots.get_mut(key)) {
+                        slot.session.replay_queue(ops);
+                    }
+                    continue;
+                }
+                Update::Volatile(volatile, messages) => {
+                    if let Some(mut cx) = before.and_then(|key| self.at(worker, key)) {
+                        recovery::restore(&mut cx, *volatile, &messages);
+                    }
+                    continue;
+                }
+                Update::Whole(recovered) => {
+                    self.insert_recovered(recovered.session, recovered.is_written)
+                }
+                Update::Ended => {}
+            }
+            // Remove the session's previous state only after adding the new one, so that routes
+            // used by both stay in place.
+            before.and_then(|key| self.remove(key));
+        }
+        self.cx.send_routes();
+    }
+
     fn insert_recovered(&mut self, mut session: Session, is_written: bool) {
         session.set_limits(self.cx.limits.clone());
         let client_id = session.client_id().clone();
@@ -60,61 +85,18 @@ impl Partition {
         Some(self.cx.store.when_stored()).filter(|_| !self.cx.store.has_unsaved())
     }
 
+    /// Frees a removed partition in the background.
+    pub(crate) fn free_later(mut self: Box<Self>, worker: &WorkerCx) {
+        // Wake the tasks that wait for the journal.
+        self.cx.store = StoreGate::new(worker.id, None, worker.flusher.clone());
+        tokio::task::spawn_local(self.free());
+    }
+
     async fn free(mut self: Box<Self>) {
         for keys in self.slots.keys(|_| true).chunks(FREED_AT_ONCE) {
             keys.iter().for_each(|key| drop(self.take_slot(*key)));
             tokio::task::yield_now().await;
         }
-    }
-}
-
-impl Worker {
-    /// Adds an empty partition for a standby.
-    pub(crate) fn add_partition(&mut self, home: Arc<Home>) {
-        self.homes.insert(Partition::new(home, &self.cx));
-    }
-
-    /// Removes the partition of a standby or a fenced home, and frees it in the background.
-    pub(crate) fn remove_partition(&mut self, home: HomeKey) {
-        self.flush();
-        let Some(mut partition) = self.homes.remove(home) else { return };
-        self.cx.timers.remove_home(home);
-        for ticket in partition.take_tickets() {
-            self.release(ticket, HOME_LEFT);
-        }
-        // Wake the tasks that wait for the journal.
-        partition.cx.store = StoreGate::new(self.cx.id, None, self.cx.flusher.clone());
-        tokio::task::spawn_local(partition.free());
-    }
-
-    /// Applies journal updates to a standby's sessions and routes.
-    pub(crate) fn recover(&mut self, home: HomeKey, updates: Updates) {
-        for (client_id, update) in updates {
-            let Some(partition) = self.homes.get_mut(home) else { return };
-            let before = partition.key_of(&client_id);
-            match update {
-                Update::Queue(ops) => {
-                    if let Some(slot) = before.and_then(|key| partition.slots.get_mut(key)) {
-                        slot.session.replay_queue(ops);
-                    }
-                    continue;
-                }
-                Update::Volatile(volatile, messages) => {
-                    if let Some(key) = before {
-                        self.handle(key, |cx| recovery::restore(cx, *volatile, &messages));
-                    }
-                    continue;
-                }
-                Update::Whole(recovered) => {
-                    partition.insert_recovered(recovered.session, recovered.is_written)
-                }
-                Update::Ended => {}
-            }
-            // Remove the session's previous state only after adding the new one, so that routes
-            // used by both stay in place.
-            before.and_then(|key| partition.remove(key));
-        }
-        self.homes.cx(home).into_iter().for_each(HomeCx::send_routes);
     }
 }
 

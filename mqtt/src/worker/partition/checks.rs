@@ -1,116 +1,55 @@
-//! A worker's periodic work: its timers, keep-alives, slow readers and expired messages.
+//! The periodic checks of a worker's sessions: keep-alives, slow readers, expired messages and the
+//! journal.
 
 use std::time::Duration;
 
 use spanmq_clock::Instant;
 
-use super::close_reason::Close;
-use super::context::WorkerCx;
-use super::handlers::{drops, memory, meter, replays, sending};
-use super::mail::SlotKey;
-use super::output::gate::Passing;
-use super::partition::Partition;
-use super::slot::Conn;
-use super::timers::Due;
-use super::timers::INTERVAL;
-use super::{Worker, WorkerCell};
+use super::{Partition, Partitions};
 use crate::net::progress::{Sampler, is_nearly_silent};
+use crate::worker::close_reason::Close;
+use crate::worker::context::WorkerCx;
+use crate::worker::handlers::{drops, memory, sending};
+use crate::worker::mail::SlotKey;
+use crate::worker::output::gate::Passing;
+use crate::worker::slot::Conn;
+use crate::worker::v3_refusal::V3Refusal;
 
-/// Number of housekeeping passes between two scans of all connections.
-const SCAN_EVERY: u32 = 5;
-/// Number of housekeeping passes between two sweeps for expired messages.
-const SWEEP_EVERY: u32 = 300;
-
-/// The task that runs a worker's periodic housekeeping.
-pub(super) async fn run(worker: WorkerCell) {
-    let mut interval = spanmq_supervisor::ticker(INTERVAL);
-    loop {
-        interval.tick().await;
-        worker.borrow_mut().catch_panic(Worker::housekeeping);
-    }
-}
-
-impl Worker {
-    fn housekeeping(&mut self) {
-        self.begin();
-        let now = self.cx.now;
-        let missed = self.cx.timers.missed(now);
-        self.discount_pause(missed);
-        self.recheck_lease(now);
-        self.cx.read_clock();
-        self.end_holding();
-        let homes = self.homes.running();
-        // After a lapse, the store may still have to catch up.
-        if !self.cx.dating.of_input(now).is_backdated {
-            self.homes.iter_mut().for_each(|it| it.cx.replayer.expire(now));
-        }
-        homes.iter().for_each(|home| _ = self.in_home(*home, Partition::correct_in_time));
-        while let Some((key, due)) = self.cx.timers.next_due(now) {
-            self.guarded(key, |worker| worker.on_due(key, due, now));
-        }
-        for home in homes {
-            self.in_home(home, Partition::check_store);
-        }
-        self.end_old_charges();
-        self.cx.timers.passes = self.cx.timers.passes.wrapping_add(1);
-        if self.cx.timers.passes.is_multiple_of(SCAN_EVERY) {
-            self.scan_connections(now);
-            self.report_full();
-            self.cx.lagging.sweep(now, |key| self.homes.slot(key));
-            self.relieve_memory();
-        }
-        if self.cx.timers.passes.is_multiple_of(SWEEP_EVERY) {
-            self.sweep(now);
-        }
-    }
-
+impl Partitions {
     /// Extends the keep-alive and stall timeouts by the time that this worker was paused.
-    fn discount_pause(&mut self, missed: Duration) {
+    pub(crate) fn discount_pause(&mut self, missed: Duration) {
         if missed.is_zero() {
             return;
         }
-        for conn in self.homes.connections() {
+        for conn in self.connections() {
             conn.last_seen += missed;
             conn.stalled_since = conn.stalled_since.map(|since| since + missed);
         }
     }
 
-    fn on_due(&mut self, key: SlotKey, due: Due, now: Instant) {
-        let Some(slot) = self.homes.slot(key) else { return };
-        match due {
-            Due::Will if slot.will_due.is_some_and(|at| at <= now) => {
-                self.publish_inherited_will(key);
-                self.publish_will(key);
-            }
-            Due::SessionEnd if slot.conn.is_none() && slot.ends_at.is_some_and(|at| at <= now) => {
-                self.publish_inherited_will(key);
-                self.end_session(key);
-            }
-            Due::Replay => _ = self.handle(key, replays::on_timer),
-            Due::Meter => self.handle_or_close(key, meter::on_timer),
-            Due::Will | Due::SessionEnd => {}
-        }
-    }
-
     fn end_expired_rights(&mut self, unix_ms: u64) {
-        let ended = self.homes.slots().filter_map(|(key, slot)| {
+        let ended = self.slots().filter_map(|(key, slot)| {
             Some((key, slot.client.grant.as_ref()?.without_rights(unix_ms)?))
         });
         for (key, grant) in Vec::from_iter(ended) {
-            let Some(slot) = self.homes.slot_mut(key) else { continue };
+            let Some(slot) = self.slot_mut(key) else { continue };
             std::sync::Arc::make_mut(&mut slot.client).grant = Some(grant.into());
             slot.conn.iter_mut().for_each(|conn| conn.allowed = None);
         }
     }
 
-    /// Closes connections that exceed their keep-alive (L5), do not read (L9) or whose login has
-    /// expired. Also expires QoS 2 packet IDs whose PUBREL never arrived (L7).
-    fn scan_connections(&mut self, now: Instant) {
+    /// Returns the connections that exceed their keep-alive (L5), do not read (L9) or whose login
+    /// has expired. Also expires QoS 2 packet IDs whose PUBREL never arrived (L7).
+    pub(crate) fn scan_connections(
+        &mut self,
+        worker: &mut WorkerCx,
+        now: Instant,
+    ) -> Vec<(SlotKey, Close)> {
         let (mut ended, mut suspects, mut unreleased) = (Vec::new(), Vec::new(), Vec::new());
         let unix_ms = crate::clock::unix_ms();
         self.end_expired_rights(unix_ms);
-        self.homes.connections().for_each(Conn::note_backpressure);
-        for (key, slot) in self.homes.slots() {
+        self.connections().for_each(Conn::note_backpressure);
+        for (key, slot) in self.slots() {
             let Some(conn) = &slot.conn else { continue };
             let expires_at_ms = slot.client.grant.as_ref().and_then(|grant| grant.expires_at_ms());
             if expires_at_ms.is_some_and(|at| at <= unix_ms) {
@@ -127,24 +66,22 @@ impl Worker {
             }
         }
         for key in suspects {
-            let conn = self.homes.slot_mut(key).and_then(|slot| slot.conn.as_mut());
+            let conn = self.slot_mut(key).and_then(|slot| slot.conn.as_mut());
             ended.extend(conn.and_then(|conn| conn.check_progress(now)).map(|close| (key, close)));
         }
         for key in unreleased {
-            self.handle(key, |cx| {
+            self.handle(worker, key, |cx| {
                 cx.slot.session.forget_unreleased(now, &mut cx.worker.scratch.ops);
                 cx.journal();
             });
         }
-        for (key, close) in ended {
-            self.guarded(key, |worker| worker.close(key, close));
-        }
+        ended
     }
 
     /// Drops the expired messages of offline sessions.
-    fn sweep(&mut self, now: Instant) {
-        for key in self.homes.keys(|slot| slot.conn.is_none()) {
-            self.handle(key, |cx| {
+    pub(crate) fn sweep(&mut self, worker: &mut WorkerCx, now: Instant) {
+        for key in self.keys(|slot| slot.conn.is_none()) {
+            self.handle(worker, key, |cx| {
                 cx.slot.session.sweep(now, &mut cx.worker.scratch.ops);
                 let drops = cx.slot.session.take_drops();
                 drops::count(cx, &drops);
@@ -158,7 +95,7 @@ impl Worker {
 impl Partition {
     /// Writes the records that nobody waits for, tries a failed disk again, and lets packets overtake
     /// held output while the journal confirms nothing.
-    fn check_store(&mut self, worker: &mut WorkerCx) {
+    pub(crate) fn check_store(&mut self, worker: &mut WorkerCx) {
         self.cx.store.flush_unawaited();
         let passing =
             Passing::after(self.cx.store.stuck_for(worker.now), worker.routes.has_lease());
@@ -168,6 +105,17 @@ impl Partition {
             }
         }
         self.cx.store.probe_disk(&mut self.slots);
+    }
+
+    /// Takes the MQTT 3.x connections that had a publish refused, once their clients could
+    /// reconnect: the node has a lease, enough memory and a writable disk.
+    pub(crate) fn take_v3_refused(&mut self, worker: &mut WorkerCx) -> Vec<V3Refusal> {
+        let memory_is_high = worker.memory().is_high();
+        let can_store = !self.cx.store.has_unsaved() && !self.cx.shared.lacks_space();
+        if !worker.routes.has_lease() || memory_is_high || !can_store {
+            return Vec::new();
+        }
+        std::mem::take(&mut self.cx.v3_refused)
     }
 }
 

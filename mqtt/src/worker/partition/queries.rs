@@ -1,19 +1,18 @@
-//! Queries and operator actions on this worker's sessions, for the REST API.
+//! Queries about this worker's sessions, for the REST API and for operator actions.
 
 use std::sync::Arc;
 
 use spanmq_session::SubscriptionOptions;
 use spanmq_topic::Subscription;
 
-use super::Worker;
-use super::close_reason::Close;
-use super::handlers::unsubscribe;
-use super::mail::{HomeKey, SlotKey};
-use super::partition::Partition;
-use super::slot::Slot;
+use super::{Partition, Partitions};
 use crate::query::{
     Activity, ClientInfo, Congestion, Ranking, SubscriptionInfo, first, is_link_id,
 };
+use crate::worker::context::WorkerCx;
+use crate::worker::handlers::unsubscribe;
+use crate::worker::mail::SlotKey;
+use crate::worker::slot::Slot;
 
 /// A connected client with this many queued messages counts as slow.
 const SLOW_FROM_MESSAGES: usize = 100;
@@ -110,62 +109,27 @@ impl Partition {
     }
 }
 
-impl Worker {
+impl Partitions {
     /// Whether `source` should wait for a subscriber on this worker.
-    pub(crate) fn is_behind(&mut self, source: &Arc<str>) -> bool {
-        self.cx.lagging.is_behind(self.cx.now, |key| self.homes.slot(key), source)
+    pub(crate) fn is_behind(&self, worker: &mut WorkerCx, source: &Arc<str>) -> bool {
+        worker.lagging.is_behind(worker.now, |key| self.slot(key), source)
     }
 
-    /// Ends the connection of a client (DISCONNECT 0x98) and, with `purge`, its session.
-    pub(crate) fn kick(&mut self, key: SlotKey, purge: bool) {
-        self.close(key, Close::kicked());
-        if purge {
-            self.end_session(key);
-        }
+    /// The connected clients with persistent sessions.
+    pub(crate) fn connected_persistent(&self) -> Vec<SlotKey> {
+        self.keys(|it| it.conn.is_some() && it.session.is_persistent())
     }
 
-    /// Disconnects all clients of a home. Their sessions remain.
-    pub(crate) fn disconnect_all(&mut self, home: HomeKey, close: Close) {
-        let connected = self.homes.get(home).map(|it| it.slots.keys(|slot| slot.conn.is_some()));
-        for key in connected.unwrap_or_default() {
-            self.close(key, close);
-        }
-        self.flush();
-    }
-
-    /// Closes the connections of persistent sessions, and returns their number. It sends no
-    /// DISCONNECT, for the reason given at [`Close::moved`].
-    pub(crate) fn disconnect_isolated(&mut self) -> usize {
-        self.begin();
-        let keys = self.homes.keys(|it| it.conn.is_some() && it.session.is_persistent());
-        for key in &keys {
-            self.close(*key, Close::reason(super::CloseReason::Isolated));
-        }
-        self.flush();
-        keys.len()
-    }
-
-    /// Redirects up to `count` clients to another server (0x9C), keeping their sessions. Returns
-    /// how many it redirected.
-    pub(crate) fn redirect_clients(&mut self, count: usize) -> usize {
-        self.begin();
-        // A client that another node relays here stays connected until its whole home moves.
-        let mut keys =
-            self.homes.keys(|slot| slot.conn.as_ref().is_some_and(|conn| conn.via.is_none()));
-        keys.truncate(if self.cx.shared.drain.is_on() { count } else { 0 });
-        let redirected = keys.len() + self.relayed.close(count - keys.len(), Close::elsewhere());
-        for key in keys {
-            self.close(key, Close::elsewhere());
-        }
-        self.flush();
-        redirected
+    /// The connected clients that no other node relays here.
+    pub(crate) fn connected_directly(&self) -> Vec<SlotKey> {
+        self.keys(|slot| slot.conn.as_ref().is_some_and(|conn| conn.via.is_none()))
     }
 
     /// After an ACL change, removes the subscriptions that are no longer allowed (A7).
-    pub(crate) fn recheck_rights(&mut self) {
-        self.begin();
-        for key in self.homes.keys(|_| true) {
-            self.handle(key, unsubscribe::recheck_session);
+    pub(crate) fn recheck_rights(&mut self, worker: &mut WorkerCx) {
+        worker.begin();
+        for key in self.keys(|_| true) {
+            self.handle(worker, key, unsubscribe::recheck_session);
         }
     }
 }

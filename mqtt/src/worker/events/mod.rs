@@ -5,6 +5,8 @@
 //!
 //! Links to HTTP and Kafka get the same events directly, at QoS 1, with the fields of EMQX's webhooks.
 
+pub(super) mod markers;
+
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -13,122 +15,143 @@ use spanmq_session::{CloseCause, Message, Publisher, QoS};
 use spanmq_topic::TopicName;
 use spanmq_trace::{Kind, Step};
 
+use super::context::WorkerCx;
 use super::mail::{HomeKey, SlotKey};
+use super::partition::Partitions;
 use super::source::Source;
-use super::{Close, CloseReason, Worker, lane_of, trace};
+use super::{Close, CloseReason, lane_of, trace};
 use crate::clock::expiry_clock_ms;
 use crate::ids::MessageIds;
-use crate::ports::{Client, LinkForward, LinkOut, Ports, UNCLAIMED};
+use crate::ports::{Client, LinkForward, LinkOut, Ports};
 
 /// The pseudo-topics that a link's configuration lists in order to forward client connect and
 /// disconnect events.
 const CONNECTED: &str = "$events/client_connected";
 pub const DISCONNECTED: &str = "$events/client_disconnected";
 
-impl Worker {
-    /// Whether a subscriber or a link wants the `connected` event of this client.
-    pub(crate) fn is_connected_wanted(&mut self, home: HomeKey, client: &Client) -> bool {
-        !self.cx.shared.ports.link_out.of_event(CONNECTED).is_empty()
-            || self.cx.shared.config.client_events.connected
-                && self.subscribed_topic((home, client), "connected").is_some()
-    }
+/// Whether a subscriber or a link wants the `connected` event of this client.
+pub(crate) fn is_connected_wanted(
+    worker: &mut WorkerCx,
+    homes: &mut Partitions,
+    home: HomeKey,
+    client: &Client,
+) -> bool {
+    !worker.shared.ports.link_out.of_event(CONNECTED).is_empty()
+        || worker.shared.config.client_events.connected
+            && subscribed_topic(worker, homes, (home, client), "connected").is_some()
+}
 
-    pub(super) fn announce_connected(&mut self, key: SlotKey, clean_start: bool) {
-        let Some(slot) = self.homes.slot(key) else { return };
-        let Some(conn) = &slot.conn else { return };
-        let (client, at_ms, keepalive) =
-            (slot.client.clone(), conn.connected_at_ms, conn.keep_alive_s);
-        let expiry_s = u64::from(slot.session.meta().expiry.interval());
-        let fields = |expiry: u64| {
-            let mut fields = describe(&client, at_ms);
-            fields["connack"] = 0.into();
-            fields["keepalive"] = keepalive.into();
-            fields["clean_start"] = clean_start.into();
-            fields["expiry_interval"] = expiry.into();
-            fields
-        };
-        if let Some(forward) = self.link_event(CONNECTED, &client, || fields(expiry_s)) {
-            self.cx.outbox.link(forward, None);
-        }
-        // The event has the session expiry interval in milliseconds, as in EMQX 5.
-        if self.cx.shared.config.client_events.connected
-            && let Some(event) =
-                self.sys_event("connected", (key.home, &client), || fields(expiry_s * 1_000))
-        {
-            self.publish(
-                &event,
-                UNCLAIMED,
-                &Source::new(key.home, lane_of(&client.client_id)),
-                None,
-            );
-        }
+/// Gives the `connected` event to the links that want it. Returns the event to publish, if it has a
+/// subscriber.
+pub(super) fn connected(
+    worker: &mut WorkerCx,
+    homes: &mut Partitions,
+    key: SlotKey,
+    clean_start: bool,
+) -> Option<(Arc<Message>, Source)> {
+    let slot = homes.slot(key)?;
+    let conn = slot.conn.as_ref()?;
+    let (client, at_ms, keepalive) = (slot.client.clone(), conn.connected_at_ms, conn.keep_alive_s);
+    let expiry_s = u64::from(slot.session.meta().expiry.interval());
+    let fields = |expiry: u64| {
+        let mut fields = describe(&client, at_ms);
+        fields["connack"] = 0.into();
+        fields["keepalive"] = keepalive.into();
+        fields["clean_start"] = clean_start.into();
+        fields["expiry_interval"] = expiry.into();
+        fields
+    };
+    if let Some(forward) = link_event(worker, CONNECTED, &client, || fields(expiry_s)) {
+        worker.outbox.link(forward, None);
     }
+    if !worker.shared.config.client_events.connected {
+        return None;
+    }
+    // The event has the session expiry interval in milliseconds, as in EMQX 5.
+    let event =
+        sys_event(worker, homes, "connected", (key.home, &client), || fields(expiry_s * 1_000))?;
+    Some((event, Source::new(key.home, lane_of(&client.client_id))))
+}
 
-    pub(super) fn announce_disconnected(
-        &mut self,
-        home: HomeKey,
-        client: &Client,
-        connected_at_ms: u64,
-        close: Close,
-    ) {
-        if spanmq_trace::is_on() {
-            let (step, detail) = (Step::new(Kind::Disconnected), || close.text.to_owned());
-            trace::client(client, None, step.cause(reason(close, client)).detail(&detail));
-        }
-        let fields = || {
-            let mut fields = describe(client, connected_at_ms);
-            fields["reason"] = reason(close, client).into();
-            fields["disconnected_at"] = fields["ts"].clone();
-            fields
-        };
-        let for_links = self.link_event(DISCONNECTED, client, fields);
-        let is_enabled = self.cx.shared.config.client_events.disconnected;
-        let event =
-            is_enabled.then(|| self.sys_event("disconnected", (home, client), fields)).flatten();
-        self.send_tracked((home, &client.client_id), event, for_links);
+/// Gives the `disconnected` event to the links that want it. If anybody wants it, returns an open
+/// ticket that tracks it for `event_order`, and the event to route if it has a subscriber.
+pub(super) fn disconnected(
+    worker: &mut WorkerCx,
+    homes: &mut Partitions,
+    home: HomeKey,
+    client: &Client,
+    connected_at_ms: u64,
+    close: Close,
+) -> Option<(u32, Option<Arc<Message>>)> {
+    if spanmq_trace::is_on() {
+        let (step, detail) = (Step::new(Kind::Disconnected), || close.text.to_owned());
+        trace::client(client, None, step.cause(reason(close, client)).detail(&detail));
     }
+    let fields = || {
+        let mut fields = describe(client, connected_at_ms);
+        fields["reason"] = reason(close, client).into();
+        fields["disconnected_at"] = fields["ts"].clone();
+        fields
+    };
+    let for_links = link_event(worker, DISCONNECTED, client, fields);
+    let is_enabled = worker.shared.config.client_events.disconnected;
+    let event = is_enabled
+        .then(|| sys_event(worker, homes, "disconnected", (home, client), fields))
+        .flatten();
+    if event.is_none() && for_links.is_none() {
+        return None;
+    }
+    let delivered = homes.get(home)?.cx.shared.events.begin(client.client_id.clone());
+    let ticket = worker.tickets.open_single(delivered, true);
+    if let Some(forward) = for_links {
+        worker.tickets.hold(ticket);
+        worker.outbox.link(forward, Some(ticket));
+    }
+    Some((ticket, event))
+}
 
-    /// Builds an event for its `$SYS` topic, if that has a subscriber.
-    fn sys_event(
-        &mut self,
-        event: &str,
-        (home, client): (HomeKey, &Client),
-        fields: impl FnOnce() -> Value,
-    ) -> Option<Arc<Message>> {
-        let topic = self.subscribed_topic((home, client), event)?;
-        Some(message(topic, &fields(), &mut self.cx.ids))
-    }
+/// Builds an event for its `$SYS` topic, if that has a subscriber.
+fn sys_event(
+    worker: &mut WorkerCx,
+    homes: &mut Partitions,
+    event: &str,
+    (home, client): (HomeKey, &Client),
+    fields: impl FnOnce() -> Value,
+) -> Option<Arc<Message>> {
+    let topic = subscribed_topic(worker, homes, (home, client), event)?;
+    Some(message(topic, &fields(), &mut worker.ids))
+}
 
-    /// Builds an event for the links that forward it, if there are any.
-    fn link_event(
-        &mut self,
-        topic: &str,
-        client: &Client,
-        fields: impl FnOnce() -> Value,
-    ) -> Option<LinkForward> {
-        let Ports { link_out, identity, .. } = &self.cx.shared.ports;
-        let publisher = || Publisher {
-            username: client.username.clone(),
-            peer: client.peer,
-            version: client.version,
-        };
-        let event = || (identity.name.clone(), client.client_id.clone(), publisher(), fields());
-        for_links(&**link_out, topic, event, &mut self.cx.ids)
-    }
+/// Builds an event for the links that forward it, if there are any.
+fn link_event(
+    worker: &mut WorkerCx,
+    topic: &str,
+    client: &Client,
+    fields: impl FnOnce() -> Value,
+) -> Option<LinkForward> {
+    let Ports { link_out, identity, .. } = &worker.shared.ports;
+    let publisher = || Publisher {
+        username: client.username.clone(),
+        peer: client.peer,
+        version: client.version,
+    };
+    let event = || (identity.name.clone(), client.client_id.clone(), publisher(), fields());
+    for_links(&**link_out, topic, event, &mut worker.ids)
+}
 
-    /// Returns the topic of a client event, or `None` if nobody in the cluster subscribes to it, so
-    /// that the caller can skip building the JSON.
-    fn subscribed_topic(
-        &mut self,
-        (home, client): (HomeKey, &Client),
-        event: &str,
-    ) -> Option<TopicName> {
-        let topic = topic(&self.cx.shared.ports.identity.name, &client.client_id, event)?;
-        let targets = self.cx.scratch.targets.get_or_insert_default();
-        self.cx.routes.targets(&topic, targets);
-        let is_routed = !targets.nodes.is_empty() || !targets.groups.is_empty();
-        (is_routed || self.homes.get_mut(home)?.cx.view.workers(&topic) != 0).then_some(topic)
-    }
+/// Returns the topic of a client event, or `None` if nobody in the cluster subscribes to it, so
+/// that the caller can skip building the JSON.
+fn subscribed_topic(
+    worker: &mut WorkerCx,
+    homes: &mut Partitions,
+    (home, client): (HomeKey, &Client),
+    event: &str,
+) -> Option<TopicName> {
+    let topic = topic(&worker.shared.ports.identity.name, &client.client_id, event)?;
+    let targets = worker.scratch.targets.get_or_insert_default();
+    worker.routes.targets(&topic, targets);
+    let is_routed = !targets.nodes.is_empty() || !targets.groups.is_empty();
+    (is_routed || homes.get_mut(home)?.cx.view.workers(&topic) != 0).then_some(topic)
 }
 
 /// Maximum number of client ID characters in an event's topic. The payload has the full ID.

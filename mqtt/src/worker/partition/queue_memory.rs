@@ -5,28 +5,27 @@ use std::time::Duration;
 use spanmq_session::Session;
 use spanmq_topic::Subscription;
 
-use super::Worker;
-use super::handlers::memory;
-use super::mail::HomeKey;
-use super::slot::Slot;
+use super::Partitions;
+use crate::worker::context::WorkerCx;
+use crate::worker::handlers::memory;
+use crate::worker::slot::Slot;
 
 /// How long unacknowledged messages count against the budget for reads. Without this limit, a few
 /// clients that do not acknowledge would stop the reads of all others.
 const CHARGED_FOR: Duration = Duration::from_secs(1);
 
-impl Worker {
+impl Partitions {
     /// Near the high-water mark, unloads the queues of all offline sessions. Above it, also unloads
     /// those of connected clients, unless they are being drained from disk.
-    pub(super) fn relieve_memory(&mut self) {
-        let is_high = self.cx.memory().is_high();
-        if std::mem::replace(&mut self.cx.reads.was_high, is_high) && !is_high {
+    pub(crate) fn relieve_memory(&mut self, worker: &mut WorkerCx) {
+        let is_high = worker.memory().is_high();
+        if std::mem::replace(&mut worker.reads.was_high, is_high) && !is_high {
             // Resume the reads that waited for an acknowledgement.
-            self.homes
-                .keys(|it| it.session.in_flight() > 0)
+            self.keys(|it| it.session.in_flight() > 0)
                 .into_iter()
-                .for_each(|key| _ = self.handle(key, memory::refill));
+                .for_each(|key| _ = self.handle(worker, key, memory::refill));
         }
-        if !is_high && !self.cx.memory().is_near() {
+        if !is_high && !worker.memory().is_near() {
             return;
         }
         // A group member that disconnects passes on only the messages that are in memory.
@@ -37,38 +36,41 @@ impl Worker {
             slot.conn.is_some()
                 && (!is_high || slot.memory.loaded.is_some() || is_member(&slot.session))
         };
-        for key in self.homes.keys(|it| it.session.can_unload() && !stays(it)) {
-            self.handle(key, memory::unload_when_stored);
+        for key in self.keys(|it| it.session.can_unload() && !stays(it)) {
+            self.handle(worker, key, memory::unload_when_stored);
         }
     }
 
-    /// Unloads a partition's queues that have reached the journal.
-    pub(super) fn unload_stored(&mut self, home: HomeKey) {
-        while let Some(it) = self.homes.get_mut(home)
-            && let Some((_, key)) =
+    /// Unloads the queues that have reached the journal. Called in every tick.
+    #[inline]
+    pub(crate) fn unload_stored(&mut self, worker: &mut WorkerCx) {
+        self.for_listed_partitions(|it| {
+            while let Some((_, key)) =
                 it.cx.unloading.pop_front_if(|(batch, _)| it.cx.store.has_answered(*batch))
-        {
-            self.handle(key, memory::unload);
-        }
+            {
+                it.at(worker, key).iter_mut().for_each(memory::unload);
+            }
+        });
     }
 
     /// Starts the reads for which the budget has room again. Called in every tick.
-    pub(super) fn start_reads(&mut self) {
+    #[inline]
+    pub(crate) fn start_reads(&mut self, worker: &mut WorkerCx) {
         // A worker without recent reads always gets one, or busier workers could starve it.
-        while !self.cx.reads.waiting.is_empty()
-            && (!self.cx.memory().loaded().is_spent() || self.cx.reads.recent.is_empty())
-            && let Some(key) = self.cx.reads.waiting.pop_front()
+        while !worker.reads.waiting.is_empty()
+            && (!worker.memory().loaded().is_spent() || worker.reads.recent.is_empty())
+            && let Some(key) = worker.reads.waiting.pop_front()
         {
-            self.handle(key, memory::end_wait);
+            self.handle(worker, key, memory::end_wait);
         }
     }
 
     /// Ends the charges of sessions that have not read for [`CHARGED_FOR`]. A read that the store
     /// has not answered stays charged, or a slow disk would collect reads without limit.
-    pub(super) fn end_old_charges(&mut self) {
-        let (now, reads) = (self.cx.now, &mut self.cx.reads.recent);
+    pub(crate) fn end_old_charges(&mut self, worker: &mut WorkerCx) {
+        let (now, reads) = (worker.now, &mut worker.reads.recent);
         while let Some((at, key)) = reads.pop_front_if(|(at, _)| *at + CHARGED_FOR <= now) {
-            let Some(slot) = self.homes.slot_mut(key) else { continue };
+            let Some(slot) = self.slot_mut(key) else { continue };
             let is_loading = slot.session.is_loading();
             match &mut slot.memory.loaded {
                 Some((_, since)) if *since == at && is_loading => {

@@ -10,11 +10,13 @@ use std::time::Duration;
 use spanmq_clock::Instant;
 use spanmq_session::Message;
 
-use super::Worker;
-use super::source::Source;
-use super::ticket::HOME_LEFT;
+use super::{Admission, Router};
 use crate::config::Minority;
 use crate::ports::{NO_MAJORITY, Outcome};
+use crate::worker::context::WorkerCx;
+use crate::worker::partition::Partitions;
+use crate::worker::source::Source;
+use crate::worker::ticket::HOME_LEFT;
 
 /// How long a message waits for the lease.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -31,10 +33,10 @@ pub(super) struct LeaseWait {
 }
 
 /// A message that waits for the lease.
-struct AwaitingLease {
-    message: Arc<Message>,
-    source: Source,
-    ticket: u32,
+pub(crate) struct AwaitingLease {
+    pub(crate) message: Arc<Message>,
+    pub(crate) source: Source,
+    pub(crate) ticket: u32,
     since: Instant,
 }
 
@@ -55,73 +57,65 @@ fn next(waited: Duration, has_lease: bool, is_behind: bool, minority: Minority) 
     }
 }
 
-impl Worker {
+impl LeaseWait {
     /// Queues a QoS 1/2 message if this node has no lease, or if earlier messages are still queued,
-    /// to preserve order. Returns false if it may be routed now.
-    pub(super) fn wait_for_lease(
+    /// to preserve order.
+    #[inline]
+    pub(super) fn admit(
         &mut self,
+        worker: &mut WorkerCx,
+        homes: &Partitions,
         message: &Arc<Message>,
         source: &Source,
         ticket: u32,
-    ) -> bool {
-        if self.abandon_if_fenced(source, ticket) {
-            return true;
+    ) -> Admission {
+        if is_abandoned(homes, source) {
+            return Admission::End(HOME_LEFT);
         }
-        // Read the clock once for all messages that had arrived by `self.cx.now`. A lease at a later
+        // Read the clock once for all messages that had arrived by `worker.now`. A lease at a later
         // time proves that the routes include every subscription that was acknowledged before them.
-        if self.lease_wait.waiting.is_empty()
-            && (self.lease_wait.leased_at == Some(self.cx.now) || self.cx.routes.has_lease())
+        if self.waiting.is_empty()
+            && (self.leased_at == Some(worker.now) || worker.routes.has_lease())
         {
-            self.lease_wait.leased_at = Some(self.cx.now);
-            return false;
+            self.leased_at = Some(worker.now);
+            return Admission::Route;
         }
-        let (message, since) = (message.clone(), self.cx.now);
-        self.lease_wait.waiting.push_back(AwaitingLease {
-            message,
-            source: *source,
-            ticket,
-            since,
-        });
-        true
+        let (message, since) = (message.clone(), worker.now);
+        self.waiting.push_back(AwaitingLease { message, source: *source, ticket, since });
+        Admission::Wait
     }
+}
 
-    /// Leaves a message without an answer if its home is fenced. The next primary gets it from its
-    /// publisher, or from the directory if it is a will.
-    fn abandon_if_fenced(&mut self, source: &Source, ticket: u32) -> bool {
-        let is_fenced = source.home.is_some_and(|it| self.homes.is_fenced(it));
-        if is_fenced {
-            self.release(ticket, HOME_LEFT);
-        }
-        is_fenced
+impl Router {
+    /// Takes the oldest queued message if the lease is back or its wait has timed out. It comes with
+    /// the outcome for its ticket if it must not be routed.
+    pub(crate) fn next_after_lease(
+        &mut self,
+        worker: &mut WorkerCx,
+        homes: &Partitions,
+        now: Instant,
+    ) -> Option<(AwaitingLease, Option<Outcome>)> {
+        let waited = now - self.lease_wait.waiting.front()?.since;
+        let has_lease = worker.routes.has_lease();
+        let is_behind = !has_lease && worker.routes.is_behind();
+        let next = next(waited, has_lease, is_behind, worker.shared.config.minority);
+        let first = self.lease_wait.waiting.pop_front_if(|_| next != Next::Wait)?;
+        let AwaitingLease { message, source, .. } = &first;
+        tracing::debug!(from = ?message.from, id = ?message.id, worker = worker.id, has_lease, "the wait for the lease ended");
+        let refusal = match next {
+            _ if is_abandoned(homes, source) => Some(HOME_LEFT),
+            Next::Route => None,
+            Next::Wait | Next::Refuse => Some(Outcome::Refused(NO_MAJORITY)),
+        };
+        Some((first, refusal))
     }
+}
 
-    /// Routes or refuses the queued messages if the lease is back or their wait has timed out.
-    pub(super) fn recheck_lease(&mut self, now: Instant) {
-        while let Some(first) = self.lease_wait.waiting.front() {
-            let has_lease = self.cx.routes.has_lease();
-            let is_behind = !has_lease && self.cx.routes.is_behind();
-            let next =
-                next(now - first.since, has_lease, is_behind, self.cx.shared.config.minority);
-            if next == Next::Wait {
-                return;
-            }
-            let Some(AwaitingLease { message, source, ticket, .. }) =
-                self.lease_wait.waiting.pop_front()
-            else {
-                return;
-            };
-            tracing::debug!(from = ?message.from, id = ?message.id, worker = self.cx.id, has_lease, "the wait for the lease ended");
-            if self.abandon_if_fenced(&source, ticket) {
-                continue;
-            }
-            if next == Next::Route {
-                self.route_and_release(&message, &source, Some(ticket));
-                self.count_held(message.payload.len());
-            } else {
-                self.release(ticket, Outcome::Refused(NO_MAJORITY));
-            }
-        }
-    }
+/// Whether a message gets no answer, because its home is fenced. The next primary gets it from its
+/// publisher, or from the directory if it is a will.
+#[inline]
+fn is_abandoned(homes: &Partitions, source: &Source) -> bool {
+    source.home.is_some_and(|it| homes.is_fenced(it))
 }
 
 #[cfg(test)]

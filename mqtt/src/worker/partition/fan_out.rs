@@ -6,12 +6,12 @@ use std::sync::Arc;
 use spanmq_session::{MatchedOptions, Message};
 use spanmq_topic::Subscription;
 
-use super::context::WorkerCx;
-use super::handlers::delivery;
-use super::partition::Partition;
-use super::replay::{Correction, needs_correction};
-use super::timers::Due;
+use super::{Partition, Partitions};
 use crate::ports::StoredWrite;
+use crate::worker::context::WorkerCx;
+use crate::worker::handlers::delivery;
+use crate::worker::replay::{Correction, needs_correction};
+use crate::worker::timers::Due;
 
 /// The slots whose subscriptions match a message, with their options.
 pub(super) type Matches = Vec<(u32, MatchedOptions)>;
@@ -24,7 +24,7 @@ const COPIED_FROM: usize = 8;
 impl Partition {
     /// Routes the message to the home's subscribers on all workers. Returns whether there are any.
     #[inline]
-    pub(super) fn route(
+    pub(crate) fn route(
         &mut self,
         worker: &mut WorkerCx,
         message: &Arc<Message>,
@@ -36,12 +36,12 @@ impl Partition {
 
     /// Bit mask of the workers that may have subscriptions that match `topic`.
     #[inline]
-    pub(super) fn workers_for(&mut self, worker: &WorkerCx, topic: &str) -> u64 {
+    pub(crate) fn workers_for(&mut self, worker: &WorkerCx, topic: &str) -> u64 {
         if worker.shared.workers.len() == 1 { 1 << worker.id } else { self.cx.view.workers(topic) }
     }
 
     /// Like [`Self::route`], for the result of [`Self::workers_for`].
-    pub(super) fn route_to(
+    pub(crate) fn route_to(
         &mut self,
         worker: &mut WorkerCx,
         workers: u64,
@@ -61,7 +61,7 @@ impl Partition {
     /// Returns the partition's sessions whose subscriptions match the message. The caller must put the
     /// list back into `worker.scratch.matches`, so that its memory is reused.
     #[inline]
-    pub(super) fn matches(&mut self, worker: &mut WorkerCx, message: &Message) -> Matches {
+    pub(crate) fn matches(&mut self, worker: &mut WorkerCx, message: &Message) -> Matches {
         let mut matches = std::mem::take(&mut worker.scratch.matches);
         matches.clear();
         let is_own = |index| {
@@ -74,7 +74,7 @@ impl Partition {
     }
 
     /// Delivers the message to all its [`Self::matches`]. Returns whether it has gone to any.
-    pub(super) fn deliver(
+    pub(crate) fn deliver(
         &mut self,
         worker: &mut WorkerCx,
         message: &Arc<Message>,
@@ -91,7 +91,7 @@ impl Partition {
 
     /// Delivers the message to `matches`, unless it is a retained one that must yield to a newer value.
     #[inline]
-    pub(super) fn deliver_live(
+    pub(crate) fn deliver_live(
         &mut self,
         worker: &mut WorkerCx,
         matches: &Matches,
@@ -148,7 +148,7 @@ impl Partition {
     }
 
     /// Delivers a `$SYS` value to the subscribers whose client is connected to `node`, or to all.
-    pub(super) fn deliver_sys(
+    pub(crate) fn deliver_sys(
         &mut self,
         worker: &mut WorkerCx,
         message: &Arc<Message>,
@@ -167,7 +167,7 @@ impl Partition {
     }
 
     /// Handles a retained write that this node has stored, and that a subscriber may lack.
-    pub(super) fn on_stored_write(&mut self, worker: &mut WorkerCx, write: &StoredWrite) {
+    fn on_stored_write(&mut self, worker: &mut WorkerCx, write: &StoredWrite) {
         for young in self.cx.replayer.on_stored(worker.now, write) {
             let Some(slot) = self.slots.get_mut(young.key) else { continue };
             let subscription = Subscription::Plain(young.filter.clone());
@@ -179,7 +179,7 @@ impl Partition {
     }
 
     /// Sends the corrections that are due.
-    pub(super) fn correct_in_time(&mut self, worker: &mut WorkerCx) {
+    pub(crate) fn correct_in_time(&mut self, worker: &mut WorkerCx) {
         #[cfg(feature = "testing")]
         fail::fail_point!("retained::corrections", |_| ());
         self.correct_last_values(worker);
@@ -187,7 +187,7 @@ impl Partition {
 
     /// Sends all corrections at once. Call it before sessions leave this worker, because their next
     /// worker does not know what they have got last.
-    pub(super) fn correct_before_move(&mut self, worker: &mut WorkerCx) {
+    pub(crate) fn correct_before_move(&mut self, worker: &mut WorkerCx) {
         self.cx.replayer.make_doubts_due(worker.now);
         self.correct_last_values(worker);
     }
@@ -209,6 +209,15 @@ impl Partition {
             let correction = Correction { live_id, sessions: queued.collect() };
             self.cx.replayer.note_correction(message.topic.clone(), correction);
             worker.scratch.matches = matches;
+        }
+    }
+}
+
+impl Partitions {
+    /// Handles retained writes that this node has stored, and that a subscriber may lack.
+    pub(crate) fn on_stored_writes(&mut self, worker: &mut WorkerCx, writes: &[StoredWrite]) {
+        for partition in self.iter_mut().filter(|it| it.cx.is_running) {
+            writes.iter().for_each(|write| partition.on_stored_write(worker, write));
         }
     }
 }

@@ -3,23 +3,45 @@
 //! A partition has its own subscription table, so a standby is served and a former home is removed
 //! without changing the table of any other (decision 63).
 
+mod all;
+mod attach;
+mod checks;
+mod fan_out;
+mod members;
+mod overflow;
+mod presence;
+mod queries;
+mod queue_memory;
+mod recovered;
+mod reload;
+mod takeover;
+
 use std::sync::Arc;
 
 use super::clients::Place;
 use super::context::{HomeCx, SlotCx, WorkerCx};
+use super::handlers::leftovers;
 use super::home::Home;
 use super::mail::SlotKey;
 use super::slot::{Slot, Slots};
+
+pub(crate) use all::Partitions;
+pub(crate) use attach::{Attach, Moved};
+pub(super) use overflow::FullReport;
+pub use presence::Countdown;
+pub(crate) use presence::Presence;
+pub(crate) use queries::SubscriptionSearch;
+pub(super) use takeover::Transfer;
 
 pub(crate) struct Partition {
     pub(crate) slots: Slots,
     pub(crate) cx: HomeCx,
     /// Whether the partition is in the list of those that the end of the tick looks at.
-    pub(super) is_listed: bool,
+    is_listed: bool,
 }
 
 impl Partition {
-    pub(super) fn new(home: Arc<Home>, worker: &WorkerCx) -> Self {
+    fn new(home: Arc<Home>, worker: &WorkerCx) -> Self {
         Self { slots: Slots::new(home.key), cx: HomeCx::new(home, worker), is_listed: false }
     }
 
@@ -35,11 +57,7 @@ impl Partition {
 
     /// Like [`Self::at`], for a slot from the subscription table.
     #[inline]
-    pub(super) fn at_index<'a>(
-        &'a mut self,
-        worker: &'a mut WorkerCx,
-        index: u32,
-    ) -> Option<SlotCx<'a>> {
+    fn at_index<'a>(&'a mut self, worker: &'a mut WorkerCx, index: u32) -> Option<SlotCx<'a>> {
         let (key, slot) = self.slots.at_index(index)?;
         Some(SlotCx { key, slot, home: &mut self.cx, worker })
     }
@@ -55,7 +73,7 @@ impl Partition {
     }
 
     /// Inserts a session with its subscriptions, and makes it the one of its client ID.
-    pub(super) fn insert(&mut self, slot: Slot) -> SlotKey {
+    fn insert(&mut self, slot: Slot) -> SlotKey {
         let client_id = slot.client.client_id.clone();
         let key = self.insert_unlisted(slot);
         self.cx.shared.clients.put(client_id, Place { worker: self.cx.worker, key });
@@ -63,7 +81,7 @@ impl Partition {
     }
 
     /// Inserts a session with its subscriptions, but leaves its client ID to another slot.
-    pub(super) fn insert_unlisted(&mut self, slot: Slot) -> SlotKey {
+    fn insert_unlisted(&mut self, slot: Slot) -> SlotKey {
         let key = self.slots.insert(slot);
         let slot = self.slots.get(key).expect("it was just inserted");
         for (filter, options) in slot.session.subscriptions() {
@@ -75,15 +93,17 @@ impl Partition {
         key
     }
 
-    /// Removes a session from this partition and from the store.
-    pub(super) fn forget(&mut self, key: SlotKey) -> Option<Box<Slot>> {
+    /// Removes a session from this partition and from the store. Other members get its shared-group
+    /// messages.
+    pub(super) fn forget(&mut self, worker: &mut WorkerCx, key: SlotKey) -> Option<Box<Slot>> {
+        leftovers::keep(&mut self.at(worker, key)?);
         let slot = self.remove(key)?;
         self.cx.store.forget(&slot);
         Some(slot)
     }
 
     /// Removes a session with its subscriptions.
-    pub(super) fn remove(&mut self, key: SlotKey) -> Option<Box<Slot>> {
+    fn remove(&mut self, key: SlotKey) -> Option<Box<Slot>> {
         let slot = self.take_slot(key)?;
         for (filter, _) in slot.session.subscriptions() {
             self.cx.remove_route(slot.subscriber(key), filter);
@@ -92,7 +112,7 @@ impl Partition {
     }
 
     /// Like [`Self::remove`], but leaves the subscription table as it is.
-    pub(super) fn take_slot(&mut self, key: SlotKey) -> Option<Box<Slot>> {
+    fn take_slot(&mut self, key: SlotKey) -> Option<Box<Slot>> {
         let (slot, metrics) = (self.slots.remove(key)?, &self.cx.shared.shared.metrics);
         metrics.subscriptions.add(-i64::try_from(slot.session.subscription_count()).unwrap_or(0));
         metrics.sessions.add(-1);
@@ -104,7 +124,7 @@ impl Partition {
     }
 
     /// Gives all sessions the current limits.
-    pub(super) fn reload_limits(&mut self) {
+    fn reload_limits(&mut self) {
         let limits = self.cx.shared.limits();
         if limits != *self.cx.limits {
             self.cx.limits = Arc::new(limits);

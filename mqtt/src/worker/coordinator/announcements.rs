@@ -1,0 +1,114 @@
+//! Publishes the wills and client events that `wills` and `events` have prepared.
+
+use std::sync::Arc;
+
+use spanmq_session::Message;
+use spanmq_state::Epoch;
+use spanmq_state::command::WillAction;
+
+use crate::ports::{Client, Done, OrphanedWill, Outcome, Outcomes, UNCLAIMED};
+use crate::worker::dating::Date;
+use crate::worker::events::{self, markers};
+use crate::worker::mail::{HomeKey, SlotKey};
+use crate::worker::source::Source;
+use crate::worker::ticket::Owner;
+use crate::worker::wills::{self, DueWill};
+use crate::worker::{Close, Worker, lane_of};
+
+impl Worker {
+    /// Publishes the session's will, if the client is still authorized (A6). Returns whether the
+    /// directory must keep or discard the will when it records the disconnect.
+    pub(super) fn publish_will(&mut self, key: SlotKey) -> WillAction {
+        match self.handle(key, wills::take).flatten() {
+            Some((client, will)) => self.send_will((key.home, &client), will),
+            None => WillAction::Discard,
+        }
+    }
+
+    /// Publishes the wills of the client's earlier connections, whose nodes can no longer do so.
+    pub(crate) fn publish_orphaned_wills(
+        &mut self,
+        home: HomeKey,
+        client: &Client,
+        left: &[OrphanedWill],
+    ) {
+        if left.is_empty() {
+            return;
+        }
+        self.cx.begin();
+        for will in left {
+            if let Some(will) = DueWill::of_orphan(&mut self.cx, client, will) {
+                self.send_will((home, client), will);
+            }
+        }
+    }
+
+    /// Publishes a will from the directory for the leader, which has authorized it.
+    pub(crate) fn publish_lost_will(
+        &mut self,
+        (will, epoch, ended_ms): (Message, Epoch, Option<u64>),
+        done: Done<Outcomes>,
+    ) {
+        let Some(will) = self.cx.dated_will(will, epoch, ended_ms.map(Date::backdated)) else {
+            return done.answer(Outcomes::All(Outcome::NoSubscribers));
+        };
+        let source = Source::new(None, lane_of(&will.from));
+        let done = wills::when_routed(&self.cx, (&will, source), done);
+        let batch = self.cx.tickets.open_batch(1, done);
+        let owner = Owner::Batch { batch, index: 0, is_publisher: true };
+        self.publish(&Arc::new(will), epoch, &source, Some(owner));
+        self.cx.tickets.close_batch(batch);
+    }
+
+    fn send_will(&mut self, (home, client): (HomeKey, &Client), will: DueWill) -> WillAction {
+        let epoch = will.epoch;
+        let Some((index, message)) =
+            self.wills.begin(&mut self.cx, &self.homes, (home, client), will)
+        else {
+            return WillAction::Publish;
+        };
+        if let Some(message) = message {
+            let source = Source::new(home, lane_of(&message.from));
+            self.publish(&message, epoch, &source, Some(Owner::Will { index }));
+        } else {
+            self.wills.on_published(&mut self.cx, &mut self.homes, index, Outcome::NoSubscribers);
+        }
+        self.wills.action(index)
+    }
+
+    pub(crate) fn announce_connected(&mut self, key: SlotKey, clean_start: bool) {
+        if let Some((event, source)) =
+            events::connected(&mut self.cx, &mut self.homes, key, clean_start)
+        {
+            self.publish(&event, UNCLAIMED, &source, None);
+        }
+    }
+
+    /// Sends a `disconnected` event to its subscribers and links, and tracks it until they have it.
+    pub(super) fn announce_disconnected(
+        &mut self,
+        home: HomeKey,
+        client: &Client,
+        connected_at_ms: u64,
+        close: Close,
+    ) {
+        let Some((ticket, event)) = events::disconnected(
+            &mut self.cx,
+            &mut self.homes,
+            home,
+            client,
+            connected_at_ms,
+            close,
+        ) else {
+            return;
+        };
+        if let Some(event) = event {
+            let source = Source::new(home, lane_of(&client.client_id));
+            // Bypass `publish`, which would make a message with a ticket wait for the lease.
+            self.cx.tickets.hold(ticket);
+            self.route_and_release(&event, &source, Some(ticket));
+            markers::send_to_homes(&mut self.cx, &self.homes, &event.topic, &source, ticket);
+        }
+        self.release(ticket, Outcome::Held);
+    }
+}

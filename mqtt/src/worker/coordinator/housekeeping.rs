@@ -1,0 +1,74 @@
+//! The order of a worker's periodic work, and what its timers do.
+
+use spanmq_clock::Instant;
+
+use crate::worker::handlers::{meter, replays};
+use crate::worker::mail::SlotKey;
+use crate::worker::timers::Due;
+use crate::worker::{Worker, wills};
+
+/// Number of housekeeping passes between two scans of all connections.
+const SCAN_EVERY: u32 = 5;
+/// Number of housekeeping passes between two sweeps for expired messages.
+const SWEEP_EVERY: u32 = 300;
+
+impl Worker {
+    pub(crate) fn housekeeping(&mut self) {
+        self.cx.begin();
+        let now = self.cx.now;
+        let missed = self.cx.timers.missed(now);
+        self.homes.discount_pause(missed);
+        self.recheck_lease(now);
+        self.cx.read_clock();
+        self.router.end_holding(&self.cx);
+        let homes = self.homes.running();
+        // After a lapse, the store may still have to catch up.
+        if !self.cx.dating.of_input(now).is_backdated {
+            self.homes.iter_mut().for_each(|it| it.cx.replayer.expire(now));
+        }
+        for home in &homes {
+            self.homes.get_mut(*home).into_iter().for_each(|it| it.correct_in_time(&mut self.cx));
+        }
+        while let Some((key, due)) = self.cx.timers.next_due(now) {
+            self.guarded(key, |worker| worker.on_due(key, due, now));
+        }
+        for home in homes {
+            self.homes.get_mut(home).into_iter().for_each(|it| it.check_store(&mut self.cx));
+        }
+        self.homes.end_old_charges(&mut self.cx);
+        self.cx.timers.passes = self.cx.timers.passes.wrapping_add(1);
+        if self.cx.timers.passes.is_multiple_of(SCAN_EVERY) {
+            for (key, close) in self.homes.scan_connections(&mut self.cx, now) {
+                self.guarded(key, |worker| worker.close(key, close));
+            }
+            self.full.update(&mut self.cx, &mut self.homes);
+            self.cx.lagging.sweep(now, |key| self.homes.slot(key));
+            self.homes.relieve_memory(&mut self.cx);
+        }
+        if self.cx.timers.passes.is_multiple_of(SWEEP_EVERY) {
+            self.homes.sweep(&mut self.cx, now);
+        }
+    }
+
+    fn on_due(&mut self, key: SlotKey, due: Due, now: Instant) {
+        let Some(slot) = self.homes.slot(key) else { return };
+        let publish_inherited_will = |worker: &mut Self| {
+            if let Some((client, will)) = worker.handle(key, wills::take_inherited).flatten() {
+                worker.publish_orphaned_wills(key.home, &client, &[will]);
+            }
+        };
+        match due {
+            Due::Will if slot.will_due.is_some_and(|at| at <= now) => {
+                publish_inherited_will(self);
+                self.publish_will(key);
+            }
+            Due::SessionEnd if slot.conn.is_none() && slot.ends_at.is_some_and(|at| at <= now) => {
+                publish_inherited_will(self);
+                self.end_session(key);
+            }
+            Due::Replay => _ = self.handle(key, replays::on_timer),
+            Due::Meter => self.handle_or_close(key, meter::on_timer),
+            Due::Will | Due::SessionEnd => {}
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! The order in which connections, sessions and partitions end or move.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use spanmq_session::{CloseCause, MessageId};
+use spanmq_state::command::WillAction;
+use spanmq_state::{Command, Epoch};
+
+use crate::ports::{BUSY, Client, Outcome};
+use crate::worker::handlers::closing::{self, Ended};
+use crate::worker::mail::{HomeKey, SlotKey};
+use crate::worker::outbox::CommandWaiter;
+use crate::worker::partition::Transfer;
+use crate::worker::slot::{Detached, Subscriptions};
+use crate::worker::ticket::HOME_LEFT;
+use crate::worker::{Close, Step, Worker, proposals};
+
+impl Worker {
+    /// Closes a session's connection. A persistent session remains.
+    pub(crate) fn close(&mut self, key: SlotKey, close: Close) -> Step {
+        let conn = self.homes.slot_mut(key).and_then(|slot| slot.conn.take());
+        let end = |conn| self.handle(key, |cx| closing::end_connection(cx, conn, close));
+        let Some(ended) = conn.and_then(end) else { return Step::End };
+        let Ended { client, connected_at_ms, expiry, verdict, is_expected_back, will_date } = ended;
+        let moves = matches!(close.cause, CloseCause::TakenOver | CloseCause::TakenOverClean);
+        // Pass a persistent session's undelivered shared-subscription messages to other group
+        // members. For a non-persistent session, `forget` does that.
+        if !moves && expiry.is_persistent() {
+            self.router.redeliver(&mut self.cx, &mut self.homes, key);
+        }
+        let settled = self.handle(key, |cx| closing::settle_will(cx, verdict, close.reason));
+        let will = match settled.flatten().unwrap_or_else(|| self.publish_will(key)) {
+            WillAction::Publish if is_expected_back => WillAction::Defer,
+            action => action,
+        };
+        if let Some(command) = will_date.filter(|_| will != WillAction::Discard) {
+            let (command, waiter) = (Command::Session(command), CommandWaiter::WillDate(key.home));
+            proposals::propose(&mut self.cx, &mut self.homes, key.home, command, waiter);
+        }
+        self.announce_disconnected(key.home, &client, connected_at_ms, close);
+        if !moves {
+            self.handle(key, |cx| closing::detach(cx, expiry, will));
+            if !expiry.is_persistent() {
+                self.homes.get_mut(key.home).and_then(|it| it.forget(&mut self.cx, key));
+            }
+        }
+        Step::End
+    }
+
+    /// Closes the session's connection if it is still connection `number`.
+    pub(crate) fn close_if(&mut self, key: SlotKey, number: u64, close: Close) {
+        if self.homes.conn(key, number).is_some() {
+            self.close(key, close);
+        }
+    }
+
+    /// Closes the connections of these sessions.
+    pub(crate) fn close_all(&mut self, keys: &[SlotKey], close: Close) {
+        keys.iter().for_each(|key| _ = self.close(*key, close));
+    }
+
+    /// Ends a session, for example on expiry, and removes it from the directory.
+    pub(crate) fn end_session(&mut self, key: SlotKey) {
+        // A delayed will must be published when the session ends, at the latest [MQTT-3.1.2-8].
+        let will = self.publish_will(key);
+        self.handle(key, |cx| closing::report_end(cx, will));
+        self.homes.get_mut(key.home).and_then(|it| it.forget(&mut self.cx, key));
+    }
+
+    /// Ends a session that is older than `epoch`, because another home has its client ID or the
+    /// directory has ended it.
+    pub(crate) fn forget_older(&mut self, key: SlotKey, epoch: Epoch) {
+        self.cx.begin();
+        let has_lease = self.cx.routes.has_lease();
+        let Some(slot) = self.homes.slot_mut(key).filter(|it| it.session.meta().epoch < epoch)
+        else {
+            return;
+        };
+        // A node without a lease may lag arbitrarily, so the client's new node publishes the will
+        // instead, without waiting for this one. The directory keeps the will until then.
+        slot.will.take_if(|_| !has_lease);
+        self.give_up(key, false);
+    }
+
+    /// Ends connection and session after a panic: their state cannot be trusted.
+    pub(super) fn end_after_panic(&mut self, key: SlotKey) {
+        if let Some(mut conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.take()) {
+            conn.output.close(|_| ());
+            self.cx.shared.metrics.clients.add(-1);
+        }
+        self.end_session(key);
+    }
+
+    /// Removes a session from this worker and closes its connection (0x8E). If `keep` is true,
+    /// returns the session so that it can continue elsewhere; otherwise the session ends.
+    pub(crate) fn give_up(&mut self, key: SlotKey, keep: bool) -> Option<Box<Detached>> {
+        self.close(key, Close::taken_over(!keep));
+        let delayed_will = self.homes.slot(key).is_some_and(|slot| slot.will_due.is_some());
+        if !keep && delayed_will {
+            // The session ends, so publish its delayed will now [MQTT-3.1.2-8].
+            self.publish_will(key);
+        }
+        self.homes.get_mut(key.home)?.give_up(&mut self.cx, key, keep)
+    }
+
+    /// Takeover step 1, on the old worker. Returns the session's subscriptions.
+    pub(crate) fn freeze(&mut self, key: SlotKey) -> Option<Subscriptions> {
+        self.close(key, Close::taken_over(false));
+        self.homes.get_mut(key.home)?.freeze(&mut self.cx, key)
+    }
+
+    /// Takeover step 5, on the old worker: removes the session and returns it for transfer.
+    pub(crate) fn leave(&mut self, key: SlotKey) -> Option<Transfer> {
+        self.homes.get_mut(key.home)?.correct_before_move(&mut self.cx);
+        let slot = self.homes.slot_mut(key)?;
+        let (seen, client_id) = (slot.residence.thaw(), slot.client.client_id.clone());
+        let export = self.give_up(key, true)?;
+        Some(Transfer {
+            export,
+            seen,
+            qos2: self.homes.get_mut(key.home)?.cx.qos2_history.take(&client_id),
+        })
+    }
+
+    /// Installs a session that arrived from another worker as offline, because the connection that
+    /// requested the takeover has ended. If that fails, refuses its buffered messages with `BUSY`.
+    pub(crate) fn keep_arrived(
+        &mut self,
+        buffer: SlotKey,
+        client: Arc<Client>,
+        epoch: Epoch,
+        export: Option<Box<Detached>>,
+        seen: HashSet<MessageId>,
+    ) -> Option<SlotKey> {
+        self.cx.begin();
+        let partition = self.homes.get_mut(buffer.home)?;
+        let kept = partition.keep_arrived(&mut self.cx, buffer, client, epoch, export, seen);
+        if kept.is_none() {
+            for (_, _, ticket) in partition.take_buffer(buffer).into_deliveries() {
+                ticket.into_iter().for_each(|it| self.release(it, Outcome::Refused(BUSY)));
+            }
+        }
+        kept
+    }
+
+    /// Removes the partition of a standby or a fenced home, and frees it in the background.
+    pub(crate) fn remove_partition(&mut self, home: HomeKey) {
+        self.flush();
+        let Some(mut partition) = self.homes.remove(home) else { return };
+        self.cx.timers.remove_home(home);
+        for ticket in partition.take_tickets() {
+            self.release(ticket, HOME_LEFT);
+        }
+        partition.free_later(&self.cx);
+    }
+}

@@ -1,0 +1,43 @@
+//! Collects the undelivered shared-group messages of an ended session, so that other members get them.
+
+use std::sync::Arc;
+
+use spanmq_session::Message;
+use spanmq_topic::SharedFilter;
+
+use crate::worker::context::{HomeCx, SlotCx, WorkerCx};
+use crate::worker::mail::Mail;
+
+/// Call it before the session is removed.
+pub(crate) fn keep(cx: &mut SlotCx<'_>) {
+    let (mut in_memory, spilled) = (Vec::new(), cx.slot.session.spilled_shared());
+    cx.slot.session.reclaim_shared(|_, _, _| true, &mut in_memory);
+    in_memory.into_iter().for_each(|it| add(cx.worker, cx.home, it.filter, Some(it.message)));
+    if spilled.is_empty() || !cx.home.store.is_enabled() {
+        return;
+    }
+    let (filters, ids): (Vec<_>, Vec<_>) = spilled.into_iter().unzip();
+    let (mailbox, home) = (cx.worker.mailbox().clone(), cx.home.key);
+    cx.home.groups.leftovers.begin_load();
+    cx.home.store.load(ids, move |messages| {
+        mailbox.send(Mail::Task(Box::new(move |worker| {
+            let Some(home) = worker.homes.cx(home) else { return };
+            home.groups.leftovers.end_load();
+            for (filter, (_, message)) in filters.into_iter().zip(messages) {
+                add(&worker.cx, home, filter, message);
+            }
+        })));
+    });
+}
+
+fn add(
+    worker: &WorkerCx,
+    home: &mut HomeCx,
+    filter: Arc<SharedFilter>,
+    message: Option<Arc<Message>>,
+) {
+    match home.groups.leftovers.push(filter, message) {
+        Ok(()) => worker.flusher.arm(),
+        Err(reason) => worker.shared.metrics.count_drop(reason),
+    }
+}
