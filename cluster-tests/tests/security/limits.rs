@@ -463,12 +463,15 @@ fn panic_in_a_connection_closes_only_that_connection_and_is_counted() -> anyhow:
     };
     let mut bystander = Client::simple(node.mqtt_port(), "bystander")?;
     bystander.subscribe("t", 1)?;
+    bystander.subscribe("$SYS/brokers/+/clients/victim/disconnected", 0)?;
     for number in 1..=4 {
         let mut victim = Client::simple(node.mqtt_port(), "victim")?;
         let actions = serde_json::json!({ "actions": "1*panic" });
         node.rest().put("/debug/fail-points/connection::publish", &actions)?.expect(204)?;
         victim.send(&publish(Version::V5, 0x32, b"t", Some(1), &[], b"lost"))?;
         victim.expect_close(CLOSE)?;
+        let event: serde_json::Value = serde_json::from_slice(&bystander.payload()?)?;
+        assert_eq!(event["reason"], "internal_error");
         assert_eq!(panics()?, Some(number));
     }
     bystander.publish("t", b"fine", 1)?;

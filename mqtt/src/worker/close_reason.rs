@@ -30,6 +30,8 @@ pub(crate) enum CloseReason {
     Isolated,
     /// A drain, move, reload or shutdown, after which the client is expected to reconnect.
     Planned,
+    /// The broker has panicked while it served the client.
+    Panic,
 }
 
 /// Why the broker closes a connection, and the DISCONNECT that the client receives.

@@ -14,7 +14,7 @@ use crate::worker::outbox::CommandWaiter;
 use crate::worker::partition::Transfer;
 use crate::worker::slot::{Detached, Subscriptions};
 use crate::worker::ticket::HOME_LEFT;
-use crate::worker::{Close, Step, Worker, proposals};
+use crate::worker::{Close, CloseReason, Step, Worker, proposals};
 
 impl Worker {
     /// Closes a session's connection. A persistent session remains.
@@ -85,11 +85,16 @@ impl Worker {
 
     /// Ends connection and session after a panic: their state cannot be trusted.
     pub(super) fn end_after_panic(&mut self, key: SlotKey) {
-        if let Some(mut conn) = self.homes.slot_mut(key).and_then(|slot| slot.conn.take()) {
-            conn.output.close(|_| ());
-            self.cx.shared.metrics.clients.add(-1);
-        }
+        let close = Close::reason(CloseReason::Panic);
+        let closed = self.homes.slot_mut(key).and_then(|slot| {
+            let mut conn = slot.conn.take()?;
+            closing::close_connection(&self.cx.shared, &slot.client, &mut conn, close);
+            Some((slot.client.clone(), conn.connected_at_ms))
+        });
         self.end_session(key);
+        if let Some((client, connected_at_ms)) = closed {
+            self.announce_disconnected(key.home, &client, connected_at_ms, close);
+        }
     }
 
     /// Removes a session from this worker and closes its connection (0x8E). If `keep` is true,

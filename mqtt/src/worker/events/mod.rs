@@ -206,7 +206,7 @@ pub(crate) fn reason(close: Close, client: &Client) -> &'static str {
         CloseReason::Protocol => "protocol_error",
         CloseReason::TooLarge => "frame_too_large",
         CloseReason::Slow => "quota_exceeded",
-        CloseReason::V3Refusal => "internal_error",
+        CloseReason::V3Refusal | CloseReason::Panic => "internal_error",
         CloseReason::Deposed | CloseReason::Isolated | CloseReason::Planned => {
             "server_shutting_down"
         }

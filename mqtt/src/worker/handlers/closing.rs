@@ -43,14 +43,8 @@ pub(crate) struct Ended {
 /// Closes the connection that was taken from the slot, and sets the session offline.
 pub(crate) fn end_connection(cx: &mut SlotCx<'_>, mut conn: Conn, close: Close) -> Ended {
     let now = cx.worker.now;
-    close_output(&cx.worker.shared, &mut conn, close);
-    conn.count_for_link();
     let client = cx.slot.client.clone();
-    log_close(&cx.worker.shared, &client, close);
-    count_close(&cx.worker.shared.metrics, close.reason);
-    if conn.link.is_some() {
-        cx.worker.shared.ports.link_in.closed(conn.number);
-    }
+    close_connection(&cx.worker.shared, &client, &mut conn, close);
     let (connected_at_ms, dates, heard) = (conn.connected_at_ms, conn.dates, conn.last_seen);
     let should_reconnect = close.expects_reconnect() || conn.socket.is_redirected();
     drop(conn);
@@ -68,10 +62,21 @@ pub(crate) fn end_connection(cx: &mut SlotCx<'_>, mut conn: Conn, close: Close) 
         dating.of_will(now, &dates, heard, close.reason == CloseReason::KeepAlive)
     });
 
-    cx.worker.shared.metrics.clients.add(-1);
     replays::pause(cx);
     cx.set_offline();
     Ended { client, connected_at_ms, expiry, verdict, is_expected_back, will_date }
+}
+
+/// Closes a connection, and reports that to the log, the metrics and its link. Does not use the session.
+pub(crate) fn close_connection(shared: &Shared, client: &Client, conn: &mut Conn, close: Close) {
+    close_output(shared, conn, close);
+    conn.count_for_link();
+    log_close(shared, client, close);
+    count_close(&shared.metrics, close.reason);
+    shared.metrics.clients.add(-1);
+    if conn.link.is_some() {
+        shared.ports.link_in.closed(conn.number);
+    }
 }
 
 /// Dates the retained will of a connection that has just ended. Returns the command that tells the
@@ -208,7 +213,9 @@ fn count_close(metrics: &Metrics, reason: CloseReason) {
         CloseReason::Banned => metrics.closed_banned.inc(),
         CloseReason::V3Refusal => metrics.closed_untold.inc(),
         CloseReason::Isolated => metrics.closed_isolated.inc(),
-        CloseReason::Disconnect
+        // A panic is counted where it is caught, because it may hit a session without a connection.
+        CloseReason::Panic
+        | CloseReason::Disconnect
         | CloseReason::Gone
         | CloseReason::Deposed
         | CloseReason::Planned => {}
