@@ -223,6 +223,8 @@ metrics! {
     retained_superseded: Counter,
     /// Retained values sent to a subscriber again, because an older one had reached it later.
     retained_corrections: Counter,
+    /// Corrections that were too many to remember, so that their value may arrive twice.
+    retained_corrections_untracked: Counter,
     /// Connections that stopped waiting for their client's previous `disconnected` event.
     client_event_timeouts: Counter,
     /// Retained messages refused by a limit.

@@ -207,7 +207,9 @@ impl Partition {
                 delivery::correct(&mut cx, &message, options).then_some(cx.key)
             });
             let correction = Correction { live_id, sessions: queued.collect() };
-            self.cx.replayer.note_correction(message.topic.clone(), correction);
+            if !self.cx.replayer.note_correction(message.topic.clone(), correction) {
+                worker.shared.metrics.retained_corrections_untracked.inc();
+            }
             worker.scratch.matches = matches;
         }
     }

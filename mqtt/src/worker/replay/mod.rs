@@ -74,8 +74,8 @@ impl Replayer {
     }
 
     /// See [`RecentValues::note_correction`].
-    pub(super) fn note_correction(&mut self, topic: TopicName, correction: Correction) {
-        self.recent.note_correction(topic, correction);
+    pub(super) fn note_correction(&mut self, topic: TopicName, correction: Correction) -> bool {
+        self.recent.note_correction(topic, correction)
     }
 
     /// See [`RecentValues::take_corrected`].

@@ -21,6 +21,8 @@ pub(super) const STORING_MAX: Duration = Duration::from_secs(10);
 const CORRECTION_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of topics in one generation of [`RecentValues`].
 const TOPICS_MAX: usize = 50_000;
+/// Maximum number of sessions in all remembered [`Correction`]s.
+const CORRECTED_MAX: usize = 100_000;
 
 /// The date and ID of a retained message, compared to tell which of two is newer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,6 +75,8 @@ pub(super) struct RecentValues {
     doubts: HashMap<TopicName, Doubt>,
     /// The topics in `generations` whose last delivery was a correction.
     corrections: HashMap<TopicName, Correction>,
+    /// The number of sessions in `corrections`.
+    corrected: usize,
 }
 
 /// A stored value that was sent as a correction. Its live message may still be on its way.
@@ -141,13 +145,23 @@ impl RecentValues {
         self.take_correction(&message.topic);
     }
 
-    /// Remembers that the last delivery on `topic` was a correction.
-    pub(super) fn note_correction(&mut self, topic: TopicName, correction: Correction) {
-        self.corrections.insert(topic, correction);
+    /// Remembers that the last delivery on `topic` was a correction. Returns false if there is no room
+    /// for its sessions, which may then get the live message of the same value too.
+    pub(super) fn note_correction(&mut self, topic: TopicName, correction: Correction) -> bool {
+        self.take_correction(&topic);
+        let fits = self.corrected + correction.sessions.len() <= CORRECTED_MAX;
+        if fits {
+            self.corrected += correction.sessions.len();
+            self.corrections.insert(topic, correction);
+        }
+        fits
     }
 
     fn take_correction(&mut self, topic: &str) -> Option<Correction> {
-        if self.corrections.is_empty() { None } else { self.corrections.remove(topic) }
+        if self.corrections.is_empty() {
+            return None;
+        }
+        self.corrections.remove(topic).inspect(|it| self.corrected -= it.sessions.len())
     }
 
     /// Takes the sessions whose last value of the topic is a correction that has overtaken `live`.
@@ -215,6 +229,7 @@ impl RecentValues {
     fn rotate(&mut self, now: Instant) {
         self.generations[1] = std::mem::take(&mut self.generations[0]);
         self.corrections.retain(|topic, _| self.generations[1].contains_key(topic));
+        self.corrected = self.corrections.values().map(|it| it.sessions.len()).sum();
         self.rotated_at = Some(now);
     }
 
@@ -389,6 +404,22 @@ mod tests {
         recent.expire(NOW);
         recent.expire(NOW + STORING_MAX);
         assert_eq!(recent.take_corrected(&new), None);
+    }
+
+    #[test]
+    fn corrections_are_remembered_again_when_earlier_ones_have_ended() {
+        let ([value], mut recent) = (values([1_000]), RecentValues::default());
+        let fits = |recent: &mut RecentValues, topic: &str| {
+            let keys =
+                (0..CORRECTED_MAX as u32).map(|index| SlotKey { index, ..SlotKey::default() });
+            let correction = Correction { live_id: value.id, sessions: keys.collect() };
+            recent.note_correction(TopicName::new(topic).unwrap(), correction)
+        };
+        assert!(fits(&mut recent, &value.topic) && !fits(&mut recent, "other"));
+        assert!(recent.take_corrected(&value).is_some());
+        assert!(fits(&mut recent, "other") && !fits(&mut recent, "third"));
+        recent.expire(NOW);
+        assert!(fits(&mut recent, "third"));
     }
 
     #[test]
