@@ -11,8 +11,8 @@ use crate::mailbox::Mailbox;
 use crate::worker::mail::Mail;
 use crate::worker::{Close, CloseReason, Worker, ask};
 
-/// Interval between two batches of disconnects during a drain.
-const STEP: Duration = Duration::from_millis(100);
+/// A drain disconnects its clients in up to this many portions a second.
+const PORTIONS_PER_SECOND: u32 = 10;
 
 impl BrokerHandle {
     /// Whether a drain has begun.
@@ -28,8 +28,8 @@ impl BrokerHandle {
     }
 
     /// Starts a drain: new clients are refused after `wait`. The future then disconnects about
-    /// `per_second` clients per second, until none is left or [`BrokerHandle::end_drain`] is
-    /// called. MQTT 5.0 clients get `redirect_to` as Server Reference.
+    /// `per_second` clients per second, until none is left, another drain replaces this one, or
+    /// [`BrokerHandle::end_drain`] is called. MQTT 5.0 clients get `redirect_to` as Server Reference.
     pub fn drain(
         &self,
         redirect_to: Option<Arc<str>>,
@@ -46,26 +46,28 @@ impl BrokerHandle {
             if !is_on {
                 tokio::time::sleep(wait).await;
             }
-            if drain.announced.load(Ordering::Acquire) == number {
+            if drain.is_current(number) {
                 drain.on.store(true, Ordering::Release);
-                broker.redirect_all(per_second).await;
+                broker.redirect_all(number, per_second.max(1)).await;
             }
         }
     }
 
-    async fn redirect_all(self, per_second: u32) {
-        let shared = self.shared();
-        let steps = (Duration::from_secs(1).as_millis() / STEP.as_millis()) as u32;
-        while shared.drain.is_on() {
-            let portion = per_second.div_ceil(steps) as usize;
-            let mut left = portion;
-            for mailbox in &self.shared().workers {
-                left -= redirect_clients(mailbox, left).await;
+    async fn redirect_all(self, number: u64, per_second: u32) {
+        let (shared, portion) = (self.shared(), per_second.div_ceil(PORTIONS_PER_SECOND));
+        loop {
+            let mut redirected = 0;
+            for mailbox in &shared.workers {
+                redirected +=
+                    redirect_clients(mailbox, number, portion as usize - redirected).await;
             }
-            if left == portion {
+            if !shared.drain.is_current(number) {
+                return;
+            }
+            if redirected == 0 {
                 return shared.drain.done.store(true, Ordering::Release);
             }
-            tokio::time::sleep(STEP).await;
+            tokio::time::sleep(Duration::from_secs(portion.into()) / per_second).await;
         }
     }
 
@@ -103,13 +105,16 @@ impl BrokerHandle {
 }
 
 /// Redirects up to `count` of a worker's clients to another server (0x9C), keeping their sessions.
-/// Returns how many it redirected.
-async fn redirect_clients(mailbox: &Mailbox<Mail>, count: usize) -> usize {
+/// Returns how many it redirected: none if the drain with this `number` is over.
+async fn redirect_clients(mailbox: &Mailbox<Mail>, number: u64, count: usize) -> usize {
     let redirect = move |worker: &mut Worker| {
+        if !worker.cx.shared.drain.is_current(number) {
+            return 0;
+        }
         worker.cx.begin();
         // A client that another node relays here stays connected until its whole home moves.
         let mut keys = worker.homes.connected_directly();
-        keys.truncate(if worker.cx.shared.drain.is_on() { count } else { 0 });
+        keys.truncate(count);
         let redirected = keys.len() + worker.relayed.close(count - keys.len(), Close::elsewhere());
         worker.close_all(&keys, Close::elsewhere());
         worker.flush();

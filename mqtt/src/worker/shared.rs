@@ -214,6 +214,11 @@ impl Drain {
         self.on.load(Ordering::Acquire)
     }
 
+    /// Whether the drain with this sequence number has neither ended nor been replaced.
+    pub(crate) fn is_current(&self, number: u64) -> bool {
+        self.announced.load(Ordering::Acquire) == number
+    }
+
     /// The Server Reference property to send with reason code `code`, if any.
     pub(crate) fn reference_for(&self, code: ReasonCode) -> Option<Arc<str>> {
         if code == ReasonCode::USE_ANOTHER_SERVER { self.reference.lock().clone() } else { None }

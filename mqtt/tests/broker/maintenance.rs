@@ -1,4 +1,6 @@
-//! Stopping a node while it still processes a CONNECT or the messages of a peer.
+//! Draining a node, and stopping it while it still processes a CONNECT or the messages of a peer.
+
+use std::time::Duration;
 
 use spanmq_mqtt::ports::{Done, Outcomes};
 use spanmq_test_client::Client;
@@ -6,7 +8,7 @@ use spanmq_test_client::Version::V5;
 
 use crate::support::forward::forward;
 use crate::support::node::Step;
-use crate::support::{TestBroker, client, eventually};
+use crate::support::{TestBroker, block_on, client, eventually};
 
 /// Starts a broker and connects a client, whose claim of its session is still waiting for Raft.
 /// Dropping the returned sender lets the claim fail.
@@ -42,4 +44,25 @@ fn stopped_node_leaves_peer_messages_unanswered_instead_of_refusing() {
         done,
     );
     assert_eq!(receiver.recv_timeout(std::time::Duration::from_secs(10)).unwrap(), None);
+}
+
+#[test]
+fn second_drain_stops_the_first_and_disconnects_the_remaining_clients() {
+    let broker = TestBroker::start();
+    let connect = |number| client::v5(broker.address(), &format!("c{number}"));
+    let clients = Vec::from_iter((0..10).map(connect));
+    let (handle, all) = (&broker.handle, clients.len() as i64);
+    let connected = || handle.metrics().clients.get();
+    block_on(async {
+        let mut first = Box::pin(handle.drain(None, 1, Duration::ZERO));
+        while connected() == all {
+            let ended = tokio::time::timeout(Duration::from_millis(5), &mut first).await;
+            assert!(ended.is_err(), "the drain ended while clients were connected");
+        }
+        let second = handle.drain(None, 1_000, Duration::ZERO);
+        first.await;
+        assert!(connected() > 0 && !handle.is_drained());
+        second.await;
+    });
+    assert!(connected() == 0 && handle.is_drained());
 }
