@@ -32,6 +32,18 @@ use parking_lot::Mutex;
 use self::process::Finished;
 use self::run::Seeds;
 
+/// The planted bugs that the simulated faults can reach.
+const MUTANTS: [&str; 8] = [
+    "ack-before-copies",
+    "old-server-answers",
+    "lost-tail-counts",
+    "full-disk-ignored",
+    "resent-stored-again",
+    "left-behind-discarded",
+    "outdated-wire-read",
+    "purged-early",
+];
+
 /// Runs a cluster's real code under deterministic simulation. A seed draws the faults, and gives
 /// the same run each time.
 #[derive(Parser)]
@@ -56,7 +68,7 @@ struct Args {
     #[arg(long)]
     keep: bool,
     /// Plants a bug, and succeeds when a seed finds it. Needs a build with `--features mutants`
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = MUTANTS)]
     mutant: Option<String>,
     /// The format of the results, one for each line
     #[arg(short, long, value_enum, default_value_t = Format::Text)]
@@ -91,7 +103,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let (summary, is_success) = match &args.mutant {
         None => (format!("{} of {runs} seeds passed", runs - failures), failures == 0),
         Some(name) if failures > 0 => (format!("the mutant {name} was found"), true),
-        Some(name) => (format!("{runs} seeds have not found a mutant {name}"), false),
+        Some(name) => (format!("{runs} seeds have not found the mutant {name}"), false),
     };
     if args.output == Format::Text {
         writeln!(stdout(), "{summary}")?;
