@@ -10,8 +10,8 @@ use spanmq_queue::{BUSY, Outcome};
 use crate::frame::{Item, RangeOutcome};
 
 /// Maximum time for which a node delays the outcomes of a peer's QoS 0 messages, to send them in
-/// one batch.
-pub const ANSWER_DELAY: Duration = Duration::from_millis(10);
+/// one batch. A tenth of the time after which the peer counts a message as overdue.
+pub const ANSWER_DELAY: Duration = Duration::from_millis(50);
 /// A node stops delaying the outcomes of a peer's messages once these messages occupy this many
 /// bytes of the peer's outbound queue.
 const DELAYED_BYTES_MAX: usize = 64 * 1024;
