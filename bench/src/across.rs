@@ -160,7 +160,7 @@ pub(crate) fn setups(
 }
 
 /// Runs `workload` once with fresh processes. A workload with several steps returns one `Run` per
-/// step.
+/// step. Those of [`devices`] run all their setups together instead.
 pub(crate) fn run(
     workload: &str,
     setup: &Setup,
@@ -209,9 +209,6 @@ pub(crate) fn run(
             options.routes.iter().map(step).collect()
         }
         "lcut" | "lwancut" => outage(workload, setup, version, options),
-        _ if let Some(shape) = devices::shape(workload) => {
-            devices::run(shape, setup, length).map(one)
-        }
         _ if growth::WORKLOADS.contains(&workload) => {
             growing(workload, setup, version, length, options)
         }

@@ -49,6 +49,7 @@ use anyhow::Context;
 use clap::{Parser, Subcommand};
 
 use broker::{Recipe, WIDEST_WINDOW, WINDOW};
+use cluster::devices;
 use wire::Version;
 
 #[derive(Parser)]
@@ -351,18 +352,24 @@ fn single_brokers(args: &RunArgs, recipes: &[Recipe]) -> anyhow::Result<Vec<work
 
 fn across_nodes(args: &RunArgs, recipes: &[Recipe]) -> anyhow::Result<Vec<report::Run>> {
     let mut runs = Vec::new();
+    let mut record = |new: Vec<report::Run>| {
+        for run in new.iter().filter(|_| args.json) {
+            println!("{}", serde_json::to_string(run)?);
+        }
+        runs.extend(new);
+        anyhow::Ok(())
+    };
     for (name, _) in across::workloads().filter(|(name, _)| args.wants(name)) {
         let setups = across::setups(name, &args.brokers.spanmq, recipes, &args.across);
         for round in 1..=args.rounds {
+            if let Some(shape) = devices::shape(name) {
+                eprintln!("{name}, round {round} of {}", args.rounds);
+                record(devices::round(name, &shape, &setups, args.length())?)?;
+                continue;
+            }
             for setup in &setups {
                 eprintln!("{name}, round {round} of {}: {}", args.rounds, setup.name());
-                let run = across::run(name, setup, args.version(), args.length(), &args.across)?;
-                if args.json {
-                    for one in &run {
-                        println!("{}", serde_json::to_string(one)?);
-                    }
-                }
-                runs.extend(run);
+                record(across::run(name, setup, args.version(), args.length(), &args.across)?)?;
             }
         }
     }
