@@ -21,6 +21,7 @@ use crate::cap::CapKeeper;
 use crate::certs;
 use crate::context::{Common, LinkContext};
 use crate::forwarder::{ForwardActor, StopForwarding};
+use crate::mqtt_link::CONNECTION;
 use crate::outlet::{self, Outlet};
 use crate::probe::{ProbeReport, probe};
 use crate::registry::{LinkEntry, LinkState, Wake, Waker};
@@ -206,6 +207,14 @@ impl Reconciler {
     fn restart_replication(&mut self, state: &Arc<LinkState>, name: &str) {
         let Some(running) = self.running.get_mut(name) else { return };
         running.subscriber.stop(ReasonWord::Starting, Some(&running.config));
+        // The REST API may answer before the new actor has run, so reset its status here.
+        if running.config.sink.is_none() {
+            state.status.restart_replication(&self.common.node);
+        }
+        if running.config.mqtt.is_some() {
+            let word = Some(ReasonWord::Starting.into());
+            state.status.connection(CONNECTION, ConnectionState::Connecting, word, 0);
+        }
         let context = LinkContext::new(&self.common, &running.config, state);
         running.subscriber = Subscriber::start(context, &self.threads.of(name, 0));
     }

@@ -188,7 +188,12 @@ impl Replicator {
         self.show(phase, reason);
     }
 
+    /// Updates the link's status, unless that belongs to a successor by now.
     fn show(&mut self, phase: Phase, reason: Option<Reason>) {
+        self.context.clone().unless_retired(|| self.write_status(phase, reason));
+    }
+
+    fn write_status(&mut self, phase: Phase, reason: Option<Reason>) {
         let counters = self.machine.counters();
         let LinkContext { common, state, .. } = &*self.context;
         state.status.replication(&common.node, phase, reason, counters, &mut self.shown);
@@ -411,7 +416,7 @@ impl Handler<Stop> for Replicator {
         self.wire.close();
         // Write the status only for a disabled link, so as not to overwrite a successor's status.
         if word == ReasonWord::Disabled {
-            self.show(Phase::Disabled, Some(word.into()));
+            self.write_status(Phase::Disabled, Some(word.into()));
         }
         use actix::ActorContext;
         ctx.stop();

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use spanmq_link_protocol::forward::{ConnectionState, ForwardCounters};
 use spanmq_link_protocol::health_check::AckCounts;
 use spanmq_link_protocol::line::{BacklogFinding, LineReport};
-use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
 use spanmq_link_protocol::status::LineMetrics;
 use spanmq_reason_code::ReasonCode;
@@ -163,6 +163,12 @@ impl Status {
             inner.note("replication", actor.to_owned(), phase.as_str(), reason);
         }
         inner.replication.insert(actor.to_owned(), (timed.0, total));
+    }
+
+    /// Shows `actor` as starting, instead of what its predecessor has found at another server.
+    pub(crate) fn restart_replication(&self, actor: &str) {
+        let (reason, mut none) = (ReasonWord::Starting.into(), ReplicationCounters::default());
+        self.replication(actor, Phase::Connecting, Some(reason), none, &mut none);
     }
 
     /// Updates the state of one of the link's forwarding connections, and records an event if the

@@ -46,7 +46,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// Maximum bytes sent in one step, so that the thread's other actors are not starved.
 const STEP_BYTES_MAX: usize = 256 * 1024;
 /// The number under which the link's only connection appears in its status.
-const CONNECTION: u32 = 1;
+pub(crate) const CONNECTION: u32 = 1;
 /// The feature level from which all nodes retry a message after an error code.
 const RETRY_LEVEL: u32 = 10;
 
