@@ -70,7 +70,7 @@ async fn ready(
 /// keeps its clients but refuses new ones, because it cannot claim their sessions, so load
 /// balancers should avoid it.
 fn accepts_clients(shared: &Shared) -> Result<(), String> {
-    let without_quorum = shared.freshness.age(&*shared.node);
+    let without_quorum = shared.freshness.outage(&*shared.node);
     match without_quorum < ELECTION_GRACE {
         true => Ok(()),
         false => Err(format!(
