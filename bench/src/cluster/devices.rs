@@ -40,16 +40,32 @@ pub(crate) fn shape(workload: &str) -> Option<Shape> {
 /// Runs one round with fresh processes, and returns a result for each turn of each setup.
 ///
 /// The speed of a shared machine drifts within seconds, by more than two builds differ. All setups
-/// therefore stay up for the whole round, and take turns at carrying the load.
+/// therefore stay up for the whole round, and take turns at carrying the load. RabbitMQ runs alone,
+/// because it stays busy after its turn, which multiplies the latency of the next.
 pub(crate) fn round(
     workload: &str,
     shape: &Shape,
     setups: &[Setup],
     length: Duration,
 ) -> anyhow::Result<Vec<Run>> {
+    let (alone, together): (Vec<_>, Vec<_>) =
+        setups.iter().partition(|it| matches!(it, Setup::RabbitMq));
+    let mut runs = take_turns(workload, shape, &together, length)?;
+    runs.extend(take_turns(workload, shape, &alone, length)?);
+    // The report takes the last setup as its baseline.
+    runs.sort_by_cached_key(|run| setups.iter().position(|it| it.name() == run.setup));
+    Ok(runs)
+}
+
+fn take_turns(
+    workload: &str,
+    shape: &Shape,
+    setups: &[&Setup],
+    length: Duration,
+) -> anyhow::Result<Vec<Run>> {
     let failed = |setup: &Setup| format!("{workload} with {}", setup.name());
     let start = |setup| Loaded::start(setup, shape.clone()).with_context(|| failed(setup));
-    let mut loaded = setups.iter().map(start).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut loaded = setups.iter().copied().map(start).collect::<anyhow::Result<Vec<_>>>()?;
     let mut runs = Vec::new();
     for _ in 0..length.div_duration_f64(TURN).ceil() as u64 {
         for (setup, loaded) in setups.iter().zip(&mut loaded) {
