@@ -182,6 +182,7 @@ fn connect_properties(reader: &mut Reader<'_>) -> Result<(), BadPacket> {
 
 /// Checks the topic name of a PUBLISH or will: not empty, no wildcard [MQTT-3.3.2-2]
 /// [MQTT-4.7.3-1].
+#[inline]
 pub(crate) fn topic_name(topic: &str) -> Result<(), BadPacket> {
     if topic.is_empty() {
         return Err(BadPacket::TopicName("empty"));

@@ -49,6 +49,14 @@ pub(crate) fn cut(bytes: &[u8], limit: u32) -> Result<Option<Frame>, BadPacket> 
     Ok(Some(Frame { first, header: 1 + len, total }))
 }
 
+/// Decodes the usual PUBACK, which has only a packet ID. Any other packet needs [`decode`].
+#[inline]
+pub(crate) fn plain_puback(bytes: &[u8]) -> Option<Ack> {
+    let &[first, 2, high, low] = bytes else { return None };
+    let id = NonZeroU16::new(u16::from_be_bytes([high, low]))?;
+    (first == check::first_byte(kind::PUBACK)).then_some(Ack { id, code: ReasonCode::SUCCESS })
+}
+
 /// Checks and decodes one whole packet that is not a PUBLISH.
 ///
 /// # Errors
@@ -289,6 +297,19 @@ mod tests {
     fn packet(version: Version, bytes: &[u8]) -> Result<Packet, BadPacket> {
         let frame = cut(bytes, 1 << 20)?.unwrap();
         decode(version, frame, bytes)
+    }
+
+    #[test]
+    fn plain_puback_agrees_with_the_full_decoder() {
+        assert_eq!(plain_puback(&[0x40, 2, 1, 7]).map(|it| it.id.get()), Some(263));
+        let bodies: [&[u8]; 5] = [&[1, 1], &[2, 0, 0], &[2, 1, 7], &[3, 1, 7, 0x80], &[2, 255, 0]];
+        for (first, body) in (0..=u8::MAX).flat_map(|first| bodies.map(|body| (first, body))) {
+            let bytes = [&[first], body].concat();
+            let Some(ack) = plain_puback(&bytes) else { continue };
+            for version in [Version::V31, Version::V311, Version::V5] {
+                assert_eq!(packet(version, &bytes), Ok(Packet::PubAck(ack)), "{bytes:?}");
+            }
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ mod reader;
 
 pub(crate) use bad::BadPacket;
 pub(crate) use check::protocol_header;
-pub(crate) use decode::{Frame, cut, decode};
+pub(crate) use decode::{Frame, cut, decode, plain_puback};
 pub(crate) use encode::{ConnAck, Disconnect, Encoder};
 pub(crate) use packet::*;
 pub(crate) use publish::{

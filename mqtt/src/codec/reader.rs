@@ -69,6 +69,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A UTF-8 string without U+0000 [MQTT-1.5.4-1] [MQTT-1.5.4-2].
+    #[inline]
     pub(crate) fn string(&mut self) -> Result<&'a str, BadPacket> {
         let text = std::str::from_utf8(self.binary()?)
             .map_err(|_| BadPacket::Malformed("a string is not UTF-8"))?;

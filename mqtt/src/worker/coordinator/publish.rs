@@ -20,6 +20,7 @@ use crate::worker::{Worker, trace};
 impl Worker {
     /// Publishes one message. `owner` receives the outcome once all destinations have answered.
     /// `epoch` is that of the publisher's session, and matters only for a retained message.
+    #[inline(always)] // Spares each publish a copy of its owner.
     pub(crate) fn publish(
         &mut self,
         message: &Arc<Message>,

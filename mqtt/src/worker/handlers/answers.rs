@@ -103,6 +103,7 @@ impl Conn {
         }
     }
 
+    #[inline]
     fn write_answer(&mut self, ready: ReadyAck) {
         let ReadyAck { packet: Some(packet), id, code } = ready else { return };
         let encoder = self.encoder;

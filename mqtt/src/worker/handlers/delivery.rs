@@ -17,7 +17,7 @@ use crate::worker::slot::{Buffer, Residence};
 
 /// Delivers the message to the session. If a persistent session drops it because its queue is full
 /// (`drop_newest`), the publisher gets a refusal. Any other loss is only counted.
-#[inline]
+#[inline(always)]
 pub(crate) fn deliver(
     cx: &mut SlotCx<'_>,
     message: &Arc<Message>,

@@ -16,6 +16,9 @@ pub(crate) fn on_packet(
     frame: Frame,
     bytes: &[u8],
 ) -> Result<(), Close> {
+    if let Some(ack) = codec::plain_puback(bytes) {
+        return on_puback(cx, ack);
+    }
     match codec::decode(version, frame, bytes)? {
         Packet::PubAck(ack) => on_puback(cx, ack),
         Packet::PubRec(ack) => on_pubrec(cx, ack),
@@ -37,6 +40,7 @@ pub(crate) fn on_packet(
     }
 }
 
+#[inline]
 fn on_puback(cx: &mut SlotCx<'_>, ack: codec::Ack) -> Result<(), Close> {
     if spanmq_trace::is_on() {
         trace::acknowledged(cx, ack.id.get(), ack.code);
@@ -51,6 +55,7 @@ fn on_pubcomp(cx: &mut SlotCx<'_>, ack: codec::Ack) -> Result<(), Close> {
     after_ack(cx, outcome)
 }
 
+#[inline]
 fn after_ack(cx: &mut SlotCx<'_>, outcome: AckOutcome) -> Result<(), Close> {
     cx.journal();
     match outcome {

@@ -121,6 +121,7 @@ fn may_publish(cx: &mut SlotCx<'_>, action: Action, topic: &TopicName) -> Result
 
 /// Chooses the ID of a message. That of a QoS 2 publish is journaled, so that a retry after a
 /// crash or a refusal gets the same.
+#[inline(always)] // Keeps the result in registers.
 fn begin_routing(cx: &mut SlotCx<'_>, flow: Option<FlowId>, is_dup: bool) -> Begun {
     let message = cx.worker.ids.next();
     let Some(flow) = flow.filter(|flow| flow.qos == QoS::ExactlyOnce) else {
@@ -133,6 +134,7 @@ fn begin_routing(cx: &mut SlotCx<'_>, flow: Option<FlowId>, is_dup: bool) -> Beg
 
 /// The topic of a PUBLISH, with its alias resolved. It becomes the connection's `last_topic`,
 /// whose allocation is reused while the client repeats it.
+#[inline(always)] // Keeps the result in registers.
 pub(crate) fn topic_of(cx: &mut SlotCx<'_>, packet: &PublishIn<'_>) -> Result<TopicName, Close> {
     let limits = cx.worker.limits.topics();
 

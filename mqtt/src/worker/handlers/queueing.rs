@@ -11,7 +11,7 @@ use crate::worker::slot::Residence;
 
 /// Whether the session is to get the message now. It is not if the rules forbid that, or if the session
 /// is still moving to this worker: the message is then buffered, or refused if the buffer is full.
-#[inline]
+#[inline(always)]
 pub(super) fn is_due(
     cx: &mut SlotCx<'_>,
     message: &Arc<Message>,

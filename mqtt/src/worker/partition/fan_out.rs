@@ -60,7 +60,7 @@ impl Partition {
 
     /// Returns the partition's sessions whose subscriptions match the message. The caller must put the
     /// list back into `worker.scratch.matches`, so that its memory is reused.
-    #[inline]
+    #[inline(always)] // Keeps the result in registers.
     pub(crate) fn matches(&mut self, worker: &mut WorkerCx, message: &Message) -> Matches {
         let mut matches = std::mem::take(&mut worker.scratch.matches);
         matches.clear();

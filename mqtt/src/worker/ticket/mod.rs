@@ -104,6 +104,7 @@ impl Tickets {
 
     /// Opens a ticket whose count of pending destinations starts at 1, so that it cannot complete
     /// during routing. The caller releases that count after routing the message.
+    #[inline(always)] // Builds the ticket in place.
     pub(crate) fn open(&mut self, owner: Owner) -> u32 {
         self.insert(Ticket { owner, open: 1, outcome: Outcome::NoSubscribers })
     }
@@ -114,6 +115,7 @@ impl Tickets {
         self.insert(Ticket { owner, open: 1, outcome: Outcome::Held })
     }
 
+    #[inline(always)]
     fn insert(&mut self, ticket: Ticket) -> u32 {
         u32::try_from(self.entries.insert(ticket)).expect("fewer than 2^32 tickets")
     }
@@ -143,6 +145,7 @@ impl Tickets {
 
     /// Records one destination's outcome. After the last, returns the owner and the combined
     /// outcome.
+    #[inline(always)] // Keeps the result in registers.
     pub(crate) fn release(&mut self, ticket: u32, outcome: Outcome) -> Option<(Owner, Outcome)> {
         let entry = self.entries.get_mut(ticket as usize)?;
         let is_publisher = entry.owner.is_publisher();
