@@ -276,15 +276,13 @@ impl MqttLink {
         true
     }
 
+    /// Updates the link's replication status, unless that belongs to a successor by now.
     fn count(&self, growth: ReplicationCounters) {
         let Some((phase, reason)) = self.shown.clone() else { return };
-        self.context.state.status.replication(
-            &self.context.common.node,
-            phase,
-            reason,
-            growth,
-            &mut Default::default(),
-        );
+        let LinkContext { common, state, .. } = &*self.context;
+        self.context.unless_retired(|| {
+            state.status.replication(&common.node, phase, reason, growth, &mut Default::default())
+        });
     }
 
     fn show(&mut self, (phase, reason): (Phase, Option<Reason>)) {
