@@ -3,7 +3,6 @@
 
 use std::fmt::{self, Write as _};
 use std::path::Path;
-use std::process::Command;
 use std::time::SystemTime;
 
 use crate::broker::Recipe;
@@ -36,9 +35,6 @@ impl Conditions {
         for recipe in recipes {
             let _ = write!(text, "; {}", recipe.title());
         }
-        let revision = Command::new("git").args(["rev-parse", "--short", "HEAD"]).output();
-        let revision = revision.map(|output| output.stdout).unwrap_or_default();
-        let _ = write!(text, "; revision {}", String::from_utf8_lossy(&revision).trim());
         let arguments: Vec<String> = std::env::args().skip(1).collect();
         Self { text, command: arguments.join(" "), start: Ticks::now() }
     }
