@@ -53,7 +53,7 @@ fn run_with(trial: &Trial<'_>, nodes: usize) -> anyhow::Result<Vec<(String, Numb
         fleet.wait_for_copies()?;
     }
     let restarted = measured("restart", &fleet, ready + start.elapsed(), Vec::new())?;
-    // A home that moves disconnects its clients, which fails the run until all have connected.
+    // Wait for rebalancing: a move disconnects clients, and `connect_into` fails on a disconnect.
     fleet.settle(Instant::now(), trial.quiet(), SETTLE * 5);
 
     let (start, mut net) = (Instant::now(), Net::new()?);
