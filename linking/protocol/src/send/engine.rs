@@ -49,6 +49,8 @@ struct Connection {
     failed_after: u64,
     /// The highest number of a send on this connection that the remote has confirmed.
     succeeded: u64,
+    /// Counts the turns that have ended at a message of a held backlog.
+    holds: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -143,6 +145,7 @@ impl Engine {
             down: None,
             failed_after: 0,
             succeeded: 0,
+            holds: 0,
         };
         self.connections.resize_with(connections.max(self.connections.len()).max(1), new);
     }
@@ -249,6 +252,10 @@ impl Engine {
             // Without an answer, a message cannot show whether refusals go on, so it need not wait.
             let is_free = is_older || !is_confirmed && !found.refused.is_empty();
             if found.released.contains(&seq) {
+                if found.is_late_probe(seq, self.connections[turn.connection].holds) {
+                    self.waits.close(turn.now, key);
+                    return self.park(turn, key, seq);
+                }
                 wait = Some(key);
             } else if !is_free || found.parked.contains(&seq) {
                 return self.park(turn, key, seq);
@@ -263,6 +270,7 @@ impl Engine {
             (turn.left, turn.is_strict) = (1, true);
         }
         if wait.is_none() && is_confirmed && !self.may_attempt(turn) {
+            self.connections[turn.connection].holds += 1;
             return Admission::Stop;
         }
         if let Some(wait) = wait.and_then(|key| self.waits.by_key.get_mut(&key)) {

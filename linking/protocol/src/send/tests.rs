@@ -98,6 +98,21 @@ fn outage_between_refusals_and_the_repair_keeps_the_order() {
 }
 
 #[test]
+fn expiry_of_the_oldest_refused_message_keeps_the_order() {
+    with_backlog(
+        (1, 100),
+        |_| Says::Never,
+        |world| {
+            world.run(20 * SECOND);
+            world.settle();
+            (world.expired_below, world.remote) = (3, Box::new(|_| Says::Yes));
+            world.run(20 * SECOND);
+            assert!(world.arrived.len() == 97 && world.is_in_order());
+        },
+    );
+}
+
+#[test]
 fn refused_message_is_given_up_only_after_another_has_succeeded() {
     with_backlog(
         (1, 1),
@@ -247,6 +262,25 @@ fn mood() -> impl Strategy<Value = (Says, u8)> {
 }
 
 proptest! {
+    // Publishers and topics that have no wait yet are held, and block the line for the probes of others.
+    #[test]
+    fn repair_while_nothing_is_in_flight_keeps_the_order(
+        protocol in prop::sample::select(PROTOCOLS.to_vec()),
+        messages in prop::collection::vec((0..6u64, 0..3u64, 0..60u64), 1..400),
+        expired_below in prop_oneof![Just(0), 0..40u64],
+    ) {
+        let mut world = World::new(protocol, |_| Says::Never);
+        for (publisher, topic, ms) in &messages {
+            world.publish(*publisher, *topic);
+            world.run(Duration::from_millis(*ms));
+        }
+        world.settle();
+        (world.expired_below, world.remote) = (expired_below, Box::new(|_| Says::Yes));
+        world.run(60 * SECOND);
+        prop_assert_eq!(world.arrived.len(), messages.len().saturating_sub(expired_below as usize));
+        prop_assert!(world.is_in_order());
+    }
+
     #[test]
     fn any_mix_of_failures_loses_only_the_refused_message_and_repeats_none(
         protocol in prop::sample::select(PROTOCOLS.to_vec()),

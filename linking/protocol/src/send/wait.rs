@@ -2,7 +2,7 @@
 //!
 //! A wait works in rounds. A round sends the oldest message. If that succeeds, each success releases
 //! two more, until none is parked. If it is refused, a few later messages are tried directly after it,
-//! so that they overtake it only if the remote is repaired in that very moment.
+//! so that they overtake it only if the remote is repaired in that very moment. These are its probes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -46,6 +46,8 @@ pub(super) struct Wait {
     /// Whether no message of this wait has succeeded since its last failure.
     pub(super) is_failing: bool,
     pub(super) reason: Reason,
+    /// The connection's count of holds at the last refusal.
+    pub(super) holds_at_refusal: u64,
     round_at: Option<Instant>,
 }
 
@@ -62,6 +64,7 @@ impl Wait {
             failed_at: now,
             is_failing: true,
             reason,
+            holds_at_refusal: 0,
             round_at: None,
         }
     }
@@ -78,6 +81,17 @@ impl Wait {
     /// Whether a new message should start a round, because it may show that the remote works.
     pub(super) fn wants_more(&self) -> bool {
         self.is_idle() && (1..REFUSED_MAX).contains(&self.refused.len())
+    }
+
+    /// Whether a message would overtake a refused one.
+    pub(super) fn is_probe(&self, seq: u64) -> bool {
+        self.refused.first().is_some_and(|first| *first < seq)
+    }
+
+    /// Whether a probe has waited in line behind a held backlog. The remote may have been repaired
+    /// meanwhile, so the oldest message must go first again.
+    pub(super) fn is_late_probe(&self, seq: u64, holds: u64) -> bool {
+        self.is_probe(seq) && holds != self.holds_at_refusal
     }
 
     fn release_one(&mut self, seq: Option<u64>, out: &mut Changes) {
@@ -185,6 +199,12 @@ impl Waits {
         self.schedule(key, None);
         self.refusing.remove(&key);
         self.by_key.remove(&key)
+    }
+
+    /// Ends the current round of a wait.
+    pub(super) fn close(&mut self, now: Instant, key: Key) {
+        self.by_key.entry(key).and_modify(Wait::close);
+        self.review(now, key);
     }
 
     /// Ends a wait that holds nothing back any more, and schedules a round for one that would

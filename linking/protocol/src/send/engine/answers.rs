@@ -143,6 +143,10 @@ impl Engine {
             match fate {
                 _ if flight.number <= wait.failed_after && wait.refused.is_empty() => {}
                 Fate::GivenUp(_) => wait.reopen(2, &mut step.out),
+                // The oldest message has left without an answer, so the round has not asked yet.
+                _ if !is_success && !wait.refused.is_empty() && !wait.is_probe(flight.seq) => {
+                    wait.start_round(&mut step.out);
+                }
                 _ => wait.release(1 + usize::from(is_success), &mut step.out),
             }
             if ends_pause {
@@ -244,13 +248,14 @@ impl Engine {
     }
 
     fn refused(&mut self, step: &mut Step<'_>, flight: Flight, reason: Reason) {
-        let sends = self.sends;
+        let (sends, holds) = (self.sends, self.connections[step.connection].holds);
         let attempts = self.note_attempt(step, flight);
         let is_repeated = attempts.refused.is_some();
         attempts.refused.get_or_insert((flight.number, sends));
         attempts.has_failed = true;
         let (key, failure) = (self.key_of(step, flight), Failure { is_lasting: true, asked: None });
         if let Some(wait) = self.wait_for_retry(step, flight, failure, reason) {
+            wait.holds_at_refusal = holds;
             wait.refuse(flight.seq, is_repeated, &mut step.out);
             // Each success lets only this many be given up. Try the newest message soon, or a refused
             // backlog would shrink more slowly than its publisher adds to it.

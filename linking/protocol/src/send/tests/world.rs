@@ -61,6 +61,8 @@ pub(super) struct World {
     /// When each connection takes its next turn. As in the product, nothing polls.
     turns: [Option<Instant>; CONNECTIONS],
     published: u64,
+    /// The messages below this sequence number have expired.
+    pub(super) expired_below: u64,
     pub(super) arrived: Vec<Message>,
     pub(super) given_up: Vec<u64>,
     /// The number of messages in each request.
@@ -77,6 +79,7 @@ impl World {
             lines: Default::default(),
             turns: Default::default(),
             published: 0,
+            expired_below: 0,
             arrived: Vec::new(),
             given_up: Vec::new(),
             requests: Vec::new(),
@@ -92,6 +95,13 @@ impl World {
 
     pub(super) fn queued(&self) -> usize {
         self.queue.total().messages
+    }
+
+    /// Runs until nothing is in flight.
+    pub(super) fn settle(&mut self) {
+        while !self.engine.is_idle() {
+            self.run(ROUND_TRIP / 10);
+        }
     }
 
     pub(super) fn wake(&mut self) {
@@ -139,6 +149,14 @@ impl World {
             self.queue.mark_sent(connection);
         }
         self.turns[connection] = self.engine.next_turn(&turn);
+        let expired = taken.extract_if(.., |it| it.seq < self.expired_below);
+        let expired: Vec<_> = expired.map(|it| (it.seq, Answer::Expired)).collect();
+        if !expired.is_empty() {
+            let target = Self::target(&self.queue, protocol);
+            let changes = self.engine.answered(self.now, connection, expired, target);
+            self.apply(changes);
+            self.turns[connection] = Some(self.now);
+        }
         for request in taken.chunks(if protocol == Protocol::Mqtt { 1 } else { usize::MAX }) {
             self.requests.push(request.len());
             self.lines[connection].push_back((self.now + ROUND_TRIP, request.to_vec()));
