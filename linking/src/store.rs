@@ -359,6 +359,7 @@ fn encode(
                 ends_ms: record.ends_ms(),
                 is_retained: record.retain,
                 is_traced: spanmq_trace::is_on() && tracer().follows(&record.id),
+                is_will: IdFlag::Will.is_set(&record.id),
             };
             if reads_compact {
                 appends.add(head, class.cloned(), record.compact_size_hint(), |out| {

@@ -211,6 +211,24 @@ fn messages_arrive_after_the_remote_recovers_from_a_full_disk() -> anyhow::Resul
     Ok(())
 }
 
+#[test]
+fn will_crosses_a_link_whose_buffer_cannot_be_written() -> anyhow::Result<()> {
+    let (mut a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
+    let mut watcher = Client::simple(b.nodes[0].mqtt_port(), "watcher")?;
+    watcher.subscribe("g/#", 1)?;
+    let node = &mut a.nodes[0];
+    node.disable_log_check();
+    routes_learnt(node, "b", 1)?;
+    let connect = Connect::new("device").will("g/status", b"offline", 1, false);
+    let (mut device, _) = Client::connect(node.mqtt_port(), &connect)?;
+    let actions = json!({ "actions": "return(full)" });
+    node.rest().put("/debug/fail-points/disk::write", &actions)?.expect(204)?;
+    assert_eq!(device.publish("g/value", b"refused", 1)?, 0x97);
+    drop(device);
+    assert_eq!(watcher.payload()?, b"offline");
+    Ok(())
+}
+
 // of several identical concurrent requests, only the first in the Raft log succeeds.
 #[test]
 fn only_one_concurrent_link_create_or_delete_succeeds() -> anyhow::Result<()> {

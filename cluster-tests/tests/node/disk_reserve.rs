@@ -120,8 +120,8 @@ fn other_work_goes_on(node: &Node, other: &Node) -> anyhow::Result<()> {
         assert_eq!(listener.payload()?, [qos]);
     }
     // The next connection of a client waits for its will.
-    let device = Connect::new("device").will("away", b"will", 1, true);
-    for _ in 0..2 {
+    for is_retained in [true, false, true] {
+        let device = Connect::new("device").will("away", b"will", 1, is_retained);
         drop(Client::connect(node.mqtt_port(), &device)?);
     }
     assert_ne!(publisher.publish_retained("kept", b"", 1)?, QUOTA_EXCEEDED);

@@ -1,4 +1,4 @@
-//! Two flags that a retained message carries in its ID (decision 48).
+//! Two flags that a message carries in its ID (decision 48).
 //!
 //! Every format and every cluster link already carries the ID, so the flags reach all places that put
 //! retained values in order. A flagged ID has a mark where others have the high bytes of a counter.
@@ -7,10 +7,11 @@ const MARK: [u8; 3] = [0xf7, 0x1a, 0x7e];
 const MARK_AT: usize = 8;
 const FLAGS_AT: usize = MARK_AT + MARK.len();
 
-/// A property of a retained message that lets a newer value of its topic supersede it.
+/// A property of a message. Each lets a newer value of its topic supersede a retained one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum IdFlag {
+    /// The message has no publisher that could send it again, so it may use the reserve of a disk.
     Will = 1,
     /// The message has an earlier date than that of its publication.
     Backdated = 2,

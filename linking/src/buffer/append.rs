@@ -70,9 +70,15 @@ impl LinkBuffer {
                     let error = &error as &dyn std::error::Error;
                     tracing::error!(error, "a link buffer cannot be written");
                 }
-                class.counted.rejected += entries.len() as u64;
-                positions.into_iter().for_each(|at| outcomes[at] = Outcome::Refused(REJECTED));
-                continue;
+                for (entry, at) in std::mem::take(&mut entries).into_iter().zip(positions) {
+                    // A will has no publisher that could send it again, so it waits in memory.
+                    if entry.head.is_will || entry.head.qos == Qos::AtMostOnce {
+                        entries.push(entry);
+                    } else {
+                        class.counted.rejected += 1;
+                        outcomes[at] = Outcome::Refused(REJECTED);
+                    }
+                }
             }
             self.is_failing &= entries.iter().all(|entry| entry.record.is_none());
             self.pace.came(Instant::now(), entries.len(), self.config.replay_rate);

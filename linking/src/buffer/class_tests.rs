@@ -57,6 +57,7 @@ impl Rig {
                 ends_ms: None,
                 is_retained: false,
                 is_traced: false,
+                is_will: false,
             };
             appends.add(head, class, text.len(), |out| out.extend_from_slice(text.as_bytes()));
         }

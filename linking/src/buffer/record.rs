@@ -46,6 +46,8 @@ pub(crate) struct Head {
     pub(crate) is_retained: bool,
     /// Whether a trace follows the message. This is not stored.
     pub(crate) is_traced: bool,
+    /// Whether the message is a will. This is not stored.
+    pub(crate) is_will: bool,
 }
 
 impl Head {
@@ -108,6 +110,7 @@ impl Head {
             ends_ms,
             is_retained: false,
             is_traced: false,
+            is_will: false,
         })
     }
 }

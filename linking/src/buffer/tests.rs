@@ -19,7 +19,15 @@ fn append(lane: u64, text: &str) -> Append {
 
 fn with_qos(qos: Qos, lane: u64, text: &str) -> Append {
     until(
-        Head { lane, qos, at_ms: wall_ms(), ends_ms: None, is_retained: false, is_traced: false },
+        Head {
+            lane,
+            qos,
+            at_ms: wall_ms(),
+            ends_ms: None,
+            is_retained: false,
+            is_traced: false,
+            is_will: false,
+        },
         text,
     )
 }
@@ -210,6 +218,7 @@ fn message_expiry_time_survives_a_restart() {
         ends_ms,
         is_retained: false,
         is_traced: false,
+        is_will: false,
     };
     let mut buffer = open(&dir, config.clone());
     let hour = now + 3_600_000;
@@ -234,6 +243,7 @@ fn old_buffered_messages_are_sent_rate_limited_and_before_new_ones_of_their_lane
         ends_ms: None,
         is_retained: false,
         is_traced: false,
+        is_will: false,
     };
     open(&dir, BufferConfig::default()).append(vec![until(head, "late"); 2_000], None);
     let mut buffer = open(&dir, BufferConfig::default());
@@ -268,6 +278,7 @@ fn expired_messages_do_not_count_against_the_rate_limit_for_draining_the_buffer(
         ends_ms: Some(at_ms + 1_000),
         is_retained: false,
         is_traced: false,
+        is_will: false,
     };
     buffer.append(vec![until(old, "old"); 5_000], None);
     buffer.append(vec![append(0, "new")], None);

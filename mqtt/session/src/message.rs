@@ -110,7 +110,7 @@ pub fn prefetch<'a>(left: impl ExactSizeIterator<Item = &'a Message>) {
 pub struct MessageId(pub [u8; 16]);
 
 impl MessageId {
-    /// This ID, marked as that of a retained will.
+    /// This ID, marked as that of a will.
     #[must_use]
     pub fn for_will(self) -> Self {
         Self(IdFlag::Will.set(self.0))

@@ -115,7 +115,7 @@ impl WorkerCx {
         (Stamp::new(at_ms, link, &message.from, &message.payload).by(writer), timing)
     }
 
-    /// Dates a will whose connection `ended` then. Returns `None` if it is retained and its topic has
+    /// Marks and dates a will whose connection `ended` then. Returns `None` if it is retained and its topic has
     /// a newer value, so that it must not be published.
     pub(super) fn dated_will(
         &mut self,
@@ -125,7 +125,10 @@ impl WorkerCx {
     ) -> Option<Message> {
         will.timestamp_ms = expiry_clock_ms_at(self.now);
         let ms = self.read_clock();
-        if !will.retain || !self.dating.is_enabled() {
+        if !will.retain {
+            return Some(Message { id: will.id.for_will(), ..will });
+        }
+        if !self.dating.is_enabled() {
             return Some(will);
         }
         will.id = will.id.for_will();

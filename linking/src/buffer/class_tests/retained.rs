@@ -33,6 +33,7 @@ impl Rig {
                 ends_ms: None,
                 is_retained: record.retain,
                 is_traced: false,
+                is_will: false,
             };
             let mut appends = Appends::default();
             let class = self.buffer.config.classes.of(&record.topic).cloned();
