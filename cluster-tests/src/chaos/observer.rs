@@ -29,10 +29,6 @@ const SESSIONS_SAMPLE: Duration = Duration::from_secs(1);
 const SESSIONS_ASK: Duration = Duration::from_secs(3);
 /// How long after the queues have drained a retained value may still become right.
 const REPAIR_LIMIT: Duration = Duration::from_secs(5);
-/// Time for a planned move to finish once its sessions have stopped.
-const MOVE_TIME: Duration = Duration::from_secs(3);
-/// How often the final route tables are read if a move disturbs each reading.
-const ROUTE_READINGS_MAX: usize = 3;
 /// What a node logs when it adopts a home (node/src/homes/role.rs).
 const ADOPTED: &str = "the only copy of a home is unreachable";
 
@@ -91,23 +87,14 @@ fn dials(arena: &Arena) {
     }
 }
 
-/// Records and returns which node serves each session of the cluster of `place`, unless that node is
-/// silent.
-fn sessions(arena: &Arena, place: usize) -> Option<Map<String, Value>> {
+/// Records which node serves each session of the cluster of `place`, unless that node is silent.
+fn sessions(arena: &Arena, place: usize) {
     let answer = arena.grid.direct(place, SESSIONS_ASK).get("/clients?limit=1000");
-    let clients = answer.and_then(|answer| answer.expect(200)).ok()?;
+    let Ok(clients) = answer.and_then(|answer| answer.expect(200)) else { return };
     let rows = clients["data"].as_array().into_iter().flatten().filter_map(|row| {
         Some((row["clientid"].as_str()?.to_owned(), history_name(arena, place, &row["node"])))
     });
-    let nodes: Map<_, _> = rows.collect();
-    note(arena, Op::Sessions, place, nodes.clone().into());
-    Some(nodes)
-}
-
-/// Like [`sessions`], for both clusters.
-fn all_sessions(arena: &Arena) -> Vec<(String, Value)> {
-    let of = |cluster| sessions(arena, *arena.grid.in_cluster(cluster).first()?);
-    ["a", "b"].into_iter().filter_map(of).flatten().collect()
+    note(arena, Op::Sessions, place, rows.collect::<Map<_, _>>().into());
 }
 
 /// Follows the logs of a node across its restarts, and records each adoption of a home.
@@ -161,12 +148,7 @@ pub(crate) fn recovery(arena: &Arena, limit: Duration) {
         scope.spawn(|| wait("leader", &|| one_leader(arena)));
         scope.spawn(|| wait("clients", &|| clients_served(arena)));
         if !arena.plan.release_build {
-            scope.spawn(|| {
-                wait("routes", &|| {
-                    all_sessions(arena);
-                    routes_equal(arena)
-                });
-            });
+            scope.spawn(|| wait("routes", &|| routes_equal(arena)));
         }
         if arena.plan.remote_nodes > 0 {
             scope.spawn(|| wait("link", &|| links_run(arena)));
@@ -213,8 +195,9 @@ pub(crate) fn link_report(
 }
 
 /// Records the route tables of all nodes, and returns whether they match the live subscriptions.
-/// Record the sessions first.
 fn routes_equal(arena: &Arena) -> bool {
+    let asked = ["a", "b"].map(|cluster| arena.grid.in_cluster(cluster).first().copied());
+    asked.into_iter().flatten().for_each(|place| sessions(arena, place));
     let mut all = true;
     for place in arena.grid.remaining() {
         match arena.grid.direct(place, ASK).get("/debug/routes").and_then(|a| a.expect(200)) {
@@ -250,7 +233,7 @@ fn named(arena: &Arena, place: usize, table: &Value) -> Value {
 /// Records the final route tables, counters and retained values of all nodes. A wrong device state
 /// is read again for a while, because a retained sync may still repair it.
 pub(crate) fn record_final_state(arena: &Arena) {
-    record_final_routes(arena);
+    routes_equal(arena);
     arena.grid.in_cluster("a").into_iter().for_each(|it| usage::record_counters(arena, it));
     let (begun, mut read) = (Instant::now(), record_retained(arena));
     while begun.elapsed() < REPAIR_LIMIT
@@ -261,23 +244,6 @@ pub(crate) fn record_final_state(arena: &Arena) {
     }
     if let Err(error) = read {
         arena.recorder.incomplete(&format!("the retained values cannot be read: {error:#}"));
-    }
-}
-
-/// Sessions and routes are read one after the other, so they disagree if the balancer moves a home at
-/// that moment. A mismatch is therefore read again, but only if a session is now on another node.
-fn record_final_routes(arena: &Arena) {
-    let mut before = all_sessions(arena);
-    for _ in 0..ROUTE_READINGS_MAX {
-        if routes_equal(arena) || arena.plan.release_build {
-            return;
-        }
-        thread::sleep(MOVE_TIME);
-        let after = all_sessions(arena);
-        if after.iter().all(|it| before.contains(it)) {
-            return;
-        }
-        before = after;
     }
 }
 

@@ -9,7 +9,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::sessions::{Message, Overview};
-use super::windows::{in_flight_between_clusters_us, is_overtaken_at_repair};
+use super::windows::is_overtaken_at_repair;
 use super::{Exemption, Promise, Symptom, Violation};
 use crate::chaos::history::{Event, Op, dials};
 use crate::chaos::plan::Plan;
@@ -19,7 +19,7 @@ type OrderScope<'a> = (u32, &'a str, u64, &'a str, u64);
 
 pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
     let overview = Overview::of(history);
-    let (mut found, in_flight_us) = (Vec::new(), in_flight_between_clusters_us(plan));
+    let mut found = Vec::new();
     for (name, session) in &overview.sessions {
         // Skip shared groups: a message may be redelivered to another member at any time (§4.8.2).
         if session.subscriptions.iter().any(|s| s.filter.starts_with("$share/")) {
@@ -55,9 +55,7 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
             let published_us = message.operation.start_us();
             let exemption = if is_overtaken {
                 Some(Exemption::LinkQos0Order)
-            } else if !local
-                && is_overtaken_at_repair(history, in_flight_us, published_us, before_at)
-            {
+            } else if !local && is_overtaken_at_repair(history, published_us, before_at) {
                 Some(Exemption::RefusedOvertaken)
             } else {
                 is_late_batch.then_some(Exemption::LateQueueAfterAdoption)

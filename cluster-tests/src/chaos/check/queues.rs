@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::honesty::{counted, uncounted};
 use super::sessions::MessageId;
-use super::windows::{IN_FLIGHT_US, is_overtaken_at_repair};
+use super::windows::is_overtaken_at_repair;
 use super::{Exemption, Promise, Symptom, Violation};
 use crate::chaos::history::{Event, Op, Outcome, operations, phase};
 use crate::chaos::plan::{Feature, Plan};
@@ -86,9 +86,8 @@ fn order_and_ids(history: &[Event], sink: &str) -> Vec<Violation> {
             None => {
                 let before = last.insert(connection, (number, arrival.t_us));
                 let (_, overtaken_us) = before.filter(|(before, _)| *before > number)?;
-                exemption =
-                    is_overtaken_at_repair(history, IN_FLIGHT_US, publish?.t_us, overtaken_us)
-                        .then_some(Exemption::RefusedOvertaken);
+                exemption = is_overtaken_at_repair(history, publish?.t_us, overtaken_us)
+                    .then_some(Exemption::RefusedOvertaken);
                 (Symptom::Reordered, "after a later message")
             }
         };

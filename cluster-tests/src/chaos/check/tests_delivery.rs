@@ -5,7 +5,7 @@ use serde_json::json;
 use super::{Exemption, Promise, Violation, delivery, order};
 use crate::chaos::history::build::event;
 use crate::chaos::history::{Event, Kind, Op};
-use crate::chaos::plan::{Fault, Feature, LinkKind, Plan, RemoteFault};
+use crate::chaos::plan::{LinkKind, Plan};
 
 /// A history in which a persistent client on `a/n1` is subscribed to `#` at QoS 2 from 2 ms on.
 fn subscribed() -> Vec<Event> {
@@ -166,27 +166,6 @@ fn crash_does_not_excuse_reordering_on_a_link() {
     );
     history.extend([received(20, 2, 1), received(21, 1, 1)]);
     assert_eq!(promises(&order::check(&history, &Plan::default())), [Promise::P7]);
-}
-
-#[test]
-fn refused_message_may_be_overtaken_only_shortly_after_the_repair() {
-    let promises_at = |overtaken_us: u64, features: &[Feature]| {
-        let planned = json!({"planned": Fault::Remote { what: RemoteFault::RefusesAll }});
-        let mut history = subscribed();
-        history.push(event(3, Kind::Nemesis, "nemesis", Op::Fault, "0", planned));
-        let publishes = [published(4, 1, 1, 0), published(6, 2, 1, 0)].concat();
-        history.extend(publishes.into_iter().map(|it| it.on("b/n1")));
-        history.push(event(10, Kind::Nemesis, "nemesis", Op::Healed, "0", json!({})));
-        for number in [2, 1] {
-            history.push(Event { t_us: overtaken_us, ..received(0, number, 1) });
-        }
-        let plan = Plan { features: features.iter().copied().collect(), ..Plan::default() };
-        promises(&order::check(&history, &plan))
-    };
-    assert_eq!(promises_at(900_000, &[]), []);
-    assert_eq!(promises_at(2_000_000, &[]), [Promise::P7]);
-    assert_eq!(promises_at(2_000_000, &[Feature::Cap]), []);
-    assert_eq!(promises_at(5_000_000, &[Feature::Cap]), [Promise::P7]);
 }
 
 #[test]

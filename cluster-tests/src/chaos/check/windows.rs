@@ -3,14 +3,12 @@
 use serde::Deserialize as _;
 
 use crate::chaos::history::{Event, faults};
-use crate::chaos::plan::{CAP_BYTES_PER_S, CAP_PADDING, Fault, Feature, Plan, RemoteFault};
+use crate::chaos::plan::{Fault, RemoteFault};
 
 /// How long after a fault its consequences may show: clients time out, and homes fail over.
 const AFTERMATH_US: u64 = 10_000_000;
 /// How long after a remote's repair a message can arrive that was in flight at that moment.
-pub(super) const IN_FLIGHT_US: u64 = 1_000_000;
-/// The most messages of one publisher that a link sends to test whether its remote refuses everything.
-const PROBES_MAX: u64 = 32;
+const IN_FLIGHT_US: u64 = 1_000_000;
 
 pub(super) struct Window {
     pub(super) fault: Fault,
@@ -32,24 +30,16 @@ pub(super) fn windows(history: &[Event]) -> Vec<Window> {
     faults(history).into_iter().filter_map(typed).collect()
 }
 
-/// [`IN_FLIGHT_US`] for the link between the clusters. It sends probes until it has read the first
-/// acknowledgement, which waits behind incoming messages, and a cap spreads the probes over time.
-pub(super) fn in_flight_between_clusters_us(plan: &Plan) -> u64 {
-    let capped_bytes = if plan.has(Feature::Cap) { PROBES_MAX * CAP_PADDING as u64 } else { 0 };
-    (IN_FLIGHT_US as f64 * plan.slowness) as u64 + 1_000_000 * capped_bytes / CAP_BYTES_PER_S
-}
-
 /// Whether a message was published before a remote stopped refusing everything, and the message that
 /// overtook it was in flight at that moment.
 pub(super) fn is_overtaken_at_repair(
     history: &[Event],
-    in_flight_us: u64,
     published_us: u64,
     overtaken_us: u64,
 ) -> bool {
     windows(history).iter().any(|it| {
         it.fault == Fault::Remote { what: RemoteFault::RefusesAll }
             && published_us <= it.until_us
-            && (it.from_us..=it.until_us.saturating_add(in_flight_us)).contains(&overtaken_us)
+            && (it.from_us..=it.until_us.saturating_add(IN_FLIGHT_US)).contains(&overtaken_us)
     })
 }

@@ -19,8 +19,6 @@ pub const SMALL_MEMORY_BYTES: u64 = 192 << 20;
 pub const SMALL_BUFFER_BYTES: u64 = 8 << 20;
 /// `cap.rate` with [`Feature::Cap`].
 pub const CAP_BYTES_PER_S: u64 = 40 << 10;
-/// The padding, in bytes, of the messages that load a link with [`Feature::Cap`].
-pub const CAP_PADDING: usize = 4_000;
 
 /// A setting of the product or a habit of its clients, which is either on or off in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

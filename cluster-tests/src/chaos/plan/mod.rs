@@ -19,7 +19,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use features::{
-    CAP_BYTES_PER_S, CAP_PADDING, Feature, SMALL_BUFFER_BYTES, SMALL_DISK_BYTES, SMALL_MEMORY_BYTES,
+    CAP_BYTES_PER_S, Feature, SMALL_BUFFER_BYTES, SMALL_DISK_BYTES, SMALL_MEMORY_BYTES,
 };
 pub(super) use link::Class;
 pub use link::{DEVICE_FILTER, LINKED_FILTER, LinkKind, ONE_WAY_FILTER};

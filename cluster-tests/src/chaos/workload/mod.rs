@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use super::arena::Arena;
 use super::history::Op;
-use super::plan::{CAP_PADDING, DEVICE_FILTER, Fault, Feature, RemoteFault, Workload};
+use super::plan::{DEVICE_FILTER, Fault, Feature, RemoteFault, Workload};
 use crate::client::Version;
 pub(crate) use bulk::publish_bulk;
 pub(crate) use peer::ping;
@@ -153,7 +153,7 @@ fn link(arena: &Arena, all: &mut Vec<Worker>) {
             publisher.pace = Duration::from_millis(200);
             // Use two thirds of a cap, so that any backlog reaches it. Classes bring their own.
             if arena.plan.has(Feature::Cap) && !arena.plan.has(Feature::Classes) && qos == 1 {
-                publisher.padding = CAP_PADDING;
+                publisher.padding = 4_000;
             }
             all.push(Worker::Publisher(Box::new(publisher)));
         }
