@@ -3,7 +3,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use cluster_tests::client::{Client, Packet};
+use cluster_tests::client::{Client, Received};
 use cluster_tests::harness::eventually;
 use cluster_tests::harness::free_port;
 use cluster_tests::harness::links::{
@@ -263,46 +263,43 @@ fn link_reconnects_after_the_node_clock_is_set_back() -> anyhow::Result<()> {
 // O-2: each node publishes link status and metrics below `$SYS/brokers/NODE/links/`.
 #[test]
 fn link_status_is_published_on_sys_topics_also_to_late_subscribers() -> anyhow::Result<()> {
-    let acl = format!("{{allow, {{clientid, \"monitor\"}}, subscribe, [\"$SYS/#\"]}}.\n{ACL}");
+    let acl =
+        format!("{{allow, {{clientid, {{re, \"^monitor\"}}}}, subscribe, [\"$SYS/#\"]}}.\n{ACL}");
     let setup = Setup::default().file("acl.conf", &acl).config("sys_topics.sys_msg_interval = 1s");
     let (a, _b) = linked(&setup, 1, 1, &["t"])?;
     let node = a.nodes[0].options.name.clone();
-    let mut monitor = Client::simple(a.nodes[0].mqtt_port(), "monitor")?;
-    monitor.subscribe(&format!("$SYS/brokers/{node}/links/b/+"), 0)?;
-    let next_message = |monitor: &mut Client| -> anyhow::Result<(String, Vec<u8>)> {
-        match monitor.message()? {
-            Packet::Publish { topic, payload, .. } => Ok((topic, payload)),
-            other => anyhow::bail!("{other:?}"),
-        }
+    let filter = format!("$SYS/brokers/{node}/links/b/+");
+    let subscriber = |client_id| -> anyhow::Result<Client> {
+        let mut client = Client::simple(a.nodes[0].mqtt_port(), client_id)?;
+        client.subscribe(&filter, 0).map(|_| client)
     };
-    let status = |payload: &[u8]| -> anyhow::Result<String> {
-        let value: Value = serde_json::from_slice(payload)?;
-        Ok(value["status"].as_str().unwrap_or_default().to_owned())
-    };
-    let (mut first, mut metrics) = (None, None);
-    while first.is_none() || metrics.is_none() {
-        let (topic, payload) = next_message(&mut monitor)?;
-        match topic.rsplit('/').next() {
-            Some("status") => first = Some(status(&payload)?),
-            _ => metrics = Some(serde_json::from_slice::<Value>(&payload)?),
-        }
-    }
-    assert_eq!(first.as_deref(), Some("connected"));
-    assert_eq!(metrics.map(|m| m["forwarding"]["matched"].clone()), Some(json!(0)));
+    let value = |it: &Received| serde_json::from_slice::<Value>(&it.payload).unwrap_or_default();
+    let mut monitor = subscriber("monitor")?;
+    // The topic follows the link's status by up to a second.
+    await_message(&mut monitor, "/status", |it| value(it)["status"] == "connected")?;
+
+    let stored = await_message(&mut subscriber("monitor-late")?, "/status", |it| it.retain)?;
+    assert_eq!(value(&stored)["status"], "connected");
+    let metrics = await_message(&mut monitor, "/metrics", |_| true)?;
+    assert_eq!(value(&metrics)["forwarding"]["matched"], 0);
+
     change_link(&a, "b", &json!({ "enable": false }))?;
-    loop {
-        let (topic, payload) = next_message(&mut monitor)?;
-        if topic.ends_with("/status") && status(&payload)? == "disconnected" {
-            break;
-        }
-    }
+    await_message(&mut monitor, "/status", |it| value(it)["status"] == "disconnected")?;
     a.nodes[0].rest().delete("/cluster/links/link/b")?.expect(204)?;
-    loop {
-        let (topic, payload) = next_message(&mut monitor)?;
-        if topic.ends_with("/status") && payload.is_empty() {
-            return Ok(());
-        }
-    }
+    await_message(&mut monitor, "/status", |it| it.payload.is_empty()).map(drop)
+}
+
+/// Reads messages until a wanted one arrives whose topic ends with `suffix`.
+fn await_message(
+    client: &mut Client,
+    suffix: &str,
+    is_wanted: impl Fn(&Received) -> bool,
+) -> anyhow::Result<Received> {
+    eventually(SETTLE, || {
+        let message = client.received()?;
+        anyhow::ensure!(message.topic.ends_with(suffix) && is_wanted(&message), "{message:?}");
+        Ok(message)
+    })
 }
 
 // Covers the buffer and latency metrics of a link, and its event list.
