@@ -334,6 +334,15 @@ impl Node {
         Rest::new(self.addresses().api, API_KEY, API_SECRET)
     }
 
+    /// Sets the actions of a fail point, such as `pause` or `off`.
+    ///
+    /// # Errors
+    /// When the node does not respond, or refuses the actions.
+    pub fn fail_point(&self, name: &str, actions: &str) -> anyhow::Result<()> {
+        let body = serde_json::json!({ "actions": actions });
+        self.rest().put(&format!("/debug/fail-points/{name}"), &body)?.expect(204).map(drop)
+    }
+
     /// The value of the metric `name` on the node's Prometheus page.
     ///
     /// # Errors

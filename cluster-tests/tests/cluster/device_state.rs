@@ -65,11 +65,6 @@ fn counts(nodes: &[Node], name: &str, count: u8) -> Result<()> {
     })
 }
 
-fn fail_point(node: &Node, point: &str, actions: &str) -> Result<()> {
-    let path = format!("/debug/fail-points/{point}");
-    node.rest().put(&path, &json!({ "actions": actions }))?.expect(204).map(drop)
-}
-
 /// The indexes of the leader and the two followers.
 fn roles(cluster: &Cluster) -> Result<[usize; 3]> {
     let leader = cluster.leader()?;
@@ -210,7 +205,7 @@ fn subscription_between_routing_and_storing_gets_the_write_or_deletion() -> Resu
     let (mut regular, mut publisher) = (watch(reads, "t")?, client(writes)?);
     for value in ["first", "second", ""] {
         let mut late = client(reads)?;
-        fail_point(writes, "raft::propose", "1*sleep(800)")?;
+        writes.fail_point("raft::propose", "1*sleep(800)")?;
         publisher.send_publish("t", value.as_bytes(), 0, true, &[])?;
         assert_eq!(regular.payload()?, value.as_bytes());
         late.subscribe("t", 1)?;
@@ -234,13 +229,13 @@ fn leave_concurrency_window() {
 fn deliver_late(watcher: &mut Client, slow: &Node, fast: &Node) -> Result<()> {
     let (mut old, mut new) = (client(slow)?, client(fast)?);
     leave_concurrency_window();
-    fail_point(slow, "peers::queue", "1*pause")?;
+    slow.fail_point("peers::queue", "1*pause")?;
     old.send_publish("t", b"old", 1, true, &[])?;
     eventually(WAIT_TIMEOUT, || slow.rest().get("/retainer/message/t")?.expect(200).map(drop))?;
     leave_concurrency_window();
     retain(&mut new, "t", "new")?;
     assert_eq!(watcher.payload()?, b"new");
-    fail_point(slow, "peers::queue", "off")?;
+    slow.fail_point("peers::queue", "off")?;
     assert_eq!(watcher.payload()?, b"old");
     Ok(())
 }
@@ -264,13 +259,13 @@ fn value_is_not_repeated_if_its_correction_overtakes_it() -> Result<()> {
     let mut writers = [(first, client(first)?, "old"), (second, client(second)?, "new")];
     for (node, writer, value) in &mut writers {
         leave_concurrency_window();
-        fail_point(node, "peers::queue", "1*pause")?;
+        node.fail_point("peers::queue", "1*pause")?;
         writer.send_publish("t", value.as_bytes(), 1, true, &[])?;
         eventually(WAIT_TIMEOUT, || is_retained(reads, "t", value))?;
     }
-    fail_point(first, "peers::queue", "off")?;
+    first.fail_point("peers::queue", "off")?;
     assert_eq!([watcher.payload()?, watcher.payload()?], [b"old", b"new"]);
-    fail_point(second, "peers::queue", "off")?;
+    second.fail_point("peers::queue", "off")?;
     let [_, (_, writer, _)] = &mut writers;
     writer.send_publish("t", b"next", 1, true, &[])?;
     assert_eq!(watcher.payload()?, b"next");
@@ -285,7 +280,7 @@ fn newest_value_follows_a_late_one_if_the_session_moves_in_between() -> Result<(
         let connect = Connect::new("watcher").persistent();
         let (mut watcher, _) = Client::connect(reads.mqtt_port(), &connect)?;
         watcher.subscribe("t", 1)?;
-        fail_point(reads, "retained::corrections", "return")?;
+        reads.fail_point("retained::corrections", "return")?;
         deliver_late(&mut watcher, slow, fast)?;
         watcher.expect_silence()?;
         if is_drained {

@@ -10,8 +10,7 @@ use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventuall
 use nix::sys::signal::Signal;
 
 use crate::{
-    PUBREC, collect, destroy, fail_point, is_elsewhere, offline_session, publish, under_load,
-    wait_for_home,
+    PUBREC, collect, destroy, is_elsewhere, offline_session, publish, under_load, wait_for_home,
 };
 
 #[test]
@@ -73,10 +72,10 @@ fn publish_is_acknowledged_only_once_two_disks_have_it() -> anyhow::Result<()> {
     let cluster = Cluster::start("one-disk", 3)?;
     offline_session(&cluster.nodes[0], "s")?;
     let mut publisher = Client::simple(cluster.nodes[1].mqtt_port(), "p")?;
-    cluster.nodes[1..].iter().try_for_each(|node| fail_point(node, "homes::mirror", "pause"))?;
+    cluster.nodes[1..].iter().try_for_each(|node| node.fail_point("homes::mirror", "pause"))?;
     let id = publisher.send_publish("s", &[0], 1, false, &[])?;
     ensure!(publisher.receive(Duration::from_secs(3)).is_err(), "acknowledged too early");
-    fail_point(&cluster.nodes[2], "homes::mirror", "off")?;
+    cluster.nodes[2].fail_point("homes::mirror", "off")?;
     assert_eq!(publisher.finish_publish(id, 1)?, 0);
     // Wait until the home's status reports that the second mirror, which is still blocked, was
     // dropped from the in-sync mirrors for being too slow.
@@ -89,11 +88,11 @@ fn full_disk_on_a_mirror_or_primary_loses_no_message() -> anyhow::Result<()> {
     let cluster = Cluster::start("full", 3)?;
     offline_session(&cluster.nodes[0], "copied")?;
     offline_session(&cluster.nodes[2], "served")?;
-    fail_point(&cluster.nodes[2], "disk::write", "return(full)")?;
+    cluster.nodes[2].fail_point("disk::write", "return(full)")?;
     publish(&cluster.nodes[1], "copied", 0..10)?;
     wait_for_home(&cluster.nodes[0], "n1", |home| home["advice"].to_string().contains("space"))?;
     publish(&cluster.nodes[1], "served", 0..10)?;
-    fail_point(&cluster.nodes[2], "disk::write", "off")?;
+    cluster.nodes[2].fail_point("disk::write", "off")?;
     wait_for_home(&cluster.nodes[0], "n3", |home| home["state"] == "ok" && !is_elsewhere(home))?;
     ["copied", "served"].iter().try_for_each(|name| collect(&cluster.nodes[2], name, 0..10))
 }
@@ -108,7 +107,7 @@ fn primary_with_a_full_disk_releases_no_qos_2_message_that_a_mirror_would_repeat
     client.subscribe("s", 2)?;
     publish(&cluster.nodes[0], "s", 0..1)?;
     let id = client.read_publish()?.id;
-    fail_point(&cluster.nodes[2], "disk::write", "return(full)")?;
+    cluster.nodes[2].fail_point("disk::write", "return(full)")?;
     client.ack(PUBREC, id)?;
     let last = client.expect_close(WAIT_TIMEOUT)?;
     ensure!(last.iter().all(|it| !matches!(it, Packet::Ack { .. })), "released: {last:?}");
@@ -124,7 +123,7 @@ fn primary_with_a_hanging_disk_fails_over() -> anyhow::Result<()> {
     let cluster = Cluster::start("hangs", 3)?;
     offline_session(&cluster.nodes[2], "s")?;
     let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "p")?;
-    fail_point(&cluster.nodes[2], "store::round", "pause")?;
+    cluster.nodes[2].fail_point("store::round", "pause")?;
     let id = publisher.send_publish("s", &[0], 2, false, &[])?;
     wait_for_home(&cluster.nodes[0], "n3", is_elsewhere)?;
     assert_eq!(publisher.finish_publish(id, 2)?, 0);

@@ -9,8 +9,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::{
-    collect, destroy, fail_point, is_elsewhere, offline_session, publish, under_load,
-    wait_for_home, with,
+    collect, destroy, is_elsewhere, offline_session, publish, under_load, wait_for_home, with,
 };
 
 pub(crate) const SPREAD_LIMIT: Duration = Duration::from_secs(120);
@@ -157,11 +156,11 @@ fn interrupt_a_move(
     let mut cluster = Cluster::start_with("interrupted", 1, &options)?;
     with_queues(&cluster.nodes[0], &names)?;
     (0..2).try_for_each(|_| cluster.add(&options).map(drop))?;
-    fail_point(cluster.add(&options)?, "homes::standby", "return")?;
+    cluster.add(&options)?.fail_point("homes::standby", "return")?;
     wait_for_home(&cluster.nodes[0], "n1", |home| home["moving_to"] == "n4@127.0.0.1")?;
     interrupt(&mut cluster.nodes[out])?;
     if out != 3 {
-        fail_point(&cluster.nodes[3], "homes::standby", "off")?;
+        cluster.nodes[3].fail_point("homes::standby", "off")?;
     }
     until_spread(&cluster.nodes[1], 3)?;
     collect_all(&cluster.nodes[1], &names)
@@ -191,11 +190,11 @@ fn clean_client_stays_connected_when_the_first_home_of_its_node_returns_late() -
     let node = &cluster.nodes[0];
     offline_session(node, "s")?;
     on_node(node, &["cluster", "drain", "--timeout", "120s"], 0)?;
-    fail_point(node, "homes::standby", "return")?;
+    node.fail_point("homes::standby", "return")?;
     on_node(node, &["cluster", "drain", "--cancel"], 0)?;
     let mut clean = eventually(WAIT_TIMEOUT, || Client::simple(node.mqtt_port(), "clean"))?;
     clean.subscribe("s", 2)?;
-    fail_point(node, "homes::standby", "off")?;
+    node.fail_point("homes::standby", "off")?;
     wait_for_home(node, "n1", |home| {
         home["name"] == home["home"] && home["state"] == "ok" && !is_elsewhere(home)
     })?;
@@ -214,7 +213,7 @@ fn first_home_that_stays_for_the_clean_sessions_of_another_node_is_shown_as_ok()
     let is_on = |home: &Value, node| home["server"].as_str().is_some_and(|it| it.starts_with(node));
     // Keep the first home of n1 away, so that n1 has no home for clean sessions.
     on_node(&cluster.nodes[0], &["cluster", "drain", "--timeout", "120s"], 0)?;
-    fail_point(&cluster.nodes[0], "homes::standby", "return")?;
+    cluster.nodes[0].fail_point("homes::standby", "return")?;
     on_node(&cluster.nodes[0], &["cluster", "drain", "--cancel"], 0)?;
     // First homes go to the next node of a ring, so that of the third node fails over to n1.
     let moved = wait_for_home(&cluster.nodes[0], "n1", is_elsewhere)?;

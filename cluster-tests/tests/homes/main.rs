@@ -21,7 +21,7 @@ use anyhow::{Context, ensure};
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually};
 use cluster_tests::streams::{self, Load};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 const PUBREC: u8 = 5;
 const PUBREL: u8 = 6;
@@ -70,13 +70,6 @@ fn wait_for_home(node: &Node, name: &str, holds: impl Fn(&Value) -> bool) -> any
 
 fn is_elsewhere(home: &Value) -> bool {
     home["server"] != home["home"] && home["state"] != "unavailable"
-}
-
-fn fail_point(node: &Node, point: &str, actions: &str) -> anyhow::Result<()> {
-    node.rest()
-        .put(&format!("/debug/fail-points/{point}"), &json!({ "actions": actions }))?
-        .expect(204)
-        .map(drop)
 }
 
 fn destroy(node: &mut Node) -> anyhow::Result<()> {

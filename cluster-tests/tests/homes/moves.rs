@@ -8,8 +8,7 @@ use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventuall
 use serde_json::{Value, json};
 
 use crate::{
-    PUBCOMP, PUBREC, PUBREL, collect, fail_point, is_elsewhere, offline_session, publish,
-    wait_for_home, with,
+    PUBCOMP, PUBREC, PUBREL, collect, is_elsewhere, offline_session, publish, wait_for_home, with,
 };
 
 const MESSAGE_EXPIRY: u8 = 0x02;
@@ -226,7 +225,7 @@ fn moving_sessions_are_listed_once_and_a_kicked_one_stays_deleted() -> anyhow::R
     })?;
     listed_once(new, FILLERS + 2)?;
     new.rest().delete("/clients/kicked")?.expect(204)?;
-    fail_point(new, "homes::standby", "off")?;
+    new.fail_point("homes::standby", "off")?;
     until_moved(former)?;
     eventually(WAIT_TIMEOUT, || {
         let loaded = loaded_sessions(former)?;

@@ -6,7 +6,7 @@ use cluster_tests::client::{Client, Connect, Packet};
 use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
-use crate::{collect, destroy, fail_point, is_elsewhere, offline_session, publish, wait_for_home};
+use crate::{collect, destroy, is_elsewhere, offline_session, publish, wait_for_home};
 
 fn total(node: &Node, path: &str, name: &str, expected: i64) -> anyhow::Result<()> {
     eventually(WAIT_TIMEOUT, || {
@@ -30,7 +30,7 @@ fn held_before_the_move(cluster: &Cluster, sessions: i64) -> anyhow::Result<()> 
 }
 
 fn hold(cluster: &Cluster, actions: &str) -> anyhow::Result<()> {
-    cluster.nodes[1..].iter().try_for_each(|node| fail_point(node, "homes::standby", actions))
+    cluster.nodes[1..].iter().try_for_each(|node| node.fail_point("homes::standby", actions))
 }
 
 #[test]
@@ -89,12 +89,12 @@ fn client_gets_no_error_connack_while_its_home_returns_after_a_drain() -> anyhow
     offline_session(primary, "s")?;
     primary.rest().post(&drain_path(primary), &json!({}))?.expect(200)?;
     wait_for_home(other, "n1", is_elsewhere)?;
-    fail_point(primary, "homes::standby", "return")?;
+    primary.fail_point("homes::standby", "return")?;
     primary.rest().delete(&drain_path(primary))?.expect(200)?;
     let connect = Connect::new("s").persistent();
     let (mut client, _) = Client::connect(primary.mqtt_port(), &connect)?;
-    fail_point(primary, "homes::serve", "sleep(1000)")?;
-    fail_point(primary, "homes::standby", "off")?;
+    primary.fail_point("homes::serve", "sleep(1000)")?;
+    primary.fail_point("homes::standby", "off")?;
     client.expect_close(WAIT_TIMEOUT)?;
     let answer = Client::try_connect(primary.mqtt_port(), &connect).map(|(_, packet)| packet);
     ensure!(matches!(answer, Err(_) | Ok(Packet::ConnAck { code: 0, .. })), "{answer:?}");
@@ -110,7 +110,7 @@ fn home_move_survives_the_loss_of_any_node_while_sessions_are_preloaded() -> any
         publish(&cluster.nodes[1], "s", 0..3)?;
         destroy(&mut cluster.nodes[victim])?;
         let survivor = &cluster.nodes[if victim == 1 { 2 } else { 1 }];
-        fail_point(survivor, "homes::standby", "off")?;
+        survivor.fail_point("homes::standby", "off")?;
         wait_for_home(survivor, "n1", is_elsewhere)?;
         collect(survivor, "s", 0..3)?;
     }

@@ -93,11 +93,6 @@ fn superseded_wills_in_a_backlog_do_not_reach_the_remote() -> Result<()> {
     wait_for_retained(port(&hub), &["up/gone=offline", "up/returns=online"])
 }
 
-fn fail_point(node: &Node, name: &str, actions: &str) -> Result<()> {
-    let path = format!("/debug/fail-points/{name}");
-    node.rest().put(&path, &json!({ "actions": actions }))?.expect(204).map(drop)
-}
-
 fn resume_link(node: &Node) -> Result<()> {
     let path = format!("/cluster/links/link/{HUB}/resume");
     node.rest().post(&path, &json!({}))?.expect(200).map(drop)
@@ -108,7 +103,7 @@ fn site_with_replaced_value(hub: &Cluster) -> Result<Cluster> {
     let classes = json!([{ "name": "state", "topics": ["up/#"], "latest": true }]);
     let site = site(port(hub), json!({ "classes": classes }))?;
     let (node, link) = (&site.nodes[0], format!("/cluster/links/link/{HUB}"));
-    let apply = |actions| fail_point(node, "raft::apply", actions);
+    let apply = |actions| node.fail_point("raft::apply", actions);
     let mut connect = Connect::new("old-id").persistent().will("up/state", b"offline", 1, true);
     connect.will.iter_mut().for_each(|will| will.properties.push(Property::Four(0x18, 2)));
     let (old, mut new) = (Client::connect(port(&site), &connect)?.0, client(port(&site))?);
@@ -145,12 +140,12 @@ fn newest_value_is_repeated_once_a_full_disk_has_space_again() -> Result<()> {
     let node = &mut site.nodes[0];
     node.disable_log_check();
     // Hold the repeat back until the disk is full, because resuming the link needs a disk write.
-    fail_point(node, "link-store::round", "pause")?;
+    node.fail_point("link-store::round", "pause")?;
     resume_link(node)?;
-    fail_point(node, "disk::write", "return(full)")?;
-    fail_point(node, "link-store::round", "off")?;
+    node.fail_point("disk::write", "return(full)")?;
+    node.fail_point("link-store::round", "off")?;
     metrics_become(node, HUB, |it| it["classes"][0]["dropped_queue_full"].as_u64() > Some(0))?;
-    fail_point(node, "disk::write", "off")?;
+    node.fail_point("disk::write", "off")?;
     wait_for_retained(port(&hub), &["up/state=online"])
 }
 
