@@ -113,3 +113,27 @@ fn replay_pulled_by_an_mqtt_link_waits_only_for_a_reading_subscriber() -> Result
     let path = Path::pulled()?;
     slow_subscriber_gets_all(&path, || subscribed(&path.to, 2).map(drop))
 }
+
+#[test]
+fn mqtt_link_sends_and_subscribes_while_a_received_message_waits_for_the_disk() -> Result<()> {
+    let hub = single(HUB)?;
+    let site = site(port(&hub), json!({ "topics": ["down/a", "down/b"] }))?;
+    let (node, mut commands) = (&site.nodes[0], keeper(port(&site))?);
+    commands.subscribe("down/a", 1)?;
+    subscribed(&site, 1)?;
+    let mut readings = listener(port(&hub), "up/#")?;
+    node.fail_point("store::round", "pause")?;
+    publish(port(&hub), "down/a", "open")?;
+    metrics_become(node, HUB, |it| it["inbound"]["received"] == 1)?;
+
+    publish(port(&site), "up/meter", "7")?;
+    expect_messages(&mut readings, &["up/meter=7"])?;
+    let _other = listener(port(&site), "down/b")?;
+    subscribed(&site, 2)?;
+    let metrics = metrics_become(node, HUB, |it| it["forwarding"]["success"] == 1)?;
+    ensure!(metrics["inbound"]["delivered"] == 0, "{metrics:#}");
+    ensure!(metrics["replication"]["bootstraps"] == 1, "{metrics:#}");
+
+    node.fail_point("store::round", "off")?;
+    expect_messages(&mut commands, &["down/a=open"])
+}

@@ -36,9 +36,10 @@ pub(crate) struct Connection {
     packet_bytes_max: usize,
     aliases: RefCell<Aliases>,
     packets: RefCell<Packets>,
-    /// Number of received packets that were handed to the caller. Each counts as activity for the
-    /// keep-alive check, because the caller may pause while more packets are already buffered.
-    taken: Cell<u64>,
+    /// The uncompressed size of all packets that were handed to the caller.
+    taken_bytes: Cell<u64>,
+    /// Counts the calls of [`Self::note_activity`].
+    activity: Cell<u64>,
     liveness: RefCell<Liveness>,
     /// The socket's byte counts as last reported to the state that the link's connections share.
     traffic: Cell<Traffic>,
@@ -90,7 +91,8 @@ impl Connection {
             packet_bytes_max,
             aliases: aliases.into(),
             packets: packets.into(),
-            taken: Cell::new(0),
+            taken_bytes: Cell::new(0),
+            activity: Cell::new(0),
             liveness: Liveness::new(Instant::now(), ping_period, ours * 3 / 2, is_behind_buffer)
                 .into(),
             traffic: Cell::default(),
@@ -103,17 +105,8 @@ impl Connection {
     /// # Errors
     /// The reason why the connection ended. All earlier packets are returned first.
     pub(crate) async fn receive(&self, count: usize) -> Result<Vec<Packet>, Reason> {
-        self.receive_counting(count, |_| true).await
-    }
-
-    /// Like [`Self::receive`], but only some packets count towards `count`.
-    pub(crate) async fn receive_counting(
-        &self,
-        mut count: usize,
-        counts: impl Fn(&Packet) -> bool,
-    ) -> Result<Vec<Packet>, Reason> {
         tokio::task::coop::consume_budget().await;
-        let (mut first, mut packets) = (self.next()?, 0);
+        let mut first = self.next()?;
         if first.is_none() {
             let mut bytes = ntex_bytes::BytesMut::new();
             self.stream.read(&mut bytes).await?;
@@ -121,12 +114,20 @@ impl Connection {
             self.packets.borrow_mut().extend(&bytes);
             first = self.next()?;
         }
-        let more = |last: &Packet| {
-            count = count.saturating_sub(counts(last).into());
-            packets += 1;
-            (count > 0 && packets < BATCH_PACKETS_MAX).then(|| self.next().ok()?)?
-        };
-        Ok(std::iter::successors(first, more).collect())
+        let Some(first) = first else { return Ok(Vec::new()) };
+        let more = std::iter::from_fn(|| self.next().ok()?);
+        Ok(std::iter::once(first).chain(more).take(count.clamp(1, BATCH_PACKETS_MAX)).collect())
+    }
+
+    /// The uncompressed size of all packets that [`Self::receive`] has returned.
+    pub(crate) fn taken_bytes(&self) -> u64 {
+        self.taken_bytes.get()
+    }
+
+    /// Tells the keep-alive check that received packets are being handled. Nothing may arrive on the
+    /// socket for a long time while a slow reader works through what is already buffered.
+    pub(crate) fn note_activity(&self) {
+        self.activity.set(self.activity.get() + 1);
     }
 
     fn next(&self) -> Result<Option<Packet>, Reason> {
@@ -147,8 +148,9 @@ impl Connection {
             }
             Some(_) => {}
         }
-        self.taken.set(self.taken.get() + 1);
+        self.note_activity();
         let bytes = self.packets.borrow().last_bytes() as u64;
+        self.taken_bytes.set(self.taken_bytes.get() + bytes);
         self.server.meter.received_uncompressed.fetch_add(bytes, Ordering::Relaxed);
         Ok(packet)
     }
@@ -159,7 +161,7 @@ impl Connection {
     /// The connection has made no progress for 1.5 times the keep-alive interval.
     pub(crate) fn check(&self) -> Result<Option<Progress>, Reason> {
         let (now, mut traffic) = (Instant::now(), self.measure());
-        traffic.received += self.taken.get();
+        traffic.received += self.activity.get();
         let verdict = self.liveness.borrow_mut().check(now, traffic);
         if verdict.is_dead {
             return Err(ReasonWord::KeepAliveTimeout.into());

@@ -6,6 +6,7 @@
 
 mod feeder;
 pub(crate) mod probe;
+mod read_ahead;
 mod reader;
 mod record;
 pub(crate) mod runner_requests;

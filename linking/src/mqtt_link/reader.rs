@@ -1,5 +1,6 @@
-//! Reads an MQTT link's connection. Each batch of messages is accepted by this cluster before it is
-//! acknowledged and the next one is read, so any backlog stays at the remote.
+//! Reads an MQTT link's connection. A message is acknowledged once this cluster has accepted it.
+//! Meanwhile the link reads on, up to a limit, so that the remote's answers to its own messages,
+//! subscriptions and pings do not wait for that. Any further backlog stays at the remote.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -16,20 +17,36 @@ use spanmq_link_protocol::mqtt::{Echoes, Variant};
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::topics::{site_control, site_of};
 
+use super::read_ahead::ReadAhead;
 use super::site;
 use crate::client::{Connection, Packet};
 use crate::context::LinkContext;
 use crate::pacing::Pacer;
+
+/// Maximum messages in one delivery, so that the thread's other actors are not starved.
+const BATCH_MAX: usize = 1_024;
 
 pub(super) struct Reader {
     context: Arc<LinkContext>,
     /// Shared with the link's actor and its other connections' readers.
     echoes: Rc<RefCell<Echoes>>,
     connection: Rc<Connection>,
+    waiting: Rc<ReadAhead>,
     pacer: Pacer,
-    /// The size of the current portion, and the messages read in it.
+    /// The size of the current portion, and the messages delivered in it.
     portion: usize,
     taken: usize,
+}
+
+/// Reads the connection until it has packets for the actor, and leaves messages in `waiting`.
+/// Returns `None` when the connection has ended.
+async fn read_answers(connection: &Connection, waiting: &ReadAhead) -> Option<Vec<Packet>> {
+    waiting.room().await;
+    let before = connection.taken_bytes();
+    let mut packets = connection.receive(usize::MAX).await.map_err(|it| waiting.end(it)).ok()?;
+    let is_message = |it: &mut Packet| matches!(it, Packet::Publish(..) | Packet::Leftover(_));
+    waiting.push(packets.extract_if(.., is_message), connection.taken_bytes() - before);
+    Some(packets)
 }
 
 impl Reader {
@@ -39,24 +56,31 @@ impl Reader {
         connection: Rc<Connection>,
     ) -> Self {
         let pacer = Pacer::new(&context.common, &context.link.name);
-        Self { context, echoes, connection, pacer, portion: 0, taken: 0 }
+        Self { context, echoes, connection, waiting: Rc::default(), pacer, portion: 0, taken: 0 }
     }
 
     /// Delivers received messages locally, and yields all other packets to the actor.
-    pub(super) fn batches(self) -> impl Stream<Item = Result<Vec<Packet>, Reason>> {
-        stream::unfold(self, |mut reader| async { Some((reader.batch().await, reader)) })
+    pub(super) fn batches(mut self) -> impl Stream<Item = Result<Vec<Packet>, Reason>> {
+        let answers = stream::unfold((self.connection.clone(), self.waiting.clone()), |it| async {
+            Some((Ok(read_answers(&it.0, &it.1).await?), it))
+        });
+        let failure = stream::once(async move {
+            loop {
+                self.deliver_batch().await?;
+            }
+        });
+        stream::select(answers, failure)
     }
 
-    async fn batch(&mut self) -> Result<Vec<Packet>, Reason> {
-        let (mut records, mut acknowledgements, mut others) = (Vec::new(), Vec::new(), Vec::new());
+    async fn deliver_batch(&mut self) -> Result<(), Reason> {
+        let (mut records, mut acknowledgements) = (Vec::new(), Vec::new());
         if self.taken >= self.portion {
             self.portion = self.pacer.next_portion(std::mem::take(&mut self.taken)).await;
         }
-        let is_message = |packet: &Packet| matches!(packet, Packet::Publish(..));
-        for packet in
-            self.connection.receive_counting(self.portion - self.taken, is_message).await?
-        {
-            self.taken += usize::from(is_message(&packet));
+        let packets = self.waiting.take(BATCH_MAX.min(self.portion - self.taken)).await?;
+        self.taken += packets.len();
+        self.connection.note_activity();
+        for packet in packets {
             match packet {
                 Packet::Publish(Ok(record), acknowledgement) if self.is_demand(&record.topic) => {
                     site::store_demand(&self.context, &record.payload).await?;
@@ -71,12 +95,12 @@ impl Reader {
                     acknowledgements.extend(acknowledgement);
                 }
                 Packet::Leftover(acknowledgement) => acknowledgements.extend(acknowledgement),
-                other => others.push(other),
+                _ => {}
             }
         }
         self.context.deliver(records).await?;
         acknowledgements.into_iter().for_each(|it| self.connection.acknowledge(it));
-        Ok(others)
+        Ok(())
     }
 
     fn is_demand(&self, topic: &str) -> bool {
