@@ -251,11 +251,14 @@ fn value_that_arrives_late_from_another_node_is_followed_by_the_newest() -> Resu
     counts(&cluster.nodes, "retained_corrections", 1)
 }
 
-#[test]
-fn value_is_not_repeated_if_its_correction_overtakes_it() -> Result<()> {
-    let cluster = start("overtaken", 3, "")?;
+/// Lets the correction "new" overtake its live message, and checks that the watcher, which reconnects
+/// so many times in between, gets it once.
+fn correction_overtakes_its_value(qos: u8, reconnects: usize) -> Result<()> {
+    let cluster = start("overtaken", 3, "node.workers = 2")?;
     let [reads, first, second] = roles(&cluster)?.map(|at| &cluster.nodes[at]);
-    let mut watcher = watch(reads, "t")?;
+    let connect = Connect::new("watcher").persistent();
+    let (mut watcher, _) = Client::connect(reads.mqtt_port(), &connect)?;
+    watcher.subscribe("t", qos)?;
     let mut writers = [(first, client(first)?, "old"), (second, client(second)?, "new")];
     for (node, writer, value) in &mut writers {
         leave_concurrency_window();
@@ -265,11 +268,26 @@ fn value_is_not_repeated_if_its_correction_overtakes_it() -> Result<()> {
     }
     first.fail_point("peers::queue", "off")?;
     assert_eq!([watcher.payload()?, watcher.payload()?], [b"old", b"new"]);
+    // Each connection opens while the last one exists, and so tends to land on the other worker.
+    for _ in 0..reconnects {
+        watcher = Client::connect(reads.mqtt_port(), &connect)?.0;
+    }
     second.fail_point("peers::queue", "off")?;
     let [_, (_, writer, _)] = &mut writers;
     writer.send_publish("t", b"next", 1, true, &[])?;
     assert_eq!(watcher.payload()?, b"next");
     Ok(())
+}
+
+#[test]
+fn value_is_not_repeated_if_its_correction_overtakes_it() -> Result<()> {
+    correction_overtakes_its_value(1, 0)
+}
+
+#[test]
+fn value_is_not_repeated_if_the_subscriber_reconnects_after_its_correction() -> Result<()> {
+    // At QoS 1, a PUBACK that the reconnect cuts off would cause a repeat of its own.
+    correction_overtakes_its_value(0, 3)
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The sessions of one worker, and the connections of those whose clients are online.
 
+mod detached;
 mod portion;
 mod residence;
 
@@ -13,16 +14,14 @@ use indexmap::IndexMap;
 use portion::Pacing;
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{
-    FlowId, MessageId, Publisher, Session, SessionExport, SubscriptionOptions, Will,
-};
+use spanmq_session::{FlowId, MessageId, Publisher, Session, SubscriptionOptions, Will};
 use spanmq_topic::{Subscription, TopicName};
 
 use super::dating::{ConnDates, Date};
 use super::denial_log::LoggedDenials;
 use super::mail::{HomeKey, SlotKey};
 use super::output::Output;
-use super::replay::Replays;
+use super::replay::{Corrections, Replays};
 use crate::codec::{Encoder, Version};
 use crate::memory::Charge;
 use crate::net::listener::{ListenerState, Permit};
@@ -33,7 +32,8 @@ use crate::query::Activity;
 use crate::rate::PublishLimiter;
 use crate::routing::table::Subscriber;
 
-pub(crate) use residence::{Buffer, Residence};
+pub(crate) use detached::Detached;
+pub(crate) use residence::{Buffer, Buffered, Residence};
 
 /// The number of slots in a page.
 const PAGE: usize = 1_024;
@@ -65,6 +65,7 @@ pub(crate) struct Slot {
     pub(crate) denied: crate::worker::denied::Denied,
     /// Retained messages that are still to be delivered.
     pub(super) replays: Option<Box<Replays>>,
+    pub(super) corrections: Option<Box<Corrections>>,
     /// Number of messages dropped for this session. A crash resets it.
     pub(crate) dropped: u64,
     pub(crate) residence: Residence,
@@ -140,6 +141,7 @@ impl Slot {
             full: None,
             denied: crate::worker::denied::Denied::default(),
             replays: None,
+            corrections: None,
             dropped: 0,
             residence: Residence::Resident,
             recovered: false,
@@ -147,13 +149,6 @@ impl Slot {
             memory: SlotMemory::default(),
         }
     }
-}
-
-/// A session on its way to the slot of its next connection.
-pub(crate) struct Detached {
-    pub(super) export: SessionExport,
-    pub(super) replays: Option<Box<Replays>>,
-    pub(super) dropped: u64,
 }
 
 /// The state of a client connection.

@@ -20,6 +20,7 @@ pub(super) enum Due {
     Will,
     SessionEnd,
     Replay,
+    Corrections,
     Meter,
 }
 

@@ -2,7 +2,7 @@
 
 use spanmq_clock::Instant;
 
-use crate::worker::handlers::{meter, replays};
+use crate::worker::handlers::{corrections, meter, replays};
 use crate::worker::mail::SlotKey;
 use crate::worker::timers::Due;
 use crate::worker::{Worker, wills};
@@ -67,6 +67,7 @@ impl Worker {
                 self.end_session(key);
             }
             Due::Replay => _ = self.handle(key, replays::on_timer),
+            Due::Corrections => _ = self.handle(key, corrections::expire),
             Due::Meter => self.handle_or_close(key, meter::on_timer),
             Due::Will | Due::SessionEnd => {}
         }

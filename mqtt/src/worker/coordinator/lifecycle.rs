@@ -142,8 +142,8 @@ impl Worker {
         let partition = self.homes.get_mut(buffer.home)?;
         let kept = partition.keep_arrived(&mut self.cx, buffer, client, epoch, export, seen);
         if kept.is_none() {
-            for (_, _, ticket) in partition.take_buffer(buffer).into_deliveries() {
-                ticket.into_iter().for_each(|it| self.release(it, Outcome::Refused(BUSY)));
+            for buffered in partition.take_buffer(buffer).into_deliveries() {
+                buffered.ticket.into_iter().for_each(|it| self.release(it, Outcome::Refused(BUSY)));
             }
         }
         kept

@@ -10,10 +10,10 @@ use spanmq_session::{
 };
 use tokio::sync::oneshot;
 
-use super::{queueing, replays};
+use super::{corrections, queueing, replays};
 use crate::ports::Outcome;
 use crate::worker::context::SlotCx;
-use crate::worker::slot::{Buffer, Residence};
+use crate::worker::slot::{Buffer, Buffered, Residence};
 
 /// Delivers the message to the session. If a persistent session drops it because its queue is full
 /// (`drop_newest`), the publisher gets a refusal. Any other loss is only counted.
@@ -53,32 +53,42 @@ pub(crate) fn offer(
     queueing::enqueue(cx, message, options, ticket)
 }
 
-/// Gives the session a topic's stored value as a correction. Returns true only if it is certainly in
-/// the queue, so that the live message of that value can be acknowledged without a second copy.
-pub(crate) fn correct(cx: &mut SlotCx<'_>, value: &Arc<Message>, options: &MatchedOptions) -> bool {
-    cx.worker.shared.metrics.retained_corrections.inc();
-    let is_here = matches!(cx.slot.residence, Residence::Resident);
+/// Gives the session a topic's stored `value` as a correction. Its live message has the ID `live_id`.
+pub(crate) fn correct(
+    cx: &mut SlotCx<'_>,
+    value: &Arc<Message>,
+    live_id: MessageId,
+    options: &MatchedOptions,
+) {
+    if cx.slot.corrections.as_ref().is_some_and(|it| it.live_id(&value.topic) == Some(live_id)) {
+        return;
+    }
     let spilled = cx.slot.session.spilled_messages();
-    // The body of a spilled message is lost if its write fails.
-    offer(cx, value, options, None).is_none()
-        && is_here
-        && cx.slot.session.spilled_messages() == spilled
+    let dropped = offer(cx, value, options, None);
+    if let Residence::Expected(buffer) = &mut cx.slot.residence {
+        return buffer.mark_as_correction(value.id, live_id);
+    }
+    cx.worker.shared.metrics.retained_corrections.inc();
+    // The live message will be acknowledged without a second copy, so this one must be safe. The body
+    // of a spilled message is lost if its write fails.
+    if dropped.is_none() && cx.slot.session.spilled_messages() == spilled {
+        corrections::remember(cx, value, live_id);
+    }
 }
 
 /// Follows `late`, a retained message that one session has got out of order, with its topic's newer
 /// value, if there is one.
-pub(crate) fn correct_late_value(cx: &mut SlotCx<'_>, late: &Message, options: &MatchedOptions) {
+fn correct_late_value(cx: &mut SlotCx<'_>, late: &Message, options: &MatchedOptions) {
     let (last, _) = cx.worker.stamp_of(late, 0);
     let stored = cx.worker.shared.ports.retained.stamp(&late.topic);
-
     if cx.home.replayer.doubt_until_stored(cx.worker.now, &late.topic, last, stored) {
         return;
     }
     let newer = stored.filter(|it| it.replaces(&last));
-    if let Some((message, _)) =
+    if let Some((value, live_id)) =
         newer.and_then(|it| cx.worker.stored_value(late.topic.clone(), it.at_ms))
     {
-        correct(cx, &message, options);
+        correct(cx, &value, live_id, options);
     }
 }
 
@@ -142,8 +152,11 @@ fn put_back(cx: &mut SlotCx<'_>, back: &Redispatch) -> bool {
 /// are skipped as duplicates, here and until the last barrier of the move.
 pub(crate) fn deliver_buffered(cx: &mut SlotCx<'_>, buffer: Buffer, seen: HashSet<MessageId>) {
     cx.slot.seen = Some(seen);
-    for (message, options, ticket) in buffer.into_deliveries() {
-        deliver(cx, &message, &options, ticket);
+    for Buffered { message, options, ticket, live_id } in buffer.into_deliveries() {
+        match live_id {
+            Some(live_id) => correct(cx, &message, live_id, &options),
+            None => deliver(cx, &message, &options, ticket),
+        }
         if let Some(ticket) = ticket {
             cx.worker.answer(ticket, Outcome::Held);
         }

@@ -5,6 +5,7 @@
 pub(crate) mod answers;
 pub(crate) mod closing;
 pub(crate) mod control;
+pub(crate) mod corrections;
 pub(crate) mod delivery;
 pub(crate) mod denials;
 pub(crate) mod digest;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use spanmq_session::{Delivered, DropReason, Drops, MatchedOptions, Message, QoS};
 
-use super::{drops, memory, trace};
+use super::{corrections, drops, memory, trace};
 use crate::ports::BUSY;
 use crate::worker::context::SlotCx;
 use crate::worker::slot::Residence;
@@ -39,15 +39,21 @@ pub(super) fn enqueue(
     options: &MatchedOptions,
     ticket: Option<u32>,
 ) -> Option<DropReason> {
-    let tickets = &mut cx.worker.tickets;
     // Check for duplicates only on non-shared subscriptions. A message for a shared group takes
     // a single path, so moving the session cannot duplicate it; if it arrives again, it is a
     // deliberate redelivery.
     let plain = options.shared.is_none();
     if plain && cx.slot.seen.as_ref().is_some_and(|seen| seen.contains(&message.id)) {
-        cx.home.store.await_copies(ticket, tickets);
+        cx.home.store.await_copies(ticket, &mut cx.worker.tickets);
         return None;
     }
+    if message.retain && plain && corrections::has_overtaken(cx, message, options) {
+        // The session's next worker may get this message too.
+        cx.slot.residence.note_received(message.id);
+        cx.home.store.await_copies(ticket, &mut cx.worker.tickets);
+        return None;
+    }
+    let tickets = &mut cx.worker.tickets;
     let qos = message.qos.min(options.qos);
     if cx.slot.unsaved && qos.is_acknowledged() && ticket.is_some() {
         tickets.refuse(ticket, BUSY);

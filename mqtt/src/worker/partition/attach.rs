@@ -13,7 +13,9 @@ use super::Partition;
 use crate::codec::ConnAck;
 use crate::ports::{Client, from_stored};
 use crate::worker::context::WorkerCx;
-use crate::worker::handlers::{delivery, directory, meter, replays, trace, unsubscribe};
+use crate::worker::handlers::{
+    corrections, delivery, directory, meter, replays, trace, unsubscribe,
+};
 use crate::worker::mail::SlotKey;
 use crate::worker::slot::{Conn, ConnStart, Detached, Slot};
 
@@ -43,8 +45,7 @@ impl Partition {
         let Attach { client, terms, will, epoch, session, subscriptions, conn, connack, moved } =
             attach;
         let client_id = client.client_id.clone();
-        let (export, replays, dropped) =
-            session.map(|it| (Some(it.export), it.replays, it.dropped)).unwrap_or_default();
+        let (export, kept) = session.map(|it| (Some(it.export), it.kept)).unwrap_or_default();
         let messages = export.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
         let mut session = self.session_for(&client, &terms, epoch, export, &subscriptions);
         if spanmq_trace::is_on() {
@@ -62,7 +63,7 @@ impl Partition {
         let mut slot = Slot::new(session, client);
         slot.node = Some(conn.via.as_ref().unwrap_or(&worker.shared.ports.identity.name).clone());
         (slot.conn, slot.will) = (Some(conn), will.map(Box::new));
-        (slot.replays, slot.dropped) = (replays, dropped);
+        slot.restore(kept);
         let key = self.insert(slot);
 
         worker.shared.reconnects.lock().connected(worker.now, &client_id);
@@ -104,6 +105,7 @@ impl Partition {
         let moved = moved.map(|(buffer, seen)| (self.take_buffer(buffer), seen));
         if let Some(cx) = &mut self.at(worker, key) {
             replays::resume(cx);
+            corrections::expire(cx);
             cx.journal_whole(messages);
             if let Some((buffer, seen)) = moved {
                 delivery::deliver_buffered(cx, buffer, seen);
@@ -132,7 +134,7 @@ impl Partition {
         key: SlotKey,
         keep: bool,
     ) -> Option<Box<Detached>> {
-        let mut slot = if keep {
+        let slot = if keep {
             self.at(worker, key).iter_mut().for_each(delivery::cancel_redeliveries);
             self.remove(key)
         } else {
@@ -141,8 +143,7 @@ impl Partition {
         // Send the pending journal records now, because the worker that takes the session rewrites
         // its journal.
         self.cx.store.send_now();
-        let (replays, dropped) = (slot.replays.take(), slot.dropped);
-        keep.then(|| Box::new(Detached { export: slot.session.export(), replays, dropped }))
+        keep.then(|| Box::new(slot.detach()))
     }
 
     fn session_for(

@@ -10,7 +10,7 @@ use super::{Partition, Partitions};
 use crate::ports::StoredWrite;
 use crate::worker::context::WorkerCx;
 use crate::worker::handlers::delivery;
-use crate::worker::replay::{Correction, needs_correction};
+use crate::worker::replay::needs_correction;
 use crate::worker::timers::Due;
 
 /// The slots whose subscriptions match a message, with their options.
@@ -132,18 +132,10 @@ impl Partition {
         ticket: Option<u32>,
     ) -> bool {
         let (stamp, now_ms) = (worker.stamp_of(message, 0), worker.read_clock());
-        let corrected = self.cx.replayer.take_corrected(message);
         if !self.cx.replayer.admit((worker.now, now_ms), message, stamp) {
             return false;
         }
-        for (index, options) in matches {
-            let Some(mut cx) = self.at_index(worker, *index) else { continue };
-            if corrected.as_ref().is_some_and(|it| it.contains(&cx.key)) && !cx.slot.unsaved {
-                cx.home.store.await_copies(ticket, &mut cx.worker.tickets);
-            } else {
-                delivery::deliver(&mut cx, message, options, ticket);
-            }
-        }
+        self.deliver_to_all(worker, matches, message, ticket);
         true
     }
 
@@ -202,13 +194,10 @@ impl Partition {
             };
             self.cx.replayer.note_live(worker.now, &message, stamp);
             let matches = self.matches(worker, &message);
-            let queued = matches.iter().filter_map(|(index, options)| {
-                let mut cx = self.at_index(worker, *index)?;
-                delivery::correct(&mut cx, &message, options).then_some(cx.key)
-            });
-            let correction = Correction { live_id, sessions: queued.collect() };
-            if !self.cx.replayer.note_correction(message.topic.clone(), correction) {
-                worker.shared.metrics.retained_corrections_untracked.inc();
+            for (index, options) in &matches {
+                if let Some(mut cx) = self.at_index(worker, *index) {
+                    delivery::correct(&mut cx, &message, live_id, options);
+                }
             }
             worker.scratch.matches = matches;
         }

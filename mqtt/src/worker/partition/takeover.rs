@@ -108,14 +108,13 @@ impl Partition {
         export: Option<Box<Detached>>,
         seen: HashSet<MessageId>,
     ) -> Option<SlotKey> {
-        let (export, replays, dropped) =
-            export.map(|it| (Some(it.export), it.replays, it.dropped)).unwrap_or_default();
+        let (export, kept) = export.map(|it| (Some(it.export), it.kept)).unwrap_or_default();
         let messages = export.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
         let session = self.import(export?, epoch)?;
         let mut slot = Slot::new(session, client);
         slot.ends_at = slot.session.meta().expiry.ends_at(worker.now);
         let ends_at = slot.ends_at;
-        (slot.replays, slot.dropped) = (replays, dropped);
+        slot.restore(kept);
         let key = self.insert(slot);
 
         if let Some(at) = ends_at {

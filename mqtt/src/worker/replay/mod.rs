@@ -4,25 +4,27 @@
 //! A worker has one [`Replayer`], and each session with work left has its [`Replays`]. They decide
 //! what to send; the worker delivers it, sets timers and reads from disk (`retained`).
 
+mod corrections;
 mod order;
 mod pending;
 mod young;
 
 use std::sync::Arc;
 
-use hashbrown::HashSet;
 use spanmq_clock::Instant;
 use spanmq_session::{Message, Session};
 use spanmq_state::{Millis, Stamp, Timing};
 use spanmq_topic::TopicName;
 
+use self::corrections::Quota;
 use self::order::RecentValues;
 use self::pending::Context;
 use self::young::{Young, YoungSubscriptions};
 use super::mail::SlotKey;
 use crate::ports::{RetainedSource, StoredWrite};
 
-pub(super) use order::{Correction, needs_correction};
+pub(super) use corrections::{Corrections, REMEMBERED_FOR};
+pub(super) use order::needs_correction;
 pub(super) use pending::{Actions, DiskRead, Next, Replays, deletion, read};
 
 /// The state that the replays of one worker share.
@@ -30,13 +32,14 @@ pub(super) struct Replayer {
     source: Arc<dyn RetainedSource>,
     recent: RecentValues,
     young: YoungSubscriptions,
+    corrections: Quota,
     subscribes: u64,
 }
 
 impl Replayer {
     pub(super) fn new(source: Arc<dyn RetainedSource>) -> Self {
-        let (recent, young) = Default::default();
-        Self { source, recent, young, subscribes: 0 }
+        let (recent, young, corrections) = Default::default();
+        Self { source, recent, young, corrections, subscribes: 0 }
     }
 
     /// Allocates the sequence number of a SUBSCRIBE, which identifies its replays.
@@ -73,14 +76,9 @@ impl Replayer {
         self.recent.note(now, message, stamp);
     }
 
-    /// See [`RecentValues::note_correction`].
-    pub(super) fn note_correction(&mut self, topic: TopicName, correction: Correction) -> bool {
-        self.recent.note_correction(topic, correction)
-    }
-
-    /// See [`RecentValues::take_corrected`].
-    pub(super) fn take_corrected(&mut self, live: &Message) -> Option<HashSet<SlotKey>> {
-        self.recent.take_corrected(live)
+    /// Whether a session may add one more entry to its [`Corrections`].
+    pub(super) fn may_remember_correction(&mut self, now: Instant) -> bool {
+        self.corrections.take(now)
     }
 
     /// Handles a write that this node has stored. Returns the subscriptions that may have missed it.

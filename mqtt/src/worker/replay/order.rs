@@ -6,13 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashMap;
 use spanmq_clock::Instant;
 use spanmq_session::{Message, MessageId, QoS};
 use spanmq_state::{CONCURRENT_MS, Millis, Stamp, Timing, Writer};
 use spanmq_topic::TopicName;
-
-use crate::worker::mail::SlotKey;
 
 /// The longest time from the routing of a retained message to its storage on a node with a lease. A
 /// proposal that takes longer has timed out.
@@ -21,8 +19,6 @@ pub(super) const STORING_MAX: Duration = Duration::from_secs(10);
 const CORRECTION_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of topics in one generation of [`RecentValues`].
 const TOPICS_MAX: usize = 50_000;
-/// Maximum number of sessions in all remembered [`Correction`]s.
-const CORRECTED_MAX: usize = 100_000;
 
 /// The date and ID of a retained message, compared to tell which of two is newer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,18 +69,6 @@ pub(super) struct RecentValues {
     /// The topics whose last delivery may not be their newest value. Each of them is a stored topic
     /// or was in `generations` lately, which limits them.
     doubts: HashMap<TopicName, Doubt>,
-    /// The topics in `generations` whose last delivery was a correction.
-    corrections: HashMap<TopicName, Correction>,
-    /// The number of sessions in `corrections`.
-    corrected: usize,
-}
-
-/// A stored value that was sent as a correction. Its live message may still be on its way.
-#[derive(Debug)]
-pub(crate) struct Correction {
-    pub(crate) live_id: MessageId,
-    /// The sessions that have queued it.
-    pub(crate) sessions: HashSet<SlotKey>,
 }
 
 /// A delivery that must be compared with the store.
@@ -142,32 +126,6 @@ impl RecentValues {
         self.count += 1;
         let live = Live { version: Version::of(message), stamp, count: self.count };
         self.generations[0].insert(message.topic.clone(), live);
-        self.take_correction(&message.topic);
-    }
-
-    /// Remembers that the last delivery on `topic` was a correction. Returns false if there is no room
-    /// for its sessions, which may then get the live message of the same value too.
-    pub(super) fn note_correction(&mut self, topic: TopicName, correction: Correction) -> bool {
-        self.take_correction(&topic);
-        let fits = self.corrected + correction.sessions.len() <= CORRECTED_MAX;
-        if fits {
-            self.corrected += correction.sessions.len();
-            self.corrections.insert(topic, correction);
-        }
-        fits
-    }
-
-    fn take_correction(&mut self, topic: &str) -> Option<Correction> {
-        if self.corrections.is_empty() {
-            return None;
-        }
-        self.corrections.remove(topic).inspect(|it| self.corrected -= it.sessions.len())
-    }
-
-    /// Takes the sessions whose last value of the topic is a correction that has overtaken `live`.
-    pub(super) fn take_corrected(&mut self, live: &Message) -> Option<HashSet<SlotKey>> {
-        self.corrections.get(&live.topic).filter(|it| it.live_id == live.id)?;
-        self.take_correction(&live.topic).map(|it| it.sessions)
     }
 
     /// Notes that the store has found two writes to `topic` out of order.
@@ -222,14 +180,11 @@ impl RecentValues {
         if self.rotated_at.is_none_or(|at| now.saturating_duration_since(at) >= STORING_MAX) {
             self.rotate(now);
             self.doubts.shrink_to_fit();
-            self.corrections.shrink_to_fit();
         }
     }
 
     fn rotate(&mut self, now: Instant) {
         self.generations[1] = std::mem::take(&mut self.generations[0]);
-        self.corrections.retain(|topic, _| self.generations[1].contains_key(topic));
-        self.corrected = self.corrections.values().map(|it| it.sessions.len()).sum();
         self.rotated_at = Some(now);
     }
 
@@ -379,47 +334,6 @@ mod tests {
             assert!(admit(&mut recent, &new, writer, Some(stored)));
             assert_eq!(corrections(&mut recent, stored), 0);
         }
-    }
-
-    #[test]
-    fn correction_replaces_its_live_message_only_while_it_is_the_last_delivery() {
-        let [old, new] = values([1_000, 5_000]);
-        let sessions = HashSet::from([SlotKey::default()]);
-        let corrected = || {
-            let mut recent = RecentValues::default();
-            recent.note(NOW, &new, stamp(&new, "new"));
-            let correction = Correction { live_id: new.id, sessions: sessions.clone() };
-            recent.note_correction(new.topic.clone(), correction);
-            recent
-        };
-        let mut recent = corrected();
-        assert_eq!(recent.take_corrected(&old), None);
-        assert_eq!(recent.take_corrected(&new).as_ref(), Some(&sessions));
-
-        let mut recent = corrected();
-        assert!(admit(&mut recent, &old, "old", None));
-        assert_eq!(recent.take_corrected(&new), None);
-
-        let mut recent = corrected();
-        recent.expire(NOW);
-        recent.expire(NOW + STORING_MAX);
-        assert_eq!(recent.take_corrected(&new), None);
-    }
-
-    #[test]
-    fn corrections_are_remembered_again_when_earlier_ones_have_ended() {
-        let ([value], mut recent) = (values([1_000]), RecentValues::default());
-        let fits = |recent: &mut RecentValues, topic: &str| {
-            let keys =
-                (0..CORRECTED_MAX as u32).map(|index| SlotKey { index, ..SlotKey::default() });
-            let correction = Correction { live_id: value.id, sessions: keys.collect() };
-            recent.note_correction(TopicName::new(topic).unwrap(), correction)
-        };
-        assert!(fits(&mut recent, &value.topic) && !fits(&mut recent, "other"));
-        assert!(recent.take_corrected(&value).is_some());
-        assert!(fits(&mut recent, "other") && !fits(&mut recent, "third"));
-        recent.expire(NOW);
-        assert!(fits(&mut recent, "third"));
     }
 
     #[test]

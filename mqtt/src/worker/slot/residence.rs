@@ -24,10 +24,17 @@ pub(crate) enum Residence {
     Frozen(HashSet<MessageId>),
 }
 
-/// Messages that the new worker received for a moving session before the session arrived, each with
-/// its ticket.
+/// Messages that the new worker received for a moving session before the session arrived.
 #[derive(Default)]
-pub(crate) struct Buffer(Vec<(Arc<Message>, MatchedOptions, Option<u32>)>);
+pub(crate) struct Buffer(Vec<Buffered>);
+
+pub(crate) struct Buffered {
+    pub(crate) message: Arc<Message>,
+    pub(crate) options: MatchedOptions,
+    pub(crate) ticket: Option<u32>,
+    /// For a correction: the ID of the live message of its value.
+    pub(crate) live_id: Option<MessageId>,
+}
 
 impl Buffer {
     /// Adds a delivery. Returns false if the buffer is full.
@@ -39,12 +46,20 @@ impl Buffer {
     ) -> bool {
         let has_room = self.0.len() < BUFFERED_MAX;
         if has_room {
-            self.0.push((message.clone(), options.clone(), ticket));
+            let (message, options) = (message.clone(), options.clone());
+            self.0.push(Buffered { message, options, ticket, live_id: None });
         }
         has_room
     }
 
-    pub(crate) fn into_deliveries(self) -> Vec<(Arc<Message>, MatchedOptions, Option<u32>)> {
+    /// Marks the message `id` as a correction, if it has just been added.
+    pub(crate) fn mark_as_correction(&mut self, id: MessageId, live_id: MessageId) {
+        if let Some(last) = self.0.last_mut().filter(|it| it.message.id == id) {
+            last.live_id = Some(live_id);
+        }
+    }
+
+    pub(crate) fn into_deliveries(self) -> Vec<Buffered> {
         self.0
     }
 }
@@ -61,7 +76,7 @@ impl Residence {
     /// Removes the buffered messages, and returns their tickets.
     pub(crate) fn take_tickets(&mut self) -> Vec<u32> {
         let Self::Expected(buffer) = self else { return Vec::new() };
-        buffer.0.drain(..).filter_map(|(_, _, ticket)| ticket).collect()
+        buffer.0.drain(..).filter_map(|it| it.ticket).collect()
     }
 
     /// Freezes the session for a move, and starts to record the IDs of the messages that it

@@ -1,0 +1,31 @@
+//! What a session takes from one slot to the next.
+
+use spanmq_session::SessionExport;
+
+use super::Slot;
+use crate::worker::replay::{Corrections, Replays};
+
+/// A session on its way to the slot of its next connection.
+pub(crate) struct Detached {
+    pub(in crate::worker) export: SessionExport,
+    pub(in crate::worker) kept: Kept,
+}
+
+/// The state of a slot, other than its session, that moves to the next slot.
+#[derive(Default)]
+pub(crate) struct Kept {
+    replays: Option<Box<Replays>>,
+    corrections: Option<Box<Corrections>>,
+    dropped: u64,
+}
+
+impl Slot {
+    pub(in crate::worker) fn detach(self) -> Detached {
+        let Self { mut session, replays, corrections, dropped, .. } = self;
+        Detached { export: session.export(), kept: Kept { replays, corrections, dropped } }
+    }
+
+    pub(in crate::worker) fn restore(&mut self, Kept { replays, corrections, dropped }: Kept) {
+        (self.replays, self.corrections, self.dropped) = (replays, corrections, dropped);
+    }
+}
