@@ -137,3 +137,19 @@ fn mqtt_link_sends_and_subscribes_while_a_received_message_waits_for_the_disk() 
     node.fail_point("store::round", "off")?;
     expect_messages(&mut commands, &["down/a=open"])
 }
+
+#[test]
+fn mqtt_link_reports_a_delivery_that_hangs_and_loses_nothing() -> Result<()> {
+    let hub = single(HUB)?;
+    let site = site(port(&hub), json!({ "mqtt": { "keepalive": "4s" } }))?;
+    let (node, mut commands) = (&site.nodes[0], keeper(port(&site))?);
+    commands.subscribe("down/#", 1)?;
+    subscribed(&site, 1)?;
+    node.fail_point("store::round", "pause")?;
+    publish(port(&hub), "down/a", "open")?;
+    let events = "/cluster/links/link/hub/events";
+    eventually(SETTLE, || node.rest().get(events)?.expect_text(200, "not stored in time"))?;
+    node.fail_point("store::round", "off")?;
+    running(&site, HUB)?;
+    expect_messages(&mut commands, &["down/a=open"])
+}

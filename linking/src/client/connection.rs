@@ -124,6 +124,11 @@ impl Connection {
         self.taken_bytes.get()
     }
 
+    /// How long the connection may make no progress.
+    pub(crate) fn silence_max(&self) -> Duration {
+        Duration::from_millis(1_500) * self.keepalive_s.into()
+    }
+
     /// Tells the keep-alive check that received packets are being handled. Nothing may arrive on the
     /// socket for a long time while a slow reader works through what is already buffered.
     pub(crate) fn note_activity(&self) {

@@ -14,8 +14,9 @@ use spanmq_link_protocol::hub::demand_filter;
 use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Echoes, Variant};
-use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::topics::{site_control, site_of};
+use tokio::time::timeout;
 
 use super::read_ahead::ReadAhead;
 use super::site;
@@ -25,6 +26,8 @@ use crate::pacing::Pacer;
 
 /// Maximum messages in one delivery, so that the thread's other actors are not starved.
 const BATCH_MAX: usize = 1_024;
+const DELIVERY_HANGS: &str =
+    "received messages are not stored in time; a disk may instead be too slow";
 
 pub(super) struct Reader {
     context: Arc<LinkContext>,
@@ -98,7 +101,9 @@ impl Reader {
                 _ => {}
             }
         }
-        self.context.deliver(records).await?;
+        // The remote still answers pings, so the keep-alive check would not show a delivery that hangs.
+        let delivery = timeout(self.connection.silence_max(), self.context.deliver(records));
+        delivery.await.map_err(|_| Reason::with_detail(ReasonWord::NoQuorum, DELIVERY_HANGS))??;
         acknowledgements.into_iter().for_each(|it| self.connection.acknowledge(it));
         Ok(())
     }
