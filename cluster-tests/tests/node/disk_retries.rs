@@ -7,9 +7,7 @@ use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually};
 
 /// Sets the fail point `actions` for all later disk writes of `node`.
 pub(crate) fn disk(node: &Node, actions: &str) -> anyhow::Result<()> {
-    let actions = serde_json::json!({ "actions": actions });
-    let answer = node.rest().put("/debug/fail-points/disk::write", &actions)?;
-    answer.expect(204).map(drop)
+    node.fail_point("disk::write", actions)
 }
 
 // Regression test: a node retries sending to a peer with a full disk, and must not add duplicates.
@@ -69,7 +67,10 @@ fn shared_group_on_a_full_disk_gets_every_acknowledged_message() -> anyhow::Resu
         assert_eq!(publisher.publish("q", &[number], 1)?, 0x97, "message {number}");
     }
     disk(node, "off")?;
+    // The Raft log and the journal each notice the free space at their own next retry.
     eventually(Duration::from_secs(20), || {
+        let raft = node.rest().get("/debug/state")?.expect(200)?;
+        anyhow::ensure!(raft["disk_full"] == false, "the Raft log is still blocked");
         anyhow::ensure!(publisher.publish("q", b"last", 1)? == 0, "still refused");
         Ok(())
     })?;
