@@ -41,8 +41,8 @@ pub(super) struct Reader {
     taken: usize,
 }
 
-/// Reads the connection until it has packets for the actor, and leaves messages in `waiting`.
-/// Returns `None` when the connection has ended.
+/// Reads one batch of packets, adds its messages to `waiting`, and returns the rest, which may be
+/// empty. Returns `None` when the connection has ended.
 async fn read_answers(connection: &Connection, waiting: &ReadAhead) -> Option<Vec<Packet>> {
     waiting.room().await;
     let before = connection.taken_bytes();
