@@ -278,9 +278,10 @@ fn link_status_is_published_on_sys_topics_also_to_late_subscribers() -> anyhow::
     // The topic follows the link's status by up to a second.
     await_message(&mut monitor, "/status", |it| value(it)["status"] == "connected")?;
 
-    let stored = await_message(&mut subscriber("monitor-late")?, "/status", |it| it.retain)?;
+    let mut late = subscriber("monitor-late")?;
+    let stored = await_message(&mut late, "/status", |it| it.retain)?;
     assert_eq!(value(&stored)["status"], "connected");
-    let metrics = await_message(&mut monitor, "/metrics", |_| true)?;
+    let metrics = await_message(&mut late, "/metrics", |_| true)?;
     assert_eq!(value(&metrics)["forwarding"]["matched"], 0);
 
     change_link(&a, "b", &json!({ "enable": false }))?;
