@@ -70,11 +70,12 @@ impl Passwords {
         &self,
         work: impl FnOnce(&mut Scratch) -> T + Send + 'static,
     ) -> ApiResult<T> {
-        let (sender, mut receiver) = oneshot::channel();
-        let work = self.node.hash(Box::new(move |scratch| drop(sender.send(work(scratch)))));
-        // Ignore a timeout: the channel below tells whether the hashing job has finished.
-        let _ = tokio::time::timeout(QUEUE_TIMEOUT, work).await;
-        let busy = || ApiError::unavailable("Too many passwords are being checked; try again");
-        receiver.try_recv().map_err(|_| busy())
+        let (sender, receiver) = oneshot::channel();
+        let job = self.node.hash(Box::new(move |scratch| drop(sender.send(work(scratch)))));
+        // The timeout drops a job that is still queued, which closes the channel. A job that has
+        // started is awaited, however slow a busy CPU makes it.
+        let _ = tokio::time::timeout(QUEUE_TIMEOUT, job).await;
+        let busy = |_| ApiError::unavailable("Too many passwords are being checked; try again");
+        receiver.await.map_err(busy)
     }
 }

@@ -49,6 +49,14 @@ fn first_admin_is_created_once_and_has_no_default_password_a1() {
 }
 
 #[test]
+fn login_waits_for_a_password_check_that_outlasts_the_queue_timeout() {
+    let rig = Rig::start();
+    with_admin(&rig);
+    *rig.nodes[0].hash_delay.lock() = Duration::from_secs(6);
+    login(&rig, "admin", PASSWORD).get("/users").expect(200);
+}
+
+#[test]
 fn logout_revokes_the_token_on_every_node_a2() {
     let rig = Rig::with(2, |_| {});
     with_admin(&rig);

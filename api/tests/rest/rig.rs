@@ -38,6 +38,8 @@ pub struct TestNode {
     peers: Arc<OnceLock<Vec<Weak<TestNode>>>>,
     pub running: AtomicBool,
     pub local_alarms: Mutex<Vec<LocalAlarm>>,
+    /// How much longer than usual a hash takes once it has started.
+    pub hash_delay: Mutex<Duration>,
     _data: tempfile::TempDir,
 }
 
@@ -152,7 +154,11 @@ impl Node for TestNode {
     }
 
     fn hash(&self, work: spanmq_api::ports::HashWork) -> BoxFuture<()> {
-        let working = tokio::task::spawn_blocking(move || work(&mut Default::default()));
+        let delay = *self.hash_delay.lock();
+        let working = tokio::task::spawn_blocking(move || {
+            std::thread::sleep(delay);
+            work(&mut Default::default());
+        });
         Box::pin(async move { working.await.unwrap() })
     }
 
@@ -365,6 +371,7 @@ fn make_node(
         peers: peers.clone(),
         running: true.into(),
         local_alarms: Mutex::default(),
+        hash_delay: Mutex::default(),
         _data: data,
     })
 }

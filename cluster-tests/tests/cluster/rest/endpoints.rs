@@ -262,17 +262,7 @@ impl Round {
         parts.collect::<Vec<_>>().join("/")
     }
 
-    /// Repeats a call that was refused because the machine was too busy to hash its password.
-    fn call(&self, call: &(&str, &str, &str, u16)) -> anyhow::Result<RestResponse> {
-        eventually(SETTLE, || {
-            let answer = self.call_once(call);
-            let text = answer.as_ref().map_or_else(ToString::to_string, |it| it.text.clone());
-            anyhow::ensure!(!text.contains("Too many passwords are being checked"), "{text}");
-            Ok(answer)
-        })?
-    }
-
-    fn call_once(
+    fn call(
         &self,
         (operation, query, body, _): &(&str, &str, &str, u16),
     ) -> anyhow::Result<RestResponse> {
