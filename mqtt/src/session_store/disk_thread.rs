@@ -16,6 +16,10 @@ use tokio::runtime::{Handle, Runtime};
 const SLOW_FROM: Duration = Duration::from_millis(50);
 /// For this long afterwards, each journal gets a thread for each of its calls.
 const SLOW_FOR: Duration = Duration::from_secs(10);
+/// How many long calls run without holding back other journals: one for each home of a single node.
+/// Without a limit, a busy CPU leads to more threads than calls, because a thread that has not been
+/// scheduled yet does not count as idle.
+const LONG_CALLS_MAX: usize = 12;
 
 /// A runtime for tasks that write files. Cheap to clone; it ends with its last clone.
 #[derive(Clone)]
@@ -38,6 +42,7 @@ impl DiskThread {
             return Ok(Self(Arc::new(Inner { runtime: None, handle, slow_at })));
         }
         let mut builder = spanmq_host::runtime(name, 1);
+        builder.max_blocking_threads(LONG_CALLS_MAX);
         if has_sockets {
             builder.enable_io();
         }
@@ -73,6 +78,7 @@ impl Drop for Inner {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
     use std::sync::mpsc;
 
     use super::*;
@@ -95,6 +101,21 @@ mod tests {
     #[test]
     fn long_call_does_not_hold_back_other_journals() {
         others_continue(&DiskThread::start("test", false).unwrap(), false);
+    }
+
+    #[test]
+    fn burst_of_long_calls_completes_on_a_limited_number_of_threads() {
+        const CALLS: usize = 4 * LONG_CALLS_MAX;
+        let (disk, (done, threads)) = (DiskThread::start("test", false).unwrap(), mpsc::channel());
+        for (task, done) in vec![(disk.clone(), done); CALLS] {
+            disk.runtime().spawn(async move {
+                task.run(false, || std::thread::sleep(SLOW_FROM));
+                done.send(std::thread::current().id())
+            });
+        }
+        let next = |_| threads.recv_timeout(FAILURE_LIMIT).expect("each call ends");
+        let used: HashSet<_> = (0..CALLS).map(next).collect();
+        assert!(used.len() <= LONG_CALLS_MAX + 1, "{} threads", used.len());
     }
 
     #[test]

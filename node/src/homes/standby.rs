@@ -70,7 +70,11 @@ impl Homes {
     /// Keeps reading new records of a home's journal copy into the copy's index, or into its
     /// standby, for as long as this node has the copy.
     pub(super) async fn read_ahead(self: Arc<Self>, home: NodeId, copy: Arc<JournalCopy>) {
-        let (mut pause, mut location) = (READ_AHEAD_EVERY, self.router.location(home));
+        // This node is about to serve a home that has no other copy. A read would only occupy a
+        // second thread per home, which waits for the copy's lock while the home starts.
+        let is_only_here = self.only_here().contains(&home);
+        let mut pause = if is_only_here { Duration::MAX } else { READ_AHEAD_EVERY };
+        let mut location = self.router.location(home);
         while self.copies.lock().contains_key(&home) && !self.is_stopping() {
             let _ = tokio::time::timeout(pause, copy.preparation.asked.notified()).await;
             let before = std::mem::replace(&mut location, self.router.location(home));
