@@ -21,6 +21,8 @@ pub struct InboundCounters {
     pub looped: AtomicU64,
     /// Retained messages that retained sync has stored, deleted or sent.
     pub retained_synced: AtomicU64,
+    /// How often an MQTT link has stopped reading, because too many messages waited for delivery.
+    pub read_pauses: AtomicU64,
     /// Total payload bytes of the received messages, as encoded on the network.
     pub bytes: AtomicU64,
 }
@@ -43,6 +45,7 @@ impl InboundCounters {
             &self.bytes,
             &self.looped,
             &self.retained_synced,
+            &self.read_pauses,
         ]) {
             counter.store(0, Ordering::Relaxed);
         }

@@ -286,6 +286,7 @@ pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<
             duplicates: count(&inbound.duplicates),
             looped: count(&inbound.looped),
             retained_synced: count(&inbound.retained_synced),
+            read_pauses: count(&inbound.read_pauses),
             bytes: count(&inbound.bytes),
         },
         line: status.line_metrics(),

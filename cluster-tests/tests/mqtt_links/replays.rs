@@ -139,6 +139,27 @@ fn mqtt_link_sends_and_subscribes_while_a_received_message_waits_for_the_disk() 
 }
 
 #[test]
+fn mqtt_link_counts_a_pause_when_its_read_ahead_is_full_and_loses_nothing() -> Result<()> {
+    let hub = single(HUB)?;
+    let site = site(port(&hub), json!({}))?;
+    let (node, mut commands) = (&site.nodes[0], keeper(port(&site))?);
+    commands.subscribe("down/#", 1)?;
+    subscribed(&site, 1)?;
+    metrics_become(node, HUB, |it| it["inbound"]["read_pauses"] == 0)?;
+    node.fail_point("store::round", "pause")?;
+    let (topics, payload) = ((0..30).map(|it| format!("down/{it}")), "x".repeat(100_000));
+    topics.clone().try_for_each(|topic| publish(port(&hub), &topic, &payload))?;
+    metrics_become(node, HUB, |it| it["inbound"]["read_pauses"].as_u64() >= Some(1))?;
+
+    node.fail_point("store::round", "off")?;
+    for topic in topics {
+        let message = next(&mut commands)?;
+        ensure!(message.topic == topic, "expected {topic}, got {}", message.topic);
+    }
+    Ok(())
+}
+
+#[test]
 fn mqtt_link_reports_a_delivery_that_hangs_and_loses_nothing() -> Result<()> {
     let hub = single(HUB)?;
     let site = site(port(&hub), json!({ "mqtt": { "keepalive": "4s" } }))?;
@@ -148,7 +169,7 @@ fn mqtt_link_reports_a_delivery_that_hangs_and_loses_nothing() -> Result<()> {
     node.fail_point("store::round", "pause")?;
     publish(port(&hub), "down/a", "open")?;
     let events = "/cluster/links/link/hub/events";
-    eventually(SETTLE, || node.rest().get(events)?.expect_text(200, "not stored in time"))?;
+    eventually(SETTLE, || node.rest().get(events)?.expect_text(200, "delivery_timeout"))?;
     node.fail_point("store::round", "off")?;
     running(&site, HUB)?;
     expect_messages(&mut commands, &["down/a=open"])

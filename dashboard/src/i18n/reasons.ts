@@ -211,8 +211,12 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程集群离线期间路由变更积压过多，正在重新同步。"],
   },
   no_quorum: {
-    en: ["This cluster has no quorum and cannot store what the remote sends.", "Restart or reconnect nodes of this cluster until a majority of its voting members is available."],
-    zh: ["本集群没有多数派，无法保存远程集群发来的内容。", "请恢复足够多的节点。"],
+    en: ["This cluster has no quorum and cannot store what the remote sends.", "Restart or reconnect nodes of this cluster until a majority of its voting members is available. If it has a majority, check its alarms for a full disk or overload."],
+    zh: ["本集群没有多数派，无法保存远程集群发来的内容。", "请恢复足够多的节点。如果本集群已有多数派，请查看是否有磁盘已满或过载的告警。"],
+  },
+  delivery_timeout: {
+    en: ["This cluster did not store the remote's messages in time, so the link reconnects.", "Check whether a disk of this cluster is slow, and whether all its nodes are reachable."],
+    zh: ["本集群未能及时保存远程发来的消息，正在重连。", "请检查本集群的磁盘是否过慢，以及所有节点是否可达。"],
   },
   node_unreachable: {
     en: ["This node did not answer.", "Check that this node is running and that its cluster port is reachable."],

@@ -33,6 +33,8 @@ pub(crate) struct Connection {
     is_link_protocol: bool,
     has_will: bool,
     keepalive_s: u16,
+    /// How long the connection may make no progress.
+    pub(crate) silence_max: Duration,
     packet_bytes_max: usize,
     aliases: RefCell<Aliases>,
     packets: RefCell<Packets>,
@@ -77,6 +79,7 @@ impl Connection {
         let ours = seconds(login.keepalive_s);
         let theirs = remote.keepalive_s.filter(|it| *it > 0).map_or(ours, seconds);
         let ping_period = ours.min(theirs) / if login.is_link_protocol { 3 } else { 2 };
+        let silence_max = ours * 3 / 2;
         let is_behind_buffer = login.server.is_behind_buffer.load(Ordering::Relaxed);
         let budget =
             || Budget::new(login.link.buffer.classes.clone(), stream.written(), round_trip);
@@ -88,12 +91,13 @@ impl Connection {
             is_link_protocol: login.is_link_protocol,
             has_will: login.will_topic.is_some(),
             keepalive_s: login.keepalive_s,
+            silence_max,
             packet_bytes_max,
             aliases: aliases.into(),
             packets: packets.into(),
             taken_bytes: Cell::new(0),
             activity: Cell::new(0),
-            liveness: Liveness::new(Instant::now(), ping_period, ours * 3 / 2, is_behind_buffer)
+            liveness: Liveness::new(Instant::now(), ping_period, silence_max, is_behind_buffer)
                 .into(),
             traffic: Cell::default(),
             tracked: RefCell::default(),
@@ -122,11 +126,6 @@ impl Connection {
     /// The uncompressed size of all packets that [`Self::receive`] has returned.
     pub(crate) fn taken_bytes(&self) -> u64 {
         self.taken_bytes.get()
-    }
-
-    /// How long the connection may make no progress.
-    pub(crate) fn silence_max(&self) -> Duration {
-        Duration::from_millis(1_500) * self.keepalive_s.into()
     }
 
     /// Tells the keep-alive check that received packets are being handled. Nothing may arrive on the

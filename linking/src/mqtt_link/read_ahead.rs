@@ -26,9 +26,13 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes.get() >= BYTES_MAX
+    }
+
     /// Waits until more may be read.
     pub(super) async fn room(&self) {
-        while self.bytes.get() >= BYTES_MAX {
+        while self.is_full() {
             self.has_room.notified().await;
         }
     }

@@ -26,8 +26,6 @@ use crate::pacing::Pacer;
 
 /// Maximum messages in one delivery, so that the thread's other actors are not starved.
 const BATCH_MAX: usize = 1_024;
-const DELIVERY_HANGS: &str =
-    "received messages are not stored in time; a disk may instead be too slow";
 
 pub(super) struct Reader {
     context: Arc<LinkContext>,
@@ -43,8 +41,15 @@ pub(super) struct Reader {
 
 /// Reads one batch of packets, adds its messages to `waiting`, and returns the rest, which may be
 /// empty. Returns `None` when the connection has ended.
-async fn read_answers(connection: &Connection, waiting: &ReadAhead) -> Option<Vec<Packet>> {
-    waiting.room().await;
+async fn read_answers(
+    context: &LinkContext,
+    connection: &Connection,
+    waiting: &ReadAhead,
+) -> Option<Vec<Packet>> {
+    if waiting.is_full() {
+        context.state.status.inbound.read_pauses.fetch_add(1, Ordering::Relaxed);
+        waiting.room().await;
+    }
     let before = connection.taken_bytes();
     let mut packets = connection.receive(usize::MAX).await.map_err(|it| waiting.end(it)).ok()?;
     let is_message = |it: &mut Packet| matches!(it, Packet::Publish(..) | Packet::Leftover(_));
@@ -64,8 +69,10 @@ impl Reader {
 
     /// Delivers received messages locally, and yields all other packets to the actor.
     pub(super) fn batches(mut self) -> impl Stream<Item = Result<Vec<Packet>, Reason>> {
-        let answers = stream::unfold((self.connection.clone(), self.waiting.clone()), |it| async {
-            Some((Ok(read_answers(&it.0, &it.1).await?), it))
+        let parts = (self.context.clone(), self.connection.clone(), self.waiting.clone());
+        let answers = stream::unfold(parts, |parts| async {
+            let (context, connection, waiting) = &parts;
+            Some((Ok(read_answers(context, connection, waiting).await?), parts))
         });
         let failure = stream::once(async move {
             loop {
@@ -102,8 +109,8 @@ impl Reader {
             }
         }
         // The remote still answers pings, so the keep-alive check would not show a delivery that hangs.
-        let delivery = timeout(self.connection.silence_max(), self.context.deliver(records));
-        delivery.await.map_err(|_| Reason::with_detail(ReasonWord::NoQuorum, DELIVERY_HANGS))??;
+        let delivery = timeout(self.connection.silence_max, self.context.deliver(records));
+        delivery.await.map_err(|_| ReasonWord::DeliveryTimeout)??;
         acknowledgements.into_iter().for_each(|it| self.connection.acknowledge(it));
         Ok(())
     }

@@ -100,6 +100,9 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
     counter("looped", "Messages dropped to prevent a forwarding loop.", inbound.looped);
     let help = "Retained messages that a comparison with the remote stored, deleted or sent.";
     counter("retained_synced", help, inbound.retained_synced);
+    let help =
+        "Times that an MQTT link stopped reading, because its messages were not delivered yet.";
+    counter("read_pauses", help, inbound.read_pauses);
     counter("received_bytes", "Bytes received from the remote.", inbound.bytes);
     counter("route_adds_sent", "Routes announced to the remote.", replication.sent_adds);
     counter("route_deletes_sent", "Routes withdrawn from the remote.", replication.sent_deletes);

@@ -143,6 +143,8 @@ pub struct InboundMetrics {
     pub looped: u64,
     /// Retained messages that retained sync has stored, deleted or sent.
     pub retained_synced: u64,
+    /// How often an MQTT link has stopped reading, because too many messages waited for delivery.
+    pub read_pauses: u64,
     pub bytes: u64,
 }
 
@@ -280,7 +282,7 @@ impl LineMetrics {
 
 impl InboundMetrics {
     fn add(&mut self, other: &InboundMetrics) {
-        sum_fields!(self, other: received, delivered, filtered, rejected, duplicates, looped, retained_synced, bytes);
+        sum_fields!(self, other: received, delivered, filtered, rejected, duplicates, looped, retained_synced, read_pauses, bytes);
     }
 }
 

@@ -76,11 +76,16 @@ fn link_stays_mostly_online_despite_filters_that_cause_disconnects() {
     }
 }
 
-/// The messages of a resumed session arrive before the SUBACK, and a full disk refuses them.
+/// The messages of a resumed session arrive before the SUBACK, and a disk is full or slow.
 #[test]
 fn filter_is_not_blamed_if_the_link_itself_closes_the_connection_before_the_suback() {
+    closes_without_blaming_the_filter(|rig| rig.acl = |_| Err(ReasonWord::NoQuorum));
+    closes_without_blaming_the_filter(|rig| rig.acl = |_| Err(ReasonWord::DeliveryTimeout));
+}
+
+fn closes_without_blaming_the_filter(set_up: fn(&mut Rig)) {
     let mut rig = Rig::new(|_| {});
-    rig.acl = |_| Err(ReasonWord::NoQuorum);
+    set_up(&mut rig);
     rig.want(["t/valve"]);
     let blames =
         |it: &Command| matches!(it, Command::Warn(it) if it.word == ReasonWord::SubscriptionDenied);
