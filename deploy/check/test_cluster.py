@@ -1,4 +1,4 @@
-"""Forms and upgrades a cluster of three machines with the commands in docs/operations.md."""
+"""Forms and upgrades a cluster of three machines with the commands in docs/operations.md and upgrading.md."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -42,7 +42,7 @@ def test_a_hand_installed_release_is_upgraded_with_a_full_stop_and_then_node_by_
 
     def upgrade(machine, folder, heading):
         settings = machine("cat /etc/spanmq/*")
-        machine(f"{KEY}cd {folder}\n{documented('operations.md', heading)}")
+        machine(f"{KEY}cd {folder}\n{documented('upgrading.md', heading)}")
         machine(f"test /proc/{machine.service('MainPID')}/exe -ef /usr/bin/spanmq")
         assert machine("cat /etc/spanmq/*") == settings
         assert machine.service("FragmentPath").endswith("/lib/systemd/system/spanmq.service")
@@ -54,7 +54,7 @@ def test_a_hand_installed_release_is_upgraded_with_a_full_stop_and_then_node_by_
         list(pool.map(lambda machine: upgrade(machine, ".", "From a 0.1.0 installed by hand"), machines))
     with Load(machines) as load:
         for machine in reversed(machines):
-            upgrade(machine, "next", "Upgrade")
+            upgrade(machine, "next", "Node by node")
             load.flows()
     assert first("spanmq sub -t retained -C 1 -W 20s") == "kept"
 

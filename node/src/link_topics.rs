@@ -127,7 +127,7 @@ Each node publishes its statistics and the state of its links below `$SYS/broker
 
 Statistics and link topics are published at QoS 0, every `sys_topics.sys_msg_interval` (one minute by default). `0s` turns off all of these topics, including client events. A new subscription receives the latest values as retained messages. When a link is deleted, its two topics get an empty message.
 
-**A subscriber receives the statistics and link topics of one node only**: the node to which it is connected. If another node holds its session, they arrive up to half a second later, and only the latest value of that time. Until all nodes run 0.4.0 or later, such a subscriber gets the topics of the node that holds its session. Client events come from all nodes. To monitor a whole cluster, use the [metrics](metrics.md). Nothing below `$SYS/brokers/` reaches a linked cluster.
+**A subscriber receives the statistics and link topics of one node only**: the node to which it is connected. If another node holds its session, they arrive up to half a second later, and only the latest value of that time. Client events come from all nodes. To monitor a whole cluster, use the [metrics](metrics.md). Nothing below `$SYS/brokers/` reaches a linked cluster.
 
 ## Access
 A subscriber needs an [access rule](security.md#access-rules) that names `$SYS`. A rule for `#` is not enough, and a subscription to `#` does not match these topics. With `--dev` and no rules, clients on loopback may subscribe. Clients with a mountpoint cannot.

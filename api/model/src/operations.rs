@@ -210,8 +210,7 @@ pub struct NodeInfo {
     pub api_addr: String,
     /// SpanMQ version of the node.
     pub version: String,
-    /// The commit that the node was built from. Absent if the node did not respond or is older than
-    /// 0.3.0.
+    /// The commit that the node was built from. Absent if the node did not respond or report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
     /// The node's current Raft term. The node itself reports this field and the following ones, so

@@ -32,8 +32,7 @@ pub(crate) fn endpoints(table: &mut Table) {
         op("cluster", "Lists the join tokens that are valid.").list::<JoinTokenInfo>(200),
         list,
     );
-    let revoking =
-        op("cluster", "Revokes all join tokens, including unlisted ones issued by older versions.");
+    let revoking = op("cluster", "Revokes all join tokens, including unlisted ones.");
     table.delete(tokens, revoking.empty(204).fails(&[409, 503]), revoke_all);
     let revoking =
         op("cluster", "Revokes a join token. Nodes that have joined with it stay members.");
