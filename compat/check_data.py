@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Starts a spanmq binary on copies of the data folders of released versions and checks that nothing is lost.
 
-The archives use fixed loopback ports: 32300 to 32311 for 0.1.0, 27300 to 27317 for 0.2.0, and 22300 to 22326 for
-0.3.0. Archives with different ports run side by side. Two runs of this script cannot share a machine.
+The archives use fixed loopback ports. Where the system permits network namespaces, each archive runs in its own.
+Otherwise the archives of a release run in sequence, and two runs of this script cannot share a machine.
 
 Exit status: 0 if all checks pass, 1 if a check fails, 2 for wrong arguments or a port in use.
 """
@@ -17,16 +17,20 @@ import traceback
 from dataclasses import dataclass
 from pathlib import Path
 
-from checks import first_release
+from checks import release_0_1
 from checks.common import Record
-from checks.later_releases import LaterReleaseChecks
+from checks.release_0_2 import Release02Checks
+from checks.release_0_3 import Release03Checks
+from checks.release_0_4 import Release04Checks
 from checks.report import Report, print_line
-from checks.third_release import ThirdReleaseChecks
-from harness import processes
+from harness import network, processes
 from harness.nodes import NodeError, Nodes, Ports, require_free
 from harness.waiting import concurrently
 
 DATA = Path(__file__).resolve().parent / "data"
+# An archive waits about half of its time, for elections and retries. Many more than two per core overload the
+# machine, because even the idle nodes of a debug build use much CPU time.
+JOBS = 2 * (os.cpu_count() or 1)
 
 
 @dataclass
@@ -43,7 +47,7 @@ def read_archive(path: Path) -> Archive:
                 expected = json.load(tar.extractfile(member))
                 ports = expected.get("ports")
                 if not ports:
-                    return Archive(path, expected, first_release.PORTS)
+                    return Archive(path, expected, release_0_1.PORTS)
                 return Archive(path, expected, Ports(ports["base"], ports["nodes"], ports.get("others", ())))
     raise ValueError("it has no expected.json")
 
@@ -55,10 +59,12 @@ def unpack(archive: Path, folder: Path) -> None:
         tar.extractall(folder)
 
 
-def checks_for(expected: Record) -> type[LaterReleaseChecks | first_release.FirstReleaseChecks]:
+def checks_for(expected: Record) -> type[Release02Checks | release_0_1.Release01Checks]:
+    if "trace" in expected:
+        return Release04Checks
     if "bans" in expected:
-        return ThirdReleaseChecks
-    return LaterReleaseChecks if "copies" in expected else first_release.FirstReleaseChecks
+        return Release03Checks
+    return Release02Checks if "copies" in expected else release_0_1.Release01Checks
 
 
 def check_archive(archive: Archive, options: argparse.Namespace) -> bool:
@@ -85,14 +91,41 @@ def check_archive(archive: Archive, options: argparse.Namespace) -> bool:
     return report.failed == 0
 
 
+def check_isolated(archives: list[Archive], options: argparse.Namespace) -> bool:
+    """Checks each archive in its own network namespace."""
+
+    def check(archive: Archive) -> bool:
+        network.isolate_thread()
+        return check_archive(archive, options)
+
+    # The archives with the most nodes take longest, so they start first.
+    ordered = sorted(archives, key=lambda archive: (len(archive.ports.nodes), len(archive.expected["members"])))
+    return all(concurrently(check, reversed(ordered), options.jobs))
+
+
+def check_on_shared_ports(archives: list[Archive], options: argparse.Namespace) -> bool:
+    """Checks archives with the same ports in sequence."""
+    batches: dict[int, list[Archive]] = {}
+    for archive in archives:
+        batches.setdefault(archive.ports.base, []).append(archive)
+
+    def check(batch: list[Archive]) -> list[bool]:
+        return [check_archive(archive, options) for archive in batch]
+
+    return all(map(all, concurrently(check, batches.values(), options.jobs)))
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", metavar="BIN", type=processes.executable, help="the spanmq binary to check")
     parser.add_argument("archives", metavar="ARCHIVE", type=Path, nargs="*", default=[], help="default: compat/data/*")
     parser.add_argument("--keep", action="store_true", help="keep the data folders and logs of passing archives too")
     parser.add_argument("--verbose", action="store_true", help="print every check")
-    parser.add_argument("--serial", action="store_true", help="check one archive at a time")
+    parser.add_argument("--jobs", metavar="N", type=int, default=JOBS, help=f"archives at a time (default: {JOBS})")
+    parser.add_argument("--host-network", action="store_true", help="do not use network namespaces")
     options = parser.parse_intermixed_args()
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
 
     archives = []
     for path in options.archives or sorted(DATA.glob("*.tar.gz")):
@@ -102,18 +135,15 @@ def main() -> int:
             parser.error(f"cannot read {path}: {error}")
     if not archives:
         parser.error(f"no archives in {DATA}")
+
+    processes.clean_up_on_signals()
+    if not options.host_network and network.enable_isolation():
+        return 0 if check_isolated(archives, options) else 1
     try:
         require_free(port for archive in archives for port in archive.ports.all())
     except NodeError as error:
         parser.exit(2, f"error: {error}\n")
-
-    # Batches run concurrently; the archives of one batch run in sequence.
-    batches: dict[int, list[Archive]] = {}
-    for archive in archives:
-        batches.setdefault(0 if options.serial else archive.ports.base, []).append(archive)
-    processes.clean_up_on_signals()
-    results = concurrently(lambda batch: [check_archive(archive, options) for archive in batch], batches.values())
-    return 0 if all(map(all, results)) else 1
+    return 0 if check_on_shared_ports(archives, options) else 1
 
 
 if __name__ == "__main__":

@@ -1,11 +1,8 @@
 """Checks of the traffic classes and monthly volumes of links, in the archives from 0.3.0 on."""
 
-import shutil
 import time
 
 from checks.common import ArchiveChecks, Record
-from harness import processes
-from harness.nodes import Nodes
 from harness.waiting import poll
 
 
@@ -21,18 +18,6 @@ class BudgetChecks(ArchiveChecks):
     def check_volumes(self, *, may_have_grown: bool = False) -> None:
         for link, used in self.expected["volume"]["used"].items():
             self._check_volume(link, used, may_have_grown)
-
-    def check_volumes_in_their_month(self) -> None:
-        """Starts a copy of the members with their clocks set back to the recording."""
-        clock = processes.clock_variables(self.nodes.binary, self.expected["volume"]["at"] + 600)
-        if not clock:
-            self.report.skip("the volumes of a past month need libfaketime and a dynamically linked binary")
-            return
-        folder = shutil.copytree(self.nodes.folder, self.nodes.folder / "past")
-        with Nodes(self.nodes.binary, folder, self.nodes.ports) as nodes:
-            nodes.variables = self.nodes.variables | clock
-            nodes.start(*self.members)
-            BudgetChecks(nodes, self.expected, self.report).check_volumes()
 
     def check_exempt_class(self) -> None:
         found = poll(lambda: self._backlog("metered"), lambda found: found.get("alarms") == 0)

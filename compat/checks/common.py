@@ -1,6 +1,7 @@
 """Checks that apply to the archives of every release."""
 
 import json
+import time
 import urllib.parse
 from collections.abc import Sequence
 from typing import Any
@@ -10,6 +11,8 @@ from harness import packets
 from harness.client import Client
 from harness.nodes import Nodes
 from harness.packets import fingerprint_key
+from harness.rest import Response
+from harness.waiting import concurrently, poll
 
 # An object from expected.json.
 Record = dict[str, Any]
@@ -17,11 +20,20 @@ Record = dict[str, Any]
 
 def matches(expected: Any, found: Any) -> bool:
     """Whether every recorded field still has its value. Objects may have gained fields."""
+    if isinstance(expected, list):
+        return isinstance(found, list) and len(found) == len(expected) and all(map(matches, expected, found))
     if not isinstance(expected, dict):
         return expected == found
     return isinstance(found, dict) and all(
         name in found and matches(value, found[name]) for name, value in expected.items()
     )
+
+
+def items_of(response: Response) -> list[Record]:
+    """The items of a REST list, paged or not. Empty if the request failed."""
+    if response.status != 200:
+        return []
+    return response.body["data"] if isinstance(response.body, dict) else response.body
 
 
 def login_options(login: Record) -> Record:
@@ -56,16 +68,50 @@ class ArchiveChecks:
 
     def check_replicated_state(self, members: Sequence[str]) -> None:
         """Checks the state that Raft replicates, at each of the given members."""
-        for node in members:
+
+        def check(node: str) -> None:
             self._check_cluster(node)
             self._check_links(node)
             self._check_credentials(node)
             self._check_authorization(node)
             self._check_retained(node)
 
+        concurrently(check, members)
+
     def check_resumed(self, client: Client, name: str) -> None:
         detail = f"CONNACK code {client.connack_code}, session present: {client.session_present}"
         self.report.check(client.resumed, f"{name}: session is present", detail)
+
+    def check_link_runs(self, node: str, link: str) -> None:
+        """Looks only at the given node, because the link as a whole is `inconsistent` while a member is down."""
+
+        def is_running(response: Response) -> bool:
+            return response.status == 200 and any(
+                item["node"].startswith(f"{node}@") and item["status"] in ("running", "connected")
+                for item in response.body["node_status"]
+            )
+
+        response = poll(lambda: self.nodes.api(node, f"/cluster/links/link/{link}"), is_running)
+        self.report.check(is_running(response), f"{node}: link {link} is running", response)
+
+    def check_link_recovers(self, node: str, link: str) -> None:
+        # Resuming makes the link connect at once, instead of after its retry interval.
+        self.nodes.api(node, f"/cluster/links/link/{link}/resume", "POST")
+        self.check_link_runs(node, link)
+
+    def invitation_is_valid(self, invitation: Record, name: str) -> bool:
+        """Whether the invitation is valid for at least another day. If not, reports its check as skipped."""
+        is_valid = time.time() < invitation["expires"] - 86400
+        if not is_valid:
+            self.report.skip(f"{name} has reached the end of its ten years")
+        return is_valid
+
+    def node_or_member(self, node: str | None) -> str:
+        """In expected.json, a node of `null` means any member of the cluster."""
+        return node or self.members[0]
+
+    def wait_for_retained(self, node: str, prefix: str, values: dict[str, str]) -> dict[str, str]:
+        return poll(lambda: self.nodes.retained_values(node, prefix), lambda found: found == values)
 
     def write_new_data(self, retain: bool) -> None:
         """Creates the session `new-session` and queues one message for it, to be read after a restart."""
@@ -109,7 +155,9 @@ class ArchiveChecks:
 
     def _check_credentials(self, node: str) -> None:
         for client_id, username, password, code in self.expected["logins"]:
-            client = self.nodes.connect(node, client_id, version=4, clean=True, username=username, password=password)
+            # The members are checked concurrently, so each needs its own client identifiers.
+            login = {"username": username, "password": password}
+            client = self.nodes.connect(node, f"{client_id}-{node}", version=4, clean=True, **login)
             client.close()
             self.report.equal(client.connack_code, code, f"{node}: MQTT login of {username}")
         for key, method, path, status in self.expected["keys"]:

@@ -162,9 +162,12 @@ class DeliveryChecks(ArchiveChecks):
             client.disconnect()
             self.check_resumed(client, client_id)
         for client_id in wills["returns"] + [client_id for client_id, _ in wills["delayed"]]:
-            response = self.nodes.api(self.members[-1], f"/clients/{client_id}", "DELETE")
-            self.report.check(response.status == 204, f"{client_id}: session can be deleted", response)
+            self.delete_session(client_id)
         return reader.messages
+
+    def delete_session(self, client_id: str) -> None:
+        response = self.nodes.api(self.members[-1], f"/clients/{client_id}", "DELETE")
+        self.report.check(response.status == 204, f"{client_id}: session can be deleted", response)
 
     def check_wills(self, received_earlier: list[Message]) -> None:
         """Checks the delayed wills, and the wills of clients that were connected when their node went down."""
@@ -178,11 +181,15 @@ class DeliveryChecks(ArchiveChecks):
 
     def _subscriptions(self, node: str, session: Record) -> Any:
         """The sorted subscriptions of a session, or the body of the error."""
-        path = f"/clients/{quote(session['id'])}/subscriptions"
-        status, body = poll(lambda: self.nodes.api(node, path), lambda response: response.status == 200)
-        if status != 200:
-            return body
-        return sorted([item["topic"], item["qos"], item["nl"], item["rap"], item.get("subid")] for item in body)
+
+        def listing() -> Any:
+            status, body = self.nodes.api(node, f"/clients/{quote(session['id'])}/subscriptions")
+            if status != 200:
+                return body
+            return sorted([item["topic"], item["qos"], item["nl"], item["rap"], item.get("subid")] for item in body)
+
+        # During a failover, the response may be an error or an empty list.
+        return poll(listing, lambda found: isinstance(found, list) and (found or not session["filters"]))
 
     def _check_queue(self, session: Record, client: Client) -> None:
         name = f"session {session['id']}"

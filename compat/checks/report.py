@@ -1,7 +1,10 @@
 """Counts checks and prints their results."""
 
+import contextlib
 import sys
+import threading
 import time
+from collections.abc import Iterator
 
 
 def print_line(text: str) -> None:
@@ -11,7 +14,7 @@ def print_line(text: str) -> None:
 
 
 class Report:
-    """The results for one archive."""
+    """The results for one archive. Several threads may report checks."""
 
     def __init__(self, archive: str, verbose: bool) -> None:
         self.archive = archive
@@ -19,23 +22,36 @@ class Report:
         self.failed = 0
         self._verbose = verbose
         self._started = time.monotonic()
+        self._prefix = ""
+        self._lock = threading.Lock()
+
+    @contextlib.contextmanager
+    def section(self, name: str) -> Iterator[None]:
+        """Prefixes the names of the checks in the `with` block."""
+        self._prefix = f"{name}: "
+        try:
+            yield
+        finally:
+            self._prefix = ""
 
     def check(self, passed: object, name: str, detail: object = "") -> None:
         """Counts one check. `detail` is printed only if it fails."""
         if not passed:
             self.fail(name, str(detail)[:600])
             return
-        self.total += 1
+        with self._lock:
+            self.total += 1
         if self._verbose:
-            print_line(f"  ok   {self.archive}: {name}")
+            print_line(f"  ok   {self.archive}: {self._prefix}{name}")
 
     def equal(self, found: object, expected: object, name: str) -> None:
         self.check(found == expected, name, f"found {str(found)[:280]}, expected {expected}")
 
     def fail(self, name: str, detail: str) -> None:
-        self.total += 1
-        self.failed += 1
-        print_line(f"  FAIL {self.archive}: {name}: {detail}")
+        with self._lock:
+            self.total += 1
+            self.failed += 1
+        print_line(f"  FAIL {self.archive}: {self._prefix}{name}: {detail}")
 
     def skip(self, reason: str) -> None:
         print_line(f"  skip {self.archive}: {reason}")

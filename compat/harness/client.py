@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+import ssl
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -40,6 +41,7 @@ class Client:
         will: Will | None = None,
         manual_acks: bool = False,
         source: str | None = None,
+        tls: ssl.SSLContext | None = None,
     ) -> None:
         """Connects and reads the CONNACK. `version` is the protocol level: 4 for MQTT 3.1.1, or 5."""
         self.version = version
@@ -64,6 +66,10 @@ class Client:
 
         self._socket = socket.create_connection(("127.0.0.1", port), TIMEOUT, (source, 0) if source else None)
         try:
+            # Small packets would otherwise wait for the broker's delayed TCP acknowledgement.
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if tls:
+                self._socket = tls.wrap_socket(self._socket)
             self.send_packet(packets.CONNECT, body)
             connack = self.expect_packet(packets.CONNACK)
         except BaseException:

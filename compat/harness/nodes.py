@@ -16,6 +16,8 @@ from harness.rest import Response, quote
 from harness.waiting import TIMEOUT, poll
 
 ADMIN_KEY = "corpus-admin:test-secret-admin"
+# The file of an archive that `spanmq backup` wrote.
+BACKUP = "cluster.backup"
 # CONNACK codes: "server unavailable" of MQTT 3.1.1, "server unavailable" and "server busy" of MQTT 5.
 BUSY_CODES = (0x03, 0x88, 0x89)
 
@@ -79,6 +81,14 @@ class Nodes:
     def __exit__(self, *_exception: object) -> None:
         self.kill(*self._running)
 
+    def add_setting(self, name: str, line: str) -> None:
+        """Appends a line to the configuration of a node."""
+        with (self.folder / f"{name}.conf").open("a") as file:
+            file.write(f"{line}\n")
+
+    def is_started(self, name: str) -> bool:
+        return name in self._running
+
     def spawn(self, name: str) -> subprocess.Popen[bytes]:
         """Starts a node without waiting for it."""
         command = [self.binary, "start", "--config", f"{name}.conf"]
@@ -128,6 +138,25 @@ class Nodes:
             lambda response: response.status not in transient,
         )
 
+    def run_command(self, node: str, password: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command of the binary against a node, as the web user `admin`."""
+        variables = {
+            "SPANMQ_API": f"http://127.0.0.1:{self.ports.api(node)}",
+            "SPANMQ_USER": "admin",
+            "SPANMQ_PASSWORD": password,
+            # The command must not use the contexts or the proxy of the user who runs the check.
+            "XDG_CONFIG_HOME": str(self.folder),
+            "NO_PROXY": "127.0.0.1",
+        }
+        return subprocess.run(
+            [self.binary, *arguments, "--timeout", f"{TIMEOUT:.0f}s"],
+            cwd=self.folder,
+            env=processes.environment() | variables,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            encoding="utf-8",
+        )
+
     def connect(self, node: str, client_id: str, *, listener: str | None = None, **options: Any) -> Client:
         """Connects a client with the options of `Client`. Retries while the node is busy."""
         port = self.ports.other(f"{listener}-{node}") if listener else self.ports.mqtt(node)
@@ -150,12 +179,14 @@ class Nodes:
         listing = self.api(node, f"/retainer/messages?limit=1000&topic={quote(prefix + '#')}")
         if listing.status != 200:
             return {"": str(listing)}
-        values = {}
-        for item in listing.body["data"]:
-            message = self.api(node, f"/retainer/message/{quote(item['topic'])}")
-            payload = message.body.get("payload") if message.status == 200 else None
-            values[item["topic"].removeprefix(prefix)] = base64.b64decode(payload or "").decode()
-        return values
+        topics = [item["topic"] for item in listing.body["data"]]
+        return {topic.removeprefix(prefix): self.retained_value(node, topic) for topic in topics}
+
+    def retained_value(self, node: str, topic: str) -> str:
+        """The retained payload of a topic, or "" if it has none."""
+        message = self.api(node, f"/retainer/message/{quote(topic)}")
+        payload = message.body.get("payload") if message.status == 200 else None
+        return base64.b64decode(payload or "").decode()
 
     def _log(self, node: str) -> Path:
         return self.folder / f"{node}.log"

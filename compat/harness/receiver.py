@@ -1,4 +1,4 @@
-"""The remote of HTTP links: a server that accepts and records every request."""
+"""The remote of HTTP links: a server that records the requests that it accepts."""
 
 import http.server
 import threading
@@ -18,8 +18,13 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["content-length"]))
-        self.server.received.append(Request(self.path, self.headers, body))
-        self.send_response(204)
+        refused_prefix = self.server.refused_prefix
+        if refused_prefix and self.path.startswith(refused_prefix):
+            self.send_response(500)
+            self.send_header("content-length", "0")
+        else:
+            self.server.received.append(Request(self.path, self.headers, body))
+            self.send_response(204)
         self.end_headers()
 
     def do_PUT(self) -> None:
@@ -34,10 +39,12 @@ class Receiver(http.server.ThreadingHTTPServer):
 
     request_queue_size = 128
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, refused_prefix: str | None = None) -> None:
         super().__init__(("127.0.0.1", port), _Handler)
+        # Requests whose path starts with this prefix get status 500.
+        self.refused_prefix = refused_prefix
         self.received: list[Request] = []
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+        threading.Thread(target=self.serve_forever, kwargs={"poll_interval": 0.1}, daemon=True).start()
 
     def __exit__(self, *_exception: object) -> None:
         self.shutdown()

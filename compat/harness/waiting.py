@@ -23,7 +23,7 @@ def poll(ask: Callable[[], Result], accept: Callable[[Result], object] = bool, i
         time.sleep(interval)
 
 
-def concurrently(work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
+def concurrently(work: Callable[[Item], Result], items: Iterable[Item], threads: int = 24) -> list[Result]:
     """Applies `work` to the items in threads and returns the results in order."""
-    with ThreadPoolExecutor(24) as pool:
+    with ThreadPoolExecutor(threads) as pool:
         return list(pool.map(work, items))

@@ -27,6 +27,7 @@ Data folders of spanmq {version}.
 
 b1 is the remote of the cluster link, c1 the remote of the MQTT links, and s1 a site. Messages are buffered in both
 directions. All passwords, keys and tokens were created for this archive. The nodes only listened on 127.0.0.1.
+cluster.backup is a backup of the cluster of a1.
 
 The folders are as the nodes left them, except that `reserve` is omitted and the boot id in `clock` is zeroed.
 Sessions, messages and wills last at least 95 years. The open invitation lasts ten years, the maximum.

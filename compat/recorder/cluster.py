@@ -3,8 +3,8 @@
 from typing import Any
 
 from harness import processes
-from harness.nodes import ADMIN_KEY
-from recorder.recording import PORTS, REMOTES, Recording, pick, wait_for
+from harness.nodes import ADMIN_KEY, BACKUP
+from recorder.recording import PORTS, REMOTES, Recording, pick, require, wait_for
 
 USERS = "/authentication/password_based:built_in_database/users"
 DEVICE_RULE = '{allow, {clientid, {re, "^device-"}}, all, ["fleet/${clientid}/#"]}.'
@@ -141,6 +141,12 @@ def record_api_keys(recording: Recording) -> None:
         [scoped, "GET", "/clients", 403],
         [deleted, "GET", "/nodes", 401],
     ]
+
+
+def record_backup(recording: Recording) -> None:
+    """Writes the backup. The check compares it with expected.json, so the replicated state must be complete."""
+    result = recording.nodes.run_command("a1", "test-Password-admin", "backup", BACKUP)
+    require(result.returncode == 0, f"the backup failed: {result.stderr}")
 
 
 def record_listings(recording: Recording) -> None:

@@ -43,6 +43,7 @@ def run(recording: Recording) -> None:
     retained.record_retained_messages(recording)
     links.send_to_remotes(recording, members)
     cluster.record_listings(recording)
+    cluster.record_backup(recording)
     time.sleep(2)
 
     endings = {"stopped": _stop_cleanly, "killed": _fail_over_and_kill, "one-copy": _spool_and_kill}

@@ -20,7 +20,7 @@ def load_identity(message: Message) -> tuple[str, int]:
     return message.topic.split("/")[1], load_number(message.payload)
 
 
-class FirstReleaseChecks(ArchiveChecks):
+class Release01Checks(ArchiveChecks):
     def run(self) -> None:
         """Reads the recorded data, writes new data, restarts, and reads again."""
         all_nodes = self.expected["start"]
@@ -113,13 +113,15 @@ class FirstReleaseChecks(ArchiveChecks):
         self.check_resumed(publisher, "QoS 2 publisher")
         payload = bytes.fromhex(record["payload"])
         received, completed = repeat_qos2_publish(publisher, record["topic"], payload, record["pid"])
+        # A second delivery would arrive before this later message of the same publisher.
+        publisher.publish(record["topic"], b"marker", 2)
         publisher.disconnect()
         self.report.check(received[0] == packets.PUBREC, "QoS 2 retransmission: PUBREC", received)
         self.report.check(completed[0] == packets.PUBCOMP, "QoS 2 retransmission: PUBCOMP", completed)
         reader = self.nodes.connect(record["reader_at"], record["reader"])
-        reader.receive(quiet=2)
+        reader.receive(lambda: not reader.resumed or b"marker" in reader.payloads())
         reader.disconnect()
-        self.report.equal(len(reader.messages), 0, "QoS 2 retransmission: no second delivery")
+        self.report.equal(reader.payloads(), [b"marker"], "QoS 2 retransmission: no second delivery")
 
     def _check_link_buffers(self) -> None:
         sink = self.expected["linked"]

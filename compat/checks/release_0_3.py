@@ -5,7 +5,9 @@ import shutil
 from checks.budgets import BudgetChecks
 from checks.common import login_options
 from checks.http_links import HttpLinkChecks
-from checks.later_releases import LaterReleaseChecks
+from checks.release_0_2 import Release02Checks
+from harness import processes
+from harness.nodes import Nodes
 from harness.receiver import Receiver
 from harness.waiting import poll
 
@@ -13,13 +15,23 @@ from harness.waiting import poll
 JOINER = "j1"
 
 
-class ThirdReleaseChecks(LaterReleaseChecks, BudgetChecks, HttpLinkChecks):
+class Release03Checks(Release02Checks, BudgetChecks, HttpLinkChecks):
     def run(self) -> None:
         # A home that moves would disconnect the clients of the checks.
         self.nodes.variables["SPANMQ_SESSION__BALANCE"] = "false"
-        if not self.is_recorded_month():
-            self.check_volumes_in_their_month()
+        if self.has_expired_data():
+            self._check_in_the_past()
         super().run()
+
+    def has_expired_data(self) -> bool:
+        return not self.is_recorded_month()
+
+    def check_expiring_data(self) -> None:
+        """Runs only if `has_expired_data`, on nodes whose clocks are set back."""
+        self.check_volumes()
+
+    def check_data_folders(self) -> None:
+        super().check_data_folders()
         self._check_join_tokens()
 
     def check_first_start(self) -> None:
@@ -41,8 +53,27 @@ class ThirdReleaseChecks(LaterReleaseChecks, BudgetChecks, HttpLinkChecks):
                 self.check_exempt_class()
             self.raise_volume()
             super().check_with_remotes()
-            self.check_http_messages(receiver)
-            self.check_http_events(receiver)
+            self.check_http_backlogs(receiver)
+
+    def check_http_backlogs(self, receiver: Receiver) -> None:
+        self.check_http_messages(receiver)
+        self.check_http_events(receiver)
+
+    def check_restored_state(self) -> None:
+        super().check_restored_state()
+        self._check_bans()
+
+    def _check_in_the_past(self) -> None:
+        """Starts a copy of the members with their clocks set back to the recording."""
+        clock = processes.clock_variables(self.nodes.binary, self.expected["volume"]["at"] + 600)
+        if not clock:
+            self.report.skip("expired volumes and traces need libfaketime and a dynamically linked binary")
+            return
+        folder = shutil.copytree(self.nodes.folder, self.nodes.folder / "past")
+        with Nodes(self.nodes.binary, folder, self.nodes.ports) as nodes, self.report.section("clock set back"):
+            nodes.variables = self.nodes.variables | clock
+            nodes.start(*self.members)
+            type(self)(nodes, self.expected, self.report).check_expiring_data()
 
     def _check_tenants(self) -> None:
         for session in self.expected["sessions"]:

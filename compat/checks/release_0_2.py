@@ -2,12 +2,14 @@
 
 Each recorded session has a turn. Turn 0 is read after the first start, turn 1 after a restart, and turn 2 after one
 of three members has been killed. This shows that migrated data can be read again and that it is replicated.
+
+The checks of each later release extend these by overriding the public methods.
 """
 
-import time
-
-from checks.common import matches
+from checks import backups
+from checks.common import items_of, matches
 from checks.deliveries import DeliveryChecks
+from harness.nodes import BACKUP
 from harness.packets import fingerprint_key
 from harness.rest import Response, quote
 from harness.waiting import concurrently, poll
@@ -17,8 +19,17 @@ def all_homes_ok(response: Response) -> bool:
     return response.status == 200 and all(home["state"] == "ok" for home in response.body["homes"])
 
 
-class LaterReleaseChecks(DeliveryChecks):
+class Release02Checks(DeliveryChecks):
     def run(self) -> None:
+        # The archives set 3 s. On a busy machine, a member that restarts would then count as lost, and the others
+        # would resend its link buffers. Only an archive that lacks a member needs the short time.
+        if len(self.members) == len(self.expected["nodes"]):
+            self.nodes.variables["SPANMQ_CLUSTER__LOST_AFTER"] = "1h"
+        self.check_data_folders()
+        if (self.nodes.folder / BACKUP).exists():
+            self._check_restore()
+
+    def check_data_folders(self) -> None:
         can_lose_member = len(self.members) == 3
 
         self._start(*self.members)
@@ -35,10 +46,12 @@ class LaterReleaseChecks(DeliveryChecks):
         self.check_ended_sessions()
         self.check_load()
         self.check_wills(early_wills)
+        self.check_before_restart()
         self.report.progress("sessions and wills checked")
         self.write_new_data(retain=True)
 
         self.nodes.stop(*self.members)
+        self.report.progress("stopped")
         self._start(*self.members, *self.expected["remotes"])
         self.report.progress("restarted, with the remotes")
         self.check_replicated_state(self.members[:1])
@@ -54,10 +67,30 @@ class LaterReleaseChecks(DeliveryChecks):
     def check_first_start(self) -> None:
         """Further checks of a subclass, before anything is read or written."""
 
+    def check_before_restart(self) -> None:
+        """Further checks of a subclass, after the wills have been published."""
+
     def check_with_remotes(self) -> None:
         self._check_link_buffers()
         self._check_retained_sync()
         self._check_invitation()
+
+    def check_restored_state(self) -> None:
+        self.check_replicated_state(self.members)
+        self._check_records()
+        # The site still has the credentials that it received from the lost cluster.
+        self.check_link_recovers("s1", "corpus-a")
+
+    def _check_restore(self) -> None:
+        """Replaces the cluster with one empty node and restores the backup into it. The remotes keep running."""
+        self.nodes.kill(*filter(self.nodes.is_started, self.members))
+        error = backups.restore(self.nodes, self.members[0])
+        self.report.check(error is None, "the backup can be restored", error)
+        if error is None:
+            with self.report.section("restored"):
+                expected = backups.expected_after_restore(self.expected)
+                type(self)(self.nodes, expected, self.report).check_restored_state()
+        self.report.progress("backup checked")
 
     def _start(self, *names: str) -> None:
         self.nodes.start(*names)
@@ -76,12 +109,10 @@ class LaterReleaseChecks(DeliveryChecks):
         token = body["token"] if status == 200 else None
 
         for path, name_field, records in self.expected["lists"]:
-            status, body = self.nodes.api(node, path, token=token)
-            found = {}
-            if status == 200:
-                items = body["data"] if isinstance(body, dict) else body
-                found = {item[name_field]: item for item in items}
-            self.report.check(sorted(found) == sorted(record[name_field] for record in records), f"{path}: names", body)
+            response = self.nodes.api(node, path, token=token)
+            found = {item[name_field]: item for item in items_of(response)}
+            names = sorted(record[name_field] for record in records)
+            self.report.check(sorted(found) == names, f"{path}: names", response)
             for record in records:
                 name = record[name_field]
                 self.report.check(matches(record, found.get(name)), f"{path}: {name}", (record, found.get(name)))
@@ -105,19 +136,13 @@ class LaterReleaseChecks(DeliveryChecks):
             "the new session, message and retained value survive a restart",
         )
 
-    def _node_or_member(self, node: str | None) -> str:
-        """In expected.json, a node of `null` means any member of the cluster."""
-        return node or self.members[0]
-
     def _check_link_buffers(self) -> None:
         """With the remotes running again, the buffered messages must arrive in both directions."""
         for link in self.expected["paused"]:
             response = self.nodes.api(self.members[0], f"/cluster/links/link/{link}/resume", "POST")
             self.report.check(response.status in (200, 204), f"link {link} can be resumed", response)
         sinks = self.expected["sinks"]
-        clients = concurrently(
-            lambda sink: self.resume(self._node_or_member(sink["at"]), sink, sink["messages"]), sinks
-        )
+        clients = concurrently(lambda sink: self.resume(self.node_or_member(sink["at"]), sink, sink["messages"]), sinks)
         for sink, client in zip(sinks, clients, strict=True):
             # After a kill, a value that a class with `latest` had replaced may return.
             replaced = sink.get("replaced", ()) if "load" in self.expected else ()
@@ -130,19 +155,15 @@ class LaterReleaseChecks(DeliveryChecks):
     def _check_retained_sync(self) -> None:
         """Both sides changed retained values while the link was down. The later write must win."""
         for side in self.expected["synced"]:
-            node = self._node_or_member(side["at"])
-            found = self._wait_for_retained(node, side["prefix"], side["values"])
+            node = self.node_or_member(side["at"])
+            found = self.wait_for_retained(node, side["prefix"], side["values"])
             for topic in sorted({*side["values"], *side["deleted"], *found}):
                 name = f"retained sync: {side['prefix']}{topic} at {node}"
                 self.report.equal(found.get(topic), side["values"].get(topic), name)
 
-    def _wait_for_retained(self, node: str, prefix: str, values: dict[str, str]) -> dict[str, str]:
-        return poll(lambda: self.nodes.retained_values(node, prefix), lambda found: found == values)
-
     def _check_invitation(self) -> None:
         invitation = self.expected["invitation"]
-        if time.time() >= invitation["expires"] - 86400:
-            self.report.skip("the open invitation has reached the end of its ten years")
+        if not self.invitation_is_valid(invitation, "the open invitation"):
             return
         response = self.nodes.api(invitation["at"], "/cluster/invitation", "POST", {"token": invitation["token"]})
         self.report.check(response.status in (200, 201), "the open invitation can be accepted", response)
