@@ -188,8 +188,8 @@ class DeliveryChecks(ArchiveChecks):
                 return body
             return sorted([item["topic"], item["qos"], item["nl"], item["rap"], item.get("subid")] for item in body)
 
-        # During a failover, the response may be an error or an empty list.
-        return poll(listing, lambda found: isinstance(found, list) and (found or not session["filters"]))
+        # During a failover, the response may be an error.
+        return poll(listing, lambda found: isinstance(found, list))
 
     def _check_queue(self, session: Record, client: Client) -> None:
         name = f"session {session['id']}"

@@ -299,8 +299,17 @@ async fn subscriptions_of(
         ..SubscriptionFilter::default()
     });
     let node = Some(client.node.as_str());
-    let (rows, _) = gather::<Vec<Subscription>>(&*shared.node, &question, node).await;
+    let (rows, unreachable) = gather::<Vec<Subscription>>(&*shared.node, &question, node).await;
     let rows: Vec<_> = rows.into_iter().flat_map(|(_, rows)| rows).collect();
+    // A node that the session has left since the first question answers with an empty list.
+    if !unreachable.is_empty()
+        || rows.is_empty() && find(&shared, &client_id).await?.node != client.node
+    {
+        return Err(ApiError::unavailable(format!(
+            "Node {} has stopped answering for this client; try again",
+            client.node
+        )));
+    }
     Ok(HttpResponse::Ok().json(rows))
 }
 

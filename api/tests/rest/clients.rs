@@ -117,6 +117,14 @@ fn subscriptions_are_listed_by_client_and_filter() {
 }
 
 #[test]
+fn subscriptions_of_a_client_are_unavailable_if_its_node_fails_during_the_request() {
+    let rig = Rig::with(2, |_| {});
+    let _clients = three_clients(&rig);
+    *rig.nodes[1].answers_left.lock() = 1;
+    rig.admin().get("/clients/b/subscriptions").refused(503, "SERVICE_UNAVAILABLE");
+}
+
+#[test]
 fn routes_list_the_nodes_with_subscribers_for_each_filter() {
     let rig = Rig::with(2, |_| {});
     let mut clients = three_clients(&rig);

@@ -40,6 +40,8 @@ pub struct TestNode {
     pub local_alarms: Mutex<Vec<LocalAlarm>>,
     /// How much longer than usual a hash takes once it has started.
     pub hash_delay: Mutex<Duration>,
+    /// How many more questions of other nodes this one answers.
+    pub answers_left: Mutex<u32>,
     _data: tempfile::TempDir,
 }
 
@@ -194,7 +196,10 @@ impl Node for TestNode {
     }
 
     fn ask(&self, node: NodeId, question: Vec<u8>) -> BoxFuture<Option<Vec<u8>>> {
-        let asked = self.others().find(|other| other.id == node);
+        let asked = self.others().find(|other| other.id == node).filter(|other| {
+            let mut left = other.answers_left.lock();
+            left.checked_sub(1).map(|fewer| *left = fewer).is_some()
+        });
         Box::pin(async move { spanmq_api::answer(&*asked?, &question).await })
     }
 
@@ -361,6 +366,7 @@ fn make_node(
     let ports = LinkingPort(replicated.clone()).ports();
     let linking = Arc::new(Linking::start(&config, ports, runtime.clone()).unwrap());
     Arc::new(TestNode {
+        answers_left: Mutex::new(u32::MAX),
         id,
         broker: start_broker(id, replicated, &data.path().join("sessions")),
         replicated: replicated.clone(),
