@@ -44,7 +44,9 @@ pub(crate) struct Op {
     params: Vec<Parameter>,
     body: Option<Content>,
     responses: Vec<(u16, Option<(&'static str, Content)>)>,
-    schemas: Schemas,
+    /// Functions that add the schemas to which the operation refers. Only the document needs them,
+    /// and building them for each HTTP worker would slow the node's start.
+    schemas: Vec<fn(&mut Schemas)>,
     open: bool,
 }
 
@@ -83,11 +85,12 @@ impl Op {
     /// Documents a paginated response. Each row type gets its own page schema, named `PageOf` plus
     /// the type's name.
     pub(crate) fn page<T: ToSchema>(mut self) -> Self {
-        let name = format!("PageOf{}", T::name());
-        Page::<T>::schemas(&mut self.schemas);
         self.reference::<T>();
-        self.schemas.push((name.clone(), Page::<T>::schema()));
-        let schema = RefOr::<Schema>::Ref(Ref::from_schema_name(name));
+        self.schemas.push(|schemas| {
+            Page::<T>::schemas(schemas);
+            schemas.push((page_name::<T>(), Page::<T>::schema()));
+        });
+        let schema = RefOr::<Schema>::Ref(Ref::from_schema_name(page_name::<T>()));
         let content = ContentBuilder::new().schema(Some(schema)).build();
         self.answer(200, "application/json", content)
     }
@@ -141,11 +144,16 @@ impl Op {
     }
 
     fn reference<T: ToSchema>(&mut self) -> RefOr<Schema> {
-        let name = T::name().into_owned();
-        T::schemas(&mut self.schemas);
-        self.schemas.push((name.clone(), T::schema()));
-        RefOr::Ref(Ref::from_schema_name(name))
+        self.schemas.push(|schemas| {
+            T::schemas(schemas);
+            schemas.push((T::name().into_owned(), T::schema()));
+        });
+        RefOr::Ref(Ref::from_schema_name(T::name()))
     }
+}
+
+fn page_name<T: ToSchema>() -> String {
+    format!("PageOf{}", T::name())
 }
 
 struct Endpoint {
@@ -227,9 +235,9 @@ impl Table {
     /// Builds the OpenAPI document, with base path `/api/v5`.
     pub(crate) fn document(self) -> OpenApi {
         let mut paths = PathsBuilder::new();
-        let mut schemas = BTreeMap::new();
+        let mut schemas = Schemas::new();
         for entry in self.entries {
-            schemas.extend(entry.op.schemas.iter().cloned());
+            entry.op.schemas.iter().for_each(|add| add(&mut schemas));
             // Strip regular expressions from path parameters, because OpenAPI does not support
             // them.
             let path = entry.path.replace(":.+}", "}");
@@ -237,7 +245,7 @@ impl Table {
             paths = paths.path(path, PathItem::new(entry.method, operation));
         }
         let components = ComponentsBuilder::new()
-            .schemas_from_iter(schemas)
+            .schemas_from_iter(BTreeMap::from_iter(schemas))
             .security_scheme("basic", SecurityScheme::Http(Http::new(HttpAuthScheme::Basic)))
             .security_scheme("bearer", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
         OpenApiBuilder::new()
