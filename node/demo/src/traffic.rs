@@ -179,7 +179,9 @@ impl Truck {
                     (due + self.pause).max(Instant::now().checked_sub(POLL_PERIOD).unwrap_or(due));
             }
             let next_poll = Instant::now() + POLL_PERIOD;
-            let until = if self.open.len() < open_max { due.min(next_poll) } else { next_poll };
+            // Without a message to send, `due` stays in the past, and nothing would be read.
+            let can_send = publishing && self.open.len() < open_max;
+            let until = if can_send { due.min(next_poll) } else { next_poll };
             if let Some(Packet::PubAck(ack)) = connection.receive(Some(until))? {
                 self.settle(shared, &ack);
             }
@@ -315,6 +317,37 @@ mod tests {
         // Close the listener first, or the subscribers would wait for a CONNACK before they stop.
         drop(server);
         drop(traffic);
+        Ok(())
+    }
+
+    #[test]
+    fn publisher_reads_an_acknowledgement_that_arrives_after_publishing_has_stopped()
+    -> anyhow::Result<()> {
+        let (connect, publish, disconnect) = (1, 3, 14);
+        let server = TcpListener::bind("127.0.0.1:0")?;
+        let shared = Shared {
+            ledger: Arc::default(),
+            publishing: AtomicBool::new(true),
+            running: AtomicBool::new(true),
+            subscribed: Default::default(),
+        };
+        let (shared, port) = (Arc::new(shared), server.local_addr()?.port());
+        let truck = Truck { pause: Duration::from_millis(1), ..Truck::default() };
+        let of_truck = shared.clone();
+        spawn("truck", move || truck.drive(&of_truck, &[port]))?;
+        let (mut stream, _) = server.accept()?;
+        stream.set_read_timeout(Some(Duration::from_secs(120)))?;
+        assert_eq!(read_packet(&mut stream)?, connect);
+        // A Receive Maximum of 2 stops the truck after two messages.
+        stream.write_all(&[0x20, 6, 0, 0, 3, 0x21, 0, 2])?;
+        assert_eq!([read_packet(&mut stream)?, read_packet(&mut stream)?], [publish; 2]);
+        shared.publishing.store(false, Ordering::Relaxed);
+        for id in [1, 2] {
+            std::thread::sleep(2 * POLL_PERIOD);
+            stream.write_all(&[0x40, 2, 0, id])?;
+        }
+        assert_eq!(read_packet(&mut stream)?, disconnect);
+        assert_eq!(shared.ledger.lock().numbers(Instant::now()).acknowledged, 2);
         Ok(())
     }
 }
