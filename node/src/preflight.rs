@@ -1,4 +1,4 @@
-//! Startup checks for problems with the machine: ports, memory and file ownership. Each problem is
+//! Startup checks of the build and the machine: ports, memory and file ownership. Each problem is
 //! reported in one line, with its remedy.
 
 use std::fs::{self, File, TryLockError};
@@ -47,6 +47,16 @@ pub(crate) fn ports(config: &Config) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Warns at startup if this is a debug build, which is several times slower than a release build.
+pub(crate) fn build() {
+    if cfg!(debug_assertions) {
+        tracing::warn!(
+            "this is a debug build for the demo and the tests; do not measure or deploy it, but \
+             build with `cargo build --release`"
+        );
+    }
 }
 
 /// Warns at startup about low memory, because a process that is killed for lack of memory cannot

@@ -55,6 +55,7 @@ pub(crate) fn run(
     let _fail_points = fail::FailScenario::setup();
     let (log, set_level) = Log::start(&config);
     let reload = Reload { inputs, effective, set_level };
+    preflight::build();
     if config.cluster.name.as_str() == ClusterName::DEFAULT {
         tracing::info!("{}", ClusterName::DEFAULT_ADVICE);
     }

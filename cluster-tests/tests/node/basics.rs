@@ -42,6 +42,21 @@ fn a_message_reaches_a_subscriber_at_every_qos_and_in_both_versions() -> anyhow:
 }
 
 #[test]
+fn debug_build_warns_at_startup_against_measuring_or_deploying_it() -> anyhow::Result<()> {
+    let cluster = one()?;
+    let log = eventually(CLOSE, || {
+        let log = cluster.nodes[0].log();
+        anyhow::ensure!(log.contains("ready"), "{log}");
+        Ok(log)
+    })?;
+    // The profile of another program is unknown.
+    if std::env::var_os("SPANMQ_BIN").is_none() {
+        assert_eq!(log.contains("do not measure or deploy"), cfg!(debug_assertions), "{log}");
+    }
+    Ok(())
+}
+
+#[test]
 fn mqtt_5_publisher_gets_no_matching_subscribers_code() -> anyhow::Result<()> {
     let cluster = one()?;
     let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "pub")?;

@@ -46,6 +46,11 @@ const FRAME_PERIOD: Duration = Duration::from_millis(100);
 const SIGNALS_MAX: u32 = 3;
 /// The default duration of `--chaos`.
 const CHAOS_SECONDS: u64 = 60;
+/// The nodes give this warning too, but the demo does not show their logs.
+const BUILD_WARNING: &str = match cfg!(debug_assertions) {
+    true => "\nThis is a debug build. To measure or deploy SpanMQ, use `cargo build --release`.\n",
+    false => "",
+};
 const NEXT_STEPS: &str = "
 Try next:
   spanmq demo --chaos        a minute of killed nodes and cut links, with a verdict
@@ -93,7 +98,7 @@ pub fn run(args: &DemoArgs, available_memory: Option<u64>) -> anyhow::Result<boo
     let (good, verdict) = model.verdict();
     if model.layout.is_some() {
         // Ignore write errors, because standard output may be closed.
-        let _ = writeln!(std::io::stdout(), "\n{verdict}\n{NEXT_STEPS}");
+        let _ = writeln!(std::io::stdout(), "\n{verdict}\n{BUILD_WARNING}{NEXT_STEPS}");
     }
     Ok(good)
 }
