@@ -72,8 +72,12 @@ fn single_address_warning_clears_once_all_remote_nodes_are_listed() -> anyhow::R
         ["link", "add", "--both", "east", "west", "--topic", "t/#", "--server", &addresses[0]];
     let (_, warned) = command(&add, &env, b"", 0)?;
     link_becomes(&east, "west", has_single_address)?;
-    let (_, shown) = on_node(&east.nodes[0], &["link", "show", "west"], 0)?;
-    assert!(shown.contains("one address of a remote") && shown.contains("3 nodes"), "{shown}");
+    // The warning may count the remote's actors, and those connect one after the other.
+    eventually(SETTLE, || {
+        let (_, shown) = on_node(&east.nodes[0], &["link", "show", "west"], 0)?;
+        ensure!(shown.contains("one address of a remote") && shown.contains("3 nodes"), "{shown}");
+        Ok(())
+    })?;
     let back = link_becomes(&west, "east", |link| link["status"] == "running")?;
     assert!(!has_single_address(&back), "east has one node: {back:#}");
 

@@ -215,9 +215,11 @@ fn first_home_that_stays_for_the_clean_sessions_of_another_node_is_shown_as_ok()
     on_node(&cluster.nodes[0], &["cluster", "drain", "--timeout", "120s"], 0)?;
     cluster.nodes[0].fail_point("homes::standby", "return")?;
     on_node(&cluster.nodes[0], &["cluster", "drain", "--cancel"], 0)?;
-    // First homes go to the next node of a ring, so that of the third node fails over to n1.
     let moved = wait_for_home(&cluster.nodes[0], "n1", is_elsewhere)?;
-    let (third, name) = if is_on(&moved, "n2") { (2, "n3") } else { (1, "n2") };
+    let (second, third, name) = if is_on(&moved, "n2") { (1, 2, "n3") } else { (2, 1, "n2") };
+    // Either mirror can win a failover, so leave only n1 to take the home of the third node.
+    wait_for_home(&cluster.nodes[0], name, |home| home["state"] == "ok")?;
+    cluster.nodes[second].fail_point("homes::take_over", "return")?;
     cluster.nodes[third].kill();
     wait_for_home(&cluster.nodes[0], name, |home| is_on(home, "n1") && is_elsewhere(home))?;
     let port = cluster.nodes[0].mqtt_port();

@@ -176,6 +176,10 @@ impl HomeRole {
     }
 
     async fn take_over(&mut self, home: &Home, takeover: Takeover) {
+        #[cfg(feature = "testing")]
+        if fail::eval("homes::take_over", |_| ()).is_some() {
+            return;
+        }
         let command = match takeover.clone() {
             Takeover::FailOver(next) | Takeover::Salvage(next) => ClusterCommand::PutHome(next),
             Takeover::Adopt(next) => ClusterCommand::AdoptHome(next),

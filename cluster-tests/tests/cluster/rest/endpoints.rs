@@ -341,21 +341,29 @@ impl Round {
     /// Checks a node without a majority: reads succeed, and replicated writes fail with 503.
     fn check_without_majority(&self) -> anyhow::Result<()> {
         let streams = ["GET /events", "GET /readyz"];
-        for call in CALLS.iter().filter(|(operation, ..)| !streams.contains(operation)) {
-            let answer = self.call(call).with_context(|| call.0.to_owned())?;
-            let (status, text) = (answer.status, &answer.text);
-            let reads = call.0.starts_with("GET") || call.0 == "POST /backup/retained";
-            if reads {
-                anyhow::ensure!(status == 200, "{}: {status} {text}", call.0);
-            } else if !WITHOUT_MAJORITY.contains(&call.0) {
-                anyhow::ensure!(status == 503, "{}: {status} {text}", call.0);
-                anyhow::ensure!(
-                    answer.json()?["code"] == "SERVICE_UNAVAILABLE",
-                    "{}: {text}",
-                    call.0
-                );
-                anyhow::ensure!(answer.retry_after.is_some(), "{}: Retry-After", call.0);
-            }
+        let calls = CALLS.iter().filter(|(operation, ..)| !streams.contains(operation));
+        let (local, others): (Vec<_>, Vec<_>) =
+            calls.partition(|(operation, ..)| WITHOUT_MAJORITY.contains(operation));
+        // Many writes wait seconds for a quorum, so calls that change nothing run concurrently.
+        for calls in others.chunks(16) {
+            std::thread::scope(|scope| {
+                let start = |call| scope.spawn(move || self.call_without_majority(call));
+                let threads: Vec<_> = calls.iter().copied().map(start).collect();
+                threads.into_iter().try_for_each(|thread| thread.join().expect("no panic"))
+            })?;
+        }
+        local.into_iter().try_for_each(|call| self.call_without_majority(call))
+    }
+
+    fn call_without_majority(&self, call: &(&str, &str, &str, u16)) -> anyhow::Result<()> {
+        let answer = self.call(call).with_context(|| call.0.to_owned())?;
+        let (status, text) = (answer.status, &answer.text);
+        if call.0.starts_with("GET") || call.0 == "POST /backup/retained" {
+            anyhow::ensure!(status == 200, "{}: {status} {text}", call.0);
+        } else if !WITHOUT_MAJORITY.contains(&call.0) {
+            anyhow::ensure!(status == 503, "{}: {status} {text}", call.0);
+            anyhow::ensure!(answer.json()?["code"] == "SERVICE_UNAVAILABLE", "{}: {text}", call.0);
+            anyhow::ensure!(answer.retry_after.is_some(), "{}: Retry-After", call.0);
         }
         Ok(())
     }

@@ -79,8 +79,9 @@ fn until_the_end(client: &mut Client) -> anyhow::Result<Vec<ReceivedMessage>> {
 /// Returns the retained payloads that a new subscriber to `filter` receives.
 fn retained_at(port: u16, filter: &str) -> anyhow::Result<Vec<Vec<u8>>> {
     let mut late = Client::simple(port, "late")?;
-    late.subscribe(filter, 1)?;
-    late.subscribe("end", 1)?;
+    // At QoS 1, mosquitto would hold the end marker back behind 20 unacknowledged messages.
+    late.subscribe(filter, 0)?;
+    late.subscribe("end", 0)?;
     late.publish("end", b"end", 1)?;
     let came = until_the_end(&mut late)?;
     Ok(came.into_iter().filter(|message| message.2).map(|message| message.3).collect())
