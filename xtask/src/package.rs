@@ -13,12 +13,13 @@ use crate::{binary, notices, root};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-const FILES: [(&str, &str); 8] = [
+const FILES: [(&str, &str); 9] = [
     ("deploy/systemd/spanmq.service", "usr/lib/systemd/system/spanmq.service"),
     ("deploy/systemd/spanmq.env", "usr/share/spanmq/spanmq.env"),
     ("deploy/package/spanmq.conf", "usr/share/spanmq/spanmq.conf"),
     ("deploy/spanmq.conf", "usr/share/spanmq/example.conf"),
     ("docs/operations.md", "usr/share/doc/spanmq/operations.md"),
+    ("docs/upgrading.md", "usr/share/doc/spanmq/upgrading.md"),
     ("LICENSE", "usr/share/doc/spanmq/LICENSE"),
     // A second copy of the licence, because slim container images do not install /usr/share/doc.
     ("LICENSE", "usr/share/licenses/spanmq/LICENSE"),
