@@ -6,6 +6,7 @@ mod binary;
 mod ci;
 mod conformance;
 mod cost;
+mod demo;
 mod edges;
 mod notices;
 mod package;
@@ -24,7 +25,7 @@ use anyhow::{Context, bail};
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(name = "cargo xtask", about = "Tests and checks of the SpanMQ workspace")]
+#[command(name = "cargo xtask", about = "The demo, tests and checks of the SpanMQ workspace")]
 struct Args {
     #[command(subcommand)]
     task: Task,
@@ -32,6 +33,9 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Task {
+    /// Builds a debug node, and runs the demo of two linked clusters.
+    #[command(disable_help_flag = true)]
+    Demo(demo::Args),
     /// Builds the node, then runs every test that needs only Rust.
     Test(suite::Args),
     /// Checks formatting, tidy, the conformance table, licences, lints and docs.
@@ -74,6 +78,7 @@ enum Task {
 
 fn main() -> anyhow::Result<()> {
     match Args::parse().task {
+        Task::Demo(args) => demo::run(&args),
         Task::Test(args) => suite::run(&args),
         Task::Ci { quick } => ci::run(quick),
         Task::Cost { update } => cost::run(update),

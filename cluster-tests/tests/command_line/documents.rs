@@ -19,7 +19,7 @@ const PAGE_LIMIT: Duration = Duration::from_secs(120);
 /// A stub for `cargo` that handles the commands in the pages, because real builds take minutes.
 const CARGO: &str = r#"#!/usr/bin/env bash
 case "$*" in
-  "run --release -- demo") exec spanmq demo --seconds 2 ;;
+  "xtask demo") exec spanmq demo --seconds 2 ;;
   "build --release") ;;
   # This is one of them.
   "xtask test") ;;

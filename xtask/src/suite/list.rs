@@ -93,16 +93,20 @@ impl Test<'_> {
 /// Builds the node and all tests, with cargo's progress visible. Returns the binaries sorted by
 /// [`Kind`].
 pub(super) fn build() -> anyhow::Result<Vec<Binary>> {
-    let mut cargo = child("cargo");
-    cargo.args(["test", "--no-run", "--message-format=json-render-diagnostics"]).args(WORKSPACE);
-    let mut binaries = Vec::new();
-    for line in output(&mut cargo)?.lines() {
-        let message =
-            serde_json::from_str(line).with_context(|| format!("cargo printed {line}"))?;
-        binaries.extend(Binary::parse(&message, &root()));
-    }
+    let built = executables(&[&["test", "--no-run"][..], &WORKSPACE].concat())?;
+    let mut binaries = Vec::from_iter(built.iter().filter_map(|it| Binary::parse(it, &root())));
     binaries.sort();
     Ok(binaries)
+}
+
+/// Runs cargo with `args`, and returns its JSON message for each executable.
+pub(crate) fn executables(args: &[&str]) -> anyhow::Result<Vec<Value>> {
+    let printed =
+        output(child("cargo").args(args).arg("--message-format=json-render-diagnostics"))?;
+    let parse = |line| serde_json::from_str(line).with_context(|| format!("cargo printed {line}"));
+    let mut messages = printed.lines().map(parse).collect::<anyhow::Result<Vec<Value>>>()?;
+    messages.retain(|message| message["executable"].is_string());
+    Ok(messages)
 }
 
 pub(super) fn tests(binaries: &[Binary]) -> anyhow::Result<Vec<Test<'_>>> {

@@ -1,6 +1,7 @@
 //! `cargo xtask test`: builds the node and all tests, and runs each test in a process of its own,
 //! several at a time (docs/decisions/0027). A test that fails is not tried again.
 
+mod admission;
 mod list;
 mod report;
 mod runner;
@@ -11,12 +12,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
+use self::admission::Admission;
+pub(crate) use self::list::executables;
 use self::runner::Runner;
 
-/// Tests with real nodes are idle for about two thirds of their time, so three can share a core.
-const JOBS_PER_CORE: usize = 3;
-/// Maximum default number of parallel tests. Each may start six nodes, so memory is the limit.
-const JOBS_MAX: usize = 24;
 /// The timeout of one test. It is well above the tests' own timeouts, which give better error
 /// messages.
 const TEST_TIME_MAX: Duration = Duration::from_secs(900);
@@ -30,7 +29,7 @@ pub(crate) struct Args {
     /// Runs only the tests whose full name, such as `cluster-tests/homes::failures::…`, contains
     /// one of these.
     filters: Vec<String>,
-    /// Number of tests that run in parallel [default: three for each core].
+    /// Number of tests that run in parallel [default: as many as keep the cores busy].
     #[arg(short, long, value_name = "N")]
     jobs: Option<NonZero<usize>>,
     /// Runs each test this many times, to find flaky tests.
@@ -58,11 +57,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     ensure!(!tests.is_empty(), "no test matches {:?}; {skipped} were skipped", args.filters);
 
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let jobs = args.jobs.map_or((cores * JOBS_PER_CORE).min(JOBS_MAX), usize::from);
+    let admission = args.jobs.map_or(Admission::by_load(cores), |it| Admission::fixed(it.get()));
     // The tests' folder is outside `target`, whose path may be too long for a Unix socket.
     let folder = std::env::temp_dir().join(format!("spanmq-tests-{}", std::process::id()));
     fs::create_dir(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
-    let runner = Runner { jobs, time_max: TEST_TIME_MAX, folder };
+    let mut runner = Runner { admission, time_max: TEST_TIME_MAX, folder };
     let queue = tests.iter().flat_map(|test| std::iter::repeat_n(test, args.repeat.get()));
     let report = runner.run(queue.collect())?;
     println!("{}", report.summary(skipped));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// The prefix of the line that a test prints when a tool is missing
 /// (`cluster_tests::harness::tools`).
 const NOT_TESTED: &str = "NOT TESTED";
-const SLOWEST_SHOWN: usize = 5;
+const SLOWEST_SHOWN: usize = 10;
 
 pub(super) struct Report {
     begun: Instant,

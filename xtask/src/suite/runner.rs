@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
+use super::admission::{Admission, runnable_threads};
 use super::list::Test;
 use super::report::Report;
 
@@ -17,7 +18,7 @@ const POLL: Duration = Duration::from_millis(5);
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct Runner {
-    pub(super) jobs: usize,
+    pub(super) admission: Admission,
     /// The time limit of one test. A test that exceeds it is killed and fails.
     pub(super) time_max: Duration,
     /// Holds a folder for each running or failed test, with its output and its temporary files.
@@ -40,8 +41,8 @@ impl Drop for Running<'_> {
 }
 
 impl Runner {
-    pub(super) fn run(&self, mut queue: Vec<&Test<'_>>) -> anyhow::Result<Report> {
-        println!("running {} tests, {} at a time", queue.len(), self.jobs);
+    pub(super) fn run(&mut self, mut queue: Vec<&Test<'_>>) -> anyhow::Result<Report> {
+        println!("running {} tests, up to {} at a time", queue.len(), self.admission.jobs_max);
         let mut report = Report::new(queue.len());
         queue.sort_by_key(|test| test.runs_alone());
         let mut queue = Vec::from_iter(queue.into_iter().enumerate());
@@ -57,6 +58,7 @@ impl Runner {
                 println!("{}", report.progress(&oldest.test.full_name(), oldest.begun.elapsed()));
             }
             std::thread::sleep(POLL);
+            self.admission.observe(runnable_threads().unwrap_or(u32::MAX), POLL);
             for mut one in std::mem::take(&mut running) {
                 if !self.collect(&mut one, &mut report)? {
                     running.push(one);
@@ -66,11 +68,11 @@ impl Runner {
     }
 
     /// The position of the first test in `queue` that may start beside the running ones.
-    fn next(&self, queue: &[(usize, &Test<'_>)], running: &[Running<'_>]) -> Option<usize> {
+    fn next(&mut self, queue: &[(usize, &Test<'_>)], running: &[Running<'_>]) -> Option<usize> {
         let has_heavy = running.iter().any(|it| it.test.is_heavy());
         let at = queue.iter().position(|(_, test)| !(has_heavy && test.is_heavy()))?;
-        let jobs = if queue[at].1.runs_alone() { 1 } else { self.jobs };
-        (running.len() < jobs).then_some(at)
+        let must_wait = queue[at].1.runs_alone() && !running.is_empty();
+        (!must_wait && self.admission.admit(running.len())).then_some(at)
     }
 
     fn start<'a>(&self, number: usize, test: &'a Test<'a>) -> anyhow::Result<Running<'a>> {
@@ -154,7 +156,8 @@ echo "test result: ok. 1 passed; 0 failed"
         let binary = Binary { kind: Kind::Unit, name: "b".into(), path, package };
         let test = |name: &&str| Test { binary: &binary, name: (*name).into(), is_ignored: false };
         let tests: Vec<_> = names.iter().map(test).collect();
-        let runner = Runner { jobs: 2, time_max, folder: dir.path().join("tests") };
+        let folder = dir.path().join("tests");
+        let mut runner = Runner { admission: Admission::fixed(2), time_max, folder };
         fs::create_dir(&runner.folder)?;
         let report = runner.run(tests.iter().collect())?;
         let logs = fs::read_dir(&runner.folder)?;
