@@ -31,7 +31,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # .ci/full builds the released versions from their commits.
+          # .ci/run counts the commits, and .ci/full builds the released versions from theirs.
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-node@v5
