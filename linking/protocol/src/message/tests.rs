@@ -50,6 +50,22 @@ fn erlang_message_record_with_a_field_too_few_or_too_many_is_refused() {
     }
 }
 
+// W-51: EMQX leaves the trace context of OpenTelemetry in the last field.
+#[test]
+fn large_integer_and_function_are_accepted_only_in_an_unused_field() {
+    let whole = record().encode(true);
+    let trace_id = [&[110, 16, 0][..], &[0xff; 16]].concat();
+    let function = [&[112, 0, 0, 0, 44][..], &[0; 40]].concat();
+    let (head, _empty_map) = whole.split_at(whole.len() - 5);
+    let traced = [head, &[116, 0, 0, 0, 1], &trace_id, &function].concat();
+    assert_eq!(MessageRecord::decode(traced.into(), LIMITS).unwrap().message, record());
+
+    let (head, _timestamp) = head.split_at(head.len() - 9);
+    let invalid = [head, &trace_id, &[116, 0, 0, 0, 0]].concat();
+    let decoded = MessageRecord::decode(invalid.into(), LIMITS);
+    assert_eq!(decoded, Err(MessageError::BadField("timestamp")));
+}
+
 #[test]
 fn payload_encoded_as_a_nested_erlang_iolist_decodes_to_flat_bytes() {
     let whole = record().encode(true);

@@ -113,16 +113,40 @@ impl<'a> Input<'a> {
             106 => Ok(Term::List(Vec::new())),
             108 => self.list(depth),
             116 => self.map(depth),
-            tag => Err(TermError::UnsupportedTag(tag)),
+            tag => self.skip(tag, depth).map(|()| Term::Opaque),
         }
     }
 
-    /// A big integer of `count` little-endian bytes after a sign byte (tags 110, 111).
+    /// Skips the rest of a term whose value is never needed.
+    fn skip(&mut self, tag: u8, depth: usize) -> Result<(), TermError> {
+        // After its length, if it has one, each consists of nested terms and then raw bytes.
+        let (terms, bytes) = match tag {
+            // A bit string.
+            77 => (0, self.length32()?.saturating_add(1)),
+            // Process IDs, ports and references, each with the name of its node.
+            88 | 120 => (1, 12),
+            103 => (1, 9),
+            89 => (1, 8),
+            101 | 102 => (1, 5),
+            90 => (1, self.length16()?.saturating_mul(4).saturating_add(4)),
+            114 => (1, self.length16()?.saturating_mul(4).saturating_add(1)),
+            // Functions. The length of a closure includes the length field.
+            112 => (0, self.length32()?.checked_sub(4).ok_or(TermError::Truncated)?),
+            113 => (3, 0),
+            117 => (self.length32()?.saturating_add(4), 0),
+            _ => return Err(TermError::UnsupportedTag(tag)),
+        };
+        self.sequence(terms, depth)?;
+        self.take(bytes).map(drop)
+    }
+
+    /// A big integer of `count` little-endian bytes after a sign byte (tags 110, 111). One that does
+    /// not fit 64 bits is opaque.
     fn big(&mut self, count: usize) -> Result<Term<'a>, TermError> {
         let negative = match self.byte()? {
             0 => false,
             1 => true,
-            _ => return Err(TermError::IntegerTooLarge),
+            _ => return Err(TermError::BadSign),
         };
         let digits = self.take(count)?;
         let mut magnitude: u64 = 0;
@@ -130,7 +154,7 @@ impl<'a> Input<'a> {
             let shifted = match u32::try_from(place).ok().and_then(|p| p.checked_mul(8)) {
                 Some(bits) if bits < u64::BITS => u64::from(*digit) << bits,
                 _ if *digit == 0 => 0,
-                _ => return Err(TermError::IntegerTooLarge),
+                _ => return Ok(Term::Opaque),
             };
             magnitude |= shifted;
         }
@@ -139,7 +163,7 @@ impl<'a> Input<'a> {
         } else {
             i64::try_from(magnitude).ok()
         };
-        value.map(Term::Int).ok_or(TermError::IntegerTooLarge)
+        Ok(value.map_or(Term::Opaque, Term::Int))
     }
 
     /// The old decimal float: 31 bytes of text padded with zeros (tag 99).
@@ -189,10 +213,12 @@ impl<'a> Input<'a> {
     fn list(&mut self, depth: usize) -> Result<Term<'a>, TermError> {
         let count = self.length32()?;
         let elements = self.sequence(count, depth)?;
-        match self.byte()? {
-            106 => Ok(Term::List(elements)),
-            _ => Err(TermError::ImproperList),
+        if let Some(rest) = self.rest.strip_prefix(&[106]) {
+            self.rest = rest;
+            return Ok(Term::List(elements));
         }
+        // An improper list ends with another term than the empty list.
+        self.sequence(1, depth).map(|_| Term::Opaque)
     }
 
     fn map(&mut self, depth: usize) -> Result<Term<'a>, TermError> {

@@ -84,6 +84,9 @@ pub enum Term<'a> {
     List(Vec<Term<'a>>),
     /// Key-value pairs in the order received. With duplicate keys, the last one wins.
     Map(Vec<(Term<'a>, Term<'a>)>),
+    /// A well-formed term of a type that no field of the protocol has, such as a function. It may
+    /// occur in a field that is not read (W-51).
+    Opaque,
 }
 
 /// Why a payload is not a term we accept.
@@ -99,12 +102,10 @@ pub enum TermError {
     UnsupportedTag(u8),
     #[error("an atom is not valid text")]
     BadAtom,
-    #[error("an integer does not fit 64 bits")]
-    IntegerTooLarge,
+    #[error("an integer has an invalid sign")]
+    BadSign,
     #[error("a float is not finite or not readable")]
     BadFloat,
-    #[error("a list does not end properly")]
-    ImproperList,
     #[error("terms are nested deeper than the limit")]
     TooDeep,
     #[error("the payload holds more terms than the limit")]

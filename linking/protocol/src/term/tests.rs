@@ -12,6 +12,20 @@ fn with_version(term: &[u8]) -> Vec<u8> {
     [&[131], term].concat()
 }
 
+/// Checks that exactly the bytes of `term` are skipped, and that every shorter input is refused.
+fn assert_skipped(term: &[u8]) {
+    let pair = with_version(&[&[104, 2], term, &[97, 7]].concat());
+    let expected = Term::Tuple(vec![Term::Opaque, Term::Int(7)]);
+    assert_eq!(
+        decode(&pair, LIMITS),
+        Ok(Decoded { term: expected, trailing_bytes: 0 }),
+        "{term:?}"
+    );
+    for length in 0..term.len() {
+        fails(&with_version(&term[..length]));
+    }
+}
+
 #[test]
 fn current_and_legacy_term_tags_are_decoded() {
     let atom = |text: &'static str| Term::Atom(AtomText(text.into()));
@@ -37,16 +51,14 @@ fn current_and_legacy_term_tags_are_decoded() {
 }
 
 #[test]
-fn integers_beyond_64_bits_are_refused_and_boundary_values_accepted() {
-    let too_large: [&[u8]; 4] = [
+fn integers_beyond_64_bits_are_opaque_and_boundary_values_accepted() {
+    let too_large: [&[u8]; 3] = [
         &[110, 9, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1],
         &[110, 8, 0, 0, 0, 0, 0, 0, 0, 0, 128],
         &[110, 8, 1, 1, 0, 0, 0, 0, 0, 0, 128],
-        &[110, 1, 2, 0],
     ];
-    for bytes in too_large {
-        assert_eq!(fails(&with_version(bytes)), TermError::IntegerTooLarge, "{bytes:?}");
-    }
+    too_large.into_iter().for_each(assert_skipped);
+    assert_eq!(fails(&[131, 110, 1, 2, 0]), TermError::BadSign);
     for value in [0, 255, 256, -1, i64::from(i32::MAX), i64::MAX, i64::MIN, 1_790_000_000_123] {
         let mut out = Encoder::default();
         out.int(value);
@@ -54,9 +66,38 @@ fn integers_beyond_64_bits_are_refused_and_boundary_values_accepted() {
     }
 }
 
+// W-51
 #[test]
-fn funs_pids_references_and_ports_are_refused() {
-    for tag in [77, 82, 88, 89, 90, 101, 102, 103, 112, 113, 114, 117, 120, 131, 80, 0, 255] {
+fn functions_pids_references_ports_and_bit_strings_are_skipped() {
+    let atom: &[u8] = &[119, 1, b'n'];
+    let with_node = |head: &[u8], bytes: usize| [head, atom, &vec![1; bytes]].concat();
+    let terms = [
+        vec![77, 0, 0, 0, 2, 3, 0xff, 0xe0],
+        with_node(&[88], 12),
+        with_node(&[103], 9),
+        with_node(&[89], 8),
+        with_node(&[102], 5),
+        with_node(&[120], 12),
+        with_node(&[101], 5),
+        with_node(&[90, 0, 3], 16),
+        with_node(&[114, 0, 3], 13),
+        [&[112, 0, 0, 0, 54][..], &[1; 50]].concat(),
+        [&[113], atom, atom, &[97, 2]].concat(),
+        [&[117, 0, 0, 0, 1], &with_node(&[103], 9)[..], atom, &[97, 0, 97, 0, 106]].concat(),
+    ];
+    terms.iter().for_each(|term| assert_skipped(term));
+}
+
+#[test]
+fn skipped_terms_count_towards_the_depth_limit() {
+    assert_eq!(fails(&with_version(&[88; 1_000_000])), TermError::TooDeep);
+    let tails = [108, 0, 0, 0, 0].repeat(100_000);
+    assert_eq!(fails(&with_version(&tails)), TermError::TooDeep);
+}
+
+#[test]
+fn tags_that_begin_no_term_are_refused() {
+    for tag in [82, 131, 80, 0, 255] {
         assert_eq!(fails(&[131, tag]), TermError::UnsupportedTag(tag));
     }
 }
@@ -92,8 +133,8 @@ fn list_with_too_many_terms_is_refused_even_if_each_is_tiny() {
 }
 
 #[test]
-fn improper_list_is_refused() {
-    assert_eq!(fails(&[131, 108, 0, 0, 0, 1, 97, 1, 97, 2]), TermError::ImproperList);
+fn improper_list_is_skipped() {
+    assert_skipped(&[108, 0, 0, 0, 1, 97, 1, 97, 2]);
 }
 
 #[test]
@@ -203,7 +244,7 @@ proptest! {
         data in proptest::collection::vec(
             prop_oneof![
                 Just(97_u8), Just(104), Just(106), Just(108), Just(109), Just(110), Just(116),
-                Just(119), Just(107), 0_u8..12,
+                Just(119), Just(107), Just(88), Just(90), Just(112), Just(117), 0_u8..12,
             ],
             0..200,
         ),

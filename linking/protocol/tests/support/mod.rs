@@ -67,6 +67,7 @@ pub(crate) fn notation(payload: &Bytes) -> String {
 fn write_term(term: &Term<'_>, sorted: bool, out: &mut String) {
     match term {
         Term::Int(value) => out.push_str(&value.to_string()),
+        Term::Opaque => out.push_str("#Opaque"),
         Term::Float(value) => out.push_str(&value.to_string()),
         Term::Atom(atom) => {
             let text = atom.as_str();
