@@ -11,6 +11,9 @@ const CLOCK_SET_S: u64 = 1_735_689_600;
 /// A node stores its byte count whenever it has used another 1/`STEPS` of the volume cap, so a
 /// crash forgets at most that much usage.
 const STEPS: u64 = 1_000;
+/// Several nodes share only 1/`PORTIONS` of the remaining volume at a time. A node's usage is
+/// unknown to the others until it is stored, and with whole shares they would soon use it again.
+const PORTIONS: u64 = 8;
 
 /// One node's volume usage, as stored in the replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,8 +52,8 @@ pub struct Volume {
 
 impl Volume {
     /// Computes this node's view of the quota. Each of the `senders` nodes may use an equal part of
-    /// the quota that remains according to the stored counts. Together they therefore stay within
-    /// the limit, even while they cannot store their counts.
+    /// the quota that remains according to the stored counts. Together they exceed the limit only
+    /// by the parts of those that fail to store their counts until the others have used the rest.
     pub fn of(
         (limit, period): (u64, Period),
         now_s: u64,
@@ -67,7 +70,8 @@ impl Volume {
         let counted =
             own.filter(|it| it.counter.run == counter.run).map_or(0, |it| it.counter.bytes);
         let unstored_bytes = counter.bytes.saturating_sub(counted);
-        let part = limit.saturating_sub(stored).div_ceil(senders.max(1));
+        let parts = if senders > 1 { senders * PORTIONS } else { 1 };
+        let part = limit.saturating_sub(stored).div_ceil(parts);
         let record = VolumeRecord {
             since_s,
             bytes: own.as_ref().map_or(0, bytes) + unstored_bytes,
@@ -135,11 +139,54 @@ mod tests {
 
     #[test]
     fn each_node_may_use_an_equal_part_of_the_remaining_volume_cap() {
-        let seen = volume(MARCH_S, record(MARCH_S, 100, 1), &[record(MARCH_S, 600, 7)]);
-        assert_eq!((seen.used, seen.allowance), (730, 100 - 30));
+        let seen = volume(MARCH_S, record(MARCH_S, 10, 1), &[record(MARCH_S, 30, 7)]);
+        assert_eq!((seen.used, seen.allowance), (70, 40 - 30));
         let stored = seen.unstored.unwrap();
-        let again = volume(MARCH_S, stored, &[record(MARCH_S, 600, 7)]);
-        assert_eq!((again.used, again.allowance, again.unstored), (730, 90, None));
+        let again = volume(MARCH_S, stored, &[record(MARCH_S, 30, 7)]);
+        assert_eq!((again.used, again.allowance, again.unstored), (70, 39, None));
+    }
+
+    const LIMIT: u64 = 1_000_000;
+
+    /// The total usage of nodes that always use their whole allowance. Each stores its count in the
+    /// rounds that are multiples of its period.
+    fn total_usage(periods: &[u64]) -> u64 {
+        let (mut used, mut stored) = (vec![0; periods.len()], vec![None; periods.len()]);
+        for round in 1..=5_000 {
+            for (node, period) in periods.iter().enumerate() {
+                let view = |bytes, stored: &[Option<VolumeRecord>]| {
+                    let others = stored.iter().enumerate().filter(|(other, _)| *other != node);
+                    let others = Vec::from_iter(others.filter_map(|(_, record)| *record));
+                    let (counter, senders) = (Counter { run: 1, bytes }, periods.len() as u64);
+                    Volume::of(
+                        (LIMIT, Period::Day),
+                        MARCH_S,
+                        counter,
+                        (stored[node], &others),
+                        senders,
+                    )
+                };
+                used[node] += view(used[node], &stored).allowance;
+                if round % period == 0 {
+                    stored[node] = view(used[node], &stored).unstored.or(stored[node]);
+                }
+            }
+        }
+        used.iter().sum()
+    }
+
+    #[test]
+    fn nodes_that_store_their_counts_at_different_paces_stay_within_the_volume() {
+        for periods in [&[1][..], &[1, 8], &[1, 1, 1], &[1, 8, 8], &[1, 1, 8, 8, 8]] {
+            let (used, rounding) = (total_usage(periods), periods.len() as u64);
+            assert!((LIMIT..=LIMIT + rounding).contains(&used), "{periods:?}: {used}");
+        }
+    }
+
+    #[test]
+    fn node_that_never_stores_its_count_exceeds_the_volume_only_by_its_part() {
+        let used = total_usage(&[1, 1, u64::MAX]);
+        assert!((LIMIT..LIMIT + LIMIT / 23).contains(&used), "{used}");
     }
 
     #[test]
