@@ -60,11 +60,17 @@ fn demo_keys_inject_faults_and_quitting_cleans_up() -> anyhow::Result<()> {
     let mut demo = Demo::start(&[], &[])?;
     demo.terminal.wait_for("the first message has crossed", STEP_TIMEOUT)?;
     assert_eq!(demo.nodes()?.len(), 6);
-    demo.terminal.press("f")?;
-    for step in ["received from truck-1", "received over link us-east", "acknowledged by service-"]
-    {
-        demo.terminal.wait_for(step, STEP_TIMEOUT)?;
-    }
+    // A trace lasts two seconds, and on a busy machine the remote may join it too late. The key is
+    // ignored while one runs.
+    let steps = ["received from truck-1", "received over link us-east", "acknowledged by service-"];
+    eventually(STEP_TIMEOUT, || {
+        let screen = demo.terminal.text();
+        if steps.iter().all(|step| screen.contains(step)) {
+            return Ok(());
+        }
+        demo.terminal.press("f")?;
+        anyhow::bail!("waiting for {steps:?}:\n{screen}")
+    })?;
     demo.terminal.press("\x1b[Bk")?;
     demo.terminal.wait_for("kill -9 n2 of eu-west", STEP_TIMEOUT)?;
     demo.terminal.press("r")?;

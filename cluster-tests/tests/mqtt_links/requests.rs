@@ -11,7 +11,6 @@ use crate::brokers::Foreign;
 use crate::*;
 
 const CLIENTS: usize = 40;
-const REQUESTS_EACH: usize = 25;
 const UNANNOUNCED: &str = "spanmq_subscribes_unannounced_total";
 
 /// Replies on the topic named in each request's payload. An empty request stops it.
@@ -38,15 +37,20 @@ fn timed_out(local: &Cluster) -> Result<f64> {
     local.nodes.iter().map(|node| node.metric(UNANNOUNCED)).sum()
 }
 
-/// Checks that each request over the link gets its response: 1,000 requests without added latency,
-/// and 1,000 with a round trip of 150 ms.
-fn all_are_answered(local: &Cluster, remote_port: u16, lines: &[FaultProxy]) -> Result<()> {
+/// Checks that each request over the link gets its response. All clients send `count` requests
+/// without added latency, and as many with a round trip of 150 ms.
+fn all_are_answered(
+    local: &Cluster,
+    remote_port: u16,
+    lines: &[FaultProxy],
+    count: usize,
+) -> Result<()> {
     let mut responder = client(remote_port)?;
     responder.subscribe("up/request", 0)?;
     let responder = std::thread::spawn(|| respond(responder));
     let ask = |name: String, number| -> Result<()> {
         let mut client = requester(local, &name, number)?;
-        for request in 0..REQUESTS_EACH {
+        for request in 0..count {
             let topic = format!("down/{name}/{request}");
             client.subscribe(&topic, 0)?;
             client.send_publish("up/request", topic.as_bytes(), 1, false, &[])?;
@@ -84,19 +88,34 @@ fn cluster_link(local: &Cluster, remote: &Cluster) -> Result<[FaultProxy; 2]> {
     Ok(lines)
 }
 
-#[test]
-fn every_request_over_a_cluster_link_is_answered() -> Result<()> {
+fn requests_over_a_cluster_link(count: usize) -> Result<()> {
     let (local, remote) = (Setup::default().start("site", 3)?, Setup::default().start(HUB, 2)?);
     let lines = cluster_link(&local, &remote)?;
-    all_are_answered(&local, remote.nodes[1].mqtt_port(), &lines)
+    all_are_answered(&local, remote.nodes[1].mqtt_port(), &lines, count)
+}
+
+fn requests_over_an_mqtt_link(count: usize) -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("set_tcp_nodelay true", &[])? else { return Ok(()) };
+    let (local, line) = (Setup::default().start("site", 3)?, proxy(broker.port)?);
+    link(&local, line.address().port(), json!({}))?;
+    all_are_answered(&local, broker.port, &[line], count)
+}
+
+#[test]
+fn every_request_over_a_cluster_link_is_answered() -> Result<()> {
+    requests_over_a_cluster_link(5)
 }
 
 #[test]
 fn every_request_over_an_mqtt_link_to_mosquitto_is_answered() -> Result<()> {
-    let Some(broker) = Foreign::mosquitto("set_tcp_nodelay true", &[])? else { return Ok(()) };
-    let (local, line) = (Setup::default().start("site", 3)?, proxy(broker.port)?);
-    link(&local, line.address().port(), json!({}))?;
-    all_are_answered(&local, broker.port, &[line])
+    requests_over_an_mqtt_link(5)
+}
+
+#[test]
+#[ignore = "takes 40 s and must run alone; .ci/full runs it"]
+fn every_request_over_both_kinds_of_link_is_answered_in_a_long_series() -> Result<()> {
+    requests_over_a_cluster_link(25)?;
+    requests_over_an_mqtt_link(25)
 }
 
 #[test]

@@ -344,7 +344,7 @@ impl Round {
         let calls = CALLS.iter().filter(|(operation, ..)| !streams.contains(operation));
         let (local, others): (Vec<_>, Vec<_>) =
             calls.partition(|(operation, ..)| WITHOUT_MAJORITY.contains(operation));
-        // Many writes wait seconds for a quorum, so calls that change nothing run concurrently.
+        // Refused writes wait seconds for a quorum, so they and the reads run concurrently.
         for calls in others.chunks(16) {
             std::thread::scope(|scope| {
                 let start = |call| scope.spawn(move || self.call_without_majority(call));
