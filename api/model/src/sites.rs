@@ -197,7 +197,7 @@ pub struct SiteView {
     /// started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog: Option<SiteBacklogView>,
-    /// The rest of the site's last report. Absent like `backlog`, or if the site reports no more.
+    /// The rest of the site's last report. Absent like `backlog`, or if the site reports only its backlog.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<SiteHealthView>,
 }

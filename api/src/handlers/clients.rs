@@ -306,7 +306,7 @@ async fn subscriptions_of(
         || rows.is_empty() && find(&shared, &client_id).await?.node != client.node
     {
         return Err(ApiError::unavailable(format!(
-            "Node {} has stopped answering for this client; try again",
+            "The client has left node {}, or that node does not answer; try again",
             client.node
         )));
     }
