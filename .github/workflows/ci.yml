@@ -28,10 +28,12 @@ jobs:
       GIT_CONFIG_COUNT: 1
       GIT_CONFIG_KEY_0: safe.directory
       GIT_CONFIG_VALUE_0: "*"
+      # A push of several commits would otherwise skip turns of the rotation in .ci/run.
+      CI_TURN: ${{ github.run_number }}
     steps:
       - uses: actions/checkout@v5
         with:
-          # .ci/run counts the commits, and .ci/full builds the released versions from theirs.
+          # .ci/full builds the released versions from their commits.
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-node@v5

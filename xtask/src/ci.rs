@@ -4,15 +4,39 @@ use std::process::Command;
 
 use crate::{cargo, child, command, conformance, notices, root, suite, tidy};
 
-pub(crate) fn run(quick: bool) -> anyhow::Result<()> {
+/// Selects one group of checks. Without any, all run.
+#[derive(clap::Args)]
+#[group(multiple = false)]
+pub(crate) struct Args {
+    /// Runs only the checks that compile nothing.
+    #[arg(long)]
+    quick: bool,
+    /// Runs only clippy.
+    #[arg(long)]
+    lints: bool,
+    /// Runs only rustdoc and the documentation tests.
+    #[arg(long)]
+    docs: bool,
+}
+
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
+    match args {
+        Args { quick: true, .. } => quick(),
+        Args { lints: true, .. } => lints(),
+        Args { docs: true, .. } => docs(),
+        _ => [quick, lints, docs].iter().try_for_each(|check| check()),
+    }
+}
+
+fn quick() -> anyhow::Result<()> {
     cargo(&["fmt", "--all", "--check"])?;
     tidy::run(&root(), false)?;
     conformance::run(&root(), true)?;
     notices::run(true)?;
-    deny()?;
-    if quick {
-        return Ok(());
-    }
+    deny()
+}
+
+fn lints() -> anyhow::Result<()> {
     cargo(&["clippy", "--workspace", "--all-targets", "--", "--deny", "warnings"])?;
     // The planted bugs and the simulation are not in that build. Naming a test keeps the features of
     // most libraries as above, so that they are not checked again.
@@ -26,9 +50,7 @@ pub(crate) fn run(quick: bool) -> anyhow::Result<()> {
         "--test",
         "membership",
     ];
-    cargo(&[&["clippy", "--workspace"][..], &mutants, &["--", "--deny", "warnings"]].concat())?;
-    docs()?;
-    cargo(&[&["test", "--doc", "--quiet"][..], &suite::WORKSPACE].concat())
+    cargo(&[&["clippy", "--workspace"][..], &mutants, &["--", "--deny", "warnings"]].concat())
 }
 
 /// Runs cargo-deny. Licences, bans and sources are always checked; advisories only if
@@ -58,5 +80,5 @@ fn docs() -> anyhow::Result<()> {
         .env("RUSTDOCFLAGS", "--deny warnings")
         .status()?;
     anyhow::ensure!(status.success(), "cargo doc failed");
-    Ok(())
+    cargo(&[&["test", "--doc", "--quiet"][..], &suite::WORKSPACE].concat())
 }

@@ -15,7 +15,7 @@ const BUILD: [&str; 7] = ["build", "--bin", "spanmq", "--example", "table_rates"
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The options of `spanmq demo`, such as `--chaos`; `--help` lists them.
+    /// The options of `spanmq demo`, such as `--chaos`; `--help` lists them after the build.
     #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
     options: Vec<String>,
 }

@@ -39,11 +39,7 @@ enum Task {
     /// Builds the node, then runs every test that needs only Rust.
     Test(suite::Args),
     /// Checks formatting, tidy, the conformance table, licences, lints and docs.
-    Ci {
-        /// Runs only the checks that compile nothing.
-        #[arg(long)]
-        quick: bool,
-    },
+    Ci(ci::Args),
     /// Compares the instruction counts of the hot path with the stored baseline.
     Cost {
         /// Writes the current counts as the new baseline instead of comparing with it.
@@ -80,7 +76,7 @@ fn main() -> anyhow::Result<()> {
     match Args::parse().task {
         Task::Demo(args) => demo::run(&args),
         Task::Test(args) => suite::run(&args),
-        Task::Ci { quick } => ci::run(quick),
+        Task::Ci(args) => ci::run(&args),
         Task::Cost { update } => cost::run(update),
         Task::Binary(options) => binary::run(&options),
         Task::Package(args) => package::run(&args),

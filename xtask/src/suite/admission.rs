@@ -6,12 +6,13 @@
 use std::time::Duration;
 
 /// This many tests for each core run whatever the load, which other programs may cause.
-const JOBS_MIN_PER_CORE: usize = 2;
+const JOBS_MIN_PER_CORE: usize = 3;
 const JOBS_MAX_PER_CORE: usize = 10;
-/// Each test may start six nodes, so on a large machine memory is the limit.
-const JOBS_MAX: usize = 48;
-/// Further tests start below this many runnable threads for each core.
-const LOAD_MAX_PER_CORE: f64 = 3.0;
+/// The limit on a large machine. Each test may start six nodes, so memory would run short.
+const JOBS_MAX: usize = 32;
+/// Further tests start below this many runnable threads for each core. Nodes wake in bursts, so
+/// a lower limit leaves the cores idle in between.
+const LOAD_MAX_PER_CORE: f64 = 6.0;
 /// The time over which the load is averaged.
 const WINDOW: Duration = Duration::from_millis(250);
 
@@ -53,10 +54,14 @@ impl Admission {
     }
 }
 
-/// The number of threads on this machine that run or wait for a core.
+/// The number of threads on this machine that run or wait for a core. That includes the caller, so a
+/// system that reports none does not count them.
 pub(super) fn runnable_threads() -> Option<u32> {
-    let text = std::fs::read_to_string("/proc/loadavg").ok()?;
-    text.split([' ', '/']).nth(3)?.parse().ok()
+    parse_runnable(&std::fs::read_to_string("/proc/loadavg").ok()?)
+}
+
+fn parse_runnable(loadavg: &str) -> Option<u32> {
+    loadavg.split([' ', '/']).nth(3)?.parse().ok().filter(|count| *count > 0)
 }
 
 #[cfg(test)]
@@ -95,7 +100,8 @@ mod tests {
     }
 
     #[test]
-    fn this_thread_counts_as_runnable() {
-        assert!(runnable_threads() >= Some(1));
+    fn runnable_threads_are_read_unless_the_system_does_not_count_them() {
+        assert_eq!(parse_runnable("0.52 0.58 0.59 7/412 9731\n"), Some(7));
+        assert_eq!(parse_runnable("0.00 0.00 0.00 0/0 0\n"), None);
     }
 }
