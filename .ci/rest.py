@@ -19,6 +19,9 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 UNCHECKED = "positive_data_acceptance"
 # The two event streams never end, and logging out would invalidate the run's own token.
 EXCLUDED = ["/events", "/console/subscribe", "/logout"]
+# An empty value of these query parameters counts as absent (api/model/src/parameter.rs). utoipa
+# cannot write `allowEmptyValue`, so the document does not say so.
+MAY_BE_EMPTY = ["clean_start", "page", "proto_ver", "qos"]
 PASSWORD = "of-the-schemathesis-run"
 KNOWN = [f"known{n}" for n in range(1, 6)]
 USERS = "/authentication/password_based:built_in_database/users"
@@ -78,10 +81,22 @@ def make_known_things(rest, port):
         yield client
 
 
+def write_document(path):
+    """Writes docs/openapi.json to `path`, with the parameters that may be empty marked as such."""
+    document = json.loads((ROOT / "docs" / "openapi.json").read_text())
+    for operations in document["paths"].values():
+        for operation in operations.values():
+            for parameter in operation.get("parameters", []):
+                if parameter["in"] == "query" and parameter["name"] in MAY_BE_EMPTY:
+                    parameter["allowEmptyValue"] = True
+    path.write_text(json.dumps(document))
+
+
 def main():
     binary, more = sys.argv[1], sys.argv[2:]
     with tempfile.TemporaryDirectory() as folder:
         folder = pathlib.Path(folder)
+        write_document(folder / "openapi.json")
         node, addresses = start(binary, folder)
         try:
             rest = Rest(addresses["api"])
@@ -91,7 +106,7 @@ def main():
             code = subprocess.run(
                 ["schemathesis",
                  "--config-file", ROOT / ".ci" / "rest.toml", "run",
-                 ROOT / "docs" / "openapi.json", "--url", rest.base,
+                 folder / "openapi.json", "--url", rest.base,
                  "--header", f"Authorization: Bearer {rest.token}",
                  "--phases", "examples,coverage,fuzzing,stateful", "--exclude-checks", UNCHECKED,
                  "--max-examples", "20", "--seed", "1", "--continue-on-failure", "--workers", "2",

@@ -283,6 +283,13 @@ fn retained(node: &Lease, version: Version, topic: &str) -> anyhow::Result<Optio
     }
 }
 
+/// Returns the retained message that `topic` must have. It may arrive after a PINGRESP.
+fn wait_for_retained(node: &Lease, version: Version, topic: &str) -> anyhow::Result<Received> {
+    let mut client = client(node, version, &format!("reader-{topic}"))?;
+    client.subscribe(topic, 2)?;
+    client.received()
+}
+
 // [MQTT-3.3.1-5] [MQTT-3.3.1-6] [MQTT-3.3.1-7] [MQTT-3.3.1-8] [MQTT311-3.3.1-5]
 // [MQTT311-3.3.1-7] [MQTT311-3.3.1-8] [MQTT311-3.3.1-10] [MQTT311-3.3.1-11] [MQTT311-3.3.1-12]
 #[test]
@@ -299,14 +306,14 @@ fn latest_retained_message_is_kept_until_an_empty_one_clears_it() -> anyhow::Res
             // QoS 0 has no ack, so publish another retained message at QoS 1. Its PUBACK shows that
             // both are stored.
             publisher.publish_retained(&format!("{topic}/behind"), b"x", 1)?;
-            let kept = retained(&node, version, &topic)?.expect("it is retained");
+            let kept = wait_for_retained(&node, version, &topic)?;
             assert_eq!((kept.retain, kept.qos, kept.payload), (true, qos, vec![qos]));
         }
         publisher.publish(&topic, b"plain", 1)?;
         publisher.publish(&topic, b"", 1)?;
         assert_eq!(live.received()?.payload, b"plain");
         assert_eq!(live.received()?.payload, b"");
-        let kept = retained(&node, version, &topic)?.expect("it is still retained");
+        let kept = wait_for_retained(&node, version, &topic)?;
         assert_eq!(kept.payload, [0]);
         for _ in 0..2 {
             publisher.publish_retained(&topic, b"", 1)?;
@@ -330,7 +337,7 @@ fn retained_messages_outlive_the_session_of_their_publisher() -> anyhow::Result<
         // Reconnect with the same client ID and a clean start, to be sure that the old session has
         // ended.
         let mut publisher = client(&node, version, "outlive")?;
-        assert_eq!(retained(&node, version, &topic)?.expect("kept").payload, b"x");
+        assert_eq!(wait_for_retained(&node, version, &topic)?.payload, b"x");
         publisher.publish_retained(&topic, b"", 1)?;
     }
     Ok(())

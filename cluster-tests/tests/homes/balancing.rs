@@ -34,8 +34,12 @@ fn new_clients_on_one_node_move_only_when_the_operator_rebalances() -> anyhow::R
     let (cluster, names) = (Cluster::start_with("calm", 3, &small_homes(""))?, names(24));
     let (busy, other) = (&cluster.nodes[0], &cluster.nodes[2]);
     let mut clients = connect_all(busy, &names[..12])?;
-    let (plan, _) = on_node(other, &["cluster", "rebalance", "--dry-run"], 0)?;
-    ensure!(plan.contains("n2@") && plan.contains("n3@"), "{plan}");
+    // The plan leaves out a new home until that node knows of its sessions and copies.
+    eventually(WAIT_TIMEOUT, || {
+        let (plan, _) = on_node(other, &["cluster", "rebalance", "--dry-run"], 0)?;
+        ensure!(plan.contains("n2@") && plan.contains("n3@"), "{plan}");
+        Ok(())
+    })?;
     std::thread::sleep(QUIET);
     clients.iter_mut().try_for_each(Client::expect_idle)?;
     let (status, _) = on_node(other, &["cluster", "status"], 0)?;
