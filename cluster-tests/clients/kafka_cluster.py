@@ -20,7 +20,7 @@ from ctypes import c_char_p, c_int, c_size_t, c_void_p
 import scramp
 
 BROKERS = (1, 2, 3)
-PRODUCE, SASL_HANDSHAKE, API_VERSIONS, SASL_AUTHENTICATE = 0, 17, 18, 36
+PRODUCE, METADATA, SASL_HANDSHAKE, API_VERSIONS, SASL_AUTHENTICATE = 0, 3, 17, 18, 36
 UNSUPPORTED_SASL_MECHANISM, UNSUPPORTED_VERSION, SASL_AUTHENTICATION_FAILED = 33, 35, 58
 USER, PASSWORD = "plant", "s3cret, with a comma"
 
@@ -50,6 +50,8 @@ class Line:
 
     bytes_per_s, silent, responses_to_lose, answered = 0, (), 0, None
     lock, traffic, produce_requests = threading.Lock(), [0, 0], 0
+    # The last response to each Metadata request, and the broker that only repeats these.
+    metadata, outdated = {}, None
 
 
 def metered(direction, frame):
@@ -129,9 +131,13 @@ def serve(client, number, broker):
                 Line.responses_to_lose -= 1
                 return
             write_frame(client, head + Line.answered[body])
+        elif key == METADATA and number == Line.outdated and body in Line.metadata:
+            write_frame(client, head + Line.metadata[body])
         elif key == API_VERSIONS or is_logged_in:
             write_frame(upstream, request)
             response = metered(1, read_frame(responses))
+            if key == METADATA and Line.outdated is None:
+                Line.metadata[body] = response[4:]
             write_frame(client, with_sasl(response) if key == API_VERSIONS and args.sasl else response)
         else:
             return
@@ -179,6 +185,8 @@ def run_command(command, *words):
         Line.bytes_per_s = int(words[0])
     elif command == "silent":
         Line.silent = [int(broker) for broker in words]
+    elif command == "outdated":
+        Line.outdated = int(words[0])
     elif command == "lose-responses":
         Line.answered, Line.responses_to_lose = {}, int(words[0])
     elif command == "traffic":

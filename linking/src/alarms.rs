@@ -25,6 +25,9 @@ const POOL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long route replication may be down without an alarm (O-3).
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long the alarm about a rejected incoming message stays after the last one.
+const REJECTED_SHOWN: Duration = Duration::from_secs(300);
+
 const SITES_PERIOD: Duration = Duration::from_secs(5);
 /// Time that sites get to reconnect after the hub starts, before they count as absent.
 const START_GRACE: Duration = Duration::from_secs(60);
@@ -140,6 +143,9 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
             };
             if enabled {
                 of_link(&link, &state.status.view(), SystemTime::now(), &mut wanted);
+                let rejected = state.warnings.lock().rejected_within(REJECTED_SHOWN).cloned();
+                let name = || AlarmKind::LinkRejected.name_for(&link);
+                wanted.extend(rejected.map(|reason| (name(), reason.to_string())));
             }
             // The volume cap is cluster-wide, so only the leader raises its alarm.
             if let Some(volume) =
@@ -185,6 +191,7 @@ fn reason(name: &str) -> &'static str {
     let reasons = [
         (AlarmKind::LinkBacklog, "backlog"),
         (AlarmKind::LinkVolume, "volume_used_up"),
+        (AlarmKind::LinkRejected, "inbound_unusable"),
         (AlarmKind::SiteAbsent, "site_absent"),
     ];
     let found = reasons.into_iter().find(|(kind, _)| name.starts_with(kind.name()));

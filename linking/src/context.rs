@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_queue::{BUSY, Outcome};
+use spanmq_queue::{BUSY, EXPIRED, NOT_RETAINED, Outcome};
 use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, NodeId, State};
 
@@ -39,9 +39,9 @@ pub(crate) struct Common {
 }
 
 impl Common {
-    /// How far the cluster clock is ahead of the wall clock, by which a buffer dates its messages.
+    /// How far the cluster clock is ahead of the expiry clock, by which a buffer dates its messages.
     pub(crate) fn clock_offset_ms(&self) -> i64 {
-        self.ports.cluster.date_ms().cast_signed() - spanmq_clock::wall_ms().cast_signed()
+        self.ports.cluster.date_ms().cast_signed() - spanmq_clock::expiry_clock_ms().cast_signed()
     }
 
     /// Stores or removes a replicated setting, unless it already has that value. Returns false if
@@ -127,7 +127,12 @@ impl LinkContext {
         for delivered in self.publish(records).await {
             match delivered {
                 Outcome::Held => counters.delivered.fetch_add(1, Ordering::Relaxed),
-                Outcome::Refused(_) if delivered.is_final() => {
+                Outcome::Refused(code) if delivered.is_final() => {
+                    if ![EXPIRED, NOT_RETAINED].contains(&code) {
+                        let detail =
+                            format!("this cluster refused it with reason code {code:#04x}");
+                        self.warn(Reason::with_detail(ReasonWord::InboundUnusable, &detail));
+                    }
                     counters.rejected.fetch_add(1, Ordering::Relaxed)
                 }
                 Outcome::NoSubscribers => continue,

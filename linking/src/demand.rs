@@ -1,5 +1,5 @@
-//! Computes the topic filters that the whole cluster needs from a remote, whenever the replicated
-//! state changes.
+//! Computes the topic filters that the whole cluster needs from a remote, whenever they
+//! change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,19 +10,21 @@ use spanmq_link_protocol::config::{ParseContext, parse_stored};
 use spanmq_link_protocol::crossing::TransitDemand;
 use spanmq_link_protocol::interest::{LocalSubscription, Source};
 use spanmq_state::State;
-use spanmq_topic::{Subscription, TopicFilter, union};
+use spanmq_topic::{TopicFilter, union};
+use tokio::task::spawn_blocking;
 
 use crate::context::LinkContext;
+use crate::subscriptions::{Changed, Follower};
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// Maximum time that the `follow` stream stays silent while the replicated state is unchanged.
+/// Maximum time that the streams stay silent while the replicated state is unchanged.
 const IDLE: Duration = Duration::from_millis(250);
-/// The pause after a state scan is this multiple of the scan's duration, which bounds its CPU use.
+/// The pause after an update is this multiple of its duration, which bounds its CPU use.
 const PAUSE_FACTOR: u32 = 10;
 
 /// The filters that the link requests from its remote even without a local subscriber: to copy
 /// retained messages (`retained = sync`), or to pass messages on to other remotes.
-pub(crate) fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSubscription> {
+fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSubscription> {
     let (link, local_cluster) = (&context.link, &*context.common.local_cluster);
     if link.syncs_retained {
         let all = link.prefixes.here(&link.topics).into_iter();
@@ -53,72 +55,108 @@ pub(crate) fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSub
     demand.finish().collect()
 }
 
-/// All filters that an MQTT link subscribes to, in the remote's topic namespace.
-pub(crate) fn all(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
-    let mut all = of_topics(context, state);
-    all.extend(spanmq_link_protocol::hub::demand_filter(&context.link));
-    all
-}
-
-fn of_topics(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
-    let (link, mut wanted) = (&context.link, BTreeSet::new());
-    if link.syncs_retained || link.topics.is_empty() {
-        return link.prefixes.there(&link.topics);
-    }
-    let mut want =
-        |filter: &str| wanted.extend(link.prefixes.requested_filters(&link.topics, filter));
-    unsubscribed(context, state).iter().for_each(|one| want(&one.filter));
-    state.routes().iter().for_each(|(filter, _)| want(filter));
-    // Routes disappear with their node, so also read persistent subscriptions from the directory.
-    for (_, session) in state.sessions().page(None, usize::MAX) {
-        let stored = session.subscriptions().iter();
-        stored
-            .filter_map(|it| Subscription::parse(&it.filter).ok())
-            .for_each(|it| want(it.filter()));
-    }
-    let wanted: Vec<_> = wanted.into_iter().collect();
-    // Merge overlapping filters into wider ones only if there are many, because the remote may
-    // refuse a wider filter.
-    if wanted.len() > 1_000 { union(&wanted).effective } else { wanted }
-}
-
-/// Runs `scan` on the replicated state whenever that changes. Yields `Some` for the first result
-/// and each changed one, and `None` in between. Every item carries the time as of which the latest
-/// result is valid.
-pub(crate) fn follow<T: Clone + PartialEq + Send + 'static>(
+/// The inputs of a link's filters.
+struct Inputs {
     context: Arc<LinkContext>,
-    scan: fn(&LinkContext, &State) -> T,
+    /// Present for an MQTT link whose filters depend on the cluster's subscriptions.
+    follower: Option<Follower>,
+    unsubscribed: Vec<LocalSubscription>,
+    /// The digests of the links and remotes when `unsubscribed` was computed, if it has been.
+    version: Option<Option<[u64; 2]>>,
+}
+
+impl Inputs {
+    /// Brings the inputs up to date, and returns whether the filters may have changed.
+    async fn catch_up(mut self) -> Option<(Self, bool)> {
+        let mut has_changed = false;
+        if let Some(follower) = self.follower.take() {
+            let (follower, changed) = follower.catch_up().await?;
+            (self.follower, has_changed) =
+                (Some(follower), !matches!(changed, Changed::Filters(_, false)));
+        }
+        let context = self.context.clone();
+        let version = |state: &State| {
+            context.link.transit.then(|| {
+                let [_, _, _, links, remotes, ..] = state.digest().areas;
+                [links, remotes]
+            })
+        };
+        let changed = |state: &State| (self.version != Some(version(state))).then(|| state.clone());
+        if let Some(state) = context.common.ports.cluster.get(changed) {
+            self.version = Some(version(&state));
+            self.unsubscribed =
+                spawn_blocking(move || unsubscribed(&context, &state)).await.ok()?;
+            has_changed = true;
+        }
+        Some((self, has_changed))
+    }
+
+    /// All filters that an MQTT link subscribes to, in the remote's topic namespace.
+    fn filters(&self) -> Vec<TopicFilter> {
+        let link = &self.context.link;
+        let mut all = link.prefixes.there(&link.topics);
+        if let Some(follower) = &self.follower {
+            let local = follower.subscribers.filters().map(|it| &**it);
+            let local = local.chain(self.unsubscribed.iter().map(|it| it.filter.as_str()));
+            let wanted = local.flat_map(|it| link.prefixes.requested_filters(&link.topics, it));
+            let wanted = Vec::from_iter(BTreeSet::from_iter(wanted));
+            // Merge overlapping filters into wider ones only if there are many, because the remote may
+            // refuse a wider filter.
+            all = if wanted.len() > 1_000 { union(&wanted).effective } else { wanted };
+        }
+        all.extend(spanmq_link_protocol::hub::demand_filter(link));
+        all
+    }
+}
+
+/// Follows the filters that an MQTT link subscribes to. See [`follow`].
+pub(crate) fn of_mqtt_link(
+    context: Arc<LinkContext>,
+) -> impl Stream<Item = (Instant, Option<Vec<TopicFilter>>)> {
+    let link = context.link.clone();
+    let follower = (!link.syncs_retained && !link.topics.is_empty()).then(|| {
+        let is_relevant =
+            move |it: &str| !link.prefixes.requested_filters(&link.topics, it).is_empty();
+        Follower::new(context.common.ports.cluster.clone(), Arc::new(is_relevant))
+    });
+    follow(Inputs { context, follower, unsubscribed: Vec::new(), version: None }, Inputs::filters)
+}
+
+/// Follows the filters that a cluster link requests without a local subscriber. See [`follow`].
+pub(crate) fn of_cluster_link(
+    context: Arc<LinkContext>,
+) -> impl Stream<Item = (Instant, Option<Vec<LocalSubscription>>)> {
+    let inputs = Inputs { context, follower: None, unsubscribed: Vec::new(), version: None };
+    follow(inputs, |inputs| inputs.unsubscribed.clone())
+}
+
+/// Runs `compute` whenever its inputs change. Yields `Some` for the first result and each changed one,
+/// and `None` in between. Every item carries the time as of which the latest result is valid.
+fn follow<T: Clone + PartialEq + Send + 'static>(
+    inputs: Inputs,
+    compute: fn(&Inputs) -> T,
 ) -> impl Stream<Item = (Instant, Option<T>)> {
-    let applied = context.common.ports.cluster.applied();
+    let applied = inputs.context.common.ports.cluster.applied();
     stream::unfold(
-        (context, applied, None, None, Duration::ZERO),
-        move |(context, mut applied, seen, last, pause)| async move {
-            tokio::time::sleep(pause).await;
-            let (cluster, as_of) = (&context.common.ports.cluster, Instant::now());
-            let changed =
-                |state: &State| (seen != Some(version(&context, state))).then(|| state.clone());
-            let Some(state) = cluster.get(changed) else {
+        (inputs, applied, None, Duration::ZERO),
+        move |(inputs, mut applied, last, pause)| async move {
+            if last.is_some() {
+                tokio::time::sleep(pause).await;
                 tokio::time::timeout(IDLE, applied.changed()).await.unwrap_or(Ok(())).ok()?;
-                return Some(((as_of, None), (context, applied, seen, last, PAUSE_MIN)));
-            };
-            let (seen, cloned) = (Some(version(&context, &state)), context.clone());
-            let timed = move || {
-                let began = Instant::now();
-                (scan(&cloned, &state), began.elapsed())
-            };
-            let (found, took) = tokio::task::spawn_blocking(timed).await.ok()?;
+            }
+            let as_of = Instant::now();
+            let (inputs, has_changed) = inputs.catch_up().await?;
+            if !has_changed {
+                return Some(((as_of, None), (inputs, applied, last, PAUSE_MIN)));
+            }
+            let (found, inputs) = spawn_blocking(move || (compute(&inputs), inputs)).await.ok()?;
             let update = (last.as_ref() != Some(&found)).then(|| found.clone());
-            let pause = PAUSE_MIN.max(took * PAUSE_FACTOR);
-            Some(((as_of, update), (context, applied, seen, Some(found), pause)))
+            // The first update reads all subscriptions, which says nothing about the cost of the next.
+            let took = if last.is_some() { as_of.elapsed() } else { Duration::ZERO };
+            Some((
+                (as_of, update),
+                (inputs, applied, Some(found), PAUSE_MIN.max(took * PAUSE_FACTOR)),
+            ))
         },
     )
-}
-
-/// Digests of the parts of the replicated state on which this link's filters depend.
-fn version(context: &LinkContext, state: &State) -> [Option<[u64; 2]>; 2] {
-    let [_, routes, sessions, links, remotes, ..] = state.digest().areas;
-    [
-        context.link.mqtt.is_some().then_some([routes, sessions]),
-        context.link.transit.then_some([links, remotes]),
-    ]
 }

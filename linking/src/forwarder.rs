@@ -1,6 +1,8 @@
 //! One of the connections over which a link forwards messages. Executes the commands of its state
 //! machine (docs/dev/link-protocol.md#forwarding).
 
+mod check;
+
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +13,7 @@ use hashbrown::HashMap;
 use smallvec::SmallVec;
 use spanmq_link_protocol::forward::{
     ClassTag, Command, ConnectionState, Event, ForwardCounters, ForwardSettings,
-    Forwarder as Machine, Item, payload_max,
+    Forwarder as Machine, Item, RemoteKind, payload_max,
 };
 use spanmq_link_protocol::ids::{NodeHash, forwarder};
 use spanmq_link_protocol::line::Progress;
@@ -67,6 +69,9 @@ pub(crate) struct ForwardActor {
     pause: Duration,
     /// QoS 0 messages that were written to the socket, but that TCP has not acknowledged yet.
     departing: usize,
+    check: Option<check::Running>,
+    /// The number of the replication actor's last result that the state machine knows.
+    replication_results: u64,
     #[cfg(feature = "mutants")]
     ever_sent: Vec<Item>,
 }
@@ -97,6 +102,8 @@ impl ForwardActor {
             fetch_at: None,
             pause: PAUSES.0,
             departing: 0,
+            check: None,
+            replication_results: 0,
             #[cfg(feature = "mutants")]
             ever_sent: Vec::new(),
             outlet,
@@ -105,12 +112,18 @@ impl ForwardActor {
     }
 
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
-        let now = Instant::now();
+        let (now, was_held) = (Instant::now(), self.machine.room().is_none());
         for command in self.machine.handle(now, event) {
             self.perform(command, now, ctx);
         }
-        if self.machine.room().is_none() {
+        if !self.machine.is_connected() {
+            self.check = None;
             self.lose_departing();
+        } else if was_held && self.machine.room().is_some() {
+            #[cfg(feature = "mutants")]
+            self.send_acknowledged_again();
+            self.outlet.buffer.lock().resumed();
+            self.has_more = true;
         }
         self.status.counted(self.outlet.number, &self.machine.counters(), &mut self.shown);
         let wanted = self.machine.connections_wanted();
@@ -128,14 +141,22 @@ impl ForwardActor {
                 let login = Login::link_protocol(link, self.status.server(), client_id);
                 client::connect(self, ctx, login, async {});
             }
-            Command::Settle(answers) => self.has_more |= self.outlet.settle(answers, now),
+            Command::Check(check) => self.start_check(check, ctx),
+            Command::Unconfirmed(cause) => {
+                let word = ReasonWord::LinkUnconfirmed;
+                self.outlet.context.warn(Reason::of_this_node(word, &cause.to_string()));
+            }
+            Command::Settle(answers) => {
+                self.outlet.settle(answers, now);
+                self.has_more = true;
+            }
             Command::Unacknowledged { seq } => {
                 let message = self.outlet.buffer.lock().message(seq);
                 let topic = message.and_then(decode).map(|it| it.topic);
                 let word = ReasonWord::PublishUnacknowledged;
                 self.outlet.context.warn(Reason::with_detail(word, &topic.unwrap_or_default()));
             }
-            Command::Close => self.wire.close(),
+            Command::Close => self.wire.close_and_move_on(),
             Command::Report { state, reason, loud } => self.report(state, reason, loud),
         }
     }
@@ -156,7 +177,12 @@ impl ForwardActor {
                 break;
             }
             let limits = FetchLimits { window, ..FetchLimits::of(window.max(FETCHED_MIN), room) };
-            let Fetched { items, retry_at, .. } = self.outlet.fetch(limits, now);
+            let Fetched { items, retry_at, is_draining, .. } = self.outlet.fetch(limits, now);
+            if is_draining {
+                for command in self.machine.handle(now, Event::Draining) {
+                    self.perform(command, now, ctx);
+                }
+            }
             (self.pause, self.fetch_at, self.has_more) = (PAUSES.0, retry_at, !items.is_empty());
             self.send_all(items, now);
         }
@@ -182,7 +208,7 @@ impl ForwardActor {
                 answers.push((item.seq, Answer::Written));
                 written += 1;
             } else {
-                self.machine.sent(now, item.seq);
+                self.machine.sent(now, item.seq, item.payload.len());
                 #[cfg(feature = "mutants")]
                 self.ever_sent.push(item);
             }
@@ -285,7 +311,10 @@ impl ForwardActor {
     fn show(&self, state: ConnectionState, reason: Option<Reason>) {
         let inflight = self.machine.inflight();
         let Outlet { context, number, .. } = &self.outlet;
-        context.unless_retired(|| self.status.connection(*number, state, reason, inflight));
+        context.unless_retired(|| {
+            self.status.connection(*number, state, reason, inflight);
+            self.status.unconfirmed(*number, self.machine.unconfirmed());
+        });
     }
 }
 
@@ -296,9 +325,11 @@ impl Actor for ForwardActor {
         ctx.run_interval(Duration::from_secs(1), |actor, ctx| {
             client::check(actor, ctx);
             actor.count_departed();
+            actor.follow_replication(ctx);
             let (state, reason) = actor.machine.state();
             actor.show(state, reason.cloned());
         });
+        self.follow_replication(ctx);
         self.step(Event::Tick, ctx);
     }
 }
@@ -318,17 +349,20 @@ impl Connected for ForwardActor {
         &mut self.wire
     }
 
-    fn on_open(&mut self, OpenInfo { remote, offers, .. }: OpenInfo, ctx: &mut Context<Self>) {
+    fn on_open(&mut self, info: OpenInfo, ctx: &mut Context<Self>) {
+        let OpenInfo { remote, offers, round_trip } = info;
         (self.reads_compact, self.reads_bundles) = (offers.reads_compact, offers.reads_bundles);
         let packet_max = remote.maximum_packet_size.map_or(usize::MAX, |size| size as usize);
         self.payload_max = payload_max(packet_max, &self.topic);
         self.status.reads_compact.store(self.reads_compact, Ordering::Relaxed);
         self.outlet.context.state.control.set_supported(offers.takes_control);
-        #[cfg(feature = "mutants")]
-        self.send_acknowledged_again();
-        self.outlet.buffer.lock().resumed();
-        self.has_more = true;
-        self.step(Event::Connected { receive_maximum: remote.receive_maximum }, ctx);
+        let kind = match (offers.answers_pings, offers.reads_compact) {
+            (true, _) => RemoteKind::Spanmq,
+            (false, true) => RemoteKind::EarlierSpanmq,
+            (false, false) => RemoteKind::Other,
+        };
+        let receive_maximum = remote.receive_maximum;
+        self.step(Event::Connected { receive_maximum, kind, round_trip }, ctx);
     }
 
     fn on_lost(&mut self, reason: Reason, ctx: &mut Context<Self>) {
@@ -344,6 +378,15 @@ impl Connected for ForwardActor {
         self.count_departed();
         let mut acks = Vec::new();
         for packet in packets {
+            if let (Packet::Publish(_, Some(it)), Some(connection)) =
+                (&packet, &self.wire.connection)
+            {
+                connection.acknowledge(*it);
+            }
+            if let Some(verdict) = self.verdict(&packet) {
+                self.checked(verdict, ctx);
+                continue;
+            }
             let Packet::PubAck { id, code, codes } = packet else { continue };
             let Some(sent) = self.waiting.remove(&id) else { continue };
             let codes = codes.and_then(|codes| read_codes(&codes, sent.len())).unwrap_or_default();
@@ -364,6 +407,7 @@ impl Handler<Wake> for ForwardActor {
     fn handle(&mut self, _: Wake, ctx: &mut Context<Self>) {
         self.woken.store(false, Ordering::Release);
         self.has_more = true;
+        self.follow_replication(ctx);
         self.pump(Instant::now(), ctx);
     }
 }

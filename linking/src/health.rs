@@ -30,9 +30,12 @@ pub(crate) async fn run(
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let log_limit = LogLimit::default();
-    loop {
+    for round in 0_usize.. {
         ticks.tick().await;
-        let links = registry.all();
+        let mut links = registry.all();
+        // Start with other links each time, because a round ends after `HANDSHAKES_MAX` of them ask.
+        let first = round.wrapping_mul(HANDSHAKES_MAX) % links.len().max(1);
+        links.rotate_left(first);
         links.iter().for_each(|state| warn(state, &*leader, &log_limit));
         let asking = links.into_iter().filter_map(|state| check(&state, &*leader));
         asking.take(HANDSHAKES_MAX).for_each(|link| reconciler.do_send(Doubted(link)));
@@ -43,7 +46,8 @@ pub(crate) async fn run(
 fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
     let LinkEntry { config, paused, .. } = state.entry.read().clone();
     let blocked = state.blocked();
-    let mut backlog = backlog(state, &config, paused, blocked.messages);
+    let mut backlog =
+        backlog(state, &config, paused, blocked.messages + state.status.unconfirmed_total());
     let refusal = blocked.refusal.filter(|_| state.status.can_send());
     backlog.stalled = refusal.as_ref().map(stalled).or(backlog.stalled);
     backlog.stuck = blocked.warning;
@@ -81,9 +85,9 @@ fn stalled(refusal: &Reason) -> Reason {
 
 fn backlog(state: &LinkState, config: &LinkConfig, is_paused: bool, stuck: u64) -> BacklogFinding {
     let (stats, (is_up, done)) = (state.buffer_stats().unwrap_or_default(), state.status.sending());
-    // Stuck messages have their own warning, and say nothing about the line.
+    // Messages that are stuck, or wait for a check of the remote's half, say nothing about the line.
     let oldest_at_ms = stats.oldest_at_ms.filter(|_| !is_up || stats.messages > 2 * stuck);
-    let age_ms = oldest_at_ms.map_or(0, |at| spanmq_clock::wall_ms().saturating_sub(at));
+    let age_ms = oldest_at_ms.map_or(0, |at| spanmq_clock::expiry_clock_ms().saturating_sub(at));
     let mut line = state.status.line(config.mqtt.is_some());
     // A sink's request times out by itself when its bytes stop moving.
     let is_sending =
@@ -115,7 +119,9 @@ fn check(state: &LinkState, leader: &dyn Leader) -> Option<String> {
     };
     let online = enabled && state.status.is_online();
     let heard = online && leader.is_heard(&name);
-    let signs = HealthSignals { online, heard, answers: state.status.answers() };
+    let refused = state.remote_half.has_refused_check();
+    let skewed = state.status.server().clock_skew_ms().is_some();
+    let signs = HealthSignals { online, heard, refused, skewed, answers: state.status.answers() };
     let found = state.checkup.lock().look(Instant::now(), signs);
     let fault = found.fault.map(|fault| match fault {
         // If this node recently refused the remote, report that as the cause of its silence.

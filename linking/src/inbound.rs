@@ -9,11 +9,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use spanmq_clock::wall_ms;
+use spanmq_clock::timestamp_ms;
 use spanmq_link_protocol::binding::ClientIdentity;
 use spanmq_link_protocol::binding::Principal;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::crossing;
+use spanmq_link_protocol::forward::PING_REFUSED;
 use spanmq_link_protocol::inbound::{self, DropCause, Dropped, InboundLink, delivered_code};
 use spanmq_link_protocol::message::{
     LastTexts, MessageRecord, Qos, Received, is_compact, unbundle, write_codes,
@@ -182,8 +183,9 @@ impl Caller {
             return answer(verdicts);
         }
         let pending = Arc::new(Mutex::new(Gather::new(verdicts, deliveries.len(), answer)));
-        for Deliveries { name, link, places, records, ids, .. } in deliveries {
+        for Deliveries { name, link, places, mut records, ids, .. } in deliveries {
             self.note_skew(&link, &name, &records);
+            records.iter_mut().for_each(crate::outlet::retime::incoming);
             let pending = pending.clone();
             let done = move |delivered: Vec<Outcome>| {
                 settle(&link, &ids, &delivered);
@@ -220,6 +222,7 @@ impl Caller {
                 None if self.shared.ports.leader.has_link(cluster) => {
                     return ControlReply::Disconnect(ReasonCode::SERVER_BUSY);
                 }
+                None if payload.is_empty() => return ControlReply::Ack(PING_REFUSED),
                 None => {
                     self.log_drop(cluster, &DropCause::UnknownLink);
                     return ControlReply::Ack(ReasonCode::NOT_AUTHORIZED);
@@ -229,7 +232,9 @@ impl Caller {
         let Some(delivery) = deliveries.get_mut(index) else {
             return ControlReply::Ack(ReasonCode::NOT_AUTHORIZED);
         };
-        let counters = &delivery.link.status.inbound;
+        if payload.is_empty() {
+            return ping_reply(delivery.refusal.as_ref());
+        }
         delivery.received.0 += 1;
         delivery.received.1 += payload.len() as u64;
         let (mut may_repeat, mut traced) = (true, None);
@@ -258,12 +263,15 @@ impl Caller {
                 ControlReply::Ack(ReasonCode::SUCCESS)
             }
             Err(Dropped { code, why }) => {
-                counters.dropped(&why);
+                delivery.link.drops_inbound(&why);
                 traced
                     .iter()
                     .for_each(|it| crate::trace_steps::not_admitted(&delivery.config, it, &why));
                 self.log_drop(&delivery.name, &why);
-                ControlReply::Ack(code)
+                match why {
+                    DropCause::LinkDisabled => ControlReply::Disconnect(code),
+                    _ => ControlReply::Ack(code),
+                }
             }
         }
     }
@@ -318,7 +326,7 @@ impl Caller {
 
     /// Updates the clock skew estimate from message timestamps, and logs a large skew (O-6).
     fn note_skew(&self, link: &LinkState, cluster: &str, records: &[MessageRecord]) {
-        let (now, now_ms) = (Instant::now(), wall_ms());
+        let (now, now_ms) = (Instant::now(), timestamp_ms());
         let mut estimate = link.skew.lock();
         for record in records {
             estimate.note(now, now_ms, record.timestamp_ms);
@@ -362,6 +370,15 @@ impl Caller {
             );
         }
     }
+}
+
+/// The reply to an empty carrier, with which a remote asks whether this half works (W-37).
+fn ping_reply(refusal: Option<&Dropped>) -> ControlReply {
+    ControlReply::Ack(match refusal {
+        Some(Dropped { why: DropCause::LinkDisabled, .. }) => PING_REFUSED,
+        Some(refusal) => refusal.code,
+        None => ReasonCode::SUCCESS,
+    })
 }
 
 fn facts<'a>(config: &'a LinkConfig, holder: Option<&'a Principal>) -> InboundLink<'a> {

@@ -47,6 +47,14 @@ impl Incarnations {
         next
     }
 
+    /// Returns the link's last incarnation number, once that is on disk.
+    pub(crate) async fn current(&self, link: &str) -> u64 {
+        let last = self.used.lock().numbers.get(link).copied();
+        let number = last.unwrap_or_else(|| self.next(link));
+        self.saved().await;
+        number
+    }
+
     /// Waits until all assigned numbers are on disk. One write covers many links. It runs on a
     /// blocking thread, because a busy disk would stall the thread that all links share.
     pub(crate) async fn saved(&self) {

@@ -2,6 +2,7 @@
 //! answers. Every kind of link sends through it.
 
 mod outdated;
+pub(crate) mod retime;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,7 +13,7 @@ use spanmq_link_protocol::config::{LinkConfig, Receiver};
 use spanmq_link_protocol::forward::{ForwardCounters, Item};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_link_protocol::send::{Answer, Protocol};
+use spanmq_link_protocol::send::{Answer, Hashes, Protocol};
 use spanmq_link_protocol::sink::{Event, KafkaRecord};
 use tokio::sync::Notify;
 
@@ -58,6 +59,9 @@ impl Outlet {
         let expired = fetched.items.extract_if(.., |it| it.expires_at.is_some_and(|at| at <= now));
         if self.settle(expired.map(|it| (it.seq, Answer::Expired)).collect(), now) {
             fetched.retry_at = Some(now);
+        }
+        if !fetched.items.is_empty() {
+            retime::outgoing(&self.context, &mut fetched.items);
         }
         fetched
     }
@@ -130,18 +134,16 @@ pub(crate) fn protocol(link: &LinkConfig) -> Protocol {
 /// What the send engine must know about a link.
 pub(crate) fn sending(context: &LinkContext) -> (Protocol, Option<Target>) {
     let (sink, node) = (context.link.sink.clone(), context.common.node.clone());
-    let is_fixed = sink.as_ref().is_some_and(|sink| match &sink.receiver {
-        Receiver::Http(http) => http.batch_size > 1,
-        Receiver::Kafka(_) => false,
-    });
-    let target = move |message: Bytes| {
-        let Some(record) = &decode(message) else { return 0 };
-        let event = Event { record, node: &node };
-        match sink.as_ref().map(|sink| &sink.receiver) {
-            None => spanmq_queue::lane_of(&record.topic),
+    let hashes = move |message: Bytes| {
+        let Some(record) = &decode(message) else { return Hashes::default() };
+        let (event, topic) = (Event { record, node: &node }, spanmq_queue::lane_of(&record.topic));
+        let target = match sink.as_ref().map(|sink| &sink.receiver) {
+            None => topic,
+            Some(Receiver::Http(http)) if http.batch_size > 1 => 0,
             Some(Receiver::Http(http)) => event.resource(http),
             Some(Receiver::Kafka(kafka)) => KafkaRecord::destination(kafka, event),
-        }
+        };
+        Hashes { target, topic }
     };
-    (protocol(&context.link), (!is_fixed).then(|| Arc::new(target) as Target))
+    (protocol(&context.link), Some(Arc::new(hashes)))
 }

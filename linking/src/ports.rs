@@ -131,6 +131,10 @@ pub trait Leader: Send + Sync + 'static {
     fn held_remotes(&self) -> Vec<String>;
 }
 
+/// Takes the events about routes and persistent subscriptions since its last call. It returns `None`
+/// if some were missed.
+pub type SubscriptionEvents = Box<dyn FnMut() -> Option<Vec<spanmq_state::Event>> + Send>;
+
 /// Access to the replicated state and to the other nodes.
 pub trait Cluster: Send + Sync + 'static {
     /// Calls `visit` with the replicated state. Writes to the state are blocked meanwhile.
@@ -138,6 +142,9 @@ pub trait Cluster: Send + Sync + 'static {
 
     /// A watch channel that changes whenever this node applies a Raft log entry.
     fn applied(&self) -> tokio::sync::watch::Receiver<u64>;
+
+    /// Starts to collect the changes of the cluster's subscriptions.
+    fn subscription_events(&self) -> SubscriptionEvents;
 
     /// The current date by the cluster clock, in Unix milliseconds.
     fn date_ms(&self) -> u64;

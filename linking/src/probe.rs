@@ -3,18 +3,15 @@
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use spanmq_link_protocol::config::LinkConfig;
-use spanmq_link_protocol::ids::{NodeHash, PROBE_ACTOR};
-use spanmq_link_protocol::message::{ActorInit, ControlOp, InitResult, PROTOCOL_VERSION};
+use spanmq_link_protocol::ids::{self, NodeHash, PROBE_ACTOR};
 use spanmq_link_protocol::mqtt::Remote;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_link_protocol::term::DecodeLimits;
-use spanmq_link_protocol::topics;
-use spanmq_reason_code::ReasonCode;
 
-use crate::client::{Connection, Failed, Login, Opened, Packet, Purpose, Stage, millis, open};
+use crate::client::{Connection, Failed, Login, Opened, Stage, millis, open};
+use crate::handshake::Handshake;
 
 /// Overall timeout of a link test, excluding network round trips.
 pub(crate) const LIMIT: Duration = Duration::from_secs(10);
@@ -74,8 +71,8 @@ impl ProbeReport {
 
 pub(crate) async fn probe(link: Arc<LinkConfig>, cluster: &str, node: &str) -> ProbeReport {
     // Keep the client ID prefix, which the remote's access rules match on, and add a unique suffix.
-    let (hash, random) = (NodeHash::of(node), rand::random::<u32>());
-    let client_id = format!("{}:probe:{}:{random:08x}", link.clientid, hash.as_str());
+    let client_id =
+        ids::probe(&link.clientid, &NodeHash::of(node), rand::random_range(1..u32::MAX));
     let login = Login::link_protocol(&link, Arc::default(), client_id).within(LIMIT);
     let Opened { connection, remote, stages, .. } = match open(&login).await {
         Ok(opened) => opened,
@@ -110,60 +107,17 @@ async fn ask(
     step: &mut (Stage, Instant),
     done: &mut Vec<(Stage, u64)>,
 ) -> Result<(), Reason> {
-    let answers = topics::response(cluster, actor);
-    connection.subscribe(NonZeroU16::MIN, std::slice::from_ref(&answers), Purpose::Answers);
-    let correlation = format!("{:016x}", rand::random::<u64>());
+    let (names, identity) = ((cluster, link.name.as_str()), (actor, spanmq_clock::wall_ms()));
+    let mut handshake = Handshake::begin(connection, names, identity, actor, NonZeroU16::MIN);
     loop {
-        match connection.receive(1).await?.pop() {
-            Some(Packet::SubAck { codes, .. }) => {
-                let code = codes.first().copied().unwrap_or(ReasonCode::UNSPECIFIED_ERROR);
-                if code.is_failure() {
-                    let detail = format!("reason code {code:#04x}");
-                    return Err(Reason::with_detail(ReasonWord::RespSubscriptionDenied, &detail));
-                }
-                done.push((step.0, millis(step.1)));
-                *step = (Stage::Handshake, Instant::now());
-                send_handshake(link, cluster, actor, connection, (&answers, &correlation))?;
+        for packet in connection.receive(1).await? {
+            if handshake.receive(connection, &packet)?.is_some() {
+                return Ok(());
             }
-            Some(Packet::PubAck { code, .. }) if code.is_failure() => {
-                return Err(ReasonWord::AclDenied.into());
-            }
-            Some(Packet::Publish(Ok(message), _))
-                if message.properties.correlation_data.as_deref()
-                    == Some(correlation.as_bytes()) =>
-            {
-                return answer(message.payload);
-            }
-            _ => {}
         }
-    }
-}
-
-fn send_handshake(
-    link: &LinkConfig,
-    cluster: &str,
-    actor: &str,
-    connection: &Connection,
-    answer: (&str, &str),
-) -> Result<(), Reason> {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let init = ActorInit {
-        actor: actor.to_owned(),
-        incarnation: u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
-        target_cluster: link.name.clone(),
-        protocol_version: PROTOCOL_VERSION,
-    };
-    connection.control(&topics::route(cluster), NonZeroU16::new(2), &init.encode(), Some(answer))
-}
-
-fn answer(payload: bytes::Bytes) -> Result<(), Reason> {
-    match ControlOp::decode(payload, DecodeLimits::default()).map(|received| received.message) {
-        Ok(ControlOp::ActorInitAck(ack)) => match ack.result {
-            InitResult::Accepted { .. } => Ok(()),
-            InitResult::Refused { reason } => Err(Reason::from_refusal(&reason)),
-        },
-        _ => {
-            Err(Reason::with_detail(ReasonWord::ProtocolError, "invalid response to the handshake"))
+        if handshake.is_subscribed() && step.0 == Stage::Suback {
+            done.push((step.0, millis(step.1)));
+            *step = (Stage::Handshake, Instant::now());
         }
     }
 }

@@ -14,8 +14,9 @@ use spanmq_link_protocol::config::{DEFAULT_PRIORITY, LinkConfig};
 use spanmq_link_protocol::dedup::DedupWindow;
 use spanmq_link_protocol::health_check::Checkup;
 use spanmq_link_protocol::hub::SiteDemand;
+use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::line::Backlog;
-use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::retained::SuspectTopics;
 use spanmq_link_protocol::skew::SkewEstimate;
 use spanmq_link_protocol::status::ClassMetrics;
@@ -23,6 +24,7 @@ use spanmq_segment::DiskSpace;
 
 use crate::buffer::{Blocked, BufferStats, LinkBuffer, is_late};
 use crate::mqtt_handle::MqttHandle;
+use crate::remote_half::RemoteHalf;
 use crate::status::Status;
 use crate::subacks::Coverage;
 use crate::warnings::Warnings;
@@ -79,6 +81,7 @@ pub(crate) struct LinkState {
     /// When and why a client acting for the remote was last refused.
     refused: Mutex<Option<(Instant, Reason)>>,
     pub(crate) checkup: Mutex<Checkup>,
+    pub(crate) remote_half: RemoteHalf,
     pub(crate) backlog: Mutex<Backlog>,
     pub(crate) mqtt: RwLock<Option<Arc<MqttHandle>>>,
     pub(crate) warnings: Arc<Mutex<Warnings>>,
@@ -106,6 +109,7 @@ impl LinkState {
             speakers: Mutex::new(Speakers::default()),
             refused: Mutex::default(),
             checkup: Mutex::default(),
+            remote_half: RemoteHalf::default(),
             backlog: Mutex::default(),
             mqtt: RwLock::default(),
             warnings: Arc::default(),
@@ -129,6 +133,17 @@ impl LinkState {
     /// Records that this node has refused a client acting for the remote.
     pub(crate) fn refuses(&self, reason: Reason) {
         *self.refused.lock() = Some((Instant::now(), reason));
+    }
+
+    /// Counts an incoming message that is not delivered, and warns if its sender will not repeat it.
+    pub(crate) fn drops_inbound(&self, why: &DropCause) {
+        self.status.inbound.dropped(why);
+        let detail = match why {
+            DropCause::BadPayload(error) => error.to_string(),
+            DropCause::BadTopic => "its topic is invalid, or may not cross a link".to_owned(),
+            _ => return,
+        };
+        self.warnings.lock().add(Reason::with_detail(ReasonWord::InboundUnusable, &detail));
     }
 
     /// Why this node last refused a client of the remote, unless that was over `REFUSAL_SHOWN` ago.
@@ -179,7 +194,7 @@ impl LinkState {
     /// The highest priority among the classes whose oldest buffered message has waited long enough
     /// to count as late; `None` if no message has.
     pub(crate) fn highest_waiting_priority(&self) -> Option<u8> {
-        let (classes, now_ms) = (self.class_metrics(), spanmq_clock::wall_ms());
+        let (classes, now_ms) = (self.class_metrics(), spanmq_clock::expiry_clock_ms());
         let waits = |oldest_at_ms: Option<u64>| oldest_at_ms.is_some_and(|at| is_late(at, now_ms));
         let waiting = classes.iter().filter(|class| waits(class.buffer.oldest_at_ms));
         let any = waits(self.buffer_stats()?.oldest_at_ms).then_some(DEFAULT_PRIORITY);

@@ -159,6 +159,12 @@ impl Replicator {
             (Phase::Online, _) => self.context.state.status.server().retry_now(),
             _ => {}
         }
+        let state = &self.context.state;
+        if self.context.unless_retired(|| state.remote_half.note(phase, reason.as_ref()))
+            == Some(true)
+        {
+            state.wake();
+        }
         let link = self.context.link.name.as_str();
         let actor = &*self.context.common.node;
         let why = reason.as_ref().map(ToString::to_string);
@@ -224,7 +230,7 @@ impl Replicator {
             events(interest.follow_durable(), |one| local(&one.filter, Some(&one.session)))
                 .map(|wanted| (Feed::Persistent, wanted));
         let unsubscribed = match self.context.link.syncs_retained || self.context.link.transit {
-            true => demand::follow(self.context.clone(), demand::unsubscribed)
+            true => demand::of_cluster_link(self.context.clone())
                 .filter_map(|(_, changed)| async { changed })
                 .boxed(),
             false => stream::iter([Vec::new()]).boxed(),
@@ -273,6 +279,9 @@ impl Actor for Replicator {
         self.follow(ctx);
         ctx.run_interval(Duration::from_secs(1), |actor, ctx| {
             client::check(actor, ctx);
+            if let Some(at) = actor.context.state.remote_half.take_forgotten() {
+                actor.step(Event::Forgotten(at), ctx);
+            }
             let (phase, reason) = actor.machine.phase();
             let reason = reason.cloned();
             actor.show(phase, reason);

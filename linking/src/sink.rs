@@ -133,6 +133,7 @@ impl Connection {
                 self.sender.end_pauses();
                 self.check.at = Instant::now();
             }
+            self.sender.close_idle();
             if self.outlet.number == 1 && self.check.at <= Instant::now() {
                 self.check().await;
             }
@@ -143,7 +144,8 @@ impl Connection {
                 self.outlet.fetch(FetchLimits::of(usize::MAX, bytes), began);
             if items.is_empty() {
                 let check_at = (self.outlet.number == 1).then_some(self.check.at);
-                outlet::wait(&wakeup, retry_at.into_iter().chain(check_at).min()).await;
+                let deadlines = [retry_at, check_at, self.sender.close_idle()];
+                outlet::wait(&wakeup, deadlines.into_iter().flatten().min()).await;
                 continue;
             }
             let bytes = items.iter().map(|item| item.payload.len()).sum();
@@ -279,7 +281,7 @@ impl Connection {
                 dup: false,
                 topic: topic.as_str().into(),
                 payload: event.dead_letter(&context.link.name, refusal),
-                timestamp_ms: i64::try_from(spanmq_clock::wall_ms()).unwrap_or(i64::MAX),
+                timestamp_ms: i64::try_from(spanmq_clock::expiry_clock_ms()).unwrap_or(i64::MAX),
                 publisher: Default::default(),
                 properties: Default::default(),
             })

@@ -51,6 +51,8 @@ struct Inner {
     overflow: (u64, Option<Instant>),
     /// For each connection, the QoS 0 messages written but not yet acknowledged by TCP.
     departing: BTreeMap<u32, usize>,
+    /// For each connection, the messages whose 0x10 is not final yet (W-37).
+    unconfirmed: BTreeMap<u32, usize>,
     /// For an MQTT link whose connection is on another node, the statistics of the network path
     /// that this other node last reported.
     relayed_line: LineReport,
@@ -128,6 +130,7 @@ impl Status {
                 fault: None,
                 overflow: (0, None),
                 departing: BTreeMap::new(),
+                unconfirmed: BTreeMap::new(),
                 relayed_line: LineReport::default(),
                 backlog: BacklogFinding::default(),
             }),
@@ -235,10 +238,19 @@ impl Status {
         self.inner.lock().departing.insert(number, count);
     }
 
+    pub(crate) fn unconfirmed(&self, number: u32, count: usize) {
+        self.inner.lock().unconfirmed.insert(number, count);
+    }
+
+    pub(crate) fn unconfirmed_total(&self) -> u64 {
+        self.inner.lock().unconfirmed.values().sum::<usize>() as u64
+    }
+
     pub(crate) fn forget_connections_above(&self, count: u32) {
         let mut inner = self.inner.lock();
         inner.connections.retain(|number, _| *number <= count);
         inner.departing.retain(|number, _| *number <= count);
+        inner.unconfirmed.retain(|number, _| *number <= count);
     }
 
     pub(crate) fn relayed_line(&self, line: LineReport) {

@@ -39,7 +39,8 @@ impl Linking {
         if state.status.overflows() {
             found.push(Warning { reason: ReasonWord::BufferFull.into(), speaker: None });
         }
-        if let Some(skew) = state.skew.lock().skew_ms(Instant::now()) {
+        let told = state.status.server().clock_skew_ms().map(|ahead_ms| -ahead_ms);
+        if let Some(skew) = told.or_else(|| state.skew.lock().skew_ms(Instant::now())) {
             let side = if skew > 0 { "behind" } else { "ahead of" };
             let seconds = skew.unsigned_abs() as f64 / 1e3;
             let detail = format!("the remote's clock is about {seconds:.1} s {side} ours");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use smallvec::SmallVec;
-use spanmq_clock::wall_ms;
+use spanmq_clock::expiry_clock_ms;
 use spanmq_link_protocol::config::{DispatchStrategy, LinkConfig};
 use spanmq_link_protocol::crossing;
 use spanmq_link_protocol::hub::SiteDemand;
@@ -341,7 +341,7 @@ fn encode(
     let mut indexes = Vec::with_capacity(mine.len());
     let reads_compact =
         !config.is_cluster_link() || state.status.reads_compact.load(Ordering::Relaxed);
-    let (at_ms, mut appends) = (wall_ms(), Appends::default());
+    let (at_ms, mut appends) = (expiry_clock_ms(), Appends::default());
     for of_connection in mine.chunk_by(|a, b| a.0 % connections == b.0 % connections) {
         for &(lane, index, outbound, class) in of_connection {
             let Some(record) = leaving(state, &config, demand.as_deref(), outbound, own) else {

@@ -47,6 +47,13 @@ impl Warnings {
         self.incidents.push((reason, Instant::now() + if is_loss { LOSS_SHOWN } else { SHOWN }));
     }
 
+    /// The warning about a rejected incoming message, if there was one within `period`.
+    pub(crate) fn rejected_within(&self, period: Duration) -> Option<&Reason> {
+        let is_recent = |until: &Instant| Instant::now() + LOSS_SHOWN < *until + period;
+        let mut recent = self.incidents.iter().filter(|(_, until)| is_recent(until));
+        recent.find(|(it, _)| it.word == ReasonWord::InboundUnusable).map(|(reason, _)| reason)
+    }
+
     pub(crate) fn clear(&mut self, word: ReasonWord) {
         self.incidents.retain(|(reason, _)| reason.word != word);
     }

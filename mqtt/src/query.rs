@@ -207,6 +207,8 @@ pub struct SubscriptionInfo {
     pub retain_as_published: bool,
     /// Subscription identifier.
     pub id: Option<u32>,
+    /// Whether the access rules deny the subscription at present.
+    pub is_suspended: bool,
 }
 
 /// Keeps the `limit` smallest rows by `order`, sorted. The discarded rows are never sorted.

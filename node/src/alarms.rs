@@ -26,6 +26,9 @@ const NAME_CHARS_MAX: usize = 64;
 /// Minimum interval between updates of the details, such as client IDs, in an active alarm's text.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The largest difference from the leader's wall clock that raises no alarm.
+const CLOCK_SKEW_MAX_S: u64 = 5;
+
 /// One limit whose hits raise an alarm.
 struct Limit {
     kind: AlarmKind,
@@ -76,7 +79,15 @@ impl Sources {
     }
 }
 
-const LIMITS: [Limit; 14] = [
+fn clock_skew(raft: &RaftNode) -> Vec<String> {
+    let (own_ms, leader_ms) = (spanmq_clock::wall_ms(), spanmq_clock::timestamp_ms());
+    let side = if own_ms > leader_ms { "ahead" } else { "behind" };
+    let seconds = (own_ms.abs_diff(leader_ms) + 500) / 1_000;
+    let is_skewed = seconds > CLOCK_SKEW_MAX_S && raft.lease_held() && !raft.is_leader();
+    Vec::from_iter(is_skewed.then(|| format!("{seconds} s {side}")))
+}
+
+const LIMITS: [Limit; 15] = [
     Limit {
         kind: AlarmKind::MemberPathBroken,
         message: "the direct path to a member is broken, and its traffic takes a detour: fix the \
@@ -160,6 +171,11 @@ const LIMITS: [Limit; 14] = [
         message: "the node started from an old copy of its data folder: it catches up from the other \
                   members, but sessions without copies are back at that older state",
         trigger: Trigger::Hits(|of| of.raft.was_restored().into()),
+    },
+    Limit {
+        kind: AlarmKind::ClockSkew,
+        message: "this node's wall clock differs from the leader's: run NTP on all members",
+        trigger: Trigger::Problems(|of| clock_skew(&of.raft)),
     },
     Limit {
         kind: AlarmKind::PartRestarted,

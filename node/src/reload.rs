@@ -138,8 +138,12 @@ fn prepare(config: &Config, targets: &ReloadTargets) -> anyhow::Result<PreparedR
     let broker = targets.broker.prepare_reload(settings::broker(config)?)?;
     // This must be the last step that can fail, because its success is the first change.
     let rules = targets.access.reload(config).context("the previous rules stay in effect")?;
-    tracing::info!(rules, "rules and users reloaded; subscriptions they forbid now end");
-    targets.broker.rights_changed();
+    if let Some(rules) = rules {
+        tracing::info!(rules, "rules and users reloaded; subscriptions they forbid are suspended");
+        targets.broker.rights_changed();
+    } else {
+        tracing::info!("rules and users reloaded; no rule has changed");
+    }
     targets.https.iter().for_each(|certificate| renew(certificate));
     Ok(broker)
 }

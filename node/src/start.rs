@@ -172,6 +172,7 @@ impl Node {
         dashboard_dir: Option<PathBuf>,
     ) -> anyhow::Result<Self> {
         let supervisor = Supervisor::new(runtime.clone());
+        let clock = watch::resume_clock(&config);
         let raft = disk::start_raft(&config).await?;
         let messaging = Messaging::new(raft.clone(), runtime.clone());
         let https = https::certificate(&config)?;
@@ -181,7 +182,7 @@ impl Node {
         // Return the memory that loading the state has freed. The allocator would reuse it for the
         // mostly empty buffers of the parts below, and it would stay resident.
         mimalloc::collect(true);
-        watch::persist_clock(&config, &supervisor);
+        watch::persist_clock(clock, &supervisor);
         let (space, linking_slot) = (disk::space(&config), LinkingSlot::default());
         let Started { homes, peers, links: link_port } =
             messaging.start(&config, &access, space, linking_slot.clone()).await?;

@@ -24,9 +24,14 @@ const NEAR_PERCENT: u64 = 75;
 /// With less than this left below the threshold, the allocator returns each freed page at once.
 const TIGHT_BYTES: u64 = 128 << 20;
 
-/// Resumes the session expiry clock from the previous run, and keeps persisting it.
-pub(crate) fn persist_clock(config: &Config, supervisor: &Supervisor) {
-    let clock = Arc::new(Mutex::new(KeptClock::resume(config.node.data_dir.join("clock"))));
+/// Resumes the expiry clock from the previous run. Call it before Raft starts to set that clock.
+pub(crate) fn resume_clock(config: &Config) -> KeptClock {
+    KeptClock::resume(config.node.data_dir.join("clock"))
+}
+
+/// Keeps saving the expiry clock for the next run.
+pub(crate) fn persist_clock(clock: KeptClock, supervisor: &Supervisor) {
+    let clock = Arc::new(Mutex::new(clock));
     supervisor.spawn("clock", move || {
         let clock = clock.clone();
         async move {

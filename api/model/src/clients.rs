@@ -232,6 +232,9 @@ pub struct Subscription {
     /// Subscription identifier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subid: Option<u32>,
+    /// Present and true while the access rules deny the subscription. It gets no messages meanwhile.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspended: bool,
 }
 
 /// Query parameters that filter the list of routes.

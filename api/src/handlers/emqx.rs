@@ -207,6 +207,7 @@ async fn subscribe(
         nl,
         rap,
         subid: None,
+        suspended: false,
     }))
 }
 

@@ -18,7 +18,6 @@ use crate::error::{ApiError, ApiResult};
 use crate::logins::Caller;
 use crate::shared::Shared;
 use crate::table::{Table, op};
-use crate::time::now_ms;
 
 /// Maximum number of messages in one bulk request. The body size limit, 1 MiB by default, applies
 /// too.
@@ -158,7 +157,7 @@ fn message(
             peer: request.peer_addr(),
             version: ProtocolVersion::V5,
         },
-        timestamp_ms: now_ms(),
+        timestamp_ms: spanmq_clock::expiry_clock_ms(),
         received: Instant::now(),
         origin: Origin::Local,
         repeated: false,

@@ -125,7 +125,7 @@ pub(super) fn view(
             Origin::Link(link) => Some(link.to_string()),
             Origin::Local => None,
         },
-        expiry_at: retained.expiry_at_ms.map(rfc3339_ms),
+        expiry_at: retained.ends_ms(spanmq_clock::shift_ms).map(rfc3339_ms),
         payload_bytes: message.payload.len(),
         payload: with_payload.then(|| STANDARD.encode(&message.payload)),
     })

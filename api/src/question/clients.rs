@@ -240,5 +240,6 @@ fn subscription(node: &dyn Node, info: SubscriptionInfo) -> Subscription {
         nl: u8::from(info.no_local),
         rap: u8::from(info.retain_as_published),
         subid: info.id,
+        suspended: info.is_suspended,
     }
 }

@@ -13,7 +13,7 @@ use spanmq_linking::{BufferStats, LatencyView, LinkEntry, Linking, Speaker, Stat
 
 use super::{Question, Reply, ask_all, ask_some};
 use crate::ports::Node;
-use crate::time::{now_ms, rfc3339};
+use crate::time::rfc3339;
 
 /// The state of each of `links` on every member, in the order of `links`.
 pub(crate) async fn link_states(node: &dyn Node, links: &[String]) -> Vec<Vec<NodeLinkState>> {
@@ -290,7 +290,7 @@ pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<
             bytes: count(&inbound.bytes),
         },
         line: status.line_metrics(),
-        buffer: buffer.gauges(now_ms()),
+        buffer: buffer.gauges(spanmq_clock::expiry_clock_ms()),
         classes,
         volume,
     })

@@ -261,6 +261,10 @@ impl linking::Cluster for LinkingPort {
         tokio::sync::watch::channel(0).1
     }
 
+    fn subscription_events(&self) -> linking::SubscriptionEvents {
+        Box::new(|| None)
+    }
+
     fn runner(&self, _: &spanmq_link_protocol::config::LinkConfig) -> Option<NodeId> {
         None
     }

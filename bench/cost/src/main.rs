@@ -13,11 +13,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use spanmq_clock::Instant;
-use spanmq_link_protocol::forward::{Command, Event, ForwardSettings, Forwarder};
+use spanmq_link_protocol::forward::{
+    Command, Event, ForwardSettings, Forwarder, RemoteKind, Verdict,
+};
 use spanmq_link_protocol::message::{
     MessageProperties, MessageRecord, Publisher as LinkPublisher, Qos, Sender,
 };
-use spanmq_link_protocol::send::{Candidate, Engine, Protocol};
+use spanmq_link_protocol::send::{Candidate, Engine, Hashes, Protocol};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_session::codec::{
     BurstRest, BurstWriter, MessageReader, MessageWriter, decode_message, encode_message,
@@ -380,18 +382,24 @@ fn link_forward(rounds: usize) {
     let mut forwarder = Forwarder::new(settings, Box::new(|| 0), now);
     let mut engine = Engine::new(Protocol::Mqtt, 1, Box::new(|| 0));
     forwarder.handle(now, Event::Tick);
-    forwarder.handle(now, Event::Connected { receive_maximum: None });
+    let (kind, round_trip) = (RemoteKind::Spanmq, std::time::Duration::ZERO);
+    forwarder.handle(now, Event::Connected { receive_maximum: None, kind, round_trip });
+    forwarder.handle(now, Event::Checked(Verdict::Works));
     for round in 0..rounds as u64 {
         let mut turn = engine.begin(now, 0, 100);
         let acks = (round * 100..).take(100).map(|seq| {
-            black_box(engine.admit(&mut turn, Candidate { seq, lane: 0, is_qos0: false }, || 0));
-            forwarder.sent(now, seq);
+            black_box(engine.admit(
+                &mut turn,
+                Candidate { seq, lane: 0, is_qos0: false },
+                Hashes::default,
+            ));
+            forwarder.sent(now, seq, 100);
             (seq, 0.into())
         });
         let acks = acks.collect();
         for command in forwarder.handle(now, Event::Acks(acks)) {
             let Command::Settle(answers) = command else { continue };
-            black_box(engine.answered(now, 0, answers, |_| 0));
+            black_box(engine.answered(now, 0, answers, |_| Hashes::default()));
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::harness::kafka::Kafka;
 pub(super) fn adapt(plan: &mut Plan, dir: &Path) -> anyhow::Result<()> {
     if clock::library().is_none() {
         let why = "libfaketime is not installed (`apt-get install libfaketime`)";
-        plan.skip_faults(why, |fault| matches!(fault, Fault::Clock { .. }));
+        plan.skip_faults(why, Fault::sets_clock);
     }
     if plan.has(Feature::SmallDisk) && !small_disk::is_possible() {
         plan.skip_feature("it needs `unshare`, and root or user namespaces", Feature::SmallDisk);

@@ -22,7 +22,10 @@ pub fn library() -> Option<&'static str> {
 }
 
 /// The environment variables that a node needs at startup so that its clock can be set later.
-pub(super) fn environment(dir: &Path) -> anyhow::Result<Vec<(String, String)>> {
+///
+/// # Errors
+/// When libfaketime is missing, or `dir` cannot be written.
+pub fn environment(dir: &Path) -> anyhow::Result<Vec<(String, String)>> {
     let library = library().context(
         "this plan sets clocks (N10), which needs libfaketime; install it (`apt-get install libfaketime`)",
     )?;
@@ -38,10 +41,23 @@ pub(super) fn environment(dir: &Path) -> anyhow::Result<Vec<(String, String)>> {
 }
 
 /// Sets the wall clock of the node in `dir` to `ahead_s` seconds ahead of the real time.
-pub(super) fn set(dir: &Path, ahead_s: i64) -> anyhow::Result<()> {
+///
+/// # Errors
+/// When `dir` cannot be written.
+pub fn set(dir: &Path, ahead_s: i64) -> anyhow::Result<()> {
     let path = file(dir);
     fs::write(&path, format!("{ahead_s:+}s\n"))
         .with_context(|| format!("cannot set the clock in {}", path.display()))
+}
+
+/// Makes the stopped node in `dir` believe that its machine has booted since, with this clock.
+pub(super) fn reboot(dir: &Path, ahead_s: i64) -> anyhow::Result<()> {
+    let checkpoint = dir.join("data/clock");
+    if let Ok(text) = fs::read_to_string(&checkpoint) {
+        let boot_id = text.split(' ').nth(1).context("the checkpoint has no boot ID")?;
+        fs::write(checkpoint, text.replace(boot_id, "earlier"))?;
+    }
+    set(dir, ahead_s)
 }
 
 fn file(dir: &Path) -> PathBuf {

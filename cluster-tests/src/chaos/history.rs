@@ -132,6 +132,8 @@ pub struct LinkUsage {
     pub overflowed: u64,
     /// Messages that were dropped or have failed, for any reason.
     pub given_up: u64,
+    /// `DROPPED` in `link show`, for the whole cluster. Only one node's samples have it.
+    pub shown_dropped: Option<u64>,
 }
 
 /// One line of `history.jsonl`.

@@ -53,7 +53,10 @@ fn record(arena: &Arena, place: usize, whole_cluster: bool) {
         let label = format!("link=\"{name}\"");
         let dropped =
             |reason| sum(&metrics, "cluster_link_forward_dropped_total", &[&label, reason]);
+        let shown =
+            &report(&format!("/cluster/links/link/{name}/metrics"))["metrics"]["forwarding"];
         let usage = LinkUsage {
+            shown_dropped: ["dropped", "failed"].iter().map(|it| shown[it].as_u64()).sum(),
             is_running: report(&format!("/cluster/links/{name}"))["status"] == "running",
             overflowed: dropped("queue_full"),
             given_up: dropped("") + sum(&metrics, "cluster_link_forward_failed_total", &[&label]),

@@ -1,9 +1,9 @@
 //! Simulates message forwarding over a link: a buffer, one or two connections, and the nodes of the
 //! remote cluster. Connections break, remote nodes stall, restart, and refuse or ignore messages,
-//! and the sender restarts. Commands are performed as in `linking/src/forwarder.rs`.
+//! the remote's half is disabled, and the sender restarts. Commands are performed as in `linking/src/forwarder.rs`.
 //!
 //! Checked properties:
-//! - Every buffered message arrives, unless the remote ignored it, or it expired.
+//! - Every buffered message arrives, unless the remote ignored it, it had no subscriber, or it expired.
 //! - First deliveries are in order within each lane, except for those that the remote has put off.
 //! - No remote node delivers a message again that it has stored, unless it restarted in between.
 //! - Between two restarts, the sender reports each buffered message as finished only once.
@@ -18,11 +18,11 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use spanmq_link_protocol::forward::{
-    Command, Event, ForwardSettings, Forwarder, Item, WATCHDOG_MIN,
+    Command, Event, ForwardSettings, Forwarder, Item, RemoteKind, Verdict, WATCHDOG_MIN,
 };
 use spanmq_link_protocol::message::Qos;
 use spanmq_link_protocol::reason::ReasonWord;
-use spanmq_link_protocol::send::{Answer, Changes, Engine, Fate, Protocol};
+use spanmq_link_protocol::send::{Answer, Changes, Engine, Fate, Hashes, Protocol};
 
 use self::buffer::Buffer;
 use self::remote::Remote;
@@ -34,6 +34,7 @@ const DRAIN_STEPS: usize = 6_000;
 const REMOTES: usize = 3;
 const LANES: u64 = 3;
 const IN_FLIGHT_MAX: u16 = 5;
+const NO_SUBSCRIBERS: u8 = 0x10;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
 /// A scheduled event of one connection, which is delivered after a random delay.
@@ -44,6 +45,8 @@ enum Due {
     /// The remote has stored or refused the message with this number, and answers with this code.
     Done(Wire, u64, u8),
     Ack(Wire, u64, u8),
+    /// The remote answers a check of its half.
+    Check(Wire),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,6 +81,10 @@ struct World {
     remotes: Vec<Remote>,
     /// Whether the remote accepts connections, but reads nothing from them.
     is_stalled: bool,
+    /// Whether the remote drops all messages and answers 0x10, as EMQX does while its half is disabled.
+    is_disabled: bool,
+    /// Messages without a subscriber, which also get 0x10.
+    unwanted: BTreeSet<u64>,
     /// Messages that the remote reads but does not answer, until the faults end.
     ignored: BTreeSet<u64>,
     /// Messages that may be missing at the end: ignored or expired ones.
@@ -122,6 +129,8 @@ impl World {
             wires: 0,
             remotes: (0..REMOTES).map(|_| Remote::new(0)).collect(),
             is_stalled: false,
+            is_disabled: false,
+            unwanted: BTreeSet::new(),
             ignored: BTreeSet::new(),
             excused: BTreeSet::new(),
             put_off: BTreeSet::new(),
@@ -143,7 +152,8 @@ impl World {
         self.trace.event(&[choice, at as u64]);
         match choice {
             0..30 => self.publish(),
-            30..78 => (0..3).try_for_each(|_| self.advance()),
+            30 => self.disable_remote(),
+            31..78 => (0..3).try_for_each(|_| self.advance()),
             78..89 => self.tick(Duration::from_millis(1_500)),
             89 => self.wait_for_timeouts(),
             90..94 => self.cut(at),
@@ -164,6 +174,9 @@ impl World {
         let seq = self.appended;
         if self.one_in(100) {
             self.ignored.insert(seq);
+        }
+        if self.one_in(8) {
+            self.unwanted.insert(seq);
         }
         let expires_at = self.one_in(10).then(|| self.now + Duration::from_secs(2));
         let item = Item { expires_at, ..Item::new(seq, Qos::AtLeastOnce, remote::message(seq)) };
@@ -201,6 +214,23 @@ impl World {
         Ok(())
     }
 
+    /// Disables the remote's half under traffic, and enables it once the answers of that time have
+    /// been checked. W-37 does not cover a shorter interruption.
+    fn disable_remote(&mut self) -> Result<(), String> {
+        self.is_disabled = true;
+        for _ in 0..self.random.random_range(0..10) {
+            self.publish()?;
+            self.advance()?;
+        }
+        while self.connections.iter().any(|it| it.forwarder.inflight() > 0)
+            || self.due.iter().any(|(.., due)| !matches!(due, Due::Check(_) | Due::Connected))
+        {
+            self.advance_or_wait()?;
+        }
+        self.is_disabled = false;
+        Ok(())
+    }
+
     fn advance_or_wait(&mut self) -> Result<(), String> {
         if self.due.is_empty() { self.tick(WATCHDOG_MIN) } else { self.advance() }
     }
@@ -216,7 +246,7 @@ impl World {
                 self.arrives(at, wire, &item)
             }
             Due::Done(wire, seq, code) if is_running(wire) => {
-                if code != QUOTA_EXCEEDED {
+                if code == 0 {
                     self.remotes[wire.remote].store(seq);
                 }
                 self.later(at, Due::Ack(wire, seq, code));
@@ -225,6 +255,14 @@ impl World {
             Due::Ack(wire, seq, code) if current == Some(wire) => {
                 self.connections[at].open.remove(&seq);
                 self.event(at, Event::Acks(vec![(seq, code.into())]))
+            }
+            Due::Check(wire) if current == Some(wire) => {
+                let verdict = match (self.one_in(10), self.is_disabled) {
+                    (true, _) => Verdict::Unanswered(ReasonWord::HandshakeTimeout.into()),
+                    (false, true) => Verdict::Refused,
+                    (false, false) => Verdict::Works,
+                };
+                self.event(at, Event::Checked(verdict))
             }
             _ => Ok(()),
         }
@@ -241,7 +279,8 @@ impl World {
         let remote_run = self.remotes[remote].run;
         self.connections[at].wire = Some(Wire { number: self.wires, remote, remote_run, window });
         let receive_maximum = Some(receive_maximum);
-        self.event(at, Event::Connected { receive_maximum })
+        let (kind, round_trip) = (RemoteKind::Other, Duration::from_millis(60));
+        self.event(at, Event::Connected { receive_maximum, kind, round_trip })
     }
 
     /// Ends a wire. Either all in-flight traffic is lost, or only the acknowledgements.
@@ -295,8 +334,13 @@ impl World {
     }
 
     fn arrives(&mut self, at: usize, wire: Wire, item: &Item) -> Result<(), String> {
-        if self.ignored.contains(&item.seq) {
+        if self.is_disabled {
+            self.later(at, Due::Done(wire, item.seq, NO_SUBSCRIBERS));
+        } else if self.ignored.contains(&item.seq) {
             self.excused.insert(item.seq);
+        } else if self.unwanted.contains(&item.seq) {
+            self.excused.insert(item.seq);
+            self.later(at, Due::Done(wire, item.seq, NO_SUBSCRIBERS));
         } else if self.one_in(30) {
             self.put_off.insert(item.seq);
             self.later(at, Due::Done(wire, item.seq, QUOTA_EXCEEDED));
@@ -316,9 +360,15 @@ impl World {
             match command {
                 Command::Connect { .. } => self.later(at, Due::Connected),
                 Command::Settle(answers) => self.settle(at, answers)?,
+                Command::Check(_) => {
+                    let wire = self.connections[at].wire.ok_or("a check without a connection")?;
+                    self.later(at, Due::Check(wire));
+                }
                 Command::Close => self.close(at),
                 // The product only logs or displays these.
-                Command::Unacknowledged { .. } | Command::Report { .. } => {}
+                Command::Unacknowledged { .. }
+                | Command::Unconfirmed(_)
+                | Command::Report { .. } => {}
             }
         }
         self.pump(at)?;
@@ -336,7 +386,7 @@ impl World {
     }
 
     fn settle(&mut self, at: usize, answers: Vec<(u64, Answer)>) -> Result<(), String> {
-        let changes = self.engine.answered(self.now, at, answers, |_| 0);
+        let changes = self.engine.answered(self.now, at, answers, |_| Hashes::default());
         self.apply(changes)
     }
 
@@ -359,11 +409,12 @@ impl World {
         let Some((room, wire)) = forwarder.room().zip(*wire).filter(|_| !self.is_paused) else {
             return Ok(());
         };
-        let released = self.engine.release(self.now, |_| 0);
+        let released = self.engine.release(self.now, |_| Hashes::default());
         self.apply(released)?;
         let count = if self.one_in(3) { self.random.random_range(0..2) } else { usize::MAX };
         let mut turn = self.engine.begin(self.now, at, room);
-        let items = self.buffer.fetch(at, count, |it| self.engine.admit(&mut turn, it, || 0));
+        let items =
+            self.buffer.fetch(at, count, |it| self.engine.admit(&mut turn, it, Hashes::default));
         let soon =
             (count < usize::MAX || !items.is_empty()).then(|| self.now + Duration::from_millis(5));
         self.connections[at].fetch_at = self.engine.next_turn(&turn).into_iter().chain(soon).min();
@@ -373,7 +424,7 @@ impl World {
                 continue;
             }
             let Connection { forwarder, open, .. } = &mut self.connections[at];
-            forwarder.sent(self.now, item.seq);
+            forwarder.sent(self.now, item.seq, item.payload.len());
             open.insert(item.seq);
             if open.len() > wire.window {
                 return Err(format!("{} in flight, {} allowed", open.len(), wire.window));

@@ -11,6 +11,7 @@ mod group_leftovers;
 mod kill9;
 mod long_names;
 mod lost_node;
+mod many_wills;
 mod minority;
 mod partitions;
 mod relayed;

@@ -183,3 +183,32 @@ fn draining_a_node_moves_its_sessions_to_another_node() -> anyhow::Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn device_that_publishes_and_closes_without_reading_loses_nothing_and_has_no_will()
+-> anyhow::Result<()> {
+    const WAKE_UPS: usize = 200;
+    let cluster = Cluster::start("sleepy", 2)?;
+    let [home, other] = [0, 1].map(|at| cluster.nodes[at].mqtt_port());
+    let mut application = Client::simple(home, "application")?;
+    application.subscribe("meter/#", 0)?;
+    application.publish_retained("settings", &[7; 200], 1)?;
+    let device = |number: usize| Connect::new(&format!("meter-{}", number % 20)).persistent();
+    for number in 0..20 {
+        Client::connect(home, &device(number))?.0.disconnect()?;
+    }
+    for number in 0..WAKE_UPS {
+        let (mut meter, _) =
+            Client::connect(other, &device(number).will("meter/will", b"dead", 0, false))?;
+        // The answers to this make the node write to a closed socket.
+        meter.send_subscribe(1, &[("settings", 0)], &[])?;
+        for reading in 0..5 {
+            meter.send_publish(&format!("meter/{number}/{reading}"), b"reading", 0, true, &[])?;
+        }
+        meter.send_packet(0xE0, &[])?;
+    }
+    for _ in 0..5 * WAKE_UPS {
+        assert_eq!(application.payload()?, b"reading");
+    }
+    application.expect_silence()
+}

@@ -3,6 +3,7 @@
 
 mod access;
 mod basics;
+mod clocks;
 mod halves;
 mod invitations;
 mod large;
@@ -11,6 +12,7 @@ mod outage;
 mod peers;
 mod persistent;
 mod probe;
+mod remote_half;
 mod restart;
 mod sites;
 mod status;

@@ -307,7 +307,9 @@ fn hostile_link_payloads_are_rejected_with_bounded_memory() -> anyhow::Result<()
     let mut forwarder = Client::simple(port, "clink-eu-:msg:00000000:1")?;
     for _ in 0..5 {
         for payload in hostile() {
-            assert_eq!(forwarder.publish("$LINK/cluster/msg/eu", &payload, 1)?, 0x10);
+            // An empty carrier is a check of this half (W-37).
+            let expected = if payload.is_empty() { 0 } else { 0x10 };
+            assert_eq!(forwarder.publish("$LINK/cluster/msg/eu", &payload, 1)?, expected);
             let mut peer = Downstream::connect(Profile::P6, port, "eu", "us")?;
             peer.handshake(1_000)?;
             assert_eq!(peer.send_garbage(&payload)?, 0x83);
@@ -316,7 +318,10 @@ fn hostile_link_payloads_are_rejected_with_bounded_memory() -> anyhow::Result<()
     // Check the growth of peak memory. Expanding even one decompression bomb would add 48 MB.
     let grown = resident_kb()? - before;
     assert!(grown < 30_000, "{grown} kB more");
-    Ok(())
+    link_becomes(&us, "eu", |link| link["warnings"].to_string().contains("inbound_unusable"))?;
+    eventually(SETTLE, || {
+        us.nodes[0].rest().get("/alarms")?.expect_text(200, "cluster_link_rejected:eu")
+    })
 }
 
 // W-43, O-6: the remote's clock is an hour behind or ahead of ours.

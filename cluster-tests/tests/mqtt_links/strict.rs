@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cluster_tests::harness::Fault;
-use cluster_tests::harness::links::change_link;
+use cluster_tests::harness::links::{change_link, metrics_become};
 
 use crate::brokers::{Foreign, Remote};
 use crate::retained::{retain, wait_for_retained, wait_for_retained_count};
@@ -17,9 +18,11 @@ const CONNECT: u8 = 1;
 const PUBLISH: u8 = 3;
 const SUBSCRIBE: u8 = 8;
 const UNSUBSCRIBE: u8 = 10;
+/// Later packets overtake one that ends with these bytes.
+const LATE: &[u8] = b"late";
 
 /// Inspects or edits each packet (type and body) in one direction of a connection. Returning false
-/// closes the connection.
+/// closes the connection, and emptying a PUBLISH drops it.
 type Filter = Box<dyn FnMut(u8, &mut Vec<u8>) -> bool + Send>;
 
 fn passes() -> Filter {
@@ -68,7 +71,15 @@ fn pass_packet(mut input: &TcpStream, mut output: &TcpStream, filter: &mut Filte
     }
     cluster_tests::client::frame(&mut packet, first, &body);
     output.set_nodelay(true)?;
-    output.write_all(&packet)?;
+    if body.ends_with(LATE) {
+        let (mut output, packet) = (output.try_clone()?, packet);
+        std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_secs(2));
+            output.write_all(&packet)
+        });
+    } else if !body.is_empty() || first >> 4 != PUBLISH {
+        output.write_all(&packet)?;
+    }
     Ok(true)
 }
 
@@ -122,6 +133,50 @@ fn retained_sync_completes_with_a_remote_that_pauses_between_values() -> Result<
     let site = site(pacing, json!({ "retained": "sync" }))?;
     assert_eq!(sync_ends(&site, "complete")?["retained_sync"]["received"], 300);
     wait_for_retained_count(&site, 300)
+}
+
+#[test]
+fn value_whose_answer_is_overtaken_by_that_to_a_later_subscription_is_not_deleted() -> Result<()> {
+    static IS_PACING: AtomicBool = AtomicBool::new(false);
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    retain(broker.port, &["down/a=1", "down/b=late"])?;
+    let pacing = relay(&broker, || {
+        let mut is_first = IS_PACING.load(Ordering::SeqCst);
+        let omit_once = move |_, body: &mut Vec<u8>| {
+            if body.ends_with(LATE) && std::mem::take(&mut is_first) {
+                body.clear();
+            }
+            true
+        };
+        (passes(), Box::new(omit_once))
+    })?;
+    let site = site(pacing, json!({ "retained": "sync" }))?;
+    wait_for_retained_count(&site, 2)?;
+    let mut watcher = listener(port(&site), "down/b")?;
+    IS_PACING.store(true, Ordering::SeqCst);
+    change_link(&site, HUB, &json!({ "topics": ["down/+"] }))?;
+    sync_ends(&site, "comparing")?;
+    sync_ends(&site, "complete")?;
+    ensure!(watcher.payloads_until_silence()?.iter().all(|it| it == LATE), "it was deleted");
+    wait_for_retained_count(&site, 2)
+}
+
+#[test]
+fn unchanged_remote_value_replaces_no_later_write_or_deletion() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    retain(broker.port, &["t/door=offline", "t/gone=old", "t/other=1"])?;
+    // The remote delivers what the link sends but does not store it, like EMQX on a cluster link.
+    let (line, mqtt) = (proxy(broker.port)?, json!({ "retain": false, "session_expiry": "0s" }));
+    let both = json!({ "topics": ["t/#"], "send": ["t/#"], "retained": "sync", "mqtt": mqtt });
+    let site = site(line.address().port(), both)?;
+    wait_for_retained_count(&site, 3)?;
+    retain(port(&site), &["t/door=online", "t/gone=", "t/other=2"])?;
+    metrics_become(&site.nodes[0], HUB, |it| it["forwarding"]["success"] == 3)?;
+    line.set(Fault::reset());
+    is_down(&site, HUB)?;
+    retain(broker.port, &["t/other=3"])?;
+    line.heal();
+    wait_for_retained(port(&site), &["t/door=online", "t/other=3"])
 }
 
 #[test]

@@ -288,13 +288,14 @@ fn full_disk_refuses_only_durable_writes_until_space_is_freed() -> anyhow::Resul
 }
 
 /// Fail points in the node's components that are restarted after a panic.
-const PARTS: [&str; 6] = [
+const PARTS: [&str; 7] = [
     "raft::members",
     "raft::lease",
     "raft::propose",
     "sessions::event",
     "heartbeats::gather",
     "housekeeping::look",
+    "housekeeping::wills",
 ];
 
 fn panics_at(node: &Node, point: &str) -> usize {

@@ -51,7 +51,7 @@ fn acl_reload_revokes_subscriptions_and_ignores_an_invalid_file() -> anyhow::Res
     assert_eq!(shown[0]["files"][0]["text"], LESS, "{shown}");
     let mut other = Client::simple(node.mqtt_port(), "other")?;
     assert_eq!(other.subscribe_with(&[("secret/1", 1)], &[])?, [0x87]);
-    // The forbidden subscription is removed, but the client stays connected.
+    // The forbidden subscription is suspended, and the client stays connected.
     let left = client.payloads_until_silence()?;
     assert!(left.iter().all(|payload| payload == b"z"), "{left:?}");
     other.subscribe("open", 0)?;

@@ -9,3 +9,4 @@ mod mountpoints;
 mod noisy_clients;
 mod rest_login;
 mod stores;
+mod suspension;

@@ -1,4 +1,5 @@
-//! The node's monotonic clock, which keeps counting while the machine is suspended.
+//! The node's monotonic clock, which keeps counting while the machine is suspended, and the expiry
+//! clock that is built on it.
 //!
 //! [`std::time::Instant`] (`CLOCK_MONOTONIC`) stops during a suspend: after a laptop was closed or
 //! a virtual machine paused for two hours, everything would expire two hours late. [`Instant`] uses
@@ -8,10 +9,19 @@
 //! clock periodically.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod expiry;
+mod steps;
+
 use std::ops::{Add, AddAssign, Sub};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
+
+pub use expiry::{
+    STEP_MIN_MS, ahead_ms, corrected_ms, expiry_clock_ms, expiry_clock_ms_at, follow, resume,
+    shift_ms, steps, timestamp_ms,
+};
+pub use steps::Steps;
 
 /// A point in time, comparable with others of the same boot of the machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -375,6 +375,8 @@ export interface Subscription {
   nl?: number;
   rap?: number;
   subid?: number;
+  /** Set while the access rules deny the subscription. */
+  suspended?: boolean;
 }
 
 export interface Route {

@@ -189,6 +189,10 @@ export const REASONS: Record<string, Entry> = {
     en: ["The buffer of the link cannot be opened on this node; QoS 1 and 2 messages for it are refused.", "Repair the folder named in the status message, or move it away. The link retries every second."],
     zh: ["本节点无法打开该连接的缓存，发往该连接的 QoS 1 和 2 消息会被拒绝。", "请根据详情修复或移走其中提到的目录，连接每秒会重试一次。"],
   },
+  link_unconfirmed: {
+    en: ["The remote does not permit the check of its half of the link, so messages would be lost if that half were disabled.", "Let the remote accept one more connection from each node, with a client ID that begins with {clientid} and the same access to $LINK/# as the others."],
+    zh: ["远程集群不允许检查其一侧的连接；如果该侧被禁用，消息将会丢失。", "请让远程集群额外接受每个节点的一个连接：其客户端 ID 以 {clientid} 开头，并与其他连接一样可以访问 $LINK/#。"],
+  },
   clock_skew: {
     en: ["The clocks of this node and of the remote differ.", "Synchronize the clocks of both clusters, for example with NTP. Message expiry across the link depends on both clocks."],
     zh: ["本节点与远程集群的时钟不一致。", "请在两个集群的节点上启用时间同步服务：跨集群消息的过期时间按双方时钟计算。"],
@@ -365,6 +369,7 @@ export const ALARMS: Record<string, string> = {
   member_path_broken: "该节点无法直连另一个成员，流量正经由第三个成员中转：请修复两者之间的网络或防火墙。spanmq cluster status 会列出这条路径。",
   data_folder_restored: "该节点从数据目录的旧副本启动：它会从其他成员追上最新状态，但没有副本的会话已回到较旧的状态。",
   crl_unusable: "证书吊销列表缺失、无法读取或已过期：继续使用最后一份有效列表，没有列表的客户端会被拒绝。详情见节点日志。",
+  clock_skew: "该节点的系统时钟与领导者的相差超过 5 秒：请在所有成员上运行 NTP。",
   part_restarted: "节点的一个组件崩溃后已重新启动：请把日志中 panicked 之前的内容反馈给我们。",
   disk_filling: "磁盘即将写满：只剩预留空间时，必须保存的消息会被拒绝。",
   disk_reserve_reached: "消息被拒绝：本节点或其镜像的磁盘只剩预留空间。告警 disk_filling 会列出最大的队列。",

@@ -436,6 +436,7 @@ export const zh: Record<keyof typeof en, string> = {
   "kick.session": "清除会话",
   "kick.session.title": "清除此会话？",
   "subscriptions.options": "选项",
+  "subscriptions.suspended": "已暂停：规则不允许",
   "subscriptions.by.match": "匹配主题",
   "subscriptions.by.filter": "完整的主题过滤器",
   "subscriptions.none": "暂无订阅",

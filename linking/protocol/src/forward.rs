@@ -1,17 +1,19 @@
 //! One forwarding connection of a cluster link (docs/dev/link-protocol.md#forwarding).
 //!
 //! Decides the in-flight window, the meaning of reason codes (W-33), the acknowledgement watchdog
-//! (C-13) and reconnects. The [send engine](crate::send) decides which messages are sent.
+//! (C-13), reconnects, and when the remote's half is checked (W-37). The [send engine](crate::send) decides which messages are sent.
 //!
 //! *Invariants*: each message that was sent gets exactly one answer; the window is never larger than
 //! the remote allows.
 
+mod confirmation;
 mod machine;
 mod pace;
 #[cfg(test)]
 mod tests;
 pub(crate) mod window;
 
+pub use confirmation::{Check, RemoteKind, Verdict};
 pub use machine::{Forwarder, payload_max};
 pub use pace::{LATE, Pace};
 
@@ -26,6 +28,11 @@ use spanmq_reason_code::ReasonCode;
 use std::time::{Duration, Instant};
 use strum::IntoStaticStr;
 
+/// The CONNACK user property with which a node announces that it answers [`Check::Ping`], and that it
+/// acknowledges no message while its half of the link is disabled.
+pub const PING_OFFER: (&str, &str) = ("spanmq-link-ping", "1");
+/// The PUBACK code for a ping while the receiver's half of the link is disabled or missing.
+pub const PING_REFUSED: ReasonCode = ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR;
 /// Interval between connection attempts, before jitter; with +10 % it is still below 1 s.
 pub const RETRY_BASE: Duration = Duration::from_millis(900);
 /// Minimum time to wait for the acknowledgement of a message before reconnecting (C-13).
@@ -78,6 +85,9 @@ pub struct Item {
     pub is_retained: bool,
     /// Whether the message is part of a backlog, or was read from disk at the start.
     pub has_waited: bool,
+    /// Whether the clock has jumped since the message was buffered.
+    #[debug(skip)]
+    pub predates_step: bool,
 }
 
 impl Item {
@@ -93,6 +103,7 @@ impl Item {
             may_be_overtaken: false,
             is_retained: false,
             has_waited: false,
+            predates_step: false,
         }
     }
 }
@@ -103,7 +114,18 @@ pub enum Event {
     /// The remote accepted the connection (CONNACK 0).
     Connected {
         receive_maximum: Option<u16>,
+        kind: RemoteKind,
+        round_trip: Duration,
     },
+    /// The result of [`Command::Check`].
+    Checked(Verdict),
+    /// The link's replication actor has learnt whether the remote refuses the link, because its half
+    /// is disabled or missing.
+    Replication {
+        is_refused: bool,
+    },
+    /// The link waits until no message is in flight, to add connections.
+    Draining,
     /// The connection attempt failed, or the connection was lost.
     Lost(Reason),
     /// PUBACKs or PUBRECs that arrived together, as (sequence number, reason code).
@@ -117,6 +139,11 @@ pub enum Command {
     Connect {
         attempt: u64,
     },
+    /// Ask whether the remote's half works, and reply with [`Event::Checked`]. This replaces any
+    /// earlier check.
+    Check(Check),
+    /// Report that 0x10 counts as final, because the remote does not permit the check.
+    Unconfirmed(Reason),
     /// Pass these answers to the send engine.
     Settle(Vec<(u64, Answer)>),
     /// Report that the remote has read this message without acknowledging it.

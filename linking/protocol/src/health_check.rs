@@ -5,9 +5,6 @@
 //! the response to a new handshake gives the reason. This module decides when to repeat the
 //! handshake, and which fault to report for a link that the remote still accepts. The shell
 //! collects the signals and performs the handshake.
-//!
-//! *Invariant*: a message without subscribers is not a fault by itself; its subscriber may just
-//! have unsubscribed.
 
 #[cfg(test)]
 mod tests;
@@ -17,9 +14,8 @@ use std::time::{Duration, Instant};
 /// How long the remote may take to open its own link connection to this cluster before a fault is
 /// reported. The remote tries to connect every 5 s.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// If forwarded messages find no subscriber for this long, it is not just a race with an
-/// unsubscribe, and the handshake is repeated.
-const UNWANTED_MAX: Duration = Duration::from_secs(5);
+/// Minimum interval between the handshakes that follow refusals of the forwarding connections.
+const REFUSED_PAUSE: Duration = Duration::from_secs(2);
 /// Delay before the remote's "not authorized" PUBACK is reported as a fault. Meanwhile the link
 /// repeats its handshake, whose response may give a more precise reason.
 const FORBIDDEN_MAX: Duration = Duration::from_secs(5);
@@ -50,6 +46,10 @@ pub struct HealthSignals {
     pub online: bool,
     /// At least one actor of the remote is alive in this cluster, so the reverse direction works.
     pub heard: bool,
+    /// Whether a forwarding connection has found the remote's half disabled or missing (W-37).
+    pub refused: bool,
+    /// Whether the clocks differed at the last connect. Only a new connection shows a correction.
+    pub skewed: bool,
     pub answers: AckCounts,
 }
 
@@ -75,9 +75,6 @@ pub struct Finding {
 pub struct Checkup {
     before: AckCounts,
     silent_since: Option<Instant>,
-    /// Since when forwarded messages have found no subscriber. Reset by a delivery or a new
-    /// handshake.
-    unwanted_since: Option<Instant>,
     /// Times of the first and the last "not authorized" PUBACK since the remote last accepted a
     /// message.
     forbidden: Option<(Instant, Instant)>,
@@ -88,7 +85,7 @@ pub struct Checkup {
 impl Checkup {
     /// Runs one health check. Call it about once a second.
     pub fn look(&mut self, now: Instant, signs: HealthSignals) -> Finding {
-        let HealthSignals { online, heard, answers } = signs;
+        let HealthSignals { online, heard, refused, skewed, answers } = signs;
         let before = std::mem::replace(&mut self.before, answers);
         if !online {
             // Reset the check and report no fault while the link is offline, because its connection
@@ -100,19 +97,16 @@ impl Checkup {
         self.silent_since = (!heard).then(|| self.silent_since.unwrap_or(now));
         self.note(now, before, answers);
         let begins = (!heard && !was_silent) || (self.forbidden.is_some() && !was_forbidden);
-        if begins || (heard && answers.taken > before.taken) {
+        if begins || (heard && !skewed && answers.taken > before.taken) {
             self.pause = PAUSE_MIN;
         }
-        Finding { ask: self.wants_handshake(now), fault: self.fault(now) }
+        Finding { ask: self.wants_handshake(now, refused, skewed), fault: self.fault(now) }
     }
 
     fn note(&mut self, now: Instant, before: AckCounts, answers: AckCounts) {
         if answers.taken > before.taken {
-            (self.unwanted_since, self.forbidden) = (None, None);
+            self.forbidden = None;
             return;
-        }
-        if answers.unwanted > before.unwanted {
-            self.unwanted_since.get_or_insert(now);
         }
         if answers.forbidden > before.forbidden {
             self.forbidden = Some((self.forbidden.map_or(now, |(first, _)| first), now));
@@ -120,14 +114,14 @@ impl Checkup {
         self.forbidden = self.forbidden.filter(|(_, last)| now - *last < FORBIDDEN_SHOWN);
     }
 
-    fn wants_handshake(&mut self, now: Instant) -> bool {
-        let unwanted = self.unwanted_since.is_some_and(|since| now - since >= UNWANTED_MAX);
-        let is_suspect = unwanted || self.silent_since.is_some() || self.forbidden.is_some();
-        let is_pause_over = self.asked_at.is_none_or(|at| now - at >= self.pause.max(PAUSE_MIN));
-        if !is_suspect || !is_pause_over {
+    fn wants_handshake(&mut self, now: Instant, is_refused: bool, is_skewed: bool) -> bool {
+        let is_suspect =
+            is_refused || is_skewed || self.silent_since.is_some() || self.forbidden.is_some();
+        let pause = if is_refused { REFUSED_PAUSE } else { self.pause.max(PAUSE_MIN) };
+        if !is_suspect || self.asked_at.is_some_and(|at| now - at < pause) {
             return false;
         }
-        (self.asked_at, self.unwanted_since) = (Some(now), None);
+        self.asked_at = Some(now);
         self.pause = (self.pause.max(PAUSE_MIN) * 2).min(PAUSE_MAX);
         true
     }

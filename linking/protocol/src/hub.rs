@@ -9,11 +9,11 @@ mod report;
 pub use report::{Reporting, SiteBacklog, SiteHealth, SiteReport};
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 use spanmq_topic::{FilterTable, TopicFilter, intersect, is_subset, union};
 
 use crate::config::LinkConfig;
+use crate::subscribers::Subscribers;
 use crate::topics::{site_demand, site_of};
 
 /// CONNACK user property with which a hub announces to a site that it accepts backlog reports.
@@ -21,6 +21,8 @@ pub const HUB_OFFER: (&str, &str) = ("spanmq-hub", "1");
 /// Limits on the demand sent to one site. Above them, the hub requests all of the site's topics.
 const DEMAND_FILTERS_MAX: usize = 1_000;
 const DEMAND_BYTES_MAX: usize = 32 << 10;
+/// From this many filters on, the hub does not try to merge them, and requests all topics too.
+const MERGED_FILTERS_MAX: usize = 10 * DEMAND_FILTERS_MAX;
 /// The most filters with the same first level that [`coarse_filters`] keeps.
 const COARSE_FILTERS_MAX: usize = 16;
 
@@ -55,61 +57,26 @@ impl SiteDemand {
     }
 }
 
-/// All filters subscribed at a hub, sorted so that those relevant to one site are found without a
-/// full scan.
-#[derive(Debug, Default)]
-pub struct HubDemand {
-    /// Maps each filter to the site that subscribes to it, if that site is the only subscriber.
-    filters: BTreeMap<String, Option<String>>,
-}
-
-impl HubDemand {
-    /// Adds a subscribed filter. `site` is the subscriber's name, if the subscriber is a site.
-    pub fn add(&mut self, filter: &str, site: Option<&str>) {
-        match self.filters.get_mut(filter) {
-            Some(only) => drop(only.take_if(|only| Some(only.as_str()) != site)),
-            None => drop(self.filters.insert(filter.to_owned(), site.map(str::to_owned))),
-        }
-    }
-
-    pub fn contains(&self, filter: &str) -> bool {
-        self.filters.contains_key(filter)
-    }
-
-    /// Returns the filters to request from `site`: the intersection of `sent`, the filters that the
-    /// site may send, with the subscriptions at the hub. The site's own subscriptions do not count,
-    /// because they would only return its messages to it.
-    pub fn of_site(&self, site: &str, sent: &[String]) -> Vec<String> {
-        let mut wanted = Vec::new();
-        for sent in sent {
-            let others = self.candidates(sent).filter(|(_, only)| only.as_deref() != Some(site));
-            let common = others.filter_map(|(filter, _)| intersect(filter, sent));
-            let common: Vec<_> = common.filter_map(|it| TopicFilter::new(it).ok()).collect();
-            wanted.extend(union(&common).effective.iter().map(|it| it.as_str().to_owned()));
-        }
-        let bytes: usize = wanted.iter().map(String::len).sum();
-        if wanted.len() > DEMAND_FILTERS_MAX || bytes > DEMAND_BYTES_MAX {
+/// Returns the filters to request from `site`: the intersection of `sent`, the filters that the site may
+/// send, with the subscriptions at the hub. The site's own subscriptions do not count, because they
+/// would only return its messages to it.
+pub fn demand_for(subscribers: &Subscribers, site: &str, sent: &[String]) -> Vec<String> {
+    let mut wanted = Vec::new();
+    for offered in sent {
+        let common = subscribers.beside(site, offered).filter_map(|it| intersect(it, offered));
+        let common = common.filter_map(|it| TopicFilter::new(it).ok());
+        let common = Vec::from_iter(common.take(MERGED_FILTERS_MAX));
+        if common.len() == MERGED_FILTERS_MAX {
             return sent.to_vec();
         }
-        wanted.sort_unstable();
-        wanted
+        wanted.extend(union(&common).effective.iter().map(|it| it.as_str().to_owned()));
     }
-
-    /// The filters subscribed at the hub that may overlap the filter `sent`: those that start with
-    /// the part of `sent` before its first wildcard, or have a wildcard within that part.
-    fn candidates(&self, sent: &str) -> impl Iterator<Item = (&String, &Option<String>)> {
-        let plain = sent.split(['+', '#']).next().unwrap_or_default();
-        let levels = [0].into_iter().chain(plain.match_indices('/').map(|(at, _)| at + 1));
-        let wildcards = levels
-            .filter(|at| *at < plain.len())
-            .flat_map(|at| ["+", "#"].map(|wildcard| format!("{}{wildcard}", &plain[..at])));
-        let plain = plain.strip_suffix('/').unwrap_or(plain);
-        let starts: Vec<_> = wildcards.chain([plain.to_owned()]).collect();
-        starts.into_iter().flat_map(|start| {
-            let from = self.filters.range::<str, _>((Bound::Included(&*start), Bound::Unbounded));
-            from.take_while(move |(filter, _)| filter.starts_with(&start))
-        })
+    let bytes: usize = wanted.iter().map(String::len).sum();
+    if wanted.len() > DEMAND_FILTERS_MAX || bytes > DEMAND_BYTES_MAX {
+        return sent.to_vec();
     }
+    wanted.sort_unstable();
+    wanted
 }
 
 /// Whether a site that may send `offered`, and was asked for `wanted`, sends all it has for `filter`.
@@ -139,6 +106,16 @@ mod tests {
     use spanmq_topic::matches;
 
     use super::*;
+    use crate::subscribers::Subscriber;
+
+    /// Adds the route of a filter, and the session of the site that subscribes to it, if any.
+    fn add(demand: &mut Subscribers, filter: &str, site: Option<&str>) {
+        let session =
+            |site| Subscriber::Session(format!("spanmq-site:{site}").into(), filter.into());
+        for subscriber in site.map(session).into_iter().chain([Subscriber::Route]) {
+            demand.apply((filter.into(), subscriber, true));
+        }
+    }
 
     proptest! {
         #[test]
@@ -147,9 +124,9 @@ mod tests {
             sent in "[ab+](/[ab+]){0,2}(/#)?|#",
             topics in prop::collection::vec("[ab](/[ab]){0,3}", 20),
         ) {
-            let mut demand = HubDemand::default();
-            filters.iter().for_each(|filter| demand.add(filter, None));
-            let wanted = demand.of_site("s", std::slice::from_ref(&sent));
+            let mut demand = Subscribers::default();
+            filters.iter().for_each(|filter| add(&mut demand, filter, None));
+            let wanted = demand_for(&demand, "s", std::slice::from_ref(&sent));
             for filter in &filters {
                 prop_assert!(is_requested(filter, std::slice::from_ref(&sent), &wanted), "{}", filter);
             }
@@ -177,17 +154,20 @@ mod tests {
 
     #[test]
     fn hub_does_not_request_a_filter_from_a_site_that_is_its_only_subscriber() {
-        let (mut demand, sent) = (HubDemand::default(), ["p/#".to_owned()]);
-        demand.add("p/1", Some("a"));
-        assert_eq!((demand.of_site("a", &sent).len(), demand.of_site("b", &sent).len()), (0, 1));
-        demand.add("p/1", Some("b"));
-        assert_eq!(demand.of_site("a", &sent), ["p/1"]);
+        let (mut demand, sent) = (Subscribers::default(), ["p/#".to_owned()]);
+        add(&mut demand, "p/1", Some("a"));
+        assert_eq!(
+            (demand_for(&demand, "a", &sent).len(), demand_for(&demand, "b", &sent).len()),
+            (0, 1)
+        );
+        add(&mut demand, "p/1", Some("b"));
+        assert_eq!(demand_for(&demand, "a", &sent), ["p/1"]);
     }
 
     #[test]
     fn hub_with_too_many_subscribed_filters_requests_all_topics_of_the_site() {
-        let (mut demand, sent) = (HubDemand::default(), ["p/#".to_owned()]);
-        (0..=DEMAND_FILTERS_MAX).for_each(|number| demand.add(&format!("p/{number}"), None));
-        assert_eq!(demand.of_site("a", &sent), sent);
+        let (mut demand, sent) = (Subscribers::default(), ["p/#".to_owned()]);
+        (0..=DEMAND_FILTERS_MAX).for_each(|number| add(&mut demand, &format!("p/{number}"), None));
+        assert_eq!(demand_for(&demand, "a", &sent), sent);
     }
 }

@@ -32,6 +32,11 @@ pub fn forwarder(base: &str, node: &NodeHash, worker: u32) -> String {
     format!("{base}:msg:{}:{worker}", node.0)
 }
 
+/// The client ID of a temporary connection: of a link test, or with `number` 0 of a check (W-37).
+pub fn probe(base: &str, node: &NodeHash, number: u32) -> String {
+    format!("{base}:probe:{}:{number:08x}", node.0)
+}
+
 /// Whether a client id is that of a forwarding connection.
 pub fn is_forwarder(client_id: &str) -> bool {
     let mut parts = client_id.rsplitn(4, ':');

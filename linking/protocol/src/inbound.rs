@@ -24,7 +24,8 @@ pub struct InboundLink<'a> {
     pub holder: Option<&'a Principal>,
 }
 
-/// A dropped message: the reason code to acknowledge it with, and the cause to count.
+/// A dropped message: the reason code to acknowledge it with, and the cause to count. For
+/// [`DropCause::LinkDisabled`] the code is that of a DISCONNECT, so that the sender keeps the message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dropped {
     pub code: ReasonCode,
@@ -70,7 +71,7 @@ pub fn admit<'a>(
         return refused(ReasonCode::NOT_AUTHORIZED, DropCause::IdentityMismatch);
     }
     if !link.enabled {
-        return refused(ReasonCode::NO_MATCHING_SUBSCRIBERS, DropCause::LinkDisabled);
+        return refused(ReasonCode::SERVER_BUSY, DropCause::LinkDisabled);
     }
     Ok(link)
 }

@@ -52,6 +52,7 @@ pub mod send;
 pub mod sink;
 pub mod skew;
 pub mod status;
+pub mod subscribers;
 pub mod template;
 pub mod term;
 pub mod topics;

@@ -23,7 +23,7 @@ use crate::reason::Reason;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use spanmq_reason_code::ReasonCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use strum::IntoStaticStr;
 
 /// Interval between heartbeats. After a reconnect, all routes are sent again if the remote's last
@@ -97,6 +97,9 @@ pub enum Event {
     /// The remote may have changed its link to this cluster without closing the connection. Repeat
     /// the handshake to check that it still accepts this node.
     Doubt,
+    /// The remote has asked for a bootstrap in its reply to a forwarding connection's handshake, which
+    /// was sent at this time. It asks only once (W-13).
+    Forgotten(Instant),
     /// The link is paused, disabled or deleted: close the connection and stop.
     Stop,
 }

@@ -103,22 +103,35 @@ pub struct Value<'a> {
     pub written_ms: Option<u64>,
 }
 
+/// Our side of a comparison.
+#[derive(Debug, Clone, Copy)]
+pub struct Local<'a> {
+    pub value: Value<'a>,
+    pub provenance: Provenance,
+    /// Whether the remote still has the value that was copied from it before ours was written.
+    pub is_remote_unchanged: bool,
+}
+
 /// Decides how to reconcile our retained value of `topic` with the remote's. Nothing is sent to a
 /// remote that cannot retain it, because every comparison would find it missing and send it again.
 pub fn repair(
     link: &LinkConfig,
     remote_retains: bool,
     topic: &str,
-    ours: Option<(Value<'_>, Provenance)>,
+    ours: Option<Local<'_>>,
     theirs: Option<Value<'_>>,
 ) -> Option<Repair> {
-    if ours.map_or(&[][..], |(ours, _)| ours.payload)
+    if ours.map_or(&[][..], |ours| ours.value.payload)
         == theirs.map_or(&[][..], |theirs| theirs.payload)
     {
         return None;
     }
     let rank = |value: Value<'_>| (value.written_ms, crc32fast::hash(value.payload));
-    let ours = ours.map(|(ours, provenance)| (rank(ours), provenance));
+    // A value without a date that has not changed since it was copied is older than any later write.
+    let is_older = ours.is_some_and(|it| it.is_remote_unchanged);
+    let theirs =
+        theirs.map(|it| Value { written_ms: it.written_ms.or(is_older.then_some(0)), ..it });
+    let ours = ours.map(|ours| (rank(ours.value), ours.provenance));
     conflict::resolve(link, remote_retains, topic, ours, theirs.map(rank))
 }
 
@@ -207,6 +220,24 @@ mod tests {
     use super::*;
     use crate::mqtt::tests::link;
 
+    fn local(value: Value<'_>, is_remote_unchanged: bool) -> Local<'_> {
+        Local { value, provenance: Provenance::Here, is_remote_unchanged }
+    }
+
+    #[test]
+    fn undated_value_replaces_a_local_write_or_deletion_only_if_it_has_changed() {
+        let both_ways = link(json!({ "retained": "sync", "topics": ["t"], "send": ["t"] }));
+        let cluster_link = LinkConfig { mqtt: None, ..both_ways.clone() };
+        let theirs = Some(Value { payload: b"offline", written_ms: None });
+        for (link, if_unchanged) in [(&cluster_link, None), (&both_ways, Some(Repair::Give))] {
+            for payload in [&b"online"[..], b""] {
+                let ours = |it| Some(local(Value { payload, written_ms: Some(5) }, it));
+                assert_eq!(repair(link, true, "t", ours(true), theirs), if_unchanged);
+                assert_eq!(repair(link, true, "t", ours(false), theirs), Some(Repair::Take));
+            }
+        }
+    }
+
     #[test]
     fn retained_value_is_sent_only_if_the_remote_would_retain_it() {
         for (retain, remote_retains, expected) in
@@ -214,7 +245,7 @@ mod tests {
         {
             let link =
                 link(json!({ "retained": "sync", "send": ["t/#"], "mqtt": { "retain": retain } }));
-            let ours = (Value { payload: b"1", written_ms: Some(1) }, Provenance::Here);
+            let ours = local(Value { payload: b"1", written_ms: Some(1) }, false);
             assert_eq!(repair(&link, remote_retains, "t/1", Some(ours), None), expected);
         }
     }
@@ -223,7 +254,7 @@ mod tests {
     fn send_only_topic_never_adopts_the_remotes_retained_message() {
         let link = link(json!({ "retained": "sync", "send": ["up/#"] }));
         let value = |payload, written_ms| Value { payload, written_ms };
-        let ours = Some((value(b"1", Some(5)), Provenance::Here));
+        let ours = Some(local(value(b"1", Some(5)), false));
         for (ours, theirs, expected) in [
             (ours, None, Some(Repair::Give)),
             (ours, Some(value(b"0", None)), Some(Repair::Give)),

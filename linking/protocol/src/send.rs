@@ -8,6 +8,8 @@
 //! - An answer that can be retried never drops a message.
 //! - A refused message is dropped only if it is refused again after the remote has accepted another.
 //! - A message that waits for a retry holds back only later messages of its own publisher.
+//! - Once the remote is known to refuse single messages, no run of them holds back a later one for
+//!   longer than it takes to send them.
 //! - While everything fails, the number of attempts per second is bounded, whatever the backlog.
 
 mod backoff;
@@ -112,6 +114,14 @@ pub struct Candidate {
     /// Messages of one lane are sent in order of `seq`: those of one publisher in one class.
     pub lane: u64,
     pub is_qos0: bool,
+}
+
+/// What the failure of a message may be about, besides its publisher.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Hashes {
+    /// Its topic, URL or partition key.
+    pub target: u64,
+    pub topic: u64,
 }
 
 /// What to do with a [`Candidate`].

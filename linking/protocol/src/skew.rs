@@ -7,6 +7,9 @@
 
 use std::time::{Duration, Instant};
 
+/// The CONNACK user property in which a SpanMQ node tells a link its time, in Unix milliseconds.
+pub const TIME_PROPERTY: &str = "spanmq-time";
+
 /// The length of one measurement window. The smallest age of a message on arrival within it is
 /// taken as the clock skew.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -16,6 +19,26 @@ const MESSAGES_MIN: u32 = 5;
 const SKEW_MIN_MS: u64 = 5_000;
 /// Minimum interval between two log entries about clock skew.
 const LOG_PERIOD: Duration = Duration::from_secs(3_600);
+
+/// The time that a remote has told in its CONNACK.
+#[derive(Debug, Clone, Copy)]
+pub struct RemoteTime {
+    pub told_ms: u64,
+    /// When the CONNACK arrived, in milliseconds of a monotonic clock.
+    pub at_ms: u64,
+    pub round_trip: Duration,
+}
+
+impl RemoteTime {
+    /// How far the remote's clock is ahead of ours, which shows `own_ms` at the monotonic time
+    /// `now_ms`. `None` if the difference is harmless or may be the delay of the CONNACK.
+    pub fn ahead_ms(&self, now_ms: u64, own_ms: u64) -> Option<i64> {
+        let remote_ms = self.told_ms.saturating_add(now_ms.saturating_sub(self.at_ms));
+        let is_clear = u128::from(remote_ms.abs_diff(own_ms))
+            > u128::from(SKEW_MIN_MS) + self.round_trip.as_millis();
+        is_clear.then(|| remote_ms.cast_signed().saturating_sub(own_ms.cast_signed()))
+    }
+}
 
 #[derive(Debug, Clone, Copy)]
 struct Window {
@@ -77,6 +100,13 @@ mod tests {
     use super::*;
 
     const NOW_MS: u64 = 1_800_000_000_000;
+
+    #[test]
+    fn time_from_a_connack_shows_a_skew_until_our_clock_is_corrected() {
+        let told = RemoteTime { told_ms: NOW_MS, at_ms: 100, round_trip: Duration::from_secs(2) };
+        assert_eq!(told.ahead_ms(1_100, NOW_MS - 59_000), Some(60_000));
+        assert_eq!(told.ahead_ms(1_100, NOW_MS + 7_000), None);
+    }
 
     /// Feeds messages of the given ages ten seconds apart, and then one more to close the window.
     fn after(ages_ms: &[i64]) -> (SkewEstimate, Instant) {

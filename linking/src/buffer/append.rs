@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use spanmq_clock::wall_ms;
+use spanmq_clock::expiry_clock_ms;
 use spanmq_link_protocol::config::{BufferMode, Overflow};
 use spanmq_link_protocol::message::Qos;
 use spanmq_queue::{ClassAdmission, Outcome, Queued as _, REJECTED, Tier, admit_to_class};
@@ -98,7 +98,8 @@ impl LinkBuffer {
             }
         }
         let last = logs.last().and_then(|log| log.name.as_ref()).map_or(0, |name| name.number);
-        let name = LogName { class: name.into(), number: wall_ms().max(last + 1), is_latest };
+        let name =
+            LogName { class: name.into(), number: expiry_clock_ms().max(last + 1), is_latest };
         (class, self.add_log(class, name))
     }
 

@@ -131,7 +131,9 @@ impl Class {
                 messages: queue.total().messages as u64,
                 bytes: queue.total().bytes as u64,
                 disk_bytes: queue.usage(Tier::Disk).bytes as u64,
-                oldest_at_ms: queue.first().map(|entry| entry.head.at_ms),
+                oldest_at_ms: queue
+                    .first()
+                    .map(|entry| spanmq_clock::corrected_ms(entry.head.at_ms)),
                 ..BufferStats::default()
             });
         }

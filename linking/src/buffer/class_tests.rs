@@ -53,7 +53,7 @@ impl Rig {
             let head = Head {
                 lane,
                 qos: Qos::AtLeastOnce,
-                at_ms: wall_ms() - age_ms,
+                at_ms: expiry_clock_ms() - age_ms,
                 ends_ms: None,
                 is_retained: false,
                 is_traced: false,

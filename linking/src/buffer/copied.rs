@@ -3,7 +3,7 @@
 
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
-use spanmq_clock::wall_ms;
+use spanmq_clock::expiry_clock_ms;
 use spanmq_queue::{ClassAdmission, Outcome, REJECTED};
 
 use super::LinkBuffer;
@@ -90,7 +90,7 @@ impl LinkBuffer {
         let appends: Vec<_> =
             recovered.flat_map(|append| log.merge_recovered(append)).flatten().collect();
         self.adopted_ms = appends.iter().map(|it| it.head.at_ms).fold(self.adopted_ms, u64::max);
-        self.recovered_ms = wall_ms();
+        self.recovered_ms = expiry_clock_ms();
         let (outcomes, _) = self.append_to(appends, |_, _| place, Some(copies));
         let class = &mut self.classes[place.0];
         if place.1 + 1 == class.logs.len() {

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use spanmq_clock::wall_ms;
+use spanmq_clock::expiry_clock_ms;
 use spanmq_link_protocol::config::PRIORITIES;
 use spanmq_link_protocol::forward::{ClassTag, Item};
 use spanmq_link_protocol::message::Qos;
-use spanmq_link_protocol::send::{Admission, Answer, Candidate, Turn};
+use spanmq_link_protocol::send::{Admission, Answer, Candidate, Hashes, Turn};
 
 use super::LinkBuffer;
 use super::class::Class;
@@ -24,8 +24,8 @@ const FETCHED_BYTES_MAX: usize = 256 * 1024;
 /// The pause while a rate or another node's backlog holds messages back.
 const PACED_PAUSE: Duration = Duration::from_millis(5);
 
-/// Hashes what a message's failure may be about, besides its publisher: its topic, URL or partition key.
-pub(crate) type Target = Arc<dyn Fn(Bytes) -> u64 + Send + Sync>;
+/// Hashes what a message's failure may be about, besides its publisher.
+pub(crate) type Target = Arc<dyn Fn(Bytes) -> Hashes + Send + Sync>;
 
 /// The messages that a connection may send now.
 #[derive(Debug, Default)]
@@ -35,6 +35,8 @@ pub(crate) struct Fetched {
     pub(crate) retry_at: Option<Instant>,
     /// Whether other connections may have something to send now.
     pub(crate) wakes: bool,
+    /// Whether nothing is sent until all messages in flight are answered, because the pool grows.
+    pub(crate) is_draining: bool,
 }
 
 /// Limits on how much a connection takes from the link's buffer in one call. The last message may
@@ -103,7 +105,7 @@ impl LinkBuffer {
         let Some(class) = self.classes.iter().find(|it| *it.name == *name) else {
             return (None, 0);
         };
-        let now_ms = wall_ms();
+        let now_ms = expiry_clock_ms();
         let is_ahead =
             |it: &&Class| it.tag().priority > class.tag().priority && it.has_late_messages(now_ms);
         let logs = self.classes.iter().filter(is_ahead).chain([class]).flat_map(|it| &it.logs);
@@ -127,7 +129,10 @@ impl LinkBuffer {
         let has_grown = self.grows_to.is_some();
         match self.grows_to {
             Some(connections) if self.engine.is_idle() => self.spread_lanes(connections),
-            Some(_) => return Fetched { retry_at: Some(now + PACED_PAUSE), ..Fetched::default() },
+            Some(_) => {
+                let retry_at = Some(now + PACED_PAUSE);
+                return Fetched { retry_at, is_draining: true, ..Fetched::default() };
+            }
             None => {}
         }
         let released = self.engine.release(now, targets(&self.classes, self.target.as_ref()));
@@ -136,7 +141,7 @@ impl LinkBuffer {
             connection,
             limits,
             now,
-            now_ms: wall_ms(),
+            now_ms: expiry_clock_ms(),
             turn: self.engine.begin(now, connection, limits.window),
             items: Vec::new(),
             unreadable: Vec::new(),
@@ -164,12 +169,14 @@ impl LinkBuffer {
         }
         let paced = fetch.is_waiting.then(|| now + PACED_PAUSE);
         let retry_at = self.engine.next_turn(&fetch.turn).into_iter().chain(paced).min();
-        Fetched { items: fetch.items, retry_at, wakes: has_grown || released.wakes }
+        let wakes = has_grown || released.wakes;
+        Fetched { items: fetch.items, retry_at, wakes, is_draining: false }
     }
 
     fn drop_unreadable(&mut self, fetch: &Fetch) {
         let answers = fetch.unreadable.iter().map(|seq| (*seq, Answer::Expired)).collect();
-        let changes = self.engine.answered(fetch.now, fetch.connection, answers, |_| 0);
+        let changes =
+            self.engine.answered(fetch.now, fetch.connection, answers, |_| Hashes::default());
         self.put_back(&changes);
         fetch.unreadable.iter().for_each(|seq| self.discard(*seq));
     }
@@ -231,6 +238,7 @@ impl LinkBuffer {
                 may_be_overtaken: is_reordered || has_classes && has_waited,
                 is_retained: head.is_retained,
                 has_waited,
+                predates_step: spanmq_clock::corrected_ms(head.at_ms) != head.at_ms,
                 ..Item::new(seq, head.qos, payload)
             });
         }
@@ -250,11 +258,14 @@ pub(super) fn entry(classes: &[Class], sequence: u64) -> Option<(&Log, &Buffered
     Some((log, log.queue.get(sequence)?))
 }
 
-fn target_of(log: &Log, entry: &Buffered, target: Option<&Target>) -> u64 {
-    target.and_then(|target| Some(target(log.payload(entry)?))).unwrap_or(0)
+fn target_of(log: &Log, entry: &Buffered, target: Option<&Target>) -> Hashes {
+    target.and_then(|target| Some(target(log.payload(entry)?))).unwrap_or_default()
 }
 
 /// Maps the sequence number of a message to its [`Target`].
-pub(super) fn targets(classes: &[Class], target: Option<&Target>) -> impl Fn(u64) -> u64 {
-    move |seq| entry(classes, seq).map_or(0, |(log, entry)| target_of(log, entry, target))
+pub(super) fn targets(classes: &[Class], target: Option<&Target>) -> impl Fn(u64) -> Hashes {
+    move |seq| {
+        entry(classes, seq)
+            .map_or_else(Hashes::default, |(log, entry)| target_of(log, entry, target))
+    }
 }

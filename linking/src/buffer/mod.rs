@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use spanmq_clock::wall_ms;
+use spanmq_clock::expiry_clock_ms;
 use spanmq_link_protocol::config::{BufferConfig, BufferMode};
 use spanmq_link_protocol::forward::Pace;
 use spanmq_link_protocol::line::Drain;
@@ -45,7 +45,7 @@ pub use log::CopiedBatch;
 use log::Log;
 use log_name::LogName;
 pub(crate) use log_name::classes_dir;
-pub(crate) use record::{Append, Appends, Head, decode, is_late};
+pub(crate) use record::{Append, Appends, Head, decode, encode_like, is_late};
 use sent_values::SentValues;
 pub(crate) use sent_values::{Landed, SentValue};
 pub(crate) use settle::Settled;
@@ -142,9 +142,9 @@ impl LinkBuffer {
             finished: VecDeque::new(),
             dropped_in_flight: HashMap::new(),
             turn: 0,
-            reordered_ms: wall_ms(),
+            reordered_ms: expiry_clock_ms(),
             adopted_ms: 0,
-            recovered_ms: wall_ms(),
+            recovered_ms: expiry_clock_ms(),
             holds: Vec::new(),
             sent_values: SentValues::default(),
             is_failing: false,
@@ -263,7 +263,7 @@ impl LinkBuffer {
     /// Applies new limits, overflow policy, mode and classes. Queued messages are not moved.
     pub(crate) fn configure(&mut self, config: BufferConfig) {
         if config.classes != self.config.classes {
-            self.reordered_ms = wall_ms();
+            self.reordered_ms = expiry_clock_ms();
         }
         self.config = config;
         self.apply_classes();
@@ -280,7 +280,7 @@ impl LinkBuffer {
     /// of delayed messages to further appends, so that new messages go to a new log and are sent
     /// first.
     pub(crate) fn resumed(&mut self) {
-        let now_ms = wall_ms();
+        let now_ms = expiry_clock_ms();
         for class in &mut self.classes {
             if class.has_late_messages(now_ms) && class.put_backlog_last() {
                 self.reordered_ms = now_ms;
@@ -323,7 +323,7 @@ impl LinkBuffer {
             ClassMetrics {
                 name: class.name.to_string(),
                 priority,
-                buffer: BufferStats { drain_s, ..stats }.gauges(wall_ms()),
+                buffer: BufferStats { drain_s, ..stats }.gauges(expiry_clock_ms()),
                 sent: class.sent,
                 dropped_expired: stats.dropped_expired,
                 dropped_queue_full: stats.dropped_queue_full + stats.rejected,
@@ -336,7 +336,7 @@ impl LinkBuffer {
 
     /// Estimated seconds to send a backlog, given the `bytes` queued at `priority` and above.
     fn drain_s(&self, priority: u8, stats: &BufferStats, bytes: u64) -> Option<u64> {
-        let is_backlog = stats.oldest_at_ms.is_some_and(|at| is_late(at, wall_ms()));
+        let is_backlog = stats.oldest_at_ms.is_some_and(|at| is_late(at, expiry_clock_ms()));
         if is_backlog { self.drain.seconds(priority, bytes) } else { Some(0) }
     }
 
@@ -355,7 +355,7 @@ impl LinkBuffer {
         if self.classes.len() > 1 {
             // Drop expired messages here and not only when sending, since a low-priority class may
             // not get to send for a long time.
-            let (max_age, now_ms) = (&self.config.max_age, wall_ms());
+            let (max_age, now_ms) = (&self.config.max_age, expiry_clock_ms());
             self.classes
                 .iter_mut()
                 .for_each(|class| class.drop_expired(&self.link, max_age, now_ms));

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use spanmq_link_protocol::config::TrafficClass;
+use spanmq_clock::corrected_ms;
+use spanmq_link_protocol::config::{LinkConfig, TrafficClass};
 use spanmq_link_protocol::forward::LATE;
-use spanmq_link_protocol::message::{MessageRecord, Qos};
+use spanmq_link_protocol::message::{MessageRecord, Qos, is_compact};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_queue::{Queued, Tier};
 
@@ -33,14 +34,24 @@ pub(crate) fn decode(message: Bytes) -> Option<MessageRecord> {
     MessageRecord::decode(message, limits).ok().map(|it| it.message)
 }
 
+/// Encodes a changed message in the format of the `original` one.
+pub(crate) fn encode_like(original: &[u8], record: &MessageRecord, link: &LinkConfig) -> Bytes {
+    if !is_compact(original) {
+        return record.encode_compressed(link.share_client_address);
+    }
+    let mut out = Vec::with_capacity(record.compact_size_hint());
+    record.encode_compact_into(link.share_client_address, &mut out);
+    out.into()
+}
+
 /// The record header: the metadata that the buffer needs about a message.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Head {
     pub(crate) lane: u64,
     pub(crate) qos: Qos,
-    /// When the message was appended, in Unix milliseconds.
+    /// When the message was appended, by the expiry clock.
     pub(crate) at_ms: u64,
-    /// Expiry time from the publisher's Message Expiry Interval, in Unix milliseconds.
+    /// Expiry time from the publisher's Message Expiry Interval, by the same clock.
     pub(crate) ends_ms: Option<u64>,
     /// The message's retain flag. The stored header lacks it; see [`Self::with_retain_flag`].
     pub(crate) is_retained: bool,
@@ -72,19 +83,21 @@ impl Head {
     }
 
     pub(super) fn is_late(self, now_ms: u64) -> bool {
-        is_late(self.at_ms, now_ms)
+        is_late(corrected_ms(self.at_ms), now_ms)
     }
 
     pub(super) fn is_expired(self, max_age: Option<Duration>, now_ms: u64) -> bool {
         self.ends_ms(max_age).is_some_and(|ends| ends <= now_ms)
     }
 
-    /// The effective expiry time: the earlier of the message's own and that from `max_age`.
+    /// The effective expiry time: the earlier of the message's own and that from `max_age`. It moves
+    /// with a step of the clock.
     pub(super) fn ends_ms(self, max_age: Option<Duration>) -> Option<u64> {
         let is_old = max_age.map(|max| {
             self.at_ms.saturating_add(u64::try_from(max.as_millis()).unwrap_or(u64::MAX))
         });
-        [is_old, self.ends_ms].into_iter().flatten().min()
+        let ends_ms = [is_old, self.ends_ms].into_iter().flatten().min()?;
+        Some(ends_ms.saturating_add(corrected_ms(self.at_ms) - self.at_ms))
     }
 
     fn write(self, out: &mut Vec<u8>) {

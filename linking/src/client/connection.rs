@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,6 +29,8 @@ const BATCH_PACKETS_MAX: usize = 1_024;
 /// An open MQTT connection to the remote. Dropping it closes the socket.
 pub(crate) struct Connection {
     stream: Stream,
+    /// The index of the connected address in the link's `server` setting, and what it resolved to.
+    pub(crate) peer: (usize, SocketAddr),
     server: Arc<Server>,
     pub(crate) variant: Variant,
     is_link_protocol: bool,
@@ -55,7 +58,7 @@ pub(crate) struct Connection {
 impl Connection {
     pub(super) fn new(
         login: &Login,
-        stream: Stream,
+        (stream, peer): (Stream, (usize, SocketAddr)),
         mut packets: Packets,
         (remote, offers): (&Remote, &Offers),
         round_trip: Duration,
@@ -86,6 +89,7 @@ impl Connection {
         Self {
             budget: login.link.has_budget().then(budget).map(RefCell::new),
             stream,
+            peer,
             server: login.server.clone(),
             variant: remote.variant,
             is_link_protocol: login.is_link_protocol,

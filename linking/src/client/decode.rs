@@ -20,6 +20,7 @@ use spanmq_link_protocol::mqtt::{NODE_PROPERTY, Remote, Variant};
 use spanmq_link_protocol::reason::{CLOSED_EARLY, Reason, ReasonWord};
 use spanmq_link_protocol::retained::digest::DIGEST_OFFER;
 use spanmq_link_protocol::retained::initial;
+use spanmq_link_protocol::skew::TIME_PROPERTY;
 use spanmq_reason_code::ReasonCode;
 
 use super::failure;
@@ -45,6 +46,9 @@ pub(crate) struct Offers {
     pub(crate) answers_digests: bool,
     pub(crate) takes_initial_values: bool,
     pub(crate) takes_control: bool,
+    pub(crate) answers_pings: bool,
+    /// The remote's time, in Unix milliseconds.
+    pub(super) time_ms: Option<u64>,
     pub(super) compresses: bool,
     pub(super) topic_alias_max: u16,
     /// The ID of the remote node, and the number of nodes in its cluster.
@@ -64,6 +68,8 @@ impl Offers {
             reads_reports: all().any(|it| it == HUB_OFFER),
             answers_digests: all().any(|it| it == DIGEST_OFFER),
             takes_initial_values: all().any(|it| it == initial::OFFER),
+            time_ms: all().find(|it| it.0 == TIME_PROPERTY).and_then(|it| it.1.parse().ok()),
+            answers_pings: all().any(|it| it == spanmq_link_protocol::forward::PING_OFFER),
             takes_control: all().any(|it| it == spanmq_link_protocol::control::CONTROL_OFFER),
             compresses: all().any(|it| it == spanmq_compress::OFFER),
             topic_alias_max: ack.topic_alias_max,
@@ -294,7 +300,7 @@ impl Packets {
                 dup: false,
                 topic: std::str::from_utf8(topic).ok()?.into(),
                 payload: Bytes::copy_from_slice(payload),
-                timestamp_ms: spanmq_clock::wall_ms().cast_signed(),
+                timestamp_ms: spanmq_clock::expiry_clock_ms().cast_signed(),
                 publisher: Publisher::default(),
                 properties: if has_properties {
                     properties(whole)?

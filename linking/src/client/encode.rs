@@ -197,8 +197,9 @@ pub(super) fn publish(
         return encode(&v3::Codec::new(), v3::Encoded::Publish(publish, payload));
     }
     // Subtract the time spent in the buffer from the Message Expiry Interval [MQTT-3.3.2-6].
-    let left_s =
-        record.ends_ms().map(|ends| ends.saturating_sub(spanmq_clock::wall_ms()).div_ceil(1_000));
+    let left_s = record
+        .ends_ms()
+        .map(|ends| ends.saturating_sub(spanmq_clock::expiry_clock_ms()).div_ceil(1_000));
     let given = &record.properties;
     let properties = v5::PublishProperties {
         message_expiry_interval: left_s

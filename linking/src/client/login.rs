@@ -1,5 +1,6 @@
 //! The parameters for opening a connection: target, client ID, session options and deadline.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,8 @@ pub(crate) struct Login {
     pub(super) packet_bytes_max: usize,
     /// The index of the server address to try first.
     pub(super) preferred: Option<usize>,
+    /// The only socket address to try, which belongs to the preferred server address.
+    pub(super) peer: Option<SocketAddr>,
     /// The topic of the will, if the connection has one.
     pub(super) will_topic: Option<String>,
     deadline: Option<Instant>,
@@ -50,6 +53,7 @@ impl Login {
             variants: options.variants(),
             packet_bytes_max,
             preferred: None,
+            peer: None,
             will_topic: None,
             deadline: None,
         }
@@ -75,6 +79,11 @@ impl Login {
     /// connection takes over the link's session.
     pub(crate) fn with_suffix(self, suffix: &str) -> Self {
         Self { client_id: self.client_id + suffix, ..self }
+    }
+
+    /// Connects only to `peer`, to which the server address with this index has resolved.
+    pub(crate) fn at(self, position: usize, peer: SocketAddr) -> Self {
+        Self { preferred: Some(position), peer: Some(peer), ..self }
     }
 
     /// Requests a clean session, which discards any existing session of this client ID.

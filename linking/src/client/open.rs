@@ -37,8 +37,6 @@ pub(crate) struct Opened {
     pub(crate) connection: Connection,
     pub(crate) remote: Remote,
     pub(crate) offers: Offers,
-    /// The index of the connected address in the link's `server` setting.
-    pub(crate) address: usize,
     /// The time from CONNECT to CONNACK.
     pub(crate) round_trip: Duration,
     /// The milliseconds that each step of connecting took.
@@ -53,14 +51,15 @@ pub(crate) async fn open(login: &Login) -> Result<Opened, Failed> {
     let breaker = &login.server.breaker;
     let mut permit = breaker.permit().await.map_err(|reason| Steps::new().failed(reason))?;
     let mut furthest = Steps::new().failed(ReasonWord::NameNotFound.into());
-    for (position, address) in login.link.server.round(login.preferred, rand::random()) {
+    let addresses = login.link.server.round(login.preferred, rand::random());
+    for (position, address) in addresses.take(login.peer.map_or(usize::MAX, |_| 1)) {
         match (Attempt { login, address, position }).negotiate(&mut permit).await {
             Ok(opened) => return Ok(opened),
             Err(failed) if failed.done.len() >= furthest.done.len() => furthest = failed,
             Err(_) => {}
         }
     }
-    if matches!(furthest.stage, Stage::Dns | Stage::Tcp) {
+    if matches!(furthest.stage, Stage::Dns | Stage::Tcp) && login.peer.is_none() {
         breaker.trip();
         permit.into_iter().for_each(|permit| permit.failed(&furthest.reason));
     }
@@ -196,16 +195,20 @@ impl Attempt<'_> {
         let (remote, offers) = answer.map_err(|reason| self.explain(reason, variant, &asked))?;
         steps.finish();
         server.nodes.lock().met(offers.node);
+        offers.time_ms.into_iter().for_each(|ms| server.told_time(ms, began.elapsed()));
         server.takes_initial_values.store(offers.takes_initial_values, Ordering::Relaxed);
-        let (address, round_trip) = (self.position, began.elapsed());
+        let (peer, round_trip) = ((self.position, stream.peer()?), began.elapsed());
         let connection =
-            Connection::new(self.login, stream, packets, (&remote, &offers), round_trip);
-        Ok(Opened { connection, remote, offers, address, round_trip, stages: Vec::new() })
+            Connection::new(self.login, (stream, peer), packets, (&remote, &offers), round_trip);
+        Ok(Opened { connection, remote, offers, round_trip, stages: Vec::new() })
     }
 
     async fn dial(&self, steps: &mut Steps) -> Result<Stream, Reason> {
         let Login { link, server, is_link_protocol, .. } = self.login;
-        let targets = self.within(self.limit(), socket::resolve(self.address)).await?;
+        let targets = match self.login.peer {
+            Some(peer) => vec![peer],
+            None => self.within(self.limit(), socket::resolve(self.address)).await?,
+        };
         let is_balanced = targets.windows(2).any(|pair| pair[0].is_ipv4() == pair[1].is_ipv4());
         server.nodes.lock().has_alternatives |= is_balanced;
         steps.next(Stage::Tcp);
@@ -259,8 +262,8 @@ impl Attempt<'_> {
     }
 
     fn limit(&self) -> Duration {
-        let has_others =
-            self.login.is_link_protocol && self.login.link.server.addresses().len() > 1;
+        let Login { link, is_link_protocol, peer, .. } = self.login;
+        let has_others = *is_link_protocol && peer.is_none() && link.server.addresses().len() > 1;
         self.grace() + if has_others { ADDRESS_LIMIT } else { STEP_LIMIT }
     }
 

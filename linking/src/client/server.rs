@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use spanmq_link_protocol::line::{KeepAlive, Line, LineReport};
+use spanmq_link_protocol::skew::RemoteTime;
 
 use super::breaker::Breaker;
 use super::meter::Meter;
@@ -26,6 +27,7 @@ pub(crate) struct Server {
     /// Whether the last connection led to a hub that understands a site's initial values.
     pub(crate) takes_initial_values: AtomicBool,
     pub(crate) nodes: Mutex<Nodes>,
+    time: Mutex<Option<RemoteTime>>,
     pub(crate) meter: Arc<Meter>,
 }
 
@@ -44,6 +46,18 @@ impl Server {
     /// Whether [`Self::retry_now`] was called after `since`.
     pub(crate) fn is_hurried(&self, since: Instant) -> bool {
         *self.hurried_at.lock() > Some(since)
+    }
+
+    /// Notes the time in a CONNACK that has just arrived.
+    pub(super) fn told_time(&self, told_ms: u64, round_trip: Duration) {
+        let at_ms = spanmq_clock::Instant::now().since_boot_ms();
+        *self.time.lock() = Some(RemoteTime { told_ms, at_ms, round_trip });
+    }
+
+    /// How far the remote's clock is ahead of this cluster's, if it has told its time and they differ.
+    pub(crate) fn clock_skew_ms(&self) -> Option<i64> {
+        let time = (*self.time.lock())?;
+        time.ahead_ms(spanmq_clock::Instant::now().since_boot_ms(), spanmq_clock::timestamp_ms())
     }
 
     pub(crate) fn line_report(&self) -> LineReport {

@@ -212,6 +212,12 @@ impl Stream {
         self.0.counted.received_uncompressed.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
+    /// # Errors
+    /// The connection has been reset.
+    pub(super) fn peer(&self) -> Result<std::net::SocketAddr, Reason> {
+        self.0.tcp.peer_addr().map_err(|error| lost(&error))
+    }
+
     pub(super) fn received(&self) -> u64 {
         self.0.received.get()
     }

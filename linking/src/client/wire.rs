@@ -64,6 +64,12 @@ impl Wire {
         self.backoff.failed(reason, true, rand::random());
     }
 
+    /// Closes a connection that does not work. The next attempt may go to another address.
+    pub(crate) fn close_and_move_on(&mut self) {
+        self.preferred = None;
+        self.close();
+    }
+
     /// Closes the connection with DISCONNECT, or aborts the attempt to open one.
     pub(crate) fn close(&mut self) {
         (self.task, self.control) = (None, None);
@@ -130,14 +136,14 @@ pub(crate) fn connect<A: Connected>(
 }
 
 fn opened_now<A: Connected>(actor: &mut A, ctx: &mut Context<A>, opened: Opened) {
-    let Opened { connection, remote, offers, address, round_trip, .. } = opened;
+    let Opened { connection, remote, offers, round_trip, .. } = opened;
     let connection = Rc::new(connection);
     let reading =
         Task::of(actor.read(connection.clone()), ctx, |read, actor: &mut A, ctx| match read {
             Ok(packets) => actor.on_packets(packets, ctx),
             Err(reason) => lose(actor, ctx, reason),
         });
-    let preferred = Some((address, Instant::now()));
+    let preferred = Some((connection.peer.0, Instant::now()));
     let wire = actor.wire();
     (wire.connection, wire.task, wire.preferred) = (Some(connection), Some(reading), preferred);
     actor.on_open(OpenInfo { remote, offers, round_trip }, ctx);

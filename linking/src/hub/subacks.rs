@@ -77,7 +77,7 @@ impl Hub {
         let sites = self.sites.lock();
         let is_updating = self.is_updating.load(Ordering::SeqCst);
         let is_told = |site: &Reporter, filter: &str| match &site.last_sent {
-            _ if !site.is_on_demand || site.connection.is_none() => true,
+            _ if !site.wants_demand() => true,
             // An update that read the subscriptions earlier may be about to withdraw the filter.
             Some((sent, _)) if is_updating => is_requested(filter, &sent.offered, &[]),
             Some((sent, _)) => is_requested(filter, &sent.offered, &sent.wanted),

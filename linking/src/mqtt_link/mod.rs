@@ -149,7 +149,7 @@ impl MqttLink {
             was_connected: false,
             recording: None,
             _demand: Task::of(
-                demand::follow(context.clone(), demand::all),
+                demand::of_mqtt_link(context.clone()),
                 ctx,
                 |(as_of, filters), link, ctx| {
                     link.step(Event::Wanted(as_of, filters), ctx);

@@ -149,7 +149,7 @@ impl Reader {
             _ => crossing::enter(&context.link, &mut record, &context.common.registry.signature),
         };
         if let Err(why) = entered {
-            counters.dropped(&why);
+            context.state.drops_inbound(&why);
             if spanmq_trace::is_on() {
                 crate::trace_steps::not_admitted(&context.link, &record, &why);
             }

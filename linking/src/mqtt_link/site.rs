@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use futures_util::{Stream, stream};
 use serde::{Deserialize, Serialize};
-use spanmq_clock::wall_ms;
+use spanmq_clock::expiry_clock_ms;
 use spanmq_link_protocol::control::{Control, HubEdit};
 use spanmq_link_protocol::hub::{Reporting, SiteBacklog, SiteDemand, SiteHealth, SiteReport};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
@@ -37,7 +37,7 @@ pub(crate) struct Share {
 
 impl Share {
     pub(crate) fn of(state: &LinkState) -> Self {
-        let (stats, now_ms) = (state.buffer_stats().unwrap_or_default(), wall_ms());
+        let (stats, now_ms) = (state.buffer_stats().unwrap_or_default(), expiry_clock_ms());
         let backlog = |at_ms: u64| SiteBacklog {
             messages: stats.messages,
             bytes: stats.bytes,

@@ -46,7 +46,7 @@ impl Front {
     pub(crate) fn here(common: &Common, state: &LinkState, class: &str) -> Option<Self> {
         let buffer = state.buffer.read().clone()?;
         let offset_ms = common.clock_offset_ms();
-        let date = |wall_ms: u64| wall_ms.saturating_add_signed(offset_ms);
+        let date = |at_ms: u64| at_ms.saturating_add_signed(offset_ms);
         let buffer = buffer.lock();
         let (oldest_ms, progress) = buffer.front(class);
         let recovered_ms = date(buffer.recovered_ms);

@@ -1,16 +1,17 @@
 //! Keeps a message from replacing a newer retained value that may have overtaken it on the way to the
-//! remote. Such a message loses its retain flag, and a will is dropped.
+//! remote. Such a message loses its retain flag, and a will is dropped unless that value is another
+//! client's will.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use spanmq_link_protocol::config::{DEFAULT_CLASS, DispatchStrategy};
 use spanmq_link_protocol::forward::Item;
-use spanmq_link_protocol::message::{MessageRecord, is_compact};
+use spanmq_link_protocol::message::MessageRecord;
 use spanmq_queue::IdFlag;
-use spanmq_state::Stamp;
+use spanmq_state::{AHEAD_MAX_MS, Stamp, Writer};
 
-use crate::buffer::{SentValue, decode};
+use crate::buffer::{SentValue, decode, encode_like};
 use crate::context::LinkContext;
 
 /// Prepares a message that is about to be sent, and that may be retained or may have waited. Returns
@@ -21,7 +22,10 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
     let topic: Arc<str> = link.prefixes.inward(&record.topic, None)?.into();
     let at_ms = u64::try_from(record.timestamp_ms).unwrap_or(0);
     let stored = common.ports.cluster.get(|state| state.retained().stamp(&topic));
-    let newer = stored.filter(|it| it.at_ms > at_ms);
+    // A date far in the future is from before a boot with a wrong clock.
+    let latest_ms = spanmq_clock::expiry_clock_ms().saturating_add(AHEAD_MAX_MS);
+    let newer =
+        stored.filter(|it| it.at_ms > at_ms && (it.at_ms <= latest_ms || at_ms > latest_ms));
     if newer.is_none() && !record.retain {
         return None;
     }
@@ -39,17 +43,13 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
     let is_behind = |it: &Stamp| keeps_order && it.is_same_client(&stamp) && is_from_here(it);
     let may_overtake = |it: &Stamp| item.may_be_overtaken || it.came_over(None) && !is_behind(it);
     let is_outdated = newer.as_ref().is_some_and(may_overtake);
-    if is_outdated && record.retain && IdFlag::Will.is_set(&record.id) {
+    let is_will = IdFlag::Will.is_set(&record.id);
+    let will = stamp.by(Writer { is_will, ..Writer::default() });
+    if is_outdated && record.retain && is_will && newer.is_some_and(|it| !will.is_will_beside(&it))
+    {
         item.expires_at = Some(now);
     } else if is_outdated && record.retain {
-        let (plain, mut out) = (MessageRecord { retain: false, ..record }, Vec::new());
-        item.payload = match is_compact(&item.payload) {
-            true => {
-                plain.encode_compact_into(link.share_client_address, &mut out);
-                out.into()
-            }
-            false => plain.encode_compressed(link.share_client_address),
-        };
+        item.payload = encode_like(&item.payload, &MessageRecord { retain: false, ..record }, link);
     }
     Some(SentValue { topic, stamp, is_outdated })
 }

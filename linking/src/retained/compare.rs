@@ -4,8 +4,8 @@
 //! Otherwise it subscribes to the link's filters, and repairs each value as it arrives. It then
 //! subscribes by exact name to the local topics that were not received, because some brokers
 //! truncate long results and some send no retained messages for wildcards. A value counts as
-//! missing at the remote when a known one that was requested after it has arrived, or else as
-//! `Silences` decides.
+//! missing at the remote when a known one that was requested after it has arrived and no other
+//! follows, or else as `Silences` decides.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -183,8 +183,8 @@ impl Comparison {
         (self.plan.at_once - usize::from(!reader.is_prompt)).max(1)
     }
 
-    /// Requests the sentinel and waits for it. Returns whether it has arrived, which proves that the
-    /// remote has answered the earlier subscriptions.
+    /// Requests the sentinel and waits for it. Returns whether it has arrived, which shows that the
+    /// remote is answering subscriptions.
     async fn await_sentinel(&mut self, reader: &mut Reader<'_>) -> Result<bool, Reason> {
         let can_ask = !self.is_sentinel_overdue && reader.held.len() < self.plan.at_once;
         let Some((_, topic)) = self.sentinel.clone().filter(|_| can_ask) else { return Ok(false) };
@@ -292,6 +292,15 @@ impl Comparison {
             .await?;
         let is_answered = reader.is_prompt
             || (is_paced && is_open(reader) && self.await_sentinel(reader).await?);
+        // EMQX 6.2 paces each subscription by itself, so the sentinel can overtake earlier answers.
+        let link = self.context.link.clone();
+        let is_received = |name: &String| link.prefixes.inward(name, Some(&link.topics)).is_some();
+        if is_answered && !reader.is_prompt {
+            let is_done = |it: &Reader<'_>| {
+                !names.iter().any(|name| it.expected.contains(name) && is_received(name))
+            };
+            reader.until_quiet(PACED_QUIET, is_done, self).await?;
+        }
         let (missing, found): (Vec<_>, Vec<_>) = names
             .into_iter()
             .filter(|it| reader.held.contains(it))

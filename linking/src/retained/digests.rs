@@ -175,7 +175,7 @@ fn begin(context: &LinkContext, memory: &Memory, ours: &Retained, filter: String
         Some((record.payload, record.timestamp_ms.cast_unsigned()))
     };
     let here = [&prefixes.local, rest].concat();
-    let entries = digest_entries(ours, &here, spanmq_clock::wall_ms(), name, decode);
+    let entries = digest_entries(ours, &here, spanmq_clock::expiry_clock_ms(), name, decode);
     Search::new(rand::random(), entries, memory.lock().entry(filter).or_default())
 }
 

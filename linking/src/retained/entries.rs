@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use spanmq_clock::{corrected_ms, shift_ms};
 use spanmq_link_protocol::retained::digest::{Content, Entry, Version};
-use spanmq_state::{Retained, RetainedMessage};
+use spanmq_state::{Retained, RetainedMessage, Stamp};
 use spanmq_topic::{TopicName, matches};
 
 /// The unexpired messages that match `filter`. It copies only one page at a time.
@@ -19,7 +20,7 @@ pub(super) fn matching<'a>(
         cursor = next;
         Some(page)
     });
-    pages.flatten().filter(move |(_, stored)| stored.expiry_at_ms.is_none_or(|at| at > now_ms))
+    pages.flatten().filter(move |(_, stored)| stored.ends_ms(shift_ms).is_none_or(|at| at > now_ms))
 }
 
 /// The values and deletions that match `filter`, as digests cover them. The time that this takes
@@ -39,9 +40,15 @@ pub fn digest_entries(
     let prefix = filter.split(['+', '#']).next().unwrap_or_default().trim_end_matches('/');
     let deleted = retained.deleted(prefix).filter(|(topic, _)| matches(topic, filter));
     let deleted = deleted.filter_map(|(topic, stamp)| {
-        Some((name(topic)?, Version { content: Content::Deleted, written_ms: stamp.at_ms }))
+        Some((name(topic)?, Version { content: Content::Deleted, written_ms: written_ms(stamp) }))
     });
     values.chain(deleted).collect()
+}
+
+/// The date of a write as other clusters must see it: corrected, if this cluster has given it while its
+/// clock was behind.
+pub(super) fn written_ms(stamp: Stamp) -> u64 {
+    if stamp.came_over(None) { corrected_ms(stamp.at_ms) } else { stamp.at_ms }
 }
 
 fn version(
@@ -49,7 +56,7 @@ fn version(
     decode: impl Fn(&RetainedMessage) -> Option<(Bytes, u64)>,
 ) -> Version {
     // A write from below feature level 6 has an empty stamp.
-    let stamped_ms = Some(stored.stamp.at_ms).filter(|at_ms| *at_ms > 0);
+    let stamped_ms = Some(written_ms(stored.stamp)).filter(|at_ms| *at_ms > 0);
     if let Some((written_ms, content)) = stamped_ms.zip(Content::of_crc(stored.stamp.payload_crc()))
     {
         return Version { content, written_ms };

@@ -64,7 +64,7 @@ fn has_room(context: &LinkContext) -> bool {
 
 fn topics(context: &LinkContext, until: u64) -> VecDeque<Arc<str>> {
     let retained = context.common.ports.cluster.get(|state| state.retained().clone());
-    let (filters, now_ms) = (initial::filters(&context.link), spanmq_clock::wall_ms());
+    let (filters, now_ms) = (initial::filters(&context.link), spanmq_clock::expiry_clock_ms());
     let values = filters.iter().flat_map(|filter| matching(&retained, filter, now_ms));
     let earlier = values.filter(|(_, stored)| stored.revision <= until);
     earlier.map(|(topic, _)| topic.into()).collect::<BTreeSet<_>>().into_iter().collect()

@@ -313,7 +313,7 @@ async fn other_backlogs(LinkContext { common, link, .. }: &LinkContext) -> Vec<O
 }
 
 fn is_late(since_ms: u64) -> bool {
-    spanmq_clock::wall_ms().saturating_sub(since_ms) >= LATE_MS
+    spanmq_clock::expiry_clock_ms().saturating_sub(since_ms) >= LATE_MS
 }
 
 fn crossed(context: &LinkContext, topic: &str, direction: Direction) {

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use spanmq_clock::{expiry_clock_ms, shift_ms};
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::crossing::{self, Trail};
 use spanmq_link_protocol::message::{MessageRecord, Qos, Sender};
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::retained::{
-    Direction, Provenance, Repair, Silences, Unanswered, Value, repair,
+    Direction, Local, Provenance, Repair, Silences, Unanswered, Value, repair,
 };
 use spanmq_queue::Outcome;
-use spanmq_state::{Retained, Stamp};
+use spanmq_state::command::{COPIED_LEVEL, RetainedCommand, RetainedRef};
+use spanmq_state::{Command, Retained, Stamp};
 use spanmq_topic::matches;
 
 use crate::client::Login;
@@ -28,6 +30,7 @@ pub(super) struct Ours {
     pub(super) record: MessageRecord,
     came_over: Option<Arc<str>>,
     pub(super) provenance: Provenance,
+    stamp: Stamp,
 }
 
 /// A local topic name, with the remote's retained message for it (if any) and the time at which
@@ -110,7 +113,7 @@ impl Repairs {
         let link = &self.context.link;
         let is_missing = |topic: &Arc<str>| {
             let Some(ours) = ours(&self.context, &self.before, topic) else { return false };
-            match repair(link, self.remote_retains, topic, Some(ours.value()), None) {
+            match repair(link, self.remote_retains, topic, Some(ours.against(link, None)), None) {
                 None => false,
                 Some(Repair::Give) if is_remote_new || !crossing::receives(link, topic) => true,
                 Some(_) => {
@@ -137,14 +140,20 @@ impl Repairs {
             if topics.peek().is_none() {
                 return Ok(());
             }
-            let (mut taken, mut given) = (Vec::new(), Vec::new());
+            let (mut taken, mut given, mut matched) = (Vec::new(), Vec::new(), Vec::new());
             for (topic, theirs) in topics.by_ref().take(PORTION) {
                 let ours = ours(context, before, &topic);
                 let there = theirs.as_ref().map(|(record, written_ms)| Value {
                     payload: &record.payload,
                     written_ms: *written_ms,
                 });
-                let here = ours.as_ref().map(Ours::value);
+                let here = ours.as_ref().map(|it| it.against(&context.link, there));
+                if here.zip(there).is_some_and(|(here, there)| is_new_match(here, there)) {
+                    let revision = before.get(&topic).map(|it| it.revision);
+                    matched.extend(
+                        revision.map(|revision| RetainedRef { topic: topic.clone(), revision }),
+                    );
+                }
                 match repair(&context.link, self.remote_retains, &topic, here, there) {
                     Some(Repair::Take) => {
                         taken.push(adopted(context, &topic, theirs, before.stamp(&topic)))
@@ -160,6 +169,7 @@ impl Repairs {
             // The next comparison finds the values that the buffer refuses, and sends them again.
             give(context, given).await;
             context.deliver(taken).await?;
+            note_matches(context, matched).await;
             tokio::task::yield_now().await;
         }
     }
@@ -179,7 +189,8 @@ fn listed(
         .map(|(topic, _)| topic.into());
     let matters = |topic: &Arc<str>| {
         let ours = ours(context, retained, topic);
-        repair(link, remote_retains, topic, ours.as_ref().map(Ours::value), None).is_some()
+        repair(link, remote_retains, topic, ours.as_ref().map(|it| it.against(link, None)), None)
+            .is_some()
     };
     let is_excepted = |topic: &Arc<str>| {
         let name = link.prefixes.outward(topic, None);
@@ -189,28 +200,46 @@ fn listed(
 }
 
 impl Ours {
-    fn value(&self) -> (Value<'_>, Provenance) {
-        (
-            Value {
-                payload: &self.record.payload,
-                written_ms: Some(self.record.timestamp_ms.cast_unsigned()),
-            },
-            self.provenance,
-        )
+    /// Our side in a comparison with `theirs`.
+    fn against(&self, link: &LinkConfig, theirs: Option<Value<'_>>) -> Local<'_> {
+        let written_ms = Some(self.record.timestamp_ms.cast_unsigned());
+        let is_copied = |it: Value<'_>| self.stamp.follows_copy(&link.name, it.payload);
+        Local {
+            value: Value { payload: &self.record.payload, written_ms },
+            provenance: self.provenance,
+            is_remote_unchanged: theirs.is_some_and(is_copied),
+        }
+    }
+}
+
+/// Whether a remote without dates has our own value, and the store does not know that yet.
+fn is_new_match(ours: Local<'_>, theirs: Value<'_>) -> bool {
+    let is_known = ours.is_remote_unchanged || ours.provenance == Provenance::ThisLink;
+    !is_known && theirs.written_ms.is_none() && ours.value.payload == theirs.payload
+}
+
+/// Records that the remote has these values too, so that they cannot replace later writes. After a
+/// failure, the next comparison tries again.
+async fn note_matches(context: &LinkContext, messages: Vec<RetainedRef>) {
+    let ports = &context.common.ports;
+    if !messages.is_empty() && ports.cluster.get(|it| it.cluster().features()) >= COPIED_LEVEL {
+        let matched =
+            RetainedCommand::Matched { link: context.link.name.as_str().into(), messages };
+        drop(ports.learnt.propose(vec![Command::Retained(matched)]).await);
     }
 }
 
 pub(super) fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>) -> Option<Ours> {
     let (stamp, name) = (retained.stamp(topic)?, context.link.name.as_str());
     let (mut record, came_over) = match retained.get(topic) {
-        Some(stored) if stored.expiry_at_ms.is_some_and(|at| at <= spanmq_clock::wall_ms()) => {
+        Some(stored) if stored.ends_ms(shift_ms).is_some_and(|at| at <= expiry_clock_ms()) => {
             return None;
         }
         Some(stored) => context.common.ports.cluster.decode(stored)?,
         None => (deletion(context, topic), None),
     };
     if stamp.at_ms > 0 {
-        redate(&mut record, stamp.at_ms);
+        redate(&mut record, super::entries::written_ms(stamp));
     }
     let is_transit = |link: &str| {
         context.common.registry.get(link).is_some_and(|it| it.entry.read().config.transit)
@@ -221,7 +250,7 @@ pub(super) fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>)
         None if stamp.came_over(None) => Provenance::Here,
         _ => Provenance::OtherLink,
     };
-    Some(Ours { record, came_over, provenance })
+    Some(Ours { record, came_over, provenance, stamp })
 }
 
 /// The names of the links whose messages may be forwarded over other links.

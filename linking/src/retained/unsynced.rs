@@ -53,7 +53,7 @@ pub(crate) async fn run(context: Arc<LinkContext>) {
 /// Looks for a local value on a topic that the link receives, or on a topic that it sends if the
 /// value is older than the link's settings. A later one has crossed with its retain flag.
 fn unsynced(context: &LinkContext) -> Option<Reason> {
-    let (link, now_ms) = (&context.link, spanmq_clock::wall_ms());
+    let (link, now_ms) = (&context.link, spanmq_clock::expiry_clock_ms());
     let (retained, configured) = context.common.ports.cluster.get(|state| {
         (state.retained().clone(), state.links().get(&link.name).map_or(0, |it| it.revision))
     });

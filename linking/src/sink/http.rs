@@ -9,6 +9,7 @@ use spanmq_link_protocol::config::HttpOptions;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::sink::{Event, HttpCredentials, HttpRequest, HttpResponse, Verdict};
 
+use super::sender::IDLE_MAX;
 use crate::client::{self, Login, Stage, Stream, millis};
 use crate::probe::ProbeReport;
 
@@ -24,15 +25,21 @@ pub(super) struct HttpSender {
     /// A connection kept for reuse after a response. One that was never used is not kept, because
     /// it would block a single-threaded server.
     idle: Option<Stream>,
+    answered_at: Instant,
 }
 
 impl HttpSender {
     pub(super) fn new(login: Login, http: HttpOptions) -> Self {
-        Self { login, http, credentials: None, idle: None }
+        Self { login, http, credentials: None, idle: None, answered_at: Instant::now() }
     }
 
     fn read_credentials(&self) -> Result<HttpCredentials, Reason> {
         HttpCredentials::read(&self.login.link, &self.http, client::read_secret)
+    }
+
+    pub(super) fn close_idle(&mut self) -> Option<Instant> {
+        self.idle.take_if(|_| self.answered_at.elapsed() >= IDLE_MAX);
+        self.idle.as_ref().map(|_| self.answered_at + IDLE_MAX)
     }
 
     /// Checks the credentials and that the receiver is reachable. Also closes the idle connection,
@@ -62,6 +69,7 @@ impl HttpSender {
             // Keep the connection for reuse only if the request succeeded, because a server may
             // refuse a request without reading all of it.
             self.idle = (response.is_reusable && verdict == Verdict::Delivered).then_some(stream);
+            self.answered_at = Instant::now();
         }
         self.credentials =
             (!matches!(verdict, Verdict::Failed(..))).then_some((credentials, read_at));

@@ -54,6 +54,10 @@ impl KafkaSender {
         self.producer.end_pauses();
     }
 
+    pub(super) fn close_idle(&mut self) -> Option<Instant> {
+        self.brokers.close_idle()
+    }
+
     /// Checks that a broker responds, and that the topic exists unless it has placeholders.
     pub(super) async fn check(&mut self) -> Result<(), Reason> {
         self.inspect().await.map(drop).map_err(|failed| failed.reason)
@@ -72,12 +76,13 @@ impl KafkaSender {
         let reason = failure.unwrap_or(ReasonWord::KafkaUnavailable.into());
         let failed = Verdict::Failed(reason.clone(), None);
         let verdicts = offer.verdicts(&failed);
+        self.brokers.has_failed |= verdicts.iter().any(|it| *it != Verdict::Delivered);
         let has_all_failed = !verdicts.is_empty() && verdicts.iter().all(|it| *it == failed);
         if has_all_failed { Err(reason) } else { Ok((verdicts, bytes)) }
     }
 
     async fn perform(&mut self, offer: &mut Offer, bytes: &mut usize) -> Result<(), Reason> {
-        let Self { producer, brokers, .. } = self;
+        let (Self { producer, brokers, .. }, mut has_produced) = (self, false);
         loop {
             while let Some((broker, reply)) = brokers.late_reply() {
                 producer.answered(Instant::now(), offer, broker, reply);
@@ -89,6 +94,7 @@ impl KafkaSender {
                     producer.identified(&asked.map_err(|failed| failed.reason)?.0)?;
                 }
                 Step::LookUp(topics) => {
+                    brokers.has_failed |= has_produced;
                     let asked = brokers.ask_any(producer, &Request::metadata(&topics)).await;
                     let (response, _) = asked.map_err(|failed| failed.reason)?;
                     producer.described(Instant::now(), &topics, &response)?;
@@ -98,6 +104,7 @@ impl KafkaSender {
                     let answered =
                         |broker, reply| producer.answered(Instant::now(), offer, broker, reply);
                     brokers.produce(dispatches, answered).await;
+                    has_produced = true;
                 }
             }
         }
@@ -163,6 +170,7 @@ impl KafkaSender {
         loop {
             let (response, dialled) = self.brokers.ask_any(&self.producer, request).await?;
             let result = take(&mut self.producer, &response);
+            self.brokers.has_failed |= result.is_err();
             let may_pass =
                 matches!(result, Err(Reason { word: KafkaTopicMissing | KafkaUnavailable, .. }));
             match may_pass.then(|| self.pauses_ms.next()).flatten() {

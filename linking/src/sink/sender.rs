@@ -1,5 +1,7 @@
 //! The common interface of the HTTP and Kafka senders.
 
+use std::time::{Duration, Instant};
+
 use spanmq_link_protocol::config::{Receiver, Sink};
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::sink::{Event, Verdict};
@@ -8,6 +10,10 @@ use super::http::HttpSender;
 use super::kafka::KafkaSender;
 use crate::client::Login;
 use crate::probe::ProbeReport;
+
+/// An unused connection is closed after this time. Azure's load balancers drop one silently after four
+/// minutes, and the next request on it would wait for its timeout.
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(180);
 
 pub(super) enum Sender {
     Http(Box<HttpSender>),
@@ -33,6 +39,14 @@ impl Sender {
     pub(super) fn end_pauses(&mut self) {
         if let Self::Kafka(kafka) = self {
             kafka.end_pauses();
+        }
+    }
+
+    /// Closes the connections that were not used for [`IDLE_MAX`]. Returns when the next one is due.
+    pub(super) fn close_idle(&mut self) -> Option<Instant> {
+        match self {
+            Self::Http(http) => http.close_idle(),
+            Self::Kafka(kafka) => kafka.close_idle(),
         }
     }
 

@@ -224,7 +224,7 @@ impl BrokerHandle {
         }
     }
 
-    /// After an ACL change, removes the subscriptions that are no longer allowed (A7).
+    /// After an ACL change, suspends and resumes subscriptions (A7).
     pub fn rights_changed(&self) {
         for mailbox in &self.shared().workers {
             mailbox

@@ -11,7 +11,7 @@ use super::home::HomeHandle;
 use crate::ports::UNCLAIMED;
 use crate::worker::Worker;
 use crate::worker::directory::sync_presence;
-use crate::worker::handlers::directory;
+use crate::worker::handlers::{directory, suspension};
 use crate::worker::home::Home;
 use crate::worker::partition::Countdown;
 use crate::worker::slot::Slot;
@@ -31,7 +31,8 @@ impl BrokerHandle {
         });
         for (at, countdown) in found.await {
             if let Some(known) = all.get_mut(at) {
-                *known = countdown;
+                known.session |= countdown.session;
+                known.will |= countdown.will;
             }
         }
         all
@@ -118,11 +119,12 @@ impl HomeHandle {
     pub async fn repair_recovered_subscriptions(&self) {
         self.home()
             .visit(|worker, key| {
-                worker
-                    .homes
-                    .slot(key)?
-                    .recovered
-                    .then(|| worker.handle(key, directory::compare_subscriptions))
+                worker.homes.slot(key)?.recovered.then(|| {
+                    worker.handle(key, |cx| {
+                        suspension::restore(cx);
+                        directory::compare_subscriptions(cx);
+                    })
+                })
             })
             .await;
     }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use super::BrokerHandle;
 use crate::ports::Client;
 use crate::worker::Worker;
-use crate::worker::handlers::unsubscribe;
+use crate::worker::handlers::suspension;
 
 impl BrokerHandle {
-    /// Removes the subscriptions of the affected clients that are no longer allowed (A7), in pages
+    /// Suspends and resumes the subscriptions of the affected clients (A7), in pages
     /// so that workers stay responsive.
     pub async fn recheck_clients(&self, is_affected: Arc<dyn Fn(&Client) -> bool + Send + Sync>) {
         let recheck = move |worker: &mut Worker, key| {
             is_affected(&worker.homes.slot(key)?.client)
-                .then(|| worker.handle(key, unsubscribe::recheck_session))
+                .then(|| worker.handle(key, suspension::recheck_session))
         };
         for home in self.served() {
             home.visit(recheck.clone()).await;

@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::Path;
 
+use spanmq_clock::Steps;
 use spanmq_segment::SegmentError;
 
 /// On Linux, this file holds an ID that changes with each boot.
@@ -25,16 +26,17 @@ impl Moment {
     }
 }
 
-/// A checkpoint: the value of the expiry clock at a given moment.
+/// A checkpoint: the value of the expiry clock at a given moment, and its steps until then.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Mark {
     at: Moment,
     shown_ms: u64,
+    pub(super) steps: Steps,
 }
 
 impl Mark {
-    pub(super) fn new(at: Moment, shown_ms: u64) -> Self {
-        Self { at, shown_ms }
+    pub(super) fn new(at: Moment, shown_ms: u64, steps: Steps) -> Self {
+        Self { at, shown_ms, steps }
     }
 
     /// Extrapolates the clock value to `now`. Returns `None` if the machine has rebooted since.
@@ -44,11 +46,11 @@ impl Mark {
     }
 
     pub(super) fn write(&self, file: &Path) -> Result<(), SegmentError> {
-        let Self { at: Moment { boot, since_boot_ms }, shown_ms } = self;
-        spanmq_segment::replace_file(
-            file,
-            format!("1 {boot} {since_boot_ms} {shown_ms}\n").as_bytes(),
-        )
+        let Self { at: Moment { boot, since_boot_ms }, shown_ms, steps } = self;
+        // Versions up to 0.4.0 ignore the words after the first four.
+        let mut text = format!("1 {boot} {since_boot_ms} {shown_ms}");
+        text.extend(steps.to_numbers().iter().map(|it| format!(" {it}")));
+        spanmq_segment::replace_file(file, (text + "\n").as_bytes())
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -57,7 +59,8 @@ impl Mark {
         let boot = words.next()?.to_owned();
         let since_boot_ms = words.next()?.parse().ok()?;
         let shown_ms = words.next()?.parse().ok()?;
-        Some(Self { at: Moment { boot, since_boot_ms }, shown_ms })
+        let steps: Vec<_> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
+        Some(Self::new(Moment { boot, since_boot_ms }, shown_ms, Steps::from_numbers(&steps)))
     }
 }
 
@@ -83,13 +86,13 @@ mod tests {
 
     #[test]
     fn clock_continues_from_the_checkpoint_after_a_node_restart() {
-        let mark = Mark::new(moment("a", HOUR), 50 * HOUR);
+        let mark = Mark::new(moment("a", HOUR), 50 * HOUR, Steps::default());
         assert_eq!(mark.shown_at(&moment("a", HOUR + 7)), Some(50 * HOUR + 7));
     }
 
     #[test]
     fn checkpoint_is_ignored_after_a_reboot() {
-        let mark = Mark::new(moment("a", HOUR), 50 * HOUR);
+        let mark = Mark::new(moment("a", HOUR), 50 * HOUR, Steps::default());
         assert_eq!(mark.shown_at(&moment("b", 2 * HOUR)), None);
         assert_eq!(mark.shown_at(&moment("a", 1)), None, "uptime cannot decrease");
     }
@@ -99,7 +102,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("clock");
         assert_eq!(read(&file), None);
-        let mark = Mark::new(moment("0b5e-1", 17), 1_700_000_000_000);
+        let mark = Mark::new(moment("0b5e-1", 17), 1_700_000_000_000, Steps::default());
         mark.write(&file).unwrap();
         assert_eq!(read(&file), Some(mark));
         let text = fs::read_to_string(&file).unwrap();

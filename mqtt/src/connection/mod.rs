@@ -400,6 +400,12 @@ fn poll_packets(
             Step::End | Step::LookUp | Step::Pause | Step::Stuck => return step,
             Step::Drain => continue,
             Step::Full => match io.poll_read_pause(cx) {
+                // The rest of the input is handled when the publishes before it are done.
+                Poll::Ready(IoStatusUpdate::PeerGone(_))
+                    if io.with_read_buf(|it| !it.is_empty()) =>
+                {
+                    return Step::Full;
+                }
                 Poll::Ready(IoStatusUpdate::PeerGone(_)) => return gone(worker, key, number),
                 Poll::Ready(IoStatusUpdate::WriteBackpressure) => continue,
                 Poll::Ready(IoStatusUpdate::KeepAlive) | Poll::Pending => return Step::Full,

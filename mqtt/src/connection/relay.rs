@@ -162,7 +162,8 @@ impl Relay {
         }
     }
 
-    /// Forwards the client's input. Ready when the client has closed the connection.
+    /// Forwards the client's input. Ready when the client has closed the connection, and all that it
+    /// has sent is passed on.
     fn poll_from_client(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             match self.pipe.poll_room(cx) {
@@ -171,7 +172,9 @@ impl Relay {
                 // The pipe is full: pause reading, so that further input stays in the socket.
                 Poll::Pending => {
                     return match self.io.poll_read_pause(cx) {
-                        Poll::Ready(IoStatusUpdate::PeerGone(_)) => Poll::Ready(()),
+                        Poll::Ready(IoStatusUpdate::PeerGone(_)) if !self.has_input() => {
+                            Poll::Ready(())
+                        }
                         _ => Poll::Pending,
                     };
                 }
@@ -195,17 +198,21 @@ impl Relay {
         }
     }
 
+    fn has_input(&self) -> bool {
+        self.io.with_read_buf(|received| !received.is_empty())
+    }
+
     /// Forwards output to the client. Ready when the other node has closed the connection and all
     /// its output is in the client's write buffer.
     fn poll_to_client(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut buffer = [MaybeUninit::uninit(); CHUNK_BYTES];
         loop {
-            if self.io.is_wr_backpressure() {
-                match self.io.poll_flush(cx, false) {
-                    Poll::Pending => return Poll::Pending,
-                    Poll::Ready(Ok(())) => {}
-                    Poll::Ready(Err(_)) => return Poll::Ready(()),
-                }
+            // Output for a client that is gone is discarded, so that the other node goes on reading.
+            if self.io.is_wr_backpressure()
+                && !self.io.is_closed()
+                && self.io.poll_flush(cx, false).is_pending()
+            {
+                return Poll::Pending;
             }
             let mut into = ReadBuf::uninit(&mut buffer);
             if self.pipe.poll_read(cx, &mut into).is_pending() {
@@ -214,7 +221,7 @@ impl Relay {
             let (received, pings) = (into.filled(), &mut self.pings);
             let written =
                 self.io.with_write_buf(|out| pings.filter_output(received, |it| out.put_slice(it)));
-            if received.is_empty() || written.is_err() {
+            if received.is_empty() || written.is_err() && !self.has_input() {
                 return Poll::Ready(());
             }
         }

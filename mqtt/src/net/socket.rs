@@ -187,8 +187,17 @@ impl SocketState {
         Rc::new(Self { stream: RefCell::new(stream), gone, read_much, written, bypass })
     }
 
+    /// Discards output for a client that has closed the connection. Its last input may still be unread,
+    /// so only the end of that input ends the connection.
     pub(super) fn try_write(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        let count = self.stream.borrow_mut().try_write(pieces)?;
+        let count = match self.stream.borrow_mut().try_write(pieces) {
+            Ok(count) => count,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
+            Err(_) => {
+                self.gone.set(true);
+                pieces.iter().map(|piece| piece.len()).sum()
+            }
+        };
         self.written.set(self.written.get() + count as u64);
         Ok(count)
     }
@@ -326,11 +335,8 @@ impl SocketState {
                 Readiness::Ready => {}
                 Readiness::Shutdown | Readiness::Terminate => return Poll::Ready(()),
             }
-            if let Err(error) = ready!(self.stream.borrow_mut().poll_write_ready(cx)) {
-                self.gone.set(true);
-                context.stop(Some(error));
-                return Poll::Ready(());
-            }
+            // After an error, the write below discards the output.
+            drop(ready!(self.stream.borrow_mut().poll_write_ready(cx)));
             match self.send(context) {
                 IoTaskStatus::Io | IoTaskStatus::Pause => {}
                 IoTaskStatus::Stop => return Poll::Ready(()),

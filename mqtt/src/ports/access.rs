@@ -187,7 +187,7 @@ pub trait Authorize: Send + Sync + 'static {
 
     /// Whether the operation is known to be denied without consulting an external service. If
     /// neither this nor `allows` is true, call [`Self::ask`]. When the rules change, existing
-    /// subscriptions and wills are removed only if this returns true.
+    /// subscriptions are suspended and wills dropped only if this returns true.
     fn denies(&self, client: &Client, action: Action, topic: &str) -> bool {
         !self.allows(client, action, topic)
     }

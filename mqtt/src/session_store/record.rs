@@ -153,7 +153,9 @@ pub(super) fn decode(bytes: &[u8], now: Instant, now_ms: u64) -> Result<Read, Re
     match kind {
         BODY => {
             let (written, rest) = rest.split_first_chunk::<8>().ok_or(RecordError::Form)?;
-            let waited = now_ms.saturating_sub(u64::from_be_bytes(*written));
+            let written = u64::from_be_bytes(*written);
+            let waited =
+                crate::clock::since_start_ms(now_ms, Some(written)).saturating_sub(written);
             let message = decode_message(rest, now, Duration::from_millis(waited))?;
             Ok(Read::Body(Box::new(message)))
         }

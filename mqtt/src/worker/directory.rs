@@ -76,7 +76,8 @@ pub(crate) async fn claim_session(
 /// timer may not have fired yet, or the proposal to end it may have failed.
 async fn has_expired(home: &Home, client_id: &Arc<str>) -> bool {
     let Some(known) = home.ports.directory.session_here(client_id) else { return false };
-    if known.meta.time_left(expiry_clock_ms()).is_none_or(|left| !left.is_zero()) {
+    let now_ms = crate::clock::since_start_ms(expiry_clock_ms(), known.meta.offline_since_ms);
+    if known.meta.time_left(now_ms).is_none_or(|left| !left.is_zero()) {
         return false;
     }
     let Some(place) = home.clients.place(client_id) else { return true };

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_clock::Instant;
+use spanmq_clock::{Instant, corrected_ms};
 use spanmq_session::{Message, MessageId};
-use spanmq_state::{CONCURRENT_MS, Epoch, Millis, Stamp, Timing, Writer};
+use spanmq_state::{AHEAD_MAX_MS, CONCURRENT_MS, Epoch, Millis, Stamp, Timing, Writer};
 use spanmq_topic::{TopicFilter, TopicName};
 
 use super::context::WorkerCx;
@@ -51,6 +51,23 @@ pub(super) fn late_date(
     let fits = encoder.packet_max.is_none_or(|max| message.weight() <= max as usize);
     (fits && (has_waited || message.id.is_backdated()))
         .then(|| shared.ports.link_out.date_property(message))?
+}
+
+/// Whether the `stored` value keeps a will from being published. One of them may have been dated by a
+/// clock that was behind after a boot.
+fn is_outdated_will(
+    (mut will, timing): (Stamp, Timing),
+    mut stored: Stamp,
+    now_ms: Millis,
+) -> bool {
+    let is_from_before_boot = |it: &Stamp| it.at_ms > now_ms.saturating_add(AHEAD_MAX_MS);
+    if stored.came_over(None) {
+        (will.at_ms, stored.at_ms) = (corrected_ms(will.at_ms), corrected_ms(stored.at_ms));
+        if is_from_before_boot(&will) && !is_from_before_boot(&stored) {
+            will.at_ms = stored.at_ms.saturating_sub(1);
+        }
+    }
+    will.is_superseded(timing, &stored) && !will.is_will_beside(&stored)
 }
 
 impl WorkerCx {
@@ -116,7 +133,7 @@ impl WorkerCx {
     }
 
     /// Marks and dates a will whose connection `ended` then. Returns `None` if it is retained and its topic has
-    /// a newer value, so that it must not be published.
+    /// a newer value other than another client's will, so that it must not be published.
     pub(super) fn dated_will(
         &mut self,
         mut will: Message,
@@ -135,7 +152,7 @@ impl WorkerCx {
         set_date(&mut will, ended.unwrap_or(Date { ms, is_backdated: false }));
         let (stamp, timing) = self.stamp_of(&will, epoch);
         if let Some(stored) = self.shared.ports.retained.stamp(&will.topic) {
-            if stamp.is_superseded(timing, &stored) {
+            if is_outdated_will((stamp, timing), stored, ms) {
                 self.shared.metrics.wills_superseded.inc();
                 return None;
             }

@@ -71,7 +71,7 @@ impl Access {
     ///
     /// # Errors
     /// Same as [`Access::load`]. The previous users and rules stay in effect.
-    pub fn reload(&self, config: &Config) -> anyhow::Result<usize> {
+    pub fn reload(&self, config: &Config) -> anyhow::Result<Option<usize>> {
         let logins = Logins::load(config, &self.stats)?;
         for former in self.logins.load().external.iter().filter_map(External::tokens) {
             logins

@@ -54,6 +54,8 @@ pub(crate) enum Source {
 }
 
 struct Parts {
+    /// The settings from which the other fields were last read.
+    settings: Option<spanmq_config::AuthorizationConfig>,
     sources: Vec<Source>,
     cache: ConnectionCache,
     files: Vec<RuleFileView>,
@@ -99,6 +101,7 @@ impl Rules {
     /// A source is invalid; the error names the file, the line and the problem.
     pub(crate) fn load(config: &Config) -> anyhow::Result<Self> {
         let parts = Parts {
+            settings: None,
             sources: Vec::new(),
             cache: ConnectionCache::default(),
             files: Vec::new(),
@@ -120,13 +123,19 @@ impl Rules {
         Ok(rules)
     }
 
-    /// Reads the rule files again, and returns the number of rules.
+    /// Reads the rule files again. Returns the number of rules, or `None` if no rule has changed.
     ///
     /// # Errors
     /// Same as [`Rules::load`]. The previous rules stay in effect.
-    pub(crate) fn reload(&self, config: &Config) -> anyhow::Result<usize> {
+    pub(crate) fn reload(&self, config: &Config) -> anyhow::Result<Option<usize>> {
         let mut parts = self.parts.lock();
-        (parts.sources, parts.files) = read_sources(config, &self.stats)?;
+        let (sources, files) = read_sources(config, &self.stats)?;
+        let texts = |files: &[RuleFileView]| Vec::from_iter(files.iter().map(|it| it.text.clone()));
+        let has_changed = parts.settings.as_ref() != Some(&config.authorization)
+            || parts.otherwise_allow != is_allowed_otherwise(config)
+            || texts(&parts.files) != texts(&files);
+        (parts.sources, parts.files) = (sources, files);
+        parts.settings = Some(config.authorization.clone());
         parts.cache = config.authorization.cache.clone();
         self.checks_on_delivery.store(config.authorization.check_on_delivery, Ordering::Release);
         parts.includes_mountpoint = config.authorization.include_mountpoint;
@@ -134,7 +143,7 @@ impl Rules {
         parts.max_rules = max_rules(config);
         let combined = Arc::new(parts.combined(Some(&self.in_force.load_full())));
         self.put_in_force(combined.clone());
-        Ok(combined.acl.rule_count())
+        Ok(has_changed.then(|| combined.acl.rule_count()))
     }
 
     /// Applies the cluster's replicated rules. Returns whether they have changed.

@@ -27,7 +27,7 @@ impl Access {
     }
 
     /// Resolves when the rule sets that this node has applied are in force, and the subscriptions
-    /// that they forbid have ended. Call it after a read barrier.
+    /// that they forbid are suspended. Call it after a read barrier.
     pub fn enforce_rule_sets(&self, raft: &RaftNode) -> impl Future<Output = ()> + use<> {
         let (applied, mut enforced) = (*raft.applied().borrow(), self.enforced.subscribe());
         self.enforce.notify_one();
@@ -35,8 +35,8 @@ impl Access {
         async move { drop(enforced.wait_for(|index| *index >= applied).await) }
     }
 
-    /// Applies the cluster's access rules and bans whenever they change, and ends the subscriptions
-    /// and connections that they forbid. Also refreshes the keys of JWKS endpoints.
+    /// Applies the cluster's access rules and bans whenever they change, and suspends the
+    /// subscriptions and ends the connections that they forbid. Also refreshes the keys of JWKS endpoints.
     pub fn follow(
         self: &Arc<Self>,
         raft: &RaftNode,
@@ -84,7 +84,7 @@ async fn rules(raft: RaftNode, access: Arc<Access>, broker: BrokerHandle) {
             Err(Err(_stopping)) => return,
         };
         changed.iter().filter_map(|name| RuleOwner::parse(name)).for_each(|it| affected.add(it));
-        // A starting node replays outdated rule sets, which must not end any subscription.
+        // A starting node replays outdated rule sets, which must not suspend any subscription.
         if is_current {
             recheck(&broker, std::mem::take(&mut affected)).await;
             access.enforced.send_replace(applied);
@@ -112,7 +112,7 @@ fn update(
     let text = ClusterRules::find(&raft.state());
     let changed = access.rules.update_database(raft, None);
     if access.rules.follow(text) {
-        tracing::info!("the cluster's rules have changed; subscriptions they forbid now end");
+        tracing::info!("the cluster's rules have changed; subscriptions they forbid are suspended");
         broker.rights_changed();
     }
     changed

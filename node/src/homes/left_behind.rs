@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::ensure;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use spanmq_host::blocking;
 use spanmq_mqtt::{HomeJournal, OldQueues};
 use spanmq_state::NodeId;
@@ -21,6 +22,8 @@ use crate::sessions::old_queues::{RETRY, deliver, record};
 const FOLDER: &str = "old-queues";
 /// How many sessions get their queues before the directory records that.
 const SESSIONS_AT_ONCE: usize = 64;
+/// Number of sessions whose batches wait for their homes at the same time.
+const DELIVERIES_AT_ONCE: usize = 16;
 
 impl Homes {
     /// Moves this node's copy of a home aside, and records that in the cluster's state.
@@ -78,6 +81,21 @@ impl Homes {
         all
     }
 
+    async fn deliver_session(
+        &self,
+        (client_id, epoch): &(Arc<str>, spanmq_state::Epoch),
+        journals: &[Arc<OldQueues>],
+    ) -> anyhow::Result<()> {
+        // Skip a session that has ended since, even if its client has a new one.
+        let is_owed = |it: &spanmq_state::Session| it.orphans.iter().any(|it| it.epoch == *epoch);
+        if self.raft.state().sessions().get(client_id).is_some_and(is_owed) {
+            for queues in journals {
+                deliver((&self.raft, &self.broker), queues, client_id, client_id).await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn deliver_home(&self, home: NodeId) -> anyhow::Result<()> {
         self.raft.read_barrier().await?;
         let (state, me) = (self.raft.state().clone(), self.raft.id());
@@ -99,16 +117,9 @@ impl Homes {
         let journals = journals?;
         let sessions: Vec<_> = owed.chunk_by(|a, b| a.0 == b.0).collect();
         for some in sessions.chunks(SESSIONS_AT_ONCE) {
-            for (client_id, epoch) in some.iter().filter_map(|records| records.first()) {
-                // Skip a session that has ended since, even if its client has a new one.
-                let is_owed =
-                    |it: &spanmq_state::Session| it.orphans.iter().any(|it| it.epoch == *epoch);
-                if self.raft.state().sessions().get(client_id).is_some_and(is_owed) {
-                    for queues in &journals {
-                        deliver((&self.raft, &self.broker), queues, client_id, client_id).await?;
-                    }
-                }
-            }
+            let sessions = some.iter().filter_map(|records| records.first());
+            let each = Vec::from_iter(sessions.map(|it| self.deliver_session(it, &journals)));
+            stream::iter(each).buffer_unordered(DELIVERIES_AT_ONCE).try_collect::<()>().await?;
             record(&self.raft, &some.concat()).await?;
         }
         if home == me && self.launcher.upgrading.is_set() {

@@ -50,7 +50,8 @@ impl FormerPrimary {
     /// Counts the wait from the end of the oldest connection that is left, so that it does not start
     /// again each time the home moves.
     fn since(mut self, raft: &RaftNode, ended_ms: Millis) -> Self {
-        let ago = Duration::from_millis(raft.date_ms().saturating_sub(ended_ms));
+        let since_ms = ended_ms + spanmq_clock::shift_ms(ended_ms);
+        let ago = Duration::from_millis(raft.date_ms().saturating_sub(since_ms));
         // After a restart of the whole cluster, this node may know only the former primary's new run.
         let is_up = |node| raft.peers().state(node).is_some_and(|it| it.borrow().is_up());
         let has_restarted = raft.predates_start(ended_ms) && self.run.is_some_and(|it| is_up(it.0));
@@ -103,20 +104,23 @@ pub(crate) async fn follow(
             }
         };
         if is_due {
-            sync_presence(&raft, home, &handle, synced_at.is_none().then_some(&former)).await;
-            synced_at = Some(Instant::now());
+            let former = synced_at.is_none().then_some(&former);
+            // The first sync is repeated until it succeeds, because only it announces lost clients.
+            let is_done = sync_presence(&raft, home, &handle, former).await;
+            synced_at = (is_done || former.is_none()).then(Instant::now);
         }
     }
 }
 
 /// Runs one presence sync: registers open connections that the directory lacks, and detaches those
-/// that it lists but that have closed. `former` is set for the first sync of a primary.
+/// that it lists but that have closed. `former` is set for the first sync of a primary. Returns
+/// whether the clients that the former primary has lost are detached.
 async fn sync_presence(
     raft: &RaftNode,
     me: NodeId,
     handle: &HomeHandle,
     former: Option<&FormerPrimary>,
-) {
+) -> bool {
     let here: HashMap<Arc<str>, Epoch> = handle.connected().await.into_iter().collect();
     let alone = raft.is_alone();
     let is_forgotten = |client_id: &str, epoch: Epoch| {
@@ -161,10 +165,13 @@ async fn sync_presence(
     let former_node = former.and_then(|it| it.run).map(|(node, _)| node);
     for portion in spanmq_state::portions(lost) {
         let announce = |clients: &[_]| handle.announce_lost(clients);
-        super::lost_clients::detach(raft, announce, portion, former_node).await;
+        if !super::lost_clients::detach(raft, announce, portion, former_node).await {
+            return false;
+        }
     }
     // The workers have already published the `disconnected` events of these clients.
     for portion in spanmq_state::portions(stale) {
         let _ = raft.propose(portion).await;
     }
+    true
 }

@@ -236,8 +236,8 @@ impl RetainedSource for RaftPort {
             self.raft.try_state()?.retained().page_until(filter, cursor, is_page_full(limit));
         let retained = page.into_iter().map(|(topic, message)| Retained {
             topic: topic.into(),
+            expiry_at_ms: message.ends_ms(spanmq_clock::shift_ms),
             message: message.message,
-            expiry_at_ms: message.expiry_at_ms,
         });
         Some((retained.collect(), next))
     }

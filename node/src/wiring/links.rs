@@ -21,6 +21,7 @@ use spanmq_clock::Instant;
 use spanmq_link_protocol::binding::ClientIdentity;
 use spanmq_link_protocol::control::CONTROL_OFFER;
 use spanmq_link_protocol::expiry::StoredActor;
+use spanmq_link_protocol::forward::PING_OFFER;
 use spanmq_link_protocol::hub::HUB_OFFER;
 use spanmq_link_protocol::ids::{PROBE_ACTOR, is_forwarder};
 use spanmq_link_protocol::message::{
@@ -29,6 +30,7 @@ use spanmq_link_protocol::message::{
 use spanmq_link_protocol::mqtt::NODE_PROPERTY;
 use spanmq_link_protocol::retained::digest::DIGEST_OFFER;
 use spanmq_link_protocol::retained::{READER_SUFFIX, initial};
+use spanmq_link_protocol::skew::TIME_PROPERTY;
 use spanmq_link_protocol::topics::site_of;
 use spanmq_link_protocol::upstream::ActorKey;
 use spanmq_linking::ports::DurableSubscription;
@@ -279,8 +281,9 @@ impl LinkIn for LinkPort {
 
     fn offer(&self, client_id: &str, is_bridge: bool) -> Option<LinkOffer> {
         let forms = match is_forwarder(client_id) {
-            true => &[COMPACT_OFFER, BUNDLE_OFFER, spanmq_compress::OFFER][..],
-            false => is_bridge.then_some(&[spanmq_compress::OFFER][..])?,
+            true => &[COMPACT_OFFER, BUNDLE_OFFER, PING_OFFER, spanmq_compress::OFFER][..],
+            false if is_bridge => &[spanmq_compress::OFFER][..],
+            false => self.is_link(client_id).then_some(&[][..])?,
         };
         let is_site = site_of(client_id).is_some() && self.policy.level() >= BANS_LEVEL;
         let takes_initial = is_site && self.policy.level() >= INITIAL_VALUES_LEVEL;
@@ -291,7 +294,8 @@ impl LinkIn for LinkPort {
             (is_site || is_forwarder(client_id)) && self.policy.level() >= CONTROL_LEVEL;
         let forms = forms.chain(takes_control.then_some(&CONTROL_OFFER));
         let forms = forms.map(|(name, value)| (*name, (*value).to_owned()));
-        let properties = forms.chain([(NODE_PROPERTY, self.policy.node())]).collect();
+        let time = (TIME_PROPERTY, spanmq_clock::timestamp_ms().to_string());
+        let properties = forms.chain([(NODE_PROPERTY, self.policy.node()), time]).collect();
         Some(LinkOffer { properties, receive_max: RECEIVE_MAXIMUM })
     }
 
@@ -375,7 +379,7 @@ impl LocalPublish for LinkingPorts {
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes) {
         // Convert the link's records into broker messages. One with an invalid topic would get the
         // outcome "no subscribers", but topics were already checked.
-        let now = (spanmq_clock::wall_ms(), Instant::now());
+        let now = (spanmq_clock::expiry_clock_ms(), Instant::now());
         let messages: Vec<_> = records
             .into_iter()
             .map(|record| records::to_message(link.clone(), record, now).map(Arc::new))

@@ -1,13 +1,14 @@
 //! The cluster clock, which dates retained writes and wills (decision 48). Pure: time comes in as an
 //! argument.
 //!
-//! The leader's clock runs monotonically, and slews towards its wall clock so that linked clusters can
-//! compare dates. Each lease renewal sets a member's clock by it, so the members' own wall clocks do
+//! The leader's clock follows its wall clock, so that linked clusters can compare dates. It jumps only
+//! forwards, and slews backwards. Each lease renewal sets a member's clock by it, so the members' own wall clocks do
 //! not matter. A new leader continues with the clock that it had as a follower.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use spanmq_clock::STEP_MIN_MS;
 use spanmq_state::{AHEAD_MAX_MS, Incarnation, Millis};
 
 use crate::lease_time::LeaseTime;
@@ -62,7 +63,7 @@ impl Clock {
         self.wall_ms.clamp(self.date_ms.saturating_sub(most), self.date_ms + most) + passed
     }
 
-    fn wall_ms(&self, now: LeaseTime) -> Millis {
+    pub(super) fn wall_ms(&self, now: LeaseTime) -> Millis {
         self.wall_ms + now.0.saturating_sub(self.at.0)
     }
 
@@ -74,9 +75,12 @@ impl Clock {
         }
     }
 
-    /// On the leader: slews towards this reading of its wall clock from now on.
+    /// On the leader: follows this reading of its wall clock from now on.
     pub(super) fn lead(&mut self, now: LeaseTime, wall_ms: Millis) {
         (self.date_ms, self.wall_ms, self.at) = (self.date_ms(now), wall_ms, now);
+        if wall_ms > self.date_ms + STEP_MIN_MS {
+            self.date_ms = wall_ms;
+        }
     }
 
     /// On the leader: notes that a run of `node`, which may be the leader itself, is alive.
@@ -156,13 +160,15 @@ mod tests {
     }
 
     #[test]
-    fn step_of_the_leaders_wall_clock_is_slewed_and_never_reverses_the_date() {
+    fn backward_step_of_the_leaders_wall_clock_is_slewed_and_a_forward_one_is_taken() {
         let mut clock = Clock::new(LeaseTime(0), NOON);
         clock.lead(LeaseTime(0), NOON - HOUR);
         assert!((0..1_000).map(|at| clock.date_ms(LeaseTime(at))).is_sorted());
         assert_eq!(clock.date_ms(LeaseTime(1_000)), NOON + 900);
         clock.lead(LeaseTime(1_000), NOON + 1_000);
         assert_eq!(clock.date_ms(LeaseTime(3_000)), NOON + 3_000);
+        clock.lead(LeaseTime(3_000), NOON + 3 * HOUR);
+        assert_eq!(clock.date_ms(LeaseTime(3_000)), NOON + 3 * HOUR);
     }
 
     #[test]

@@ -129,7 +129,7 @@ impl Leases {
 
     pub(crate) fn predates_start(&self, date_ms: Millis) -> bool {
         let uptime_ms = LeaseTime::now().since(self.started_at).as_millis() as Millis;
-        date_ms <= self.date_ms().saturating_sub(uptime_ms)
+        spanmq_clock::corrected_ms(date_ms) <= self.date_ms().saturating_sub(uptime_ms)
     }
 
     /// Sets the cluster clock by this leader's wall clock.
@@ -138,6 +138,7 @@ impl Leases {
         let now = LeaseTime::now();
         clock.advance_to(now, self.consensus.replica().newest_date_ms());
         clock.lead(now, spanmq_clock::wall_ms());
+        set_expiry_clock(&clock, now, true);
         clock.heard(now, self.consensus.me(), self.identity.incarnation());
         clock.keep_members(|node| members.contains_key(&node));
     }
@@ -245,7 +246,9 @@ impl Leases {
             let answer = peer.raft(kinds::DATED_LEASE, request.into(), limit).await;
             let answer = answer.ok().and_then(|bytes| codec::decode(&bytes).ok());
             answer.map(|DatedAnswer { lease, clock }| {
-                self.clock.lock().follow(sent, LeaseTime::now(), clock);
+                let (mut own, now) = (self.clock.lock(), LeaseTime::now());
+                own.follow(sent, now, clock);
+                set_expiry_clock(&own, now, false);
                 lease
             })
         } else {
@@ -343,4 +346,11 @@ impl Leases {
 
 pub(crate) fn lease_request(applied: u64) -> Bytes {
     codec::encode(&LeaseRequest { applied }).into()
+}
+
+fn set_expiry_clock(clock: &Clock, now: LeaseTime, is_leader: bool) {
+    if let Some(ms) = spanmq_clock::follow(clock.date_ms(now), clock.wall_ms(now), is_leader) {
+        let seconds = ms / 1_000;
+        tracing::info!(seconds, "the clock has jumped forwards; running deadlines keep their time");
+    }
 }

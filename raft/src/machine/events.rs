@@ -90,6 +90,11 @@ impl Listeners {
         }
     }
 
+    /// Whether any listener wants this event.
+    pub(super) fn want(&self, event: &Event) -> bool {
+        self.0.lock().iter().filter_map(Weak::upgrade).any(|listener| (listener.wants)(event))
+    }
+
     pub(super) fn notify_missed(&self) {
         self.present().iter().for_each(|listener| listener.notify(StateNotification::Missed));
     }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::{ops::Deref, sync::Arc};
 
 use parking_lot::{RwLock, RwLockReadGuard};
-use spanmq_state::{Batch, Changes, Digest, Event, Millis, Reply, State};
+use spanmq_state::{Batch, Changes, Digest, Event, Millis, Reply, State, ViewOp};
 use tokio::sync::watch;
 
 use super::events::{Events, Listeners};
@@ -136,8 +136,16 @@ impl Replica {
         self.applied.send_replace(position);
     }
 
-    pub(super) fn notify(&self, events: &[Event]) {
-        self.listeners.notify(events);
+    /// Notifies the listeners of one entry's events and changes of the view.
+    pub(super) fn notify(&self, mut events: Vec<Event>, view: &[ViewOp]) {
+        let routes = view.iter().filter_map(|op| match op {
+            ViewOp::Route { filter, .. } => Some(Event::Route { filter: filter.clone() }),
+            _ => None,
+        });
+        if routes.clone().next().is_some_and(|it| self.listeners.want(&it)) {
+            events.extend(routes);
+        }
+        self.listeners.notify(&events);
     }
 }
 

@@ -158,8 +158,10 @@ impl StateMachine {
             }
             EntryPayload::Normal(batch) => {
                 self.check_version(id, &batch)?;
+                let earlier = self.changes.view.len();
                 let replies = self.replica.apply(id, &batch, &mut self.changes);
-                self.replica.notify(&std::mem::take(&mut self.changes.events));
+                let events = std::mem::take(&mut self.changes.events);
+                self.replica.notify(events, &self.changes.view[earlier..]);
                 return Ok(Applied { index: id.index, replies });
             }
         }

@@ -141,8 +141,8 @@ impl RaftNode {
         self.0.core.leases.held().clone()
     }
 
-    /// The current date by the cluster clock, in Unix milliseconds. It does not jump when a wall
-    /// clock is set, and members agree on it from feature level 10.
+    /// The current date by the cluster clock, in Unix milliseconds. It jumps only forwards,
+    /// and members agree on it from feature level 10.
     pub fn date_ms(&self) -> u64 {
         self.0.core.leases.date_ms()
     }

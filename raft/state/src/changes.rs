@@ -48,9 +48,12 @@ pub enum Event {
     PersistentSubscribed {
         client_id: Arc<str>,
         filter: Arc<str>,
-        /// True if the subscription was added, false if it was removed.
+        /// True if the subscription was added or resumed, false if it was removed or suspended.
         present: bool,
     },
+    /// The route of a filter has changed. The node makes this event from [`ViewOp::Route`], and only
+    /// while somebody listens for it.
+    Route { filter: Arc<str> },
     /// A remote cluster's actors changed, or all of them went silent or were heard from again.
     Remote {
         /// The remote cluster's name.

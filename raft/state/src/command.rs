@@ -34,7 +34,7 @@ pub const COMMAND_VERSION: u16 = 1;
 /// commands; [`Command::level`] gives the level of each. New commands are proposed only after all
 /// members support them and the cluster's level has been raised, so two releases can run side by
 /// side.
-pub const FEATURES: u32 = 10;
+pub const FEATURES: u32 = 11;
 
 /// The feature level that introduces sequence numbers for command batches, so that a retried batch
 /// is applied only once.
@@ -87,6 +87,9 @@ pub const NO_SPACE_LEVEL: u32 = 10;
 
 /// From this level on, nodes exchange control messages with remotes, and admit invited clusters.
 pub const CONTROL_LEVEL: u32 = 10;
+
+/// From this level on, a retained write remembers the value that a link had copied before it.
+pub const COPIED_LEVEL: u32 = 11;
 
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
@@ -183,6 +186,7 @@ impl Command {
             Self::Cluster(ClusterCommand::Refound { .. }) => 1,
             Self::Numbered(_) => NUMBERED_LEVEL,
             Self::Retained(RetainedCommand::Write { .. }) => CROSSING_LEVEL,
+            Self::Retained(RetainedCommand::Matched { .. }) => COPIED_LEVEL,
             Self::Retained(RetainedCommand::Put { .. })
             | Self::Session(SessionCommand::DateWill { .. }) => DATES_LEVEL,
             Self::Cluster(ClusterCommand::PutHome(_) | ClusterCommand::RemoveHome { .. }) => {

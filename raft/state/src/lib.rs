@@ -46,7 +46,7 @@ pub mod view;
 pub use access::{Access, AccessRecord};
 pub use alarms::kind::AlarmKind;
 pub use alarms::{Alarm, Alarms};
-pub use changes::{Changes, Event, StoredWrite};
+pub use changes::{Changes, Event, StoredWrite, ViewOp};
 pub use cluster::home::{Home, Replica};
 pub use cluster::{Cluster, Identity, Setting};
 pub use codec::{CodecError, ENCODED_MAX};

@@ -313,7 +313,12 @@ impl State {
             }
             Command::Retained(command) => {
                 let limits = *self.cluster.limits();
-                let reply = self.retained.apply(index, &limits, command, changes);
+                let reply = self.retained.apply(
+                    index,
+                    (&limits, self.cluster.features()),
+                    command,
+                    changes,
+                );
                 changes.payloads.extend(self.retained.written_by(index, command));
                 Reply::Retained(reply)
             }

@@ -64,7 +64,7 @@ pub(super) async fn export(
     let (found, next) = shared.node.get(|state| page(state.retained(), cursor));
     let row = |(topic, kept): &(TopicName, RetainedMessage)| BackupMessage {
         topic: topic.as_str().to_owned(),
-        expiry_at_ms: kept.expiry_at_ms,
+        expiry_at_ms: kept.ends_ms(spanmq_clock::shift_ms),
         secret_message: STANDARD.encode(kept.message.read()),
     };
     let retained = read_payloads(move || found.iter().map(row).collect()).await?;

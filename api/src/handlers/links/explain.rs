@@ -170,6 +170,7 @@ fn site(state: &State, site: Site, topic: &str, has_subscriber: bool) -> Option<
         (site.accepted_ms.is_some(), state.sessions().get(&login_name(&site.name)));
     let stored = session.into_iter().flat_map(|it| it.subscriptions().iter());
     let is_subscribed = stored
+        .filter(|it| !it.is_suspended())
         .filter_map(|it| Subscription::parse(&it.filter).ok())
         .any(|it| matches(topic, it.filter()));
     let is_away = session.is_some_and(|it| it.detached_at_ms.is_some());

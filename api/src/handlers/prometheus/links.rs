@@ -13,7 +13,6 @@ use spanmq_linking::LatencyView;
 
 use super::text::{Buckets, Kind, Text};
 use crate::ports::Node;
-use crate::time::now_ms;
 
 use crate::question::links::{metrics, report};
 
@@ -118,7 +117,8 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
     gauge("forward_inflight", "Messages not acknowledged yet.", forwarding.inflight as f64);
     gauge("forward_queuing_bytes", "Bytes queued in the buffer.", buffer.bytes as f64);
     gauge("buffer_disk_bytes", "Bytes of the buffer's files on disk.", buffer.disk_bytes as f64);
-    let since = buffer.oldest_at_ms.map_or(0, |at| now_ms().saturating_sub(at));
+    let since =
+        buffer.oldest_at_ms.map_or(0, |at| spanmq_clock::expiry_clock_ms().saturating_sub(at));
     gauge("forward_lag_seconds", "Age of the oldest queued message.", since as f64 / 1e3);
     let help = "Estimated time until the backlog is sent; +Inf if it does not shrink.";
     gauge("forward_drain_seconds", help, drain_seconds(buffer));

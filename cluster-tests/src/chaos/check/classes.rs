@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use serde::Deserialize;
 
-use super::honesty::{counted, uncounted};
+use super::honesty::{reported, uncounted};
 use super::queues::missing;
 use super::{Promise, Symptom, Violation};
 use crate::chaos::history::{Event, Kind, Op};
@@ -77,7 +77,7 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
     let violations = broken
         .into_iter()
         .map(|(symptom, text)| Violation::new(Promise::P7, at_us, text).symptom(symptom));
-    let given_up = counted(history, |usage| Some(usage.links.get("b")?.given_up));
+    let given_up = reported(history, "b");
     violations
         .chain(uncounted(
             "the classes' reader",

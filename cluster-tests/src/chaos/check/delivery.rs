@@ -3,10 +3,11 @@
 
 use std::collections::{HashMap, HashSet};
 
+use super::honesty::{reported, uncounted};
 use super::sessions::{Message, MessageId, Overview, Receipt, Session};
 use super::{Counts, Exemption, Promise, Symptom, Violation};
 use crate::chaos::history::{Event, Kind, Op, Outcome, phase};
-use crate::chaos::plan::Plan;
+use crate::chaos::plan::{LinkKind, Plan};
 
 /// Maximum time between a first delivery and the disconnect or fault that explains its duplicate.
 const AROUND_US: u64 = 20_000_000;
@@ -32,13 +33,10 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> (Vec<Violation>, Counts) 
     let overview = Overview::of(history);
     let mut counts = outcomes(history, &overview);
     let mut found = Vec::new();
-    // A remote cluster learns of a subscription after its SUBACK. Delivery over the link is
-    // therefore checked only from the load phase on, when all routes have been learnt.
-    let linked_from = phase(history, "load").unwrap_or(0);
     for (name, session) in &overview.sessions {
         let shared = session.subscriptions.iter().any(|s| s.filter.starts_with("$share/"));
         if !shared {
-            found.extend(lost(name, session, &overview, linked_from, &mut counts));
+            found.extend(lost((name, session), &overview, (history, plan), &mut counts));
         }
         found.extend(repeated(
             name,
@@ -82,15 +80,17 @@ pub(super) fn crosses(topic: &str) -> bool {
 }
 
 fn lost(
-    name: &str,
-    session: &Session<'_>,
+    (name, session): (&str, &Session<'_>),
     overview: &Overview<'_>,
-    linked_from: u64,
+    (history, plan): (&[Event], &Plan),
     counts: &mut Counts,
 ) -> Vec<Violation> {
     if !session.persistent {
         return Vec::new();
     }
+    // A remote cluster learns of a subscription after its SUBACK. Delivery over the link is
+    // therefore checked only from the load phase on, when all routes have been learnt.
+    let linked_from = phase(history, "load").unwrap_or(0);
     let received: HashSet<MessageId<'_>> = session.receipts.iter().map(Receipt::id).collect();
     let missing = |(id, message): &(&MessageId<'_>, &Message<'_>)| {
         let local = origin(message) == session.cluster;
@@ -105,9 +105,17 @@ fn lost(
     let mut missing: Vec<_> = overview.messages.iter().filter(missing).collect();
     let was_unlinked = |message: &Message<'_>| {
         let (begun, ended) = (message.operation.start_us(), message.operation.end_us());
+        let must_keep = |it| plan.link == LinkKind::Cluster && it == Some(origin(message));
         origin(message) != session.cluster
-            && overview.unlinked.iter().any(|(from, until)| begun <= *until && *from <= ended)
+            && (overview.unlinked.iter()).any(|(from, until, keeper)| {
+                begun <= *until && *from <= ended && !must_keep(*keeper)
+            })
     };
+    let from_a = missing
+        .iter()
+        .filter(|(_, it)| origin(it) == "a" && session.cluster == "b" && !was_unlinked(it));
+    let from_a = Vec::from_iter(from_a.map(|(_, it)| it.operation.invoke));
+    let unreported = uncounted(name, &from_a, reported(history, "b"));
     counts.lost += missing.iter().filter(|(_, message)| !was_unlinked(message)).count() as u64;
     let total = missing.len();
     let kind = |it: &Message<'_>| (origin(it) == session.cluster, was_unlinked(it));
@@ -130,7 +138,7 @@ fn lost(
         let exemption = was_unlinked(message).then_some(Exemption::LinkDisabled);
         Violation::new(promise, acknowledged, text).symptom(Symptom::Lost).exempt(exemption)
     };
-    missing.into_iter().map(to_violation).collect()
+    missing.into_iter().map(to_violation).chain(unreported).collect()
 }
 
 /// Finds forbidden duplicates. QoS 2 must never arrive twice within a session epoch, and QoS 1 only

@@ -75,6 +75,24 @@ pub(super) fn counted(history: &[Event], counter: impl Fn(&Usage) -> Option<u64>
     counts.fold(0, u64::saturating_add)
 }
 
+/// The messages that `link` is reported to have given up: the lower of the metrics' count and that of
+/// `link show`. The latter has only running processes, so it counts only if no node has restarted.
+pub(super) fn reported(history: &[Event], link: &str) -> u64 {
+    let (mut pids, mut has_restarted) = (BTreeMap::new(), false);
+    let (mut last, mut shown) = (0, 0);
+    for (event, usage) in usages(history) {
+        has_restarted |= pids.insert(&event.node, usage.pid).is_some_and(|it| it != usage.pid);
+        if let Some(now) = usage.links.get(link).and_then(|it| it.shown_dropped) {
+            // The count begins anew when the link is recreated.
+            shown += now.saturating_sub(std::mem::replace(&mut last, now));
+        }
+    }
+    let has_lost_node =
+        windows(history).iter().any(|it| it.fault.kills() || it.fault.changes_members());
+    let in_metrics = counted(history, |usage| Some(usage.links.get(link)?.given_up));
+    if has_restarted || has_lost_node { in_metrics } else { in_metrics.min(shown) }
+}
+
 /// Reports it if more messages are `missing` at `receiver` than the nodes have `counted`.
 pub(super) fn uncounted(receiver: &str, missing: &[&Event], counted: u64) -> Option<Violation> {
     let first = missing.first().filter(|_| missing.len() as u64 > counted)?;

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::honesty::{counted, uncounted};
+use super::honesty::{counted, reported, uncounted};
 use super::sessions::MessageId;
 use super::windows::is_overtaken_at_repair;
 use super::{Exemption, Promise, Symptom, Violation};
@@ -29,8 +29,7 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
         let overflowed = counted(history, |usage| Some(usage.links.get(sink)?.overflowed));
         let can_overflow = plan.has(Feature::SmallBuffer) && plan.has(Feature::LargeMessages);
         found.extend(lost(Promise::P7, sink, &absent, if can_overflow { overflowed } else { 0 }));
-        let given_up = counted(history, |usage| Some(usage.links.get(sink)?.given_up));
-        found.extend(uncounted(sink, &absent, given_up));
+        found.extend(uncounted(sink, &absent, reported(history, sink)));
         found.extend(order_and_ids(history, sink));
     }
     found

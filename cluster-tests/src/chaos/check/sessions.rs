@@ -83,8 +83,9 @@ pub(crate) struct Overview<'a> {
     pub(crate) restarts: Vec<(u64, u64)>,
     /// Start and end of each disk fault, during which a node may fail to store session messages.
     pub(crate) disks: Vec<(u64, u64)>,
-    /// Start and end of each fault that disabled or deleted the link between the clusters.
-    pub(crate) unlinked: Vec<(u64, u64)>,
+    /// Start and end of each fault that disabled or deleted the link between the clusters, and the
+    /// cluster that must keep its messages if this is a cluster link.
+    pub(crate) unlinked: Vec<(u64, u64, Option<&'static str>)>,
     /// Start and end of each fault that limited bandwidth. Unlike with other faults, the checkers
     /// tolerate no lost or duplicated message because of it.
     pub(crate) slow_lines: Vec<(u64, u64)>,
@@ -122,6 +123,7 @@ impl<'a> Overview<'a> {
         });
         let restarts = intervals(&[
             "N8",
+            "N10 boot",
             "N12",
             "N13",
             "N15",
@@ -131,7 +133,12 @@ impl<'a> Overview<'a> {
             "N16 link RemoteRestarts",
         ]);
         let disks = intervals(&["N11", "N21 backlog for"]);
-        let unlinked = intervals(&["N16 link Disabled", "N16 link Recreated"]);
+        let unlinked =
+            [("Disabled", Some("b")), ("RemoteDisabled", Some("a")), ("Recreated", None)];
+        let unlinked = Vec::from_iter(unlinked.into_iter().flat_map(|(what, keeper)| {
+            let all = intervals(&[&format!("N16 link {what}")]).into_iter();
+            all.map(move |(from, until)| (from, until, keeper))
+        }));
         Self {
             sessions,
             messages: messages.collect(),

@@ -86,6 +86,12 @@ impl Act<'_> {
                 settings["enable"] = json!(back);
                 rest.put(path, &settings)
             }),
+            LinkFault::RemoteDisabled => self.changed(true, &|_, back| {
+                let (rest, path) = (grid.direct(remote, REST_LIMIT), "/cluster/links/link/a");
+                let mut settings = rest.get(path)?.expect(200)?;
+                settings["enable"] = json!(back);
+                rest.put(path, &settings)
+            }),
             LinkFault::Recreated => self.changed(true, &|rest, back| match back {
                 true => link.create(rest),
                 false => rest.delete(path),

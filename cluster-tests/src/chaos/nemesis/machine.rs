@@ -1,4 +1,4 @@
-//! Injects faults into a node's machine instead of its process: clock jumps (N10), disk errors
+//! Injects faults into a node's machine instead of its process: wrong clocks (N10), disk errors
 //! (N11), and delays in applying committed Raft entries (N9).
 
 use std::path::Path;
@@ -10,8 +10,9 @@ use serde_json::json;
 
 use super::{Act, BACK_LIMIT, PROCESSES, result_text};
 use crate::chaos::clock;
+use crate::chaos::grid::Hop;
 use crate::chaos::plan::{DiskFault, Target};
-use crate::harness::within;
+use crate::harness::{Fault, within};
 
 /// Timeout for a node to adopt a new clock offset. It rereads the clock file once a second.
 const CLOCK_LIMIT: Duration = Duration::from_secs(5);
@@ -30,6 +31,25 @@ impl Act<'_> {
         let back = self.set_clock(place, 0);
         let effective = set.is_ok() && back.is_ok();
         self.end(effective, json!({"set": result_text(set), "back": result_text(back)}));
+    }
+
+    pub(super) fn wrong_boot(&self, target: Target, behind_s: u32) {
+        let (_turn, grid) = (PROCESSES.lock(), &self.arena.grid);
+        let place = self.place(target);
+        self.begin(&[place]);
+        self.kill(place);
+        let play = || {
+            clock::reboot(grid.dir(place), -i64::from(behind_s))?;
+            self.start(place).map_err(anyhow::Error::msg)?;
+            thread::sleep(self.time / 2);
+            grid.apply(self.number, Fault::reset(), |hop| matches!(hop, Hop::Link { .. }));
+            thread::sleep(self.time / 2);
+            self.set_clock(place, 0).map_err(anyhow::Error::msg)
+        };
+        let played = play();
+        grid.lift(self.number);
+        self.finish(played);
+        self.settle();
     }
 
     /// Sets the node's wall clock offset, and waits until the node reports the new time.

@@ -92,6 +92,7 @@ fn one(arena: &Arena, number: usize, step: &Step) {
         Planned::Asymmetric { target, lost } => act.asymmetric(*target, *lost),
         Planned::Unanswered { target } => act.unanswered(*target),
         Planned::Clock { target, jump_s } => act.clock(*target, *jump_s),
+        Planned::WrongBoot { target, behind_s } => act.wrong_boot(*target, *behind_s),
         Planned::Disk { target, what } => act.disk(*target, *what),
         Planned::HalfOpen { target } => {
             act.net(*target, Fault::partition(), true);

@@ -201,6 +201,9 @@ impl Draw {
         use LinkFault::{Disabled, Edited, Recreated};
         let what = self.one_of(&[Edited, Disabled, Recreated]);
         self.append(15, 3_000, Fault::Link { what });
+        self.append(40, 5_000, Fault::Link { what: LinkFault::RemoteDisabled });
+        let target = self.target();
+        self.append(15, 5_000, Fault::WrongBoot { target, behind_s: 3 * 3_600 });
         self.append(40, 12_000, Fault::Remote { what: RemoteFault::RefusesOne });
         self.append(20, 8_000, Fault::Remote { what: RemoteFault::RefusesAll });
         let (sender, during, after) = (self.target(), self.node_fault(), self.node_fault());

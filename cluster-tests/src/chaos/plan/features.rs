@@ -215,6 +215,9 @@ impl Plan {
             LostDisk { .. } => self.has_copies("a") && !self.has(Feature::Defaults),
             Bandwidth { .. } => is_linked && !self.has(Feature::Cap),
             Link { what: LinkFault::Silent | LinkFault::Reset } => is_linked,
+            Link { what: LinkFault::RemoteDisabled } => {
+                links_by(LinkKind::Cluster) && self.durability != "memory"
+            }
             Link { .. } => is_linked && self.durability != "memory",
             Remote { what: RemoteFault::RefusesOne } => {
                 self.has(Feature::Http) || links_by(LinkKind::Mqtt)
@@ -235,7 +238,7 @@ impl Plan {
             Rules => !self.has(Feature::Defaults),
             Unanswered { .. } | Reset { .. } | Kill { .. } | KillAll | Restart { .. } => true,
             Pause { .. } | Clock { .. } | Disk { .. } | PowerLoss | Storm { .. } => true,
-            Backlog { .. } | Reload { .. } => true,
+            Backlog { .. } | Reload { .. } | WrongBoot { .. } => true,
         }
     }
 }

@@ -60,8 +60,11 @@ pub enum LinkFault {
     Paused,
     /// The link's configuration is changed and then restored. No message may be lost.
     Edited,
-    /// The link is disabled and re-enabled. Messages published in between are not forwarded.
+    /// The link is disabled and re-enabled. Its cluster does not forward the messages published in
+    /// between. The other half of a cluster link must keep its own.
     Disabled,
+    /// Like `Disabled`, for the half of a cluster link that is in cluster `b`.
+    RemoteDisabled,
     /// The link is deleted and recreated. Messages published in between are not forwarded.
     Recreated,
 }
@@ -139,6 +142,9 @@ pub enum Fault {
     Lag { target: Target },
     /// N10: the target's wall clock jumps by `jump_s` seconds, and later back.
     Clock { target: Target, jump_s: i64 },
+    /// N10: the target's machine boots with a clock that is `behind_s` seconds behind. The clock is
+    /// corrected while messages wait for the links.
+    WrongBoot { target: Target, behind_s: u32 },
     /// N11: the target's disk writes fail or are delayed.
     Disk { target: Target, what: DiskFault },
     /// N12: power loss. All nodes are killed, and unsynced data is discarded.
@@ -230,7 +236,8 @@ impl Fault {
                 | ClassBacklog { .. }
                 | LostDisk { .. }
                 | Remote { what: RefusesOne | RefusesAll }
-                | Link { what: Disabled | Recreated }
+                | WrongBoot { .. }
+                | Link { what: Disabled | RemoteDisabled | Recreated }
         )
     }
 
@@ -238,7 +245,7 @@ impl Fault {
     #[must_use]
     pub fn kills(&self) -> bool {
         use Fault::*;
-        matches!(self, Kill { .. } | KillMajority | KillAll | PowerLoss)
+        matches!(self, Kill { .. } | KillMajority | KillAll | PowerLoss | WrongBoot { .. })
             || matches!(self, Damage { .. } | Snapshot { .. } | LostDisk { .. })
     }
 
@@ -277,7 +284,13 @@ impl Fault {
     #[must_use]
     pub fn needs_testing_build(&self) -> bool {
         use Fault::*;
-        matches!(self, Disk { .. } | Lag { .. } | Snapshot { .. } | Clock { .. } | PowerLoss)
+        matches!(self, Disk { .. } | Lag { .. } | Snapshot { .. } | PowerLoss) || self.sets_clock()
+    }
+
+    /// Whether it needs libfaketime.
+    #[must_use]
+    pub fn sets_clock(&self) -> bool {
+        matches!(self, Self::Clock { .. } | Self::WrongBoot { .. })
     }
 
     /// Whether the cluster has another size after this fault.
@@ -332,6 +345,9 @@ impl fmt::Display for Fault {
             Self::KillAll => write!(f, "N8 kill all"),
             Self::Pause { target } => write!(f, "N9 pause {target:?}"),
             Self::Lag { target } => write!(f, "N9 {target:?} applies late"),
+            Self::WrongBoot { target, behind_s } => {
+                write!(f, "N10 boot of {target:?} {behind_s} s behind")
+            }
             Self::Clock { target, jump_s } => write!(f, "N10 clock of {target:?} {jump_s:+} s"),
             Self::Disk { target, what } => write!(f, "N11 disk of {target:?} {what:?}"),
             Self::PowerLoss => write!(f, "N12 power loss"),

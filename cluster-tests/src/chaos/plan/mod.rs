@@ -311,6 +311,6 @@ impl Plan {
     /// Whether nodes run with a wall clock that the suite sets (N10).
     #[must_use]
     pub fn sets_clocks(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step.fault, Fault::Clock { .. }))
+        self.steps.iter().any(|step| step.fault.sets_clock())
     }
 }

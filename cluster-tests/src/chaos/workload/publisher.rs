@@ -13,10 +13,12 @@ use super::payload;
 use super::peer::{Next, REPLY_TIMEOUT, connect, gone, next};
 use crate::chaos::arena::Arena;
 use crate::chaos::history::{Kind, Op};
-use crate::client::{Client, Connect, Packet, Version, binary};
+use crate::client::{Client, Connect, Packet, Property, Version, binary, properties};
 
 /// The reason code for a PUBREL whose packet ID the server has already released (MQTT 5.0 §2.4).
 const PACKET_ID_NOT_FOUND: u8 = 0x92;
+/// A Message Expiry Interval that outlasts a run, but not a step of the clock (N10).
+const EXPIRY: Property = Property::Four(0x02, 3_000);
 /// Every n-th retained message has an empty payload, which clears the topic.
 const CLEAR_EVERY: u64 = 7;
 
@@ -195,7 +197,7 @@ impl Publisher {
             body.extend_from_slice(&packet_id(open.number).to_be_bytes());
         }
         if self.connect.version == Version::V5 {
-            body.push(0);
+            properties(&mut body, if self.retain { &[] } else { &[EXPIRY] });
         }
         if !self.clears(open.number) {
             body.extend(payload::encode(&self.connect.client_id, open.number, self.padding));

@@ -102,6 +102,31 @@ fn request_right_after_the_suback_gets_its_response_from_an_on_demand_site() -> 
 }
 
 #[test]
+fn hub_with_many_subscriptions_announces_each_new_one_before_its_suback() -> Result<()> {
+    let (hub, site, _line) = linked(1, 1, "--on-demand --to-site request --from-site reply/#")?;
+    let port = hub.nodes[0].mqtt_port();
+    for device in 0..100 {
+        let filters = Vec::from_iter((0..300).map(|it| format!("fleet/{device}/{it}")));
+        let (mut client, _) =
+            Client::connect(port, &Connect::new(&format!("d{device}")).persistent())?;
+        client.subscribe_with(&Vec::from_iter(filters.iter().map(|it| (it.as_str(), 1))), &[])?;
+    }
+    is_sent(&site, "reply/0", false)?;
+    let mut service = Client::simple(site.nodes[0].mqtt_port(), "")?;
+    service.subscribe("request", 0)?;
+    eventually(WAIT_TIMEOUT, || hub.nodes[0].rest().get("/routes/request")?.expect(200))?;
+    for topic in (0..8).map(|number| format!("reply/{number}")) {
+        let mut asker = Client::simple(port, "")?;
+        asker.subscribe(&topic, 0)?;
+        asker.publish("request", b"?", 1)?;
+        service.payload()?;
+        service.publish(&topic, b"done", 1)?;
+        assert_eq!(asker.payload().with_context(|| topic.clone())?, b"done");
+    }
+    Ok(())
+}
+
+#[test]
 fn hub_shows_the_site_backlog_and_raises_an_alarm_while_the_site_is_offline() -> Result<()> {
     let (hub, site, line) = linked(2, 3, "--from-site data/#")?;
     let backlog_is = |count: u64| {

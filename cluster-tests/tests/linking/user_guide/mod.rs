@@ -122,12 +122,12 @@ fn link_disabled_on_one_side_stops_both_directions_until_enabled() -> anyhow::Re
                 && link["reason"]["code"] == "cluster_link_disabled"
                 && link["status"] != "running"
         })?;
-        // A disabled link neither forwards messages nor delivers those that still arrive.
+        // A disabled link forwards nothing, and the other half keeps its messages.
         let mut from_east = Client::simple(east.nodes[0].mqtt_port(), "pub-east")?;
         assert_eq!(from_east.publish("global/west", b"x", 1)?, 0x10);
         let mut from_west = Client::simple(west.nodes[0].mqtt_port(), "pub-west")?;
         from_west.publish("global/east", b"x", 1)?;
-        metrics_become(&east.nodes[0], WEST, |m| m["inbound"]["filtered"].as_u64() >= Some(1))?;
+        metrics_become(&west.nodes[0], EAST, |m| m["buffer"]["messages"] == 1)?;
         in_east.expect_silence()?;
 
         change_link(east, WEST, &json!({ "enable": true }))?;
@@ -136,6 +136,7 @@ fn link_disabled_on_one_side_stops_both_directions_until_enabled() -> anyhow::Re
         routes_learnt(&east.nodes[0], WEST, 1)?;
         assert_eq!(from_east.publish("global/west", b"again", 1)?, 0);
         assert_eq!(in_west.payload()?, b"again");
+        assert_eq!(in_east.payload()?, b"x");
         Ok(())
     })
 }

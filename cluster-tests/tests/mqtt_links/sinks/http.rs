@@ -316,3 +316,39 @@ fn batch_of_lines_is_ndjson_and_a_folded_response_header_repeats_nothing() -> Re
     ensure!(sent == expected.concat(), "{sent}");
     Ok(())
 }
+
+#[test]
+fn readings_pass_long_runs_of_refused_messages_of_their_publisher() -> Result<()> {
+    let (site, receiver) = hook("/in", json!({ "dead_letter_topic": null }))?;
+    receiver.answer(|it| {
+        response(if it.json()["topic"] == "up/reading" { "200 OK" } else { "400 Bad Request" })
+    });
+    let mut device = client(port(&site))?;
+    for reading in 0..5 {
+        (0..100).try_for_each(|_| device.publish("up/debug", b"noise", 1).map(drop))?;
+        device.publish("up/reading", reading.to_string().as_bytes(), 1)?;
+    }
+    receiver.accepted(5)?;
+    assert_eq!(payloads(&receiver), ["0", "1", "2", "3", "4"]);
+    Ok(())
+}
+
+#[test]
+#[ignore = "takes three minutes; .ci/full runs it"]
+fn idle_connection_is_closed_before_a_load_balancer_forgets_it() -> Result<()> {
+    use std::io::{Read as _, Write as _};
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let site = sending("http", &format!("http://{}/in", listener.local_addr()?), json!({}))?;
+    publish_numbers(&site, 0..1)?;
+    // A health check connects without a request.
+    let has_request =
+        |mut stream: &std::net::TcpStream| stream.read(&mut [0]).is_ok_and(|count| count > 0);
+    let mut stream =
+        listener.incoming().flatten().find(|it| has_request(it)).expect("it listens forever");
+    stream.write_all(response("200 OK").unwrap_or_default().as_bytes())?;
+    let answered = std::time::Instant::now();
+    stream.set_read_timeout(Some(Duration::from_secs(220)))?;
+    stream.read_to_end(&mut Vec::new())?;
+    ensure!(answered.elapsed() > Duration::from_secs(170), "closed after {:?}", answered.elapsed());
+    Ok(())
+}

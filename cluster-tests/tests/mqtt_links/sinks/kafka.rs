@@ -258,3 +258,16 @@ fn kafka_link_logs_in_with_sasl_plain_and_scram_over_mutual_tls() -> Result<()> 
     }
     Ok(())
 }
+
+#[test]
+fn broker_with_outdated_metadata_does_not_hide_the_new_leader() -> Result<()> {
+    let Some(mut kafka) = Kafka::start(&[])? else { return Ok(()) };
+    ["topic out 1", "leader out 0 2"].iter().try_for_each(|it| kafka.command(it))?;
+    let first = kafka.servers.split(',').next().unwrap_or_default().to_owned();
+    let site = sending("kafka", &first, json!({ "kafka": { "topic": "out" } }))?;
+    publish_numbers(&site, 0..5)?;
+    settles(&site, 5, 0)?;
+    ["outdated 1", "leader out 0 3", "down 2"].iter().try_for_each(|it| kafka.command(it))?;
+    publish_numbers(&site, 5..10)?;
+    settles(&site, 10, 0).map(drop)
+}

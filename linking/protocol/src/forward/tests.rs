@@ -1,3 +1,5 @@
+mod remote_half;
+
 use super::*;
 use crate::reason::ReasonWord;
 
@@ -31,8 +33,9 @@ impl Rig {
     fn connect(&mut self, receive_maximum: u16, sent: u64) {
         let commands = self.after(10 * SECOND);
         assert!(matches!(commands.first(), Some(Command::Connect { .. })), "{commands:?}");
-        self.feed(Event::Connected { receive_maximum: Some(receive_maximum) });
-        (1..=sent).for_each(|seq| self.forwarder.sent(self.now, seq));
+        self.feed(connected(receive_maximum, RemoteKind::Spanmq));
+        self.feed(Event::Checked(Verdict::Works));
+        (1..=sent).for_each(|seq| self.forwarder.sent(self.now, seq, 100));
     }
 
     fn ack(&mut self, seq: u64, code: u8) -> Vec<(u64, Answer)> {
@@ -44,6 +47,10 @@ impl Rig {
         self.feed(Event::Progress(Progress { read_until: Some(self.now) }));
         answers(self.after(WATCHDOG_MIN))
     }
+}
+
+fn connected(receive_maximum: u16, kind: RemoteKind) -> Event {
+    Event::Connected { receive_maximum: Some(receive_maximum), kind, round_trip: Duration::ZERO }
 }
 
 fn answers(commands: Vec<Command>) -> Vec<(u64, Answer)> {

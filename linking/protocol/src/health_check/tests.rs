@@ -9,7 +9,13 @@ struct Rig {
 
 impl Rig {
     fn new() -> Rig {
-        let signs = HealthSignals { online: true, heard: true, answers: AckCounts::default() };
+        let signs = HealthSignals {
+            online: true,
+            heard: true,
+            refused: false,
+            skewed: false,
+            answers: AckCounts::default(),
+        };
         let mut rig = Rig { checkup: Checkup::default(), now: Instant::now(), signs };
         rig.signs.online = false;
         assert_eq!(rig.look(), Finding::default());
@@ -61,20 +67,12 @@ fn offline_link_reports_no_health_fault() {
 }
 
 #[test]
-fn steady_no_subscriber_acks_repeat_the_link_handshake_but_report_no_fault() {
+fn refused_forwarding_connection_repeats_the_handshake_at_once() {
     let mut rig = Rig::new();
-    assert_eq!(rig.during(5, |answers| answers.unwanted += 1), (0, None));
-    assert_eq!(rig.during(1, |answers| answers.unwanted += 1), (1, None));
-    assert_eq!(rig.during(25, |answers| answers.unwanted += 1), (0, None));
-}
-
-#[test]
-fn no_subscriber_acks_mixed_with_deliveries_do_not_repeat_the_link_handshake() {
-    let mut rig = Rig::new();
-    for _ in 0..100 {
-        assert_eq!(rig.during(4, |answers| answers.unwanted += 1), (0, None));
-        assert_eq!(rig.during(1, |answers| answers.taken += 1), (0, None));
-    }
+    assert_eq!(rig.during(100, |answers| answers.unwanted += 1), (0, None));
+    rig.signs.refused = true;
+    assert_eq!(rig.look(), Finding { ask: true, fault: None });
+    assert_eq!(rig.look(), Finding::default());
 }
 
 #[test]
@@ -91,13 +89,11 @@ fn link_fault_for_unauthorized_messages_clears_after_a_delivery_or_one_minute() 
 #[test]
 fn health_check_repeats_handshakes_less_often_until_a_different_problem_appears() {
     let mut rig = Rig::new();
-    let unwanted = |answers: &mut AckCounts| answers.unwanted += 1;
-    let (asked, fault) = rig.during(3_600, unwanted);
+    let (asked, _) = rig.during(3_600, |answers| answers.forbidden += 1);
     assert!((8..=10).contains(&asked), "{asked}");
-    assert_eq!(fault, None);
     rig.during(60, |_| {});
     rig.signs.heard = false;
-    assert_eq!(rig.during(30, unwanted).0, 1);
+    assert_eq!(rig.during(30, |_| {}).0, 1);
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn wrong_client_identity_is_refused_even_if_the_link_is_disabled() {
 
     let disabled = InboundLink { enabled: false, ..link(&topics, &rule) };
     let refused = admit(Some(disabled), &client);
-    assert_eq!(dropped(refused), Some((0x10, DropCause::LinkDisabled)));
+    assert_eq!(dropped(refused), Some((0x89, DropCause::LinkDisabled)));
 
     assert!(admit(Some(link(&topics, &rule)), &client).is_ok());
 }

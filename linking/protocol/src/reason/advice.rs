@@ -54,6 +54,7 @@ impl Reason {
             W::ClientIdConflict => format!("Two clusters use the client ID prefix {clientid} at this remote. Give each link its own clientid."),
             W::QuotaExceeded => "Raise the quota at the remote, or send less.".to_owned(),
             W::PacketTooLarge => "Raise the maximum packet size of the remote's listener, or publish smaller messages.".to_owned(),
+            W::LinkUnconfirmed => format!("Let the remote accept one more connection from each node, with a client ID that begins with {clientid} and the same access to $LINK/# as the others."),
             W::BufferFull => "Raise buffer.disk_max_bytes, or find out why the remote is slow or unreachable.".to_owned(),
             W::BacklogNotShrinking => "The status message names the cause. Send less over this link, or remove the bottleneck; otherwise the buffer will fill up.".to_owned(),
             W::BacklogStalled => "Check the remote's load, disks and log, and any proxy between this node and the remote.".to_owned(),

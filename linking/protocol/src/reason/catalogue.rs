@@ -66,6 +66,7 @@ words! {
     QuotaExceeded = "quota_exceeded", "The remote's quota for this link is used up.";
     PacketTooLarge = "packet_too_large", "A message is larger than the remote accepts.";
     UnackedTooLong = "unacked_too_long", "The remote left a forwarded message unacknowledged for too long.";
+    LinkUnconfirmed = "link_unconfirmed", "The remote does not permit the check of its half of the link, so messages would be lost if that half were disabled.";
     BufferFull = "buffer_full", "The buffer of the link is full.";
     BacklogNotShrinking = "backlog_not_shrinking", "The backlog of the link does not shrink.";
     BacklogStalled = "backlog_stalled", "The link is connected, but its queued messages do not move.";

@@ -1,6 +1,7 @@
 //! The state machine that sends one node's routes to a link's remote (docs/dev/link-protocol.md).
 
 mod changes;
+mod hints;
 
 use super::bootstrap::Bootstrap;
 use super::state::{Handshake, State, Sync};
@@ -42,6 +43,8 @@ pub struct Replication {
     collecting: bool,
     /// The remote has acknowledged a complete bootstrap of this incarnation.
     bootstrapped: bool,
+    /// When the last bootstrap began.
+    bootstrap_at: Option<Instant>,
     /// When the remote last acknowledged a handshake or a route batch.
     acknowledged_at: Option<Instant>,
     heartbeat_at: Instant,
@@ -79,6 +82,7 @@ impl Replication {
             syncer: Syncer::default(),
             collecting: false,
             bootstrapped: false,
+            bootstrap_at: None,
             acknowledged_at: None,
             heartbeat_at: now,
             heartbeat: None,
@@ -137,6 +141,7 @@ impl Replication {
             }
             Event::RemoteSpoke => self.remote_spoke(now, &mut out),
             Event::Doubt => self.recheck(now, &mut out),
+            Event::Forgotten(at) => self.forgotten(now, at),
             Event::Stop => self.stop(&mut out),
         }
         out
@@ -335,7 +340,7 @@ impl Replication {
         // deletions, which a snapshot cannot express.
         self.syncer.forget_adds();
         self.collecting = true;
-        self.bootstrapped = false;
+        (self.bootstrapped, self.bootstrap_at) = (false, Some(now));
         self.state = State::Bootstrapping { work: Bootstrap::new(now) };
         out.push(Command::TakeSnapshot);
     }
@@ -415,25 +420,6 @@ impl Replication {
         let phase = if reason.word.is_refusal() { Phase::Rejected } else { Phase::Disconnected };
         let loud = self.retry.failed(reason.word);
         self.show(phase, Some(reason), loud, out);
-    }
-
-    /// Retries a rejected link early: a handshake from the remote suggests that its side was fixed.
-    fn remote_spoke(&mut self, now: Instant, out: &mut Vec<Command>) {
-        if let (State::Disconnected { retry_at }, Phase::Rejected) = (&mut self.state, self.shown.0)
-        {
-            *retry_at = self.retry.soonest(now).min(*retry_at);
-            self.tick(now, out);
-        }
-    }
-
-    /// Repeats the handshake on a new connection, because EMQX accepts only one per connection.
-    fn recheck(&mut self, now: Instant, out: &mut Vec<Command>) {
-        if self.shown.0 == Phase::Online && !self.is_rechecking {
-            self.syncer.unsent();
-            self.is_rechecking = true;
-            out.push(Command::Close);
-            self.connect(now, out);
-        }
     }
 
     fn stop(&mut self, out: &mut Vec<Command>) {

@@ -18,7 +18,15 @@ const ASKED_PAUSE_MAX: Duration = Duration::from_secs(600);
 pub(super) struct Failure {
     /// Whether the failure will last until somebody changes a setting.
     pub(super) is_lasting: bool,
+    /// Whether the remote has refused one message for good.
+    pub(super) is_refusal: bool,
     pub(super) asked: Option<Duration>,
+}
+
+impl Failure {
+    pub(super) fn of(word: ReasonWord, asked: Option<Duration>) -> Self {
+        Self { is_lasting: is_lasting(word), is_refusal: false, asked }
+    }
 }
 
 /// A series of failures.
@@ -35,7 +43,7 @@ impl Backoff {
 
     /// Records a failure with this reason, and returns the time of the next attempt.
     pub fn next_attempt(&mut self, now: Instant, word: ReasonWord, random: u64) -> Instant {
-        self.failed(now, Failure { is_lasting: is_lasting(word), asked: None }, random)
+        self.failed(now, Failure::of(word, None), random)
     }
 
     pub(super) fn failed(&mut self, now: Instant, failure: Failure, random: u64) -> Instant {
@@ -61,7 +69,7 @@ impl Backoff {
 }
 
 /// Whether a failure usually lasts until somebody changes a setting, and each attempt costs traffic.
-pub(super) fn is_lasting(word: ReasonWord) -> bool {
+fn is_lasting(word: ReasonWord) -> bool {
     use ReasonWord as W;
     matches!(
         word,

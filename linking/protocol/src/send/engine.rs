@@ -6,8 +6,8 @@ use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::backoff::{Backoff, Failure};
-use super::wait::{Key, Wait, Waits};
-use super::{Admission, Candidate, Changes, Protocol, Stuck, WHOLE_PUBLISHER_FOR};
+use super::wait::{Key, REFUSED_MAX, Wait, Waits};
+use super::{Admission, Candidate, Changes, Hashes, Protocol, Stuck, WHOLE_PUBLISHER_FOR};
 use crate::Entropy;
 use crate::reason::Reason;
 
@@ -35,6 +35,8 @@ pub struct Engine {
     sends: u64,
     /// The highest number of a send that the remote has confirmed, and the time of the last success.
     success: Option<(u64, Instant)>,
+    /// When a message was last given up, because the remote refused it and accepted others.
+    given_up_at: Option<Instant>,
     trouble: Option<Trouble>,
     retries_asked: u64,
 }
@@ -125,6 +127,7 @@ impl Engine {
             attempts: HashMap::new(),
             sends: 0,
             success: None,
+            given_up_at: None,
             trouble: None,
             retries_asked: 0,
         };
@@ -169,16 +172,15 @@ impl Engine {
         self.waits.by_key.iter().filter_map(|(key, wait)| wait.stuck(*key))
     }
 
-    /// Starts the retries that are due. Call it before each turn. `target` hashes the topic, URL or
-    /// partition key of a buffered message.
-    pub fn release(&mut self, now: Instant, target: impl Fn(u64) -> u64) -> Changes {
+    /// Starts the retries that are due. Call it before each turn. `hashes` reads a buffered message.
+    pub fn release(&mut self, now: Instant, hashes: impl Fn(u64) -> Hashes) -> Changes {
         let mut out = Changes::default();
         while let Some((_, key)) = self.next_round().filter(|(at, _)| *at <= now) {
             self.waits.schedule(key, None);
             if self.waits.by_key.get(&key).is_none_or(|it| !it.is_idle()) {
                 continue;
             }
-            let key = self.narrow(key, &target, &mut out);
+            let key = self.narrow(key, |seq| hashes(seq).target, &mut out);
             self.waits.by_key.entry(key).and_modify(|it| it.start_round(&mut out));
             if let Some(trouble) = self.trouble.as_mut().filter(|it| it.holds()) {
                 trouble.retry_at = trouble.next_attempt(now, (self.entropy)());
@@ -238,14 +240,14 @@ impl Engine {
         &mut self,
         turn: &mut Turn,
         Candidate { seq, lane, is_qos0 }: Candidate,
-        target: impl FnOnce() -> u64,
+        hashes: impl FnOnce() -> Hashes,
     ) -> Admission {
         let is_confirmed = self.protocol.confirms(is_qos0);
         if turn.left == 0 && (is_confirmed || turn.is_strict) {
             return Admission::Stop;
         }
-        let mut wait = None;
-        if let Some(key) = self.waits.key_in(lane, target)
+        let (mut wait, mut known) = (None, None);
+        if let Some(key) = self.waits.key_in(lane, || known.insert(hashes()).target)
             && let Some(found) = self.waits.by_key.get(&key)
         {
             let is_older = seq < found.began_at && found.first().is_none_or(|first| seq < first);
@@ -254,11 +256,11 @@ impl Engine {
             if found.released.contains(&seq) {
                 if found.is_late_probe(seq, self.connections[turn.connection].holds) {
                     self.waits.close(turn.now, key);
-                    return self.park(turn, key, seq);
+                    return self.park(turn, key, seq, known);
                 }
                 wait = Some(key);
             } else if !is_free || found.parked.contains(&seq) {
-                return self.park(turn, key, seq);
+                return self.park(turn, key, seq, known);
             }
         }
         let before =
@@ -293,17 +295,32 @@ impl Engine {
         Admission::Send { has_failed: before.is_some_and(|it| it.has_failed) }
     }
 
-    fn park(&mut self, turn: &mut Turn, key: Key, seq: u64) -> Admission {
+    fn park(&mut self, turn: &mut Turn, key: Key, seq: u64, hashes: Option<Hashes>) -> Admission {
+        let refused_max = self.refused_max(turn.now);
         let wait = self.waits.by_key.get_mut(&key).filter(|_| turn.parked < PARKED_PER_TURN);
         let Some(wait) = wait else {
             turn.retry_at = Some(turn.now);
             return Admission::Stop;
         };
         turn.parked += 1;
-        if !wait.refused.contains(&seq) && wait.parked.insert(seq) && wait.wants_more() {
-            self.waits.schedule(key, Some(turn.now));
+        if !wait.refused.contains(&seq) && wait.parked.insert(seq) {
+            let is_new_topic = hashes.is_some_and(|it| wait.note_topic(it.topic, seq));
+            if wait.wants_more(if is_new_topic { usize::MAX } else { refused_max }) {
+                self.waits.schedule(key, Some(turn.now));
+            }
         }
         Admission::Park
+    }
+
+    /// Whether the remote has lately refused some messages and accepted others. A refusal is then no
+    /// sign of a wrong setting.
+    fn is_selective(&self, now: Instant) -> bool {
+        self.given_up_at.is_some_and(|at| now < at + SUCCESS_COUNTS_FOR)
+    }
+
+    /// How many messages of one wait may be refused before it only probes.
+    fn refused_max(&self, now: Instant) -> usize {
+        if self.is_selective(now) { usize::MAX } else { REFUSED_MAX }
     }
 
     /// Whether a message needs a batch of its own, so that an answer is about it and harms no other.

@@ -146,6 +146,40 @@ fn long_run_of_refused_messages_does_not_block_its_publisher() {
     );
 }
 
+#[test]
+fn good_messages_between_long_runs_of_refused_ones_arrive_promptly() {
+    // The good ones have a topic of their own, or else the first is the newest when it is published.
+    for (good_topic, run, pause) in [(1, 50, 0), (1, 500, 0), (0, 50, 10), (0, 500, 10)] {
+        let is_good = move |seq| seq % (run + 1) == run;
+        for protocol in PROTOCOLS {
+            let says = move |it: Message| if is_good(it.seq) { Says::Yes } else { Says::Never };
+            let mut world = World::new(protocol, says);
+            for seq in 0..10 * (run + 1) {
+                world.publish(0, if is_good(seq) { good_topic } else { 0 });
+                world.run(if seq == run { pause * SECOND } else { SECOND / 20 });
+            }
+            world.run(30 * SECOND);
+            assert!(
+                world.arrived.len() == 10 && world.is_in_order(),
+                "{protocol:?} {run}: {:?}",
+                world.arrived
+            );
+        }
+    }
+}
+
+#[test]
+fn new_topic_is_tried_at_once_after_an_hour_of_refusals() {
+    let remote = |it: Message| if it.topic == 1 { Says::Yes } else { Says::Never };
+    with_backlog((1, 100), remote, |world| {
+        world.run(HOUR);
+        world.publish(0, 1);
+        world.publish(0, 0);
+        world.run(SECOND);
+        assert_eq!(world.arrived.len(), 1);
+    });
+}
+
 // Kafka refuses records that are too old. New ones must not grow too old behind them.
 #[test]
 fn refused_backlog_is_given_up_faster_than_new_messages_arrive() {

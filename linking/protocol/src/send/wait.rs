@@ -12,8 +12,10 @@ use super::{Changes, Stuck};
 use crate::reason::Reason;
 
 /// Later messages are tried in order until this many are refused. From then on each round tries only
-/// the newest, so that a wrong setting does not make the link send its whole backlog.
+/// one, so that a wrong setting does not make the link send its whole backlog.
 pub(super) const REFUSED_MAX: usize = 32;
+/// Maximum number of topics of one wait that each get a probe of their own.
+const TOPICS_MAX: usize = 32;
 
 /// Which messages wait together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +50,9 @@ pub(super) struct Wait {
     pub(super) reason: Reason,
     /// The connection's count of holds at the last refusal.
     pub(super) holds_at_refusal: u64,
+    /// The topics of this wait's messages. One that was not tried yet has its oldest message, which
+    /// makes the best probe, because a receiver often refuses whole topics.
+    topics: BTreeMap<u64, Option<u64>>,
     round_at: Option<Instant>,
 }
 
@@ -65,6 +70,7 @@ impl Wait {
             is_failing: true,
             reason,
             holds_at_refusal: 0,
+            topics: BTreeMap::new(),
             round_at: None,
         }
     }
@@ -79,8 +85,32 @@ impl Wait {
     }
 
     /// Whether a new message should start a round, because it may show that the remote works.
-    pub(super) fn wants_more(&self) -> bool {
-        self.is_idle() && (1..REFUSED_MAX).contains(&self.refused.len())
+    pub(super) fn wants_more(&self, refused_max: usize) -> bool {
+        self.is_idle() && (1..refused_max).contains(&self.refused.len())
+    }
+
+    /// Whether a wait that has reached [`REFUSED_MAX`] should start its next round without a pause.
+    pub(super) fn wants_probe(&self) -> bool {
+        self.refused.len() == REFUSED_MAX || self.topics.values().any(Option::is_some)
+    }
+
+    /// Notes the topic of a parked message. Returns whether it is the first of that topic.
+    pub(super) fn note_topic(&mut self, topic: u64, seq: u64) -> bool {
+        let is_new = self.topics.len() < TOPICS_MAX && !self.topics.contains_key(&topic);
+        self.topics.extend(is_new.then_some((topic, Some(seq))));
+        is_new
+    }
+
+    pub(super) fn tried_topic(&mut self, topic: u64) {
+        if self.topics.len() < TOPICS_MAX || self.topics.contains_key(&topic) {
+            self.topics.insert(topic, None);
+        }
+    }
+
+    /// Takes the oldest message of a topic that was not tried yet, or else the newest message.
+    fn take_probe(&mut self) -> Option<u64> {
+        let mut untried = self.topics.values_mut().filter_map(Option::take);
+        untried.find(|seq| self.parked.remove(seq)).or_else(|| self.parked.pop_last())
     }
 
     /// Whether a message would overtake a refused one.
@@ -130,18 +160,23 @@ impl Wait {
     }
 
     /// Sets a refused message aside, and releases later ones to try.
-    pub(super) fn refuse(&mut self, seq: u64, is_repeated: bool, out: &mut Changes) {
+    pub(super) fn refuse(
+        &mut self,
+        seq: u64,
+        (is_repeated, refused_max): (bool, usize),
+        out: &mut Changes,
+    ) {
         self.refused.insert(seq);
         let tried = self.refused.len() + self.released.len() + self.in_flight;
-        if tried < REFUSED_MAX {
+        if tried < refused_max {
             return self.release(2, out);
         }
-        if self.refused.len() >= REFUSED_MAX {
+        if self.refused.len() >= refused_max {
             self.close();
         }
         if is_repeated && self.is_idle() {
-            let newest = self.parked.pop_last();
-            self.release_one(newest, out);
+            let probe = self.take_probe();
+            self.release_one(probe, out);
         }
     }
 

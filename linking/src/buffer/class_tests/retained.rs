@@ -25,7 +25,7 @@ impl Rig {
                 publisher: Default::default(),
                 properties: Default::default(),
             };
-            let (lane, at_ms) = (lane_of(&record.topic), wall_ms() - age_ms);
+            let (lane, at_ms) = (lane_of(&record.topic), expiry_clock_ms() - age_ms);
             let head = Head {
                 lane,
                 qos: record.qos,

@@ -14,11 +14,14 @@ use tokio::task::{Id, JoinSet};
 
 use super::connection::{Connection, Dialer, Stages};
 use crate::client::{Failed, Stage};
+use crate::sink::sender::IDLE_MAX;
 
 /// Bounds of the time after which a broker without a response no longer holds up the others.
 const GRACE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 /// Maximum number of advertised brokers that a lookup tries after the bootstrap servers.
 const FALLBACKS_MAX: usize = 8;
+/// Maximum number of brokers that are remembered as asked.
+const ASKED_MAX: usize = 64;
 
 pub(super) struct Brokers {
     dialer: Dialer,
@@ -29,15 +32,20 @@ pub(super) struct Brokers {
     flying: HashMap<Id, i32>,
     /// Three times the duration of the last lookup, within [`GRACE`].
     grace: Duration,
+    /// The brokers that have answered lookups, the most recent last.
+    asked: Vec<ServerAddress>,
+    /// Whether something has failed since the last lookup, whose answer may have been outdated.
+    pub(super) has_failed: bool,
 }
 
 impl Brokers {
     pub(super) fn new(dialer: Dialer) -> Self {
         let (idle, flights, flying) = Default::default();
-        Self { dialer, idle, flights, flying, grace: GRACE.0 }
+        Self { dialer, idle, flights, flying, grace: GRACE.0, asked: Vec::new(), has_failed: false }
     }
 
     /// The brokers for a lookup: those with a connection, the bootstrap servers, and then others.
+    /// After a failure, those that were asked least recently come first.
     fn candidates(&self, producer: &Producer) -> Vec<ServerAddress> {
         let mut open = Vec::from_iter(self.idle.values());
         open.sort_by_key(|connection| Reverse(connection.answered_at));
@@ -45,7 +53,18 @@ impl Brokers {
         let bootstrap = servers.round(None, rand::random()).map(|(_, address)| address);
         let others = producer.addresses().filter(|it| !servers.addresses().contains(it));
         let open = open.into_iter().map(|connection| &connection.address);
-        open.chain(bootstrap).chain(others.take(FALLBACKS_MAX)).cloned().collect()
+        let mut all =
+            Vec::from_iter(open.chain(bootstrap).chain(others.take(FALLBACKS_MAX)).cloned());
+        if self.has_failed {
+            all.sort_by_key(|address| self.asked.iter().position(|it| it == address));
+        }
+        all
+    }
+
+    /// Closes the connections that were not used for [`IDLE_MAX`]. Returns when the next one is due.
+    pub(super) fn close_idle(&mut self) -> Option<Instant> {
+        self.idle.retain(|_, connection| connection.answered_at.elapsed() < IDLE_MAX);
+        self.idle.values().map(|connection| connection.answered_at + IDLE_MAX).min()
     }
 
     /// Sends a request that any broker can answer. Asks one more broker after each failure and each
@@ -79,6 +98,10 @@ impl Brokers {
                 Ok(Some(Ok((connection, response, took)))) => {
                     let stages = connection.stages.clone();
                     self.grace = (took * 3).clamp(GRACE.0, GRACE.1);
+                    self.has_failed = false;
+                    self.asked.retain(|it| *it != connection.address);
+                    self.asked.drain(..self.asked.len().saturating_sub(ASKED_MAX));
+                    self.asked.push(connection.address.clone());
                     self.idle.retain(|address, _| producer.addresses().any(|it| it == address));
                     self.idle.insert(connection.address.clone(), connection);
                     return Ok((response, stages));

@@ -20,7 +20,6 @@ use super::mail::{HomeKey, SlotKey};
 use super::partition::Partitions;
 use super::source::Source;
 use super::{Close, CloseReason, lane_of, trace};
-use crate::clock::expiry_clock_ms;
 use crate::ids::MessageIds;
 use crate::ports::{Client, LinkForward, LinkOut, Ports};
 
@@ -187,7 +186,7 @@ pub(crate) fn describe(client: &Client, connected_at_ms: u64) -> Value {
         "proto_ver": client.version.level(),
         "client_attrs": attributes.unwrap_or_default(),
         "connected_at": connected_at_ms,
-        "ts": expiry_clock_ms(),
+        "ts": spanmq_clock::timestamp_ms(),
     })
 }
 

@@ -3,14 +3,13 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use spanmq_session::Session;
 use spanmq_state::command::{SessionCommand, Subscription, SubscriptionChange};
 use spanmq_state::{Command, Epoch};
 
-use crate::ports::stored_form;
 use crate::worker::context::SlotCx;
 use crate::worker::mail::Mail;
 use crate::worker::outbox::CommandWaiter;
+use crate::worker::slot::Slot;
 
 /// Delay before subscriptions whose proposal has failed are proposed again.
 const STORE_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -45,7 +44,7 @@ pub(crate) fn store_subscriptions(cx: &mut SlotCx<'_>, changes: Vec<Subscription
 /// proposal end with the session's slot, so this must follow a reconnect or a recovery.
 pub(crate) fn repair_subscriptions(cx: &mut SlotCx<'_>, stored: &[Subscription]) {
     if cx.slot.session.is_persistent() {
-        store_subscriptions(cx, differences(&cx.slot.session, stored));
+        store_subscriptions(cx, differences(cx.slot, stored));
     }
 }
 
@@ -61,7 +60,7 @@ fn store_all_subscriptions(cx: &mut SlotCx<'_>) {
     if !cx.slot.session.is_persistent() {
         return;
     }
-    let wanted = cx.slot.session.subscriptions().map(|(filter, it)| stored_form(filter, *it));
+    let wanted = cx.slot.session.subscriptions().map(|(filter, it)| cx.slot.stored(filter, *it));
     let wanted = Vec::from_iter(wanted);
     let filters: HashSet<_> = wanted.iter().map(|it| it.filter.clone()).collect();
     let known = cx.home.shared.ports.directory.session_here(&cx.slot.client.client_id);
@@ -91,9 +90,9 @@ pub(crate) fn store_subscriptions_later(cx: &mut SlotCx<'_>) {
 }
 
 /// The changes that turn the directory's `stored` subscriptions into those of the session.
-fn differences(session: &Session, stored: &[Subscription]) -> Vec<SubscriptionChange> {
+fn differences(slot: &Slot, stored: &[Subscription]) -> Vec<SubscriptionChange> {
     let mut stored: HashMap<_, _> = stored.iter().map(|it| (&it.filter, it)).collect();
-    let wanted = session.subscriptions().map(|(filter, it)| stored_form(filter, *it));
+    let wanted = slot.session.subscriptions().map(|(filter, it)| slot.stored(filter, *it));
     let wanted = Vec::from_iter(wanted);
     let missing = wanted.iter().filter(|it| stored.remove(&it.filter) != Some(it));
     let missing = Vec::from_iter(missing.cloned().map(SubscriptionChange::Put));

@@ -23,5 +23,6 @@ pub(crate) mod recovery;
 pub(crate) mod replays;
 pub(crate) mod sending;
 pub(crate) mod subscribe;
+pub(crate) mod suspension;
 pub(crate) mod trace;
 pub(crate) mod unsubscribe;

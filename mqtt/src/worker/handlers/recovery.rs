@@ -42,6 +42,7 @@ pub(crate) fn continue_timers(cx: &mut SlotCx<'_>) {
 
     cx.slot.session.start_expiry(now_ms, &mut cx.worker.scratch.ops);
     let meta = cx.slot.session.meta();
+    let now_ms = crate::clock::since_start_ms(now_ms, meta.offline_since_ms);
     cx.slot.ends_at = meta.time_left(now_ms).and_then(|left| now.checked_add(left));
     // The directory has the delay that the client asked for, without the configured limit.
     let delay_max_ms = u64::from(cx.worker.limits.will_delay_max_s) * 1_000;
@@ -56,6 +57,7 @@ pub(crate) fn continue_timers(cx: &mut SlotCx<'_>) {
         }
     }
     cx.journal();
+    super::suspension::restore(cx);
     replays::resume(cx);
 }
 

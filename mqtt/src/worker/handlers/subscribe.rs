@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::SubscriptionOptions;
 use spanmq_state::command::SubscriptionChange;
+use spanmq_topic::Subscription;
 use tokio::sync::oneshot;
 
 use super::{answers, denials, digest, directory, filters, trace, unsubscribe};
@@ -90,7 +91,7 @@ fn subscribe(
 }
 
 /// Continues with a SUBACK once its route changes are visible to publishers.
-fn await_routes(cx: &mut SlotCx<'_>, pending: PendingSuback) {
+pub(super) fn await_routes(cx: &mut SlotCx<'_>, pending: PendingSuback) {
     if cx.home.route_waits.is_visible(pending.batch) {
         return await_links(cx, pending, RouteOutcome::Visible);
     }
@@ -150,20 +151,31 @@ fn subscribe_one(
     if cx.slot.session.is_persistent() {
         stored.push(SubscriptionChange::Put(stored_form(&filter, options)));
     }
-    let wants_retained = subscribed.wants_retained && cx.worker.shared.config.rules.retainer.keeps;
+    activate(cx, (&filter, options), (subscribed.wants_retained, is_new), pending);
+    pending.granted.push(filter);
+    Ok(options.qos.as_u8().into())
+}
+
+/// Gives a subscription of the session its route, and queues its retained messages.
+pub(super) fn activate(
+    cx: &mut SlotCx<'_>,
+    (filter, options): (&Subscription, SubscriptionOptions),
+    (wants_retained, is_new): (bool, bool),
+    pending: &mut PendingSuback,
+) {
+    let is_new = cx.slot.end_suspension(filter) || is_new;
+    let wants_retained = wants_retained && cx.worker.shared.config.rules.retainer.keeps;
     if wants_retained {
         let context = cx.home.replayer.context(cx.worker.now, &cx.slot.session);
         let local = cx.worker.shared.sys_retained(cx.slot.node.as_ref(), filter.filter());
         let replays = cx.slot.replays.get_or_insert_default();
         replays.add(&context, pending.number, (filter.filter(), options), is_new, local);
     }
-    pending.batch =
-        pending.batch.max(cx.home.add_route((cx.slot.subscriber(cx.key), true), &filter, options));
+    let subscriber = (cx.slot.subscriber(cx.key), cx.slot.conn.is_some());
+    pending.batch = pending.batch.max(cx.home.add_route(subscriber, filter, options));
     if wants_retained {
         pending.batch = pending.batch.max(await_retained_writes(cx));
     }
-    pending.granted.push(filter);
-    Ok(options.qos.as_u8().into())
 }
 
 /// Sends the SUBACK once the links that cover its filters have announced them to their remotes.

@@ -1,4 +1,4 @@
-//! Removes subscriptions: for an UNSUBSCRIBE, for an operator, and when the ACL no longer allows them.
+//! Removes subscriptions: for an UNSUBSCRIBE, and for an operator.
 
 use std::num::NonZeroU16;
 
@@ -7,7 +7,6 @@ use spanmq_state::command::SubscriptionChange;
 use spanmq_topic::Subscription;
 
 use super::{directory, filters, sending};
-use crate::ports::Action;
 use crate::worker::close_reason::Close;
 use crate::worker::context::SlotCx;
 
@@ -64,37 +63,6 @@ fn unsubscribe(
     codes
 }
 
-/// Removes the subscriptions of one session that the ACL no longer allows (A7).
-pub(crate) fn recheck_session(cx: &mut SlotCx<'_>) {
-    let authorize = cx.worker.shared.ports.authorize.clone();
-    let revoked: Vec<Subscription> = cx
-        .slot
-        .session
-        .subscriptions()
-        .filter(|(filter, options)| {
-            let action = Action::Subscribe { qos: options.qos };
-            authorize.denies(&cx.slot.client, action, filter.filter())
-        })
-        .map(|(filter, _)| filter.clone())
-        .collect();
-    if revoked.is_empty() {
-        return;
-    }
-    let persistent = cx.slot.session.is_persistent();
-    for filter in &revoked {
-        remove(cx, filter);
-    }
-    cx.journal();
-    if persistent {
-        let removed =
-            revoked.iter().map(|filter| SubscriptionChange::Remove(filter.to_string().into()));
-        directory::store_subscriptions(cx, removed.collect());
-    }
-    if let Some(replays) = cx.slot.replays.as_deref_mut() {
-        replays.revoke(&revoked);
-    }
-}
-
 /// Sends an UNSUBACK, after the retained messages that are being read from disk for this
 /// client. A link that syncs retained messages takes an UNSUBACK with no messages before it as
 /// proof that none are stored.
@@ -126,6 +94,7 @@ pub(super) fn remove(cx: &mut SlotCx<'_>, filter: &Subscription) -> bool {
         return false;
     }
     cx.worker.shared.metrics.subscriptions.add(-1);
+    cx.slot.end_suspension(filter);
     cx.home.remove_route(cx.slot.subscriber(cx.key), filter);
     true
 }

@@ -14,7 +14,7 @@ use crate::codec::ConnAck;
 use crate::ports::{Client, from_stored};
 use crate::worker::context::WorkerCx;
 use crate::worker::handlers::{
-    corrections, delivery, directory, meter, replays, trace, unsubscribe,
+    corrections, delivery, directory, meter, replays, suspension, trace,
 };
 use crate::worker::mail::SlotKey;
 use crate::worker::slot::{Conn, ConnStart, Detached, Slot};
@@ -123,7 +123,7 @@ impl Partition {
             trace::connected(cx, clean_start);
         }
         meter::start(cx);
-        unsubscribe::recheck_session(cx);
+        suspension::recheck_session(cx);
     }
 
     /// Removes a session whose connection is closed. If `keep` is true, returns it so that it can

@@ -164,6 +164,9 @@ impl Partition {
             let Some(slot) = self.slots.get_mut(young.key) else { continue };
             let subscription = Subscription::Plain(young.filter.clone());
             let Some(&options) = slot.session.subscription(&subscription) else { continue };
+            if slot.is_suspended(&subscription) {
+                continue;
+            }
             if slot.replays.get_or_insert_default().add_missed(&write.topic, options, &young) {
                 worker.timers.add(worker.now, young.key, Due::Replay);
             }

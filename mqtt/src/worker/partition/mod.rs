@@ -84,7 +84,7 @@ impl Partition {
     fn insert_unlisted(&mut self, slot: Slot) -> SlotKey {
         let key = self.slots.insert(slot);
         let slot = self.slots.get(key).expect("it was just inserted");
-        for (filter, options) in slot.session.subscriptions() {
+        for (filter, options) in slot.routed() {
             self.cx.add_route((slot.subscriber(key), slot.conn.is_some()), filter, *options);
         }
         let metrics = &self.cx.shared.shared.metrics;

@@ -20,15 +20,14 @@ pub(crate) struct Presence {
 impl Partition {
     /// Which of a session's expiry and will timers are still running on this worker.
     pub(crate) fn countdown(&self, client_id: &str, epoch: Epoch) -> Option<Countdown> {
-        let slot = self
-            .slots
-            .get(self.key_of(client_id)?)
-            .filter(|slot| slot.session.meta().epoch == epoch)?;
+        let slot = self.key_of(client_id).and_then(|key| self.slots.get(key));
+        let slot = slot.filter(|slot| slot.session.meta().epoch == epoch);
+        let is_publishing = self.cx.shared.wills.contains(client_id.into(), epoch);
         let now = Instant::now();
         let runs = |due: Option<Instant>| due.is_some_and(|at| at > now);
-        Some(Countdown {
-            session: slot.conn.is_some() || runs(slot.ends_at),
-            will: runs(slot.will_due),
+        (slot.is_some() || is_publishing).then(|| Countdown {
+            session: slot.is_some_and(|it| it.conn.is_some() || runs(it.ends_at)),
+            will: is_publishing || slot.is_some_and(|it| runs(it.will_due)),
         })
     }
 }

@@ -10,7 +10,7 @@ use crate::query::{
     Activity, ClientInfo, Congestion, Ranking, SubscriptionInfo, first, is_link_id,
 };
 use crate::worker::context::WorkerCx;
-use crate::worker::handlers::unsubscribe;
+use crate::worker::handlers::suspension;
 use crate::worker::mail::SlotKey;
 use crate::worker::slot::Slot;
 
@@ -125,11 +125,11 @@ impl Partitions {
         self.keys(|slot| slot.conn.as_ref().is_some_and(|conn| conn.via.is_none()))
     }
 
-    /// After an ACL change, removes the subscriptions that are no longer allowed (A7).
+    /// After an ACL change, suspends and resumes subscriptions (A7).
     pub(crate) fn recheck_rights(&mut self, worker: &mut WorkerCx) {
         worker.begin();
         for key in self.keys(|_| true) {
-            self.handle(worker, key, unsubscribe::recheck_session);
+            self.handle(worker, key, suspension::recheck_session);
         }
     }
 }
@@ -191,5 +191,6 @@ fn subscription(
         no_local: options.no_local,
         retain_as_published: options.retain_as_published,
         id: options.id,
+        is_suspended: slot.is_suspended(filter),
     }
 }

@@ -49,7 +49,7 @@ impl Partition {
         if let Some(at) = slot.ends_at {
             worker.timers.add(at, key, Due::SessionEnd);
         }
-        let subscriptions = slot.session.subscriptions();
+        let subscriptions = slot.routed();
         Some(subscriptions.map(|(filter, options)| (filter.clone(), *options)).collect())
     }
 

@@ -103,7 +103,8 @@ impl RecentValues {
         // the same connection is behind this one on the same path.
         let stored = (delivered.is_none() && is_settled(&stamp)).then(stored).flatten();
         let stored = stored.filter(|it| is_newer(it) && !it.is_same_connection(&stamp));
-        if yields(message) && (delivered.is_some() || stored.as_ref().is_some_and(is_settled)) {
+        let mut newer = delivered.iter().chain(stored.iter().filter(|it| is_settled(it)));
+        if yields(message) && newer.any(|it| !stamp.is_will_beside(it)) {
             return false;
         }
         self.note(now, message, stamp);
@@ -346,6 +347,17 @@ mod tests {
             assert!(admit(&mut recent, &new, "new", None));
             assert!(!admit(&mut recent, &old, "old", None));
         }
+    }
+
+    #[test]
+    fn will_is_delivered_behind_the_newer_will_of_another_client() {
+        let mut recent = RecentValues::default();
+        let mut admit = |will: &Message, client| {
+            let stamp = stamp(will, client).by(Writer { is_will: true, ..Writer::default() });
+            recent.admit((NOW, 9_000), will, (stamp, Timing::Backdated), || None)
+        };
+        let [old, new] = values([1_000, 5_000]).map(|it| Message { id: it.id.for_will(), ..it });
+        assert!(admit(&new, "b") && admit(&old, "a"));
     }
 
     #[test]

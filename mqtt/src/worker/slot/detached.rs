@@ -17,15 +17,23 @@ pub(crate) struct Kept {
     replays: Option<Box<Replays>>,
     corrections: Option<Box<Corrections>>,
     dropped: u64,
+    suspended: Option<Box<super::Suspended>>,
 }
 
 impl Slot {
     pub(in crate::worker) fn detach(self) -> Detached {
-        let Self { mut session, replays, corrections, dropped, .. } = self;
-        Detached { export: session.export(), kept: Kept { replays, corrections, dropped } }
+        let Self { mut session, replays, corrections, dropped, suspended, .. } = self;
+        Detached {
+            export: session.export(),
+            kept: Kept { replays, corrections, dropped, suspended },
+        }
     }
 
-    pub(in crate::worker) fn restore(&mut self, Kept { replays, corrections, dropped }: Kept) {
+    pub(in crate::worker) fn restore(
+        &mut self,
+        Kept { replays, corrections, dropped, suspended }: Kept,
+    ) {
         (self.replays, self.corrections, self.dropped) = (replays, corrections, dropped);
+        self.suspended = suspended;
     }
 }

@@ -66,7 +66,11 @@ fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 }
 
 fn row(subscription: &Value) -> Vec<String> {
-    cells(subscription, &["clientid", "topic", "qos", "nl", "rap", "node"])
+    let mut row = cells(subscription, &["clientid", "topic", "qos", "nl", "rap", "node"]);
+    if subscription["suspended"] == true {
+        row[1] += " (suspended: the rules deny it)";
+    }
+    row
 }
 
 pub(crate) fn table_of(subscriptions: &[Value]) -> Exit {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_clock::wall_ms;
+use spanmq_clock::expiry_clock_ms;
 use spanmq_host::spawn_blocking;
 use spanmq_mqtt::ports::LinkOut;
 use spanmq_mqtt::{DISCONNECTED_EVENT, EVENT_WAIT_MAX};
@@ -35,14 +35,17 @@ impl Sinks {
         if names.is_empty() {
             return;
         }
-        let asked_ms = wall_ms();
+        let asked_ms = expiry_clock_ms();
         let mut sent_before_ms = self.sent_before_ms.lock().await;
         while *sent_before_ms <= asked_ms {
             tokio::time::sleep(POLL_INTERVAL).await;
             let (links, names) = (self.links.clone(), names.clone());
             // A buffer's lock can be held during a write to disk.
             let polled = spawn_blocking(move || {
-                sent_before(wall_ms(), names.iter().filter_map(|it| links.oldest_buffered_ms(it)))
+                sent_before(
+                    expiry_clock_ms(),
+                    names.iter().filter_map(|it| links.oldest_buffered_ms(it)),
+                )
             });
             let Ok(polled) = polled.await else { return };
             *sent_before_ms = polled;

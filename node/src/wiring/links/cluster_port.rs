@@ -9,10 +9,10 @@ use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_linking::Linking;
 use spanmq_linking::ports::{BoxFuture, Cluster};
-use spanmq_raft::RaftNode;
+use spanmq_raft::{RaftNode, StateNotification};
 use spanmq_session::codec::decode_message;
 use spanmq_state::command::BALANCE_LEVEL;
-use spanmq_state::{NodeId, RetainedMessage, State};
+use spanmq_state::{Event, NodeId, RetainedMessage, State};
 use tokio::sync::watch;
 
 use super::owners;
@@ -43,6 +43,24 @@ impl Cluster for ClusterPort {
 
     fn applied(&self) -> watch::Receiver<u64> {
         self.raft.applied()
+    }
+
+    fn subscription_events(&self) -> spanmq_linking::ports::SubscriptionEvents {
+        let wants =
+            |it: &Event| matches!(it, Event::Route { .. } | Event::PersistentSubscribed { .. });
+        let mut events = self.raft.events(wants);
+        Box::new(move || {
+            let mut all = Some(Vec::new());
+            while let Some(notification) = events.try_next() {
+                match notification {
+                    StateNotification::Events(more) => {
+                        all.iter_mut().for_each(|it| it.extend_from_slice(&more))
+                    }
+                    StateNotification::Missed => all = None,
+                }
+            }
+            all
+        })
     }
 
     fn date_ms(&self) -> u64 {
@@ -95,7 +113,7 @@ impl Cluster for ClusterPort {
             decode_message(&retained.message.read(), spanmq_clock::Instant::now(), Duration::ZERO)
                 .ok()?;
         let mut record = super::records::to_record(&message);
-        if let Some(expiry_at_ms) = retained.expiry_at_ms {
+        if let Some(expiry_at_ms) = retained.ends_ms(spanmq_clock::shift_ms) {
             super::records::expire_at(&mut record, expiry_at_ms);
         }
         Some((record, message.origin.link().cloned()))

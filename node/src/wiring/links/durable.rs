@@ -105,10 +105,14 @@ impl DurableHub {
             let state = self.raft.state();
             let page = state.sessions().page(after.as_deref(), PAGE);
             for (client_id, session) in &page {
-                all.extend(session.subscriptions().iter().filter_map(|subscription| {
-                    let filter = subscription.filter.parse().ok()?;
-                    Some(DurableSubscription { session: (*client_id).clone(), filter })
-                }));
+                all.extend(
+                    session.subscriptions().iter().filter(|it| !it.is_suspended()).filter_map(
+                        |subscription| {
+                            let filter = subscription.filter.parse().ok()?;
+                            Some(DurableSubscription { session: (*client_id).clone(), filter })
+                        },
+                    ),
+                );
             }
             match page.last() {
                 Some((last, _)) if page.len() == PAGE => after = Some((*last).clone()),

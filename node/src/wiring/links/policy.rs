@@ -115,7 +115,10 @@ impl LinkPolicy {
 /// The property with the date of a retained message that has no trail.
 pub(crate) fn date_property(message: &Message) -> Option<UserProperty> {
     let has_trail = message.properties.user.iter().any(|(name, _)| **name == *crossing::VIA);
-    let trail = Trail { written_ms: Some(message.timestamp_ms), clusters: Vec::new() };
+    let trail = Trail {
+        written_ms: Some(spanmq_clock::corrected_ms(message.timestamp_ms)),
+        clusters: Vec::new(),
+    };
     let mut properties = Vec::<(String, String)>::new();
     trail.write(&mut properties, &message.topic, &message.payload);
     properties.pop().filter(|_| !has_trail).map(|(_, value)| (crossing::VIA, value))
@@ -131,13 +134,14 @@ pub(crate) fn dated_page(
 ) -> RetainedPage {
     let (page, next) = state.retained().page_until(filter, cursor, is_full);
     let written = page.into_iter().map(|(topic, stored)| {
+        let expiry_at_ms = stored.ends_ms(spanmq_clock::shift_ms);
         let message = stored.message.map(move |bytes| {
             let message = decode_message(&bytes, Instant::now(), Duration::ZERO).ok();
             // If the message cannot be re-encoded, return empty bytes, which the worker logs as
             // undecodable and skips.
             message.and_then(|message| dated(message, stored.stamp)).unwrap_or_default()
         });
-        Retained { topic: topic.into(), message, expiry_at_ms: stored.expiry_at_ms }
+        Retained { topic: topic.into(), message, expiry_at_ms }
     });
     let prefix = filter.split(['+', '#']).next().unwrap_or_default().trim_end_matches('/');
     let deleted = state.retained().deleted(prefix).take_while(|_| cursor == 0);
@@ -153,7 +157,9 @@ pub(crate) fn dated_page(
 
 /// Encodes a message with its write time as a user property.
 fn dated(mut message: Message, stamp: Stamp) -> Option<Bytes> {
-    let written_ms = Some(if stamp.at_ms > 0 { stamp.at_ms } else { message.timestamp_ms });
+    let at_ms = if stamp.at_ms > 0 { stamp.at_ms } else { message.timestamp_ms };
+    let written_ms =
+        Some(if stamp.came_over(None) { spanmq_clock::corrected_ms(at_ms) } else { at_ms });
     let trail = Trail { written_ms, clusters: Vec::new() };
     trail.write(&mut message.properties.user, &message.topic, &message.payload);
     let mut bytes = Vec::new();

@@ -56,7 +56,7 @@ pub(crate) fn to_live_record(message: &Message) -> MessageRecord {
     let mut record = to_record(message);
     if let Some(deadline) = message.retain.then(|| message.deadline()).flatten() {
         let left_ms = (deadline - Instant::now()).as_millis() as u64;
-        expire_at(&mut record, spanmq_clock::wall_ms() + left_ms);
+        expire_at(&mut record, spanmq_clock::expiry_clock_ms() + left_ms);
     }
     record
 }
@@ -144,7 +144,7 @@ pub(crate) fn answer(
         .into(),
         from: node.into(),
         publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
-        timestamp_ms: spanmq_clock::wall_ms(),
+        timestamp_ms: spanmq_clock::expiry_clock_ms(),
         received: Instant::now(),
         origin: Origin::Local,
         repeated: false,
@@ -169,8 +169,9 @@ mod tests {
         message.properties.user = vec![("k".into(), "1".into()), ("k".into(), "2".into())];
         message.properties.message_expiry = Some(60);
         let record = to_record(&message);
-        let back = to_message("eu-west".into(), record, (spanmq_clock::wall_ms(), Instant::now()))
-            .unwrap();
+        let back =
+            to_message("eu-west".into(), record, (spanmq_clock::expiry_clock_ms(), Instant::now()))
+                .unwrap();
         assert_eq!(back.origin, Origin::Link("eu-west".into()));
         let expected = Message { origin: back.origin.clone(), received: back.received, ..message };
         assert_eq!(back, expected);

@@ -138,6 +138,11 @@ alarm_kinds! {
         remedy: "Find out how the folder was replaced. Do not restore one member's folder into a \
             live cluster; replace the member instead.",
     }
+    ClockSkew = "clock_skew" {
+        meaning: "The node's wall clock differs from the leader's by more than 5 s. Expiry and \
+            timestamps follow the leader, so they change when this node becomes the leader.",
+        remedy: "Run NTP on all members. `spanmq doctor` shows the difference of each.",
+    }
     PartRestarted = "part_restarted" {
         meaning: "A part of the node panicked and was restarted. This is a bug.",
         remedy: "Report it, with the log lines around `panicked`. The node needs no restart.",
@@ -164,6 +169,12 @@ alarm_kinds! {
     LinkVolume = "cluster_link_volume" per "LINK" {
         meaning: "The link has used up the volume of its cap, and sends only exempt classes.",
         remedy: "Raise the volume, or wait for the next period, which begins at midnight UTC.",
+    }
+    LinkRejected = "cluster_link_rejected" per "LINK" {
+        meaning: "A message from the remote was dropped within the last five minutes, because it was \
+            malformed, too large or refused by this cluster.",
+        remedy: "`spanmq link show LINK` gives the cause of the last one, and `inbound.rejected` \
+            counts them. Fix its publisher, or raise `mqtt.max_packet_size`.",
     }
     SiteAbsent = "cluster_link_site_absent" per "SITE" {
         meaning: "A site has not been connected for `links.site_absent_after`. Beyond 100 such \

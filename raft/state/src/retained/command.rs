@@ -59,6 +59,9 @@ pub enum RetainedCommand {
         writer: Writer,
         timing: Timing,
     },
+    /// Records that the remote of a link has the same payloads as these messages, as if they had been
+    /// copied from there. Requires feature level 11.
+    Matched { link: Arc<str>, messages: Vec<RetainedRef> },
 }
 
 /// The result of a [`RetainedCommand`].

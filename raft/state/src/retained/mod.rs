@@ -13,6 +13,7 @@ use spanmq_topic::{NameTable, TopicName, check_name};
 
 use crate::changes::{Changes, Event, StoredWrite};
 use crate::cluster::command::Limits;
+use crate::command::COPIED_LEVEL;
 use crate::digest::EntryHash;
 use crate::payload::{MovablePayload, Payload};
 use crate::shards::{SHARDS, Shards, shard_of};
@@ -39,6 +40,12 @@ pub struct RetainedMessage {
 }
 
 impl RetainedMessage {
+    /// When the message expires. `shift` gives the time by which the clock has jumped since a date.
+    pub fn ends_ms(&self, shift: fn(Millis) -> Millis) -> Option<Millis> {
+        let written_ms = Some(self.stamp.at_ms).filter(|it| *it > 0);
+        self.expiry_at_ms.map(|at| at.saturating_add(shift(written_ms.unwrap_or(at).min(at))))
+    }
+
     pub(crate) fn new(
         topic: &str,
         message: Opaque,
@@ -161,12 +168,19 @@ impl Retained {
     }
 
     /// Up to `limit` messages whose expiry has passed, for the leader to propose
-    /// [`RetainedCommand::Expire`].
+    /// [`RetainedCommand::Expire`]. `shift` is that of [`RetainedMessage::ends_ms`].
     #[must_use]
-    pub fn due(&self, now_ms: Millis, limit: usize) -> Vec<RetainedRef> {
+    pub fn due(
+        &self,
+        now_ms: Millis,
+        limit: usize,
+        shift: fn(Millis) -> Millis,
+    ) -> Vec<RetainedRef> {
         let due = self.shards.iter().flat_map(|shard| {
             let passed = shard.deadlines.iter().take_while(|(at, _)| *at <= now_ms);
-            passed.filter_map(|(_, topic)| Some((topic, shard.names.get(topic)?.revision)))
+            let passed = passed.filter_map(|(_, topic)| Some((topic, shard.names.get(topic)?)));
+            let ended = passed.filter(|(_, it)| it.ends_ms(shift).is_some_and(|at| at <= now_ms));
+            ended.map(|(topic, message)| (topic, message.revision))
         });
         let named = |(topic, revision): (&Arc<str>, Revision)| RetainedRef {
             topic: topic.clone(),
@@ -249,7 +263,7 @@ impl Retained {
     pub(crate) fn apply(
         &mut self,
         index: u64,
-        limits: &Limits,
+        (limits, level): (&Limits, u32),
         command: &RetainedCommand,
         changes: &mut Changes,
     ) -> RetainedReply {
@@ -277,32 +291,51 @@ impl Retained {
                 timing,
             } => {
                 let write = Write { index, topic, message, expiry_at_ms, stamp: stamp.by(writer) };
-                self.write_in_order(limits, write, timing, changes)
+                self.write_in_order((limits, level), write, timing, changes)
             }
             RetainedCommand::Expire { messages } => {
-                let mut replaced = 0;
-                for expired in messages {
-                    let same = |m: &RetainedMessage| m.revision == expired.revision;
-                    if self.get(&expired.topic).is_some_and(same) {
-                        self.remove(&expired.topic);
-                        replaced += 1;
-                    }
-                }
-                RetainedReply::Done { revision: index, replaced }
+                self.change_each(index, messages, |all, topic, _| drop(all.remove(topic)))
+            }
+            RetainedCommand::Matched { link, messages } => {
+                self.change_each(index, messages, |all, topic, it| {
+                    all.put_stamp(topic, it.matched(link))
+                })
             }
         }
+    }
+
+    /// Changes those of `messages` that have not been replaced meanwhile.
+    fn change_each(
+        &mut self,
+        index: u64,
+        messages: &[RetainedRef],
+        change: impl Fn(&mut Self, &Arc<str>, Stamp),
+    ) -> RetainedReply {
+        let mut replaced = 0;
+        for RetainedRef { topic, revision } in messages {
+            if let Some(stamp) =
+                self.get(topic).filter(|it| it.revision == *revision).map(|it| it.stamp)
+            {
+                change(self, topic, stamp);
+                replaced += 1;
+            }
+        }
+        RetainedReply::Done { revision: index, replaced }
     }
 
     /// Applies a dated write, unless the topic has a newer one.
     fn write_in_order(
         &mut self,
-        limits: &Limits,
+        (limits, level): (&Limits, u32),
         write: Write<'_>,
         timing: Timing,
         changes: &mut Changes,
     ) -> RetainedReply {
         let (topic, mut stamp) = (write.topic, write.stamp);
         let current = self.stamp(topic).unwrap_or_default();
+        if level >= COPIED_LEVEL {
+            stamp = stamp.after(&current);
+        }
         let is_superseded = stamp.is_superseded(timing, &current);
         let (winner, loser) = if is_superseded { (current, stamp) } else { (stamp, current) };
         let later_ms = winner.date_after(&loser).filter(|_| timing != Timing::Remote);

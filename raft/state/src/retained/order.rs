@@ -57,6 +57,13 @@ impl Stamp {
         }
     }
 
+    /// Whether a superseded will is still published, because the newer value is only the will of
+    /// another client. Devices that share a will topic each have their own news.
+    #[must_use]
+    pub fn is_will_beside(&self, newer: &Self) -> bool {
+        self.writer.is_will && newer.writer.is_will && self.client != newer.client
+    }
+
     /// Whether both writes come from one connection to this cluster.
     #[must_use]
     pub fn is_same_connection(&self, other: &Self) -> bool {

@@ -27,6 +27,10 @@ pub struct Stamp {
     /// Released formats lack this field, so commands and snapshots carry it separately.
     #[serde(skip)]
     pub writer: Writer,
+    /// The checksums of the link and payload of the topic's last value that a remote is known to have,
+    /// combined; 0 if there is none. The store sets it, and snapshots carry it separately.
+    #[serde(skip)]
+    pub(crate) copied: u32,
 }
 
 /// The connection that made a retained write. All fields are zero if they are unknown.
@@ -58,6 +62,7 @@ impl Stamp {
             client: hash(client.as_bytes()),
             payload: hash(payload),
             writer: Writer::default(),
+            copied: 0,
         }
     }
 
@@ -71,6 +76,27 @@ impl Stamp {
     #[must_use]
     pub fn came_over(&self, link: Option<&str>) -> bool {
         self.link == crc32fast::hash(link.unwrap_or_default().as_bytes())
+    }
+
+    /// Whether the remote of `link` had this payload before this write was made.
+    #[must_use]
+    pub fn follows_copy(&self, link: &str, payload: &[u8]) -> bool {
+        self.copied != 0
+            && self.copied == crc32fast::hash(link.as_bytes()) ^ crc32fast::hash(payload)
+    }
+
+    /// This stamp for a write that replaces `current`.
+    pub(super) fn after(self, current: &Self) -> Self {
+        let is_copy = !current.came_over(None);
+        Self {
+            copied: if is_copy { current.link ^ current.payload } else { current.copied },
+            ..self
+        }
+    }
+
+    /// This stamp for a value that the remote of `link` has too.
+    pub(super) fn matched(self, link: &str) -> Self {
+        Self { copied: crc32fast::hash(link.as_bytes()) ^ self.payload, ..self }
     }
 
     /// Whether this write has another payload than `other`, and is not older.

@@ -11,7 +11,7 @@ const LIMITS: Limits = Limits {
 };
 
 fn apply(retained: &mut Retained, index: u64, command: RetainedCommand) -> RetainedReply {
-    retained.apply(index, &LIMITS, &command, &mut Changes::default())
+    retained.apply(index, (&LIMITS, crate::command::FEATURES), &command, &mut Changes::default())
 }
 
 fn set(topic: &str, bytes: usize, expiry_at_ms: Option<Millis>) -> RetainedCommand {
@@ -54,13 +54,13 @@ fn expire_command_keeps_a_message_that_was_rewritten_meanwhile() {
     let mut r = Retained::default();
     apply(&mut r, 1, set("a", 1, Some(100)));
     apply(&mut r, 2, set("b", 1, Some(100)));
-    assert_eq!(r.due(99, 10), []);
-    let due = r.due(100, 10);
+    assert_eq!(r.due(99, 10, |_| 0), []);
+    let due = r.due(100, 10, |_| 0);
     assert_eq!(due.len(), 2);
     apply(&mut r, 3, set("b", 1, Some(500)));
     assert_eq!(apply(&mut r, 4, RetainedCommand::Expire { messages: due }), done(4, 1));
     assert!(r.get("a").is_none() && r.get("b").is_some());
-    assert_eq!(r.due(1000, 10), [RetainedRef { topic: "b".into(), revision: 3 }]);
+    assert_eq!(r.due(1000, 10, |_| 0), [RetainedRef { topic: "b".into(), revision: 3 }]);
 }
 
 #[test]
@@ -68,9 +68,19 @@ fn paging_by_filter_returns_every_match_once() {
     let limits = Limits::default();
     let mut r = Retained::default();
     for n in 0..300 {
-        r.apply(1, &limits, &set(&format!("a/{n}"), 1, None), &mut Changes::default());
+        r.apply(
+            1,
+            (&limits, crate::command::FEATURES),
+            &set(&format!("a/{n}"), 1, None),
+            &mut Changes::default(),
+        );
     }
-    r.apply(1, &limits, &set("$SYS/x", 1, None), &mut Changes::default());
+    r.apply(
+        1,
+        (&limits, crate::command::FEATURES),
+        &set("$SYS/x", 1, None),
+        &mut Changes::default(),
+    );
     let (mut cursor, mut topics) = (Some(0), BTreeSet::new());
     while let Some(at) = cursor {
         let (page, next) = r.page("#", at, 20);
@@ -136,7 +146,8 @@ fn write_of_a_lost_session_replaces_neither_a_value_nor_a_deletion() {
     for newer in ["new", ""] {
         let (mut r, mut changes) = (Retained::default(), Changes::default());
         apply(&mut r, 1, put(newer, 2, 100));
-        let reply = r.apply(2, &LIMITS, &put("old", 1, 200), &mut changes);
+        let reply =
+            r.apply(2, (&LIMITS, crate::command::FEATURES), &put("old", 1, 200), &mut changes);
         assert_eq!(reply, RetainedReply::Superseded);
         assert_eq!(r.get("t").map(|it| it.message.read()).unwrap_or_default(), newer);
         let event = Event::Retained(StoredWrite {
@@ -161,4 +172,26 @@ fn dated_write_is_lowered_to_what_older_members_understand() {
     assert!(matches!(lowered(9, "x"), RetainedCommand::Write { yields: false, .. }));
     assert!(matches!(lowered(3, "x"), RetainedCommand::Set { .. }));
     assert_eq!(lowered(3, ""), RetainedCommand::Clear { topic: "t".into() });
+}
+
+#[test]
+fn local_writes_and_deletions_remember_the_last_value_that_the_remote_had() {
+    let mut r = Retained::default();
+    let follows = |r: &Retained, payload: &str| {
+        r.stamp("t").is_some_and(|it| it.follows_copy("eu", payload.as_bytes()))
+    };
+    apply(&mut r, 1, write("t", "offline", "door", 1));
+    for (index, payload) in [(2, "online"), (3, ""), (4, "open")] {
+        apply(&mut r, index, put(payload, 1, index * 1_000));
+        assert!(follows(&r, "offline") && !follows(&r, "online"), "{payload}");
+    }
+    let matched = |revision| RetainedCommand::Matched {
+        link: "eu".into(),
+        messages: vec![RetainedRef { topic: "t".into(), revision }],
+    };
+    apply(&mut r, 5, matched(2));
+    assert!(follows(&r, "offline"), "the comparison saw an earlier value");
+    apply(&mut r, 6, matched(4));
+    apply(&mut r, 7, put("shut", 1, 7_000));
+    assert!(follows(&r, "open") && !follows(&r, "offline"));
 }

@@ -42,10 +42,28 @@ pub const DEFERRED_WILL_S: u32 = 30;
 pub struct Subscription {
     /// The filter as the client sent it, including any `$share/…` prefix.
     pub filter: Arc<str>,
-    /// The options byte of MQTT 5.0 §3.8.3.1.
+    /// The options byte of MQTT 5.0 §3.8.3.1. Its highest bit, which is reserved there, marks a suspended
+    /// subscription.
     pub options: u8,
     /// Subscription identifier.
     pub id: Option<u32>,
+}
+
+impl Subscription {
+    const SUSPENDED: u8 = 0x80;
+
+    /// Whether the access rules deny the subscription at present, so that it must draw no messages.
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        self.options & Self::SUSPENDED != 0
+    }
+
+    /// This subscription, marked as suspended or not.
+    #[must_use]
+    pub fn suspended(self, is_suspended: bool) -> Self {
+        let flag = if is_suspended { Self::SUSPENDED } else { 0 };
+        Self { options: self.options & !Self::SUSPENDED | flag, ..self }
+    }
 }
 
 /// One change of the subscriptions of a persistent session.

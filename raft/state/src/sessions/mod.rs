@@ -65,10 +65,20 @@ impl Sessions {
     }
 
     /// Up to `limit` expired sessions, each with the epoch to put into [`SessionCommand::Expire`].
+    /// `shift` gives the time by which the clock has jumped since a client left.
     #[must_use]
-    pub fn due(&self, now_ms: Millis, limit: usize) -> Vec<(Arc<str>, Epoch)> {
+    pub fn due(
+        &self,
+        now_ms: Millis,
+        limit: usize,
+        shift: fn(Millis) -> Millis,
+    ) -> Vec<(Arc<str>, Epoch)> {
         let ended = self.shards.iter().flat_map(|shard| {
             shard.ended_by(now_ms).filter_map(|id| Some((id, shard.sessions.get(id)?)))
+        });
+        let ended = ended.filter(|(_, session)| {
+            let left_ms = session.detached_at_ms.unwrap_or(0);
+            left_ms + shift(left_ms) + u64::from(session.expiry_s) * 1_000 <= now_ms
         });
         ended.map(|(id, session)| (id.clone(), session.owner.epoch)).take(limit).collect()
     }
@@ -191,8 +201,22 @@ impl Sessions {
         if let Err(reply) = self.check_newest(client_id, epoch) {
             return reply;
         }
+        let stored = self.get(client_id).map_or(&[][..], |it| it.subscriptions());
+        let was_suspended = |filter: &Arc<str>| {
+            stored
+                .binary_search_by(|it| it.filter.cmp(filter))
+                .is_ok_and(|at| stored[at].is_suspended())
+        };
+        let switched = subscriptions.iter().filter_map(|change| match change {
+            SubscriptionChange::Put(it) if it.is_suspended() || was_suspended(&it.filter) => {
+                Some((it.filter.clone(), !it.is_suspended()))
+            }
+            _ => None,
+        });
+        let mut switched = Vec::from_iter(switched);
         let crossed = self.shards.of_mut(client_id).subscribe(client_id, subscriptions);
-        changes.events.extend(crossed.into_iter().map(|(filter, present)| {
+        switched.retain(|(filter, _)| !crossed.contains(&(filter.clone(), false)));
+        changes.events.extend(crossed.into_iter().chain(switched).map(|(filter, present)| {
             Event::PersistentSubscribed { client_id: client_id.clone(), filter, present }
         }));
         SessionReply::Done

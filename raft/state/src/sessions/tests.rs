@@ -258,17 +258,17 @@ fn every_member_gives_the_queues_of_an_adopted_home_the_same_epochs() {
 fn session_expiry_starts_at_disconnect_and_a_reconnect_cancels_it() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
-    assert_eq!(rig.sessions.due(u64::MAX, 9), [], "connected");
+    assert_eq!(rig.sessions.due(u64::MAX, 9, |_| 0), [], "connected");
     rig.detach(e1, 10_000, 60, WillAction::Discard);
-    assert_eq!(rig.sessions.due(69_999, 9), []);
-    assert_eq!(rig.sessions.due(70_000, 9), [("c".into(), e1)]);
+    assert_eq!(rig.sessions.due(69_999, 9, |_| 0), []);
+    assert_eq!(rig.sessions.due(70_000, 9, |_| 0), [("c".into(), e1)]);
     let e2 = rig.epoch(Connect::to(1));
     let expire = |epoch| SessionCommand::Expire { client_id: "c".into(), epoch, at_ms: 70_000 };
     assert_eq!(rig.apply(&expire(e1)), SessionReply::Stale { current: e2 });
     assert_eq!(rig.apply(&expire(e2)), SessionReply::Stale { current: e2 });
-    assert_eq!(rig.sessions.due(u64::MAX, 9), []);
+    assert_eq!(rig.sessions.due(u64::MAX, 9, |_| 0), []);
     rig.detach(e2, 80_000, NEVER, WillAction::Discard);
-    assert_eq!(rig.sessions.due(u64::MAX, 9), [], "this one never expires");
+    assert_eq!(rig.sessions.due(u64::MAX, 9, |_| 0), [], "this one never expires");
     assert_eq!(rig.apply(&expire(e2)), SessionReply::Done);
     assert_eq!(rig.sessions.count(), 0);
 }

@@ -212,6 +212,9 @@ fn stamps(state: &State) -> impl Iterator<Item = Record> + '_ {
     let written = written.map(|(topic, message)| (topic.clone().into(), message.stamp));
     let deleted = state.retained().deleted("").map(|(topic, stamp)| (topic.clone(), stamp));
     written.chain(deleted).map(|(topic, stamp)| match stamp.writer == crate::Writer::default() {
+        _ if stamp.copied != 0 => {
+            Record::CopiedStamp { topic, stamp, writer: stamp.writer, copied: stamp.copied }
+        }
         true => Record::Stamp { topic, stamp },
         false => Record::WriterStamp { topic, stamp, writer: stamp.writer },
     })

@@ -148,4 +148,12 @@ pub(crate) enum Record {
         epoch: Epoch,
         ended_ms: Millis,
     },
+    /// A `WriterStamp` record with the checksum of the value that a link had copied, from feature
+    /// level 11.
+    CopiedStamp {
+        topic: Arc<str>,
+        stamp: crate::Stamp,
+        writer: crate::Writer,
+        copied: u32,
+    },
 }

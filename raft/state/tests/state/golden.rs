@@ -151,6 +151,7 @@ fn others() -> Vec<(&'static str, Command)> {
         create_only: true,
         expected: None,
     };
+    let matched = RetainedCommand::Matched { link: "eu".into(), messages: messages.clone() };
     let activate = AlarmCommand::Activate {
         name: "full".into(),
         node: 1,
@@ -181,6 +182,7 @@ fn others() -> Vec<(&'static str, Command)> {
             "numbered",
             Command::Numbered(Numbered { node: 1, incarnation: 2, number: 300, awaited: 299 }),
         ),
+        ("match_retained", Command::Retained(matched)),
     ]
 }
 

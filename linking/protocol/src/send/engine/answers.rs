@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use super::{Attempts, Engine, Flight, Trouble};
 use crate::reason::Reason;
-use crate::send::backoff::{Backoff, Failure, is_lasting};
+use crate::send::backoff::{Backoff, Failure};
 use crate::send::wait::{Key, REFUSED_MAX, Wait};
-use crate::send::{Answer, Changes, Fate, Protocol};
+use crate::send::{Answer, Changes, Fate, Hashes, Protocol};
 
 /// Maximum number of waits. At this limit, a further failure pauses its whole connection.
 const WAITS_MAX: usize = 100_000;
@@ -19,7 +19,7 @@ const OUTAGE_FROM: Duration = Duration::from_secs(1);
 struct Step<'a> {
     now: Instant,
     connection: usize,
-    target: &'a dyn Fn(u64) -> u64,
+    hashes: &'a dyn Fn(u64) -> Hashes,
     /// Whether any of the answers is a success that the remote has confirmed.
     has_success: bool,
     suspects: usize,
@@ -27,19 +27,19 @@ struct Step<'a> {
 }
 
 impl Engine {
-    /// Handles the answers for messages in flight on a connection, and ignores all others. `target`
-    /// hashes the topic, URL or partition key of a buffered message.
+    /// Handles the answers for messages in flight on a connection, and ignores all others. `hashes`
+    /// reads a buffered message.
     pub fn answered(
         &mut self,
         now: Instant,
         connection: usize,
         answers: Vec<(u64, Answer)>,
-        target: impl Fn(u64) -> u64,
+        hashes: impl Fn(u64) -> Hashes,
     ) -> Changes {
         let finished = Vec::with_capacity(answers.len());
         let out = Changes { finished, ..Changes::default() };
         let mut step =
-            Step { now, connection, target: &target, has_success: false, suspects: 0, out };
+            Step { now, connection, hashes: &hashes, has_success: false, suspects: 0, out };
         for (seq, answer) in answers {
             if let Some(flight) = self.land(connection, seq, &answer) {
                 self.answer(&mut step, flight, answer);
@@ -78,14 +78,14 @@ impl Engine {
     }
 
     fn answer(&mut self, step: &mut Step<'_>, flight: Flight, answer: Answer) {
-        let failure =
-            |reason: &Reason, asked| Failure { is_lasting: is_lasting(reason.word), asked };
+        let failure = |reason: &Reason, asked| Failure::of(reason.word, asked);
         match answer {
             Answer::Delivered => self.finish(step, flight, Fate::Delivered),
             Answer::Written => self.finish(step, flight, Fate::Written),
             Answer::Expired => self.finish(step, flight, Fate::Expired),
             Answer::Dropped(reason) => self.finish(step, flight, Fate::GivenUp(reason)),
             Answer::Refused(reason) if flight.is_last_try => {
+                self.given_up_at = self.success.map(|(_, at)| at);
                 self.finish(step, flight, Fate::GivenUp(reason))
             }
             Answer::Unsent => self.put_back(step, flight),
@@ -159,7 +159,7 @@ impl Engine {
 
     /// Returns a message to the buffer's line, or to the wait that it belongs to.
     fn put_back(&mut self, step: &mut Step<'_>, flight: Flight) {
-        let key = self.waits.key_in(flight.lane, || (step.target)(flight.seq));
+        let key = self.waits.key_in(flight.lane, || (step.hashes)(flight.seq).target);
         let Some((key, wait)) = key.and_then(|key| Some((key, self.waits.by_key.get_mut(&key)?)))
         else {
             return step.out.requeued.push(flight.seq);
@@ -185,7 +185,8 @@ impl Engine {
     fn note_trouble(&mut self, now: Instant, failure: Failure, reason: Reason) {
         let (since, count, retry_at) =
             self.trouble.as_ref().map_or((now, 0, now), |it| (it.since, it.count, it.retry_at));
-        let count = count.saturating_add(1);
+        let is_usual = failure.is_refusal && self.is_selective(now);
+        let count = count.saturating_add((!is_usual).into());
         let mut trouble = Trouble { since, reason, failure, count, new_at: now, retry_at };
         if trouble.holds() {
             trouble.new_at = trouble.next_attempt(now, (self.entropy)());
@@ -240,7 +241,7 @@ impl Engine {
     }
 
     fn key_of(&self, step: &Step<'_>, flight: Flight) -> Key {
-        let target = || (step.target)(flight.seq);
+        let target = || (step.hashes)(flight.seq).target;
         self.waits.key_in(flight.lane, target).unwrap_or_else(|| Key {
             lane: flight.lane,
             target: (self.protocol != Protocol::Mqtt).then(target),
@@ -253,13 +254,17 @@ impl Engine {
         let is_repeated = attempts.refused.is_some();
         attempts.refused.get_or_insert((flight.number, sends));
         attempts.has_failed = true;
-        let (key, failure) = (self.key_of(step, flight), Failure { is_lasting: true, asked: None });
+        let (key, refused_max) = (self.key_of(step, flight), self.refused_max(step.now));
+        let failure = Failure { is_lasting: true, is_refusal: true, asked: None };
         if let Some(wait) = self.wait_for_retry(step, flight, failure, reason) {
             wait.holds_at_refusal = holds;
-            wait.refuse(flight.seq, is_repeated, &mut step.out);
+            if key.target.is_some() {
+                wait.tried_topic((step.hashes)(flight.seq).topic);
+            }
+            wait.refuse(flight.seq, (is_repeated, refused_max), &mut step.out);
             // Each success lets only this many be given up. Try the newest message soon, or a refused
             // backlog would shrink more slowly than its publisher adds to it.
-            if !is_repeated && wait.refused.len() == REFUSED_MAX {
+            if !is_repeated && wait.refused.len() >= REFUSED_MAX && wait.wants_probe() {
                 self.waits.schedule(key, Some(step.now + PAUSE_PER_WAIT));
             }
             self.waits.refusing.insert(key);

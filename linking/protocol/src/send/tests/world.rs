@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use spanmq_queue::{Queue, Queued, Tier};
 
 use crate::reason::{Reason, ReasonWord};
-use crate::send::{Admission, Answer, Candidate, Changes, Engine, Fate, Protocol};
+use crate::send::{Admission, Answer, Candidate, Changes, Engine, Fate, Hashes, Protocol};
 use crate::sink::{Refusal, Verdict, classify};
 
 pub(super) const PROTOCOLS: [Protocol; 4] = [
@@ -122,9 +122,12 @@ impl World {
         panic!("the engine spins");
     }
 
-    fn target(queue: &Queue<Message>, protocol: Protocol) -> impl Fn(u64) -> u64 {
+    fn target(queue: &Queue<Message>, protocol: Protocol) -> impl Fn(u64) -> Hashes {
         let is_fixed = matches!(protocol, Protocol::Http { batch_max } if batch_max > 1);
-        move |seq| queue.get(seq).filter(|_| !is_fixed).map_or(0, |it| it.topic)
+        move |seq| {
+            let topic = queue.get(seq).map_or(0, |it| it.topic);
+            Hashes { target: if is_fixed { 0 } else { topic }, topic }
+        }
     }
 
     fn turn(&mut self, connection: usize) {

@@ -103,6 +103,10 @@ impl Restore {
             }
             Record::Stamp { topic, stamp } => self.stamp(&topic, stamp),
             Record::WriterStamp { topic, stamp, writer } => self.stamp(&topic, stamp.by(writer)),
+            Record::CopiedStamp { topic, mut stamp, writer, copied } => {
+                stamp.copied = copied;
+                self.stamp(&topic, stamp.by(writer))
+            }
             Record::Alarm(alarm) => self.alarm(alarm),
             Record::Proposer { .. } | Record::Answered { .. } | Record::Reply(_) => {
                 self.proposals(record)

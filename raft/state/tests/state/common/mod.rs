@@ -233,7 +233,7 @@ fn stamped_write(topic: impl Strategy<Value = &'static str>) -> impl Strategy<Va
     (topic, name(), 0u64..4, any::<[bool; 2]>()).prop_map(
         |(topic, client, at_ms, [sets, yields])| {
             let (topic, message) = (topic.into(), sets.then(|| Opaque::new(vec![9])));
-            let stamp = spanmq_state::Stamp::new(at_ms, None, client, &[]);
+            let stamp = spanmq_state::Stamp::new(at_ms, yields.then_some("eu"), client, &[]);
             Command::Retained(RetainedCommand::Write {
                 topic,
                 message,
@@ -293,9 +293,12 @@ fn others() -> impl Strategy<Value = Command> {
         dated_write(topic()),
         will_date(),
         topic().prop_map(|t| Command::Retained(RetainedCommand::Clear { topic: t.into() })),
-        (topic(), 1u64..20).prop_map(|(topic, revision)| {
+        (topic(), 1u64..20, any::<bool>()).prop_map(|(topic, revision, expires)| {
             let messages = vec![RetainedRef { topic: topic.into(), revision }];
-            Command::Retained(RetainedCommand::Expire { messages })
+            Command::Retained(match expires {
+                true => RetainedCommand::Expire { messages },
+                false => RetainedCommand::Matched { link: "eu".into(), messages },
+            })
         }),
         (name(), any::<bool>()).prop_map(|(n, create_only)| Command::Access(AccessCommand::Put {
             kind: AccessKind::User,

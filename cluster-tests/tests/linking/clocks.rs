@@ -1,0 +1,126 @@
+//! A cluster whose wall clock is wrong, and is then corrected (decision 68).
+
+use anyhow::{Result, ensure};
+use cluster_tests::chaos::clock;
+use cluster_tests::client::{Client, Property};
+use cluster_tests::harness::links::{
+    ACL, SETTLE, Setup, create_link, link_becomes, link_body, routes_learnt, running,
+};
+use cluster_tests::harness::tools::missing;
+use cluster_tests::harness::{Cluster, Fault, FaultProxy, Node, NodeOptions, eventually};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+const HOURS_3: i64 = 3 * 3_600;
+const EXPIRY: u8 = 0x02;
+
+/// The options of a node whose clock is `ahead_s` off, and the folder through which it is set.
+fn with_clock(ahead_s: i64) -> Result<Option<(NodeOptions, TempDir)>> {
+    if clock::library().is_none() {
+        missing("libfaketime", "apt-get install libfaketime");
+        return Ok(None);
+    }
+    let dir = tempfile::tempdir()?;
+    let (env, rules) = (clock::environment(dir.path())?, dir.path().join("acl.conf"));
+    clock::set(dir.path(), ahead_s)?;
+    std::fs::write(&rules, ACL)?;
+    let config = Some(format!("authorization.sources = [{{type = file, path = {rules:?}}}]"));
+    Ok(Some((NodeOptions { env, config, ..NodeOptions::default() }, dir)))
+}
+
+fn warns(link: &Value) -> bool {
+    link["warnings"].to_string().contains("clock_skew")
+}
+
+/// A box that is `ahead_s` off buffers alarms and a retained value, and then gets the right time.
+fn box_is_corrected_during_an_outage(ahead_s: i64, is_cluster_link: bool) -> Result<()> {
+    let Some((options, dir)) = with_clock(ahead_s)? else { return Ok(()) };
+    let (site, hub) = (Cluster::start_with("box", 1, &options)?, Setup::default().start("hub", 1)?);
+    let (here, there) = (site.nodes[0].mqtt_port(), hub.nodes[0].mqtt_port());
+    let line = FaultProxy::start(([127, 0, 0, 1], there).into())?;
+    let mut reader = Client::simple(there, "reader")?;
+    reader.publish_retained("up/state", b"old", 1)?;
+    reader.subscribe("up/alarm", 1)?;
+    let mut link = json!({ "name": "hub", "protocol": "mqtt", "topics": [], "send": ["up/#"] });
+    if is_cluster_link {
+        link = link_body("box", &hub, &[]);
+        let mut back = link_body("hub", &site, &["up/#"]);
+        back["retained"] = "sync".into();
+        create_link(&hub, &back)?;
+    }
+    link["server"] = line.address().to_string().into();
+    eventually(SETTLE, || create_link(&site, &link))?;
+    running(&site, "hub")?;
+    if is_cluster_link {
+        routes_learnt(&site.nodes[0], "hub", 1)?;
+    }
+    link_becomes(&site, "hub", warns)?;
+
+    let mut sensor = Client::simple(here, "sensor")?;
+    let mut alarm = |number: u8| {
+        let id =
+            sensor.send_publish("up/alarm", &[number], 1, false, &[Property::Four(EXPIRY, 600)])?;
+        sensor.finish_publish(id, 1).map(drop)
+    };
+    let mut expect_alarm = |number: u8| {
+        let message = reader.received()?;
+        let is_fresh = matches!(message.property(EXPIRY), Some(Property::Four(_, 540..=600)));
+        ensure!(
+            message.payload == [number] && (is_fresh || ahead_s > 0 && number == 0),
+            "{message:?}"
+        );
+        reader.ack(4, message.id)
+    };
+    alarm(0)?;
+    expect_alarm(0)?;
+    line.set(Fault::reset());
+    link_becomes(&site, "hub", |link| link["status"] != "running")?;
+    (1..20).try_for_each(&mut alarm)?;
+    Client::simple(here, "valve")?.publish_retained("up/state", b"new", 1)?;
+    clock::set(dir.path(), 0)?;
+    // The node reads its clock's file once a second, and the expiry clock follows within another.
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    alarm(20)?;
+    line.heal();
+    (1..=20).try_for_each(&mut expect_alarm)?;
+    link_becomes(&site, "hub", |link| link["status"] == "running" && !warns(link))?;
+    eventually(SETTLE, || {
+        let mut late = Client::simple(there, "late")?;
+        late.subscribe("up/state", 0)?;
+        ensure!(late.payload()? == b"new", "the hub keeps the older value");
+        Ok(())
+    })
+}
+
+#[test]
+fn messages_for_an_mqtt_link_keep_their_lifetime_when_a_late_clock_is_corrected() -> Result<()> {
+    box_is_corrected_during_an_outage(-HOURS_3, false)
+}
+
+#[test]
+fn messages_for_a_cluster_link_keep_their_lifetime_when_a_late_clock_is_corrected() -> Result<()> {
+    box_is_corrected_during_an_outage(-HOURS_3, true)
+}
+
+#[test]
+fn messages_for_a_cluster_link_keep_their_lifetime_when_an_early_clock_is_corrected() -> Result<()>
+{
+    box_is_corrected_during_an_outage(HOURS_3, true)
+}
+
+#[test]
+fn member_with_a_wrong_clock_raises_an_alarm_until_it_is_corrected() -> Result<()> {
+    let Some((options, dir)) = with_clock(-HOURS_3)? else { return Ok(()) };
+    let mut cluster = Cluster::start("skewed", 1)?;
+    cluster.add(&options)?;
+    let has_alarm = |node: &Node, expected: bool| {
+        eventually(SETTLE, || {
+            let active = node.rest().get("/alarms?activated=true")?.expect(200)?.to_string();
+            ensure!(active.contains("clock_skew") == expected, "{active}");
+            Ok(())
+        })
+    };
+    has_alarm(&cluster.nodes[0], true)?;
+    clock::set(dir.path(), 0)?;
+    has_alarm(&cluster.nodes[0], false)
+}

@@ -1,0 +1,123 @@
+//! The expiry clock, which measures the ages and deadlines of sessions, wills and messages (decision
+//! 68).
+//!
+//! Deadlines are shared between nodes and survive restarts, so they count from 1970. The clock
+//! follows the cluster clock, and so the leader's wall clock. It jumps only forwards, and remembers
+//! each step, so that a deadline from before it keeps its remaining time. Backwards it slews.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+
+use crate::steps::Steps;
+use crate::{Instant, wall_ms};
+
+/// A clock that is behind by more than this jumps. A smaller difference is slewed away.
+pub const STEP_MIN_MS: u64 = 2_000;
+/// The clock is corrected by at most one millisecond per `SLEW` elapsed milliseconds. That is faster
+/// than the cluster clock slews.
+const SLEW: u64 = 5;
+
+struct State {
+    steps: Steps,
+    /// When the clock last followed the cluster clock, in milliseconds since the boot.
+    followed_at_ms: Option<u64>,
+    /// Whether the clock has had no source but this machine's wall clock since the boot.
+    is_new: bool,
+}
+
+/// The clock's value minus the milliseconds since the boot.
+static BASE_MS: LazyLock<AtomicI64> = LazyLock::new(|| base_for(wall_ms()).into());
+static AHEAD_MS: AtomicI64 = AtomicI64::new(0);
+/// A copy of [`Steps::affects_until_ms`], which spares recent times the lock.
+static AFFECTS_UNTIL_MS: AtomicU64 = AtomicU64::new(0);
+static STATE: Mutex<State> =
+    Mutex::new(State { steps: Steps::NONE, followed_at_ms: None, is_new: false });
+
+fn state() -> MutexGuard<'static, State> {
+    STATE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn base_for(now_ms: u64) -> i64 {
+    now_ms.cast_signed() - Instant::now().since_boot_ms().cast_signed()
+}
+
+/// Milliseconds since 1970 by the expiry clock.
+#[must_use]
+pub fn expiry_clock_ms() -> u64 {
+    expiry_clock_ms_at(Instant::now())
+}
+
+/// Like [`expiry_clock_ms`], for a caller that already has the current `Instant`.
+#[must_use]
+pub fn expiry_clock_ms_at(now: Instant) -> u64 {
+    now.since_boot_ms().saturating_add_signed(BASE_MS.load(Relaxed))
+}
+
+/// How far the expiry clock is ahead of the leader's wall clock, if that is more than [`STEP_MIN_MS`].
+#[must_use]
+pub fn ahead_ms() -> i64 {
+    AHEAD_MS.load(Relaxed)
+}
+
+/// The leader's wall clock: the time to tell other systems.
+#[must_use]
+pub fn timestamp_ms() -> u64 {
+    expiry_clock_ms().saturating_add_signed(-ahead_ms())
+}
+
+/// By how much a deadline that began at `start_ms` must move to keep its remaining time across the
+/// clock's steps since then.
+#[must_use]
+pub fn shift_ms(start_ms: u64) -> u64 {
+    if start_ms >= AFFECTS_UNTIL_MS.load(Relaxed) { 0 } else { state().steps.shift_ms(start_ms) }
+}
+
+/// A time by the expiry clock or the cluster clock, corrected by the steps since then. Times from
+/// before the boot stay as they are.
+#[must_use]
+pub fn corrected_ms(ms: u64) -> u64 {
+    if ms >= AFFECTS_UNTIL_MS.load(Relaxed) { ms } else { state().steps.corrected_ms(ms) }
+}
+
+/// The steps so far, to save beside the clock's value.
+#[must_use]
+pub fn steps() -> Steps {
+    state().steps.clone()
+}
+
+/// Continues the clock of an earlier run. `now_ms` is its present value, or `None` after a boot.
+pub fn resume(now_ms: Option<u64>, mut steps: Steps) {
+    let mut state = state();
+    BASE_MS.store(base_for(now_ms.unwrap_or_else(wall_ms)), Relaxed);
+    if now_ms.is_none() {
+        steps.boot(expiry_clock_ms(), true);
+    }
+    AFFECTS_UNTIL_MS.store(steps.affects_until_ms(), Relaxed);
+    *state = State { steps, followed_at_ms: None, is_new: now_ms.is_none() };
+}
+
+/// Sets the clock by the cluster clock, which shows `date_ms` while the leader's wall clock shows
+/// `leader_ms`. Returns the size of the step, if the clock has jumped forwards.
+pub fn follow(date_ms: u64, leader_ms: u64, is_leader: bool) -> Option<u64> {
+    let (mut state, now) = (state(), Instant::now());
+    let (own_ms, since_boot_ms) = (expiry_clock_ms_at(now), now.since_boot_ms());
+    let before_ms = state.followed_at_ms.replace(since_boot_ms).unwrap_or(since_boot_ms);
+    let step_ms = date_ms.checked_sub(own_ms).filter(|it| *it > STEP_MIN_MS);
+    let is_new = std::mem::take(&mut state.is_new);
+    step_ms.into_iter().for_each(|by_ms| state.steps.add(own_ms, by_ms));
+    // After a boot, the cluster's time replaces this machine's in either direction.
+    if is_new && (!is_leader || own_ms.abs_diff(date_ms) > STEP_MIN_MS) {
+        state.steps.boot(date_ms, is_leader);
+    }
+    let most_ms = since_boot_ms.saturating_sub(before_ms) / SLEW;
+    let new_ms = match is_new || step_ms.is_some() {
+        true => date_ms,
+        false => date_ms.clamp(own_ms.saturating_sub(most_ms), own_ms + most_ms),
+    };
+    let ahead_ms = new_ms.cast_signed() - leader_ms.cast_signed();
+    AFFECTS_UNTIL_MS.store(state.steps.affects_until_ms(), Relaxed);
+    BASE_MS.store(new_ms.cast_signed() - since_boot_ms.cast_signed(), Relaxed);
+    AHEAD_MS.store(if ahead_ms.unsigned_abs() > STEP_MIN_MS { ahead_ms } else { 0 }, Relaxed);
+    step_ms
+}

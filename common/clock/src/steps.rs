@@ -1,0 +1,143 @@
+//! The forward steps of the expiry clock, and what they mean for the times that were stored before
+//! them. Pure.
+
+/// Maximum number of steps that are remembered.
+const STEPS_MAX: usize = 16;
+/// Other members take a step up to this much later, and store times by the old clock meanwhile.
+const SPREAD_MS: u64 = 1_000;
+/// The first step within this time of a boot counts as the correction of a clock that was behind.
+const CORRECTION_WITHIN_MS: u64 = 86_400_000;
+
+/// A jump of the clock by `by_ms`, when it showed `at_ms`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Step {
+    /// What the clock showed at the boot before the step.
+    boot_ms: u64,
+    at_ms: u64,
+    by_ms: u64,
+    /// Whether the step makes up for the time in which the machine was off. That time has really
+    /// passed for the deadlines of earlier boots.
+    is_correction: bool,
+}
+
+/// The steps so far, oldest first.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Steps {
+    list: Vec<Step>,
+    /// The time of the boot, by the present clock.
+    boot_ms: u64,
+    /// Whether the clock still runs on from what this machine believed at its boot.
+    is_unconfirmed: bool,
+}
+
+impl Steps {
+    pub(crate) const NONE: Self = Self { list: Vec::new(), boot_ms: 0, is_unconfirmed: false };
+
+    /// Begins a boot at `now_ms`. A step from that time or later is forgotten, because new times would
+    /// be mistaken for those before it.
+    pub(crate) fn boot(&mut self, now_ms: u64, is_unconfirmed: bool) {
+        self.list.retain(|step| step.at_ms + SPREAD_MS < now_ms);
+        (self.boot_ms, self.is_unconfirmed) = (now_ms, is_unconfirmed);
+    }
+
+    pub(crate) fn add(&mut self, at_ms: u64, by_ms: u64) {
+        let is_early = at_ms.saturating_sub(self.boot_ms) < CORRECTION_WITHIN_MS;
+        let is_correction = std::mem::take(&mut self.is_unconfirmed) && is_early;
+        self.list.push(Step { boot_ms: self.boot_ms, at_ms, by_ms, is_correction });
+        self.list.drain(..self.list.len().saturating_sub(STEPS_MAX));
+        self.boot_ms += by_ms;
+    }
+
+    /// No later time is affected by a step.
+    pub(crate) fn affects_until_ms(&self) -> u64 {
+        self.list.iter().map(|step| step.at_ms + SPREAD_MS).max().unwrap_or(0)
+    }
+
+    /// What the present clock would have shown when it showed `ms`, if that was during this boot.
+    pub(crate) fn corrected_ms(&self, ms: u64) -> u64 {
+        self.moved(ms, |_| false)
+    }
+
+    /// By how much a deadline that began at `start_ms` must move to keep its remaining time.
+    pub(crate) fn shift_ms(&self, start_ms: u64) -> u64 {
+        self.moved(start_ms, |step| !step.is_correction) - start_ms
+    }
+
+    fn moved(&self, ms: u64, moves_earlier_boots: impl Fn(&Step) -> bool) -> u64 {
+        self.list.iter().fold(ms, |ms, step| {
+            let is_covered = ms >= step.boot_ms || moves_earlier_boots(step);
+            if is_covered && ms <= step.at_ms + SPREAD_MS { ms + step.by_ms } else { ms }
+        })
+    }
+
+    /// The steps as numbers, for a file.
+    #[must_use]
+    pub fn to_numbers(&self) -> Vec<u64> {
+        let steps = self.list.iter();
+        let steps = steps.flat_map(|it| [it.boot_ms, it.at_ms, it.by_ms, it.is_correction.into()]);
+        [self.boot_ms, self.is_unconfirmed.into()].into_iter().chain(steps).collect()
+    }
+
+    /// The inverse of [`Self::to_numbers`]. Too few or implausible numbers give no steps.
+    #[must_use]
+    pub fn from_numbers(numbers: &[u64]) -> Self {
+        let is_plausible = numbers.iter().all(|it| *it < 1 << 56);
+        let Some((&[boot_ms, is_unconfirmed], steps)) =
+            numbers.split_first_chunk().filter(|_| is_plausible)
+        else {
+            return Self::NONE;
+        };
+        let step = |&[boot_ms, at_ms, by_ms, is_correction]: &[u64; 4]| Step {
+            boot_ms,
+            at_ms,
+            by_ms,
+            is_correction: is_correction > 0,
+        };
+        let list = steps.as_chunks().0.iter().take(STEPS_MAX).map(step).collect();
+        Self { list, boot_ms, is_unconfirmed: is_unconfirmed > 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: u64 = 3_600_000;
+    const BOOT: u64 = 1_000 * HOUR;
+
+    /// The clock jumps by three hours, one hour after the boot.
+    fn after_a_step(is_unconfirmed: bool) -> Steps {
+        let mut steps = Steps::NONE;
+        steps.boot(BOOT, is_unconfirmed);
+        steps.add(BOOT + HOUR, 3 * HOUR);
+        steps
+    }
+
+    #[test]
+    fn correction_after_a_boot_moves_only_the_deadlines_of_that_boot() {
+        let shifts = [BOOT - 1, BOOT, BOOT + HOUR, BOOT + 4 * HOUR]
+            .map(|it| after_a_step(true).shift_ms(it));
+        assert_eq!(shifts, [0, 3 * HOUR, 3 * HOUR, 0]);
+    }
+
+    #[test]
+    fn any_other_step_moves_all_deadlines_but_no_date_of_an_earlier_boot() {
+        let mut steps = after_a_step(false);
+        assert_eq!((steps.shift_ms(BOOT - 1), steps.corrected_ms(BOOT - 1)), (3 * HOUR, BOOT - 1));
+        steps.add(BOOT + 5 * HOUR, HOUR);
+        assert_eq!(steps.corrected_ms(BOOT + 1), BOOT + 1 + 4 * HOUR);
+        assert_eq!(steps.corrected_ms(BOOT + 4 * HOUR), BOOT + 5 * HOUR);
+    }
+
+    #[test]
+    fn steps_outlive_a_boot_unless_the_clock_starts_before_them_again() {
+        let saved = after_a_step(true).to_numbers();
+        for (now_ms, shift_ms) in [(BOOT + 9 * HOUR, 3 * HOUR), (BOOT, 0)] {
+            let mut steps = Steps::from_numbers(&saved);
+            assert_eq!(steps, after_a_step(true));
+            steps.boot(now_ms, true);
+            assert_eq!(steps.shift_ms(BOOT + 5), shift_ms);
+        }
+        assert_eq!(Steps::from_numbers(&[]), Steps::NONE);
+    }
+}

@@ -1,0 +1,64 @@
+//! Converts the times of a message between this cluster's expiry clock and the time outside it
+//! (decision 68). With a clock that has never been wrong, nothing changes.
+
+use spanmq_clock::{ahead_ms, corrected_ms};
+use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::crossing::Trail;
+use spanmq_link_protocol::forward::Item;
+use spanmq_link_protocol::message::MessageRecord;
+
+use crate::buffer::{decode, encode_like};
+use crate::context::LinkContext;
+
+/// Corrects the messages that are about to be sent.
+pub(super) fn outgoing(context: &LinkContext, items: &mut [Item]) {
+    let link = &*context.link;
+    // An MQTT link sends the remaining expiry interval instead of a timestamp.
+    let ahead_ms = if link.mqtt.is_some() { 0 } else { ahead_ms() };
+    let skew_ms = || context.state.status.server().clock_skew_ms();
+    let remote_ahead_ms = link.is_cluster_link().then(skew_ms).flatten().unwrap_or(0);
+    for item in items {
+        let expires_early = remote_ahead_ms > 0 && item.expires_at.is_some();
+        if (item.predates_step || ahead_ms != 0 || expires_early)
+            && let Some(mut record) = decode(item.payload.clone())
+        {
+            if item.predates_step {
+                correct(&mut record);
+            }
+            convert(link, &mut record, ahead_ms, remote_ahead_ms);
+            item.payload = encode_like(&item.payload, &record, link);
+        }
+    }
+}
+
+/// Moves the times that were taken before a step of the clock.
+fn correct(record: &mut MessageRecord) {
+    record.timestamp_ms = corrected_ms(record.timestamp_ms.cast_unsigned()).cast_signed();
+    if let Some(trail) = Trail::of(record) {
+        Trail { written_ms: trail.written_ms.map(corrected_ms), ..trail }.put_on(record);
+    }
+}
+
+fn convert(link: &LinkConfig, record: &mut MessageRecord, ahead_ms: i64, remote_ahead_ms: i64) {
+    // The date of a retained message orders it at the remote, and so must never go back.
+    let keeps_date = record.retain && link.sink.is_none();
+    record.timestamp_ms -= if keeps_date { 0 } else { ahead_ms };
+    // The remote measures the age with its own clock (W-43).
+    extend(record, remote_ahead_ms - if keeps_date { ahead_ms } else { 0 });
+}
+
+/// Converts a message that a cluster link has received to the expiry clock.
+pub(crate) fn incoming(record: &mut MessageRecord) {
+    match ahead_ms() {
+        0 => {}
+        ahead_ms if record.retain => extend(record, ahead_ms),
+        ahead_ms => record.timestamp_ms = record.timestamp_ms.saturating_add(ahead_ms),
+    }
+}
+
+/// Lengthens the expiry interval, if there is one and `ms` is positive.
+fn extend(record: &mut MessageRecord, ms: i64) {
+    if let Some(seconds) = &mut record.properties.message_expiry_interval_s {
+        *seconds = seconds.saturating_add(u32::try_from(ms.max(0) / 1_000).unwrap_or(u32::MAX));
+    }
+}

@@ -1,0 +1,133 @@
+//! Suspends the subscriptions that the access rules deny, and resumes them once they are allowed (A7).
+//!
+//! A suspended subscription stays in its session, but has no route. The directory marks it, so that
+//! links do not announce it and the session's next primary keeps it suspended.
+
+use smallvec::SmallVec;
+use spanmq_session::{RetainHandling, SubscriptionOptions};
+use spanmq_state::command::SubscriptionChange;
+use spanmq_topic::Subscription;
+
+use super::{directory, subscribe};
+use crate::ports::{Action, from_stored};
+use crate::worker::context::SlotCx;
+use crate::worker::route_waits::{PendingSuback, Requester};
+
+type Subscriptions = Vec<(Subscription, SubscriptionOptions)>;
+
+/// Applies the present rules to the subscriptions of one session.
+pub(crate) fn recheck_session(cx: &mut SlotCx<'_>) {
+    let (authorize, slot) = (&cx.worker.shared.ports.authorize, &*cx.slot);
+    let (mut denied, mut allowed, mut undecided) = (Vec::new(), Vec::new(), Vec::new());
+    for (filter, options) in slot.session.subscriptions() {
+        let action = Action::Subscribe { qos: options.qos };
+        let is_denied = authorize.denies(&slot.client, action, filter.filter());
+        let list = match (slot.is_suspended(filter), is_denied) {
+            (false, true) => &mut denied,
+            (true, false) if authorize.allows(&slot.client, action, filter.filter()) => {
+                &mut allowed
+            }
+            (true, false) if slot.conn.is_some() => &mut undecided,
+            _ => continue,
+        };
+        list.push((filter.clone(), *options));
+    }
+    for (filter, options) in &denied {
+        log(cx, filter, Some(*options));
+    }
+    suspend(cx, &denied);
+    store(cx, &denied);
+    resume(cx, allowed);
+    undecided.into_iter().for_each(|it| ask_service(cx, it));
+}
+
+/// Suspends what the directory lists as suspended, in a session that was recovered from a journal.
+pub(crate) fn restore(cx: &mut SlotCx<'_>) {
+    let known = cx.home.shared.ports.directory.session_here(&cx.slot.client.client_id);
+    let stored = known.iter().flat_map(|it| &it.subscriptions).filter(|it| it.is_suspended());
+    let is_active = |(filter, _): &(Subscription, _)| {
+        cx.slot.session.subscription(filter).is_some() && !cx.slot.is_suspended(filter)
+    };
+    let active = Vec::from_iter(stored.filter_map(from_stored).filter(is_active));
+    suspend(cx, &active);
+    // After a planned move the client's details are known, and the rules may have changed meanwhile.
+    if !active.is_empty() && cx.slot.client.peer.is_some() {
+        recheck_session(cx);
+    }
+}
+
+fn suspend(cx: &mut SlotCx<'_>, subscriptions: &Subscriptions) {
+    for (filter, _) in subscriptions {
+        cx.home.remove_route(cx.slot.subscriber(cx.key), filter);
+        cx.slot.suspended.get_or_insert_default().0.insert(filter.clone());
+    }
+    if let Some(replays) = cx.slot.replays.as_deref_mut().filter(|_| !subscriptions.is_empty()) {
+        replays.revoke(&Vec::from_iter(subscriptions.iter().map(|(filter, _)| filter.clone())));
+    }
+}
+
+/// Gives subscriptions their routes back, and sends their retained messages as after a SUBSCRIBE.
+fn resume(cx: &mut SlotCx<'_>, subscriptions: Subscriptions) {
+    if subscriptions.is_empty() {
+        return;
+    }
+    let mut pending = PendingSuback {
+        key: cx.key,
+        connection: cx.slot.conn.as_ref().map_or(0, |it| it.number),
+        requester: Requester::Operator(tokio::sync::oneshot::channel().0),
+        codes: Vec::new(),
+        batch: 0,
+        added: Vec::new(),
+        granted: SmallVec::new(),
+        number: cx.home.replayer.next_subscribe(),
+    };
+    for (filter, options) in &subscriptions {
+        log(cx, filter, None);
+        let wants_retained = matches!(filter, Subscription::Plain(_))
+            && options.retain_handling != RetainHandling::Skip;
+        subscribe::activate(cx, (filter, *options), (wants_retained, true), &mut pending);
+    }
+    store(cx, &subscriptions);
+    subscribe::await_routes(cx, pending);
+}
+
+/// Resumes a subscription that no rule denies any more, if the authorization service allows it.
+fn ask_service(cx: &mut SlotCx<'_>, (filter, options): (Subscription, SubscriptionOptions)) {
+    let (authorize, client) = (cx.worker.shared.ports.authorize.clone(), cx.slot.client.clone());
+    let action = Action::Subscribe { qos: options.qos };
+    let (ruling, later) = (authorize.ask(&client, action, filter.filter()), cx.later());
+    tokio::task::spawn_local(async move {
+        if ruling.await.refusal.is_some() {
+            return;
+        }
+        later.run(move |cx| {
+            let is_due = cx.slot.is_suspended(&filter)
+                && cx.slot.session.subscription(&filter) == Some(&options)
+                && !authorize.denies(&cx.slot.client, action, filter.filter());
+            resume(cx, Vec::from_iter(is_due.then_some((filter, options))));
+        });
+    });
+}
+
+fn store(cx: &mut SlotCx<'_>, subscriptions: &Subscriptions) {
+    if cx.slot.session.is_persistent() {
+        let put = |(filter, options): &_| SubscriptionChange::Put(cx.slot.stored(filter, *options));
+        directory::store_subscriptions(cx, subscriptions.iter().map(put).collect());
+    }
+}
+
+/// Logs a suspension, which has the options that are `denied`, or its end.
+fn log(cx: &SlotCx<'_>, filter: &Subscription, denied: Option<SubscriptionOptions>) {
+    let Some(suppressed) = cx.worker.shared.log_limit.allow() else { return };
+    let (client, topic) = (&cx.slot.client, filter.to_string());
+    let client_id = &client.client_id;
+    let Some(options) = denied else {
+        return tracing::info!(?client_id, ?topic, suppressed, "a subscription is allowed again");
+    };
+    let action = Action::Subscribe { qos: options.qos };
+    let why = cx.worker.shared.ports.authorize.why_not(client, action, filter.filter());
+    tracing::warn!(
+        ?client_id, username = ?client.username, ?topic, %why, suppressed,
+        "a subscription is suspended until the rules allow it again"
+    );
+}
