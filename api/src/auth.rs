@@ -238,7 +238,7 @@ const SCOPES: &[(&str, &[&str])] = &[
     ),
     ("connections", &["/clients", "/subscriptions", "/routes", "/topics", "/banned"]),
     ("publish", &["/publish", "/retainer", "/mqtt/retainer"]),
-    ("access_control", &["/authentication", "/authorization", "/sites"]),
+    ("access_control", &["/authentication", "/authorization", "/rotation", "/sites"]),
     ("audit", &["/audit"]),
 ];
 

@@ -283,6 +283,8 @@ pub trait Node: Send + Sync + 'static {
     fn history(&self) -> Arc<History>;
     /// The certificates that this node presents or trusts.
     fn certificates(&self) -> BoxFuture<Vec<CertificateView>>;
+    /// The same as of a few seconds ago, without reading a file.
+    fn recent_certificates(&self) -> Vec<CertificateView>;
     /// A warning if this node's configuration file has other settings for a link than the cluster.
     fn link_file_warning(&self, link: &str) -> Option<ReasonReport>;
 }

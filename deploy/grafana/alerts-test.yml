@@ -27,3 +27,13 @@ tests:
           - { labels: '{alertname="SpanmqNoLeader", cluster_name="west"}', value: 1 }
           - { labels: '{alertname="SpanmqBehind", cluster_name="east", instance="e2"}', value: 1 }
           - { labels: '{alertname="SpanmqLinkDown", cluster_name="east"}', value: 1 }
+  - name: a certificate is reported 30 days before its end
+    interval: 1m
+    input_series:
+      - { series: 'spanmq_certificate_expiry_timestamp_seconds{job="spanmq", instance="e1", usage="listener", source="soon.pem"}', values: 2505600+0x5 }
+      - { series: 'spanmq_certificate_expiry_timestamp_seconds{job="spanmq", instance="e1", usage="listener", source="later.pem"}', values: 2678400+0x5 }
+    promql_expr_test:
+      - expr: count by (source) (ALERTS{alertname="SpanmqCertificateExpiring", alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{source="soon.pem"}', value: 1 }

@@ -149,6 +149,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
           description: "Raise LimitNOFILE (deploy/systemd) or spread the clients over more nodes."
+      - alert: SpanmqCertificateExpiring
+        expr: spanmq_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the certificate of {{ $labels.usage }} {{ $labels.source }} expires within 30 days"
+          description: "Renew it and reload the node. docs/security.md says how to change a CA that sites trust."
       - alert: SpanmqRestarts
         expr: resets(spanmq_uptime_seconds[30m]) > 2
         labels: { severity: warning }

@@ -76,7 +76,7 @@ struct Requested {
 }
 
 impl Hub {
-    /// Starts the tasks that serve on-demand sites.
+    /// Starts the tasks that serve on-demand sites, and renew logins.
     pub(crate) fn start(common: &Common, supervisor: &Supervisor) -> Arc<Self> {
         let hub = Arc::<Self>::default();
         let parts = (common.clone(), hub.clone());
@@ -84,6 +84,9 @@ impl Hub {
         let parts = (common.clone(), hub.clone());
         supervisor
             .spawn("SUBACKs for sites", move || parts.1.clone().hold_subacks(parts.0.clone()));
+        let parts = (common.clone(), hub.clone());
+        supervisor
+            .spawn("renewals", move || crate::renewals::send(parts.0.clone(), parts.1.clone()));
         hub
     }
 
@@ -127,7 +130,11 @@ impl Hub {
     }
 
     pub(crate) fn is_connected_here(&self, site: &str) -> bool {
-        self.sites.lock().get(site).is_some_and(|site| site.connection.is_some())
+        self.connection_of(site).is_some()
+    }
+
+    pub(crate) fn connection_of(&self, site: &str) -> Option<u64> {
+        self.sites.lock().get(site)?.connection
     }
 
     /// Forgets the sites that were revoked.

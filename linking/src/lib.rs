@@ -43,6 +43,7 @@ mod rates;
 mod reconciler;
 mod registry;
 mod remote_half;
+mod renewals;
 mod replicator;
 mod requests;
 mod retained;

@@ -333,6 +333,7 @@ impl Actor for Reconciler {
             fail::fail_point!("links::watch");
             reconciler.grow_pools();
             reconciler.watch_buffers();
+            crate::renewals::take_up(&reconciler.common);
         });
         ctx.run_interval(SAMPLE, |reconciler, _| {
             reconciler.common.registry.all().iter().for_each(|state| state.status.sample());

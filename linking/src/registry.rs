@@ -82,6 +82,8 @@ pub(crate) struct LinkState {
     refused: Mutex<Option<(Instant, Reason)>>,
     pub(crate) checkup: Mutex<Checkup>,
     pub(crate) remote_half: RemoteHalf,
+    /// The remote's last request for a new login, until it is taken up.
+    pub(crate) renewal: Mutex<Option<spanmq_link_protocol::control::Renewal>>,
     pub(crate) backlog: Mutex<Backlog>,
     pub(crate) mqtt: RwLock<Option<Arc<MqttHandle>>>,
     pub(crate) warnings: Arc<Mutex<Warnings>>,
@@ -110,6 +112,7 @@ impl LinkState {
             refused: Mutex::default(),
             checkup: Mutex::default(),
             remote_half: RemoteHalf::default(),
+            renewal: Mutex::default(),
             backlog: Mutex::default(),
             mqtt: RwLock::default(),
             warnings: Arc::default(),

@@ -18,6 +18,7 @@ use spanmq_link_protocol::upstream::{
     RoutesOutcome, UpstreamConnection,
 };
 use spanmq_reason_code::ReasonCode;
+use spanmq_sites::Invitee;
 use spanmq_state::command::{RemoteCommand, RemoteOp, RemoteReply};
 use spanmq_state::{Command as StateCommand, Reply, portions};
 use tokio::runtime::Handle;
@@ -188,6 +189,14 @@ impl Connection {
         match Control::parse(&payload) {
             Some(Control::Counterpart(token)) => {
                 counterpart::accept(ports, client, &cluster, &token).await
+            }
+            Some(Control::Renew(renewal))
+                if Invitee::of_login(&client.client_id) == Some((Invitee::Cluster, &cluster)) =>
+            {
+                if let Some(link) = registry.get(&cluster) {
+                    *link.renewal.lock() = Some(renewal);
+                }
+                ReasonCode::SUCCESS
             }
             Some(Control::Trace { id, news }) if registry.get(&cluster).is_some_and(is_remote) => {
                 registry.inbox.push(&cluster, id, news);

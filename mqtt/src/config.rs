@@ -250,6 +250,8 @@ pub enum UsernameSource {
 pub struct TlsConfig {
     /// The listener's certificate and key, and the trusted certificate authorities.
     pub files: CertificateFiles,
+    /// The cluster's certificates, for the clients that ask for them.
+    pub cluster: Arc<spanmq_tls::ClusterCertificates>,
     /// Whether client certificates are ignored, optional or required.
     pub clients: ClientCertificates,
     /// The accepted TLS versions; at least one.
@@ -352,10 +354,11 @@ pub struct StoreConfig {
 /// The files with a server's certificate, key and trusted authorities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateFiles {
-    /// The certificate file, optionally with the issuer chain.
-    pub certificate: PathBuf,
+    /// The certificate file, optionally with the issuer chain. Without it, a listener presents the
+    /// cluster's certificate.
+    pub certificate: Option<PathBuf>,
     /// The private key file.
-    pub key: PathBuf,
+    pub key: Option<PathBuf>,
     /// The password of the private key, if it is encrypted.
     pub password: Option<SecretText>,
     /// Trusted certificate authorities. Issuers missing from `certificate` are also taken from

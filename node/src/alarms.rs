@@ -15,6 +15,7 @@ use spanmq_supervisor::Supervisor;
 use spanmq_transport::PeerPort;
 
 use crate::api_port::ApiPort;
+use crate::certificates::Certificates;
 use crate::disk::Disk;
 use crate::revocation::CrlProblems;
 
@@ -55,6 +56,7 @@ struct Sources {
     broker: BrokerHandle,
     access: Arc<Access>,
     crls: Arc<CrlProblems>,
+    certificates: Arc<Certificates>,
     disk: Disk,
 }
 
@@ -87,7 +89,7 @@ fn clock_skew(raft: &RaftNode) -> Vec<String> {
     Vec::from_iter(is_skewed.then(|| format!("{seconds} s {side}")))
 }
 
-const LIMITS: [Limit; 15] = [
+const LIMITS: [Limit; 17] = [
     Limit {
         kind: AlarmKind::MemberPathBroken,
         message: "the direct path to a member is broken, and its traffic takes a detour: fix the \
@@ -107,9 +109,19 @@ const LIMITS: [Limit; 15] = [
     },
     Limit {
         kind: AlarmKind::CrlUnusable,
-        message: "a certificate revocation list is missing, unreadable or outdated: the last good one stays in use, \
-                  and clients without one are refused",
+        message: "a certificate revocation list is missing, ignored or outdated, and the last good one stays in use",
         trigger: Trigger::Problems(|of| of.crls.list()),
+    },
+    Limit {
+        kind: AlarmKind::CertificateExpiring,
+        message: "a certificate has expired or will within 30 days: renew it, and reload the node",
+        trigger: Trigger::Problems(|of| of.certificates.expiring()),
+    },
+    Limit {
+        kind: AlarmKind::SitesLockedOut,
+        message: "invited sites or clusters trust a certificate that this cluster lacks: restore a backup \
+                  from after the last rotation, or invite them again with --replace",
+        trigger: Trigger::Problems(|_| crate::self_signed::locked_out()),
     },
     Limit {
         kind: AlarmKind::AuthServiceFailing,
@@ -240,8 +252,9 @@ pub(crate) fn watch(
 ) {
     let (raft, broker) = (port.raft.clone(), port.broker.clone());
     let (access, disk) = (port.access.clone(), port.disk.clone());
-    let metrics = broker.metrics();
-    let sources = Sources { raft: raft.clone(), metrics, peers, broker, access, crls, disk };
+    let (metrics, certificates) = (broker.metrics(), port.certificates.clone());
+    let sources =
+        Sources { raft: raft.clone(), metrics, peers, broker, access, crls, certificates, disk };
     let sources = Arc::new(sources);
     supervisor.spawn("alarms", move || monitor(raft.clone(), sources.clone()));
 }

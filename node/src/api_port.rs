@@ -1,7 +1,5 @@
 //! Implements the `Node` trait through which the REST API accesses this node.
 
-pub(crate) mod certificates;
-
 #[cfg(feature = "testing")]
 pub(crate) mod debug;
 
@@ -9,7 +7,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use certificates::Certificates;
 use parking_lot::Mutex;
 use spanmq_access::{Action, ClientInfo, Decision};
 use spanmq_api::ports::{
@@ -24,6 +21,7 @@ use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{ClusterSecret, MembershipError, ProposeError, RaftNode};
 use spanmq_state::{Applied, Command, NodeId, State};
 
+use crate::certificates::Certificates;
 use crate::disk::Disk;
 use crate::file_links::FileLinks;
 use crate::query_kind::QueryKind;
@@ -112,12 +110,13 @@ impl Node for ApiPort {
     }
 
     fn certificates(&self) -> BoxFuture<Vec<CertificateView>> {
-        let links: Vec<_> =
-            self.raft.state().links().list().map(|link| link.name.clone()).collect();
-        let (all, broker, linking) =
-            (self.certificates.clone(), self.broker.clone(), self.linking.clone());
-        let listing = spanmq_host::spawn_blocking(move || all.list(&broker, &linking, &links));
+        let all = self.certificates.clone();
+        let listing = spanmq_host::spawn_blocking(move || all.list());
         Box::pin(async move { listing.await.unwrap_or_default() })
+    }
+
+    fn recent_certificates(&self) -> Vec<CertificateView> {
+        self.certificates.recent()
     }
 
     fn link_file_warning(&self, link: &str) -> Option<ReasonReport> {

@@ -5,6 +5,7 @@ mod addresses;
 mod alarms;
 mod api_port;
 mod bootstrap;
+mod certificates;
 mod cgroup;
 mod disk;
 mod file_links;

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use rustls_pki_types::CertificateDer;
 use spanmq_auth::Access;
 use spanmq_config::{Config, Effective, Inputs, LinksSource, Loaded, load, waiting_for_restart};
 use spanmq_host::spawn_blocking;
@@ -17,6 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::addresses::Announcer;
 use crate::api_port::ApiPort;
+use crate::certificates::{Certificates, distrusting};
 use crate::file_links::FileLinks;
 use crate::log::SetLevel;
 use crate::seed::seed_keys;
@@ -39,6 +41,7 @@ pub(crate) struct ReloadTargets {
     peers: Arc<PeerPort>,
     announcer: Arc<Announcer>,
     file_links: Arc<FileLinks>,
+    certificates: Arc<Certificates>,
     /// The certificate of the API's HTTPS listener.
     https: Option<Arc<ServerCertificate>>,
 }
@@ -56,9 +59,31 @@ impl ReloadTargets {
             broker: node.broker.clone(),
             linking: node.linking.clone(),
             file_links: node.file_links.clone(),
+            certificates: node.certificates.clone(),
             peers,
             announcer,
             https,
+        }
+    }
+
+    fn chains(&self) -> Vec<Vec<CertificateDer<'static>>> {
+        self.broker.certificates().map(|it| it.chain()).collect()
+    }
+
+    /// Reads the certificates' new dates, and warns if sites will reject them.
+    async fn check_certificates(&self, config: &Config, before: Vec<Vec<CertificateDer<'static>>>) {
+        let (all, config, after) = (self.certificates.clone(), config.clone(), self.chains());
+        let state = spanmq_state::State::clone(&self.raft.state());
+        let checking = spawn_blocking(move || {
+            all.reload(&config);
+            distrusting(&state, &before, &after)
+        });
+        if let Ok(Some(sites)) = checking.await {
+            tracing::warn!(
+                sites,
+                "invited sites do not trust the new certificate, and will fail to reconnect; send \
+                 them its CA now with `spanmq link rotate --ca FILE`, or go back to the old one"
+            );
         }
     }
 }
@@ -91,7 +116,9 @@ impl Reload {
         let bytes = |size: spanmq_config::ByteSize| usize::try_from(size.0).unwrap_or(usize::MAX);
         targets.linking.set_packet_bytes_max(bytes(config.mqtt.max_packet_size));
         targets.peers.set_bytes_max(bytes(config.limits.peer_spool));
+        let before = targets.chains();
         broker.apply().await;
+        targets.check_certificates(config, before).await;
         if targets.broker.bound() != bound {
             let announcer = targets.announcer.clone();
             // Ignore a panic of the task: it is already logged.
@@ -134,7 +161,6 @@ fn prepare(config: &Config, targets: &ReloadTargets) -> anyhow::Result<PreparedR
     if let Some((key, error)) = validate::other_errors(config).into_iter().next() {
         return Err(error.context(format!("`{key}`")));
     }
-    crate::self_signed::check_installed(config)?;
     let broker = targets.broker.prepare_reload(settings::broker(config)?)?;
     // This must be the last step that can fail, because its success is the first change.
     let rules = targets.access.reload(config).context("the previous rules stay in effect")?;

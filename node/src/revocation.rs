@@ -26,6 +26,7 @@ const RETRY: Duration = Duration::from_secs(10);
 const STORED_AFTER: Duration = Duration::from_secs(2);
 /// Maximum number of problems listed in the alarm.
 const NAMED_MAX: usize = 3;
+const REMEDY: &str = "make it reachable, or put the list into crlfile";
 
 /// The current CRL problems, by listener name.
 #[derive(Default)]
@@ -187,9 +188,17 @@ impl CrlUpdater {
                 *state = Source { due: Some(Instant::now() + pause), problem: None };
                 self.put(source, Some(list));
             }
+            Fetched::Older { url, stored } => {
+                let problem = format!(
+                    "{url}: the list is ignored, because it is older than an earlier one; let the CA \
+                     issue one with a higher CRL number, or put it into crlfile"
+                );
+                *state = Source { due: Some(Instant::now() + pause), problem: Some(problem) };
+                self.put(source, Some(stored));
+            }
             Fetched::Failed { problem, stored } => {
                 let due = Some(Instant::now() + pause.min(RETRY));
-                *state = Source { due, problem: Some(problem) };
+                *state = Source { due, problem: Some(format!("{problem}; {REMEDY}")) };
                 self.put_unless_known(source, stored);
             }
         }
@@ -208,20 +217,30 @@ impl CrlUpdater {
             let is_first = !all.fetched.contains_key(&source);
             let known = all.fetched.entry(source).or_default();
             let is_newer = |new: &RevocationList| {
-                known.as_ref().is_none_or(|it| it != new && it.issued_s <= new.issued_s)
+                known.as_ref().is_none_or(|it| it != new && it.compare_age(new).is_le())
             };
             list.filter(is_newer).map(|new| *known = Some(new)).is_some() || is_first
         });
     }
 
     fn problems(&self) -> Vec<String> {
+        let missing = self.revocation.missing().into_iter().map(|source| {
+            let effect = if source.is_for_ca { "admitted unchecked" } else { "refused" };
+            format!("{source} is not fetched, so clients are {effect}; put it into crlfile")
+        });
         let (lists, now_s) = (self.revocation.lists.borrow(), download::now_s());
-        let is_outdated = lists.lists().any(|list| list.is_outdated(now_s));
-        let outdated = is_outdated.then(|| "a list is past its next update".to_owned());
+        let is_outdated = |list: &RevocationList| list.is_outdated(now_s);
+        let fetched = lists.fetched.iter().filter(|(_, list)| list.iter().any(is_outdated));
+        let in_file = lists.from_file.iter().any(is_outdated).then(|| "a list in crlfile".into());
+        let outdated = in_file.into_iter().chain(fetched.map(|(source, _)| source.to_string()));
+        let outdated = outdated.map(|it| format!("{it} is past its next update; issue a new one"));
         let is_full = lists.fetched.len() > self.sources.len();
         let full = is_full.then(|| "there are more lists than crl_cache.capacity".to_owned());
-        let failed = self.sources.values().filter_map(|source| source.problem.clone());
-        self.file_problem.clone().into_iter().chain(outdated).chain(full).chain(failed).collect()
+        // A list that the operator has supplied as a file needs no download.
+        let failed = self.sources.iter().filter(|(source, _)| !lists.has_file_for(source));
+        let failed = failed.filter_map(|(_, state)| state.problem.clone());
+        let all = self.file_problem.clone().into_iter().chain(missing).chain(failed);
+        all.chain(full).chain(outdated).collect()
     }
 }
 

@@ -14,8 +14,8 @@ use spanmq_supervisor::Supervisor;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::addresses::Announcer;
-use crate::api_port::certificates::Certificates;
 use crate::api_port::{ApiPort, QuorumLoss};
+use crate::certificates::Certificates;
 use crate::disk::{self, Disk};
 use crate::file_links::FileLinks;
 use crate::homes::Homes;
@@ -188,13 +188,14 @@ impl Node {
             messaging.start(&config, &access, space, linking_slot.clone()).await?;
         let broker = homes.broker.clone();
         let crls = revocation::watch(&broker, &config, &supervisor);
+        crate::self_signed::follow(&raft, &broker, &supervisor);
         sys_topics::start(&raft, &broker, &supervisor);
         let linking = start_linking(&config, &raft, &homes, &runtime, &supervisor)?;
         linking_slot.get_or_init(|| linking.clone());
         let link_owners = LinkOwners::start(&raft, &broker, config.session.balance, &supervisor);
         follow_links(&raft, &linking, link_port, link_owners.clone(), &config, &supervisor);
         let announcer = Announcer::new(&config, &raft, &broker);
-
+        let parts = (raft.clone(), broker.clone(), linking.clone());
         let audit = Arc::new(AuditLog::open(&config.node.data_dir.join("audit"))?);
         let port = Arc::new(ApiPort {
             raft: raft.clone(),
@@ -209,7 +210,7 @@ impl Node {
             quorum_loss: QuorumLoss::default(),
             history: Arc::default(),
             health_checks: Default::default(),
-            certificates: Certificates::new(&config, https.clone()),
+            certificates: Certificates::watch(&config, parts, https.clone(), &supervisor),
             disk: Disk::watch(&config, homes.space(), &raft, &broker, &linking, &supervisor),
         });
         reload.on_hangup(ReloadTargets::new(&port, peers.clone(), announcer.clone(), https));

@@ -10,7 +10,6 @@ use spanmq_auth::Access;
 use spanmq_config::{
     Config, ConfigError, ConfigErrors, Inputs, KeyPath, Loaded, Origin, Problem, Warning, load,
 };
-use spanmq_mqtt::config::TlsConfig;
 
 use crate::settings::{self, https, oidc};
 
@@ -29,11 +28,11 @@ pub(crate) fn read(inputs: &Inputs) -> Result<Checked, ConfigErrors> {
     // already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut loaded = load(inputs, spanmq_text::read)?;
-    let advice = file_warnings(&loaded.config).into_iter().map(|(key, message)| Warning::Advice {
-        origin: origin_of(&loaded, &key),
-        key,
-        message,
-    });
+    let expiring = crate::certificates::configuration_warnings(&loaded.config);
+    let advice = file_warnings(&loaded.config)
+        .into_iter()
+        .chain(expiring)
+        .map(|(key, message)| Warning::Advice { origin: origin_of(&loaded, &key), key, message });
     let advice = Vec::from_iter(advice);
     loaded.warnings.extend(advice);
     let (access, mut wrong) = match Access::load(&loaded.config) {
@@ -111,13 +110,7 @@ pub(crate) fn other_errors(config: &Config) -> Vec<(KeyPath, anyhow::Error)> {
         Err(error) => check("listeners", Some(error)),
         Ok(broker) => {
             for listener in &broker.listeners {
-                // The node writes its self-signed certificate once it has joined its cluster.
-                let is_given = |tls: &&TlsConfig| {
-                    tls.files.certificate != crate::settings::listeners::self_signed_file(config)
-                };
-                let Some(tls) = listener.transport.tls().filter(is_given) else {
-                    continue;
-                };
+                let Some(tls) = listener.transport.tls() else { continue };
                 let key = format!("listeners.{}.ssl_options", listener.name.replace(':', "."));
                 check(&key, tls.check().err().map(Into::into));
             }

@@ -85,6 +85,48 @@ pub struct NewClusterInvitation {
     pub replace: bool,
 }
 
+/// A rotation to begin. Without `new_key` and `cacert`, it replaces only logins.
+#[derive(Debug, Clone, Default, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct NewRotation {
+    /// The invited sites and clusters. Default: all.
+    pub names: Vec<String>,
+    /// Replaces the key of the cluster's self-signed certificate, for all that have pinned it.
+    pub new_key: bool,
+    /// PEM text of the CA certificates to trust, for all that have not pinned that certificate.
+    pub cacert: Option<String>,
+}
+
+/// How to finish the rotation of the self-signed certificate.
+#[derive(Debug, Clone, Default, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct FinishRotation {
+    /// Withdraws the old certificate even if that locks somebody out.
+    pub force: bool,
+}
+
+/// The progress of a rotation.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct RotationView {
+    /// SHA-256 fingerprints of the cluster's self-signed certificates, oldest first.
+    pub certificates: Vec<String>,
+    /// The invited sites and clusters that have yet to take new certificates or a new login.
+    pub pending: Vec<PendingRotation>,
+}
+
+/// An invited site or cluster that a rotation has not reached.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct PendingRotation {
+    /// Its name.
+    pub name: String,
+    /// `site` or `cluster`.
+    pub kind: String,
+    /// `trust`, which comes with a new login, or `login`.
+    pub lacks: String,
+    /// False if it has not used its invitation yet.
+    pub accepted: bool,
+}
+
 /// A new invitation for a cluster link.
 #[derive(Serialize, ToSchema)]
 pub struct IssuedClusterInvitation {
@@ -172,7 +214,7 @@ pub struct SiteView {
     pub server: String,
     /// Whether the invitation requires TLS.
     pub tls: bool,
-    /// SHA-256 fingerprints of the CA certificates in the site's invitation.
+    /// SHA-256 fingerprints of the CA certificates that the site is to trust.
     pub ca_fingerprints: Vec<String>,
     /// Topic filters that the site may receive.
     pub to_site: Vec<String>,
@@ -193,6 +235,8 @@ pub struct SiteView {
     pub allow_trace: bool,
     /// Whether the site has not reported that it uses the present topics. The hub enforces them anyway.
     pub edit_pending: bool,
+    /// Whether the site has yet to take new certificates or a new login.
+    pub rotation_pending: bool,
     /// The backlog that the site last reported. Absent if it has not reported since the hub
     /// started.
     #[serde(skip_serializing_if = "Option::is_none")]

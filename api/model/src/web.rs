@@ -98,7 +98,7 @@ pub struct CertificateView {
     /// The node that uses the certificate.
     pub node: String,
     /// What the certificate is used for: `listener`, `client_ca`, `https`, `cluster`, `cluster_ca`,
-    /// `link` or `link_ca`.
+    /// `link`, `link_ca`, or `service` and `service_ca` for authentication and authorization services.
     pub usage: String,
     /// The certificate's file, or the name of the link that uses it.
     pub source: String,

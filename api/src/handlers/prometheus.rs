@@ -68,6 +68,7 @@ async fn stats(shared: web::Data<Shared>) -> HttpResponse {
     auth_services::write(&mut text, &shared.node.auth_services());
     passwords::write(&mut text, &shared.node.passwords());
     process::write(&mut text, &shared.node.process());
+    certificates(&mut text, &*shared.node);
     links::write(&mut text, &*shared.node);
     sites::write(&mut text, &*shared.node);
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text.finish())
@@ -91,6 +92,20 @@ fn broker(text: &mut Text, node: &dyn Node) {
                 text.add(Kind::Counter, &metric, help, &[], value as f64);
             }
         }
+    }
+}
+
+fn certificates(text: &mut Text, node: &dyn Node) {
+    let ends = node.recent_certificates().into_iter().filter_map(|it| {
+        let end = humantime::parse_rfc3339(it.expires_at.as_deref()?).ok()?;
+        Some(((it.usage, it.source), end.duration_since(std::time::UNIX_EPOCH).ok()?))
+    });
+    // Several listeners may use one file.
+    for ((usage, source), end) in std::collections::BTreeMap::from_iter(ends) {
+        let help = "When a certificate that this node presents or trusts expires, in Unix time.";
+        let labels = [("usage", &*usage), ("source", &*source)];
+        let name = "certificate_expiry_timestamp_seconds";
+        text.add(Kind::Gauge, name, help, &labels, end.as_secs_f64());
     }
 }
 

@@ -91,6 +91,10 @@ impl Node for TestNode {
         Box::pin(async { Vec::new() })
     }
 
+    fn recent_certificates(&self) -> Vec<spanmq_api::ports::CertificateView> {
+        Vec::new()
+    }
+
     fn cluster_name(&self) -> Arc<str> {
         CLUSTER.into()
     }

@@ -69,6 +69,15 @@ impl Hub {
         certify(&self.dir, &self.root, &self.listeners()[0].ip().to_string())
     }
 
+    /// Writes a certificate under a new root, for the next start or reload.
+    ///
+    /// # Errors
+    /// When the files cannot be written.
+    pub fn replace_root(&mut self) -> Result<()> {
+        self.root = CertifiedIssuer::self_signed(authority("next root"), KeyPair::generate()?)?;
+        self.renew_certificate()
+    }
+
     /// Runs `spanmq link invite WORDS` and returns the token.
     ///
     /// # Errors

@@ -68,7 +68,7 @@ fn wills_and_sessions_of_a_dead_node_end_without_pauses_between_batches() -> Res
     expect_wills(&mut monitor, 1)?;
     // One batch in each round of five seconds would take 100 s for the wills, and 50 s for the sessions.
     eventually(Duration::from_secs(30), || {
-        while monitor.receive(Duration::from_millis(50))?.is_some() {}
+        while let Ok(Some(_)) = monitor.receive(Duration::from_millis(50)) {}
         let node = &cluster.nodes[leader];
         let left = node.rest().get("/debug/sessions")?.expect(200)?["sessions"].take();
         let published =

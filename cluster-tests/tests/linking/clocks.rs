@@ -52,7 +52,8 @@ fn box_is_corrected_during_an_outage(ahead_s: i64, is_cluster_link: bool) -> Res
     eventually(SETTLE, || create_link(&site, &link))?;
     running(&site, "hub")?;
     if is_cluster_link {
-        routes_learnt(&site.nodes[0], "hub", 1)?;
+        // One route is the reader's, and one that of retained sync.
+        routes_learnt(&site.nodes[0], "hub", 2)?;
     }
     link_becomes(&site, "hub", warns)?;
 

@@ -120,6 +120,28 @@ fn invitation_works_only_for_the_invited_cluster_and_only_once() -> Result<()> {
 }
 
 #[test]
+fn both_invited_clusters_replace_their_keys_and_logins_at_the_same_time() -> Result<()> {
+    let (us, eu) = (production("us", 2)?, production("eu", 1)?);
+    accept(&eu, &invite(&us, "eu --cluster --topic t/#")?)?;
+    let (mut reader, mut writer) = (user(&us, 1)?, user(&eu, 0)?);
+    reader.subscribe("t/#", 1)?;
+    routes_learnt(&eu.nodes[0], "us", 1)?;
+    for (number, step) in (0..).zip(["--new-key", "--finish"]) {
+        [&us, &eu].iter().try_for_each(|at| link(at, &format!("rotate {step}"), 0).map(drop))?;
+        for at in [&us, &eu] {
+            eventually(2 * WAIT_TIMEOUT, || {
+                at.nodes[0].rest().get("/rotation")?.expect_text(200, r#""pending":[]"#)
+            })?;
+        }
+        writer.publish("t/1", &[number], 1)?;
+        while reader.payload()? != [number] {}
+    }
+    running(&us, "eu")?;
+    running(&eu, "us")?;
+    Ok(())
+}
+
+#[test]
 fn invited_cluster_does_not_trust_another_clusters_certificate() -> Result<()> {
     let (us, eu, impostor) = (production("us", 1)?, production("eu", 1)?, production("us", 1)?);
     let address = impostor.nodes[0].addresses().mqtt["ssl:default"];

@@ -155,8 +155,7 @@ fn value_whose_answer_is_overtaken_by_that_to_a_later_subscription_is_not_delete
     let mut watcher = listener(port(&site), "down/b")?;
     IS_PACING.store(true, Ordering::SeqCst);
     change_link(&site, HUB, &json!({ "topics": ["down/+"] }))?;
-    sync_ends(&site, "comparing")?;
-    sync_ends(&site, "complete")?;
+    sync_ends(&site, "incomplete")?;
     ensure!(watcher.payloads_until_silence()?.iter().all(|it| it == LATE), "it was deleted");
     wait_for_retained_count(&site, 2)
 }

@@ -1,6 +1,8 @@
 //! TLS client certificates: their use as usernames, and the reporting of handshake failures.
 
-mod revocation;
+mod expiry;
+pub(crate) mod revocation;
+mod small_devices;
 
 use anyhow::Context as _;
 use std::io::{Read as _, Write as _};
@@ -25,7 +27,12 @@ type Stream = rustls::StreamOwned<rustls::ClientConnection, TcpStream>;
 
 impl Authority {
     fn new() -> anyhow::Result<Self> {
+        Self::named("test CA")
+    }
+
+    fn named(name: &str) -> anyhow::Result<Self> {
         let mut params = CertificateParams::new(vec![])?;
+        params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?;

@@ -3,6 +3,7 @@
 
 mod access;
 mod client_certificates;
+mod keys;
 mod limits;
 mod logins;
 mod mountpoints;

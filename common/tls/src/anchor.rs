@@ -6,7 +6,20 @@ use rustls::client::danger::ServerCertVerifier as _;
 use rustls::{CertificateError, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::{Certificate, ServerTrust};
+use crate::{CLUSTER_NAME, Certificate, ServerTrust};
+
+/// Whether a client that trusts `authorities` accepts `chain`, apart from its names.
+#[must_use]
+pub fn is_trusted(chain: &[CertificateDer<'_>], authorities: Vec<CertificateDer<'static>>) -> bool {
+    let verify = || {
+        let (own, intermediates) = chain.split_first()?;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let trust = ServerTrust::new(authorities, &provider).ok()?.any_name(true);
+        let name = ServerName::try_from(CLUSTER_NAME).ok()?;
+        trust.verify_server_cert(own, intermediates, &name, &[], UnixTime::now()).ok()
+    };
+    verify().is_some()
+}
 
 /// Returns the self-signed certificate, from `chain` or `authorities`, with which a client that
 /// dials one of `hosts` can verify `chain`. Intermediates are skipped, because a renewal may change

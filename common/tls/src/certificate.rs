@@ -44,6 +44,56 @@ pub fn flaw(certificate: &CertificateDer<'_>, of_a_server: bool) -> Option<Flaw>
     }
 }
 
+/// The certificate of a chain or bundle that decides how long the whole can be used.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Expiry {
+    /// The subject of that certificate.
+    pub subject: String,
+    /// The end of its validity, in Unix seconds.
+    pub at_s: u64,
+}
+
+impl Expiry {
+    /// How long before its end a certificate is reported.
+    pub const NOTICE_S: u64 = 30 * 86_400;
+    /// A longer list is taken for a bundle of public roots, of which some are always about to expire.
+    const OWN_BUNDLE_MAX: usize = 20;
+
+    /// The first of `all` to expire, unless it has a successor with the same subject. Of a bundle of
+    /// public roots, the last.
+    #[must_use]
+    pub fn of(all: &[CertificateDer<'_>]) -> Option<Self> {
+        let expiry = |it: Certificate<'_>| Self {
+            subject: it.0.subject().to_string(),
+            at_s: u64::try_from(it.not_after()).unwrap_or(0),
+        };
+        let parsed = Vec::from_iter(all.iter().filter_map(Certificate::read));
+        if parsed.len() > Self::OWN_BUNDLE_MAX {
+            return parsed.into_iter().map(expiry).max_by_key(|it| it.at_s);
+        }
+        let has_successor = |old: &Certificate<'_>| {
+            parsed.iter().any(|new| {
+                (new.0.subject(), new.0.is_ca()) == (old.0.subject(), old.0.is_ca())
+                    && new.not_after() > old.not_after()
+            })
+        };
+        let current = all.iter().filter_map(Certificate::read).filter(|it| !has_successor(it));
+        current.map(expiry).min_by_key(|it| it.at_s)
+    }
+
+    /// Words for a certificate that has expired at `now_s`, or will within [`Self::NOTICE_S`].
+    #[must_use]
+    pub fn warning(&self, now_s: u64) -> Option<String> {
+        let when = match self.at_s.checked_sub(now_s).map(|left_s| (left_s, left_s / 86_400)) {
+            None => "has expired".to_owned(),
+            Some((Self::NOTICE_S.., _)) => return None,
+            Some((_, 0)) => "expires within a day".to_owned(),
+            Some((_, days)) => format!("expires within {} days", days + 1),
+        };
+        Some(format!("the certificate {:?} {when}", self.subject))
+    }
+}
+
 /// A parsed X.509 certificate.
 #[derive(Debug)]
 pub struct Certificate<'a>(X509Certificate<'a>);
@@ -74,6 +124,10 @@ impl<'a> Certificate<'a> {
 
     pub(crate) fn is_its_own_issuer(&self) -> bool {
         self.0.subject().as_raw() == self.0.issuer().as_raw()
+    }
+
+    pub(crate) fn has_common_name(&self, name: &str) -> bool {
+        self.0.subject().iter_common_name().any(|it| it.as_str().is_ok_and(|it| it == name))
     }
 
     pub(crate) fn is_of_version_1(&self) -> bool {
@@ -113,5 +167,36 @@ impl<'a> Certificate<'a> {
             }
             _ => None,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn until(name: &str, year: i32) -> CertificateDer<'static> {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().into()
+    }
+
+    #[test]
+    fn renewed_ca_and_public_roots_do_not_count_as_expiring() {
+        let subject = |all: &[_]| Expiry::of(all).unwrap().subject;
+        let mut all = vec![until("a", 2001), until("b", 2050)];
+        assert_eq!(subject(&all), "CN=a");
+        all.push(until("a", 2060));
+        assert_eq!(subject(&all), "CN=b");
+        all.extend((1980..2000).map(|year| until(&year.to_string(), year)));
+        assert_eq!(subject(&all), "CN=a");
+    }
+
+    #[test]
+    fn warning_begins_thirty_days_before_the_end() {
+        let expiry = Expiry { subject: "CN=a".into(), at_s: 100 * 86_400 };
+        assert_eq!(expiry.warning(70 * 86_400), None);
+        assert!(expiry.warning(70 * 86_400 + 1).unwrap().ends_with("within 30 days"));
+        assert!(expiry.warning(100 * 86_400 + 1).unwrap().ends_with("has expired"));
     }
 }

@@ -13,6 +13,11 @@ use ntex_io::{Filter, FilterBuf, FilterLayer, Io, Layer};
 use rustls::{ConnectionCommon, Error, ServerConfig, ServerConnection, SideData};
 use rustls_pki_types::CertificateDer;
 
+use crate::hello::Hello;
+
+/// rustls counts the header of a record towards its size.
+const HEADER_BYTES: usize = 5;
+
 /// One side of a TLS connection.
 #[derive(Debug)]
 pub struct TlsFilter<C> {
@@ -26,14 +31,23 @@ struct State<C> {
     failure: Option<Error>,
 }
 
-/// Waits for a client's handshake.
+/// Waits for a client's handshake. Records keep within the size that the client asks for.
 ///
 /// # Errors
 /// The handshake failed, with the [`rustls::Error`] inside, or the client disconnected.
 pub async fn accept<F: Filter>(
     io: Io<F>,
-    config: Arc<ServerConfig>,
+    mut config: Arc<ServerConfig>,
 ) -> io::Result<Io<Layer<TlsFilter<ServerConnection>, F>>> {
+    let limit = loop {
+        if let Hello::Limit(limit) = io.with_read_buf(|received| Hello::read(received)) {
+            break limit;
+        }
+        io.read_ready().await?.ok_or_else(closed_early)?;
+    };
+    if let Some(limit) = limit {
+        Arc::make_mut(&mut config).max_fragment_size = Some(limit + HEADER_BYTES);
+    }
     let connection = ServerConnection::new(config).map_err(io::Error::other)?;
     handshake(io, connection).await
 }
@@ -71,11 +85,13 @@ where
         if !is_in_progress {
             return Ok(());
         }
-        if io.read_notify().await?.is_none() {
-            let left = "the other side closed the connection during the TLS handshake; perhaps its port does not speak TLS";
-            return Err(io::Error::new(io::ErrorKind::NotConnected, left));
-        }
+        io.read_notify().await?.ok_or_else(closed_early)?;
     }
+}
+
+fn closed_early() -> io::Error {
+    let left = "the other side closed the connection during the TLS handshake; perhaps its port does not speak TLS";
+    io::Error::new(io::ErrorKind::NotConnected, left)
 }
 
 impl<C, D> TlsFilter<C>

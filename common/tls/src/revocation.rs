@@ -59,6 +59,24 @@ impl Revocations {
         all.find(|status| *status != RevocationStatus::Good).unwrap_or(RevocationStatus::Good)
     }
 
+    /// The lists that certificates of the chain need or name, but that are neither available nor
+    /// downloaded. Those of CAs count only with `includes_cas`.
+    pub fn missing<'a>(
+        &'a self,
+        chain: &'a ClientChain,
+        includes_cas: bool,
+    ) -> impl Iterator<Item = &'a ListSource> {
+        let sources = chain.members.iter().map(|member| &member.source);
+        let needed = move |it: &&ListSource| !it.is_for_ca || includes_cas && !it.points.is_empty();
+        sources.filter(needed).filter(|it| it.urls.is_empty() && !self.has_file_for(it))
+    }
+
+    /// Whether the CRL file has this list.
+    #[must_use]
+    pub fn has_file_for(&self, source: &ListSource) -> bool {
+        self.from_file.iter().any(|list| list.covers(source))
+    }
+
     /// Whether the list that a certificate requires is available. A CA requires one only if it can
     /// be downloaded.
     fn coverage(&self, Member { source, .. }: &Member) -> RevocationStatus {

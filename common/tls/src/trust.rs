@@ -20,6 +20,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 
 use crate::certificate::{Certificate, Flaw, flaw};
+use crate::pin::request_for;
 
 /// Verifies a server's certificate, on the client side.
 #[derive(Debug)]
@@ -77,6 +78,13 @@ impl ServerCertVerifier for ServerTrust {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(chain) = &self.chain else { return Ok(ServerCertVerified::assertion()) };
+        // A cluster's own certificate is pinned, and valid under any name.
+        if request_for(end_entity).is_some() {
+            return match self.trusted.contains(end_entity) {
+                true => Ok(ServerCertVerified::assertion()),
+                false => Err(CertificateError::UnknownIssuer.into()),
+            };
+        }
         let intermediates = intermediates.get(..self.depth).unwrap_or(intermediates);
         let verified = chain.verify_server_cert(end_entity, intermediates, name, ocsp, now);
         let verified = match verified {

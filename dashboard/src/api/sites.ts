@@ -27,6 +27,7 @@ export interface Site {
   allow_trace: boolean;
   /** The site has not reported that it uses the present topics. */
   edit_pending: boolean;
+  rotation_pending?: boolean;
   /** The backlog at the site, as last reported by the site. */
   backlog?: { messages: number; bytes: number; lag_ms: number; reported_at: string };
   /** The rest of that report. `alarms` has the kinds of alarms. */

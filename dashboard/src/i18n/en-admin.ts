@@ -141,6 +141,8 @@ export const enAdmin = {
   "usage.cluster": "Cluster port",
   "usage.cluster_ca": "CA for the cluster port",
   "usage.link": "Cluster link",
+  "usage.service": "Login at an access service",
+  "usage.service_ca": "CA for an access service",
   "usage.link_ca": "CA for a cluster link",
 
   "users.lead": "People who log in with a password. Single sign-on users are managed at your identity provider.",

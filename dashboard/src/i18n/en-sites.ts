@@ -73,6 +73,7 @@ export const enSites = {
   "sites.edit.text": "The site keeps its login and follows the change when it is connected. Enter one filter per line.",
   "sites.save": "Save",
   "sites.saved": "Saved",
+  "sites.rotation_pending": "lacks its new login or certificate",
   "sites.edit_pending": "has not applied the edit",
   "sites.max_age": "Maximum Message Age",
   "sites.max_age.hint": "Older messages are not delivered to the site, unless they are retained. Example: 10m. Empty for no limit.",

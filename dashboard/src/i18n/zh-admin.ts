@@ -143,6 +143,8 @@ export const zhAdmin: Record<keyof typeof enAdmin, string> = {
   "usage.cluster": "集群端口",
   "usage.cluster_ca": "集群端口的 CA",
   "usage.link": "集群连接",
+  "usage.service": "访问认证授权服务的客户端证书",
+  "usage.service_ca": "认证授权服务的 CA",
   "usage.link_ca": "集群连接的 CA",
 
   "users.lead": "使用密码登录的用户。单点登录用户由身份提供商管理。",

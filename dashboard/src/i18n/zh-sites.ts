@@ -75,6 +75,7 @@ export const zhSites: Record<keyof typeof enSites, string> = {
   "sites.edit.text": "站点的登录凭据不变，在线时会自动应用修改。每行填写一个过滤器。",
   "sites.save": "保存",
   "sites.saved": "已保存",
+  "sites.rotation_pending": "尚未取得新的登录凭据或证书",
   "sites.edit_pending": "尚未应用修改",
   "sites.max_age": "消息最长保留时间",
   "sites.max_age.hint": "超过此时间的消息不再发往站点，保留消息除外。例如 10m；留空表示不限。",

@@ -23,6 +23,7 @@ pub enum Control {
         news: TraceNews,
     },
     Edit(HubEdit),
+    Renew(Renewal),
     /// The token with which an invited cluster invites the other in return.
     Counterpart(String),
 }
@@ -52,6 +53,29 @@ pub struct HubEdit {
     pub edited_ms: u64,
     pub to_site: Vec<String>,
     pub from_site: Vec<String>,
+    /// The topics that the hub had set as of the site's last edit. Hubs up to 0.4.0 send none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former: Option<FormerTopics>,
+}
+
+/// The topics that a hub had set for a site.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerTopics {
+    /// The edit that has set them. `None` for those of the invitation.
+    pub edited_ms: Option<u64>,
+    pub to_site: Vec<String>,
+    pub from_site: Vec<String>,
+}
+
+/// Asks an invited site or cluster to replace its login, and perhaps what it trusts (decision 69).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Renewal {
+    /// The digest of the key that is to be replaced.
+    pub key: String,
+    /// The ID of the certificates that the receiver trusts afterwards. Its new key begins with it.
+    pub trust: String,
+    /// Those certificates in base64, unless the receiver has them.
+    pub authorities: Option<Vec<String>>,
 }
 
 impl HubEdit {

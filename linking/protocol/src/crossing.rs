@@ -104,8 +104,13 @@ pub fn enter(link: &LinkConfig, record: &mut MessageRecord, own: &str) -> Result
 
 /// Whether an MQTT link keeps the remote's retained message of a local topic up to date.
 pub fn sends_synced(link: &LinkConfig, topic: &str) -> bool {
-    let is_sent = |rest| link.mqtt.as_ref().is_some_and(|it| it.retain && it.send.matches(rest));
-    link.syncs_retained && topic.strip_prefix(&link.prefixes.local).is_some_and(is_sent)
+    link.syncs_retained && link.mqtt.as_ref().is_some_and(|it| it.retain) && sends(link, topic)
+}
+
+/// Whether an MQTT link sends the messages of a local topic.
+pub(crate) fn sends(link: &LinkConfig, topic: &str) -> bool {
+    let is_sent = |rest| link.mqtt.as_ref().is_some_and(|it| it.send.matches(rest));
+    topic.strip_prefix(&link.prefixes.local).is_some_and(is_sent)
 }
 
 /// Whether a topic, given by its local name, is among those that the link receives from the remote.

@@ -127,10 +127,11 @@ pub fn repair(
         return None;
     }
     let rank = |value: Value<'_>| (value.written_ms, crc32fast::hash(value.payload));
-    // A value without a date that has not changed since it was copied is older than any later write.
     let is_older = ours.is_some_and(|it| it.is_remote_unchanged);
-    let theirs =
-        theirs.map(|it| Value { written_ms: it.written_ms.or(is_older.then_some(0)), ..it });
+    let theirs = theirs.map(|it| Value {
+        written_ms: it.written_ms.or(is_older.then_some(conflict::UNCHANGED_MS)),
+        ..it
+    });
     let ours = ours.map(|ours| (rank(ours.value), ours.provenance));
     conflict::resolve(link, remote_retains, topic, ours, theirs.map(rank))
 }

@@ -1,16 +1,17 @@
 //! Accepting an invitation at a site: creates or updates the site's link to the hub.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use spanmq_link_protocol::config::{
     LinkConfig, ParseContext, PathBase, Reveal, ServerName, all_errors_text, merge, parse_create,
     parse_stored,
 };
 use spanmq_link_protocol::control::HubEdit;
 use spanmq_link_protocol::retained::initial;
-use spanmq_state::command::ClusterCommand;
+use spanmq_state::command::{ClusterCommand, ROTATION_LEVEL};
 use spanmq_state::{Command, Revision, State};
 
-use crate::{Identity, Invitation, Invitee, Password, SelfSigned};
+use crate::edit::limits_key;
+use crate::{Identity, Invitation, Invitee, Password};
 
 /// The link that a site has once it has accepted an invitation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,20 +37,11 @@ impl Acceptance {
         };
         let initial =
             (!self.link.syncs_retained).then(|| (initial::key(&self.link), Some(initial::PENDING)));
-        let all = [(HubEdit::key(&self.link), None)].into_iter().chain(initial);
+        let all = [(HubEdit::key(&self.link), None), (limits_key(&self.link), None)]
+            .into_iter()
+            .chain(initial);
         all.filter(|_| self.is_change && !self.link.is_cluster_link()).map(put).collect()
     }
-}
-
-/// A site's link with the topics that its hub has set. `cluster` is the site's cluster name.
-///
-/// # Errors
-/// The reason why the link cannot have those topics.
-pub fn edited_link(link: &LinkConfig, edit: &HubEdit, cluster: &str) -> Result<LinkConfig, String> {
-    let mut body = link.to_json(Reveal::Stored);
-    merge(&mut body, &json!({ "topics": edit.to_site, "send": edit.from_site }));
-    parse_create(&body, ParseContext { local_cluster: cluster })
-        .map_err(|errors| all_errors_text(&errors, PathBase::Create))
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -90,6 +82,11 @@ impl Invitation {
         let site = Identity::of(state).ok_or(NotAcceptable::NoCluster)?;
         if site.hub_id() == self.hub_id {
             return Err(NotAcceptable::Own);
+        }
+        // Send the host as the server name, for proxies that route by it. Earlier versions cannot.
+        if self.terms.is_pinned() && state.cluster().member_below(ROTATION_LEVEL).is_none() {
+            let terms = crate::Terms { server_name: None, ..self.terms.clone() };
+            return Self { terms, ..self.clone() }.accept(state, name);
         }
         if self.terms.is_cluster {
             return self.accept_as_cluster(state, &site);
@@ -172,7 +169,7 @@ impl Invitation {
         let mut body = stored.map(|link| link.to_json(Reveal::Stored)).unwrap_or_default();
         let (login, password) =
             (self.terms.invitee().login(&self.site), Password::text(self, site));
-        let pinned = ServerName::Name(SelfSigned::NAME.to_owned());
+        let pinned = ServerName::Name(spanmq_tls::CLUSTER_NAME.to_owned());
         if stored.is_some_and(|link| link.ssl.server_name_indication == pinned) {
             merge(&mut body, &json!({ "ssl": { "server_name_indication": null } }));
         }
@@ -201,6 +198,25 @@ pub(crate) fn links<'a>(
     })
 }
 
-fn password(link: &LinkConfig) -> Option<Password<'_>> {
+/// This cluster, and its link `name` with its revision.
+pub(crate) fn stored_link(state: &State, name: &str) -> Option<(Identity, LinkConfig, Revision)> {
+    let own = Identity::of(state)?;
+    let (link, revision) = links(state, &own).find(|(link, _)| link.name == name)?;
+    Some((own, link, revision))
+}
+
+/// `link` with a merge patch applied.
+pub(crate) fn patched(
+    link: &LinkConfig,
+    patch: &Value,
+    own: &Identity,
+) -> Result<LinkConfig, String> {
+    let mut body = link.to_json(Reveal::Stored);
+    merge(&mut body, patch);
+    parse_create(&body, ParseContext { local_cluster: &own.name })
+        .map_err(|errors| all_errors_text(&errors, PathBase::Create))
+}
+
+pub(crate) fn password(link: &LinkConfig) -> Option<Password<'_>> {
     Password::parse(link.password.as_ref()?.reveal().as_bytes())
 }

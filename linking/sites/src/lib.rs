@@ -1,24 +1,28 @@
 //! A hub invites a site with a token, and the site turns the token into an MQTT link
 //! (`docs/decisions/0017-invitations.md`). A cluster is invited in the same way, and the types call it a
 //! site too. This crate has no I/O: its callers supply the time and
-//! randomness, and propose to Raft.
+//! the randomness of logins, and propose to Raft.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod accept;
 mod counterpart;
+mod edit;
 mod invitation;
 mod invitee;
 mod password;
+mod renewal;
 mod self_signed;
 mod site;
 mod terms;
 #[cfg(test)]
 mod tests;
 
-pub use accept::{Acceptance, NotAcceptable, edited_link};
+pub use accept::{Acceptance, NotAcceptable};
+pub use edit::follow_edit;
 pub use invitation::{BadToken, Invitation};
 pub use invitee::Invitee;
 pub use password::Password;
+pub use renewal::renewed_link;
 pub use self_signed::SelfSigned;
 pub use site::{LoginDecision, Refusal, Site};
 pub use spanmq_link_protocol::topics::{LOGIN_PREFIX, site_of};
@@ -31,6 +35,15 @@ use spanmq_state::State;
 /// The username and client ID of a site.
 pub fn login_name(site: &str) -> String {
     Invitee::Site.login(site)
+}
+
+/// Lists the first names for a message, and counts the others.
+pub fn some_names<'a>(mut names: impl Iterator<Item = &'a str>) -> String {
+    let first = Vec::from_iter(names.by_ref().take(50)).join(", ");
+    match names.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
 }
 
 /// The cluster that issues or accepts an invitation.

@@ -1,13 +1,15 @@
 //! The hub's record of a site, and the decision whether to admit the site's login.
 
 use serde::{Deserialize, Serialize};
-use spanmq_link_protocol::control::HubEdit;
+use spanmq_link_protocol::control::{FormerTopics, HubEdit};
 use spanmq_state::command::AccessCommand;
 use spanmq_state::{AccessKind, AccessRecord, Revision, SecretText, State};
 
 use crate::{BadTerms, Identity, Invitation, Invitee, Password, Terms, digest};
 
 const VERSION: u8 = 1;
+/// Maximum number of earlier sets of topics in a record.
+const FORMER_MAX: usize = 16;
 
 /// A site in the replicated table of users. It holds digests, never a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,18 +24,37 @@ pub struct Site {
     /// When the hub last changed the topics. The site's token has the earlier ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edited_ms: Option<u64>,
-    secret_digest: String,
-    key_digest: Option<String>,
+    /// The topics before each edit, oldest first. A site tells its own limits from them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former: Vec<FormerTopics>,
+    pub(crate) secret_digest: String,
+    #[serde(flatten)]
+    pub(crate) login: Login,
     /// Revision of the stored record that this was read from or replaces, for compare-and-set.
     #[serde(skip)]
     revision: Option<Revision>,
+}
+
+/// The state of a site's login.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Login {
+    pub(crate) key_digest: Option<String>,
+    /// The ID of the certificates that the site trusts. `None` for those of the terms.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) trust: Option<String>,
+    /// Whether an operator has asked for a new key.
+    #[serde(rename = "is_login_due", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_due: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) renewed_ms: Option<u64>,
 }
 
 /// What the hub does with a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoginDecision {
     Admit(Site),
-    /// The site's first login. The caller stores this record, which ties the invitation to the
+    /// The site's first login with its key. The caller stores this record, which ties the invitation to the
     /// site's key so that no other broker can use it, and then decides on the login again.
     Bind(Site),
     Refuse(Refusal),
@@ -70,12 +91,14 @@ impl LoginDecision {
             let is_ours = password.hub_id == hub.hub_id();
             return Self::Refuse(if is_ours { Refusal::Revoked } else { Refusal::OtherCluster });
         };
-        let key_digest = Some(digest(password.key));
-        match site.key_digest {
-            Some(_) if site.key_digest == key_digest => Self::Admit(site),
-            Some(_) => Self::Refuse(Refusal::Used),
+        let key = password.newest_key();
+        match &site.login.key_digest {
+            Some(known) if *known == digest(key) => Self::Admit(site),
+            Some(known) if password.keys().all(|it| *known != digest(it)) => {
+                Self::Refuse(Refusal::Used)
+            }
             None if now_ms >= site.expires_ms => Self::Refuse(Refusal::Expired),
-            None => Self::Bind(Site { key_digest, accepted_ms: Some(now_ms), ..site }),
+            _ => Self::Bind(site.bound_to(key, now_ms)),
         }
     }
 }
@@ -91,7 +114,8 @@ impl Site {
             accepted_ms: None,
             edited_ms: None,
             secret_digest: digest(invitation.secret.reveal()),
-            key_digest: None,
+            former: Vec::new(),
+            login: Login::default(),
             revision: replaced.and_then(|site| site.revision),
         }
     }
@@ -109,19 +133,41 @@ impl Site {
     ///
     /// # Errors
     /// [`BadTerms`].
-    pub fn edited(self, terms: Terms, now_ms: u64) -> Result<Self, BadTerms> {
+    pub fn edited(mut self, terms: Terms, now_ms: u64) -> Result<Self, BadTerms> {
         let terms = Invitation::check(&self.name, terms)?;
         let is_same =
             (&terms.to_site, &terms.from_site) == (&self.terms.to_site, &self.terms.from_site);
-        let later_ms = self.edited_ms.map_or(now_ms, |before| now_ms.max(before + 1));
-        Ok(Self { edited_ms: if is_same { self.edited_ms } else { Some(later_ms) }, terms, ..self })
+        if !is_same {
+            if self.former.len() == FORMER_MAX {
+                self.former.remove(1);
+            }
+            self.former.push(self.topics());
+            self.edited_ms = Some(self.edited_ms.map_or(now_ms, |before| now_ms.max(before + 1)));
+        }
+        Ok(Self { terms, ..self })
+    }
+
+    fn topics(&self) -> FormerTopics {
+        let (to_site, from_site) = (self.terms.to_site.clone(), self.terms.from_site.clone());
+        FormerTopics { edited_ms: self.edited_ms, to_site, from_site }
     }
 
     /// The edit to send to a site that has applied the one of `applied_ms`, if there is another.
     pub fn edit_after(&self, applied_ms: Option<u64>) -> Option<HubEdit> {
         let edited_ms = self.edited_ms.filter(|_| self.edited_ms != applied_ms)?;
-        let (to_site, from_site) = (self.terms.to_site.clone(), self.terms.from_site.clone());
-        Some(HubEdit { edited_ms, to_site, from_site })
+        // After a restore, the site may have applied an edit that this record does not know.
+        let known = self.former.iter().cloned().chain([self.topics()]);
+        let former = known.rev().find(|it| it.edited_ms <= applied_ms);
+        let former = former.map(|it| FormerTopics { edited_ms: applied_ms, ..it });
+        let FormerTopics { to_site, from_site, .. } = self.topics();
+        Some(HubEdit { edited_ms, to_site, from_site, former })
+    }
+
+    /// All invited sites and clusters.
+    pub fn all(state: &State) -> impl Iterator<Item = Self> {
+        let of_kind =
+            move |kind| Self::names_of(state, kind).filter_map(move |it| Self::of(state, kind, it));
+        Invitee::ALL.into_iter().flat_map(of_kind)
     }
 
     /// The name of this record in the replicated table of users.
@@ -142,17 +188,20 @@ impl Site {
         serde_json::from_str(text).ok().filter(|site: &Self| site.v == VERSION)
     }
 
+    pub fn to_record(&self) -> String {
+        serde_json::to_string(self).expect("a site has string keys only")
+    }
+
     fn read(stored: &AccessRecord) -> Option<Self> {
         Some(Self { revision: Some(stored.revision), ..Self::from_record(stored.record.reveal())? })
     }
 
     /// The command that stores this site, unless its record has changed since it was read.
     pub fn put(&self) -> AccessCommand {
-        let record = serde_json::to_string(self).expect("a site has string keys only");
         AccessCommand::Put {
             kind: AccessKind::User,
             name: self.record_name().into(),
-            record: SecretText::new(record),
+            record: SecretText::new(self.to_record()),
             create_only: self.revision.is_none(),
             expected: self.revision,
         }

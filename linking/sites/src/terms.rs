@@ -78,9 +78,18 @@ impl Terms {
 
     /// SHA-256 of each CA certificate, as `openssl x509 -fingerprint -sha256` prints it.
     pub fn fingerprints(&self) -> Vec<String> {
-        let certificates = self.authorities.iter().flat_map(|text| BASE64_STANDARD.decode(text));
         let hex = |der| Sha256::digest(der).iter().map(|byte| format!("{byte:02X}")).collect();
-        certificates.map(hex).map(|bytes: Vec<_>| bytes.join(":")).collect()
+        self.certificates().map(hex).map(|bytes: Vec<_>| bytes.join(":")).collect()
+    }
+
+    /// The CA certificates in DER.
+    pub fn certificates(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.authorities.iter().flat_map(|text| BASE64_STANDARD.decode(text))
+    }
+
+    /// Whether the site trusts the hub's self-signed certificates.
+    pub fn is_pinned(&self) -> bool {
+        self.server_name.as_deref() == Some(spanmq_tls::CLUSTER_NAME)
     }
 
     /// The `from_site` filters in the hub's namespace, that is, with `prefix`.
@@ -144,9 +153,7 @@ impl Terms {
 
     /// The settings of the site's link, as a merge patch.
     pub(crate) fn settings(&self) -> Value {
-        let pem =
-            |text| format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
-        let authorities: String = self.authorities.iter().map(pem).collect();
+        let authorities = pem(&self.authorities);
         let mut settings = json!({
             "server": self.server,
             "ssl": {
@@ -170,6 +177,12 @@ impl Terms {
         }
         settings
     }
+}
+
+/// Certificates in base64 as PEM text.
+pub(crate) fn pem(authorities: &[String]) -> String {
+    let one = |text| format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
+    authorities.iter().map(one).collect()
 }
 
 fn filter(field: &'static str, prefix: &str, text: &str) -> Result<TopicFilter, BadTerms> {

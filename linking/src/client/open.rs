@@ -225,15 +225,21 @@ impl Attempt<'_> {
         let link = self.login.link.clone();
         let name = tls::server_name(&link.ssl, &self.address.host)?;
         let failed = |error: String| Reason::with_detail(ReasonWord::TlsFailed, &error);
+        let sessions = &self.login.server.tls;
+        let is_named = sessions.is_distrusting.load(Ordering::Relaxed);
         // Build the TLS configuration on a blocking thread: loading system roots and decrypting
         // keys is slow, and must not block the other links.
-        let preparing = tokio::task::spawn_blocking(move || tls::client_config(&link.ssl)).await;
-        let sessions = &self.login.server.tls;
-        let prepared = sessions.share(preparing.map_err(|error| failed(error.to_string()))??);
+        let prepare = move || tls::client_config(&link.ssl, is_named.then_some(&link.clientid));
+        let preparing = tokio::task::spawn_blocking(prepare).await;
+        let fresh = preparing.map_err(|error| failed(error.to_string()))??;
+        let prepared = if is_named { fresh } else { sessions.share(fresh) };
         let tls = ClientConnection::new(prepared.config, name);
         let handshake = stream.encrypt(tls.map_err(|error| failed(error.to_string()))?);
+        let result = self.while_moving(stream, handshake).await;
+        let is_distrusting = result.as_ref().is_err_and(|it| it.word == ReasonWord::TlsUntrusted);
+        sessions.is_distrusting.store(is_distrusting, Ordering::Relaxed);
         // Some servers abort a handshake that offers a session, instead of ignoring the offer.
-        self.while_moving(stream, handshake).await.inspect_err(|_| sessions.forget())?;
+        result.inspect_err(|_| sessions.forget())?;
         Ok(prepared.asked)
     }
 

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
-use rustls_pki_types::ServerName as DnsName;
+use rustls_pki_types::{CertificateDer, ServerName as DnsName};
 use spanmq_link_protocol::config::{ServerName, SslConfig, TlsVersion, Verify};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_tls::{ServerTrust, Source};
+use spanmq_tls::{ServerTrust, Source, pin_requests};
 
 use super::key::{OwnCertificate, unusable};
 
@@ -25,7 +25,7 @@ const RESUMED_FOR: Duration = Duration::from_secs(6 * 3_600);
 /// # Errors
 /// As [`client_config`].
 pub(crate) fn check(ssl: &SslConfig) -> Result<(), Reason> {
-    if ssl.enable { client_config(ssl).map(|_| ()) } else { Ok(()) }
+    if ssl.enable { client_config(ssl, None).map(|_| ()) } else { Ok(()) }
 }
 
 /// A TLS configuration, and a flag that shows after a handshake whether the remote has requested a
@@ -43,12 +43,16 @@ pub(super) struct Prepared {
 /// The configuration that a link's connections share. rustls resumes a session only under the
 /// configuration that created it.
 #[derive(Debug, Default)]
-pub(super) struct Sessions(Mutex<Option<Prepared>>);
+pub(super) struct Sessions {
+    shared: Mutex<Option<Prepared>>,
+    /// Whether the last handshake has failed because the remote's certificate is not trusted.
+    pub(super) is_distrusting: AtomicBool,
+}
 
 impl Sessions {
     /// Returns the shared configuration, which `fresh` replaces if that is outdated.
     pub(super) fn share(&self, fresh: Prepared) -> Prepared {
-        let mut shared = self.0.lock();
+        let mut shared = self.shared.lock();
         shared.take_if(|it| {
             it.certificates != fresh.certificates || it.built_at.elapsed() >= RESUMED_FOR
         });
@@ -57,15 +61,16 @@ impl Sessions {
 
     /// Makes the next handshake a full one.
     pub(super) fn forget(&self) {
-        *self.0.lock() = None;
+        *self.shared.lock() = None;
     }
 }
 
-/// Builds the configuration of one connection. Reads files and may take a while.
+/// Builds the configuration of one connection. Reads files and may take a while. See
+/// [`pin_requests`] for `login`.
 ///
 /// # Errors
 /// [`ReasonWord::LocalTlsFiles`] with the file that cannot be read.
-pub(super) fn client_config(ssl: &SslConfig) -> Result<Prepared, Reason> {
+pub(super) fn client_config(ssl: &SslConfig, login: Option<&str>) -> Result<Prepared, Reason> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let versions: Vec<&'static rustls::SupportedProtocolVersion> = ssl
         .versions
@@ -78,7 +83,10 @@ pub(super) fn client_config(ssl: &SslConfig) -> Result<Prepared, Reason> {
     let failed =
         |error: rustls::Error| Reason::with_detail(ReasonWord::TlsFailed, &error.to_string());
     let mut certificates = DefaultHasher::new();
-    let trust = trust(ssl, &provider, &mut certificates)?;
+    let authorities = authorities(ssl)?;
+    authorities.iter().for_each(|it| it[..].hash(&mut certificates));
+    let pins = pin_requests(&authorities, login);
+    let trust = trust(ssl, authorities, &provider)?;
     let own = OwnCertificate::read(ssl, &provider)?;
     own.chain().iter().for_each(|it| it[..].hash(&mut certificates));
     let asked = own.asked();
@@ -88,7 +96,8 @@ pub(super) fn client_config(ssl: &SslConfig) -> Result<Prepared, Reason> {
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(trust));
     let mut config = builder.with_client_cert_resolver(Arc::new(own));
-    config.alpn_protocols = ssl.alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
+    config.alpn_protocols =
+        ssl.alpn.iter().map(|name| name.as_bytes().to_vec()).chain(pins).collect();
     config.enable_sni = ssl.server_name_indication != ServerName::Disable;
     let (certificates, built_at) = (certificates.finish(), Instant::now());
     Ok(Prepared { config: Arc::new(config), asked, certificates, built_at })
@@ -107,23 +116,27 @@ pub(super) fn server_name(ssl: &SslConfig, host: &str) -> Result<DnsName<'static
         .map_err(|error| Reason::with_detail(ReasonWord::TlsNameMismatch, &error.to_string()))
 }
 
+/// The certificates that the link trusts.
+fn authorities(ssl: &SslConfig) -> Result<Vec<CertificateDer<'static>>, Reason> {
+    match &ssl.cacertfile {
+        _ if ssl.verify == Verify::None => Ok(Vec::new()),
+        Some(setting) => {
+            spanmq_tls::certificates(Source::of(setting)).map_err(|error| unusable(&error))
+        }
+        None => Ok(rustls_native_certs::load_native_certs().certs),
+    }
+}
+
 /// Builds the server certificate verifier. With `server_name_indication = disable` it checks the
-/// certificate chain but not the name. Adds the trusted certificates to `hasher`.
+/// certificate chain but not the name.
 fn trust(
     ssl: &SslConfig,
+    authorities: Vec<CertificateDer<'static>>,
     provider: &Arc<CryptoProvider>,
-    hasher: &mut DefaultHasher,
 ) -> Result<ServerTrust, Reason> {
     if ssl.verify == Verify::None {
         return Ok(ServerTrust::anybody(provider));
     }
-    let authorities = match &ssl.cacertfile {
-        Some(setting) => {
-            spanmq_tls::certificates(Source::of(setting)).map_err(|error| unusable(&error))?
-        }
-        None => rustls_native_certs::load_native_certs().certs,
-    };
-    authorities.iter().for_each(|it| it[..].hash(hasher));
     let trust = ServerTrust::new(authorities, provider)
         .map_err(|error| Reason::with_detail(ReasonWord::TlsUntrusted, &error.to_string()))?;
     let depth = usize::try_from(ssl.depth).unwrap_or(usize::MAX);

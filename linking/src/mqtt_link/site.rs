@@ -13,8 +13,9 @@ use spanmq_link_protocol::control::{Control, HubEdit};
 use spanmq_link_protocol::hub::{Reporting, SiteBacklog, SiteDemand, SiteHealth, SiteReport};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::topics::{site_of, site_report};
+use spanmq_sites::follow_edit;
 use spanmq_state::Command;
-use spanmq_state::command::{ClusterCommand, LinkCommand};
+use spanmq_state::command::LinkCommand;
 
 use crate::buffer::is_late;
 use crate::context::LinkContext;
@@ -144,6 +145,7 @@ pub(super) async fn on_control(context: &LinkContext, payload: &[u8]) -> Result<
             context.common.registry.inbox.push(&context.link.name, id, news)
         }
         Some(Control::Edit(edit)) => return apply_edit(context, &edit).await,
+        Some(Control::Renew(renewal)) => *context.state.renewal.lock() = Some(renewal),
         Some(Control::Counterpart(_)) | None => {}
     }
     Ok(())
@@ -151,26 +153,20 @@ pub(super) async fn on_control(context: &LinkContext, payload: &[u8]) -> Result<
 
 /// Stores the link with the hub's topics, which restarts it.
 async fn apply_edit(
-    LinkContext { common, state, .. }: &LinkContext,
+    LinkContext { common, link, .. }: &LinkContext,
     edit: &HubEdit,
 ) -> Result<(), Reason> {
-    let link = state.entry.read().config.clone();
-    if link.mqtt.as_ref().is_none_or(|mqtt| !mqtt.follow_hub) {
-        return Ok(());
-    }
-    let (name, HubEdit { edited_ms, to_site, from_site }) = (&link.name, edit);
-    let spec = match spanmq_sites::edited_link(&link, edit, &common.local_cluster) {
-        Ok(edited) => link_spec(&edited),
+    let (name, HubEdit { to_site, from_site, .. }) = (&link.name, edit);
+    let (edited, settings) = match common.ports.cluster.get(|it| follow_edit(it, name, edit)) {
+        Ok(Some(edited)) => edited,
+        Ok(None) => return Ok(()),
         Err(error) => {
             tracing::warn!(link = name, error, "the topics that the hub has set cannot be used");
             return Ok(());
         }
     };
     tracing::info!(link = name, ?to_site, ?from_site, "the hub has changed this site's topics");
-    let (key, value) = (HubEdit::key(&link).into(), Some(edited_ms.to_string().into()));
-    let commands = vec![
-        Command::Cluster(ClusterCommand::PutSetting { key, value }),
-        Command::Link(LinkCommand::Update { spec, expected: None }),
-    ];
+    let update = Command::Link(LinkCommand::Update { spec: link_spec(&edited), expected: None });
+    let commands = settings.into_iter().chain([update]).collect();
     common.ports.learnt.propose(commands).await.map(drop).map_err(|_| ReasonWord::NoQuorum.into())
 }

@@ -194,9 +194,11 @@ impl BrokerHandle {
         self.host.listeners.states().map(|it| (it.config.clone(), it.connections()))
     }
 
-    /// The server certificates of the TLS listeners.
+    /// The server certificates that TLS listeners have from files.
     pub fn certificates(&self) -> impl Iterator<Item = Arc<ServerCertificate>> {
-        self.host.listeners.states().filter_map(|it| Some(it.tls.as_ref()?.certificate().clone()))
+        let states = self.host.listeners.states();
+        let all = states.filter_map(|it| Some(it.tls.as_ref()?.certificate().clone()));
+        all.filter(|it| !it.chain().is_empty())
     }
 
     /// The listeners that check for revoked certificates, by name.

@@ -136,19 +136,21 @@ async fn begin<F: Future<Output = io::Result<Opened>>>(
     (listener, peer): (Arc<ListenerState>, SocketAddr),
     open: impl FnOnce() -> F,
 ) -> Option<Served> {
-    let limit = listener.config.connect_timeout;
+    let (limit, tls) = (listener.config.connect_timeout, listener.config.transport.tls());
+    // A TLS handshake has a time limit of its own.
+    let whole = limit + tls.map(|it| it.handshake_timeout).unwrap_or_default();
     let opening = async {
         let opened = open().await?;
-        let connect = read_connect(&opened).await;
+        let connect = timeout(limit, read_connect(&opened)).await;
         io::Result::Ok((opened, connect))
     };
-    match timeout(limit, opening).await {
-        Ok(Ok((opened, Ok(connect)))) => {
+    match timeout(whole, opening).await {
+        Ok(Ok((opened, Ok(Ok(connect))))) => {
             return admit(worker, shared, opened, connect, Known::Nothing).await;
         }
-        Ok(Ok((opened, Err(refused)))) => refuse(&shared, opened, refused).await,
+        Ok(Ok((opened, Ok(Err(refused))))) => refuse(&shared, opened, refused).await,
         Ok(Err(error)) => not_opened(&shared, &listener.config.name, peer, &error),
-        Err(_) => shared.metrics.closed_connect_timeout.inc(),
+        Ok(Ok((_, Err(_)))) | Err(_) => shared.metrics.closed_connect_timeout.inc(),
     }
     None
 }
@@ -158,6 +160,7 @@ async fn begin<F: Future<Output = io::Result<Opened>>>(
 fn not_opened(shared: &Shared, listener: &str, peer: SocketAddr, error: &io::Error) {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
     let left = matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected | UnexpectedEof);
+    shared.metrics.closed_connect_timeout.add((error.kind() == io::ErrorKind::TimedOut).into());
     if left {
         tracing::debug!(%peer, %listener, %error, "not opened");
     } else if let Some(suppressed) = shared.log_limit.allow() {

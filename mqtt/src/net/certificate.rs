@@ -8,7 +8,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use spanmq_state::SecretText;
-use spanmq_tls::{BadFile, Identity, Source};
+use spanmq_tls::{BadFile, ClusterCertificates, Identity, Source};
 
 use crate::config::CertificateFiles;
 
@@ -16,7 +16,9 @@ use crate::config::CertificateFiles;
 #[derive(Debug)]
 pub struct ServerCertificate {
     files: CertificateFiles,
-    current: RwLock<Arc<CertifiedKey>>,
+    /// `None` if the listener has only the cluster's certificates.
+    current: RwLock<Option<Arc<CertifiedKey>>>,
+    cluster: Arc<ClusterCertificates>,
 }
 
 impl ServerCertificate {
@@ -24,9 +26,12 @@ impl ServerCertificate {
     ///
     /// # Errors
     /// Names the file that cannot be used, and the reason.
-    pub fn load(files: CertificateFiles) -> Result<Arc<Self>, BadFile> {
-        let current = RwLock::new(Arc::new(read(&files)?));
-        Ok(Arc::new(Self { files, current }))
+    pub fn load(
+        files: CertificateFiles,
+        cluster: Arc<ClusterCertificates>,
+    ) -> Result<Arc<Self>, BadFile> {
+        let current = RwLock::new(read(&files)?);
+        Ok(Arc::new(Self { files, current, cluster }))
     }
 
     /// Reloads the files for use by new connections. Returns whether the certificate chain has
@@ -35,17 +40,15 @@ impl ServerCertificate {
     /// # Errors
     /// As [`ServerCertificate::load`]; the previous certificate stays in use.
     pub fn renew(&self) -> Result<bool, BadFile> {
-        let new = read(&self.files)?;
-        let mut current = self.current.write();
-        let changed = new.cert != current.cert;
-        *current = Arc::new(new);
-        Ok(changed)
+        let before = self.chain();
+        *self.current.write() = read(&self.files)?;
+        Ok(self.chain() != before)
     }
 
-    /// The certificate chain presented to new connections.
+    /// The certificate chain from the files. Empty if there are none.
     #[must_use]
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
-        self.current.read().cert.clone()
+        self.current.read().as_ref().map(|it| it.cert.clone()).unwrap_or_default()
     }
 
     /// The root certificate that a client must trust to connect to one of `hosts`. Reads the CA
@@ -59,27 +62,31 @@ impl ServerCertificate {
         spanmq_tls::trust_anchor(&self.chain(), &authorities.unwrap_or_default(), hosts)
     }
 
-    /// The path of the certificate file.
+    /// The path of the certificate file. Empty if there is none.
     #[must_use]
     pub fn file(&self) -> &Path {
-        &self.files.certificate
+        self.files.certificate.as_deref().unwrap_or(Path::new(""))
     }
 }
 
 impl ResolvesServerCert for ServerCertificate {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.current.read().clone())
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let own = || self.current.read().clone();
+        self.cluster.requested(&hello).or_else(own).or_else(|| self.cluster.oldest())
     }
 }
 
-fn read(files: &CertificateFiles) -> Result<CertifiedKey, BadFile> {
+fn read(files: &CertificateFiles) -> Result<Option<Arc<CertifiedKey>>, BadFile> {
+    let Some((certificate, key)) = files.certificate.as_ref().zip(files.key.as_ref()) else {
+        return Ok(None);
+    };
     let identity = Identity {
-        certificate: Source::File(&files.certificate),
-        key: Source::File(&files.key),
+        certificate: Source::File(certificate),
+        key: Source::File(key),
         password: files.password.as_ref().map(SecretText::reveal),
         authorities: files.authorities.as_deref().map(Source::File),
     };
-    identity.load(&rustls::crypto::ring::default_provider())
+    Ok(Some(Arc::new(identity.load(&rustls::crypto::ring::default_provider())?)))
 }
 
 #[cfg(test)]
@@ -98,20 +105,20 @@ mod tests {
         };
         write();
         let files = CertificateFiles {
-            certificate: chain.clone(),
-            key: key.clone(),
+            certificate: Some(chain.clone()),
+            key: Some(key.clone()),
             password: None,
             authorities: None,
         };
-        let certificate = ServerCertificate::load(files).unwrap();
+        let certificate = ServerCertificate::load(files, Arc::default()).unwrap();
         assert!(!certificate.renew().unwrap());
-        let first = certificate.current.read().clone();
+        let first = certificate.chain();
         write();
         assert!(certificate.renew().unwrap());
-        let second = certificate.current.read().clone();
-        assert_ne!(first.cert, second.cert);
+        let second = certificate.chain();
+        assert_ne!(first, second);
         std::fs::write(&chain, "").unwrap();
         assert!(certificate.renew().is_err());
-        assert_eq!(certificate.current.read().clone().cert, second.cert);
+        assert_eq!(certificate.chain(), second);
     }
 }

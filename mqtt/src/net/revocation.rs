@@ -13,6 +13,9 @@ use tokio::sync::{Notify, watch};
 use crate::config::RevocationConfig;
 use crate::metrics::Metrics;
 
+/// Maximum number of missing lists that are remembered for the alarm.
+const MISSING_MAX: usize = 64;
+
 /// The revocation state of one listener.
 #[derive(Debug)]
 pub struct Revocation {
@@ -23,18 +26,36 @@ pub struct Revocation {
     /// The lists that clients are waiting for.
     wanted: Mutex<HashSet<ListSource>>,
     is_wanted: Notify,
+    /// The lists that clients have needed, and that cannot be downloaded.
+    missing: Mutex<Vec<ListSource>>,
 }
 
 impl Revocation {
     pub(crate) fn new(config: RevocationConfig, lists: Revocations) -> Self {
-        let (wanted, is_wanted) = Default::default();
-        Self { config, lists: watch::Sender::new(lists), wanted, is_wanted }
+        let (wanted, is_wanted, missing) = Default::default();
+        Self { config, lists: watch::Sender::new(lists), wanted, is_wanted, missing }
     }
 
     /// Waits until clients need revocation lists to be fetched, and returns their sources.
     pub async fn wanted(&self) -> HashSet<ListSource> {
         self.is_wanted.notified().await;
         std::mem::take(&mut self.wanted.lock())
+    }
+
+    /// The lists that clients have needed, that cannot be downloaded, and that the file still lacks.
+    pub fn missing(&self) -> Vec<ListSource> {
+        let (lists, mut missing) = (self.lists.borrow(), self.missing.lock());
+        missing.retain(|source| !lists.has_file_for(source));
+        missing.clone()
+    }
+
+    fn note_missing(&self, chain: &ClientChain) {
+        let (lists, mut missing) = (self.lists.borrow(), self.missing.lock());
+        for source in lists.missing(chain, self.config.fetches) {
+            if missing.len() < MISSING_MAX && !missing.contains(source) {
+                missing.push(source.clone());
+            }
+        }
     }
 
     /// Checks a client's certificate, and waits for its revocation list if that must be fetched.
@@ -48,6 +69,7 @@ impl Revocation {
         io: IoRef,
         metrics: Arc<Metrics>,
     ) -> io::Result<()> {
+        self.note_missing(&chain);
         let mut lists = self.lists.subscribe();
         loop {
             let revocation_status = lists.borrow_and_update().revocation_status(&chain);

@@ -84,7 +84,7 @@ impl Acceptor {
     /// # Errors
     /// [`TlsError`] naming the file.
     pub(crate) fn load(config: &TlsConfig, previous: Option<&Self>) -> Result<Self, TlsError> {
-        let certificate = ServerCertificate::load(config.files.clone())?;
+        let certificate = ServerCertificate::load(config.files.clone(), config.cluster.clone())?;
         let policy = Arc::new(ClientPolicy::load(config)?);
         let previous = previous.filter(|old| policy.extends(&old.policy));
         let revocation = match previous {

@@ -92,7 +92,11 @@ async fn tls_handshake<F: Filter>(
         return Err(io::Error::other("the listener has no TLS configuration"));
     };
     let handshake = spanmq_tls::accept(io, config.config());
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out");
+    let late = |_| {
+        let limit = tls.handshake_timeout;
+        let text = format!("the TLS handshake timed out after {limit:?} (handshake_timeout)");
+        io::Error::new(io::ErrorKind::TimedOut, text)
+    };
     let io = timeout(tls.handshake_timeout, handshake).await.map_err(late)?;
     let io = io.inspect_err(|error| metrics.refused_revoked.add(tls::is_revoked(error).into()))?;
     if let Some(revocation) = &config.revocation

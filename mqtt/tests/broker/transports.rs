@@ -44,9 +44,10 @@ impl Authority {
     fn write(&self, dir: &Path) -> TlsConfig {
         let (certificate, key) = self.issue("broker");
         let config = TlsConfig {
+            cluster: Default::default(),
             files: CertificateFiles {
-                certificate: dir.join("cert.pem"),
-                key: dir.join("key.pem"),
+                certificate: Some(dir.join("cert.pem")),
+                key: Some(dir.join("key.pem")),
                 password: None,
                 authorities: Some(dir.join("ca.pem")),
             },
@@ -55,8 +56,8 @@ impl Authority {
             handshake_timeout: Duration::from_secs(5),
             revocation: Default::default(),
         };
-        std::fs::write(&config.files.certificate, certificate.pem()).unwrap();
-        std::fs::write(&config.files.key, key.serialize_pem()).unwrap();
+        std::fs::write(config.files.certificate.as_ref().unwrap(), certificate.pem()).unwrap();
+        std::fs::write(config.files.key.as_ref().unwrap(), key.serialize_pem()).unwrap();
         std::fs::write(dir.join("ca.pem"), self.certificate.pem()).unwrap();
         config
     }

@@ -73,6 +73,9 @@ async fn admit(
     match decide()? {
         LoginDecision::Admit(site) => {
             match invitee {
+                _ if site.renewed_ms().is_some() => {
+                    tracing::info!(name, "an invited login is renewed")
+                }
                 Invitee::Site => tracing::info!(site = name, "a site has accepted its invitation"),
                 Invitee::Cluster => {
                     tracing::info!(cluster = name, "an invited cluster has logged in")
@@ -104,13 +107,7 @@ pub(crate) async fn sweep(raft: RaftNode, broker: BrokerHandle) {
         let digest = raft.state().access().digest();
         if std::mem::replace(&mut seen, digest) != digest {
             let state = State::clone(&raft.state());
-            let all = |kind| Site::names_of(&state, kind).map(move |name| (kind, name));
-            let sites = Invitee::ALL
-                .into_iter()
-                .flat_map(all)
-                .filter_map(|(kind, name)| Site::of(&state, kind, name));
-            let now =
-                sites.map(|site| (site.record_name(), site.issued_ms, site.edited_ms)).collect();
+            let now = Site::all(&state).map(|it| (it.record_name(), valid_from_ms(&it))).collect();
             if issued != now {
                 (issued, sweeps) = (now, SWEEPS);
             }
@@ -122,7 +119,12 @@ pub(crate) async fn sweep(raft: RaftNode, broker: BrokerHandle) {
     }
 }
 
-/// Disconnects the sites on this node whose invitation was revoked, replaced or edited. Returns `None`
+/// Earlier connections have the rights or the key from before a change.
+fn valid_from_ms(site: &Site) -> u64 {
+    site.edited_ms.max(site.renewed_ms()).unwrap_or(site.issued_ms)
+}
+
+/// Disconnects the sites on this node whose invitation was revoked, replaced or changed. Returns `None`
 /// without a quorum.
 async fn disconnect(raft: &RaftNode, broker: &BrokerHandle) -> Option<()> {
     let mut clients = Vec::new();
@@ -140,9 +142,9 @@ async fn disconnect(raft: &RaftNode, broker: &BrokerHandle) -> Option<()> {
         let Some((invitee, name)) = Invitee::of_login(&client.client_id) else { continue };
         let site = Site::of(&raft.state(), invitee, name);
         let is_void = site.as_ref().is_none_or(|site| {
-            client.connected_at_ms.is_some_and(|at| {
-                site.accepted_ms.is_none() || at < site.edited_ms.unwrap_or(site.issued_ms)
-            })
+            client
+                .connected_at_ms
+                .is_some_and(|at| site.accepted_ms.is_none() || at < valid_from_ms(site))
         });
         if is_void {
             broker.kick(client.client_id, site.is_none()).await;

@@ -170,7 +170,7 @@ fn secure(args: &BrokerArgs, socket: TcpStream) -> Result<Stream, Failure> {
         return Ok(Stream::Plain(socket));
     }
     let failed = |error: String| Failure::new(Exit::Failed, format!("TLS: {error}"));
-    let config = trust::client_config(args.cafile.as_deref())?;
+    let config = trust::client_config(args.cafile.as_deref(), None)?;
     let name = ServerName::try_from(args.host.clone()).map_err(|e| failed(e.to_string()))?;
     let tls = ClientConnection::new(Arc::new(config), name).map_err(|e| failed(e.to_string()))?;
     Ok(Stream::Tls(Box::new(StreamOwned::new(tls, socket))))

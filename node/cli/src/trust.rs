@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use rustls::ClientConfig;
 use rustls::crypto::ring::default_provider;
+use rustls::sign::SingleCertAndKey;
 use rustls_pki_types::CertificateDer;
-use spanmq_tls::{ServerTrust, Source};
+use spanmq_tls::{Identity, ServerTrust, Source};
 
 use crate::Exit;
 use crate::terminal::failure::Failure;
@@ -28,18 +29,27 @@ fn roots(cacert: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Failure>
     }
 }
 
-/// Builds the TLS client configuration for the command line.
+/// Builds the TLS client configuration for the command line. `own` is the file of a client certificate,
+/// and that of its key if there is another.
 ///
 /// # Errors
-/// If the `--cacert` file is unreadable or invalid.
-pub(crate) fn client_config(cacert: Option<&Path>) -> Result<ClientConfig, Failure> {
+/// If a file is unreadable or invalid.
+pub(crate) fn client_config(
+    cacert: Option<&Path>,
+    own: Option<(&Path, Option<&Path>)>,
+) -> Result<ClientConfig, Failure> {
     let failed =
         |error: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("TLS: {error}"));
     let provider = Arc::new(default_provider());
     let trust = ServerTrust::new(roots(cacert)?, &provider).map_err(|error| failed(&error))?;
-    let builder = ClientConfig::builder_with_provider(provider)
+    let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| failed(&error))?;
     let verified = builder.dangerous().with_custom_certificate_verifier(Arc::new(trust));
-    Ok(verified.with_no_client_auth())
+    let Some((file, key)) = own else { return Ok(verified.with_no_client_auth()) };
+    let (certificate, key) = (Source::File(file), Source::File(key.unwrap_or(file)));
+    let identity =
+        Identity { certificate, key, password: None, authorities: cacert.map(Source::File) };
+    let own = identity.load(&provider).map_err(|error| failed(&error))?;
+    Ok(verified.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))))
 }

@@ -191,6 +191,27 @@ pub fn own_secrets(config: &Config) -> Vec<PathBuf> {
     servers.chain(cluster).chain([config.node.data_dir.clone()]).collect()
 }
 
+/// Returns the files of the certificates that this node presents or trusts, each with its key. Those of
+/// links are not included.
+#[must_use]
+pub fn certificate_files(config: &Config) -> Vec<(KeyPath, PathBuf)> {
+    let mut files = named_files(config);
+    files.retain(|(key, _)| key.segments().last().is_some_and(|it| it.ends_with("certfile")));
+    let numbered = |list: &str, index: usize| KeyPath::of(list).child((index + 1).to_string());
+    let logins = config.authentication.iter().enumerate().filter(|(_, it)| it.enable);
+    let logins = logins.map(|(index, it)| (numbered("authentication", index), &it.ssl));
+    let rules = config.authorization.sources.iter().enumerate().filter(|(_, it)| it.enable);
+    let rules = rules.map(|(index, it)| (numbered("authorization.sources", index), &it.ssl));
+    for (at, tls) in logins.chain(rules) {
+        for (field, path) in [("cacertfile", &tls.cacertfile), ("certfile", &tls.certfile)] {
+            files.extend(path.clone().map(|path| (at.child("ssl").child(field), path)));
+        }
+    }
+    let provider = config.dashboard.oidc.as_ref().and_then(|it| it.cacertfile.clone());
+    files.extend(provider.map(|path| (KeyPath::of("dashboard.oidc.cacertfile"), path)));
+    files
+}
+
 /// Whether `template` is a valid mountpoint. Each placeholder must end a topic level, so that
 /// different names never yield the same topic.
 fn is_mountpoint(template: &str) -> bool {
@@ -245,6 +266,12 @@ fn server_tls(at: &KeyPath, tls: &ServerTls, origin: &Origins<'_>, findings: &mu
     for (field, _) in checks.into_iter().filter(|(_, is_on)| *is_on && !verifies) {
         let key = at.child(field);
         findings.conflict(origin(&key), format!("`{key}` needs verify = verify_peer"));
+    }
+    let of_mqtt = [("enable_crl_check", tls.enable_crl_check), ("self_signed", tls.self_signed)];
+    let is_api = at.starts_with(&KeyPath::of("dashboard"));
+    for (field, _) in of_mqtt.into_iter().filter(|(_, is_on)| *is_on && is_api) {
+        let (key, message) = (at.child(field), "has no effect on the API; remove it".into());
+        findings.warnings.push(Warning::Advice { origin: origin(&key), key, message });
     }
     if tls.versions.is_empty() {
         let key = at.child("versions");

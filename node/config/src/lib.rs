@@ -30,7 +30,7 @@ mod types;
 mod units;
 mod variables;
 
-pub use check::own_secrets;
+pub use check::{certificate_files, own_secrets};
 pub use env::{RESERVED_ENVIRONMENT, is_for_spanmq};
 pub use error::{ConfigError, ConfigErrors, Problem, Warning};
 pub use flags::Flags;

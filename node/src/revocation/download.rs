@@ -3,21 +3,31 @@
 
 use std::cmp::Reverse;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use siphasher::sip::SipHasher13;
 use spanmq_config::Config;
 use spanmq_tls::{ListSource, RevocationList};
+use ureq::tls::TlsConfig;
 
 const LIST_BYTES_MAX: u64 = 64 << 20;
+const REDIRECTS_MAX: u32 = 5;
 /// The folder holds this many times `crl_cache.capacity` lists, because all listeners share it.
 /// Beyond that, the oldest files are deleted.
 const CAPACITIES_STORED: usize = 10;
 
+/// A list, and the bytes from which it was read.
+type Download = (RevocationList, Vec<u8>);
+
 pub(super) enum Fetched {
-    /// The downloaded list, or the stored one if that is newer.
     Current(RevocationList),
+    /// The list at `url` is older than the stored one.
+    Older {
+        url: String,
+        stored: RevocationList,
+    },
     Failed {
         problem: String,
         stored: Option<RevocationList>,
@@ -49,15 +59,17 @@ impl ListStore {
 
     /// Downloads a list, and stores it if it has changed.
     pub(super) fn fetch(&self, source: &ListSource) -> Fetched {
-        let (list, bytes) = match self.download(source) {
+        let (url, (list, bytes)) = match self.download(source) {
             Ok(found) => found,
             Err(problem) => return Fetched::Failed { problem, stored: self.read(source) },
         };
         let _writing = self.writing.lock();
-        if let Some(stored) = self.read(source)
-            && (stored == list || stored.issued_s > list.issued_s)
-        {
-            return Fetched::Current(stored);
+        match self.read(source) {
+            Some(stored) if stored == list => return Fetched::Current(list),
+            Some(stored) if stored.compare_age(&list).is_gt() => {
+                return Fetched::Older { url: url.to_owned(), stored };
+            }
+            _ => {}
         }
         if let Err(error) = self.write(source, &bytes) {
             let (dir, error) = (self.dir.display(), format!("{error:#}"));
@@ -67,24 +79,33 @@ impl ListStore {
     }
 
     /// Tries the URLs in order until one has a list that is not outdated. Returns the newest list.
-    fn download(&self, source: &ListSource) -> Result<(RevocationList, Vec<u8>), String> {
+    fn download<'a>(&self, source: &'a ListSource) -> Result<(&'a str, Download), String> {
         let (mut found, mut problems) = (Vec::new(), Vec::new());
         for url in &source.urls {
             match self.get(url, source) {
-                Ok(list) => found.push(list),
+                Ok(list) => found.push((url.as_str(), list)),
                 Err(error) => problems.push(format!("{url}: {error}")),
             }
-            if found.last().is_some_and(|(list, _)| !list.is_outdated(now_s())) {
+            if found.last().is_some_and(|(_, (list, _))| !list.is_outdated(now_s())) {
                 break;
             }
         }
-        found.into_iter().max_by_key(|(list, _)| list.issued_s).ok_or_else(|| problems.join("; "))
+        found
+            .into_iter()
+            .max_by(|(_, a), (_, b)| a.0.compare_age(&b.0))
+            .ok_or_else(|| problems.join("; "))
     }
 
-    /// Follows no redirects, so that only the URL signed by the CA is contacted.
-    fn get(&self, url: &str, source: &ListSource) -> anyhow::Result<(RevocationList, Vec<u8>)> {
-        let settings = ureq::Agent::config_builder().timeout_global(Some(self.timeout));
-        let mut response = ureq::Agent::from(settings.max_redirects(0).build()).get(url).call()?;
+    /// The server's certificate is not verified, because the list is signed (decision 46).
+    fn get(&self, url: &str, source: &ListSource) -> anyhow::Result<Download> {
+        let tls = TlsConfig::builder()
+            .disable_verification(true)
+            .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let settings = ureq::Agent::config_builder()
+            .timeout_global(Some(self.timeout))
+            .tls_config(tls.build())
+            .max_redirects(REDIRECTS_MAX);
+        let mut response = ureq::Agent::from(settings.build()).get(url).call()?;
         let bytes = response.body_mut().with_config().limit(LIST_BYTES_MAX).read_to_vec()?;
         Ok((RevocationList::downloaded(&bytes, source)?, bytes))
     }

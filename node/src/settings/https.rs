@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use anyhow::Context;
+use rustls::crypto::CryptoProvider;
 use rustls::{ServerConfig, SupportedProtocolVersion};
 use spanmq_api::HttpsConfig;
-use spanmq_config::{Config, TlsVersion};
+use spanmq_config::{Config, ServerTls, TlsVerify, TlsVersion};
 use spanmq_mqtt::ServerCertificate;
+use spanmq_tls::{ClientTrust, Source};
 
 use super::listeners::certificate_files;
 
@@ -20,10 +22,10 @@ pub(crate) fn certificate(config: &Config) -> anyhow::Result<Option<Arc<ServerCe
     };
     anyhow::ensure!(
         https.ssl_options.crlfile.is_none(),
-        "the API asks for no client certificates; `crlfile` belongs to an MQTT listener"
+        "the API checks no revocation lists; `crlfile` belongs to an MQTT listener"
     );
     let files = certificate_files(&https.ssl_options).context("dashboard.listeners.https")?;
-    ServerCertificate::load(files).map(Some).context("dashboard.listeners.https")
+    ServerCertificate::load(files, Arc::default()).map(Some).context("dashboard.listeners.https")
 }
 
 /// Builds the HTTPS listener's settings. Returns `None` if there is no certificate or bind address.
@@ -42,12 +44,32 @@ pub(crate) fn config(
     let options = &https.ssl_options;
     let versions: Vec<_> = options.versions.iter().map(version).collect();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&versions)?
-        .with_no_client_auth()
-        .with_cert_resolver(certificate);
+    let builder =
+        ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions)?;
+    let builder = match options.verify {
+        TlsVerify::VerifyNone => builder.with_no_client_auth(),
+        TlsVerify::VerifyPeer => {
+            builder.with_client_cert_verifier(Arc::new(client_trust(options, &provider)?))
+        }
+    };
+    let tls = builder.with_cert_resolver(certificate);
     let handshake_timeout = options.handshake_timeout;
     Ok(Some(HttpsConfig { bind: bind.0, tls: Arc::new(tls), handshake_timeout }))
+}
+
+/// Versions up to 0.4.0 did not read the CA file, so an unusable one must not stop the start. No client
+/// certificate is trusted then.
+fn client_trust(
+    options: &ServerTls,
+    provider: &Arc<CryptoProvider>,
+) -> anyhow::Result<ClientTrust> {
+    let trust = |all| Ok(ClientTrust::new(all, options.fail_if_no_peer_cert, provider)?);
+    let file = options.cacertfile.clone().unwrap_or_default();
+    let authorities = spanmq_tls::certificates(Source::File(&file)).map_err(anyhow::Error::from);
+    authorities.and_then(trust).or_else(|error| {
+        tracing::warn!(%error, "the API cannot use its cacertfile, and refuses all client certificates");
+        trust(vec![rcgen::generate_simple_self_signed([])?.cert.into()])
+    })
 }
 
 fn version(version: &TlsVersion) -> &'static SupportedProtocolVersion {

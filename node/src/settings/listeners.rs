@@ -1,7 +1,5 @@
 //! Builds the settings of the MQTT listeners from a node's configuration.
 
-use std::path::PathBuf;
-
 use anyhow::Context;
 use spanmq_config::{
     CertSubjectFormat, Config, Listener, ListenerKind, PeerCertAsUsername, ServerTls, TlsVerify,
@@ -17,20 +15,11 @@ use spanmq_state::SecretText;
 
 use super::secret::read_secret;
 
-/// The file with the cluster's self-signed certificate and its key.
-pub(crate) fn self_signed_file(config: &Config) -> std::path::PathBuf {
-    config.node.data_dir.join("self-signed").join("cluster.pem")
-}
-
 pub(crate) fn listener(config: &Config, listener: &Listener<'_>) -> anyhow::Result<ListenerConfig> {
     let name = format!("{}:{}", listener.kind.as_str(), listener.name);
     let tls = || {
         let tls = listener.tls.with_context(|| format!("listener {name}: no ssl_options"))?;
-        let file = Some(self_signed_file(config));
-        let own =
-            ServerTls { certfile: file.clone(), keyfile: file, password: None, ..tls.clone() };
-        server_tls(if tls.is_self_signed() { &own } else { tls })
-            .with_context(|| format!("listener {name}"))
+        server_tls(tls).with_context(|| format!("listener {name}"))
     };
     let ws = || listener.websocket.map_or_else(WsConfig::default, websocket);
     let transport = match listener.kind {
@@ -87,6 +76,7 @@ fn server_tls(tls: &ServerTls) -> anyhow::Result<TlsConfig> {
     };
     Ok(TlsConfig {
         files: certificate_files(tls)?,
+        cluster: crate::self_signed::SERVED.clone(),
         clients,
         versions: tls.versions.iter().map(version).collect(),
         handshake_timeout: tls.handshake_timeout,
@@ -97,15 +87,12 @@ fn server_tls(tls: &ServerTls) -> anyhow::Result<TlsConfig> {
 /// Returns the certificate, key and CA files of a TLS listener.
 ///
 /// # Errors
-/// A required setting is missing, or the password file cannot be read.
+/// The password file cannot be read.
 pub(crate) fn certificate_files(tls: &ServerTls) -> anyhow::Result<CertificateFiles> {
-    let file = |path: &Option<PathBuf>, key: &str| {
-        path.clone().with_context(|| format!("ssl_options.{key} is missing"))
-    };
     let password = tls.password.as_ref().map(read_secret).transpose();
     Ok(CertificateFiles {
-        certificate: file(&tls.certfile, "certfile")?,
-        key: file(&tls.keyfile, "keyfile")?,
+        certificate: tls.certfile.clone(),
+        key: tls.keyfile.clone(),
         password: password.context("ssl_options.password")?.map(SecretText::new),
         authorities: tls.cacertfile.clone(),
     })

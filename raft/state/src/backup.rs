@@ -61,6 +61,7 @@ pub const SETTINGS: &[(&str, Coverage)] = &[
     ("links.subscribed/*", OF_REMOTES),
     ("links.demand/*", OF_REMOTES),
     ("links.edited/*", OF_REMOTES),
+    ("links.limits/*", Coverage::Omitted("a site derives it from its link at the next edit")),
     ("links.invited/*", OF_REMOTES),
     ("traces/*", Coverage::Omitted("a trace ends within an hour")),
     ("links.initial/*", Coverage::Omitted("a restored site is not new")),

@@ -91,6 +91,9 @@ pub const CONTROL_LEVEL: u32 = 10;
 /// From this level on, a retained write remembers the value that a link had copied before it.
 pub const COPIED_LEVEL: u32 = 11;
 
+/// From this level on, members choose among several self-signed certificates, and admit rotated logins.
+pub const ROTATION_LEVEL: u32 = 11;
+
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -276,13 +276,29 @@ fn record_commands(state: &State, records: Vec<BackupRecord>) -> ApiResult<Vec<C
         }
         commands.push(Command::Access(AccessCommand::Put {
             kind,
+            record: SecretText::new(merged(state, kind, &record)),
             name: record.name.into(),
-            record: SecretText::new(record.secret_record),
             create_only: false,
             expected: None,
         }));
     }
     Ok(commands)
+}
+
+/// The text to store for a record. A restore does not bring back a rotated key or login.
+fn merged(state: &State, kind: AccessKind, record: &BackupRecord) -> String {
+    let BackupRecord { name, secret_record: text, .. } = record;
+    let merged = match kind {
+        _ if state.access().get(kind, name).is_none() => None,
+        AccessKind::User if name == SelfSigned::RECORD => {
+            SelfSigned::from_record(text).map(|it| it.restored_into(state).to_record())
+        }
+        AccessKind::User if Invitee::ALL.iter().any(|it| name.starts_with(it.record_prefix())) => {
+            Site::from_record(text).map(|it| it.restored_into(state).to_record())
+        }
+        _ => None,
+    };
+    merged.unwrap_or_else(|| text.clone())
 }
 
 /// Validates a backup record and returns its table. Returns `None` if this version cannot parse the

@@ -95,7 +95,7 @@ fn check_can_provision(state: &State, new: usize) -> ApiResult<()> {
 }
 
 /// Runs CPU-heavy work off the HTTP workers.
-async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> ApiResult<T> + Send + 'static,
 ) -> ApiResult<T> {
     actix_web::web::block(work).await.map_err(|error| ApiError::internal(error.to_string()))?

@@ -148,21 +148,17 @@ async fn terms(
     };
     match (new.cacert, new.trust) {
         _ if keeps_trust => {
-            (terms.authorities, terms.server_name) = (old.authorities, old.server_name)
+            let own = SelfSigned::find(state);
+            terms.authorities =
+                previous.map(|it| it.wanted_authorities(own.as_ref())).unwrap_or_default();
+            terms.server_name = old.server_name;
         }
         (Some(pem), _) => terms.trust(
             &spanmq_tls::certificates(Source::Text(&pem))
                 .map_err(|error| ApiError::bad_request(format!("cacert: {}", error.problem)))?,
         ),
         (None, None | Some(SiteTrust::Listener)) => {
-            let roots = match listener_roots(shared, &terms.server).await {
-                Ok(roots) => roots,
-                Err(error) => {
-                    terms.server_name = Some(SelfSigned::NAME.to_owned());
-                    listener_roots(shared, SelfSigned::NAME).await.or(Err(error))?
-                }
-            };
-            terms.trust(&roots);
+            trust_listener(shared, state, &mut terms).await?
         }
         (None, Some(SiteTrust::System | SiteTrust::Plaintext)) => {}
     }
@@ -179,11 +175,33 @@ fn own_addresses(state: &State, plaintext: bool) -> ApiResult<String> {
     }
 }
 
-/// The root CAs that an invited site must trust: those of this node's listener certificates that
-/// are valid for at least one address in `server`. The other addresses may belong to other members.
-async fn listener_roots(shared: &Shared, server: &str) -> ApiResult<Vec<CertificateDer<'static>>> {
-    let servers = Servers::parse(server)
+/// Makes `terms` trust the CA of a listener, or else pin the cluster's self-signed certificates.
+async fn trust_listener(shared: &Shared, state: &State, terms: &mut Terms) -> ApiResult<()> {
+    let servers = Servers::parse(&terms.server)
         .map_err(|_| ApiError::bad_request("server: use HOST:PORT, several separated by commas"))?;
+    let listeners = Vec::from_iter(shared.node.broker().listeners().map(|(it, _)| it));
+    let is_self_signed = listeners.iter().any(|it| {
+        it.transport.tls().is_some_and(|tls| tls.files.certificate.is_none())
+            && servers.addresses().iter().any(|address| address.port == it.bind.port())
+    });
+    let has_tls = listeners.iter().any(|it| it.transport.tls().is_some());
+    let roots = listener_roots(shared, &servers).await;
+    match SelfSigned::find(state).filter(|_| has_tls && (is_self_signed || roots.is_err())) {
+        Some(own) => {
+            terms.authorities = own.authorities();
+            terms.server_name = Some(spanmq_tls::CLUSTER_NAME.to_owned());
+        }
+        None => terms.trust(&roots?),
+    }
+    Ok(())
+}
+
+/// The root CAs that an invited site must trust: those of this node's listener certificates that
+/// are valid for at least one address in `servers`. The other addresses may belong to other members.
+async fn listener_roots(
+    shared: &Shared,
+    servers: &Servers,
+) -> ApiResult<Vec<CertificateDer<'static>>> {
     let hosts: Vec<_> = servers.addresses().iter().map(|address| address.host.clone()).collect();
     let served: Vec<_> = shared.node.broker().certificates().collect();
     let reading = web::block(move || served.iter().map(|one| one.trust_anchor(&hosts)).collect());
@@ -201,8 +219,9 @@ async fn listener_roots(shared: &Shared, server: &str) -> ApiResult<Vec<Certific
                 .to_owned()
         }
         Some(error) => format!(
-            "A site that connects to {server} would reject the hub: {}. Correct --server or the \
+            "A site that connects to {} would reject the hub: {}. Correct --server or the \
              certificate; behind a TLS proxy, give its CA with --hub-ca",
+            servers.as_text(),
             spanmq_tls::explain(&error)
         ),
     }))

@@ -2,6 +2,7 @@
 
 mod edit;
 pub(crate) mod invite;
+mod rotation;
 
 use std::collections::HashMap;
 
@@ -12,7 +13,7 @@ use spanmq_api_model::{
 };
 use spanmq_link_protocol::hub::SiteHealth;
 use spanmq_linking::ReportedState;
-use spanmq_sites::{LOGIN_PREFIX, Site, login_name};
+use spanmq_sites::{LOGIN_PREFIX, SelfSigned, Site, login_name};
 use spanmq_state::State;
 
 use crate::error::{ApiError, ApiResult};
@@ -52,6 +53,7 @@ pub(crate) fn endpoints(table: &mut Table) {
             .fails(&[404, 503]),
         revoke,
     );
+    rotation::endpoints(table);
 }
 
 async fn list(shared: web::Data<Shared>, query: web::Query<SitesQuery>) -> ApiResult<HttpResponse> {
@@ -95,12 +97,15 @@ fn health(report: &ReportedState) -> Option<SiteHealthView> {
 }
 
 fn view(
-    site: Site,
+    mut site: Site,
     client: Option<&Client>,
     report: Option<&ReportedState>,
     state: &State,
 ) -> SiteView {
     let edit_pending = site.edit_after(report.and_then(|it| it.edited_ms)).is_some();
+    let own = SelfSigned::find(state);
+    let rotation_pending = site.needs_renewal(own.as_ref());
+    site.terms.authorities = site.wanted_authorities(own.as_ref());
     let clientid = login_name(&site.name);
     let connected = client.filter(|client| client.connected);
     let (status, since) = match (site.accepted_ms, connected) {
@@ -134,6 +139,7 @@ fn view(
         max_age_s: site.terms.max_age_s,
         allow_trace: site.terms.allow_trace,
         edit_pending,
+        rotation_pending,
         backlog: report.map(backlog),
         health: report.and_then(health),
     }

@@ -191,10 +191,11 @@ fn sink_may_get_duplicates_but_no_other_order_or_id() {
 #[test]
 fn loss_is_exempt_only_if_a_small_buffer_overflowed_and_counted_it() {
     let (one, small) = ([(2, "b")], [Feature::SmallBuffer, Feature::LargeMessages]);
-    let overflowed = json!({"overflowed": 1, "given_up": 1});
+    let overflowed = json!({"overflowed": 1, "given_up": 1, "shown_dropped": 1});
     assert_eq!(at_http(&one, &overflowed, &small), []);
     assert_eq!(at_http(&one, &overflowed, &[]), [Lost]);
-    assert_eq!(at_http(&one, &json!({"given_up": 1}), &small), [Lost]);
+    assert_eq!(at_http(&one, &json!({"given_up": 1, "shown_dropped": 1}), &small), [Lost]);
+    assert_eq!(at_http(&one, &json!({"given_up": 1}), &small), [Lost, UncountedLoss]);
     assert_eq!(at_http(&one, &json!({}), &small), [Lost, UncountedLoss]);
 }
 

@@ -114,7 +114,9 @@ fn hub_with_many_subscriptions_announces_each_new_one_before_its_suback() -> Res
     is_sent(&site, "reply/0", false)?;
     let mut service = Client::simple(site.nodes[0].mqtt_port(), "")?;
     service.subscribe("request", 0)?;
-    eventually(WAIT_TIMEOUT, || hub.nodes[0].rest().get("/routes/request")?.expect(200))?;
+    eventually(WAIT_TIMEOUT, || {
+        hub.nodes[0].rest().get("/routes?topic=request")?.expect_text(200, "request")
+    })?;
     for topic in (0..8).map(|number| format!("reply/{number}")) {
         let mut asker = Client::simple(port, "")?;
         asker.subscribe(&topic, 0)?;

@@ -117,6 +117,25 @@ fn site_that_does_not_follow_its_hub_keeps_its_topics() -> Result<()> {
 }
 
 #[test]
+fn edits_of_the_hub_keep_the_limits_that_the_site_has_set_itself() -> Result<()> {
+    let (hub, site, _line) = linked(1, 1, "--from-site plant/# --to-site orders/#")?;
+    link(&site, "edit hub --send plant/public/#", 0, "")?;
+    for (words, sent, received) in [
+        ("--to-site orders/# --to-site news", "plant/public/#", "news orders/#"),
+        ("--from-site alarms/#", "alarms/#", "news orders/#"),
+        ("--from-site alarms/# --from-site plant/#", "alarms/# plant/public/#", "news orders/#"),
+    ] {
+        edit(&hub, words)?;
+        let list = |text: &str| json!(Vec::from_iter(text.split(' ')));
+        link_becomes(&site, "hub", |it| {
+            it["send"] == list(sent) && it["topics"] == list(received)
+        })?;
+        edit_is_pending(&hub, false)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn commands_older_than_the_maximum_age_do_not_reach_a_site_even_after_a_hub_restart() -> Result<()>
 {
     let (mut hub, site, line) = linked(1, 1, "--to-site orders/# --max-age 5s")?;

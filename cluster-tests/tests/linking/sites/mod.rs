@@ -7,6 +7,7 @@ mod environment;
 mod initial;
 mod lifecycle;
 mod refusals;
+mod rotation;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
@@ -14,6 +15,7 @@ use rcgen::{
 };
 
 use super::{Authority, LIMIT, Stream, connect};
+use crate::logins::server::Server;
 
 struct Fixture {
     authority: Authority,
@@ -26,8 +28,19 @@ struct Fixture {
     _dir: tempfile::TempDir,
 }
 
-fn list(authority: &Authority, revoked: &[u64], due_in_year: i32) -> Result<String> {
-    let issued = date_time_ymd(2020, 1, 1);
+type Signer = Issuer<'static, KeyPair>;
+
+pub(crate) fn list(issuer: &Signer, revoked: &[u64], due_in_year: i32) -> Result<String> {
+    numbered_list(issuer, revoked, 1, 2020..due_in_year)
+}
+
+fn numbered_list(
+    issuer: &Signer,
+    revoked: &[u64],
+    number: u64,
+    years: Range<i32>,
+) -> Result<String> {
+    let issued = date_time_ymd(years.start, 1, 1);
     let entry = |serial: &u64| RevokedCertParams {
         serial_number: (*serial).into(),
         revocation_time: issued,
@@ -36,13 +49,13 @@ fn list(authority: &Authority, revoked: &[u64], due_in_year: i32) -> Result<Stri
     };
     let params = CertificateRevocationListParams {
         this_update: issued,
-        next_update: date_time_ymd(due_in_year, 1, 1),
-        crl_number: 1.into(),
+        next_update: date_time_ymd(years.end, 1, 1),
+        crl_number: number.into(),
         issuing_distribution_point: None,
         revoked_certs: revoked.iter().map(entry).collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
-    Ok(params.signed_by(&authority.issuer)?.pem()?)
+    Ok(params.signed_by(issuer)?.pem()?)
 }
 
 /// Starts a web server that returns the file for every path. Returns its URL.
@@ -74,7 +87,7 @@ impl Fixture {
     fn start(setting: &str) -> Result<Self> {
         let (authority, dir) = (Authority::new()?, tempfile::tempdir()?);
         let (file, (certificate, key)) = (dir.path().join("crl.pem"), authority.issue("broker")?);
-        std::fs::write(&file, list(&authority, &[1], 2200)?)?;
+        std::fs::write(&file, list(&authority.issuer, &[1], 2200)?)?;
         let setup = Setup::default()
             .file("cert.pem", &certificate.pem())
             .file("key.pem", &key.serialize_pem());
@@ -124,6 +137,30 @@ impl Fixture {
         self.reload_with(&format!("cacertfile = {file:?}"))
     }
 
+    /// Lets an intermediate CA that names `url` issue the devices' certificates. Returns the root.
+    fn use_issuing_ca(&mut self, url: &str) -> Result<Signer> {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
+        params.distinguished_name.push(rcgen::DnType::CommonName, "issuing");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.serial_number = Some(9.into());
+        params.crl_distribution_points = vec![CrlDistributionPoint { uris: vec![url.to_owned()] }];
+        let issuing = params.signed_by(&key, &self.authority.issuer)?;
+        self.trust(&(self.authority.certificate.pem() + &issuing.pem()))?;
+        let root = std::mem::replace(&mut self.authority.issuer, Issuer::new(params, key));
+        let own_list = self.list.with_file_name("issuing.crl");
+        std::fs::write(&own_list, list(&self.authority.issuer, &[], 2200)?)?;
+        self.url = serve(own_list)?;
+        Ok(root)
+    }
+
+    fn alarm_is_cleared(&self) -> Result<()> {
+        eventually(LIMIT, || {
+            let alarms = self.cluster.nodes[0].rest().get("/alarms")?.text;
+            ensure!(!alarms.contains("crl_unusable"), "{alarms}");
+            Ok(())
+        })
+    }
+
     fn alarm_names(&self, problem: &str) -> Result<()> {
         eventually(LIMIT, || self.cluster.nodes[0].rest().get("/alarms")?.expect_text(200, problem))
     }
@@ -134,7 +171,7 @@ impl Fixture {
         assert!(self.device(1).is_err());
         let (mut second, mut third) = (self.device(2)?, self.device(3)?);
         assert_eq!(second.conn.tls13_tickets_received(), 0, "a session could be resumed");
-        std::fs::write(&self.list, list(&self.authority, &[1, 2], 2200)?)?;
+        std::fs::write(&self.list, list(&self.authority.issuer, &[1, 2], 2200)?)?;
         assert_closed(&mut second);
         assert!(format!("{:#}", self.device(2).unwrap_err()).contains("CertificateRevoked"));
         assert_eq!(super::subscribe(&mut third)?, 0);
@@ -158,7 +195,7 @@ fn crl_file_update_closes_revoked_connections_and_a_bad_file_raises_an_alarm() -
     std::fs::write(&fixture.list, "half a file")?;
     fixture.alarm_names("no revocation list")?;
     assert!(fixture.device(2).is_err() && fixture.device(3).is_ok(), "the last valid list applies");
-    std::fs::write(&fixture.list, list(&fixture.authority, &[3], 2021)?)?;
+    std::fs::write(&fixture.list, list(&fixture.authority.issuer, &[3], 2021)?)?;
     fixture.alarm_names("past its next update")?;
     assert!(fixture.device(3).is_err() && fixture.device(4).is_ok(), "an outdated list applies");
     Ok(())
@@ -168,7 +205,7 @@ fn crl_file_update_closes_revoked_connections_and_a_bad_file_raises_an_alarm() -
 fn crl_from_a_distribution_point_applies_only_if_signed_by_the_ca() -> Result<()> {
     let mut fixture = Fixture::start("enable_crl_check = true")?;
     fixture.revokes()?;
-    std::fs::write(&fixture.list, list(&Authority::new()?, &[], 2200)?)?;
+    std::fs::write(&fixture.list, list(&Authority::new()?.issuer, &[], 2200)?)?;
     fixture.alarm_names("has not signed")?;
     assert!(fixture.device(2).is_err() && fixture.device(3).is_ok(), "the last valid list applies");
     fixture.url += "?never-fetched";
@@ -197,19 +234,8 @@ fn crl_from_the_second_address_survives_a_restart_without_the_ca() -> Result<()>
 #[test]
 fn revoking_an_issuing_ca_closes_the_connections_of_its_devices() -> Result<()> {
     let mut fixture = Fixture::start("enable_crl_check = true")?;
-    let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
-    params.distinguished_name.push(rcgen::DnType::CommonName, "issuing");
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.serial_number = Some(9.into());
-    params.crl_distribution_points = vec![CrlDistributionPoint { uris: vec![fixture.url.clone()] }];
-    let issuing = params.signed_by(&key, &fixture.authority.issuer)?;
-    fixture.trust(&(fixture.authority.certificate.pem() + &issuing.pem()))?;
-    let revoking = list(&fixture.authority, &[9], 2200)?;
-
-    fixture.authority.issuer = Issuer::new(params, key);
-    let own_list = fixture.list.with_file_name("issuing.crl");
-    std::fs::write(&own_list, list(&fixture.authority, &[], 2200)?)?;
-    fixture.url = serve(own_list)?;
+    let root = fixture.use_issuing_ca(&fixture.url.clone())?;
+    let revoking = list(&root, &[9], 2200)?;
     let mut device = eventually(LIMIT, || fixture.device(2))?;
     std::fs::write(&fixture.list, revoking)?;
     assert_closed(&mut device);
@@ -227,7 +253,7 @@ fn reload_disconnects_tls_clients_only_if_it_might_refuse_them() -> Result<()> {
 
     let other = Authority::new()?.certificate.pem();
     fixture.trust(&(fixture.authority.certificate.pem() + &other))?;
-    std::fs::write(&fixture.list, list(&fixture.authority, &[1, 2], 2200)?)?;
+    std::fs::write(&fixture.list, list(&fixture.authority.issuer, &[1, 2], 2200)?)?;
     assert_closed(&mut second);
     assert_eq!(super::subscribe(&mut third)?, 0);
 
@@ -235,4 +261,47 @@ fn reload_disconnects_tls_clients_only_if_it_might_refuse_them() -> Result<()> {
     assert_closed(&mut third);
     assert!(fixture.device(3).is_err());
     Ok(())
+}
+
+#[test]
+fn crl_is_fetched_over_https_and_through_a_redirect() -> Result<()> {
+    let mut fixture = Fixture::start("enable_crl_check = true")?;
+    let redirect =
+        format!("HTTP/1.1 302 X\r\nlocation: {}\r\ncontent-length: 0\r\n\r\n", fixture.url);
+    let server = Server::start_with(false, move |_, out| out.write_all(redirect.as_bytes()))?;
+    fixture.url.clone_from(&server.url);
+    fixture.revokes()
+}
+
+#[test]
+fn higher_crl_number_wins_over_a_later_date_and_an_older_list_raises_an_alarm() -> Result<()> {
+    let fixture = Fixture::start("enable_crl_check = true")?;
+    let publish = |revoked: &[u64], number, year| {
+        let list = numbered_list(&fixture.authority.issuer, revoked, number, year..2200)?;
+        anyhow::Ok(std::fs::write(&fixture.list, list)?)
+    };
+    publish(&[], 5, 2100)?;
+    let mut device = eventually(LIMIT, || fixture.device(2))?;
+    publish(&[2], 6, 2020)?;
+    assert_closed(&mut device);
+    publish(&[], 4, 2021)?;
+    fixture.alarm_names(&format!("{}: the list is ignored", fixture.url))?;
+    assert!(fixture.device(2).is_err());
+    publish(&[2], 7, 2020)?;
+    fixture.alarm_is_cleared()
+}
+
+#[test]
+fn ca_that_names_only_ldap_raises_an_alarm_until_its_list_is_supplied_as_a_file() -> Result<()> {
+    let mut fixture = Fixture::start("enable_crl_check = true, crlfile = LIST")?;
+    std::fs::write(&fixture.list, list(&Authority::named("other")?.issuer, &[], 2200)?)?;
+    let root = fixture.use_issuing_ca("ldap://directory.example/root")?;
+    let mut device = eventually(LIMIT, || {
+        let device = fixture.device(2)?;
+        let alarms = fixture.cluster.nodes[0].rest().get("/alarms")?;
+        alarms.expect_text(200, "ldap://directory.example/root is not fetched").map(|()| device)
+    })?;
+    std::fs::write(&fixture.list, list(&root, &[9], 2200)?)?;
+    assert_closed(&mut device);
+    fixture.alarm_is_cleared()
 }

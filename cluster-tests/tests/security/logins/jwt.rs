@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::server::{Server, respond};
 use super::{connack, connect, refused, reload, reports, start, user};
 
-const SECRET: &str = "planted-hmac-secret";
+pub(crate) const SECRET: &str = "planted-hmac-secret";
 
 pub(crate) fn token<S: AsRef<[u8]>>(
     header: Value,

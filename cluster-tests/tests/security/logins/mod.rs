@@ -7,12 +7,12 @@ mod http;
 mod import;
 mod import_files;
 mod import_stays_closed;
-mod jwt;
+pub(crate) mod jwt;
 mod mosquitto;
 mod moving;
 mod provisioning;
 mod quirks;
-mod server;
+pub(crate) mod server;
 
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect, Packet};

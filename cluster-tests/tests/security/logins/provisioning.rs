@@ -27,6 +27,12 @@ pub(super) fn put(node: &Node, owner: &str, rules: &[Value]) -> Result<()> {
     node.rest().call(method, &format!("{RULES}/{owner}"), &body)?.expect(204).map(drop)
 }
 
+fn active_filters(node: &Node, client: &str) -> Result<Vec<Value>> {
+    let all = node.rest().get(&format!("/clients/{client}/subscriptions"))?.expect(200)?;
+    let active = all.as_array().into_iter().flatten().filter(|it| it["suspended"] != true);
+    Ok(active.map(|it| it["topic"].clone()).collect())
+}
+
 #[test]
 fn changed_rules_apply_to_connected_clients_of_another_node() -> Result<()> {
     let mut cluster = start(2, LISTED)?;
@@ -43,8 +49,7 @@ fn changed_rules_apply_to_connected_clients_of_another_node() -> Result<()> {
     put(api, "clients/truck", &[rule("deny", "out/#")])?;
     assert_eq!(truck.publish("out/ann", b"", 1)?, DENIED);
     api.rest().delete(&format!("{RULES}/users/ann"))?.expect(204)?;
-    let left = api.rest().get("/clients/truck/subscriptions")?.expect(200)?;
-    assert!(left[0]["topic"] == "news" && left[1].is_null(), "{left}");
+    assert_eq!(active_filters(api, "truck")?, ["news"]);
 
     cluster.nodes[1].kill();
     cluster.nodes[1].start()?;
@@ -116,7 +121,7 @@ fn rule_sets_apply_to_deliveries_and_wills() -> Result<()> {
 }
 
 #[test]
-fn resumed_session_loses_subscriptions_that_were_forbidden_meanwhile() -> Result<()> {
+fn resume_suspends_subscriptions_that_were_forbidden_meanwhile() -> Result<()> {
     let mut cluster = start(1, "")?;
     let (node, login) = (&mut cluster.nodes[0], user("ann", "").persistent());
     connect(node, &login)?.subscribe_with(&[("secret", 1), ("public", 1)], &[])?;
@@ -125,8 +130,7 @@ fn resumed_session_loses_subscriptions_that_were_forbidden_meanwhile() -> Result
     node.start()?;
     put(node, "users/ann", &[rule("deny", "secret")])?;
     let _ann = connect(node, &login)?;
-    let left = node.rest().get("/clients/ann/subscriptions")?.expect(200)?;
-    assert!(left[0]["topic"] == "public" && left[1].is_null(), "{left}");
+    assert_eq!(active_filters(node, "ann")?, ["public"]);
     Ok(())
 }
 

@@ -17,7 +17,7 @@ type Handler = dyn Fn(&Value, &mut dyn Write) -> io::Result<()> + Send + Sync;
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// Headers and body of each request received so far.
+    /// Headers, body and TLS version of each request received so far.
     pub(crate) requests: Mutex<Vec<String>>,
     pub(crate) connections: AtomicUsize,
     /// While set, the server drops every connection to simulate an outage.
@@ -36,11 +36,19 @@ impl Server {
     pub(crate) fn start(
         handler: impl Fn(&Value, &mut dyn Write) -> io::Result<()> + Send + Sync + 'static,
     ) -> Result<Self> {
+        Self::start_with(true, handler)
+    }
+
+    /// Like [`Self::start`], but the client certificate may be optional.
+    pub(crate) fn start_with(
+        needs_certificate: bool,
+        handler: impl Fn(&Value, &mut dyn Write) -> io::Result<()> + Send + Sync + 'static,
+    ) -> Result<Self> {
         let mut ca = CertificateParams::default();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         ca.distinguished_name.push(DnType::CommonName, "test CA");
         let (ca, key) =
-            (CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?, KeyPair::generate()?);
+            (CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?, crate::keys::fixed_key()?);
         let own = CertificateParams::new(["127.0.0.1".to_owned()])?.signed_by(&key, &ca)?;
         let dir = tempfile::tempdir()?;
         let mut settings = "connect_timeout = 5m, request_timeout = 5m".to_owned();
@@ -52,9 +60,10 @@ impl Server {
         }
         let mut roots = RootCertStore::empty();
         roots.add(ca.der().clone())?;
-        let tls = ServerConfig::builder()
-            .with_client_cert_verifier(WebPkiClientVerifier::builder(roots.into()).build()?)
-            .with_single_cert(
+        let clients = WebPkiClientVerifier::builder(roots.into());
+        let clients = if needs_certificate { clients } else { clients.allow_unauthenticated() };
+        let tls =
+            ServerConfig::builder().with_client_cert_verifier(clients.build()?).with_single_cert(
                 vec![own.der().clone()],
                 PrivateKeyDer::Pkcs8(key.serialize_der().into()),
             )?;
@@ -108,7 +117,8 @@ fn serve(
         let length =
             head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         stream.by_ref().take(length.unwrap_or(0)).read_to_string(&mut body)?;
-        state.requests.lock().unwrap().push(head + &body);
+        let version = format!("\n{:?}", stream.get_ref().conn.protocol_version());
+        state.requests.lock().unwrap().push(format!("{head}{body}{version}"));
         handler(&serde_json::from_str(&body).unwrap_or_default(), stream.get_mut())?;
     }
 }

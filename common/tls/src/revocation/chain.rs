@@ -13,15 +13,23 @@ const URLS_MAX: usize = 8;
 /// Describes the revocation list that a certificate needs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ListSource {
-    /// Alternative addresses of the list; empty if it is not downloaded. RFC 5280 intends plain
-    /// HTTP, because a list is signed.
+    /// Alternative HTTP or HTTPS addresses of the list; empty if it is not downloaded.
     pub urls: Vec<String>,
     pub(super) issuer: Vec<u8>,
+    issuer_name: String,
     /// The public key that must have signed a downloaded list.
     pub(super) issuer_key: Vec<u8>,
     /// All names of the certificate's distribution points.
     pub(super) points: Vec<String>,
-    pub(super) is_for_ca: bool,
+    /// Whether the certificate is that of an intermediate CA.
+    pub is_for_ca: bool,
+}
+
+impl std::fmt::Display for ListSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the list of {:?}", self.issuer_name)?;
+        self.points.first().map_or(Ok(()), |address| write!(f, " at {address}"))
+    }
 }
 
 impl ListSource {
@@ -48,10 +56,15 @@ impl Member {
             _ => &[],
         });
         let points: Vec<_> = points.flat_map(|it| &it.distribution_point).flat_map(names).collect();
-        let urls = points.iter().filter(|name| signer.is_some() && name.starts_with("http://"));
+        let is_web = |name: &str| {
+            let scheme = name.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+            matches!(scheme.as_deref(), Some("http" | "https"))
+        };
+        let urls = points.iter().filter(|name| signer.is_some() && is_web(name));
         let source = ListSource {
             urls: urls.take(URLS_MAX).cloned().collect(),
             issuer: own.issuer().as_raw().to_vec(),
+            issuer_name: own.issuer().to_string(),
             issuer_key: signer.map(|it| it.public_key().raw.to_vec()).unwrap_or_default(),
             points,
             is_for_ca: is_ca,

@@ -1,10 +1,12 @@
 //! Parses revocation lists, and decides which certificates a list covers. Version 1 lists, which
 //! `openssl ca` writes without a CRL number, are accepted too.
 
+use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::path::Path;
 
 use rustls_pki_types::CertificateRevocationListDer;
+use x509_parser::num_bigint::BigUint;
 use x509_parser::oid_registry::{
     OID_X509_EXT_DELTA_CRL_INDICATOR, OID_X509_EXT_ISSUER_DISTRIBUTION_POINT,
 };
@@ -25,7 +27,9 @@ pub struct RevocationList {
     serials: HashSet<Vec<u8>>,
     scope: Scope,
     /// When the list was issued, in Unix seconds.
-    pub issued_s: i64,
+    issued_s: i64,
+    /// The CRL number (RFC 5280 §5.2.3).
+    number: Option<BigUint>,
     /// When the next list is due, in Unix seconds.
     next_update_s: Option<i64>,
 }
@@ -49,7 +53,15 @@ impl RevocationList {
         let (_, key) = SubjectPublicKeyInfo::from_der(&source.issuer_key)
             .map_err(|_| Problem::Damaged("the issuer's certificate".into()))?;
         let lists = Self::parse(bytes, Some(&key))?.into_iter().filter(|it| it.covers(source));
-        lists.max_by_key(|it| it.issued_s).ok_or(Problem::PartialList)
+        lists.max_by(Self::compare_age).ok_or(Problem::PartialList)
+    }
+
+    /// Orders two lists from older to newer: by CRL number if both have one, and then by date.
+    #[must_use]
+    pub fn compare_age(&self, other: &Self) -> Ordering {
+        let numbers = self.number.as_ref().zip(other.number.as_ref());
+        let by_number = numbers.map_or(Ordering::Equal, |(own, other)| own.cmp(other));
+        by_number.then(self.issued_s.cmp(&other.issued_s))
     }
 
     /// Whether the next list was due before `now_s`, in Unix seconds.
@@ -115,6 +127,7 @@ impl RevocationList {
             issuer: list.issuer().as_raw().to_vec(),
             serials: revoked.map(|it| it.serial().to_bytes_be()).collect(),
             issued_s: list.last_update().timestamp(),
+            number: list.crl_number().cloned(),
             next_update_s: list.next_update().map(|at| at.timestamp()),
         })
     }

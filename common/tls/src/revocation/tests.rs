@@ -87,12 +87,12 @@ fn wanted(lists: &Revocations, chain: &ClientChain) -> ListSource {
 #[test]
 fn list_of_the_root_is_fetched_first_and_revokes_the_issuing_ca() {
     let root = Party::root("root");
-    let ca = root.issue("ca", &["ldap://root", "http://root/1", "http://root/2"]);
+    let ca = root.issue("ca", &["ldap://root", "http://root/1", "HTTPS://root/2"]);
     let device = ca.issue("device", &["http://ca"]);
     for chain in [chain(&[&device, &ca], &[&root], true), chain(&[&device], &[&ca, &root], true)] {
         let mut lists = Revocations::default();
         let source = wanted(&lists, &chain);
-        assert_eq!(source.urls, ["http://root/1", "http://root/2"]);
+        assert_eq!(source.urls, ["http://root/1", "HTTPS://root/2"]);
         let list = |revokes| RevocationList::downloaded(&root.list(revokes, None), &source).ok();
         lists.fetched.insert(source.clone(), None);
         assert_eq!(lists.revocation_status(&chain), NoList);
@@ -170,4 +170,17 @@ fn delta_list_revokes_but_does_not_replace_the_complete_list() {
     assert_eq!(from_file(&[delta(false)]).revocation_status(&chain), NoList);
     assert_eq!(from_file(&[complete(), delta(false)]).revocation_status(&chain), Good);
     assert_eq!(from_file(&[complete(), delta(true)]).revocation_status(&chain), Revoked);
+}
+
+#[test]
+fn ca_that_names_only_ldap_is_admitted_and_reported_until_the_file_has_its_list() {
+    let root = Party::root("root");
+    let ca = root.issue("ca", &["ldap://root"]);
+    let chain = chain(&[&ca.issue("device", &[]), &ca], &[&root], true);
+    let without = from_file(&[ca.list(false, None)]);
+    assert_eq!(without.revocation_status(&chain), Good);
+    let missing = Vec::from_iter(without.missing(&chain, true).map(ToString::to_string));
+    assert_eq!(missing, [r#"the list of "CN=root" at ldap://root"#]);
+    let with = from_file(&[ca.list(false, None), root.list(false, None)]);
+    assert_eq!(with.missing(&chain, true).count(), 0);
 }

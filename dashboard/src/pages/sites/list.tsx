@@ -21,10 +21,10 @@ const TONES = { connected: "good", disconnected: "bad", alarmed: "warn", invited
 
 const stateOf = (site: Site) => (isAlarmed(site) ? "alarmed" : site.status);
 
-/** A site's pending edit, drops, alarms and used volume. */
-function reported({ health, edit_pending }: Site): string {
-  const pending = edit_pending ? [t("sites.edit_pending")] : [];
-  if (!health) return pending.join();
+/** A site's pending edit and rotation, drops, alarms and used volume. */
+function reported({ health, edit_pending, rotation_pending }: Site): string {
+  const pending = [...(edit_pending ? [t("sites.edit_pending")] : []), ...(rotation_pending ? [t("sites.rotation_pending")] : [])];
+  if (!health) return pending.join(" · ");
   const { dropped, alarms, volume_used: used, volume_limit: limit } = health;
   const volume = used === undefined || limit === undefined ? [] : [t("budget.used", { used: showBytes(used), limit: showBytes(limit) })];
   return [...pending, ...(dropped > 0 ? [t("sites.dropped", { count: dropped })] : []), ...alarms, ...volume].join(" · ");

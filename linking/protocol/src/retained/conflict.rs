@@ -1,10 +1,13 @@
 //! Decides which side wins when the retained values of a topic differ.
 
 use crate::config::LinkConfig;
-use crate::crossing::{receives, sends_synced};
+use crate::crossing::{receives, sends, sends_synced};
 
 /// Orders two writes: by their times, if known, and then by the checksums of their payloads.
 pub(super) type Rank = (Option<u64>, u32);
+
+/// The date of an undated value that has not changed since it was copied: before any local write.
+pub(super) const UNCHANGED_MS: u64 = 0;
 
 /// Where this cluster's retained message for a topic came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +46,9 @@ pub(super) fn resolve(
     let Some((ours, provenance)) = ours.filter(|(_, from)| *from != Provenance::ThisLink) else {
         return Some(Repair::Take);
     };
-    let is_mirror = link.mqtt.is_some() && !is_sent && provenance == Provenance::Here;
+    // The remote has got our write, but has not stored it.
+    let is_stale = theirs.is_some_and(|it| it.0 == Some(UNCHANGED_MS)) && sends(link, topic);
+    let is_mirror = link.mqtt.is_some() && !is_sent && !is_stale && provenance == Provenance::Here;
     // If the remote has no retained message, keep the local one, because the remote may have lost
     // its data.
     match theirs {

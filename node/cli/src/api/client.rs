@@ -75,8 +75,9 @@ impl Client {
         if !endpoint.encrypted && !endpoint.on_loopback {
             out::warning(None, format!("{base}: credentials are sent unencrypted; use https"));
         }
+        let own = target.client_cert.as_deref().map(|it| (it, target.client_key.as_deref()));
         let trusted = match endpoint.encrypted {
-            true => Some(Arc::new(trust::client_config(target.cacert.as_deref())?)),
+            true => Some(Arc::new(trust::client_config(target.cacert.as_deref(), own)?)),
             false => None,
         };
         let mut config = ureq::Agent::config_builder()

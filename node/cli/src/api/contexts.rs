@@ -40,6 +40,10 @@ struct StoredContext {
     #[serde(skip_serializing_if = "Option::is_none")]
     cacert: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    client_cert: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client_key: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     api_key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     api_secret: Option<String>,
@@ -182,14 +186,15 @@ impl StoredContext {
                 ));
             }
         };
-        Ok(Target { api: self.api, cacert: self.cacert, credentials })
+        let Self { api, cacert, client_cert, client_key, .. } = self;
+        Ok(Target { api, cacert, client_cert, client_key, credentials })
     }
 }
 
 impl From<&Target> for StoredContext {
     fn from(target: &Target) -> Self {
-        let mut stored =
-            Self { api: target.api.clone(), cacert: target.cacert.clone(), ..Self::default() };
+        let Target { api, cacert, client_cert, client_key, .. } = target.clone();
+        let mut stored = Self { api, cacert, client_cert, client_key, ..Self::default() };
         match &target.credentials {
             Some(Credentials::Key { key, secret }) => {
                 stored.api_key = Some(key.clone());
@@ -229,9 +234,15 @@ impl Target {
         let mut target = context.unwrap_or_else(|| Self {
             api: args.api.clone().unwrap_or_else(|| DEFAULT_API.to_owned()),
             cacert: None,
+            client_cert: None,
+            client_key: None,
             credentials: None,
         });
         target.cacert = args.cacert.clone().or(target.cacert);
+        if args.client_cert.is_some() {
+            (target.client_cert, target.client_key) = (args.client_cert.clone(), None);
+        }
+        target.client_key = args.client_key.clone().or(target.client_key);
         target.credentials = given.or(target.credentials);
         Ok(target)
     }
@@ -255,6 +266,8 @@ mod tests {
         let target = |credentials| Target {
             api: "https://h".to_owned(),
             cacert: Some("/ca.pem".into()),
+            client_cert: Some("/me.pem".into()),
+            client_key: None,
             credentials: Some(credentials),
         };
         Contexts {

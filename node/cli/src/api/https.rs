@@ -49,6 +49,11 @@ fn explain_tls_error(error: io::Error) -> io::Error {
                 format!("{}; pass the CA certificate with --cacert", spanmq_tls::explain(inner));
             io::Error::new(error.kind(), text)
         }
+        Some(rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRequired)) => {
+            let text =
+                "the API wants a client certificate; pass it with --client-cert and --client-key";
+            io::Error::new(error.kind(), text)
+        }
         Some(inner) => io::Error::new(error.kind(), spanmq_tls::explain(inner)),
         None => error,
     }
@@ -75,7 +80,8 @@ impl Transport for Encrypted {
 
     fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
         self.stream.sock.set_timeout(timeout);
-        let amount = self.stream.read(self.buffers.input_append_buf())?;
+        let amount =
+            self.stream.read(self.buffers.input_append_buf()).map_err(explain_tls_error)?;
         self.buffers.input_appended(amount);
         Ok(amount > 0)
     }

@@ -27,6 +27,12 @@ pub(crate) struct RemoteArgs {
     /// CA certificate (PEM) for verifying an https URL [default: the system's CAs]
     #[arg(long, value_name = "FILE", env = "SPANMQ_CACERT", global = true)]
     pub cacert: Option<PathBuf>,
+    /// Client certificate (PEM), for an API that asks for one
+    #[arg(long, value_name = "FILE", env = "SPANMQ_CLIENT_CERT", global = true)]
+    pub client_cert: Option<PathBuf>,
+    /// Private key of --client-cert [default: in that file]
+    #[arg(long, value_name = "FILE", env = "SPANMQ_CLIENT_KEY", global = true)]
+    pub client_key: Option<PathBuf>,
     /// API key
     #[arg(long, value_name = "KEY", env = "SPANMQ_API_KEY", global = true)]
     pub api_key: Option<String>,
@@ -84,6 +90,8 @@ pub(crate) enum Credentials {
 pub(crate) struct Target {
     pub(crate) api: String,
     pub(crate) cacert: Option<PathBuf>,
+    pub(crate) client_cert: Option<PathBuf>,
+    pub(crate) client_key: Option<PathBuf>,
     pub(crate) credentials: Option<Credentials>,
 }
 
@@ -113,11 +121,14 @@ impl RemoteArgs {
     /// Formats a suggested `spanmq` command for the same cluster as the current command.
     /// Credentials are omitted, so a user who passed them as flags must add them again.
     pub(crate) fn command(&self, words: &[&str]) -> String {
-        let cacert = self.cacert.as_ref().map(|file| file.to_string_lossy().into_owned());
+        let [cacert, cert, key] = [&self.cacert, &self.client_cert, &self.client_key]
+            .map(|file| file.as_ref().map(|file| file.to_string_lossy()));
         let given = [
             ("--api", self.api.as_deref()),
             ("--context", self.context.as_deref()),
             ("--cacert", cacert.as_deref()),
+            ("--client-cert", cert.as_deref()),
+            ("--client-key", key.as_deref()),
         ];
         let given = given.iter().filter_map(|(flag, value)| Some([*flag, (*value)?]));
         command(&[words, &given.flatten().collect::<Vec<_>>()].concat())

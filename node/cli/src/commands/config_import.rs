@@ -3,6 +3,7 @@
 //! What cannot be converted is listed in a report. Where leaving it out would open access, the
 //! listener is disabled or the rules deny everything, until the operator decides.
 
+mod ciphers;
 mod draft;
 mod emqx;
 mod emqx4;

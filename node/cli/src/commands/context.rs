@@ -125,11 +125,18 @@ fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
             .credentials()?
             .ok_or_else(|| usage("a context needs credentials: give --api-key or --user"))?,
     };
-    // Store an absolute path, because the context may be used from any directory.
-    let cacert = remote.cacert.as_ref().map(std::path::absolute).transpose();
-    let cacert =
-        cacert.map_err(|error| Failure::new(Exit::Failed, format!("--cacert: {error}")))?;
-    let target = Target { api, cacert, credentials: Some(credentials) };
+    // Store absolute paths, because the context may be used from any directory.
+    let absolute = |file: &Option<std::path::PathBuf>| {
+        let path = file.as_ref().map(std::path::absolute).transpose();
+        path.map_err(|error| Failure::new(Exit::Failed, format!("{file:?}: {error}")))
+    };
+    let target = Target {
+        api,
+        cacert: absolute(&remote.cacert)?,
+        client_cert: absolute(&remote.client_cert)?,
+        client_key: absolute(&remote.client_key)?,
+        credentials: Some(credentials),
+    };
     if !args.unchecked {
         Client::at(&target, remote.timeout)?
             .get("/cluster")

@@ -6,6 +6,7 @@ pub(crate) mod both;
 pub(crate) mod budget;
 mod file;
 pub(crate) mod plan;
+mod rotate;
 pub(crate) mod run;
 pub(crate) mod settings;
 pub(crate) mod show;
@@ -55,6 +56,7 @@ pub(crate) enum LinkCommand {
     Accept(AcceptArgs),
     Sites(SitesArgs),
     EditSite(sites::EditSiteArgs),
+    Rotate(rotate::RotateArgs),
     Revoke(RevokeArgs),
 }
 

@@ -248,17 +248,16 @@ settings! {
         /// With `verify_peer`: refuse clients without a certificate. Leave it off if some clients
         /// log in by password only.
         "fail_if_no_peer_cert" => fail_if_no_peer_cert: bool = false,
-        /// With `verify_peer`: a file of certificate revocation lists, in PEM or DER, reloaded when
-        /// it changes. Use it to lock out individual certificates.
+        /// With `verify_peer`, for MQTT: a file of certificate revocation lists, in PEM or DER, reloaded
+        /// when it changes. Use it to lock out individual certificates.
         "crlfile" => crlfile: Option<PathBuf> = None,
-        /// With `verify_peer`: fetch the revocation lists that a client's certificate and its CAs
+        /// With `verify_peer`, for MQTT: fetch the revocation lists that a client's certificate and its CAs
         /// name. Turn it on if your CA publishes such lists; see `crl_cache`.
         "enable_crl_check" => enable_crl_check: bool = false,
         /// Accepted TLS versions. Remove `tlsv1.2` to require TLS 1.3.
         "versions" => versions: Vec<TlsVersion> = vec![TlsVersion::V1_3, TlsVersion::V1_2],
-        /// Time limit for the TLS handshake. On MQTT listeners, `mqtt.idle_timeout` also applies.
-        /// Raise both for slow devices or networks.
-        "handshake_timeout" => handshake_timeout: Duration = Duration::from_secs(5)
+        /// Time limit for the TLS handshake. Raise it for slow devices or networks.
+        "handshake_timeout" => handshake_timeout: Duration = Duration::from_secs(15)
             => Duration::from_millis(100)..=Duration::from_secs(600),
     }
 }

@@ -30,8 +30,8 @@ choice! {
 settings! {
     /// MQTT protocol features, limits and session settings.
     pub struct MqttConfig {
-        /// Time limit for a new connection to send CONNECT, including the TLS and WebSocket
-        /// handshakes. Raise it for slow networks.
+        /// Time limit for a new connection to send CONNECT, apart from its TLS handshake.
+        /// Raise it for slow networks.
         "idle_timeout" => idle_timeout: Duration = Duration::from_secs(5)
             => Duration::from_millis(100)..=Duration::from_secs(600),
         /// Maximum packet size; a client that exceeds it is disconnected (0x95). Raise it for

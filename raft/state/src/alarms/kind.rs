@@ -127,16 +127,26 @@ alarm_kinds! {
             `request_timeout` or `pool_size`.",
     }
     CrlUnusable = "crl_unusable" {
-        meaning: "A certificate revocation list is missing, unreadable or outdated. The last good \
-            one stays in use, and clients whose issuer has none are refused. The alarm names the \
-            lists, and clears when they are usable.",
-        remedy: "Renew the list in `crlfile`, or make its URL reachable from the node.",
+        meaning: "A certificate revocation list is missing, unreadable, outdated, or ignored because \
+            it is older than an earlier one. The last good one stays in use. The alarm names each \
+            list with its address, and clears when it is usable.",
+        remedy: "Make its address reachable from the node, or put the list into `crlfile`.",
     }
     DataFolderRestored = "data_folder_restored" {
         meaning: "The node started from an old copy of its data folder. It catches up from the \
             other members, but sessions without copies are back at the older state.",
         remedy: "Find out how the folder was replaced. Do not restore one member's folder into a \
             live cluster; replace the member instead.",
+    }
+    CertificateExpiring = "certificate_expiring" {
+        meaning: "A certificate that the node presents or trusts has expired, or will within 30 days.",
+        remedy: "Renew it and reload the node. `GET /certificates` and the web UI list all of them.",
+    }
+    SitesLockedOut = "sites_locked_out" {
+        meaning: "The named sites or invited clusters have pinned a self-signed certificate that this \
+            cluster lacks: it was restored from a backup from before a rotation, or a rotation was \
+            finished with `--force`.",
+        remedy: "Restore a later backup, or invite them again with `--replace`.",
     }
     ClockSkew = "clock_skew" {
         meaning: "The node's wall clock differs from the leader's by more than 5 s. Expiry and \

@@ -142,6 +142,8 @@ impl Engine {
             let ends_pause = is_success && flight.number > wait.failed_after;
             match fate {
                 _ if flight.number <= wait.failed_after && wait.refused.is_empty() => {}
+                // The older refused messages still wait for a success, so the search for one goes on.
+                Fate::GivenUp(_) if wait.is_probe(flight.seq) => wait.release(2, &mut step.out),
                 Fate::GivenUp(_) => wait.reopen(2, &mut step.out),
                 // The oldest message has left without an answer, so the round has not asked yet.
                 _ if !is_success && !wait.refused.is_empty() && !wait.is_probe(flight.seq) => {

@@ -14,7 +14,7 @@ use super::rule_sets::{self, RuleSets};
 use super::{lines, locate, read};
 
 /// Listener settings that only tune performance and do not restrict access.
-const TUNING: &str = "acceptors active_n allow_origin_absence backlog buffer check_origins ciphers compress depth dhfile \
+const TUNING: &str = "acceptors active_n allow_origin_absence backlog buffer check_origins compress depth dhfile \
     fail_if_no_subprotocol gc_after_handshake high_watermark honor_cipher_order idle_timeout max_frame_size mqtt_piggyback nodelay \
     proxy_protocol_timeout recbuf reuse_sessions reuseaddr secure_renegotiate send_timeout send_timeout_close sndbuf \
     supported_subprotocols tls_versions tune_buffer verify_protocol_header";
@@ -115,6 +115,7 @@ fn listener_setting(draft: &mut Draft, at: &str, rest: &[&str], key: &str, value
         ["rate_limit"] => {
             return draft.set(&format!("{at}.bytes_rate"), value.replace(',', "/"));
         }
+        ["ciphers"] => return draft.note_ciphers(key, value),
         ["key_password"] => format!("{at}.ssl_options.password"),
         ["tls_versions"] if value == "tlsv1.3" => format!("{at}.ssl_options.versions"),
         [

@@ -162,6 +162,9 @@ fn split_options(
         {
             draft.note(*level, &key, advice);
         }
+        if key.starts_with("ciphers") {
+            draft.note_ciphers(&key, &value);
+        }
         match key.as_str() {
             "listener" => {
                 let (port, host) = first_word(&value);

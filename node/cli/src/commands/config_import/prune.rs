@@ -43,6 +43,7 @@ impl Draft {
     ) -> Self {
         self.extract_files();
         self.close_zones();
+        self.note_listener_ciphers();
         (0..PASSES).for_each(|_| self.prune());
         let mut named = Vec::new();
         named_files(&self.config, &KeyPath::root(), &mut named);

@@ -35,6 +35,7 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Invite(invite) => run_invite(invite, remote),
         LinkCommand::Accept(accept) => run_accept(accept, remote),
         LinkCommand::Sites(sites) => run_sites(sites, remote),
+        LinkCommand::Rotate(rotate) => super::rotate::run_rotate(rotate, remote),
         LinkCommand::EditSite(edit) => super::sites::run_edit_site(edit, remote),
         LinkCommand::Revoke(revoke) => run_revoke(revoke, remote),
         LinkCommand::Add(add) => run_add(add, remote),

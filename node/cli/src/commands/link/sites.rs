@@ -111,7 +111,8 @@ impl TermsArgs {
 
 /// Changes the topics or limits of a site, which keeps its login and its queue.
 ///
-/// The filters of a direction replace its former ones. The site reconnects and then uses them.
+/// The filters of a direction replace its former ones. The site reconnects and then uses them,
+/// within any limits that it has set itself.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -310,6 +311,9 @@ pub(crate) fn run_sites(args: &SitesArgs, remote: &RemoteArgs) -> Result<Exit, F
             cells(site, &["name", "status", "since", "queued", "ip_address", "expires_at"]);
         if site["edit_pending"] == true {
             row[1] += ", edit pending";
+        }
+        if site["rotation_pending"] == true {
+            row[1] += ", rotation pending";
         }
         let health = &site["health"];
         let volume = health["volume_used"].as_u64().zip(health["volume_limit"].as_u64());

@@ -1,0 +1,120 @@
+//! Renews the login of an invited site or cluster, and with it the certificates that it trusts (decision
+//! 69). The site's new key names that trust, so the hub learns at the next login that both have arrived.
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use serde_json::json;
+use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::control::Renewal;
+use spanmq_state::{Revision, State};
+
+use crate::accept::{password, patched, stored_link};
+use crate::terms::pem;
+use crate::{SelfSigned, Site, digest};
+
+/// Separates the ID of the trust from the random part of a key.
+const SEPARATOR: char = '~';
+
+fn trust_id(authorities: &[String]) -> String {
+    digest(&authorities.join(" "))
+}
+
+impl Site {
+    /// The certificates that the site should trust. `own` are the hub's.
+    pub fn wanted_authorities(&self, own: Option<&SelfSigned>) -> Vec<String> {
+        let own = own.filter(|_| self.terms.is_pinned());
+        own.map_or_else(|| self.terms.authorities.clone(), SelfSigned::authorities)
+    }
+
+    fn known_trust(&self) -> String {
+        self.login.trust.clone().unwrap_or_else(|| trust_id(&self.terms.authorities))
+    }
+
+    /// Whether the site trusts other certificates than it should.
+    pub fn lacks_trust(&self, own: Option<&SelfSigned>) -> bool {
+        self.known_trust() != trust_id(&self.wanted_authorities(own))
+    }
+
+    /// Whether the site has yet to take new trust or a new login.
+    pub fn needs_renewal(&self, own: Option<&SelfSigned>) -> bool {
+        self.login.is_due || self.lacks_trust(own)
+    }
+
+    /// What to send the site, if it needs a renewal and has accepted its invitation.
+    pub fn renewal(&self, own: Option<&SelfSigned>) -> Option<Renewal> {
+        let key = self.login.key_digest.clone().filter(|_| self.needs_renewal(own))?;
+        let wanted = self.wanted_authorities(own);
+        let trust = trust_id(&wanted);
+        Some(Renewal { key, trust, authorities: self.lacks_trust(own).then_some(wanted) })
+    }
+
+    /// This site, which is to get a new login.
+    #[must_use]
+    pub fn rotating_login(mut self) -> Self {
+        self.login.is_due = self.accepted_ms.is_some();
+        self
+    }
+
+    /// This site, which is to trust these CA certificates in DER instead of its present ones.
+    #[must_use]
+    pub fn rotating_trust(mut self, certificates: &[impl AsRef<[u8]>]) -> Self {
+        self.login.trust = Some(self.known_trust());
+        self.terms.trust(certificates);
+        self
+    }
+
+    /// This site after its first login with `key`.
+    pub(crate) fn bound_to(mut self, key: &str, now_ms: u64) -> Self {
+        let login = &mut self.login;
+        login.trust = key.split_once(SEPARATOR).map(|(id, _)| id.into()).or(login.trust.take());
+        login.renewed_ms = login.key_digest.replace(digest(key)).map(|_| now_ms);
+        login.is_due = false;
+        self.accepted_ms.get_or_insert(now_ms);
+        self
+    }
+
+    /// When the site first logged in with its present key, if it has had another.
+    pub fn renewed_ms(&self) -> Option<u64> {
+        self.login.renewed_ms
+    }
+
+    /// What the cluster keeps when this record is restored from a backup: a later login stays.
+    #[must_use]
+    pub fn restored_into(mut self, state: &State) -> Self {
+        let live = Self::of(state, self.terms.invitee(), &self.name);
+        let live = live.filter(|it| it.secret_digest == self.secret_digest);
+        if let Some(live) = live.filter(|it| it.renewed_ms() > self.renewed_ms()) {
+            (self.login, self.accepted_ms) = (live.login, live.accepted_ms);
+            self.terms.authorities = live.terms.authorities;
+        }
+        self
+    }
+}
+
+/// The stored link `name` after a renewal, and the revision that it replaces. `None` if the renewal is
+/// not for the link's present key.
+///
+/// # Errors
+/// The reason why the link cannot take the renewal.
+pub fn renewed_link(
+    state: &State,
+    name: &str,
+    renewal: &Renewal,
+    random: [u8; 18],
+) -> Result<Option<(LinkConfig, Revision)>, String> {
+    let Some((own, link, revision)) = stored_link(state, name) else { return Ok(None) };
+    let Some(old) = password(&link).filter(|it| digest(it.newest_key()) == renewal.key) else {
+        return Ok(None);
+    };
+    if renewal.trust.len() > 64 || BASE64_URL_SAFE_NO_PAD.decode(&renewal.trust).is_err() {
+        return Err("the request is malformed".to_owned());
+    }
+    let key = format!("{}{SEPARATOR}{}", renewal.trust, BASE64_URL_SAFE_NO_PAD.encode(random));
+    let mut patch = json!({ "password": old.renewed(&key) });
+    if let Some(authorities) = &renewal.authorities {
+        if link.ssl.cacertfile.as_ref().is_some_and(|it| !it.contains("-----BEGIN")) {
+            return Err("the link's cacertfile is a file, which only you can change".to_owned());
+        }
+        patch["ssl"] = json!({ "cacertfile": pem(authorities) });
+    }
+    Ok(Some((patched(&link, &patch, &own)?, revision)))
+}
