@@ -85,8 +85,10 @@ impl Hub {
         supervisor
             .spawn("SUBACKs for sites", move || parts.1.clone().hold_subacks(parts.0.clone()));
         let parts = (common.clone(), hub.clone());
-        supervisor
-            .spawn("renewals", move || crate::renewals::send(parts.0.clone(), parts.1.clone()));
+        supervisor.spawn("renewals", move || {
+            let (common, hub) = parts.clone();
+            crate::renewals::send(common, move |site| hub.connection_of(site))
+        });
         hub
     }
 

@@ -200,6 +200,20 @@ impl Caller {
         }
     }
 
+    /// The reply to a message or ping from a cluster to which this node runs no link.
+    fn without_link(&mut self, cluster: &Arc<str>, payload: &[u8]) -> ControlReply {
+        // The link has not started on this node yet. Disconnect, so that the remote resends the
+        // message; it would not after a negative acknowledgement.
+        if self.shared.ports.leader.has_link(cluster) {
+            return ControlReply::Disconnect(ReasonCode::SERVER_BUSY);
+        }
+        if payload.is_empty() {
+            return ControlReply::Ack(PING_REFUSED);
+        }
+        self.log_drop(cluster, &DropCause::UnknownLink);
+        ControlReply::Ack(ReasonCode::NOT_AUTHORIZED)
+    }
+
     /// Checks one message from a remote. If it is dropped, returns its final reply. Otherwise adds
     /// it to its link's entry in `deliveries`, and returns a placeholder reply, which is replaced
     /// once the message has been delivered.
@@ -217,16 +231,7 @@ impl Caller {
                     deliveries.push(self.admit(cluster.clone(), link));
                     deliveries.len() - 1
                 }
-                // The link has not started on this node yet. Disconnect, so that the remote resends
-                // the message; it would not after a negative acknowledgement.
-                None if self.shared.ports.leader.has_link(cluster) => {
-                    return ControlReply::Disconnect(ReasonCode::SERVER_BUSY);
-                }
-                None if payload.is_empty() => return ControlReply::Ack(PING_REFUSED),
-                None => {
-                    self.log_drop(cluster, &DropCause::UnknownLink);
-                    return ControlReply::Ack(ReasonCode::NOT_AUTHORIZED);
-                }
+                None => return self.without_link(cluster, &payload),
             },
         };
         let Some(delivery) = deliveries.get_mut(index) else {

@@ -21,6 +21,7 @@ mod demand;
 mod events;
 mod expiry;
 mod forwarder;
+mod half_check;
 mod handshake;
 mod health;
 mod heartbeats;

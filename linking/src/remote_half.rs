@@ -1,25 +1,14 @@
-//! What a link's connections on this node know about the remote's half, and the check of that half
-//! on a second connection (W-37).
+//! What a link's connections on this node know about the remote's half (W-37).
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::num::NonZeroU16;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use spanmq_link_protocol::forward::Verdict;
-use spanmq_link_protocol::ids::{self, NodeHash};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_link_protocol::replication::{ANSWER_LIMIT, Phase};
-
-use crate::client::{Connection, Login, Opened, Packet, open};
-use crate::context::LinkContext;
-use crate::handshake::Handshake;
-
-/// Minimum interval between two checks of one address, however many connections ask.
-const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(200);
+use spanmq_link_protocol::replication::Phase;
 
 /// The state that a link's actors share about the remote's half.
 #[derive(Debug, Default)]
@@ -30,10 +19,10 @@ pub(crate) struct RemoteHalf {
     /// Whether a forwarding connection was refused, which the replication actor may not know yet.
     has_refused_check: AtomicBool,
     /// When a check was sent to which the remote replied that it lacks this node's routes.
-    forgotten_at: Mutex<Option<Instant>>,
+    pub(crate) forgotten_at: Mutex<Option<Instant>>,
     /// The start and result of the last check of each address. The lock is held during a check,
     /// because all use the same client ID.
-    checks: tokio::sync::Mutex<HashMap<SocketAddr, (Instant, Verdict)>>,
+    pub(crate) checks: tokio::sync::Mutex<HashMap<SocketAddr, (Instant, Verdict)>>,
 }
 
 impl RemoteHalf {
@@ -69,98 +58,6 @@ impl RemoteHalf {
     }
 }
 
-fn is_about_half(reason: &Reason) -> bool {
+pub(crate) fn is_about_half(reason: &Reason) -> bool {
     matches!(reason.word, ReasonWord::UnknownCluster | ReasonWord::LinkDisabledAtRemote)
-}
-
-/// A handshake that checks the remote's half. It repeats that of this node's replication actor,
-/// because a new actor's expiry makes early EMQX releases delete the routes of other clusters (W-15).
-pub(crate) struct CheckHandshake {
-    handshake: Handshake,
-    started: Instant,
-}
-
-impl CheckHandshake {
-    /// `number` distinguishes the node's connections. The incarnation must be on disk (W-11).
-    pub(crate) fn begin(
-        context: &LinkContext,
-        connection: &Connection,
-        (number, id): (u32, NonZeroU16),
-        incarnation: u64,
-    ) -> Self {
-        let LinkContext { common, link, .. } = context;
-        let names = (&*common.local_cluster, link.name.as_str());
-        let replies_to = format!("{}:check:{number}", common.node);
-        let handshake =
-            Handshake::begin(connection, names, (&common.node, incarnation), &replies_to, id);
-        Self { handshake, started: Instant::now() }
-    }
-
-    /// Handles a packet, and returns the verdict once there is one.
-    pub(crate) fn receive(
-        &mut self,
-        context: &LinkContext,
-        connection: &Connection,
-        packet: &Packet,
-    ) -> Option<Verdict> {
-        match self.handshake.receive(connection, packet) {
-            Ok(None) => None,
-            Ok(Some(wants_bootstrap)) => {
-                if wants_bootstrap {
-                    *context.state.remote_half.forgotten_at.lock() = Some(self.started);
-                }
-                Some(Verdict::Works)
-            }
-            Err(reason) if is_about_half(&reason) => Some(Verdict::Refused),
-            // A half that objects to our name for it, or to one more actor, does take messages.
-            Err(Reason {
-                word: ReasonWord::BadRemoteClusterName | ReasonWord::Refused, ..
-            }) => Some(Verdict::Works),
-            Err(reason) => Some(Verdict::Denied(reason)),
-        }
-    }
-}
-
-/// Checks the remote's half at `peer`, which is the link's address number `position`. The connections
-/// of a pool share a check that starts after they have asked.
-pub(crate) async fn check(context: Arc<LinkContext>, position: usize, peer: SocketAddr) -> Verdict {
-    let asked_at = Instant::now();
-    let mut checks = context.state.remote_half.checks.lock().await;
-    match checks.get(&peer) {
-        Some((started, verdict)) if *started > asked_at => return verdict.clone(),
-        Some((started, _)) => {
-            tokio::time::sleep_until((*started + CHECK_INTERVAL_MIN).into()).await
-        }
-        None => checks.retain(|_, (started, _)| started.elapsed() < Duration::from_secs(60)),
-    }
-    let started = Instant::now();
-    let verdict = match ask(&context, position, peer).await {
-        Ok(verdict) => verdict,
-        Err(reason) if reason.word.is_refusal() => Verdict::Denied(reason),
-        Err(reason) => Verdict::Unanswered(reason),
-    };
-    checks.insert(peer, (started, verdict.clone()));
-    verdict
-}
-
-async fn ask(context: &LinkContext, position: usize, peer: SocketAddr) -> Result<Verdict, Reason> {
-    let LinkContext { common, link, state, .. } = context;
-    let client_id = ids::probe(&link.clientid, &NodeHash::of(&common.node), 0);
-    let login = Login::link_protocol(link, state.status.server(), client_id).at(position, peer);
-    let Opened { connection, round_trip, .. } = open(&login).await.map_err(|it| it.reason)?;
-    let incarnation = common.incarnations.current(&link.name).await;
-    let mut handshake =
-        CheckHandshake::begin(context, &connection, (0, NonZeroU16::MIN), incarnation);
-    let answer = async {
-        loop {
-            let packets = connection.receive(usize::MAX).await?;
-            let receive = |packet| handshake.receive(context, &connection, packet);
-            if let Some(verdict) = packets.iter().find_map(receive) {
-                return Ok(verdict);
-            }
-        }
-    };
-    let result = tokio::time::timeout(ANSWER_LIMIT + round_trip * 6, answer).await;
-    connection.disconnect();
-    result.unwrap_or_else(|_| Err(ReasonWord::HandshakeTimeout.into()))
 }

@@ -14,7 +14,6 @@ use spanmq_state::{Command, State};
 
 use crate::client::{Login, dial};
 use crate::context::Common;
-use crate::hub::Hub;
 use crate::probe::LIMIT;
 use crate::spec::link_spec;
 
@@ -42,8 +41,8 @@ fn due(state: &State) -> HashMap<String, Renewal> {
     Site::all(state).filter_map(of_site).collect()
 }
 
-/// Sends the renewals that are due, until the node stops.
-pub(crate) async fn send(common: Common, hub: Arc<Hub>) {
+/// Sends the renewals that are due, until the node stops. `connection_of` identifies a site's connection.
+pub(crate) async fn send(common: Common, connection_of: impl Fn(&str) -> Option<u64>) {
     let (mut seen, mut all, mut sent) = (None, HashMap::new(), HashMap::<String, Sent>::new());
     loop {
         let (began, digest) = (Instant::now(), common.ports.cluster.get(|it| it.access().digest()));
@@ -54,7 +53,7 @@ pub(crate) async fn send(common: Common, hub: Arc<Hub>) {
         }
         let send_if_due = |(login, renewal): (&String, &Renewal)| {
             let (invitee, name) = Invitee::of_login(login)?;
-            let connection = if invitee == Invitee::Site { hub.connection_of(name)? } else { 0 };
+            let connection = if invitee == Invitee::Site { connection_of(name)? } else { 0 };
             let pause = match sent.get(login).filter(|it| it.connection == connection) {
                 Some(last) if last.at.elapsed() < last.pause => return None,
                 Some(last) => REPEAT_PAUSES.1.min(last.pause * 2),

@@ -30,6 +30,10 @@ use crate::probe::{LIMIT, ProbeReport};
 use crate::registry::Wake;
 use sender::Sender;
 
+/// An unused connection is closed after this time. Azure's load balancers drop one silently after four
+/// minutes, and the next request on it would wait for its timeout.
+const IDLE_MAX: Duration = Duration::from_secs(180);
+
 /// Minimum interval from the start of a small batch to the next batch. It lets messages accumulate,
 /// since a batch costs both sides far more than one more message.
 const GATHER: Duration = Duration::from_millis(10);

@@ -174,9 +174,10 @@ pub(crate) fn configuration_warnings(config: &Config) -> Vec<(KeyPath, String)> 
 pub(crate) fn distrusting(state: &State, before: &[Chain], after: &[Chain]) -> Option<String> {
     let mut known = HashMap::new();
     let sites = Site::all(state).take_while(|_| before != after).filter(|site| {
-        *known.entry(site.terms.authorities.clone()).or_insert_with(|| {
+        let terms = site.present_terms();
+        *known.entry(terms.authorities.clone()).or_insert_with(|| {
             let trusts = |chain: &Chain| {
-                let authorities = site.terms.certificates().map(CertificateDer::from);
+                let authorities = terms.certificates().map(CertificateDer::from);
                 spanmq_tls::is_trusted(chain, authorities.collect())
             };
             before.iter().any(trusts) && !after.iter().any(trusts)

@@ -81,8 +81,8 @@ impl ReloadTargets {
         if let Ok(Some(sites)) = checking.await {
             tracing::warn!(
                 sites,
-                "invited sites do not trust the new certificate, and will fail to reconnect; send \
-                 them its CA now with `spanmq link rotate --ca FILE`, or go back to the old one"
+                "invited sites do not trust the new certificate, and will fail to reconnect; go \
+                 back to the old one until they have followed `spanmq link rotate --ca FILE`"
             );
         }
     }

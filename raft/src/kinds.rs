@@ -10,6 +10,8 @@ pub(crate) const REPORT: u16 = 4;
 pub(crate) const VOTE_WITH_REPORT: u16 = 5;
 /// A lease request whose answer also sets the cluster clock, from feature level 10.
 pub(crate) const DATED_LEASE: u16 = 6;
+/// A [`DATED_LEASE`] whose answer is followed by the steps of that clock, from feature level 11.
+pub(crate) const STEPPED_LEASE: u16 = 7;
 
 /// Request kinds on query connections.
 pub(crate) const SNAPSHOT_PART: u16 = 1;

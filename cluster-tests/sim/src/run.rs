@@ -96,8 +96,13 @@ fn play_plan(cluster: &mut Cluster, plan: &Plan, outcome: &mut Outcome) -> anyho
     // Ignore the timeout: the history then names the lost messages.
     let _ = cluster.run_until("", |_| Ok(clients.history.borrow().missing().is_none()));
 
-    let threads = std::fs::read_dir("/proc/self/task").map_or(THREADS, Iterator::count);
-    ensure!(threads == THREADS, "a node has started a thread, so the run is not repeatable");
+    let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+    let names =
+        Vec::from_iter(threads.flat_map(|it| std::fs::read_to_string(it.path().join("comm"))));
+    ensure!(
+        names.len() <= THREADS,
+        "a node has started a thread, so the run is not repeatable: {names:?}"
+    );
     Ok(())
 }
 

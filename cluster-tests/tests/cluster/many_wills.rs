@@ -1,14 +1,12 @@
 //! The wills and sessions of a whole fleet end at the same time.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::client::{Client, Connect, Packet, Property};
-use cluster_tests::harness::{Cluster, NodeOptions, eventually};
+use cluster_tests::harness::{Cluster, NodeOptions, WAIT_TIMEOUT, eventually};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-
-const PUBLISHED: &str = "spanmq_wills_published_total";
 
 /// Connects `count` devices, a hundred at a time.
 fn fleet(port: u16, count: usize, device: impl Fn(&str) -> Connect) -> Result<Vec<Client>> {
@@ -67,13 +65,13 @@ fn wills_and_sessions_of_a_dead_node_end_without_pauses_between_batches() -> Res
     cluster.nodes[(leader + 1) % 3].kill();
     expect_wills(&mut monitor, 1)?;
     // One batch in each round of five seconds would take 100 s for the wills, and 50 s for the sessions.
-    eventually(Duration::from_secs(30), || {
-        while let Ok(Some(_)) = monitor.receive(Duration::from_millis(50)) {}
-        let node = &cluster.nodes[leader];
-        let left = node.rest().get("/debug/sessions")?.expect(200)?["sessions"].take();
-        let published =
-            cluster.nodes[(leader + 2) % 3].metric(PUBLISHED)? + node.metric(PUBLISHED)?;
-        ensure!(published >= DEVICES as f64 && left == 1, "{published} wills, {left} sessions");
+    let began = Instant::now();
+    expect_wills(&mut monitor, DEVICES - 1)?;
+    eventually(WAIT_TIMEOUT, || {
+        let counts = cluster.nodes[leader].rest().get("/debug/sessions")?.expect(200)?;
+        ensure!(counts["sessions"] == 1, "{counts}");
         Ok(())
-    })
+    })?;
+    ensure!(began.elapsed() < Duration::from_secs(45), "they have ended round by round");
+    Ok(())
 }

@@ -2,9 +2,10 @@
 
 use anyhow::{Result, ensure};
 use cluster_tests::chaos::clock;
-use cluster_tests::client::{Client, Property};
+use cluster_tests::client::{Client, Connect, Property};
 use cluster_tests::harness::links::{
-    ACL, SETTLE, Setup, create_link, link_becomes, link_body, routes_learnt, running,
+    ACL, SETTLE, Setup, create_link, link_becomes, link_body, metrics_become, routes_learnt,
+    running,
 };
 use cluster_tests::harness::tools::missing;
 use cluster_tests::harness::{Cluster, Fault, FaultProxy, Node, NodeOptions, eventually};
@@ -74,6 +75,7 @@ fn box_is_corrected_during_an_outage(ahead_s: i64, is_cluster_link: bool) -> Res
     };
     alarm(0)?;
     expect_alarm(0)?;
+    metrics_become(&site.nodes[0], "hub", |it| it["forwarding"]["success"] == 1)?;
     line.set(Fault::reset());
     link_becomes(&site, "hub", |link| link["status"] != "running")?;
     (1..20).try_for_each(&mut alarm)?;
@@ -100,7 +102,8 @@ fn messages_for_an_mqtt_link_keep_their_lifetime_when_a_late_clock_is_corrected(
 
 #[test]
 fn messages_for_a_cluster_link_keep_their_lifetime_when_a_late_clock_is_corrected() -> Result<()> {
-    box_is_corrected_during_an_outage(-HOURS_3, true)
+    // That is more than `limits.message_expiry` at the remote.
+    box_is_corrected_during_an_outage(-30 * 86_400, true)
 }
 
 #[test]
@@ -124,4 +127,24 @@ fn member_with_a_wrong_clock_raises_an_alarm_until_it_is_corrected() -> Result<(
     has_alarm(&cluster.nodes[0], true)?;
     clock::set(dir.path(), 0)?;
     has_alarm(&cluster.nodes[0], false)
+}
+
+#[test]
+fn members_that_join_after_a_step_keep_the_deadlines_from_before_it() -> Result<()> {
+    let Some((options, dir)) = with_clock(-HOURS_3)? else { return Ok(()) };
+    let mut cluster = Cluster::start_with("grown", 1, &options)?;
+    let (mut sensor, _) = Client::connect(cluster.nodes[0].mqtt_port(), &Connect::new("sensor"))?;
+    let id = sensor.send_publish("state", b"on", 1, true, &[Property::Four(EXPIRY, 600)])?;
+    sensor.finish_publish(id, 1)?;
+    clock::set(dir.path(), 0)?;
+    eventually(SETTLE, || {
+        ensure!(cluster.nodes[0].log().contains("the clock has jumped forwards"));
+        Ok(())
+    })?;
+    cluster.add(&NodeOptions::default())?;
+    let mut reader = Client::simple(cluster.nodes[1].mqtt_port(), "reader")?;
+    reader.subscribe("state", 0)?;
+    let message = reader.received()?;
+    ensure!(matches!(message.property(EXPIRY), Some(Property::Four(_, 480..=600))), "{message:?}");
+    Ok(())
 }

@@ -83,6 +83,24 @@ fn suspended_member_of_a_shared_group_counts_as_absent() -> Result<()> {
 }
 
 #[test]
+fn other_nodes_route_to_a_resumed_subscription_when_the_request_is_answered() -> Result<()> {
+    let cluster = Setup::default().start("two", 2)?;
+    let mut app = Client::simple(cluster.nodes[1].mqtt_port(), "app")?;
+    app.subscribe("t/#", 0)?;
+    let mut device = Client::simple(cluster.nodes[0].mqtt_port(), "device")?;
+    let (rest, path) =
+        (cluster.nodes[0].rest(), "/authorization/sources/built_in_database/rules/clients/app");
+    let rules = json!({ "rules": [{ "permission": "deny", "action": "all", "topic": "t/#" }] });
+    for round in 0..10 {
+        rest.put(path, &rules)?.expect(204)?;
+        rest.delete(path)?.expect(204)?;
+        device.publish("t/event", &[round], 1)?;
+        assert_eq!(app.payload()?, [round]);
+    }
+    Ok(())
+}
+
+#[test]
 fn offline_session_queues_nothing_while_denied_also_after_a_crash() -> Result<()> {
     let (mut cluster, connect) =
         (Setup::default().start("one", 1)?, Connect::new("app").persistent());
@@ -90,7 +108,9 @@ fn offline_session_queues_nothing_while_denied_also_after_a_crash() -> Result<()
     app.subscribe("t/#", 1)?;
     app.disconnect()?;
     deny(&cluster, true)?;
-    eventually(SETTLE, || cluster.nodes[0].rest().get("/routes/t%2F%23")?.expect(404))?;
+    eventually(SETTLE, || {
+        cluster.nodes[0].rest().get("/routes")?.expect_text(200, r#""data":[]"#)
+    })?;
     cluster.nodes[0].kill();
     cluster.nodes[0].start()?;
     is_shown(&cluster, true)?;

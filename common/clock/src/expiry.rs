@@ -80,10 +80,17 @@ pub fn corrected_ms(ms: u64) -> u64 {
     if ms >= AFFECTS_UNTIL_MS.load(Relaxed) { ms } else { state().steps.corrected_ms(ms) }
 }
 
-/// The steps so far, to save beside the clock's value.
+/// The steps so far, to save beside the clock's value and to send to followers.
 #[must_use]
 pub fn steps() -> Steps {
     state().steps.clone()
+}
+
+/// Takes the steps of the leader's clock. Call it after [`follow`].
+pub fn adopt(leader: Steps) {
+    let mut state = state();
+    state.steps.adopt(leader);
+    AFFECTS_UNTIL_MS.store(state.steps.affects_until_ms(), Relaxed);
 }
 
 /// Continues the clock of an earlier run. `now_ms` is its present value, or `None` after a boot.

@@ -20,6 +20,13 @@ struct Step {
     is_correction: bool,
 }
 
+impl Step {
+    /// Whether the clocks of both steps have skipped some of the same time.
+    fn overlaps(&self, other: &Self) -> bool {
+        self.at_ms < other.at_ms + other.by_ms && other.at_ms < self.at_ms + self.by_ms
+    }
+}
+
 /// The steps so far, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Steps {
@@ -46,6 +53,24 @@ impl Steps {
         self.list.push(Step { boot_ms: self.boot_ms, at_ms, by_ms, is_correction });
         self.list.drain(..self.list.len().saturating_sub(STEPS_MAX));
         self.boot_ms += by_ms;
+    }
+
+    /// Takes the leader's steps, because its deadlines are replicated to members that have not seen them.
+    pub(crate) fn adopt(&mut self, leader: Self) {
+        let mut all = leader.list;
+        for own in &self.list {
+            match all.iter_mut().find(|it| it.overlaps(own)) {
+                None => all.push(*own),
+                // This member has taken the same step, perhaps later.
+                Some(it) if it.by_ms.abs_diff(own.by_ms) <= SPREAD_MS => {
+                    (it.boot_ms, it.at_ms) = (it.boot_ms.min(own.boot_ms), it.at_ms.max(own.at_ms));
+                }
+                Some(_) => {}
+            }
+        }
+        all.sort_by_key(|it| it.at_ms);
+        all.drain(..all.len().saturating_sub(STEPS_MAX));
+        self.list = all;
     }
 
     /// No later time is affected by a step.
@@ -127,6 +152,27 @@ mod tests {
         steps.add(BOOT + 5 * HOUR, HOUR);
         assert_eq!(steps.corrected_ms(BOOT + 1), BOOT + 1 + 4 * HOUR);
         assert_eq!(steps.corrected_ms(BOOT + 4 * HOUR), BOOT + 5 * HOUR);
+    }
+
+    #[test]
+    fn member_counts_each_step_of_the_leader_once_whatever_it_has_seen() {
+        // It has booted with the right time, with a wrong one, or has taken the step a minute later.
+        for (boot_ms, step) in [
+            (BOOT + 5 * HOUR, None),
+            (BOOT + HOUR / 2, Some((BOOT + HOUR / 2, 5 * HOUR))),
+            (BOOT, Some((BOOT + HOUR + 60_000, 3 * HOUR))),
+        ] {
+            let mut member = Steps::NONE;
+            member.boot(boot_ms, true);
+            step.into_iter().for_each(|(at_ms, by_ms)| member.add(at_ms, by_ms));
+            for _ in 0..2 {
+                member.adopt(after_a_step(true));
+                assert_eq!(
+                    [BOOT + 5, BOOT + 6 * HOUR].map(|it| member.shift_ms(it)),
+                    [3 * HOUR, 0]
+                );
+            }
+        }
     }
 
     #[test]

@@ -10,8 +10,12 @@ use spanmq_link_protocol::retained::initial;
 use spanmq_state::command::{ClusterCommand, ROTATION_LEVEL};
 use spanmq_state::{Command, Revision, State};
 
-use crate::edit::limits_key;
 use crate::{Identity, Invitation, Invitee, Password};
+
+/// The key of the replicated setting with a site's own limits. They outlast the edits that hide them.
+pub(crate) fn limits_key(link: &LinkConfig) -> String {
+    format!("links.limits/{}/{}", link.name, link.clientid)
+}
 
 /// The link that a site has once it has accepted an invitation.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,12 +8,7 @@ use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, State};
 use spanmq_topic::{TopicFilter, intersect, is_subset, union};
 
-use crate::accept::{patched, stored_link};
-
-/// The key of the replicated setting with a site's own limits. They outlast the edits that hide them.
-pub(crate) fn limits_key(link: &LinkConfig) -> String {
-    format!("links.limits/{}/{}", link.name, link.clientid)
-}
+use crate::accept::{limits_key, patched, stored_link};
 
 /// How the site's operator has narrowed one direction.
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -40,6 +40,11 @@ impl<'a> Password<'a> {
         self.keys().next().unwrap_or_default()
     }
 
+    /// Whether this password has replaced `earlier` in a rotation.
+    pub fn is_renewal_of(&self, earlier: &Self) -> bool {
+        self.secret == earlier.secret && self.keys().skip(1).any(|it| it == earlier.newest_key())
+    }
+
     /// This password with one more key.
     pub(crate) fn renewed(&self, key: &str) -> String {
         let Self { hub_id, issued_ms, secret, .. } = self;

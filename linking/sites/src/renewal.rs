@@ -9,10 +9,12 @@ use spanmq_state::{Revision, State};
 
 use crate::accept::{password, patched, stored_link};
 use crate::terms::pem;
-use crate::{SelfSigned, Site, digest};
+use crate::{SelfSigned, Site, Terms, digest};
 
 /// Separates the ID of the trust from the random part of a key.
 const SEPARATOR: char = '~';
+/// How many sites an invitation looks at. A change of the listener's CA concerns all of them.
+const SAMPLE_MAX: usize = 200;
 
 fn trust_id(authorities: &[String]) -> String {
     digest(&authorities.join(" "))
@@ -56,10 +58,21 @@ impl Site {
 
     /// This site, which is to trust these CA certificates in DER instead of its present ones.
     #[must_use]
-    pub fn rotating_trust(mut self, certificates: &[impl AsRef<[u8]>]) -> Self {
+    pub fn rotating_trust(mut self, certificates: &[impl AsRef<[u8]>], is_for_all: bool) -> Self {
+        self.login.has_common_trust = is_for_all;
+        self.login.former_authorities = self.present_terms().authorities;
         self.login.trust = Some(self.known_trust());
         self.terms.trust(certificates);
         self
+    }
+
+    /// The terms with the CA certificates that the site trusts now, which lag during a rotation.
+    pub fn present_terms(&self) -> Terms {
+        let mut terms = self.terms.clone();
+        if self.login.trust == Some(trust_id(&self.login.former_authorities)) {
+            terms.authorities.clone_from(&self.login.former_authorities);
+        }
+        terms
     }
 
     /// This site after its first login with `key`.
@@ -68,6 +81,9 @@ impl Site {
         login.trust = key.split_once(SEPARATOR).map(|(id, _)| id.into()).or(login.trust.take());
         login.renewed_ms = login.key_digest.replace(digest(key)).map(|_| now_ms);
         login.is_due = false;
+        if login.trust != Some(trust_id(&login.former_authorities)) {
+            login.former_authorities.clear();
+        }
         self.accepted_ms.get_or_insert(now_ms);
         self
     }
@@ -77,16 +93,34 @@ impl Site {
         self.login.renewed_ms
     }
 
-    /// What the cluster keeps when this record is restored from a backup: a later login stays.
+    /// What the cluster keeps when this record is restored from a backup. A later invitation, a later
+    /// login and a running rotation stay.
     #[must_use]
     pub fn restored_into(mut self, state: &State) -> Self {
-        let live = Self::of(state, self.terms.invitee(), &self.name);
-        let live = live.filter(|it| it.secret_digest == self.secret_digest);
-        if let Some(live) = live.filter(|it| it.renewed_ms() > self.renewed_ms()) {
+        let Some(live) = Self::of(state, self.terms.invitee(), &self.name) else { return self };
+        if live.secret_digest != self.secret_digest {
+            return if live.issued_ms > self.issued_ms { live } else { self };
+        }
+        let progress = |it: &Self| (it.renewed_ms(), it.needs_renewal(None));
+        if progress(&live) > progress(&self) {
             (self.login, self.accepted_ms) = (live.login, live.accepted_ms);
             self.terms.authorities = live.terms.authorities;
         }
         self
+    }
+}
+
+impl Terms {
+    /// Adds the CAs that a rotation has sent to other sites beside these, because the listener will
+    /// change to one of them.
+    pub fn join_rotation(&mut self, state: &State) {
+        let is_wider = |site: &Site| {
+            let theirs = &site.terms.authorities;
+            site.login.has_common_trust && self.authorities.iter().all(|it| theirs.contains(it))
+        };
+        if let Some(site) = Site::all(state).take(SAMPLE_MAX).find(is_wider) {
+            self.authorities = site.terms.authorities;
+        }
     }
 }
 

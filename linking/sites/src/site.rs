@@ -43,6 +43,12 @@ pub(crate) struct Login {
     /// The ID of the certificates that the site trusts. `None` for those of the terms.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) trust: Option<String>,
+    /// The CA certificates that the site still trusts, while it lacks those of the terms.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) former_authorities: Vec<String>,
+    /// Whether the CA certificates of the terms come from a rotation for all sites.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_common_trust: bool,
     /// Whether an operator has asked for a new key.
     #[serde(rename = "is_login_due", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_due: bool,

@@ -207,11 +207,10 @@ impl LinkBuffer {
                 fetch.is_waiting = true;
                 return false;
             }
-            let (lane, is_qos0) =
-                (head.lane.wrapping_add(log.id.into()), head.qos == Qos::AtMostOnce);
+            let lane = head.lane.wrapping_add(log.id.into());
+            let candidate = Candidate { seq, lane, is_qos0: head.qos == Qos::AtMostOnce };
             let target = || target_of(log, entry, self.target.as_ref());
-            let admission =
-                self.engine.admit(&mut fetch.turn, Candidate { seq, lane, is_qos0 }, target);
+            let admission = self.engine.admit(&mut fetch.turn, candidate, target);
             let Admission::Send { has_failed } = admission else {
                 is_paced.then(|| self.pace.refund());
                 if admission == Admission::Stop {
@@ -227,13 +226,13 @@ impl LinkBuffer {
                 fetch.unreadable.push(seq);
                 continue;
             };
-            let left = |ends: u64| Duration::from_millis(ends.saturating_sub(now_ms));
+            let after = |ends: u64| fetch.now + Duration::from_millis(ends.saturating_sub(now_ms));
             let is_from_outage = head.at_ms <= self.reordered_ms.max(self.adopted_ms);
             let has_waited = head.is_late(now_ms) || is_from_outage;
             let is_reordered = has_failed || head.at_ms <= self.adopted_ms;
             fetch.bytes += payload.len();
             fetch.items.push(Item {
-                expires_at: head.ends_ms(max_age).map(|ends| fetch.now + left(ends)),
+                expires_at: head.ends_ms(max_age).map(after),
                 class: ClassTag { is_deferred: is_live_first && is_from_outage, ..tag },
                 may_be_overtaken: is_reordered || has_classes && has_waited,
                 is_retained: head.is_retained,

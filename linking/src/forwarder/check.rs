@@ -9,7 +9,7 @@ use spanmq_link_protocol::reason::ReasonWord;
 
 use super::ForwardActor;
 use crate::client::{self, Packet, Task};
-use crate::remote_half::{self, CheckHandshake};
+use crate::half_check::{self, CheckHandshake};
 
 /// A check that has no verdict yet.
 pub(super) enum Running {
@@ -44,7 +44,7 @@ impl ForwardActor {
             }
             Check::SecondConnection => {
                 let (position, peer) = connection.peer;
-                let verdict = stream::once(remote_half::check(context, position, peer));
+                let verdict = stream::once(half_check::check(context, position, peer));
                 let done = |verdict, actor: &mut Self, ctx: &mut _| actor.checked(verdict, ctx);
                 Running::Task { _task: Task::of(verdict, ctx, done) }
             }

@@ -6,6 +6,7 @@ use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::crossing::Trail;
 use spanmq_link_protocol::forward::Item;
 use spanmq_link_protocol::message::MessageRecord;
+use spanmq_state::AHEAD_MAX_MS;
 
 use crate::buffer::{decode, encode_like};
 use crate::context::LinkContext;
@@ -18,8 +19,7 @@ pub(super) fn outgoing(context: &LinkContext, items: &mut [Item]) {
     let skew_ms = || context.state.status.server().clock_skew_ms();
     let remote_ahead_ms = link.is_cluster_link().then(skew_ms).flatten().unwrap_or(0);
     for item in items {
-        let expires_early = remote_ahead_ms > 0 && item.expires_at.is_some();
-        if (item.predates_step || ahead_ms != 0 || expires_early)
+        if (item.predates_step || ahead_ms != 0 || remote_ahead_ms > 0)
             && let Some(mut record) = decode(item.payload.clone())
         {
             if item.predates_step {
@@ -42,9 +42,13 @@ fn correct(record: &mut MessageRecord) {
 fn convert(link: &LinkConfig, record: &mut MessageRecord, ahead_ms: i64, remote_ahead_ms: i64) {
     // The date of a retained message orders it at the remote, and so must never go back.
     let keeps_date = record.retain && link.sink.is_none();
-    record.timestamp_ms -= if keeps_date { 0 } else { ahead_ms };
-    // The remote measures the age with its own clock (W-43).
-    extend(record, remote_ahead_ms - if keeps_date { ahead_ms } else { 0 });
+    // The remote measures the age with its own clock (W-43). A date follows that clock only if ours is so
+    // far behind that the cluster clock has not continued from the stored dates.
+    if keeps_date && remote_ahead_ms <= AHEAD_MAX_MS.cast_signed() {
+        extend(record, remote_ahead_ms - ahead_ms);
+    } else {
+        record.timestamp_ms += remote_ahead_ms.max(0) - ahead_ms;
+    }
 }
 
 /// Converts a message that a cluster link has received to the expiry clock.

@@ -9,7 +9,7 @@ use spanmq_link_protocol::config::HttpOptions;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::sink::{Event, HttpCredentials, HttpRequest, HttpResponse, Verdict};
 
-use super::sender::IDLE_MAX;
+use super::IDLE_MAX;
 use crate::client::{self, Login, Stage, Stream, millis};
 use crate::probe::ProbeReport;
 

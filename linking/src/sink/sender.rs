@@ -1,6 +1,6 @@
 //! The common interface of the HTTP and Kafka senders.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use spanmq_link_protocol::config::{Receiver, Sink};
 use spanmq_link_protocol::reason::Reason;
@@ -10,10 +10,6 @@ use super::http::HttpSender;
 use super::kafka::KafkaSender;
 use crate::client::Login;
 use crate::probe::ProbeReport;
-
-/// An unused connection is closed after this time. Azure's load balancers drop one silently after four
-/// minutes, and the next request on it would wait for its timeout.
-pub(super) const IDLE_MAX: Duration = Duration::from_secs(180);
 
 pub(super) enum Sender {
     Http(Box<HttpSender>),
@@ -42,7 +38,7 @@ impl Sender {
         }
     }
 
-    /// Closes the connections that were not used for [`IDLE_MAX`]. Returns when the next one is due.
+    /// Closes the connections that were not used for [`super::IDLE_MAX`]. Returns when the next one is due.
     pub(super) fn close_idle(&mut self) -> Option<Instant> {
         match self {
             Self::Http(http) => http.close_idle(),

@@ -3,6 +3,7 @@
 mod detached;
 mod portion;
 mod residence;
+mod suspended;
 
 use std::collections::{HashSet, VecDeque};
 use std::num::NonZeroU16;
@@ -15,8 +16,8 @@ use portion::Pacing;
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{FlowId, MessageId, Publisher, Session, SubscriptionOptions, Will};
-use spanmq_state::command::Subscription as StoredSubscription;
 use spanmq_topic::{Subscription, TopicName};
+use suspended::Suspended;
 
 use super::dating::{ConnDates, Date};
 use super::denial_log::LoggedDenials;
@@ -84,10 +85,6 @@ pub(crate) struct Slot {
     pub(super) memory: SlotMemory,
 }
 
-/// The subscriptions of a session that the rules deny at present, and that have no routes.
-#[derive(Default)]
-pub(super) struct Suspended(pub(super) HashSet<Subscription>);
-
 /// A session's state in `partition::queue_memory`.
 #[derive(Default)]
 pub(super) struct SlotMemory {
@@ -100,31 +97,6 @@ pub(super) struct SlotMemory {
 }
 
 impl Slot {
-    pub(crate) fn is_suspended(&self, filter: &Subscription) -> bool {
-        self.suspended.as_ref().is_some_and(|it| it.0.contains(filter))
-    }
-
-    /// Returns whether the subscription was suspended.
-    pub(super) fn end_suspension(&mut self, filter: &Subscription) -> bool {
-        let was_suspended = self.suspended.as_mut().is_some_and(|it| it.0.remove(filter));
-        self.suspended.take_if(|it| it.0.is_empty());
-        was_suspended
-    }
-
-    /// The subscriptions that are not suspended.
-    pub(super) fn routed(&self) -> impl Iterator<Item = (&Subscription, &SubscriptionOptions)> {
-        self.session.subscriptions().filter(|(filter, _)| !self.is_suspended(filter))
-    }
-
-    /// A subscription as the directory stores it.
-    pub(super) fn stored(
-        &self,
-        filter: &Subscription,
-        options: SubscriptionOptions,
-    ) -> StoredSubscription {
-        crate::ports::stored_form(filter, options).suspended(self.is_suspended(filter))
-    }
-
     /// Whether the session has messages that its client has yet to receive or acknowledge.
     pub(crate) fn has_queue(&self) -> bool {
         let session = &self.session;

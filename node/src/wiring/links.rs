@@ -377,8 +377,7 @@ impl LocalInterest for LinkingPorts {
 
 impl LocalPublish for LinkingPorts {
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes) {
-        // Convert the link's records into broker messages. One with an invalid topic would get the
-        // outcome "no subscribers", but topics were already checked.
+        // A record with an invalid topic would get "no subscribers", but topics were checked.
         let now = (spanmq_clock::expiry_clock_ms(), Instant::now());
         let messages: Vec<_> = records
             .into_iter()

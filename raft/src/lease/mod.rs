@@ -12,7 +12,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use spanmq_port::RequestError;
-use spanmq_state::{Incarnation, Millis, command::DATES_LEVEL};
+use spanmq_state::command::{DATES_LEVEL, STEPS_LEVEL};
+use spanmq_state::{Incarnation, Millis};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::consensus::Consensus;
@@ -50,6 +51,25 @@ pub(crate) struct LeaseAnswer {
 pub(crate) struct DatedAnswer {
     lease: LeaseAnswer,
     clock: Report,
+}
+
+impl DatedAnswer {
+    /// The answer to a request of this kind.
+    pub(crate) fn encode(self, kind: u16) -> Bytes {
+        match kind {
+            kinds::STEPPED_LEASE => {
+                codec::encode(&(self, spanmq_clock::steps().to_numbers())).into()
+            }
+            _ => codec::encode(&self).into(),
+        }
+    }
+
+    fn decode(kind: u16, bytes: &[u8]) -> Option<(Self, Vec<u64>)> {
+        match kind {
+            kinds::STEPPED_LEASE => codec::decode(bytes).ok(),
+            _ => Some((codec::decode(bytes).ok()?, Vec::new())),
+        }
+    }
 }
 
 /// This node lost its leadership while waiting for the lease holders to apply a change.
@@ -243,12 +263,15 @@ impl Leases {
         let (sent, limit) = (LeaseTime::now(), self.options.lag_max);
         let answer = if self.consensus.level() >= DATES_LEVEL {
             let request = codec::encode(&(LeaseRequest { applied }, self.identity.incarnation()));
-            let answer = peer.raft(kinds::DATED_LEASE, request.into(), limit).await;
-            let answer = answer.ok().and_then(|bytes| codec::decode(&bytes).ok());
-            answer.map(|DatedAnswer { lease, clock }| {
+            let has_steps = self.consensus.level() >= STEPS_LEVEL;
+            let kind = if has_steps { kinds::STEPPED_LEASE } else { kinds::DATED_LEASE };
+            let answer = peer.raft(kind, request.into(), limit).await;
+            let answer = answer.ok().and_then(|bytes| DatedAnswer::decode(kind, &bytes));
+            answer.map(|(DatedAnswer { lease, clock }, steps)| {
                 let (mut own, now) = (self.clock.lock(), LeaseTime::now());
                 own.follow(sent, now, clock);
                 set_expiry_clock(&own, now, false);
+                spanmq_clock::adopt(spanmq_clock::Steps::from_numbers(&steps));
                 lease
             })
         } else {

@@ -157,9 +157,9 @@ impl RequestHandler for RaftRequests {
                 let answer = server.leases.answer_lease(from.node_id.0, &body_of(&body)?)?;
                 Ok(codec::encode(&answer).into())
             }
-            kinds::DATED_LEASE => {
+            kinds::DATED_LEASE | kinds::STEPPED_LEASE => {
                 let answer = server.leases.answer_dated_lease(from.node_id.0, &body_of(&body)?)?;
-                Ok(codec::encode(&answer).into())
+                Ok(answer.encode(kind))
             }
             kind => Err(RequestError::UnknownKind { kind }),
         }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{CodecError, decode, encode};
+pub use crate::retained::COPIED_LEVEL;
 use crate::retained::Timing;
 use crate::types::{Incarnation, NodeId};
 
@@ -88,8 +89,8 @@ pub const NO_SPACE_LEVEL: u32 = 10;
 /// From this level on, nodes exchange control messages with remotes, and admit invited clusters.
 pub const CONTROL_LEVEL: u32 = 10;
 
-/// From this level on, a retained write remembers the value that a link had copied before it.
-pub const COPIED_LEVEL: u32 = 11;
+/// From this level on, lease renewals carry the steps of the leader's clock.
+pub const STEPS_LEVEL: u32 = 11;
 
 /// From this level on, members choose among several self-signed certificates, and admit rotated logins.
 pub const ROTATION_LEVEL: u32 = 11;

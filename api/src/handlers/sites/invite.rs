@@ -191,7 +191,10 @@ async fn trust_listener(shared: &Shared, state: &State, terms: &mut Terms) -> Ap
             terms.authorities = own.authorities();
             terms.server_name = Some(spanmq_tls::CLUSTER_NAME.to_owned());
         }
-        None => terms.trust(&roots?),
+        None => {
+            terms.trust(&roots?);
+            terms.join_rotation(state);
+        }
     }
     Ok(())
 }

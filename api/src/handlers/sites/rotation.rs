@@ -133,7 +133,7 @@ fn renewed(state: &State, NewRotation { names, cacert, .. }: &NewRotation) -> Ap
             "Those that pin the self-signed certificate or have no TLS need no CA; leave them out",
         ));
     }
-    Ok(sites.into_iter().map(|it| it.rotating_trust(&certificates)).collect())
+    Ok(sites.into_iter().map(|it| it.rotating_trust(&certificates, names.is_empty())).collect())
 }
 
 async fn finish(shared: web::Data<Shared>, body: Body<FinishRotation>) -> ApiResult<HttpResponse> {

@@ -65,6 +65,9 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ),
     ("GET /sites", "", "", 0),
     ("PUT /sites/{name}", "", r#"{"max_age_s":60}"#, 0),
+    ("GET /rotation", "", "", 0),
+    ("POST /rotation", "", r#"{"names":["NAME"]}"#, 0),
+    ("POST /rotation/finish", "", "{}", 409),
     ("DELETE /sites/{name}", "", "", 0),
     (
         "POST /cluster/invitations",

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::ensure;
-use cluster_tests::harness::free_port;
+use cluster_tests::harness::{command, free_port};
 
 use super::*;
 
@@ -230,7 +230,8 @@ fn sites_lose_no_message_through_a_restore_a_new_certificate_a_new_key_and_new_l
     let trusted = backup(&away)?["links"][0]["ssl"]["cacertfile"].to_string();
     assert_eq!(trusted.matches("BEGIN").count(), 1, "the site has dropped the old certificate");
     link(&hub.cluster, "revoke a --yes", 0, "revoked")?;
-    has_reason(&a, "invitation_revoked")
+    // The token is from before the hub was rebuilt.
+    has_reason(&a, "invitation_of_other_cluster")
 }
 
 #[test]
@@ -276,6 +277,56 @@ fn site_follows_a_change_of_the_root_ca_and_takes_no_ca_that_would_lock_it_out()
     assert!(hub.cluster.nodes[0].log().contains("invited sites do not trust the new certificate"));
     link(&hub.cluster, "rotate nobody", 3, "nobody")?;
     link(&hub.cluster, "rotate --new-key", 1, "no self-signed certificate")
+}
+
+/// Runs `spanmq backup` or `spanmq restore` on a file.
+fn as_admin(at: &Cluster, words: &[&str], file: &std::path::Path) -> Result<()> {
+    let api = format!("http://{}", at.nodes[0].addresses().api);
+    let words = [words, &[file.to_str().context("a path")?, "--api", &api]].concat();
+    command(&words, &[("SPANMQ_USER", "admin"), ("SPANMQ_PASSWORD", "correct horse")], b"", 0)
+        .map(drop)
+}
+
+#[test]
+fn restore_into_a_running_cluster_keeps_renewed_logins_and_replaced_invitations() -> Result<()> {
+    let hub = PinnedHub::start()?;
+    let (a, leaked) = (hub.add_site("a")?, hub.add_site("b")?);
+    let (of_hub, of_site) = (hub.dir.path().join("hub"), hub.dir.path().join("site"));
+    as_admin(&hub.cluster, &["backup"], &of_hub)?;
+    as_admin(&a, &["backup"], &of_site)?;
+    for step in ["rotate --new-key", "rotate --finish"] {
+        link(&hub.cluster, step, 0, "")?;
+        pending(&hub.cluster, &[])?;
+    }
+    link(&hub.cluster, "invite b --replace", 0, "")?;
+    as_admin(&hub.cluster, &["restore", "--yes"], &of_hub)?;
+    as_admin(&a, &["restore", "--yes"], &of_site)?;
+    reconnect(&hub.cluster, &["a"])?;
+    let old = Connect::new("spanmq-site:b").login("spanmq-site:b", &password(&leaked)?);
+    assert!(Client::connect(hub.cluster.nodes[0].mqtt_port(), &old).is_err());
+    Ok(())
+}
+
+#[test]
+fn change_of_the_root_ca_covers_absent_and_new_sites_and_outlasts_a_restore() -> Result<()> {
+    let (mut hub, mut away, late) = (hub(1)?, site()?, site()?);
+    accept(&away, &hub.invite("away --topic t")?)?;
+    away.nodes[0].stop()?;
+    let (saved, old) = (backup(&hub.cluster)?, std::fs::read_to_string(hub.ca_file())?);
+    hub.replace_root()?;
+    let both = old + &std::fs::read_to_string(hub.ca_file())?;
+    std::fs::write(hub.ca_file(), &both)?;
+    hub.cluster.nodes[0].rest().post("/rotation", &json!({ "cacert": both }))?.expect(200)?;
+    let records = json!({ "version": 1, "records": saved["records"] });
+    admin(&hub.cluster)?.post("/backup/import", &records)?.expect(204)?;
+    accept(&late, &hub.invite("late --topic t")?)?;
+    pending(&hub.cluster, &["away"])?;
+    ensure!(hub.cluster.nodes[0].reload()?);
+    eventually(LIMIT, || {
+        ensure!(hub.cluster.nodes[0].log().contains(r#"sites="away""#));
+        Ok(())
+    })?;
+    reconnect(&hub.cluster, &["late"])
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use cluster_tests::harness::links::change_link;
+use cluster_tests::harness::links::{Setup, change_link};
 use cluster_tests::harness::{Cluster, eventually};
 use serde_json::{Value, json};
 use yaml_rust2::{Yaml, YamlLoader};
@@ -27,7 +27,12 @@ fn read(path: &str) -> anyhow::Result<String> {
 /// Returns the metrics of a node with one site and one link. The link's remote is unreachable, since
 /// values do not matter.
 fn exported() -> anyhow::Result<Exposition> {
-    let cluster = Cluster::start("monitored", 1)?;
+    let made = rcgen::generate_simple_self_signed(["broker".into()])?;
+    let setup =
+        Setup::default().file("own.pem", &(made.cert.pem() + &made.signing_key.serialize_pem()));
+    let options = r#"ssl_options { certfile = "DIR/own.pem", keyfile = "DIR/own.pem" }"#;
+    let listener = format!("listeners.ssl.a {{ bind = \"127.0.0.1:0\", {options} }}");
+    let cluster = setup.config(&listener).start("monitored", 1)?;
     let rest = cluster.nodes[0].rest();
     let link = json!({
         "name": "eu", "server": "127.0.0.1:1", "clientid": "c", "topics": ["t/#"],

@@ -139,21 +139,29 @@ fn others(section: &mut Section<'_>) {
             anonymous(node)?;
             std::thread::sleep(Duration::from_millis(150));
         }
+        let is_listed = |_| {
+            std::thread::sleep(Duration::from_millis(100));
+            node.rest().get("/banned").is_ok_and(|it| it.text.contains("device"))
+        };
         let refused = || if anonymous(node)? { Err(anyhow::anyhow!("admitted")) } else { Ok(()) };
-        let bans = || node.rest().get("/banned")?.expect_text(200, "device");
-        Ok(eventually(Duration::from_secs(1), bans).is_ok()
-            && eventually(WAIT_TIMEOUT, refused).is_ok())
+        Ok((0..15).any(is_listed) && eventually(WAIT_TIMEOUT, refused).is_ok())
     };
     let on = format!("{OPEN}flapping_detect {{ enable = true, max_count = 2 }}");
-    for setting in ["enable = false", "max_count = 9", "window_time = 100ms", "ban_time = 0s"] {
+    for setting in ["enable = false", "max_count = 9", "window_time = 100ms"] {
         section.add((&on, &format!("flapping_detect.{setting}")), false, is_banned);
     }
+    section.add((&on, "flapping_detect.ban_time = 3650d"), true, move |node| {
+        anyhow::ensure!(is_banned(node)?);
+        let bans = node.rest().get("/banned")?.expect(200)?;
+        let year = |field: &str| bans["data"][0][field].as_str().unwrap()[..4].parse::<u32>();
+        Ok(year("until")? > year("at")? + 1)
+    });
 }
 
 /// Makes the node ask its service about each of `names`. Returns whether all were allowed.
 fn ask(node: &Node, is_login: bool, names: &[&str]) -> Result<bool> {
     if is_login {
-        let login = |name: &&str| is_admitted(node, &Connect::new("device").login(name, "planted"));
+        let login = |name: &&str| is_admitted(node, &Connect::new(name).login(name, "planted"));
         return names.iter().try_fold(true, |all, name| Ok(login(name)? && all));
     }
     let mut client = Client::simple(node.mqtt_port(), "device")?;

@@ -18,6 +18,8 @@ const HOLD_AFTER: u32 = 8;
 const HOLD_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A success older than this says nothing about the remote's present settings.
 const SUCCESS_COUNTS_FOR: Duration = Duration::from_secs(60);
+/// Replaces [`REFUSED_MAX`] while the last success counts, because a wrong setting is then less likely.
+const REFUSED_AFTER_SUCCESS_MAX: usize = 1_024;
 /// Maximum number of messages parked in one turn, so that the buffer is not locked for long.
 const PARKED_PER_TURN: usize = 4_096;
 
@@ -320,7 +322,11 @@ impl Engine {
 
     /// How many messages of one wait may be refused before it only probes.
     fn refused_max(&self, now: Instant) -> usize {
-        if self.is_selective(now) { usize::MAX } else { REFUSED_MAX }
+        match self.success {
+            _ if self.is_selective(now) => usize::MAX,
+            Some((_, at)) if now < at + SUCCESS_COUNTS_FOR => REFUSED_AFTER_SUCCESS_MAX,
+            _ => REFUSED_MAX,
+        }
     }
 
     /// Whether a message needs a batch of its own, so that an answer is about it and harms no other.

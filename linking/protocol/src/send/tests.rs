@@ -169,6 +169,15 @@ fn good_messages_between_long_runs_of_refused_ones_arrive_promptly() {
 }
 
 #[test]
+fn good_message_inside_a_refused_backlog_of_one_topic_is_found_after_a_recent_success() {
+    let remote = |it: Message| if it.seq.is_multiple_of(101) { Says::Yes } else { Says::Never };
+    with_backlog((1, 530), remote, |world| {
+        world.run(30 * SECOND);
+        assert!(world.arrived.len() == 6 && world.is_in_order(), "{:?}", world.arrived);
+    });
+}
+
+#[test]
 fn new_topic_is_tried_at_once_after_an_hour_of_refusals() {
     let remote = |it: Message| if it.topic == 1 { Says::Yes } else { Says::Never };
     with_backlog((1, 100), remote, |world| {

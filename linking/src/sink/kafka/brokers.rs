@@ -14,7 +14,7 @@ use tokio::task::{Id, JoinSet};
 
 use super::connection::{Connection, Dialer, Stages};
 use crate::client::{Failed, Stage};
-use crate::sink::sender::IDLE_MAX;
+use crate::sink::IDLE_MAX;
 
 /// Bounds of the time after which a broker without a response no longer holds up the others.
 const GRACE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));

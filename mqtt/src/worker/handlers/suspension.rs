@@ -4,9 +4,11 @@
 //! links do not announce it and the session's next primary keeps it suspended.
 
 use smallvec::SmallVec;
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{RetainHandling, SubscriptionOptions};
 use spanmq_state::command::SubscriptionChange;
 use spanmq_topic::Subscription;
+use tokio::sync::oneshot;
 
 use super::{directory, subscribe};
 use crate::ports::{Action, from_stored};
@@ -15,8 +17,11 @@ use crate::worker::route_waits::{PendingSuback, Requester};
 
 type Subscriptions = Vec<(Subscription, SubscriptionOptions)>;
 
+/// Ends when the publishers of all nodes know the routes of resumed subscriptions.
+pub(crate) type Resumed = oneshot::Receiver<Vec<ReasonCode>>;
+
 /// Applies the present rules to the subscriptions of one session.
-pub(crate) fn recheck_session(cx: &mut SlotCx<'_>) {
+pub(crate) fn recheck_session(cx: &mut SlotCx<'_>) -> Option<Resumed> {
     let (authorize, slot) = (&cx.worker.shared.ports.authorize, &*cx.slot);
     let (mut denied, mut allowed, mut undecided) = (Vec::new(), Vec::new(), Vec::new());
     for (filter, options) in slot.session.subscriptions() {
@@ -37,8 +42,8 @@ pub(crate) fn recheck_session(cx: &mut SlotCx<'_>) {
     }
     suspend(cx, &denied);
     store(cx, &denied);
-    resume(cx, allowed);
     undecided.into_iter().for_each(|it| ask_service(cx, it));
+    resume(cx, allowed)
 }
 
 /// Suspends what the directory lists as suspended, in a session that was recovered from a journal.
@@ -67,14 +72,15 @@ fn suspend(cx: &mut SlotCx<'_>, subscriptions: &Subscriptions) {
 }
 
 /// Gives subscriptions their routes back, and sends their retained messages as after a SUBSCRIBE.
-fn resume(cx: &mut SlotCx<'_>, subscriptions: Subscriptions) {
+fn resume(cx: &mut SlotCx<'_>, subscriptions: Subscriptions) -> Option<Resumed> {
     if subscriptions.is_empty() {
-        return;
+        return None;
     }
+    let (reply, resumed) = oneshot::channel();
     let mut pending = PendingSuback {
         key: cx.key,
         connection: cx.slot.conn.as_ref().map_or(0, |it| it.number),
-        requester: Requester::Operator(tokio::sync::oneshot::channel().0),
+        requester: Requester::Operator(reply),
         codes: Vec::new(),
         batch: 0,
         added: Vec::new(),
@@ -89,6 +95,7 @@ fn resume(cx: &mut SlotCx<'_>, subscriptions: Subscriptions) {
     }
     store(cx, &subscriptions);
     subscribe::await_routes(cx, pending);
+    Some(resumed)
 }
 
 /// Resumes a subscription that no rule denies any more, if the authorization service allows it.

@@ -186,7 +186,11 @@ impl Client {
             }
             other => other.to_string(),
         };
-        Failure::new(Exit::Unreachable, format!("{}: {what}; is a node running there?", self.base))
+        let advice = match what.contains("received fatal alert") {
+            true => "if the API asks for a certificate, check --client-cert and --client-key",
+            false => "is a node running there?",
+        };
+        Failure::new(Exit::Unreachable, format!("{}: {what}; {advice}", self.base))
     }
 
     pub(crate) fn post(&self, path: &str, body: &Value) -> ApiResult {

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
+use spanmq_sites::Password;
 
 use crate::Exit;
 use crate::api::client::{Client, segment};
@@ -121,10 +122,10 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<Exit, Failure> {
 
 pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     let backup = Backup::open(&args.file)?;
-    let document = &backup.first;
     let target = Target::of(&args.remote)?;
     let client = Client::for_links(&target, &args.remote)?;
     let present = client.post("/backup/export", &json!({}))?;
+    let document = &with_renewed_logins(backup.first.clone(), &present);
     let mut steps = plan(document, &present);
     if backup.messages > 0 {
         steps.push(("replace", format!("{} retained messages", backup.messages)));
@@ -155,6 +156,30 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     let links = args.remote.command(&["link", "ls"]);
     out::notice(format!("restored; check the links with `{links}`"));
     Ok(printed)
+}
+
+/// The backup with the present login and trust of each link that has followed a rotation since. Its
+/// remote no longer accepts the earlier ones.
+fn with_renewed_logins(mut document: Value, present: &Value) -> Value {
+    fn password(link: &Value) -> Option<Password<'_>> {
+        Password::parse(link["password"].as_str()?.as_bytes())
+    }
+    let mut files = items(&document["certificates"]).to_vec();
+    for link in document["links"].as_array_mut().into_iter().flatten() {
+        let is_renewal = |live: &&Value| {
+            let both = password(live).zip(password(link));
+            live["name"] == link["name"]
+                && both.is_some_and(|(live, saved)| live.is_renewal_of(&saved))
+        };
+        let Some(live) = items(&present["links"]).iter().find(is_renewal) else { continue };
+        link["password"] = live["password"].clone();
+        if live["ssl"]["cacertfile"].is_string() {
+            link["ssl"]["cacertfile"] = live["ssl"]["cacertfile"].clone();
+            files.retain(|it| it["link"] != live["name"] || it["field"] != "cacertfile");
+        }
+    }
+    document["certificates"] = files.into();
+    document
 }
 
 /// Restores the retained messages, and goes on if the cluster's limits refuse some. Returns the first

@@ -13,7 +13,6 @@ use spanmq_topic::{NameTable, TopicName, check_name};
 
 use crate::changes::{Changes, Event, StoredWrite};
 use crate::cluster::command::Limits;
-use crate::command::COPIED_LEVEL;
 use crate::digest::EntryHash;
 use crate::payload::{MovablePayload, Payload};
 use crate::shards::{SHARDS, Shards, shard_of};
@@ -21,7 +20,7 @@ use crate::types::{Millis, Opaque, Revision};
 use command::{RetainedCommand, RetainedRef, RetainedReply};
 pub use order::{AHEAD_MAX_MS, CONCURRENT_MS, Timing};
 use stamps::Tombstones;
-pub use stamps::{Stamp, Writer};
+pub use stamps::{COPIED_LEVEL, Stamp, Writer};
 
 /// The retained message of one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::digest::EntryHash;
 use crate::types::{Epoch, Millis};
 
+/// From this level on, a retained write remembers the value that a link had copied before it.
+pub const COPIED_LEVEL: u32 = 11;
+
 /// Memory budget for tombstones; beyond it the oldest are evicted. The value affects the replicated
 /// state, so it must be equal on all nodes.
 const TOMBSTONE_BYTES_MAX: usize = 4 << 20;

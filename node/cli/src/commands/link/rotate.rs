@@ -61,7 +61,9 @@ pub(crate) fn run_rotate(args: &RotateArgs, remote: &RemoteArgs) -> Result<Exit,
     }
     let pending = items(&rotation["pending"]);
     if args.finish {
+        out::notice("the old certificate is withdrawn");
         out::warning(None, "take a new backup now: earlier ones lack the key that sites trust");
+        return Ok(Exit::Ok);
     }
     out::notice(match (pending.len(), items(&rotation["certificates"]).len() > 1) {
         (0, false) => "all have followed".to_owned(),
@@ -70,7 +72,9 @@ pub(crate) fn run_rotate(args: &RotateArgs, remote: &RemoteArgs) -> Result<Exit,
         }
         (count, _) => {
             let command = remote.command(&["link", "rotate", "--status"]);
-            format!("{count} will follow when they are connected; see `{command}`")
+            format!(
+                "{count} will follow once they are connected and run 0.5.0 or later; see `{command}`"
+            )
         }
     });
     if pending.is_empty() {

@@ -78,13 +78,7 @@ impl Restore {
                 self.node = Some(node);
                 fresh(self.state.routes.nodes.insert(node, run), "node twice")
             }
-            Record::Seen { group, filter } => {
-                let run = self.node.and_then(|node| self.state.routes.nodes.get_mut(&node));
-                let replacing = run.and_then(|run| run.replacing.as_mut());
-                let replacing = replacing.ok_or("a replacement without its node")?;
-                Arc::make_mut(replacing).see((group, filter));
-                Ok(())
-            }
+            Record::Seen { group, filter } => self.replacing().map(|it| it.see((group, filter))),
             Record::Route { filter, nodes, groups } => self.route(filter, nodes, groups),
             Record::Epochs { .. }
             | Record::Session { .. }
@@ -113,6 +107,13 @@ impl Restore {
             }
             of_a_remote => self.remotes(of_a_remote),
         }
+    }
+
+    /// The running replacement of the routes of the node whose records are being read.
+    fn replacing(&mut self) -> Result<&mut Replacing, &'static str> {
+        let run = self.node.and_then(|node| self.state.routes.nodes.get_mut(&node));
+        let replacing = run.and_then(|run| run.replacing.as_mut());
+        replacing.map(Arc::make_mut).ok_or("a replacement without its node")
     }
 
     fn retained(&mut self, topic: &Arc<str>, message: RetainedMessage) -> Checked {

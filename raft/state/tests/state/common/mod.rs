@@ -293,13 +293,7 @@ fn others() -> impl Strategy<Value = Command> {
         dated_write(topic()),
         will_date(),
         topic().prop_map(|t| Command::Retained(RetainedCommand::Clear { topic: t.into() })),
-        (topic(), 1u64..20, any::<bool>()).prop_map(|(topic, revision, expires)| {
-            let messages = vec![RetainedRef { topic: topic.into(), revision }];
-            Command::Retained(match expires {
-                true => RetainedCommand::Expire { messages },
-                false => RetainedCommand::Matched { link: "eu".into(), messages },
-            })
-        }),
+        change_by_revision(topic()),
         (name(), any::<bool>()).prop_map(|(n, create_only)| Command::Access(AccessCommand::Put {
             kind: AccessKind::User,
             name: n.into(),
@@ -333,4 +327,16 @@ fn others() -> impl Strategy<Value = Command> {
 
 pub(crate) fn command() -> impl Strategy<Value = Command> {
     prop_oneof![4 => route(), 4 => session(), 2 => links(), 5 => remote(), 2 => others()]
+}
+
+fn change_by_revision(
+    topic: impl Strategy<Value = &'static str>,
+) -> impl Strategy<Value = Command> {
+    (topic, 1u64..20, any::<bool>()).prop_map(|(topic, revision, expires)| {
+        let messages = vec![RetainedRef { topic: topic.into(), revision }];
+        Command::Retained(match expires {
+            true => RetainedCommand::Expire { messages },
+            false => RetainedCommand::Matched { link: "eu".into(), messages },
+        })
+    })
 }
