@@ -38,6 +38,23 @@ impl Cluster {
         })
     }
 
+    /// Simulates a suspend of the machine on which all nodes run. The leader's clocks advance last,
+    /// because the others would take that for a step of its wall clock.
+    ///
+    /// # Errors
+    /// When there is no leader, or a running node does not answer.
+    pub fn suspend(&self, seconds: u32) -> anyhow::Result<()> {
+        let leader = self.leader()?;
+        let followers = (0..self.nodes.len()).filter(|it| *it != leader);
+        for node in followers.chain([leader]).map(|it| &self.nodes[it]) {
+            if node.pid().is_some() {
+                let body = serde_json::json!({ "seconds": seconds });
+                node.rest().post("/debug/sleep", &body)?.expect(204)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Starts `size` (at most five) nodes, and waits until all of them are voters and serve
     /// clients.
     ///

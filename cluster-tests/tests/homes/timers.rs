@@ -3,7 +3,6 @@
 use anyhow::{Context, Result, ensure};
 use cluster_tests::client::{Client, Connect, Property};
 use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
-use serde_json::json;
 
 use crate::state::drain;
 use crate::volatile::{connect, resume, until_shown};
@@ -16,13 +15,6 @@ const WILL_DELAY: u8 = 0x18;
 const STEP_S: u32 = 200;
 /// An interval that ends in the second step, unless the move restarts it.
 const INTERVAL_S: u32 = 2 * STEP_S - 1;
-
-fn advance_clocks(cluster: &Cluster) -> Result<()> {
-    for node in cluster.nodes.iter().filter(|it| it.pid().is_some()) {
-        node.rest().post("/debug/sleep", &json!({ "seconds": STEP_S }))?.expect(204)?;
-    }
-    Ok(())
-}
 
 /// Breaks the connection of a client whose will has its name as the payload.
 fn break_connection(node: &Node, name: &str, expiry_s: u32, delay_s: u32) -> Result<()> {
@@ -59,7 +51,7 @@ fn timers_continue(moved_by: fn(&mut Node) -> Result<()>) -> Result<()> {
     publish(0)?;
     publish(1)?;
 
-    advance_clocks(&cluster)?;
+    cluster.suspend(STEP_S)?;
     cluster.wait_for_copies()?;
     moved_by(&mut cluster.nodes[0])?;
     let node = &cluster.nodes[1];
@@ -67,7 +59,7 @@ fn timers_continue(moved_by: fn(&mut Node) -> Result<()>) -> Result<()> {
     resume(node, "returns")?.disconnect()?;
     until_shown(node, "expires", "connected", false)?;
     until_shown(node, "wills", "mqueue_len", 0)?;
-    advance_clocks(&cluster)?;
+    cluster.suspend(STEP_S)?;
 
     let (_, present) = connect(node, &Connect::new("expires").persistent())?;
     ensure!(!present, "an expired session was resumed");

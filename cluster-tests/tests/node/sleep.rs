@@ -5,18 +5,11 @@ use std::time::Duration;
 use cluster_tests::client::{Client, Connect, Packet, Property};
 use cluster_tests::harness::links::{Setup, linked, routes_learnt};
 use cluster_tests::harness::{Cluster, eventually};
-use serde_json::json;
 
 const SETTLE: Duration = Duration::from_secs(30);
+const TWO_HOURS_S: u32 = 7_200;
 /// A Message Expiry Interval of one minute.
 const A_MINUTE: Property = Property::Four(0x02, 60);
-
-fn sleep(cluster: &Cluster) -> anyhow::Result<()> {
-    for node in &cluster.nodes {
-        node.rest().post("/debug/sleep", &json!({ "seconds": 7_200 }))?.expect(204)?;
-    }
-    Ok(())
-}
 
 #[test]
 fn message_published_after_a_suspend_does_not_expire_early() -> anyhow::Result<()> {
@@ -25,8 +18,8 @@ fn message_published_after_a_suspend_does_not_expire_early() -> anyhow::Result<(
     subscriber.subscribe("g/#", 1)?;
     routes_learnt(&a.nodes[0], "b", 1)?;
     let mut publisher = Client::simple(a.nodes[0].mqtt_port(), "pub")?;
-    sleep(&a)?;
-    sleep(&b)?;
+    a.suspend(TWO_HOURS_S)?;
+    b.suspend(TWO_HOURS_S)?;
     let id = publisher.send_publish("g/kept", b"fresh", 1, true, &[A_MINUTE])?;
     assert_eq!(publisher.finish_publish(id, 1)?, 0, "the connection survives the suspend");
     assert_eq!(subscriber.payload()?, b"fresh");
@@ -62,7 +55,7 @@ fn suspend_expires_only_sessions_and_messages_with_shorter_lifetimes() -> anyhow
     // Expect two sessions, without the publisher's, because a single node keeps clean sessions out
     // of the directory.
     sessions_become(2)?;
-    sleep(&cluster)?;
+    cluster.suspend(TWO_HOURS_S)?;
     sessions_become(1)?;
     assert!(!Client::connect(port, &hour)?.1, "the one-hour session has expired");
     let (mut client, present) = Client::connect(port, &day)?;

@@ -114,7 +114,8 @@ impl Clock {
     pub(super) fn follow(&mut self, sent: LeaseTime, now: LeaseTime, report: Report) {
         let (own_ms, round_trip_ms) = (self.date_ms(now), now.0.saturating_sub(sent.0));
         let ahead_ms = own_ms.checked_sub(report.date_ms).filter(|it| *it <= round_trip_ms + 1);
-        let ahead_ms = ahead_ms.unwrap_or(round_trip_ms / 2);
+        // A round trip can include a suspend of the machine, so the guess must not amount to a step.
+        let ahead_ms = ahead_ms.unwrap_or(round_trip_ms.min(STEP_MIN_MS) / 2);
         let Report { date_ms, wall_ms, contacts } = report;
         *self =
             Self { at: now, date_ms: date_ms + ahead_ms, wall_ms: wall_ms + ahead_ms, contacts };
@@ -157,6 +158,15 @@ mod tests {
         // An answer that took 900 ms changes nothing.
         follower.follow(LeaseTime(5_300), LeaseTime(6_200), leader.report(LeaseTime(310)));
         assert_eq!(follower.date_ms(LeaseTime(6_200)), leader.date_ms(LeaseTime(1_200)));
+    }
+
+    #[test]
+    fn suspend_during_a_lease_request_does_not_put_the_follower_a_step_ahead() {
+        let leader = Clock::new(LeaseTime(0), NOON + 5);
+        let mut follower = Clock::new(LeaseTime(0), NOON);
+        let resumed = LeaseTime(2 * HOUR);
+        follower.follow(LeaseTime(0), resumed, leader.report(resumed));
+        assert!(follower.date_ms(resumed).abs_diff(leader.date_ms(resumed)) < STEP_MIN_MS);
     }
 
     #[test]

@@ -103,7 +103,11 @@ pub(super) fn the_machine_sleeps(grid: &Grid) -> anyhow::Result<()> {
     let mut live = Client::simple(grid.mqtt_port(2), "sleep-live")?;
     live.subscribe("sleep/#", 1)?;
     let before = sessions(0)?;
-    for place in 0..grid.places.len() {
+    // The leader comes last, because the others would take its suspend for a step of its clock.
+    let mut places = Vec::from_iter(0..grid.places.len());
+    let leader = grid.leader();
+    places.sort_by_key(|place| Some(*place) == leader);
+    for place in places {
         let asleep = json!({ "seconds": AHEAD_S });
         grid.direct(place, REST_LIMIT).post("/debug/sleep", &asleep)?.expect(204)?;
     }
