@@ -18,6 +18,7 @@ use spanmq_supervisor::Supervisor;
 use spanmq_tls::ClusterCertificates;
 
 const PERIOD: Duration = Duration::from_millis(500);
+const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 /// The certificates that this process serves.
 pub(crate) static SERVED: LazyLock<Arc<ClusterCertificates>> = LazyLock::new(Arc::default);
@@ -48,22 +49,24 @@ pub(crate) fn follow(raft: &RaftNode, broker: &BrokerHandle, supervisor: &Superv
 }
 
 async fn run(raft: RaftNode, broker: BrokerHandle) {
-    let mut served = None;
+    let (mut served, mut applied) = (None, raft.applied());
     loop {
-        let revision = SelfSigned::revision(&raft.state());
-        if std::mem::replace(&mut served, revision) != revision {
-            serve(&raft.state());
-            LOCKED_OUT.lock().clear();
-        }
         let mut all = broker.listeners().filter_map(|(it, _)| it.transport.tls().cloned());
-        if revision.is_none()
+        if SelfSigned::revision(&raft.state()).is_none()
             && all.any(|tls| tls.files.certificate.is_none())
             && let Err(error) = create(&raft).await
         {
             tracing::error!(%error, "cannot create the cluster's self-signed certificate");
         }
+        let revision = SelfSigned::revision(&raft.state());
+        if std::mem::replace(&mut served, revision) != revision {
+            serve(&raft.state());
+            LOCKED_OUT.lock().clear();
+        }
         note_locked_out(&raft);
-        tokio::time::sleep(PERIOD).await;
+        // An invitation can name a certificate as soon as it is stored, so follow the state closely.
+        tokio::time::sleep(PAUSE_MIN).await;
+        let _ = tokio::time::timeout(PERIOD, applied.changed()).await;
     }
 }
 
