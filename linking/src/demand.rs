@@ -10,6 +10,7 @@ use spanmq_link_protocol::config::{ParseContext, parse_stored};
 use spanmq_link_protocol::crossing::TransitDemand;
 use spanmq_link_protocol::interest::{LocalSubscription, Source};
 use spanmq_state::State;
+use spanmq_supervisor::ticker;
 use spanmq_topic::{TopicFilter, union};
 use tokio::task::spawn_blocking;
 
@@ -18,7 +19,7 @@ use crate::subscriptions::{Changed, Follower};
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Maximum time that the streams stay silent while the replicated state is unchanged.
-const IDLE: Duration = Duration::from_millis(250);
+const IDLE: Duration = Duration::from_millis(200);
 /// The pause after an update is this multiple of its duration, which bounds its CPU use.
 const PAUSE_FACTOR: u32 = 10;
 
@@ -136,27 +137,29 @@ fn follow<T: Clone + PartialEq + Send + 'static>(
     inputs: Inputs,
     compute: fn(&Inputs) -> T,
 ) -> impl Stream<Item = (Instant, Option<T>)> {
-    let applied = inputs.context.common.ports.cluster.applied();
+    let wakers = (inputs.context.common.ports.cluster.applied(), ticker(IDLE));
     stream::unfold(
-        (inputs, applied, None, Duration::ZERO),
-        move |(inputs, mut applied, last, pause)| async move {
-            if last.is_some() {
-                tokio::time::sleep(pause).await;
-                tokio::time::timeout(IDLE, applied.changed()).await.unwrap_or(Ok(())).ok()?;
+        (inputs, wakers, None, Instant::now()),
+        move |(inputs, mut wakers, last, not_before)| async move {
+            tokio::select! {
+                _ = wakers.1.tick() => {}
+                changed = wakers.0.changed() => changed.ok()?,
             }
+            if Instant::now() < not_before {
+                tokio::time::sleep_until(not_before.into()).await;
+            }
+            wakers.0.mark_unchanged();
             let as_of = Instant::now();
             let (inputs, has_changed) = inputs.catch_up().await?;
             if !has_changed {
-                return Some(((as_of, None), (inputs, applied, last, PAUSE_MIN)));
+                return Some(((as_of, None), (inputs, wakers, last, as_of + PAUSE_MIN)));
             }
             let (found, inputs) = spawn_blocking(move || (compute(&inputs), inputs)).await.ok()?;
             let update = (last.as_ref() != Some(&found)).then(|| found.clone());
             // The first update reads all subscriptions, which says nothing about the cost of the next.
             let took = if last.is_some() { as_of.elapsed() } else { Duration::ZERO };
-            Some((
-                (as_of, update),
-                (inputs, applied, Some(found), PAUSE_MIN.max(took * PAUSE_FACTOR)),
-            ))
+            let not_before = Instant::now() + PAUSE_MIN.max(took * PAUSE_FACTOR);
+            Some(((as_of, update), (inputs, wakers, Some(found), not_before)))
         },
     )
 }

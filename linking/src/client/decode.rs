@@ -178,8 +178,7 @@ impl Packets {
     /// Enables decompression for all bytes after the CONNACK.
     pub(super) fn expect_compression(&mut self) {
         self.bytes.advance_to(std::mem::take(&mut self.skipping));
-        self.inflow =
-            Some((Decompressor::default(), std::mem::replace(&mut self.bytes, BytesMut::new())));
+        self.inflow = Some((Decompressor::default(), std::mem::take(&mut self.bytes)));
     }
 
     /// Adds received bytes to the input buffer.

@@ -11,6 +11,7 @@ mod reader;
 mod record;
 pub(crate) mod runner_requests;
 pub(crate) mod site;
+mod ticks;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -343,7 +344,8 @@ impl Actor for MqttLink {
                 })
                 .finish(),
         );
-        ctx.run_interval(TICK, Self::tick);
+        let ticks = wrap_stream::<_, Self>(ticks::ticks(TICK));
+        ctx.spawn(ticks.map(|(), link, ctx| link.tick(ctx)).finish());
     }
 }
 

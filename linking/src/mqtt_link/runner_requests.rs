@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt as _, stream};
 use spanmq_link_protocol::config::PRIORITIES;
 use spanmq_link_protocol::forward::{ClassTag, Item};
 use spanmq_link_protocol::message::MessageRecord;
@@ -16,11 +16,12 @@ use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_reason_code::ReasonCode;
 
 use super::TICK;
+use super::ticks::ticks;
 use crate::context::LinkContext;
 use crate::nodes::{Kind, json, parse, request};
 use crate::registry::LinkState;
 
-const PHASE_PERIOD: Duration = Duration::from_millis(250);
+const PHASE_PERIOD: Duration = Duration::from_millis(300);
 /// Timeout for the requests between nodes that need no waiting to answer. A request fails sooner if
 /// the connection to the peer breaks.
 const ASK_LIMIT: Duration = Duration::from_secs(5);
@@ -196,9 +197,9 @@ async fn ask(context: &LinkContext, runner: u64, request: Bytes, limit: Duration
 /// Polls the node that holds the link's connection for the link's state. Yields nothing while this
 /// node holds the connection itself.
 pub(super) fn phases(context: Arc<LinkContext>) -> impl Stream<Item = (Phase, Option<Reason>)> {
-    stream::unfold(context, |context| async {
+    stream::unfold((context, Box::pin(ticks(PHASE_PERIOD))), |(context, mut ticks)| async {
         loop {
-            tokio::time::sleep(PHASE_PERIOD).await;
+            ticks.next().await?;
             let phase = match context.runner() {
                 None => (Phase::Disconnected, Some(ReasonWord::NoQuorum.into())),
                 Some(runner) if runner == context.common.node_id => continue,
@@ -207,7 +208,7 @@ pub(super) fn phases(context: Arc<LinkContext>) -> impl Stream<Item = (Phase, Op
                     (Phase::Connecting, Some(Reason::with_detail(ReasonWord::Starting, detail)))
                 }),
             };
-            return Some((phase, context));
+            return Some((phase, (context, ticks)));
         }
     })
 }
