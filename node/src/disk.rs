@@ -223,6 +223,12 @@ impl Folder {
     }
 }
 
+/// Ends the node, because only a restart can find out what the file holds now.
+pub(crate) fn exit_after_failed_sync(file: &Path, error: &io::Error) {
+    let file = file.display();
+    Critical("the disk").end(&format!("has failed to sync {file}: {error}; check the disk"));
+}
+
 fn lock_of(dir: &Path) -> io::Result<(u64, u64)> {
     fs::metadata(dir.join("raft").join("lock")).map(|lock| (lock.dev(), lock.ino()))
 }
@@ -288,7 +294,8 @@ pub(crate) fn keep_reserve(dir: &Path) {
     }
     let kept = File::create(&path).and_then(|mut file| {
         // Use random bytes, because some file systems allocate no space for zeros.
-        let block: Vec<u8> = (0..64 << 10).map(|_| rand::random()).collect();
+        let mut block = vec![0_u8; 64 << 10];
+        rand::fill(&mut block[..]);
         (0..RESERVE / block.len()).try_for_each(|_| file.write_all(&block))
     });
     if let Err(error) = kept {

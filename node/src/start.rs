@@ -71,6 +71,8 @@ pub(crate) fn run(
     preflight::ports(&config)?;
     let data_dir = config.node.data_dir.clone();
     disk::private_dir(&data_dir).map_err(|error| preflight::advise(error, &data_dir))?;
+    spanmq_host::names().keep_in(data_dir.join("hosts"));
+    spanmq_segment::on_failed_sync(disk::exit_after_failed_sync);
     if let Some(interval) = config.sync_interval.finite() {
         spanmq_segment::sync_in_background(interval)?;
     }

@@ -84,7 +84,16 @@ pub struct Addresses {
     /// Listener name (`tcp:default`, `wss:edge`) → address.
     pub mqtt: std::collections::BTreeMap<String, std::net::SocketAddr>,
     pub api: std::net::SocketAddr,
+    #[serde(deserialize_with = "resolve")]
     pub cluster: std::net::SocketAddr,
+}
+
+/// Reads an address that may have a host name, as `cluster.advertise` can give it.
+fn resolve<'de, D: serde::Deserializer<'de>>(from: D) -> Result<std::net::SocketAddr, D::Error> {
+    use serde::de::Error as _;
+    let all = std::net::ToSocketAddrs::to_socket_addrs(&String::deserialize(from)?);
+    let first = all.map_err(D::Error::custom)?.min();
+    first.ok_or_else(|| D::Error::custom("the name has no address"))
 }
 
 /// A node of the harness, running or not. Dropping it kills the process.
@@ -153,6 +162,7 @@ impl Node {
                 "SPANMQ_API_KEY__BOOTSTRAP_FILE",
                 format!("\"{}\"", self.dir.join("api-keys").display()),
             )
+            .env("FAILPOINTS", "first_admin::quick_hash=return")
             .envs(self.options.env.iter().cloned())
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)

@@ -13,6 +13,7 @@ mod cloned_folder;
 mod forming;
 mod growing;
 mod joining;
+mod names;
 mod recovery;
 mod restored_folder;
 mod retained_on_disk;

@@ -1,4 +1,4 @@
-//! A node repeats the messages that a peer with a full disk has refused.
+//! What a node does when its disk, or that of a peer, refuses a write or a sync.
 
 use std::time::Duration;
 
@@ -111,5 +111,26 @@ fn refused_qos_2_message_for_a_spilled_queue_arrives_once() -> anyhow::Result<()
     assert!(
         early.payloads_until_silence()?.is_empty() && late.payloads_until_silence()?.is_empty()
     );
+    Ok(())
+}
+
+#[test]
+fn failed_sync_ends_the_node_with_its_cause_and_the_restart_loses_nothing() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("sync", 1)?;
+    let (node, keeper) = (&mut cluster.nodes[0], Connect::new("keeper").persistent());
+    node.disable_log_check();
+    let (mut client, _) = Client::connect(node.mqtt_port(), &keeper)?;
+    client.subscribe("q", 1)?;
+    client.disconnect()?;
+    let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
+    assert_eq!(publisher.publish("q", b"before", 1)?, 0);
+    // A background sync may end the node before it has answered either of these.
+    let _ = node.fail_point("disk::sync", "1*return(broken)");
+    let _ = publisher.publish("q", b"during", 1);
+    let (code, log) = node.wait_exit(Duration::from_secs(20))?;
+    assert_eq!(code, Some(70), "{log}");
+    assert!(log.contains("has failed to sync") && !log.contains("is full"), "{log}");
+    node.start()?;
+    assert_eq!(Client::connect(node.mqtt_port(), &keeper)?.0.payload()?, b"before");
     Ok(())
 }

@@ -1,8 +1,12 @@
-//! What a node takes from its machine: threads for blocking work, and connections to its peers.
+//! What a node takes from its machine: threads for blocking work, host names, and connections to
+//! its peers.
 //!
 //! In a test build, a [`Simulator`] can take the place of the machine (decision 62). Each node then
 //! runs on the runtime that starts it, and has no thread or socket of its own. In a release,
 //! [`simulator`] is constant, and the code that depends on it is left out.
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+mod names;
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,6 +17,8 @@ use futures_util::stream::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Builder;
 use tokio::task::JoinHandle;
+
+pub use names::{Names, Trust, names};
 
 /// How long a thread for blocking work waits for more. Idle threads take turns, so one job a second
 /// keeps as many of them alive as this has seconds.

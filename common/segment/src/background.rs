@@ -76,7 +76,7 @@ impl Unsynced {
             Err(source) => {
                 tracing::error!(
                     error = %source, file = %path.display(),
-                    "a file cannot be synced and takes no more records; check the disk, then restart the node"
+                    "a file cannot be synced and takes no more records; free some space, then restart the node"
                 );
                 self.failure.get_or_init(|| io_error("sync", &path)(source).to_string());
             }

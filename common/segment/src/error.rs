@@ -37,10 +37,7 @@ impl SegmentError {
     /// Whether the disk (or quota) is full. Callers should refuse writes, keep serving reads and
     /// retry later (P11).
     pub fn is_no_space(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if matches!(
-            source.kind(),
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
-        ))
+        matches!(self, Self::Io { source, .. } if is_no_space(source))
     }
 
     /// Whether the files are corrupt, incomplete or in an unknown format, so that their data cannot
@@ -48,4 +45,9 @@ impl SegmentError {
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::Gap { .. } | Self::Version { .. })
     }
+}
+
+pub(crate) fn is_no_space(error: &io::Error) -> bool {
+    use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
 }

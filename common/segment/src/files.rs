@@ -5,9 +5,10 @@ use std::{
     io::{self, Write},
     os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
+    sync::OnceLock,
 };
 
-use crate::{SegmentError, fault::Faults, fault::WriteFault};
+use crate::{SegmentError, error::is_no_space, fault::Faults, fault::WriteFault};
 
 /// Creates `dir` and its parents with mode 0700 (A8). An existing directory is left unchanged.
 ///
@@ -144,17 +145,58 @@ pub(crate) enum Extent {
     All,
 }
 
+static ON_FAILED_SYNC: OnceLock<fn(&Path, &io::Error)> = OnceLock::new();
+
+/// From now on, calls `handler` when the sync of a log fails for another reason than lack of space.
+/// Only the first call has an effect.
+pub fn on_failed_sync(handler: fn(&Path, &io::Error)) {
+    ON_FAILED_SYNC.get_or_init(|| handler);
+}
+
 pub(crate) fn sync(out: &File, file: &Path, faults: &dyn Faults, what: Extent) -> io::Result<()> {
-    match (faults.on_sync(file), what) {
+    let synced = match (faults.on_sync(file), what) {
         (Some(error), _) => Err(error),
         (None, Extent::Data) => out.sync_data(),
         (None, Extent::All) => out.sync_all(),
+    };
+    if let (Err(error), Some(handler)) = (&synced, ON_FAILED_SYNC.get())
+        && !is_no_space(error)
+    {
+        handler(file, error);
     }
+    synced
 }
 
 pub(crate) fn shorten(out: &File, file: &Path, to: u64, faults: &dyn Faults) -> io::Result<()> {
     match faults.on_truncate(file) {
         Some(error) => Err(error),
         None => out.set_len(to),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    struct Failing(io::ErrorKind);
+
+    impl Faults for Failing {
+        fn on_sync(&self, _: &Path) -> Option<io::Error> {
+            Some(self.0.into())
+        }
+    }
+
+    #[test]
+    fn failed_sync_calls_the_handler_unless_space_or_quota_has_run_out() {
+        use io::ErrorKind::{Other, QuotaExceeded, StorageFull};
+        static CALLS: AtomicUsize = AtomicUsize::new(0);
+        on_failed_sync(|file, _| _ = CALLS.fetch_add(usize::from(file == "own"), Ordering::SeqCst));
+        let file = tempfile::tempfile().unwrap();
+        for (kind, calls) in [(StorageFull, 0), (QuotaExceeded, 0), (Other, 1)] {
+            assert!(sync(&file, Path::new("own"), &Failing(kind), Extent::Data).is_err());
+            assert_eq!(CALLS.load(Ordering::SeqCst), calls, "{kind}");
+        }
     }
 }

@@ -215,6 +215,7 @@ impl Attempt<'_> {
         let limit = if *is_link_protocol { self.limit() } else { TCP_LIMIT + self.grace() };
         let connecting = socket::connect(&targets, link.tcp_opts.as_ref(), self.grace());
         let (tcp, round_trip) = self.within(limit, connecting).await?;
+        socket::remember(self.address, &tcp);
         *server.round_trip.lock() = round_trip;
         Ok(Stream::new(tcp, server.meter.clone()))
     }

@@ -4,9 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use spanmq_host::{Trust, names};
 use spanmq_link_protocol::config::{ByteSize, ServerAddress, TcpOpts};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream};
 
 use super::failure;
 
@@ -16,14 +17,19 @@ const LONG_ROUND_TRIP: Duration = Duration::from_millis(20);
 /// Connect timeout per IP address when a host has several, so that one cannot use up all the time.
 const EACH_LIMIT: Duration = Duration::from_secs(2);
 
-/// Resolves a host to all its IP addresses.
+/// Remembers the address that `stream` has reached, for a time when DNS fails.
+pub(super) fn remember(address: &ServerAddress, stream: &TcpStream) {
+    stream.peer_addr().into_iter().for_each(|peer| names().worked(&address.to_string(), peer));
+}
+
+/// Resolves a host to all its IP addresses. While DNS is down, returns those that it had before.
 ///
 /// # Errors
 /// The lookup fails or returns no address.
 pub(super) async fn resolve(address: &ServerAddress) -> Result<Vec<SocketAddr>, Reason> {
     let none = |detail: String| Reason::with_detail(ReasonWord::NameNotFound, &detail);
-    let found = lookup_host((address.host.as_str(), address.port)).await;
-    let found: Vec<_> = found.map_err(|error| none(format!("{address}: {error}")))?.collect();
+    let found = names().resolve(&address.to_string(), Trust::Dns).await;
+    let found = found.map_err(|error| none(format!("{address}: {error}")))?;
     if found.is_empty() { Err(none(format!("{address}: no address"))) } else { Ok(found) }
 }
 

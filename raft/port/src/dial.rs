@@ -1,7 +1,8 @@
 //! A single attempt to connect to a peer: address resolution, TCP, TLS and handshake.
 
-use std::{error::Error, io, net::IpAddr, sync::Arc};
+use std::{error::Error, io, net::IpAddr, net::SocketAddr, sync::Arc};
 
+use spanmq_host::{Trust, names};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
 
@@ -20,17 +21,19 @@ pub(crate) fn is_loopback(ip: IpAddr) -> bool {
     ip.to_canonical().is_loopback()
 }
 
-/// Opens a connection without sending anything.
+/// Opens a connection without sending anything. Also returns the IP address that it has reached.
 pub(crate) async fn connect(
     address: &str,
     context: &PortContext,
-) -> Result<Box<dyn Io>, DialError> {
+) -> Result<(Box<dyn Io>, Option<SocketAddr>), DialError> {
     let Some(simulator) = spanmq_host::simulator() else {
-        return Ok(Box::new(connect_tcp(address, context.is_dev(), context.tuning()).await?));
+        let stream = connect_tcp(address, context.is_dev(), context.tuning()).await?;
+        let reached = stream.peer_addr().ok();
+        return Ok((Box::new(stream), reached));
     };
     let (limit, address) = (context.tuning().connect_timeout, address.to_owned());
     match timeout(limit, simulator.connect(&address)).await {
-        Ok(Ok(stream)) => Ok(Box::new(stream)),
+        Ok(Ok(stream)) => Ok((Box::new(stream), None)),
         Ok(Err(source)) => Err(DialError::Connect { address, source }),
         Err(_) => Err(DialError::Timeout { address, limit }),
     }
@@ -43,10 +46,11 @@ pub(crate) async fn connect_tcp(
     tuning: &PortTuning,
 ) -> Result<TcpStream, DialError> {
     let limit = tuning.connect_timeout;
+    // The look-up is outside the time limit, which a dead first name server alone would use up.
+    let resolved = names().resolve(address, Trust::Handshake).await;
+    let resolved =
+        resolved.map_err(|source| DialError::Resolve { address: address.to_owned(), source })?;
     let connecting = async {
-        let resolved = tokio::net::lookup_host(address).await;
-        let resolved = resolved
-            .map_err(|source| DialError::Resolve { address: address.to_owned(), source })?;
         let mut last = io::Error::new(io::ErrorKind::NotFound, "no address");
         for address in resolved {
             if dev && !is_loopback(address.ip()) {
@@ -74,11 +78,13 @@ pub(crate) async fn dial(
     purpose: Purpose,
 ) -> Result<(FrameIo, PeerId), DialError> {
     let address = target.rewritten(context.dial_map());
-    let stream = connect(address, context).await?;
+    let (stream, reached) = connect(address, context).await?;
     let limit = context.tuning().handshake_timeout;
-    timeout(limit, run_handshake(context, target, address, purpose, stream))
+    let dialled = timeout(limit, run_handshake(context, target, address, purpose, stream))
         .await
-        .map_err(|_| DialError::Timeout { address: address.to_owned(), limit })?
+        .map_err(|_| DialError::Timeout { address: address.to_owned(), limit })??;
+    reached.into_iter().for_each(|it| names().worked(address, it));
+    Ok(dialled)
 }
 
 /// Runs TLS and the handshake with `target` over `stream`, a socket or a tunnel.

@@ -83,7 +83,7 @@ async fn connect(context: &PortContext, from: NodeId, to: NodeId) -> Result<Box<
     let target = context.neighbours().get(to);
     let target = target.ok_or_else(|| format!("this node does not reach node {to} either"))?;
     let address = target.rewritten(context.dial_map());
-    dial::connect(address, context).await.map_err(|error| chain(&error))
+    dial::connect(address, context).await.map(|(stream, _)| stream).map_err(|error| chain(&error))
 }
 
 async fn forward(
