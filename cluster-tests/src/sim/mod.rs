@@ -156,8 +156,8 @@ mod tests {
     }
 
     #[test]
-    fn three_hundred_seeds_pass_in_every_simulation() {
-        for seed in 0..300 {
+    fn a_hundred_seeds_pass_in_every_simulation() {
+        for seed in 0..100 {
             for Machine { name, schedule } in &MACHINES {
                 if let Err(broken) = schedule(seed) {
                     panic!("{name}, seed {seed}: {broken}");

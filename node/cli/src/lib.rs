@@ -105,8 +105,11 @@ pub struct Program {
 /// Runs the command line of this process. Help and usage errors end the process.
 pub fn run(program: &Program) -> Exit {
     // Leak the string, because clap accepts only a static one here.
-    let version = format!("{} (commit {})", env!("CARGO_PKG_VERSION"), program.commit).leak();
-    let matches = examples::complete(Cli::command()).version(&*version).get_matches();
+    let version = &*format!("{} (commit {})", env!("CARGO_PKG_VERSION"), program.commit).leak();
+    let command = || Cli::command().version(version);
+    // Only help and usage errors show the examples, which take longer to gather than to parse.
+    let with_examples = |_| examples::complete(command()).get_matches();
+    let matches = command().try_get_matches().unwrap_or_else(with_examples);
     let done = match Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command {
         Command::Start(args) => Ok((program.start)(*args)),
         Command::Demo(args) => match (program.demo)(&args) {

@@ -326,7 +326,7 @@ impl<T: Setting> Setting for Vec<T> {
     }
 
     fn schema() -> Value {
-        json!({ "type": "array", "items": T::schema() })
+        with_part(json!({ "type": "array" }), "items", T::schema())
     }
 
     fn blank() -> Self {
@@ -360,7 +360,7 @@ impl<T: Setting> Setting for BTreeMap<String, T> {
     }
 
     fn schema() -> Value {
-        json!({ "type": "object", "additionalProperties": T::schema() })
+        with_part(json!({ "type": "object" }), "additionalProperties", T::schema())
     }
 
     fn blank() -> Self {
@@ -393,10 +393,16 @@ pub(crate) fn described(
 
 /// Builds the schema of a section from the schemas of its fields.
 pub(crate) fn object_schema(doc: &str, fields: Map<String, Value>) -> Value {
-    json!({
+    let head = json!({
         "type": "object",
         "description": doc.trim().replace("\n ", "\n"),
         "additionalProperties": false,
-        "properties": fields,
-    })
+    });
+    with_part(head, "properties", fields.into())
+}
+
+/// Moves a nested schema into `schema`. `json!` would copy it, once for each level above it.
+fn with_part(mut schema: Value, key: &str, part: Value) -> Value {
+    schema[key] = part;
+    schema
 }

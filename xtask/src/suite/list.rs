@@ -101,8 +101,9 @@ pub(super) fn build() -> anyhow::Result<Vec<Binary>> {
 
 /// Runs cargo with `args`, and returns its JSON message for each executable.
 pub(crate) fn executables(args: &[&str]) -> anyhow::Result<Vec<Value>> {
-    let printed =
-        output(child("cargo").args(args).arg("--message-format=json-render-diagnostics"))?;
+    let mut cargo = child("cargo");
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", root().join("xtask/rustc-for-tests"));
+    let printed = output(cargo.args(args).arg("--message-format=json-render-diagnostics"))?;
     let parse = |line| serde_json::from_str(line).with_context(|| format!("cargo printed {line}"));
     let mut messages = printed.lines().map(parse).collect::<anyhow::Result<Vec<Value>>>()?;
     messages.retain(|message| message["executable"].is_string());

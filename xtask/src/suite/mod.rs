@@ -8,9 +8,11 @@ mod runner;
 
 use std::fs;
 use std::num::NonZero;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use nix::sys::statvfs::{FsFlags, statvfs};
 
 use self::admission::Admission;
 pub(crate) use self::list::executables;
@@ -19,6 +21,9 @@ use self::runner::Runner;
 /// The timeout of one test. It is well above the tests' own timeouts, which give better error
 /// messages.
 const TEST_TIME_MAX: Duration = Duration::from_secs(900);
+
+/// The tests' files are kept in memory if this much is free there.
+const IN_MEMORY_FROM_BYTES: u64 = 8 << 30;
 
 /// Cargo options that build the node with fail points, the simulation and all tests. Building the node
 /// separately would compile most libraries a second time, with different features.
@@ -38,6 +43,9 @@ pub(crate) struct Args {
     /// Runs the long tests that are marked `#[ignore]`, instead of the others.
     #[arg(long)]
     ignored: bool,
+    /// Writes the seconds, the CPU seconds and the name of each test to this file.
+    #[arg(long, value_name = "FILE")]
+    times: Option<PathBuf>,
     /// Builds the node and the tests, and runs nothing.
     #[arg(long)]
     no_run: bool,
@@ -58,17 +66,33 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let admission = args.jobs.map_or(Admission::by_load(cores), |it| Admission::fixed(it.get()));
-    // The tests' folder is outside `target`, whose path may be too long for a Unix socket.
-    let folder = std::env::temp_dir().join(format!("spanmq-tests-{}", std::process::id()));
+    let folder = scratch_space().join(format!("spanmq-tests-{}", std::process::id()));
     fs::create_dir(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
     let mut runner = Runner { admission, time_max: TEST_TIME_MAX, folder };
     let queue = tests.iter().flat_map(|test| std::iter::repeat_n(test, args.repeat.get()));
     let report = runner.run(queue.collect())?;
     println!("{}", report.summary(skipped));
+    if let Some(file) = &args.times {
+        fs::write(file, report.table()).with_context(|| format!("cannot write {file:?}"))?;
+    }
     ensure!(
         report.failed.is_empty(),
         "tests failed; their files are in {}",
         runner.folder.display()
     );
     Ok(fs::remove_dir_all(&runner.folder)?)
+}
+
+/// Where the tests keep their files: in memory unless `TMPDIR` is set, because the nodes create and
+/// sync many small files. The path of `target` may be too long for a Unix socket.
+fn scratch_space() -> PathBuf {
+    const MEMORY: &str = "/dev/shm";
+    let is_usable = statvfs(MEMORY).is_ok_and(|it| {
+        it.blocks_available() * it.fragment_size() >= IN_MEMORY_FROM_BYTES
+            && !it.flags().intersects(FsFlags::ST_NOEXEC | FsFlags::ST_RDONLY)
+    });
+    match is_usable && std::env::var_os("TMPDIR").is_none() {
+        true => MEMORY.into(),
+        false => std::env::temp_dir(),
+    }
 }

@@ -6,15 +6,17 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike as _;
 
 use super::admission::{Admission, runnable_threads};
 use super::list::Test;
-use super::report::Report;
+use super::report::{Cost, Report};
 
 /// The name of a test's output file. A pipe would not do, because a process that the test leaves
 /// behind would keep it open.
 const OUTPUT: &str = "output";
-const POLL: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(10);
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct Runner {
@@ -91,6 +93,7 @@ impl Runner {
     /// Records the result of a test that has exited or timed out. Returns false if it is still
     /// running.
     fn collect(&self, running: &mut Running<'_>, report: &mut Report) -> anyhow::Result<bool> {
+        let cpu_before = cpu_of_children();
         let (status, took) = (running.child.try_wait()?, running.begun.elapsed());
         if status.is_none() && took < self.time_max {
             return Ok(false);
@@ -119,9 +122,17 @@ impl Runner {
             // leftovers.
             None => drop(fs::remove_dir_all(&running.folder)),
         }
-        report.record(name, took, failure.is_none(), &output);
+        let cost = Cost { took, cpu: cpu_of_children().saturating_sub(cpu_before) };
+        report.record(name, cost, failure.is_none(), &output);
         Ok(true)
     }
+}
+
+/// The CPU time of all processes that this one has waited for, and of those that they waited for.
+fn cpu_of_children() -> Duration {
+    let usage = getrusage(UsageWho::RUSAGE_CHILDREN);
+    let micros = usage.map_or(0, |it| (it.user_time() + it.system_time()).num_microseconds());
+    Duration::from_micros(micros.unsigned_abs())
 }
 
 #[cfg(test)]

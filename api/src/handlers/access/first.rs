@@ -112,8 +112,15 @@ fn has_users(node: &dyn Node) -> bool {
 async fn hash(password: Secret) -> Result<PasswordHash, BootstrapError> {
     let salt = rand::random();
     let hashing = tokio::task::spawn_blocking(move || {
-        HashScheme::Argon2id.hash(&password, salt, &mut Scratch::default())
+        scheme().hash(&password, salt, &mut Scratch::default())
     });
     let bad = |why: String| BootstrapError::BadPassword { why };
     hashing.await.map_err(|error| bad(error.to_string()))?.map_err(|error| bad(error.to_string()))
+}
+
+fn scheme() -> HashScheme {
+    // The hash is a third of the CPU time of a start, and most tests never log in as this user.
+    #[cfg(feature = "testing")]
+    fail::fail_point!("first_admin::quick_hash", |_| HashScheme::Plain);
+    HashScheme::Argon2id
 }
