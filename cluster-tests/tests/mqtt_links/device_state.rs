@@ -64,8 +64,10 @@ fn mosquitto_ends_with_the_newest_value_of_a_publisher_that_changed_its_node() -
 #[test]
 fn linked_cluster_ends_with_the_newest_value_of_a_publisher_that_changed_its_node() -> Result<()> {
     for retained in ["off", "sync"] {
-        let (site, hub) = (Setup::default().start("site", 2)?, single(HUB)?);
-        let line = proxy(port(&hub))?;
+        // The watcher's queue holds the whole backlog, because a busy machine can make it read too
+        // slowly for the replay to wait.
+        let hub = Setup::default().config("mqtt.max_mqueue_len = 10000").start(HUB, 1)?;
+        let (site, line) = (Setup::default().start("site", 2)?, proxy(port(&hub))?);
         transit::half(&site, &hub, json!({ "server": line.address() }))?;
         transit::half(&hub, &site, json!({ "topics": ["up/#"], "retained": retained }))?;
         running(&site, HUB)?;
