@@ -43,6 +43,9 @@ fn adapt_to_binary(plan: &mut Plan, dir: &Path) -> anyhow::Result<()> {
         plan.small_homes = false;
         plan.skip_faults("the binary does not balance homes", Fault::resizes);
     }
+    if !get("/prometheus/stats")?.text.contains("spanmq_stepped_aside") {
+        plan.skip_faults("the binary is older than 0.5.0", Fault::degrades);
+    }
     if get("/authorization/sources/built_in_database/rules/clients")?.status == 404 {
         let why = "the binary is older than 0.4.0";
         plan.skip_faults(why, |it| {

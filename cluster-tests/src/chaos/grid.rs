@@ -162,7 +162,7 @@ impl Grid {
         let me = self.places.len();
         let dir = dir.join(format!("{cluster}{number}"));
         let mut options = node_options(plan, &dir, me)?;
-        std::fs::write(dir.join("dial-map"), self.dial_map(me, me + 1 - number))?;
+        std::fs::write(dir.join("dial-map"), self.dial_map(plan, me, me + 1 - number))?;
         let seed = me + 1 - number;
         let flags = &mut options.flags;
         flags.extend(["--dial-map".into(), dir.join("dial-map").display().to_string()]);
@@ -231,11 +231,13 @@ impl Grid {
 
     /// Builds the `--dial-map` of node `from`. It is keyed by name, so it applies whichever address
     /// a member announces.
-    fn dial_map(&self, from: usize, first: usize) -> String {
+    fn dial_map(&self, plan: &Plan, from: usize, first: usize) -> String {
+        let needs_names = plan.faults().any(|it| matches!(it, super::plan::Fault::Dns { .. }));
+        let host = if needs_names { "localhost" } else { "127.0.0.1" };
         let lines = self.proxies.iter().filter_map(|proxied| match proxied.hop {
             Hop::Peer { from: f, to } if f == from => {
                 let number = to + 1 - first;
-                Some(format!("n{number}@127.0.0.1 = {}\n", proxied.proxy.address()))
+                Some(format!("n{number}@127.0.0.1 = {host}:{}\n", proxied.proxy.address().port()))
             }
             _ => None,
         });

@@ -76,7 +76,10 @@ pub enum Op {
     Health,
     /// A [`Usage`] of `node`.
     Usage,
-    /// Whether `node` reported itself as `ready`, and whether it `admits` a new client.
+    /// Whether the healthy `node` `admits` the session named in `key`, while the cluster is degraded.
+    Admission,
+    /// Whether `node` reported itself as `ready`, whether it `admits` a new client, and otherwise whether
+    /// it `has_alarm` about being slow.
     Readiness,
     /// The `state` of a link's retained sync, just before the retained values were read.
     RetainedSync,

@@ -11,7 +11,7 @@ use super::arena::Arena;
 use super::check;
 use super::grid::Hop;
 use super::history::{Kind, Op};
-use super::plan::{DEVICE_FILTER, Feature};
+use super::plan::{DEVICE_FILTER, Feature, Workload};
 use super::usage::{self, process_status};
 use super::workload::ping;
 use crate::client::Client;
@@ -37,7 +37,7 @@ const ADOPTED: &str = "the only copy of a home is unreachable";
 pub(crate) fn sample(arena: &Arena) {
     thread::scope(|scope| {
         scope.spawn(|| dials(arena));
-        if arena.plan.small_homes {
+        if arena.plan.small_homes || arena.plan.workloads.contains(&Workload::Devices) {
             scope.spawn(|| {
                 let places = arena.grid.in_cluster("a");
                 for place in places.iter().cycle().take_while(|_| !arena.done()) {

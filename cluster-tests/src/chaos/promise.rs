@@ -70,6 +70,8 @@ pub enum Symptom {
     /// A device that is gone still counts as online.
     MissingWill,
     Disconnected,
+    /// A client cannot connect through a healthy node, because another one is slow.
+    LockedOut,
     FalseWill,
     UnansweredPing,
     ErrorFlood,

@@ -161,6 +161,7 @@ Faults:
                                                               N18 killed, and its data folder deleted
   N19 restart with SIGTERM                                    N21 backlogs: absent consumers, traffic classes
   N20 remotes slow, busy, refusing, down                      N22 devices crash     N23 rules change, reload
+  N24 CPU limit, slow syncs, a port that cannot be dialled    N25 DNS fails
 Workloads: seq retained shared link routes config devices
 A seed also draws the clusters' sizes and settings, the links, and the clients' habits; see `plan SEED`.
 

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod command;
+mod cpu_limit;
 pub mod kafka;
 pub mod links;
 mod node;
@@ -18,6 +19,7 @@ mod typed;
 
 pub use cluster::Cluster;
 pub use command::{Env, command, on_node, on_node_with, run_command};
+pub use cpu_limit::CpuLimit;
 pub use node::{API_KEY, API_SECRET, Addresses, Node, NodeOptions, binary};
 pub use proxy::{Fault, FaultProxy};
 pub use reserved::free_port;

@@ -4,7 +4,7 @@
 
 use serde::Deserialize as _;
 
-use super::{Promise, Violation};
+use super::{Promise, Symptom, Violation};
 use crate::chaos::history::{Event, Op, Operation, Outcome, faults, operations, phase};
 use crate::chaos::plan::{Fault, Shape};
 
@@ -15,6 +15,8 @@ const PUBLISHES_MIN: usize = 50;
 const AFTER_US: u64 = 2_000_000;
 /// How long two nodes that are cut apart may take to connect through a third, in addition.
 const DETOUR_US: u64 = 10_000_000;
+/// How long a slow node may delay the others, before it has stepped aside.
+const STEP_ASIDE_US: u64 = 15_000_000;
 const IN_TIME_US: u64 = 1_000_000;
 
 pub(super) fn check(history: &[Event], lease_ms: u64, slowness: f64) -> Vec<Violation> {
@@ -46,6 +48,14 @@ pub(super) fn check(history: &[Event], lease_ms: u64, slowness: f64) -> Vec<Viol
     vec![Violation::new(Promise::P13, at, text)]
 }
 
+/// Reports the clients that a healthy node did not admit while the cluster was degraded.
+pub(super) fn locked_out(history: &[Event]) -> impl Iterator<Item = Violation> {
+    history.iter().filter(|it| it.op == Op::Admission && !it.flag("admits")).map(|it| {
+        let text = format!("{} cannot connect through {}", it.key, it.node);
+        Violation::new(Promise::P13, it.t_us, text).symptom(Symptom::LockedOut)
+    })
+}
+
 fn counted(history: &[Event], settle: u64, detour: u64) -> Vec<Operation<'_>> {
     let faults = faults(history);
     let from = phase(history, "load").unwrap_or(0);
@@ -71,7 +81,13 @@ fn counted(history: &[Event], settle: u64, detour: u64) -> Vec<Operation<'_>> {
                 }
                 _ => *ended,
             };
-            near(*begun) || near(*ended) || (held && (*begun..until).contains(&start))
+            let is_degraded = Fault::deserialize(&fault.value["planned"])
+                .is_ok_and(|it| it.degrades())
+                && (*begun..begun + STEP_ASIDE_US).contains(&start);
+            is_degraded
+                || near(*begun)
+                || near(*ended)
+                || (held && (*begun..until).contains(&start))
         })
     };
     let publishes = operations(history).into_iter().filter(|o| {

@@ -257,11 +257,13 @@ impl Duplicate<'_> {
                 && from.saturating_sub(OBSERVED_US) <= unconfirmed_until
         });
         // A fault in either cluster can make a link reconnect, and resend its in-flight messages.
-        let link_broke = overview.faults.iter().any(|(from, until)| {
-            *from <= again
-                && first.saturating_add(IN_FLIGHT_US) >= *from
-                && first <= until.saturating_add(AROUND_US)
-        });
+        // It may have reconnected before the first copy arrived, if that was held up on its way.
+        let link_broke = overlaps(&overview.dials, begun)
+            && overview.faults.iter().any(|(from, until)| {
+                *from <= again
+                    && first.saturating_add(IN_FLIGHT_US) >= *from
+                    && first <= until.saturating_add(AROUND_US)
+            });
         // A link carries QoS 2 as QoS 1.
         match if crossed { qos.min(1) } else { qos } {
             _ if crossed && link_broke => Some(Exemption::LinkAtLeastOnce),

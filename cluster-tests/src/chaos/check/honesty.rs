@@ -7,8 +7,8 @@ use super::{Promise, Symptom, Violation};
 use crate::chaos::history::{Event, Op, Usage, phase, usages};
 use crate::chaos::plan::Fault;
 
-/// How long a node may report itself as ready while it admits no client. `/readyz` fails five
-/// seconds after the quorum is lost, which the node notices when its lease ends.
+/// How long a node may report itself as ready while it admits no client and has no alarm.
+/// `/readyz` fails five seconds after the quorum is lost, which the node notices when its lease ends.
 const READY_LAG_US: u64 = 12_000_000;
 /// How long a link may report `running` after its remote has begun to reset or refuse everything.
 const RUNNING_LAG_US: u64 = 6_000_000;
@@ -22,7 +22,7 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
 fn false_ready(history: &[Event]) -> Option<Violation> {
     let mut since = BTreeMap::new();
     history.iter().filter(|event| event.op == Op::Readiness).find_map(|event| {
-        if !event.flag("ready") || event.flag("admits") {
+        if !event.flag("ready") || event.flag("admits") || event.flag("has_alarm") {
             since.remove(&event.node);
             return None;
         }

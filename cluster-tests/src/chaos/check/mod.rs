@@ -149,6 +149,7 @@ fn check_nodes(history: &[Event], plan: &Plan, found: &mut Vec<Violation>) -> Ve
     found.extend(disk::check(history));
     found.extend(recovery::check(history, plan.slowness));
     found.extend(availability::check(history, plan.lease_ms, plan.slowness));
+    found.extend(availability::locked_out(history));
     found.extend(health::check(history));
     found.extend(calm::check(history, plan));
     found.extend(bounds::check(history, plan));

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::chaos::history::{Event, Kind, Op, Operation, Outcome, faults, operations, usages};
+use crate::chaos::history::{
+    Event, Kind, Op, Operation, Outcome, dials, faults, operations, usages,
+};
 use crate::chaos::plan::BANDWIDTH;
 
 /// How long after an adoption a client may still be connected to the home's former primary.
@@ -79,6 +81,8 @@ pub(crate) struct Overview<'a> {
     pub(crate) messages: HashMap<MessageId<'a>, Message<'a>>,
     /// Start and end of each fault that may break a connection.
     pub(crate) faults: Vec<(u64, u64)>,
+    /// The intervals in each of which a link has opened a connection.
+    pub(crate) dials: Vec<(u64, u64)>,
     /// Start and end of each fault that killed and restarted a process.
     pub(crate) restarts: Vec<(u64, u64)>,
     /// Start and end of each disk fault, during which a node may fail to store session messages.
@@ -143,6 +147,9 @@ impl<'a> Overview<'a> {
             sessions,
             messages: messages.collect(),
             faults: windows,
+            dials: dials(history, 0, u64::MAX)
+                .map(|it| (it.t_us.saturating_sub(it.number("within_us")), it.t_us))
+                .collect(),
             restarts,
             disks,
             unlinked,

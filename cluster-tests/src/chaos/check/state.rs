@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::windows::{Window, windows};
 use super::{Exemption, Promise, Symptom, Violation};
 use crate::chaos::history::{Ending, Event, Op, Outcome, operations};
-use crate::chaos::plan::{Fault, LinkFault, Plan};
+use crate::chaos::plan::{Fault, Feature, LinkFault, Plan};
 
 /// What a topic must hold.
 #[derive(Clone, Copy)]
@@ -40,7 +40,10 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
                 Truth::Offline => "the device is gone".to_owned(),
             };
             let text = format!("{} has {} on {topic}, but {wanted}", view.name, shown(value));
-            let was_dropped = view.cluster != "a" && faults.iter().any(|it| unlinks(it, at_us));
+            // A retained sync repairs what the link has dropped.
+            let was_dropped = view.cluster != "a"
+                && !plan.has(Feature::RetainedSync)
+                && faults.iter().any(|it| unlinks(it, at_us));
             let violation = Violation::new(Promise::State, at_us, text).symptom(symptom);
             Some(violation.exempt(was_dropped.then_some(Exemption::LinkDisabled)))
         };

@@ -367,6 +367,17 @@ fn reordered(origin: &str, qos: u64, dialed_at: u64, node: &str) -> Vec<Promise>
 }
 
 #[test]
+fn fault_excuses_a_duplicate_on_a_link_only_if_a_connection_broke() {
+    let mut history = subscribed();
+    history.extend(published(10, 1, 1, 0).map(|it| it.on("b/n1")));
+    history.push(event(15, Kind::Nemesis, "nemesis", Op::Fault, "0", json!({"fault": "N9 pause"})));
+    history.extend([received(20, 1, 1), received(40, 1, 1)]);
+    assert_eq!(delivered(&history), [Promise::P7]);
+    history.push(event(30, Kind::State, "observer", Op::LinkDialed, "", json!({"within_us": 0})));
+    assert_eq!(delivered(&history), []);
+}
+
+#[test]
 fn checker_accepts_qos_0_messages_reordered_by_a_new_link_connection() {
     assert_eq!(reordered("b/n1", 0, 15, "a/n2"), []);
     assert_eq!(reordered("b/n1", 0, 31, "a/n2"), [], "the observer sees it late");

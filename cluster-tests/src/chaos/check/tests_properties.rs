@@ -6,7 +6,7 @@ use super::Symptom::{self, *};
 use super::{Promise, Violation, bounds, calm, honesty, queues, recovery, state};
 use crate::chaos::history::build::event;
 use crate::chaos::history::{Event, Kind, Op};
-use crate::chaos::plan::{Fault, Feature, LinkKind, Plan, Shape, Target};
+use crate::chaos::plan::{Fault, Feature, LinkFault, LinkKind, Plan, Shape, Target};
 
 const STATUS: &str = "y/dev/0/status";
 const DEVICE: &str = "devices-0";
@@ -105,6 +105,31 @@ fn disconnect_needs_a_fault_or_the_one_move_that_follows_it() {
 }
 
 #[test]
+fn failure_excuses_only_the_clients_of_its_node_and_of_its_sessions() {
+    let closed_after_kill_of = |node: &str, features: &[Feature]| {
+        let mut history = fault(&Fault::Kill { target: Target::Leader, torn: false });
+        history[0].value["affected"] = json!([node]);
+        history.push(observed(5, Op::Sessions, json!({DEVICE: "a/n2"})));
+        history.extend([ended(50, "closed"), will(60)]);
+        symptoms(calm::check(&history, &plan(features)))
+    };
+    assert_eq!(closed_after_kill_of("a/n1", &[]), []);
+    assert_eq!(closed_after_kill_of("a/n2", &[]), []);
+    assert_eq!(closed_after_kill_of("a/n3", &[]), [FalseWill]);
+    assert_eq!(closed_after_kill_of("a/n3", &[Feature::CleanSessions]), [Disconnected]);
+}
+
+#[test]
+fn disabled_link_excuses_a_stale_value_only_without_retained_sync() {
+    let disabled = fault(&Fault::Link { what: LinkFault::Disabled });
+    let found = |features| {
+        let plan = Plan { link: LinkKind::Mqtt, ..plan(features) };
+        state_of(&disabled, &json!({"s": 2}), &json!({"s": 1}), &plan)
+    };
+    assert_eq!([found(&[]), found(&[Feature::RetainedSync])], [vec![], vec![RemoteStaleValue]]);
+}
+
+#[test]
 fn will_of_a_resumed_session_needs_a_failure() {
     let (restart, closed) =
         (Fault::Restart { target: Target::Leader }, [ended(50, "closed"), will(60)]);
@@ -158,6 +183,8 @@ fn ready_and_running_may_lag_only_briefly() {
     let probe = |at, admits| observed(at, Op::Readiness, json!({"ready": true, "admits": admits}));
     assert_eq!(symptoms(honesty::check(&[probe(0, false), probe(20_000, false)])), [FalseReady]);
     assert_eq!(honesty::check(&[probe(0, false), probe(1, true), probe(20_000, false)]), []);
+    let with_alarm = observed(9_000, Op::Readiness, json!({"ready": true, "has_alarm": true}));
+    assert_eq!(honesty::check(&[probe(0, false), with_alarm, probe(20_000, false)]), []);
     for (at, found) in [(2_000, &[][..]), (9_000, &[FalseRunning]), (11_000, &[])] {
         let mut history = fault(&Fault::Outage { during: None });
         history.push(observed(at, Op::Usage, json!({"links": {"b": {"is_running": true}}})));

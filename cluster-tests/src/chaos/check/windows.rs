@@ -14,6 +14,8 @@ pub(super) struct Window {
     pub(super) fault: Fault,
     pub(super) from_us: u64,
     pub(super) until_us: u64,
+    /// The nodes that it hits. If it names none, or `*`, it hits all.
+    pub(super) nodes: Vec<String>,
 }
 
 impl Window {
@@ -25,7 +27,9 @@ impl Window {
 
 pub(super) fn windows(history: &[Event]) -> Vec<Window> {
     let typed = |(from_us, until_us, event): (_, _, &Event)| {
-        Some(Window { fault: Fault::deserialize(&event.value["planned"]).ok()?, from_us, until_us })
+        let fault = Fault::deserialize(&event.value["planned"]).ok()?;
+        let nodes = Vec::deserialize(&event.value["affected"]).unwrap_or_default();
+        Some(Window { fault, from_us, until_us, nodes })
     };
     faults(history).into_iter().filter_map(typed).collect()
 }

@@ -119,7 +119,7 @@ impl Act<'_> {
         );
     }
 
-    fn set(&self, place: usize, point: &str, actions: &str) -> anyhow::Result<()> {
+    pub(super) fn set(&self, place: usize, point: &str, actions: &str) -> anyhow::Result<()> {
         let path = format!("/debug/fail-points/{point}");
         let rest = self.arena.grid.direct(place, REST_LIMIT);
         rest.put(&path, &json!({ "actions": actions }))?.expect(204).map(drop)

@@ -8,6 +8,7 @@ mod members;
 mod operator;
 mod packets;
 mod remotes;
+mod surroundings;
 
 use std::sync::Mutex;
 use std::thread;
@@ -37,6 +38,8 @@ const CRASH_PAUSE: Duration = Duration::from_millis(300);
 /// Timeout for the Raft log to be purged up to a snapshot.
 const PURGE_LIMIT: Duration = Duration::from_secs(12);
 
+/// The number of clients of a storm that connect concurrently.
+const STORM_AT_ONCE: u32 = 20;
 /// The longest duration of a fault that happens inside another.
 const INNER_MS: u64 = 3_000;
 
@@ -132,6 +135,10 @@ fn one(arena: &Arena, number: usize, step: &Step) {
         Planned::SiteEdit => act.edit_site(),
         Planned::Rules => act.rules(),
         Planned::Reload { target } => act.reload(*target),
+        Planned::CpuLimit { target, percent } => act.limit_cpu(*target, *percent),
+        Planned::SlowSyncs { target, ms } => act.slow_syncs(*target, *ms),
+        Planned::Undialable { target, is_silent } => act.close_port(*target, *is_silent),
+        Planned::Dns { target, is_silent } => act.break_dns(*target, *is_silent),
     }
 }
 
@@ -455,7 +462,7 @@ impl Act<'_> {
     fn storm(&self, clients: u32) {
         self.begin(&[]);
         let begun = Instant::now();
-        let connected = storm(self.arena, clients);
+        let connected = storm(self.arena, clients, STORM_AT_ONCE);
         thread::sleep(self.time.saturating_sub(begun.elapsed()));
         self.end(connected * 2 >= clients, json!({"clients": clients, "got_in": connected}));
     }

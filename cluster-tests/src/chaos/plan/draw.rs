@@ -66,6 +66,7 @@ impl Plan {
             draw.faults();
             draw.long_faults();
             draw.administration();
+            draw.surroundings();
         }
         draw.plan.normalize();
         draw.plan
@@ -242,6 +243,30 @@ impl Draw {
         let overlapping = self.node_fault().filter(|_| fault.resizes() && self.plan.nodes >= 3);
         if self.append(60, 6_000, fault) {
             self.plan.steps.extend(overlapping.map(|it| Step { at_ms, for_ms: 3_000, fault: *it }));
+        }
+    }
+
+    /// May put a fault of the nodes' surroundings before all others. Later, a node that had just stepped
+    /// aside could rightly keep another from doing so.
+    fn surroundings(&mut self) {
+        let (target, is_silent) = (self.target(), self.chance(50));
+        let faults = [
+            (Fault::CpuLimit { target: Some(target), percent: self.one_of(&[1, 3]) }, 20_000),
+            (Fault::CpuLimit { target: None, percent: 30 }, 12_000),
+            (
+                Fault::SlowSyncs { target: Some(target), ms: self.one_of(&[200, 800, 2_000]) },
+                20_000,
+            ),
+            (Fault::SlowSyncs { target: Some(target), ms: self.one_of(&[600, 1_200]) }, 20_000),
+            (Fault::SlowSyncs { target: None, ms: 200 }, 12_000),
+            (Fault::Undialable { target, is_silent }, 20_000),
+            (Fault::Dns { target, is_silent }, 6_000),
+        ];
+        let (fault, for_ms) = self.one_of(&faults);
+        if self.chance(45) && self.plan.allows(&fault) {
+            self.plan.steps.iter_mut().for_each(|step| step.at_ms += for_ms);
+            self.plan.steps.insert(0, Step { at_ms: 0, for_ms, fault });
+            self.plan.faults_ms += for_ms;
         }
     }
 

@@ -233,6 +233,11 @@ impl Plan {
                 self.has(Feature::Classes)
                     && !(self.has(Feature::RetainedSync) && self.link == LinkKind::Cluster)
             }
+            CpuLimit { target, .. } | SlowSyncs { target, .. } => {
+                target.is_none() || self.nodes >= 3
+            }
+            Undialable { .. } => self.nodes >= 3,
+            Dns { .. } => has_peers,
             DeviceCrash => runs(Workload::Devices),
             SiteEdit => links_by(LinkKind::Site) || links_by(LinkKind::OnDemand),
             Rules => !self.has(Feature::Defaults),

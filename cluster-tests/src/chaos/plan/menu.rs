@@ -188,6 +188,15 @@ pub enum Fault {
     Reload { target: Target },
     /// N23: the hub adds a topic to those of its site, and withdraws it again.
     SiteEdit,
+    /// N24: the target runs for `percent` % of the time. Without a target all nodes do, and get a storm
+    /// of connects.
+    CpuLimit { target: Option<Target>, percent: u8 },
+    /// N24: each sync of the target, or else of all nodes, takes `ms`.
+    SlowSyncs { target: Option<Target>, ms: u64 },
+    /// N24: the target can dial its peers, but their connections to it are reset or get no answer.
+    Undialable { target: Target, is_silent: bool },
+    /// N25: look-ups of host names fail or hang, and the target's peer connections are reset once.
+    Dns { target: Target, is_silent: bool },
 }
 
 /// The name of an enum variant in `plan.json`.
@@ -229,16 +238,24 @@ impl Fault {
     #[must_use]
     pub fn runs_alone(&self) -> bool {
         use {Fault::*, LinkFault::*, RemoteFault::*};
-        matches!(
-            self,
-            Outage { .. }
-                | Backlog { .. }
-                | ClassBacklog { .. }
-                | LostDisk { .. }
-                | Remote { what: RefusesOne | RefusesAll }
-                | WrongBoot { .. }
-                | Link { what: Disabled | RemoteDisabled | Recreated }
-        )
+        self.degrades()
+            || matches!(
+                self,
+                Dns { .. }
+                    | Outage { .. }
+                    | Backlog { .. }
+                    | ClassBacklog { .. }
+                    | LostDisk { .. }
+                    | Remote { what: RefusesOne | RefusesAll }
+                    | WrongBoot { .. }
+                    | Link { what: Disabled | RemoteDisabled | Recreated }
+            )
+    }
+
+    /// Whether it makes nodes slow or half reachable for long enough to step aside.
+    #[must_use]
+    pub fn degrades(&self) -> bool {
+        matches!(self, Self::CpuLimit { .. } | Self::SlowSyncs { .. } | Self::Undialable { .. })
     }
 
     /// Whether a node of cluster `a` is killed.
@@ -254,6 +271,7 @@ impl Fault {
     pub fn stops_nodes(&self) -> bool {
         use Fault::*;
         self.kills()
+            || self.degrades()
             || matches!(
                 self,
                 Restart { .. } | Pause { .. } | Lag { .. } | Disk { .. } | Backlog { .. }
@@ -271,7 +289,10 @@ impl Fault {
     #[must_use]
     pub fn cuts_peers(&self) -> bool {
         use Fault::*;
-        matches!(self, Partition { .. } | Asymmetric { .. } | Flapping { .. } | Slow { .. })
+        matches!(
+            self,
+            Partition { .. } | Asymmetric { .. } | Flapping { .. } | Slow { .. } | Dns { .. }
+        )
     }
 
     /// Whether a node joins or is removed.
@@ -284,7 +305,10 @@ impl Fault {
     #[must_use]
     pub fn needs_testing_build(&self) -> bool {
         use Fault::*;
-        matches!(self, Disk { .. } | Lag { .. } | Snapshot { .. } | PowerLoss) || self.sets_clock()
+        matches!(
+            self,
+            Disk { .. } | Lag { .. } | Snapshot { .. } | PowerLoss | SlowSyncs { .. } | Dns { .. }
+        ) || self.sets_clock()
     }
 
     /// Whether it needs libfaketime.
@@ -369,6 +393,18 @@ impl fmt::Display for Fault {
             Self::Rules => write!(f, "N23 a client's rules change"),
             Self::Reload { target } => write!(f, "N23 {target:?} reloads"),
             Self::SiteEdit => write!(f, "N23 the hub edits its site"),
+            Self::CpuLimit { target, percent } => {
+                write!(f, "N24 {percent} % of the CPU for {}", one_or_all(*target))
+            }
+            Self::SlowSyncs { target, ms } => {
+                write!(f, "N24 syncs of {ms} ms at {}", one_or_all(*target))
+            }
+            Self::Undialable { target, .. } => write!(f, "N24 nobody can dial {target:?}"),
+            Self::Dns { target, .. } => write!(f, "N25 DNS fails, and {target:?} reconnects"),
         }
     }
+}
+
+fn one_or_all(target: Option<Target>) -> String {
+    target.map_or_else(|| "all".to_owned(), |it| format!("{it:?}"))
 }

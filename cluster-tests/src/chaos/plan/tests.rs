@@ -23,7 +23,7 @@ fn seeds_draw_every_feature_size_and_group_of_faults_except_packet_loss() {
     assert!(plans().any(|plan| plan.steps.is_empty()));
     let names: Vec<_> = plans().flat_map(|it| it.steps).map(|it| it.fault.to_string()).collect();
     let is_drawn = |group: &u8| names.iter().any(|name| name.starts_with(&format!("N{group} ")));
-    assert_eq!(Vec::from_iter((1..=23).filter(|group| !is_drawn(group))), [7]);
+    assert_eq!(Vec::from_iter((1..=25).filter(|group| !is_drawn(group))), [7]);
 }
 
 #[test]

@@ -73,20 +73,16 @@ impl Device<'_> {
                 port: arena.grid.device_port(self.place),
                 timeout: self.timeout,
             };
-            let connected = connect_by(
-                arena,
-                &self.name,
-                &self.connect_packet(),
-                route,
-                arena.plan.devices_resume(),
-            );
+            let connect = self.connect_packet();
+            let connected =
+                connect_by(arena, &self.name, &connect, route, arena.plan.devices_resume());
             if let Some((client, _)) = connected {
                 let Some(ending) = self.serve(client) else { return };
                 self.note(
                     Kind::Info,
                     Op::Disconnect,
                     "",
-                    json!({"c": self.connection, "ending": ending}),
+                    json!({"c": self.connection, "ending": ending, "v3": connect.version == Version::V311}),
                 );
                 match ending {
                     Ending::SwitchedOff => return,

@@ -20,7 +20,7 @@ use super::history::Op;
 use super::plan::{DEVICE_FILTER, Fault, Feature, RemoteFault, Workload};
 use crate::client::Version;
 pub(crate) use bulk::publish_bulk;
-pub(crate) use peer::ping;
+pub(crate) use peer::{admits, ping};
 use publisher::Publisher;
 pub(crate) use sinks::read_kafka;
 pub(crate) use storm::storm;

@@ -94,7 +94,11 @@ pub(super) fn gone(arena: &Arena, proc: &str, place: usize) {
 
 /// Whether a clean client can connect to `port`, get a successful CONNACK, and disconnect.
 pub(crate) fn ping(port: u16, client_id: &str) -> bool {
-    let connect = Connect::new(client_id);
+    admits(port, &Connect::new(client_id))
+}
+
+/// Like [`ping`], for any CONNECT.
+pub(crate) fn admits(port: u16, connect: &Connect) -> bool {
     let Ok(mut client) = Client::open(port, connect.version) else { return false };
     client.send(&connect.encode()).is_ok()
         && matches!(next(&mut client, REPLY_TIMEOUT), Next::Packet(Packet::ConnAck { code: 0, .. }))

@@ -6,16 +6,14 @@ use std::thread;
 use super::peer::ping;
 use crate::chaos::arena::Arena;
 
-/// Number of threads that connect concurrently.
-const AT_ONCE: u32 = 20;
-
-/// Makes `clients` connections, using each client ID on two nodes. Returns how many succeeded.
+/// Makes `clients` connections, `at_once` at a time, using each client ID on two nodes. Returns how
+/// many succeeded.
 #[must_use]
-pub(crate) fn storm(arena: &Arena, clients: u32) -> u32 {
+pub(crate) fn storm(arena: &Arena, clients: u32, at_once: u32) -> u32 {
     let places = arena.grid.in_cluster("a");
     let (next, connected) = (AtomicU32::new(0), AtomicU32::new(0));
     thread::scope(|scope| {
-        for _ in 0..AT_ONCE.min(clients) {
+        for _ in 0..at_once.min(clients) {
             scope.spawn(|| {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
