@@ -50,7 +50,7 @@ impl ApiError {
 
 impl From<NoQuorum> for ApiError {
     fn from(_: NoQuorum) -> Self {
-        let message = "This node has no contact with a majority of the cluster; nothing was \
+        let message = "A majority of the cluster did not answer this node in time; nothing was \
                        changed. Try again, or ask another node.";
         Self::new(503, "SERVICE_UNAVAILABLE", message)
     }

@@ -87,7 +87,7 @@ pub struct LocalAlarm {
     /// Name of the alarm, such as `disk_full`.
     pub name: &'static str,
     /// Human-readable description.
-    pub message: &'static str,
+    pub message: String,
     /// Activation time in Unix milliseconds.
     pub since_ms: u64,
 }

@@ -44,6 +44,11 @@ impl Common {
         self.ports.cluster.date_ms().cast_signed() - spanmq_clock::expiry_clock_ms().cast_signed()
     }
 
+    /// Why this cluster has just failed to store something.
+    pub(crate) fn why_not_stored(&self) -> ReasonWord {
+        if self.ports.cluster.has_quorum() { ReasonWord::ClusterBusy } else { ReasonWord::NoQuorum }
+    }
+
     /// Stores or removes a replicated setting, unless it already has that value. Returns false if
     /// there is no quorum.
     pub(crate) async fn put_setting(&self, key: &str, value: Option<&str>) -> bool {
@@ -136,12 +141,7 @@ impl LinkContext {
                     counters.rejected.fetch_add(1, Ordering::Relaxed)
                 }
                 Outcome::NoSubscribers => continue,
-                Outcome::Refused(_) => {
-                    return Err(Reason::with_detail(
-                        ReasonWord::NoQuorum,
-                        "this cluster may instead be overloaded, or its disk may be full",
-                    ));
-                }
+                Outcome::Refused(_) => return Err(self.common.why_not_stored().into()),
             };
         }
         Ok(())

@@ -19,7 +19,7 @@ use crate::ports::Ports;
 use crate::probe::LIMIT;
 use crate::spec::link_spec;
 
-const NO_QUORUM: &str = "this cluster has no quorum";
+const NOT_STORED: &str = "this cluster cannot store it now";
 
 /// Logs in at the remote of `link`, and sends it `token` if there is one. `own` is this cluster's name.
 pub(crate) async fn send(
@@ -84,9 +84,9 @@ async fn store(ports: &Ports, cluster: &str, token: &str) -> Result<(), String> 
         expected => LinkCommand::Update { spec: link_spec(&link), expected },
     };
     let replies = ports.learnt.propose(vec![Command::Link(command)]).await;
-    match replies.map_err(|_| NO_QUORUM)?.pop() {
+    match replies.map_err(|_| NOT_STORED)?.pop() {
         Some(Reply::Link(LinkReply::Done { .. } | LinkReply::Unchanged { .. })) => {
-            ports.learnt.propose(vec![used]).await.map(drop).map_err(|_| NO_QUORUM.to_owned())
+            ports.learnt.propose(vec![used]).await.map(drop).map_err(|_| NOT_STORED.to_owned())
         }
         reply => Err(format!("{reply:?}")),
     }

@@ -152,6 +152,9 @@ pub trait Cluster: Send + Sync + 'static {
     /// Whether this node has its lease and has applied all that it knows to be committed.
     fn is_current(&self) -> bool;
 
+    /// Whether this node knows a leader, and reaches a majority of the voters.
+    fn has_quorum(&self) -> bool;
+
     /// The node that runs a link's retained sync and, for an MQTT link, holds its connection: the
     /// owner of an MQTT link, or else the Raft leader. `None` without a quorum or an owner. It is
     /// this node only while this node holds its lease.

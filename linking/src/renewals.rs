@@ -105,7 +105,7 @@ async fn apply(common: &Common, name: &str, renewal: &Renewal) -> Result<(), Str
     }
     let update = LinkCommand::Update { spec: link_spec(&link), expected: Some(revision) };
     let stored = common.ports.learnt.propose(vec![Command::Link(update)]).await;
-    stored.map_err(|_| "this cluster has no quorum")?;
+    stored.map_err(|_| "this cluster cannot store it now")?;
     tracing::info!(link = name, has_new_trust, "the remote has asked for a new login");
     Ok(())
 }

@@ -247,8 +247,10 @@ impl Connection {
         let has_dead_letters = self.sink.dead_letter_topic.is_some();
         let mut answers = classify(&verdicts, outlet::protocol(&context.link), has_dead_letters);
         if !self.publish_dead_letters(&events, &verdicts, &answers).await {
-            let reason =
-                Reason::with_detail(ReasonWord::NoQuorum, "a dead letter cannot be published");
+            let reason = Reason::with_detail(
+                context.common.why_not_stored(),
+                "a dead letter cannot be published",
+            );
             let dropped = answers.iter_mut().filter(|it| matches!(it, Answer::Dropped(_)));
             dropped.for_each(|answer| *answer = Answer::Unavailable(reason.clone(), None));
         }

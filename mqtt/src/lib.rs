@@ -5,6 +5,7 @@
 //! except `tap`.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+mod admission;
 mod broker;
 mod clock;
 mod codec;

@@ -80,6 +80,10 @@ metrics! {
     connections: Gauge,
     /// Connections that are open and not authenticated yet.
     connections_pending: Gauge,
+    /// CONNECTs whose claim of the client ID is in progress.
+    claims_running: Gauge,
+    /// CONNECTs that wait until the node has room for their claim.
+    claims_waiting: Gauge,
     /// Clients that are connected.
     clients: Gauge,
     /// Clients relayed from this node to the node with their session, which counts them as
@@ -93,6 +97,8 @@ metrics! {
     homes_served: Gauge,
     /// Copies of this node's homes that are missing or out of sync.
     home_copies_missing: Gauge,
+    /// 1 while the node serves no clients, because it is much slower than a majority.
+    stepped_aside: Gauge,
     /// Failovers in which this node became a home's primary after the old one failed or restarted.
     home_takeovers: Counter,
     /// Planned moves of a home from this node to another.
@@ -111,8 +117,8 @@ metrics! {
     refused_pending: Counter,
     /// Connections refused by the limit per IP address.
     refused_address: Counter,
-    /// Connections that waited for a connection rate, and times that the limit of pending connections
-    /// made a listener wait.
+    /// Connections that waited for a connection rate or for an overloaded node, and times that the
+    /// limit of pending connections made a listener wait.
     accepts_delayed: Counter,
     /// Connections refused because memory was above the high-water mark.
     refused_memory: Counter,

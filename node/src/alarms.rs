@@ -8,15 +8,16 @@ use std::time::{Duration, Instant};
 use spanmq_auth::Access;
 use spanmq_mqtt::metrics::Metrics;
 use spanmq_mqtt::{BrokerHandle, FullQueues};
-use spanmq_raft::RaftNode;
+use spanmq_raft::{ProposeError, RaftNode};
 use spanmq_state::command::AlarmCommand;
 use spanmq_state::{AlarmKind, Command};
 use spanmq_supervisor::Supervisor;
 use spanmq_transport::PeerPort;
 
-use crate::api_port::ApiPort;
+use crate::api_port::{ApiPort, health_message};
 use crate::certificates::Certificates;
 use crate::disk::Disk;
+use crate::homes::Homes;
 use crate::revocation::CrlProblems;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -58,6 +59,7 @@ struct Sources {
     crls: Arc<CrlProblems>,
     certificates: Arc<Certificates>,
     disk: Disk,
+    homes: Arc<Homes>,
 }
 
 impl Sources {
@@ -65,6 +67,11 @@ impl Sources {
         let state = self.raft.state();
         let member = state.cluster().member(state.cluster().primary_of(node));
         member.map_or_else(|| format!("node {node}").into(), |member| member.name.clone())
+    }
+
+    /// What is slow, if the node's health raises an alarm of this `kind`.
+    fn slow(&self, kind: AlarmKind) -> Vec<String> {
+        Vec::from_iter(self.homes.health_alarm().filter(|it| it.kind == kind).map(|it| it.detail))
     }
 
     fn full_sessions(&self) -> Full {
@@ -89,7 +96,17 @@ fn clock_skew(raft: &RaftNode) -> Vec<String> {
     Vec::from_iter(is_skewed.then(|| format!("{seconds} s {side}")))
 }
 
-const LIMITS: [Limit; 17] = [
+const LIMITS: [Limit; 19] = [
+    Limit {
+        kind: AlarmKind::NodeSlow,
+        message: health_message(AlarmKind::NodeSlow),
+        trigger: Trigger::Problems(|of| of.slow(AlarmKind::NodeSlow)),
+    },
+    Limit {
+        kind: AlarmKind::ClusterOverloaded,
+        message: health_message(AlarmKind::ClusterOverloaded),
+        trigger: Trigger::Problems(|of| of.slow(AlarmKind::ClusterOverloaded)),
+    },
     Limit {
         kind: AlarmKind::MemberPathBroken,
         message: "the direct path to a member is broken, and its traffic takes a detour: fix the \
@@ -251,10 +268,19 @@ pub(crate) fn watch(
     supervisor: &Supervisor,
 ) {
     let (raft, broker) = (port.raft.clone(), port.broker.clone());
-    let (access, disk) = (port.access.clone(), port.disk.clone());
+    let (access, disk, homes) = (port.access.clone(), port.disk.clone(), port.homes.clone());
     let (metrics, certificates) = (broker.metrics(), port.certificates.clone());
-    let sources =
-        Sources { raft: raft.clone(), metrics, peers, broker, access, crls, certificates, disk };
+    let sources = Sources {
+        raft: raft.clone(),
+        metrics,
+        peers,
+        broker,
+        access,
+        crls,
+        certificates,
+        disk,
+        homes,
+    };
     let sources = Arc::new(sources);
     supervisor.spawn("alarms", move || monitor(raft.clone(), sources.clone()));
 }
@@ -287,7 +313,8 @@ async fn monitor(raft: RaftNode, sources: Arc<Sources>) {
             let Some(change) = change else { continue };
             let command = command(limit, &change, &full, &names, raft.id());
             // Change `is_active` only if Raft commits the alarm; else the next check retries.
-            if raft.propose(vec![Command::Alarm(command)]).await.is_ok() {
+            let proposed = raft.propose(vec![Command::Alarm(command)]).await;
+            if matches!(proposed, Ok(_) | Err(ProposeError::NotVisible)) {
                 watch.is_active = change != Change::End;
                 match change {
                     Change::Raise => {

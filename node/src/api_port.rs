@@ -19,7 +19,7 @@ use spanmq_link_protocol::status::ReasonReport;
 use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{ClusterSecret, MembershipError, ProposeError, RaftNode};
-use spanmq_state::{Applied, Command, NodeId, State};
+use spanmq_state::{AlarmKind, Applied, Command, NodeId, State};
 
 use crate::certificates::Certificates;
 use crate::disk::Disk;
@@ -96,6 +96,10 @@ impl Node for ApiPort {
                 Err("it is draining for maintenance: its clients are sent to other nodes"
                     .to_owned())
             }
+            false if self.broker.is_aside() => {
+                Err("it has stepped aside, because it is much slower than a majority: see the alarm \
+                     node_slow".to_owned())
+            }
             false if self.broker.is_memory_high() => Err(
                 "memory is above limits.memory_high_percent: only clients with queued messages are \
                  admitted"
@@ -125,7 +129,13 @@ impl Node for ApiPort {
     }
 
     fn local_alarms(&self) -> Vec<LocalAlarm> {
-        self.disk.alarms()
+        // These are replicated too, but a slow node may be unable to store them.
+        let health = self.homes.health_alarm().map(|it| LocalAlarm {
+            name: it.kind.name(),
+            message: format!("{} ({})", health_message(it.kind), it.detail),
+            since_ms: it.since_ms,
+        });
+        self.disk.alarms().into_iter().chain(health).collect()
     }
 
     fn resident_memory(&self) -> Option<u64> {
@@ -182,6 +192,7 @@ impl Node for ApiPort {
 
     fn cluster(&self) -> ClusterView {
         let status = self.raft.status();
+        let quorum = status.has_quorum();
         let view = |member: &spanmq_raft::MemberStatus| {
             let known = self.raft.state().cluster().member(member.id).cloned();
             let leads = status.leader == Some(member.id);
@@ -209,9 +220,7 @@ impl Node for ApiPort {
             settled: status.settled,
             election_advice: status.election_advice,
             failures_tolerated: status.failures_left.unwrap_or(0),
-            // A partitioned leader still considers itself the leader, so also require a reachable
-            // majority.
-            quorum: status.leader.is_some() && status.failures_left.is_some(),
+            quorum,
         }
     }
 
@@ -322,6 +331,19 @@ impl Node for ApiPort {
 
     fn audit(&self) -> Arc<AuditLog> {
         self.audit.clone()
+    }
+}
+
+/// The text of the alarm `node_slow` or `cluster_overloaded`, without what is slow.
+pub(crate) const fn health_message(kind: AlarmKind) -> &'static str {
+    match kind {
+        AlarmKind::NodeSlow => {
+            "this node is much slower than a majority, and has stepped aside: fix its disk, CPU limit \
+             or firewall"
+        }
+        _ => {
+            "this node is slow, and moving its work would not help: add CPU, faster disks or nodes"
+        }
     }
 }
 

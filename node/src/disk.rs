@@ -92,8 +92,11 @@ impl Disk {
 
     pub(crate) fn alarms(&self) -> Vec<LocalAlarm> {
         let since = *self.full_since.lock();
-        let alarm =
-            |since_ms| LocalAlarm { name: AlarmKind::DiskFull.name(), message: FULL, since_ms };
+        let alarm = |since_ms| LocalAlarm {
+            name: AlarmKind::DiskFull.name(),
+            message: FULL.into(),
+            since_ms,
+        };
         since.map(alarm).into_iter().collect()
     }
 

@@ -40,6 +40,8 @@ pub(crate) enum QueryKind {
     /// Asks a node to close a client's older connections, and to answer when their `disconnected`
     /// events are delivered. The request is the client ID and its new epoch, as JSON.
     FormerEvents = APPLICATION_KINDS + 26,
+    /// An exchange of reports on the two nodes' health, as JSON.
+    Health = APPLICATION_KINDS + 27,
 }
 
 impl From<QueryKind> for u16 {
@@ -68,6 +70,7 @@ mod tests {
             (QueryKind::MoveHome, 277),
             (QueryKind::Linking, 280),
             (QueryKind::FormerEvents, 282),
+            (QueryKind::Health, 283),
         ];
         for (kind, number) in pinned {
             assert_eq!(u16::from(kind), number, "{kind:?}");

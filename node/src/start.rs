@@ -194,7 +194,13 @@ impl Node {
         sys_topics::start(&raft, &broker, &supervisor);
         let linking = start_linking(&config, &raft, &homes, &runtime, &supervisor)?;
         linking_slot.get_or_init(|| linking.clone());
-        let link_owners = LinkOwners::start(&raft, &broker, config.session.balance, &supervisor);
+        let link_owners = LinkOwners::start(
+            &raft,
+            &broker,
+            homes.watch_aside(),
+            config.session.balance,
+            &supervisor,
+        );
         follow_links(&raft, &linking, link_port, link_owners.clone(), &config, &supervisor);
         let announcer = Announcer::new(&config, &raft, &broker);
         let parts = (raft.clone(), broker.clone(), linking.clone());

@@ -72,7 +72,7 @@ pub use lease_time::LeaseTime;
 pub use machine::{Events, PayloadStore, StateNotification, StateRef};
 pub use member::{JoinError, Phase};
 pub use membership::Withholding;
-pub use node::{MemberStatus, MembershipError, RaftNode, Role, Status, is_cut_off};
+pub use node::{Delays, MemberStatus, MembershipError, RaftNode, Role, Status, is_cut_off};
 pub use options::{
     Announcement, BatchLimits, LAG_MAX, LEASE, PortSecurity, RaftOptions, StartMode,
 };

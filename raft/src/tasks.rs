@@ -10,6 +10,7 @@ use crate::compaction::compact;
 use crate::core::Core;
 use crate::member::{
     catch_up, exchange_reports, follow_members, maintain_certificate, notice_removal,
+    resume_elections,
 };
 use crate::proposals::{Pipeline, Proposer};
 
@@ -35,6 +36,7 @@ pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) -> Proposer {
     tasks.spawn("reports", async |core| {
         exchange_reports(&core.identity, &core.consensus, &core.port, &core.voting).await;
     });
+    tasks.spawn("elections", async |core| resume_elections(&core.consensus, &core.voting).await);
     tasks.spawn("catching up", async |core| {
         catch_up(&core.consensus, &core.announcer, &core.voting).await;
     });

@@ -11,10 +11,12 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 
 /// The broker metrics that are gauges. All others are counters.
-pub(crate) const GAUGES: [&str; 12] = [
+pub(crate) const GAUGES: [&str; 15] = [
     "bans",
     "connections",
     "connections_pending",
+    "claims_running",
+    "claims_waiting",
     "retained_disk_bytes",
     "disk_free_bytes",
     "disk_reserve_bytes",
@@ -24,6 +26,7 @@ pub(crate) const GAUGES: [&str; 12] = [
     "subscriptions",
     "homes_served",
     "home_copies_missing",
+    "stepped_aside",
 ];
 
 fn is_gauge(name: &str) -> bool {

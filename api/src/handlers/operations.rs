@@ -61,7 +61,11 @@ pub(crate) async fn active_alarms(node: &dyn Node) -> Vec<AlarmView> {
     let mut rows: Vec<_> =
         node.get(|state| state.alarms().standing().map(|alarm| view(state, alarm)).collect());
     let (own, _) = gather::<Vec<AlarmView>>(node, &Question::LocalAlarms, None).await;
-    rows.extend(own.into_iter().flat_map(|(_, rows)| rows));
+    for alarm in own.into_iter().flat_map(|(_, rows)| rows) {
+        if !rows.iter().any(|it| it.node == alarm.node && it.name == alarm.name) {
+            rows.push(alarm);
+        }
+    }
     rows
 }
 

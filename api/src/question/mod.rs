@@ -346,7 +346,7 @@ pub(crate) fn local_alarms(node: &dyn Node) -> Vec<AlarmView> {
     let view = |alarm: LocalAlarm| AlarmView {
         node: node.name().to_string(),
         name: alarm.name.to_owned(),
-        message: alarm.message.to_owned(),
+        message: alarm.message,
         details: serde_json::json!({ "resource_id": alarm.name, "reason": "limit" }),
         duration: now_ms().saturating_sub(alarm.since_ms),
         activate_at: rfc3339_ms(alarm.since_ms),

@@ -184,7 +184,7 @@ fn alarms_are_activated_deactivated_and_cleared_o3() {
 fn node_local_alarm_is_listed_on_every_node_without_quorum() {
     let rig = Rig::with(2, |_| {});
     rig.lose_quorum();
-    let alarm = LocalAlarm { name: "disk_full", message: "full", since_ms: 1_000 };
+    let alarm = LocalAlarm { name: "disk_full", message: "full".into(), since_ms: 1_000 };
     rig.nodes[1].local_alarms.lock().push(alarm);
     for node in 0..2 {
         let active = rig.admin_of(node).get("/alarms").expect(200).json();

@@ -245,6 +245,10 @@ impl linking::Learnt for LinkingPort {
 /// No node runs MQTT links in this rig. `cluster-tests/tests/mqtt_links` tests them with real
 /// nodes.
 impl linking::Cluster for LinkingPort {
+    fn has_quorum(&self) -> bool {
+        true
+    }
+
     fn date_ms(&self) -> u64 {
         spanmq_clock::wall_ms()
     }

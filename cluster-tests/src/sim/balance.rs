@@ -193,6 +193,7 @@ impl World {
             is_up: it.is_available(),
             is_voter: true,
             is_on_probation: false,
+            is_aside: false,
         };
         let members: Vec<_> = self.nodes.iter().map(member).collect();
         let facts =

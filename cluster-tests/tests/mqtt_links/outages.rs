@@ -204,3 +204,21 @@ fn mqtt_link_moves_off_a_suspended_node_and_keeps_working_when_that_node_resumes
     up.arrives(port(&hub))?;
     running(&site, HUB)
 }
+
+#[test]
+fn link_does_not_blame_the_quorum_for_a_message_that_a_full_disk_refuses() -> Result<()> {
+    let hub = single(HUB)?;
+    let mut site = site(port(&hub), json!({}))?;
+    keeper(port(&site))?.subscribe("down/#", 1)?;
+    subscribed(&site, 1)?;
+    site.nodes[0].disable_log_check();
+    site.nodes[0].fail_point("disk::write", "return(full)")?;
+    eventually(SETTLE, || {
+        publish(port(&hub), "down/x", "kept")?;
+        let link = site.nodes[0].rest().get(&format!("/cluster/links/{HUB}"))?.expect(200)?;
+        ensure!(link["reason"]["code"] == "cluster_busy", "{link:#}");
+        Ok(())
+    })?;
+    site.nodes[0].fail_point("disk::write", "off")?;
+    expect_messages(&mut keeper(port(&site))?, &["down/x=kept"])
+}

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_tests::client::{Client, Connect};
-use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually};
 
 /// Sets the fail point `actions` for all later disk writes of `node`.
 pub(crate) fn disk(node: &Node, actions: &str) -> anyhow::Result<()> {
@@ -132,5 +132,32 @@ fn failed_sync_ends_the_node_with_its_cause_and_the_restart_loses_nothing() -> a
     assert!(log.contains("has failed to sync") && !log.contains("is full"), "{log}");
     node.start()?;
     assert_eq!(Client::connect(node.mqtt_port(), &keeper)?.0.payload()?, b"before");
+    Ok(())
+}
+
+#[test]
+fn sync_without_space_is_a_full_disk_from_which_the_node_recovers() -> anyhow::Result<()> {
+    for durability in ["local", "local_fsync"] {
+        let config = Some(format!("durability = {durability}"));
+        let options = NodeOptions { config, ..NodeOptions::default() };
+        let mut cluster = Cluster::start_with("no-space", 1, &options)?;
+        let (node, keeper) = (&mut cluster.nodes[0], Connect::new("keeper").persistent());
+        node.disable_log_check();
+        let (mut client, _) = Client::connect(node.mqtt_port(), &keeper)?;
+        client.subscribe("q", 1)?;
+        client.disconnect()?;
+        let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
+        node.fail_point("disk::sync", "return(full)")?;
+        let id = publisher.send_publish("q", b"during", 1, true, &[])?;
+        eventually(WAIT_TIMEOUT, || node.rest().get("/alarms")?.expect_text(200, "disk_full"))?;
+        node.fail_point("disk::sync", "off")?;
+        publisher.finish_publish(id, 1)?;
+        eventually(WAIT_TIMEOUT, || node.rest().get("/readyz")?.expect_text(200, "ok"))?;
+        assert_eq!(publisher.publish_retained("q", b"after", 1)?, 0);
+        node.kill();
+        node.start()?;
+        let (mut client, _) = Client::connect(node.mqtt_port(), &keeper)?;
+        assert_eq!([client.payload()?, client.payload()?], [&b"during"[..], b"after"]);
+    }
     Ok(())
 }

@@ -11,6 +11,7 @@
 
 mod expiry;
 mod steps;
+mod stopwatch;
 
 use std::ops::{Add, AddAssign, Sub};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -22,6 +23,7 @@ pub use expiry::{
     resume, shift_ms, steps, timestamp_ms,
 };
 pub use steps::Steps;
+pub use stopwatch::{Stopwatch, Timing};
 
 /// A point in time, comparable with others of the same boot of the machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

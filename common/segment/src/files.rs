@@ -8,7 +8,8 @@ use std::{
     sync::OnceLock,
 };
 
-use crate::{SegmentError, error::is_no_space, fault::Faults, fault::WriteFault};
+use crate::fault::{Faults, WriteFault, default_faults};
+use crate::{SegmentError, error::is_no_space};
 
 /// Creates `dir` and its parents with mode 0700 (A8). An existing directory is left unchanged.
 ///
@@ -48,6 +49,17 @@ pub fn replace_file(file: &Path, bytes: &[u8]) -> Result<(), SegmentError> {
     }
     fs::rename(&temporary, file).map_err(io_error("rename a temporary file to", file))?;
     file.parent().map_or(Ok(()), sync_dir)
+}
+
+/// Writes one page to `file`, syncs it and removes the file, so that the caller can time the disk.
+///
+/// # Errors
+/// The write or the sync has failed.
+pub fn probe_disk(file: &Path) -> io::Result<()> {
+    let (out, faults) = (create_private(file)?, default_faults());
+    let synced = write_at(&out, file, &[1; 4_096], 0, &*faults)
+        .and_then(|()| sync(&out, file, &*faults, Extent::Data));
+    synced.and(fs::remove_file(file))
 }
 
 /// `file` with `.suffix` appended to its name.

@@ -35,7 +35,7 @@ pub use error::SegmentError;
 #[cfg(feature = "testing")]
 pub use fault::set_default_faults;
 pub use fault::{Faults, NoFaults, WriteFault, default_faults};
-pub use files::{create_private_dir, on_failed_sync, replace_file, sync_dir};
+pub use files::{create_private_dir, on_failed_sync, probe_disk, replace_file, sync_dir};
 pub use log::SegmentLog;
 pub use options::{SegmentOptions, Verify};
 pub use reader::{Records, SegmentReader};

@@ -69,10 +69,13 @@ impl SegmentLog {
         let allocated = index.newest().file.metadata();
         let allocated = allocated.map_err(io_error("stat", &index.newest().path))?.len();
         let (synced, index) = (index.next, SharedIndex::new(index));
+        let record_bytes_max = options.record_bytes_max;
+        let reader =
+            SegmentReader { index: index.clone(), faults: faults.clone(), record_bytes_max };
         let mut log = Self {
             dir: dir.to_owned(),
             options,
-            unsynced: Unsynced::new(index.clone(), faults.clone()),
+            unsynced: Unsynced::new(reader),
             faults,
             index,
             synced,
@@ -138,11 +141,7 @@ impl SegmentLog {
 
     /// A reader for other threads.
     pub fn reader(&self) -> SegmentReader {
-        SegmentReader {
-            index: self.index.clone(),
-            faults: self.faults.clone(),
-            record_bytes_max: self.options.record_bytes_max,
-        }
+        self.unsynced.reader.clone()
     }
 
     /// As [`SegmentReader::read`].
@@ -178,6 +177,7 @@ impl SegmentLog {
             return Ok(self.next());
         }
         let bytes = self.batch_bytes(payloads)?;
+        self.unsynced.rewrite()?;
         self.reopen()?;
         self.create_missing_file()?;
         let mut end = self.index.lock().newest().end;
@@ -207,16 +207,27 @@ impl SegmentLog {
     ///
     /// # Errors
     /// [`SegmentError::Io`]: records written since the last sync may be lost, and a retried sync
-    /// would not reveal that, so the log rejects writes until it is reopened.
+    /// would not reveal that, so the log rejects writes until it is reopened. After a lack of space,
+    /// it rejects them only until it can write those records again.
     pub fn sync(&mut self) -> Result<(), SegmentError> {
         self.check_running()?;
+        self.unsynced.rewrite()?;
         let (file, path, end) = self.index.newest_file();
         files::sync(&file, &path, &*self.faults, Extent::Data)
-            .map_err(|source| self.stop(io_error("sync", &path)(source)))?;
+            .map_err(|source| self.on_failed_sync(io_error("sync", &path)(source)))?;
         self.faults.on_synced(&path, end);
         self.synced = self.next();
-        self.unsynced.on_synced();
+        self.unsynced.on_synced(self.synced);
         Ok(())
+    }
+
+    /// Like [`SegmentLog::sync`], but removes the records from `first` on if it fails.
+    ///
+    /// # Errors
+    /// As [`SegmentLog::sync`].
+    pub fn sync_or_undo(&mut self, first: u64) -> Result<(), SegmentError> {
+        // A failure to sync the removal is the same error.
+        self.sync().inspect_err(|_| drop(self.truncate_from(first)))
     }
 
     /// Syncs all records and writes the close marker, so that the next open treats any missing
@@ -265,7 +276,7 @@ impl SegmentLog {
         }
         self.reader().read_through_before(sequence)?;
         self.reopen()?;
-        let dropped = self.shorten_index(sequence);
+        let dropped = self.unsynced.clone().truncate(sequence, || self.shorten_index(sequence));
         self.synced = self.synced.min(self.next());
         // Delete the newest segment first, so that a crash leaves no gap.
         for segment in dropped.iter().rev() {
@@ -273,10 +284,11 @@ impl SegmentLog {
         }
         let newest = self.index.lock().newest().clone();
         files::shorten(&newest.file, &newest.path, newest.end, &*self.faults)
-            .and_then(|()| files::sync(&newest.file, &newest.path, &*self.faults, Extent::All))
             .map_err(|source| self.stop(io_error("shorten", &newest.path)(source)))?;
         self.allocated = newest.end;
-        files::sync_dir(&self.dir).map_err(|error| self.stop(error))
+        files::sync_dir(&self.dir).map_err(|error| self.stop(error))?;
+        files::sync(&newest.file, &newest.path, &*self.faults, Extent::All)
+            .map_err(|source| self.on_failed_sync(io_error("shorten", &newest.path)(source)))
     }
 
     /// Whether [`SegmentLog::purge_before`] would remove a file.
@@ -318,6 +330,7 @@ impl SegmentLog {
     pub fn reset(&mut self, first: u64) -> Result<(), SegmentError> {
         self.check_running()?;
         self.reopen()?;
+        self.unsynced.forget_unstored();
         let (dropped, file) = {
             let mut index = self.index.lock();
             index.removals += 1;
@@ -334,6 +347,7 @@ impl SegmentLog {
             file.set_len(0).map_err(|source| self.stop(io_error("shorten", &self.dir)(source)))?;
         }
         (self.synced, self.allocated) = (first, HEADER_BYTES);
+        self.unsynced.on_synced(first);
         match self.create_missing_file() {
             Err(error) if !error.is_no_space() => Err(self.stop(error)),
             _ => self.check_running(),
@@ -461,6 +475,14 @@ impl SegmentLog {
                 Err(SegmentError::Stopped { dir: self.dir.clone(), cause: cause.clone() })
             }
         }
+    }
+
+    fn on_failed_sync(&mut self, error: SegmentError) -> SegmentError {
+        if !error.is_no_space() {
+            return self.stop(error);
+        }
+        self.unsynced.on_no_space();
+        error
     }
 
     fn stop(&mut self, error: SegmentError) -> SegmentError {

@@ -93,7 +93,7 @@ impl Spool {
     pub fn append(&mut self, messages: &[impl AsRef<[u8]>]) -> Result<u64, SegmentError> {
         let first = self.log.append_batch(messages)?;
         if self.fsync {
-            self.log.sync()?;
+            self.log.sync_or_undo(first)?;
         }
         Ok(first)
     }

@@ -215,8 +215,12 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程集群离线期间路由变更积压过多，正在重新同步。"],
   },
   no_quorum: {
-    en: ["This cluster has no quorum and cannot store what the remote sends.", "Restart or reconnect nodes of this cluster until a majority of its voting members is available. If it has a majority, check its alarms for a full disk or overload."],
-    zh: ["本集群没有多数派，无法保存远程集群发来的内容。", "请恢复足够多的节点。如果本集群已有多数派，请查看是否有磁盘已满或过载的告警。"],
+    en: ["This cluster has no quorum and cannot store what the remote sends.", "Restart or reconnect nodes of this cluster until a majority of its voting members is available."],
+    zh: ["本集群没有多数派，无法保存远程集群发来的内容。", "请恢复足够多的节点。"],
+  },
+  cluster_busy: {
+    en: ["This cluster has a quorum, but cannot store what the remote sends for now.", "Check this cluster's alarms for a full disk, a slow node or overload."],
+    zh: ["本集群有多数派，但暂时无法保存远程集群发来的内容。", "请查看本集群是否有磁盘已满、节点过慢或过载的告警。"],
   },
   delivery_timeout: {
     en: ["This cluster did not store the remote's messages in time, so the link reconnects.", "Check whether a disk of this cluster is slow, and whether all its nodes are reachable."],
@@ -367,6 +371,8 @@ export const ALARMS: Record<string, string> = {
   worker_inbox_full: "需要路由的消息超出了本节点的处理能力。",
   member_unreachable: "该成员的集群端口没有应答：请重新启动它、修复网络，或将其移出集群。",
   member_path_broken: "该节点无法直连另一个成员，流量正经由第三个成员中转：请修复两者之间的网络或防火墙。spanmq cluster status 会列出这条路径。",
+  node_slow: "该节点明显慢于多数节点，已让出其工作：请修复它的磁盘、CPU 限制或防火墙。节点日志会说明慢在何处。",
+  cluster_overloaded: "该节点过慢，而转移它的工作无济于事：请增加 CPU、换用更快的磁盘或增加节点。",
   data_folder_restored: "该节点从数据目录的旧副本启动：它会从其他成员追上最新状态，但没有副本的会话已回到较旧的状态。",
   crl_unusable: "证书吊销列表缺失、被忽略或已过期：继续使用最后一份有效列表。地址和处理办法见节点日志。",
   certificate_expiring: "有证书已过期或将在 30 天内过期：请在“证书”页面查看，续期后重新加载节点。",

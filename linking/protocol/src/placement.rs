@@ -23,7 +23,7 @@ const MOVE_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Health {
     Ready,
-    /// Draining, stopping or on probation. It owns links only while no node is ready.
+    /// Draining, stopping, slow or on probation. It owns links only while no node is ready.
     Leaving,
     /// Not connected to the leader, and so unable to renew its lease.
     Unreachable,

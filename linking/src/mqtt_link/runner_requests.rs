@@ -194,6 +194,15 @@ async fn ask(context: &LinkContext, runner: u64, request: Bytes, limit: Duration
     }
 }
 
+fn without_runner(context: &LinkContext) -> Reason {
+    match context.common.ports.cluster.has_quorum() {
+        true => {
+            Reason::with_detail(ReasonWord::Starting, "no node with a lease owns this link yet")
+        }
+        false => ReasonWord::NoQuorum.into(),
+    }
+}
+
 /// Polls the node that holds the link's connection for the link's state. Yields nothing while this
 /// node holds the connection itself.
 pub(super) fn phases(context: Arc<LinkContext>) -> impl Stream<Item = (Phase, Option<Reason>)> {
@@ -201,7 +210,7 @@ pub(super) fn phases(context: Arc<LinkContext>) -> impl Stream<Item = (Phase, Op
         loop {
             ticks.next().await?;
             let phase = match context.runner() {
-                None => (Phase::Disconnected, Some(ReasonWord::NoQuorum.into())),
+                None => (Phase::Disconnected, Some(without_runner(&context))),
                 Some(runner) if runner == context.common.node_id => continue,
                 Some(runner) => phase_at(&context, runner).await.unwrap_or_else(|| {
                     let detail = "waiting for the node that runs this link";

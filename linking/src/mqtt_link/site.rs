@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use spanmq_clock::expiry_clock_ms;
 use spanmq_link_protocol::control::{Control, HubEdit};
 use spanmq_link_protocol::hub::{Reporting, SiteBacklog, SiteDemand, SiteHealth, SiteReport};
-use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::topics::{site_of, site_report};
 use spanmq_sites::follow_edit;
 use spanmq_state::Command;
@@ -114,7 +114,7 @@ pub(super) async fn store_demand(context: &LinkContext, payload: &[u8]) -> Resul
     let text = std::str::from_utf8(payload).ok().filter(|text| SiteDemand::parse(text).is_some());
     let is_stored = context.common.put_setting(&SiteDemand::key(&context.link), text).await;
     if !is_stored {
-        return Err(ReasonWord::NoQuorum.into());
+        return Err(context.common.why_not_stored().into());
     }
     apply_demand(&context.state, payload);
     let request = nodes::request(Kind::Demand, &context.link.name, [payload]);
@@ -168,5 +168,11 @@ async fn apply_edit(
     tracing::info!(link = name, ?to_site, ?from_site, "the hub has changed this site's topics");
     let update = Command::Link(LinkCommand::Update { spec: link_spec(&edited), expected: None });
     let commands = settings.into_iter().chain([update]).collect();
-    common.ports.learnt.propose(commands).await.map(drop).map_err(|_| ReasonWord::NoQuorum.into())
+    common
+        .ports
+        .learnt
+        .propose(commands)
+        .await
+        .map(drop)
+        .map_err(|_| common.why_not_stored().into())
 }

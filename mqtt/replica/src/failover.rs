@@ -17,6 +17,9 @@ const STAGGER: Duration = Duration::from_millis(200);
 /// How long a node that has restarted delays a failover, to hear from nodes whose copy of the
 /// journal may have more records. A node that is unfit to be primary also waits this much longer.
 const DEFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node that has restarted leaves a home to a node that is still starting, or that has the
+/// better claim. Otherwise the first node to finish its start would take all homes.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node deletes its copy after this long without contact from the primary, if the home has enough
 /// in-sync copies on other nodes.
 const SPARE_AFTER: Duration = Duration::from_secs(60);
@@ -59,6 +62,8 @@ pub enum Answer {
     },
     /// The node is dead or unreachable.
     Gone,
+    /// The node is reachable, but has not begun to open its copies.
+    Starting,
     /// The node is busy, or is still reading its copy from disk.
     Slow,
 }
@@ -219,7 +224,10 @@ impl Watcher {
         // A primary that others can reach keeps its home, or two nodes that cannot reach each other
         // would take it from each other in turn.
         let has_lost_it = |it: &Answer| {
-            matches!(it, Answer::Gone | Answer::Status { reaches_primary: false, .. })
+            matches!(
+                it,
+                Answer::Gone | Answer::Starting | Answer::Status { reaches_primary: false, .. }
+            )
         };
         (is_adoptable(home, facts) && answers.iter().all(|(_, it)| has_lost_it(it)))
             .then(|| Takeover::Adopt(alone()))
@@ -228,7 +236,7 @@ impl Watcher {
     /// A copy whose run ID is in the register has every confirmed record. A copy that was reopened
     /// since may not: its machine may have lost power, or its folder may have been restored from a
     /// backup. A reopened copy therefore defers to any copy with a registered run ID, and to any copy
-    /// that is further ahead.
+    /// that is further ahead. Among equal ones, the former primary has the best claim.
     fn fail_over(
         &self,
         now: Instant,
@@ -239,19 +247,30 @@ impl Watcher {
     ) -> Option<Home> {
         let (copy, quiet) = (own.status.copy, self.quiet(now));
         let is_reopened = !home.in_sync.contains(&copy);
+        let claim =
+            |node| (node != home.server, facts.is_on_probation(node), facts.rank(home.id, node));
         let objects = |(node, answer): &(NodeId, Answer)| match *answer {
             Answer::Slow => true,
-            Answer::Gone if *node == home.server && self.waits_for_primary(now, home, facts) => {
+            Answer::Starting if is_reopened && quiet < RESTART_TIMEOUT => true,
+            Answer::Gone | Answer::Starting
+                if *node == home.server && self.waits_for_primary(now, home, facts) =>
+            {
                 true
             }
-            Answer::Gone => is_reopened && (quiet < DEFER_TIMEOUT || own.is_partial),
+            Answer::Gone | Answer::Starting => {
+                is_reopened && (quiet < DEFER_TIMEOUT || own.is_partial)
+            }
             Answer::Status { status, .. } if status.active_in >= home.epoch => true,
             Answer::Status { status, is_willing, .. } => {
                 // A node that keeps declining to be primary is no candidate, but its position
                 // still counts.
                 let is_candidate = is_willing || quiet < DEFER_TIMEOUT * 2;
                 let is_intact = is_candidate && home.in_sync.contains(&status.copy);
-                is_reopened && (is_intact || status.position > own.status.position)
+                let goes_first = is_candidate
+                    && quiet < RESTART_TIMEOUT
+                    && status.position == own.status.position
+                    && claim(*node) < claim(copy.node);
+                is_reopened && (is_intact || goes_first || status.position > own.status.position)
             }
         };
         if answers.iter().any(objects) {

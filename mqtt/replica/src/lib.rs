@@ -15,6 +15,7 @@
 //! - [`Quota`]: bounds the number of homes.
 //! - [`Balancer`]: decides, on the leader, when homes move to even out the load, and which.
 //! - [`Probation`]: keeps homes away from a node that keeps failing.
+//! - [`Health`]: decides whether this node is so slow that it steps aside.
 //! - [`Append`]: the wire format of replicated records.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
@@ -22,6 +23,7 @@
 mod append;
 mod balancer;
 mod failover;
+mod health;
 mod history;
 mod intake;
 mod placement;
@@ -33,6 +35,7 @@ mod steward;
 pub use append::Append;
 pub use balancer::{Availability, BalanceStep, Balancer, Balancing, Layout, Move, NodeStatus};
 pub use failover::{Answer, CopyStatus, OwnCopy, Step, Takeover, Watcher};
+pub use health::{Decision, Health, HealthReport, Sample, Standing, Symptom};
 pub use history::{History, Position, Resume};
 pub use intake::{Choice, Intake, IntakeLimits};
 pub use placement::{Facts, Member};

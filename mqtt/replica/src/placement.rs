@@ -16,6 +16,8 @@ pub struct Member {
     pub is_voter: bool,
     /// Whether it has failed repeatedly, and should get only homes that no other node can serve.
     pub is_on_probation: bool,
+    /// Whether it has stepped aside, so that nothing should wait for it.
+    pub is_aside: bool,
 }
 
 /// What a node knows about the cluster when it decides about one home.
@@ -48,6 +50,10 @@ impl Facts<'_> {
 
     pub(crate) fn is_on_probation(&self, node: NodeId) -> bool {
         self.members.iter().any(|it| it.node == node && it.is_on_probation)
+    }
+
+    pub(crate) fn is_aside(&self, node: NodeId) -> bool {
+        self.members.iter().any(|it| it.node == node && it.is_aside)
     }
 
     /// Sorts nodes by a home's preference for them. Each home has its own order, so the copies of
@@ -110,6 +116,7 @@ pub(crate) mod tests {
             is_up: true,
             is_voter: true,
             is_on_probation: false,
+            is_aside: false,
         };
         (1..).zip(zones.chars()).map(member).collect()
     }

@@ -54,6 +54,8 @@ pub struct Primary {
     /// Nodes that the register lists as in sync, but that have neither connected nor been found
     /// dead yet.
     expected: BTreeSet<NodeId>,
+    /// Mirrors that are in the in-sync set only while it would be too small without them.
+    avoided: Vec<NodeId>,
 }
 
 impl Primary {
@@ -70,6 +72,7 @@ impl Primary {
             end,
             confirmed: 0,
             mirrors: BTreeMap::new(),
+            avoided: Vec::new(),
         };
         primary.confirm();
         primary
@@ -154,6 +157,11 @@ impl Primary {
         self.confirm();
     }
 
+    /// Names the mirrors whose nodes have stepped aside.
+    pub(crate) fn avoid(&mut self, nodes: Vec<NodeId>) {
+        self.avoided = nodes;
+    }
+
     /// Applies the home's register as read from Raft. Any newer version ends the wait for this
     /// primary's own proposed change of the register.
     pub fn registered(&mut self, home: &Home) {
@@ -174,7 +182,7 @@ impl Primary {
     /// `copies` is the number of copies if all nodes were healthy.
     pub fn plan(&mut self, now: Instant, wanted: &[NodeId], copies: usize) -> Option<Home> {
         for (node, mirror) in &mut self.mirrors {
-            mirror.update_lag(now, self.end, wanted.contains(node));
+            mirror.update_lag(now, self.end, wanted.contains(node) && !self.avoided.contains(node));
         }
         if self.proposed.is_none() && !self.deposed {
             let in_sync = self.next_in_sync(now, wanted, copies.min(IN_SYNC_MIN));
@@ -193,7 +201,8 @@ impl Primary {
 
     fn next_in_sync(&self, now: Instant, wanted: &[NodeId], min: usize) -> Vec<Replica> {
         let is_healthy = |copy: &Replica| {
-            copy.node == self.home.server || self.mirror(copy).is_some_and(|it| !it.lags(now))
+            let keeps_up = self.mirror(copy).is_some_and(|it| !it.lags(now));
+            copy.node == self.home.server || keeps_up && !self.avoided.contains(&copy.node)
         };
         let count_healthy =
             |copies: &[Replica]| copies.iter().filter(|copy| is_healthy(copy)).count();
@@ -201,7 +210,9 @@ impl Primary {
         for (node, mirror) in &self.mirrors {
             let copy = Replica { node: *node, run: mirror.run };
             let has_all = mirror.acked >= self.confirmed.max(self.inherited);
-            let is_eligible = wanted.contains(node) && !mirror.is_on_probation(now);
+            let is_eligible = wanted.contains(node)
+                && !self.avoided.contains(node)
+                && !mirror.is_on_probation(now);
             if has_all && !next.contains(&copy) && (is_eligible || count_healthy(&next) < min) {
                 next.retain(|other| other.node != *node);
                 next.push(copy);

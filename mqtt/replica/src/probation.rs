@@ -36,6 +36,12 @@ impl Failures {
         })
     }
 
+    /// The record with which a node returns after it has stepped aside.
+    #[must_use]
+    pub fn after_stepping_aside(self) -> Self {
+        Self { count: self.count.max(1), is_on_probation: true, ..self }
+    }
+
     /// How long the node must be healthy to end its probation, given `session.balance_delay`.
     #[must_use]
     pub fn probation(&self, delay: Duration) -> Option<Duration> {

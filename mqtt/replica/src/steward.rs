@@ -15,6 +15,9 @@ const REPLACE_AFTER: Duration = Duration::from_secs(30);
 /// A primary that cannot write its journal or update the home's register for this long lets a
 /// mirror take over.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
+/// How long the primary of a node that has stepped aside waits for a mirror to take over, before it
+/// feeds its mirrors again.
+const RELEASE_FOR: Duration = Duration::from_secs(10);
 /// How long the balancer's request for a move counts. The balancer repeats it every second.
 const REQUEST_FOR: Duration = Duration::from_secs(5);
 /// A home ends after being empty for this long, unless it is a member's first home.
@@ -57,7 +60,7 @@ pub struct Plan {
     pub feed: Vec<NodeId>,
     /// The change to propose, unless a proposal is pending.
     pub change: Option<Change>,
-    /// False if the primary is stuck, and has closed its streams so that a mirror takes over.
+    /// False if the primary is stuck or slow, and has closed its streams so that a mirror takes over.
     pub is_active: bool,
     /// How many copies the home lacks.
     pub missing: usize,
@@ -72,6 +75,7 @@ pub struct Steward {
     /// For each node whose copy is failing, the time at which it began to fail.
     failing: BTreeMap<NodeId, Instant>,
     stuck_since: Option<Instant>,
+    released_at: Option<Instant>,
     empty_since: Option<Instant>,
     requested: Option<(NodeId, Instant)>,
     moving_to: Option<NodeId>,
@@ -106,7 +110,10 @@ impl Steward {
         let successors = self.successors(now, home, primary, condition, facts);
         self.moving_to.take_if(|node| !successors.contains(node));
         let copies = facts.copies.min(facts.members.len());
-        let healthy = 1 + facts.members.iter().filter(|it| primary.is_in_sync(it.node)).count();
+        let (aside, others): (Vec<_>, Vec<_>) =
+            facts.members.iter().map(|it| it.node).partition(|node| facts.is_aside(*node));
+        let healthy = 1 + others.iter().filter(|node| primary.is_in_sync(**node)).count();
+        primary.avoid(aside);
         let since = |node: &NodeId| (*node, self.failing.get(node).copied().unwrap_or(now));
         self.failing = condition.failing.iter().map(since).collect();
         // A node that has only just failed may be restarting, and keeps its place unless the primary
@@ -127,7 +134,12 @@ impl Steward {
         let next = primary.plan(now, &wanted, copies);
         let is_stuck = next.is_some() && !facts.has_lease || condition.cannot_write;
         let could_move = home.has_mirrors() && facts.has_sessions;
-        let is_active = !lasts(&mut self.stuck_since, now, is_stuck && could_move, STUCK_AFTER);
+        let is_active = !lasts(&mut self.stuck_since, now, is_stuck && could_move, STUCK_AFTER)
+            && !self.releases(
+                now,
+                healthy > 1 && (facts.has_sessions || condition.is_in_use),
+                facts,
+            );
         let is_needed = facts.is_member(home.id)
             || facts.has_sessions
             || condition.is_anchor
@@ -140,6 +152,17 @@ impl Steward {
             missing: copies.saturating_sub(healthy),
             successors,
         }
+    }
+
+    /// Whether to leave the home to a mirror, because this node has stepped aside. A planned move would
+    /// have to wait for what is slow.
+    fn releases(&mut self, now: Instant, has_successor: bool, facts: &Facts<'_>) -> bool {
+        let is_aside = facts.is_aside(facts.me);
+        self.released_at.take_if(|at| !is_aside || now - *at >= RELEASE_FOR);
+        if is_aside && has_successor {
+            self.released_at.get_or_insert(now);
+        }
+        self.released_at.is_some()
     }
 
     fn successors(
@@ -240,6 +263,18 @@ mod tests {
             (members("---"), Condition { cannot_write: true, ..Condition::default() });
         let is_active = |nodes| plan(&home(1, nodes), &full, &facts(1, &all, 3), &[0, 3]).is_active;
         assert_eq!([is_active(&[1, 2, 3]), is_active(&[1])], [false, true]);
+    }
+
+    #[test]
+    fn primary_that_has_stepped_aside_gives_up_only_for_a_healthy_mirror() {
+        let is_active = |aside: &[usize], nodes| {
+            let mut all = members("---");
+            aside.iter().for_each(|index| all[*index].is_aside = true);
+            plan(&home(1, nodes), &Condition::default(), &facts(1, &all, 3), &[0]).is_active
+        };
+        assert!(!is_active(&[0], &[1, 2, 3]));
+        assert!(is_active(&[0], &[1]) && is_active(&[0, 1], &[1, 2]));
+        assert!(is_active(&[1], &[1, 2, 3]));
     }
 
     #[test]

@@ -131,12 +131,6 @@ impl HomeHandle {
         !self.home().store.is_failing()
     }
 
-    /// How long the journal's oldest unfinished request has taken.
-    #[must_use]
-    pub fn journal_busy_for(&self) -> Duration {
-        self.home().store.busy_for()
-    }
-
     /// Whether the home is stopping. Requests that are still pending will not be answered.
     #[must_use]
     pub fn is_stopping(&self) -> bool {

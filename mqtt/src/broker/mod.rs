@@ -2,6 +2,7 @@
 
 mod drain;
 pub(crate) mod events;
+mod health;
 pub(crate) mod home;
 mod lifecycle;
 mod link_copies;

@@ -4,6 +4,7 @@ use mio::net::TcpStream;
 use ntex_bytes::BytesMut;
 use ntex_io::{Io, Sealed};
 
+use super::accept_queue::Presence;
 use crate::codec;
 use crate::config::{ListenerConfig, Transport};
 use crate::net::proxy;
@@ -11,11 +12,16 @@ use crate::net::proxy;
 /// How much of a closed socket's input is inspected. A socket with more is served.
 const PEEK_BYTES: usize = 16 << 10;
 
-/// Like [`is_abandoned`], for a socket that has not been read yet.
-pub(super) fn has_given_up(socket: &TcpStream, listener: &ListenerConfig) -> bool {
-    if !spanmq_tcp::is_closed_by_peer(socket) {
-        return false;
+/// Whether the client of a socket that has not been read yet still waits.
+pub(super) fn presence(socket: &TcpStream, listener: &ListenerConfig) -> Presence {
+    match spanmq_tcp::is_closed_by_peer(socket) {
+        false => Presence::Waits,
+        true if has_only_connect(socket, listener) => Presence::GaveUp,
+        true => Presence::SentAll,
     }
+}
+
+fn has_only_connect(socket: &TcpStream, listener: &ListenerConfig) -> bool {
     // With TLS or WebSocket, a client cannot send packets before it gets an answer.
     if !matches!(listener.transport, Transport::Tcp) {
         return true;

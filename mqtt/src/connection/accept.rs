@@ -9,8 +9,8 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{oneshot, watch};
 
-use super::abandoned::has_given_up;
-use super::accept_queue::AcceptQueue;
+use super::abandoned::presence;
+use super::accept_queue::{AcceptQueue, Presence};
 use super::storm::Storm;
 use crate::config::Transport;
 use crate::mailbox::Mailbox;
@@ -130,9 +130,9 @@ impl Acceptor {
         }
         let state = self.state();
         let waited = queue.pop(now, |(stream, _)| {
-            let has_left = has_given_up(stream, &state.config);
-            metrics.connects_left.add(has_left.into());
-            has_left
+            let found = presence(stream, &state.config);
+            metrics.connects_left.add((found == Presence::GaveUp).into());
+            found
         });
         let (stream, peer) = match waited {
             Some(waited) => waited,
@@ -156,9 +156,11 @@ impl Acceptor {
         self.state.borrow().clone()
     }
 
-    /// When the connection rates allow the next connection, or `None` if they already do.
+    /// When the connection rates and the node's load allow the next connection, or `None` if they
+    /// already do.
     fn ready_at(&self, now: spanmq_clock::Instant) -> Option<spanmq_clock::Instant> {
-        self.state.borrow().ready_at(now).max(self.gate.ready_at(now))
+        let unloaded_at = self.shared.admission.accept_pause().map(|pause| now + pause);
+        self.state.borrow().ready_at(now).max(self.gate.ready_at(now)).max(unloaded_at)
     }
 
     async fn admit(&self, stream: TcpStream, peer: SocketAddr) -> Option<Accepted> {
@@ -167,6 +169,7 @@ impl Acceptor {
         shared.metrics.accepted.inc();
         state.count_accepted();
         gate.count_accepted();
+        shared.admission.count_accepted();
         // With an external auth service, wait until the number of pending connections is below its
         // limit instead of refusing this one. The wait is short, because a connection then counts
         // as pending only until its CONNECT is read.

@@ -1,7 +1,8 @@
-//! Orders the connections that wait for a connection rate. Pure.
+//! Orders the connections that wait for a connection rate, or for an overloaded node. Pure.
 //!
 //! They are served oldest first. But once clients give up, the oldest that remains is about to give up
 //! too, and would waste its turn. So the newest goes first until no client has given up for a while.
+//! A client that has sent its messages and left goes before all others.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,24 +14,40 @@ const LENGTH_MAX: usize = 1_024;
 /// How long the newest connection goes first after a client has given up.
 const NEWEST_FIRST: Duration = Duration::from_secs(5);
 
+/// Interval at which the whole queue is searched for clients that have left.
+const SWEEP_EVERY: Duration = Duration::from_secs(2);
+
+/// Whether the client of a queued connection is still there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Presence {
+    Waits,
+    /// It has closed the connection, and sent nothing after its CONNECT.
+    GaveUp,
+    /// It has closed the connection without waiting for answers, as sleeping devices do.
+    SentAll,
+}
+
 #[derive(Debug)]
 pub(super) struct AcceptQueue<T> {
     waiting: VecDeque<T>,
+    sent_all: VecDeque<T>,
+    swept_at: Instant,
     newest_first_until: Option<Instant>,
 }
 
 impl<T> AcceptQueue<T> {
     pub(super) fn new() -> Self {
-        Self { waiting: VecDeque::new(), newest_first_until: None }
+        let (waiting, sent_all) = Default::default();
+        Self { waiting, sent_all, swept_at: Instant::BOOT, newest_first_until: None }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.waiting.is_empty() && self.sent_all.is_empty()
     }
 
     /// Whether another connection may wait here, if the node has room for `free` more.
     pub(super) fn has_room(&self, free: usize) -> bool {
-        self.waiting.len() < LENGTH_MAX.min(free)
+        self.waiting.len() + self.sent_all.len() < LENGTH_MAX.min(free)
     }
 
     pub(super) fn push(&mut self, connection: T) {
@@ -41,15 +58,33 @@ impl<T> AcceptQueue<T> {
     pub(super) fn pop(
         &mut self,
         now: Instant,
-        mut has_given_up: impl FnMut(&T) -> bool,
+        mut presence: impl FnMut(&T) -> Presence,
     ) -> Option<T> {
-        while self.waiting.pop_front_if(|it| has_given_up(it)).is_some() {
-            self.newest_first_until = Some(now + NEWEST_FIRST);
+        if now - self.swept_at >= SWEEP_EVERY {
+            self.swept_at = now;
+            for connection in std::mem::take(&mut self.waiting) {
+                let found = presence(&connection);
+                self.sort(now, connection, found);
+            }
         }
-        if self.newest_first_until.is_none_or(|until| until <= now) {
-            return self.waiting.pop_front();
+        while self.sent_all.is_empty() {
+            let is_newest_first = self.newest_first_until.is_some_and(|until| now < until);
+            let next =
+                if is_newest_first { self.waiting.pop_back() } else { self.waiting.pop_front() }?;
+            match presence(&next) {
+                Presence::Waits => return Some(next),
+                found => self.sort(now, next, found),
+            }
         }
-        std::iter::from_fn(|| self.waiting.pop_back()).find(|it| !has_given_up(it))
+        self.sent_all.pop_front()
+    }
+
+    fn sort(&mut self, now: Instant, connection: T, presence: Presence) {
+        match presence {
+            Presence::Waits => self.waiting.push_back(connection),
+            Presence::GaveUp => self.newest_first_until = Some(now + NEWEST_FIRST),
+            Presence::SentAll => self.sent_all.push_back(connection),
+        }
     }
 }
 
@@ -61,14 +96,27 @@ mod tests {
         Instant::BOOT + Duration::from_millis(ms)
     }
 
+    fn left_if(has_given_up: bool) -> Presence {
+        if has_given_up { Presence::GaveUp } else { Presence::Waits }
+    }
+
+    #[test]
+    fn sleeping_device_is_served_while_the_newest_go_first() {
+        let mut queue = AcceptQueue::new();
+        (1..=5).for_each(|number| queue.push(number));
+        let presence = |it: &u8| if *it == 3 { Presence::SentAll } else { left_if(*it == 1) };
+        let order = [0, 2_000, 2_000].map(|ms| queue.pop(at(ms), presence));
+        assert_eq!(order, [Some(5), Some(3), Some(4)]);
+    }
+
     #[test]
     fn oldest_goes_first_except_for_a_while_after_a_client_has_given_up() {
         let mut queue = AcceptQueue::new();
         (1..=7).for_each(|number| queue.push(number));
-        assert_eq!(queue.pop(at(0), |_| false), Some(1));
-        assert_eq!(queue.pop(at(0), |number| [2, 7].contains(number)), Some(6));
-        assert_eq!(queue.pop(at(4_999), |_| false), Some(5));
-        assert_eq!(queue.pop(at(5_000), |_| false), Some(3));
+        assert_eq!(queue.pop(at(0), |_| Presence::Waits), Some(1));
+        assert_eq!(queue.pop(at(0), |number| left_if([2, 7].contains(number))), Some(6));
+        assert_eq!(queue.pop(at(4_999), |_| Presence::Waits), Some(5));
+        assert_eq!(queue.pop(at(5_000), |_| Presence::Waits), Some(3));
         assert!(queue.has_room(2) && !queue.has_room(1));
     }
 
@@ -87,7 +135,7 @@ mod tests {
                 queue.push(began_ms);
                 attempts.push_back(began_ms + 3_000);
             }
-            let next = queue.pop(at(now_ms), |began_ms| began_ms + 3_000 <= now_ms);
+            let next = queue.pop(at(now_ms), |began_ms| left_if(began_ms + 3_000 <= now_ms));
             if let Some(began_ms) = next.filter(|it| now_ms + 500 <= it + 3_000) {
                 served.push(began_ms + 3_000);
                 online += 1;

@@ -11,7 +11,7 @@ use spanmq_state::Epoch;
 use spanmq_state::command::Subscription;
 use tokio::time::timeout;
 
-use super::abandoned::is_abandoned;
+use super::abandoned::{gone, is_abandoned};
 use super::fetch::{Fetched, await_redeliveries, obtain};
 use super::former_events::former_events;
 use super::login::identify;
@@ -20,6 +20,7 @@ use super::placement::{Found, RETRY_PAUSE, find_home};
 use super::refusal::Refusal;
 use super::terms::{connack, granted_keep_alive, silence_max, terms};
 use super::will::admit_will;
+use crate::admission::Place;
 use crate::codec::{ConnAck, Connect, Encoder};
 use crate::net::listener::Permit;
 use crate::net::transport::Opened;
@@ -28,7 +29,7 @@ use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
 use crate::worker::close_reason::Close;
 use crate::worker::dating::Date;
-use crate::worker::directory::{Claimed, abandon, claim_session, withdraw};
+use crate::worker::directory::{Claimed, abandon, claim_session, skip_claim, withdraw};
 use crate::worker::handlers::meter::VOLUME_USED_UP;
 use crate::worker::home::{HeldWill, Home};
 use crate::worker::mail::SlotKey;
@@ -231,16 +232,14 @@ pub(crate) async fn admit(
     Ok(destination)
 }
 
-fn check_accepting_clients(
-    shared: &Shared,
-    stop: &Stop,
-    opened: &Opened,
-) -> Result<(), ReasonCode> {
+fn check_accepting_clients(shared: &Shared, stop: &Stop, opened: &Opened) -> Result<(), Refusal> {
+    let unavailable = |why| Err(Refusal::new(ReasonCode::SERVER_UNAVAILABLE, why));
     match shared.forced_close(stop, opened.via.is_some()) {
-        None if opened.listener.is_dismissed() => Err(ReasonCode::SERVER_UNAVAILABLE),
+        None if opened.listener.is_dismissed() => unavailable("the listener has changed"),
         None => Ok(()),
-        Some(_) if stop.has_begun() => Err(ReasonCode::SERVER_MOVED),
-        Some(_) => Err(ReasonCode::USE_ANOTHER_SERVER),
+        Some(_) if stop.has_begun() => Err(ReasonCode::SERVER_MOVED.into()),
+        Some(close) if close == Close::moved() => unavailable("the node has stepped aside"),
+        Some(_) => Err(ReasonCode::USE_ANOTHER_SERVER.into()),
     }
 }
 
@@ -303,13 +302,9 @@ async fn enter(
     let max_age_s = client.grant.as_ref().and_then(|grant| grant.max_age_s());
     let terms = ConnectTerms { max_age_s, ..terms(connect, shared) };
     let claim = home.clients.claim(client_id.clone()).await;
-    // Check again for a shutdown or drain, which may have begun while waiting for the client ID.
-    check_accepting_clients(shared, &home.stop, opened)?;
-    if is_abandoned(&opened.io) && is_connected(home, client_id).await {
-        return Err(ReasonCode::SERVER_UNAVAILABLE.into());
-    }
     low_memory::check_at_home(home, client).await?;
-    let (claimed, mut held) = claim_here(worker, home, client, connect, (&terms, &will)).await?;
+    let (claimed, mut held) =
+        claim_here((worker, home), opened, client, connect, (&terms, &will)).await?;
     let epoch = claimed.epoch;
     let obtaining = async {
         read_rest(home, client_id, epoch).await;
@@ -359,23 +354,54 @@ async fn enter(
 /// Claims the session for this home. The held will keeps the home from moving while the directory may
 /// have a will without a connection.
 async fn claim_here<'a>(
-    worker: &WorkerCell,
-    home: &'a Home,
+    (worker, home): (&WorkerCell, &'a Home),
+    opened: &Opened,
     client: &Client,
     connect: &Connect,
     (terms, will): (&ConnectTerms, &Option<Will>),
-) -> Result<(Claimed, Option<HeldWill<'a>>), ReasonCode> {
+) -> Result<(Claimed, Option<HeldWill<'a>>), Refusal> {
+    let skipped = skip_claim(home, &client.client_id, terms, will.as_ref());
+    let place = if skipped.is_none() { await_place(home, opened).await } else { None };
+    // Check again for a shutdown or drain, which may have begun while waiting.
+    check_accepting_clients(&home.shared, &home.stop, opened)?;
+    if is_abandoned(&opened.io) {
+        return Err(ReasonCode::SERVER_UNAVAILABLE.into());
+    }
+    if let Some(skipped) = skipped {
+        return Ok((skipped, None));
+    }
     let mut held = will.as_ref().map(|_| home.wills.hold(client.client_id.clone()));
     let claimed = claim_session(worker, home, client, connect, terms, will.as_ref()).await;
+    place.into_iter().for_each(|it| it.end(claimed.is_ok()));
     if claimed.as_ref().is_err_and(|code| *code != ReasonCode::SERVER_UNAVAILABLE) {
         held.iter_mut().for_each(HeldWill::settle);
     }
     let claimed = claimed?;
     if claimed.session_present && claimed.previous.is_some_and(|it| it.node != home.ports.id) {
         abandon(home, &client.client_id, claimed.epoch).await;
-        return Err(ReasonCode::SERVER_UNAVAILABLE);
+        return Err(ReasonCode::SERVER_UNAVAILABLE.into());
     }
     Ok((claimed, held))
+}
+
+/// Waits for a place among the claims in progress. `None` if the client gives up or the home stops.
+async fn await_place(home: &Home, opened: &Opened) -> Option<Place> {
+    let admission = &home.shared.admission;
+    let entering = async {
+        tokio::select! {
+            biased;
+            place = admission.enter(true) => Some(place),
+            () = gone(&opened.io) => match is_abandoned(&opened.io) {
+                true => None,
+                false => Some(admission.enter(false).await),
+            },
+        }
+    };
+    tokio::select! {
+        biased;
+        place = entering => place,
+        () = home.stop.begun() => None,
+    }
 }
 
 /// Ensures that the wills of a client's earlier connections are published before its new messages.
@@ -395,13 +421,6 @@ impl ConnAck {
         self.session_present = present;
         self
     }
-}
-
-/// Whether the client is connected to the home. The caller must hold the lock on the client ID.
-async fn is_connected(home: &Home, client_id: &Arc<str>) -> bool {
-    let is_connected =
-        |worker: &mut Worker, key| worker.homes.slot(key).is_some_and(|it| it.conn.is_some());
-    home.ask_session(client_id, is_connected).await == Some(true)
 }
 
 /// Generates an unguessable client ID, or reuses the one that the relaying node assigned.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use spanmq_reason_code::ReasonCode;
 
-use super::abandoned::gone;
+use super::abandoned::abandoned;
 use super::refusal::Refusal;
 use crate::codec::Connect;
 use crate::config::UsernameSource;
@@ -22,9 +22,9 @@ pub(super) async fn identify(
     tokio::select! {
         biased;
         client = authenticate(shared, opened, connect, client_id) => client.map(Arc::new),
-        // Abandon the login as soon as the client disconnects, because its check may be queued
+        // Abandon the login as soon as the client gives up, because its check may be queued
         // behind thousands of other logins.
-        () = gone(&opened.io) => Err(ReasonCode::SERVER_UNAVAILABLE.into()),
+        () = abandoned(&opened.io) => Err(ReasonCode::SERVER_UNAVAILABLE.into()),
     }
 }
 

@@ -7,7 +7,9 @@ use spanmq_reason_code::ReasonCode;
 use tokio::time::timeout;
 
 use super::abandoned::abandoned;
+use super::refusal::Refusal;
 use super::relay;
+use crate::admission::{HomeWaits, Poller};
 use crate::codec::Connect;
 use crate::net::relay_handshake::RelayHandshake;
 use crate::net::transport::Opened;
@@ -37,7 +39,7 @@ pub(super) async fn find_home(
     client: &Arc<Client>,
     connect: &Connect,
     is_persistent: bool,
-) -> Result<Found, ReasonCode> {
+) -> Result<Found, Refusal> {
     let shared = worker.borrow().cx.shared.clone();
     let place = || shared.ports.peers.place(&client.client_id, !connect.clean_start, is_persistent);
     let local = |placement| match placement {
@@ -51,6 +53,7 @@ pub(super) async fn find_home(
     if let Some(home) = local(placement) {
         return Ok(Found::Local(home));
     }
+    let mut poller = None::<Poller>;
     let waiting = async {
         loop {
             if let Placement::Remote(home) = placement {
@@ -71,18 +74,41 @@ pub(super) async fn find_home(
                     () = is_moved => {}
                 }
             } else if placement == Placement::Refuse {
-                return Err(ReasonCode::SERVER_UNAVAILABLE);
+                return Err(unavailable());
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            await_change(&shared.home_waits, &mut poller, placement).await;
             placement = place();
             if let Some(home) = local(placement) {
                 return Ok(Found::Local(home));
             }
         }
     };
-    tokio::select! {
+    let found = tokio::select! {
         biased;
-        () = abandoned(&opened.io) => Err(ReasonCode::SERVER_UNAVAILABLE),
-        found = timeout(FAILOVER_TIMEOUT, Box::pin(waiting)) => found.unwrap_or(Err(ReasonCode::SERVER_UNAVAILABLE)),
+        () = abandoned(&opened.io) => None,
+        found = timeout(FAILOVER_TIMEOUT, Box::pin(waiting)) => found.ok(),
+    };
+    let found = found.ok_or_else(unavailable)?;
+    poller.into_iter().for_each(Poller::wake_all);
+    found
+}
+
+fn unavailable() -> Refusal {
+    Refusal::new(ReasonCode::SERVER_UNAVAILABLE, "no reachable node serves the home of its session")
+}
+
+/// Waits until it is worth asking again for the home that `placement` names.
+async fn await_change(waits: &HomeWaits, poller: &mut Option<Poller>, placement: Placement) {
+    let home = match placement {
+        Placement::Local(home) | Placement::Remote(home) => Some(home),
+        Placement::Wait(home) => home,
+        Placement::Refuse => None,
+    };
+    poller.take_if(|it| it.home != home).into_iter().for_each(Poller::wake_all);
+    if poller.is_none() {
+        *poller = waits.wait(home).await;
+    }
+    if poller.is_some() {
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

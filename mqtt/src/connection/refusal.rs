@@ -32,7 +32,7 @@ impl From<ReasonCode> for Refusal {
             }
             ReasonCode::NOT_AUTHORIZED => "the session of this client id belongs to another user",
             ReasonCode::SERVER_UNAVAILABLE => {
-                "the node is stopping, or the cluster has no majority"
+                "the cluster did not record the session in time: it is overloaded, or has no majority"
             }
             ReasonCode::SERVER_BUSY => "the node is busy",
             ReasonCode::BANNED => "banned",

@@ -237,11 +237,11 @@ pub(crate) struct RelayedConnection {
 }
 
 impl RelayedConnection {
-    /// Accepts the relayed connection unless the home is stopping; the client is then served like a
+    /// Accepts the relayed connection unless the home is leaving; the client is then served like a
     /// local one. Otherwise the pipe is dropped, which the relaying node sees as a refusal.
     pub(crate) fn open(self, home: &Home) -> Option<(Opened, Box<Connect>, Arc<Client>)> {
         let (Self { via, handshake, mut pipe }, shared) = (self, &home.shared);
-        if home.stop.has_begun() || pipe.try_write(&[ACCEPTED]).ok()? == 0 {
+        if home.stop.has_begun() || shared.is_aside() || pipe.try_write(&[ACCEPTED]).ok()? == 0 {
             return None;
         }
         let listener = shared.remote_listeners.find(&handshake, &shared.limits());

@@ -53,7 +53,7 @@ pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// No leader or no majority within the time allowed (CONNACK 0x88, SUBACK 0x80).
-    #[error("the cluster has no quorum")]
+    #[error("no quorum has committed it in time")]
     NoQuorum,
     /// The leader was lost before it replied, so the change may or may not be committed. The client
     /// gets reason code 0x80.
@@ -288,8 +288,8 @@ pub enum Placement {
     Local(HomeId),
     /// By this home, to whose primary the connection is relayed.
     Remote(HomeId),
-    /// The client's home is moving or starting, so ask again soon.
-    Wait,
+    /// The client's home is moving or starting, or none is chosen yet, so ask again soon.
+    Wait(Option<HomeId>),
     /// The client's home is unavailable, and waiting would not help.
     Refuse,
 }

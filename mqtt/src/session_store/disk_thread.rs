@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use spanmq_clock::Stopwatch;
 use spanmq_host::block_in_place;
 use tokio::runtime::{Handle, Runtime};
 
@@ -29,6 +30,7 @@ struct Inner {
     runtime: Option<Runtime>,
     handle: Handle,
     slow_at: Mutex<Option<Instant>>,
+    writes: Stopwatch,
 }
 
 impl DiskThread {
@@ -38,8 +40,7 @@ impl DiskThread {
     /// The operating system refuses the thread or its descriptors.
     pub fn start(name: &str, has_sockets: bool) -> io::Result<Self> {
         if spanmq_host::is_simulated() {
-            let (handle, slow_at) = (Handle::current(), Mutex::default());
-            return Ok(Self(Arc::new(Inner { runtime: None, handle, slow_at })));
+            return Ok(Self::on(Handle::current(), None));
         }
         let mut builder = spanmq_host::runtime(name, 1);
         builder.max_blocking_threads(LONG_CALLS_MAX);
@@ -47,8 +48,18 @@ impl DiskThread {
             builder.enable_io();
         }
         let runtime = builder.enable_time().build()?;
-        let (handle, slow_at) = (runtime.handle().clone(), Mutex::default());
-        Ok(Self(Arc::new(Inner { runtime: Some(runtime), handle, slow_at })))
+        Ok(Self::on(runtime.handle().clone(), Some(runtime)))
+    }
+
+    fn on(handle: Handle, runtime: Option<Runtime>) -> Self {
+        let (slow_at, writes) = Default::default();
+        Self(Arc::new(Inner { runtime, handle, slow_at, writes }))
+    }
+
+    /// The stopwatch with which the tasks time their writes.
+    #[must_use]
+    pub fn writes(&self) -> &Stopwatch {
+        &self.0.writes
     }
 
     #[must_use]

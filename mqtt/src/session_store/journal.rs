@@ -181,11 +181,16 @@ impl Journal {
         }
         let records = payloads.slices();
         let appended = self.append_records(&records).and_then(|first| {
-            // Send to the mirrors before the local sync, so that all copies sync in parallel.
-            if let Some(mirrors) = self.home.mirrors() {
+            let mirrors = self.home.mirrors();
+            // Send to mirrors in sync before the local sync, so that all copies sync in parallel.
+            let syncs_last = self.sync && mirrors.as_ref().is_some_and(|it| it.can_take_over());
+            if self.sync && !syncs_last {
+                self.log.sync_or_undo(first)?;
+            }
+            if let Some(mirrors) = mirrors {
                 mirrors.appended(first, records);
             }
-            if self.sync { self.log.sync().map(|()| first) } else { Ok(first) }
+            if syncs_last { self.sync_records().map(|()| first) } else { Ok(first) }
         });
         self.space.wrote(payloads.bytes_on_disk());
         if payloads.is_small() {
@@ -236,6 +241,23 @@ impl Journal {
             }
             if spanmq_host::is_simulated() || !self.awaits_takeover(&mut failed_at) {
                 return Err(error);
+            }
+            block_in_place(|| std::thread::sleep(ATTEMPT_PAUSE));
+        }
+    }
+
+    /// Repeats a sync that finds the disk full until the home stops, because its mirrors have the
+    /// records already. The journal reports that it is failing, which makes its home fail over.
+    fn sync_records(&mut self) -> Result<(), SegmentError> {
+        loop {
+            let flags = self.flags.upgrade().filter(|it| !it.stopped.load(Ordering::Relaxed));
+            match (self.log.sync(), flags) {
+                (Err(error), Some(flags))
+                    if error.is_no_space() && !spanmq_host::is_simulated() =>
+                {
+                    flags.failing.store(true, Ordering::Relaxed);
+                }
+                (result, _) => return result,
             }
             block_in_place(|| std::thread::sleep(ATTEMPT_PAUSE));
         }

@@ -31,7 +31,6 @@ mod writer;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use spanmq_segment::{DiskSpace, Room};
 use spanmq_session::{Limits, Message, MessageId};
@@ -83,11 +82,6 @@ impl StoreHandle {
     /// Whether the last journal write failed.
     pub(crate) fn is_failing(&self) -> bool {
         self.0.flags.failing.load(Ordering::Relaxed)
-    }
-
-    /// How long the oldest unfinished request has taken; zero if the store is idle.
-    pub(crate) fn busy_for(&self) -> Duration {
-        self.0.busy_for()
     }
 
     /// Whether the journal records that the session of `client_id` received this QoS 2 message.

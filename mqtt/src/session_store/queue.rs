@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use spanmq_segment::DiskSpace;
@@ -39,9 +39,8 @@ pub(super) struct Queue {
 #[derive(Default)]
 struct Pending {
     requests: Vec<Request>,
-    /// When the task began its round or, if it is idle, when the first request arrived. Another
-    /// journal's write may hang, and keep the task from running.
-    busy_since: Option<Instant>,
+    /// Whether the task looks for requests without being notified.
+    is_busy: bool,
 }
 
 impl Queue {
@@ -55,15 +54,10 @@ impl Queue {
             return;
         }
         pending.requests.push(request);
-        if pending.busy_since.is_none() {
-            pending.busy_since = Some(Instant::now());
+        if !std::mem::replace(&mut pending.is_busy, true) {
             drop(pending);
             self.arrived.notify_one();
         }
-    }
-
-    pub(super) fn busy_for(&self) -> Duration {
-        self.pending.lock().busy_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Ends a round, waits for requests and moves them to `into`. It returns after `limit` even
@@ -78,14 +72,14 @@ impl Queue {
             None => self.arrived.notified().await,
         }
         let mut pending = self.pending.lock();
-        pending.busy_since = Some(Instant::now());
+        pending.is_busy = true;
         std::mem::swap(&mut pending.requests, into);
     }
 
     /// Marks the task as idle, unless requests are waiting.
     fn rest(&self) -> bool {
         let mut pending = self.pending.lock();
-        pending.busy_since = (!pending.requests.is_empty()).then(Instant::now);
-        pending.busy_since.is_none()
+        pending.is_busy = !pending.requests.is_empty();
+        !pending.is_busy
     }
 }

@@ -71,6 +71,7 @@ async fn run(
     let mut clean_after = Some(PAUSE_WHILE_WATCHING);
     loop {
         queue.take(&mut requests, clean_after).await;
+        let _timing = disk.writes().start();
         if let Some(simulator) = spanmq_host::simulator() {
             journal.await_simulated_disk(simulator).await;
         }

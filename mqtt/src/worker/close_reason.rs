@@ -125,7 +125,7 @@ impl Close {
 
     pub(crate) fn v3_refused(code: ReasonCode) -> Self {
         let text = match code {
-            NO_MAJORITY => "the cluster has no majority",
+            NO_MAJORITY => "a majority of the cluster did not answer in time",
             ReasonCode::QUOTA_EXCEEDED => "a queue, a disk or the memory is full",
             _ => "it may have been lost on its way",
         };

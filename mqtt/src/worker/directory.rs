@@ -27,10 +27,25 @@ pub(crate) struct Claimed {
     pub(crate) subscriptions: Vec<Subscription>,
 }
 
-/// Claims the session for a home, batched with the other claims of the worker's tick.
-///
-/// A single-node cluster skips the claim, and its disk write, for a non-persistent session without
+/// A single-node cluster skips the claim, and its disk write, for a new non-persistent session without
 /// a will. The presence sync registers such sessions when a second node joins.
+pub(crate) fn skip_claim(
+    home: &Home,
+    client_id: &str,
+    terms: &ConnectTerms,
+    will: Option<&Will>,
+) -> Option<Claimed> {
+    let propose = &home.shared.ports.propose;
+    let skips = !terms.expiry.is_persistent()
+        && will.is_none()
+        && home.clients.place(client_id).is_none()
+        && propose.is_alone()
+        && !propose.has_session(client_id);
+    let (previous, subscriptions) = (None, Vec::new());
+    skips.then_some(Claimed { epoch: UNCLAIMED, previous, session_present: false, subscriptions })
+}
+
+/// Claims the session for a home, batched with the other claims of the worker's tick.
 ///
 /// # Errors
 /// The CONNACK code, if another principal owns the session, the will is too large for the Raft log,
@@ -44,16 +59,10 @@ pub(crate) async fn claim_session(
     will: Option<&Will>,
 ) -> Result<Claimed, ReasonCode> {
     let (client_id, propose) = (&client.client_id, &home.shared.ports.propose);
-    let ends = !terms.expiry.is_persistent() && will.is_none();
-    if home.clients.place(client_id).is_some() {
-        if !propose.has_session(client_id) {
-            // This node has a session for the client ID that the directory lacks. Register it
-            // first, so that the claim can check that the same user is connecting.
-            sync_presence(home, client_id.clone(), UNCLAIMED).await;
-        }
-    } else if ends && propose.is_alone() && !propose.has_session(client_id) {
-        let (previous, subscriptions) = (None, Vec::new());
-        return Ok(Claimed { epoch: UNCLAIMED, previous, session_present: false, subscriptions });
+    if home.clients.place(client_id).is_some() && !propose.has_session(client_id) {
+        // This node has a session for the client ID that the directory lacks. Register it first, so
+        // that the claim can check that the same user is connecting.
+        sync_presence(home, client_id.clone(), UNCLAIMED).await;
     }
     let clean_start = connect.clean_start || has_expired(home, client_id).await;
     let command = claim(home, client, clean_start, terms.expiry, will);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use spanmq_clock::Instant;
+use spanmq_clock::{Instant, Stopwatch};
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Limits, Message};
 use spanmq_topic::TopicFilter;
@@ -16,6 +16,7 @@ use super::full_queues::FullQueuesByWorker;
 use super::mail::{HomeKey, Mail};
 use super::source::Source;
 use super::sys_topics::SysTopics;
+use crate::admission::{Admission, HomeWaits};
 use crate::config::{BrokerConfig, Durability};
 use crate::log_limit::LogLimit;
 use crate::mailbox::Mailbox;
@@ -45,6 +46,12 @@ pub(crate) struct Shared {
     pub(crate) sys: Mutex<SysTopics>,
     pub(crate) log_limit: LogLimit,
     pub(crate) drain: Arc<Drain>,
+    /// Set while the node has stepped aside, and serves no clients.
+    pub(crate) is_aside: AtomicBool,
+    /// Times the intervals between the periodic checks of each worker.
+    pub(crate) checks: Stopwatch,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) home_waits: HomeWaits,
     pub(crate) remote_listeners: RemoteListeners,
     pub(crate) full: FullQueuesByWorker,
     pub(crate) started: Instant,
@@ -68,16 +75,21 @@ impl std::fmt::Debug for Shared {
 
 impl Shared {
     pub(crate) fn new(config: BrokerConfig, ports: Ports, workers: usize) -> Self {
+        let metrics = Arc::<Metrics>::default();
         Self {
             open: Arc::default(),
             limits: RwLock::new(config.limits.clone()),
-            metrics: Arc::default(),
             workers: (0..workers).map(|_| Mailbox::new()).collect(),
             interest: Arc::default(),
             balancers: Arc::new(GroupBalancers::new(config.shared_strategy, ports.identity.node)),
             sys: Mutex::new(SysTopics::new(ports.identity.name.clone())),
             log_limit: LogLimit::default(),
             drain: Arc::default(),
+            is_aside: AtomicBool::new(false),
+            checks: Stopwatch::default(),
+            admission: Arc::new(Admission::new(metrics.clone())),
+            metrics,
+            home_waits: HomeWaits::default(),
             remote_listeners: RemoteListeners::default(),
             full: FullQueuesByWorker::default(),
             started: Instant::now(),
@@ -164,10 +176,15 @@ impl Shared {
         }
     }
 
-    /// The reason to disconnect a client, if `stop` has begun or the node is draining. During a drain,
-    /// a client that another node relays here stays connected until its whole home moves.
+    /// The reason to disconnect a client, if `stop` has begun, or the node is draining or aside. During
+    /// a drain, a client that another node relays here stays connected until its whole home moves.
     pub(crate) fn forced_close(&self, stop: &Stop, is_relayed: bool) -> Option<Close> {
-        stop.close().or((self.drain.is_on() && !is_relayed).then(Close::elsewhere))
+        let drained = (self.drain.is_on() && !is_relayed).then(Close::elsewhere);
+        stop.close().or(drained).or(self.is_aside().then(Close::moved))
+    }
+
+    pub(crate) fn is_aside(&self) -> bool {
+        self.is_aside.load(Ordering::Acquire)
     }
 }
 

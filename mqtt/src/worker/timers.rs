@@ -38,6 +38,8 @@ pub(super) struct Timers {
     heap: BinaryHeap<Reverse<Timer>>,
     pub(super) passes: u32,
     last_pass: Option<Instant>,
+    /// Runs from one housekeeping pass to the next.
+    pub(super) since_pass: Option<spanmq_clock::Timing>,
 }
 
 impl Timers {

@@ -258,6 +258,10 @@ impl JournalCopy {
         files.stream += 1;
         self.set_active_in(0);
         let next = resumed.inspect_err(|_| self.distrust(&mut files))?;
+        if hello.fsync {
+            // The answer confirms all records, and the last stream may have ended with a failed sync.
+            self.opened(&mut files)?.sync()?;
+        }
         self.write_history(&mut files, hello.history.clone())?;
         files.complete_at = Some(hello.records.end);
         self.reached(&mut files, next);

@@ -210,6 +210,8 @@ impl Feeds {
             .map_or(0.0, |acked| kept(acked) / kept(state.primary.end()));
         let problem = if !self.homes.is_up(node) {
             Some("its node does not answer".to_owned())
+        } else if self.homes.is_aside(node) {
+            Some("its node is slow, and has stepped aside".to_owned())
         } else if state.primary.is_slow(Instant::now(), node) {
             Some("its disk or network is too slow: it lagged by more than a second".to_owned())
         } else {

@@ -110,6 +110,7 @@ impl Stream<'_> {
     }
 
     fn write(&self, append: &Append<'_>, bytes: usize) -> anyhow::Result<u64> {
+        let _timing = self.disk.writes().start();
         #[cfg(feature = "testing")]
         fail::fail_point!("homes::mirror", |_| anyhow::bail!("a fail point is on"));
         let next = self.copy.append(self.number, append, self.fsync)?;

@@ -4,12 +4,13 @@
 //!
 //! Each node runs one task per home (`role`). The task either acts as the home's primary
 //! (`serving`, `feed`), or keeps a copy (`copy`, `mirror`) and prepares for failover (`standby`).
-//! `opening` adds homes, `balance` moves them, `probation` keeps them away from a failing node, and
-//! `left_behind` delivers what an adoption left here.
+//! `opening` adds homes, `balance` moves them, `probation` keeps them away from a failing node,
+//! `health` makes a slow node give them up, and `left_behind` delivers what an adoption left here.
 
 mod balance;
 mod copy;
 mod feed;
+mod health;
 mod launcher;
 mod left_behind;
 mod links;
@@ -46,6 +47,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::copy::JournalCopy;
+use self::health::HealthWatch;
 pub(crate) use self::launcher::Launcher;
 use self::role::HomeRole;
 use self::view::SessionCounts;
@@ -73,6 +75,7 @@ pub(crate) struct Homes {
     durability: Durability,
     copies: Mutex<BTreeMap<NodeId, Arc<JournalCopy>>>,
     counts: Mutex<SessionCounts>,
+    health: HealthWatch,
     /// The time until which the copies that this node is filling have used up `session.copy_rate`.
     paced_until: Mutex<Instant>,
     /// Notified when a copy has been set aside.
@@ -93,6 +96,7 @@ impl Homes {
             router: launcher.router.clone(),
             broker: launcher.start(config)?,
             mirrors: DiskThread::start("mirror", true)?,
+            health: HealthWatch::new(launcher.raft.id()),
             launcher,
             data_dir: config.node.data_dir.clone(),
             config: config.session.clone(),
@@ -115,6 +119,7 @@ impl Homes {
         report::serve(&homes);
         standby::serve(&homes);
         balance::serve(&homes);
+        health::serve(&homes);
         homes.spawn(homes.router.clone().follow());
         homes.spawn(homes.clone().announce_zone(config.node.zone.clone()));
         homes.spawn(homes.clone().follow());
@@ -123,6 +128,7 @@ impl Homes {
         homes.spawn(homes.clone().deliver_left_behind());
         homes.spawn(homes.clone().balance());
         homes.spawn(homes.clone().follow_probation());
+        homes.spawn(homes.clone().follow_health());
         homes.until_served().await?;
         Ok(homes)
     }
@@ -228,7 +234,10 @@ impl Homes {
 
     /// Whether this node volunteers as primary for homes that other nodes could also serve.
     fn is_willing(&self) -> bool {
-        !self.is_stopping() && !self.broker.is_draining() && !self.raft.is_disk_full()
+        !self.is_stopping()
+            && !self.broker.is_draining()
+            && !self.raft.is_disk_full()
+            && !self.is_aside(self.raft.id())
     }
 
     /// The account of this node's disk.

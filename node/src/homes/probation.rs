@@ -42,8 +42,10 @@ impl Homes {
         loop {
             let lapses = lease.lapses();
             ticks.tick().await;
-            let is_healthy =
-                self.raft.lease_held() && lease.lapses() == lapses && !self.raft.is_disk_full();
+            let is_healthy = self.raft.lease_held()
+                && lease.lapses() == lapses
+                && !self.raft.is_disk_full()
+                && !self.is_aside(me);
             if let Some(next) = probation.tick(Instant::now(), &self.failures(me), is_healthy) {
                 // Ignore a failure: the next tick proposes the record again.
                 self.propose(put_failures(me, &next)).await;

@@ -60,6 +60,7 @@ impl Homes {
         match self.raft.peers().query(node, kind, json(&home), ANSWER_LIMIT).await {
             Ok(answer) => serde_json::from_slice(&answer).map_err(|_| Answer::Slow),
             Err(RequestError::Deadline) if self.is_up(node) => Err(Answer::Slow),
+            Err(RequestError::UnknownKind { .. }) => Err(Answer::Starting),
             Err(_) => Err(Answer::Gone),
         }
     }

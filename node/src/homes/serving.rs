@@ -19,8 +19,10 @@ use super::feed::Feeds;
 use super::role::HomeRole;
 use crate::disk::is_no_space;
 
-/// A disk that takes this long for one write counts as failed.
+/// How long a deposed home with `durability = memory` waits for its queues to be written.
 const DISK_LIMIT: Duration = Duration::from_secs(5);
+/// A journal whose write takes this long has failed, even if its node may not step aside.
+const HANG_LIMIT: Duration = Duration::from_secs(10);
 /// How long a planned move of a home waits for wills to be published, and for the mirrors to
 /// confirm the last journal records.
 const FLUSH_LIMIT: Duration = Duration::from_millis(500);
@@ -142,7 +144,7 @@ impl HomeRole {
             let is_active = serving.tick(&home, Some(served)).await;
             self.copy.set_active_in(if is_active { epoch } else { 0 });
             self.copy.wishes.lock().moving_to = serving.steward.moving_to();
-            if cannot_write(served) {
+            if !served.home.keeps() {
                 self.copy.note_failure();
             }
             tokio::select! {
@@ -191,10 +193,6 @@ impl HomeRole {
     }
 }
 
-fn cannot_write(served: &Served) -> bool {
-    !served.home.keeps() || served.home.journal_busy_for() >= DISK_LIMIT
-}
-
 impl Serving {
     fn new(homes: Arc<Homes>, feeds: Arc<Feeds>) -> Self {
         homes.broker.metrics().homes_served.add(1);
@@ -219,12 +217,17 @@ impl Serving {
             departure: match homes.is_stopping() {
                 true => Departure::Stopping,
                 false if homes.broker.is_drained() => Departure::Drained,
+                // Without mirrors, only a planned move can take a home off a slow node.
+                false if homes.is_aside(home.server) && homes.copies_kept() == 1 => {
+                    Departure::Drained
+                }
                 false => Departure::Staying,
             },
             is_anchor: homes.launcher.placer.anchor() == Some(home.id),
             is_in_use: served
                 .is_none_or(|it| it.home.has_sessions() || !it.home.link_buffers().is_empty()),
-            cannot_write: served.is_some_and(cannot_write)
+            cannot_write: served.is_some_and(|it| !it.home.keeps())
+                || homes.broker.journal_busy_for() >= HANG_LIMIT
                 || homes.is_low() && self.feeds.journal.best_mirror() == Some(Room::Ample),
             failing: failing.map(|it| it.node).collect(),
         };

@@ -43,6 +43,12 @@ impl Homes {
     /// Call this after reading the home's register, so that it has all members that the register
     /// names.
     pub(super) fn view(&self, home: NodeId) -> View {
+        let members = self.member_list();
+        let (has_sessions, has_lease) = (self.sessions_in(home) > 0, self.raft.lease_held());
+        View { me: self.raft.id(), members, copies: self.copies_kept(), has_sessions, has_lease }
+    }
+
+    pub(super) fn member_list(&self) -> Vec<Member> {
         let voters = self.raft.voters();
         let mut members: Vec<_> = {
             let state = self.raft.state();
@@ -53,12 +59,12 @@ impl Homes {
                 is_up: false,
                 is_voter: voters.contains(&node),
                 is_on_probation: failures(cluster, node).is_on_probation,
+                is_aside: self.is_aside(node),
             };
             cluster.members().map(|it| member(it.id)).collect()
         };
         members.iter_mut().for_each(|it| it.is_up = self.is_up(it.node));
-        let (has_sessions, has_lease) = (self.sessions_in(home) > 0, self.raft.lease_held());
-        View { me: self.raft.id(), members, copies: self.copies_kept(), has_sessions, has_lease }
+        members
     }
 
     pub(super) fn registers(&self) -> Vec<Home> {

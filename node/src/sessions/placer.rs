@@ -66,10 +66,10 @@ impl Placer {
         match self.choose(client_id, is_persistent) {
             Choice::Home(home) => self.locate(home),
             Choice::Relay => self.locate(self.raft.id()),
-            Choice::Wait => Placement::Wait,
+            Choice::Wait => Placement::Wait(None),
             Choice::Open => {
                 self.wants_home.notify_waiters();
-                Placement::Wait
+                Placement::Wait(None)
             }
         }
     }
@@ -112,7 +112,7 @@ impl Placer {
         let has_mirrors = home.as_ref().is_some_and(Home::has_mirrors);
         if primary == self.raft.id() {
             let is_blocked = !has_mirrors && self.blocked_by().is_some();
-            return if is_blocked { Placement::Refuse } else { Placement::Wait };
+            return if is_blocked { Placement::Refuse } else { Placement::Wait(Some(id)) };
         }
         if has_mirrors || self.raft.peers().state(primary).is_some_and(|it| it.borrow().is_up()) {
             return Placement::Remote(id);
@@ -124,7 +124,7 @@ impl Placer {
         }
         // Ignore a send error: nobody listens while the node starts or stops.
         let _ = self.demands.send(id);
-        Placement::Wait
+        Placement::Wait(Some(id))
     }
 
     /// The name of a member whose release hands single sessions over, and whose own sessions have no

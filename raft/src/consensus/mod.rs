@@ -1,6 +1,7 @@
 //! The running openraft instance with its storage, and what it knows of the leader, the members and
 //! the replicated state.
 
+mod lag;
 mod space;
 mod topology;
 
@@ -10,10 +11,12 @@ use std::{
         Arc,
         atomic::{AtomicU32, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use openraft::ServerState;
+use parking_lot::Mutex;
+use spanmq_clock::Stopwatch;
 use spanmq_state::command::{FEATURES, NUMBERED_LEVEL};
 use tokio::sync::watch;
 
@@ -21,6 +24,7 @@ use crate::log::LogStore;
 use crate::machine::{PayloadStore, Replica, StateRef};
 use crate::types::{Metrics, NodeId, NodeInfo, Raft};
 
+use lag::Lag;
 use space::Space;
 pub(crate) use topology::{Topology, member_set, membership};
 
@@ -39,6 +43,11 @@ pub(crate) struct Consensus {
     topology: watch::Receiver<Topology>,
     /// The highest feature level seen; see [`Self::level`].
     level: AtomicU32,
+    lag: Mutex<Lag>,
+    /// Times this node's proposals and, while it leads, the entries of all members.
+    proposals: Stopwatch,
+    /// Until when this node starts no election; see [`Self::postpone_election`].
+    no_election_until: watch::Sender<Option<Instant>>,
 }
 
 impl Consensus {
@@ -53,8 +62,53 @@ impl Consensus {
         elect_at_once_if_alone(&raft, me).await;
         let metrics = raft.metrics();
         let topology = Topology::follow(metrics.clone());
-        let (space, level) = (Space::default(), AtomicU32::new(0));
-        Self { me, log, replica, payloads, space, raft, metrics, topology, level }
+        Self {
+            me,
+            log,
+            replica,
+            payloads,
+            space: Space::default(),
+            raft,
+            metrics,
+            topology,
+            level: AtomicU32::new(0),
+            lag: Mutex::default(),
+            proposals: Stopwatch::default(),
+            no_election_until: watch::Sender::new(None),
+        }
+    }
+
+    pub(crate) fn proposals(&self) -> &Stopwatch {
+        &self.proposals
+    }
+
+    /// Notes that the leader has committed the entry at `index`.
+    pub(crate) fn note_commit(&self, index: u64) {
+        self.lag.lock().note_commit(Instant::now(), index, self.replica.next_index());
+    }
+
+    /// How long the oldest entry that the leader has committed has waited to be applied here.
+    pub(crate) fn lag(&self) -> Duration {
+        self.lag.lock().age(Instant::now(), self.replica.next_index())
+    }
+
+    /// Starts no election for `time`, because a leader is known to work. openraft reads no heartbeat
+    /// while it waits for the disk or the CPU, so a slow follower would depose a healthy leader.
+    pub(crate) fn postpone_election(&self, time: Duration) {
+        self.no_election_until.send_modify(|until| {
+            *until = (*until).max(Some(Instant::now() + time));
+            self.raft.runtime_config().elect(false);
+        });
+    }
+
+    pub(crate) fn watch_postponement(&self) -> watch::Receiver<Option<Instant>> {
+        self.no_election_until.subscribe()
+    }
+
+    /// Lets Raft start elections if this node `may_stand`, unless they are postponed.
+    pub(crate) fn allow_elections(&self, may_stand: bool) {
+        let until = self.no_election_until.borrow();
+        self.raft.runtime_config().elect(may_stand && until.is_none_or(|it| it <= Instant::now()));
     }
 
     pub(crate) fn me(&self) -> NodeId {

@@ -52,11 +52,13 @@ impl Leadership {
                 fail::fail_point!("raft::entries");
                 self.consensus.space().admit(|| codec::encoded_bytes(&batch)).await;
                 (started, spacing) = (now, storm_pause(&batch, self.consensus.member_count()));
+                let timing = self.consensus.proposals().start();
                 if let Ok(written) = self.consensus.raft().client_write_ff(batch).await {
                     // Time out, because openraft never reports the result of an entry that is
                     // replaced by a new leader's snapshot. The callers have given up by then.
                     let written = tokio::time::timeout(self.options.propose_timeout, written);
                     in_flight.spawn(async move {
+                        let _timing = timing;
                         match written.await {
                             Ok(Ok(Ok(written))) => share(written.data, waiting),
                             Ok(Ok(Err(error))) => refuse(&error.to_string(), waiting),

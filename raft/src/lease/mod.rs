@@ -6,6 +6,7 @@ mod clock;
 mod route_gc;
 mod rules;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -90,6 +91,8 @@ pub(crate) struct Leases {
     leadership: Arc<Leadership>,
     identity: Arc<Identity>,
     held: Arc<HeldLease>,
+    /// Whether this node asks for no lease, so that nothing waits for it.
+    is_given_up: AtomicBool,
     clock: Mutex<Clock>,
     started_at: LeaseTime,
     /// The newest date that this node had stored when it started, if any.
@@ -115,6 +118,7 @@ impl Leases {
             leadership: leadership.clone(),
             identity: identity.clone(),
             held,
+            is_given_up: AtomicBool::new(false),
             clock: Mutex::new(Clock::new(LeaseTime::now(), spanmq_clock::wall_ms())),
             started_at: LeaseTime::now(),
             date_at_start_ms: Some(consensus.replica().newest_date_ms()).filter(|it| *it > 0),
@@ -126,6 +130,19 @@ impl Leases {
     /// This node's own lease.
     pub(crate) fn held(&self) -> &Arc<HeldLease> {
         &self.held
+    }
+
+    /// Stops or resumes asking the leader for a lease.
+    pub(crate) fn give_up(&self, is_given_up: bool) {
+        self.is_given_up.store(is_given_up, Ordering::Relaxed);
+    }
+
+    /// Whether this node leads, and another member has stopped asking it for a lease.
+    pub(crate) fn has_silent_member(&self) -> bool {
+        let (members, me, now) = (self.consensus.members(), self.consensus.me(), LeaseTime::now());
+        let is_silent = |it: &LeaderState, id| id != me && it.grantor.is_silent(now, id);
+        let leader_state = self.leader_state.lock();
+        leader_state.as_ref().is_some_and(|it| members.into_keys().any(|id| is_silent(it, id)))
     }
 
     /// The current date by the cluster clock.
@@ -238,7 +255,9 @@ impl Leases {
             let (leader, asked) = (topology.borrow_and_update().leader, Instant::now());
             #[cfg(feature = "testing")]
             fail::fail_point!("raft::lease");
-            if let Some(leader) = leader.filter(|leader| *leader != self.consensus.me()) {
+            if let Some(leader) = leader.filter(|leader| *leader != self.consensus.me())
+                && !self.is_given_up.load(Ordering::Relaxed)
+            {
                 self.ask_for_lease(leader, next).await;
             }
             let applied_more = async {

@@ -254,6 +254,11 @@ impl Grantor {
         }
     }
 
+    /// Whether `member` has stopped asking for its lease.
+    pub(super) fn is_silent(&self, now: LeaseTime, member: NodeId) -> bool {
+        now.since(self.last_request(member)) >= SILENT
+    }
+
     /// Time of `member`'s last lease request, or of this leader's election if it has sent none.
     fn last_request(&self, member: NodeId) -> LeaseTime {
         self.granted.get(&member).map_or(self.elected_at, |known| known.last_request)

@@ -111,6 +111,11 @@ impl LogStore {
         self.thread.lock().disk_full()
     }
 
+    /// Times the writes to the log's files, with their syncs.
+    pub(crate) fn writes(&self) -> &spanmq_clock::Stopwatch {
+        &self.jobs.stopwatch
+    }
+
     /// The last purged entry.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.reader.view.lock().purged

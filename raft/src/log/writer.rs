@@ -15,6 +15,7 @@ use std::{
 
 use openraft::storage::LogFlushed;
 use parking_lot::Mutex;
+use spanmq_clock::Stopwatch;
 use spanmq_host::Simulator;
 use spanmq_segment::{SegmentError, SegmentLog};
 use spanmq_supervisor::Critical;
@@ -105,6 +106,8 @@ pub(super) struct Jobs {
     sender: SyncSender<Job>,
     /// Wakes the task that replaces the thread in a simulation.
     sent: Option<Arc<Notify>>,
+    /// Times the jobs.
+    pub(super) stopwatch: Stopwatch,
 }
 
 impl Jobs {
@@ -154,8 +157,10 @@ impl Drop for Thread {
 pub(super) fn start(writer: Writer) -> io::Result<(Jobs, Thread)> {
     let (sender, jobs) = sync_channel(JOBS_MAX);
     let [fail_fast, full] = std::array::from_fn(|_| Arc::new(AtomicBool::new(false)));
+    let stopwatch = Stopwatch::default();
     let mut running = Running {
         writer,
+        stopwatch: stopwatch.clone(),
         fail_fast: fail_fast.clone(),
         full: full.clone(),
         failed: None,
@@ -165,17 +170,19 @@ pub(super) fn start(writer: Writer) -> io::Result<(Jobs, Thread)> {
     if let Some(simulator) = spanmq_host::simulator() {
         let sent = Arc::<Notify>::default();
         tokio::spawn(running.simulate(simulator, jobs, sent.clone()));
-        return Ok((Jobs { sender, sent: Some(sent) }, Thread { fail_fast, full, handle: None }));
+        let jobs = Jobs { sender, sent: Some(sent), stopwatch };
+        return Ok((jobs, Thread { fail_fast, full, handle: None }));
     }
     let handle = std::thread::Builder::new().name("raft-log".into()).spawn(move || {
         let _critical = Critical("the writer of the Raft log");
         running.run(&jobs);
     })?;
-    Ok((Jobs { sender, sent: None }, Thread { fail_fast, full, handle: Some(handle) }))
+    Ok((Jobs { sender, sent: None, stopwatch }, Thread { fail_fast, full, handle: Some(handle) }))
 }
 
 struct Running {
     writer: Writer,
+    stopwatch: Stopwatch,
     fail_fast: Arc<AtomicBool>,
     full: Arc<AtomicBool>,
     /// The first write failure. Once it is set, all further writes fail.
@@ -193,7 +200,10 @@ impl Running {
         loop {
             match held.take().or_else(|| self.next(jobs)) {
                 None | Some(Job::Stop) => return self.close(),
-                Some(job) => held = self.perform(job, jobs),
+                Some(job) => {
+                    let _timing = self.stopwatch.start();
+                    held = self.perform(job, jobs);
+                }
             }
         }
     }
@@ -209,6 +219,7 @@ impl Running {
                     () = sleep_until(self.hint_due) => Job::Committed,
                 },
             };
+            let _timing = self.stopwatch.start();
             tokio::time::sleep(simulator.blocking_time()).await;
             match job {
                 Job::Stop => return self.close(),

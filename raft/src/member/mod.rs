@@ -13,5 +13,5 @@ pub use error::JoinError;
 pub(crate) use lifecycle::Lifecycle;
 pub use lifecycle::Phase;
 pub(crate) use removal::{follow_members, notice_removal};
-pub(crate) use reports::{catch_up, exchange_reports};
+pub(crate) use reports::{catch_up, exchange_reports, resume_elections};
 pub(crate) use rotation::maintain_certificate;

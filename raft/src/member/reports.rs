@@ -51,13 +51,23 @@ pub(crate) async fn exchange_reports(
                 None => delivered.remove(&id),
             };
         }
-        consensus.raft().runtime_config().elect(voting.may_stand());
+        consensus.allow_elections(voting.may_stand());
         if !run_blocking(voting, Voting::save).await {
             return;
         }
         let is_starting = identity.is_member() && !identity.is_incarnation_final();
         let is_urgent = is_starting || voting.is_restored();
         tokio::time::sleep(if is_urgent { SHORT_PAUSE } else { PAUSE }).await;
+    }
+}
+
+/// Task that lets Raft start elections again as soon as a postponement ends.
+pub(crate) async fn resume_elections(consensus: &Consensus, voting: &Voting) {
+    let mut postponed = consensus.watch_postponement();
+    while postponed.changed().await.is_ok() {
+        let until = *postponed.borrow_and_update();
+        crate::blocking::sleep_until(until).await;
+        consensus.allow_elections(voting.may_stand());
     }
 }
 
@@ -85,7 +95,7 @@ pub(crate) async fn catch_up(consensus: &Consensus, announcer: &Announcer, votin
             if !run_blocking(voting, Voting::note_caught_up).await {
                 return;
             }
-            consensus.raft().runtime_config().elect(true);
+            consensus.allow_elections(true);
         }
         tokio::time::sleep(SHORT_PAUSE).await;
     }

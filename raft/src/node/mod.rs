@@ -1,6 +1,7 @@
 //! `RaftNode`: the handle through which the rest of the broker uses the Raft group. This module
-//! starts and stops it; `state`, `membership` and `status` have the other methods.
+//! starts and stops it; `state`, `membership`, `status` and `health` have the other methods.
 
+mod health;
 mod membership;
 mod state;
 mod status;
@@ -20,6 +21,7 @@ use crate::proposals::Proposer;
 use crate::start::{self, StartError};
 use crate::tasks;
 
+pub use health::Delays;
 pub use membership::MembershipError;
 pub use status::{MemberStatus, Role, Status, is_cut_off};
 

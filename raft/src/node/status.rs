@@ -81,6 +81,15 @@ pub struct Status {
     pub disk_full: bool,
 }
 
+impl Status {
+    /// Whether a leader is known and a majority is reachable. A partitioned leader still considers
+    /// itself the leader.
+    #[must_use]
+    pub fn has_quorum(&self) -> bool {
+        self.leader.is_some() && self.failures_left.is_some()
+    }
+}
+
 impl RaftNode {
     /// This node's ID.
     pub fn id(&self) -> NodeId {

@@ -189,7 +189,7 @@ impl RaftNetwork<TypeConfig> for Network {
                 other => return Ok(other),
             }
         }
-        request.entries.truncate(self.pace.take(request.entries.len()));
+        request.entries.truncate(self.pace.take(request.entries.iter().map(codec::encoded_bytes)));
         let last = request.entries.last().map_or(end, |entry| entry.log_id);
         self.pace.sent(request.entries.len(), last);
         let answer = self.ask(kinds::APPEND, &request, limit).await?;

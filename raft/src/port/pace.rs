@@ -3,12 +3,15 @@
 //! openraft waits one heartbeat interval for a response and then resends the same entries. On a
 //! path that needs longer, that would repeat forever, although the entries do arrive. So after a
 //! timeout a short probe asks the member whether it has them, and requests shrink until responses
-//! arrive in time.
+//! arrive in time. They do not shrink below a size that any path carries in time: a member with a slow
+//! disk answers late whatever it gets, and would fall behind with one entry for each sync.
 
 use crate::types::LogId;
 
 /// Maximum number of entries that openraft puts into a request.
 const ENTRIES_MAX: usize = 256;
+/// A request may always have this many bytes of entries.
+const SMALL_BYTES: usize = 64 << 10;
 
 /// Request size control for replication to one member.
 #[derive(Debug)]
@@ -32,9 +35,17 @@ impl Pace {
         Some(last)
     }
 
-    /// How many of the `waiting` log entries to send in the next replication request.
-    pub(crate) fn take(&self, waiting: usize) -> usize {
-        waiting.min(self.entries_max)
+    /// How many of the waiting log entries, given by their `sizes`, to send in the next request.
+    pub(crate) fn take(&self, sizes: impl ExactSizeIterator<Item = usize>) -> usize {
+        if sizes.len() <= self.entries_max {
+            return sizes.len();
+        }
+        let mut bytes = 0;
+        let small = sizes.take_while(|size| {
+            bytes += size;
+            bytes <= SMALL_BYTES
+        });
+        small.count().max(self.entries_max)
     }
 
     pub(crate) fn sent(&mut self, entries: usize, last: LogId) {
@@ -66,10 +77,22 @@ mod tests {
         let mut pace = Pace::new();
         for waiting in [1, 256, 3] {
             assert_eq!(pace.check_timeout(), None);
-            assert_eq!(pace.take(waiting), waiting);
+            assert_eq!(pace.take(large(waiting)), waiting);
             pace.sent(waiting, log_id(1, 1, 9));
             pace.answered();
         }
+    }
+
+    fn large(count: usize) -> std::iter::RepeatN<usize> {
+        std::iter::repeat_n(SMALL_BYTES, count)
+    }
+
+    #[test]
+    fn member_that_always_answers_late_still_gets_many_small_entries_at_once() {
+        let mut pace = Pace::new();
+        pace.sent(1, log_id(1, 1, 9));
+        pace.check_timeout();
+        assert_eq!(pace.take(std::iter::repeat_n(1 << 10, 200)), 64);
     }
 
     #[test]
@@ -78,17 +101,17 @@ mod tests {
         let last = log_id(1, 1, 9);
         pace.sent(5, last);
         assert_eq!(pace.check_timeout(), Some(last));
-        assert_eq!(pace.take(5), 2);
+        assert_eq!(pace.take(large(5)), 2);
         assert_eq!(pace.check_timeout(), Some(last), "the probe timed out too");
-        assert_eq!((pace.take(5), pace.check_timeout()), (1, Some(last)));
-        assert_eq!(pace.take(5), 1, "at least one entry is always sent");
+        assert_eq!((pace.take(large(5)), pace.check_timeout()), (1, Some(last)));
+        assert_eq!(pace.take(large(5)), 1, "at least one entry is always sent");
         pace.settled();
         assert_eq!(pace.check_timeout(), None);
         pace.sent(1, last);
         pace.answered();
-        assert_eq!(pace.take(300), 2);
+        assert_eq!(pace.take(large(300)), 2);
         pace.sent(2, last);
         pace.answered();
-        assert_eq!(pace.take(300), 4);
+        assert_eq!(pace.take(large(300)), 4);
     }
 }

@@ -38,6 +38,7 @@ struct Sent {
     deadline: tokio::time::Instant,
     /// Whether an earlier attempt may already have written the batch to a leader's Raft log.
     maybe_written: bool,
+    _timing: spanmq_clock::Timing,
 }
 
 /// Reports to the batcher task that a batch is no longer in flight.
@@ -164,7 +165,8 @@ impl Pipeline {
             commands.extend(proposal.commands);
         }
         let deadline = tokio::time::Instant::now() + self.options.propose_timeout;
-        Sent { number, batch: Batch::new(commands), shares, deadline, maybe_written: false }
+        let (batch, _timing) = (Batch::new(commands), self.consensus.proposals().start());
+        Sent { number, batch, shares, deadline, maybe_written: false, _timing }
     }
 
     fn send(self: &Arc<Self>, sent: Sent, mode: Mode, done: &mpsc::UnboundedSender<Ended>) {

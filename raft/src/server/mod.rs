@@ -79,6 +79,14 @@ impl Server {
         self.port.listen(acceptor).await
     }
 
+    /// Takes from an append what cannot wait until Raft has finished its write to the log.
+    fn note_append(&self, request: &AppendEntriesRequest<TypeConfig>) {
+        request.leader_commit.iter().for_each(|it| self.consensus.note_commit(it.index));
+        if self.consensus.log().writes().running_for() >= Some(self.options.heartbeat) {
+            self.consensus.postpone_election(self.options.election);
+        }
+    }
+
     /// Passes a vote request to Raft. Returns `None` if this node is restored and must abstain.
     async fn vote(
         &self,
@@ -128,6 +136,7 @@ impl RequestHandler for RaftRequests {
         match kind {
             kinds::APPEND => {
                 let request: AppendEntriesRequest<TypeConfig> = body_of(&body)?;
+                server.note_append(&request);
                 let applied = *server.consensus.replica().applied().borrow();
                 if let Some(first) = commits_first(applied, &request) {
                     server.consensus.raft().append_entries(first).await.map_err(stopping)?;

@@ -95,6 +95,9 @@ pub const STEPS_LEVEL: u32 = 11;
 /// From this level on, members choose among several self-signed certificates, and admit rotated logins.
 pub const ROTATION_LEVEL: u32 = 11;
 
+/// The feature level from which members answer a report on health.
+pub const HEALTH_LEVEL: u32 = 11;
+
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

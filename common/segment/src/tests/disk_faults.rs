@@ -21,6 +21,7 @@ struct Plan {
     /// ENOSPC.
     writes: Vec<Option<usize>>,
     fail_sync: bool,
+    no_space_to_sync: bool,
     fail_truncate: bool,
     fail_read: bool,
 }
@@ -45,7 +46,8 @@ impl Faults for Script {
         }
     }
     fn on_sync(&self, _: &Path) -> Option<io::Error> {
-        self.0.lock().unwrap().fail_sync.then(eio)
+        let plan = self.0.lock().unwrap();
+        plan.fail_sync.then(eio).or(plan.no_space_to_sync.then(no_space))
     }
     fn on_truncate(&self, _: &Path) -> Option<io::Error> {
         self.0.lock().unwrap().fail_truncate.then(eio)
@@ -135,6 +137,46 @@ fn failed_sync_makes_the_log_read_only() {
     assert!(log.sync().is_err(), "a retried sync must not report success");
     assert_eq!(log.read(0).unwrap(), Some(b"kept?".to_vec()));
     assert_eq!(log.synced(), 0);
+}
+
+#[test]
+fn sync_without_space_refuses_appends_until_its_records_are_written_again() {
+    for is_background in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut log, script) = faulty(dir.path(), small());
+        log.append(b"kept").unwrap();
+        script.0.lock().unwrap().no_space_to_sync = true;
+        match is_background {
+            true => log.unsynced.sync(),
+            false => assert!(log.sync().unwrap_err().is_no_space()),
+        }
+        assert!(log.append(b"refused").unwrap_err().is_no_space());
+        *script.0.lock().unwrap() = Plan { writes: vec![Some(0)], ..Plan::default() };
+        assert!(log.sync().unwrap_err().is_no_space(), "a sync alone would not store the record");
+        log.unsynced.sync();
+        script.0.lock().unwrap().no_space_to_sync = true;
+        assert_eq!(log.append(b"after").unwrap(), 1, "the background sync has written the record");
+        script.0.lock().unwrap().no_space_to_sync = false;
+        drop(log);
+        assert_eq!(
+            all(&open(dir.path(), &small())),
+            [(0, b"kept".to_vec()), (1, b"after".to_vec())]
+        );
+    }
+}
+
+#[test]
+fn log_stops_if_the_records_of_a_sync_without_space_are_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, script) = faulty(dir.path(), small());
+    log.append(b"dropped by the kernel").unwrap();
+    script.0.lock().unwrap().no_space_to_sync = true;
+    assert!(log.sync().is_err());
+    script.0.lock().unwrap().no_space_to_sync = false;
+    let file = &super::segment_files(dir.path())[0];
+    std::fs::write(file, vec![0; std::fs::read(file).unwrap().len()]).unwrap();
+    assert!(log.sync().unwrap_err().is_damage());
+    assert!(matches!(log.append(b"no").unwrap_err(), SegmentError::Stopped { .. }));
 }
 
 #[test]

@@ -167,7 +167,8 @@ impl Subscriptions {
         let first = std::mem::take(&mut self.requests).pop_first();
         let is_other = matches!(word, W::KeepAliveTimeout | W::ServerBusy | W::ClientIdConflict);
         // The link has closed the connection itself, because of a message.
-        let is_own = matches!(word, W::NoQuorum | W::DeliveryTimeout | W::UnackedTooLong);
+        let is_own =
+            matches!(word, W::NoQuorum | W::ClusterBusy | W::DeliveryTimeout | W::UnackedTooLong);
         let Some((_, Request::Subscribe(filters))) = first.filter(|_| !is_other && !is_own) else {
             return false;
         };

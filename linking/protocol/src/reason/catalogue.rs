@@ -81,6 +81,7 @@ words! {
     VerifyNone = "tls_verify_none", "The certificate of the remote is not verified.";
     SyncOverflow = "sync_overflow", "Too many route changes accumulated while the remote was unreachable; all routes are sent again.";
     NoQuorum = "no_quorum", "This cluster has no quorum and cannot store what the remote sends.";
+    ClusterBusy = "cluster_busy", "This cluster has a quorum, but cannot store what the remote sends for now.";
     DeliveryTimeout = "delivery_timeout", "This cluster did not store the remote's messages in time, so the link reconnects.";
     NodeUnreachable = "node_unreachable", "This node did not answer.";
     NotMqtt = "not_mqtt", "The remote port accepts none of the MQTT versions that the link may use.";

@@ -52,6 +52,7 @@ fn heals_by_itself(word: ReasonWord) -> bool {
             | W::SessionEnded
             | W::SyncOverflow
             | W::NoQuorum
+            | W::ClusterBusy
             | W::NodeUnreachable
             | W::Starting
     )

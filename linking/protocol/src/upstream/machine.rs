@@ -317,7 +317,7 @@ impl UpstreamConnection {
     }
 
     fn no_quorum(&mut self) -> Vec<Command> {
-        self.disconnect(ReasonCode::SERVER_BUSY, "no quorum", false)
+        self.disconnect(ReasonCode::SERVER_BUSY, "this cluster cannot store it now", false)
     }
 
     fn disconnect(&mut self, code: ReasonCode, cause: &str, is_violation: bool) -> Vec<Command> {

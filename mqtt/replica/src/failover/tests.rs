@@ -49,7 +49,7 @@ fn reopened_copy_defers_to_an_intact_one_and_to_one_that_is_further_ahead() {
             .answered(now, &home, &own(2, 7, 5), &answers, &facts(2, &all, 3))
             .is_some()
     };
-    assert_eq!([own(1, 0, 4), own(1, 8, 6), own(1, 8, 5)].map(takes_over), [false, false, true]);
+    assert_eq!([own(1, 0, 4), own(1, 8, 6), own(1, 8, 4)].map(takes_over), [false, false, true]);
 }
 
 #[test]
@@ -110,4 +110,30 @@ fn takeover_stays_open_until_the_register_changes() {
     let adoption = Takeover::Adopt(move_to(&home, 2));
     let registers = [home.clone(), move_to(&home, 2), move_to(&home, 3)];
     assert_eq!(registers.map(|it| adoption.has_happened(&it)), [None, Some(true), Some(false)]);
+}
+
+#[test]
+fn after_a_restart_of_all_nodes_the_first_to_start_leaves_a_home_to_its_former_primary() {
+    let (all, home, start) = (members("---"), home(100, &[1, 2, 3]), Instant::now());
+    let takes_over = |me, after_s, answers: &[(NodeId, Answer)]| {
+        let (mut watcher, own, facts) = (Watcher::default(), own(me, 7, 5), facts(me, &all, 3));
+        watcher.tick(start, &home, &own, &facts);
+        watcher
+            .answered(start + Duration::from_secs(after_s), &home, &own, answers, &facts)
+            .is_some()
+    };
+    let started = |node| reply(own(node, 7, 5), true);
+    assert!(!takes_over(2, 20, &[(1, Answer::Starting), (3, Answer::Gone)]));
+    assert!(takes_over(2, 30, &[(1, Answer::Starting), (3, Answer::Gone)]));
+    assert!(!takes_over(2, 20, &[started(1), started(3)]));
+    assert!(takes_over(1, 1, &[started(2), started(3)]));
+    let without_first = |me, other| takes_over(me, 5, &[(1, Answer::Gone), started(other)]);
+    assert_ne!(without_first(2, 3), without_first(3, 2));
+}
+
+#[test]
+fn intact_copy_does_not_wait_for_a_primary_that_is_starting() {
+    let (all, home, now) = (members("--"), home(1, &[1, 2]), Instant::now());
+    let (answers, facts) = ([(1, Answer::Starting)], facts(2, &all, 2));
+    assert!(Watcher::default().answered(now, &home, &own(2, 0, 5), &answers, &facts).is_some());
 }

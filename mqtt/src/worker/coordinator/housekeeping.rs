@@ -17,6 +17,7 @@ impl Worker {
         self.cx.begin();
         let now = self.cx.now;
         let missed = self.cx.timers.missed(now);
+        self.cx.timers.since_pass = Some(self.cx.shared.checks.start());
         self.homes.discount_pause(missed);
         self.recheck_lease(now);
         self.cx.read_clock();

@@ -41,6 +41,10 @@ impl Cluster for ClusterPort {
         visit(&self.raft.state());
     }
 
+    fn has_quorum(&self) -> bool {
+        self.raft.status().has_quorum()
+    }
+
     fn applied(&self) -> watch::Receiver<u64> {
         self.raft.applied()
     }

@@ -48,6 +48,8 @@ struct Inputs {
 pub(crate) struct LinkOwners {
     raft: RaftNode,
     broker: BrokerHandle,
+    /// The members that have stepped aside.
+    aside: watch::Receiver<BTreeSet<NodeId>>,
     balance: bool,
     inputs: watch::Sender<Inputs>,
 }
@@ -57,11 +59,13 @@ impl LinkOwners {
     pub(crate) fn start(
         raft: &RaftNode,
         broker: &BrokerHandle,
+        aside: watch::Receiver<BTreeSet<NodeId>>,
         balance: bool,
         supervisor: &Supervisor,
     ) -> Arc<Self> {
         let inputs = watch::Sender::new(Inputs::default());
-        let owners = Arc::new(Self { raft: raft.clone(), broker: broker.clone(), balance, inputs });
+        let owners =
+            Arc::new(Self { raft: raft.clone(), broker: broker.clone(), aside, balance, inputs });
         let running = owners.clone();
         supervisor.spawn("owners of links", move || running.clone().run());
         owners
@@ -146,8 +150,11 @@ impl LinkOwners {
         let without_lease = self.raft.members_without_lease();
         let (members, owners) = {
             let state = self.raft.state();
-            let is_avoided =
-                |node| is_leaving(&state, node) || failures(state.cluster(), node).is_on_probation;
+            let is_avoided = |node| {
+                is_leaving(&state, node)
+                    || failures(state.cluster(), node).is_on_probation
+                    || self.aside.borrow().contains(&node)
+            };
             let members = state.cluster().members().map(|it| (it.id, is_avoided(it.id)));
             (members.collect::<Vec<_>>(), owners(&state))
         };

@@ -59,6 +59,19 @@ alarm_kinds! {
         remedy: "Fix the network or firewall between the two. Until then, do not stop the third \
             member, unless another one also reaches both.",
     }
+    NodeSlow = "node_slow" {
+        meaning: "The node is much slower than a majority, and has stepped aside: it has given up its \
+            homes, MQTT links and leadership. It also fails `/readyz` and serves no clients, unless it \
+            has the only copy of some sessions. The alarm says what is slow.",
+        remedy: "Fix its disk, CPU limit or firewall. The node returns by itself when its probes pass.",
+    }
+    ClusterOverloaded = "cluster_overloaded" {
+        meaning: "The node is slow, and moving its work would not help: too few other members are \
+            healthy, or the slowness came with work that another node gave up. It stays ready. The \
+            alarm says what is slow.",
+        remedy: "Give the nodes more CPU or faster disks, add nodes, or limit the busiest clients. \
+            `spanmq clients top` finds them.",
+    }
     SessionCopiesMissing = "session_copies_missing" {
         meaning: "The node's sessions have had fewer copies than `session.copies` for 10 s.",
         remedy: "`spanmq cluster status` shows which copies are missing, and why. Restart or \
