@@ -100,7 +100,8 @@ impl Act<'_> {
         if !self.arena.plan.has_copies("a") {
             sessions.retain(|(_, home)| healthy.contains(home));
         }
-        self.begin(slow);
+        // Every node needs the leader for its lease and its writes, until that has stepped aside.
+        self.begin(if slow.contains(&self.place(Target::Leader)) { &all } else { slow });
         let injected = inject(&|| {
             thread::sleep(self.time.saturating_sub(PROBED_FOR));
             self.probe(&sessions, &healthy);
