@@ -41,6 +41,10 @@ pub(crate) struct Landed {
 }
 
 impl Landed {
+    pub(crate) fn is_last_check(&self) -> bool {
+        self.checks + 1 == CHECKS.len()
+    }
+
     fn due_at(&self) -> Instant {
         self.refused_at.map_or(self.at + CHECKS[self.checks], |at| at + REFUSED_PAUSE)
     }
@@ -103,7 +107,7 @@ impl SentValues {
 
     /// Notes that the store has nothing newer than `landed`.
     pub(crate) fn checked(&mut self, topic: &str, landed: &Landed) {
-        if landed.checks + 1 == CHECKS.len() {
+        if landed.is_last_check() {
             self.forget(topic, landed);
         } else if let Some(known) = self.landed.get_mut(topic).filter(|it| *it == landed) {
             known.checks += 1;

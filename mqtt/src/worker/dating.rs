@@ -99,9 +99,11 @@ impl Dating {
         ConnDates { opened: now, last_ms: self.now_ms }
     }
 
-    /// The date of a retained write that was read now.
+    /// The date of a retained write that was read now. Backdated ones are a millisecond apart, because
+    /// a link sees only their dates.
     pub(super) fn of_write(&self, now: Instant, conn: &mut ConnDates) -> Date {
-        let date = self.date(conn, |lapse| now <= lapse.ended + SETTLE);
+        let mut date = self.date(conn, |lapse| now <= lapse.ended + SETTLE);
+        date.ms += Millis::from(date.ms == conn.last_ms && date.ms < self.now_ms);
         conn.last_ms = date.ms;
         date
     }
@@ -173,6 +175,13 @@ mod tests {
         assert_eq!(rig.0.of_write(at(7_000), &mut new), prompt(7_000));
         rig.run(7_200, 8_200, None);
         assert_eq!(rig.0.of_write(at(8_200), &mut old), prompt(8_200));
+    }
+
+    #[test]
+    fn backdated_writes_of_a_connection_have_increasing_dates_up_to_the_present() {
+        let (rig, mut conn) = Rig::after_hang();
+        let dates = Vec::from_iter((0..6_000).map(|_| rig.0.of_write(at(7_000), &mut conn).ms));
+        assert_eq!((&dates[..3], dates.last()), (&[1_200, 1_201, 1_202][..], Some(&7_000)));
     }
 
     #[test]
