@@ -7,6 +7,7 @@
 //! symptoms for seconds by then, and is not part of any such majority until it has returned. So at
 //! most a minority is aside.
 
+mod cpu;
 mod symptoms;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use spanmq_state::NodeId;
 
+use self::cpu::CpuProbes;
 pub use self::symptoms::Symptom;
 use self::symptoms::{LIMIT, Level, Recent, WINDOW};
 use crate::placement::Member;
@@ -36,6 +38,8 @@ const RECENT: Duration = Duration::from_secs(600);
 const RELIEF_WITHIN: Duration = Duration::from_secs(5);
 /// A node whose symptoms begin this soon after that has got the overload with the work.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(20);
+/// How long a node that has given up work leaves the election to the others.
+const SUCCESSOR_WITHIN: Duration = Duration::from_secs(5);
 /// A symptom of this level is a failure, and not the result of moved work.
 const HUNG: Level = LIMIT * 10;
 
@@ -52,6 +56,8 @@ pub struct HealthReport {
     is_full: bool,
     is_leaving: bool,
     leads_in: Option<u64>,
+    /// The level of its CPU probe, if that has run lately.
+    cpu: Option<Level>,
     /// How long ago it gave up work, if that has ended its symptoms.
     relieved_ms_ago: Option<u64>,
     /// Whether it cannot connect to the node that gets this report.
@@ -64,6 +70,8 @@ pub struct Sample {
     /// The results of real work, and of probes.
     pub work: Vec<Symptom>,
     pub probes: Vec<Symptom>,
+    /// The time of the CPU probe, or zero.
+    pub cpu_probe: Duration,
     pub leader: Option<NodeId>,
     /// The current term, if this node leads as far as it knows.
     pub leads_in: Option<u64>,
@@ -94,10 +102,11 @@ pub struct Decision {
     pub leads: bool,
     /// The voter to transfer the leadership to.
     pub successor: Option<NodeId>,
-    /// Whether to start no election, because this node is slow and a healthy one leads.
+    /// Whether to start no election, because this node is slow and a healthy one leads or soon will.
     pub postpones_election: bool,
     pub exchanges_reports: bool,
     pub probes_disk: bool,
+    pub probes_cpu: bool,
 }
 
 /// One node's judgement of its own health.
@@ -106,6 +115,7 @@ pub struct Health {
     me: NodeId,
     own: Recent,
     shared: Recent,
+    cpu: CpuProbes,
     latest: Sample,
     /// The last known leader.
     leader: Option<NodeId>,
@@ -143,6 +153,7 @@ impl Health {
             is_full: self.latest.is_full,
             is_leaving: self.latest.is_leaving,
             leads_in: self.latest.leads_in,
+            cpu: self.cpu.best().map(|it| Symptom::Cpu(it).level()),
             relieved_ms_ago: (self.gave_up_at.filter(has_helped))
                 .map(|at| (now - at).as_millis() as u64),
             misses_receiver: false,
@@ -185,16 +196,35 @@ impl Health {
             standing: self.standing,
             leads,
             successor: successor.filter(|_| leads && resigns),
-            postpones_election: self
-                .reports
-                .values()
-                .any(|(_, it)| it.leads_in.is_some() && it.is_healthy())
-                && (self.is_aside() || self.own.is_slow()),
+            postpones_election: self.postpones_election(now),
             exchanges_reports: self.suspect_for > 0
                 || self.is_aside()
                 || self.latest.has_silent_member,
             probes_disk: self.is_aside() || is_compared && members.len() > 2,
+            probes_cpu: self.is_aside() || self.is_asked_for_cpu_probe(),
         }
+    }
+
+    fn postpones_election(&self, now: Instant) -> bool {
+        let has_healthy_leader =
+            self.reports.values().any(|(_, it)| it.leads_in.is_some() && it.is_healthy());
+        self.gave_up_at.is_some_and(|at| now - at < SUCCESSOR_WITHIN)
+            || has_healthy_leader && (self.is_aside() || self.own.is_slow())
+    }
+
+    /// The CPU probe adds to the load, so a node with clients runs it only for a comparison, and rarely.
+    fn is_asked_for_cpu_probe(&self) -> bool {
+        self.cpu.best().is_none()
+            && self.reports.values().any(|(_, it)| it.is_aside && it.cpu >= Some(LIMIT))
+    }
+
+    /// The result of the CPU probe while this node is aside, unless a majority has as little CPU.
+    fn lack_of_cpu(&self, members: &[Member]) -> Option<Symptom> {
+        let symptom = self.cpu.best().filter(|_| self.is_aside()).map(Symptom::Cpu)?;
+        let is_alike = |it: &HealthReport| {
+            it.cpu.is_some_and(|it| it.saturating_mul(CLEARLY_WORSE) > symptom.level())
+        };
+        (!self.is_majority(members, is_alike)).then_some(symptom)
     }
 
     fn is_aside(&self) -> bool {
@@ -208,6 +238,8 @@ impl Health {
             sample.work.retain(|it| !it.is_shared());
             self.shared = Recent::default();
         }
+        self.cpu.note(now, sample.cpu_probe);
+        sample.probes.extend(self.lack_of_cpu(members));
         if sample.is_full {
             (sample.work, sample.probes) = Default::default();
         } else if self.is_majority(members, |it| it.misses_receiver) {
@@ -243,6 +275,7 @@ impl Health {
             let is_repeated = self.gave_up_at.is_some_and(|at| now - at < RECENT);
             self.steps_aside = if is_repeated { self.steps_aside.saturating_add(1) } else { 1 };
             (self.standing, self.unrelieved_for) = (Standing::Aside(symptom), 0);
+            self.cpu = CpuProbes::default();
         } else if self.unrelieved_for >= OVERLOAD_AFTER {
             self.standing = Standing::Overloaded(symptom);
         } else {

@@ -136,12 +136,11 @@ impl Homes {
         broker.note_sync_time(delays.log_write);
         Sample {
             work,
-            probes: probes.take_results(),
-            leader: None,
             leads_in: raft.leads_in(),
             has_silent_member: raft.has_silent_member(),
             is_full: raft.is_disk_full() || !broker.keeps(),
             is_leaving: self.is_stopping() || broker.is_draining(),
+            ..probes.take_results()
         }
     }
 

@@ -228,6 +228,10 @@ impl RequestHandler for Queries {
                 Ok(Bytes::new())
             }
             kinds::ELECT if !server.voting.may_stand() => Err(restored()),
+            // A slow leader asks again before it notices that it has a successor.
+            kinds::ELECT if server.consensus.leader().is_some_and(|it| it != from) => {
+                Ok(Bytes::new())
+            }
             kinds::ELECT => {
                 server.consensus.raft().trigger().elect().await.map_err(stopping)?;
                 Ok(Bytes::new())

@@ -16,6 +16,8 @@ struct Cluster {
     leader: NodeId,
     transfers: usize,
     unreachable: Option<NodeId>,
+    /// How long each node's CPU probe takes, and how often it has run.
+    cpu_probes: Vec<(Duration, u32)>,
 }
 
 impl Cluster {
@@ -28,6 +30,7 @@ impl Cluster {
             leader: 1,
             transfers: 0,
             unreachable: None,
+            cpu_probes: vec![(SECOND / 20, 0); size],
         }
     }
 
@@ -35,13 +38,20 @@ impl Cluster {
     fn run(&mut self, seconds: u32, work: impl Fn(&Self, NodeId) -> Vec<Symptom>) {
         for _ in 0..seconds {
             self.now += SECOND;
-            let samples = Vec::from_iter(self.members.iter().map(|it| Sample {
-                work: work(self, it.node),
-                leader: Some(self.leader),
-                leads_in: (it.node == self.leader).then_some(self.transfers as u64),
-                has_silent_member: it.node == self.leader && self.unreachable.is_some(),
-                ..Sample::default()
-            }));
+            let mut cpu = vec![Duration::ZERO; self.nodes.len()];
+            for (index, _) in self.decisions.iter().enumerate().filter(|(_, it)| it.probes_cpu) {
+                cpu[index] = self.cpu_probes[index].0;
+                self.cpu_probes[index].1 += 1;
+            }
+            let samples =
+                Vec::from_iter(self.members.iter().zip(cpu).map(|(it, cpu_probe)| Sample {
+                    cpu_probe,
+                    work: work(self, it.node),
+                    leader: Some(self.leader),
+                    leads_in: (it.node == self.leader).then_some(self.transfers as u64),
+                    has_silent_member: it.node == self.leader && self.unreachable.is_some(),
+                    ..Sample::default()
+                }));
             let tick = |(it, sample): (&mut Health, _)| it.tick(self.now, sample, &self.members);
             self.decisions = self.nodes.iter_mut().zip(samples).map(tick).collect();
             self.exchange();
@@ -104,6 +114,42 @@ fn slow_follower_steps_aside_and_returns_after_its_probes_have_passed() {
     assert!(cluster.aside().is_empty());
 }
 
+/// A cluster whose node 3 has just stepped aside, and whose CPU probes take these times.
+fn with_cpu_probes(ms: [u64; 3]) -> Cluster {
+    let cpu_probes = ms.map(|it| (Duration::from_millis(it), 0)).into();
+    let mut cluster = Cluster { cpu_probes, ..Cluster::new(3) };
+    cluster.run(7, slow_disks(&[3]));
+    assert_eq!(cluster.aside(), [3]);
+    cluster
+}
+
+#[test]
+fn node_that_is_short_of_cpu_stays_aside_without_load_and_the_others_rarely_probe() {
+    let mut cluster = with_cpu_probes([60, 60, 1_000]);
+    cluster.run(170, slow_disks(&[]));
+    assert_eq!((cluster.aside(), cluster.cpu_probes[0].1), (vec![3], 3));
+    cluster.cpu_probes[2].0 = SECOND / 10;
+    cluster.run(5, slow_disks(&[]));
+    assert!(cluster.aside().is_empty());
+}
+
+#[test]
+fn node_returns_if_the_others_have_as_little_cpu() {
+    let mut cluster = with_cpu_probes([1_000, 1_000, 1_300]);
+    cluster.run(10, slow_disks(&[]));
+    assert!(cluster.aside().is_empty());
+}
+
+#[test]
+fn occasional_slow_cpu_probe_does_not_keep_a_node_aside() {
+    let mut cluster = with_cpu_probes([60; 3]);
+    for ms in [100, 900, 700, 100, 900] {
+        cluster.cpu_probes[2].0 = Duration::from_millis(ms);
+        cluster.run(1, slow_disks(&[]));
+    }
+    assert!(cluster.aside().is_empty());
+}
+
 #[test]
 fn node_that_is_slow_again_stays_aside_twice_as_long() {
     let mut cluster = Cluster::new(3);
@@ -125,6 +171,13 @@ fn slow_leader_steps_aside_and_its_followers_do_not() {
         _ => Vec::new(),
     });
     assert_eq!((cluster.aside(), cluster.overloaded(), cluster.transfers), (vec![1], vec![], 1));
+}
+
+#[test]
+fn slow_leader_does_not_compete_with_its_successor() {
+    let mut cluster = Cluster::new(3);
+    cluster.run(7, slow_disks(&[1]));
+    assert!(cluster.decisions[0].successor.is_some() && cluster.decisions[0].postpones_election);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use spanmq_clock::Stopwatch;
 use spanmq_host::blocking;
-use spanmq_replica::{Decision, Standing, Symptom};
+use spanmq_replica::{Decision, Sample, Standing, Symptom};
 
 use crate::homes::Homes;
 
@@ -22,12 +22,10 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    pub(super) fn take_results(&self) -> Vec<Symptom> {
-        vec![
-            Symptom::Sync(self.disk.take_longest()),
-            Symptom::Cpu(self.cpu.take_longest()),
-            Symptom::Proposal(self.raft.take_longest()),
-        ]
+    pub(super) fn take_results(&self) -> Sample {
+        let (disk, raft) = (self.disk.take_longest(), self.raft.take_longest());
+        let probes = vec![Symptom::Sync(disk), Symptom::Proposal(raft)];
+        Sample { probes, cpu_probe: self.cpu.take_longest(), ..Sample::default() }
     }
 
     pub(super) fn start(&self, homes: &Arc<Homes>, decision: &Decision) {
@@ -38,13 +36,12 @@ impl Probes {
                 drop(blocking(move || spanmq_segment::probe_disk(&file)).await)
             });
         }
-        // The CPU probe would add to the load of a node that still has clients.
         if matches!(decision.standing, Standing::Aside(_)) {
             let raft = homes.raft.clone();
             run(homes, &self.raft, async move { drop(raft.read_barrier().await) });
-            if !spanmq_host::is_simulated() {
-                run(homes, &self.cpu, blocking(use_cpu));
-            }
+        }
+        if decision.probes_cpu && !spanmq_host::is_simulated() {
+            run(homes, &self.cpu, blocking(use_cpu));
         }
     }
 }
