@@ -253,7 +253,7 @@ impl Health {
         let all = sample.work.iter().chain(&sample.probes).copied();
         self.own.push(all.clone().filter(|it| !it.is_shared()));
         self.shared.push(all.filter(|it| it.is_shared()));
-        let is_work_slow = sample.work.iter().any(|it| it.level() >= LIMIT);
+        let is_work_slow = sample.work.iter().any(|it| it.is_suspicious());
         self.suspect_for = if is_work_slow { WINDOW } else { self.suspect_for.saturating_sub(1) };
         let was_slow = self.own.was_slow() || self.shared.was_slow();
         self.slow_since = was_slow.then(|| self.slow_since.unwrap_or(now));

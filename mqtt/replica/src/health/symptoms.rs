@@ -39,12 +39,19 @@ impl Symptom {
     pub(super) fn level(self) -> Level {
         let (time, limit_ms) = match self {
             Self::Sync(time) | Self::Cpu(time) => (time, 500),
-            Self::Journal(time) | Self::Lag(time) => (time, 1_000),
+            Self::Lag(time) => (time, 1_000),
             Self::Worker(time) => (time, 2_000),
-            Self::Proposal(time) => (time, 3_000),
+            Self::Journal(time) | Self::Proposal(time) => (time, 3_000),
             Self::Unreachable | Self::NoLease => return LIMIT * 3,
         };
         Level::try_from(time.as_millis() * u128::from(LIMIT) / limit_ms).unwrap_or(Level::MAX)
+    }
+
+    /// Whether it calls for probes. A journal write also takes long if it has many messages, so the
+    /// disk probe tells whether the disk is the cause.
+    pub(super) fn is_suspicious(self) -> bool {
+        let judged = if let Self::Journal(time) = self { Self::Sync(time) } else { self };
+        judged.level() >= LIMIT
     }
 
     /// Whether a slow leader or a slow majority causes it too.

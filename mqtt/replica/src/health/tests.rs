@@ -222,6 +222,13 @@ fn neither_a_ratio_nor_a_limit_alone_moves_anything() {
 }
 
 #[test]
+fn long_journal_writes_of_a_busy_node_cause_only_disk_probes() {
+    let mut cluster = Cluster::new(3);
+    cluster.run(60, |_, node| Vec::from_iter((node == 3).then_some(Symptom::Journal(SECOND * 2))));
+    assert!(cluster.aside().is_empty() && cluster.decisions.iter().all(|it| it.probes_disk));
+}
+
+#[test]
 fn pauses_and_bursts_move_nothing() {
     let mut cluster = Cluster::new(3);
     for _ in 0..20 {
