@@ -13,8 +13,9 @@ const SESSION_EXPIRY: u8 = 0x11;
 const WILL_DELAY: u8 = 0x18;
 /// The clocks advance by this much before the move, and again after it.
 const STEP_S: u32 = 200;
-/// An interval that ends in the second step, unless the move restarts it.
-const INTERVAL_S: u32 = 2 * STEP_S - 1;
+/// An interval that ends in the second step, unless the move restarts it. The margin covers a follower
+/// that renews its lease between its own step and the leader's, and slews back by a fifth of a step.
+const INTERVAL_S: u32 = STEP_S * 3 / 2;
 
 /// Breaks the connection of a client whose will has its name as the payload.
 fn break_connection(node: &Node, name: &str, expiry_s: u32, delay_s: u32) -> Result<()> {
