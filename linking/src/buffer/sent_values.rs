@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use spanmq_state::Stamp;
+use spanmq_state::{Millis, Stamp};
 
 /// When a message is compared with the store, counted from its acknowledgement. A newer value is
 /// normally stored by the first time. By the second, its proposal has timed out if it is not.
@@ -29,7 +29,7 @@ pub(crate) struct SentValue {
 /// The message that the remote may have received last on a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Landed {
-    pub(crate) stamp: Stamp,
+    stamp: Stamp,
     /// When it was acknowledged.
     pub(crate) at: Instant,
     connection: usize,
@@ -37,11 +37,25 @@ pub(crate) struct Landed {
     rival: Option<(Stamp, Instant)>,
     checks: usize,
     /// When the buffer last refused to repeat the newest value.
-    pub(crate) refused_at: Option<Instant>,
+    refused_at: Option<Instant>,
 }
 
 impl Landed {
-    pub(crate) fn is_last_check(&self) -> bool {
+    /// Whether the remote may have got the `stored` value before this older message. `landed_ms` gives
+    /// the date of the acknowledgement.
+    pub(crate) fn is_overtaken_by(
+        &self,
+        stored: &Stamp,
+        landed_ms: impl FnOnce() -> Millis,
+    ) -> bool {
+        // A later value normally crosses by itself, but a buffer that refuses may have refused it too.
+        let may_be_missing = || self.refused_at.is_some() || stored.at_ms <= landed_ms();
+        // With equal dates the store decides, but this message may still be on its way there.
+        let is_decided = stored.at_ms != self.stamp.at_ms || self.is_last_check();
+        stored.replaces(&self.stamp) && is_decided && may_be_missing()
+    }
+
+    fn is_last_check(&self) -> bool {
         self.checks + 1 == CHECKS.len()
     }
 
@@ -159,6 +173,20 @@ mod tests {
     #[test]
     fn older_value_counts_as_last_if_two_connections_overlap() {
         assert_eq!([last([0, 0], true), last([0, 1], false), last([0, 1], true)], [200, 200, 100]);
+    }
+
+    #[test]
+    fn stored_value_with_an_equal_date_is_repeated_only_at_the_last_check() {
+        let (mut values, start) = (SentValues::default(), Instant::now());
+        values.sent(start, 1, 0, value(100));
+        values.acknowledged(1, || start);
+        let overtakes = CHECKS.map(|after| {
+            let (topic, landed) = values.due(start + after).remove(0);
+            values.checked(&topic, &landed);
+            let stored = |at_ms| Stamp::new(at_ms, None, "c", b"other");
+            [99, 100, 101, 300].map(|at_ms| landed.is_overtaken_by(&stored(at_ms), || 200))
+        });
+        assert_eq!(overtakes, [[false, false, true, false], [false, true, true, false]]);
     }
 
     #[test]

@@ -88,11 +88,7 @@ fn is_sent(value: &Stamp, me: NodeId, fronts: &[(NodeId, Front)]) -> bool {
 fn overtaken_by(common: &Common, topic: &str, landed: &Landed) -> Option<Stamp> {
     let stored = common.ports.cluster.get(|state| state.retained().stamp(topic))?;
     let landed_ms = || common.ports.cluster.date_ms() - landed.at.elapsed().as_millis() as Millis;
-    // A later value normally crosses by itself, but a buffer that refuses may have refused it too.
-    let may_be_missing = || landed.refused_at.is_some() || stored.at_ms <= landed_ms();
-    // With equal dates the store decides, but `landed` may still be on its way there.
-    let is_decided = stored.at_ms != landed.stamp.at_ms || landed.is_last_check();
-    (stored.replaces(&landed.stamp) && is_decided && may_be_missing()).then_some(stored)
+    landed.is_overtaken_by(&stored, landed_ms).then_some(stored)
 }
 
 #[cfg(test)]
