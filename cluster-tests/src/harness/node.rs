@@ -12,7 +12,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use serde::Deserialize;
 
-use super::reserved::reserve;
+use super::reserved::{reserve, reserve_any};
 use super::rest::Rest;
 use super::{WAIT_TIMEOUT, eventually};
 
@@ -102,8 +102,8 @@ pub struct Node {
     dir: PathBuf,
     child: Option<Child>,
     addresses: Option<Addresses>,
-    /// Sockets that stay bound to the node's ports once its first run has ended, so that no other
-    /// process takes the ports before a restart.
+    /// Sockets that stay bound to the node's ports, so that no other process takes them before a
+    /// restart. The ports of further listeners are reserved only once the first run has ended.
     reserved: Vec<socket2::Socket>,
     runs: u32,
     /// Set if the caller checks the logs for panics, so that `Drop` does not.
@@ -144,8 +144,11 @@ impl Node {
         self.runs += 1;
         let _ = fs::remove_file(self.data_dir().join("addresses.json"));
         let log = File::create(self.log_path())?;
-        let cluster = self.options.listen_cluster;
-        let cluster = cluster.map_or_else(|| "127.0.0.1:0".to_owned(), |a| a.to_string());
+        let known = self.addresses.as_ref();
+        let cluster = known.map(|it| it.cluster).or(self.options.listen_cluster);
+        let mqtt = known.and_then(|it| it.mqtt.get("tcp:default").copied());
+        let api = known.map(|it| it.api);
+        let [cluster, mqtt, api] = [cluster, mqtt, api].map(|it| self.known_or_reserved(it));
         let mut command = Command::new(binary_of(self.runs)?.canonicalize()?);
         command
             .current_dir(&self.dir)
@@ -153,9 +156,7 @@ impl Node {
             .args(["--node-name", &self.options.name, "--cluster-name", &self.options.cluster])
             .arg("--data-dir")
             .arg(self.data_dir())
-            .args(["--listen-cluster", &self.address_for("--listen-cluster", &cluster)])
-            .args(["--listen-mqtt", &self.address_for("--listen-mqtt", "127.0.0.1:0")])
-            .args(["--listen-api", &self.address_for("--listen-api", "127.0.0.1:0")])
+            .args(["--listen-cluster", &cluster?, "--listen-mqtt", &mqtt?, "--listen-api", &api?])
             .arg("--exit-with-stdin")
             .args(&self.options.flags)
             .env(
@@ -174,15 +175,11 @@ impl Node {
         Ok(())
     }
 
-    /// The listen address to pass as the value of `flag`: `first` on the node's first start, and
-    /// the address of its previous run on a restart.
-    fn address_for(&self, flag: &str, first: &str) -> String {
-        let known = self.addresses.as_ref().and_then(|a| match flag {
-            "--listen-cluster" => Some(a.cluster),
-            "--listen-mqtt" => a.mqtt.get("tcp:default").copied(),
-            _ => Some(a.api),
-        });
-        known.map_or_else(|| first.to_owned(), |a| a.to_string())
+    /// A listen address: the `known` one of the previous run, or a free one.
+    fn known_or_reserved(&mut self, known: Option<std::net::SocketAddr>) -> anyhow::Result<String> {
+        let (address, socket) = known.map_or_else(reserve_any, |it| Ok((it, None)))?;
+        self.reserved.extend(socket);
+        Ok(address.to_string())
     }
 
     /// Starts the node and waits until it serves clients.

@@ -11,11 +11,18 @@ use socket2::{Domain, Socket, Type};
 /// # Errors
 /// When no port can be bound.
 pub fn free_port() -> anyhow::Result<SocketAddr> {
-    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let Some(socket) = reserve(any) else { return Ok(TcpListener::bind(any)?.local_addr()?) };
-    let address = socket.local_addr()?.as_socket().context("no IP address")?;
+    let (address, socket) = reserve_any()?;
     std::mem::forget(socket);
     Ok(address)
+}
+
+/// Like [`free_port`], but the port is reserved only until the socket is dropped.
+pub(super) fn reserve_any() -> anyhow::Result<(SocketAddr, Option<Socket>)> {
+    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let Some(socket) = reserve(any) else {
+        return Ok((TcpListener::bind(any)?.local_addr()?, None));
+    };
+    Ok((socket.local_addr()?.as_socket().context("no IP address")?, Some(socket)))
 }
 
 /// Binds a socket without listening. Linux then never assigns the port to a bind to port 0, refuses
