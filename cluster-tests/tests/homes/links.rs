@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::{collect, destroy, offline_session, publish};
 
 /// Links two clusters, stops the remote, and buffers twenty messages on the third local node.
-fn linked_with_backlog(setup: &Setup) -> anyhow::Result<(Cluster, Cluster)> {
+pub(crate) fn linked_with_backlog(setup: &Setup) -> anyhow::Result<(Cluster, Cluster)> {
     let (a, mut b) = linked(setup, 3, 1, &["s"])?;
     offline_session(&b.nodes[0], "s")?;
     a.nodes.iter().try_for_each(|node| routes_learnt(node, "b", 1))?;

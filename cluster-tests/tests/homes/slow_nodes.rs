@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::links::Setup;
 use cluster_tests::harness::{
     Cluster, Fault, FaultProxy, Node, NodeOptions, WAIT_TIMEOUT, eventually, free_port,
 };
 use serde_json::json;
 
+use crate::links::linked_with_backlog;
 use crate::{collect, is_elsewhere, offline_session, publish, wait_for_home, with};
 
 /// Gives the Raft log some work, which a healthy disk would finish at once.
@@ -77,6 +79,17 @@ fn leader_with_a_slow_disk_passes_the_leadership_on() -> anyhow::Result<()> {
     wait_until_aside(&cluster.nodes[0])?;
     ensure!(cluster.leader()? != 0);
     Ok(())
+}
+
+#[test]
+fn link_backlog_of_a_node_that_has_stepped_aside_is_delivered() -> anyhow::Result<()> {
+    let (a, mut b) = linked_with_backlog(&Setup::default().config("cluster.lost_after = 1h"))?;
+    a.nodes[2].fail_point("disk::sync", "sleep(700)")?;
+    wait_for_alarm(&a.nodes[0], "node_slow", "n3@")?;
+    wait_until_aside(&a.nodes[2])?;
+    b.nodes[0].start()?;
+    collect(&b.nodes[0], "s", 0..20)?;
+    wait_until_aside(&a.nodes[2])
 }
 
 #[test]

@@ -114,15 +114,21 @@ fn refused_qos_2_message_for_a_spilled_queue_arrives_once() -> anyhow::Result<()
     Ok(())
 }
 
-#[test]
-fn failed_sync_ends_the_node_with_its_cause_and_the_restart_loses_nothing() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start("sync", 1)?;
-    let (node, keeper) = (&mut cluster.nodes[0], Connect::new("keeper").persistent());
-    node.disable_log_check();
+/// Creates a session that queues the topic `q`. Returns its CONNECT, and a publisher.
+fn keeper_and_publisher(node: &Node) -> anyhow::Result<(Connect, Client)> {
+    let keeper = Connect::new("keeper").persistent();
     let (mut client, _) = Client::connect(node.mqtt_port(), &keeper)?;
     client.subscribe("q", 1)?;
     client.disconnect()?;
-    let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
+    Ok((keeper, Client::simple(node.mqtt_port(), "pub")?))
+}
+
+#[test]
+fn failed_sync_ends_the_node_with_its_cause_and_the_restart_loses_nothing() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("sync", 1)?;
+    let node = &mut cluster.nodes[0];
+    node.disable_log_check();
+    let (keeper, mut publisher) = keeper_and_publisher(node)?;
     assert_eq!(publisher.publish("q", b"before", 1)?, 0);
     // A background sync may end the node before it has answered either of these.
     let _ = node.fail_point("disk::sync", "1*return(broken)");
@@ -141,12 +147,9 @@ fn sync_without_space_is_a_full_disk_from_which_the_node_recovers() -> anyhow::R
         let config = Some(format!("durability = {durability}"));
         let options = NodeOptions { config, ..NodeOptions::default() };
         let mut cluster = Cluster::start_with("no-space", 1, &options)?;
-        let (node, keeper) = (&mut cluster.nodes[0], Connect::new("keeper").persistent());
+        let node = &mut cluster.nodes[0];
         node.disable_log_check();
-        let (mut client, _) = Client::connect(node.mqtt_port(), &keeper)?;
-        client.subscribe("q", 1)?;
-        client.disconnect()?;
-        let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
+        let (keeper, mut publisher) = keeper_and_publisher(node)?;
         node.fail_point("disk::sync", "return(full)")?;
         let id = publisher.send_publish("q", b"during", 1, true, &[])?;
         eventually(WAIT_TIMEOUT, || node.rest().get("/alarms")?.expect_text(200, "disk_full"))?;
