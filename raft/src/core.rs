@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use crate::consensus::Consensus;
+use crate::election::Elections;
 use crate::identity::Identity;
 use crate::joining::Joiner;
 use crate::leader::Leadership;
@@ -24,6 +25,7 @@ pub(crate) struct Core {
     pub(crate) consensus: Arc<Consensus>,
     pub(crate) snapshots: SnapshotDir,
     pub(crate) voting: Arc<Voting>,
+    pub(crate) elections: Arc<Elections>,
     pub(crate) port: Arc<ClusterPort>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) leases: Arc<Leases>,
@@ -51,10 +53,12 @@ impl Core {
         let reconfigurer = Arc::new(Reconfigurer::new(&options, &consensus, &port, &leadership));
         let service = Arc::new(LeaderService::new(&consensus, &leadership, &leases, &reconfigurer));
         let client = Arc::new(LeaderClient::new(&options, &consensus, &port, &service));
+        let elections = Arc::new(Elections::new(&options, &consensus, &voting, &port));
         let server = Arc::new(Server::new(
             &options,
             &consensus,
             &voting,
+            &elections,
             &port,
             &leases,
             &service,
@@ -74,6 +78,7 @@ impl Core {
             consensus,
             snapshots,
             voting,
+            elections,
             port,
             leadership,
             leases,

@@ -12,6 +12,8 @@ pub(crate) const VOTE_WITH_REPORT: u16 = 5;
 pub(crate) const DATED_LEASE: u16 = 6;
 /// A [`DATED_LEASE`] whose answer is followed by the steps of that clock, from feature level 11.
 pub(crate) const STEPPED_LEASE: u16 = 7;
+/// A candidate's request to start no election. Releases up to 0.4.0 reject it as unknown.
+pub(crate) const HOLD: u16 = 8;
 
 /// Request kinds on query connections.
 pub(crate) const SNAPSHOT_PART: u16 = 1;
@@ -43,5 +45,7 @@ pub(crate) const OUT_OF_PLACE: u16 = 6;
 pub(crate) const REMOVED: u16 = 7;
 /// The leader's disk is full.
 pub(crate) const DISK_FULL: u16 = 8;
+/// The member has not answered a vote request in time, because it waits for its disk.
+pub(crate) const STORING: u16 = 9;
 /// Error code set by the cluster port itself, for example when a response exceeds the frame size.
 pub(crate) const UNSPECIFIED: u16 = 0;

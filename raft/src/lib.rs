@@ -39,6 +39,7 @@ mod codec;
 mod compaction;
 mod consensus;
 mod core;
+mod election;
 mod fatal;
 mod identity;
 mod joining;

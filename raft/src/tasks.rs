@@ -37,6 +37,7 @@ pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) -> Proposer {
         exchange_reports(&core.identity, &core.consensus, &core.port, &core.voting).await;
     });
     tasks.spawn("elections", async |core| resume_elections(&core.consensus, &core.voting).await);
+    tasks.spawn("slow elections", async |core| core.elections.finish_slow_ones().await);
     tasks.spawn("catching up", async |core| {
         catch_up(&core.consensus, &core.announcer, &core.voting).await;
     });

@@ -1,6 +1,12 @@
 //! The implementation of openraft's log storage traits.
 
-use std::{fmt::Debug, io, ops::RangeBounds, sync::Arc};
+use std::{
+    fmt::Debug,
+    io,
+    ops::RangeBounds,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use openraft::{
     AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError,
@@ -29,6 +35,7 @@ pub(crate) struct LogStore {
     jobs: Jobs,
     /// The current vote, as read when the log was opened or saved since.
     vote: Arc<Mutex<Option<Vote>>>,
+    vote_time: watch::Sender<Duration>,
     committed: Arc<Mutex<Committed>>,
     thread: Arc<Mutex<Thread>>,
     /// The newest snapshot on disk; entries after it are never purged. `None`: purges are not
@@ -53,6 +60,7 @@ impl LogStore {
             reader,
             jobs,
             vote: Arc::new(Mutex::new(vote)),
+            vote_time: watch::Sender::default(),
             committed,
             thread: Arc::new(Mutex::new(thread)),
             snapshot: None,
@@ -114,6 +122,11 @@ impl LogStore {
     /// Times the writes to the log's files, with their syncs.
     pub(crate) fn writes(&self) -> &spanmq_clock::Stopwatch {
         &self.jobs.stopwatch
+    }
+
+    /// Follows how long the latest write of a vote has taken.
+    pub(crate) fn watch_vote_time(&self) -> watch::Receiver<Duration> {
+        self.vote_time.subscribe()
     }
 
     /// The last purged entry.
@@ -247,10 +260,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             *self.vote.lock() = Some(vote);
             Ok(())
         });
+        let began = Instant::now();
         self.run(|done| Job::Vote { vote, done })
             .await
             .map_err(|error| StorageIOError::write_vote(AnyError::new(&error)))?;
         *self.vote.lock() = Some(vote);
+        self.vote_time.send_replace(began.elapsed());
         Ok(())
     }
 

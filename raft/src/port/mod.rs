@@ -17,6 +17,7 @@ use spanmq_port::{
     Acceptor, ClusterId, DialError, InstanceId, ListenError, Membership, NodeId as PortNodeId,
     Peer, PeerId, PeerPool, Port, PortContext, Purpose, RequestError, Security,
 };
+use tokio::sync::Notify;
 
 use crate::identity::{Identity, NodeIdentity};
 use crate::options::{PortSecurity, RaftOptions};
@@ -40,6 +41,7 @@ pub(crate) struct ClusterPort {
     /// The cluster address advertised to peers, known once the port listens.
     advertised: Mutex<String>,
     handlers: Handlers,
+    slow_voter: Arc<Notify>,
 }
 
 impl ClusterPort {
@@ -56,6 +58,7 @@ impl ClusterPort {
             advertised: Mutex::new(options.advertise.clone().unwrap_or_default()),
             listener: Mutex::new(None),
             handlers: Handlers::default(),
+            slow_voter: Arc::default(),
             options,
             identity,
             context,
@@ -130,11 +133,17 @@ impl ClusterPort {
         &self.handlers
     }
 
+    /// Notified when another voter turns out to be slow in an election.
+    pub(crate) fn slow_voter(&self) -> &Notify {
+        &self.slow_voter
+    }
+
     /// The factory of openraft's clients for the other members.
     pub(crate) fn networks(&self, voting: &Arc<Voting>) -> Networks {
         Networks {
             pool: self.pool.clone(),
             voting: voting.clone(),
+            slow_voter: self.slow_voter.clone(),
             heartbeat: self.options.heartbeat,
         }
     }

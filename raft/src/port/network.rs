@@ -20,6 +20,7 @@ use openraft::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 use spanmq_port::{NodeId as PortNodeId, Peer, PeerPool, RequestError};
+use tokio::sync::Notify;
 
 use super::{pace::Pace, snapshots};
 use crate::{
@@ -38,6 +39,7 @@ type RpcError = RPCError<NodeId, NodeInfo, RaftError<NodeId>>;
 pub(crate) struct Networks {
     pub(super) pool: PeerPool,
     pub(super) voting: Arc<Voting>,
+    pub(super) slow_voter: Arc<Notify>,
     /// Pause between two heartbeats.
     pub(super) heartbeat: Duration,
 }
@@ -50,6 +52,7 @@ impl RaftNetworkFactory<TypeConfig> for Networks {
         Network {
             pool: self.pool.clone(),
             voting: self.voting.clone(),
+            slow_voter: self.slow_voter.clone(),
             target,
             heartbeat: self.heartbeat,
             pace: Pace::new(),
@@ -61,6 +64,7 @@ impl RaftNetworkFactory<TypeConfig> for Networks {
 pub(crate) struct Network {
     pool: PeerPool,
     voting: Arc<Voting>,
+    slow_voter: Arc<Notify>,
     target: NodeId,
     heartbeat: Duration,
     pace: Pace,
@@ -210,6 +214,10 @@ impl RaftNetwork<TypeConfig> for Network {
         let answer = match self.send(kinds::VOTE_WITH_REPORT, &(&request, report), limit).await {
             Err(RequestError::UnknownKind { .. }) => {
                 return self.ask(kinds::VOTE, &request, limit).await;
+            }
+            Err(error @ RequestError::Failed { code: kinds::STORING, .. }) => {
+                self.slow_voter.notify_one();
+                return Err(rpc_error(error));
             }
             answer => answer.map_err(rpc_error)?,
         };

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::de::DeserializeOwned;
 use spanmq_membership::JoinRequest;
 use spanmq_port::{
@@ -18,6 +18,7 @@ use spanmq_port::{
 };
 
 use crate::consensus::Consensus;
+use crate::election::Elections;
 use crate::leader::stopping;
 use crate::lease::Leases;
 use crate::machine::SnapshotDir;
@@ -35,6 +36,7 @@ pub(crate) struct Server {
     options: Arc<RaftOptions>,
     consensus: Arc<Consensus>,
     voting: Arc<Voting>,
+    elections: Arc<Elections>,
     port: Arc<ClusterPort>,
     leases: Arc<Leases>,
     service: Arc<LeaderService>,
@@ -48,6 +50,7 @@ impl Server {
         options: &Arc<RaftOptions>,
         consensus: &Arc<Consensus>,
         voting: &Arc<Voting>,
+        elections: &Arc<Elections>,
         port: &Arc<ClusterPort>,
         leases: &Arc<Leases>,
         service: &Arc<LeaderService>,
@@ -58,6 +61,7 @@ impl Server {
             options: options.clone(),
             consensus: consensus.clone(),
             voting: voting.clone(),
+            elections: elections.clone(),
             port: port.clone(),
             leases: leases.clone(),
             service: service.clone(),
@@ -85,17 +89,6 @@ impl Server {
         if self.consensus.log().writes().running_for() >= Some(self.options.heartbeat) {
             self.consensus.postpone_election(self.options.election);
         }
-    }
-
-    /// Passes a vote request to Raft. Returns `None` if this node is restored and must abstain.
-    async fn vote(
-        &self,
-        request: VoteRequest<NodeId>,
-    ) -> Result<Option<VoteResponse<NodeId>>, RequestError> {
-        if !self.voting.may_vote_for(request.last_log_id) {
-            return Ok(None);
-        }
-        self.consensus.raft().vote(request).await.map(Some).map_err(stopping)
     }
 
     /// Forwards a member's address change to the leader. A removed member cannot rejoin this way:
@@ -149,14 +142,17 @@ impl RequestHandler for RaftRequests {
             kinds::VOTE => {
                 let request: VoteRequest<NodeId> = body_of(&body)?;
                 server.voting.note_older_candidate(from.node_id.0, request.last_log_id);
-                let answer = server.vote(request).await?.ok_or_else(restored)?;
+                let answer = server.elections.vote(request).await?.ok_or_else(restored)?;
                 Ok(codec::encode(&answer).into())
             }
             kinds::VOTE_WITH_REPORT => {
                 let (request, report): (VoteRequest<NodeId>, Report) = body_of(&body)?;
                 server.voting.receive(from.node_id.0, report);
-                let vote = server.vote(request).await?;
+                let vote = server.elections.vote(request).await?;
                 Ok(codec::encode(&(vote, server.voting.report_for(from.node_id.0))).into())
+            }
+            kinds::HOLD => {
+                Ok(codec::encode(&server.elections.answer_hold(body_of(&body)?).await).into())
             }
             kinds::REPORT => {
                 server.voting.receive(from.node_id.0, body_of(&body)?);
