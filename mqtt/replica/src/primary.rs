@@ -200,9 +200,11 @@ impl Primary {
     }
 
     fn next_in_sync(&self, now: Instant, wanted: &[NodeId], min: usize) -> Vec<Replica> {
+        let keeps_up = |copy: &Replica| {
+            copy.node == self.home.server || self.mirror(copy).is_some_and(|it| !it.lags(now))
+        };
         let is_healthy = |copy: &Replica| {
-            let keeps_up = self.mirror(copy).is_some_and(|it| !it.lags(now));
-            copy.node == self.home.server || keeps_up && !self.avoided.contains(&copy.node)
+            keeps_up(copy) && (copy.node == self.home.server || !self.avoided.contains(&copy.node))
         };
         let count_healthy =
             |copies: &[Replica]| copies.iter().filter(|copy| is_healthy(copy)).count();
@@ -218,9 +220,12 @@ impl Primary {
                 next.push(copy);
             }
         }
+        let is_new = now.duration_since(self.began_at) < LAG_MAX;
+        let is_expected = |copy: &Replica| is_new && self.expected.contains(&copy.node);
         if count_healthy(&next) >= min {
-            let is_new = now.duration_since(self.began_at) < LAG_MAX;
-            next.retain(|copy| is_healthy(copy) || is_new && self.expected.contains(&copy.node));
+            next.retain(|copy| is_healthy(copy) || is_expected(copy));
+        } else if next.iter().filter(|copy| keeps_up(copy)).count() >= min {
+            next.retain(|copy| keeps_up(copy) || is_expected(copy));
         }
         let mut placed = next.clone();
         placed.retain(|copy| copy.node == self.home.server || wanted.contains(&copy.node));

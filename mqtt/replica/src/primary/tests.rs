@@ -52,6 +52,22 @@ fn last_mirror_stays_in_the_in_sync_set_unless_replaced_or_copies_is_1() {
 }
 
 #[test]
+fn avoided_mirror_replaces_the_last_other_one_when_that_is_lost() {
+    let now = Instant::now();
+    let mut primary = serving(now, &ALL);
+    primary.avoid(vec![3]);
+    let without = primary.plan(now, &ALL, 3).unwrap();
+    primary.registered(&without);
+    primary.appended(12);
+    primary.acked(3, 12);
+    primary.lost(2);
+    let with = primary.plan(now, &ALL, 3).unwrap();
+    primary.registered(&with);
+    assert_eq!([nodes(&without), nodes(&with)], [[1, 2], [1, 3]]);
+    assert_eq!(primary.confirmed(), 12);
+}
+
+#[test]
 fn slightly_lagging_mirror_joins_the_in_sync_set() {
     let now = Instant::now();
     let mut primary = serving(now, &[1, 2]);
