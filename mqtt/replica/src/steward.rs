@@ -137,7 +137,7 @@ impl Steward {
         let is_active = !lasts(&mut self.stuck_since, now, is_stuck && could_move, STUCK_AFTER)
             && !self.releases(
                 now,
-                healthy > 1 && (facts.has_sessions || condition.is_in_use),
+                healthy > 1 && copies > 1 && (facts.has_sessions || condition.is_in_use),
                 facts,
             );
         let is_needed = facts.is_member(home.id)
@@ -275,6 +275,13 @@ mod tests {
         assert!(!is_active(&[0], &[1, 2, 3]));
         assert!(is_active(&[0], &[1]) && is_active(&[0, 1], &[1, 2]));
         assert!(is_active(&[1], &[1, 2, 3]));
+    }
+
+    #[test]
+    fn primary_without_copies_that_has_stepped_aside_serves_until_its_home_has_moved() {
+        let mut all = members("---");
+        all[0].is_aside = true;
+        assert!(plan(&home(1, &[1, 2]), &Condition::default(), &facts(1, &all, 1), &[0]).is_active);
     }
 
     #[test]

@@ -169,8 +169,11 @@ impl Homes {
     /// Whether this node is the primary of sessions that no other node can take over now.
     fn has_only_copy(&self) -> bool {
         let me = self.raft.id();
-        let has_successor =
-            |home: &Home| home.in_sync.iter().any(|it| it.node != me && self.is_up(it.node));
+        // Without copies, a mirror is the target of a planned move, which needs this node's lease.
+        let has_successor = |home: &Home| {
+            self.copies_kept() > 1
+                && home.in_sync.iter().any(|it| it.node != me && self.is_up(it.node))
+        };
         let is_needed =
             |it: &Home| it.server == me && !has_successor(it) && self.sessions_in(it.id) > 0;
         self.registers().iter().any(is_needed)
