@@ -1,5 +1,7 @@
 //! The order of a worker's periodic work, and what its timers do.
 
+use std::time::Duration;
+
 use spanmq_clock::Instant;
 
 use crate::worker::handlers::{corrections, meter, replays};
@@ -11,6 +13,8 @@ use crate::worker::{Worker, wills};
 const SCAN_EVERY: u32 = 5;
 /// Number of housekeeping passes between two sweeps for expired messages.
 const SWEEP_EVERY: u32 = 300;
+/// The interval at which wills and expiries check whether their node has returned from stepping aside.
+const ASIDE_PAUSE: Duration = Duration::from_secs(1);
 
 impl Worker {
     pub(crate) fn housekeeping(&mut self) {
@@ -59,6 +63,10 @@ impl Worker {
             }
         };
         match due {
+            // The session may have resumed on another node, which a slow node learns only late.
+            Due::Will | Due::SessionEnd if self.cx.shared.is_aside() => {
+                self.cx.timers.add(now + ASIDE_PAUSE, key, due);
+            }
             Due::Will if slot.will_due.is_some_and(|at| at <= now) => {
                 publish_inherited_will(self);
                 self.publish_will(key);
