@@ -36,7 +36,7 @@ impl Failures {
         })
     }
 
-    /// The record with which a node returns after it has stepped aside.
+    /// The record of a node that has stepped aside.
     #[must_use]
     pub fn after_stepping_aside(self) -> Self {
         Self { count: self.count.max(1), is_on_probation: true, ..self }

@@ -23,12 +23,14 @@ impl Homes {
         if self.raft.level() >= PLANNED_MOVES_LEVEL
             && self.members().contains(&lost.server)
             && let Some(next) = self.failures(lost.server).after_losing(&lost, &all)
+            // A slow node may be restarted, and then does not know that it has stepped aside.
+            && let next = if self.is_aside(lost.server) { next.after_stepping_aside() } else { next }
             && self.propose(put_failures(lost.server, &next)).await
             && let Some(probation) = next.probation(self.config.balance_delay)
         {
             tracing::warn!(
                 node = %self.name_of(lost.server), failures = next.count, ?probation,
-                "a node keeps failing; it gets its homes back only after it has stayed healthy"
+                "a node is slow or keeps failing; it gets its homes back only after it has stayed healthy"
             );
         }
         if let Some(next) = self.balancing().after_loss(lost.server) {
