@@ -65,7 +65,7 @@ struct Sources {
 impl Sources {
     fn name_of(&self, node: u64) -> Arc<str> {
         let state = self.raft.state();
-        let member = state.cluster().member(state.cluster().primary_of(node));
+        let member = state.cluster().member(node);
         member.map_or_else(|| format!("node {node}").into(), |member| member.name.clone())
     }
 
@@ -82,7 +82,8 @@ impl Sources {
     fn full_peers(&self) -> Full {
         let mut by_node = std::collections::BTreeMap::<_, FullQueues>::new();
         for (home, queues) in self.peers.full() {
-            by_node.entry(self.name_of(home)).or_default().join(&queues);
+            let primary = self.raft.state().cluster().primary_of(home);
+            by_node.entry(self.name_of(primary)).or_default().join(&queues);
         }
         by_node.into_iter().collect()
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use spanmq_raft::RaftNode;
 use spanmq_state::command::AlarmCommand;
-use spanmq_state::{AlarmKind, Command, NodeId};
+use spanmq_state::{Alarm, AlarmKind, Command, NodeId, State};
 use spanmq_supervisor::Supervisor;
 
 use crate::homes::Homes;
@@ -68,6 +68,8 @@ impl Unreachable {
 pub(crate) fn watch(raft: &RaftNode, homes: &Arc<Homes>, supervisor: &Supervisor) {
     let node = raft.clone();
     supervisor.spawn("members away", move || monitor(node.clone(), UNREACHABLE, silent));
+    let node = raft.clone();
+    supervisor.spawn("alarms of former members", move || clear_former(node.clone()));
     let (node, homes) = (raft.clone(), homes.clone());
     supervisor.spawn("copies away", move || {
         let homes = homes.clone();
@@ -99,6 +101,27 @@ async fn monitor(raft: RaftNode, cause: Cause, affected: impl Fn(&RaftNode) -> B
             let _ = raft.propose(commands).await;
         }
     }
+}
+
+/// Clears the alarms that members have left behind when they were removed.
+async fn clear_former(raft: RaftNode) {
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        let commands = if raft.is_leader() { ends_for_former(&raft.state()) } else { Vec::new() };
+        if !commands.is_empty() {
+            // Ignore a failure: the next check proposes them again.
+            let _ = raft.propose(commands).await;
+        }
+    }
+}
+
+fn ends_for_former(state: &State) -> Vec<Command> {
+    let is_former = |it: &&Alarm| it.node != 0 && state.cluster().member(it.node).is_none();
+    let end = |it: &Alarm| {
+        let (name, at_ms) = (it.name.clone(), spanmq_clock::wall_ms());
+        Command::Alarm(AlarmCommand::Deactivate { name, node: it.node, at_ms })
+    };
+    state.alarms().standing().filter(is_former).map(end).collect()
 }
 
 /// Describes each path from this node that a detour replaces.

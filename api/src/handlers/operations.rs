@@ -5,7 +5,6 @@ use spanmq_api_model::{AlarmView, AlarmsQuery, AuditEntry, AuditQuery, Features}
 use spanmq_state::command::AlarmCommand;
 use spanmq_state::{Alarm, Command, State};
 
-use super::clients::node_name;
 use crate::error::{ApiError, ApiResult};
 use crate::ports::Node;
 use crate::question::{Question, gather};
@@ -71,8 +70,13 @@ pub(crate) async fn active_alarms(node: &dyn Node) -> Vec<AlarmView> {
 
 fn view(state: &State, alarm: &Alarm) -> AlarmView {
     let end = alarm.deactivated_ms.unwrap_or_else(now_ms);
+    let node = match state.cluster().member(alarm.node) {
+        Some(member) => member.name.to_string(),
+        None if alarm.node == 0 => String::new(),
+        None => alarm.node.to_string(),
+    };
     AlarmView {
-        node: if alarm.node == 0 { String::new() } else { node_name(state, alarm.node) },
+        node,
         name: alarm.name.to_string(),
         message: alarm.message.to_string(),
         details: serde_json::from_str(&alarm.details).unwrap_or_default(),
