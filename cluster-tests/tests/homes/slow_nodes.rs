@@ -1,14 +1,14 @@
 //! A node that is slow or half reachable steps aside, and a cluster of slow nodes moves nothing.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use cluster_tests::client::{Client, Connect};
+use cluster_tests::client::{Client, Connect, Property};
 use cluster_tests::harness::links::Setup;
 use cluster_tests::harness::{
-    Cluster, Fault, FaultProxy, Node, NodeOptions, WAIT_TIMEOUT, eventually, free_port,
+    Cluster, Fault, FaultProxy, Node, NodeOptions, WAIT_TIMEOUT, eventually, free_port, on_node,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::links::linked_with_backlog;
 use crate::{collect, is_elsewhere, offline_session, publish, wait_for_home, with};
@@ -28,6 +28,20 @@ fn wait_for_alarm(node: &Node, name: &str, says: &str) -> anyhow::Result<()> {
 
 fn wait_until_aside(node: &Node) -> anyhow::Result<()> {
     eventually(WAIT_TIMEOUT, || node.rest().get("/readyz")?.expect_text(503, "has stepped aside"))
+}
+
+/// The names of the nodes that have the alarm `node_slow`.
+fn slow_nodes(asked: &Node) -> anyhow::Result<Vec<Value>> {
+    let alarms = asked.rest().get("/alarms")?.expect(200)?;
+    let slow = alarms.as_array().into_iter().flatten().filter(|it| it["name"] == "node_slow");
+    Ok(slow.map(|it| it["node"].clone()).collect())
+}
+
+/// Makes the syncs of the third node take `ms`, and waits until it has stepped aside.
+fn slow_down_third(cluster: &Cluster, ms: u32) -> anyhow::Result<()> {
+    cluster.nodes[2].fail_point("disk::sync", &format!("sleep({ms})"))?;
+    wait_for_alarm(&cluster.nodes[0], "node_slow", "n3@")?;
+    wait_until_aside(&cluster.nodes[2])
 }
 
 fn lead(cluster: &Cluster, node: &Node) -> anyhow::Result<()> {
@@ -58,6 +72,11 @@ fn follower_with_a_slow_disk_steps_aside_and_returns_on_probation() -> anyhow::R
     wait_for_home(healthy, "n1", |home| home["advice"].to_string().contains("has stepped aside"))?;
     publish(healthy, "s", 5..10)?;
     collect(other, "s", 0..10)?;
+    // The node that has taken the home over knows the cause, and is not blamed.
+    eventually(WAIT_TIMEOUT, || {
+        healthy.rest().get("/cluster/homes")?.expect_text(200, r#""probation_s":2"#)
+    })?;
+    assert_eq!(slow_nodes(healthy)?, [&*slow.options.name]);
 
     slow.fail_point("disk::sync", "off")?;
     wait_for_home(healthy, "n3", |home| home["server"] == home["home"] && home["state"] == "ok")?;
@@ -84,12 +103,100 @@ fn leader_with_a_slow_disk_passes_the_leadership_on() -> anyhow::Result<()> {
 #[test]
 fn link_backlog_of_a_node_that_has_stepped_aside_is_delivered() -> anyhow::Result<()> {
     let (a, mut b) = linked_with_backlog(&Setup::default().config("cluster.lost_after = 1h"))?;
-    a.nodes[2].fail_point("disk::sync", "sleep(700)")?;
-    wait_for_alarm(&a.nodes[0], "node_slow", "n3@")?;
-    wait_until_aside(&a.nodes[2])?;
+    slow_down_third(&a, 700)?;
     b.nodes[0].start()?;
     collect(&b.nodes[0], "s", 0..20)?;
     wait_until_aside(&a.nodes[2])
+}
+
+/// Kills the node `victim` while the third is aside. The remaining healthy one must keep serving.
+fn survives_a_death_beside_a_slow_node(victim: usize) -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("second", 3)?;
+    lead(&cluster, &cluster.nodes[0])?;
+    offline_session(&cluster.nodes[1 - victim], "s")?;
+    slow_down_third(&cluster, 550)?;
+    publish(&cluster.nodes[1 - victim], "s", 0..5)?;
+    cluster.nodes[victim].kill();
+    let survivor = &cluster.nodes[1 - victim];
+    eventually(WAIT_TIMEOUT, || write(survivor))?;
+    publish(survivor, "s", 5..10)?;
+    collect(survivor, "s", 0..10)
+}
+
+#[test]
+fn cluster_survives_the_death_of_its_leader_while_a_node_is_aside() -> anyhow::Result<()> {
+    survives_a_death_beside_a_slow_node(0)
+}
+
+#[test]
+fn cluster_survives_the_death_of_a_follower_while_a_node_is_aside() -> anyhow::Result<()> {
+    survives_a_death_beside_a_slow_node(1)
+}
+
+#[test]
+fn leader_is_elected_although_every_vote_outlasts_the_election_timeout() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("slow-votes", 3)?;
+    lead(&cluster, &cluster.nodes[0])?;
+    cluster.nodes[1..].iter().try_for_each(|it| it.fail_point("disk::sync", "sleep(450)"))?;
+    cluster.nodes[0].kill();
+    eventually(WAIT_TIMEOUT, || write(&cluster.nodes[1]))
+}
+
+#[test]
+fn slow_node_is_elected_if_only_it_has_the_latest_entries() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("longest-log", 3)?;
+    lead(&cluster, &cluster.nodes[0])?;
+    cluster.nodes[1].kill();
+    eventually(WAIT_TIMEOUT, || write(&cluster.nodes[0]))?;
+    cluster.nodes[2].fail_point("disk::sync", "sleep(450)")?;
+    cluster.nodes[0].kill();
+    cluster.nodes[1].start()?;
+    eventually(WAIT_TIMEOUT, || write(&cluster.nodes[1]))
+}
+
+#[test]
+fn hung_node_publishes_no_will_of_a_session_that_has_resumed_elsewhere() -> anyhow::Result<()> {
+    const EXPIRY_S: u32 = 15;
+    let cluster = Cluster::start("stale-will", 3)?;
+    let [healthy, _, hung] = &cluster.nodes[..] else { unreachable!() };
+    lead(&cluster, healthy)?;
+    let mut watcher = Client::simple(healthy.mqtt_port(), "watcher")?;
+    watcher.subscribe("will", 0)?;
+    let mut device = Connect::new("device").will("will", b"gone", 0, false);
+    device = device.property(Property::Four(0x11, EXPIRY_S));
+    device.resume = true;
+    let _first = Client::connect(hung.mqtt_port(), &device)?;
+    cluster.wait_for_copies()?;
+    hung.fail_point("disk::sync", "pause")?;
+    hung.fail_point("disk::write", "pause")?;
+    wait_for_alarm(healthy, "node_slow", "n3@")?;
+    let expires = Instant::now() + Duration::from_secs(EXPIRY_S.into());
+    let (mut resumed, is_present) =
+        eventually(WAIT_TIMEOUT, || Client::connect(healthy.mqtt_port(), &device))?;
+    ensure!(is_present);
+    std::thread::sleep((expires + Duration::from_secs(2)).duration_since(Instant::now()));
+    watcher.expect_silence()?;
+    resumed.expect_idle()
+}
+
+#[test]
+fn alarm_of_a_slow_node_ends_when_that_is_removed() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("former", 3)?;
+    slow_down_third(&cluster, 550)?;
+    // The node logs its alarm once that is replicated.
+    eventually(WAIT_TIMEOUT, || {
+        ensure!(cluster.nodes[2].log().contains("alarm=\"node_slow\""));
+        Ok(())
+    })?;
+    cluster.nodes[2].kill();
+    let name = &cluster.nodes[2].options.name;
+    eventually(WAIT_TIMEOUT, || {
+        on_node(&cluster.nodes[0], &["cluster", "remove", name, "--yes"], 0)
+    })?;
+    eventually(WAIT_TIMEOUT, || {
+        ensure!(slow_nodes(&cluster.nodes[0])?.is_empty());
+        Ok(())
+    })
 }
 
 #[test]
@@ -116,9 +223,9 @@ fn slow_node_keeps_the_only_copy_of_its_sessions_until_they_have_moved() -> anyh
     let cluster = Cluster::start_with("only-copy", 3, &NodeOptions::without_copies())?;
     offline_session(&cluster.nodes[2], "s")?;
     publish(&cluster.nodes[0], "s", 0..5)?;
-    cluster.nodes[2].fail_point("disk::sync", "sleep(600)")?;
-    wait_for_alarm(&cluster.nodes[0], "node_slow", "n3@")?;
-    wait_until_aside(&cluster.nodes[2])?;
+    slow_down_third(&cluster, 1_000)?;
+    // It gives up its clients only once, when it has nothing left to move.
+    wait_for_home(&cluster.nodes[0], "n3", is_elsewhere)?;
     collect(&cluster.nodes[1], "s", 0..5)
 }
 
