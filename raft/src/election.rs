@@ -1,4 +1,4 @@
-//! Finishes elections that need a voter with a slow disk (decision 71).
+//! Answers vote requests, and finishes elections that need a voter with a slow disk (decision 71).
 //!
 //! openraft gives a vote one election timeout, and then starts the next term. If storing a vote takes
 //! longer than that, no election ends. A candidate therefore *holds* the elections of all voters, has
@@ -97,6 +97,12 @@ impl Elections {
         let voted = async {
             let (turn, raft) =
                 (self.turn.clone().lock_owned().await, self.consensus.raft().clone());
+            let log = self.consensus.log();
+            if let Some(given) =
+                log.vote().filter(|it| excludes(it, &request.vote, self.consensus.me()))
+            {
+                return Ok(Some(VoteResponse::new(given, log.last(), false)));
+            }
             let voting = tokio::spawn(async move {
                 let _turn = turn;
                 raft.vote(request).await
@@ -212,5 +218,29 @@ impl Elections {
         };
         let asked = JoinSet::from_iter(others.filter_map(|it| self.port.peer(it)).map(ask));
         asked.join_all().await.into_iter().flatten().collect()
+    }
+}
+
+/// Whether the vote that `me` has `given` rules out the one that is `asked` for. openraft would vote
+/// again in the same term for a candidate with a higher ID, and the term could then have two leaders.
+/// A candidate may still do so, because that ends its own election.
+fn excludes(given: &Vote, asked: &Vote, me: NodeId) -> bool {
+    let (to, candidate) = (given.leader_id(), asked.leader_id());
+    let is_own_election = to.node_id == me && !given.is_committed();
+    to.term == candidate.term && to.node_id != candidate.node_id && !is_own_election
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_candidate_votes_twice_in_a_term() {
+        let refuses = |given: Vote| excludes(&given, &Vote::new(5, 3), 1);
+        assert!(refuses(Vote::new(5, 2)) && refuses(Vote::new_committed(5, 1)));
+        assert_eq!(
+            [(5, 1), (5, 3), (4, 2)].map(|(term, to)| refuses(Vote::new(term, to))),
+            [false; 3]
+        );
     }
 }

@@ -124,6 +124,11 @@ impl LogStore {
         &self.jobs.stopwatch
     }
 
+    /// The stored vote.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        *self.vote.lock()
+    }
+
     /// Follows how long the latest write of a vote has taken.
     pub(crate) fn watch_vote_time(&self) -> watch::Receiver<Duration> {
         self.vote_time.subscribe()
