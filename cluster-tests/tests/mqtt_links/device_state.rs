@@ -100,16 +100,15 @@ fn resume_link(node: &Node) -> Result<()> {
     node.rest().post(&path, &json!({}))?.expect(200).map(drop)
 }
 
-/// Starts a site with a paused link, in whose buffer an older will has replaced `up/state=online`.
-fn site_with_replaced_value(hub: &Cluster) -> Result<Cluster> {
-    let classes = json!([{ "name": "state", "topics": ["up/#"], "latest": true }]);
-    let site = site(port(hub), json!({ "classes": classes }))?;
-    let (node, link) = (&site.nodes[0], format!("/cluster/links/link/{HUB}"));
-    let apply = |actions| node.fail_point("raft::apply", actions);
+/// Connects a device under its old ID, with a will that is delayed by two seconds.
+fn old_connection(site: &Cluster) -> Result<Client> {
     let mut connect = Connect::new("old-id").persistent().will("up/state", b"offline", 1, true);
     connect.will.iter_mut().for_each(|will| will.properties.push(Property::Four(0x18, 2)));
-    let (old, mut new) = (Client::connect(port(&site), &connect)?.0, client(port(&site))?);
-    node.rest().post(&format!("{link}/pause"), &json!({}))?.expect(200)?;
+    Ok(Client::connect(port(site), &connect)?.0)
+}
+
+/// Breaks that connection, and waits until a new write is newer than its will.
+fn break_connection(node: &Node, old: Client) -> Result<()> {
     drop(old);
     eventually(SETTLE, || {
         ensure!(node.rest().get("/clients/old-id")?.expect(200)?["connected"] == false);
@@ -117,6 +116,42 @@ fn site_with_replaced_value(hub: &Cluster) -> Result<Cluster> {
     })?;
     // Writes that are closer than half a second count as concurrent.
     std::thread::sleep(std::time::Duration::from_millis(600));
+    Ok(())
+}
+
+#[test]
+fn newest_value_is_repeated_if_the_acknowledgement_of_an_older_will_was_lost() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    let line = proxy(broker.port)?;
+    let site = site(line.address().port(), json!({}))?;
+    let (node, mut watcher) = (&site.nodes[0], listener(broker.port, "up/#")?);
+    let (old, mut new) = (old_connection(&site)?, client(port(&site))?);
+    break_connection(node, old)?;
+    // The delayed will is published because the newer value is not stored yet.
+    node.fail_point("raft::apply", "pause")?;
+    let id = new.send_publish("up/state", b"online", 1, true, &[])?;
+    metrics_become(node, HUB, |it| it["forwarding"]["success"] == 1)?;
+    line.set(Fault { hold_replies: true, ..Fault::default() });
+    expect_messages(&mut watcher, &["up/state=online", "up/state=offline"])?;
+    node.fail_point("raft::apply", "off")?;
+    ensure!(new.finish_publish(id, 1)? < 0x80);
+    // The will is not sent again, because it is now known to be outdated.
+    line.set(Fault::reset());
+    is_down(&site, HUB)?;
+    line.heal();
+    expect_messages(&mut watcher, &["up/state=online"])?;
+    wait_for_retained(broker.port, &["up/state=online"])
+}
+
+/// Starts a site with a paused link, in whose buffer an older will has replaced `up/state=online`.
+fn site_with_replaced_value(hub: &Cluster) -> Result<Cluster> {
+    let classes = json!([{ "name": "state", "topics": ["up/#"], "latest": true }]);
+    let site = site(port(hub), json!({ "classes": classes }))?;
+    let (node, link) = (&site.nodes[0], format!("/cluster/links/link/{HUB}"));
+    let apply = |actions| node.fail_point("raft::apply", actions);
+    let (old, mut new) = (old_connection(&site)?, client(port(&site))?);
+    node.rest().post(&format!("{link}/pause"), &json!({}))?.expect(200)?;
+    break_connection(node, old)?;
     // The delayed will is published because the newer value is not stored yet.
     apply("pause")?;
     let id = new.send_publish("up/state", b"online", 1, true, &[])?;

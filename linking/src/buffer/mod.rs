@@ -242,7 +242,7 @@ impl LinkBuffer {
         (self.engine, self.target) = (engine(protocol, connections), target);
         self.spread_lanes(connections);
         self.dropped_in_flight.clear();
-        self.sent_values.all_unsent();
+        self.sent_values.put_all_back();
         self.generation += 1;
         self.generation
     }

@@ -1,4 +1,4 @@
-//! Remembers which message the remote has acknowledged last on each topic with a retained value, until
+//! Remembers which message the remote may have received last on each topic with a retained value, until
 //! it has been compared with the store (`order::values`). Does no I/O.
 
 use std::collections::{HashMap, HashSet};
@@ -30,7 +30,7 @@ pub(crate) struct SentValue {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Landed {
     stamp: Stamp,
-    /// When it was acknowledged.
+    /// When it was acknowledged, or left the buffer without an answer.
     pub(crate) at: Instant,
     connection: usize,
     /// The last message that another connection has delivered, and when it was acknowledged.
@@ -64,38 +64,62 @@ impl Landed {
     }
 }
 
+/// A message that was sent, and is still in the buffer.
+#[derive(Debug)]
+struct Sent {
+    value: SentValue,
+    connection: usize,
+    /// When it was last taken from the buffer.
+    at: Instant,
+    is_in_flight: bool,
+    /// Whether an attempt has ended without an acknowledgement. The remote may still have got it.
+    is_unconfirmed: bool,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct SentValues {
-    /// By sequence number: the message, its connection, and when it was taken from the buffer.
-    in_flight: HashMap<u64, (SentValue, usize, Instant)>,
+    /// By sequence number.
+    sent: HashMap<u64, Sent>,
     landed: HashMap<Arc<str>, Landed>,
 }
 
+impl Sent {
+    fn put_back(&mut self) {
+        (self.is_in_flight, self.is_unconfirmed) = (false, true);
+    }
+}
+
 impl SentValues {
-    pub(crate) fn sent(
-        &mut self,
-        now: Instant,
-        sequence: u64,
-        connection: usize,
-        value: SentValue,
-    ) {
-        self.in_flight.insert(sequence, (value, connection, now));
+    pub(crate) fn sent(&mut self, at: Instant, sequence: u64, connection: usize, value: SentValue) {
+        let is_unconfirmed = self.sent.contains_key(&sequence);
+        let sent = Sent { value, connection, at, is_in_flight: true, is_unconfirmed };
+        self.sent.insert(sequence, sent);
     }
 
-    /// Forgets a message that was not delivered. It is reported again if it is sent again.
-    pub(super) fn unsent(&mut self, sequence: u64) {
-        if !self.in_flight.is_empty() {
-            self.in_flight.remove(&sequence);
+    /// Notes that a message waits in the buffer again.
+    pub(super) fn put_back(&mut self, sequence: u64) {
+        self.sent.get_mut(&sequence).into_iter().for_each(Sent::put_back);
+    }
+
+    pub(super) fn put_all_back(&mut self) {
+        self.sent.values_mut().for_each(Sent::put_back);
+    }
+
+    /// Notes that a message has left the buffer, and whether its last attempt may have reached the remote.
+    pub(super) fn removed(&mut self, now: Instant, sequence: u64, may_have_arrived: bool) {
+        let sent = (!self.sent.is_empty()).then(|| self.sent.remove(&sequence)).flatten();
+        if let Some(sent) = sent.filter(|it| may_have_arrived || it.is_unconfirmed) {
+            self.land(now, sent);
         }
     }
 
-    pub(super) fn all_unsent(&mut self) {
-        self.in_flight.clear();
+    /// Finds the messages that have expired or were dropped while they waited for another attempt.
+    pub(super) fn find_removed(&mut self, now: Instant, is_buffered: impl Fn(u64) -> bool) {
+        let removed = self.sent.extract_if(|seq, it| !it.is_in_flight && !is_buffered(*seq));
+        Vec::from_iter(removed).into_iter().for_each(|(_, sent)| self.land(now, sent));
     }
 
-    pub(super) fn acknowledged(&mut self, sequence: u64, now: impl FnOnce() -> Instant) {
-        let sent = (!self.in_flight.is_empty()).then(|| self.in_flight.remove(&sequence));
-        let Some((value, connection, sent_at)) = sent.flatten() else { return };
+    fn land(&mut self, now: Instant, Sent { value, connection, at: sent_at, .. }: Sent) {
         let rival = match self.landed.get(&value.topic) {
             Some(other) if other.connection == connection => other.rival,
             Some(other) => Some((other.stamp, other.at)),
@@ -105,16 +129,17 @@ impl SentValues {
         // Two connections deliver in either order, so assume that the older message came last.
         let older = rival.filter(|(it, at)| *at >= sent_at && it.at_ms < value.stamp.at_ms);
         let stamp = older.map_or(value.stamp, |(stamp, _)| stamp);
-        let landed = Landed { stamp, at: now(), connection, rival, checks: 0, refused_at: None };
+        let landed = Landed { stamp, at: now, connection, rival, checks: 0, refused_at: None };
         self.landed.insert(value.topic, landed);
     }
 
     /// The topics to compare with the store now. Each stays due until [`Self::checked`] or
     /// [`Self::forget`]. A topic with a message in flight is not due, because that message may be newer
     /// than the stored value.
-    pub(crate) fn due(&self, now: Instant) -> Vec<(Arc<str>, Landed)> {
+    pub(super) fn due(&self, now: Instant) -> Vec<(Arc<str>, Landed)> {
         let due = self.landed.iter().filter(|(_, it)| now >= it.due_at());
-        let busy: HashSet<_> = self.in_flight.values().map(|(value, ..)| &value.topic).collect();
+        let in_flight = self.sent.values().filter(|it| it.is_in_flight);
+        let busy: HashSet<_> = in_flight.map(|it| &it.value.topic).collect();
         let due = due.filter(|(topic, _)| !busy.contains(topic));
         due.map(|(topic, landed)| (topic.clone(), *landed)).collect()
     }
@@ -165,8 +190,8 @@ mod tests {
         let (mut values, start) = (SentValues::default(), Instant::now());
         values.sent(start, 1, connections[0], value(100));
         values.sent(start + MS * if overlap { 1 } else { 3 }, 2, connections[1], value(200));
-        values.acknowledged(1, || start + MS * 2);
-        values.acknowledged(2, || start + MS * 4);
+        values.removed(start + MS * 2, 1, true);
+        values.removed(start + MS * 4, 2, true);
         values.due(start + CHECKS[1])[0].1.stamp.at_ms
     }
 
@@ -179,7 +204,7 @@ mod tests {
     fn stored_value_with_an_equal_date_is_repeated_only_at_the_last_check() {
         let (mut values, start) = (SentValues::default(), Instant::now());
         values.sent(start, 1, 0, value(100));
-        values.acknowledged(1, || start);
+        values.removed(start, 1, true);
         let overtakes = CHECKS.map(|after| {
             let (topic, landed) = values.due(start + after).remove(0);
             values.checked(&topic, &landed);
@@ -195,9 +220,9 @@ mod tests {
         for (sequence, connection, at_ms) in [(1, 0, 100), (2, 1, 100), (3, 1, 200)] {
             values.sent(start, sequence, connection, value(at_ms));
         }
-        (1..=2).for_each(|sequence| values.acknowledged(sequence, || start + MS));
+        (1..=2).for_each(|sequence| values.removed(start + MS, sequence, true));
         assert!(values.due(start + CHECKS[1]).is_empty(), "the newest is still in flight");
-        values.acknowledged(3, || start + MS);
+        values.removed(start + MS, 3, true);
         assert_eq!(values.due(start + CHECKS[1])[0].1.stamp.at_ms, 100);
     }
 
@@ -205,30 +230,58 @@ mod tests {
     fn refused_topic_is_due_again_after_a_pause_unless_another_message_has_landed() {
         let (mut values, start) = (SentValues::default(), Instant::now());
         values.sent(start, 1, 0, value(100));
-        values.acknowledged(1, || start);
+        values.removed(start, 1, true);
         let now = start + CHECKS[1];
         let (topic, landed) = values.due(now).remove(0);
         assert!(values.forget(&topic, &landed));
         values.refused(now, topic.clone(), landed);
         assert_eq!([now, now + REFUSED_PAUSE].map(|at| values.due(at).len()), [0, 1]);
         values.sent(now, 2, 0, value(200));
-        values.acknowledged(2, || now);
+        values.removed(now, 2, true);
         values.refused(now, topic, landed);
         assert_eq!(values.due(now + CHECKS[0])[0].1.stamp.at_ms, 200);
+    }
+
+    #[test]
+    fn message_without_an_answer_is_checked_however_it_leaves_the_buffer() {
+        let start = Instant::now();
+        let is_checked = |then: &dyn Fn(&mut SentValues)| {
+            let mut values = SentValues::default();
+            values.sent(start, 1, 0, value(100));
+            then(&mut values);
+            !values.due(start + CHECKS[0]).is_empty()
+        };
+        assert!(!is_checked(&|it| it.removed(start, 1, false)), "it was never sent");
+        assert!(is_checked(&|it| {
+            it.put_back(1);
+            it.sent(start, 1, 0, value(100));
+            it.removed(start, 1, false);
+        }));
+        assert!(is_checked(&|it| {
+            it.put_all_back();
+            it.removed(start, 1, true);
+        }));
+        for is_buffered in [false, true] {
+            let then = |it: &mut SentValues| {
+                it.put_back(1);
+                it.find_removed(start, |_| is_buffered);
+            };
+            assert_eq!(is_checked(&then), !is_buffered);
+        }
     }
 
     #[test]
     fn topic_is_checked_twice_and_again_after_a_new_message() {
         let (mut values, start) = (SentValues::default(), Instant::now());
         values.sent(start, 1, 0, value(100));
-        values.acknowledged(1, || start);
+        values.removed(start, 1, true);
         assert!(values.due(start).is_empty());
         let (_, first) = values.due(start + CHECKS[0]).remove(0);
         values.checked("t", &first);
         assert!(values.due(start + CHECKS[0]).is_empty());
         let (_, second) = values.due(start + CHECKS[1]).remove(0);
         values.sent(start, 2, 0, value(200));
-        values.acknowledged(2, || start);
+        values.removed(start, 2, true);
         assert!(!values.forget("t", &second));
         assert_eq!(values.due(start + CHECKS[0]).len(), 1);
     }

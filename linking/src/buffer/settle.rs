@@ -1,15 +1,16 @@
 //! Passes the answers of the remote to the send engine, and applies its decisions to a link buffer.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use spanmq_link_protocol::forward::ForwardCounters;
-use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::send::{Answer, Changes, Fate};
 
 use super::class::Class;
 use super::fetch::{entry, targets};
-use super::{Dropped, LinkBuffer, traced};
+use super::{Dropped, Landed, LinkBuffer, traced};
 
 /// What some answers have led to, for the link's status.
 #[derive(Debug, Default)]
@@ -67,7 +68,7 @@ impl LinkBuffer {
         let parked = changes.parked.iter().map(|seq| (*seq, true));
         for (seq, is_parked) in parked.chain(changes.requeued.iter().map(|seq| (*seq, false))) {
             self.dropped_in_flight.remove(&seq);
-            self.sent_values.unsent(seq);
+            self.sent_values.put_back(seq);
             match find(&mut self.classes, seq) {
                 Some((class, log)) if is_parked => class.logs[log].park(seq),
                 Some((class, log)) => class.logs[log].requeue(seq),
@@ -80,11 +81,12 @@ impl LinkBuffer {
         let is_latest = || entry(&self.classes, seq).is_some_and(|(log, _)| log.is_latest());
         // With `latest`, an older message may have replaced the newest value in the buffer. That value
         // must then be repeated, even if the older one never arrives.
-        if matches!(fate, Fate::Delivered | Fate::Written) || is_latest() {
-            self.sent_values.acknowledged(seq, || now);
-        } else {
-            self.sent_values.unsent(seq);
-        }
+        let may_have_arrived = match &fate {
+            Fate::Delivered | Fate::Written => true,
+            Fate::GivenUp(reason) => reason.word == ReasonWord::ConnectionLost || is_latest(),
+            Fate::Expired => is_latest(),
+        };
+        self.sent_values.removed(now, seq, may_have_arrived);
         let is_any_dropped = !self.dropped_in_flight.is_empty();
         let dropped = is_any_dropped.then(|| self.dropped_in_flight.remove(&seq)).flatten();
         let is_given_up = matches!(fate, Fate::GivenUp(_));
@@ -116,6 +118,12 @@ impl LinkBuffer {
         }
         class.sent += u64::from(!is_given_up);
         self.drain.sent(size);
+    }
+
+    /// The topics whose last message must be compared with the store now (`order::values`).
+    pub(crate) fn due_values(&mut self, now: Instant) -> Vec<(Arc<str>, Landed)> {
+        self.sent_values.find_removed(now, |seq| entry(&self.classes, seq).is_some());
+        self.sent_values.due(now)
     }
 
     /// Drops the messages of a stuck entry, or only its oldest. Returns their number.

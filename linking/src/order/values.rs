@@ -1,6 +1,6 @@
 //! Makes sure that the last retained message that a link sends on a topic is the newest.
 //!
-//! If the remote has acknowledged an older message last, the newest value is sent again. This needs
+//! If the remote may have received an older message last, the newest value is sent again. This needs
 //! nothing from the remote, so it works with any broker.
 
 use std::collections::hash_map::{Entry, HashMap};
@@ -32,7 +32,7 @@ pub(crate) async fn correct(common: Common) {
 async fn correct_link(common: &Common, state: &Arc<LinkState>) {
     let Some(buffer) = state.buffer.read().clone() else { return };
     // Do not wait for a busy buffer, whose lock may be held during a disk write.
-    let due = || buffer.try_lock().map(|it| it.sent_values.due(Instant::now()));
+    let due = || buffer.try_lock().map(|mut it| it.due_values(Instant::now()));
     let is_current = || common.ports.cluster.is_current();
     let Some(due) = due().filter(|it| !it.is_empty() && is_current()) else { return };
     let context = LinkContext::new(common, &state.entry.read().config, state);

@@ -32,10 +32,12 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
     let stamp = Stamp::new(at_ms, None, record.from.as_str(), &record.payload);
     let newer = newer.filter(|it| it.replaces(&stamp));
     let is_from_here = |it: &Stamp| [0, common.node_id as u32].contains(&it.writer.node);
-    // After a planned move, other nodes hold back what they received later.
+    // After a planned move, other nodes hold back what they received later. They may have stopped
+    // waiting for a node that is not current.
     let class = link.class_of(&topic).map_or(DEFAULT_CLASS, |class| &class.name);
     if let Some(moved_ms) = common.registry.marks.own(&link.name, class, at_ms)
         && newer.is_none_or(|it| it.at_ms > moved_ms && !is_from_here(&it))
+        && common.ports.cluster.is_current()
     {
         return None;
     }
