@@ -77,6 +77,9 @@ fn follower_with_a_slow_disk_steps_aside_and_returns_on_probation() -> anyhow::R
         healthy.rest().get("/cluster/homes")?.expect_text(200, r#""probation_s":2"#)
     })?;
     assert_eq!(slow_nodes(healthy)?, [&*slow.options.name]);
+    let (status, _) = on_node(healthy, &["cluster", "status"], 0)?;
+    let shown = status.lines().filter_map(|line| line.split_whitespace().nth(1));
+    assert_eq!(shown.filter(|it| *it == "slow").count(), 1, "{status}");
 
     slow.fail_point("disk::sync", "off")?;
     wait_for_home(healthy, "n3", |home| home["server"] == home["home"] && home["state"] == "ok")?;

@@ -47,7 +47,7 @@ pub(crate) enum ClusterCommand {
 /// The condition that `--wait` waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Condition {
-    /// A leader is known, every member responds, and no session copy is still catching up.
+    /// A leader is known, every member responds and none has stepped aside, and no session copy is still catching up.
     Healthy,
 }
 
@@ -117,7 +117,18 @@ fn fetch_status(client: &Client) -> Result<Value, Failure> {
     for field in ["homes", "balance", "balancing"] {
         cluster[field] = homes[field].take();
     }
+    // Ignore errors: the API key's scopes may not include alarms.
+    cluster["alarms"] = client.get("/alarms").unwrap_or_default();
     Ok(cluster)
+}
+
+/// The status of a member, or `slow` if it is running but has stepped aside.
+fn member_status<'a>(cluster: &Value, node: &'a Value) -> &'a str {
+    let is_slow = |alarm: &Value| alarm["name"] == "node_slow" && alarm["node"] == node["node"];
+    match node["node_status"].as_str().unwrap_or("-") {
+        "running" if cluster["alarms"].as_array().into_iter().flatten().any(is_slow) => "slow",
+        status => status,
+    }
 }
 
 fn is_healthy(cluster: &Value) -> bool {
@@ -127,16 +138,14 @@ fn is_healthy(cluster: &Value) -> bool {
     let settled = cluster["quorum"] == true && cluster["settled"] == true;
     settled
         && homes::are_settled(&cluster["homes"])
-        && nodes.iter().all(|node| node["node_status"] == "running")
+        && nodes.iter().all(|node| member_status(cluster, node) == "running")
 }
 
 fn run_status(args: &StatusArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    let (mut cluster, healthy) = match args.wait {
+    let (cluster, healthy) = match args.wait {
         Some(Condition::Healthy) => wait_for(remote, fetch_status, is_healthy)?,
         None => (fetch_status(&Client::new(remote)?)?, true),
     };
-    // Ignore errors: the API key's scopes may not include alarms.
-    cluster["alarms"] = Client::new(remote).and_then(|it| it.get("/alarms")).unwrap_or_default();
     let shown = show(&cluster, remote.output);
     match healthy {
         true => Ok(shown),
@@ -154,12 +163,13 @@ fn show(cluster: &Value, format: Format) -> Exit {
         ["NODE", "STATUS", "ROLE", "CLUSTER PORT", "VERSION", "COMMIT", "HOMES", "SESSIONS"];
     table.load_preset(NOTHING).set_header(header);
     for node in cluster["nodes"].as_array().map(Vec::as_slice).unwrap_or_default() {
-        let fields = ["node", "node_status", "role", "cluster_addr", "version", "commit"];
+        let first = [text(&node["node"]), member_status(cluster, node).to_owned()];
+        let fields = ["role", "cluster_addr", "version", "commit"].map(|it| text(&node[it]));
         let load =
             cluster["load"].as_array().into_iter().flatten().find(|it| it["node"] == node["node"]);
         let counts =
             ["homes", "sessions"].map(|it| load.map_or("-".into(), |load| load[it].to_string()));
-        table.add_row(fields.map(|field| text(&node[field])).into_iter().chain(counts));
+        table.add_row(first.into_iter().chain(fields).chain(counts));
     }
     let health = match (cluster["quorum"] == true, cluster["failures_tolerated"].as_u64()) {
         (false, _) => "no majority is reachable: changes are blocked, traffic continues".to_owned(),
