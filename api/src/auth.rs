@@ -71,7 +71,8 @@ pub(crate) async fn guard(
     }
     let shown = is_read(request.method()) && !paths::is_page(&full_path);
     let mut response = next.call(request).await?;
-    if shown && response.status().is_success() {
+    // That something does not exist can be as outdated as its value.
+    if shown && (response.status().is_success() || response.status() == 404) {
         shared.freshness.mark(&*shared.node, response.headers_mut(), stale);
     }
     if let Some(mut entry) = entry {

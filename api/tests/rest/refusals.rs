@@ -280,6 +280,10 @@ fn without_quorum_writes_are_503_and_reads_are_marked_stale() {
             assert!(value.is_some(), "{header} of {path}: {answer:?}");
         }
     }
+    for missing in ["/cluster/links/link/us", "/retainer/message/t", "/clients/other"] {
+        let answer = rig.admin().get(missing).expect(404);
+        assert!(answer.header("x-spanmq-stale").is_some(), "{missing}: {answer:?}");
+    }
     rig.anonymous().get("/livez").expect(200);
     rig.anonymous().get("/readyz").expect(503);
     let verbose = rig.anonymous().get("/readyz?verbose").expect(503).json();

@@ -99,10 +99,12 @@ async fn one(
     dialect: Dialect,
 ) -> ApiResult<HttpResponse> {
     let stale = catch_up_failed(shared, options).await;
-    let link = get(shared, name).ok_or_else(|| ApiError::not_found(NOT_FOUND))?;
-    let mut response = HttpResponse::Ok();
-    response.insert_header((ETAG, format!("\"{}\"", link.revision)));
-    let mut response = response.json(shown(shared, &link, dialect).await?);
+    let mut response = match get(shared, name) {
+        Some(link) => HttpResponse::Ok()
+            .insert_header((ETAG, format!("\"{}\"", link.revision)))
+            .json(shown(shared, &link, dialect).await?),
+        None => HttpResponse::from_error(ApiError::not_found(NOT_FOUND)),
+    };
     if stale {
         shared.freshness.mark(&*shared.node, response.headers_mut(), true);
     }

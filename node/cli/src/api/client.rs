@@ -207,7 +207,8 @@ impl Client {
     fn warn_if_stale(&self, response: &ureq::http::Response<ureq::Body>) {
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
         let (revision, age) = (header("x-spanmq-stale"), header("x-spanmq-stale-seconds"));
-        if let (Some(revision), Some(age), false) = (revision, age, self.warned_stale.replace(true))
+        if let (Some(revision), Some(age)) = (revision, age)
+            && !self.warned_stale.replace(true)
         {
             out::warning(
                 None,
