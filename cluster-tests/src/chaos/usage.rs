@@ -23,20 +23,18 @@ pub(super) fn sample(arena: &Arena, place: usize) {
         let pid = arena.grid.node(place).pid();
         let ready = rest.get("/readyz").is_ok_and(|answer| answer.status == 200);
         let admits = ready && ping(port, &format!("observer-ready-{place}"));
-        let has_alarm = ready && !admits && !slowness_alarms(arena, place).is_empty();
+        let mut alarms = ["node_slow", "cluster_overloaded"].into_iter();
+        let has_alarm = ready && !admits && alarms.any(|it| has_alarm(arena, place, it));
         let value = json!({"pid": pid, "ready": ready, "admits": admits, "has_alarm": has_alarm});
         note(arena, Op::Readiness, place, value);
         thread::sleep(SAMPLE);
     }
 }
 
-/// The names of the active alarms that say that the node `place` is slow.
-pub(super) fn slowness_alarms(arena: &Arena, place: usize) -> Vec<String> {
-    let answer = arena.grid.direct(place, ASK * 4).get("/alarms").and_then(|it| it.expect(200));
-    let (answer, name) = (answer.unwrap_or_default(), arena.grid.node(place).options.name.clone());
-    let own = answer["data"].as_array().into_iter().flatten().filter(|it| it["node"] == *name);
-    let names = own.filter_map(|it| it["name"].as_str());
-    names.filter(|it| ["node_slow", "cluster_overloaded"].contains(it)).map(str::to_owned).collect()
+/// Whether the node `place` says that it has the alarm `name`.
+pub(super) fn has_alarm(arena: &Arena, place: usize, name: &str) -> bool {
+    let nodes = arena.grid.direct(place, ASK * 4).nodes_with_alarm(name);
+    nodes.is_ok_and(|it| it.contains(&arena.grid.node(place).options.name))
 }
 
 /// Records a node's counters, which are lost when its process ends.

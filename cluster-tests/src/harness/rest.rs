@@ -131,6 +131,16 @@ impl Rest {
         answer(self.agent.get(url).header("authorization", &self.authorization).call()?)
     }
 
+    /// The names of the nodes that have the active alarm `name`.
+    ///
+    /// # Errors
+    /// When the node does not answer with a list of alarms.
+    pub fn nodes_with_alarm(&self, name: &str) -> anyhow::Result<Vec<String>> {
+        let alarms: Vec<Value> = serde_json::from_value(self.get("/alarms")?.expect(200)?)?;
+        let named = alarms.iter().filter(|it| it["name"] == name);
+        Ok(named.filter_map(|it| Some(it["node"].as_str()?.to_owned())).collect())
+    }
+
     /// Sends a DELETE request.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use cluster_tests::harness::links::Setup;
 use cluster_tests::harness::{
     Cluster, Fault, FaultProxy, Node, NodeOptions, WAIT_TIMEOUT, eventually, free_port, on_node,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::links::linked_with_backlog;
 use crate::{collect, is_elsewhere, offline_session, publish, wait_for_home, with};
@@ -28,13 +28,6 @@ fn wait_for_alarm(node: &Node, name: &str, says: &str) -> anyhow::Result<()> {
 
 fn wait_until_aside(node: &Node) -> anyhow::Result<()> {
     eventually(WAIT_TIMEOUT, || node.rest().get("/readyz")?.expect_text(503, "has stepped aside"))
-}
-
-/// The names of the nodes that have the alarm `node_slow`.
-fn slow_nodes(asked: &Node) -> anyhow::Result<Vec<Value>> {
-    let alarms = asked.rest().get("/alarms")?.expect(200)?;
-    let slow = alarms.as_array().into_iter().flatten().filter(|it| it["name"] == "node_slow");
-    Ok(slow.map(|it| it["node"].clone()).collect())
 }
 
 /// Makes the syncs of the third node take `ms`, and waits until it has stepped aside.
@@ -76,7 +69,7 @@ fn follower_with_a_slow_disk_steps_aside_and_returns_on_probation() -> anyhow::R
     eventually(WAIT_TIMEOUT, || {
         healthy.rest().get("/cluster/homes")?.expect_text(200, r#""probation_s":2"#)
     })?;
-    assert_eq!(slow_nodes(healthy)?, [&*slow.options.name]);
+    assert_eq!(healthy.rest().nodes_with_alarm("node_slow")?, [&*slow.options.name]);
     let (status, _) = on_node(healthy, &["cluster", "status"], 0)?;
     let shown = status.lines().filter_map(|line| line.split_whitespace().nth(1));
     assert_eq!(shown.filter(|it| *it == "slow").count(), 1, "{status}");
@@ -197,7 +190,7 @@ fn alarm_of_a_slow_node_ends_when_that_is_removed() -> anyhow::Result<()> {
         on_node(&cluster.nodes[0], &["cluster", "remove", name, "--yes"], 0)
     })?;
     eventually(WAIT_TIMEOUT, || {
-        ensure!(slow_nodes(&cluster.nodes[0])?.is_empty());
+        ensure!(cluster.nodes[0].rest().nodes_with_alarm("node_slow")?.is_empty());
         Ok(())
     })
 }

@@ -11,7 +11,7 @@ use super::{Act, BACK_LIMIT, around};
 use crate::chaos::grid::Hop;
 use crate::chaos::history::{Kind, Op};
 use crate::chaos::plan::Target;
-use crate::chaos::usage::slowness_alarms;
+use crate::chaos::usage::has_alarm;
 use crate::chaos::workload::{admits, storm};
 use crate::client::Connect;
 use crate::harness::{CpuLimit, Fault, within};
@@ -122,7 +122,7 @@ impl Act<'_> {
 
     fn none_is_aside(&self) -> anyhow::Result<()> {
         self.arena.grid.in_cluster("a").into_iter().try_for_each(|place| {
-            let is_aside = slowness_alarms(self.arena, place).iter().any(|it| it == "node_slow");
+            let is_aside = has_alarm(self.arena, place, "node_slow");
             ensure!(!is_aside, "{} has stepped aside", self.arena.name(place));
             Ok(())
         })
