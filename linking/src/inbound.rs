@@ -34,6 +34,8 @@ use crate::registry::{LinkState, Registry, Speaker};
 pub struct InboundClient {
     /// The ID of the client's connection.
     pub connection: u64,
+    /// When the client connected, by the expiry clock.
+    pub connected_at_ms: u64,
     /// The lane on which this client's messages are delivered, which preserves their order.
     pub lane: u64,
     /// The client's authenticated identity.
@@ -185,7 +187,7 @@ impl Caller {
         let pending = Arc::new(Mutex::new(Gather::new(verdicts, deliveries.len(), answer)));
         for Deliveries { name, link, places, mut records, ids, .. } in deliveries {
             self.note_skew(&link, &name, &records);
-            records.iter_mut().for_each(crate::outlet::retime::incoming);
+            crate::outlet::retime::incoming(&mut records, self.client.connected_at_ms);
             let pending = pending.clone();
             let done = move |delivered: Vec<Outcome>| {
                 settle(&link, &ids, &delivered);

@@ -113,6 +113,31 @@ fn messages_for_a_cluster_link_keep_their_lifetime_when_an_early_clock_is_correc
 }
 
 #[test]
+fn messages_keep_their_lifetime_when_the_receiver_jumps_ahead_of_a_connected_link() -> Result<()> {
+    let Some((options, dir)) = with_clock(0)? else { return Ok(()) };
+    let (site, hub) = (Setup::default().start("box", 1)?, Cluster::start_with("hub", 1, &options)?);
+    let mut reader = Client::simple(hub.nodes[0].mqtt_port(), "reader")?;
+    reader.subscribe("up/#", 0)?;
+    create_link(&hub, &link_body("hub", &site, &["up/#"]))?;
+    create_link(&site, &link_body("box", &hub, &[]))?;
+    running(&site, "hub")?;
+    routes_learnt(&site.nodes[0], "hub", 1)?;
+    let mut sensor = Client::simple(site.nodes[0].mqtt_port(), "sensor")?;
+    for ahead_s in [HOURS_3, 0] {
+        clock::set(dir.path(), ahead_s)?;
+        // The node reads its clock's file once a second, and the expiry clock follows within another.
+        std::thread::sleep(std::time::Duration::from_secs(4));
+        for retain in [false, true] {
+            sensor.send_publish("up/alarm", b"x", 0, retain, &[Property::Four(EXPIRY, 600)])?;
+            let message = reader.received()?;
+            let is_fresh = matches!(message.property(EXPIRY), Some(Property::Four(_, 540..=600)));
+            ensure!(is_fresh, "{ahead_s} s ahead: {message:?}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn member_with_a_wrong_clock_raises_an_alarm_until_it_is_corrected() -> Result<()> {
     let Some((options, dir)) = with_clock(-HOURS_3)? else { return Ok(()) };
     let mut cluster = Cluster::start("skewed", 1)?;

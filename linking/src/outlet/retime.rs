@@ -1,7 +1,7 @@
 //! Converts the times of a message between this cluster's expiry clock and the time outside it
 //! (decision 68). With a clock that has never been wrong, nothing changes.
 
-use spanmq_clock::{ahead_ms, corrected_ms};
+use spanmq_clock::{STEP_MIN_MS, ahead_ms, corrected_ms, expiry_clock_ms, shift_ms};
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::crossing::Trail;
 use spanmq_link_protocol::forward::Item;
@@ -51,12 +51,27 @@ fn convert(link: &LinkConfig, record: &mut MessageRecord, ahead_ms: i64, remote_
     }
 }
 
-/// Converts a message that a cluster link has received to the expiry clock.
-pub(crate) fn incoming(record: &mut MessageRecord) {
-    match ahead_ms() {
-        0 => {}
-        ahead_ms if record.retain => extend(record, ahead_ms),
-        ahead_ms => record.timestamp_ms = record.timestamp_ms.saturating_add(ahead_ms),
+/// Converts the messages that a cluster link has received to the expiry clock.
+///
+/// The remote knows this cluster's time only from when it connected, so a step forwards since then
+/// does not count towards the age of a message.
+pub(crate) fn incoming(records: &mut [MessageRecord], connected_at_ms: u64) {
+    let (ahead_ms, stepped_ms) = (ahead_ms(), shift_ms(connected_at_ms));
+    if ahead_ms == 0 && stepped_ms == 0 {
+        return;
+    }
+    let now_ms = expiry_clock_ms();
+    for record in records {
+        let at_ms = record.timestamp_ms.saturating_add(ahead_ms).max(0).cast_unsigned();
+        // The age of a message from before a step is corrected wherever it is read.
+        let unknown_ms = stepped_ms.saturating_sub(shift_ms(at_ms));
+        let age_ms = Some(now_ms.saturating_sub(at_ms)).filter(|it| *it > STEP_MIN_MS);
+        let by_ms = ahead_ms + age_ms.map_or(0, |it| it.min(unknown_ms)).cast_signed();
+        if record.retain {
+            extend(record, by_ms);
+        } else {
+            record.timestamp_ms = record.timestamp_ms.saturating_add(by_ms);
+        }
     }
 }
 

@@ -85,6 +85,8 @@ pub trait LinkOut: Send + Sync + 'static {
 pub struct LinkClient {
     /// Connection number, unique in this run of the node. A link handshake is bound to it.
     pub connection: u64,
+    /// When the client connected, by the expiry clock.
+    pub connected_at_ms: u64,
     /// Client id.
     pub client_id: Arc<str>,
     /// User name, if it logged in with one.

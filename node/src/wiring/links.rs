@@ -162,8 +162,8 @@ impl LinkPort {
             username: client.username.as_deref().map(str::to_owned),
             cert_cn: client.cert_cn.as_deref().map(str::to_owned),
         };
-        let (connection, lane) = (client.connection, client.lane);
-        let inbound = InboundClient { connection, lane, identity };
+        let LinkClient { connection, connected_at_ms, lane, .. } = *client;
+        let inbound = InboundClient { connection, connected_at_ms, lane, identity };
         if batch.iter().any(|publish| publish.kind == ControlKind::Site) {
             let report = |it: mqtt::ControlPublish| {
                 let is_taken = it.kind == ControlKind::Site

@@ -24,6 +24,7 @@ pub(crate) fn on_control(cx: &mut SlotCx<'_>, control: ControlPublish, flow: Opt
     conn.link.get_or_insert_with(|| {
         Arc::new(LinkClient {
             connection: conn.number,
+            connected_at_ms: conn.connected_at_ms,
             client_id: client.client_id.clone(),
             username: client.username.clone(),
             cert_cn: client.cert_cn.clone(),
