@@ -84,15 +84,15 @@ impl Layout {
         self.movable().any(|(home, _)| home.id == planned.home && home.epoch == planned.epoch)
     }
 
-    /// Whether a failover or a drain is about to take sessions to a node that is not known yet.
+    /// Whether a failover, an adoption or a drain is about to take sessions to a node that is not known
+    /// yet. Messages for them wait on the nodes of their publishers, and a move would overtake those.
     pub(super) fn is_changing(&self) -> bool {
-        self.homes.iter().filter(|(_, size)| *size > 0).any(|(home, _)| {
-            match self.nodes.iter().find(|it| it.node == home.server).map(|it| it.availability) {
-                Some(Availability::Ready | Availability::OnProbation) => false,
-                Some(Availability::Down) => home.has_mirrors(),
-                Some(Availability::Leaving) | None => true,
-            }
-        })
+        let serves = |it: &NodeStatus| {
+            matches!(it.availability, Availability::Ready | Availability::OnProbation)
+        };
+        let is_served =
+            |home: &Home| self.nodes.iter().any(|it| it.node == home.server && serves(it));
+        self.homes.iter().any(|(home, size)| *size > 0 && !is_served(home))
     }
 
     /// The homes with persistent sessions, except for first homes and those with clean sessions.

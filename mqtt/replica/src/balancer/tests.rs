@@ -71,16 +71,16 @@ fn balancer_waits_longer_while_a_member_is_unavailable_and_gives_it_nothing() {
 }
 
 #[test]
-fn plan_waits_for_failovers_and_drains_but_not_for_a_lost_only_copy() {
-    for (availability, copies, waits) in [
-        (Availability::Down, &[3, 1][..], true),
-        (Availability::Leaving, &[3], true),
-        (Availability::Down, &[3], false),
+fn plan_waits_for_failovers_drains_and_adoptions() {
+    for (availability, copies) in [
+        (Availability::Down, &[3, 1][..]),
+        (Availability::Leaving, &[3]),
+        (Availability::Down, &[3]),
     ] {
         let mut rig = Rig::new(&[true; 3]);
         rig.layout.nodes[2].availability = availability;
         rig.layout.homes.push((home(3, copies), 100));
-        assert_eq!(rig.next_move().is_none(), waits, "{availability:?}");
+        assert_eq!(rig.next_move(), None, "{availability:?}");
         rig.serve(3, 1);
         assert_eq!(rig.next_move(), Some((0, 102)));
     }
