@@ -209,7 +209,8 @@ impl Watcher {
         facts: &Facts<'_>,
     ) -> Option<Takeover> {
         let status = own.status;
-        if status.active_in >= home.epoch || own.is_left_behind {
+        // A node that is cut off has lost every primary. Its takeover would be committed when it is back.
+        if status.active_in >= home.epoch || own.is_left_behind || !facts.reaches_majority() {
             return None;
         }
         let alone = || Home { in_sync: vec![status.copy], ..move_to(home, facts.me) };

@@ -32,6 +32,20 @@ fn mirrors_ask_one_after_the_other_once_the_primary_is_silent() {
 }
 
 #[test]
+fn mirror_that_is_cut_off_takes_nothing_over() {
+    let (mut all, home, now) = (first_is_down(), home(1, &[1, 2, 3]), Instant::now());
+    let takes_over = |all: &[Member], third| {
+        let answers = [(3, third), (1, Answer::Gone)];
+        Watcher::default()
+            .answered(now, &home, &own(2, 0, 5), &answers, &facts(2, all, 3))
+            .is_some()
+    };
+    assert!(takes_over(&all, reply(own(3, 0, 5), false).1));
+    all[2].is_up = false;
+    assert!(!takes_over(&all, Answer::Gone));
+}
+
+#[test]
 fn restarted_node_resumes_its_only_copy_at_once() {
     let (all, home, now) = (members("-"), home(1, &[1]), Instant::now());
     let (mut watcher, facts, own) = (Watcher::default(), facts(1, &all, 1), own(1, 7, 5));
