@@ -383,12 +383,15 @@ impl StoreGate {
     }
 
     fn rewrite(&mut self, count: usize, slots: &mut Slots) {
-        let Some(keys) = self.unsaved.next_to_rewrite(count) else { return };
-        for &key in &keys {
-            slots.get_mut(key).into_iter().for_each(|slot| self.journal_all(slot));
+        while let Some(keys) = self.unsaved.next_to_rewrite(count) {
+            for &key in &keys {
+                slots.get_mut(key).into_iter().for_each(|slot| self.journal_all(slot));
+            }
+            self.send_now();
+            self.unsaved.begin_rewrite(self.last_sent(), keys);
+            // If those sessions have ended or moved, nothing was sent, and no answer will come.
+            self.unsaved.end_rewrite(self.answered, slots);
         }
-        self.send_now();
-        self.unsaved.begin_rewrite(self.last_sent(), keys);
     }
 }
 
@@ -441,6 +444,15 @@ mod tests {
             std::iter::from_fn(|| gate.next_released())
                 .all(|it| matches!(it, Released::Tickets(_)))
         );
+    }
+
+    #[test]
+    fn unsaved_sessions_that_have_left_do_not_hold_up_the_others() {
+        let mut gate = gate();
+        confirm(&mut gate, 1, Some(Vec::new()));
+        gate.unsaved = Unsaved::of([SlotKey::default(); 2]);
+        gate.probe_disk(&mut Slots::default());
+        assert!(!gate.has_unsaved());
     }
 
     #[test]

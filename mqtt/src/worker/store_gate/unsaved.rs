@@ -20,6 +20,11 @@ pub(super) struct Unsaved {
 }
 
 impl Unsaved {
+    #[cfg(test)]
+    pub(super) fn of(waiting: impl Into<VecDeque<SlotKey>>) -> Self {
+        Self { waiting: waiting.into(), rewriting: None }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.rewriting.is_none()
     }
