@@ -38,13 +38,7 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> (Vec<Violation>, Counts) 
         if !shared {
             found.extend(lost((name, session), &overview, (history, plan), &mut counts));
         }
-        found.extend(repeated(
-            name,
-            session,
-            &overview,
-            plan.has_copies(session.cluster),
-            &mut counts,
-        ));
+        found.extend(repeated(name, session, &overview, plan, &mut counts));
         found.extend(phantoms(name, session, &overview));
         let gone = session.forgotten.iter();
         found.extend(gone.map(|at| {
@@ -147,7 +141,7 @@ fn repeated(
     name: &str,
     session: &Session<'_>,
     overview: &Overview<'_>,
-    has_copies: bool,
+    plan: &Plan,
     counts: &mut Counts,
 ) -> Vec<Violation> {
     let mut first: HashMap<MessageId<'_>, Receipt<'_>> = HashMap::new();
@@ -178,7 +172,7 @@ fn repeated(
             again / 1_000
         );
         let violation = Violation::new(promise, again, text).symptom(Symptom::Duplicate);
-        found.push(violation.exempt(duplicate.exemption(qos, has_copies)));
+        found.push(violation.exempt(duplicate.exemption(qos, plan)));
     }
     found
 }
@@ -240,7 +234,7 @@ impl Duplicate<'_> {
                 || session.deletions.iter().any(|it| is_between(it) && is_older_deletion(it)))
     }
 
-    fn exemption(&self, qos: u64, has_copies: bool) -> Option<Exemption> {
+    fn exemption(&self, qos: u64, plan: &Plan) -> Option<Exemption> {
         let Self { session, overview, message, first, again } = *self;
         let (begun, crossed) = (message.operation.start_us(), origin(message) != session.cluster);
         let overlaps = |faults: &[(u64, u64)], since: u64| {
@@ -264,14 +258,21 @@ impl Duplicate<'_> {
                     && first.saturating_add(IN_FLIGHT_US) >= *from
                     && first <= until.saturating_add(AROUND_US)
             });
+        // The messages of an MQTT link first cross to the node that has its connection.
+        let relay_broke = origin(message) == "a"
+            && plan.link.session_cluster() == Some("b")
+            && plan.nodes > 1
+            && overview.peer_cuts.iter().any(|(from, until)| {
+                (begun..=again).contains(from) || (*from..=*until).contains(&first)
+            });
         // A link carries QoS 2 as QoS 1.
         match if crossed { qos.min(1) } else { qos } {
-            _ if crossed && link_broke => Some(Exemption::LinkAtLeastOnce),
+            _ if crossed && (link_broke || relay_broke) => Some(Exemption::LinkAtLeastOnce),
             1 if crashed => Some(Exemption::Qos1AfterCrash),
             1 if moved || was_taken_over || overlaps(&overview.disks, first) => {
                 Some(Exemption::Qos1Resent)
             }
-            2 if !has_copies && (crashed || was_taken_over) => {
+            2 if !plan.has_copies(session.cluster) && (crashed || was_taken_over) => {
                 Some(Exemption::DuplicateWithoutCopies)
             }
             _ if self.corrects_older_value() => Some(Exemption::NewestValueAgain),

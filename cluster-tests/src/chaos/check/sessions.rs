@@ -83,6 +83,8 @@ pub(crate) struct Overview<'a> {
     pub(crate) faults: Vec<(u64, u64)>,
     /// The intervals in each of which a link has opened a connection.
     pub(crate) dials: Vec<(u64, u64)>,
+    /// Start and end of each fault that cut connections between the nodes of cluster `a`.
+    pub(crate) peer_cuts: Vec<(u64, u64)>,
     /// Start and end of each fault that killed and restarted a process.
     pub(crate) restarts: Vec<(u64, u64)>,
     /// Start and end of each disk fault, during which a node may fail to store session messages.
@@ -150,6 +152,7 @@ impl<'a> Overview<'a> {
             dials: dials(history, 0, u64::MAX)
                 .map(|it| (it.t_us.saturating_sub(it.number("within_us")), it.t_us))
                 .collect(),
+            peer_cuts: intervals(&["N1 ", "N2 ", "N3 ", "N4 ", "N5 ", "N25 "]),
             restarts,
             disks,
             unlinked,

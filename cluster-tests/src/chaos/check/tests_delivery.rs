@@ -378,6 +378,21 @@ fn fault_excuses_a_duplicate_on_a_link_only_if_a_connection_broke() {
 }
 
 #[test]
+fn cut_between_nodes_excuses_a_duplicate_only_on_an_mqtt_link_of_their_cluster() {
+    let found = |link, fault| {
+        let on_remote = subscribed().into_iter().chain([received(20, 1, 1), received(40, 1, 1)]);
+        let mut history = Vec::from_iter(on_remote.map(|it| it.on("b/n1")));
+        history.extend(published(10, 1, 1, 0).map(|it| it.on("a/n1")));
+        history.push(event(15, Kind::Nemesis, "nemesis", Op::Fault, "0", json!({"fault": fault})));
+        history.sort_by_key(|event| event.t_us);
+        promises(&delivery::check(&history, &Plan { link, nodes: 3, ..Plan::default() }).0)
+    };
+    assert_eq!(found(LinkKind::Mqtt, "N1 partition"), []);
+    assert_eq!(found(LinkKind::Mqtt, "N10 clock"), [Promise::P7]);
+    assert_eq!(found(LinkKind::Cluster, "N1 partition"), [Promise::P7]);
+}
+
+#[test]
 fn checker_accepts_qos_0_messages_reordered_by_a_new_link_connection() {
     assert_eq!(reordered("b/n1", 0, 15, "a/n2"), []);
     assert_eq!(reordered("b/n1", 0, 31, "a/n2"), [], "the observer sees it late");
