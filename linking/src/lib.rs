@@ -475,10 +475,10 @@ impl Linking {
 /// Starts the first thread of the link actors. It ends the process if the reconciler dies, because
 /// changes to the list of links would no longer be applied.
 fn start_actors(common: Common) -> std::io::Result<Addr<Reconciler>> {
-    let (sender, receiver) = std::sync::mpsc::channel();
+    let ((sender, receiver), runtime) = (std::sync::mpsc::channel(), threads::runtime()?);
     std::thread::Builder::new().name("links-0".into()).spawn(move || {
         let critical = Critical("the thread of the links");
-        actix::System::new().block_on(async move {
+        actix::System::with_tokio_rt(|| runtime).block_on(async move {
             let reconciler = Reconciler::new(common).start();
             let _ = sender.send(reconciler.clone());
             while reconciler.connected() {

@@ -4,8 +4,20 @@
 use std::collections::HashMap;
 use std::io;
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use actix::{Arbiter, ArbiterHandle, System};
+use tokio::runtime::{Builder, Runtime};
+
+/// How long a thread for blocking work waits for more. Idle threads take turns, so with a longer time
+/// the periodic work of links would keep all threads of a burst alive.
+const IDLE_LIMIT: Duration = Duration::from_secs(1);
+
+/// The runtime for one thread of link actors.
+pub(crate) fn runtime() -> io::Result<Runtime> {
+    let mut builder = Builder::new_current_thread();
+    builder.thread_name("links-work").thread_keep_alive(IDLE_LIMIT).enable_all().build()
+}
 
 /// Assigns the actors of links to threads.
 pub(crate) struct Threads {
@@ -49,9 +61,9 @@ impl Threads {
 }
 
 fn start(number: usize) -> io::Result<ArbiterHandle> {
-    let (sender, receiver) = std::sync::mpsc::channel();
+    let ((sender, receiver), runtime) = (std::sync::mpsc::channel(), runtime()?);
     std::thread::Builder::new().name(format!("links-{number}")).spawn(move || {
-        System::new().block_on(async move {
+        System::with_tokio_rt(|| runtime).block_on(async move {
             let _ = sender.send(Arbiter::current());
             std::future::pending::<()>().await;
         });

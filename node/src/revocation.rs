@@ -14,6 +14,7 @@ use spanmq_config::{Config, CrlCache};
 use spanmq_mqtt::{BrokerHandle, Revocation};
 use spanmq_supervisor::{Supervisor, ticker};
 use spanmq_tls::{ListSource, RevocationList};
+use tokio::sync::oneshot::error::RecvError;
 use tokio::task::JoinSet;
 
 use self::download::{Fetched, ListStore};
@@ -102,7 +103,7 @@ struct CrlUpdater {
     file: Option<FileVersion>,
     file_problem: Option<String>,
     sources: HashMap<ListSource, Source>,
-    fetches: JoinSet<(ListSource, Fetched)>,
+    fetches: JoinSet<Result<(ListSource, Fetched), RecvError>>,
     /// Delayed reads of the stored copies of new lists.
     reads: JoinSet<Option<(ListSource, RevocationList)>>,
 }
@@ -119,7 +120,7 @@ impl CrlUpdater {
             tokio::select! {
                 _ = interval.tick() => self.read_file().await,
                 wanted = revocation.wanted() => wanted.into_iter().for_each(|source| self.add(source)),
-                Some(Ok((source, fetched))) = self.fetches.join_next() => self.on_fetched(source, fetched),
+                Some(Ok(Ok((source, fetched)))) = self.fetches.join_next() => self.on_fetched(source, fetched),
                 Some(Ok(stored)) = self.reads.join_next() => self.on_stored(stored),
             }
             self.fetch_due();
@@ -166,10 +167,13 @@ impl CrlUpdater {
         for (source, state) in &mut self.sources {
             if state.due.take_if(|due| *due <= now).is_some() {
                 let (source, store) = (source.clone(), self.store.clone());
-                self.fetches.spawn_blocking(move || {
-                    let fetched = store.fetch(&source);
-                    (source, fetched)
-                });
+                // A thread of its own, so that servers that hang leave the node's few to other work.
+                let (sender, fetched) = tokio::sync::oneshot::channel();
+                let fetch = move || drop(sender.send((source.clone(), store.fetch(&source))));
+                if std::thread::Builder::new().name("crl".into()).spawn(fetch).is_err() {
+                    state.due = Some(now + PERIOD);
+                }
+                self.fetches.spawn(fetched);
             }
         }
     }

@@ -76,7 +76,7 @@ pub(crate) fn run(
     if let Some(interval) = config.sync_interval.finite() {
         spanmq_segment::sync_in_background(interval)?;
     }
-    let runtime = spanmq_host::runtime("node", 2).enable_all().build()?;
+    let runtime = node_runtime()?;
     log.watch(runtime.handle());
     let stop = stop_requests(exit_with_stdin);
     let system = actix_rt::System::new();
@@ -100,6 +100,13 @@ pub(crate) fn run(
     })?;
     runtime.shutdown_timeout(Duration::from_secs(1));
     Ok(())
+}
+
+/// The runtime for the node's wiring. Its threads for blocking work are limited, because a busy CPU
+/// otherwise leads to a thread for each job when many homes change their role at once.
+fn node_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    spanmq_host::runtime("node", 2).max_blocking_threads(8 + 2 * cores).enable_all().build()
 }
 
 /// Completes when this node no longer belongs to its cluster, so its clients must connect
