@@ -64,6 +64,14 @@ impl Landed {
     }
 }
 
+/// Whether a message has reached the remote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Arrival {
+    Confirmed,
+    Possible,
+    None,
+}
+
 /// A message that was sent, and is still in the buffer.
 #[derive(Debug)]
 struct Sent {
@@ -105,22 +113,24 @@ impl SentValues {
         self.sent.values_mut().for_each(Sent::put_back);
     }
 
-    /// Notes that a message has left the buffer, and whether its last attempt may have reached the remote.
-    pub(super) fn removed(&mut self, now: Instant, sequence: u64, may_have_arrived: bool) {
+    /// Notes that a message has left the buffer, with the result of its last attempt.
+    pub(super) fn removed(&mut self, now: Instant, sequence: u64, arrival: Arrival) {
         let sent = (!self.sent.is_empty()).then(|| self.sent.remove(&sequence)).flatten();
-        if let Some(sent) = sent.filter(|it| may_have_arrived || it.is_unconfirmed) {
-            self.land(now, sent);
+        if let Some(sent) = sent.filter(|it| arrival != Arrival::None || it.is_unconfirmed) {
+            self.land(now, sent, arrival == Arrival::Confirmed);
         }
     }
 
     /// Finds the messages that have expired or were dropped while they waited for another attempt.
     pub(super) fn find_removed(&mut self, now: Instant, is_buffered: impl Fn(u64) -> bool) {
         let removed = self.sent.extract_if(|seq, it| !it.is_in_flight && !is_buffered(*seq));
-        Vec::from_iter(removed).into_iter().for_each(|(_, sent)| self.land(now, sent));
+        Vec::from_iter(removed).into_iter().for_each(|(_, sent)| self.land(now, sent, false));
     }
 
-    fn land(&mut self, now: Instant, Sent { value, connection, at: sent_at, .. }: Sent) {
-        let rival = match self.landed.get(&value.topic) {
+    fn land(&mut self, now: Instant, sent: Sent, is_confirmed: bool) {
+        let Sent { value, connection, at: sent_at, .. } = sent;
+        let before = self.landed.get(&value.topic);
+        let rival = match before {
             Some(other) if other.connection == connection => other.rival,
             Some(other) => Some((other.stamp, other.at)),
             None if self.landed.len() >= TOPICS_MAX && !value.is_outdated => return,
@@ -129,6 +139,9 @@ impl SentValues {
         // Two connections deliver in either order, so assume that the older message came last.
         let older = rival.filter(|(it, at)| *at >= sent_at && it.at_ms < value.stamp.at_ms);
         let stamp = older.map_or(value.stamp, |(stamp, _)| stamp);
+        // If this message has not arrived, an older one is still the last.
+        let earlier = before.filter(|it| !is_confirmed && it.stamp.at_ms < stamp.at_ms);
+        let stamp = earlier.map_or(stamp, |it| it.stamp);
         let landed = Landed { stamp, at: now, connection, rival, checks: 0, refused_at: None };
         self.landed.insert(value.topic, landed);
     }
@@ -190,8 +203,8 @@ mod tests {
         let (mut values, start) = (SentValues::default(), Instant::now());
         values.sent(start, 1, connections[0], value(100));
         values.sent(start + MS * if overlap { 1 } else { 3 }, 2, connections[1], value(200));
-        values.removed(start + MS * 2, 1, true);
-        values.removed(start + MS * 4, 2, true);
+        values.removed(start + MS * 2, 1, Arrival::Confirmed);
+        values.removed(start + MS * 4, 2, Arrival::Confirmed);
         values.due(start + CHECKS[1])[0].1.stamp.at_ms
     }
 
@@ -204,7 +217,7 @@ mod tests {
     fn stored_value_with_an_equal_date_is_repeated_only_at_the_last_check() {
         let (mut values, start) = (SentValues::default(), Instant::now());
         values.sent(start, 1, 0, value(100));
-        values.removed(start, 1, true);
+        values.removed(start, 1, Arrival::Confirmed);
         let overtakes = CHECKS.map(|after| {
             let (topic, landed) = values.due(start + after).remove(0);
             values.checked(&topic, &landed);
@@ -220,9 +233,9 @@ mod tests {
         for (sequence, connection, at_ms) in [(1, 0, 100), (2, 1, 100), (3, 1, 200)] {
             values.sent(start, sequence, connection, value(at_ms));
         }
-        (1..=2).for_each(|sequence| values.removed(start + MS, sequence, true));
+        (1..=2).for_each(|sequence| values.removed(start + MS, sequence, Arrival::Confirmed));
         assert!(values.due(start + CHECKS[1]).is_empty(), "the newest is still in flight");
-        values.removed(start + MS, 3, true);
+        values.removed(start + MS, 3, Arrival::Confirmed);
         assert_eq!(values.due(start + CHECKS[1])[0].1.stamp.at_ms, 100);
     }
 
@@ -230,14 +243,14 @@ mod tests {
     fn refused_topic_is_due_again_after_a_pause_unless_another_message_has_landed() {
         let (mut values, start) = (SentValues::default(), Instant::now());
         values.sent(start, 1, 0, value(100));
-        values.removed(start, 1, true);
+        values.removed(start, 1, Arrival::Confirmed);
         let now = start + CHECKS[1];
         let (topic, landed) = values.due(now).remove(0);
         assert!(values.forget(&topic, &landed));
         values.refused(now, topic.clone(), landed);
         assert_eq!([now, now + REFUSED_PAUSE].map(|at| values.due(at).len()), [0, 1]);
         values.sent(now, 2, 0, value(200));
-        values.removed(now, 2, true);
+        values.removed(now, 2, Arrival::Confirmed);
         values.refused(now, topic, landed);
         assert_eq!(values.due(now + CHECKS[0])[0].1.stamp.at_ms, 200);
     }
@@ -251,15 +264,15 @@ mod tests {
             then(&mut values);
             !values.due(start + CHECKS[0]).is_empty()
         };
-        assert!(!is_checked(&|it| it.removed(start, 1, false)), "it was never sent");
+        assert!(!is_checked(&|it| it.removed(start, 1, Arrival::None)), "it was never sent");
         assert!(is_checked(&|it| {
             it.put_back(1);
             it.sent(start, 1, 0, value(100));
-            it.removed(start, 1, false);
+            it.removed(start, 1, Arrival::None);
         }));
         assert!(is_checked(&|it| {
             it.put_all_back();
-            it.removed(start, 1, true);
+            it.removed(start, 1, Arrival::Confirmed);
         }));
         for is_buffered in [false, true] {
             let then = |it: &mut SentValues| {
@@ -271,17 +284,29 @@ mod tests {
     }
 
     #[test]
+    fn newer_message_without_an_answer_does_not_hide_an_older_one() {
+        for dates in [[100, 200], [200, 100]] {
+            let (mut values, start) = (SentValues::default(), Instant::now());
+            for (sequence, at_ms) in (1..).zip(dates) {
+                values.sent(start, sequence, 0, value(at_ms));
+                values.removed(start, sequence, Arrival::Possible);
+            }
+            assert_eq!(values.due(start + CHECKS[0])[0].1.stamp.at_ms, 100, "{dates:?}");
+        }
+    }
+
+    #[test]
     fn topic_is_checked_twice_and_again_after_a_new_message() {
         let (mut values, start) = (SentValues::default(), Instant::now());
         values.sent(start, 1, 0, value(100));
-        values.removed(start, 1, true);
+        values.removed(start, 1, Arrival::Confirmed);
         assert!(values.due(start).is_empty());
         let (_, first) = values.due(start + CHECKS[0]).remove(0);
         values.checked("t", &first);
         assert!(values.due(start + CHECKS[0]).is_empty());
         let (_, second) = values.due(start + CHECKS[1]).remove(0);
         values.sent(start, 2, 0, value(200));
-        values.removed(start, 2, true);
+        values.removed(start, 2, Arrival::Confirmed);
         assert!(!values.forget("t", &second));
         assert_eq!(values.due(start + CHECKS[0]).len(), 1);
     }

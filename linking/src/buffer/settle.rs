@@ -10,6 +10,7 @@ use spanmq_link_protocol::send::{Answer, Changes, Fate};
 
 use super::class::Class;
 use super::fetch::{entry, targets};
+use super::sent_values::Arrival;
 use super::{Dropped, Landed, LinkBuffer, traced};
 
 /// What some answers have led to, for the link's status.
@@ -81,12 +82,13 @@ impl LinkBuffer {
         let is_latest = || entry(&self.classes, seq).is_some_and(|(log, _)| log.is_latest());
         // With `latest`, an older message may have replaced the newest value in the buffer. That value
         // must then be repeated, even if the older one never arrives.
-        let may_have_arrived = match &fate {
-            Fate::Delivered | Fate::Written => true,
-            Fate::GivenUp(reason) => reason.word == ReasonWord::ConnectionLost || is_latest(),
-            Fate::Expired => is_latest(),
+        let arrival = match &fate {
+            Fate::Delivered | Fate::Written => Arrival::Confirmed,
+            Fate::GivenUp(reason) if reason.word == ReasonWord::ConnectionLost => Arrival::Possible,
+            _ if is_latest() => Arrival::Possible,
+            _ => Arrival::None,
         };
-        self.sent_values.removed(now, seq, may_have_arrived);
+        self.sent_values.removed(now, seq, arrival);
         let is_any_dropped = !self.dropped_in_flight.is_empty();
         let dropped = is_any_dropped.then(|| self.dropped_in_flight.remove(&seq)).flatten();
         let is_given_up = matches!(fate, Fate::GivenUp(_));

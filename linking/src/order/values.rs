@@ -19,7 +19,7 @@ use crate::registry::LinkState;
 /// Number of topics that are checked before other tasks get a turn.
 const PORTION: usize = 1_024;
 
-/// Checks the acknowledged values of all links against the store, until the node stops.
+/// Checks the values that links have sent against the store, until the node stops.
 pub(crate) async fn correct(common: Common) {
     loop {
         tokio::time::sleep(PERIOD).await;
