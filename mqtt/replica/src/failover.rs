@@ -124,6 +124,8 @@ pub struct Watcher {
     /// The home's latest epoch, and since when this node has not heard from its primary.
     quiet: Option<(u64, Instant)>,
     demanded_at: Option<Instant>,
+    /// When this node last reached no majority.
+    cut_off_at: Option<Instant>,
 }
 
 impl Watcher {
@@ -139,6 +141,9 @@ impl Watcher {
         if own.status.active_in >= home.epoch {
             self.quiet = None;
             return Step::Rest;
+        }
+        if !facts.reaches_majority() {
+            self.cut_off_at = Some(now);
         }
         if self.quiet.is_none_or(|(epoch, _)| epoch != home.epoch) {
             self.quiet = Some((home.epoch, now));
@@ -274,7 +279,10 @@ impl Watcher {
                 is_reopened && (is_intact || goes_first || status.position > own.status.position)
             }
         };
-        if answers.iter().any(objects) {
+        // After a cut, connections return one by one, so the primary's may only be late.
+        let is_reconnecting = self.cut_off_at.is_some_and(|at| now - at < SUSPECT_AFTER)
+            && answers.iter().any(|(_, it)| matches!(it, Answer::Gone));
+        if is_reconnecting || answers.iter().any(objects) {
             return None;
         }
         let mut next = move_to(home, copy.node);

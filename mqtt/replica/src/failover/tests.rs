@@ -46,6 +46,20 @@ fn mirror_that_is_cut_off_takes_nothing_over() {
 }
 
 #[test]
+fn mirror_that_was_cut_off_gives_the_connection_to_the_primary_time_to_return() {
+    let (mut all, home, start) = (first_is_down(), home(1, &[1, 2]), Instant::now());
+    let (mut watcher, own) = (Watcher::default(), own(2, 0, 5));
+    all[2].is_up = false;
+    watcher.tick(start, &home, &own, &facts(2, &all, 2));
+    all[2].is_up = true;
+    let takes_over = |after| {
+        let answers = [(1, Answer::Gone)];
+        watcher.answered(start + after, &home, &own, &answers, &facts(2, &all, 2)).is_some()
+    };
+    assert_eq!([SUSPECT_AFTER / 2, SUSPECT_AFTER].map(takes_over), [false, true]);
+}
+
+#[test]
 fn restarted_node_resumes_its_only_copy_at_once() {
     let (all, home, now) = (members("-"), home(1, &[1]), Instant::now());
     let (mut watcher, facts, own) = (Watcher::default(), facts(1, &all, 1), own(1, 7, 5));
