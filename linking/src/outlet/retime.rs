@@ -63,10 +63,9 @@ pub(crate) fn incoming(records: &mut [MessageRecord], connected_at_ms: u64) {
     let now_ms = expiry_clock_ms();
     for record in records {
         let at_ms = record.timestamp_ms.saturating_add(ahead_ms).max(0).cast_unsigned();
-        // The age of a message from before a step is corrected wherever it is read.
-        let unknown_ms = stepped_ms.saturating_sub(shift_ms(at_ms));
+        // Also for a time just before the step, because members take it at different moments.
         let age_ms = Some(now_ms.saturating_sub(at_ms)).filter(|it| *it > STEP_MIN_MS);
-        let by_ms = ahead_ms + age_ms.map_or(0, |it| it.min(unknown_ms)).cast_signed();
+        let by_ms = ahead_ms + age_ms.map_or(0, |it| it.min(stepped_ms)).cast_signed();
         if record.retain {
             extend(record, by_ms);
         } else {
