@@ -10,8 +10,8 @@
 pub mod chaos;
 pub mod harness;
 pub mod sim;
-pub mod simulator;
 pub mod sites;
 pub mod streams;
 
 pub use spanmq_test_client as client;
+pub use spanmq_test_emqx as simulator;

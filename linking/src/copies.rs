@@ -2,11 +2,8 @@
 //! outside this crate.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use spanmq_link_protocol::config::BufferMode;
-use spanmq_segment::Room;
 
 use crate::Linking;
 use crate::buffer::{BufferProgress, CopiedBatch};
@@ -72,30 +69,5 @@ impl Linking {
         let was_dropped = self.registry.dropped.lock().contains(link);
         let buffer = self.registry.get(link)?.buffer.read().clone()?;
         Some(buffer.lock().progress(log, was_dropped))
-    }
-
-    /// Appends to the link's buffer the message batches that were recovered from another node's
-    /// lost buffer. Returns the appended records, which the caller must replicate to other nodes
-    /// again, or `None` if the caller should retry later. May block on disk I/O.
-    #[must_use]
-    pub fn adopt(
-        &self,
-        link: &str,
-        log: Option<&str>,
-        batches: Vec<Bytes>,
-    ) -> Option<Vec<CopiedBatch>> {
-        // These messages are acknowledged, and leave the disks only by way of this buffer. They may
-        // therefore use half of the reserve.
-        let space = &self.registry.space;
-        space.wrote(batches.iter().map(|batch| batch.len() as u64).sum());
-        if space.room() == Room::Critical {
-            return None;
-        }
-        let (state, mut copies) = (self.registry.get(link)?, Vec::new());
-        let buffer = state.buffer.read().clone()?;
-        let messages = buffer.lock().adopt(log, batches, &mut copies)?;
-        state.status.matched.fetch_add(messages as u64, Ordering::Relaxed);
-        state.wake();
-        Some(copies)
     }
 }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, stream};
+use spanmq_host::spawn_blocking;
 use spanmq_link_protocol::config::{ParseContext, parse_stored};
 use spanmq_link_protocol::crossing::TransitDemand;
 use spanmq_link_protocol::interest::{LocalSubscription, Source};
 use spanmq_state::State;
 use spanmq_supervisor::ticker;
 use spanmq_topic::{TopicFilter, union};
-use tokio::task::spawn_blocking;
 
 use crate::context::LinkContext;
 use crate::subscriptions::{Changed, Follower};

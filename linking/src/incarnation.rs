@@ -65,7 +65,7 @@ impl Incarnations {
         }
         let (changes, text) = self.text();
         let file = self.file.clone();
-        let writing = tokio::task::spawn_blocking(move || replace_file(&file, text.as_bytes()));
+        let writing = spanmq_host::spawn_blocking(move || replace_file(&file, text.as_bytes()));
         if let Ok(Err(error)) = writing.await {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(

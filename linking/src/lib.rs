@@ -65,7 +65,7 @@ mod trace_steps;
 mod upstream;
 mod warnings;
 
-pub use buffer::{BufferProgress, BufferStats, CopiedBatch, StuckMessages};
+pub use buffer::{BufferProgress, BufferStats, CopiedBatch, Portion, StuckMessages};
 pub use cap::InboundMeter;
 pub use client::Stage;
 pub use copies::BufferCopies;
@@ -75,6 +75,7 @@ pub use hub::ReportedState;
 pub use inbound::{ControlPublish, ControlReply, InboundClient, OnReplies};
 pub use inbound_counters::InboundCounters;
 pub use latency::RecentView;
+pub use order::recovery::{FailureMarks, Recovered, Source, failover_marks, has_failed, has_marks};
 pub use pacing::Pacer;
 pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
@@ -91,7 +92,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix::{Actor, Addr};
+use actix::Addr;
 use spanmq_link_protocol::cap::Volume;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::expiry::ExpirySettings;
@@ -475,19 +476,18 @@ impl Linking {
 /// Starts the first thread of the link actors. It ends the process if the reconciler dies, because
 /// changes to the list of links would no longer be applied.
 fn start_actors(common: Common) -> std::io::Result<Addr<Reconciler>> {
-    let ((sender, receiver), runtime) = (std::sync::mpsc::channel(), threads::runtime()?);
-    std::thread::Builder::new().name("links-0".into()).spawn(move || {
-        let critical = Critical("the thread of the links");
-        actix::System::with_tokio_rt(|| runtime).block_on(async move {
-            let reconciler = Reconciler::new(common).start();
-            let _ = sender.send(reconciler.clone());
-            while reconciler.connected() {
-                tokio::time::sleep(LIVENESS_PERIOD).await;
-            }
-            critical.end("has lost its reconciler");
-        });
-    })?;
-    receiver
-        .recv()
-        .map_err(|_| std::io::Error::other("the link actor thread failed during startup"))
+    let thread = threads::start(0)?;
+    let (own, kept) = (thread.clone(), thread.clone());
+    let reconciler = threads::start_actor(&thread, || Reconciler::new(common, own));
+    let watched = reconciler.clone();
+    let watch = async move {
+        // The thread ends with its last handle, and the reconciler has all the others.
+        let (_thread, critical) = (kept, Critical("the thread of the links"));
+        while watched.connected() {
+            tokio::time::sleep(LIVENESS_PERIOD).await;
+        }
+        critical.end("has lost its reconciler");
+    };
+    thread.run(|| drop(actix::spawn(watch)));
+    Ok(reconciler)
 }

@@ -49,7 +49,7 @@ impl Outlet {
         if link.has_budget() {
             limits.volume = limits.volume.min(state.status.server().meter.volume_left());
         }
-        let holds = common.registry.marks.holds(&link.name, || common.clock_offset_ms());
+        let holds = common.registry.marks.holds(&link.name);
         let place = (self.generation, self.connection());
         let mut fetched = self.buffer.lock().holding(holds).fetch(place, limits, now);
         if fetched.wakes {

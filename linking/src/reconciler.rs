@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use actix::ResponseFuture;
-use actix::{Actor, Addr, ArbiterHandle, AsyncContext, Context, Handler, Message, Recipient};
+use actix::{Actor, Addr, AsyncContext, Context, Handler, Message, Recipient};
+use spanmq_host::LocalThread;
 use spanmq_link_protocol::config::{LinkConfig, POOL_UNSET, Restarts};
 use spanmq_link_protocol::forward::ConnectionState;
 use spanmq_link_protocol::reason::ReasonWord;
@@ -27,7 +28,7 @@ use crate::probe::{ProbeReport, probe};
 use crate::registry::{LinkEntry, LinkState, Wake, Waker};
 use crate::replicator::{Doubt, RemoteSpoke};
 use crate::sink::{self, SinkActor};
-use crate::threads::Threads;
+use crate::threads::{Threads, start_actor};
 use spanmq_supervisor::{RESTART_PAUSE, record_restart};
 use subscriber::Subscriber;
 
@@ -57,7 +58,7 @@ struct Pooled {
 
 impl Pooled {
     fn start<A>(
-        thread: &ArbiterHandle,
+        thread: &LocalThread,
         outlet: Outlet,
         new: impl FnOnce(Outlet, Arc<AtomicBool>) -> A + Send + 'static,
     ) -> (Self, Waker)
@@ -66,7 +67,7 @@ impl Pooled {
     {
         let (context, woken) = (outlet.context.clone(), Arc::<AtomicBool>::default());
         let flag = woken.clone();
-        let actor = A::start_in_arbiter(thread, |_| new(outlet, flag));
+        let actor = start_actor(thread, || new(outlet, flag));
         let stop = actor.clone().recipient();
         (Self { context, stop }, Waker { woken, actor: actor.recipient() })
     }
@@ -88,9 +89,9 @@ pub(crate) struct Reconciler {
 }
 
 impl Reconciler {
-    pub(crate) fn new(common: Common) -> Self {
+    pub(crate) fn new(common: Common, thread: LocalThread) -> Self {
         let (running, busy) = (HashMap::new(), HashSet::new());
-        Self { common, running, threads: Threads::new(), busy, address: None }
+        Self { common, running, threads: Threads::new(thread), busy, address: None }
     }
 
     fn apply(&mut self, wanted: Vec<LinkEntry>) {

@@ -48,7 +48,7 @@ pub(crate) async fn send(common: Common, connection_of: impl Fn(&str) -> Option<
         let (began, digest) = (Instant::now(), common.ports.cluster.get(|it| it.access().digest()));
         if seen.replace(digest) != Some(digest) {
             let state = common.ports.cluster.get(State::clone);
-            all = tokio::task::spawn_blocking(move || due(&state)).await.unwrap_or_default();
+            all = spanmq_host::spawn_blocking(move || due(&state)).await.unwrap_or_default();
             sent.retain(|login, it| all.get(login) == Some(&it.renewal));
         }
         let send_if_due = |(login, renewal): (&String, &Renewal)| {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use smallvec::SmallVec;
 use spanmq_clock::expiry_clock_ms;
+use spanmq_host::Simulator;
 use spanmq_link_protocol::config::{DispatchStrategy, LinkConfig};
 use spanmq_link_protocol::crossing;
 use spanmq_link_protocol::hub::SiteDemand;
@@ -70,6 +71,8 @@ struct Job {
 struct Jobs {
     waiting: Mutex<JobList>,
     arrived: Condvar,
+    /// Takes the place of `arrived` in a simulation, where the store is a task.
+    notified: tokio::sync::Notify,
 }
 
 #[derive(Default)]
@@ -148,6 +151,10 @@ impl Store {
     pub(crate) fn start(registry: Arc<Registry>) -> std::io::Result<Self> {
         let jobs = Arc::<Jobs>::default();
         let taken = jobs.clone();
+        if let Some(simulator) = spanmq_host::simulator() {
+            tokio::spawn(run_simulated(registry, taken, simulator));
+            return Ok(Self(jobs));
+        }
         std::thread::Builder::new().name("link-store".into()).spawn(move || {
             let _critical = Critical("the writer of the link buffers");
             run(&registry, &taken);
@@ -165,7 +172,9 @@ impl Store {
         waiting.jobs.push(Job { batch, done });
         let is_first = waiting.jobs.len() == 1;
         drop(waiting);
-        if is_first {
+        if spanmq_host::is_simulated() {
+            self.0.notified.notify_one();
+        } else if is_first {
             self.0.arrived.notify_one();
         }
     }
@@ -181,48 +190,67 @@ impl Drop for Store {
 fn run(registry: &Registry, jobs: &Jobs) {
     let mut wakes = Wakes::default();
     while let Some(jobs) = jobs.take(wakes.send()) {
-        #[cfg(feature = "testing")]
-        fail::fail_point!("link-store::round");
-        let (mut batch, mut waiting) = (Vec::new(), Vec::with_capacity(jobs.len()));
-        for job in jobs {
-            let before = batch.len();
-            (job.batch)(&mut batch);
-            waiting.push((batch.len() - before, job.done));
+        store(registry, jobs, &mut wakes);
+    }
+}
+
+async fn run_simulated(registry: Arc<Registry>, jobs: Arc<Jobs>, simulator: &dyn Simulator) {
+    let mut wakes = Wakes::default();
+    loop {
+        match wakes.send() {
+            Some(at) => drop(tokio::time::timeout_at(at.into(), jobs.notified.notified()).await),
+            None => jobs.notified.notified().await,
         }
-        wakes.messages =
-            wakes.messages.saturating_add(u32::try_from(batch.len()).unwrap_or(u32::MAX));
-        let mut kept = vec![Outcome::NoSubscribers; batch.len()];
-        let (copies, mut copied) = (registry.copies.get().filter(|it| it.are_wanted()), Vec::new());
-        if registry.space.is_closed() || copies.is_some_and(|it| !it.have_space()) {
-            refuse_for_space(registry, &mut batch, &mut kept);
-        }
-        for link in links_of(&batch) {
-            if let Some(state) = registry.get(&link) {
-                let mut written = copies.map(|_| Vec::new());
-                append(
-                    &state,
-                    &link,
-                    &registry.signature,
-                    &batch,
-                    &mut kept,
-                    &mut wakes,
-                    written.as_mut(),
-                );
-                copied.extend(written.into_iter().flatten().map(|batch| (link.clone(), batch)));
-            }
-        }
-        registry.space.wrote(batch.iter().map(Outbound::bytes_on_disk).sum());
-        let answer = move |is_safe: bool| {
-            let mut kept = kept
-                .into_iter()
-                .map(|kept| if is_safe { kept } else { Outcome::Refused(REJECTED) });
-            waiting.into_iter().for_each(|(count, done)| done(kept.by_ref().take(count).collect()));
-        };
-        match copies {
-            Some(copies) if !copied.is_empty() => copies.keep(copied, Box::new(answer)),
-            _ => answer(true),
+        tokio::time::sleep(simulator.blocking_time()).await;
+        let taken = std::mem::take(&mut jobs.waiting.lock().jobs);
+        store(&registry, taken, &mut wakes);
+    }
+}
+
+/// Appends the messages of `jobs`, and answers them once their copies are stored.
+fn store(registry: &Registry, jobs: Vec<Job>, wakes: &mut Wakes) {
+    #[cfg(feature = "testing")]
+    fail::fail_point!("link-store::round");
+    let (mut batch, mut waiting) = (Vec::new(), Vec::with_capacity(jobs.len()));
+    for job in jobs {
+        let before = batch.len();
+        (job.batch)(&mut batch);
+        waiting.push((batch.len() - before, job.done));
+    }
+    wakes.messages = wakes.messages.saturating_add(u32::try_from(batch.len()).unwrap_or(u32::MAX));
+    let mut kept = vec![Outcome::NoSubscribers; batch.len()];
+    let (copies, mut copied) = (registry.copies.get().filter(|it| it.are_wanted()), Vec::new());
+    if registry.space.is_closed() || copies.is_some_and(|it| !it.have_space()) {
+        refuse_for_space(registry, &mut batch, &mut kept);
+    }
+    for link in links_of(&batch) {
+        if let Some(state) = registry.get(&link) {
+            let mut written = copies.map(|_| Vec::new());
+            append(&state, &link, &registry.signature, &batch, &mut kept, wakes, written.as_mut());
+            copied.extend(written.into_iter().flatten().map(|batch| (link.clone(), batch)));
         }
     }
+    registry.space.wrote(batch.iter().map(Outbound::bytes_on_disk).sum());
+    let answer = move |is_safe: bool| {
+        let mut kept =
+            kept.into_iter().map(|kept| if is_safe { kept } else { Outcome::Refused(REJECTED) });
+        waiting.into_iter().for_each(|(count, done)| done(kept.by_ref().take(count).collect()));
+    };
+    match copies {
+        Some(copies) if !copied.is_empty() => copies.keep(copied, Box::new(answer)),
+        _ => answer(true),
+    }
+}
+
+/// The time under which a message is buffered. If the clock has jumped since its publication a moment
+/// ago, that is the time before the step, so that its expiry and its timestamp move with the step.
+fn buffered_ms(record: &MessageRecord, now_ms: u64) -> u64 {
+    const ON_THE_WAY_MAX_MS: u64 = 10_000;
+    let published_ms = record.timestamp_ms.cast_unsigned();
+    let corrected_ms = spanmq_clock::corrected_ms(published_ms);
+    let has_jumped =
+        corrected_ms != published_ms && corrected_ms.abs_diff(now_ms) < ON_THE_WAY_MAX_MS;
+    if has_jumped { published_ms } else { now_ms }
 }
 
 /// Refuses the messages that a link would write to disk, and removes them from all their links.
@@ -355,7 +383,7 @@ fn encode(
             let head = Head {
                 lane,
                 qos: record.qos,
-                at_ms,
+                at_ms: buffered_ms(&record, at_ms),
                 ends_ms: record.ends_ms(),
                 is_retained: record.retain,
                 is_traced: spanmq_trace::is_on() && tracer().follows(&record.id),

@@ -52,7 +52,7 @@ impl Follower {
             };
             (self, changed)
         };
-        tokio::task::spawn_blocking(work).await.ok()
+        spanmq_host::spawn_blocking(work).await.ok()
     }
 
     fn read_all(&mut self) -> Changed {

@@ -24,6 +24,7 @@ mod reload;
 mod revocation;
 mod seed;
 mod self_signed;
+mod services;
 mod sessions;
 mod settings;
 #[cfg(feature = "testing")]

@@ -20,8 +20,8 @@ use crate::wiring::links::{LinkPort, LinkingSlot};
 use crate::wiring::retained_writes;
 
 pub(crate) struct Messaging {
-    raft: RaftNode,
-    runtime: Handle,
+    pub(crate) raft: RaftNode,
+    pub(crate) runtime: Handle,
     broker: BrokerSlot,
 }
 

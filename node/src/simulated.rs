@@ -1,30 +1,30 @@
-//! A node for the simulation in `cluster-tests/sim`: Raft, the broker, its homes and the queues to
-//! peers, all on the caller's runtime. It has no listeners, links or API.
+//! A node for the simulation in `cluster-tests/sim`: Raft and the [`Services`], all on the caller's
+//! runtime. It has no listeners and no HTTP server.
 
-use std::sync::Arc;
+use std::time::Duration;
 
-use spanmq_api::HomesInfo;
+use bytes::Bytes;
+use spanmq_api::{HomesInfo, LinkValues};
 use spanmq_config::Inputs;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::RaftNode;
 use spanmq_segment::DiskSpace;
+use spanmq_session::codec::decode_message;
 use spanmq_state::NodeId;
 use spanmq_supervisor::Supervisor;
 use tokio::runtime::Handle;
 
-use crate::homes::Homes;
-use crate::messaging::{Messaging, Started};
-use crate::start::STOP_LIMIT;
+use crate::messaging::Messaging;
+use crate::services::{Services, Sources};
 use crate::validate::{self, Checked};
-use crate::wiring::links::LinkingSlot;
-use crate::{housekeeping, seed, settings};
+use crate::{housekeeping, seed, settings, watch};
 
 /// A running node. Cheap to clone.
 #[derive(Clone)]
 pub struct SimulatedNode {
     pub raft: RaftNode,
     pub broker: BrokerHandle,
-    homes: Arc<Homes>,
+    services: Services,
 }
 
 impl SimulatedNode {
@@ -34,32 +34,52 @@ impl SimulatedNode {
     /// As `spanmq start`.
     pub async fn start(inputs: &Inputs, space: DiskSpace) -> anyhow::Result<Self> {
         let Checked { loaded, access } = validate::read(inputs)?;
-        let (config, runtime) = (&loaded.config, Handle::current());
+        let (config, supervisor) = (&loaded.config, &Supervisor::new(Handle::current()));
+        let clock = watch::resume_clock(config);
         let raft = RaftNode::start_here(settings::raft(config)?).await?;
-        let messaging = Messaging::new(raft.clone(), runtime.clone());
+        let messaging = Messaging::new(raft.clone(), Handle::current());
         raft.ready().await.map_err(anyhow::Error::msg)?;
-        let Started { homes, links, .. } =
-            messaging.start(config, &access, space, LinkingSlot::default()).await?;
-        links.open();
+        watch::persist_clock(clock, supervisor);
+        let services =
+            Services::start(config, messaging, access, space, Sources::default()).await?;
+        let broker = services.port.broker.clone();
         seed::put_limits(&raft, config).await;
-        housekeeping::start(&raft, &homes.broker, &access, config, &Supervisor::new(runtime));
-        Ok(Self { raft, broker: homes.broker.clone(), homes })
+        housekeeping::start(&raft, &broker, &services.port.access, config, supervisor);
+        Ok(Self { raft, broker, services })
     }
 
     /// What `spanmq cluster homes` shows.
     pub async fn homes(&self) -> HomesInfo {
-        self.homes.clone().status().await
+        self.services.port.homes.clone().status().await
+    }
+
+    /// This node's part of what `spanmq link show` shows, for each link.
+    #[must_use]
+    pub fn links(&self, with_metrics: bool) -> Vec<LinkValues> {
+        spanmq_api::link_values(&*self.services.port, with_metrics)
+    }
+
+    /// The topics and payloads in this node's store of retained messages.
+    #[must_use]
+    pub fn retained(&self) -> Vec<(String, Bytes)> {
+        let (state, now) = (self.raft.state(), spanmq_clock::Instant::now());
+        let shards = std::iter::successors(Some(state.retained().shard(0)), |(_, next)| {
+            Some(state.retained().shard((*next)?))
+        });
+        let decoded = shards.flat_map(|(values, _)| values).filter_map(|(topic, value)| {
+            let message = decode_message(&value.message.read(), now, Duration::ZERO).ok()?;
+            Some((topic.to_string(), Bytes::copy_from_slice(&message.payload)))
+        });
+        decoded.collect()
     }
 
     /// Moves a home of this node as the balancer does.
     pub fn request_move(&self, home: NodeId, to: NodeId) {
-        self.homes.request_move(home, to);
+        self.services.port.homes.request_move(home, to);
     }
 
     /// Stops as on SIGTERM.
     pub async fn stop(&self) {
-        self.homes.leave(STOP_LIMIT).await;
-        self.homes.stop(STOP_LIMIT).await;
-        self.raft.shutdown().await;
+        self.services.stop(async {}).await;
     }
 }

@@ -5,39 +5,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_api::{Api, ApiConfig, AuditLog};
+use spanmq_api::{Api, ApiConfig};
 use spanmq_auth::Access;
 use spanmq_config::{ClusterName, Config, Inputs, Loaded};
-use spanmq_linking::Linking;
 use spanmq_raft::{Phase, RaftNode};
 use spanmq_supervisor::Supervisor;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::addresses::Announcer;
-use crate::api_port::{ApiPort, QuorumLoss};
-use crate::certificates::Certificates;
-use crate::disk::{self, Disk};
-use crate::file_links::FileLinks;
-use crate::homes::Homes;
-use crate::link_tasks::{follow_links, follow_remotes, report_heartbeats};
+use crate::api_port::ApiPort;
+use crate::disk;
 use crate::log::Log;
-use crate::messaging::{Messaging, Started};
-use crate::query_kind::QueryKind;
+use crate::messaging::Messaging;
 use crate::reload::{Reload, ReloadTargets};
 use crate::seed::{first_administrator, put_limits, rule_sets, seed};
-use crate::settings::{self, https};
+use crate::services::{STOP_LIMIT, Services, Sources};
+use crate::settings::https;
 use crate::validate::Checked;
-use crate::wiring::links::durable::DurableHub;
-use crate::wiring::links::owners::LinkOwners;
-use crate::wiring::links::{LinkingPorts, LinkingSlot};
-use crate::wiring::retained_writes;
 use crate::{
     alarms, bootstrap, housekeeping, link_topics, preflight, revocation, sys_topics, systemd,
     unreachable, watch,
 };
-
-/// How long shutdown waits for clients to be disconnected cleanly.
-pub(crate) const STOP_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs a node until it is asked to stop.
 ///
@@ -165,10 +153,7 @@ struct Node {
     config: Config,
     raft: RaftNode,
     announcer: Arc<Announcer>,
-    linking: Arc<Linking>,
-    link_owners: Arc<LinkOwners>,
-    homes: Arc<Homes>,
-    audit: Arc<AuditLog>,
+    services: Services,
     api: Api,
 }
 
@@ -192,52 +177,24 @@ impl Node {
         // mostly empty buffers of the parts below, and it would stay resident.
         mimalloc::collect(true);
         watch::persist_clock(clock, &supervisor);
-        let (space, linking_slot) = (disk::space(&config), LinkingSlot::default());
-        let Started { homes, peers, links: link_port } =
-            messaging.start(&config, &access, space, linking_slot.clone()).await?;
-        let broker = homes.broker.clone();
+        let sources = Sources { file: reload.inputs.file.as_deref(), https: https.clone() };
+        let space = disk::space(&config);
+        let services = Services::start(&config, messaging, access, space, sources).await?;
+        let Services { port, peers, .. } = &services;
+        let (port, homes, broker) = (port.clone(), &port.homes, port.broker.clone());
         let crls = revocation::watch(&broker, &config, &supervisor);
         crate::self_signed::follow(&raft, &broker, &supervisor);
         sys_topics::start(&raft, &broker, &supervisor);
-        let linking = start_linking(&config, &raft, &homes, &runtime, &supervisor)?;
-        linking_slot.get_or_init(|| linking.clone());
-        let link_owners = LinkOwners::start(
-            &raft,
-            &broker,
-            homes.watch_aside(),
-            config.session.balance,
-            &supervisor,
-        );
-        follow_links(&raft, &linking, link_port, link_owners.clone(), &config, &supervisor);
         let announcer = Announcer::new(&config, &raft, &broker);
-        let parts = (raft.clone(), broker.clone(), linking.clone());
-        let audit = Arc::new(AuditLog::open(&config.node.data_dir.join("audit"))?);
-        let port = Arc::new(ApiPort {
-            raft: raft.clone(),
-            linking: linking.clone(),
-            broker: broker.clone(),
-            homes: homes.clone(),
-            access,
-            audit: audit.clone(),
-            name: config.node.name.as_str().into(),
-            cluster: config.cluster.name.as_str().into(),
-            file_links: FileLinks::new(&config, reload.inputs.file.as_deref()),
-            quorum_loss: QuorumLoss::default(),
-            history: Arc::default(),
-            health_checks: Default::default(),
-            certificates: Certificates::watch(&config, parts, https.clone(), &supervisor),
-            disk: Disk::watch(&config, homes.space(), &raft, &broker, &linking, &supervisor),
-        });
         reload.on_hangup(ReloadTargets::new(&port, peers.clone(), announcer.clone(), https));
-        serve_questions(&raft, port.clone());
         store_configuration(&raft, &port, &config).await?;
-        alarms::watch(&port, peers, crls, &supervisor);
-        unreachable::watch(&raft, &homes, &supervisor);
+        alarms::watch(&port, peers.clone(), crls, &supervisor);
+        unreachable::watch(&raft, homes, &supervisor);
         housekeeping::start(&raft, &broker, &port.access, &config, &supervisor);
         link_topics::publish(port.clone(), broker.clone(), &supervisor);
         let sockets = sockets.map_or_else(|| bootstrap::bind(&api), Ok)?;
         let api = spanmq_api::serve(ApiConfig { dashboard_dir, ..api }, sockets, port)?;
-        Ok(Self { config, raft, announcer, linking, link_owners, homes, audit, api })
+        Ok(Self { config, raft, announcer, services, api })
     }
 
     /// Reports the node's listen addresses: to the cluster, on standard output, and in
@@ -278,29 +235,10 @@ impl Node {
         systemd::stopping();
         #[cfg(feature = "testing")]
         let _ = spanmq_host::spawn_blocking(|| fail::fail_point!("node::stop")).await;
-        self.link_owners.leave().await;
-        // The links still run, so that they can send what the moving clients have published.
-        self.homes.leave(STOP_LIMIT).await;
-        self.linking.stop().await;
-        self.homes.stop(STOP_LIMIT).await;
-        self.api.stop().await;
-        let (linking, audit) = (self.linking, self.audit);
-        let _ = spanmq_host::spawn_blocking(move || {
-            linking.close_buffers();
-            audit.close();
-        })
-        .await;
-        self.raft.shutdown().await;
-        self.homes.broker.end_threads(STOP_LIMIT).await;
+        self.services.stop(self.api.stop()).await;
+        self.services.port.broker.end_threads(STOP_LIMIT).await;
         tracing::info!("stopped");
     }
-}
-
-fn serve_questions(raft: &RaftNode, port: Arc<ApiPort>) {
-    raft.peers().on_query(QueryKind::ApiQuestion, move |_, body| {
-        let port = port.clone();
-        async move { Ok(spanmq_api::answer(&*port, &body).await.unwrap_or_default().into()) }
-    });
 }
 
 /// Completes on SIGTERM or SIGINT; a second signal exits the process immediately. With
@@ -339,28 +277,4 @@ fn stop_requests(exit_with_stdin: bool) -> impl Future<Output = ()> {
             std::process::exit(130);
         });
     }
-}
-
-fn start_linking(
-    config: &Config,
-    raft: &RaftNode,
-    homes: &Arc<Homes>,
-    runtime: &tokio::runtime::Handle,
-    supervisor: &Supervisor,
-) -> anyhow::Result<Arc<Linking>> {
-    let ports = Arc::new(LinkingPorts {
-        broker: homes.broker.clone(),
-        raft: raft.clone(),
-        durable: DurableHub::start(raft, supervisor),
-        node: config.node.name.as_str().into(),
-    });
-    let signature = crate::wiring::links::policy::signature(raft);
-    let settings = settings::linking(config, raft.id(), signature, homes.space().clone());
-    let linking = Arc::new(Linking::start(&settings, ports.ports(), runtime.clone())?);
-    homes.copy_link_buffers(&linking);
-    crate::wiring::links::cluster_port::serve(raft, linking.clone());
-    follow_remotes(raft, &linking, supervisor);
-    retained_writes::follow_backdated(raft, &linking, supervisor);
-    report_heartbeats(raft, &linking, config.links.actor_ttl, supervisor);
-    Ok(linking)
 }

@@ -26,6 +26,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-compress", 0),
     // The test client is in the lowest layer, so that it cannot share codec bugs with the broker.
     ("spanmq-test-client", 0),
+    ("spanmq-test-checks", 0),
     ("spanmq-queue", 1),
     ("spanmq-trace", 1),
     ("spanmq-session", 2),
@@ -49,6 +50,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-auth", 6),
     ("spanmq-demo", 6),
     ("spanmq", 7),
+    ("spanmq-test-emqx", 7),
     ("cluster-tests", 8),
     ("spanmq-sim", 8),
     ("spanmq-bench", 8),

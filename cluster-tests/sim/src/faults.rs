@@ -6,14 +6,17 @@ use std::time::Duration;
 use anyhow::Context as _;
 use spanmq::SimulatedNode;
 
-use crate::cluster::Cluster;
-use crate::files;
 use crate::machines::{self, Disk, name};
-use crate::plan::{Damage, Fault, Machine, Outage, Round, Timed};
+use crate::plan::{Cluster, Damage, Fault, Machine, Outage, Round, Timed};
+use crate::world::World;
+use crate::{files, line};
 
 const DRAINED_PER_SECOND: u32 = 100;
+const MINUTE_MS: i64 = 60_000;
+const BOOTS_BEHIND_MS: i64 = 180 * MINUTE_MS;
+const SLOW_LINE_LATENCY: Duration = Duration::from_millis(300);
 
-impl Cluster {
+impl World {
     pub(crate) fn play(&mut self, round: &Round) -> anyhow::Result<()> {
         let loses_data = round.faults.iter().any(|it| it.fault.loses_data());
         if loses_data {
@@ -30,6 +33,7 @@ impl Cluster {
             self.run_to(start + at)?;
             let verb = if begins { "begins" } else { "ends" };
             tracing::info!("==== {:.3} s: {fault:?} {verb}", self.sim.elapsed().as_secs_f64());
+            self.clients.history.borrow_mut().fault(fault, begins, self.sim.elapsed());
             if begins { self.begin(fault)? } else { self.end(fault)? }
         }
         if loses_data { self.until_healthy() } else { self.run_for(round.pause) }
@@ -45,7 +49,10 @@ impl Cluster {
     fn begin(&mut self, fault: Fault) -> anyhow::Result<()> {
         match fault {
             Fault::Kill(node) => self.kill(node)?,
-            Fault::KillAll => (0..self.nodes.len()).try_for_each(|node| self.kill(node))?,
+            Fault::KillAll(cluster) => {
+                self.plan.nodes(cluster).try_for_each(|node| self.kill(node))?;
+                self.set_emqx_down(cluster, true);
+            }
             Fault::PowerOff(node) => self.power_off(node)?,
             Fault::Stop(node) => self.nodes[node].stop(),
             Fault::Isolate(node, outage) => {
@@ -61,6 +68,18 @@ impl Cluster {
             Fault::Move(from, to) => self.request_moves(from, to),
             Fault::Damage(node, damage) => self.damage(node, damage)?,
             Fault::Replace(node) => self.power_off(node)?,
+            Fault::ClockStep(node, minutes) => machines::set_clock(node, minutes * MINUTE_MS),
+            Fault::BootBehind(node) => {
+                self.kill(node)?;
+                files::reboot(&self.nodes[node].data())?;
+                machines::set_clock(node, -BOOTS_BEHIND_MS);
+                self.restart(node);
+            }
+            Fault::CutLine(outage, true) => self.lines().for_each(|(a, b)| self.cut(a, b, outage)),
+            Fault::CutLine(outage, false) => self.lines().for_each(|(a, b)| self.cut(b, a, outage)),
+            Fault::SlowLine => self.slow_lines(true),
+            Fault::DisableHalf => self.enable_remote_half(false)?,
+            Fault::Busy => self.emqx.iter().for_each(|it| it.set_busy(true)),
         }
         Ok(())
     }
@@ -68,7 +87,10 @@ impl Cluster {
     fn end(&mut self, fault: Fault) -> anyhow::Result<()> {
         match fault {
             Fault::Kill(node) | Fault::Damage(node, _) => self.restart(node),
-            Fault::KillAll => (0..self.nodes.len()).for_each(|node| self.restart(node)),
+            Fault::KillAll(cluster) => {
+                self.plan.nodes(cluster).for_each(|node| self.restart(node));
+                self.set_emqx_down(cluster, false);
+            }
             Fault::PowerOff(node) => self.power_on(node),
             Fault::Stop(node) => {
                 let has_stopped = |it: &mut Self| Ok(!it.nodes[node].is_stopping());
@@ -81,14 +103,37 @@ impl Cluster {
                 machines::set_disk(node, Disk::Healthy);
             }
             Fault::Drain(node) => drop(self.nodes[node].ask(async |it| it.broker.end_drain())),
-            Fault::Move(..) => {}
+            Fault::Move(..) | Fault::ClockStep(..) => {}
             Fault::Replace(node) => self.replace(node)?,
+            Fault::BootBehind(node) => machines::set_clock(node, BOOTS_BEHIND_MS),
+            Fault::CutLine(..) => self.lines().for_each(|(a, b)| self.repair(a, b)),
+            Fault::SlowLine => self.slow_lines(false),
+            Fault::DisableHalf => self.enable_remote_half(true)?,
+            Fault::Busy => self.emqx.iter().for_each(|it| it.set_busy(false)),
         }
         Ok(())
     }
 
     fn others(&self, node: Machine) -> impl Iterator<Item = Machine> + use<> {
-        (0..self.nodes.len()).filter(move |other| *other != node)
+        self.plan.nodes(self.plan.cluster_of(node)).filter(move |other| *other != node)
+    }
+
+    /// Each machine of `a` with each of `b`.
+    fn lines(&self) -> impl Iterator<Item = (Machine, Machine)> + use<> {
+        let remote = self.plan.machines(Cluster::B);
+        self.plan.machines(Cluster::A).flat_map(move |a| remote.clone().map(move |b| (a, b)))
+    }
+
+    fn slow_lines(&self, is_slow: bool) {
+        line::set_slow(is_slow);
+        let latency = if is_slow { SLOW_LINE_LATENCY } else { self.plan.latency_max };
+        self.lines().for_each(|(a, b)| self.sim.set_link_latency(name(a), name(b), latency));
+    }
+
+    fn set_emqx_down(&mut self, cluster: Cluster, is_down: bool) {
+        if let Some(emqx) = self.emqx.as_ref().filter(|_| cluster == Cluster::B) {
+            emqx.set_down(&mut self.sim, is_down);
+        }
     }
 
     fn kill(&mut self, node: Machine) -> anyhow::Result<()> {
@@ -138,9 +183,10 @@ impl Cluster {
         self.kill(machine)?;
         let node = &self.nodes[machine];
         Ok(match damage {
-            Damage::LostTail => files::cut_journals(&node.data()),
+            Damage::LostTail => files::cut_logs(&node.data()),
             Damage::OldBackup => files::restore_journals(&node.data(), &node.backup()),
-            Damage::Emptied => files::restore_journals(&node.data(), &node.data().join("nothing")),
+            Damage::Emptied => files::restore_journals(&node.data(), &node.data().join("nothing"))
+                .and_then(|()| files::remove_link_buffers(&node.data())),
         }?)
     }
 

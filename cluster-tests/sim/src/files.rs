@@ -42,10 +42,30 @@ pub(crate) fn restore_journals(data: &Path, backup: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Cuts the newest file of each journal in a data folder at a random place.
-pub(crate) fn cut_journals(data: &Path) -> io::Result<()> {
+/// The folders with the logs of all link buffers.
+fn link_logs(data: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut logs = Vec::new();
+    for link in entries(&data.join("links"))? {
+        logs.extend(entries(&link.join("classes"))?);
+        logs.extend(Some(link.join("buffer")).filter(|it| it.exists()));
+    }
+    Ok(logs)
+}
+
+pub(crate) fn remove_link_buffers(data: &Path) -> io::Result<()> {
+    link_logs(data)?.iter().try_for_each(fs::remove_dir_all)
+}
+
+/// Makes the node believe that its machine has rebooted, by changing the boot ID that it has saved.
+pub(crate) fn reboot(data: &Path) -> io::Result<()> {
+    let file = data.join("clock");
+    fs::read_to_string(&file).map_or(Ok(()), |text| fs::write(file, text.replacen(' ', " old-", 1)))
+}
+
+/// Cuts the newest file of each journal and link buffer in a data folder at a random place.
+pub(crate) fn cut_logs(data: &Path) -> io::Result<()> {
     let [first, others] = JOURNALS.map(|name| data.join(name));
-    for journal in entries(&others)?.iter().chain([&first]) {
+    for journal in &[entries(&others)?, vec![first], link_logs(data)?].concat() {
         let is_segment = |path: &PathBuf| path.extension().is_some_and(|it| it == "seg");
         if let Some(newest) = entries(journal)?.into_iter().rfind(is_segment) {
             let file = fs::OpenOptions::new().write(true).open(newest)?;

@@ -1,58 +1,209 @@
-//! What the clients have sent and received, and the guarantees that it must meet.
+//! What the clients have sent and received, and when the faults were active.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::{Add, Range};
+use std::time::Duration;
+
+use spanmq::SimulatedNode;
+use spanmq_session::DropReason;
+use spanmq_test_checks::state::{Truth, Value};
+
+use crate::plan::{Cluster, Fault};
+
+/// A receiver that gets nothing for this long may be away, while its messages are queued.
+const PAUSE_US: u64 = 300_000;
+
+pub(crate) const WILL_FILTER: &str = "wills/#";
 
 /// A message: the index of its publisher, and its number among that publisher's messages.
 pub(crate) type Id = (u8, u32);
 
-#[derive(Debug, Clone, Copy)]
-struct Sent {
-    qos: u8,
-    /// The publisher's connection that carried it; `None` if there were several.
-    connection: Option<u32>,
-    is_acknowledged: bool,
+/// The start of each payload.
+#[derive(Debug, Clone, Copy, Hash)]
+pub(crate) enum Payload {
+    Message(Id),
+    /// A device's retained value with its number.
+    Value(u32),
+    /// The will of the connection with this number.
+    Will(u32),
+    Empty,
 }
 
-/// A subscriber, or all members of a shared group.
-#[derive(Debug)]
-struct Receiver {
-    name: String,
-    qos: u8,
-    is_group: bool,
+impl Payload {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let (kind, number) = match self {
+            Self::Message(id) => id,
+            Self::Value(number) => (b'v', number),
+            Self::Will(number) => (b'w', number),
+            Self::Empty => return Vec::new(),
+        };
+        [&[kind][..], &number.to_be_bytes()].concat()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Self {
+        let Some([kind, number @ ..]) = bytes.first_chunk::<5>() else { return Self::Empty };
+        match (*kind, u32::from_be_bytes(*number)) {
+            (b'v', number) => Self::Value(number),
+            (b'w', number) => Self::Will(number),
+            id => Self::Message(id),
+        }
+    }
+
+    pub(crate) fn value(self) -> Value {
+        match self {
+            Self::Value(number) => Value::Message(number.into()),
+            Self::Will(number) => Value::Will(number.into()),
+            Self::Message(_) | Self::Empty => Value::Nothing,
+        }
+    }
+}
+
+/// The messages that nodes have counted as given up.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Dropped {
+    pub(crate) by_queues: u64,
+    /// Without those that `latest` has replaced.
+    pub(crate) by_links: u64,
+}
+
+impl Dropped {
+    pub(crate) fn of(node: &SimulatedNode) -> Self {
+        let by_link = |metrics: &serde_json::Value| {
+            metrics["forwarding"]["dropped_queue_full"].as_u64().expect("a link has this metric")
+        };
+        let links =
+            node.links(true).into_iter().filter_map(|it| serde_json::from_str(&it.metrics?).ok());
+        let dropped = &node.broker.metrics().dropped;
+        let reasons = [DropReason::QueueFull, DropReason::Evicted];
+        let by_queues = reasons.map(|it| dropped[it as usize].get()).iter().sum();
+        Self { by_queues, by_links: links.map(|it| by_link(&it)).sum() }
+    }
+}
+
+impl Add for Dropped {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            by_queues: self.by_queues + other.by_queues,
+            by_links: self.by_links + other.by_links,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sent {
+    pub(crate) at_us: u64,
+    /// The publisher's connections on which it was sent first and last.
+    pub(crate) connections: (u64, u64),
+    pub(crate) is_acknowledged: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// It gets the publishers' messages, with at most this QoS.
+    Subscriber(u8),
+    /// All members of a shared group together.
+    #[default]
+    Group,
+    /// It gets the devices' values and wills.
+    Watcher,
+    /// It gets everything that crosses the link, as that arrives.
+    Emqx,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Receiver {
+    pub(crate) name: String,
+    pub(crate) cluster: Cluster,
+    pub(crate) role: Role,
     /// Its messages in the order of their first arrival.
-    order: Vec<Id>,
-    counts: BTreeMap<Id, u32>,
+    pub(crate) order: Vec<Id>,
+    /// When each has first arrived, and how often in all.
+    pub(crate) arrivals: BTreeMap<Id, (u64, u32)>,
+    /// The messages that have arrived again, and when.
+    pub(crate) repeats: Vec<(Id, u64)>,
+    /// The last message on each topic of the devices.
+    pub(crate) values: BTreeMap<String, Value>,
+    /// For each topic whose last message is older than an earlier one: when it can have entered
+    /// the receiver's queue.
+    pub(crate) late_values: BTreeMap<String, Range<u64>>,
+    /// When the last message arrived, and when the last pause between two began.
+    quiet_us: (u64, u64),
+    /// The highest number on each topic of the devices; a deletion is higher than any.
+    newest: BTreeMap<String, u32>,
+    /// The sensors whose wills have arrived.
+    pub(crate) wills: BTreeSet<u32>,
+}
+
+impl Receiver {
+    fn note_lateness(&mut self, topic: &str, payload: Payload) {
+        let ((last_us, pause_us), now_us) = (self.quiet_us, now_us());
+        self.quiet_us = (now_us, if now_us > last_us + PAUSE_US { last_us } else { pause_us });
+        self.late_values.remove(topic);
+        let number = match payload {
+            Payload::Message(_) | Payload::Will(_) => return,
+            Payload::Value(number) => number,
+            Payload::Empty => u32::MAX,
+        };
+        let newest = self.newest.entry(topic.to_owned()).or_default();
+        *newest = number.max(*newest);
+        self.late_values
+            .extend((number < *newest).then(|| (topic.into(), self.quiet_us.1..now_us)));
+    }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    sent: BTreeMap<Id, Sent>,
-    receivers: Vec<Receiver>,
-    problems: Vec<String>,
+    pub(crate) sent: BTreeMap<Id, Sent>,
+    pub(crate) receivers: Vec<Receiver>,
+    /// What each topic of the devices must hold, and since when.
+    pub(crate) truths: BTreeMap<String, (Truth, u64)>,
+    /// The sensors that a node has accepted, and when.
+    pub(crate) due_wills: BTreeMap<u32, u64>,
+    pub(crate) faults: Vec<(Fault, Range<u64>)>,
+    /// When which link has reported `running`, although its remote was down.
+    pub(crate) running: Vec<(u64, String)>,
+    /// From this time on, each cluster knows the subscriptions of its remotes.
+    pub(crate) linked_us: u64,
+    /// The broken guarantees that clients have noticed.
+    pub(crate) problems: Vec<String>,
     /// A hash of all events and their times. Two runs of one seed have the same.
     trace: DefaultHasher,
 }
 
+pub(crate) fn micros(time: Duration) -> u64 {
+    time.as_micros().try_into().expect("a run is short")
+}
+
+fn now_us() -> u64 {
+    micros(turmoil::sim_elapsed().unwrap_or_default())
+}
+
 impl History {
-    /// Adds a receiver that must get all messages, and returns its index.
-    pub(crate) fn add_receiver(&mut self, name: &str, qos: u8, is_group: bool) -> usize {
-        let (name, order, counts) = (name.to_owned(), Vec::new(), BTreeMap::new());
-        self.receivers.push(Receiver { name, qos, is_group, order, counts });
+    /// Adds a receiver, and returns its index.
+    pub(crate) fn add_receiver(&mut self, name: &str, cluster: Cluster, role: Role) -> usize {
+        self.receivers.push(Receiver {
+            name: name.to_owned(),
+            cluster,
+            role,
+            ..Receiver::default()
+        });
         self.receivers.len() - 1
     }
 
     pub(crate) fn note(&mut self, event: impl Hash) {
-        (turmoil::sim_elapsed(), event).hash(&mut self.trace);
+        (now_us(), event).hash(&mut self.trace);
     }
 
     pub(crate) fn trace(&self) -> u64 {
         self.trace.finish()
     }
 
-    pub(crate) fn sent(&mut self, id: Id, qos: u8, connection: u32) {
-        let first = Sent { qos, connection: Some(connection), is_acknowledged: false };
-        self.sent.entry(id).and_modify(|sent| sent.connection = None).or_insert(first);
+    pub(crate) fn sent(&mut self, id: Id, connection: u64) {
+        let first = Sent { at_us: now_us(), connections: (connection, 0), is_acknowledged: false };
+        self.sent.entry(id).or_insert(first).connections.1 = connection;
     }
 
     pub(crate) fn acknowledged(&mut self, id: Id) {
@@ -60,101 +211,62 @@ impl History {
         self.sent.entry(id).and_modify(|sent| sent.is_acknowledged = true);
     }
 
-    pub(crate) fn received(&mut self, receiver: usize, id: Id) {
-        self.note((receiver, id));
-        let Receiver { order, counts, .. } = &mut self.receivers[receiver];
-        let count = counts.entry(id).or_default();
-        order.extend((*count == 0).then_some(id));
-        *count += 1;
+    pub(crate) fn all_acknowledged(&self) -> impl Iterator<Item = Id> {
+        self.sent.iter().filter(|(_, sent)| sent.is_acknowledged).map(|(id, _)| *id)
+    }
+
+    pub(crate) fn received(&mut self, receiver: usize, topic: &str, payload: &[u8]) {
+        let payload = Payload::decode(payload);
+        self.note((receiver, topic, payload));
+        self.receivers[receiver].note_lateness(topic, payload);
+        let Receiver { name, order, arrivals, repeats, values, wills, .. } =
+            &mut self.receivers[receiver];
+        tracing::debug!(client = name, topic, ?payload, "received");
+        match payload {
+            Payload::Message(id) => {
+                let (_, count) = arrivals.entry(id).or_insert((now_us(), 0));
+                order.extend((*count == 0).then_some(id));
+                repeats.extend((*count > 0).then(|| (id, now_us())));
+                *count += 1;
+            }
+            Payload::Will(sensor) if spanmq_test_checks::matches(WILL_FILTER, topic) => {
+                wills.insert(sensor);
+            }
+            _ => drop(values.insert(topic.to_owned(), payload.value())),
+        }
+    }
+
+    /// Notes what a topic must hold from now on. With `None`, that is unknown.
+    pub(crate) fn set_truth(&mut self, topic: &str, truth: Option<Truth>) {
+        self.truths.remove(topic);
+        self.truths.extend(truth.map(|it| (topic.to_owned(), (it, now_us()))));
+    }
+
+    pub(crate) fn will_is_due(&mut self, sensor: u32) {
+        self.due_wills.insert(sensor, now_us());
+    }
+
+    pub(crate) fn fault(&mut self, fault: Fault, begins: bool, at: Duration) {
+        if begins {
+            return self.faults.push((fault, micros(at)..u64::MAX));
+        }
+        let open = self.faults.iter_mut().find(|(it, time)| *it == fault && time.end == u64::MAX);
+        open.into_iter().for_each(|(_, time)| time.end = micros(at));
+    }
+
+    pub(crate) fn is_remote_down(&self) -> bool {
+        self.faults
+            .iter()
+            .any(|(it, time)| *it == Fault::KillAll(Cluster::B) && time.end == u64::MAX)
+    }
+
+    pub(crate) fn running(&mut self, link: String) {
+        self.running.push((now_us(), link));
     }
 
     /// Records a broken guarantee that a client has noticed.
     pub(crate) fn fail(&mut self, problem: String) {
         tracing::error!("{problem}");
         self.problems.push(problem);
-    }
-
-    pub(crate) fn all_acknowledged(&self) -> impl Iterator<Item = Id> {
-        self.sent.iter().filter(|(_, sent)| sent.is_acknowledged).map(|(id, _)| *id)
-    }
-
-    /// Describes the first receiver that lacks acknowledged messages.
-    pub(crate) fn missing(&self) -> Option<String> {
-        self.receivers.iter().find_map(|Receiver { name, counts, .. }| {
-            let missing =
-                Vec::from_iter(self.all_acknowledged().filter(|id| !counts.contains_key(id)));
-            let first = missing.first()?;
-            Some(format!(
-                "{name} has lost {} acknowledged messages, first {first:?}",
-                missing.len()
-            ))
-        })
-    }
-
-    /// The first broken guarantee. Homes without copies may reorder and repeat messages.
-    pub(crate) fn problem(&self, has_copies: bool) -> Option<String> {
-        let strict = self.receivers.iter().filter(|it| has_copies && !it.is_group);
-        let mut others = strict.filter_map(|it| self.duplicate(it).or_else(|| self.reordered(it)));
-        self.problems.first().cloned().or_else(|| self.missing()).or_else(|| others.next())
-    }
-
-    fn duplicate(&self, Receiver { name, qos, counts, .. }: &Receiver) -> Option<String> {
-        counts.iter().filter(|(_, count)| **count > 1).find_map(|(id, count)| {
-            let qos = Some(self.sent.get(id)?.qos.min(*qos)).filter(|qos| *qos != 1)?;
-            Some(format!("{name} has got the QoS {qos} message {id:?} {count} times"))
-        })
-    }
-
-    fn reordered(&self, Receiver { name, order, .. }: &Receiver) -> Option<String> {
-        let mut seen = BTreeMap::<_, BTreeSet<u32>>::new();
-        order.iter().find_map(|id @ (publisher, number)| {
-            let sent = self.sent.get(id).filter(|sent| sent.is_acknowledged || sent.qos == 0)?;
-            let earlier = seen.entry((publisher, sent.connection?)).or_default();
-            earlier.insert(*number);
-            let newest = earlier.last().filter(|it| *it > number)?;
-            Some(format!("{name} has got {id:?} after {:?}", (publisher, newest)))
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The problem if messages 1 to 3 are acknowledged at `qos`, and a subscriber gets `received`.
-    fn problem(qos: u8, received: &[u32], has_copies: bool) -> Option<String> {
-        let mut history = History::default();
-        let receiver = history.add_receiver("s", 2, false);
-        for number in 1..=3 {
-            history.sent((0, number), qos, 0);
-            history.acknowledged((0, number));
-        }
-        history.sent((0, 4), qos, 0);
-        received.iter().for_each(|number| history.received(receiver, (0, *number)));
-        history.problem(has_copies)
-    }
-
-    #[test]
-    fn acknowledged_message_must_arrive_with_or_without_copies() {
-        for has_copies in [true, false] {
-            assert_eq!(problem(1, &[1, 2, 3], has_copies), None);
-            let lost = "s has lost 1 acknowledged messages, first (0, 2)";
-            assert_eq!(problem(1, &[1, 3, 4], has_copies).as_deref(), Some(lost));
-        }
-    }
-
-    #[test]
-    fn only_qos_1_may_arrive_twice_in_a_home_with_copies() {
-        let twice = [1, 2, 1, 3];
-        assert_eq!([problem(1, &twice, true), problem(2, &twice, false)], [None, None]);
-        for qos in [0, 2] {
-            assert!(problem(qos, &twice, true).is_some_and(|it| it.contains("(0, 1) 2 times")));
-        }
-    }
-
-    #[test]
-    fn first_arrivals_keep_their_order_in_a_home_with_copies() {
-        assert_eq!(problem(1, &[1, 3, 2], true).as_deref(), Some("s has got (0, 2) after (0, 3)"));
-        assert_eq!(problem(1, &[1, 3, 2], false), None);
     }
 }

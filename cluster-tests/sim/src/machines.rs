@@ -1,28 +1,33 @@
-//! The simulated machines, as the nodes see them: their connections, and the state of their disks.
+//! The simulated machines, as the nodes see them: their connections, their clocks, and the state of their disks.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
+use spanmq_clock::NodeClocks;
 use spanmq_host::{Connection, Simulator};
 use spanmq_segment::{DiskSpace, DiskUsage, Faults, WriteFault};
 use tokio::runtime::{self, Handle};
 use turmoil::net::{TcpListener, TcpStream};
 
+use crate::line::Line;
 use crate::plan::Machine;
 
 pub(crate) const MQTT_PORT: u16 = 1883;
 /// A `--dev` node has a loopback address, so its port tells its machine: this number plus the index.
 const FIRST_CLUSTER_PORT: u16 = 7000;
+/// The same for the address at which links reach a machine's MQTT port.
+const FIRST_LINK_PORT: u16 = 8000;
 /// So small that journals have short files, and are cleaned during a run.
 const RESERVE_BYTES: u64 = 4 << 20;
 const DISK_BYTES: u64 = 1 << 30;
-const MACHINES_MAX: usize = 5;
+const MACHINES_MAX: usize = 9;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Disk {
@@ -36,13 +41,15 @@ pub(crate) enum Disk {
 struct State {
     runtime: Option<runtime::Id>,
     disk: Disk,
+    clocks: Option<&'static NodeClocks>,
 }
 
 static MACHINES: Mutex<[State; MACHINES_MAX]> =
-    Mutex::new([State { runtime: None, disk: Disk::Healthy }; MACHINES_MAX]);
+    Mutex::new([State { runtime: None, disk: Disk::Healthy, clocks: None }; MACHINES_MAX]);
 
 /// Makes the nodes of this process use the simulated machines.
 pub(crate) fn install() {
+    spanmq_clock::simulate(|| current().and_then(|machine| MACHINES.lock()[machine].clocks));
     spanmq_host::simulate(Machines);
     spanmq_segment::set_default_faults(Machines);
 }
@@ -56,9 +63,24 @@ pub(crate) fn cluster_address(machine: Machine) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, FIRST_CLUSTER_PORT + machine as u16).into()
 }
 
-/// Notes that the caller's runtime is that of `machine`.
+pub(crate) fn link_address(machine: Machine) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, FIRST_LINK_PORT + machine as u16).into()
+}
+
+/// Notes that the caller's runtime is that of `machine`, and gives it the clocks of a new process.
 pub(crate) fn enter(machine: Machine) {
-    MACHINES.lock()[machine].runtime = Some(Handle::current().id());
+    let (clocks, state) =
+        (&*Box::leak(Box::<NodeClocks>::default()), &mut MACHINES.lock()[machine]);
+    let error_ms = state.clocks.map_or(0, |old| old.wall_error_ms.load(Ordering::Relaxed));
+    clocks.wall_error_ms.store(error_ms, Ordering::Relaxed);
+    (state.runtime, state.clocks) = (Some(Handle::current().id()), Some(clocks));
+}
+
+/// Sets a machine's wall clock forwards, or backwards if `by_ms` is negative.
+pub(crate) fn set_clock(machine: Machine, by_ms: i64) {
+    let mut machines = MACHINES.lock();
+    let clocks = machines[machine].clocks.get_or_insert_with(|| Box::leak(Box::default()));
+    clocks.wall_error_ms.fetch_add(by_ms, Ordering::Relaxed);
 }
 
 /// The machine on which the caller runs.
@@ -102,6 +124,12 @@ impl Simulator for Machines {
         let address = address.parse::<SocketAddr>();
         let connecting = async move {
             let port = address.map_err(io::Error::other)?.port();
+            if let Some(machine) = port.checked_sub(FIRST_LINK_PORT) {
+                let stream = TcpStream::connect((name(machine.into()), MQTT_PORT)).await?;
+                return Ok(
+                    Box::new(Line::new(stream, || current().is_some())) as Box<dyn Connection>
+                );
+            }
             let host = name((port - FIRST_CLUSTER_PORT).into());
             Ok(Box::new(TcpStream::connect((host, port)).await?) as Box<dyn Connection>)
         };

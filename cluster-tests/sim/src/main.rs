@@ -1,24 +1,30 @@
-//! `spanmq-sim`: runs the real code of a cluster and its clients on one thread, with a simulated
+//! `spanmq-sim`: runs the real code of linked clusters and their clients on one thread, with a simulated
 //! network and clock, under the faults that a seed draws (docs/dev/simulation.md).
 //!
 //! | module | job |
 //! |---|---|
-//! | `plan` | draws the faults |
-//! | `machines`, `files`, `node` | a node and the machine under it |
-//! | `clients`, `history` | the load, and the guarantees that it checks |
-//! | `cluster`, `faults`, `run` | plays one plan |
+//! | `plan` | draws the clusters, the link and the faults |
+//! | `machines`, `files`, `line`, `node` | a node and the machine under it |
+//! | `links`, `emqx` | the links, and a remote that behaves like EMQX |
+//! | `clients`, `history`, `log`, `verdict` | the load, its record, and the guarantees that it must meet |
+//! | `world`, `faults`, `run` | plays one plan |
 //! | `process` | gives each seed a process of its own |
 
 mod clients;
-mod cluster;
+mod emqx;
 mod faults;
 mod files;
 mod history;
+mod line;
+mod links;
+mod log;
 mod machines;
 mod node;
 mod plan;
 mod process;
 mod run;
+mod verdict;
+mod world;
 
 use std::io::{Write as _, stdout};
 use std::num::NonZero;
@@ -29,11 +35,12 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
 
+use self::plan::LinkKind;
 use self::process::Finished;
 use self::run::Seeds;
 
 /// The planted bugs that the simulated faults can reach.
-const MUTANTS: [&str; 8] = [
+const MUTANTS: [&str; 18] = [
     "ack-before-copies",
     "old-server-answers",
     "lost-tail-counts",
@@ -42,9 +49,19 @@ const MUTANTS: [&str; 8] = [
     "left-behind-discarded",
     "outdated-wire-read",
     "purged-early",
+    "reordered",
+    "resync-keeps-routes",
+    "retained-clear-skipped",
+    "forwarded-again",
+    "link-resends",
+    "reconnect-given-up",
+    "unmatched-is-final",
+    "undated-value-wins",
+    "shared-will-dropped",
+    "failover-sets-no-mark",
 ];
 
-/// Runs a cluster's real code under deterministic simulation. A seed draws the faults, and gives
+/// Runs the real code of linked clusters under deterministic simulation. A seed draws the faults, and gives
 /// the same run each time.
 #[derive(Parser)]
 #[command(name = "spanmq-sim")]
@@ -58,6 +75,9 @@ struct Args {
     /// Plays the faults of this seed in every run, so that the seeds vary only the timing
     #[arg(long, value_name = "N")]
     plan_of: Option<u64>,
+    /// Gives every plan this kind of link [default: the one that its seed draws]
+    #[arg(long, value_name = "KIND")]
+    link: Option<LinkKind>,
     /// Starts no further seed after this time: 90s, 30m
     #[arg(long, value_parser = humantime::parse_duration)]
     time: Option<Duration>,
@@ -80,7 +100,7 @@ struct Args {
 
 impl Args {
     fn seeds_of(&self, seed: u64) -> Seeds {
-        Seeds { plan: self.plan_of.unwrap_or(seed), timing: seed }
+        Seeds { plan: self.plan_of.unwrap_or(seed), timing: seed, link: self.link }
     }
 }
 
@@ -158,14 +178,15 @@ fn play(seed: u64, args: &Args) -> anyhow::Result<Finished> {
 }
 
 fn report(Finished { outcome, kept }: &Finished, args: &Args) -> anyhow::Result<()> {
-    let run::Outcome { seed, trace, simulated_s, acknowledged, epochs, problem } = outcome;
+    let run::Outcome { seed, trace, link, simulated_s, acknowledged, epochs, problem } = outcome;
     let mut out = stdout().lock();
     if args.output == Format::Json {
         let mut line = serde_json::json!(outcome);
         line["folder"] = serde_json::json!(kept);
         return Ok(writeln!(out, "{line}")?);
     }
-    let counts = format!("{simulated_s} s, {acknowledged} messages, {epochs} new epochs");
+    let counts =
+        format!("link {link}, {simulated_s} s, {acknowledged} messages, {epochs} new epochs");
     match problem {
         Some(problem) => writeln!(out, "seed {seed}: FAILED: {problem}")?,
         None => writeln!(out, "seed {seed}: passed: {counts}, trace {trace}")?,

@@ -18,11 +18,14 @@ use tokio::sync::{mpsc, oneshot};
 use turmoil::Sim;
 use turmoil::net::TcpStream;
 
+use crate::history::Dropped;
 use crate::plan::{Machine, Plan};
 use crate::{files, machines};
 
 /// How long the writer of the Raft log may take to close its files.
 const EXIT_TIME: Duration = Duration::from_millis(20);
+
+const RULES: &str = "acl.conf";
 
 type Work = Box<dyn FnOnce(SimulatedNode) -> LocalBoxFuture<'static, ()>>;
 
@@ -33,6 +36,8 @@ pub(crate) struct Node {
     run: u32,
     inputs: Inputs,
     shared: Rc<Shared>,
+    /// What the earlier runs have counted.
+    dropped: Dropped,
 }
 
 /// What the simulation and a machine's software both use.
@@ -42,6 +47,7 @@ struct Shared {
     inputs: RefCell<Option<Inputs>>,
     /// Present once the node is ready.
     work: RefCell<Option<mpsc::UnboundedSender<Work>>>,
+    node: RefCell<Option<SimulatedNode>>,
     is_stopping: Cell<bool>,
     has_exited: Cell<bool>,
 }
@@ -53,7 +59,14 @@ impl Node {
         let software = shared.clone();
         sim.host(machines::name(machine), move || run(machine, software.clone()));
         let folder = root.join(machines::name(machine));
-        Self { machine, folder, run: 0, inputs: inputs(machine, plan), shared }
+        Self {
+            machine,
+            folder,
+            run: 0,
+            inputs: inputs(machine, plan, root),
+            shared,
+            dropped: Dropped::default(),
+        }
     }
 
     pub(crate) fn data(&self) -> PathBuf {
@@ -70,6 +83,16 @@ impl Node {
 
     pub(crate) fn is_ready(&self) -> bool {
         self.shared.work.borrow().is_some()
+    }
+
+    /// Reads from the node at once, outside its machine, if it is ready. `read` must not use clocks.
+    pub(crate) fn peek<T>(&self, read: impl FnOnce(&SimulatedNode) -> T) -> Option<T> {
+        self.shared.node.borrow().as_ref().map(read)
+    }
+
+    /// The messages that all runs of this node have counted as given up.
+    pub(crate) fn dropped(&self) -> Dropped {
+        self.dropped + self.peek(Dropped::of).unwrap_or_default()
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -101,6 +124,8 @@ impl Node {
         let old = self.data();
         self.run += 1;
         files::copy(&old, &self.data())?;
+        self.dropped = self.dropped();
+        self.shared.node.take();
         self.shared.work.take();
         self.shared.is_stopping.set(false);
         self.shared.has_exited.set(false);
@@ -136,22 +161,36 @@ impl Node {
     }
 }
 
-fn inputs(machine: Machine, plan: &Plan) -> Inputs {
-    let others = (0..plan.nodes).filter(|it| *it != machine);
+/// Writes the access rules that all nodes read.
+pub(crate) fn write_rules(root: &Path) -> io::Result<()> {
+    let links = r#"{allow, {clientid, {re, "^clink-"}}, all, ["$LINK/#"]}."#;
+    std::fs::write(root.join(RULES), format!("{links}\n{{allow, all, all, [\"#\"]}}.\n"))
+}
+
+fn inputs(machine: Machine, plan: &Plan, root: &Path) -> Inputs {
+    let cluster = plan.cluster_of(machine);
+    let others = plan.machines(cluster).filter(|it| *it != machine);
     let seeds = Vec::from_iter(others.map(|it| machines::cluster_address(it).to_string()));
     let flags = Flags {
         dev: true,
         node_name: Some(format!("{}@127.0.0.1", machines::name(machine))),
         listen_cluster: Some(machines::cluster_address(machine).to_string()),
-        join: Some(seeds.join(",")),
+        join: Some(seeds.join(",")).filter(|it| !it.is_empty()),
         ..Flags::default()
     };
+    let (queued, stored) =
+        if plan.has_small_queues { ("20", "100") } else { ("infinity", "100000") };
+    let rules = format!("[{{type = file, path = {:?}}}]", root.join(RULES));
     let settings = [
+        ("AUTHORIZATION__SOURCES", &*rules),
+        ("CLUSTER__NAME", cluster.name()),
+        ("CLUSTER__LOST_AFTER", if plan.is_impatient { "5s" } else { "60s" }),
         ("LISTENERS__TCP__DEFAULT__ENABLE", "false"),
         ("NODE__WORKERS", "2"),
-        ("MQTT__MAX_MQUEUE_LEN", "infinity"),
+        ("MQTT__MAX_MQUEUE_LEN", queued),
+        ("LIMITS__SESSION_STORED_MESSAGES", stored),
         ("DURABILITY", plan.durability),
-        ("SESSION__COPIES", &plan.copies.to_string()),
+        ("SESSION__COPIES", &plan.copies_in(cluster).to_string()),
         // A few clients are enough for several homes on a node, and for balancing during a run.
         ("SESSION__HOME_SIZE", "2"),
         ("SESSION__BALANCE_DELAY", "2s"),
@@ -176,6 +215,7 @@ async fn run(machine: Machine, shared: Rc<Shared>) -> turmoil::Result {
     tracing::info!("ready");
     let (queue, mut work) = mpsc::unbounded_channel();
     shared.work.replace(Some(queue));
+    shared.node.replace(Some(node.clone()));
     let listener = machines::listen(machines::MQTT_PORT).await;
     loop {
         tokio::select! {

@@ -27,12 +27,13 @@ pub(crate) struct Finished {
 
 pub(crate) fn play(seeds: Seeds, mutant: Option<&str>, keep: bool) -> anyhow::Result<Finished> {
     fix_addresses();
-    let Seeds { plan, timing: seed } = seeds;
+    let Seeds { plan, timing: seed, link } = seeds;
     let folder = tempfile::Builder::new().prefix("spanmq-sim-").tempdir_in(scratch())?;
     let mut child = Command::new(std::env::current_exe()?);
     child
         .args(["--seed", &seed.to_string(), "--plan-of", &plan.to_string(), "--here"])
         .arg(folder.path());
+    child.args(link.into_iter().flat_map(|kind| ["--link".to_owned(), kind.name()]));
     child.args(mutant.into_iter().flat_map(|name| ["--mutant", name]));
     let output = child.output().context("cannot start the process of a seed")?;
     let outcome = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
@@ -72,9 +73,9 @@ pub(crate) fn play_here(
         print_panic(panic);
         std::process::exit(101);
     }));
-    if let Some(name) = mutant {
-        fail::cfg(format!("mutant::{name}"), "return").map_err(anyhow::Error::msg)?;
-    }
+    // Any fail point changes the run. So one is always set, and only the planted bug makes a difference.
+    let name = mutant.unwrap_or("none");
+    fail::cfg(format!("mutant::{name}"), "return").map_err(anyhow::Error::msg)?;
     let (log, folder) = (File::create(folder.join(LOG))?, folder.to_owned());
     // The stack of the main thread is at an address that depends on the environment.
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {

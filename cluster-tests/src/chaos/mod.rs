@@ -16,7 +16,6 @@ mod nemesis;
 pub mod netns;
 mod observer;
 pub mod plan;
-mod promise;
 pub mod prove;
 pub mod recorder;
 pub mod report;

@@ -1,6 +1,12 @@
 //! A link's buffer is replicated to the same mirrors as the node's sessions.
 
-use cluster_tests::harness::links::{Setup, change_link, linked, routes_learnt, running};
+use std::time::Duration;
+
+use cluster_tests::client::Client;
+use cluster_tests::harness::links::{
+    Setup, change_link, create_link, linked, metrics_become, routes_learnt, running,
+};
+use cluster_tests::harness::receiver::{Receiver, response};
 use cluster_tests::harness::{Cluster, on_node};
 use serde_json::json;
 
@@ -79,4 +85,29 @@ fn buffer_dropped_by_disabling_a_link_is_not_restored_from_mirrors() -> anyhow::
     routes_learnt(&a.nodes[2], "b", 1)?;
     publish(&a.nodes[2], "s", 20..25)?;
     collect(&b.nodes[0], "s", 20..25)
+}
+
+#[test]
+fn messages_delivered_behind_a_stuck_one_are_not_sent_again_after_a_crash() -> anyhow::Result<()> {
+    const DELIVERED: u8 = 250;
+    let mut a = Setup::default().config("cluster.lost_after = 2s").start("a", 3)?;
+    let receiver = Receiver::start()?;
+    receiver.answer(|it| response(if it.line.ends_with("/stuck") { "404 No" } else { "200 OK" }));
+    let server = format!("http://{}/${{topic}}", receiver.address);
+    create_link(&a, &json!({ "name": "h", "protocol": "http", "server": server, "send": ["#"] }))?;
+    running(&a, "h")?;
+    let mut meter = Client::simple(a.nodes[2].mqtt_port(), "meter")?;
+    assert!(meter.publish("stuck", b"", 1)? < 0x80);
+    publish(&a.nodes[2], "ok", 0..DELIVERED)?;
+    metrics_become(&a.nodes[2], "h", |it| it["forwarding"]["success"] == DELIVERED)?;
+    // The copies learn of deliveries several times a second.
+    std::thread::sleep(Duration::from_secs(2));
+    a.nodes[2].kill();
+    drop(receiver.take_requests());
+    receiver.answer(|_| response("200 OK"));
+    receiver.accepted(1)?;
+    metrics_become(&a.nodes[0], "h", |it| it["buffer"]["messages"] == 0)?;
+    let repeated = receiver.requests().iter().filter(|it| it.line.ends_with("/ok")).count();
+    assert!(repeated < usize::from(DELIVERED) / 5, "{repeated} were sent again");
+    Ok(())
 }

@@ -253,13 +253,19 @@ fn backdated_write_that_the_remote_supersedes_does_not_block_the_link() -> Resul
 
 const MOVED: usize = 400;
 
-/// A persistent device publishes the numbers below `MOVED`. Its home is drained before the last one.
-fn publish_across_a_move(site: &Cluster) -> Result<Vec<String>> {
+/// A persistent device publishes the numbers below `MOVED`. Before the last one, its node is drained,
+/// or killed if it `crashes`.
+fn publish_through_two_nodes(site: &mut Cluster, crashes: bool) -> Result<Vec<String>> {
     let connect = Connect::new("device").persistent();
     let (mut device, _) = Client::connect(site.nodes[0].mqtt_port(), &connect)?;
     for number in 0..MOVED {
         if number == MOVED - 1 {
-            on_node(&site.nodes[0], &["cluster", "drain", "--timeout", "120s"], 0)?;
+            if crashes {
+                site.nodes[0].wait_for_copies()?;
+                site.nodes[0].kill();
+            } else {
+                on_node(&site.nodes[0], &["cluster", "drain", "--timeout", "120s"], 0)?;
+            }
             (device, _) =
                 eventually(SETTLE, || Client::connect(site.nodes[1].mqtt_port(), &connect))?;
         }
@@ -272,7 +278,17 @@ fn publish_across_a_move(site: &Cluster) -> Result<Vec<String>> {
 
 #[test]
 fn planned_move_keeps_a_publishers_order_over_every_kind_of_link() -> Result<()> {
-    let (site, hub, peer) = (Setup::default().start("site", 3)?, single(HUB)?, single("peer")?);
+    change_of_node_keeps_the_order(false)
+}
+
+#[test]
+fn crash_keeps_a_publishers_order_over_every_kind_of_link() -> Result<()> {
+    change_of_node_keeps_the_order(true)
+}
+
+fn change_of_node_keeps_the_order(crashes: bool) -> Result<()> {
+    let mut site = Setup::default().config("cluster.lost_after = 1h").start("site", 3)?;
+    let (hub, peer) = (single(HUB)?, single("peer")?);
     let receiver = Receiver::start()?;
     let lines = [proxy(port(&hub))?, proxy(port(&peer))?, proxy(receiver.address.port())?];
     let mut watchers = [listener(port(&hub), "up/#")?, listener(port(&peer), "up/#")?];
@@ -286,7 +302,7 @@ fn planned_move_keeps_a_publishers_order_over_every_kind_of_link() -> Result<()>
     )?;
     site.nodes.iter().try_for_each(|node| routes_learnt(node, "peer", 1))?;
     lines.iter().for_each(|line| line.set(Fault::reset()));
-    let expected = publish_across_a_move(&site)?;
+    let expected = publish_through_two_nodes(&mut site, crashes)?;
     lines.iter().for_each(FaultProxy::heal);
     for watcher in &mut watchers {
         assert_eq!(read_until(watcher, |all| all.len() == MOVED)?, expected);
@@ -304,7 +320,7 @@ fn messages_wait_only_until_lost_after_for_a_node_that_stopped_with_a_backlog() 
     let (line, mut watcher) = (proxy(port(&hub))?, listener(port(&hub), "up/#")?);
     link(&site, line.address().port(), json!({}))?;
     line.set(Fault::reset());
-    let expected = publish_across_a_move(&site)?;
+    let expected = publish_through_two_nodes(&mut site, false)?;
     site.nodes[0].kill();
     line.heal();
     let all = read_until(&mut watcher, |all| {

@@ -26,16 +26,39 @@ struct State {
     is_new: bool,
 }
 
-/// The clock's value minus the milliseconds since the boot.
-static BASE_MS: LazyLock<AtomicI64> = LazyLock::new(|| base_for(wall_ms()).into());
-static AHEAD_MS: AtomicI64 = AtomicI64::new(0);
-/// A copy of [`Steps::affects_until_ms`], which spares recent times the lock.
-static AFFECTS_UNTIL_MS: AtomicU64 = AtomicU64::new(0);
-static STATE: Mutex<State> =
-    Mutex::new(State { steps: Steps::NONE, followed_at_ms: None, is_new: false });
+/// The clock of one node.
+pub(crate) struct Clock {
+    /// The clock's value minus the milliseconds since the boot.
+    base_ms: LazyLock<AtomicI64>,
+    ahead_ms: AtomicI64,
+    /// A copy of [`Steps::affects_until_ms`], which spares recent times the lock.
+    affects_until_ms: AtomicU64,
+    state: Mutex<State>,
+}
+
+impl Clock {
+    pub(crate) const fn new() -> Self {
+        Self {
+            base_ms: LazyLock::new(|| base_for(wall_ms()).into()),
+            ahead_ms: AtomicI64::new(0),
+            affects_until_ms: AtomicU64::new(0),
+            state: Mutex::new(State { steps: Steps::NONE, followed_at_ms: None, is_new: false }),
+        }
+    }
+}
+
+#[inline]
+fn clock() -> &'static Clock {
+    static CLOCK: Clock = Clock::new();
+    #[cfg(feature = "testing")]
+    if let Some(clock) = crate::simulated_expiry() {
+        return clock;
+    }
+    &CLOCK
+}
 
 fn state() -> MutexGuard<'static, State> {
-    STATE.lock().unwrap_or_else(PoisonError::into_inner)
+    clock().state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn base_for(now_ms: u64) -> i64 {
@@ -51,13 +74,13 @@ pub fn expiry_clock_ms() -> u64 {
 /// Like [`expiry_clock_ms`], for a caller that already has the current `Instant`.
 #[must_use]
 pub fn expiry_clock_ms_at(now: Instant) -> u64 {
-    now.since_boot_ms().saturating_add_signed(BASE_MS.load(Relaxed))
+    now.since_boot_ms().saturating_add_signed(clock().base_ms.load(Relaxed))
 }
 
 /// How far the expiry clock is ahead of the leader's wall clock, if that is more than [`STEP_MIN_MS`].
 #[must_use]
 pub fn ahead_ms() -> i64 {
-    AHEAD_MS.load(Relaxed)
+    clock().ahead_ms.load(Relaxed)
 }
 
 /// The leader's wall clock: the time to tell other systems.
@@ -70,14 +93,18 @@ pub fn timestamp_ms() -> u64 {
 /// clock's steps since then.
 #[must_use]
 pub fn shift_ms(start_ms: u64) -> u64 {
-    if start_ms >= AFFECTS_UNTIL_MS.load(Relaxed) { 0 } else { state().steps.shift_ms(start_ms) }
+    if start_ms >= clock().affects_until_ms.load(Relaxed) {
+        0
+    } else {
+        state().steps.shift_ms(start_ms)
+    }
 }
 
 /// A time by the expiry clock or the cluster clock, corrected by the steps since then. Times from
 /// before the boot stay as they are.
 #[must_use]
 pub fn corrected_ms(ms: u64) -> u64 {
-    if ms >= AFFECTS_UNTIL_MS.load(Relaxed) { ms } else { state().steps.corrected_ms(ms) }
+    if ms >= clock().affects_until_ms.load(Relaxed) { ms } else { state().steps.corrected_ms(ms) }
 }
 
 /// The steps so far, to save beside the clock's value and to send to followers.
@@ -90,17 +117,17 @@ pub fn steps() -> Steps {
 pub fn adopt(leader: Steps) {
     let mut state = state();
     state.steps.adopt(leader);
-    AFFECTS_UNTIL_MS.store(state.steps.affects_until_ms(), Relaxed);
+    clock().affects_until_ms.store(state.steps.affects_until_ms(), Relaxed);
 }
 
 /// Continues the clock of an earlier run. `now_ms` is its present value, or `None` after a boot.
 pub fn resume(now_ms: Option<u64>, mut steps: Steps) {
     let mut state = state();
-    BASE_MS.store(base_for(now_ms.unwrap_or_else(wall_ms)), Relaxed);
+    clock().base_ms.store(base_for(now_ms.unwrap_or_else(wall_ms)), Relaxed);
     if now_ms.is_none() {
         steps.boot(expiry_clock_ms(), true);
     }
-    AFFECTS_UNTIL_MS.store(steps.affects_until_ms(), Relaxed);
+    clock().affects_until_ms.store(steps.affects_until_ms(), Relaxed);
     *state = State { steps, followed_at_ms: None, is_new: now_ms.is_none() };
 }
 
@@ -123,8 +150,10 @@ pub fn follow(date_ms: u64, leader_ms: u64, is_leader: bool) -> Option<u64> {
         false => date_ms.clamp(own_ms.saturating_sub(most_ms), own_ms + most_ms),
     };
     let ahead_ms = new_ms.cast_signed() - leader_ms.cast_signed();
-    AFFECTS_UNTIL_MS.store(state.steps.affects_until_ms(), Relaxed);
-    BASE_MS.store(new_ms.cast_signed() - since_boot_ms.cast_signed(), Relaxed);
-    AHEAD_MS.store(if ahead_ms.unsigned_abs() > STEP_MIN_MS { ahead_ms } else { 0 }, Relaxed);
+    clock().affects_until_ms.store(state.steps.affects_until_ms(), Relaxed);
+    clock().base_ms.store(new_ms.cast_signed() - since_boot_ms.cast_signed(), Relaxed);
+    clock()
+        .ahead_ms
+        .store(if ahead_ms.unsigned_abs() > STEP_MIN_MS { ahead_ms } else { 0 }, Relaxed);
     step_ms
 }

@@ -12,6 +12,8 @@
 mod expiry;
 mod steps;
 mod stopwatch;
+#[cfg(feature = "testing")]
+mod testing;
 
 use std::ops::{Add, AddAssign, Sub};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -118,7 +120,10 @@ impl Sub for Instant {
 pub fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let slept = Duration::from_nanos(u64::try_from(slept_nanos()).unwrap_or(0));
-    u64::try_from((since + slept).as_millis()).unwrap_or(u64::MAX)
+    let wall_ms = u64::try_from((since + slept).as_millis()).unwrap_or(u64::MAX);
+    #[cfg(feature = "testing")]
+    let wall_ms = wall_ms.saturating_add_signed(testing::wall_error_ms());
+    wall_ms
 }
 
 #[cfg(not(feature = "testing"))]
@@ -129,37 +134,12 @@ fn slept_nanos() -> i64 {
 #[cfg(feature = "testing")]
 use testing::slept_nanos;
 #[cfg(feature = "testing")]
-pub use testing::{follow_system_time, sleep};
+pub use testing::{NodeClocks, simulate, sleep};
 
+/// The expiry clock of the calling node in a simulation.
 #[cfg(feature = "testing")]
-mod testing {
-    use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-    use std::time::{Duration, UNIX_EPOCH};
-
-    static SLEPT: AtomicI64 = AtomicI64::new(0);
-    static FOLLOWS_SYSTEM_TIME: AtomicBool = AtomicBool::new(false);
-
-    /// Makes this crate's monotonic clock read [`std::time::SystemTime`], which a simulation can
-    /// replace. Its usual clock is read without the C library.
-    pub fn follow_system_time() {
-        FOLLOWS_SYSTEM_TIME.store(true, Ordering::SeqCst);
-    }
-
-    pub(super) fn simulated_nanos() -> Option<i64> {
-        let since = FOLLOWS_SYSTEM_TIME.load(Ordering::Relaxed).then(|| UNIX_EPOCH.elapsed())?;
-        Some(i64::try_from(since.ok()?.as_nanos()).ok()? + slept_nanos())
-    }
-
-    /// Simulates a machine suspend in this process: this crate's monotonic and wall clocks advance
-    /// by `duration`, while all other clocks and timers do not.
-    pub fn sleep(duration: Duration) {
-        let nanos = i64::try_from(duration.as_nanos()).unwrap_or(0);
-        SLEPT.fetch_add(nanos, Ordering::SeqCst);
-    }
-
-    pub(super) fn slept_nanos() -> i64 {
-        SLEPT.load(Ordering::Relaxed)
-    }
+fn simulated_expiry() -> Option<&'static expiry::Clock> {
+    testing::simulated().map(|node| &node.expiry)
 }
 
 #[cfg(test)]

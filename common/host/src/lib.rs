@@ -1,12 +1,13 @@
-//! What a node takes from its machine: threads for blocking work, host names, and connections to
-//! its peers.
+//! What a node takes from its machine: threads, host names, and connections to its peers and remotes.
 //!
 //! In a test build, a [`Simulator`] can take the place of the machine (decision 62). Each node then
 //! runs on the runtime that starts it, and has no thread or socket of its own. In a release,
 //! [`simulator`] is constant, and the code that depends on it is left out.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod local;
 mod names;
+mod socket;
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,7 +19,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Builder;
 use tokio::task::JoinHandle;
 
+pub use local::LocalThread;
 pub use names::{Names, Trust, names};
+pub use socket::Socket;
 
 /// How long a thread for blocking work waits for more. Idle threads take turns, so one job a second
 /// keeps as many of them alive as this has seconds.
@@ -37,7 +40,7 @@ pub trait Simulator: Send + Sync {
     /// Whether a write to a journal would fail for lack of space.
     fn is_disk_full(&self) -> bool;
 
-    /// Connects to the cluster port at `address`.
+    /// Connects to the cluster port or the MQTT listener at `address`.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Connection>>>;
 
     /// Accepts the connections to the cluster port, until the stream is dropped.

@@ -128,6 +128,8 @@ pub fn repair(
     }
     let rank = |value: Value<'_>| (value.written_ms, crc32fast::hash(value.payload));
     let is_older = ours.is_some_and(|it| it.is_remote_unchanged);
+    #[cfg(feature = "mutants")]
+    let is_older = is_older && fail::eval("mutant::undated-value-wins", |_| ()).is_none();
     let theirs = theirs.map(|it| Value {
         written_ms: it.written_ms.or(is_older.then_some(conflict::UNCHANGED_MS)),
         ..it

@@ -2,15 +2,13 @@
 
 use std::time::Instant;
 
-use spanmq_clock::expiry_clock_ms;
 use spanmq_link_protocol::config::{BufferMode, Overflow};
 use spanmq_link_protocol::message::Qos;
 use spanmq_queue::{ClassAdmission, Outcome, Queued as _, REJECTED, Tier, admit_to_class};
 
-use super::log::{CopiedBatch, Inserted};
-use super::log_name::LogName;
+use super::log::Inserted;
 use super::record::{Append, Buffered};
-use super::{Dropped, LinkBuffer, traced};
+use super::{CopiedBatch, Dropped, LinkBuffer, traced};
 
 /// Identifies one log of a link's buffer: the index of its traffic class, and the log's index
 /// within that class.
@@ -31,24 +29,15 @@ impl LinkBuffer {
     pub(crate) fn append(
         &mut self,
         batch: Vec<Append>,
-        copies: Option<&mut Vec<CopiedBatch>>,
-    ) -> (Vec<Outcome>, Vec<usize>) {
-        let place = |buffer: &mut Self, append: &Append| {
-            append.class.as_ref().map_or((0, 0), |class| buffer.log_for(&class.name, class.latest))
-        };
-        self.append_to(batch, place, copies)
-    }
-
-    pub(super) fn append_to(
-        &mut self,
-        batch: Vec<Append>,
-        place_of: impl Fn(&mut Self, &Append) -> Place,
         mut copies: Option<&mut Vec<CopiedBatch>>,
     ) -> (Vec<Outcome>, Vec<usize>) {
         let (count, mut admitted) = (batch.len(), Vec::<Admitted>::new());
         let mut outcomes = Vec::with_capacity(count);
         for append in batch {
-            let place = place_of(self, &append);
+            let place = match &append.class {
+                Some(class) => self.log_for(&class.name, class.latest),
+                None => self.default_place(),
+            };
             let entry = self.admit(place, append);
             outcomes.push(entry.as_ref().map_or_else(|refusal| *refusal, |_| Outcome::Held));
             let Ok(entry) = entry else { continue };
@@ -88,18 +77,18 @@ impl LinkBuffer {
     }
 
     /// Returns the log for new messages of the named class, creating one if necessary.
-    pub(super) fn log_for(&mut self, name: &str, is_latest: bool) -> Place {
+    fn log_for(&mut self, name: &str, is_latest: bool) -> Place {
         let class = self.class_named(name);
         let logs = &mut self.classes[class].logs;
-        if let Some(log) = logs.last_mut().filter(|log| log.is_latest() == is_latest) {
+        if let Some(log) =
+            logs.last_mut().filter(|it| it.is_latest() == is_latest && !it.is_recovered())
+        {
             log.is_sealed &= !log.is_empty();
             if !log.is_sealed {
                 return (class, logs.len() - 1);
             }
         }
-        let last = logs.last().and_then(|log| log.name.as_ref()).map_or(0, |name| name.number);
-        let name =
-            LogName { class: name.into(), number: expiry_clock_ms().max(last + 1), is_latest };
+        let name = self.new_name(class, is_latest, false);
         (class, self.add_log(class, name))
     }
 
@@ -115,7 +104,10 @@ impl LinkBuffer {
                 ClassAdmission::Fits => break,
                 ClassAdmission::EvictFrom(other) if self.may_evict(tier) => self.evict(other, tier),
                 _ if self.config.overflow == Overflow::RejectQos1 && is_acknowledged => {
-                    self.classes[class].counted.rejected += 1;
+                    // Nobody sends a will again.
+                    let counted = &mut self.classes[class].counted;
+                    counted.dropped_queue_full += u64::from(head.is_will);
+                    counted.rejected += u64::from(!head.is_will);
                     return Err(Outcome::Refused(REJECTED));
                 }
                 _ => {
@@ -139,7 +131,7 @@ impl LinkBuffer {
         self.config.overflow != Overflow::RejectQos1 || tier != self.tier(true)
     }
 
-    pub(super) fn admission(&self, class: usize, bytes: usize, tier: Tier) -> ClassAdmission {
+    fn admission(&self, class: usize, bytes: usize, tier: Tier) -> ClassAdmission {
         let memory = self.config.memory_max_bytes.as_bytes();
         let limit = match (tier, self.config.mode) {
             (Tier::Disk, _) => self.config.disk_max_bytes.as_bytes(),
@@ -159,7 +151,7 @@ impl LinkBuffer {
     /// Drops the oldest message of a class in the given storage tier.
     fn evict(&mut self, class: usize, tier: Tier) {
         let class = &mut self.classes[class];
-        for log in &mut class.logs {
+        for log in class.logs.iter_mut().filter(|log| !log.is_recovered()) {
             let Some((sequence, _)) = log.queue.oldest(tier) else { continue };
             if log.is_in_flight(sequence) {
                 self.dropped_in_flight.insert(sequence, Dropped::Evicted);
@@ -171,7 +163,12 @@ impl LinkBuffer {
         }
     }
 
-    fn insert(&mut self, (class, log): Place, entries: Vec<Buffered>, wake: &mut Vec<usize>) {
+    pub(super) fn insert(
+        &mut self,
+        (class, log): Place,
+        entries: Vec<Buffered>,
+        wake: &mut Vec<usize>,
+    ) {
         let cache_left = self.cache_left();
         let class = &mut self.classes[class];
         let (priority, log) = (class.tag().priority, &mut class.logs[log]);

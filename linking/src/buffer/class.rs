@@ -3,7 +3,7 @@
 //! A class usually has one log. With `live_first`, that log is sealed when an outage ends: new
 //! messages go to a new log, and the newest log is sent first. Each log thus remains a plain queue
 //! that is trimmed at the front, so messages sent ahead of the backlog are not sent again after a
-//! restart or the loss of the node.
+//! restart or the loss of the node. Messages from the buffer of a failed node have logs of their own too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(super) struct Class {
     /// The class's index in the link's `classes` setting, and its configuration. `None` for the
     /// default class and for a class that was removed from the configuration.
     pub(super) settings: Option<(u8, Arc<TrafficClass>)>,
-    /// The logs of this class, oldest first.
+    /// The logs of this class: those with recovered messages, and then its own, each oldest first.
     pub(super) logs: Vec<Log>,
     /// When messages were last taken from this class for sending, as the value of a counter. It
     /// lets classes take turns.
@@ -73,12 +73,14 @@ impl Class {
         own.unwrap_or(of_buffer).as_duration()
     }
 
-    /// This class's usage and share of a storage tier whose capacity is `limit` bytes.
+    /// This class's usage and share of a storage tier whose capacity is `limit` bytes. Recovered
+    /// messages do not count, so that they never cause a drop.
     pub(super) fn usage(&self, tier: Tier, limit: usize) -> ClassUsage {
         let percent = self.setting(|it| it.buffer_share).filter(|percent| *percent < 100);
+        let own = self.logs.iter().filter(|log| !log.is_recovered());
         ClassUsage {
             priority: self.tag().priority,
-            bytes: self.logs.iter().map(|log| log.queue.usage(tier).bytes).sum(),
+            bytes: own.map(|log| log.queue.usage(tier).bytes).sum(),
             share: percent.map_or(limit, |percent| limit / 100 * usize::from(percent)),
         }
     }
@@ -119,7 +121,9 @@ impl Class {
 
     /// Deletes the empty logs that no longer accept messages, and returns their names.
     pub(super) fn remove_finished_logs(&mut self) -> Vec<LogName> {
-        let current = self.logs.last().filter(|_| self.settings.is_some()).map(|log| log.id);
+        let is_in_use = |log: &&Log| log.name.is_none() || self.settings.is_some();
+        let current = self.logs.last().filter(is_in_use).filter(|log| !log.is_recovered());
+        let current = current.map(|log| log.id);
         let is_finished = |log: &mut Log| log.is_empty() && Some(log.id) != current;
         self.logs.extract_if(.., is_finished).filter_map(Log::delete).collect()
     }

@@ -1,3 +1,4 @@
+mod recovery;
 mod retained;
 
 use serde_json::{Value, json};
@@ -85,11 +86,18 @@ impl Rig {
         files.map(|file| file.unwrap().metadata().unwrap().len()).sum()
     }
 
-    /// Appends the replicated batches of a lost node's buffer to this buffer.
-    fn adopt(&mut self, lost: Vec<CopiedBatch>) {
-        for CopiedBatch { log, bytes, .. } in lost {
-            assert!(self.buffer.adopt(log.as_deref(), vec![bytes], &mut self.copies).is_some());
-        }
+    /// Recovers the replicated batches of a lost node's buffer, and returns the records that they cover.
+    fn adopt(&mut self, lost: Vec<CopiedBatch>) -> Vec<Records> {
+        let recover = |CopiedBatch { log, end, bytes, .. }| {
+            let portion = Portion { batches: vec![(end, bytes)], ..Portion::default() };
+            self.buffer.recover(&(7, log), portion, &mut self.copies).unwrap().0
+        };
+        lost.into_iter().flat_map(recover).collect()
+    }
+
+    /// Marks a backlog of the default class, here or on another node.
+    fn hold(&mut self, after_ms: u64, is_own: bool) {
+        self.buffer.holding(vec![Hold { class: "default".into(), after_ms, is_own }]);
     }
 }
 
@@ -113,7 +121,7 @@ fn backlog_of_lower_priority_waits_while_a_class_waits_for_another_node() {
     let mut rig = Rig::new(three_priorities());
     rig.add_aged(60_000, &["low=1", "x=1"]);
     rig.add(&["high=1"]);
-    rig.buffer.holding(vec![("default".into(), 0)]);
+    rig.hold(0, false);
     assert_eq!(rig.send(10), ["high=1"]);
     // Other nodes must not conclude that the lower class is stuck, and overtake it.
     let (_, progress) = rig.buffer.front("low");
@@ -237,7 +245,7 @@ fn message_recovered_from_a_lost_node_does_not_replace_a_newer_one_on_its_topic(
     lost.add_aged(5_000, &["s/a=old", "s/b=old"]);
     rig.add(&["s/a=new"]);
     rig.adopt(lost.copies);
-    assert_eq!(rig.send(10), ["s/a=new", "s/b=old"]);
+    assert_eq!(rig.send(10), ["s/b=old", "s/a=new"]);
 }
 
 fn live_first() -> Rig {

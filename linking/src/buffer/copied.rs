@@ -1,20 +1,62 @@
-//! Buffer replication: reports which copies on other nodes can be released, and recovers messages
-//! from the copies of a lost buffer.
+//! Buffer replication: the batches that other nodes keep, and the reports by which they release them.
 
-use bytes::{Buf, Bytes};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
 use serde::{Deserialize, Serialize};
-use spanmq_clock::expiry_clock_ms;
-use spanmq_queue::{ClassAdmission, Outcome, REJECTED};
 
 use super::LinkBuffer;
-use super::append::Place;
-use super::log::CopiedBatch;
 use super::log_name::LogName;
 use super::record::{Append, Head};
 
+/// A batch of log records, for replication to other nodes.
+#[derive(Debug, Clone)]
+pub struct CopiedBatch {
+    /// The name of the log. `None` for the log of the default class.
+    pub log: Option<Arc<str>>,
+    /// A random ID that changes each time the log is opened.
+    pub run: u64,
+    /// The number of the last record, plus one.
+    pub end: u64,
+    /// The records, each prefixed with its length.
+    pub bytes: Bytes,
+    /// The caller must keep this until the batch is replicated. Meanwhile the mirrors keep their
+    /// older records, which compaction may have rewritten into this batch.
+    pub pending: Arc<()>,
+}
+
+/// Encodes the messages that end the records `covered`. If other records precede them, the first of those
+/// numbers follows as a record that is too short for a message. Earlier versions stop reading there.
+pub(super) fn encode(covered: Range<u64>, messages: &[&[u8]]) -> Bytes {
+    let start = covered.start.to_be_bytes();
+    let trailer = (covered.end - covered.start > messages.len() as u64).then_some(&start[..]);
+    let records = messages.iter().copied().chain(trailer);
+    let mut bytes = Vec::with_capacity(records.clone().map(|it| 4 + it.len()).sum());
+    for record in records {
+        bytes.put_u32(record.len() as u32);
+        bytes.put_slice(record);
+    }
+    bytes.into()
+}
+
+/// Decodes a batch that ends at `end`. Returns the records that it covers, and its messages, which are the
+/// last of them.
+pub(super) fn decode(end: u64, mut bytes: Bytes) -> (Range<u64>, Vec<Append>) {
+    let (mut start, mut messages) = (None, Vec::new());
+    while let Some(len) = bytes.try_get_u32().ok().filter(|len| *len as usize <= bytes.len()) {
+        let record = bytes.split_to(len as usize);
+        match record.split_first().and_then(|(kind, rest)| Head::read(*kind, rest)) {
+            Some(head) => messages.push(Append { head, record, class: None }),
+            None => start = record.first_chunk().copied().map(u64::from_be_bytes),
+        }
+    }
+    (start.unwrap_or(end.saturating_sub(messages.len() as u64))..end, messages)
+}
+
 /// How far one log of a link's buffer has been sent. It determines which replicas of the log's
 /// batches other nodes must still keep.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BufferProgress {
     run: u64,
     /// Records before this number were sent to the remote, or dropped by the buffer's limits.
@@ -22,36 +64,38 @@ pub struct BufferProgress {
     /// The record number at which the log ended when it was opened. `None` if the link's earlier
     /// buffer was deleted on purpose, so that none of its messages must be recovered.
     inherited: Option<u64>,
+    /// The records behind `done` that were sent or dropped since the previous report.
+    #[serde(default)]
+    settled: Vec<Range<u64>>,
 }
 
 impl BufferProgress {
     /// The progress reported for a disabled or deleted link: other nodes may delete all replicas of
     /// its buffered messages.
-    pub const DROPPED: Self = Self { run: 0, done: u64::MAX, inherited: None };
+    pub const DROPPED: Self = Self { run: 0, done: u64::MAX, inherited: None, settled: Vec::new() };
     /// The progress assumed for a log whose node was lost: all its batches must be recovered from
     /// their replicas on other nodes.
-    pub const LOST: Self = Self { run: 0, done: 0, inherited: Some(0) };
+    pub const LOST: Self = Self { run: 0, done: 0, inherited: Some(0), settled: Vec::new() };
 
     /// Returns two thresholds for the replicated batches written during `run` (one opening of the
     /// log). A batch that ends at or before the first record number is no longer needed. A batch
     /// that ends after the second is missing from the buffer and must be recovered.
     #[must_use]
-    pub fn of(self, run: u64) -> (u64, Option<u64>) {
+    pub fn of(&self, run: u64) -> (u64, Option<u64>) {
         match self.inherited {
             _ if run == self.run => (self.done, None),
             Some(inherited) => (self.done.min(inherited), Some(inherited)),
             None => (u64::MAX, None),
         }
     }
-}
 
-fn records(mut bytes: Bytes) -> impl Iterator<Item = Append> {
-    std::iter::from_fn(move || {
-        let len = bytes.try_get_u32().ok()? as usize;
-        let record = (len <= bytes.len()).then(|| bytes.split_to(len))?;
-        let (kind, rest) = record.split_first()?;
-        Some(Append { head: Head::read(*kind, rest)?, record, class: None })
-    })
+    /// The newly settled records of `run`, which a recovery must leave out.
+    #[must_use]
+    pub fn settled_in(&self, run: u64) -> Vec<Range<u64>> {
+        let end = self.of(run).1.unwrap_or(u64::MAX);
+        let runs = self.settled.iter().map(|it| it.start..it.end.min(end));
+        runs.filter(|it| !it.is_empty()).collect()
+    }
 }
 
 impl LinkBuffer {
@@ -62,54 +106,13 @@ impl LinkBuffer {
         let name = log.and_then(LogName::parse);
         let is_finished = name.as_ref().is_some_and(|name| self.finished.contains(name));
         match self.logs_mut().find(|log| log.name == name) {
-            Some(log) => BufferProgress {
-                run: log.run,
-                done: log.oldest_needed_copy(),
-                inherited: (!was_dropped).then_some(log.inherited),
-            },
+            Some(log) => {
+                let ((done, settled), inherited) = (log.report(), log.inherited);
+                let inherited = (!was_dropped).then_some(inherited);
+                BufferProgress { run: log.run, done, inherited, settled }
+            }
             None if was_dropped || is_finished => BufferProgress::DROPPED,
             None => BufferProgress::LOST,
-        }
-    }
-
-    /// Appends batches recovered from a log of a lost buffer, and returns the number of messages.
-    /// Returns `None` if they do not fit yet; no queued message is evicted for them.
-    pub(crate) fn adopt(
-        &mut self,
-        log: Option<&str>,
-        batches: Vec<Bytes>,
-        copies: &mut Vec<CopiedBatch>,
-    ) -> Option<usize> {
-        let place = log.and_then(LogName::parse).map_or((0, 0), |name| self.backlog_for(&name));
-        let (class, bytes) = (&self.classes[place.0], batches.iter().map(Bytes::len).sum());
-        let fits = self.admission(place.0, bytes, self.tier(true)) == ClassAdmission::Fits;
-        if !fits && class.stats().messages > 0 {
-            return None;
-        }
-        let (log, recovered) = (&class.logs[place.1], batches.into_iter().flat_map(records));
-        let appends: Vec<_> =
-            recovered.flat_map(|append| log.merge_recovered(append)).flatten().collect();
-        self.adopted_ms = appends.iter().map(|it| it.head.at_ms).fold(self.adopted_ms, u64::max);
-        self.recovered_ms = expiry_clock_ms();
-        let (outcomes, _) = self.append_to(appends, |_, _| place, Some(copies));
-        let class = &mut self.classes[place.0];
-        if place.1 + 1 == class.logs.len() {
-            class.put_backlog_last();
-        }
-        (!outcomes.contains(&Outcome::Refused(REJECTED))).then_some(outcomes.len())
-    }
-
-    /// Chooses the log to which messages recovered from a lost node's buffer are appended. If the
-    /// class sends new messages first (`live_first`), this is its oldest log, so that the recovered
-    /// messages do not delay new ones.
-    fn backlog_for(&mut self, name: &LogName) -> Place {
-        let at = self.class_named(&name.class);
-        let class = &self.classes[at];
-        let is_alike = class.logs.first().is_some_and(|log| log.is_latest() == name.is_latest);
-        if class.is_live_first() && is_alike {
-            (at, 0)
-        } else {
-            self.log_for(&name.class, name.is_latest)
         }
     }
 }
@@ -120,8 +123,11 @@ mod tests {
 
     #[test]
     fn replicas_of_lost_buffer_records_are_kept_when_their_record_numbers_are_reused() {
-        let restored = BufferProgress { run: 2, done: 50, inherited: Some(10) };
+        let settled = vec![4..6, 8..12, 60..61];
+        let restored = BufferProgress { run: 2, done: 50, inherited: Some(10), settled };
         assert_eq!((restored.of(2), restored.of(1)), ((50, None), (10, Some(10))));
+        assert_eq!(restored.settled_in(2), restored.settled);
+        assert_eq!(restored.settled_in(1), [4..6, 8..10]);
         assert_eq!(BufferProgress { inherited: None, ..restored }.of(1), (u64::MAX, None));
     }
 }

@@ -16,7 +16,7 @@ use spanmq_link_protocol::send::{Admission, Answer, Candidate, Hashes, Turn};
 use super::LinkBuffer;
 use super::class::Class;
 use super::log::Log;
-use super::record::Buffered;
+use super::record::{Buffered, is_late};
 
 /// Maximum number of bytes that a connection takes from the buffer at once. It is small because
 /// these messages stay in memory for as long as the remote takes to read them.
@@ -26,6 +26,15 @@ const PACED_PAUSE: Duration = Duration::from_millis(5);
 
 /// Hashes what a message's failure may be about, besides its publisher.
 pub(crate) type Target = Arc<dyn Fn(Bytes) -> Hashes + Send + Sync>;
+
+/// Makes the later messages of a class wait for a marked backlog.
+#[derive(Debug, Clone)]
+pub(crate) struct Hold {
+    pub(crate) class: Arc<str>,
+    pub(crate) after_ms: u64,
+    /// Whether the backlog is in this buffer. It then holds back only the other logs of the class.
+    pub(crate) is_own: bool,
+}
 
 /// The messages that a connection may send now.
 #[derive(Debug, Default)]
@@ -87,8 +96,7 @@ impl Fetch {
 }
 
 impl LinkBuffer {
-    /// Holds back the messages of each listed class that were appended after its time.
-    pub(crate) fn holding(&mut self, holds: Vec<(Arc<str>, u64)>) -> &mut Self {
+    pub(crate) fn holding(&mut self, holds: Vec<Hold>) -> &mut Self {
         self.holds = holds;
         self
     }
@@ -106,11 +114,13 @@ impl LinkBuffer {
             return (None, 0);
         };
         let now_ms = expiry_clock_ms();
-        let is_ahead =
-            |it: &&Class| it.tag().priority > class.tag().priority && it.has_late_messages(now_ms);
+        let has_backlog =
+            |it: &Class| it.stats().oldest_at_ms.is_some_and(|at| is_late(at, now_ms));
+        let is_ahead = |it: &&Class| it.tag().priority > class.tag().priority && has_backlog(it);
         let logs = self.classes.iter().filter(is_ahead).chain([class]).flat_map(|it| &it.logs);
         let progress = logs.filter_map(|log| log.queue.first_sequence()).fold(0, u64::wrapping_add);
-        let is_held = |it: &Class| self.holds.iter().any(|(name, _)| *name == it.name);
+        let is_held =
+            |it: &Class| self.holds.iter().any(|hold| !hold.is_own && hold.class == it.name);
         let is_behind_hold = self.classes.iter().filter(is_ahead).any(is_held);
         (class.stats().oldest_at_ms, if is_behind_hold { now_ms } else { progress })
     }
@@ -181,16 +191,29 @@ impl LinkBuffer {
         fetch.unreadable.iter().for_each(|seq| self.discard(*seq));
     }
 
-    /// Adds the next messages of one log to `fetch`. Returns true if the log has no more for this
-    /// connection, or false if a limit was reached first.
+    /// The time from which the messages of one of a class's logs wait for a marked backlog.
+    fn held_from_ms(&self, class: &Class, log: usize) -> u64 {
+        let (log, has_recovered) = (&class.logs[log], class.logs[0].is_recovered());
+        let others = class.logs.iter().filter(|other| other.id != log.id && has_recovered);
+        let fronts = others.filter_map(|other| Some(other.queue.first()?.head.at_ms));
+        let from_ms = |hold: &Hold| match hold.is_own {
+            true => fronts.clone().any(|at_ms| at_ms <= hold.after_ms).then_some(hold.after_ms + 1),
+            false if hold.after_ms <= log.skipped_ms => Some(0),
+            false => Some(hold.after_ms + 1),
+        };
+        let holds = self.holds.iter().filter(|hold| hold.class == class.name);
+        holds.filter_map(from_ms).min().unwrap_or(u64::MAX)
+    }
+
+    /// Adds the next messages of one log to `fetch`. Returns true if the log has no more that this
+    /// connection may send, or false if a limit was reached first.
     fn fetch_from(&mut self, class: usize, log: usize, fetch: &mut Fetch) -> bool {
         let (has_classes, now_ms) = (self.classes.len() > 1, fetch.now_ms);
+        let held_from_ms = self.held_from_ms(&self.classes[class], log);
         let class = &mut self.classes[class];
         let (tag, max_age) = (class.tag(), class.max_age(&self.config.max_age));
         let bytes_max = fetch.limits.bytes[usize::from(tag.priority)].min(FETCHED_BYTES_MAX);
         let volume = if class.is_exempt() { usize::MAX } else { fetch.limits.volume };
-        let holds = self.holds.iter().filter(|(name, _)| *name == class.name);
-        let held_after_ms = holds.map(|(_, after_ms)| *after_ms).min().unwrap_or(u64::MAX);
         let (is_live_first, log) = (class.is_live_first(), &mut class.logs[log]);
         while let Some(seq) = log.next_unsent(fetch.connection) {
             let Some(entry) = log.queue.get(seq).filter(|_| fetch.bytes < volume) else {
@@ -199,13 +222,14 @@ impl LinkBuffer {
             // Expired messages are never sent, so they must not use up `replay_rate`.
             let head = entry.head;
             let is_paced = head.is_late(now_ms) && !head.is_expired(max_age, now_ms);
-            if fetch.is_held(tag.priority, head.at_ms > held_after_ms, is_paced)
+            let is_held = fetch.is_held(tag.priority, head.at_ms >= held_from_ms, is_paced);
+            if is_held
                 || fetch.items.len() >= fetch.limits.count
                 || fetch.bytes >= bytes_max
                 || (is_paced && !self.pace.try_take_token(fetch.now, self.config.replay_rate))
             {
                 fetch.is_waiting = true;
-                return false;
+                return is_held;
             }
             let lane = head.lane.wrapping_add(log.id.into());
             let candidate = Candidate { seq, lane, is_qos0: head.qos == Qos::AtMostOnce };
@@ -229,7 +253,7 @@ impl LinkBuffer {
             let after = |ends: u64| fetch.now + Duration::from_millis(ends.saturating_sub(now_ms));
             let is_from_outage = head.at_ms <= self.reordered_ms.max(self.adopted_ms);
             let has_waited = head.is_late(now_ms) || is_from_outage;
-            let is_reordered = has_failed || head.at_ms <= self.adopted_ms;
+            let is_reordered = has_failed || head.at_ms <= self.adopted_ms || log.is_recovered();
             fetch.bytes += payload.len();
             fetch.items.push(Item {
                 expires_at: head.ends_ms(max_age).map(after),

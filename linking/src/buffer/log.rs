@@ -2,11 +2,11 @@
 //! that class's backlog from one outage.
 
 mod compaction;
+mod copies;
 mod replay;
 
 use std::collections::{HashMap, VecDeque};
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,9 +15,11 @@ use spanmq_link_protocol::message::Qos;
 use spanmq_queue::{Queue, Tier};
 use spanmq_segment::{SegmentError, Spool};
 
+use self::copies::Copies;
+use super::CopiedBatch;
 use super::latest::Latest;
-use super::log_name::{self, LogName};
-use super::record::{Append, Buffered, Head};
+use super::log_name::{self, LogName, Origin};
+use super::record::{Buffered, Head};
 
 /// The send position is saved after this many on-disk messages have been settled (acknowledged,
 /// refused or dropped), or after this many of their bytes.
@@ -30,24 +32,6 @@ const SHRINK_AFTER: Duration = Duration::from_secs(2);
 const SHRINK_FROM_BYTES: u64 = 256 << 10;
 /// Bit position of the log's ID within a message's sequence number; the lower bits are a counter.
 const ID_SHIFT: u32 = 48;
-/// Target size of a batch of records for replication. The last record may exceed it.
-const BATCH_BYTES: usize = 256 << 10;
-
-/// A batch of log records, for replication to other nodes.
-#[derive(Debug, Clone)]
-pub struct CopiedBatch {
-    /// The name of the log. `None` for the log of the default class.
-    pub log: Option<Arc<str>>,
-    /// A random ID that changes each time the log is opened.
-    pub run: u64,
-    /// The number of the last record, plus one.
-    pub end: u64,
-    /// The records, each prefixed with its length.
-    pub bytes: Bytes,
-    /// The caller must keep this until the batch is replicated. Meanwhile the mirrors keep their
-    /// older records, which compaction may have rewritten into this batch.
-    pub pending: Arc<()>,
-}
 
 #[derive(Debug)]
 pub(super) struct Log {
@@ -77,9 +61,11 @@ pub(super) struct Log {
     settled: (Vec<u64>, usize),
     /// Whether compaction has written records that may not be synced yet.
     has_moved: bool,
-    /// Writes that replace older records and are still being replicated. Each has the number of the
-    /// oldest record that was needed before it, which the mirrors must keep until then.
-    copying: VecDeque<(Weak<()>, u64)>,
+    copies: Copies,
+    /// The log whose recovered messages this one takes, until the buffer is closed.
+    pub(super) origin: Option<Origin>,
+    /// Other nodes' marks up to this time may cover earlier messages of this log, which they have recovered.
+    pub(super) skipped_ms: u64,
     marked_at: Instant,
     /// Total size of the on-disk messages that are also cached in memory.
     cached_bytes: u64,
@@ -125,7 +111,9 @@ impl Log {
             positions: HashMap::new(),
             settled: Default::default(),
             has_moved: false,
-            copying: VecDeque::new(),
+            copies: Copies::default(),
+            origin: None,
+            skipped_ms: 0,
             marked_at: Instant::now(),
             cached_bytes: 0,
         }
@@ -137,6 +125,10 @@ impl Log {
 
     pub(super) fn is_latest(&self) -> bool {
         self.latest.is_some()
+    }
+
+    pub(super) fn is_recovered(&self) -> bool {
+        self.name.as_ref().is_some_and(|name| name.is_recovered)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -204,27 +196,14 @@ impl Log {
         sequences.filter_map(|sequence| self.queue.get(sequence))
     }
 
-    /// Returns what to append for a message that was recovered from a lost node. With `latest`, it
-    /// must not replace a newer message.
-    pub(super) fn merge_recovered(&self, mut append: Append) -> [Option<Append>; 2] {
-        let Some(latest) = &self.latest else { return [Some(append), None] };
-        append.head = append.head.with_retain_flag(&append.record);
-        let newer = |is_retained| {
-            let queued = self.queue.get(latest.of_topic(append.head.lane, is_retained)?)?;
-            (queued.head.at_ms > append.head.at_ms).then_some(queued)
+    /// Whether, with `latest`, a queued message replaces the recovered one with `head`. A plain message
+    /// does not replace a retained one.
+    pub(super) fn supersedes(&self, head: Head) -> bool {
+        let is_newer = |is_retained| {
+            let sequence = self.latest.as_ref().and_then(|it| it.of_topic(head.lane, is_retained));
+            sequence.and_then(|it| self.queue.get(it)).is_some_and(|it| it.head.at_ms > head.at_ms)
         };
-        match (newer(true), newer(false)) {
-            (None, None) => [Some(append), None],
-            // The remote needs the retained value, and then the newer message.
-            (None, Some(plain)) if append.head.is_retained => {
-                let record = self.read(plain).ok().flatten();
-                [
-                    Some(append),
-                    record.map(|record| Append { head: plain.head, record, class: None }),
-                ]
-            }
-            _ => [None, None],
-        }
+        is_newer(true) || !head.is_retained && is_newer(false)
     }
 
     /// Writes all QoS 1 and 2 entries to disk in one append, and sets their record numbers. Also
@@ -267,32 +246,8 @@ impl Log {
             Some(positions) => spool.append(&[&[positions], records].concat())? + 1,
             None => spool.append(records)?,
         };
-        if let Some(copies) = copies {
-            let pending = Arc::default();
-            if positions.is_some() || self.is_latest() {
-                self.forget_copied();
-                let oldest = self.oldest_record().min(first);
-                self.copying.push_back((Arc::downgrade(&pending), oldest));
-            }
-            copies.extend(self.batches(first, records, &pending));
-        }
+        self.copy(first, records, positions.is_some(), copies);
         Ok(first)
-    }
-
-    /// Splits written records, numbered from `first`, into batches for replication.
-    fn batches(&self, first: u64, records: &[&[u8]], pending: &Arc<()>) -> Vec<CopiedBatch> {
-        let log: Option<Arc<str>> = self.name.as_ref().map(|name| name.to_string().into());
-        let (mut batches, mut bytes) = (Vec::new(), Vec::new());
-        for (end, record) in (first + 1..).zip(records) {
-            bytes.extend((record.len() as u32).to_be_bytes());
-            bytes.extend_from_slice(record);
-            if bytes.len() >= BATCH_BYTES || end == first + records.len() as u64 {
-                let (log, pending) = (log.clone(), pending.clone());
-                let bytes = std::mem::take(&mut bytes).into();
-                batches.push(CopiedBatch { log, run: self.run, end, bytes, pending });
-            }
-        }
-        batches
     }
 
     /// Reads an entry's record from the memory cache or from disk.
@@ -399,6 +354,7 @@ impl Log {
         if let Some(spool) = &mut self.spool {
             if !self.settled.0.is_empty() {
                 spool.append_hint(&replay::settled_record(&mut self.settled.0));
+                self.copies.settled(&self.settled.0);
             }
             // A power cut must not lose a moved message together with the file that it came from.
             match if self.has_moved { spool.sync_before_trim(oldest) } else { Ok(false) } {
@@ -459,16 +415,5 @@ impl Log {
         }
         let oldest = self.records.front().map(|(record, _)| *record);
         oldest.unwrap_or_else(|| self.spool.as_ref().map_or(0, Spool::end))
-    }
-
-    fn forget_copied(&mut self) {
-        while self.copying.pop_front_if(|(pending, _)| pending.strong_count() == 0).is_some() {}
-    }
-
-    /// The lowest record number whose copy on other nodes is still needed.
-    pub(super) fn oldest_needed_copy(&mut self) -> u64 {
-        self.forget_copied();
-        let held = self.copying.front().map(|(_, oldest)| *oldest);
-        held.unwrap_or_else(|| self.oldest_record())
     }
 }

@@ -1,11 +1,13 @@
-//! Folder names of traffic class logs: `links/LINK/classes/CLASS.NUMBER`, with the suffix `.latest`
-//! if the class sets `latest`.
+//! Folder names of traffic class logs: `links/LINK/classes/CLASS.NUMBER`, followed by `.recovered`
+//! for messages of another buffer, and by `.latest` if the class sets `latest`.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use spanmq_link_protocol::config::DEFAULT_CLASS;
 use spanmq_segment::SegmentError;
+use spanmq_state::NodeId;
 
 /// A folder is renamed to this extension before deletion, so that a crash leaves no partial log.
 const REMOVED: &str = "removed";
@@ -15,19 +17,30 @@ pub(crate) fn classes_dir(buffer: &Path) -> PathBuf {
     buffer.with_file_name("classes")
 }
 
+/// A log of another buffer: its node, and its name unless it is that of the default class.
+pub(crate) type Origin = (NodeId, Option<Arc<str>>);
+
+/// The class of the log with this name, or of the default class's own log for `None`.
+pub(crate) fn class_of(log: Option<&str>) -> Arc<str> {
+    log.and_then(LogName::parse).map_or_else(|| DEFAULT_CLASS.into(), |name| name.class)
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LogName {
     pub(super) class: Arc<str>,
     /// Increases with each new log. It is derived from the creation time, so names are not reused.
     pub(super) number: u64,
     pub(super) is_latest: bool,
+    pub(super) is_recovered: bool,
 }
 
 impl LogName {
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let rest = text.strip_suffix(".latest");
+        let (is_latest, text) = text.strip_suffix(".latest").map_or((false, text), |it| (true, it));
+        let rest = text.strip_suffix(".recovered");
         let (class, number) = rest.unwrap_or(text).split_once('.')?;
-        Some(Self { class: class.into(), number: number.parse().ok()?, is_latest: rest.is_some() })
+        let (number, is_recovered) = (number.parse().ok()?, rest.is_some());
+        Some(Self { class: class.into(), number, is_latest, is_recovered })
     }
 
     /// Lists the logs in `dir`, sorted by class and then oldest first. Also completes interrupted
@@ -48,7 +61,8 @@ impl LogName {
 impl fmt::Display for LogName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if self.is_latest { ".latest" } else { "" };
-        write!(f, "{}.{}{kind}", self.class, self.number)
+        let origin = if self.is_recovered { ".recovered" } else { "" };
+        write!(f, "{}.{}{origin}{kind}", self.class, self.number)
     }
 }
 

@@ -17,6 +17,7 @@ mod latest;
 mod log;
 mod log_name;
 mod record;
+mod recovered;
 mod sent_values;
 mod settle;
 mod stats;
@@ -38,14 +39,16 @@ use spanmq_link_protocol::send::{Engine, Protocol};
 use spanmq_link_protocol::status::ClassMetrics;
 use spanmq_segment::SegmentError;
 
+use append::Place;
 use class::Class;
-pub use copied::BufferProgress;
-pub(crate) use fetch::{FetchLimits, Fetched, Target};
-pub use log::CopiedBatch;
+pub use copied::{BufferProgress, CopiedBatch};
+pub(crate) use fetch::{FetchLimits, Fetched, Hold, Target};
 use log::Log;
 use log_name::LogName;
-pub(crate) use log_name::classes_dir;
+pub(crate) use log_name::{Origin, class_of, classes_dir};
 pub(crate) use record::{Append, Appends, Head, decode, encode_like, is_late};
+pub use recovered::Portion;
+pub(crate) use recovered::Records;
 use sent_values::SentValues;
 pub(crate) use sent_values::{Landed, SentValue};
 pub(crate) use settle::Settled;
@@ -94,8 +97,7 @@ pub(crate) struct LinkBuffer {
     /// When messages of a lost buffer may have been added last: by recovering them, or by opening
     /// files that can contain some.
     pub(crate) recovered_ms: u64,
-    /// The classes that wait for another node's backlog, each with the time after which it does.
-    holds: Vec<(Arc<str>, u64)>,
+    holds: Vec<Hold>,
     pub(crate) sent_values: SentValues,
     /// Whether the last write failed. Consecutive failures are logged only once.
     is_failing: bool,
@@ -175,7 +177,7 @@ impl LinkBuffer {
     /// Limits the size of the default class's new files. The other logs size their files themselves.
     fn limit_files_to(&mut self, bytes: u64) {
         let bytes = bytes.min(self.config.disk_max_bytes.as_bytes() / 4);
-        self.classes[0].logs.iter_mut().for_each(|log| log.limit_files_to(bytes));
+        self.classes[0].logs.last_mut().into_iter().for_each(|log| log.limit_files_to(bytes));
     }
 
     pub(crate) fn is_on_disk(&self) -> bool {
@@ -211,6 +213,19 @@ impl LinkBuffer {
         })
     }
 
+    /// The log of the default class for this node's own messages.
+    fn default_place(&self) -> Place {
+        (0, self.classes[0].logs.len() - 1)
+    }
+
+    /// Creates a name that no earlier log of the class has had.
+    fn new_name(&self, class: usize, is_latest: bool, is_recovered: bool) -> LogName {
+        let Class { name, logs, .. } = &self.classes[class];
+        let last = logs.iter().filter_map(|log| Some(log.name.as_ref()?.number)).max().unwrap_or(0);
+        let number = expiry_clock_ms().max(last + 1);
+        LogName { class: name.clone(), number, is_latest, is_recovered }
+    }
+
     /// Adds a log to a class and returns its index there. Its files are created by its first write.
     fn add_log(&mut self, class: usize, name: LogName) -> usize {
         let mut id = self.last_log_id;
@@ -220,8 +235,10 @@ impl LinkBuffer {
         self.last_log_id = id;
         let dir = classes_dir(&self.dir).join(name.to_string());
         let logs = &mut self.classes[class].logs;
-        logs.push(Log::new(id, Some(name), dir, self.fsync, self.connections));
-        logs.len() - 1
+        let at =
+            if name.is_recovered { logs.partition_point(Log::is_recovered) } else { logs.len() };
+        logs.insert(at, Log::new(id, Some(name), dir, self.fsync, self.connections));
+        at
     }
 
     fn apply_classes(&mut self) {
@@ -268,8 +285,8 @@ impl LinkBuffer {
         self.config = config;
         self.apply_classes();
         if self.config.mode == BufferMode::Disk
-            && self.classes[0].logs.first().is_some_and(|log| !log.is_open())
-            && let Err(error) = self.open_spool((0, 0))
+            && self.classes[0].logs.last().is_some_and(|log| !log.is_open())
+            && let Err(error) = self.open_spool(self.default_place())
         {
             let error = &error as &dyn std::error::Error;
             tracing::error!(error, dir = %self.dir.display(), "a link buffer cannot be switched to disk mode");
@@ -364,7 +381,7 @@ impl LinkBuffer {
         let (classes, queued) =
             (&self.classes, self.logs().map(|it| it.queue.total().messages).sum());
         self.engine.forget(Instant::now(), queued, |seq| fetch::entry(classes, seq).is_some());
-        for class in self.classes.iter_mut().skip(1) {
+        for class in &mut self.classes {
             self.finished.extend(class.remove_finished_logs());
         }
         self.finished.drain(..self.finished.len().saturating_sub(FINISHED_MAX));

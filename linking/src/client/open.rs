@@ -231,7 +231,7 @@ impl Attempt<'_> {
         // Build the TLS configuration on a blocking thread: loading system roots and decrypting
         // keys is slow, and must not block the other links.
         let prepare = move || tls::client_config(&link.ssl, is_named.then_some(&link.clientid));
-        let preparing = tokio::task::spawn_blocking(prepare).await;
+        let preparing = spanmq_host::spawn_blocking(prepare).await;
         let fresh = preparing.map_err(|error| failed(error.to_string()))??;
         let prepared = if is_named { fresh } else { sessions.share(fresh) };
         let tls = ClientConnection::new(prepared.config, name);

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use spanmq_host::{Trust, names};
+use spanmq_host::{Socket, Trust, names};
 use spanmq_link_protocol::config::{ByteSize, ServerAddress, TcpOpts};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use tokio::net::{TcpSocket, TcpStream};
@@ -18,7 +18,7 @@ const LONG_ROUND_TRIP: Duration = Duration::from_millis(20);
 const EACH_LIMIT: Duration = Duration::from_secs(2);
 
 /// Remembers the address that `stream` has reached, for a time when DNS fails.
-pub(super) fn remember(address: &ServerAddress, stream: &TcpStream) {
+pub(super) fn remember(address: &ServerAddress, stream: &Socket) {
     stream.peer_addr().into_iter().for_each(|peer| names().worked(&address.to_string(), peer));
 }
 
@@ -42,7 +42,7 @@ pub(super) async fn connect(
     targets: &[SocketAddr],
     opts: Option<&TcpOpts>,
     grace: Duration,
-) -> Result<(TcpStream, Duration), Reason> {
+) -> Result<(Socket, Duration), Reason> {
     let mut last = ReasonWord::NameNotFound.into();
     for target in targets {
         let opening = open(*target, opts);
@@ -70,7 +70,15 @@ fn enable_bbr(stream: &TcpStream) {
     }
 }
 
-async fn open(target: SocketAddr, opts: Option<&TcpOpts>) -> io::Result<(TcpStream, Duration)> {
+async fn open(target: SocketAddr, opts: Option<&TcpOpts>) -> io::Result<(Socket, Duration)> {
+    let start = Instant::now();
+    let socket = Socket::dial(target, open_tcp(target, opts)).await?;
+    let round_trip = start.elapsed();
+    socket.tcp().filter(|_| round_trip >= LONG_ROUND_TRIP).into_iter().for_each(enable_bbr);
+    Ok((socket, round_trip))
+}
+
+async fn open_tcp(target: SocketAddr, opts: Option<&TcpOpts>) -> io::Result<TcpStream> {
     let socket = if target.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if let Some(opts) = opts {
         let bytes = |size: &ByteSize| u32::try_from(size.as_bytes()).unwrap_or(u32::MAX);
@@ -78,12 +86,7 @@ async fn open(target: SocketAddr, opts: Option<&TcpOpts>) -> io::Result<(TcpStre
         opts.recbuf.as_ref().map_or(Ok(()), |size| socket.set_recv_buffer_size(bytes(size)))?;
         opts.keepalive.map_or(Ok(()), |on| socket.set_keepalive(on))?;
     }
-    let start = Instant::now();
     let stream = socket.connect(target).await?;
-    let round_trip = start.elapsed();
-    if round_trip >= LONG_ROUND_TRIP {
-        enable_bbr(&stream);
-    }
     stream.set_nodelay(opts.and_then(|opts| opts.nodelay).unwrap_or(true))?;
-    Ok((stream, round_trip))
+    Ok(stream)
 }

@@ -16,7 +16,6 @@ use rustls::ClientConnection;
 use spanmq_compress::Compressor;
 use spanmq_link_protocol::line::Traffic;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use super::failure;
@@ -38,7 +37,7 @@ const LEFT_BYTES_MAX: u64 = 1_024;
 pub(crate) struct Stream(Rc<Socket>);
 
 struct Socket {
-    tcp: TcpStream,
+    tcp: spanmq_host::Socket,
     layers: RefCell<Layers>,
     /// The kernel's acknowledged-bytes counter at the start. `None` if the kernel does not provide
     /// one.
@@ -115,10 +114,10 @@ fn lost(error: &io::Error) -> Reason {
 }
 
 impl Stream {
-    pub(super) fn new(tcp: TcpStream, bytes: Arc<Meter>) -> Self {
+    pub(super) fn new(tcp: spanmq_host::Socket, bytes: Arc<Meter>) -> Self {
         // Read the kernel's count of acknowledged bytes. A kernel that has this counter has already
         // counted the SYN, so treat 0 as unsupported.
-        let counted = spanmq_tcp::counters(&tcp).map(|it| it.acknowledged);
+        let counted = tcp.tcp().and_then(spanmq_tcp::counters).map(|it| it.acknowledged);
         let socket = Rc::new(Socket {
             acknowledged_before: counted.filter(|bytes| *bytes > 0),
             tcp,
@@ -267,7 +266,7 @@ impl Socket {
     fn traffic(&self) -> Traffic {
         let mut layers = self.layers.borrow_mut();
         let counted = self.acknowledged_before.and_then(|before| {
-            Some(spanmq_tcp::counters(&self.tcp)?.acknowledged.saturating_sub(before))
+            Some(spanmq_tcp::counters(self.tcp.tcp()?)?.acknowledged.saturating_sub(before))
         });
         let acknowledged = counted.map_or(layers.sent, |counted| counted.min(layers.sent));
         Traffic { written: self.seal(&mut layers), acknowledged, received: self.received.get() }
@@ -314,8 +313,8 @@ impl Socket {
         }
         let _ = tokio::time::timeout(CLOSE_LIMIT, self.finish()).await;
         let Traffic { written, acknowledged, .. } = self.traffic();
-        if written - acknowledged > LEFT_BYTES_MAX {
-            let _ = self.tcp.set_zero_linger();
+        if let Some(tcp) = self.tcp.tcp().filter(|_| written - acknowledged > LEFT_BYTES_MAX) {
+            let _ = tcp.set_zero_linger();
         }
     }
 
@@ -323,7 +322,7 @@ impl Socket {
     /// a TCP reset.
     async fn finish(&self) -> io::Result<()> {
         self.flush().await?;
-        socket2::SockRef::from(&self.tcp).shutdown(std::net::Shutdown::Write)?;
+        self.tcp.shut_down_output()?;
         let mut discarded = Vec::with_capacity(READ_BYTES);
         loop {
             self.tcp.readable().await?;

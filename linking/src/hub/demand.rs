@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
+use spanmq_host::spawn_blocking;
 use spanmq_link_protocol::hub::demand_for;
 use spanmq_link_protocol::subscribers::{Change, Subscriber};
 use spanmq_link_protocol::topics::site_demand;
 use spanmq_sites::Site;
 use spanmq_state::State;
 use spanmq_topic::{Subscription, intersect};
-use tokio::task::spawn_blocking;
 
 use super::{Hub, PAUSE_FACTOR, PAUSE_MIN, Reporter, Requested};
 use crate::context::Common;

@@ -44,7 +44,7 @@ impl Hub {
             let began = tokio::time::Instant::now();
             if seen.replace(access) != Some(access) {
                 let state = cluster.get(State::clone);
-                let filters = tokio::task::spawn_blocking(move || offered(&state)).await;
+                let filters = spanmq_host::spawn_blocking(move || offered(&state)).await;
                 let filters = filters.unwrap_or_default().into_iter();
                 self.coverage.cover(filters.map(|filter| (filter, waiting.clone())));
             }

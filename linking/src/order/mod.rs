@@ -2,9 +2,11 @@
 //! the buffers of different nodes (decision 48).
 //!
 //! `values` makes the newest value the last one on each topic. `moves` keeps each publisher's order
-//! through a planned move.
+//! through a planned move, and `recovery` through a failover.
 
 pub(crate) mod moves;
+mod receipts;
+pub(crate) mod recovery;
 pub(crate) mod values;
 
 use std::time::Duration;
@@ -20,7 +22,7 @@ use crate::registry::LinkState;
 const PERIOD: Duration = Duration::from_millis(250);
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
-/// Starts the tasks of both parts. Call it before any link starts.
+/// Starts the tasks of all parts. Call it before any link starts.
 pub(crate) fn start(common: &Common, lost_after: Duration, supervisor: &Supervisor) {
     moves::read(common);
     let [first, second, third] = [common; 3].map(Common::clone);

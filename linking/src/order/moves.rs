@@ -5,20 +5,23 @@
 //! nodes hold back what they receive after the mark's date, until the node has sent those messages and
 //! removes the mark. Each node waits only for older messages, so two never wait for each other.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use spanmq_state::command::{ClusterCommand, DATES_LEVEL};
-use spanmq_state::{Command, Millis, State, portions};
+use spanmq_state::command::DATES_LEVEL;
+use spanmq_state::{Command, Millis, NodeId, State, portions};
 
+use super::receipts::{Receipt, obsolete_receipts, receipts};
 use super::{Front, PERIOD};
 use crate::Linking;
+use crate::buffer::LinkBuffer;
 use crate::context::Common;
-use crate::marks::Mark;
+use crate::marks::{Cause, Mark};
 
 /// Added to a mark's date, because two clocks are read to convert it, each in whole milliseconds.
-const ROUNDING_MS: Millis = 2;
+pub(super) const ROUNDING_MS: Millis = 2;
 /// The interval at which a node checks whether it can remove its marks.
 const OWN_PERIOD: Duration = Duration::from_millis(20);
 /// How long a node that is stopping tries to send its marked messages.
@@ -48,10 +51,11 @@ impl Linking {
         for state in registry.all() {
             let link: Arc<str> = state.entry.read().config.name.as_str().into();
             let Some(buffer) = state.buffer.read().clone() else { continue };
-            let mark = |class| Mark { link: link.clone(), class, node: *node_id, until_ms };
+            let (node, cause) = (*node_id, Cause::Move);
+            let mark = |class| Mark { link: link.clone(), class, node, until_ms, cause }.set();
             marks.extend(buffer.lock().waiting_classes().map(mark));
         }
-        put(&self.common, marks, true).await;
+        propose(&self.common, marks).await;
     }
 
     /// Waits briefly until this node has sent its marked messages, so that the other nodes need not
@@ -66,19 +70,26 @@ impl Linking {
 }
 
 pub(super) fn read(common: &Common) {
-    common.ports.cluster.get(|state| common.registry.marks.read(common.node_id, state));
+    let offset_ms = common.clock_offset_ms();
+    common.ports.cluster.get(|state| {
+        common.registry.marks.read(common.node_id, state, offset_ms);
+        if receipts(state, common.node_id).next().is_some() {
+            common.registry.marks.changed.notify_one();
+        }
+    });
 }
 
-async fn put(common: &Common, marks: Vec<Mark>, is_set: bool) {
-    let put = |mark: &Mark| {
-        let value = is_set.then(|| "true".into());
-        Command::Cluster(ClusterCommand::PutSetting { key: mark.key().into(), value })
-    };
-    for commands in portions(Vec::from_iter(marks.iter().map(put))) {
-        // Without a quorum the move fails too, and a removal is tried again.
-        let _ = common.ports.learnt.propose(commands).await;
+/// Changes marks, and returns whether that was committed. Without a quorum a move fails too, and all
+/// other changes are tried again.
+pub(super) async fn propose(common: &Common, commands: Vec<Command>) -> bool {
+    for commands in portions(commands) {
+        let is_committed = common.ports.learnt.propose(commands).await.is_ok();
         read(common);
+        if !is_committed {
+            return false;
+        }
     }
+    true
 }
 
 fn can_send(common: &Common, link: &str) -> bool {
@@ -91,60 +102,123 @@ fn can_send(common: &Common, link: &str) -> bool {
 pub(crate) async fn remove_own(common: Common) {
     let marks = &common.registry.marks;
     loop {
-        let (own, mut sent) = (marks.list(false), Vec::new());
-        if own.is_empty() {
+        let (mut own, mut sent) = (marks.list(false), Vec::new());
+        // After a failure, the buffer may lack messages that its copies have yet to restore.
+        let failures = Vec::from_iter(own.extract_if(.., |mark| mark.cause == Cause::Failure));
+        own.retain(|mark| {
+            failures.iter().all(|it| (&it.link, &it.class) != (&mark.link, &mark.class))
+        });
+        if skip_recovered(&common).await && own.is_empty() {
             marks.changed.notified().await;
         }
         let pause =
             if own.iter().any(|it| can_send(&common, &it.link)) { OWN_PERIOD } else { PERIOD };
         for mark in own {
             let front = Front::of(&common, mark.node, &mark.link, &mark.class).await;
-            sent.extend(front.is_some_and(|it| it.has_passed(mark.until_ms)).then_some(mark));
+            // The front's date has moved with each step of the clock.
+            let Some(time_ms) = marks.time_ms(&mark).map(spanmq_clock::corrected_ms) else {
+                continue;
+            };
+            let until_ms = time_ms.saturating_add_signed(common.clock_offset_ms());
+            sent.extend(front.is_some_and(|it| it.has_passed(until_ms)).then(|| mark.remove()));
         }
-        put(&common, sent, false).await;
+        propose(&common, sent).await;
         tokio::time::sleep(pause).await;
     }
 }
 
-/// Removes the marks of other nodes whose backlog has not moved for `lost_after`, although this node
-/// could send. Also removes those of links that are no longer enabled. Runs until the node stops.
+/// Removes the marks whose backlog has not moved for `lost_after`, although this node could send. Also
+/// removes those of links that are no longer enabled, and of former members. Runs until the node stops.
 pub(crate) async fn remove_stalled(common: Common, lost_after: Duration) {
     let mut moved = HashMap::<Mark, (Option<u64>, Instant)>::new();
     loop {
         tokio::time::sleep(PERIOD * 4).await;
         let (mut earlier, mut over) = (std::mem::take(&mut moved), Vec::new());
         let (own, others) = (common.registry.marks.list(false), common.registry.marks.list(true));
-        let mut silent = Vec::new();
-        for mark in own.into_iter().chain(others) {
-            let is_alive = |state: &State| {
-                let is_enabled = state.links().get(&mark.link).is_some_and(|link| link.enable);
-                is_enabled && state.cluster().member(mark.node).is_some()
-            };
-            if !common.ports.cluster.get(is_alive) {
-                over.push(mark);
-            } else if mark.node != common.node_id && can_send(&common, &mark.link) {
-                let front = match silent.contains(&mark.node) {
-                    true => None,
-                    false => Front::of(&common, mark.node, &mark.link, &mark.class).await,
-                };
-                silent.extend(front.is_none().then_some(mark.node));
-                let progress = front.map(|it| it.progress);
-                let same =
-                    earlier.remove(&mark).filter(|it| it.0 == progress || progress.is_none());
+        let (all, mut silent) = ([own, others].concat(), Vec::new());
+        let failures = all.iter().filter(|it| it.follows_failure());
+        let failed = HashSet::<_>::from_iter(failures.map(|it| (&it.link, it.node)));
+        for mark in &all {
+            let has_failed = failed.contains(&(&mark.link, mark.node));
+            let senders = common.ports.cluster.get(|state| senders(state, mark, has_failed));
+            if senders.is_empty() {
+                over.push(mark.remove());
+            } else if can_send(&common, &mark.link) {
+                let progress = progress(&common, mark, senders, &mut silent).await;
+                let same = earlier.remove(mark).filter(|it| it.0 == progress || progress.is_none());
                 let (progress, since) = same.unwrap_or((progress, Instant::now()));
                 if since.elapsed() >= lost_after {
                     let (link, node) = (&*mark.link, mark.node);
                     tracing::warn!(
                         link,
                         node,
-                        "another node's backlog does not move, so later messages no longer wait for it"
+                        "a node's backlog does not move, so later messages no longer wait for it"
                     );
-                    over.push(mark);
+                    over.push(mark.remove());
                 } else {
-                    moved.insert(mark, (progress, since));
+                    moved.insert(mark.clone(), (progress, since));
                 }
             }
         }
-        put(&common, over, false).await;
+        over.extend(common.ports.cluster.get(obsolete_receipts));
+        propose(&common, over).await;
     }
+}
+
+/// The nodes that may send the backlog of a mark: its own, and after a failure the one with its copies.
+fn senders(state: &State, mark: &Mark, has_failed: bool) -> Vec<NodeId> {
+    let (cluster, link) = (state.cluster(), state.links().get(&mark.link));
+    let recoverer = cluster.home(mark.node).filter(|_| has_failed).map(|home| home.server);
+    let nodes = [mark.node].into_iter().chain(recoverer.filter(|it| *it != mark.node));
+    nodes.filter(|it| cluster.member(*it).is_some() && link.is_some_and(|it| it.enable)).collect()
+}
+
+/// A number that changes while one of `senders` sends the class of `mark`; `None` if none answers. Nodes
+/// that are `silent` are not asked again.
+async fn progress(
+    common: &Common,
+    mark: &Mark,
+    senders: Vec<NodeId>,
+    silent: &mut Vec<NodeId>,
+) -> Option<u64> {
+    let mut sum = None::<u64>;
+    for node in senders {
+        if !silent.contains(&node) {
+            match Front::of(common, node, &mark.link, &mark.class).await {
+                Some(front) => sum = Some(front.progress.wrapping_add(sum.unwrap_or(0))),
+                None => silent.push(node),
+            }
+        }
+    }
+    sum
+}
+
+/// Skips what others have recovered from a buffer that has just been opened, before it sends anything.
+pub(crate) fn skip_at_start(common: &Common, link: &str, buffer: &mut LinkBuffer) {
+    let all = common.ports.cluster.get(|it| Vec::from_iter(receipts(it, common.node_id)));
+    // The rest of the buffer must wait for the marks that were set together with these.
+    read(common);
+    all.iter().filter(|it| *it.source.link == *link).for_each(|it| _ = it.skip(buffer));
+}
+
+/// Skips what others have recovered from this node's buffers, and removes those records. Returns whether none
+/// is left.
+async fn skip_recovered(common: &Common) -> bool {
+    let all = common.ports.cluster.get(|it| Vec::from_iter(receipts(it, common.node_id)));
+    if all.is_empty() {
+        return true;
+    }
+    read(common);
+    let (registry, count) = (common.registry.clone(), all.len());
+    let skip = move |it: Receipt| {
+        let state = registry.get(&it.source.link)?;
+        let skipped = it.skip(&mut state.buffer.read().clone()?.lock());
+        // They count as matched on the node that sends them.
+        let less = |matched: u64| Some(matched.saturating_sub(skipped));
+        let _ = state.status.matched.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        Some(it.remove())
+    };
+    let done = spanmq_host::blocking(|| Vec::from_iter(all.into_iter().filter_map(skip))).await;
+    let is_all = done.len() == count;
+    propose(common, done).await && is_all
 }

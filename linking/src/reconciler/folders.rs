@@ -26,7 +26,7 @@ impl Reconciler {
         let Some(address) = self.address.clone() else { return };
         if self.busy.insert(name.to_owned()) {
             let name = name.to_owned();
-            tokio::task::spawn_blocking(move || address.do_send(Folder { name, result: work() }));
+            spanmq_host::spawn_blocking(move || address.do_send(Folder { name, result: work() }));
         }
     }
 
@@ -63,6 +63,7 @@ impl Reconciler {
         match result {
             Ok(Some(mut buffer)) => {
                 buffer.configure(config.buffer.clone());
+                crate::order::moves::skip_at_start(&self.common, name, &mut buffer);
                 // Add the messages recovered from disk to the `matched` counter (messages queued
                 // for the link), so that it covers all that are later counted as sent or dropped
                 //

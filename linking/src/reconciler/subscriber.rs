@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use actix::{Actor, Addr, ArbiterHandle};
+use actix::Addr;
+use spanmq_host::LocalThread;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::interest::LocalSubscription;
 use spanmq_link_protocol::reason::ReasonWord;
@@ -12,6 +13,7 @@ use crate::context::LinkContext;
 use crate::mqtt_handle::MqttHandle;
 use crate::mqtt_link::{self, MqttLink};
 use crate::replicator::{self, Replicator};
+use crate::threads::start_actor;
 
 pub(super) struct Subscriber {
     context: Arc<LinkContext>,
@@ -34,18 +36,18 @@ enum LinkActor {
 
 impl Subscriber {
     /// Starts the actor on `thread`, and the tasks on the calling thread.
-    pub(super) fn start(context: Arc<LinkContext>, thread: &ArbiterHandle) -> Self {
+    pub(super) fn start(context: Arc<LinkContext>, thread: &LocalThread) -> Self {
         let (LinkContext { link, state, .. }, own) = (&*context, context.clone());
         *state.warnings.lock() = Default::default();
         let actor = if link.mqtt.is_some() {
             state.status.forget_connections_above(0);
-            let actor = MqttLink::start_in_arbiter(thread, |_| MqttLink::new(own));
+            let actor = start_actor(thread, || MqttLink::new(own));
             *state.mqtt.write() = Some(Arc::new(MqttHandle::new(&actor)));
             LinkActor::Mqtt(actor)
         } else if link.sink.is_some() {
             LinkActor::Sink
         } else {
-            LinkActor::Link(Replicator::start_in_arbiter(thread, |_| Replicator::new(own)))
+            LinkActor::Link(start_actor(thread, || Replicator::new(own)))
         };
         let mqtt = match &actor {
             LinkActor::Mqtt(actor) => Some(actor.clone().recipient()),

@@ -5,12 +5,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use spanmq_host::spawn_blocking;
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::retained::digest::{Difference, Remembered, Search, Step};
 use spanmq_link_protocol::retained::{Provenance, ReadPlan};
 use spanmq_state::{Retained, RetainedMessage};
 use spanmq_topic::{is_subset, matches};
-use tokio::task::spawn_blocking;
 
 use super::entries::digest_entries;
 use super::reader::Reader;

@@ -5,10 +5,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use spanmq_host::spawn_blocking;
 use spanmq_link_protocol::crossing::Trail;
 use spanmq_link_protocol::message::Qos;
 use spanmq_link_protocol::retained::{Provenance, initial};
-use tokio::task::spawn_blocking;
 
 use super::entries::matching;
 use super::repair::{Ours, give, ours};

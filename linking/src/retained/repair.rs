@@ -13,7 +13,7 @@ use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::retained::{
     Direction, Local, Provenance, Repair, Silences, Unanswered, Value, repair,
 };
-use spanmq_queue::Outcome;
+use spanmq_queue::{IdFlag, Outcome};
 use spanmq_state::command::{COPIED_LEVEL, RetainedCommand, RetainedRef};
 use spanmq_state::{Command, Retained, Stamp};
 use spanmq_topic::matches;
@@ -63,7 +63,7 @@ impl Repairs {
     pub(super) async fn listed(&self, except: Vec<String>) -> BTreeSet<Arc<str>> {
         let (context, before, retains) =
             (self.context.clone(), self.before.clone(), self.remote_retains);
-        tokio::task::spawn_blocking(move || listed(&context, &before, retains, &except))
+        spanmq_host::spawn_blocking(move || listed(&context, &before, retains, &except))
             .await
             .unwrap_or_default()
     }
@@ -317,7 +317,11 @@ pub(crate) async fn send_again(context: &LinkContext, topics: Vec<Arc<str>>) -> 
     let stored = context.common.ports.cluster.get(|state| state.retained().clone());
     let values = topics.iter().filter_map(|topic| ours(context, &stored, topic));
     let mut values = Vec::from_iter(values.filter(|it| it.provenance == Provenance::Here));
-    values.iter_mut().for_each(|it| it.record.id = rand::random());
+    for MessageRecord { id, .. } in values.iter_mut().map(|it| &mut it.record) {
+        // A repeated will must not supersede the wills of other clients at the remote.
+        let new = rand::random();
+        *id = if IdFlag::Will.is_set(id) { IdFlag::Will.set(new) } else { new };
+    }
     give(context, values).await.into_iter().collect()
 }
 

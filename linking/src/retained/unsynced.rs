@@ -42,7 +42,7 @@ pub(crate) async fn run(context: Arc<LinkContext>) {
                 let began = Instant::now();
                 (unsynced(&own), began.elapsed())
             };
-            let (found, took) = tokio::task::spawn_blocking(search).await.unwrap_or_default();
+            let (found, took) = spanmq_host::spawn_blocking(search).await.unwrap_or_default();
             state.warnings.lock().of_retained_sync = found;
             search_at = Instant::now() + (took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         }

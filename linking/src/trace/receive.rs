@@ -110,7 +110,7 @@ async fn explain(common: &Common, remote: &Remote, trace: &Trace, topics: Vec<St
     };
     let name = remote.name();
     for (has_subscriber, may_cross, topic) in
-        tokio::task::spawn_blocking(scan).await.unwrap_or_default()
+        spanmq_host::spawn_blocking(scan).await.unwrap_or_default()
     {
         let cause = match (has_subscriber, may_cross) {
             (true, false) => "link_filter",

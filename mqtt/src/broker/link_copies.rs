@@ -26,6 +26,12 @@ impl HomeHandle {
         self.home().store.link_buffers()
     }
 
+    /// Whether the journal has a batch of `buffer` that ends after the record number `after`.
+    #[must_use]
+    pub fn has_link_batches(&self, buffer: &BufferId, after: u64) -> bool {
+        self.home().store.has_link_batches(buffer.run, after)
+    }
+
     /// Loads from the journal, in order, a link buffer's next batches of messages that end after
     /// the record number `after`.
     pub async fn link_batches(&self, buffer: &BufferId, after: u64) -> Vec<LinkBatch> {
@@ -37,6 +43,13 @@ impl HomeHandle {
     pub fn release_link_batches(&self, buffer: &BufferId, ends: RangeInclusive<u64>) {
         let mut records = Records::default();
         records.link_done(buffer.run, ends);
+        self.home().store.note(records);
+    }
+
+    /// Like [`Self::release_link_batches`], for exactly the batches with these ends.
+    pub fn release_listed_link_batches(&self, buffer: &BufferId, ends: &[u64]) {
+        let mut records = Records::default();
+        ends.iter().for_each(|end| records.link_done(buffer.run, *end..=*end));
         self.home().store.note(records);
     }
 }

@@ -227,6 +227,10 @@ impl SocketState {
     /// Reads until the connection ends.
     fn poll_reading(&self, context: &IoContext, cx: &mut Context<'_>) -> Poll<()> {
         loop {
+            // A connection that closes with unsent output would start the timer thread of ntex.
+            if spanmq_host::is_simulated() && context.with_write_buf(|output| !output.is_empty()) {
+                return Poll::Pending;
+            }
             match ready!(context.poll_read_ready(cx)) {
                 Readiness::Ready => {}
                 Readiness::Shutdown | Readiness::Terminate => return Poll::Ready(()),
@@ -445,6 +449,8 @@ pub(crate) fn io_config(transport: &Transport, output_bytes_max: u64) -> SharedC
         .set_write_buf(write_high.max(WRITE_HIGH_BYTES_MIN), 1_024, 16)
         .set_write_page_size(page_size(transport))
         .set_disconnect_timeout(Seconds(2));
+    // ntex-io keeps one list of deferred writes for each thread, which simulated nodes would share.
+    let io = if spanmq_host::is_simulated() { io.set_write_buf_threshold(1) } else { io };
     SharedCfg::new("mqtt").add(io).into()
 }
 

@@ -119,6 +119,10 @@ impl StoreHandle {
         self.0.home.index.links.lock().buffers()
     }
 
+    pub(crate) fn has_link_batches(&self, run: u64, after: u64) -> bool {
+        self.0.home.index.links.lock().ending_after(run, after).next().is_some()
+    }
+
     pub(crate) async fn load_link_batches(&self, run: u64, after: u64) -> Vec<LinkBatch> {
         let (reply, loaded) = oneshot::channel();
         self.send(Request::Load(Box::new(move |journal| {

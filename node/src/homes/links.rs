@@ -1,27 +1,23 @@
 //! Replicates link buffers. Every batch that a buffer writes to disk also goes into the journal of
-//! its node's home. The home's primary polls the buffer's progress, releases the batches that the
-//! remote has received, and moves batches that the buffer has lost into its own buffer.
+//! its node's first home, whose primary releases or recovers it (`link_recovery`).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use spanmq_host::blocking;
 use spanmq_linking::{BufferCopies, BufferProgress, CopiedBatch, Linking};
-use spanmq_mqtt::{BufferId, HomeHandle, LinkBatch};
+use spanmq_mqtt::{BufferId, LinkBatch};
 use spanmq_segment::Room;
-use spanmq_state::NodeId;
+use spanmq_state::{Command, Home};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::wire::json;
 use super::{Homes, TICK};
 use crate::query_kind::QueryKind;
+use crate::wiring::links::list::LinkList;
 
-const ANSWER_LIMIT: Duration = Duration::from_secs(3);
-/// Interval at which a home's primary asks how far each link buffer has been delivered. If a node
-/// is lost, the messages that it delivered since the last poll are sent again.
-const PAUSE: Duration = Duration::from_millis(250);
+pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 /// Maximum bytes of link buffer batches that wait to be replicated. Beyond this, publishes are
 /// refused (0x97).
 const WAITING_BYTES_MAX: usize = 256 << 20;
@@ -30,21 +26,20 @@ const WAITING_BYTES_MAX: usize = 256 << 20;
 const BATCH_BYTES: usize = 2 << 10;
 
 /// Splits the name in a [`BufferId`] into link name and log name. Link names contain no `/`.
-fn split(name: &str) -> (&str, Option<&str>) {
+pub(super) fn split(name: &str) -> (&str, Option<&str>) {
     name.split_once('/').map_or((name, None), |(link, log)| (link, Some(log)))
 }
 
 #[derive(Clone)]
-struct LinkCopies {
-    homes: Arc<Homes>,
-    linking: Arc<Linking>,
+pub(super) struct LinkCopies {
+    pub(super) homes: Arc<Homes>,
+    pub(super) linking: Arc<Linking>,
     capacity: Arc<Semaphore>,
 }
 
 impl Homes {
-    /// Enables replication of link buffers through the session journal. Must be called before the
-    /// first link starts.
-    pub(crate) fn copy_link_buffers(self: &Arc<Self>, linking: &Arc<Linking>) {
+    /// Sends the batches of this node's link buffers to its first home, and answers the other nodes.
+    pub(super) fn keep_link_copies(self: &Arc<Self>, linking: &Arc<Linking>) -> LinkCopies {
         let capacity = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
         let copies = LinkCopies { homes: self.clone(), linking: linking.clone(), capacity };
         linking.copy_buffers_with(Box::new(copies.clone()));
@@ -63,11 +58,30 @@ impl Homes {
             let (asked, link) = (asked.clone(), Arc::from(String::from_utf8_lossy(&link)));
             async move { Ok(json(&asked.progress_here(link).await)) }
         });
-        self.launcher.supervisor.spawn("copies of link buffers", move || copies.clone().follow());
+        copies
     }
 
-    pub(super) fn has_links(&self) -> bool {
-        self.raft.state().links().list().any(|link| link.enable)
+    /// How long a home without sessions may lack a primary, for the sake of the link messages that it
+    /// may hold. `None` if there are no links.
+    pub(super) fn links_wait(&self, home: &Home) -> Option<Duration> {
+        let state = self.raft.state();
+        let has_failed = || home.id == home.server && spanmq_linking::has_failed(&state, home.id);
+        let has_links = state.links().list().any(|link| link.enable);
+        has_links.then(|| if has_failed() { Duration::ZERO } else { self.launcher.lost_after })
+    }
+
+    /// The commands that make later messages wait for the link backlogs of the primary of `home`, which
+    /// this node is about to replace.
+    pub(super) fn failover_marks(&self, home: &Home) -> Vec<Command> {
+        let (date_ms, state) = (self.raft.date_ms(), self.raft.state().clone());
+        let has_sessions = state.sessions().persistent_by_home().get(&home.id) > Some(&0);
+        let is_awaited = has_sessions || spanmq_linking::has_marks(&state, home.server);
+        if home.server == self.raft.id() || !is_awaited {
+            return Vec::new();
+        }
+        // Read the links from the state, because a starting node takes homes over before it runs links.
+        let links = LinkList::default().of(state.links().list(), &self.cluster_name);
+        spanmq_linking::failover_marks(&state, &links, home.server, date_ms)
     }
 }
 
@@ -101,7 +115,10 @@ impl BufferCopies for LinkCopies {
 }
 
 impl LinkCopies {
-    async fn keep_all(&self, batches: impl IntoIterator<Item = (Arc<str>, CopiedBatch)>) {
+    pub(super) async fn keep_all(
+        &self,
+        batches: impl IntoIterator<Item = (Arc<str>, CopiedBatch)>,
+    ) {
         let node = self.homes.raft.id();
         let keeping = batches.into_iter().map(|(link, batch)| {
             let CopiedBatch { log, run, end, bytes, pending } = batch;
@@ -150,11 +167,11 @@ impl LinkCopies {
         }
     }
 
-    fn is_enabled(&self, name: &str) -> bool {
+    pub(super) fn is_enabled(&self, name: &str) -> bool {
         self.homes.raft.state().links().get(split(name).0).is_some_and(|link| link.enable)
     }
 
-    async fn progress_here(&self, link: Arc<str>) -> Option<BufferProgress> {
+    pub(super) async fn progress_here(&self, link: Arc<str>) -> Option<BufferProgress> {
         if !self.is_enabled(&link) {
             return Some(BufferProgress::DROPPED);
         }
@@ -164,80 +181,5 @@ impl LinkCopies {
             linking.buffer_progress(link, log)
         })
         .await
-    }
-
-    async fn progress(&self, buffer: &BufferId, is_lost: bool) -> Option<BufferProgress> {
-        if buffer.node == self.homes.raft.id() {
-            return self.progress_here(buffer.link.clone()).await;
-        }
-        if is_lost {
-            return Some(if self.is_enabled(&buffer.link) {
-                BufferProgress::LOST
-            } else {
-                BufferProgress::DROPPED
-            });
-        }
-        let kind = QueryKind::LinkProgress;
-        let answer = self
-            .homes
-            .raft
-            .peers()
-            .query(buffer.node, kind, buffer.link.to_string().into(), ANSWER_LIMIT)
-            .await;
-        serde_json::from_slice(&answer.ok()?).ok()?
-    }
-
-    async fn follow(self) {
-        let (homes, mut seen) = (&self.homes, BTreeMap::<NodeId, Instant>::new());
-        loop {
-            tokio::time::sleep(PAUSE).await;
-            let now = Instant::now();
-            let last_seen =
-                |node| seen.get(&node).copied().filter(|_| !homes.is_up(node)).unwrap_or(now);
-            seen = homes.members().into_iter().map(|node| (node, last_seen(node))).collect();
-            let served: Vec<_> = homes.router.served().values().map(|it| it.home.clone()).collect();
-            for handle in served {
-                // List the stored batches before querying their buffer's progress. Otherwise a
-                // batch could be from a newer run of the buffer's node than the progress report.
-                for (buffer, oldest) in handle.link_buffers() {
-                    let is_lost = seen
-                        .get(&buffer.node)
-                        .is_none_or(|at| now - *at >= homes.launcher.lost_after);
-                    let Some(progress) =
-                        self.progress(&buffer, is_lost && homes.raft.lease_held()).await
-                    else {
-                        continue;
-                    };
-                    let (done, lost) = progress.of(buffer.run);
-                    if oldest <= done {
-                        handle.release_link_batches(&buffer, 0..=done);
-                    }
-                    if let Some(lost) = lost {
-                        self.adopt(&handle, &buffer, lost).await;
-                    }
-                }
-            }
-        }
-    }
-
-    /// Takes over the replicated batches that their original link buffer has lost, those that end
-    /// after position `lost`. Moves as many as fit into this node's link buffer.
-    async fn adopt(&self, handle: &HomeHandle, buffer: &BufferId, lost: u64) {
-        let mut after = lost;
-        loop {
-            let batches = handle.link_batches(buffer, after).await;
-            let Some(last) = batches.last().map(|batch| batch.end) else { break };
-            let (linking, link) = (self.linking.clone(), buffer.link.clone());
-            let contents = batches.into_iter().map(|batch| batch.bytes).collect();
-            let adopt = move || linking.adopt(split(&link).0, split(&link).1, contents);
-            let Some(written) = blocking(adopt).await else { break };
-            let link: Arc<str> = split(&buffer.link).0.into();
-            self.keep_all(written.into_iter().map(|batch| (link.clone(), batch))).await;
-            handle.release_link_batches(buffer, after + 1..=last);
-            after = last;
-        }
-        if after > lost {
-            tracing::warn!(link = %buffer.link, node = buffer.node, "this node forwards the messages of a lost link buffer");
-        }
     }
 }

@@ -13,6 +13,7 @@ mod feed;
 mod health;
 mod launcher;
 mod left_behind;
+mod link_recovery;
 mod links;
 mod mirror;
 mod mirror_disks;
@@ -71,6 +72,7 @@ pub(crate) struct Homes {
     /// Reads the journals of other nodes, and writes this node's copies of them.
     mirrors: DiskThread,
     data_dir: PathBuf,
+    cluster_name: Arc<str>,
     config: SessionConfig,
     durability: Durability,
     copies: Mutex<BTreeMap<NodeId, Arc<JournalCopy>>>,
@@ -99,6 +101,7 @@ impl Homes {
             health: HealthWatch::new(launcher.raft.id()),
             launcher,
             data_dir: config.node.data_dir.clone(),
+            cluster_name: config.cluster.name.as_str().into(),
             config: config.session.clone(),
             durability: config.durability,
             copies: Mutex::default(),
@@ -260,13 +263,23 @@ impl Homes {
 
     /// Proposes a change of the cluster. Returns false if it was rejected or the outcome is unknown.
     async fn propose(&self, command: ClusterCommand) -> bool {
+        self.propose_after(Vec::new(), command).await
+    }
+
+    /// Like [`Self::propose`], but commits other commands first, in the same entry if they fit.
+    async fn propose_after(&self, mut commands: Vec<Command>, command: ClusterCommand) -> bool {
         if let ClusterCommand::PutHome(home) | ClusterCommand::AdoptHome(home) = &command {
             let nodes = || BTreeSet::from_iter(home.in_sync.iter().map(|copy| copy.node));
             debug_assert!(home.is_on(home.server), "a primary's copy is in sync: {home:?}");
             debug_assert_eq!(nodes().len(), home.in_sync.len(), "a node has one copy: {home:?}");
         }
-        let replies = self.raft.propose(vec![Command::Cluster(command)]).await;
-        matches!(replies.as_deref(), Ok([Reply::Cluster(ClusterReply::Done { .. })]))
+        commands.push(Command::Cluster(command));
+        let mut last = None;
+        for commands in spanmq_state::portions(commands) {
+            let Ok(mut replies) = self.raft.propose(commands).await else { return false };
+            last = replies.pop();
+        }
+        matches!(last, Some(Reply::Cluster(ClusterReply::Done { .. })))
     }
 
     /// Closes the listeners, and moves homes to other nodes where possible.

@@ -129,7 +129,7 @@ impl HomeRole {
         if std::mem::take(&mut copy.wishes.lock().is_demanded) {
             watcher.demand(Instant::now());
         }
-        watcher.links_wait = homes.has_links().then_some(homes.launcher.lost_after);
+        watcher.links_wait = homes.links_wait(home);
         match watcher.tick(Instant::now(), home, &self.own(false), &homes.view(self.id).facts()) {
             Step::Rest => return false,
             Step::Watch => {}
@@ -186,7 +186,7 @@ impl HomeRole {
         };
         let registers = self.homes.registers();
         self.proposed = Some(Proposed { takeover, former: home.clone(), registers });
-        self.homes.propose(command).await;
+        self.homes.propose_after(self.homes.failover_marks(home), command).await;
     }
 
     /// Reports the proposed takeover once the register shows it, and deletes a copy that an adoption

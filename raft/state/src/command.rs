@@ -98,6 +98,10 @@ pub const ROTATION_LEVEL: u32 = 11;
 /// The feature level from which members answer a report on health.
 pub const HEALTH_LEVEL: u32 = 11;
 
+/// From this level on, a failover marks the link backlogs of the former primary, and their copies are
+/// recovered at once.
+pub const RECOVERY_LEVEL: u32 = 11;
+
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

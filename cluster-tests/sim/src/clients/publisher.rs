@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use spanmq_test_client::{Packet, Version, publish};
+use spanmq_test_client::{Packet, Property, Version, publish};
 use tokio::time::{Instant, sleep_until};
 
 use super::connection::{Client, Connection, PUBCOMP, PUBREC, PUBREL};
+use super::topic;
+use crate::history::Payload;
 
 const WINDOW: usize = 4;
 const PAUSE_MAX_MS: u64 = 200;
@@ -15,6 +17,8 @@ const PAUSE_MAX_MS: u64 = 200;
 const ANSWER_LIMIT: Duration = Duration::from_secs(4);
 /// Every tenth message has this size, so that the journals need cleaning.
 const LARGE_BYTES: usize = 8 << 10;
+/// A Message Expiry Interval that outlasts a run, but not a step of a clock.
+const EXPIRY: Property = Property::Four(0x02, 400);
 
 struct Publisher {
     client: Client,
@@ -76,12 +80,12 @@ impl Publisher {
     fn packet(&self, number: u32, is_resent: bool) -> Vec<u8> {
         let Self { client, index, qos, .. } = self;
         tracing::debug!(client = client.name, number, is_resent, "sent");
-        client.all.history.borrow_mut().sent((*index, number), *qos, client.connections);
-        let mut payload = [&[*index][..], &number.to_be_bytes()].concat();
+        client.all.history.borrow_mut().sent((*index, number), client.connections);
+        let mut payload = Payload::Message((*index, number)).encode();
         payload.resize(if number.is_multiple_of(10) { LARGE_BYTES } else { 64 }, 0);
-        let (first, topic) = (0x30 | u8::from(is_resent) << 3 | qos << 1, format!("t/{index}"));
+        let (first, topic) = (0x30 | u8::from(is_resent) << 3 | qos << 1, topic(*index));
         let id = (*qos > 0).then(|| packet_id(number));
-        publish(Version::V5, first, topic.as_bytes(), id, &[], &payload)
+        publish(Version::V5, first, topic.as_bytes(), id, &[EXPIRY], &payload)
     }
 
     async fn answered(

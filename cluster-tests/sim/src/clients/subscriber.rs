@@ -21,9 +21,18 @@ struct Subscriber {
     unreleased: BTreeSet<u16>,
 }
 
-pub(super) async fn run(client: Client, filter: &str, qos: u8, receiver: usize) {
-    let subscribe = Some(subscribe(Version::V5, 1, &[], &[(filter.as_bytes(), qos)]));
-    let mut subscriber = Subscriber { client, subscribe, receiver, unreleased: BTreeSet::new() };
+pub(super) fn run(
+    client: Client,
+    filters: &[&str],
+    qos: u8,
+    receiver: usize,
+) -> impl Future<Output = ()> + use<> {
+    let filters = Vec::from_iter(filters.iter().map(|it| (it.as_bytes(), qos)));
+    let subscribe = Some(subscribe(Version::V5, 1, &[], &filters));
+    come_and_go(Subscriber { client, subscribe, receiver, unreleased: BTreeSet::new() })
+}
+
+async fn come_and_go(mut subscriber: Subscriber) {
     let up_to = |millis| Duration::from_millis(rand::random_range(0..millis));
     loop {
         let connection = subscriber.client.connect().await;
@@ -46,10 +55,10 @@ impl Subscriber {
             match connection.next().await? {
                 Packet::SubAck { codes, .. } if codes.iter().all(|code| *code < 0x80) => {
                     self.subscribe = None;
-                    self.client.all.subscribed.update(|count| count + 1);
+                    self.client.all.subscribing.update(|count| count.map(|it| it - 1));
                 }
-                Packet::Publish { qos, id, payload, .. } => {
-                    self.received(qos, id, &payload);
+                Packet::Publish { qos, id, topic, payload, .. } => {
+                    self.received(qos, id, &topic, &payload);
                     if qos > 0 {
                         connection.acknowledge(if qos == 2 { PUBREC } else { PUBACK }, id).await?;
                     }
@@ -63,14 +72,11 @@ impl Subscriber {
         }
     }
 
-    fn received(&mut self, qos: u8, id: u16, payload: &[u8]) {
-        let [publisher, number @ ..] = *payload.first_chunk::<5>().expect("only ours publish");
-        let message = (publisher, u32::from_be_bytes(number));
+    fn received(&mut self, qos: u8, id: u16, topic: &str, payload: &[u8]) {
         // An adopted session has forgotten which packet IDs are in use.
         let is_repeat = qos == 2 && !self.unreleased.insert(id) && self.client.has_copies;
-        tracing::debug!(client = self.client.name, ?message, id, is_repeat, "received");
         if !is_repeat {
-            self.client.all.history.borrow_mut().received(self.receiver, message);
+            self.client.all.history.borrow_mut().received(self.receiver, topic, payload);
         }
     }
 }

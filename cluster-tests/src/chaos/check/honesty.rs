@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use spanmq_test_checks::honesty;
+
 use super::windows::windows;
 use super::{Promise, Symptom, Violation};
 use crate::chaos::history::{Event, Op, Usage, phase, usages};
@@ -10,8 +12,6 @@ use crate::chaos::plan::Fault;
 /// How long a node may report itself as ready while it admits no client and has no alarm.
 /// `/readyz` fails five seconds after the quorum is lost, which the node notices when its lease ends.
 const READY_LAG_US: u64 = 12_000_000;
-/// How long a link may report `running` after its remote has begun to reset or refuse everything.
-const RUNNING_LAG_US: u64 = 6_000_000;
 /// A counter that has changed within this time is still rising.
 const RISING_US: u64 = 2_000_000;
 
@@ -45,14 +45,10 @@ fn false_ready(history: &[Event]) -> Option<Violation> {
 fn false_running(history: &[Event]) -> Option<Violation> {
     let mut outages = windows(history);
     outages.retain(|it| matches!(it.fault, Fault::Outage { .. }));
+    let outages = Vec::from_iter(outages.iter().map(|it| it.from_us..it.until_us));
     usages(history).iter().find_map(|(event, usage)| {
-        let outage = outages
-            .iter()
-            .find(|it| (it.from_us + RUNNING_LAG_US..it.until_us).contains(&event.t_us))?;
         let (link, _) = usage.links.iter().find(|(_, link)| link.is_running)?;
-        let seconds = (event.t_us - outage.from_us) / 1_000_000;
-        let text = format!("the link {link} is running, {seconds} s after its remote went down");
-        Some(Violation::new(Promise::Honesty, event.t_us, text).symptom(Symptom::FalseRunning))
+        honesty::false_running(link, event.t_us, &outages)
     })
 }
 
@@ -95,10 +91,5 @@ pub(super) fn reported(history: &[Event], link: &str) -> u64 {
 
 /// Reports it if more messages are `missing` at `receiver` than the nodes have `counted`.
 pub(super) fn uncounted(receiver: &str, missing: &[&Event], counted: u64) -> Option<Violation> {
-    let first = missing.first().filter(|_| missing.len() as u64 > counted)?;
-    let text = format!(
-        "{} messages for {receiver} are missing, but {counted} count as dropped or failed",
-        missing.len()
-    );
-    Some(Violation::new(Promise::Honesty, first.t_us, text).symptom(Symptom::UncountedLoss))
+    honesty::uncounted(receiver, &Vec::from_iter(missing.iter().map(|it| it.t_us)), counted)
 }

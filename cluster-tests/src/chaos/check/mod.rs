@@ -30,10 +30,9 @@ use serde::Serialize;
 
 use super::history::{Event, Op, phase};
 use super::plan::Plan;
-pub use super::promise::{Exemption, Promise, Symptom, Violation};
 pub use coverage::Gap;
 pub(crate) use coverage::masked;
-pub use sessions::matches;
+pub use spanmq_test_checks::{Exemption, Promise, Symptom, Violation, matches};
 pub use state::wills_have_arrived;
 
 /// The overall result of a run.

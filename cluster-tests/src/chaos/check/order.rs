@@ -1,5 +1,5 @@
 //! P3 (and the ordering part of P7): a session first receives messages in publish order, per
-//! publisher connection, topic and QoS, within one session epoch. Three exemptions apply:
+//! publisher's session, topic and QoS, within one session epoch. Three exemptions apply:
 //! - When the home of a session without copies is adopted, the messages queued on the unreachable
 //!   node arrive as one late, ordered batch. Each adoption allows one step backwards. The session
 //!   may be the subscriber's, or that in which the message waited for a site or an MQTT link.
@@ -8,14 +8,17 @@
 
 use std::collections::{HashMap, HashSet};
 
+use spanmq_test_checks::order::{Arrivals, Overtaker, Sent};
+
 use super::sessions::{Message, Overview};
 use super::windows::is_overtaken_at_repair;
 use super::{Exemption, Promise, Symptom, Violation};
 use crate::chaos::history::{Event, Op, dials};
 use crate::chaos::plan::Plan;
 
-/// The scope within which order must hold: session epoch, publisher, connection, topic and QoS.
-type OrderScope<'a> = (u32, &'a str, u64, &'a str, u64);
+/// What must stay in order: session epoch, publisher, topic and QoS, and the connection unless the order
+/// outlasts it.
+type Stream<'a> = (u32, &'a str, &'a str, u64, Option<u64>);
 
 pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
     let overview = Overview::of(history);
@@ -26,32 +29,38 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
             continue;
         }
         let mut seen = HashSet::new();
-        let mut last: HashMap<OrderScope<'_>, (u64, u64, usize)> = HashMap::new();
+        let (mut arrivals, mut steps) = (Arrivals::<Stream<'_>>::default(), HashMap::new());
         for receipt in &session.receipts {
             let Some(message) = overview.messages.get(&receipt.id()) else { continue };
             if !seen.insert(receipt.id()) {
                 continue;
             }
             let (publisher, number) = receipt.id();
-            let scope =
-                (receipt.epoch, publisher, message.connection, message.topic(), message.qos);
-            let (before, before_at, steps_back) = last.get(&scope).copied().unwrap_or_default();
-            let (is_late, at) = (before > number, receipt.event.t_us);
-            let is_overtaken =
-                is_late && may_have_been_overtaken(history, message, session.cluster, before_at);
-            let steps_back = steps_back + usize::from(is_late && !is_overtaken);
-            last.insert(scope, (number, at, steps_back));
-            if !is_late {
+            let (origin, at) = (message.operation.invoke.cluster(), receipt.event.t_us);
+            // Without copies, a publisher's earlier messages can wait in the spool of a dead node.
+            let spans_connections = plan.has_copies(origin)
+                && overview.sessions.get(publisher).is_some_and(|it| it.persistent);
+            let connection = (!spans_connections).then_some(message.connection);
+            let stream = (receipt.epoch, publisher, message.topic(), message.qos, connection);
+            // A publisher has one message in flight, so a resent one still precedes the next.
+            let connections = (message.connection, message.connection);
+            let sent = Sent { number, connections, is_acknowledged: message.acknowledged() };
+            let Some(Overtaker { number: before, arrived_us: before_at }) =
+                arrivals.add(stream, sent, at)
+            else {
                 continue;
-            }
-            let origin = message.operation.invoke.cluster();
+            };
+            let is_overtaken =
+                may_have_been_overtaken(history, message, session.cluster, before_at);
+            let steps_back = steps.entry(stream).or_insert(0);
+            *steps_back += usize::from(!is_overtaken);
             let local = origin == session.cluster;
             let takeovers = session.takeovers.iter().filter(|moved| **moved <= at).count();
             let mut late_batches = if plan.has_copies(session.cluster) { 0 } else { takeovers };
             if !local && plan.link.session_cluster() == Some(origin) {
                 late_batches += adoptions(history, origin, at);
             }
-            let is_late_batch = steps_back <= late_batches;
+            let is_late_batch = *steps_back <= late_batches;
             let published_us = message.operation.start_us();
             let exemption = if is_overtaken {
                 Some(Exemption::LinkQos0Order)
@@ -65,9 +74,8 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
             let text = format!(
                 "order: {name} got {publisher}#{number} on {topic} (QoS {qos}) after #{before}"
             );
-            found.push(
-                Violation::new(promise, at, text).symptom(Symptom::Reordered).exempt(exemption),
-            );
+            let violation = Violation::new(promise, at, text).symptom(Symptom::Reordered);
+            found.push(violation.exempt(exemption));
         }
     }
     found

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use spanmq_test_checks::matches;
+
 use crate::chaos::history::{
     Event, Kind, Op, Operation, Outcome, dials, faults, operations, usages,
 };
@@ -285,23 +287,6 @@ impl<'a> Session<'a> {
             s.from_us <= from && until <= s.until_us && matches(s.filter, message.topic())
         };
         self.subscriptions.iter().filter(was_active).max_by_key(|s| s.qos)
-    }
-}
-
-/// Whether `filter` matches `topic` (MQTT 5.0 §4.7). Deliberately independent of the broker's code.
-#[must_use]
-pub fn matches(filter: &str, topic: &str) -> bool {
-    if topic.starts_with('$') && filter.starts_with(['+', '#']) {
-        return false;
-    }
-    let (mut filter, mut topic) = (filter.split('/'), topic.split('/'));
-    loop {
-        match (filter.next(), topic.next()) {
-            (Some("#"), _) | (None, None) => return true,
-            (Some("+"), Some(_)) => {}
-            (Some(wanted), Some(level)) if wanted == level => {}
-            _ => return false,
-        }
     }
 }
 

@@ -3,72 +3,36 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde_json::json;
+use spanmq_test_checks::state::{Truth, Value, View, false_complete};
 
 use super::windows::{Window, windows};
-use super::{Exemption, Promise, Symptom, Violation};
+use super::{Exemption, Violation};
 use crate::chaos::history::{Ending, Event, Op, Outcome, operations};
 use crate::chaos::plan::{Fault, Feature, LinkFault, Plan};
 
-/// What a topic must hold.
-#[derive(Clone, Copy)]
-enum Truth {
-    /// The message with this number, which is the newest acknowledged retained one, or a later one.
-    AtLeast(u64),
-    /// A will, because the device is gone.
-    Offline,
-}
-
-/// The value of each topic as one node stores it, or as one subscriber last received it.
-struct View<'a> {
-    name: &'a str,
-    cluster: &'a str,
-    is_store: bool,
-    values: BTreeMap<&'a str, &'a Value>,
-}
-
 pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
     let (views, faults) = (views(history, plan), windows(history));
-    let mut found = Vec::new();
+    let (is_complete, mut found) = (is_sync_complete(history), Vec::new());
     for (topic, (at_us, truth)) in truths(history) {
         // The views of cluster `a` come first, so a remote is blamed only if `a` is right.
-        let wrong = |view: &View<'_>| {
-            let value = view.values.get(topic).copied().unwrap_or(&Value::Null);
-            let symptom = symptom(truth, value, view.cluster == "a")?;
-            let wanted = match truth {
-                Truth::AtLeast(number) => format!("#{number} was acknowledged"),
-                Truth::Offline => "the device is gone".to_owned(),
-            };
-            let text = format!("{} has {} on {topic}, but {wanted}", view.name, shown(value));
+        let wrong = |view: &View| {
+            let violation = view.check(topic, truth, at_us)?;
             // A retained sync repairs what the link has dropped.
-            let was_dropped = view.cluster != "a"
+            let was_dropped = !view.is_local
                 && !plan.has(Feature::RetainedSync)
                 && faults.iter().any(|it| unlinks(it, at_us));
-            let violation = Violation::new(Promise::State, at_us, text).symptom(symptom);
             Some(violation.exempt(was_dropped.then_some(Exemption::LinkDisabled)))
         };
         found.extend(views.iter().find_map(wrong));
-        found.extend(false_complete(history, &views, topic, at_us));
+        found.extend(false_complete(&views, topic, at_us).filter(|_| is_complete));
     }
     found
 }
 
-fn symptom(truth: Truth, value: &Value, is_local: bool) -> Option<Symptom> {
-    match (truth, value["will"].is_u64()) {
-        (Truth::Offline, true) => None,
-        (Truth::Offline, false) if is_local => Some(Symptom::MissingWill),
-        (Truth::AtLeast(number), false) if value["s"].as_u64() >= Some(number) => None,
-        (_, true) => Some(if is_local { Symptom::StaleWill } else { Symptom::RemoteStaleWill }),
-        (_, false) => Some(if is_local { Symptom::StaleValue } else { Symptom::RemoteStaleValue }),
-    }
-}
-
-fn shown(value: &Value) -> String {
-    match (value["will"].as_u64(), value["s"].as_u64()) {
-        (Some(connection), _) => format!("the will of connection {connection}"),
-        (_, Some(number)) => format!("#{number}"),
-        _ => "nothing".to_owned(),
-    }
+fn value(payload: &serde_json::Value) -> Value {
+    let message = payload["s"].as_u64().map(Value::Message);
+    payload["will"].as_u64().map(Value::Will).or(message).unwrap_or(Value::Nothing)
 }
 
 /// Whether the link was disabled or deleted while a message from `at_us` could be under way.
@@ -99,51 +63,38 @@ fn truths(history: &[Event]) -> BTreeMap<&str, (u64, Truth)> {
 }
 
 /// The stores and subscribers, ordered by cluster.
-fn views<'a>(history: &'a [Event], plan: &Plan) -> Vec<View<'a>> {
+fn views(history: &[Event], plan: &Plan) -> Vec<View> {
     // The devices disconnect after the stores were read, and their wills do not count.
     let read = history.iter().rposition(|event| event.op == Op::Retained).map_or(0, |at| at + 1);
     let mut views = BTreeMap::new();
     for event in &history[..read] {
         let cluster = event.cluster();
-        let view = |name, is_store| View { name, cluster, is_store, values: BTreeMap::new() };
+        let view = |name: &str, is_store| View {
+            name: name.to_owned(),
+            is_local: cluster == "a",
+            is_store,
+            values: BTreeMap::new(),
+        };
         if event.op == Op::Retained && (cluster == "a" || plan.remote_retains()) {
             let stored = event.value.as_object().into_iter().flatten();
-            let values = stored.map(|(topic, value)| (topic.as_str(), value)).collect();
+            let values = stored.map(|(topic, payload)| (topic.clone(), value(payload))).collect();
             views.insert((cluster, &event.node), View { values, ..view(&event.node, true) });
         } else if event.proc.starts_with("watcher-") {
             let watcher =
                 views.entry((cluster, &event.proc)).or_insert_with(|| view(&event.proc, false));
             if event.op == Op::Seen {
-                watcher.values.insert(&event.key, &event.value);
+                watcher.values.insert(event.key.clone(), value(&event.value));
             }
         }
     }
     views.into_values().collect()
 }
 
-/// Honesty: the two clusters store the same value if every retained sync reports `complete`.
-fn false_complete(
-    history: &[Event],
-    views: &[View<'_>],
-    topic: &str,
-    at_us: u64,
-) -> Option<Violation> {
-    let stored = |cluster| {
-        let store = views.iter().find(|view| view.is_store && view.cluster == cluster)?;
-        Some(store.values.get(topic).copied().unwrap_or(&Value::Null))
-    };
-    let (here, there) = (stored("a")?, stored("b")?);
-    if here == there {
-        return None;
-    }
+/// Whether there is a retained sync, and each has last reported `complete`.
+fn is_sync_complete(history: &[Event]) -> bool {
     let reports = history.iter().filter(|event| event.op == Op::RetainedSync);
     let states: BTreeMap<_, _> = reports.map(|it| (it.cluster(), &it.value["state"])).collect();
-    (!states.is_empty() && states.values().all(|state| *state == "complete")).then(|| {
-        let (here, there) = (shown(here), shown(there));
-        let text =
-            format!("retained sync is complete, but {topic} is {here} in a and {there} in b");
-        Violation::new(Promise::Honesty, at_us, text).symptom(Symptom::FalseComplete)
-    })
+    !states.is_empty() && states.values().all(|state| *state == "complete")
 }
 
 /// Whether a subscriber has received the last will of every device that is gone.

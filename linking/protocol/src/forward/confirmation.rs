@@ -136,6 +136,8 @@ impl Confirmation {
 
     /// Notes a 0x10, and returns the message's answer if that is known already.
     pub(super) fn unmatched(&mut self, now: Instant, seq: u64, bytes: usize) -> Option<Answer> {
+        #[cfg(feature = "mutants")]
+        fail::fail_point!("mutant::unmatched-is-final", |_| Some(Answer::Delivered));
         if self.kind == RemoteKind::Spanmq {
             return Some(Answer::Delivered);
         }

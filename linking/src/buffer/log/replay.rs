@@ -93,6 +93,7 @@ impl Log {
         let mut replay = Replay { is_latest: self.is_latest(), cache_left, ..Replay::default() };
         let mut spool = Spool::open(&self.dir, self.fsync, |replayed| replay.read(replayed))?;
         self.inherited = spool.end();
+        self.copies.end = self.inherited;
         // A crash has cut off announced messages, so new ones must not get their positions.
         if !replay.announced.is_empty() {
             spool.append_hint(&positions_record(&[]));

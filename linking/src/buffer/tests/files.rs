@@ -67,7 +67,7 @@ fn drained_backlog_frees_its_files_although_its_first_message_is_stuck() {
     buffer.reclaim(1 << 20, Some(&mut copies));
     assert!(bytes_in(&dir) < 2 << 20, "{}", bytes_in(&dir));
     // The mirrors keep the old copy until they have the new one.
-    let done = |buffer: &mut LinkBuffer| buffer.classes[0].logs[0].oldest_needed_copy();
+    let done = |buffer: &mut LinkBuffer| buffer.classes[0].logs[0].report().0;
     assert_eq!((copies.len(), done(&mut buffer)), (1, 0));
     let end = copies.remove(0).end;
     assert_eq!(done(&mut buffer), end - 1);

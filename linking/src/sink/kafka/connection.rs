@@ -79,7 +79,7 @@ impl Dialer {
         while let Some(request) = next? {
             let response = connection.ask(&request, self.timeout).await?;
             // Hashing the password for SCRAM is slow, and must not block the other links.
-            let hashing = tokio::task::spawn_blocking(move || (exchange.next(&response), exchange));
+            let hashing = spanmq_host::spawn_blocking(move || (exchange.next(&response), exchange));
             (next, exchange) = hashing.await.map_err(|error| connection.unavailable(error))?;
         }
         Ok(())

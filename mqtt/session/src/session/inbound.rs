@@ -113,6 +113,13 @@ impl Session {
         answer.filter(|_| is_connected)
     }
 
+    /// Records that the client is now notified of an earlier [refusal](Self::publish_refused).
+    pub fn refusal_sent(&mut self, packet_id: u16, ops: &mut Vec<JournalOp>) {
+        if self.inbound.forget_unanswered(packet_id) {
+            self.log(ops, || JournalOp::Qos2Done { packet_id });
+        }
+    }
+
     /// Handles a PUBREL from the client. An unknown packet ID also gets a PUBCOMP, because the
     /// client retransmits PUBREL if the first PUBCOMP was lost.
     pub fn on_pubrel(&mut self, packet_id: u16, ops: &mut Vec<JournalOp>) -> PubrelOutcome {

@@ -80,6 +80,18 @@ fn reused_packet_id_without_dup_gets_a_new_message_id() {
     assert!(!rig.session.snapshot().iter().any(|op| matches!(op, JournalOp::Qos2Begun { .. })));
 }
 
+#[test]
+fn message_id_of_a_refused_publish_is_forgotten_once_its_refusal_is_sent() {
+    let mut rig = Rig::persistent();
+    let flow = rig.route(7, QOS2);
+    rig.session.begin_routing(flow, false, message(1, QOS2).id, &mut rig.ops);
+    rig.session.publish_refused(flow, false, &mut rig.ops);
+    rig.session.refusal_sent(7, &mut rig.ops);
+    assert_eq!(rig.ops.last(), Some(&JournalOp::Qos2Done { packet_id: 7 }));
+    let flow = rig.route(7, QOS2);
+    assert!(!rig.session.begin_routing(flow, true, message(2, QOS2).id, &mut rig.ops).repeated);
+}
+
 // [MQTT-4.3.3-10]
 #[test]
 fn resent_qos_2_publish_keeps_its_message_id_if_the_client_was_not_told_of_its_refusal() {

@@ -61,6 +61,8 @@ impl Stamp {
     /// another client. Devices that share a will topic each have their own news.
     #[must_use]
     pub fn is_will_beside(&self, newer: &Self) -> bool {
+        #[cfg(feature = "mutants")]
+        fail::fail_point!("mutant::shared-will-dropped", |_| false);
         self.writer.is_will && newer.writer.is_will && self.client != newer.client
     }
 

@@ -1,4 +1,4 @@
-//! The guarantees that chaos runs check, and the violations that checkers report.
+//! The guarantees that chaos runs and simulations check, and the violations that checkers report.
 
 use serde::Serialize;
 use strum::EnumIter;
@@ -102,6 +102,9 @@ pub enum Exemption {
     RefusedOvertaken,
     LinkDisabled,
     NewestValueAgain,
+    StalledBacklog,
+    StopBeforeCorrection,
+    StopBeforeRepeat,
 }
 
 impl Exemption {
@@ -128,6 +131,9 @@ impl Exemption {
             }
             Self::RefusedOvertaken => "Messages in flight can overtake one that the remote refuses",
             Self::LinkDisabled => "Disabling or deleting a link drops its buffer",
+            Self::StalledBacklog => "If it stands still for `cluster.lost_after`",
+            Self::StopBeforeCorrection => "If a subscriber's node fails within half a second",
+            Self::StopBeforeRepeat => "If a node stops between sending an older value over a link",
             Self::NewestValueAgain => {
                 "A subscriber that gets an older value late gets the newest one twice"
             }
@@ -148,16 +154,19 @@ pub struct Violation {
 }
 
 impl Violation {
-    pub(crate) fn new(promise: Promise, at_us: u64, text: impl Into<String>) -> Self {
+    #[must_use]
+    pub fn new(promise: Promise, at_us: u64, text: impl Into<String>) -> Self {
         let (symptom, text) = (Symptom::Other, text.into());
         Self { promise, symptom, at_us, text, exemption: None }
     }
 
-    pub(crate) fn symptom(self, symptom: Symptom) -> Self {
+    #[must_use]
+    pub fn symptom(self, symptom: Symptom) -> Self {
         Self { symptom, ..self }
     }
 
-    pub(crate) fn exempt(self, exemption: Option<Exemption>) -> Self {
+    #[must_use]
+    pub fn exempt(self, exemption: Option<Exemption>) -> Self {
         Self { exemption, ..self }
     }
 }

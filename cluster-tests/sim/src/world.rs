@@ -1,4 +1,4 @@
-//! The simulated cluster with its clients: advances its time, and tells whether it is healthy.
+//! The simulated clusters with their clients: advances their time, and tells whether they are healthy.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -11,27 +11,32 @@ use tokio::sync::oneshot::error::TryRecvError;
 use turmoil::Sim;
 
 use crate::clients::Clients;
+use crate::emqx::Emqx;
+use crate::machines;
 use crate::node::Node;
-use crate::plan::{Machine, Plan};
+use crate::plan::{Cluster, LinkKind, Machine, Plan};
 
 /// The hosts run in turn, each for this long.
 const TICK: Duration = Duration::from_millis(4);
-/// How long a cluster without faults may take to recover.
-const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
+/// How long the clusters may take to recover from their faults. A link needs up to two periods of its
+/// keep-alive to give up a connection that has lost packets.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(150);
 /// The process ends with SIGALRM if one step takes this many real seconds.
 const STEP_SECONDS_MAX: u32 = 60;
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
-pub(crate) struct Cluster {
+pub(crate) struct World {
     pub(crate) sim: Sim<'static>,
+    /// By machine. EMQX has no entry; its machine is the last.
     pub(crate) nodes: Vec<Node>,
+    pub(crate) emqx: Option<Rc<Emqx>>,
     pub(crate) clients: Rc<Clients>,
-    copies: usize,
+    pub(crate) plan: Rc<Plan>,
 }
 
-impl Cluster {
-    /// Starts the nodes and the clients, and waits until the subscribers have their sessions.
-    pub(crate) fn start(seed: u64, plan: &Plan, folder: &Path) -> anyhow::Result<Self> {
+impl World {
+    /// Starts the nodes, the links and the clients, and waits until the subscribers have their sessions.
+    pub(crate) fn start(seed: u64, plan: Plan, folder: &Path) -> anyhow::Result<Self> {
         let mut sim = turmoil::Builder::new()
             .epoch(UNIX_EPOCH)
             .rng_seed(seed)
@@ -41,18 +46,26 @@ impl Cluster {
             .max_message_latency(plan.latency_max)
             .tcp_capacity(1_024)
             .build();
-        let nodes = (0..plan.nodes).map(|it| Node::add(&mut sim, it, plan, folder)).collect();
-        let mut cluster = Self { sim, nodes, clients: Rc::default(), copies: plan.copies };
-        for machine in 0..plan.nodes {
-            cluster.nodes[machine].start(&mut cluster.sim, machine == 0);
-            let is_ready = |it: &mut Self| Ok(it.nodes[machine].is_ready());
-            cluster.run_until("a node does not join", is_ready)?;
+        crate::node::write_rules(folder)?;
+        let all = Vec::from_iter(Cluster::ALL.into_iter().flat_map(|it| plan.nodes(it)));
+        all.iter().for_each(|it| machines::set_clock(*it, plan.clock_errors_ms[*it]));
+        let nodes = all.iter().map(|it| Node::add(&mut sim, *it, &plan, folder)).collect();
+        let (plan, clients) = (Rc::new(plan), Rc::<Clients>::default());
+        let emqx = plan.is(LinkKind::Emqx).then(|| Emqx::add(&mut sim, &plan, &clients));
+        let mut world = Self { sim, nodes, emqx, clients, plan: plan.clone() };
+        for rank in 0..plan.nodes(Cluster::A).len() {
+            let next = Cluster::ALL.map(|it| plan.nodes(it).nth(rank)).into_iter().flatten();
+            next.clone().for_each(|it| world.nodes[it].start(&mut world.sim, rank == 0));
+            let are_ready =
+                |world: &mut Self| Ok(next.clone().all(|it| world.nodes[it].is_ready()));
+            world.run_until("a node does not join", are_ready)?;
         }
-        let (clients, plan) = (cluster.clients.clone(), plan.clone());
-        cluster.sim.host("clients", move || clients.clone().run(plan.clone()));
-        cluster.run_until("clients cannot subscribe", |it| Ok(it.clients.have_subscribed()))?;
-        cluster.until_healthy()?;
-        Ok(cluster)
+        world.create_links()?;
+        let clients = world.clients.clone();
+        world.sim.host("clients", move || clients.clone().run(plan.clone()));
+        world.run_until("clients cannot subscribe", |it| Ok(it.clients.have_subscribed()))?;
+        world.until_healthy()?;
+        Ok(world)
     }
 
     fn step(&mut self) -> anyhow::Result<()> {
@@ -60,6 +73,9 @@ impl Cluster {
         self.sim.step().map_err(|error| anyhow!("{error}"))?;
         for node in self.nodes.iter_mut().filter(|node| node.has_exited()) {
             node.kill(&mut self.sim)?;
+        }
+        if self.sim.elapsed().subsec_millis() == 0 {
+            self.sample_links();
         }
         Ok(())
     }
@@ -91,6 +107,20 @@ impl Cluster {
         Ok(())
     }
 
+    /// Runs until `problem` finds none, and fails with the last one if that takes too long.
+    pub(crate) fn run_until_none(
+        &mut self,
+        what: &str,
+        mut problem: impl FnMut(&mut Self) -> anyhow::Result<Option<String>>,
+    ) -> anyhow::Result<()> {
+        let mut last = None;
+        let waited = self.run_until(what, |world| {
+            last = problem(world)?;
+            Ok(last.is_none())
+        });
+        waited.map_err(|error| anyhow!("{error}: {}", last.unwrap_or_default()))
+    }
+
     /// Runs until `work` has ended on a node. `None` if the node is not ready.
     pub(crate) fn ask<T: 'static>(
         &mut self,
@@ -110,12 +140,7 @@ impl Cluster {
 
     /// Runs until all nodes are ready, and each of them sees all homes served with all their copies.
     pub(crate) fn until_healthy(&mut self) -> anyhow::Result<()> {
-        let mut last = None;
-        let waited = self.run_until("the cluster does not recover", |cluster| {
-            last = cluster.illness()?;
-            Ok(last.is_none())
-        });
-        waited.map_err(|error| anyhow!("{error}: {}", last.unwrap_or_default()))
+        self.run_until_none("a cluster does not recover", Self::illness)
     }
 
     fn illness(&mut self) -> anyhow::Result<Option<String>> {
@@ -126,7 +151,9 @@ impl Cluster {
             };
             for home in homes {
                 let in_sync = home.copies.iter().filter(|copy| copy.in_sync).count();
-                if home.state != HomeState::Ok || in_sync < self.copies {
+                if home.state != HomeState::Ok
+                    || in_sync < self.plan.copies_in(self.plan.cluster_of(machine))
+                {
                     return Ok(Some(format!("n{machine} reports {home:?}")));
                 }
             }

@@ -11,8 +11,9 @@ use spanmq_link_protocol::message::{
 use spanmq_link_protocol::term::{DecodeLimits, compress_when_smaller};
 use spanmq_link_protocol::topics;
 
-use super::Profile;
-use crate::client::{Client, Connect, Packet, Property};
+use spanmq_test_client::{Client, Connect, Packet, Property};
+
+use crate::Profile;
 
 /// The property IDs of Response-Topic, Correlation-Data and Session-Expiry-Interval.
 const RESPONSE_TOPIC: u8 = 0x08;

@@ -1,0 +1,98 @@
+//! Recovers the copies of one buffer into another.
+
+use super::*;
+
+fn plain() -> Rig {
+    Rig::new(json!([]))
+}
+
+#[test]
+fn recovered_messages_go_before_newer_ones_also_after_a_restart() {
+    for restarts in [false, true] {
+        let (mut lost, mut rig) = (plain(), plain());
+        lost.add_aged(500, &["x=1", "x=2"]);
+        rig.add(&["x=3"]);
+        rig.adopt(lost.copies);
+        if restarts {
+            rig.restart();
+        }
+        assert_eq!(rig.send(10), ["x=1", "x=2", "x=3"]);
+        rig.buffer.maintain();
+        assert_eq!(rig.folders(), 0);
+    }
+}
+
+#[test]
+fn own_mark_holds_newer_messages_until_the_recovered_ones_are_acknowledged() {
+    let (mut lost, mut rig) = (plain(), plain());
+    lost.add_aged(500, &["x=1"]);
+    rig.add(&["x=2"]);
+    rig.adopt(lost.copies);
+    rig.hold(expiry_clock_ms() - 250, true);
+    let first = fetch(&mut rig.buffer, 0, 10);
+    assert_eq!((texts(&first), rig.send(10)), (vec!["x=1".to_owned()], vec![]));
+    answer(&mut rig.buffer, &first, Answer::Delivered);
+    assert_eq!(rig.send(10), ["x=2"]);
+}
+
+#[test]
+fn recovery_into_a_full_buffer_evicts_nothing_and_is_not_evicted() {
+    // The disk limit is enough for three messages.
+    let small = || Rig::with(config(json!([]), json!({ "disk_max_bytes": "75B" })));
+    let (mut lost, mut rig) = (small(), small());
+    lost.add_aged(500, &["old=1", "old=2", "old=3"]);
+    rig.add(&["new=1", "new=2", "new=3"]);
+    rig.adopt(lost.copies);
+    rig.add(&["new=4"]);
+    assert_eq!(rig.send(10), ["old=1", "old=2", "old=3", "new=2", "new=3", "new=4"]);
+}
+
+#[test]
+fn messages_delivered_behind_a_stuck_one_are_not_recovered() {
+    let (mut lost, mut rig) = (plain(), plain());
+    lost.add(&["x=stuck", "x=2", "x=3", "x=waiting"]);
+    let sent = fetch(&mut lost.buffer, 0, 3);
+    answer(&mut lost.buffer, &sent[1..], Answer::Delivered);
+    let CopiedBatch { run, end, bytes, .. } = lost.copies.remove(0);
+    let settled = lost.buffer.progress(None, false).settled_in(run).into();
+    let portion = Portion { batches: vec![(end, bytes)], settled };
+    assert_eq!(rig.buffer.recover(&(7, None), portion, &mut rig.copies).unwrap().1, 2);
+    assert_eq!(rig.send(10), ["x=stuck", "x=waiting"]);
+}
+
+#[test]
+fn returning_node_skips_only_what_was_recovered() {
+    let (mut failed, mut rig) = (plain(), plain());
+    for message in ["x=1", "x=without-copy", "x=3"] {
+        failed.add(&[message]);
+    }
+    failed.copies.remove(1);
+    let recovered = rig.adopt(std::mem::take(&mut failed.copies));
+    failed.restart();
+    assert_eq!(recovered.iter().map(|it| failed.buffer.skip(None, it)).sum::<usize>(), 2);
+    failed.restart();
+    assert_eq!(failed.send(10), ["x=without-copy"]);
+}
+
+#[test]
+fn node_with_an_empty_disk_does_not_skip_new_messages_with_the_same_record_numbers() {
+    let (mut lost, mut emptied) = (plain(), plain());
+    lost.add_aged(500, &["x=1"]);
+    emptied.add(&["x=2"]);
+    let recovered = plain().adopt(lost.copies);
+    assert_eq!(emptied.buffer.skip(None, &recovered[0]), 0);
+    assert_eq!(emptied.send(10), ["x=2"]);
+}
+
+#[test]
+fn recovery_pauses_while_its_log_is_full_also_after_a_restart() {
+    let mut lost = plain();
+    let mut rig = Rig::with(config(json!([]), json!({ "disk_max_bytes": "75B" })));
+    lost.add(&["old=1", "old=2", "old=3", "old=4"]);
+    rig.adopt(lost.copies);
+    assert!(!rig.buffer.has_room_for(&(7, None)) && rig.buffer.has_room_for(&(8, None)));
+    rig.restart();
+    assert!(!rig.buffer.has_room_for(&(7, None)));
+    assert_eq!(rig.send(10).len(), 4);
+    assert!(rig.buffer.has_room_for(&(7, None)));
+}

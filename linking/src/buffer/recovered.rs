@@ -1,0 +1,134 @@
+//! Takes messages from the copies of a failed node's buffer, and skips those that another node has taken
+//! from this one (decision 73).
+
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use spanmq_clock::expiry_clock_ms;
+
+use super::log::Log;
+use super::log_name::{LogName, Origin, class_of};
+use super::record::Buffered;
+use super::{CopiedBatch, LinkBuffer, copied};
+
+/// A log takes no further recovered messages while it holds this much, or as much as the buffer's limit.
+/// The rest stays in the copies.
+const WINDOW_BYTES: u64 = 32 << 20;
+/// The most by which a mark's date can exceed that of the last message that it was set for, after both
+/// nodes have converted it.
+const MARK_ERROR_MS: u64 = 10;
+
+/// Consecutive batches from the copies of a log.
+#[derive(Debug, Default)]
+pub struct Portion {
+    /// Each batch with the record number at which it ends.
+    pub batches: Vec<(u64, Bytes)>,
+    /// The records that are no longer needed, sorted.
+    pub settled: Arc<[Range<u64>]>,
+}
+
+/// Consecutive records of a log that another node has stored or knows to be settled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Records {
+    pub(crate) numbers: Range<u64>,
+    /// The dates of their messages. A log that has lost its end uses its numbers again, for later dates.
+    pub(crate) dates_ms: RangeInclusive<u64>,
+}
+
+impl Portion {
+    /// Returns the records that the batches cover, and the messages among them that are not settled.
+    fn decode(self) -> (Vec<Records>, Vec<Buffered>) {
+        let (mut covered, mut entries) = (Vec::<Records>::new(), Vec::new());
+        let is_settled = |number: u64| {
+            let before = self.settled.partition_point(|run| run.start <= number);
+            before > 0 && self.settled[before - 1].contains(&number)
+        };
+        for (end, bytes) in self.batches {
+            let (mut numbers, messages) = copied::decode(end, bytes);
+            let mut dates = Vec::from_iter(messages.iter().map(|it| it.head.at_ms));
+            if let Some(before) = covered.pop_if(|it| it.numbers.end == numbers.start) {
+                numbers.start = before.numbers.start;
+                dates.extend([*before.dates_ms.start(), *before.dates_ms.end()]);
+            }
+            let dates = dates.iter().min().zip(dates.iter().max());
+            covered.extend(dates.map(|(min, max)| Records { numbers, dates_ms: *min..=*max }));
+            let numbered = (end.saturating_sub(messages.len() as u64)..).zip(messages);
+            let waiting = numbered.filter(|(number, _)| !is_settled(*number));
+            entries.extend(waiting.map(|(_, it)| Buffered::new(it.head, it.record)));
+        }
+        (covered, entries)
+    }
+}
+
+impl LinkBuffer {
+    /// Whether the log for the messages of `origin` takes another portion.
+    pub(crate) fn has_room_for(&self, origin: &Origin) -> bool {
+        let config = &self.config;
+        let limit =
+            if self.is_on_disk() { &config.disk_max_bytes } else { &config.memory_max_bytes };
+        let limit = limit.as_bytes().min(WINDOW_BYTES);
+        // A log from before a restart has forgotten its origin, and may be this one's.
+        let class = class_of(origin.1.as_deref());
+        let logs = self.classes.iter().filter(|it| it.name == class).flat_map(|it| &it.logs);
+        let is_it =
+            |log: &&Log| log.is_recovered() && log.origin.as_ref().is_none_or(|it| it == origin);
+        let bytes: usize = logs.filter(is_it).map(|log| log.queue.total().bytes).sum();
+        bytes == 0 || (bytes as u64) < limit
+    }
+
+    /// Whether recovered messages of a class wait here.
+    pub(crate) fn has_recovered(&self, class: &str) -> bool {
+        let mut logs = self.classes.iter().filter(|it| *it.name == *class).flat_map(|it| &it.logs);
+        logs.any(|log| log.is_recovered() && !log.is_empty())
+    }
+
+    /// Appends a portion to the log for the messages of `origin`, without regard to the buffer's limits.
+    /// Returns the records that it covers and the number of its messages, or `None` if the write fails.
+    pub(crate) fn recover(
+        &mut self,
+        origin: &Origin,
+        portion: Portion,
+        copies: &mut Vec<CopiedBatch>,
+    ) -> Option<(Vec<Records>, usize)> {
+        let ((covered, mut entries), is_on_disk) = (portion.decode(), self.is_on_disk());
+        let (count, place) = (entries.len(), self.log_from(origin));
+        let class = &mut self.classes[place.0];
+        if class.logs[place.1].is_latest() {
+            entries.retain_mut(|it| {
+                it.head = it.bytes.as_ref().map_or(it.head, |all| it.head.with_retain_flag(all));
+                !class.logs.iter().any(|log| log.supersedes(it.head))
+            });
+        }
+        if is_on_disk && class.logs[place.1].write(&mut entries, Some(copies)).is_err() {
+            return None;
+        }
+        class.counted.dropped_replaced += (count - entries.len()) as u64;
+        self.adopted_ms = entries.iter().map(|it| it.head.at_ms).fold(self.adopted_ms, u64::max);
+        self.recovered_ms = expiry_clock_ms();
+        self.insert(place, entries, &mut Vec::new());
+        Some((covered, count))
+    }
+
+    /// Finds or creates the log for the messages of `origin`.
+    fn log_from(&mut self, origin: &Origin) -> (usize, usize) {
+        let class = self.class_named(&class_of(origin.1.as_deref()));
+        let is_it = |log: &Log| log.origin.as_ref() == Some(origin);
+        let log = self.classes[class].logs.iter().position(is_it).unwrap_or_else(|| {
+            let name = origin.1.as_deref().and_then(LogName::parse);
+            self.add_log(class, self.new_name(class, name.is_some_and(|it| it.is_latest), true))
+        });
+        self.classes[class].logs[log].origin = Some(origin.clone());
+        (class, log)
+    }
+
+    /// Removes the messages of a log that another node has recovered, and returns their number. The rest
+    /// of the log then waits for that node's mark.
+    pub(crate) fn skip(&mut self, log: Option<&str>, records: &Records) -> usize {
+        let (name, Records { numbers, dates_ms }) = (log.and_then(LogName::parse), records);
+        let Some(log) = self.logs_mut().find(|log| log.name == name) else { return 0 };
+        log.skipped_ms = log.skipped_ms.max(dates_ms.end() + MARK_ERROR_MS);
+        log.skip(numbers, |at_ms| dates_ms.contains(&at_ms))
+    }
+}
