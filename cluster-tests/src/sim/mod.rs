@@ -2,14 +2,11 @@
 //! clock.
 //!
 //! A seed fixes every random choice, so a schedule replays exactly. Its trace is hashed into one
-//! number. Raft and the copies of journals are not here: `cluster-tests/sim` runs their real code.
+//! number. Raft, homes, peer queues, routes and links are not here: `cluster-tests/sim` runs their real
+//! code.
 
 mod balance;
-mod link_messages;
-mod link_routes;
 mod members;
-mod queue;
-mod routes;
 mod sessions;
 
 use std::collections::BTreeSet;
@@ -49,14 +46,10 @@ pub struct Machine {
 }
 
 /// All simulations.
-pub static MACHINES: [Machine; 7] = [
+pub static MACHINES: [Machine; 3] = [
     Machine { name: "balance of homes", schedule: balance::schedule },
     Machine { name: "session", schedule: sessions::schedule },
-    Machine { name: "peer queue and spool", schedule: queue::schedule },
     Machine { name: "membership", schedule: members::schedule },
-    Machine { name: "route table", schedule: routes::schedule },
-    Machine { name: "routes of a link", schedule: link_routes::schedule },
-    Machine { name: "messages of a link", schedule: link_messages::schedule },
 ];
 
 /// A simulation thread stops after this many of its runs have violated a property.
