@@ -22,8 +22,9 @@ fn same_seed_gives_the_same_run_and_another_seed_does_not() {
         assert!(std::env::var_os("SPANMQ_TEST_TOOLS").is_none(), "`setarch -R true` fails");
         return eprintln!("NOT TESTED: this system does not turn address randomization off");
     }
-    let first = play(2);
+    let first = play(12);
     assert!(first["epochs"].as_u64() > Some(0), "no home has failed over or moved: {first}");
-    assert_eq!(first, play(2));
-    assert_ne!(first["trace"], play(3)["trace"]);
+    assert_eq!(first["link"], "cluster");
+    assert_eq!(first, play(12));
+    assert_ne!(first["trace"], play(8)["trace"]);
 }
