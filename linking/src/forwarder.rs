@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message};
-use hashbrown::HashMap;
 use smallvec::SmallVec;
+use spanmq_hash::HashMap;
 use spanmq_link_protocol::forward::{
     ClassTag, Command, ConnectionState, Event, ForwardCounters, ForwardSettings,
     Forwarder as Machine, Item, RemoteKind, payload_max,
@@ -88,7 +88,7 @@ impl ForwardActor {
             machine: Machine::new(settings, Box::new(rand::random::<u64>), Instant::now()),
             topic: topics::message(&common.local_cluster),
             wire: Wire::default(),
-            waiting: HashMap::new(),
+            waiting: HashMap::default(),
             next_id: 0,
             timers: Timers::default(),
             shown: ForwardCounters::default(),

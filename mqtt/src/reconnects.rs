@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hashbrown::HashMap;
 use spanmq_clock::Instant;
+use spanmq_hash::HashMap;
 
 /// Length of a counting window. Counts cover the current window and the previous one.
 const WINDOW: Duration = Duration::from_secs(300);
@@ -33,7 +33,7 @@ impl Reconnects {
         if age >= WINDOW || self.windows[0].len() >= IDS_MAX {
             let last = std::mem::take(&mut self.windows[0]);
             (self.windows[1], self.began) =
-                (if age < 2 * WINDOW { last } else { HashMap::new() }, Some(now));
+                (if age < 2 * WINDOW { last } else { HashMap::default() }, Some(now));
         }
     }
 

@@ -1,7 +1,7 @@
 //! The log of a run, with the simulated time and the machine in each line.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -15,9 +15,10 @@ use crate::machines;
 
 /// Part of the warning with which a node gives up waiting for a link backlog.
 const STALLED: &str = "later messages no longer wait for it";
+const BUFFER_BYTES: usize = 1 << 16;
 
 static HAS_STALLED: AtomicBool = AtomicBool::new(false);
-static FILE: Mutex<Option<File>> = Mutex::new(None);
+static FILE: Mutex<Option<BufWriter<File>>> = Mutex::new(None);
 
 /// Whether a node has warned that it lets messages overtake a link backlog.
 pub(crate) fn has_stalled() -> bool {
@@ -39,9 +40,13 @@ impl Write for Lines {
     }
 }
 
-/// Starts to log into `file`. The level is fixed, because it changes the run.
+pub(crate) fn flush() {
+    FILE.lock().iter_mut().for_each(|file| drop(file.flush()));
+}
+
+/// Starts to log into `file`. `RUST_LOG` adds further targets.
 pub(crate) fn start(file: File) {
-    *FILE.lock() = Some(file);
+    *FILE.lock() = Some(BufWriter::with_capacity(BUFFER_BYTES, file));
     let prefix: fn(&mut Writer<'_>) -> std::fmt::Result = |out| {
         let Some(time) = turmoil::sim_elapsed() else { return Ok(()) };
         let machine = machines::current().map_or("--".to_owned(), machines::name);
@@ -51,6 +56,8 @@ pub(crate) fn start(file: File) {
     let targets =
         Targets::new().with_target("spanmq", Level::INFO).with_target("spanmq_sim", Level::DEBUG);
     let targets = targets.with_target("spanmq_linking::marks", Level::DEBUG);
+    let further = std::env::var("RUST_LOG").ok().and_then(|it| it.parse::<Targets>().ok());
+    let targets = targets.with_targets(further.into_iter().flatten());
     let lines = lines.with_timer(prefix).with_writer(|| Lines);
     tracing_subscriber::registry().with(lines).with(targets).init();
 }

@@ -39,6 +39,9 @@ use self::plan::LinkKind;
 use self::process::Finished;
 use self::run::Seeds;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The planted bugs that the simulated faults can reach.
 const MUTANTS: [&str; 18] = [
     "ack-before-copies",

@@ -1,5 +1,5 @@
 //! Runs each seed in a new process, because a run depends on the state of the whole process: its
-//! random numbers, its statics, and its addresses, from which some hash maps take their order.
+//! random numbers and its statics.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -26,7 +26,6 @@ pub(crate) struct Finished {
 }
 
 pub(crate) fn play(seeds: Seeds, mutant: Option<&str>, keep: bool) -> anyhow::Result<Finished> {
-    fix_addresses();
     let Seeds { plan, timing: seed, link } = seeds;
     let folder = tempfile::Builder::new().prefix("spanmq-sim-").tempdir_in(scratch())?;
     let mut child = Command::new(std::env::current_exe()?);
@@ -35,6 +34,8 @@ pub(crate) fn play(seeds: Seeds, mutant: Option<&str>, keep: bool) -> anyhow::Re
         .arg(folder.path());
     child.args(link.into_iter().flat_map(|kind| ["--link".to_owned(), kind.name()]));
     child.args(mutant.into_iter().flat_map(|name| ["--mutant", name]));
+    // The nodes create many errors, and a backtrace for each would slow the run down.
+    child.env("RUST_LIB_BACKTRACE", "0");
     let output = child.output().context("cannot start the process of a seed")?;
     let outcome = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
         let problem = match output.status.signal() == Some(Signal::SIGALRM as i32) {
@@ -47,13 +48,6 @@ pub(crate) fn play(seeds: Seeds, mutant: Option<&str>, keep: bool) -> anyhow::Re
     });
     let kept = (keep || outcome.problem.is_some() && mutant.is_none()).then(|| folder.keep());
     Ok(Finished { outcome, kept })
-}
-
-/// Turns address randomization off for child processes. A container may forbid that, and a seed
-/// can then give different runs.
-fn fix_addresses() {
-    #[cfg(target_os = "linux")]
-    let _ = nix::sys::personality::set(nix::sys::personality::Persona::ADDR_NO_RANDOMIZE);
 }
 
 fn scratch() -> PathBuf {
@@ -70,6 +64,7 @@ pub(crate) fn play_here(
 ) -> anyhow::Result<ExitCode> {
     let print_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
+        crate::log::flush();
         print_panic(panic);
         std::process::exit(101);
     }));
@@ -77,9 +72,9 @@ pub(crate) fn play_here(
     let name = mutant.unwrap_or("none");
     fail::cfg(format!("mutant::{name}"), "return").map_err(anyhow::Error::msg)?;
     let (log, folder) = (File::create(folder.join(LOG))?, folder.to_owned());
-    // The stack of the main thread is at an address that depends on the environment.
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
         let outcome = run::play(seeds, &folder, log);
+        crate::log::flush();
         let written = writeln!(std::io::stdout(), "{}", serde_json::json!(outcome));
         // Exit here, because the thread-local values of the nodes cannot be dropped without them.
         std::process::exit(written.is_err().into())

@@ -21,8 +21,8 @@ const TICK: Duration = Duration::from_millis(4);
 /// How long the clusters may take to recover from their faults. A link needs up to two periods of its
 /// keep-alive to give up a connection that has lost packets.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(150);
-/// The process ends with SIGALRM if one step takes this many real seconds.
-const STEP_SECONDS_MAX: u32 = 60;
+/// The process ends with SIGALRM if a simulated second takes this many real ones.
+const REAL_SECONDS_MAX: u32 = 60;
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 pub(crate) struct World {
@@ -69,7 +69,10 @@ impl World {
     }
 
     fn step(&mut self) -> anyhow::Result<()> {
-        nix::unistd::alarm::set(STEP_SECONDS_MAX);
+        if self.sim.elapsed().subsec_millis() == 0 {
+            nix::unistd::alarm::set(REAL_SECONDS_MAX);
+            crate::log::flush();
+        }
         self.sim.step().map_err(|error| anyhow!("{error}"))?;
         for node in self.nodes.iter_mut().filter(|node| node.has_exited()) {
             node.kill(&mut self.sim)?;

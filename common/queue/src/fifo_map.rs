@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::hash::Hash;
 
-use hashbrown::HashMap;
+use spanmq_hash::HashMap;
 
 /// A map of the last `CAPACITY` distinct keys. The oldest is evicted first.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub type FifoSet<K, const CAPACITY: usize> = FifoMap<K, (), CAPACITY>;
 
 impl<K, V, const CAPACITY: usize> Default for FifoMap<K, V, CAPACITY> {
     fn default() -> Self {
-        Self { values: HashMap::new(), order: VecDeque::new() }
+        Self { values: HashMap::default(), order: VecDeque::new() }
     }
 }
 
@@ -61,8 +61,10 @@ impl<K: Copy + Eq + Hash, const CAPACITY: usize> From<Vec<K>> for FifoSet<K, CAP
     /// Restores a set from its [`FifoMap::keys`].
     fn from(keys: Vec<K>) -> Self {
         let len = keys.len().min(CAPACITY);
-        let mut set =
-            Self { values: HashMap::with_capacity(len), order: VecDeque::with_capacity(len) };
+        let mut set = Self {
+            values: HashMap::with_capacity_and_hasher(len, <_>::default()),
+            order: VecDeque::with_capacity(len),
+        };
         keys.into_iter().for_each(|key| set.insert(key, ()));
         set
     }

@@ -7,7 +7,7 @@
 use std::borrow::Borrow;
 use std::hash::BuildHasher;
 
-use hashbrown::{DefaultHashBuilder, HashTable, hash_table::Entry};
+use spanmq_hash::{DefaultHashBuilder, HashTable, hash_table::Entry};
 
 /// How many of every 256 keys go to each sub-table. Each share is 2^(1/8) times the previous one,
 /// which spreads the doublings of the eight tables evenly.

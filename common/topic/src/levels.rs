@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher, Hasher};
 
-use hashbrown::{DefaultHashBuilder, HashTable};
+use spanmq_hash::{DefaultHashBuilder, HashTable};
 
 use crate::incremental_map::Parts;
 use crate::word::{Word, fold, spread};

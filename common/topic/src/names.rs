@@ -6,7 +6,7 @@
 use std::hash::BuildHasher;
 use std::ops::ControlFlow;
 
-use hashbrown::{DefaultHashBuilder, HashTable};
+use spanmq_hash::{DefaultHashBuilder, HashTable};
 
 use crate::algebra::split_word;
 use crate::name::TopicName;

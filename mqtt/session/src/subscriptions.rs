@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
+use spanmq_hash::HashMap;
 use spanmq_reason_code::ReasonCode;
 use spanmq_topic::{SharedFilter, Subscription};
 
@@ -45,7 +45,7 @@ impl Subscriptions {
     pub(crate) fn remove(&mut self, filter: &Subscription) -> Option<SubscriptionOptions> {
         let removed = self.by_filter.remove(filter);
         if self.by_filter.is_empty() {
-            self.by_filter = HashMap::new();
+            self.by_filter = HashMap::default();
         }
         removed
     }

@@ -8,9 +8,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use hashbrown::HashMap;
-use hashbrown::hash_map::Entry;
 use parking_lot::Mutex;
+use spanmq_hash::HashMap;
+use spanmq_hash::hash_map::Entry;
 use spanmq_topic::Subscription;
 use tokio::sync::Notify;
 

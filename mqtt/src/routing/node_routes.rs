@@ -10,9 +10,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use hashbrown::{HashMap, HashSet};
 use left_right::ReadHandleFactory;
 use parking_lot::Mutex;
+use spanmq_hash::{HashMap, HashSet};
 use spanmq_state::MemberCount;
 use spanmq_state::command::RouteChange;
 use spanmq_topic::{SharedFilter, Subscription, TopicFilter};
@@ -83,7 +83,7 @@ impl Applied {
             all.changes.extend(changes);
             all.waiting.extend(waiting);
         }
-        let mut seen = HashSet::with_capacity(all.changes.len());
+        let mut seen = HashSet::with_capacity_and_hasher(all.changes.len(), <_>::default());
         all.changes.reverse();
         all.changes.retain(|change| seen.insert(route_of(change)));
         all.changes.reverse();
@@ -150,7 +150,7 @@ struct BatchEffects {
 impl NodeRoutes {
     pub(crate) fn new(interest: Arc<InterestHub>) -> Self {
         let (view, readers) = view();
-        let (shared, sharing) = (HashMap::new(), RouteSharing::Complete);
+        let (shared, sharing) = (HashMap::default(), RouteSharing::Complete);
         let sums = Sums { view, shared, sharing, only_transient: 0, is_counted: false };
         Self {
             sums: Mutex::new(sums),
@@ -179,7 +179,7 @@ impl NodeRoutes {
         retained: &AtomicU64,
     ) {
         let (mut effects, mut unpublished) =
-            (BatchEffects::default(), HashMap::with_capacity(ops.len()));
+            (BatchEffects::default(), HashMap::with_capacity_and_hasher(ops.len(), <_>::default()));
         let mut sums = self.sums.lock();
         if !sums.is_counted && self.interest.is_counting() {
             // This home started after links began to track filters, so register its filters now.

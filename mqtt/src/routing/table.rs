@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
 use smallvec::SmallVec;
+use spanmq_hash::HashMap;
 use spanmq_session::{MatchedOptions, Message, SharedPicker, SharedStrategy, SubscriptionOptions};
 use spanmq_state::subgroup;
 use spanmq_topic::{FilterTable, LastMatch, SharedFilter, Subscription, TopicFilter};

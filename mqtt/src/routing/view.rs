@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
 use left_right::{Absorb, ReadHandle, ReadHandleFactory, WriteHandle};
+use spanmq_hash::HashMap;
 use spanmq_session::Share;
 use spanmq_state::MemberCount;
 use spanmq_topic::{FilterTable, LastMatch, SharedFilter, TopicFilter};

@@ -6,8 +6,8 @@
 use std::hash::BuildHasher as _;
 use std::ops::{Index, IndexMut};
 
-use hashbrown::HashTable;
-use hashbrown::hash_table::Entry;
+use spanmq_hash::HashTable;
+use spanmq_hash::hash_table::Entry;
 use spanmq_session::MessageId;
 
 use super::sequential::{Number, Runs};

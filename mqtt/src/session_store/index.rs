@@ -19,7 +19,7 @@ const SLACK_RECORDS: usize = 1_024;
 #[derive(Debug, Default)]
 pub(super) struct Index {
     pub(super) bodies: Bodies,
-    sessions: hashbrown::HashMap<Arc<str>, Journal>,
+    sessions: spanmq_hash::HashMap<Arc<str>, Journal>,
     /// The sessions, ordered by their [`Journal::first`].
     firsts: BTreeMap<u64, Arc<str>>,
     open: OpenQos2,

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
 use parking_lot::Mutex;
 use spanmq_clock::Instant;
+use spanmq_hash::HashMap;
 use spanmq_segment::SegmentReader;
 use spanmq_session::JournalOp;
 

@@ -17,7 +17,7 @@ pub(super) fn reduce(ops: Vec<JournalOp>, taken: HashSet<MessageId>) -> Vec<Jour
     };
     let outcome = finished(&ops);
     let mut reduced = vec![meta];
-    let mut waiting = hashbrown::HashSet::with_capacity(ops.len());
+    let mut waiting = spanmq_hash::HashSet::with_capacity_and_hasher(ops.len(), <_>::default());
     let mut packet_ids = HashSet::new();
     for op in ops {
         let keep = match &op {
@@ -55,8 +55,8 @@ pub(super) fn took(taken: HashSet<MessageId>) -> impl Iterator<Item = JournalOp>
 /// The final state of deliveries, subscriptions and inbound QoS 2 flows after all ops.
 #[derive(Default)]
 struct Finished {
-    ended: hashbrown::HashSet<u64>,
-    released: hashbrown::HashSet<u64>,
+    ended: spanmq_hash::HashSet<u64>,
+    released: spanmq_hash::HashSet<u64>,
     subscriptions: Vec<JournalOp>,
     received: Vec<JournalOp>,
     begun: Vec<JournalOp>,
@@ -72,7 +72,7 @@ impl Finished {
 
 /// The last `Subscribed` op of each topic filter, omitting filters that were later unsubscribed.
 fn subscriptions(ops: &[JournalOp]) -> Vec<JournalOp> {
-    let mut seen = hashbrown::HashSet::new();
+    let mut seen = spanmq_hash::HashSet::default();
     let last = ops.iter().rev().filter(|op| match op {
         JournalOp::Subscribed { filter, .. } => seen.insert(filter),
         JournalOp::Unsubscribed(filter) => {

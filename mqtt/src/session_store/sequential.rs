@@ -5,7 +5,7 @@
 
 use std::hash::{BuildHasher, Hash, Hasher};
 
-use hashbrown::DefaultHashBuilder;
+use spanmq_hash::DefaultHashBuilder;
 use spanmq_session::MessageId;
 
 /// The number of consecutive keys that share their place. Longer runs make probing slower.
@@ -76,6 +76,6 @@ mod tests {
     fn keys_that_differ_only_in_their_high_bits_are_spread_over_the_table() {
         let runs = Runs::default();
         let slot = |high| runs.hash_one(Number([high, 1])) as u16;
-        assert!(hashbrown::HashSet::<_>::from_iter((0..1_000).map(slot)).len() > 100);
+        assert!(spanmq_hash::HashSet::from_iter((0..1_000).map(slot)).len() > 100);
     }
 }

@@ -29,7 +29,7 @@ const TICK_BYTES_MAX: usize = 256 * 1024;
 pub(crate) struct Outbox {
     worker: u16,
     /// The sessions whose subscriptions the directory may lack, because a proposal has failed.
-    pub(super) unstored: hashbrown::HashSet<SlotKey>,
+    pub(super) unstored: spanmq_hash::HashSet<SlotKey>,
     /// Number of publishes and bytes received in this tick, from sockets or the mailbox.
     read: (u64, usize),
     deliveries: Vec<Vec<Delivery>>,
@@ -96,7 +96,7 @@ impl Outbox {
     pub(crate) fn new(worker: u16, workers: usize) -> Self {
         Self {
             worker,
-            unstored: hashbrown::HashSet::new(),
+            unstored: spanmq_hash::HashSet::default(),
             read: (0, 0),
             deliveries: (0..workers).map(|_| Vec::new()).collect(),
             unrouted: Vec::new(),

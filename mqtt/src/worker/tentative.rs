@@ -5,8 +5,8 @@
 
 use std::hash::Hash;
 
-use hashbrown::HashMap;
 use smallvec::SmallVec;
+use spanmq_hash::HashMap;
 
 /// The subscriptions (type `S`) that no SUBSCRIBE has been granted yet, each with the numbers of the
 /// SUBSCRIBEs that wait for their routes. `SUBACKS_PENDING_MAX` limits them for each connection.
@@ -14,7 +14,7 @@ pub(super) struct Tentative<S>(HashMap<S, SmallVec<[u64; 1]>>);
 
 impl<S: Hash + Eq> Tentative<S> {
     pub(super) fn new() -> Self {
-        Self(HashMap::new())
+        Self(HashMap::default())
     }
 
     /// Notes that SUBSCRIBE `number` asks for a subscription. Returns whether that is tentative, in

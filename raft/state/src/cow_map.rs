@@ -8,7 +8,7 @@
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use hashbrown::{DefaultHashBuilder, HashTable};
+use spanmq_hash::{DefaultHashBuilder, HashTable};
 
 /// The mean number of entries per part above which a part is split.
 const PART_ENTRIES: usize = 128;

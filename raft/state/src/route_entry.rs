@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
+use spanmq_hash::HashMap;
 
 use crate::digest::EntryHash;
 use crate::types::NodeId;

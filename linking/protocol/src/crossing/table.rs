@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
+use spanmq_hash::HashMap;
 use spanmq_topic::{FilterTable, TopicFilter};
 
 use crate::config::LinkConfig;

@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hashbrown::HashMap;
 use spanmq_clock::Instant;
+use spanmq_hash::HashMap;
 use spanmq_session::Message;
 use spanmq_topic::SharedFilter;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
+use spanmq_hash::HashMap;
 use spanmq_session::{Message, Share};
 use spanmq_state::{MemberCount, SharedGroup};
 use spanmq_topic::{SharedFilter, TopicFilter};
@@ -42,7 +42,7 @@ struct BalancerCache {
 
 impl BalancerCache {
     fn new(all: Arc<GroupBalancers>) -> Self {
-        Self { all, cached: HashMap::new() }
+        Self { all, cached: HashMap::default() }
     }
 
     /// Returns the group's balancer by reference. Cloning it would make workers contend on its
@@ -58,7 +58,7 @@ impl BalancerCache {
 impl HomeChooser {
     pub(crate) fn new(balancers: Arc<GroupBalancers>) -> Self {
         Self {
-            filters: HashMap::new(),
+            filters: HashMap::default(),
             balancers: BalancerCache::new(balancers),
             homes: Vec::new(),
         }

@@ -1,7 +1,7 @@
 //! Tracks the shared-subscription messages that are on their way from the session of a disconnected
 //! group member to another member.
 
-use hashbrown::HashMap;
+use spanmq_hash::HashMap;
 use spanmq_session::Redispatch;
 
 use crate::worker::mail::SlotKey;

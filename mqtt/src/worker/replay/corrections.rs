@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use hashbrown::HashMap;
 use spanmq_clock::Instant;
+use spanmq_hash::HashMap;
 use spanmq_session::MessageId;
 use spanmq_topic::TopicName;
 

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hashbrown::HashMap;
 use spanmq_clock::Instant;
+use spanmq_hash::HashMap;
 use spanmq_session::{Message, MessageId, QoS};
 use spanmq_state::{CONCURRENT_MS, Millis, Stamp, Timing, Writer};
 use spanmq_topic::TopicName;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hashbrown::{HashMap, HashSet};
 use spanmq_clock::Instant;
+use spanmq_hash::{HashMap, HashSet};
 use spanmq_session::codec::decode_message;
 use spanmq_session::{MatchedOptions, Message, Session, SubscriptionOptions};
 use spanmq_state::Payload;
@@ -123,7 +123,7 @@ struct Terms {
 
 impl Replay {
     fn new(subscribe: u64, filter: TopicFilter, terms: Terms) -> Self {
-        let (waiting, early, restarts_left) = (BTreeMap::new(), HashSet::new(), RESTARTS_MAX);
+        let (waiting, early, restarts_left) = (BTreeMap::new(), HashSet::default(), RESTARTS_MAX);
         Self {
             subscribe,
             is_due: false,

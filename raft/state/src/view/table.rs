@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
 use left_right::Absorb;
+use spanmq_hash::HashMap;
 use spanmq_topic::{FilterTable, LastMatch, TopicFilter};
 
 use crate::changes::ViewOp;

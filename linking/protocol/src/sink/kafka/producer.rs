@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use hashbrown::{HashMap, HashSet};
+use spanmq_hash::{HashMap, HashSet};
 
 use super::batch::{Batch, Sequence};
 use super::codes::{self, Outcome};
@@ -112,9 +112,9 @@ impl Producer {
             age_max,
             id: None,
             addresses: BTreeMap::new(),
-            brokers: HashMap::new(),
-            topics: HashMap::new(),
-            stored: HashSet::new(),
+            brokers: HashMap::default(),
+            topics: HashMap::default(),
+            stored: HashSet::default(),
             stored_at: None,
             doubtful_bytes: 0,
             serial: 0,
@@ -324,7 +324,7 @@ impl Producer {
             Reply::Unsent(reason) => Err(Outcome::NotStored(reason)),
             Reply::Lost(reason) => Err(Outcome::InDoubt(reason)),
         };
-        let mut found = HashMap::new();
+        let mut found = HashMap::default();
         for (name, partitions) in response.iter().flat_map(|it| &it.topics) {
             found.extend(partitions.iter().map(|(index, code)| ((name.as_str(), *index), *code)));
         }
@@ -393,7 +393,7 @@ impl Producer {
     /// Enforces the memory limits, by forgetting the topics that were used longest ago.
     fn trim(&mut self) {
         if self.stored.len() > STORED_IDS_MAX {
-            self.stored = HashSet::new();
+            self.stored = HashSet::default();
         }
         if self.topics.len() <= TOPICS_MAX && self.doubtful_bytes <= DOUBTFUL_BYTES_MAX {
             return;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use hashbrown::HashMap;
+use spanmq_hash::HashMap;
 
 use super::batch::{Batch, Sequence};
 use super::offer::Offer;
@@ -114,7 +114,7 @@ impl Topic {
         let Some(first) = turn.checked_rem(count) else { return routed };
         let mut turns = (first..count).chain(0..first);
         let keyless = turns.find(|index| is_usable(&self.partitions[*index])).unwrap_or(first);
-        let mut unsettled = HashMap::new();
+        let mut unsettled = HashMap::default();
         for (index, partition) in self.partitions.iter().enumerate() {
             unsettled.extend(partition.batch.iter().flat_map(|it| &it.ids).map(|id| (id, index)));
         }

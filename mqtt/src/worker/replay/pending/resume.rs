@@ -2,8 +2,8 @@
 //!
 //! A paused replay keeps its position but no values, because those may change or be deleted.
 
-use hashbrown::HashSet;
 use spanmq_clock::Instant;
+use spanmq_hash::HashSet;
 use spanmq_session::{MatchedOptions, Session};
 use spanmq_topic::{Subscription, TopicFilter, TopicName};
 
@@ -57,7 +57,7 @@ impl Replays {
     pub(crate) fn resume(&mut self, context: &Context<'_>) -> bool {
         self.pause();
         let needs_timer = self.on_timer(context.now);
-        let mut filters = HashSet::new();
+        let mut filters = HashSet::default();
         for mut replay in std::mem::take(&mut self.queue).into_iter().rev() {
             if replay.is_subscribed(context.session) && filters.insert(replay.filter.clone()) {
                 // The SUBACK that the replay may have waited for ended with its connection.
