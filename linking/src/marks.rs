@@ -1,16 +1,26 @@
 //! The marks by which the nodes know of a link backlog that later messages must wait for. `order::moves`
 //! and `order::recovery` set and remove them.
+//!
+//! Clocks differ, step and slew, so messages are compared with marks by a *logical time*. A message gets
+//! the time of the newest mark that its node has seen, plus one. A new mark is later than all of those.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
-use spanmq_state::command::ClusterCommand;
+use spanmq_state::command::{ClusterCommand, RECOVERY_LEVEL};
 use spanmq_state::{Command, Millis, NodeId, State};
 
 use crate::buffer::Hold;
 
 const PREFIX: &str = "links.backlog/";
+/// The setting that keeps the time of the newest mark after its removal.
+const NEWEST: &str = "links.newest_mark";
+/// The least by which a new mark is later than the newest. Messages take one millisecond of that, and each
+/// recovery of a part of their log takes another.
+const GAP_MS: Millis = 8;
 
 /// Why a mark was set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::EnumString, strum::IntoStaticStr)]
@@ -43,6 +53,20 @@ impl Mark {
         state.cluster().settings_below(PREFIX).filter_map(|(key, it)| Self::parse(key, &it.value))
     }
 
+    /// The time for new marks. It is `date_ms`, unless the clock is behind an earlier mark.
+    pub(crate) fn next_ms(state: &State, date_ms: Millis) -> Millis {
+        date_ms.max(newest_ms(state) + GAP_MS)
+    }
+
+    /// The commands that set new marks.
+    pub(crate) fn set_new(marks: &[Self]) -> Vec<Command> {
+        let newest = marks.iter().map(|it| it.until_ms).max().map(|ms| {
+            let (key, value) = (NEWEST.into(), Some(ms.to_string().into()));
+            Command::Cluster(ClusterCommand::PutSetting { key, value })
+        });
+        newest.into_iter().chain(marks.iter().map(Self::set)).collect()
+    }
+
     /// Whether the backlog is recovered from its copies as soon as its node is down. After a planned
     /// move, it waits for the node's restart instead.
     pub(crate) fn follows_failure(&self) -> bool {
@@ -71,20 +95,23 @@ impl Mark {
     }
 }
 
+fn newest_ms(state: &State) -> Millis {
+    let kept = state.cluster().setting(NEWEST).and_then(|it| it.value.parse().ok());
+    Mark::all(state).map(|it| it.until_ms).chain(kept).max().unwrap_or(0)
+}
+
 /// The marks in the replicated state, as this node last read them.
 #[derive(Default)]
 pub(crate) struct Marks {
     /// By link: this node's marks, and those of the others.
     by_link: RwLock<HashMap<Arc<str>, [Vec<Mark>; 2]>>,
-    /// The time by the expiry clock of each mark's date. It is converted once, because that clock may
-    /// still be slewing towards the cluster's, while buffered messages keep their times.
-    times_ms: RwLock<BTreeMap<Millis, u64>>,
+    /// Zero while no other node can have marks, or cannot read a record with a logical time.
+    logical_ms: AtomicU64,
     pub(crate) changed: tokio::sync::Notify,
 }
 
 impl Marks {
-    /// Takes the marks of `state`. The cluster clock is `offset_ms` ahead of the expiry clock.
-    pub(crate) fn read(&self, me: NodeId, state: &State, offset_ms: i64) {
+    pub(crate) fn read(&self, me: NodeId, state: &State) {
         let mut by_link = HashMap::<_, [Vec<_>; 2]>::new();
         for mark in Mark::all(state) {
             by_link.entry(mark.link.clone()).or_default()[usize::from(mark.node != me)].push(mark);
@@ -96,16 +123,10 @@ impl Marks {
             let all = all.map(|it| (&it.class, it.node, it.until_ms, it.cause));
             tracing::debug!(marks = ?Vec::from_iter(all), "the marks of link backlogs have changed");
         }
-        // What this node buffers from now on is later than another's mark, whatever the clocks say.
-        let now_ms = spanmq_clock::expiry_clock_ms();
-        let time = |mark: &Mark| {
-            let time_ms = mark.until_ms.saturating_add_signed(-offset_ms);
-            (mark.until_ms, if mark.node == me { time_ms } else { time_ms.min(now_ms) })
-        };
-        update(
-            &mut self.times_ms.write(),
-            &by_link.values().flatten().flatten().map(time).collect(),
-        );
+        let cluster = state.cluster();
+        if cluster.features() >= RECOVERY_LEVEL && cluster.members().nth(1).is_some() {
+            self.logical_ms.fetch_max(newest_ms(state) + 1, Ordering::Relaxed);
+        }
         *known = by_link;
         drop(known);
         if has_any {
@@ -121,36 +142,25 @@ impl Marks {
         marks.map(|it| it.until_ms).filter(|until_ms| at_ms <= *until_ms).min()
     }
 
-    /// The date of a mark by the expiry clock. `None` if the mark has been removed.
-    pub(crate) fn time_ms(&self, mark: &Mark) -> Option<u64> {
-        self.times_ms.read().get(&mark.until_ms).copied()
+    /// The logical time for a message that is buffered now.
+    pub(crate) fn logical_ms(&self) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.logical_ms.load(Ordering::Relaxed))
     }
 
     /// What the marks of a link hold back.
     pub(crate) fn holds(&self, link: &str) -> Vec<Hold> {
         let by_link = self.by_link.read();
         let Some([own, others]) = by_link.get(link) else { return Vec::new() };
-        let hold = |it: &Mark, is_own| {
-            let after_ms = self.time_ms(it).unwrap_or(it.until_ms);
-            Hold { class: it.class.clone(), after_ms, is_own }
-        };
-        own.iter().map(|it| hold(it, true)).chain(others.iter().map(|it| hold(it, false))).collect()
+        let hold =
+            |it: &Mark, is_own| Hold { class: it.class.clone(), after_ms: it.until_ms, is_own };
+        // After a failure, a part of this node's backlog may still be only in the copies.
+        let elsewhere = others.iter().chain(own.iter().filter(|it| it.cause == Cause::Failure));
+        own.iter().map(|it| hold(it, true)).chain(elsewhere.map(|it| hold(it, false))).collect()
     }
 
     /// The marks of the other nodes, or this node's own.
     pub(crate) fn list(&self, of_others: bool) -> Vec<Mark> {
         self.by_link.read().values().flat_map(|it| it[usize::from(of_others)].clone()).collect()
-    }
-}
-
-/// Gives `times_ms` exactly the dates of `present`. Known ones keep their time, and new ones stay in order
-/// with those, so that two nodes never wait for each other.
-fn update(times_ms: &mut BTreeMap<Millis, u64>, present: &BTreeMap<Millis, u64>) {
-    times_ms.retain(|date, _| present.contains_key(date));
-    for (&date, &time_ms) in present {
-        let least = times_ms.range(..date).next_back().map_or(0, |(_, it)| *it);
-        let most = times_ms.range(date..).next().map_or(u64::MAX, |(_, it)| *it);
-        times_ms.entry(date).or_insert(time_ms.clamp(least, most));
     }
 }
 
@@ -170,7 +180,7 @@ mod tests {
         let commands = [mark(1, 100), mark(1, 200), failure, mark(2, 150)].map(|it| it.set());
         let (mut state, marks) = (State::default(), Marks::default());
         state.apply(1, &Batch::new(commands.into()), &mut Changes::default());
-        marks.read(1, &state, 0);
+        marks.read(1, &state);
         assert_eq!(marks.list(true), [mark(2, 150)]);
         let own = [100, 101, 201].map(|at_ms| marks.own("eu", "a/b", at_ms));
         assert_eq!(own, [Some(100), Some(200), None]);
@@ -178,10 +188,10 @@ mod tests {
     }
 
     #[test]
-    fn mark_keeps_its_time_and_its_order_while_the_expiry_clock_slews() {
-        let mut times_ms = BTreeMap::new();
-        update(&mut times_ms, &[(1_000, 800), (2_000, 1_800)].into());
-        update(&mut times_ms, &[1_000, 1_950, 2_000, 3_000].map(|it| (it, it)).into());
-        assert_eq!(Vec::from_iter(times_ms.into_values()), [800, 1_800, 1_800, 3_000]);
+    fn new_mark_is_later_than_a_removed_one_although_the_clock_has_gone_back() {
+        let (mut state, old) = (State::default(), mark(1, 5_000));
+        let commands = [Mark::set_new(std::slice::from_ref(&old)), vec![old.remove()]].concat();
+        state.apply(1, &Batch::new(commands), &mut Changes::default());
+        assert_eq!([100, 9_000].map(|now_ms| Mark::next_ms(&state, now_ms)), [5_008, 9_000]);
     }
 }

@@ -226,7 +226,7 @@ fn store(registry: &Registry, jobs: Vec<Job>, wakes: &mut Wakes) {
     for link in links_of(&batch) {
         if let Some(state) = registry.get(&link) {
             let mut written = copies.map(|_| Vec::new());
-            append(&state, &link, &registry.signature, &batch, &mut kept, wakes, written.as_mut());
+            append(&state, &link, registry, &batch, &mut kept, wakes, written.as_mut());
             copied.extend(written.into_iter().flatten().map(|batch| (link.clone(), batch)));
         }
     }
@@ -296,7 +296,7 @@ fn refuse(link: &Arc<str>, batch: &[Outbound], kept: &mut [Outcome]) {
 fn append(
     state: &LinkState,
     link: &Arc<str>,
-    own: &str,
+    registry: &Registry,
     batch: &[Outbound],
     kept: &mut [Outcome],
     wakes: &mut Wakes,
@@ -310,7 +310,7 @@ fn append(
         }
         return;
     };
-    let (indexes, appends) = encode(state, link, own, batch);
+    let (indexes, appends) = encode(state, link, registry, batch);
     let traced = spanmq_trace::is_on()
         .then(|| (state.entry.read().config.clone(), trace_steps::why_waiting(state)));
     let mut buffer = buffer.lock();
@@ -346,7 +346,7 @@ fn append(
 fn encode(
     state: &LinkState,
     link: &Arc<str>,
-    own: &str,
+    registry: &Registry,
     batch: &[Outbound],
 ) -> (Vec<usize>, Vec<Append>) {
     let config = state.entry.read().config.clone();
@@ -369,6 +369,7 @@ fn encode(
     let mut indexes = Vec::with_capacity(mine.len());
     let reads_compact =
         !config.is_cluster_link() || state.status.reads_compact.load(Ordering::Relaxed);
+    let (own, logical_ms) = (&*registry.signature, registry.marks.logical_ms());
     let (at_ms, mut appends) = (expiry_clock_ms(), Appends::default());
     for of_connection in mine.chunk_by(|a, b| a.0 % connections == b.0 % connections) {
         for &(lane, index, outbound, class) in of_connection {
@@ -385,6 +386,7 @@ fn encode(
                 qos: record.qos,
                 at_ms: buffered_ms(&record, at_ms),
                 ends_ms: record.ends_ms(),
+                logical_ms,
                 is_retained: record.retain,
                 is_traced: spanmq_trace::is_on() && tracer().follows(&record.id),
                 is_will: IdFlag::Will.is_set(&record.id),

@@ -97,10 +97,13 @@ pub enum Exemption {
     Qos1AfterCrash,
     Qos1Resent,
     FullQueue,
+    DroppedReturns,
     LinkAtLeastOnce,
     LinkQos0Order,
     RefusedOvertaken,
     LinkDisabled,
+    WillOnFullDisk,
+    EnabledBeforeCheck,
     NewestValueAgain,
     StalledBacklog,
     StopBeforeCorrection,
@@ -123,6 +126,7 @@ impl Exemption {
                 "A QoS 1 message that is unconfirmed when a home moves or a disk fails is sent again"
             }
             Self::FullQueue => "A full queue or link buffer drops messages, and counts them",
+            Self::DroppedReturns => "can still arrive after a crash, behind newer ones",
             Self::LinkAtLeastOnce => {
                 "Messages in flight can be duplicated when a connection breaks"
             }
@@ -131,6 +135,8 @@ impl Exemption {
             }
             Self::RefusedOvertaken => "Messages in flight can overtake one that the remote refuses",
             Self::LinkDisabled => "Disabling or deleting a link drops its buffer",
+            Self::EnabledBeforeCheck => "If it enables the half again before the next check",
+            Self::WillOnFullDisk => "they are lost if it stops before there is space again",
             Self::StalledBacklog => "If it stands still for `cluster.lost_after`",
             Self::StopBeforeCorrection => "If a subscriber's node fails within half a second",
             Self::StopBeforeRepeat => "If a node stops between sending an older value over a link",

@@ -22,6 +22,8 @@ const CORRELATION_DATA: u8 = 0x09;
 /// Everything that the simulated remote has received so far.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
+    /// The messages that have arrived while its half of the link was disabled.
+    pub dropped: Vec<MessageRecord>,
     /// The client ID and clean start flag of each CONNECT.
     pub clients: Vec<(String, bool)>,
     /// The (actor, incarnation, target cluster) of each handshake, in order.
@@ -136,6 +138,8 @@ impl Server {
     /// Takes a forwarded message, and returns the reason code for it.
     fn message(&mut self, payload: Vec<u8>, qos: u8) -> anyhow::Result<u8> {
         if self.refusal.is_some() {
+            let decoded = MessageRecord::decode(payload.into(), DecodeLimits::default());
+            self.seen.dropped.extend(decoded.map(|it| it.message));
             return Ok(NO_MATCHING_SUBSCRIBERS);
         }
         // EMQX accepts only Erlang terms, which start with byte 131.

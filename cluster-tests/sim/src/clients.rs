@@ -5,6 +5,7 @@ mod churn;
 pub(crate) mod connection;
 pub(crate) mod device;
 mod publisher;
+pub(crate) mod rivals;
 mod sensors;
 mod subscriber;
 
@@ -112,6 +113,7 @@ impl Clients {
                 index,
             ));
         }
+        spawn_local(rivals::run(["rival-0", "rival-1"].map(|it| client(it, Cluster::A, false))));
         spawn_local(sensors::run(client("sensor", Cluster::A, false)));
         spawn_local(churn::run(client("churn", Cluster::A, false)));
         std::future::pending().await

@@ -30,6 +30,8 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(4);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 const HEARTBEAT_PAUSE: Duration = Duration::from_secs(5);
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
+/// A connection notices a disabled half within this time of its first dropped message.
+const CHECK_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// The IDs of the properties Response Topic and Correlation Data.
 const RESPONSE_TOPIC: u8 = 0x08;
 const CORRELATION_DATA: u8 = 0x09;
@@ -44,6 +46,8 @@ pub(crate) struct Emqx {
     incarnation: Cell<u64>,
     /// The number of the last message that its publisher has sent, and of the last connection.
     sent: Cell<(u32, u64)>,
+    /// What its disabled half has dropped, each with the time of the first drop on that connection.
+    dropped: RefCell<Vec<(Duration, MessageRecord)>>,
 }
 
 impl Emqx {
@@ -54,9 +58,18 @@ impl Emqx {
         server.retained.insert(device::status_topic(1), Payload::Will(0).encode());
         let receiver = clients.history.borrow_mut().add_receiver("EMQX", Cluster::B, Role::Emqx);
         let (server, plan, clients) = (server.into(), plan.clone(), clients.clone());
-        let (is_down, incarnation, sent) = Default::default();
-        let emqx =
-            Rc::new(Self { server, profile, plan, clients, receiver, is_down, incarnation, sent });
+        let (is_down, incarnation, sent, dropped) = Default::default();
+        let emqx = Rc::new(Self {
+            server,
+            profile,
+            plan,
+            clients,
+            receiver,
+            is_down,
+            incarnation,
+            sent,
+            dropped,
+        });
         let software = emqx.clone();
         sim.host(emqx.host(), move || software.clone().run());
         emqx
@@ -71,6 +84,14 @@ impl Emqx {
         self.is_down.set(is_down);
         self.server.borrow_mut().forget();
         sim.bounce(self.host());
+    }
+
+    pub(crate) fn enable_half(&self, enabled: bool, now: Duration) {
+        self.server.borrow_mut().refusal = (!enabled).then(|| "cluster_link_disabled".to_owned());
+        let unnoticed = &mut self.clients.history.borrow_mut().receivers[self.receiver].unnoticed;
+        let recent = self.dropped.take().into_iter().filter(|(at, _)| *at + CHECK_PAUSE_MAX > now);
+        unnoticed
+            .extend(recent.map(|(_, it)| (it.topic.to_string(), Payload::decode(&it.payload))));
     }
 
     pub(crate) fn set_busy(&self, is_busy: bool) {
@@ -93,12 +114,18 @@ impl Emqx {
     }
 
     async fn serve(self: Rc<Self>, mut connection: Connection) -> anyhow::Result<()> {
+        let mut first_drop = None;
         loop {
             let ((first, body), mut out) = (connection.next_frame().await?, Vec::new());
             let is_open = self.server.borrow_mut().answer(first, &body, &mut out);
             for (record, _) in self.server.borrow_mut().seen.messages.drain(..) {
                 let history = &mut self.clients.history.borrow_mut();
                 history.received(self.receiver, &record.topic, &record.payload);
+            }
+            first_drop.take_if(|_| self.server.borrow().refusal.is_none());
+            for record in self.server.borrow_mut().seen.dropped.drain(..) {
+                let now = turmoil::sim_elapsed().unwrap_or_default();
+                self.dropped.borrow_mut().push((*first_drop.get_or_insert(now), record));
             }
             connection.send(&out).await?;
             ensure!(is_open, "the link has broken the protocol");

@@ -15,6 +15,7 @@ const DRAINED_PER_SECOND: u32 = 100;
 const MINUTE_MS: i64 = 60_000;
 const BOOTS_BEHIND_MS: i64 = 180 * MINUTE_MS;
 const SLOW_LINE_LATENCY: Duration = Duration::from_millis(300);
+const OVERLOAD_LATENCY: Duration = Duration::from_millis(600);
 
 impl World {
     pub(crate) fn play(&mut self, round: &Round) -> anyhow::Result<()> {
@@ -77,6 +78,7 @@ impl World {
             }
             Fault::CutLine(outage, true) => self.lines().for_each(|(a, b)| self.cut(a, b, outage)),
             Fault::CutLine(outage, false) => self.lines().for_each(|(a, b)| self.cut(b, a, outage)),
+            Fault::Overload => self.overload(true),
             Fault::SlowLine => self.slow_lines(true),
             Fault::DisableHalf => self.enable_remote_half(false)?,
             Fault::Busy => self.emqx.iter().for_each(|it| it.set_busy(true)),
@@ -107,6 +109,7 @@ impl World {
             Fault::Replace(node) => self.replace(node)?,
             Fault::BootBehind(node) => machines::set_clock(node, BOOTS_BEHIND_MS),
             Fault::CutLine(..) => self.lines().for_each(|(a, b)| self.repair(a, b)),
+            Fault::Overload => self.overload(false),
             Fault::SlowLine => self.slow_lines(false),
             Fault::DisableHalf => self.enable_remote_half(true)?,
             Fault::Busy => self.emqx.iter().for_each(|it| it.set_busy(false)),
@@ -128,6 +131,16 @@ impl World {
         line::set_slow(is_slow);
         let latency = if is_slow { SLOW_LINE_LATENCY } else { self.plan.latency_max };
         self.lines().for_each(|(a, b)| self.sim.set_link_latency(name(a), name(b), latency));
+    }
+
+    fn overload(&self, is_starved: bool) {
+        let latency = if is_starved { OVERLOAD_LATENCY } else { self.plan.latency_max };
+        for node in self.plan.nodes(Cluster::A) {
+            machines::set_starved(node, is_starved);
+            let set =
+                |other| self.sim.set_link_max_message_latency(name(node), name(other), latency);
+            self.others(node).for_each(set);
+        }
     }
 
     fn set_emqx_down(&mut self, cluster: Cluster, is_down: bool) {
@@ -183,7 +196,7 @@ impl World {
         self.kill(machine)?;
         let node = &self.nodes[machine];
         Ok(match damage {
-            Damage::LostTail => files::cut_logs(&node.data()),
+            Damage::LostTail => files::cut_logs(&node.data(), &node.synced),
             Damage::OldBackup => files::restore_journals(&node.data(), &node.backup()),
             Damage::Emptied => files::restore_journals(&node.data(), &node.data().join("nothing"))
                 .and_then(|()| files::remove_link_buffers(&node.data())),

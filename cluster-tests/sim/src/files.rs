@@ -1,5 +1,6 @@
 //! Copies and damages the data folder of a node.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -62,16 +63,28 @@ pub(crate) fn reboot(data: &Path) -> io::Result<()> {
     fs::read_to_string(&file).map_or(Ok(()), |text| fs::write(file, text.replacen(' ', " old-", 1)))
 }
 
-/// Cuts the newest file of each journal and link buffer in a data folder at a random place.
-pub(crate) fn cut_logs(data: &Path) -> io::Result<()> {
-    let [first, others] = JOURNALS.map(|name| data.join(name));
+/// The sizes of files, by their paths within a data folder.
+pub(crate) type Sizes = BTreeMap<PathBuf, u64>;
+
+/// The newest file of each journal and link buffer in a data folder.
+pub(crate) fn newest_files(data: &Path) -> io::Result<Sizes> {
+    let ([first, others], mut sizes) = (JOURNALS.map(|name| data.join(name)), Sizes::new());
     for journal in &[entries(&others)?, vec![first], link_logs(data)?].concat() {
         let is_segment = |path: &PathBuf| path.extension().is_some_and(|it| it == "seg");
         if let Some(newest) = entries(journal)?.into_iter().rfind(is_segment) {
-            let file = fs::OpenOptions::new().write(true).open(newest)?;
-            let bytes = file.metadata()?.len();
-            file.set_len(rand::random_range(bytes.min(KEPT_BYTES)..=bytes))?;
+            let name = newest.strip_prefix(data).map_err(io::Error::other)?;
+            sizes.insert(name.to_owned(), newest.metadata()?.len());
         }
+    }
+    Ok(sizes)
+}
+
+/// Cuts each of the [`newest_files`] at a random place, behind what a clean stop has `synced`.
+pub(crate) fn cut_logs(data: &Path, synced: &Sizes) -> io::Result<()> {
+    for (name, bytes) in newest_files(data)? {
+        let least = synced.get(&name).map_or(KEPT_BYTES, |it| KEPT_BYTES.max(*it));
+        let file = fs::OpenOptions::new().write(true).open(data.join(name))?;
+        file.set_len(rand::random_range(bytes.min(least)..=bytes))?;
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use spanmq::SimulatedNode;
 use spanmq_session::DropReason;
 use spanmq_test_checks::state::{Truth, Value};
 
+use crate::clients::rivals;
 use crate::plan::{Cluster, Fault};
 
 /// A receiver that gets nothing for this long may be away, while its messages are queued.
@@ -20,7 +21,7 @@ pub(crate) const WILL_FILTER: &str = "wills/#";
 pub(crate) type Id = (u8, u32);
 
 /// The start of each payload.
-#[derive(Debug, Clone, Copy, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Payload {
     Message(Id),
     /// A device's retained value with its number.
@@ -124,6 +125,8 @@ pub(crate) struct Receiver {
     pub(crate) arrivals: BTreeMap<Id, (u64, u32)>,
     /// The messages that have arrived again, and when.
     pub(crate) repeats: Vec<(Id, u64)>,
+    /// The topics of the rivals on which it has got one value twice in a row, and when.
+    pub(crate) repeated_values: Vec<(String, u64)>,
     /// The last message on each topic of the devices.
     pub(crate) values: BTreeMap<String, Value>,
     /// For each topic whose last message is older than an earlier one: when it can have entered
@@ -133,11 +136,17 @@ pub(crate) struct Receiver {
     quiet_us: (u64, u64),
     /// The highest number on each topic of the devices; a deletion is higher than any.
     newest: BTreeMap<String, u32>,
+    /// The messages that EMQX has dropped so shortly before it enabled its half that no check came between.
+    pub(crate) unnoticed: Vec<(String, Payload)>,
     /// The sensors whose wills have arrived.
     pub(crate) wills: BTreeSet<u32>,
 }
 
 impl Receiver {
+    pub(crate) fn has_dropped(&self, payload: Payload) -> bool {
+        self.unnoticed.iter().any(|(_, it)| *it == payload)
+    }
+
     fn note_lateness(&mut self, topic: &str, payload: Payload) {
         let ((last_us, pause_us), now_us) = (self.quiet_us, now_us());
         self.quiet_us = (now_us, if now_us > last_us + PAUSE_US { last_us } else { pause_us });
@@ -233,6 +242,16 @@ impl History {
                 wills.insert(sensor);
             }
             _ => drop(values.insert(topic.to_owned(), payload.value())),
+        }
+    }
+
+    /// Call it before [`Self::received`], unless the packet is a retransmission.
+    pub(crate) fn note_repeated_value(&mut self, receiver: usize, topic: &str, payload: &[u8]) {
+        let Receiver { values, repeated_values, .. } = &mut self.receivers[receiver];
+        if topic.starts_with(rivals::TOPICS)
+            && values.get(topic) == Some(&Payload::decode(payload).value())
+        {
+            repeated_values.push((topic.to_owned(), now_us()));
         }
     }
 

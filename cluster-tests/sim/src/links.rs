@@ -135,8 +135,7 @@ impl World {
 
     pub(crate) fn enable_remote_half(&mut self, enabled: bool) -> anyhow::Result<()> {
         if let Some(emqx) = &self.emqx {
-            emqx.server.borrow_mut().refusal =
-                (!enabled).then(|| "cluster_link_disabled".to_owned());
+            emqx.enable_half(enabled, self.sim.elapsed());
             return Ok(());
         }
         let command = LinkCommand::SetEnabled { name: Cluster::A.name().into(), enabled };

@@ -41,11 +41,13 @@ pub(crate) enum Disk {
 struct State {
     runtime: Option<runtime::Id>,
     disk: Disk,
+    is_starved: bool,
     clocks: Option<&'static NodeClocks>,
 }
 
-static MACHINES: Mutex<[State; MACHINES_MAX]> =
-    Mutex::new([State { runtime: None, disk: Disk::Healthy, clocks: None }; MACHINES_MAX]);
+static MACHINES: Mutex<[State; MACHINES_MAX]> = Mutex::new(
+    [State { runtime: None, disk: Disk::Healthy, is_starved: false, clocks: None }; MACHINES_MAX],
+);
 
 /// Makes the nodes of this process use the simulated machines.
 pub(crate) fn install() {
@@ -93,6 +95,10 @@ pub(crate) fn set_disk(machine: Machine, disk: Disk) {
     MACHINES.lock()[machine].disk = disk;
 }
 
+pub(crate) fn set_starved(machine: Machine, is_starved: bool) {
+    MACHINES.lock()[machine].is_starved = is_starved;
+}
+
 fn disk(machine: Machine) -> Disk {
     MACHINES.lock()[machine].disk
 }
@@ -112,8 +118,12 @@ struct Machines;
 
 impl Simulator for Machines {
     fn blocking_time(&self) -> Duration {
-        let is_slow = current().map(disk) == Some(Disk::Slow);
-        Duration::from_millis(rand::random_range(if is_slow { 20..1_500 } else { 0..3 }))
+        let millis = match current().map(|machine| MACHINES.lock()[machine]) {
+            Some(State { disk: Disk::Slow, .. }) => 20..1_500,
+            Some(State { is_starved: true, .. }) => 0..400,
+            _ => 0..3,
+        };
+        Duration::from_millis(rand::random_range(millis))
     }
 
     fn is_disk_full(&self) -> bool {

@@ -38,6 +38,8 @@ pub(crate) struct Node {
     shared: Rc<Shared>,
     /// What the earlier runs have counted.
     dropped: Dropped,
+    /// The logs as the last clean stop has left them.
+    pub(crate) synced: files::Sizes,
 }
 
 /// What the simulation and a machine's software both use.
@@ -66,6 +68,7 @@ impl Node {
             inputs: inputs(machine, plan, root),
             shared,
             dropped: Dropped::default(),
+            synced: files::Sizes::new(),
         }
     }
 
@@ -124,6 +127,9 @@ impl Node {
         let old = self.data();
         self.run += 1;
         files::copy(&old, &self.data())?;
+        if self.has_exited() {
+            self.synced = files::newest_files(&old)?;
+        }
         self.dropped = self.dropped();
         self.shared.node.take();
         self.shared.work.take();
@@ -212,7 +218,7 @@ async fn run(machine: Machine, shared: Rc<Shared>) -> turmoil::Result {
     });
     let started = SimulatedNode::start(&inputs, space).await;
     let node = started.map_err(|error| format!("n{machine} does not start: {error:#}"))?;
-    tracing::info!("ready");
+    tracing::info!(id = node.raft.id(), "ready");
     let (queue, mut work) = mpsc::unbounded_channel();
     shared.work.replace(Some(queue));
     shared.node.replace(Some(node.clone()));

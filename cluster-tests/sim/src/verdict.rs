@@ -1,14 +1,15 @@
 //! Applies the guarantees to the history of a run, and to the state of its nodes.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use spanmq::SimulatedNode;
 use spanmq_test_checks::order::{self, Arrivals};
-use spanmq_test_checks::state::View;
+use spanmq_test_checks::state::{Truth, View};
 use spanmq_test_checks::{Exemption, Promise, Symptom, Violation, honesty};
 
 use crate::clients::{BUSY, LIVE_FIRST, PUBLISHERS, ROUTE_FILTER};
-use crate::history::{Dropped, History, Id, Payload, Receiver, Role};
+use crate::history::{Dropped, History, Id, Payload, Receiver, Role, Sent};
 use crate::machines::name;
 use crate::plan::{Cluster, Fault, LinkKind, Plan};
 use crate::world::World;
@@ -17,6 +18,10 @@ use crate::world::World;
 /// breaks because of it.
 const IN_FLIGHT_US: u64 = 2_000_000;
 const AFTERMATH_US: u64 = 30_000_000;
+/// How long after a fault a subscriber can still get what that has queued for it.
+const QUEUED_US: u64 = 10_000_000;
+/// A node notices the state of its disk within this time.
+const DISK_LAG_US: u64 = 1_500_000;
 
 /// How long the newest value may take to follow an older one: at a subscriber, and over a link.
 const CORRECTION_US: u64 = 500_000;
@@ -62,7 +67,7 @@ impl World {
     pub(crate) fn broken(&self) -> Option<String> {
         self.judge(|judge| {
             let of = |it| {
-                [judge.looped(it), judge.duplicate(it)]
+                [judge.looped(it), judge.duplicate(it), judge.repeated_value(it)]
                     .into_iter()
                     .flatten()
                     .chain(judge.reordered(it))
@@ -180,7 +185,9 @@ impl Judge<'_> {
         };
         let sent =
             self.history.sent.iter().filter(|(id, it)| it.is_acknowledged && is_owed(id, it.at_us));
-        let missing = Vec::from_iter(sent.filter(|(id, _)| !receiver.arrivals.contains_key(id)));
+        let missing = sent.filter(|(id, _)| !receiver.arrivals.contains_key(id));
+        let missing =
+            Vec::from_iter(missing.filter(|it| !receiver.has_dropped(Payload::Message(*it.0))));
         [true, false].into_iter().find_map(|only_local| {
             let mut some = missing.iter().filter(|(id, _)| is_local(id) || !only_local);
             let times = Vec::from_iter(some.clone().map(|(_, sent)| sent.at_us));
@@ -198,17 +205,32 @@ impl Judge<'_> {
             .due_wills
             .iter()
             .filter(|_| matches!(receiver.role, Role::Watcher | Role::Emqx));
-        let (sensors, times): (Vec<u32>, Vec<u64>) =
-            due.filter(|it| !receiver.wills.contains(it.0)).unzip();
-        let found = honesty::uncounted(
-            &receiver.name,
-            &times,
-            self.counted(receiver.cluster == Cluster::A),
-        )?;
+        let (sensors, times): (Vec<u32>, Vec<u64>) = due
+            .filter(|it| {
+                !receiver.wills.contains(it.0) && !receiver.has_dropped(Payload::Will(*it.0))
+            })
+            .unzip();
+        let is_local = receiver.cluster == Cluster::A;
+        let found = honesty::uncounted(&receiver.name, &times, self.counted(is_local))?;
+        let found = found.exempt(self.will_in_memory(*times.last()?).filter(|_| !is_local));
         Some(Violation {
             text: format!("{}: the wills of the sensors {sensors:?}", found.text),
             ..found
         })
+    }
+
+    /// The exemption for a will that was due at `due_us`, if a node has ended since with a full disk.
+    fn will_in_memory(&self, due_us: u64) -> Option<Exemption> {
+        let mut faults = self.history.faults.iter();
+        let all = faults.clone();
+        let has_ended = |(fault, full): &(Fault, Range<u64>)| {
+            let Fault::FullDisk(node) = *fault else { return false };
+            let time_us = due_us.max(full.start)..full.end.saturating_add(DISK_LAG_US);
+            all.clone().any(|(it, time)| {
+                it.ends(node) && time.start < time_us.end && time_us.start < time.end
+            })
+        };
+        faults.any(has_ended).then_some(Exemption::WillOnFullDisk)
     }
 
     fn wrong_state(&self, mut views: Vec<View>) -> Vec<Violation> {
@@ -228,6 +250,9 @@ impl Judge<'_> {
                 let may_lack_it =
                     !(view.is_local && view.is_store) && self.counted(view.is_local) > 0;
                 let exemption = may_lack_it.then_some(Exemption::FullQueue);
+                let is_remote_will = !view.is_local && matches!(truth, Truth::Offline);
+                let exemption =
+                    exemption.or(self.will_in_memory(*since_us).filter(|_| is_remote_will));
                 let wrong = view.check(topic, *truth, *since_us);
                 found
                     .extend(wrong.map(|it| it.exempt(exemption.or(self.uncorrected(view, topic)))));
@@ -236,16 +261,28 @@ impl Judge<'_> {
         found
     }
 
-    /// The exemption for a subscriber that has got an older value late, just before a node ended.
+    /// The exemption for a subscriber that has got an older value late, just before a node ended, or
+    /// has dropped a value unnoticed.
     fn uncorrected(&self, view: &View, topic: &str) -> Option<Exemption> {
         let receiver = self.history.receivers.iter().find(|it| it.name == view.name)?;
+        if receiver.unnoticed.iter().any(|(it, _)| it == topic) {
+            return Some(Exemption::EnabledBeforeCheck);
+        }
         let queued_us = receiver.late_values.get(topic)?;
         let (exemption, within_us) = match view.is_local {
             true => (Exemption::StopBeforeCorrection, CORRECTION_US),
             false => (Exemption::StopBeforeRepeat, REPEAT_US),
         };
         let mut ends = self.history.faults.iter().filter(|(fault, _)| fault.ends_process());
-        let time_us = queued_us.start..queued_us.end + within_us;
+        // A repeat waits for the earlier messages of other nodes, whose connections can hang.
+        let cuts = self
+            .history
+            .faults
+            .iter()
+            .filter(|(it, time)| it.may_hang() && time.start < queued_us.end);
+        let hangs_us = cuts.map(|(_, time)| time.end.saturating_add(AFTERMATH_US)).max();
+        let until_us = hangs_us.filter(|_| !view.is_local).unwrap_or(0).max(queued_us.end);
+        let time_us = queued_us.start..until_us.saturating_add(within_us);
         ends.any(|(_, time)| time_us.contains(&time.start)).then_some(exemption)
     }
 
@@ -283,9 +320,13 @@ impl Judge<'_> {
                         && qos.min(granted) != 1
                 }
                 Role::Emqx => {
-                    let (first, last) = self.history.sent[id].connections;
+                    let Sent { connections: (first, last), at_us: sent_us, .. } =
+                        self.history.sent[id];
                     let (first_us, _) = receiver.arrivals[id];
-                    first == last && !self.is_disturbed(first_us) && !self.has_lost_data(*at_us)
+                    first == last
+                        && !self.is_disturbed(sent_us)
+                        && !self.is_disturbed(first_us)
+                        && !self.has_lost_data(*at_us)
                 }
                 Role::Group | Role::Watcher => false,
             }
@@ -293,6 +334,22 @@ impl Judge<'_> {
         let (id, at_us) = forbidden.next()?;
         let (_, count) = receiver.arrivals[id];
         let text = format!("{} has got {id:?} {count} times", receiver.name);
+        Some(Violation::new(Promise::P2, *at_us, text).symptom(Symptom::Duplicate))
+    }
+
+    /// A value of two concurrent writes may be repeated only behind the other, or by a fault of the cluster.
+    fn repeated_value(&self, receiver: &Receiver) -> Option<Violation> {
+        let is_calm = |at_us: u64| {
+            let mut faults = self.history.faults.iter().filter(|(it, _)| !it.is_of_link());
+            !faults
+                .any(|(_, time)| time.start <= at_us && at_us <= time.end.saturating_add(QUEUED_US))
+        };
+        // A sync can copy the other of two concurrent values back.
+        let has_sync = self.plan.link.is_some_and(|link| link.syncs_retained);
+        let mut all =
+            receiver.repeated_values.iter().filter(|_| receiver.cluster == Cluster::A && !has_sync);
+        let (topic, at_us) = all.find(|(_, at_us)| is_calm(*at_us))?;
+        let text = format!("{} has got a value of {topic} twice in a row", receiver.name);
         Some(Violation::new(Promise::P2, *at_us, text).symptom(Symptom::Duplicate))
     }
 
@@ -323,29 +380,54 @@ impl Judge<'_> {
                 );
                 let violation =
                     Violation::new(Promise::P3, at_us, text).symptom(Symptom::Reordered);
-                found.push(violation.exempt(self.order_exemption(*publisher, receiver)));
+                found.push(
+                    violation.exempt(self.order_exemption(*publisher, receiver, sent, at_us)),
+                );
             }
         }
         found
     }
 
-    fn order_exemption(&self, publisher: u8, receiver: &Receiver) -> Option<Exemption> {
+    fn order_exemption(
+        &self,
+        publisher: u8,
+        receiver: &Receiver,
+        sent: Sent,
+        arrived_us: u64,
+    ) -> Option<Exemption> {
         let ((origin, qos, _), plan) = (PUBLISHERS[usize::from(publisher)], self.plan);
         let crosses = origin != receiver.cluster;
         let is_queued_in_a =
             receiver.cluster == Cluster::A || origin == Cluster::A && plan.is(LinkKind::Site);
+        let has_met = |is_it: fn(Fault) -> bool| {
+            self.history.faults.iter().any(|(fault, time)| {
+                is_it(*fault)
+                    && time.start < arrived_us
+                    && sent.at_us < time.end.saturating_add(DISK_LAG_US)
+            })
+        };
+        let is_refused = match receiver.cluster {
+            Cluster::A => has_met(|it| matches!(it, Fault::LowDisk(_) | Fault::FullDisk(_))),
+            _ => publisher == BUSY && has_met(|it| it == Fault::Busy),
+        };
         if is_queued_in_a && plan.copies == 1 {
             Some(Exemption::LateQueueAfterAdoption)
         } else if crosses && qos == 0 && plan.machines(receiver.cluster).len() > 1 {
             Some(Exemption::LinkQos0Order)
-        } else if crosses && self.dropped.by_queues > 0 {
-            // A queue may have dropped the message, which the link has then sent again.
+        } else if (crosses || sent.connections.0 != sent.connections.1)
+            && self.dropped.by_queues > 0
+        {
+            // A queue may have dropped the message, which the link or its publisher has sent twice.
             Some(Exemption::FullQueue)
-        } else if crosses && publisher == BUSY && plan.has(|it| it == Fault::Busy) {
+        } else if crosses && is_refused {
             Some(Exemption::RefusedOvertaken)
+        } else if crosses && self.dropped.by_links > 0 && has_met(Fault::ends_process) {
+            Some(Exemption::DroppedReturns)
         } else {
-            (crosses && plan.is_impatient && crate::log::has_stalled())
-                .then_some(Exemption::StalledBacklog)
+            (crosses
+                && (plan.is_impatient || plan.has(Fault::may_hang))
+                && crate::log::has_stalled())
+            .then_some(Exemption::StalledBacklog)
         }
     }
 

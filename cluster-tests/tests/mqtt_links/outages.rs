@@ -222,3 +222,25 @@ fn link_does_not_blame_the_quorum_for_a_message_that_a_full_disk_refuses() -> Re
     site.nodes[0].fail_point("disk::write", "off")?;
     expect_messages(&mut keeper(port(&site))?, &["down/x=kept"])
 }
+
+#[test]
+fn will_that_met_a_full_disk_is_written_once_there_is_space() -> Result<()> {
+    let hub = single(HUB)?;
+    let mut site = site(port(&hub), json!({}))?;
+    let mut watcher = keeper(port(&hub))?;
+    watcher.subscribe("up/#", 1)?;
+    let (node, link) = (&mut site.nodes[0], format!("/cluster/links/link/{HUB}"));
+    node.disable_log_check();
+    node.rest().post(&format!("{link}/pause"), &json!({}))?.expect(200)?;
+    let connect = Connect::new("device").will("up/state", b"offline", 1, false);
+    let (device, _) = Client::connect(node.mqtt_port(), &connect)?;
+    node.fail_point("disk::write", "return(full)")?;
+    drop(device);
+    metrics_become(node, HUB, |it| it["buffer"]["messages"] == 1)?;
+    node.fail_point("disk::write", "off")?;
+    metrics_become(node, HUB, |it| it["buffer"]["disk_bytes"].as_u64() > Some(0))?;
+    node.kill();
+    node.start()?;
+    eventually(SETTLE, || node.rest().post(&format!("{link}/resume"), &json!({}))?.expect(200))?;
+    expect_messages(&mut watcher, &["up/state=offline"])
+}

@@ -62,6 +62,7 @@ impl LinkBuffer {
                 for (entry, at) in std::mem::take(&mut entries).into_iter().zip(positions) {
                     // A will has no publisher that could send it again, so it waits in memory.
                     if entry.head.is_will || entry.head.qos == Qos::AtMostOnce {
+                        class.logs[place.1].has_unstored |= entry.head.qos != Qos::AtMostOnce;
                         entries.push(entry);
                     } else {
                         class.counted.rejected += 1;

@@ -15,6 +15,7 @@ struct Rig {
     buffer: LinkBuffer,
     dir: tempfile::TempDir,
     copies: Vec<CopiedBatch>,
+    logical_ms: Option<std::num::NonZeroU64>,
 }
 
 /// Builds a buffer configuration in which each class matches the topics `NAME/#`.
@@ -36,7 +37,7 @@ impl Rig {
     fn with(config: BufferConfig) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let buffer = LinkBuffer::open(&dir.path().join("buffer"), config, 1, false).unwrap();
-        Self { buffer, dir, copies: Vec::new() }
+        Self { buffer, dir, copies: Vec::new(), logical_ms: None }
     }
 
     fn restart(&mut self) {
@@ -57,6 +58,7 @@ impl Rig {
                 at_ms: expiry_clock_ms() - age_ms,
                 ends_ms: None,
                 is_retained: false,
+                logical_ms: self.logical_ms,
                 is_traced: false,
                 is_will: false,
             };

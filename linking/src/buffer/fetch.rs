@@ -125,6 +125,12 @@ impl LinkBuffer {
         (class.stats().oldest_at_ms, if is_behind_hold { now_ms } else { progress })
     }
 
+    /// Whether a class has unacknowledged messages that a mark with this time covers.
+    pub(crate) fn has_until(&self, class: &str, until_ms: u64) -> bool {
+        let logs = self.classes.iter().filter(|it| *it.name == *class).flat_map(|it| &it.logs);
+        logs.filter_map(Log::front).any(|(order_ms, ..)| order_ms <= until_ms)
+    }
+
     /// Returns the next messages for `connection` to send, each of which needs [`Self::settle`]. There
     /// are none if the caller's `generation` is not the buffer's current one.
     pub(crate) fn fetch(
@@ -195,11 +201,13 @@ impl LinkBuffer {
     fn held_from_ms(&self, class: &Class, log: usize) -> u64 {
         let (log, has_recovered) = (&class.logs[log], class.logs[0].is_recovered());
         let others = class.logs.iter().filter(|other| other.id != log.id && has_recovered);
-        let fronts = others.filter_map(|other| Some(other.queue.first()?.head.at_ms));
-        let from_ms = |hold: &Hold| match hold.is_own {
-            true => fronts.clone().any(|at_ms| at_ms <= hold.after_ms).then_some(hold.after_ms + 1),
-            false if hold.after_ms <= log.skipped_ms => Some(0),
-            false => Some(hold.after_ms + 1),
+        let oldest = others.filter_map(Log::front).min();
+        let from_ms = |hold: &Hold| match oldest {
+            _ if !hold.is_own => Some(hold.after_ms + 1),
+            Some((order_ms, ..)) if order_ms > hold.after_ms => None,
+            // It can continue another log, for example one that has lost its end.
+            Some(_) if log.is_recovered() && oldest < log.front() => Some(0),
+            oldest => oldest.map(|_| hold.after_ms + 1),
         };
         let holds = self.holds.iter().filter(|hold| hold.class == class.name);
         holds.filter_map(from_ms).min().unwrap_or(u64::MAX)
@@ -222,7 +230,7 @@ impl LinkBuffer {
             // Expired messages are never sent, so they must not use up `replay_rate`.
             let head = entry.head;
             let is_paced = head.is_late(now_ms) && !head.is_expired(max_age, now_ms);
-            let is_held = fetch.is_held(tag.priority, head.at_ms >= held_from_ms, is_paced);
+            let is_held = fetch.is_held(tag.priority, log.order_ms(head) >= held_from_ms, is_paced);
             if is_held
                 || fetch.items.len() >= fetch.limits.count
                 || fetch.bytes >= bytes_max

@@ -64,8 +64,10 @@ pub(super) struct Log {
     copies: Copies,
     /// The log whose recovered messages this one takes, until the buffer is closed.
     pub(super) origin: Option<Origin>,
-    /// Other nodes' marks up to this time may cover earlier messages of this log, which they have recovered.
-    pub(super) skipped_ms: u64,
+    /// No message counts as older than this, because another node has recovered and marked earlier ones.
+    least_order_ms: u64,
+    /// Whether a will waits in memory, because it could not be written.
+    pub(super) has_unstored: bool,
     marked_at: Instant,
     /// Total size of the on-disk messages that are also cached in memory.
     cached_bytes: u64,
@@ -113,7 +115,8 @@ impl Log {
             has_moved: false,
             copies: Copies::default(),
             origin: None,
-            skipped_ms: 0,
+            least_order_ms: 0,
+            has_unstored: false,
             marked_at: Instant::now(),
             cached_bytes: 0,
         }
@@ -133,6 +136,17 @@ impl Log {
 
     pub(super) fn is_empty(&self) -> bool {
         self.queue.first().is_none()
+    }
+
+    /// The time by which a message of this log is compared with marks.
+    pub(super) fn order_ms(&self, head: Head) -> u64 {
+        head.order_ms().max(self.least_order_ms)
+    }
+
+    /// The place of the first message among those of all logs, beginning with its [`Self::order_ms`].
+    pub(super) fn front(&self) -> Option<(u64, u64, bool, u16)> {
+        let head = self.queue.first()?.head;
+        Some((self.order_ms(head), head.at_ms, self.is_recovered(), self.id))
     }
 
     /// Whether `sequence` was assigned by this log.
@@ -374,7 +388,8 @@ impl Log {
     }
 
     /// Compacts the files, and deletes all of them if the log is empty and idle.
-    pub(super) fn reclaim(&mut self, copies: Option<&mut Vec<CopiedBatch>>) {
+    pub(super) fn reclaim(&mut self, mut copies: Option<&mut Vec<CopiedBatch>>) {
+        self.has_unstored = self.has_unstored && self.store_wills(copies.as_deref_mut()).is_err();
         self.compact(0, copies);
         let held = self.queue.usage(Tier::Disk);
         let Some(spool) = &mut self.spool else { return };

@@ -1,5 +1,6 @@
 //! The record format of a link buffer's log.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,13 +16,15 @@ use spanmq_queue::{Queued, Tier};
 const MESSAGE: u8 = 0x11;
 /// Record type byte: format version 1, message with an expiry time.
 const EXPIRING: u8 = 0x13;
+/// Added to either type byte if a logical time ends the header. Needs feature level 11.
+const ORDERED: u8 = 0x08;
 /// Size of the record header: type, lane, QoS, and append time in Unix milliseconds.
 const HEADER_BYTES: usize = 1 + 8 + 1 + 8;
 /// Consecutive records share one allocation of about this size. This bounds the memory that one
 /// long-lived record can keep alive.
 const SHARED_BYTES: usize = 4 * 1024;
-/// Size of the expiry time (Unix milliseconds) in an [`EXPIRING`] record.
-const END_BYTES: usize = 8;
+/// Size of the expiry time (Unix milliseconds), and of the logical time.
+const TIME_BYTES: usize = 8;
 
 /// Whether a message appended at `at_ms` has been queued long enough to count as backlog.
 pub(crate) fn is_late(at_ms: u64, now_ms: u64) -> bool {
@@ -53,6 +56,8 @@ pub(crate) struct Head {
     pub(crate) at_ms: u64,
     /// Expiry time from the publisher's Message Expiry Interval, by the same clock.
     pub(crate) ends_ms: Option<u64>,
+    /// Its place among the marks of link backlogs (`marks`); see [`Self::order_ms`].
+    pub(crate) logical_ms: Option<NonZeroU64>,
     /// The message's retain flag. The stored header lacks it; see [`Self::with_retain_flag`].
     pub(crate) is_retained: bool,
     /// Whether a trace follows the message. This is not stored.
@@ -73,7 +78,14 @@ impl Head {
 
     /// The size of the encoded header in bytes.
     pub(super) fn len(self) -> usize {
-        HEADER_BYTES + if self.ends_ms.is_some() { END_BYTES } else { 0 }
+        let times = usize::from(self.ends_ms.is_some()) + usize::from(self.logical_ms.is_some());
+        HEADER_BYTES + times * TIME_BYTES
+    }
+
+    /// The time that is compared with marks. A record from below feature level 11, or from a single
+    /// node, has only the time of its append.
+    pub(super) fn order_ms(self) -> u64 {
+        self.logical_ms.map_or(self.at_ms, u64::from)
     }
 
     /// Returns the payload of `record`, which is everything after this header.
@@ -101,26 +113,31 @@ impl Head {
     }
 
     fn write(self, out: &mut Vec<u8>) {
-        out.push(if self.ends_ms.is_some() { EXPIRING } else { MESSAGE });
+        let kind = if self.ends_ms.is_some() { EXPIRING } else { MESSAGE };
+        out.push(if self.logical_ms.is_some() { kind | ORDERED } else { kind });
         out.extend_from_slice(&self.lane.to_be_bytes());
         out.push(self.qos.as_u8());
         out.extend_from_slice(&self.at_ms.to_be_bytes());
-        out.extend(self.ends_ms.into_iter().flat_map(u64::to_be_bytes));
+        let times = self.ends_ms.into_iter().chain(self.logical_ms.map(u64::from));
+        times.for_each(|ms| out.extend_from_slice(&ms.to_be_bytes()));
     }
 
     pub(super) fn read(kind: u8, rest: &[u8]) -> Option<Self> {
         let (lane, rest) = rest.split_first_chunk()?;
         let (qos, rest) = rest.split_first()?;
-        let (at_ms, rest) = rest.split_first_chunk()?;
-        let ends_ms = match kind {
-            EXPIRING => Some(u64::from_be_bytes(*rest.first_chunk()?)),
-            _ => None,
+        let (at_ms, mut rest) = rest.split_first_chunk()?;
+        let ends_ms = match kind & !ORDERED {
+            MESSAGE => None,
+            EXPIRING => Some(rest.try_get_u64().ok()?),
+            _ => return None,
         };
+        let logical_ms = if kind & ORDERED == 0 { 0 } else { rest.try_get_u64().ok()? };
         Some(Self {
             lane: u64::from_be_bytes(*lane),
             qos: Qos::from_int((*qos).into())?,
             at_ms: u64::from_be_bytes(*at_ms),
             ends_ms,
+            logical_ms: NonZeroU64::new(logical_ms),
             is_retained: false,
             is_traced: false,
             is_will: false,
@@ -206,7 +223,7 @@ pub(super) struct Buffered {
 impl Buffered {
     /// Parses a record from disk. Returns `None` for a format written by a newer version.
     pub(super) fn read(record: u64, bytes: Bytes, is_latest: bool) -> Option<Self> {
-        let (kind @ (&MESSAGE | &EXPIRING), rest) = bytes.split_first()? else { return None };
+        let (kind, rest) = bytes.split_first()?;
         let head = Head::read(*kind, rest)?;
         let head = if is_latest { head.with_retain_flag(&bytes) } else { head };
         Some(Self { record: Some(record), ..Self::new(head, bytes) })

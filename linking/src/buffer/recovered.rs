@@ -16,9 +16,6 @@ use super::{CopiedBatch, LinkBuffer, copied};
 /// A log takes no further recovered messages while it holds this much, or as much as the buffer's limit.
 /// The rest stays in the copies.
 const WINDOW_BYTES: u64 = 32 << 20;
-/// The most by which a mark's date can exceed that of the last message that it was set for, after both
-/// nodes have converted it.
-const MARK_ERROR_MS: u64 = 10;
 
 /// Consecutive batches from the copies of a log.
 #[derive(Debug, Default)]
@@ -35,9 +32,19 @@ pub(crate) struct Records {
     pub(crate) numbers: Range<u64>,
     /// The dates of their messages. A log that has lost its end uses its numbers again, for later dates.
     pub(crate) dates_ms: RangeInclusive<u64>,
+    /// The time of a mark that covers all of them.
+    pub(crate) order_ms: u64,
 }
 
 impl Portion {
+    /// A key that sorts the portions of one node by their first messages.
+    #[must_use]
+    pub fn place(&self) -> Option<impl Ord + use<>> {
+        let (end, bytes) = self.batches.first()?.clone();
+        let head = copied::decode(end, bytes).1.first()?.head;
+        Some((head.order_ms(), head.at_ms))
+    }
+
     /// Returns the records that the batches cover, and the messages among them that are not settled.
     fn decode(self) -> (Vec<Records>, Vec<Buffered>) {
         let (mut covered, mut entries) = (Vec::<Records>::new(), Vec::new());
@@ -48,12 +55,17 @@ impl Portion {
         for (end, bytes) in self.batches {
             let (mut numbers, messages) = copied::decode(end, bytes);
             let mut dates = Vec::from_iter(messages.iter().map(|it| it.head.at_ms));
+            let mut order_ms = messages.iter().map(|it| it.head.order_ms()).max().unwrap_or(0);
             if let Some(before) = covered.pop_if(|it| it.numbers.end == numbers.start) {
-                numbers.start = before.numbers.start;
+                (numbers.start, order_ms) = (before.numbers.start, before.order_ms.max(order_ms));
                 dates.extend([*before.dates_ms.start(), *before.dates_ms.end()]);
             }
             let dates = dates.iter().min().zip(dates.iter().max());
-            covered.extend(dates.map(|(min, max)| Records { numbers, dates_ms: *min..=*max }));
+            covered.extend(dates.map(|(min, max)| Records {
+                numbers,
+                dates_ms: *min..=*max,
+                order_ms,
+            }));
             let numbered = (end.saturating_sub(messages.len() as u64)..).zip(messages);
             let waiting = numbered.filter(|(number, _)| !is_settled(*number));
             entries.extend(waiting.map(|(_, it)| Buffered::new(it.head, it.record)));
@@ -126,9 +138,10 @@ impl LinkBuffer {
     /// Removes the messages of a log that another node has recovered, and returns their number. The rest
     /// of the log then waits for that node's mark.
     pub(crate) fn skip(&mut self, log: Option<&str>, records: &Records) -> usize {
-        let (name, Records { numbers, dates_ms }) = (log.and_then(LogName::parse), records);
+        let (name, Records { numbers, dates_ms, order_ms }) =
+            (log.and_then(LogName::parse), records);
         let Some(log) = self.logs_mut().find(|log| log.name == name) else { return 0 };
-        log.skipped_ms = log.skipped_ms.max(dates_ms.end() + MARK_ERROR_MS);
+        log.wait_for_marks(*order_ms);
         log.skip(numbers, |at_ms| dates_ms.contains(&at_ms))
     }
 }

@@ -147,14 +147,18 @@ impl SentValues {
     }
 
     /// The topics to compare with the store now. Each stays due until [`Self::checked`] or
-    /// [`Self::forget`]. A topic with a message in flight is not due, because that message may be newer
-    /// than the stored value.
+    /// [`Self::forget`]. A topic with a message in flight, or waiting for another attempt, is not due,
+    /// because that message may be newer than the stored value.
     pub(super) fn due(&self, now: Instant) -> Vec<(Arc<str>, Landed)> {
         let due = self.landed.iter().filter(|(_, it)| now >= it.due_at());
-        let in_flight = self.sent.values().filter(|it| it.is_in_flight);
-        let busy: HashSet<_> = in_flight.map(|it| &it.value.topic).collect();
-        let due = due.filter(|(topic, _)| !busy.contains(topic));
+        let busy = self.unsettled();
+        let due = due.filter(|(topic, _)| !busy.contains(*topic));
         due.map(|(topic, landed)| (topic.clone(), *landed)).collect()
+    }
+
+    /// The topics with a message that was sent and is still in the buffer.
+    pub(crate) fn unsettled(&self) -> HashSet<Arc<str>> {
+        self.sent.values().map(|it| it.value.topic.clone()).collect()
     }
 
     /// Notes that the store has nothing newer than `landed`.
@@ -235,6 +239,8 @@ mod tests {
         }
         (1..=2).for_each(|sequence| values.removed(start + MS, sequence, Arrival::Confirmed));
         assert!(values.due(start + CHECKS[1]).is_empty(), "the newest is still in flight");
+        values.put_back(3);
+        assert!(values.due(start + CHECKS[1]).is_empty(), "it waits for another attempt");
         values.removed(start + MS, 3, Arrival::Confirmed);
         assert_eq!(values.due(start + CHECKS[1])[0].1.stamp.at_ms, 100);
     }

@@ -25,6 +25,7 @@ fn with_qos(qos: Qos, lane: u64, text: &str) -> Append {
             at_ms: wall_ms(),
             ends_ms: None,
             is_retained: false,
+            logical_ms: None,
             is_traced: false,
             is_will: false,
         },
@@ -217,6 +218,7 @@ fn message_expiry_time_survives_a_restart() {
         at_ms: now,
         ends_ms,
         is_retained: false,
+        logical_ms: None,
         is_traced: false,
         is_will: false,
     };
@@ -242,6 +244,7 @@ fn old_buffered_messages_are_sent_rate_limited_and_before_new_ones_of_their_lane
         at_ms: wall_ms() - 5_000,
         ends_ms: None,
         is_retained: false,
+        logical_ms: None,
         is_traced: false,
         is_will: false,
     };
@@ -277,6 +280,7 @@ fn expired_messages_do_not_count_against_the_rate_limit_for_draining_the_buffer(
         at_ms,
         ends_ms: Some(at_ms + 1_000),
         is_retained: false,
+        logical_ms: None,
         is_traced: false,
         is_will: false,
     };

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use futures_util::{Stream, stream};
+use spanmq_clock::corrected_ms;
 use spanmq_link_protocol::crossing;
 use spanmq_link_protocol::hub::demand_filter;
 use spanmq_link_protocol::inbound::DropCause;
@@ -138,6 +139,8 @@ impl Reader {
             }
         };
         counters.bytes.fetch_add(record.payload.len() as u64, Ordering::Relaxed);
+        // The clock may have stepped while the message waited here.
+        record.timestamp_ms = corrected_ms(record.timestamp_ms.cast_unsigned()).cast_signed();
         let mut echoes = self.echoes.borrow_mut();
         let entered = match variant {
             // Drop a message with the retain flag from a plain MQTT 3.1.1 remote: it is an old one,

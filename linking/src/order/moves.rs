@@ -20,8 +20,8 @@ use crate::buffer::LinkBuffer;
 use crate::context::Common;
 use crate::marks::{Cause, Mark};
 
-/// Added to a mark's date, because two clocks are read to convert it, each in whole milliseconds.
-pub(super) const ROUNDING_MS: Millis = 2;
+/// Added to a mark's date, because two clocks are read for it, each in whole milliseconds.
+const ROUNDING_MS: Millis = 2;
 /// The interval at which a node checks whether it can remove its marks.
 const OWN_PERIOD: Duration = Duration::from_millis(20);
 /// How long a node that is stopping tries to send its marked messages.
@@ -47,15 +47,17 @@ impl Linking {
         let (sender, appended) = tokio::sync::oneshot::channel();
         store.append(0, Box::new(|_| ()), Box::new(|outcomes| drop(sender.send(outcomes))));
         let _ = tokio::time::timeout(STOP_LIMIT, appended).await;
-        let (until_ms, mut marks) = (ports.cluster.date_ms() + ROUNDING_MS, Vec::new());
+        // Messages without a logical time are dated by the expiry clock.
+        let now_ms = ports.cluster.date_ms().max(spanmq_clock::expiry_clock_ms()) + ROUNDING_MS;
+        let (until_ms, mut marks) = (ports.cluster.get(|it| Mark::next_ms(it, now_ms)), Vec::new());
         for state in registry.all() {
             let link: Arc<str> = state.entry.read().config.name.as_str().into();
             let Some(buffer) = state.buffer.read().clone() else { continue };
             let (node, cause) = (*node_id, Cause::Move);
-            let mark = |class| Mark { link: link.clone(), class, node, until_ms, cause }.set();
+            let mark = |class| Mark { link: link.clone(), class, node, until_ms, cause };
             marks.extend(buffer.lock().waiting_classes().map(mark));
         }
-        propose(&self.common, marks).await;
+        propose(&self.common, Mark::set_new(&marks)).await;
     }
 
     /// Waits briefly until this node has sent its marked messages, so that the other nodes need not
@@ -70,9 +72,8 @@ impl Linking {
 }
 
 pub(super) fn read(common: &Common) {
-    let offset_ms = common.clock_offset_ms();
     common.ports.cluster.get(|state| {
-        common.registry.marks.read(common.node_id, state, offset_ms);
+        common.registry.marks.read(common.node_id, state);
         if receipts(state, common.node_id).next().is_some() {
             common.registry.marks.changed.notify_one();
         }
@@ -114,13 +115,9 @@ pub(crate) async fn remove_own(common: Common) {
         let pause =
             if own.iter().any(|it| can_send(&common, &it.link)) { OWN_PERIOD } else { PERIOD };
         for mark in own {
-            let front = Front::of(&common, mark.node, &mark.link, &mark.class).await;
-            // The front's date has moved with each step of the clock.
-            let Some(time_ms) = marks.time_ms(&mark).map(spanmq_clock::corrected_ms) else {
-                continue;
-            };
-            let until_ms = time_ms.saturating_add_signed(common.clock_offset_ms());
-            sent.extend(front.is_some_and(|it| it.has_passed(until_ms)).then(|| mark.remove()));
+            let buffer = common.registry.get(&mark.link).and_then(|it| it.buffer.read().clone());
+            let is_sent = buffer.is_some_and(|it| !it.lock().has_until(&mark.class, mark.until_ms));
+            sent.extend(is_sent.then(|| mark.remove()));
         }
         propose(&common, sent).await;
         tokio::time::sleep(pause).await;
@@ -128,7 +125,7 @@ pub(crate) async fn remove_own(common: Common) {
 }
 
 /// Removes the marks whose backlog has not moved for `lost_after`, although this node could send. Also
-/// removes those of links that are no longer enabled, and of former members. Runs until the node stops.
+/// removes those of links that are no longer enabled, and of backlogs that are gone. Runs until the node stops.
 pub(crate) async fn remove_stalled(common: Common, lost_after: Duration) {
     let mut moved = HashMap::<Mark, (Option<u64>, Instant)>::new();
     loop {
@@ -141,9 +138,11 @@ pub(crate) async fn remove_stalled(common: Common, lost_after: Duration) {
         for mark in &all {
             let has_failed = failed.contains(&(&mark.link, mark.node));
             let senders = common.ports.cluster.get(|state| senders(state, mark, has_failed));
-            if senders.is_empty() {
+            let Some(senders) = senders else {
                 over.push(mark.remove());
-            } else if can_send(&common, &mark.link) {
+                continue;
+            };
+            if can_send(&common, &mark.link) {
                 let progress = progress(&common, mark, senders, &mut silent).await;
                 let same = earlier.remove(mark).filter(|it| it.0 == progress || progress.is_none());
                 let (progress, since) = same.unwrap_or((progress, Instant::now()));
@@ -165,12 +164,19 @@ pub(crate) async fn remove_stalled(common: Common, lost_after: Duration) {
     }
 }
 
-/// The nodes that may send the backlog of a mark: its own, and after a failure the one with its copies.
-fn senders(state: &State, mark: &Mark, has_failed: bool) -> Vec<NodeId> {
-    let (cluster, link) = (state.cluster(), state.links().get(&mark.link));
-    let recoverer = cluster.home(mark.node).filter(|_| has_failed).map(|home| home.server);
+/// The nodes that may send the backlog of a mark: its own, and after a failure or its removal the one with
+/// its copies. `None` if the backlog is gone.
+fn senders(state: &State, mark: &Mark, has_failed: bool) -> Option<Vec<NodeId>> {
+    let cluster = state.cluster();
+    state.links().get(&mark.link).filter(|it| it.enable)?;
+    let (is_member, home) = (cluster.member(mark.node).is_some(), cluster.home(mark.node));
+    let recoverer = home.filter(|_| has_failed || !is_member).map(|home| home.server);
     let nodes = [mark.node].into_iter().chain(recoverer.filter(|it| *it != mark.node));
-    nodes.filter(|it| cluster.member(*it).is_some() && link.is_some_and(|it| it.enable)).collect()
+    // The first home of a removed node may have yet to fail over.
+    let has_copies =
+        home.is_some_and(|it| if it.server == mark.node { it.has_mirrors() } else { has_failed });
+    let senders = nodes.filter(|it| cluster.member(*it).is_some());
+    (is_member || has_copies).then(|| senders.collect())
 }
 
 /// A number that changes while one of `senders` sends the class of `mark`; `None` if none answers. Nodes

@@ -12,7 +12,7 @@ use spanmq_segment::Room;
 use spanmq_state::command::RECOVERY_LEVEL;
 use spanmq_state::{Command, Millis, NodeId, State};
 
-use super::moves::{ROUNDING_MS, propose};
+use super::moves::propose;
 use super::receipts;
 pub use super::receipts::Source;
 use crate::buffer::{CopiedBatch, Origin, Portion, Records, class_of};
@@ -38,10 +38,10 @@ impl Source {
 }
 
 impl Recovered {
-    /// The date of its newest message. The rest of its log is not older.
+    /// The logical time of its newest message. The rest of its log is not older.
     #[must_use]
     pub fn newest_ms(&self) -> Millis {
-        self.records.iter().map(|it| *it.dates_ms.end()).max().unwrap_or(0)
+        self.records.iter().map(|it| it.order_ms).max().unwrap_or(0)
     }
 }
 
@@ -53,7 +53,7 @@ impl FailureMarks {
     }
 }
 
-/// The commands that mark the backlogs of `node` up to `date_ms`, for the failover of one of its homes.
+/// The commands that mark the backlogs of `node` at `date_ms`, for the failover of one of its homes.
 #[must_use]
 pub fn failover_marks(
     state: &State,
@@ -68,17 +68,17 @@ pub fn failover_marks(
     }
     let has_copies = state.cluster().home(node).is_some_and(|home| home.has_mirrors());
     let cause = if has_copies { Cause::Failure } else { Cause::Aftermath };
-    let (until_ms, mut marks) = (date_ms.saturating_sub(ROUNDING_MS), Vec::new());
+    let (until_ms, mut marks) = (Mark::next_ms(state, date_ms), Vec::new());
     for LinkEntry { config, .. } in links {
         if config.enable && config.buffer.mode == BufferMode::Disk {
             let link: Arc<str> = config.name.as_str().into();
             let ordered = config.buffer.classes.iter().filter(|it| it.latest || !it.live_first);
             let classes = ordered.map(|it| it.name.clone()).chain([DEFAULT_CLASS.into()]);
-            let mark = |class| Mark { link: link.clone(), class, node, until_ms, cause }.set();
+            let mark = |class| Mark { link: link.clone(), class, node, until_ms, cause };
             marks.extend(classes.map(mark));
         }
     }
-    marks
+    Mark::set_new(&marks)
 }
 
 /// Whether later messages wait for a backlog of `node`.
@@ -147,8 +147,7 @@ impl Linking {
         }
         let (class, mut commands) = (class_of(log.as_deref()), Vec::new());
         if self.must_mark(link, &class).await {
-            let newest_ms = recovered.newest_ms().saturating_add_signed(common.clock_offset_ms());
-            let (until_ms, cause) = (newest_ms + ROUNDING_MS, Cause::Aftermath);
+            let (until_ms, cause) = (recovered.newest_ms(), Cause::Aftermath);
             let own = Mark { link: link.clone(), class, node: common.node_id, until_ms, cause };
             let mut earlier = common.registry.marks.list(*node != own.node);
             earlier.retain(|it| (it.node, &it.link, &it.class) == (*node, link, &own.class));
@@ -168,7 +167,7 @@ impl Linking {
     }
 
     /// Ends the marks of a failure whose backlog is no longer only in the copies. `unrecovered` has the
-    /// logs that still are, each with a date that none of their remaining messages precedes. A node that
+    /// logs that still are, each with a logical time that none of their remaining messages precedes. A node that
     /// `is_down` loses its marks, and one that is up removes them itself once it has sent its backlog.
     pub async fn resolve_marks(
         &self,
@@ -180,7 +179,7 @@ impl Linking {
         for mark in marks {
             let is_covered = |(source, from_ms): &(Source, Millis)| {
                 (&source.link, class_of(source.log.as_deref())) == (&mark.link, mark.class.clone())
-                    && from_ms.saturating_add_signed(common.clock_offset_ms()) <= mark.until_ms
+                    && *from_ms <= mark.until_ms
             };
             if unrecovered.iter().any(is_covered) || !is_down && mark.cause != Cause::Failure {
                 continue;

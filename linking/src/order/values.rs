@@ -3,6 +3,7 @@
 //! If the remote may have received an older message last, the newest value is sent again. This needs
 //! nothing from the remote, so it works with any broker.
 
+use std::collections::HashSet;
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
@@ -55,7 +56,10 @@ async fn correct_link(common: &Common, state: &Arc<LinkState>) {
         {
             let sent = &mut buffer.lock().sent_values;
             checked.into_iter().for_each(|(topic, landed)| sent.checked(topic, landed));
-            outdated.retain(|(topic, landed)| sent.forget(topic, landed));
+            // Asking the other nodes may have taken a second.
+            outdated.retain(|_| is_current());
+            let busy = if outdated.is_empty() { HashSet::new() } else { sent.unsettled() };
+            outdated.retain(|(topic, landed)| !busy.contains(*topic) && sent.forget(topic, landed));
         }
         let topics = outdated.iter().map(|(topic, _)| Arc::clone(topic)).collect();
         let refused = crate::retained::send_again(&context, topics).await;

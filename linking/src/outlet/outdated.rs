@@ -14,6 +14,9 @@ use spanmq_state::{AHEAD_MAX_MS, Stamp, Writer};
 use crate::buffer::{SentValue, decode, encode_like};
 use crate::context::LinkContext;
 
+/// The time within which the nodes that accept retained messages have seen a new mark.
+const MARK_SEEN_MS: u64 = 2_000;
+
 /// Prepares a message that is about to be sent, and that may be retained or may have waited. Returns
 /// what must be checked once it has left the buffer.
 pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> Option<SentValue> {
@@ -32,11 +35,12 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
     let stamp = Stamp::new(at_ms, None, record.from.as_str(), &record.payload);
     let newer = newer.filter(|it| it.replaces(&stamp));
     let is_from_here = |it: &Stamp| [0, common.node_id as u32].contains(&it.writer.node);
-    // After a planned move, other nodes hold back what they received later. They may have stopped
-    // waiting for a node that is not current.
+    // After a planned move, other nodes hold back what they receive once they have seen its mark. The
+    // clients that have moved come no earlier. They may have stopped waiting for a node that is not current.
+    let seen_ms = |it: &Stamp| if it.is_same_client(&stamp) { 0 } else { MARK_SEEN_MS };
     let class = link.class_of(&topic).map_or(DEFAULT_CLASS, |class| &class.name);
     if let Some(moved_ms) = common.registry.marks.own(&link.name, class, at_ms)
-        && newer.is_none_or(|it| it.at_ms > moved_ms && !is_from_here(&it))
+        && newer.is_none_or(|it| it.at_ms > moved_ms + seen_ms(&it) && !is_from_here(&it))
         && common.ports.cluster.is_current()
     {
         return None;

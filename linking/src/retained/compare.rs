@@ -301,10 +301,14 @@ impl Comparison {
             };
             reader.until_quiet(PACED_QUIET, is_done, self).await?;
         }
+        // SpanMQ leaves a stored value out if a live message has just replaced it.
+        let written = std::mem::take(&mut reader.written);
+        let may_exist =
+            |name: &String| reader.is_prompt && written.contains(name) && is_received(name);
         let (missing, found): (Vec<_>, Vec<_>) = names
             .into_iter()
             .filter(|it| reader.held.contains(it))
-            .partition(|it| !self.plan.seen.contains(it));
+            .partition(|it| !self.plan.seen.contains(it) && !may_exist(it));
         found.iter().for_each(|name| self.plan.done(name));
         if reader.has_dropped && self.plan.at_once > 1 {
             self.plan.at_once /= 2;

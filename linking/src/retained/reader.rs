@@ -79,6 +79,8 @@ pub(super) struct Reader<'c> {
     pub(super) has_dropped: bool,
     /// Topics whose retained values were requested and have not arrived yet.
     pub(super) expected: BTreeSet<String>,
+    /// The expected topics on which a live message has arrived.
+    pub(super) written: BTreeSet<String>,
     last_id: u16,
     asked_at: Instant,
     moved_at: Instant,
@@ -104,6 +106,7 @@ impl<'c> Reader<'c> {
             barriers: Vec::new(),
             has_dropped: false,
             expected: BTreeSet::new(),
+            written: BTreeSet::new(),
             last_id: 0,
             asked_at: now,
             moved_at: now,
@@ -253,7 +256,10 @@ impl<'c> Reader<'c> {
                 Packet::Publish(message, acknowledgement) => {
                     acknowledgement.into_iter().for_each(|it| self.connection.acknowledge(it));
                     match message {
-                        Ok(record) => values.extend(record.retain.then_some(*record)),
+                        Ok(record) if record.retain => values.push(*record),
+                        Ok(record) => {
+                            self.written.extend(self.expected.get(&*record.topic).cloned())
+                        }
                         Err(reason) => self.context.warn(reason),
                     }
                 }

@@ -81,7 +81,11 @@ impl Repairs {
     pub(super) async fn found(&mut self, values: Vec<MessageRecord>) -> Result<(), Reason> {
         let LinkContext { link, common, .. } = &*self.context;
         let entered = values.into_iter().filter_map(|mut record| {
-            let written_ms = Trail::of(&record).and_then(|trail| trail.written_ms);
+            let Trail { written_ms, is_will, .. } = Trail::of(&record).unwrap_or_default();
+            // A copied will must not supersede the wills of other clients.
+            if is_will {
+                record.id = IdFlag::Will.set(record.id);
+            }
             // Clear the list of clusters that the retained message has passed through, or loop
             // detection would drop a message that originated in this cluster.
             Trail::default().put_on(&mut record);

@@ -61,7 +61,7 @@ pub(crate) struct Inbound {
     /// How many of `flows` are still being routed.
     routing: usize,
     /// QoS 2 publishes that were routed but never acknowledged, as (packet ID, message ID), oldest
-    /// first. Either the node crashed, or the client could not be notified of a refusal.
+    /// first. Either the node crashed, or it refused them.
     unanswered: Vec<(u16, MessageId)>,
 }
 
@@ -217,10 +217,12 @@ impl Inbound {
     /// a retransmission of an unacknowledged publish. Returns the ID, and whether it is new.
     ///
     /// Without DUP it is no retransmission [MQTT-3.3.1-1]: the client has lost its state and reuses
-    /// the packet ID for another message.
+    /// the packet ID for another message. With other content it is none either: the client has got a
+    /// refusal, and its first PUBLISH of the next message was lost.
     pub(crate) fn name(&mut self, id: FlowId, is_dup: bool, fresh: MessageId) -> (MessageId, bool) {
         let earlier = self.unanswered.iter().position(|(of, _)| *of == id.packet_id);
-        let earlier = earlier.map(|at| self.unanswered.swap_remove(at).1).filter(|_| is_dup);
+        let earlier = earlier.map(|at| self.unanswered.swap_remove(at).1);
+        let earlier = earlier.filter(|it| is_dup && !it.has_other_content(fresh));
         let message = earlier.unwrap_or(fresh);
         if let Some(flow) = self.find_flow(id).and_then(|index| self.flows.get_mut(index)) {
             flow.message = Some(message);
@@ -242,21 +244,17 @@ impl Inbound {
         self.unanswered.push((packet_id, message));
     }
 
-    /// Removes an unacknowledged QoS 2 publish once it is acknowledged or abandoned. Returns
-    /// whether it existed.
-    pub(crate) fn forget_unanswered(&mut self, packet_id: u16) -> bool {
-        let before = self.unanswered.len();
+    /// Removes an unacknowledged QoS 2 publish once it is acknowledged or abandoned.
+    pub(crate) fn forget_unanswered(&mut self, packet_id: u16) {
         self.unanswered.retain(|(of, _)| *of != packet_id);
-        self.unanswered.len() < before
     }
 
-    /// Ends the flow of a refused PUBLISH, so that a retransmission is routed again. A client that
-    /// is not told of the refusal may retransmit, so the message IDs of up to `max` such publishes
-    /// are kept for reuse. Calls `discard` with each packet ID whose message ID is not kept.
+    /// Ends the flow of a refused PUBLISH, so that a retransmission is routed again. Some destinations
+    /// may have the message, and the refusal may be lost, so the message IDs of up to `max` such
+    /// publishes are kept for reuse. Calls `discard` with each packet ID whose message ID is not kept.
     pub(crate) fn on_refused(
         &mut self,
         flow: FlowId,
-        notified: bool,
         max: u16,
         mut discard: impl FnMut(u16),
     ) -> Option<PublishAnswer> {
@@ -265,9 +263,6 @@ impl Inbound {
         let asked = refused.asked == self.run;
         if let Some(message) = refused.message {
             self.unanswered.push((flow.packet_id, message));
-        }
-        if notified && asked && refused.qos2 && self.forget_unanswered(flow.packet_id) {
-            discard(flow.packet_id);
         }
         if self.unanswered.len() > usize::from(max) {
             discard(self.unanswered.remove(0).0);

@@ -110,6 +110,16 @@ pub fn prefetch<'a>(left: impl ExactSizeIterator<Item = &'a Message>) {
 pub struct MessageId(pub [u8; 16]);
 
 impl MessageId {
+    /// Set in the last eight bytes of an ID that ends with a checksum of its message, as that of a QoS 2
+    /// publish does. Released versions never set it.
+    pub const HAS_CHECKSUM: u64 = 1 << 62;
+
+    /// Whether the checksums in the IDs of two QoS 2 publishes show that their contents differ.
+    pub(crate) fn has_other_content(self, other: Self) -> bool {
+        let [own, other] = [self, other].map(|it| u128::from_be_bytes(it.0) as u64);
+        own & other & Self::HAS_CHECKSUM != 0 && own as u16 != other as u16
+    }
+
     /// This ID, marked as that of a will.
     #[must_use]
     pub fn for_will(self) -> Self {

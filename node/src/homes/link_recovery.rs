@@ -44,7 +44,7 @@ struct Recovery {
     copies: LinkCopies,
     /// When each member was last reachable.
     seen: BTreeMap<NodeId, Instant>,
-    /// For each log whose recovery is unfinished, the date of the newest recovered message.
+    /// For each log whose recovery is unfinished, the logical time of the newest recovered message.
     reached: BTreeMap<Source, Millis>,
 }
 
@@ -94,7 +94,7 @@ impl Recovery {
 }
 
 impl Round<'_> {
-    /// Returns the logs that may have copies to recover, each with the date up to which they are recovered.
+    /// Returns the logs that may have copies to recover, each with the time up to which they are recovered.
     async fn run(mut self, reached: &BTreeMap<Source, Millis>) -> Vec<(Source, Millis)> {
         let was_down = self.is_down;
         let mut unrecovered = self.follow_logs(reached).await;
@@ -121,20 +121,41 @@ impl Round<'_> {
             let source = Source { node: self.node, link: link.into(), log: log.map(Arc::from) };
             let mut reached_ms = reached.get(&source).copied().unwrap_or(0);
             let progress = self.progress(&name, link).await;
-            let mut is_recovered = progress.is_some();
+            let mut lost = Vec::new();
             for (progress, (buffer, oldest)) in progress.iter().cycle().zip(&runs) {
                 self.release(buffer, *oldest, progress).await;
-                // A later run must not overtake the rest of an earlier one.
-                if let Some(after) = progress.of(buffer.run).1.filter(|_| is_recovered) {
-                    is_recovered = self.recover((&source, buffer), after, &mut reached_ms).await;
-                }
+                let after = progress.of(buffer.run).1;
+                let after = after.filter(|after| self.home.has_link_batches(buffer, *after));
+                lost.extend(after.map(|after| (buffer, after)));
+            }
+            let mut is_recovered = progress.is_some();
+            // A later run must not overtake the rest of an earlier one.
+            for (buffer, after) in self.oldest_first(lost).await {
+                is_recovered =
+                    is_recovered && self.recover((&source, buffer), after, &mut reached_ms).await;
             }
             unrecovered.extend((!is_recovered).then_some((source, reached_ms)));
         }
         unrecovered
     }
 
-    /// The runs of each log that have batches here, oldest first, each with the end of its oldest batch.
+    /// Sorts the runs of one log by their first messages after the given record numbers. Those numbers
+    /// start again when a disk is emptied.
+    async fn oldest_first<'r>(&self, runs: Vec<(&'r BufferId, u64)>) -> Vec<(&'r BufferId, u64)> {
+        if runs.len() < 2 {
+            return runs;
+        }
+        let mut placed = Vec::new();
+        for (buffer, after) in runs {
+            let batches = self.home.link_batches(buffer, after).await;
+            let batches = batches.into_iter().map(|batch| (batch.end, batch.bytes)).collect();
+            placed.push((Portion { batches, ..Portion::default() }.place(), (buffer, after)));
+        }
+        placed.sort_by(|a, b| a.0.cmp(&b.0));
+        placed.into_iter().map(|(_, run)| run).collect()
+    }
+
+    /// The runs of each log that have batches here, each with the end of its oldest batch.
     /// Releases the lists of settled records that have outlived their messages.
     fn logs(&self) -> BTreeMap<Arc<str>, Vec<(BufferId, u64)>> {
         let (all, mut logs) = (self.home.link_buffers(), BTreeMap::<_, Vec<_>>::new());

@@ -116,7 +116,11 @@ impl Homes {
         irreplaceable.insert(homes.raft.id());
         for id in irreplaceable {
             let copy = homes.watch(id, false);
-            blocking(move || copy.open()).await?;
+            match blocking(move || copy.open()).await {
+                // The home is served once there is space.
+                Err(error) if error.is_no_space() => {}
+                opened => opened?,
+            }
         }
         homes.raft.peers().on_wire(Wires(homes.clone()));
         report::serve(&homes);

@@ -86,6 +86,7 @@ impl HomeRole {
         if let Ok(served) = &served {
             // The home may have got another primary while it was loading.
             if self.register_of(epoch).is_some() {
+                homes.launcher.links.read_marks();
                 served.home.open().await;
             }
             homes.router.start_serving(self.id, served.clone());

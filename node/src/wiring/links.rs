@@ -134,6 +134,11 @@ impl LinkPort {
         }
     }
 
+    /// Makes new messages wait for the backlogs that are marked now. Call it before a home is served.
+    pub(crate) fn read_marks(&self) {
+        self.linking.get().into_iter().for_each(|linking| linking.settings_changed());
+    }
+
     fn pass_to_links(&self, batch: Vec<LinkForward>, done: Done<Outcomes>) {
         let Some(linking) = self.linking.get() else {
             return done.answer(Outcomes::All(Outcome::Refused(mqtt::BUSY)));

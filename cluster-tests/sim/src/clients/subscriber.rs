@@ -57,7 +57,11 @@ impl Subscriber {
                     self.subscribe = None;
                     self.client.all.subscribing.update(|count| count.map(|it| it - 1));
                 }
-                Packet::Publish { qos, id, topic, payload, .. } => {
+                Packet::Publish { qos, id, topic, payload, dup, .. } => {
+                    if !dup {
+                        let history = &mut self.client.all.history.borrow_mut();
+                        history.note_repeated_value(self.receiver, &topic, &payload);
+                    }
                     self.received(qos, id, &topic, &payload);
                     if qos > 0 {
                         connection.acknowledge(if qos == 2 { PUBREC } else { PUBACK }, id).await?;

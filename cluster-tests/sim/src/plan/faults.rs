@@ -43,6 +43,8 @@ pub(crate) enum Fault {
     /// Writes to journals and spools fail.
     FullDisk(Machine),
     SlowDisk(Machine),
+    /// All machines of `a` are starved: their blocking work and each packet between them are late.
+    Overload,
     Drain(Machine),
     /// Asks the first node to move its homes to the second.
     Move(Machine, Machine),
@@ -94,6 +96,27 @@ impl Fault {
         use Fault::{BootBehind, Kill, KillAll, PowerOff, Stop};
         self.loses_data()
             || matches!(self, Kill(_) | KillAll(_) | PowerOff(_) | Stop(_) | BootBehind(_))
+    }
+
+    /// Whether it ends the process on `machine`, which is in `a`.
+    pub(crate) fn ends(self, machine: Machine) -> bool {
+        use Fault::{BootBehind, Damage, Kill, PowerOff, Replace, Stop};
+        match self {
+            Kill(it) | PowerOff(it) | Stop(it) | BootBehind(it) | Damage(it, _) | Replace(it) => {
+                it == machine
+            }
+            _ => self == Self::KillAll(Cluster::A),
+        }
+    }
+
+    /// Whether a link's connection can lose a packet. It then hangs until a timeout, which can be longer than
+    /// the default `cluster.lost_after`.
+    pub(crate) fn may_hang(self) -> bool {
+        matches!(self, Self::CutLine(outage, _) if outage != Outage::Delayed)
+    }
+
+    pub(crate) fn is_of_link(self) -> bool {
+        matches!(self, Self::CutLine(..) | Self::SlowLine | Self::DisableHalf | Self::Busy)
     }
 
     fn draw(random: &mut SmallRng, nodes: usize) -> Self {
@@ -182,6 +205,10 @@ impl Round {
         if !is_alone && random.random_ratio(1, 8) {
             let (after, lasts) = (up_to(random, 1_500), up_to(random, 6_000));
             self.faults.push(Timed { fault: Fault::draw_of_clock(random, plan), after, lasts });
+        }
+        if !is_alone && random.random_ratio(1, 12) {
+            let (after, lasts) = (up_to(random, 1_500), up_to(random, 12_000));
+            self.faults.push(Timed { fault: Fault::Overload, after, lasts });
         }
     }
 }

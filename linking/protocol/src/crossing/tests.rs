@@ -101,3 +101,13 @@ fn reserved_filter_is_refused_with_advice_to_use_prefixes() {
     // For compatibility with 0.1.0, a cluster link accepts a reserved `$` filter without prefixes.
     link(json!({ "protocol": "link", "topics": ["$aws/things/#"] }));
 }
+
+#[test]
+fn trail_says_whether_a_dated_value_is_a_will() {
+    for is_will in [false, true] {
+        let trail = Trail { written_ms: Some(5), is_will, clusters: vec!["a".into()] };
+        let mut properties = Vec::<(String, String)>::new();
+        trail.write(&mut properties, "t", b"offline");
+        assert_eq!(Trail::find(&properties, "t", b"offline"), Some(trail));
+    }
+}

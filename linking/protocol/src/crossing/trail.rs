@@ -22,6 +22,8 @@ pub(super) fn name_in(signature: &str) -> &str {
 pub struct Trail {
     /// When a retained message was first published, in Unix milliseconds.
     pub written_ms: Option<u64>,
+    /// Whether that retained message is a will. Only the answers for a retained sync say so.
+    pub is_will: bool,
     /// The clusters that the message has passed, oldest first. Each entry is the cluster's name
     /// with a hash of its ID, or the link's name if the remote added no entry for itself.
     pub clusters: Vec<String>,
@@ -45,6 +47,7 @@ impl Trail {
         let mut head = parts.next()?.split('@');
         (u32::from_str_radix(head.next()?, 16) == Ok(checksum(topic, payload))).then(|| Self {
             written_ms: head.next().and_then(|ms| ms.parse().ok()),
+            is_will: head.next() == Some("will"),
             clusters: parts
                 .filter(|name| name.len() < 512)
                 .take(CLUSTERS_MAX)
@@ -69,6 +72,7 @@ impl Trail {
         if *self != Self::default() {
             let mut value = format!("{:08x}", checksum(topic, payload));
             value.extend(self.written_ms.map(|ms| format!("@{ms}")));
+            value.extend(self.written_ms.filter(|_| self.is_will).map(|_| "@will"));
             value.extend(self.clusters.iter().flat_map(|cluster| ["/", cluster]));
             properties.push((VIA.to_owned().into(), value.into()));
         }

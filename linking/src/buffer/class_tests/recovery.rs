@@ -36,6 +36,32 @@ fn own_mark_holds_newer_messages_until_the_recovered_ones_are_acknowledged() {
 }
 
 #[test]
+fn recovered_end_of_a_log_waits_for_the_messages_that_the_log_still_has() {
+    let (mut lost_end, mut rig) = (plain(), plain());
+    rig.add_aged(900, &["x=1"]);
+    lost_end.add_aged(500, &["x=2"]);
+    rig.adopt(lost_end.copies);
+    rig.hold(expiry_clock_ms(), true);
+    assert_eq!([rig.send(10), rig.send(10)], [["x=1"], ["x=2"]]);
+}
+
+#[test]
+fn mark_holds_messages_by_their_logical_time_also_after_a_restart_or_a_recovery() {
+    let (mut rig, mut other) = (plain(), plain());
+    for (logical_ms, message) in [(1, "x=before"), (101, "x=after")] {
+        rig.logical_ms = logical_ms.try_into().ok();
+        rig.add(&[message]);
+    }
+    rig.restart();
+    other.adopt(std::mem::take(&mut rig.copies));
+    for rig in [&mut rig, &mut other] {
+        rig.hold(100, false);
+        assert_eq!(rig.send(10), ["x=before"]);
+        assert_eq!([100, 101].map(|ms| rig.buffer.has_until("default", ms)), [false, true]);
+    }
+}
+
+#[test]
 fn recovery_into_a_full_buffer_evicts_nothing_and_is_not_evicted() {
     // The disk limit is enough for three messages.
     let small = || Rig::with(config(json!([]), json!({ "disk_max_bytes": "75B" })));
@@ -72,6 +98,21 @@ fn returning_node_skips_only_what_was_recovered() {
     assert_eq!(recovered.iter().map(|it| failed.buffer.skip(None, it)).sum::<usize>(), 2);
     failed.restart();
     assert_eq!(failed.send(10), ["x=without-copy"]);
+}
+
+#[test]
+fn rest_of_a_recovered_log_waits_for_the_mark_of_the_other_node_also_after_a_restart() {
+    let mut failed = plain();
+    failed.logical_ms = 100.try_into().ok();
+    failed.add(&["x=1"]);
+    let recovered = plain().adopt(std::mem::take(&mut failed.copies));
+    failed.add(&["x=2"]);
+    failed.buffer.skip(None, &recovered[0]);
+    failed.restart();
+    failed.hold(recovered[0].order_ms, false);
+    assert_eq!(failed.send(10), [""; 0]);
+    failed.buffer.holding(Vec::new());
+    assert_eq!(failed.send(10), ["x=2"]);
 }
 
 #[test]

@@ -32,6 +32,7 @@ impl Rig {
                 at_ms,
                 ends_ms: None,
                 is_retained: record.retain,
+                logical_ms: None,
                 is_traced: false,
                 is_will: false,
             };

@@ -1,8 +1,9 @@
 //! Restores a log's queue from its files, and writes the records that make this exact.
 //!
-//! Besides messages and the spool's marks, the files have two kinds of record. One lists settled records
-//! behind the send position. The other precedes messages that were written out of order, and gives their
-//! positions. Earlier versions skip both, and then send those messages again or late.
+//! Besides messages and the spool's marks, the files have three kinds of record. One lists settled records
+//! behind the send position. One precedes messages that were written out of order, and gives their
+//! positions. The third says that another node has recovered earlier messages. Earlier versions skip them,
+//! and then send messages again or out of order.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,12 +13,15 @@ use spanmq_queue::Tier;
 use spanmq_segment::{Replayed, SegmentError, Spool};
 
 use super::Log;
+use crate::buffer::CopiedBatch;
 use crate::buffer::record::Buffered;
 
 /// Record type byte, followed by the first and the last number of each run of settled records.
 const SETTLED: u8 = 0x14;
 /// Record type byte, followed by the position of each of the next records.
 const POSITIONS: u8 = 0x15;
+/// Record type byte, followed by [`Log::least_order_ms`].
+const LEAST_ORDER: u8 = 0x16;
 /// Number of QoS 0 messages in one write at a clean stop.
 const STORED_AT_ONCE: usize = 1_024;
 
@@ -45,6 +49,7 @@ pub(super) fn positions_record(positions: &[u64]) -> Vec<u8> {
 struct Replay {
     is_latest: bool,
     cache_left: u64,
+    least_order_ms: u64,
     /// By record number, each with its position.
     messages: BTreeMap<u64, (u64, Buffered)>,
     /// The record numbers and positions of the messages that the last [`POSITIONS`] record announced.
@@ -68,6 +73,7 @@ impl Replay {
             Some(&POSITIONS) => {
                 self.announced = (number + 1..).zip(std::iter::from_fn(next)).collect()
             }
+            Some(&LEAST_ORDER) => self.least_order_ms = next().unwrap_or(0),
             _ => self.message(number, bytes),
         }
     }
@@ -93,7 +99,7 @@ impl Log {
         let mut replay = Replay { is_latest: self.is_latest(), cache_left, ..Replay::default() };
         let mut spool = Spool::open(&self.dir, self.fsync, |replayed| replay.read(replayed))?;
         self.inherited = spool.end();
-        self.copies.end = self.inherited;
+        (self.copies.end, self.least_order_ms) = (self.inherited, replay.least_order_ms);
         // A crash has cut off announced messages, so new ones must not get their positions.
         if !replay.announced.is_empty() {
             spool.append_hint(&positions_record(&[]));
@@ -110,6 +116,52 @@ impl Log {
         }
         self.records.make_contiguous().sort_unstable();
         self.checkpoint();
+        Ok(())
+    }
+
+    /// Makes the messages of this log wait for the marks up to `until_ms`, also after a restart.
+    pub(in crate::buffer) fn wait_for_marks(&mut self, until_ms: u64) {
+        if self.least_order_ms <= until_ms {
+            self.least_order_ms = until_ms + 1;
+            let record = record_of(LEAST_ORDER, [self.least_order_ms].into_iter());
+            self.spool.iter_mut().for_each(|spool| spool.append_hint(&record));
+        }
+    }
+
+    /// Writes the QoS 1 and 2 wills that wait in memory since a write has failed.
+    pub(super) fn store_wills(
+        &mut self,
+        copies: Option<&mut Vec<CopiedBatch>>,
+    ) -> Result<(), SegmentError> {
+        let (mut wills, mut before) = (Vec::new(), 0);
+        for (sequence, entry) in self.queue.iter() {
+            if entry.record.is_some() {
+                before = self.position(sequence);
+            } else if entry.head.qos != Qos::AtMostOnce {
+                wills
+                    .extend(entry.bytes.clone().map(|bytes| (sequence, before, entry.head, bytes)));
+            }
+        }
+        if wills.is_empty() {
+            return Ok(());
+        }
+        if self.spool.is_none() {
+            self.open(0)?;
+        }
+        let (positions, records): (Vec<_>, Vec<_>) = wills.iter().map(|it| (it.1, &*it.3)).unzip();
+        let first = self.append(Some(&positions_record(&positions)), &records, copies)?;
+        for ((sequence, position, head, bytes), record) in wills.into_iter().zip(first..) {
+            let is_parked = self.queue.get(sequence).is_some_and(|it| it.is_parked);
+            let stored = Buffered {
+                record: Some(record),
+                bytes: None,
+                is_parked,
+                ..Buffered::new(head, bytes)
+            };
+            self.queue.replace(sequence, stored);
+            self.records.push_back((record, sequence));
+            self.positions.insert(sequence, position);
+        }
         Ok(())
     }
 

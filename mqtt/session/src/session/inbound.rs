@@ -96,28 +96,19 @@ impl Session {
 
     /// Records that the message was refused (authorization, quota, or no destination could store
     /// it). For v5, send the returned packet with a failure code; for 3.1.1, send nothing or close.
-    /// `notified` means that a connected client learns of the refusal and will not retransmit.
     pub fn publish_refused(
         &mut self,
         flow: FlowId,
-        notified: bool,
         ops: &mut Vec<JournalOp>,
     ) -> Option<PublishAnswer> {
         let (journaled, is_connected) = (self.is_persistent(), self.is_connected());
         let max = self.limits.receive_max.max(self.limits.receive_v3_max);
-        let answer = self.inbound.on_refused(flow, notified && is_connected, max, |packet_id| {
+        let answer = self.inbound.on_refused(flow, max, |packet_id| {
             if journaled {
                 ops.push(JournalOp::Qos2Done { packet_id });
             }
         });
         answer.filter(|_| is_connected)
-    }
-
-    /// Records that the client is now notified of an earlier [refusal](Self::publish_refused).
-    pub fn refusal_sent(&mut self, packet_id: u16, ops: &mut Vec<JournalOp>) {
-        if self.inbound.forget_unanswered(packet_id) {
-            self.log(ops, || JournalOp::Qos2Done { packet_id });
-        }
     }
 
     /// Handles a PUBREL from the client. An unknown packet ID also gets a PUBCOMP, because the

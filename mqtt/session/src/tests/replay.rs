@@ -75,21 +75,25 @@ fn reused_packet_id_without_dup_gets_a_new_message_id() {
     let fresh = message(2, QOS2).id;
     let begun = rig.session.begin_routing(flow, false, fresh, &mut rig.ops);
     assert_eq!(begun, Begun { message: fresh, repeated: false, noted: true });
-    rig.session.publish_refused(flow, true, &mut rig.ops);
-    assert_eq!(rig.ops.last(), Some(&JournalOp::Qos2Done { packet_id: 7 }));
-    assert!(!rig.session.snapshot().iter().any(|op| matches!(op, JournalOp::Qos2Begun { .. })));
 }
 
+// [MQTT-4.3.3-9]
 #[test]
-fn message_id_of_a_refused_publish_is_forgotten_once_its_refusal_is_sent() {
-    let mut rig = Rig::persistent();
-    let flow = rig.route(7, QOS2);
-    rig.session.begin_routing(flow, false, message(1, QOS2).id, &mut rig.ops);
-    rig.session.publish_refused(flow, false, &mut rig.ops);
-    rig.session.refusal_sent(7, &mut rig.ops);
-    assert_eq!(rig.ops.last(), Some(&JournalOp::Qos2Done { packet_id: 7 }));
-    let flow = rig.route(7, QOS2);
-    assert!(!rig.session.begin_routing(flow, true, message(2, QOS2).id, &mut rig.ops).repeated);
+fn packet_id_of_a_refused_publish_is_free_for_another_message_even_with_dup() {
+    let id = |number: u64, checksum: u64| {
+        MessageId(u128::from(MessageId::HAS_CHECKSUM | number << 16 | checksum).to_be_bytes())
+    };
+    for (checksum, is_repeat) in [(5, true), (6, false)] {
+        let mut rig = Rig::persistent();
+        let flow = rig.route(7, QOS2);
+        rig.session.begin_routing(flow, false, id(1, 5), &mut rig.ops);
+        rig.session.publish_refused(flow, &mut rig.ops);
+        rig.session = replay(&rig.ops).unwrap();
+        rig.connect(&v5(SessionExpiry::Never));
+        let flow = rig.route(7, QOS2);
+        let begun = rig.session.begin_routing(flow, true, id(2, checksum), &mut rig.ops);
+        assert_eq!((begun.repeated, begun.message == id(1, 5)), (is_repeat, is_repeat));
+    }
 }
 
 // [MQTT-4.3.3-10]
@@ -100,7 +104,7 @@ fn resent_qos_2_publish_keeps_its_message_id_if_the_client_was_not_told_of_its_r
     let first = message(1, QOS2).id;
     rig.session.begin_routing(flow, false, first, &mut rig.ops);
     rig.ops.clear();
-    rig.session.publish_refused(flow, false, &mut rig.ops);
+    rig.session.publish_refused(flow, &mut rig.ops);
     assert_eq!(rig.ops, [], "the journal keeps the message ID");
     assert!(
         rig.session.snapshot().contains(&JournalOp::Qos2Begun { packet_id: 7, message: first })
@@ -109,21 +113,6 @@ fn resent_qos_2_publish_keeps_its_message_id_if_the_client_was_not_told_of_its_r
     let flow = rig.route(7, QOS2);
     let begun = rig.session.begin_routing(flow, true, message(2, QOS2).id, &mut rig.ops);
     assert_eq!(begun, Begun { message: first, repeated: true, noted: true });
-    rig.session.publish_refused(flow, true, &mut rig.ops);
-    let last = rig.ops.last();
-    assert_eq!(last, Some(&JournalOp::Qos2Done { packet_id: 7 }), "the client was notified");
-    let flow = rig.route(7, QOS2);
-    let begun = rig.session.begin_routing(flow, true, message(3, QOS2).id, &mut rig.ops);
-    assert!(!begun.repeated, "a new message, despite the DUP flag");
-}
-
-#[test]
-fn refusing_a_resent_qos_2_publish_discards_its_journaled_message_id() {
-    let (mut rig, _) = left_unanswered();
-    let flow = rig.route(7, QOS2);
-    rig.ops.clear();
-    rig.session.publish_refused(flow, true, &mut rig.ops);
-    assert_eq!(rig.ops, [JournalOp::Qos2Done { packet_id: 7 }]);
 }
 
 #[test]
@@ -134,7 +123,7 @@ fn session_remembers_at_most_receive_maximum_refused_qos_2_publishes() {
         let flow = rig.route(packet_id, QOS2);
         let fresh = MessageId(u128::from(packet_id).to_be_bytes());
         rig.session.begin_routing(flow, false, fresh, &mut rig.ops);
-        rig.session.publish_refused(flow, false, &mut rig.ops);
+        rig.session.publish_refused(flow, &mut rig.ops);
     }
     assert_eq!(rig.ops.last(), Some(&JournalOp::Qos2Done { packet_id: 1 }));
     let names = rig.session.snapshot();

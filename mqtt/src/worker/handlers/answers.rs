@@ -22,10 +22,7 @@ pub(crate) fn answer_flow(cx: &mut SlotCx<'_>, flow: spanmq_session::FlowId, out
             (cx.slot.session.publish_held(flow, &mut ops), ReasonCode::NO_MATCHING_SUBSCRIBERS)
         }
         Outcome::Refused(code) => {
-            // Behind an unanswered publish, the refusal may never reach the client.
-            let first = cx.slot.conn.as_ref().and_then(|conn| conn.answers.front());
-            let is_notified = can_report && first.is_none_or(|first| first.flow == flow);
-            let answer = cx.slot.session.publish_refused(flow, is_notified, &mut ops);
+            let answer = cx.slot.session.publish_refused(flow, &mut ops);
             is_v3_refusal = answer.is_some() && !can_report;
             (answer.filter(|_| can_report), code)
         }
@@ -46,10 +43,7 @@ pub(crate) fn answer_flow(cx: &mut SlotCx<'_>, flow: spanmq_session::FlowId, out
         PublishAnswer::Pubrec => kind::PUBREC,
     });
     let Some(id) = std::num::NonZeroU16::new(flow.packet_id) else { return };
-    for packet_id in conn.answer(flow, ReadyAck { packet, id, code }) {
-        cx.slot.session.refusal_sent(packet_id, &mut cx.worker.scratch.ops);
-        cx.journal();
-    }
+    conn.answer(flow, ReadyAck { packet, id, code });
     cx.send_later();
 }
 
@@ -84,24 +78,18 @@ impl Conn {
         }
     }
 
-    /// Records the acknowledgement for a flow, and writes all that are ready in publish order. Returns
-    /// the packet IDs of the refused QoS 2 publishes among those that have waited for it.
-    fn answer(&mut self, flow: spanmq_session::FlowId, ready: ReadyAck) -> Vec<u16> {
-        let mut refused = Vec::new();
+    /// Records the acknowledgement for a flow, and writes all that are ready in publish order.
+    fn answer(&mut self, flow: spanmq_session::FlowId, ready: ReadyAck) {
         if self.answers.front().is_some_and(|first| first.flow == flow) {
             self.answers.pop_front();
             self.write_answer(ready);
             while let Some(ready) = self.answers.front().and_then(|answer| answer.ready) {
                 self.answers.pop_front();
                 self.write_answer(ready);
-                if ready.code.is_failure() && ready.packet == Some(kind::PUBREC) {
-                    refused.push(ready.id.get());
-                }
             }
         } else if let Some(answer) = self.answers.iter_mut().find(|answer| answer.flow == flow) {
             answer.ready = Some(ready);
         }
-        refused
     }
 
     /// Sends an acknowledgement after all earlier pending ones [MQTT-4.6.0-3].

@@ -75,7 +75,7 @@ pub(in crate::worker) fn on_publish<'a>(
         answers::refuse(cx, flow, ReasonCode::QUOTA_EXCEEDED);
         return Ok(None);
     }
-    let Begun { message: id, repeated, noted } = begin_routing(cx, flow, packet.dup);
+    let Begun { message: id, repeated, noted } = begin_routing(cx, flow, &topic, packet);
     let Some(conn) = &cx.slot.conn else { return Ok(None) };
     let mut message = Arc::new(Message {
         id,
@@ -122,12 +122,18 @@ fn may_publish(cx: &mut SlotCx<'_>, action: Action, topic: &TopicName) -> Result
 /// Chooses the ID of a message. That of a QoS 2 publish is journaled, so that a retry after a
 /// crash or a refusal gets the same.
 #[inline(always)] // Keeps the result in registers.
-fn begin_routing(cx: &mut SlotCx<'_>, flow: Option<FlowId>, is_dup: bool) -> Begun {
-    let message = cx.worker.ids.next();
+fn begin_routing(
+    cx: &mut SlotCx<'_>,
+    flow: Option<FlowId>,
+    topic: &str,
+    packet: &PublishIn<'_>,
+) -> Begun {
     let Some(flow) = flow.filter(|flow| flow.qos == QoS::ExactlyOnce) else {
-        return Begun { message, repeated: false, noted: false };
+        return Begun { message: cx.worker.ids.next(), repeated: false, noted: false };
     };
-    let begun = cx.slot.session.begin_routing(flow, is_dup, message, &mut cx.worker.scratch.ops);
+    let message = cx.worker.ids.next_for(topic, packet.payload);
+    let begun =
+        cx.slot.session.begin_routing(flow, packet.dup, message, &mut cx.worker.scratch.ops);
     cx.journal();
     begun
 }

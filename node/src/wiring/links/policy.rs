@@ -117,7 +117,7 @@ pub(crate) fn date_property(message: &Message) -> Option<UserProperty> {
     let has_trail = message.properties.user.iter().any(|(name, _)| **name == *crossing::VIA);
     let trail = Trail {
         written_ms: Some(spanmq_clock::corrected_ms(message.timestamp_ms)),
-        clusters: Vec::new(),
+        ..Trail::default()
     };
     let mut properties = Vec::<(String, String)>::new();
     trail.write(&mut properties, &message.topic, &message.payload);
@@ -160,7 +160,7 @@ fn dated(mut message: Message, stamp: Stamp) -> Option<Bytes> {
     let at_ms = if stamp.at_ms > 0 { stamp.at_ms } else { message.timestamp_ms };
     let written_ms =
         Some(if stamp.came_over(None) { spanmq_clock::corrected_ms(at_ms) } else { at_ms });
-    let trail = Trail { written_ms, clusters: Vec::new() };
+    let trail = Trail { written_ms, is_will: message.id.is_will(), clusters: Vec::new() };
     trail.write(&mut message.properties.user, &message.topic, &message.payload);
     let mut bytes = Vec::new();
     encode_message(&message, message.received, &mut bytes).ok()?;
