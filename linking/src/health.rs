@@ -1,7 +1,7 @@
 //! Checks once a second that connected links actually work, and records the findings in their
 //! status. The rules are in `spanmq_link_protocol::health_check`.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use actix::Addr;
@@ -11,10 +11,11 @@ use spanmq_link_protocol::line::{BacklogFinding, BacklogSample, Sending};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
 
+use crate::context::Common;
 use crate::log_limit::LogLimit;
 use crate::ports::Leader;
 use crate::reconciler::{Doubted, Reconciler};
-use crate::registry::{LinkEntry, LinkState, Registry};
+use crate::registry::{LinkEntry, LinkState};
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// Maximum number of links that one round of health checks tells to repeat their handshake. The
@@ -22,11 +23,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 const HANDSHAKES_MAX: usize = 20;
 
 /// Periodically updates the warnings and runs the health check of every link, until the node stops.
-pub(crate) async fn run(
-    registry: Arc<Registry>,
-    leader: Arc<dyn Leader>,
-    reconciler: Addr<Reconciler>,
-) {
+pub(crate) async fn run(common: Common, reconciler: Addr<Reconciler>) {
+    let (registry, leader) = (&common.registry, &*common.ports.leader);
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let log_limit = LogLimit::default();
@@ -36,18 +34,29 @@ pub(crate) async fn run(
         // Start with other links each time, because a round ends after `HANDSHAKES_MAX` of them ask.
         let first = round.wrapping_mul(HANDSHAKES_MAX) % links.len().max(1);
         links.rotate_left(first);
-        links.iter().for_each(|state| warn(state, &*leader, &log_limit));
-        let asking = links.into_iter().filter_map(|state| check(&state, &*leader));
+        links.iter().for_each(|state| warn(&common, state, &log_limit));
+        let asking = links.into_iter().filter_map(|state| check(&state, leader));
         asking.take(HANDSHAKES_MAX).for_each(|link| reconciler.do_send(Doubted(link)));
     }
 }
 
 /// Updates the link's warnings: a backlog, or only one address configured for a multi-node remote.
-fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
+fn warn(common: &Common, state: &LinkState, log_limit: &LogLimit) {
+    let leader = &common.ports.leader;
     let LinkEntry { config, paused, .. } = state.entry.read().clone();
     let blocked = state.blocked();
-    let mut backlog =
-        backlog(state, &config, paused, blocked.messages + state.status.unconfirmed_total());
+    let awaited = awaited_nodes(common, state, &config.name);
+    let stuck = blocked.messages + state.status.unconfirmed_total();
+    let mut backlog = backlog(state, &config, (paused, !awaited.is_empty()), stuck);
+    if let Some(detail) = backlog.stalled.as_mut().and_then(|it| it.detail.as_mut())
+        && !awaited.is_empty()
+    {
+        *detail += &format!(
+            "; they wait for the earlier messages of {}, until those have not moved for \
+             cluster.lost_after",
+            awaited.join(" and ")
+        );
+    }
     let refusal = blocked.refusal.filter(|_| state.status.can_send());
     backlog.stalled = refusal.as_ref().map(stalled).or(backlog.stalled);
     backlog.stuck = blocked.warning;
@@ -77,13 +86,32 @@ fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
     state.status.backlog(if paused { BacklogFinding::default() } else { backlog });
 }
 
+/// The names of the nodes whose marked backlogs hold back all buffered messages of this node.
+fn awaited_nodes(common: &Common, state: &LinkState, link: &str) -> Vec<String> {
+    let buffer = state.buffer.read().clone();
+    if !buffer.is_some_and(|it| it.try_lock().is_some_and(|it| it.is_held())) {
+        return Vec::new();
+    }
+    let marks = common.registry.marks.list(true).into_iter().filter(|it| *it.link == *link);
+    let nodes = BTreeSet::from_iter(marks.map(|it| it.node));
+    common.ports.cluster.get(|state| {
+        let name = |node| state.cluster().member(node).map(|it| it.name.to_string());
+        nodes.iter().map(|it| name(*it).unwrap_or_else(|| "a removed node".to_owned())).collect()
+    })
+}
+
 /// The status of a connected link whose remote has accepted nothing since `refusal`.
 fn stalled(refusal: &Reason) -> Reason {
     let detail = format!("the link keeps them until the remote accepts one: {refusal}");
     Reason::of_this_node(ReasonWord::BacklogStalled, &detail)
 }
 
-fn backlog(state: &LinkState, config: &LinkConfig, is_paused: bool, stuck: u64) -> BacklogFinding {
+fn backlog(
+    state: &LinkState,
+    config: &LinkConfig,
+    (is_paused, is_held): (bool, bool),
+    stuck: u64,
+) -> BacklogFinding {
     let (stats, (is_up, done)) = (state.buffer_stats().unwrap_or_default(), state.status.sending());
     // Messages that are stuck, or wait for a check of the remote's half, say nothing about the line.
     let oldest_at_ms = stats.oldest_at_ms.filter(|_| !is_up || stats.messages > 2 * stuck);
@@ -100,6 +128,7 @@ fn backlog(state: &LinkState, config: &LinkConfig, is_paused: bool, stuck: u64) 
             (false, true) => Sending::Up,
             (false, false) => Sending::Down,
         },
+        is_held,
         messages: stats.messages,
         bytes: stats.bytes,
         oldest_age: Duration::from_millis(age_ms),

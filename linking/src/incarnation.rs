@@ -24,7 +24,7 @@ struct Used {
 }
 
 impl Incarnations {
-    /// Loads the file. An unreadable file counts as empty; the wall clock then keeps the numbers
+    /// Loads the file. An unreadable file counts as empty; the clock then keeps the numbers
     /// increasing.
     pub(crate) fn open(file: PathBuf) -> Self {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
@@ -36,10 +36,11 @@ impl Incarnations {
         Self { file, used: Mutex::new(used), written: tokio::sync::Mutex::default() }
     }
 
-    /// Assigns the link's next incarnation number: the wall clock in milliseconds, or the last
+    /// Assigns the link's next incarnation number: the cluster's time in milliseconds, or the last
     /// number plus one if that is higher. Use it only after [`Incarnations::saved`] returns.
     pub(crate) fn next(&self, link: &str) -> u64 {
-        let now = spanmq_clock::wall_ms();
+        // A replaced machine has no file, and its wall clock may be behind that of its predecessor.
+        let now = spanmq_clock::expiry_clock_ms();
         let mut used = self.used.lock();
         let next = used.numbers.get(link).map_or(now, |last| now.max(last + 1));
         used.numbers.insert(link.to_owned(), next);

@@ -207,10 +207,9 @@ impl Linking {
         order::start(&common, config.lost_after, &supervisor);
         trace::start(&common, &supervisor);
         let reconciler = start_actors(common.clone())?;
-        let parts = (registry.clone(), ports.leader.clone(), reconciler.clone());
-        supervisor.spawn("checkups of links", move || {
-            health::run(parts.0.clone(), parts.1.clone(), parts.2.clone())
-        });
+        let parts = (common.clone(), reconciler.clone());
+        supervisor
+            .spawn("checkups of links", move || health::run(parts.0.clone(), parts.1.clone()));
         let heartbeats = Arc::new(Heartbeats::default());
         Ok(Self {
             common,

@@ -149,6 +149,11 @@ pub trait Cluster: Send + Sync + 'static {
     /// The current date by the cluster clock, in Unix milliseconds.
     fn date_ms(&self) -> u64;
 
+    /// Whether this node has its lease. It regains one only after it has applied what it has missed.
+    fn has_lease(&self) -> bool {
+        self.is_current()
+    }
+
     /// Whether this node has its lease and has applied all that it knows to be committed.
     fn is_current(&self) -> bool;
 

@@ -136,7 +136,7 @@ impl Exemption {
             Self::RefusedOvertaken => "Messages in flight can overtake one that the remote refuses",
             Self::LinkDisabled => "Disabling or deleting a link drops its buffer",
             Self::EnabledBeforeCheck => "If it enables the half again before the next check",
-            Self::WillOnFullDisk => "they are lost if it stops before there is space again",
+            Self::WillOnFullDisk => "They are lost if it stops before that succeeds",
             Self::StalledBacklog => "If it stands still for `cluster.lost_after`",
             Self::StopBeforeCorrection => "If a subscriber's node fails within half a second",
             Self::StopBeforeRepeat => "If a node stops between sending an older value over a link",

@@ -5,7 +5,7 @@ mod churn;
 pub(crate) mod connection;
 pub(crate) mod device;
 mod publisher;
-pub(crate) mod rivals;
+mod rivals;
 mod sensors;
 mod subscriber;
 

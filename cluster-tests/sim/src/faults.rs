@@ -34,6 +34,9 @@ impl World {
             self.run_to(start + at)?;
             let verb = if begins { "begins" } else { "ends" };
             tracing::info!("==== {:.3} s: {fault:?} {verb}", self.sim.elapsed().as_secs_f64());
+            if let (Fault::Stop(node), false) = (fault, begins) {
+                self.run_until("a node does not stop", |it| Ok(!it.nodes[node].is_stopping()))?;
+            }
             self.clients.history.borrow_mut().fault(fault, begins, self.sim.elapsed());
             if begins { self.begin(fault)? } else { self.end(fault)? }
         }
@@ -88,17 +91,12 @@ impl World {
 
     fn end(&mut self, fault: Fault) -> anyhow::Result<()> {
         match fault {
-            Fault::Kill(node) | Fault::Damage(node, _) => self.restart(node),
+            Fault::Kill(node) | Fault::Stop(node) | Fault::Damage(node, _) => self.restart(node),
             Fault::KillAll(cluster) => {
                 self.plan.nodes(cluster).for_each(|node| self.restart(node));
                 self.set_emqx_down(cluster, false);
             }
             Fault::PowerOff(node) => self.power_on(node),
-            Fault::Stop(node) => {
-                let has_stopped = |it: &mut Self| Ok(!it.nodes[node].is_stopping());
-                self.run_until("a node does not stop", has_stopped)?;
-                self.restart(node);
-            }
             Fault::Isolate(node, _) => self.others(node).for_each(|it| self.repair(node, it)),
             Fault::Cut(node, other, _) => self.repair(node, other),
             Fault::LowDisk(node) | Fault::FullDisk(node) | Fault::SlowDisk(node) => {

@@ -9,13 +9,14 @@ use spanmq::SimulatedNode;
 use spanmq_session::DropReason;
 use spanmq_test_checks::state::{Truth, Value};
 
-use crate::clients::rivals;
 use crate::plan::{Cluster, Fault};
 
 /// A receiver that gets nothing for this long may be away, while its messages are queued.
 const PAUSE_US: u64 = 300_000;
 
 pub(crate) const WILL_FILTER: &str = "wills/#";
+/// The prefix of the topics that two clients write at once.
+pub(crate) const RIVAL_TOPICS: &str = "dev/rivals/";
 
 /// A message: the index of its publisher, and its number among that publisher's messages.
 pub(crate) type Id = (u8, u32);
@@ -248,7 +249,7 @@ impl History {
     /// Call it before [`Self::received`], unless the packet is a retransmission.
     pub(crate) fn note_repeated_value(&mut self, receiver: usize, topic: &str, payload: &[u8]) {
         let Receiver { values, repeated_values, .. } = &mut self.receivers[receiver];
-        if topic.starts_with(rivals::TOPICS)
+        if topic.starts_with(RIVAL_TOPICS)
             && values.get(topic) == Some(&Payload::decode(payload).value())
         {
             repeated_values.push((topic.to_owned(), now_us()));

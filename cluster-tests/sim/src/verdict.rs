@@ -22,6 +22,8 @@ const AFTERMATH_US: u64 = 30_000_000;
 const QUEUED_US: u64 = 10_000_000;
 /// A node notices the state of its disk within this time.
 const DISK_LAG_US: u64 = 1_500_000;
+/// It writes the wills that have met a full disk every 3 s, which a busy machine can delay.
+const WILL_STORED_US: u64 = 3_500_000;
 
 /// How long the newest value may take to follow an older one: at a subscriber, and over a link.
 const CORRECTION_US: u64 = 500_000;
@@ -225,7 +227,7 @@ impl Judge<'_> {
         let all = faults.clone();
         let has_ended = |(fault, full): &(Fault, Range<u64>)| {
             let Fault::FullDisk(node) = *fault else { return false };
-            let time_us = due_us.max(full.start)..full.end.saturating_add(DISK_LAG_US);
+            let time_us = due_us.max(full.start)..full.end.saturating_add(WILL_STORED_US);
             all.clone().any(|(it, time)| {
                 it.ends(node) && time.start < time_us.end && time_us.start < time.end
             })
@@ -274,13 +276,14 @@ impl Judge<'_> {
             false => (Exemption::StopBeforeRepeat, REPEAT_US),
         };
         let mut ends = self.history.faults.iter().filter(|(fault, _)| fault.ends_process());
-        // A repeat waits for the earlier messages of other nodes, whose connections can hang.
-        let cuts = self
-            .history
-            .faults
-            .iter()
-            .filter(|(it, time)| it.may_hang() && time.start < queued_us.end);
-        let hangs_us = cuts.map(|(_, time)| time.end.saturating_add(AFTERMATH_US)).max();
+        // A repeat waits for the earlier messages of other nodes, whose connections can hang, and until its
+        // own node has caught up with the cluster.
+        let delay_us = |(fault, time): &(Fault, Range<u64>)| match fault {
+            Fault::Isolate(..) => Some(time.end.saturating_add(REPEAT_US)),
+            _ => fault.may_hang().then_some(time.end.saturating_add(AFTERMATH_US)),
+        };
+        let earlier = self.history.faults.iter().filter(|(_, time)| time.start < queued_us.end);
+        let hangs_us = earlier.filter_map(delay_us).max();
         let until_us = hangs_us.filter(|_| !view.is_local).unwrap_or(0).max(queued_us.end);
         let time_us = queued_us.start..until_us.saturating_add(within_us);
         ends.any(|(_, time)| time_us.contains(&time.start)).then_some(exemption)
@@ -399,6 +402,7 @@ impl Judge<'_> {
         let crosses = origin != receiver.cluster;
         let is_queued_in_a =
             receiver.cluster == Cluster::A || origin == Cluster::A && plan.is(LinkKind::Site);
+        let may_be_disabled = crosses && origin == Cluster::B && plan.is(LinkKind::Cluster);
         let has_met = |is_it: fn(Fault) -> bool| {
             self.history.faults.iter().any(|(fault, time)| {
                 is_it(*fault)
@@ -421,6 +425,9 @@ impl Judge<'_> {
             Some(Exemption::FullQueue)
         } else if crosses && is_refused {
             Some(Exemption::RefusedOvertaken)
+        } else if may_be_disabled && has_met(|it| it == Fault::DisableHalf) {
+            // The message was in flight, and nobody sends it again ahead of the later ones.
+            Some(Exemption::LinkDisabled)
         } else if crosses && self.dropped.by_links > 0 && has_met(Fault::ends_process) {
             Some(Exemption::DroppedReturns)
         } else {

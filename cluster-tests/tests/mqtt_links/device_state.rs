@@ -331,6 +331,46 @@ fn messages_wait_only_until_lost_after_for_a_node_that_stopped_with_a_backlog() 
 }
 
 #[test]
+fn link_that_waits_for_a_stopped_node_names_that_node() -> Result<()> {
+    let mut site = Setup::default().config("cluster.lost_after = 1h").start("site", 3)?;
+    let hub = single(HUB)?;
+    let line = proxy(port(&hub))?;
+    link(&site, line.address().port(), json!({}))?;
+    line.set(Fault::reset());
+    publish_through_two_nodes(&mut site, false)?;
+    site.nodes[0].kill();
+    line.heal();
+    let cause = format!("they wait for the earlier messages of {}", site.nodes[0].name);
+    link_becomes(&site, HUB, |it| it.to_string().contains(&cause)).map(drop)
+}
+
+#[test]
+fn node_that_wakes_from_a_hang_does_not_send_its_recovered_backlog() -> Result<()> {
+    let (site, hub) = (Setup::default().start("site", 3)?, single(HUB)?);
+    let (line, mut watcher) = (proxy(port(&hub))?, listener(port(&hub), "up/#")?);
+    link(&site, line.address().port(), json!({}))?;
+    running(&site, HUB)?;
+    let act = |node: &Node, action| {
+        node.rest().post(&format!("/cluster/links/link/{HUB}/{action}"), &json!({}))?.expect(200)
+    };
+    act(&site.nodes[2], "pause")?;
+    let connect = Connect::new("device").persistent();
+    let (mut device, _) = Client::connect(site.nodes[2].mqtt_port(), &connect)?;
+    (0..50).try_for_each(|_| device.publish("up/n", b"older", 1).map(drop))?;
+    site.nodes[2].wait_for_copies()?;
+    site.nodes[2].signal(Signal::SIGSTOP)?;
+    let (mut device, _) =
+        eventually(SETTLE, || Client::connect(site.nodes[0].mqtt_port(), &connect))?;
+    device.publish("up/n", b"newest", 1)?;
+    eventually(SETTLE, || act(&site.nodes[0], "resume"))?;
+    read_until(&mut watcher, |all| all.last().is_some_and(|it| it == "up/n=newest"))?;
+    site.nodes[2].signal(Signal::SIGCONT)?;
+    metrics_become(&site.nodes[2], HUB, |it| it["buffer"]["messages"] == 0)?;
+    running(&site, HUB)?;
+    watcher.expect_silence()
+}
+
+#[test]
 fn deletion_during_an_outage_arrives_and_unchanged_values_are_not_repeated() -> Result<()> {
     for retained in ["off", "sync"] {
         let hub = single(HUB)?;

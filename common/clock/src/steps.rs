@@ -3,8 +3,11 @@
 
 /// Maximum number of steps that are remembered.
 const STEPS_MAX: usize = 16;
-/// Other members take a step up to this much later, and store times by the old clock meanwhile.
+/// The most by which the sizes of one step differ between members.
 const SPREAD_MS: u64 = 1_000;
+/// Other members store times by the old clock until they take a step. One that is cut off for longer than
+/// this has lost its homes.
+const LAG_MAX_MS: u64 = 10_000;
 /// The first step within this time of a boot counts as the correction of a clock that was behind.
 const CORRECTION_WITHIN_MS: u64 = 86_400_000;
 
@@ -21,9 +24,22 @@ struct Step {
 }
 
 impl Step {
+    /// The last time that counts as one of the old clock.
+    fn last_ms(&self) -> u64 {
+        self.at_ms + self.by_ms.saturating_sub(SPREAD_MS).min(LAG_MAX_MS)
+    }
+
     /// Whether the clocks of both steps have skipped some of the same time.
     fn overlaps(&self, other: &Self) -> bool {
         self.at_ms < other.at_ms + other.by_ms && other.at_ms < self.at_ms + self.by_ms
+    }
+
+    /// Whether it moves each time that it covers past `later`, as the correction of a member that has
+    /// booted far behind its cluster does.
+    fn passes(&self, later: &Self) -> bool {
+        self.is_correction
+            && self.at_ms < later.at_ms
+            && self.boot_ms + self.by_ms > later.last_ms()
     }
 }
 
@@ -31,6 +47,8 @@ impl Step {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Steps {
     list: Vec<Step>,
+    /// The steps of earlier boots that the clock has not reached again.
+    ahead: Vec<Step>,
     /// The time of the boot, by the present clock.
     boot_ms: u64,
     /// Whether the clock still runs on from what this machine believed at its boot.
@@ -38,12 +56,15 @@ pub struct Steps {
 }
 
 impl Steps {
-    pub(crate) const NONE: Self = Self { list: Vec::new(), boot_ms: 0, is_unconfirmed: false };
+    pub(crate) const NONE: Self =
+        Self { list: Vec::new(), ahead: Vec::new(), boot_ms: 0, is_unconfirmed: false };
 
-    /// Begins a boot at `now_ms`. A step from that time or later is forgotten, because new times would
-    /// be mistaken for those before it.
+    /// Begins a boot at `now_ms`. A step from that time or later is set aside, because new times would
+    /// be mistaken for those before it. It counts again if the cluster's time then turns out to be later.
     pub(crate) fn boot(&mut self, now_ms: u64, is_unconfirmed: bool) {
-        self.list.retain(|step| step.at_ms + SPREAD_MS < now_ms);
+        let all = self.list.drain(..).chain(self.ahead.drain(..));
+        (self.list, self.ahead) = all.partition(|step| step.last_ms() < now_ms);
+        self.list.sort_by_key(|it| it.at_ms);
         (self.boot_ms, self.is_unconfirmed) = (now_ms, is_unconfirmed);
     }
 
@@ -59,13 +80,12 @@ impl Steps {
     pub(crate) fn adopt(&mut self, leader: Self) {
         let mut all = leader.list;
         for own in &self.list {
-            match all.iter_mut().find(|it| it.overlaps(own)) {
-                None => all.push(*own),
+            let is_same = |it: &Step| it.overlaps(own) && it.by_ms.abs_diff(own.by_ms) <= SPREAD_MS;
+            if let Some(it) = all.iter_mut().find(|it| is_same(it)) {
                 // This member has taken the same step, perhaps later.
-                Some(it) if it.by_ms.abs_diff(own.by_ms) <= SPREAD_MS => {
-                    (it.boot_ms, it.at_ms) = (it.boot_ms.min(own.boot_ms), it.at_ms.max(own.at_ms));
-                }
-                Some(_) => {}
+                (it.boot_ms, it.at_ms) = (it.boot_ms.min(own.boot_ms), it.at_ms.max(own.at_ms));
+            } else if all.iter().all(|it| !it.overlaps(own) || it.passes(own) || own.passes(it)) {
+                all.push(*own);
             }
         }
         all.sort_by_key(|it| it.at_ms);
@@ -75,7 +95,7 @@ impl Steps {
 
     /// No later time is affected by a step.
     pub(crate) fn affects_until_ms(&self) -> u64 {
-        self.list.iter().map(|step| step.at_ms + SPREAD_MS).max().unwrap_or(0)
+        self.list.iter().map(Step::last_ms).max().unwrap_or(0)
     }
 
     /// What the present clock would have shown when it showed `ms`, if that was during this boot.
@@ -91,7 +111,7 @@ impl Steps {
     fn moved(&self, ms: u64, moves_earlier_boots: impl Fn(&Step) -> bool) -> u64 {
         self.list.iter().fold(ms, |ms, step| {
             let is_covered = ms >= step.boot_ms || moves_earlier_boots(step);
-            if is_covered && ms <= step.at_ms + SPREAD_MS { ms + step.by_ms } else { ms }
+            if is_covered && ms <= step.last_ms() { ms + step.by_ms } else { ms }
         })
     }
 
@@ -119,7 +139,7 @@ impl Steps {
             is_correction: is_correction > 0,
         };
         let list = steps.as_chunks().0.iter().take(STEPS_MAX).map(step).collect();
-        Self { list, boot_ms, is_unconfirmed: is_unconfirmed > 0 }
+        Self { list, ahead: Vec::new(), boot_ms, is_unconfirmed: is_unconfirmed > 0 }
     }
 }
 
@@ -155,6 +175,15 @@ mod tests {
     }
 
     #[test]
+    fn step_moves_the_times_of_a_member_that_takes_it_late_but_none_of_the_new_clock() {
+        for (by_ms, shifts) in [(HOUR, [HOUR, HOUR, 0]), (3_000, [3_000, 0, 0])] {
+            let mut steps = Steps::NONE;
+            steps.add(BOOT, by_ms);
+            assert_eq!([2_000, 9_000, by_ms].map(|it| steps.shift_ms(BOOT + it)), shifts);
+        }
+    }
+
+    #[test]
     fn member_counts_each_step_of_the_leader_once_whatever_it_has_seen() {
         // It has booted with the right time, with a wrong one, or has taken the step a minute later.
         for (boot_ms, step) in [
@@ -172,6 +201,19 @@ mod tests {
                     [3 * HOUR, 0]
                 );
             }
+        }
+    }
+
+    #[test]
+    fn step_still_counts_after_the_leader_has_booted_far_behind_it() {
+        let (mut leader, mut member) = (after_a_step(true), after_a_step(true));
+        leader.boot(BOOT - 9 * HOUR, true);
+        leader.add(BOOT - 9 * HOUR, 14 * HOUR);
+        member.adopt(leader.clone());
+        leader.boot(BOOT + 5 * HOUR, true);
+        for steps in [leader, member] {
+            let corrected = [BOOT - 9 * HOUR, BOOT + 5].map(|it| steps.corrected_ms(it));
+            assert_eq!(corrected, [BOOT + 5 * HOUR, BOOT + 5 + 3 * HOUR]);
         }
     }
 

@@ -170,8 +170,8 @@ export const REASONS: Record<string, Entry> = {
     zh: ["该连接积压的消息没有减少。", "原因见详情。请减少经该连接发送的消息，或消除瓶颈，否则缓存将被占满。"],
   },
   backlog_stalled: {
-    en: ["The link is connected, but its queued messages do not move.", "Check the remote's load, disks and log, and any proxy between this node and the remote."],
-    zh: ["连接已建立，但等待中的消息没有发出。", "请检查远程的负载、磁盘和日志，以及途经的代理。"],
+    en: ["The link is connected, but its queued messages do not move.", "If the status message names another node, start that node or look at its status. Otherwise check the remote's load, disks and log, and any proxy between this node and the remote."],
+    zh: ["连接已建立，但等待中的消息没有发出。", "如果详情中提到另一个节点，请启动该节点或查看其状态；否则请检查远程的负载、磁盘和日志，以及途经的代理。"],
   },
   messages_stuck: {
     en: ["The remote does not accept some messages, so they wait. Other messages are sent.", "Remove the cause at the remote, or discard these messages."],

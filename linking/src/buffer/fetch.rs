@@ -117,7 +117,9 @@ impl LinkBuffer {
         let has_backlog =
             |it: &Class| it.stats().oldest_at_ms.is_some_and(|at| is_late(at, now_ms));
         let is_ahead = |it: &&Class| it.tag().priority > class.tag().priority && has_backlog(it);
-        let logs = self.classes.iter().filter(is_ahead).chain([class]).flat_map(|it| &it.logs);
+        // What a full buffer drops from a held log is no progress.
+        let logs = self.classes.iter().filter(is_ahead).chain([class]);
+        let logs = logs.flat_map(|it| self.unheld_logs(it));
         let progress = logs.filter_map(|log| log.queue.first_sequence()).fold(0, u64::wrapping_add);
         let is_held =
             |it: &Class| self.holds.iter().any(|hold| !hold.is_own && hold.class == it.name);
@@ -195,6 +197,18 @@ impl LinkBuffer {
             self.engine.answered(fetch.now, fetch.connection, answers, |_| Hashes::default());
         self.put_back(&changes);
         fetch.unreadable.iter().for_each(|seq| self.discard(*seq));
+    }
+
+    /// Whether there are messages, and each waits for a marked backlog.
+    pub(crate) fn is_held(&self) -> bool {
+        self.logs().any(|log| !log.is_empty())
+            && self.classes.iter().all(|class| self.unheld_logs(class).next().is_none())
+    }
+
+    /// The logs of a class whose first message does not wait for a marked backlog.
+    pub(super) fn unheld_logs<'a>(&'a self, class: &'a Class) -> impl Iterator<Item = &'a Log> {
+        let logs = class.logs.iter().enumerate();
+        logs.filter_map(|(at, log)| (log.front()?.0 < self.held_from_ms(class, at)).then_some(log))
     }
 
     /// The time from which the messages of one of a class's logs wait for a marked backlog.

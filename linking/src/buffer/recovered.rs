@@ -81,12 +81,13 @@ impl LinkBuffer {
         let limit =
             if self.is_on_disk() { &config.disk_max_bytes } else { &config.memory_max_bytes };
         let limit = limit.as_bytes().min(WINDOW_BYTES);
-        // A log from before a restart has forgotten its origin, and may be this one's.
-        let class = class_of(origin.1.as_deref());
-        let logs = self.classes.iter().filter(|it| it.name == class).flat_map(|it| &it.logs);
-        let is_it =
-            |log: &&Log| log.is_recovered() && log.origin.as_ref().is_none_or(|it| it == origin);
-        let bytes: usize = logs.filter(is_it).map(|log| log.queue.total().bytes).sum();
+        let name = class_of(origin.1.as_deref());
+        let Some(class) = self.classes.iter().find(|it| it.name == name) else { return true };
+        let known = class.logs.iter().filter(|log| log.origin.as_ref() == Some(origin));
+        // A log from before a restart has forgotten its origin, and may be this one's. If it is held, it may
+        // instead wait for the rest of this one.
+        let unknown = self.unheld_logs(class).filter(|it| it.is_recovered() && it.origin.is_none());
+        let bytes: usize = known.chain(unknown).map(|log| log.queue.total().bytes).sum();
         bytes == 0 || (bytes as u64) < limit
     }
 

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use spanmq_state::{Millis, Stamp};
+use spanmq_state::{CONCURRENT_MS, Millis, Stamp};
 
 /// When a message is compared with the store, counted from its acknowledgement. A newer value is
 /// normally stored by the first time. By the second, its proposal has timed out if it is not.
@@ -50,9 +50,11 @@ impl Landed {
     ) -> bool {
         // A later value normally crosses by itself, but a buffer that refuses may have refused it too.
         let may_be_missing = || self.refused_at.is_some() || stored.at_ms <= landed_ms();
-        // With equal dates the store decides, but this message may still be on its way there.
-        let is_decided = stored.at_ms != self.stamp.at_ms || self.is_last_check();
-        stored.replaces(&self.stamp) && is_decided && may_be_missing()
+        // Between concurrent writes the store decides, but this message may still be on its way there.
+        let is_decided = stored.at_ms > self.stamp.at_ms || self.is_last_check();
+        let (mut latest, is_rival) = (*stored, !stored.is_same_client(&self.stamp));
+        latest.at_ms += if is_rival && stored.came_over(None) { CONCURRENT_MS } else { 0 };
+        latest.replaces(&self.stamp) && is_decided && may_be_missing()
     }
 
     fn is_last_check(&self) -> bool {
@@ -229,6 +231,20 @@ mod tests {
             [99, 100, 101, 300].map(|at_ms| landed.is_overtaken_by(&stored(at_ms), || 200))
         });
         assert_eq!(overtakes, [[false, false, true, false], [false, true, true, false]]);
+    }
+
+    #[test]
+    fn concurrent_value_of_another_client_is_repeated_if_the_store_has_kept_it() {
+        let (mut values, start) = (SentValues::default(), Instant::now());
+        values.sent(start, 1, 0, value(1_000));
+        values.removed(start, 1, Arrival::Confirmed);
+        let overtakes = CHECKS.map(|after| {
+            let (topic, landed) = values.due(start + after).remove(0);
+            values.checked(&topic, &landed);
+            let stored = |at_ms| Stamp::new(at_ms, None, "rival", b"other");
+            [499, 500].map(|at_ms| landed.is_overtaken_by(&stored(at_ms), || 2_000))
+        });
+        assert_eq!(overtakes, [[false, false], [false, true]]);
     }
 
     #[test]

@@ -77,7 +77,10 @@ pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipi
         if !std::mem::replace(&mut was_online, is_online) && is_online {
             feeder.outlet.buffer.lock().resumed();
         }
-        let Fetched { items, retry_at, .. } = match is_online {
+        // A node that wakes from a hang reaches the runner before it learns of its failover.
+        let LinkContext { common, link, .. } = &*feeder.outlet.context;
+        let may_send = is_online && !crate::order::may_be_recovered(common, &link.name);
+        let Fetched { items, retry_at, .. } = match may_send {
             true => feeder.fetch(),
             false => Fetched { retry_at: Some(Instant::now() + TICK), ..Fetched::default() },
         };

@@ -68,3 +68,10 @@ impl Front {
         self.oldest_ms.is_none_or(|oldest| oldest > date_ms)
     }
 }
+
+/// Whether this node's buffer of `link` may still hold messages that another node has recovered.
+pub(crate) fn may_be_recovered(common: &Common, link: &str) -> bool {
+    let cluster = &common.ports.cluster;
+    let is_of_link = |it: receipts::Receipt| *it.source.link == *link;
+    !cluster.has_lease() || cluster.get(|it| receipts::receipts(it, common.node_id).any(is_of_link))
+}

@@ -171,7 +171,7 @@ impl Linking {
     /// `is_down` loses its marks, and one that is up removes them itself once it has sent its backlog.
     pub async fn resolve_marks(
         &self,
-        FailureMarks(marks): FailureMarks,
+        FailureMarks(marks): &FailureMarks,
         is_down: bool,
         unrecovered: &[(Source, Millis)],
     ) {

@@ -36,8 +36,10 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
     let newer = newer.filter(|it| it.replaces(&stamp));
     let is_from_here = |it: &Stamp| [0, common.node_id as u32].contains(&it.writer.node);
     // After a planned move, other nodes hold back what they receive once they have seen its mark. The
-    // clients that have moved come no earlier. They may have stopped waiting for a node that is not current.
-    let seen_ms = |it: &Stamp| if it.is_same_client(&stamp) { 0 } else { MARK_SEEN_MS };
+    // clients that have moved come no earlier, and leave no will. The nodes may have stopped waiting for one
+    // that is not current.
+    let is_will = IdFlag::Will.is_set(&record.id);
+    let seen_ms = |it: &Stamp| if it.is_same_client(&stamp) && !is_will { 0 } else { MARK_SEEN_MS };
     let class = link.class_of(&topic).map_or(DEFAULT_CLASS, |class| &class.name);
     if let Some(moved_ms) = common.registry.marks.own(&link.name, class, at_ms)
         && newer.is_none_or(|it| it.at_ms > moved_ms + seen_ms(&it) && !is_from_here(&it))
@@ -49,7 +51,6 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
     let is_behind = |it: &Stamp| keeps_order && it.is_same_client(&stamp) && is_from_here(it);
     let may_overtake = |it: &Stamp| item.may_be_overtaken || it.came_over(None) && !is_behind(it);
     let is_outdated = newer.as_ref().is_some_and(may_overtake);
-    let is_will = IdFlag::Will.is_set(&record.id);
     let will = stamp.by(Writer { is_will, ..Writer::default() });
     if is_outdated && record.retain && is_will && newer.is_some_and(|it| !will.is_will_beside(&it))
     {

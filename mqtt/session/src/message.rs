@@ -110,14 +110,20 @@ pub fn prefetch<'a>(left: impl ExactSizeIterator<Item = &'a Message>) {
 pub struct MessageId(pub [u8; 16]);
 
 impl MessageId {
-    /// Set in the last eight bytes of an ID that ends with a checksum of its message, as that of a QoS 2
-    /// publish does. Released versions never set it.
-    pub const HAS_CHECKSUM: u64 = 1 << 62;
+    /// The ninth byte of an ID with a checksum. In other IDs, it is the highest byte of a counter.
+    const HAS_CHECKSUM: u8 = 0x40;
+
+    /// This ID for a QoS 2 publish, with a checksum of its content above the low 40 bits of the counter.
+    #[must_use]
+    pub fn with_checksum(mut self, checksum: u16) -> Self {
+        let [high, low] = checksum.to_be_bytes();
+        self.0[8..11].copy_from_slice(&[Self::HAS_CHECKSUM, high, low]);
+        self
+    }
 
     /// Whether the checksums in the IDs of two QoS 2 publishes show that their contents differ.
     pub(crate) fn has_other_content(self, other: Self) -> bool {
-        let [own, other] = [self, other].map(|it| u128::from_be_bytes(it.0) as u64);
-        own & other & Self::HAS_CHECKSUM != 0 && own as u16 != other as u16
+        [self.0[8], other.0[8]] == [Self::HAS_CHECKSUM; 2] && self.0[9..11] != other.0[9..11]
     }
 
     /// This ID, marked as that of a will.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use spanmq_host::blocking;
-use spanmq_linking::{BufferProgress, FailureMarks, Linking, Portion, Source};
+use spanmq_linking::{BufferProgress, FailureMarks, Linking, Portion, Recovered, Source};
 use spanmq_mqtt::{BufferId, HomeHandle, LinkBatch};
 use spanmq_port::RequestError;
 use spanmq_state::command::RECOVERY_LEVEL;
@@ -46,6 +46,17 @@ struct Recovery {
     seen: BTreeMap<NodeId, Instant>,
     /// For each log whose recovery is unfinished, the logical time of the newest recovered message.
     reached: BTreeMap<Source, Millis>,
+    /// By home. Loading such a portion again would repeat its messages, so its home waits for it.
+    unrecorded: BTreeMap<NodeId, Stored>,
+}
+
+/// A portion that is in this node's buffer, and whose batches are not released yet.
+struct Stored {
+    source: Source,
+    buffer: BufferId,
+    ends: Vec<u64>,
+    recovered: Recovered,
+    may_have_it: bool,
 }
 
 /// One round's work on the first home of one node.
@@ -57,11 +68,18 @@ struct Round<'a> {
     /// Whether the node cannot send its backlogs now, and whether that has lasted for `lost_after`.
     is_down: bool,
     is_lost: bool,
+    /// The portion that Raft has failed to record.
+    unrecorded: Option<Stored>,
 }
 
 impl Recovery {
     fn new(copies: LinkCopies) -> Self {
-        Self { copies, seen: BTreeMap::new(), reached: BTreeMap::new() }
+        Self {
+            copies,
+            seen: BTreeMap::new(),
+            reached: BTreeMap::new(),
+            unrecorded: BTreeMap::new(),
+        }
     }
 
     async fn run(mut self) {
@@ -74,20 +92,23 @@ impl Recovery {
                 |node| seen.get(&node).copied().filter(|_| !homes.is_up(node)).unwrap_or(now);
             self.seen = homes.members().into_iter().map(|node| (node, last_seen(node))).collect();
             let before = std::mem::take(&mut self.reached);
+            let mut unrecorded = std::mem::take(&mut self.unrecorded);
             let all = Vec::from_iter(served.borrow().iter().map(|(id, it)| (*id, it.home.clone())));
             for (node, home) in all {
                 let (may_act, seen) = (homes.raft.lease_held(), self.seen.get(&node));
                 let is_lost = seen.is_none_or(|at| now - *at >= homes.launcher.lost_after);
                 let is_aside = node != homes.raft.id() && homes.is_aside(node);
-                let round = Round {
+                let mut round = Round {
                     copies: &self.copies,
                     marks: self.copies.linking.failure_marks(node),
                     is_down: may_act && (is_lost || is_aside || !homes.is_up(node)),
                     is_lost: may_act && is_lost,
+                    unrecorded: unrecorded.remove(&node),
                     home,
                     node,
                 };
                 self.reached.extend(round.run(&before).await);
+                self.unrecorded.extend(round.unrecorded.map(|it| (node, it)));
             }
         }
     }
@@ -95,7 +116,10 @@ impl Recovery {
 
 impl Round<'_> {
     /// Returns the logs that may have copies to recover, each with the time up to which they are recovered.
-    async fn run(mut self, reached: &BTreeMap<Source, Millis>) -> Vec<(Source, Millis)> {
+    async fn run(&mut self, reached: &BTreeMap<Source, Millis>) -> Vec<(Source, Millis)> {
+        if let Some(stored) = self.unrecorded.take() {
+            self.record(stored).await;
+        }
         let was_down = self.is_down;
         let mut unrecovered = self.follow_logs(reached).await;
         if self.is_down && !was_down {
@@ -105,8 +129,8 @@ impl Round<'_> {
         // A node that is down keeps its marks if nobody has copies of its backlogs.
         let homes = &self.copies.homes;
         let is_complete = homes.raft.lease_held() && !self.home.fence().is_raised();
-        if is_complete && (homes.copies_kept() > 1 || !self.is_down) {
-            self.copies.linking.resolve_marks(self.marks, self.is_down, &unrecovered).await;
+        if is_complete && self.unrecorded.is_none() && (homes.copies_kept() > 1 || !self.is_down) {
+            self.copies.linking.resolve_marks(&self.marks, self.is_down, &unrecovered).await;
         }
         unrecovered
     }
@@ -230,7 +254,7 @@ impl Round<'_> {
     /// Moves the batches that end after the record number `after` into this node's buffer, for as long as
     /// that has room. Returns whether none is left.
     async fn recover(
-        &self,
+        &mut self,
         (source, buffer): (&Source, &BufferId),
         mut after: u64,
         reached_ms: &mut Millis,
@@ -238,7 +262,8 @@ impl Round<'_> {
         let (linking, mut settled, may_have_it) = (&self.copies.linking, None, after == 0);
         while self.home.has_link_batches(buffer, after) {
             let parts = (linking.clone(), source.clone());
-            if !blocking(move || parts.0.has_room_for(&parts.1)).await {
+            if self.unrecorded.is_some() || !blocking(move || parts.0.has_room_for(&parts.1)).await
+            {
                 return false;
             }
             let batches = self.home.link_batches(buffer, after).await;
@@ -260,14 +285,21 @@ impl Round<'_> {
             }
             let written = recovered.copies.drain(..).map(|batch| (source.link.clone(), batch));
             self.copies.keep_all(Vec::from_iter(written)).await;
-            // Loading the portion again would repeat its messages, so keep trying.
-            while !linking.record_recovered(source, &recovered, may_have_it).await {
-                tokio::time::sleep(PAUSE).await;
-            }
-            // A batch between these can have arrived since, so release only what was loaded.
-            self.home.release_listed_link_batches(buffer, &ends);
             (after, *reached_ms) = (last, recovered.newest_ms().max(*reached_ms));
+            let (source, buffer) = (source.clone(), buffer.clone());
+            self.record(Stored { source, buffer, ends, recovered, may_have_it }).await;
         }
-        true
+        self.unrecorded.is_none()
+    }
+
+    /// Records a portion in Raft and releases its batches, or keeps it for the next round.
+    async fn record(&mut self, stored: Stored) {
+        let Stored { source, buffer, ends, recovered, may_have_it } = &stored;
+        if self.copies.linking.record_recovered(source, recovered, *may_have_it).await {
+            // A batch between these can have arrived since, so release only what was loaded.
+            self.home.release_listed_link_batches(buffer, ends);
+        } else {
+            self.unrecorded = Some(stored);
+        }
     }
 }

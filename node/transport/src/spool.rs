@@ -50,7 +50,9 @@ impl PeerSpool {
         let mut spool = Self { dir, fsync, files: None, records: VecDeque::new() };
         // Key by sequence number: an interrupted compaction leaves duplicates, out of order.
         let (mut found, mut done) = (BTreeMap::new(), 0);
-        if spool.dir.exists() {
+        // A full disk can leave the folder empty, and a first file would need space.
+        let is_empty = std::fs::read_dir(&spool.dir).is_ok_and(|mut it| it.next().is_none());
+        if spool.dir.exists() && !is_empty {
             spool.files = Some(Spool::open(&spool.dir, fsync, |replayed| match replayed {
                 Replayed::Message(record, bytes) => {
                     if let Ok((Frame::Items { stream, items }, _)) = Frame::decode(&bytes.into()) {

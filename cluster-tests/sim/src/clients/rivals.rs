@@ -9,9 +9,8 @@ use spanmq_test_client::{Packet, Version, publish};
 use tokio::time::{sleep, timeout};
 
 use super::connection::{Client, Connection};
-use crate::history::Payload;
+use crate::history::{Payload, RIVAL_TOPICS};
 
-pub(crate) const TOPICS: &str = "dev/rivals/";
 /// Writes of different clients are in order if they are this far apart.
 const PAUSE: Duration = Duration::from_millis(900);
 const APART_MAX_MS: u64 = 30;
@@ -32,7 +31,7 @@ pub(super) async fn run(clients: [Client; 2]) {
             continue;
         }
         join_all(rivals.iter_mut().map(Rival::connect)).await;
-        let topic = format!("{TOPICS}{series}");
+        let topic = format!("{RIVAL_TOPICS}{series}");
         let writes =
             rivals.iter_mut().zip(2 * round..).map(|(it, number)| it.write(&topic, number));
         let answers = join_all(writes).await;

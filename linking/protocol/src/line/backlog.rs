@@ -32,6 +32,8 @@ pub enum Sending {
 #[derive(Debug, Clone, Copy)]
 pub struct BacklogSample {
     pub sending: Sending,
+    /// Whether all messages wait for the earlier ones of another node.
+    pub is_held: bool,
     pub messages: u64,
     pub bytes: u64,
     pub oldest_age: Duration,
@@ -109,6 +111,7 @@ fn explain(sample: &BacklogSample, is_stalled: bool) -> String {
         Sending::Down => "the link is down",
         Sending::Paused => "the link is paused",
         Sending::OutOfVolume => "the link has used up its data volume (cap.volume)",
+        Sending::Up if sample.is_held => "they wait for the earlier messages of another node",
         Sending::Up if is_stalled => "the remote accepts no messages",
         Sending::Up if is_capped => "the link is sending at its rate limit (cap.rate)",
         Sending::Up if is_saturated => "the line is saturated",
@@ -153,6 +156,7 @@ mod tests {
         let (start, mut backlog) = (Instant::now(), Backlog::default());
         let look = |second| {
             let mut sample = BacklogSample {
+                is_held: false,
                 sending: Sending::Up,
                 messages: 900,
                 bytes: 900_000,

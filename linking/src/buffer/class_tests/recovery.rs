@@ -137,3 +137,29 @@ fn recovery_pauses_while_its_log_is_full_also_after_a_restart() {
     assert_eq!(rig.send(10).len(), 4);
     assert!(rig.buffer.has_room_for(&(7, None)));
 }
+
+#[test]
+fn dropping_held_messages_is_no_progress() {
+    let mut rig = Rig::with(config(json!([]), json!({ "disk_max_bytes": "1KB" })));
+    rig.hold(0, false);
+    let message = format!("x={}", "a".repeat(300));
+    rig.add(&[&message]);
+    let (_, before) = rig.buffer.front("default");
+    (0..10).for_each(|_| drop(rig.add(&[&message])));
+    assert_eq!(rig.buffer.front("default").1, before);
+    rig.buffer.holding(Vec::new());
+    assert_ne!(rig.buffer.front("default").1, before);
+    assert!(rig.send(20).len() < 11);
+}
+
+#[test]
+fn held_log_from_before_a_restart_leaves_room_for_the_backlog_that_it_waits_for() {
+    let (mut lost, mut rig) =
+        (plain(), Rig::with(config(json!([]), json!({ "disk_max_bytes": "1KB" }))));
+    lost.add(&[format!("x={}", "a".repeat(2_000))]);
+    rig.adopt(lost.copies);
+    rig.restart();
+    assert!(!rig.buffer.has_room_for(&(8, None)));
+    rig.hold(0, false);
+    assert!(rig.buffer.has_room_for(&(8, None)));
+}

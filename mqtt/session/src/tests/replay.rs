@@ -80,9 +80,7 @@ fn reused_packet_id_without_dup_gets_a_new_message_id() {
 // [MQTT-4.3.3-9]
 #[test]
 fn packet_id_of_a_refused_publish_is_free_for_another_message_even_with_dup() {
-    let id = |number: u64, checksum: u64| {
-        MessageId(u128::from(MessageId::HAS_CHECKSUM | number << 16 | checksum).to_be_bytes())
-    };
+    let id = |number: u128, checksum| MessageId(number.to_be_bytes()).with_checksum(checksum);
     for (checksum, is_repeat) in [(5, true), (6, false)] {
         let mut rig = Rig::persistent();
         let flow = rig.route(7, QOS2);

@@ -131,7 +131,7 @@ fn begin_routing(
     let Some(flow) = flow.filter(|flow| flow.qos == QoS::ExactlyOnce) else {
         return Begun { message: cx.worker.ids.next(), repeated: false, noted: false };
     };
-    let message = cx.worker.ids.next_for(topic, packet.payload);
+    let message = cx.worker.ids.next().with_checksum(packet.checksum(topic));
     let begun =
         cx.slot.session.begin_routing(flow, packet.dup, message, &mut cx.worker.scratch.ops);
     cx.journal();

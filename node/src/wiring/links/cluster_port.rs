@@ -71,6 +71,10 @@ impl Cluster for ClusterPort {
         self.raft.date_ms()
     }
 
+    fn has_lease(&self) -> bool {
+        self.raft.lease_held()
+    }
+
     fn is_current(&self) -> bool {
         self.raft.lease_held() && !self.raft.is_behind()
     }
