@@ -340,7 +340,7 @@ fn link_that_waits_for_a_stopped_node_names_that_node() -> Result<()> {
     publish_through_two_nodes(&mut site, false)?;
     site.nodes[0].kill();
     line.heal();
-    let cause = format!("they wait for the earlier messages of {}", site.nodes[0].name);
+    let cause = format!("they wait for the earlier messages of {}", site.nodes[0].options.name);
     link_becomes(&site, HUB, |it| it.to_string().contains(&cause)).map(drop)
 }
 

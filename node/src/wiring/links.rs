@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster_port;
 pub(crate) mod durable;
+mod leader;
 pub(crate) mod list;
 mod meter;
 pub(crate) mod owners;
@@ -10,7 +11,6 @@ pub(crate) mod policy;
 pub(crate) mod records;
 mod retained_sync;
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,10 +20,9 @@ use parking_lot::Mutex;
 use spanmq_clock::Instant;
 use spanmq_link_protocol::binding::ClientIdentity;
 use spanmq_link_protocol::control::CONTROL_OFFER;
-use spanmq_link_protocol::expiry::StoredActor;
 use spanmq_link_protocol::forward::PING_OFFER;
 use spanmq_link_protocol::hub::HUB_OFFER;
-use spanmq_link_protocol::ids::{PROBE_ACTOR, is_forwarder};
+use spanmq_link_protocol::ids::is_forwarder;
 use spanmq_link_protocol::message::{
     BUNDLE_OFFER, CODES, COMPACT_OFFER, MessageRecord, RECEIVE_MAXIMUM,
 };
@@ -32,11 +31,10 @@ use spanmq_link_protocol::retained::digest::DIGEST_OFFER;
 use spanmq_link_protocol::retained::{READER_SUFFIX, initial};
 use spanmq_link_protocol::skew::TIME_PROPERTY;
 use spanmq_link_protocol::topics::site_of;
-use spanmq_link_protocol::upstream::ActorKey;
 use spanmq_linking::ports::DurableSubscription;
 use spanmq_linking::ports::{
-    self, BoxFuture, InterestEvent, InterestStream, Leader, Learnt, LocalInterest, LocalPublish,
-    NoQuorum, OnOutcomes,
+    self, BoxFuture, InterestEvent, InterestStream, Learnt, LocalInterest, LocalPublish, NoQuorum,
+    OnOutcomes,
 };
 use spanmq_linking::{ControlPublish, ControlReply, InboundClient, Linking, Outbound};
 use spanmq_mqtt::BrokerHandle;
@@ -434,72 +432,5 @@ impl Learnt for LinkingPorts {
             // stored anyway, and the remote no longer delays its client's SUBACK for them by then.
             let _ = tokio::time::timeout(VISIBLE_LIMIT, raft.routes_visible()).await;
         })
-    }
-}
-
-impl Leader for LinkingPorts {
-    fn leading(&self) -> bool {
-        self.raft.is_leader()
-    }
-
-    fn stored_actors(&self) -> Vec<StoredActor> {
-        let state = self.raft.state();
-        let actors = |(cluster, peer): (&Arc<str>, &Arc<spanmq_state::RemoteCluster>)| {
-            let stored = peer.actors().map(|(name, actor)| StoredActor {
-                actor: ActorKey { cluster: cluster.to_string(), actor: name.to_string() },
-                incarnation: actor.incarnation,
-                sweeping: actor.stale_routes > 0,
-                seen_ms: actor.last_seen_ms,
-            });
-            stored.collect::<Vec<_>>()
-        };
-        state.remotes().peers().flat_map(actors).collect()
-    }
-
-    fn is_stored(&self, actor: &ActorKey, incarnation: u64) -> bool {
-        let state = self.raft.state();
-        let peer = state.remotes().peer(&actor.cluster);
-        let mut actors = peer.into_iter().flat_map(|peer| peer.actors());
-        actors.any(|(name, known)| **name == *actor.actor && known.incarnation == incarnation)
-    }
-
-    fn active_alarms(&self) -> BTreeMap<String, String> {
-        let (state, me) = (self.raft.state(), self.raft.id());
-        let ours = state
-            .alarms()
-            .standing()
-            .filter(|alarm| alarm.node == me && alarm.name.starts_with("cluster_link"));
-        ours.map(|alarm| (alarm.name.to_string(), alarm.details.to_string())).collect()
-    }
-
-    fn holder(&self, remote: &str) -> Option<Arc<str>> {
-        self.raft.state().remotes().peer(remote)?.holder().cloned()
-    }
-
-    fn has_link(&self, name: &str) -> bool {
-        self.raft.state().links().get(name).is_some()
-    }
-
-    fn holder_now(&self, remote: &str) -> Option<Option<Arc<str>>> {
-        let state = self.raft.try_state()?;
-        Some(state.remotes().peer(remote).and_then(|peer| peer.holder().cloned()))
-    }
-
-    fn is_heard(&self, remote: &str) -> bool {
-        self.raft.state().remotes().peer(remote).is_some_and(|peer| peer.is_alive())
-    }
-
-    fn remote_nodes(&self, remote: &str) -> usize {
-        let state = self.raft.state();
-        let actors = state.remotes().peer(remote).into_iter().flat_map(|peer| peer.actors());
-        // Count only remote actors with a node name (`NAME@HOST`), which leaves out EMQX's extra
-        // actor for persistent sessions. Also skip the actors of link tests.
-        actors.filter(|(name, _)| name.contains('@') && !name.starts_with(PROBE_ACTOR)).count()
-    }
-
-    fn held_remotes(&self) -> Vec<String> {
-        let state = self.raft.state();
-        let held = state.remotes().peers().filter(|(_, peer)| peer.held_since_ms().is_some());
-        held.map(|(name, _)| name.to_string()).collect()
     }
 }
