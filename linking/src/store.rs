@@ -11,9 +11,11 @@ use spanmq_clock::expiry_clock_ms;
 use spanmq_host::Simulator;
 use spanmq_link_protocol::config::{DispatchStrategy, LinkConfig};
 use spanmq_link_protocol::crossing;
+use spanmq_link_protocol::forward::ForwardCounters;
 use spanmq_link_protocol::hub::SiteDemand;
 use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::{MessageRecord, Qos};
+use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_queue::IdFlag;
 use spanmq_queue::{NO_SPACE, Outcome, REJECTED, lane_of};
 use spanmq_supervisor::Critical;
@@ -292,6 +294,18 @@ fn refuse(link: &Arc<str>, batch: &[Outbound], kept: &mut [Outcome]) {
     }
 }
 
+/// Counts the messages for a link without a buffer that no publisher sends again.
+fn count_lost(state: &LinkState, link: &Arc<str>, batch: &[Outbound]) {
+    let records = batch.iter().filter(|it| it.links.contains(link)).map(|it| &it.record);
+    let lost = records.filter(|it| it.qos == Qos::AtMostOnce || IdFlag::Will.is_set(&it.id));
+    if let count @ 1.. = lost.count() as u64 {
+        state.status.matched.fetch_add(count, Ordering::Relaxed);
+        let counters = ForwardCounters { failed: count, ..ForwardCounters::default() };
+        state.status.counted(0, &counters, &mut ForwardCounters::default());
+        state.status.failed(ReasonWord::BufferUnusable.as_str(), count);
+    }
+}
+
 /// Encodes the batch's messages for one link, and appends them to its buffer in one call.
 fn append(
     state: &LinkState,
@@ -307,6 +321,7 @@ fn append(
             // Refuse the messages, because the link is enabled but its buffer is not open to store
             // them.
             refuse(link, batch, kept);
+            count_lost(state, link, batch);
         }
         return;
     };

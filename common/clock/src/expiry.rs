@@ -31,6 +31,9 @@ pub(crate) struct Clock {
     /// The clock's value minus the milliseconds since the boot.
     base_ms: LazyLock<AtomicI64>,
     ahead_ms: AtomicI64,
+    /// The sum of the sudden decreases of `ahead_ms`, and the time of the last one.
+    caught_up_ms: AtomicU64,
+    caught_up_at_ms: AtomicU64,
     /// A copy of [`Steps::affects_until_ms`], which spares recent times the lock.
     affects_until_ms: AtomicU64,
     state: Mutex<State>,
@@ -41,6 +44,8 @@ impl Clock {
         Self {
             base_ms: LazyLock::new(|| base_for(wall_ms()).into()),
             ahead_ms: AtomicI64::new(0),
+            caught_up_ms: AtomicU64::new(0),
+            caught_up_at_ms: AtomicU64::new(0),
             affects_until_ms: AtomicU64::new(0),
             state: Mutex::new(State { steps: Steps::NONE, followed_at_ms: None, is_new: false }),
         }
@@ -81,6 +86,17 @@ pub fn expiry_clock_ms_at(now: Instant) -> u64 {
 #[must_use]
 pub fn ahead_ms() -> i64 {
     clock().ahead_ms.load(Relaxed)
+}
+
+/// An upper bound of how far the leader's wall clock has jumped towards the expiry clock since `start_ms`.
+#[must_use]
+pub fn caught_up_ms(start_ms: u64) -> u64 {
+    let clock = clock();
+    if start_ms <= clock.caught_up_at_ms.load(Relaxed) {
+        clock.caught_up_ms.load(Relaxed)
+    } else {
+        0
+    }
 }
 
 /// The leader's wall clock: the time to tell other systems.
@@ -152,8 +168,11 @@ pub fn follow(date_ms: u64, leader_ms: u64, is_leader: bool) -> Option<u64> {
     let ahead_ms = new_ms.cast_signed() - leader_ms.cast_signed();
     clock().affects_until_ms.store(state.steps.affects_until_ms(), Relaxed);
     clock().base_ms.store(new_ms.cast_signed() - since_boot_ms.cast_signed(), Relaxed);
-    clock()
-        .ahead_ms
-        .store(if ahead_ms.unsigned_abs() > STEP_MIN_MS { ahead_ms } else { 0 }, Relaxed);
+    let ahead_ms = if ahead_ms.unsigned_abs() > STEP_MIN_MS { ahead_ms } else { 0 };
+    let fall_ms = clock().ahead_ms.swap(ahead_ms, Relaxed) - ahead_ms;
+    if fall_ms > STEP_MIN_MS.cast_signed() {
+        clock().caught_up_ms.fetch_add(fall_ms.cast_unsigned(), Relaxed);
+        clock().caught_up_at_ms.store(new_ms, Relaxed);
+    }
     step_ms
 }

@@ -1,7 +1,7 @@
 //! Converts the times of a message between this cluster's expiry clock and the time outside it
 //! (decision 68). With a clock that has never been wrong, nothing changes.
 
-use spanmq_clock::{STEP_MIN_MS, ahead_ms, corrected_ms, expiry_clock_ms, shift_ms};
+use spanmq_clock::{STEP_MIN_MS, ahead_ms, caught_up_ms, corrected_ms, expiry_clock_ms, shift_ms};
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::crossing::Trail;
 use spanmq_link_protocol::forward::Item;
@@ -56,7 +56,8 @@ fn convert(link: &LinkConfig, record: &mut MessageRecord, ahead_ms: i64, remote_
 /// The remote knows this cluster's time only from when it connected, so a step forwards since then
 /// does not count towards the age of a message.
 pub(crate) fn incoming(records: &mut [MessageRecord], connected_at_ms: u64) {
-    let (ahead_ms, stepped_ms) = (ahead_ms(), shift_ms(connected_at_ms));
+    let (ahead_ms, stepped_ms) =
+        (ahead_ms(), shift_ms(connected_at_ms) + caught_up_ms(connected_at_ms));
     if ahead_ms == 0 && stepped_ms == 0 {
         return;
     }

@@ -8,7 +8,7 @@ use spanmq_host::blocking;
 use spanmq_linking::{BufferCopies, BufferProgress, CopiedBatch, Linking};
 use spanmq_mqtt::{BufferId, LinkBatch};
 use spanmq_segment::Room;
-use spanmq_state::{Command, Home};
+use spanmq_state::{Command, Home, NodeId};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
@@ -73,10 +73,25 @@ impl Homes {
     /// The commands that make later messages wait for the link backlogs of the primary of `home`, which
     /// this node is about to replace.
     pub(super) fn failover_marks(&self, home: &Home) -> Vec<Command> {
+        if home.server == self.raft.id() { Vec::new() } else { self.marks_of_all_links(home) }
+    }
+
+    /// Makes later messages wait for this node's link backlogs, before it hands over the home `id`.
+    pub(super) async fn mark_link_backlogs(&self, id: NodeId) {
+        if !self.launcher.links.mark_backlogs().await {
+            // A restarted node can hand a home over before it knows what its buffers hold.
+            let marks = self.router.register(id).map(|home| self.marks_of_all_links(&home));
+            for commands in spanmq_state::portions(marks.unwrap_or_default()) {
+                let _ = self.raft.propose(commands).await;
+            }
+        }
+    }
+
+    fn marks_of_all_links(&self, home: &Home) -> Vec<Command> {
         let (date_ms, state) = (self.raft.date_ms(), self.raft.state().clone());
         let has_sessions = state.sessions().persistent_by_home().get(&home.id) > Some(&0);
         let is_awaited = has_sessions || spanmq_linking::has_marks(&state, home.server);
-        if home.server == self.raft.id() || !is_awaited {
+        if !is_awaited {
             return Vec::new();
         }
         // Read the links from the state, because a starting node takes homes over before it runs links.

@@ -184,7 +184,7 @@ impl HomeRole {
         }
         served.home.release(moving.map(|_| FLUSH_LIMIT)).await;
         if let Some(serving) = moving {
-            tokio::join!(serving.flush(), homes.launcher.links.mark_backlogs());
+            tokio::join!(serving.flush(), homes.mark_link_backlogs(self.id));
             // The fence closes the wires, and their unanswered messages are then sent again.
             let _ = tokio::time::timeout(FLUSH_LIMIT, served.home.send_answers()).await;
         }

@@ -125,11 +125,13 @@ impl LinkPort {
         self.is_open.store(true, Ordering::Release);
     }
 
-    /// Makes the other nodes wait for this node's link backlogs, in a planned move.
-    pub(crate) async fn mark_backlogs(&self) {
-        if let Some(linking) = self.linking.get() {
-            linking.mark_backlogs().await;
-        }
+    /// Makes the other nodes wait for this node's link backlogs, in a planned move. Returns false if
+    /// the buffers are not open yet.
+    pub(crate) async fn mark_backlogs(&self) -> bool {
+        let linking = self.linking.get().filter(|_| self.is_open.load(Ordering::Acquire));
+        let Some(linking) = linking else { return false };
+        linking.mark_backlogs().await;
+        true
     }
 
     /// Makes new messages wait for the backlogs that are marked now. Call it before a home is served.

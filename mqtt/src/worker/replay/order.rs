@@ -156,9 +156,9 @@ impl RecentValues {
         pending_ms.is_some()
     }
 
-    /// Ends the wait of all topics for their newest value to arrive live.
+    /// Ends the wait of all topics for their newest value to arrive live, or to be stored.
     pub(super) fn make_doubts_due(&mut self, now: Instant) {
-        self.doubts.values_mut().for_each(|doubt| doubt.due = now);
+        self.doubts.values_mut().for_each(|doubt| (doubt.due, doubt.awaited) = (now, None));
     }
 
     /// Takes the topics that are due for a comparison with the store, each with its last delivery.
