@@ -16,8 +16,9 @@ use spanmq_state::{Command, Millis, NodeId, State};
 use crate::buffer::Hold;
 
 const PREFIX: &str = "links.backlog/";
-/// The setting that keeps the time of the newest mark after its removal.
-const NEWEST: &str = "links.newest_mark";
+/// Followed by the time of the newest mark, which this keeps after the mark's removal. The time is in the
+/// key, so that a concurrent proposal cannot replace it with an earlier one.
+const NEWEST: &str = "links.newest_mark/";
 /// The least by which a new mark is later than the newest. Messages take one millisecond of that, and each
 /// recovery of a part of their log takes another.
 const GAP_MS: Millis = 8;
@@ -59,12 +60,14 @@ impl Mark {
     }
 
     /// The commands that set new marks.
-    pub(crate) fn set_new(marks: &[Self]) -> Vec<Command> {
-        let newest = marks.iter().map(|it| it.until_ms).max().map(|ms| {
-            let (key, value) = (NEWEST.into(), Some(ms.to_string().into()));
+    pub(crate) fn set_new(state: &State, marks: &[Self]) -> Vec<Command> {
+        let Some(new_ms) = marks.iter().map(|it| it.until_ms).max() else { return Vec::new() };
+        let earlier = kept_ms(state).filter(|ms| *ms < new_ms).map(|ms| (ms, None));
+        let kept = [(new_ms, Some("kept".into()))].into_iter().chain(earlier).map(|(ms, value)| {
+            let key = format!("{NEWEST}{ms}").into();
             Command::Cluster(ClusterCommand::PutSetting { key, value })
         });
-        newest.into_iter().chain(marks.iter().map(Self::set)).collect()
+        kept.chain(marks.iter().map(Self::set)).collect()
     }
 
     /// Whether the backlog is recovered from its copies as soon as its node is down. After a planned
@@ -95,9 +98,13 @@ impl Mark {
     }
 }
 
+fn kept_ms(state: &State) -> impl Iterator<Item = Millis> {
+    let all = state.cluster().settings_below(NEWEST);
+    all.filter_map(|(key, _)| key.strip_prefix(NEWEST)?.parse().ok())
+}
+
 fn newest_ms(state: &State) -> Millis {
-    let kept = state.cluster().setting(NEWEST).and_then(|it| it.value.parse().ok());
-    Mark::all(state).map(|it| it.until_ms).chain(kept).max().unwrap_or(0)
+    Mark::all(state).map(|it| it.until_ms).chain(kept_ms(state)).max().unwrap_or(0)
 }
 
 /// The marks in the replicated state, as this node last read them.
@@ -189,9 +196,15 @@ mod tests {
 
     #[test]
     fn new_mark_is_later_than_a_removed_one_although_the_clock_has_gone_back() {
-        let (mut state, old) = (State::default(), mark(1, 5_000));
-        let commands = [Mark::set_new(std::slice::from_ref(&old)), vec![old.remove()]].concat();
-        state.apply(1, &Batch::new(commands), &mut Changes::default());
+        let mut state = State::default();
+        // Two nodes propose their marks at once.
+        let commands = [mark(1, 5_000), mark(2, 4_000)].map(|old| {
+            [Mark::set_new(&state, std::slice::from_ref(&old)), vec![old.remove()]].concat()
+        });
+        state.apply(1, &Batch::new(commands.concat()), &mut Changes::default());
         assert_eq!([100, 9_000].map(|now_ms| Mark::next_ms(&state, now_ms)), [5_008, 9_000]);
+        let commands = Mark::set_new(&state, &[mark(1, 9_000)]);
+        state.apply(2, &Batch::new(commands), &mut Changes::default());
+        assert_eq!(Vec::from_iter(kept_ms(&state)), [9_000]);
     }
 }

@@ -126,7 +126,9 @@ impl Exemption {
                 "A QoS 1 message that is unconfirmed when a home moves or a disk fails is sent again"
             }
             Self::FullQueue => "A full queue or link buffer drops messages, and counts them",
-            Self::DroppedReturns => "can still arrive after a crash, behind newer ones",
+            Self::DroppedReturns => {
+                "can still arrive after a crash or a failover, behind newer ones"
+            }
             Self::LinkAtLeastOnce => {
                 "Messages in flight can be duplicated when a connection breaks"
             }

@@ -38,7 +38,7 @@ pub(crate) struct Node {
     shared: Rc<Shared>,
     /// What the earlier runs have counted.
     dropped: Dropped,
-    /// The logs as the last clean stop has left them.
+    /// The logs as the last stop, which syncs them, has left them.
     pub(crate) synced: files::Sizes,
 }
 
@@ -121,13 +121,14 @@ impl Node {
     /// Ends the node at once. Its next run gets the files as they are now, without what the
     /// destructors of this one write.
     pub(crate) fn kill(&mut self, sim: &mut Sim<'_>) -> io::Result<()> {
+        let was_stopping = self.is_stopping();
         if self.shared.inputs.take().is_none() {
             return Ok(());
         }
         let old = self.data();
         self.run += 1;
         files::copy(&old, &self.data())?;
-        if self.has_exited() {
+        if was_stopping || self.has_exited() {
             self.synced = files::newest_files(&old)?;
         }
         self.dropped = self.dropped();

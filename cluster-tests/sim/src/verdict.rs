@@ -400,6 +400,7 @@ impl Judge<'_> {
     ) -> Option<Exemption> {
         let ((origin, qos, _), plan) = (PUBLISHERS[usize::from(publisher)], self.plan);
         let crosses = origin != receiver.cluster;
+        let is_resent = sent.connections.0 != sent.connections.1;
         let is_queued_in_a =
             receiver.cluster == Cluster::A || origin == Cluster::A && plan.is(LinkKind::Site);
         let may_be_disabled = crosses && origin == Cluster::B && plan.is(LinkKind::Cluster);
@@ -418,9 +419,7 @@ impl Judge<'_> {
             Some(Exemption::LateQueueAfterAdoption)
         } else if crosses && qos == 0 && plan.machines(receiver.cluster).len() > 1 {
             Some(Exemption::LinkQos0Order)
-        } else if (crosses || sent.connections.0 != sent.connections.1)
-            && self.dropped.by_queues > 0
-        {
+        } else if (crosses || is_resent) && self.dropped.by_queues > 0 {
             // A queue may have dropped the message, which the link or its publisher has sent twice.
             Some(Exemption::FullQueue)
         } else if crosses && is_refused {
@@ -428,7 +427,10 @@ impl Judge<'_> {
         } else if may_be_disabled && has_met(|it| it == Fault::DisableHalf) {
             // The message was in flight, and nobody sends it again ahead of the later ones.
             Some(Exemption::LinkDisabled)
-        } else if crosses && self.dropped.by_links > 0 && has_met(Fault::ends_process) {
+        } else if crosses
+            && self.dropped.by_links > 0
+            && (is_resent || has_met(Fault::ends_process))
+        {
             Some(Exemption::DroppedReturns)
         } else {
             (crosses

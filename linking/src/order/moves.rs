@@ -57,7 +57,7 @@ impl Linking {
             let mark = |class| Mark { link: link.clone(), class, node, until_ms, cause };
             marks.extend(buffer.lock().waiting_classes().map(mark));
         }
-        propose(&self.common, Mark::set_new(&marks)).await;
+        propose(&self.common, ports.cluster.get(|it| Mark::set_new(it, &marks))).await;
     }
 
     /// Waits briefly until this node has sent its marked messages, so that the other nodes need not

@@ -78,7 +78,7 @@ pub fn failover_marks(
             marks.extend(classes.map(mark));
         }
     }
-    Mark::set_new(&marks)
+    Mark::set_new(state, &marks)
 }
 
 /// Whether later messages wait for a backlog of `node`.

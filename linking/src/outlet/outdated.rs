@@ -9,7 +9,7 @@ use spanmq_link_protocol::config::{DEFAULT_CLASS, DispatchStrategy};
 use spanmq_link_protocol::forward::Item;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_queue::IdFlag;
-use spanmq_state::{AHEAD_MAX_MS, Stamp, Writer};
+use spanmq_state::{AHEAD_MAX_MS, Stamp, State, Writer};
 
 use crate::buffer::{SentValue, decode, encode_like};
 use crate::context::LinkContext;
@@ -35,11 +35,16 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
     let stamp = Stamp::new(at_ms, None, record.from.as_str(), &record.payload);
     let newer = newer.filter(|it| it.replaces(&stamp));
     let is_from_here = |it: &Stamp| [0, common.node_id as u32].contains(&it.writer.node);
-    // After a planned move, other nodes hold back what they receive once they have seen its mark. The
-    // clients that have moved come no earlier, and leave no will. The nodes may have stopped waiting for one
-    // that is not current.
+    // After a planned move, other nodes hold back what they receive once they have seen its mark. A
+    // persistent session continues no earlier, and leaves no will. The nodes may have stopped waiting for
+    // one that is not current.
     let is_will = IdFlag::Will.is_set(&record.id);
-    let seen_ms = |it: &Stamp| if it.is_same_client(&stamp) && !is_will { 0 } else { MARK_SEEN_MS };
+    let is_persistent =
+        |it: &State| it.sessions().get(record.from.as_str()).is_some_and(|it| it.persistent);
+    let has_moved = |it: &Stamp| {
+        it.is_same_client(&stamp) && !is_will && common.ports.cluster.get(is_persistent)
+    };
+    let seen_ms = |it: &Stamp| if has_moved(it) { 0 } else { MARK_SEEN_MS };
     let class = link.class_of(&topic).map_or(DEFAULT_CLASS, |class| &class.name);
     if let Some(moved_ms) = common.registry.marks.own(&link.name, class, at_ms)
         && newer.is_none_or(|it| it.at_ms > moved_ms + seen_ms(&it) && !is_from_here(&it))

@@ -58,7 +58,7 @@ pub const SETTINGS: &[(&str, Coverage)] = &[
     ("links.leaving/*", OF_MEMBERS),
     ("links.volume/*", OF_MEMBERS),
     ("links.backlog/*", OF_MEMBERS),
-    ("links.newest_mark", OF_MEMBERS),
+    ("links.newest_mark/*", OF_MEMBERS),
     ("links.recovered/*", OF_MEMBERS),
     ("links.subscribed/*", OF_REMOTES),
     ("links.demand/*", OF_REMOTES),
