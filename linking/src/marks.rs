@@ -141,7 +141,7 @@ impl Marks {
         }
     }
 
-    /// The date of this node's first planned move whose mark covers a message with the date `at_ms`.
+    /// The date of this node's first planned move whose mark covers the logical time `at_ms`.
     pub(crate) fn own(&self, link: &str, class: &str, at_ms: Millis) -> Option<Millis> {
         let by_link = self.by_link.read();
         let marks = by_link.get(link)?[0].iter();

@@ -88,6 +88,9 @@ pub struct Item {
     /// Whether the clock has jumped since the message was buffered.
     #[debug(skip)]
     pub predates_step: bool,
+    /// The time by which the message is compared with the marks of link backlogs.
+    #[debug(skip)]
+    pub order_ms: u64,
 }
 
 impl Item {
@@ -104,6 +107,7 @@ impl Item {
             is_retained: false,
             has_waited: false,
             predates_step: false,
+            order_ms: 0,
         }
     }
 }

@@ -283,6 +283,7 @@ impl LinkBuffer {
                 may_be_overtaken: is_reordered || has_classes && has_waited,
                 is_retained: head.is_retained,
                 has_waited,
+                order_ms: log.order_ms(head),
                 predates_step: spanmq_clock::corrected_ms(head.at_ms) != head.at_ms,
                 ..Item::new(seq, head.qos, payload)
             });

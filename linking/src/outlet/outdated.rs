@@ -46,7 +46,7 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
     };
     let seen_ms = |it: &Stamp| if has_moved(it) { 0 } else { MARK_SEEN_MS };
     let class = link.class_of(&topic).map_or(DEFAULT_CLASS, |class| &class.name);
-    if let Some(moved_ms) = common.registry.marks.own(&link.name, class, at_ms)
+    if let Some(moved_ms) = common.registry.marks.own(&link.name, class, item.order_ms)
         && newer.is_none_or(|it| it.at_ms > moved_ms + seen_ms(&it) && !is_from_here(&it))
         && common.ports.cluster.is_current()
     {
