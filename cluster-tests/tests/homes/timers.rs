@@ -28,7 +28,7 @@ fn break_connection(node: &Node, name: &str, expiry_s: u32, delay_s: u32) -> Res
 /// The nodes are suspended one by one. A follower that renews its lease in between sees a clock step,
 /// which rightly shifts its deadlines. Such a run has not simulated a suspend, and is repeated.
 fn timers_continue(moved_by: fn(&mut Node) -> Result<()>) -> Result<()> {
-    let mut repeats = 0..2;
+    let mut repeats = 0..8;
     loop {
         let mut cluster = Cluster::start("timers", 3)?;
         let result = check_timers(&mut cluster, moved_by);

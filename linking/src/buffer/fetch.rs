@@ -16,7 +16,7 @@ use spanmq_link_protocol::send::{Admission, Answer, Candidate, Hashes, Turn};
 use super::LinkBuffer;
 use super::class::Class;
 use super::log::Log;
-use super::record::{Buffered, is_late};
+use super::record::{Buffered, Head, is_late};
 
 /// Maximum number of bytes that a connection takes from the buffer at once. It is small because
 /// these messages stay in memory for as long as the remote takes to read them.
@@ -93,6 +93,12 @@ impl Fetch {
         self.held_priority = self.held_priority.max(is_behind_mark.then_some(priority));
         is_behind_mark || is_backlog && self.held_priority > Some(priority)
     }
+}
+
+/// Each log has lanes of its own.
+fn candidate(seq: u64, head: Head, log: &Log) -> Candidate {
+    let lane = head.lane.wrapping_add(log.id.into());
+    Candidate { seq, lane, is_qos0: head.qos == Qos::AtMostOnce }
 }
 
 impl LinkBuffer {
@@ -242,9 +248,9 @@ impl LinkBuffer {
                 return false;
             };
             // Expired messages are never sent, so they must not use up `replay_rate`.
-            let head = entry.head;
+            let (head, order_ms) = (entry.head, log.order_ms(entry.head));
             let is_paced = head.is_late(now_ms) && !head.is_expired(max_age, now_ms);
-            let is_held = fetch.is_held(tag.priority, log.order_ms(head) >= held_from_ms, is_paced);
+            let is_held = fetch.is_held(tag.priority, order_ms >= held_from_ms, is_paced);
             if is_held
                 || fetch.items.len() >= fetch.limits.count
                 || fetch.bytes >= bytes_max
@@ -253,8 +259,7 @@ impl LinkBuffer {
                 fetch.is_waiting = true;
                 return is_held;
             }
-            let lane = head.lane.wrapping_add(log.id.into());
-            let candidate = Candidate { seq, lane, is_qos0: head.qos == Qos::AtMostOnce };
+            let candidate = candidate(seq, head, log);
             let target = || target_of(log, entry, self.target.as_ref());
             let admission = self.engine.admit(&mut fetch.turn, candidate, target);
             let Admission::Send { has_failed } = admission else {
@@ -283,7 +288,7 @@ impl LinkBuffer {
                 may_be_overtaken: is_reordered || has_classes && has_waited,
                 is_retained: head.is_retained,
                 has_waited,
-                order_ms: log.order_ms(head),
+                order_ms,
                 predates_step: spanmq_clock::corrected_ms(head.at_ms) != head.at_ms,
                 ..Item::new(seq, head.qos, payload)
             });
