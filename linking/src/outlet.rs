@@ -74,9 +74,14 @@ impl Outlet {
         }
         let has_values = context.common.ports.cluster.get(|it| !it.retained().is_unused());
         let values = items.iter_mut().filter(|it| it.is_retained || it.has_waited && has_values);
-        let sent = values.filter_map(|it| Some((it.seq, outdated::prepare(context, it, now)?)));
-        let (sent, values) = (Vec::from_iter(sent), &mut self.buffer.lock().sent_values);
-        sent.into_iter().for_each(|(seq, value)| values.sent(now, seq, self.connection(), value));
+        let sent = Vec::from_iter(values.map(|it| (it.seq, outdated::prepare(context, it, now))));
+        let values = &mut self.buffer.lock().sent_values;
+        for (seq, value) in sent {
+            match value {
+                Some(value) => values.sent(now, seq, self.connection(), value),
+                None => values.needs_no_check(seq),
+            }
+        }
     }
 
     /// Passes answers to the send engine, and counts the results. Returns whether there were any, in

@@ -106,6 +106,11 @@ impl SentValues {
         self.sent.insert(sequence, sent);
     }
 
+    /// Forgets the earlier attempts of a message, because newer values now wait for it.
+    pub(crate) fn needs_no_check(&mut self, sequence: u64) {
+        self.sent.remove(&sequence);
+    }
+
     /// Notes that a message waits in the buffer again.
     pub(super) fn put_back(&mut self, sequence: u64) {
         self.sent.get_mut(&sequence).into_iter().for_each(Sent::put_back);

@@ -37,7 +37,7 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
     let is_from_here = |it: &Stamp| [0, common.node_id as u32].contains(&it.writer.node);
     // After a planned move, other nodes hold back what they receive once they have seen its mark. A
     // persistent session continues no earlier, and leaves no will. The nodes may have stopped waiting for
-    // one that is not current.
+    // one without a lease.
     let is_will = IdFlag::Will.is_set(&record.id);
     let is_persistent =
         |it: &State| it.sessions().get(record.from.as_str()).is_some_and(|it| it.persistent);
@@ -48,7 +48,7 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
     let class = link.class_of(&topic).map_or(DEFAULT_CLASS, |class| &class.name);
     if let Some(moved_ms) = common.registry.marks.own(&link.name, class, item.order_ms)
         && newer.is_none_or(|it| it.at_ms > moved_ms + seen_ms(&it) && !is_from_here(&it))
-        && common.ports.cluster.is_current()
+        && common.ports.cluster.has_lease()
     {
         return None;
     }
