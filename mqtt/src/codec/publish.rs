@@ -4,7 +4,6 @@
 //! length, and takes ownership of several small buffers per message. This parser borrows from the
 //! input and checks everything.
 
-use std::hash::Hash as _;
 use std::num::NonZeroU16;
 
 use super::Version;
@@ -26,17 +25,6 @@ pub(crate) struct PublishIn<'a> {
     pub(crate) packet_id: Option<NonZeroU16>,
     pub(crate) properties: PublishProperties<'a>,
     pub(crate) payload: &'a [u8],
-}
-
-impl PublishIn<'_> {
-    /// A checksum of what a retransmission must repeat, which leaves out the topic alias and the expiry.
-    pub(crate) fn checksum(&self, topic: &str) -> u16 {
-        let (mut hasher, it) = (crc32fast::Hasher::new(), &self.properties);
-        (topic, self.payload, self.retain, it.payload_is_utf8).hash(&mut hasher);
-        (it.content_type, it.response_topic, it.correlation_data).hash(&mut hasher);
-        it.user_properties().hash(&mut hasher);
-        hasher.finalize() as u16
-    }
 }
 
 /// The properties of a PUBLISH. User properties stay encoded, as they are mostly forwarded unread.

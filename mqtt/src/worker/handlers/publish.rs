@@ -1,5 +1,6 @@
 //! Checks a client's PUBLISH, and makes the message that the worker then routes.
 
+use std::hash::Hash as _;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
@@ -119,6 +120,15 @@ fn may_publish(cx: &mut SlotCx<'_>, action: Action, topic: &TopicName) -> Result
     allowed
 }
 
+/// A checksum of what a retransmission must repeat, which leaves out the topic alias and the expiry.
+fn checksum(topic: &str, packet: &PublishIn<'_>) -> u16 {
+    let (mut hasher, it) = (crc32fast::Hasher::new(), &packet.properties);
+    (topic, packet.payload, packet.retain, it.payload_is_utf8).hash(&mut hasher);
+    (it.content_type, it.response_topic, it.correlation_data).hash(&mut hasher);
+    it.user_properties().hash(&mut hasher);
+    hasher.finalize() as u16
+}
+
 /// Chooses the ID of a message. That of a QoS 2 publish is journaled, so that a retry after a
 /// crash or a refusal gets the same.
 #[inline(always)] // Keeps the result in registers.
@@ -131,7 +141,7 @@ fn begin_routing(
     let Some(flow) = flow.filter(|flow| flow.qos == QoS::ExactlyOnce) else {
         return Begun { message: cx.worker.ids.next(), repeated: false, noted: false };
     };
-    let message = cx.worker.ids.next().with_checksum(packet.checksum(topic));
+    let message = cx.worker.ids.next().with_checksum(checksum(topic, packet));
     let begun =
         cx.slot.session.begin_routing(flow, packet.dup, message, &mut cx.worker.scratch.ops);
     cx.journal();
