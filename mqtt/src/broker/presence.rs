@@ -87,7 +87,6 @@ impl HomeHandle {
     pub async fn forget_session(&self, client_id: Arc<str>, epoch: Epoch) {
         let home = self.home();
         let _claim = home.clients.claim(client_id.clone()).await;
-        read_rest(home, &client_id, epoch).await;
         forget(home, client_id, epoch).await;
     }
 
@@ -162,6 +161,7 @@ impl HomeHandle {
 
 /// Ends a session if it is older than `epoch`. The caller must hold the lock on the client ID.
 async fn forget(home: &Home, client_id: Arc<str>, epoch: Epoch) {
+    read_rest(home, &client_id, epoch).await;
     home.ask_session(&client_id, move |worker, key| worker.forget_older(key, epoch)).await;
 }
 

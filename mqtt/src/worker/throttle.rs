@@ -67,9 +67,9 @@ impl Slot {
     /// Returns whether it may have unread input. `was_throttled` is the previous answer.
     fn release_input(&mut self, before: Epoch, was_throttled: bool) -> bool {
         let conn = self.conn.as_mut().filter(|_| self.session.meta().epoch < before);
-        let Some(conn) = conn.filter(|it| was_throttled || it.resume.is_some()) else {
-            return false;
-        };
+        // A connection that has used up its rate may not have reached its next PUBLISH yet.
+        let is_throttled = |it: &Conn| it.resume.is_some() || it.ready_at(Instant::now()).is_some();
+        let Some(conn) = conn.filter(|it| was_throttled || is_throttled(it)) else { return false };
         conn.limiter.iter_mut().for_each(|it| it.exempt(REST_BYTES_MAX));
         conn.pacing = None;
         let is_paused = conn.resume.take().is_some() || conn.is_backpressured;
