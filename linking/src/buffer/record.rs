@@ -229,6 +229,18 @@ impl Buffered {
         Some(Self { record: Some(record), ..Self::new(head, bytes) })
     }
 
+    /// The message of `record`, with a logical time of at least `least_ms`.
+    pub(super) fn not_before(least_ms: u64, Append { head, record, .. }: Append) -> Self {
+        if head.order_ms() >= least_ms {
+            return Self::new(head, record);
+        }
+        let (later, mut bytes) =
+            (Head { logical_ms: NonZeroU64::new(least_ms), ..head }, Vec::new());
+        later.write(&mut bytes);
+        bytes.extend_from_slice(&head.payload(record));
+        Self::new(later, bytes.into())
+    }
+
     pub(super) fn new(head: Head, bytes: Bytes) -> Self {
         Self { head, size: bytes.len(), bytes: Some(bytes), record: None, is_parked: false }
     }

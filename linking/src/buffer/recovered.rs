@@ -24,6 +24,8 @@ pub struct Portion {
     pub batches: Vec<(u64, Bytes)>,
     /// The records that are no longer needed, sorted.
     pub settled: Arc<[Range<u64>]>,
+    /// Its messages get at least this logical time, so that they wait for an earlier mark.
+    pub least_ms: u64,
 }
 
 /// Consecutive records of a log that another node has stored or knows to be settled.
@@ -37,9 +39,9 @@ pub(crate) struct Records {
 }
 
 impl Portion {
-    /// A key that sorts the portions of one node by their first messages.
+    /// The logical time and the date of its first message. They sort the portions of one node.
     #[must_use]
-    pub fn place(&self) -> Option<impl Ord + use<>> {
+    pub fn place(&self) -> Option<(u64, u64)> {
         let (end, bytes) = self.batches.first()?.clone();
         let head = copied::decode(end, bytes).1.first()?.head;
         Some((head.order_ms(), head.at_ms))
@@ -55,7 +57,8 @@ impl Portion {
         for (end, bytes) in self.batches {
             let (mut numbers, messages) = copied::decode(end, bytes);
             let mut dates = Vec::from_iter(messages.iter().map(|it| it.head.at_ms));
-            let mut order_ms = messages.iter().map(|it| it.head.order_ms()).max().unwrap_or(0);
+            let mut order_ms =
+                messages.iter().map(|it| it.head.order_ms()).fold(self.least_ms, u64::max);
             if let Some(before) = covered.pop_if(|it| it.numbers.end == numbers.start) {
                 (numbers.start, order_ms) = (before.numbers.start, before.order_ms.max(order_ms));
                 dates.extend([*before.dates_ms.start(), *before.dates_ms.end()]);
@@ -68,7 +71,7 @@ impl Portion {
             }));
             let numbered = (end.saturating_sub(messages.len() as u64)..).zip(messages);
             let waiting = numbered.filter(|(number, _)| !is_settled(*number));
-            entries.extend(waiting.map(|(_, it)| Buffered::new(it.head, it.record)));
+            entries.extend(waiting.map(|(_, it)| Buffered::not_before(self.least_ms, it)));
         }
         (covered, entries)
     }
@@ -106,7 +109,8 @@ impl LinkBuffer {
         copies: &mut Vec<CopiedBatch>,
     ) -> Option<(Vec<Records>, usize)> {
         let ((covered, mut entries), is_on_disk) = (portion.decode(), self.is_on_disk());
-        let (count, place) = (entries.len(), self.log_from(origin));
+        let first_ms = entries.first().map_or(u64::MAX, |it| it.head.order_ms());
+        let (count, place) = (entries.len(), self.log_from(origin, first_ms));
         let class = &mut self.classes[place.0];
         if class.logs[place.1].is_latest() {
             entries.retain_mut(|it| {
@@ -124,11 +128,14 @@ impl LinkBuffer {
         Some((covered, count))
     }
 
-    /// Finds or creates the log for the messages of `origin`.
-    fn log_from(&mut self, origin: &Origin) -> (usize, usize) {
+    /// Finds or creates the log for the messages of `origin` from the logical time `first_ms` on. They
+    /// need another log if the end of their own was recovered first.
+    fn log_from(&mut self, origin: &Origin, first_ms: u64) -> (usize, usize) {
         let class = self.class_named(&class_of(origin.1.as_deref()));
-        let is_it = |log: &Log| log.origin.as_ref() == Some(origin);
-        let log = self.classes[class].logs.iter().position(is_it).unwrap_or_else(|| {
+        let is_it = |log: &Log| {
+            log.origin.as_ref() == Some(origin) && log.front().is_none_or(|it| it.0 <= first_ms)
+        };
+        let log = self.classes[class].logs.iter().rposition(is_it).unwrap_or_else(|| {
             let name = origin.1.as_deref().and_then(LogName::parse);
             self.add_log(class, self.new_name(class, name.is_some_and(|it| it.is_latest), true))
         });

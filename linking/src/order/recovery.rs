@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use spanmq_link_protocol::config::{BufferMode, DEFAULT_CLASS};
+use spanmq_link_protocol::config::{BufferMode, DEFAULT_CLASS, LinkConfig};
 use spanmq_segment::Room;
 use spanmq_state::command::RECOVERY_LEVEL;
 use spanmq_state::{Command, Millis, NodeId, State};
@@ -72,13 +72,17 @@ pub fn failover_marks(
     for LinkEntry { config, .. } in links {
         if config.enable && config.buffer.mode == BufferMode::Disk {
             let link: Arc<str> = config.name.as_str().into();
-            let ordered = config.buffer.classes.iter().filter(|it| it.latest || !it.live_first);
-            let classes = ordered.map(|it| it.name.clone()).chain([DEFAULT_CLASS.into()]);
             let mark = |class| Mark { link: link.clone(), class, node, until_ms, cause };
-            marks.extend(classes.map(mark));
+            marks.extend(ordered_classes(config).map(mark));
         }
     }
     Mark::set_new(state, &marks)
+}
+
+/// The classes of a link that keep their order.
+fn ordered_classes(config: &LinkConfig) -> impl Iterator<Item = Arc<str>> {
+    let ordered = config.buffer.classes.iter().filter(|it| it.latest || !it.live_first);
+    ordered.map(|it| it.name.clone()).chain([DEFAULT_CLASS.into()])
 }
 
 /// Whether later messages wait for a backlog of `node`.
@@ -112,6 +116,23 @@ impl Linking {
         let buffer = self.registry.get(&source.link).and_then(|it| it.buffer.read().clone());
         self.registry.space.room() != Room::Critical
             && buffer.is_some_and(|buffer| buffer.lock().has_room_for(&source.origin()))
+    }
+
+    /// Makes a portion of the lost end of `source` wait for the earlier messages, which its node still has.
+    /// Returns whether their mark was committed.
+    pub async fn mark_rest(&self, source: &Source, portion: &mut Portion) -> bool {
+        let (common, class) = (&self.common, class_of(source.log.as_deref()));
+        let keeps_order = |link: Arc<crate::registry::LinkState>| {
+            ordered_classes(&link.entry.read().config).any(|it| it == class)
+        };
+        let is_needed = self.registry.get(&source.link).is_some_and(keeps_order)
+            && common.ports.cluster.get(|state| state.cluster().features()) >= RECOVERY_LEVEL;
+        let Some((first_ms, _)) = portion.place().filter(|_| is_needed) else { return true };
+        // They count as one millisecond later if the front of their log was recovered too.
+        let (link, node, until_ms) = (source.link.clone(), source.node, first_ms + 1);
+        portion.least_ms = until_ms + 1;
+        let mark = Mark { link, class, node, until_ms, cause: Cause::Aftermath };
+        propose(common, vec![mark.set()]).await
     }
 
     /// Appends a portion of the copies of `source` to this node's buffer. `None` if the caller should

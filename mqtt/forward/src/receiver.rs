@@ -20,7 +20,8 @@ pub struct Received {
     /// Sequence numbers of the items in `deliver` that are retries after a [`BUSY`] refusal, in
     /// order. Some sessions may already have these messages.
     pub again: Vec<u64>,
-    /// Answers to send immediately, for duplicates whose outcome is known.
+    /// Answers to send immediately: for duplicates whose outcome is known, and for items that must wait
+    /// for a refused one.
     pub answers: Vec<RangeOutcome>,
 }
 
@@ -40,14 +41,22 @@ pub struct Receiver {
     /// Delivery states by sequence number. A number below `next` without an entry was accepted
     /// (`Held`); that outcome is not stored because it is by far the most common.
     states: RangeMap<u64, State>,
+    /// Whether a message was refused that the sender may repeat, and no repeat has arrived since.
+    awaits_repeat: bool,
+    is_full: bool,
 }
 
 impl Receiver {
+    /// Says whether the sessions lack disk space. They then refuse for themselves what they cannot store.
+    pub fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full;
+    }
+
     /// Sorts the items of a frame into new ones and duplicates. A different `stream` resets the
     /// receiver: the sender has lost its state, so earlier sequence numbers no longer apply.
     pub fn items(&mut self, stream: u64, mut items: Vec<Item>) -> Received {
         if self.stream != Some(stream) {
-            *self = Self { stream: Some(stream), ..Self::default() };
+            *self = Self { stream: Some(stream), is_full: self.is_full, ..Self::default() };
         }
         let (mut again, mut answers) = (Vec::new(), Vec::new());
         // Record each run of consecutive new items as one range.
@@ -58,6 +67,12 @@ impl Receiver {
             }
             if item.sequence >= self.next {
                 self.next = item.sequences().end;
+                if self.would_overtake(item) {
+                    self.begin(std::mem::replace(&mut new, self.next..self.next));
+                    self.set(item.sequences(), State::Answered(Outcome::Refused(BUSY)));
+                    push_answer(&mut answers, (item.sequences(), Outcome::Refused(BUSY)));
+                    return false;
+                }
                 new = if new.is_empty() { item.sequences() } else { new.start..self.next };
                 return true;
             }
@@ -70,6 +85,7 @@ impl Receiver {
                 Some(State::InProgress) => {}
                 Some(State::Answered(Outcome::Refused(BUSY | NO_SPACE))) => {
                     self.begin(item.sequences());
+                    self.awaits_repeat = false;
                     again.push(item.sequence);
                     return true;
                 }
@@ -82,6 +98,12 @@ impl Receiver {
         Received { deliver: items, again, answers }
     }
 
+    /// Whether a new item may have left before its sender knew of a refusal. If so, it is refused too,
+    /// and the sender repeats both in their order.
+    fn would_overtake(&self, item: &Item) -> bool {
+        self.awaits_repeat && !self.is_full && item.acknowledged && item.plain
+    }
+
     fn begin(&mut self, sequences: Range<u64>) {
         self.set(sequences, State::InProgress);
     }
@@ -90,6 +112,7 @@ impl Receiver {
     /// stream, which needs no answer.
     pub fn done(&mut self, stream: u64, (sequences, outcome): RangeOutcome) -> bool {
         if self.stream == Some(stream) {
+            self.awaits_repeat |= matches!(outcome, Outcome::Refused(BUSY | NO_SPACE));
             self.set(sequences, State::Answered(outcome));
         }
         self.stream == Some(stream)

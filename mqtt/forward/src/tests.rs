@@ -376,6 +376,24 @@ fn message_refused_as_busy_is_redelivered_and_marked_as_a_retry() {
 }
 
 #[test]
+fn messages_in_flight_do_not_overtake_a_refused_one_when_the_disk_has_space_again() {
+    let frame = |sequences: std::ops::Range<u64>| {
+        Vec::from_iter(sequences.map(|sequence| Item { sequence, acknowledged: true, ..item(0) }))
+    };
+    let mut receiver = Receiver::default();
+    receiver.set_full(true);
+    for sequence in [1, 2] {
+        let sequences = sequence..sequence + 1;
+        assert_eq!(receiver.items(9, frame(sequences.clone())).deliver.len(), 1);
+        receiver.done(9, (sequences, Outcome::Refused(spanmq_queue::NO_SPACE)));
+    }
+    receiver.set_full(false);
+    let answers = vec![(3..5, Outcome::Refused(BUSY))];
+    assert_eq!(receiver.items(9, frame(3..5)), Received { answers, ..Received::default() });
+    assert_eq!(receiver.items(9, frame(1..6)).deliver, frame(1..6));
+}
+
+#[test]
 fn message_queued_for_a_whole_tick_no_longer_keeps_its_shared_byte_buffer_alive() {
     let (mut sender, now) = (Sender::<u8>::new(Limits::default(), 1), Instant::now());
     let batch = bytes::Bytes::from(vec![7; 1_000]);

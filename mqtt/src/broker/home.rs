@@ -137,6 +137,12 @@ impl HomeHandle {
         self.home().stop.has_begun()
     }
 
+    /// Whether the home refuses messages for persistent sessions, because its disks are at their reserve.
+    #[must_use]
+    pub fn lacks_space(&self) -> bool {
+        self.home().lacks_space()
+    }
+
     /// Disconnects the home's clients and removes it from the broker. Waits at most `deadline` for each step.
     pub async fn stop(&self, deadline: Duration) {
         self.running.drain(deadline).await;

@@ -175,7 +175,7 @@ impl Round<'_> {
             let batches = batches.into_iter().map(|batch| (batch.end, batch.bytes)).collect();
             placed.push((Portion { batches, ..Portion::default() }.place(), (buffer, after)));
         }
-        placed.sort_by(|a, b| a.0.cmp(&b.0));
+        placed.sort_by_key(|(place, _)| *place);
         placed.into_iter().map(|(_, run)| run).collect()
     }
 
@@ -260,10 +260,13 @@ impl Round<'_> {
         reached_ms: &mut Millis,
     ) -> bool {
         let (linking, mut settled, may_have_it) = (&self.copies.linking, None, after == 0);
+        // The end that another node has lost waits for that node's marks, and those wait for the end of
+        // this recovery. So it must not pause.
+        let is_lost_end = after > 0 && self.node != self.copies.homes.raft.id();
         while self.home.has_link_batches(buffer, after) {
             let parts = (linking.clone(), source.clone());
-            if self.unrecorded.is_some() || !blocking(move || parts.0.has_room_for(&parts.1)).await
-            {
+            let has_room = move || is_lost_end || parts.0.has_room_for(&parts.1);
+            if self.unrecorded.is_some() || !blocking(has_room).await {
                 return false;
             }
             let batches = self.home.link_batches(buffer, after).await;
@@ -273,7 +276,11 @@ impl Round<'_> {
             }
             let ends = Vec::from_iter(batches.iter().map(|batch| batch.end));
             let batches = batches.into_iter().map(|batch| (batch.end, batch.bytes)).collect();
-            let portion = Portion { batches, settled: settled.clone().unwrap_or_default() };
+            let settled = settled.clone().unwrap_or_default();
+            let mut portion = Portion { batches, settled, least_ms: 0 };
+            if is_lost_end && !linking.mark_rest(source, &mut portion).await {
+                return false;
+            }
             let parts = (linking.clone(), source.clone());
             let Some(mut recovered) = blocking(move || parts.0.recover(&parts.1, portion)).await
             else {

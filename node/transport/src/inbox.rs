@@ -131,6 +131,7 @@ pub(super) async fn receive(
     let reading = async {
         while wire.inbound.recv_many(&mut frames, FRAMES_AT_ONCE).await > 0 {
             let lanes = &mut *receiving.inbox.lanes.lock();
+            receiving.inbox.state.lock().receiver.set_full(receiving.home.lacks_space());
             let taken = receiving.inbox.take(frames.drain(..), &answers, &mut all);
             for arrivals in all.drain(..).filter(|it| !it.messages.is_empty()) {
                 if is_peer {

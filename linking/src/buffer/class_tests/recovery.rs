@@ -46,6 +46,29 @@ fn recovered_end_of_a_log_waits_for_the_messages_that_the_log_still_has() {
 }
 
 #[test]
+fn lost_end_of_another_nodes_log_waits_for_its_mark_and_for_a_rest_that_is_recovered_later() {
+    let (mut lost, mut rig, mut third) = (plain(), plain(), plain());
+    lost.logical_ms = 100.try_into().ok();
+    for message in ["x=rest", "x=end"] {
+        lost.add(&[message]);
+    }
+    let CopiedBatch { end, bytes, .. } = lost.copies.remove(1);
+    let portion = Portion { batches: vec![(end, bytes)], least_ms: 102, ..Portion::default() };
+    assert_eq!(
+        rig.buffer.recover(&(7, None), portion, &mut rig.copies).unwrap().0[0].order_ms,
+        102
+    );
+    third.adopt(std::mem::take(&mut rig.copies));
+    for rig in [&mut rig, &mut third] {
+        rig.hold(101, false);
+        assert_eq!(rig.send(10), [""; 0]);
+    }
+    rig.adopt(lost.copies);
+    rig.hold(101, true);
+    assert_eq!([rig.send(10), rig.send(10)], [["x=rest"], ["x=end"]]);
+}
+
+#[test]
 fn mark_holds_messages_by_their_logical_time_also_after_a_restart_or_a_recovery() {
     let (mut rig, mut other) = (plain(), plain());
     for (logical_ms, message) in [(1, "x=before"), (101, "x=after")] {
@@ -81,7 +104,7 @@ fn messages_delivered_behind_a_stuck_one_are_not_recovered() {
     answer(&mut lost.buffer, &sent[1..], Answer::Delivered);
     let CopiedBatch { run, end, bytes, .. } = lost.copies.remove(0);
     let settled = lost.buffer.progress(None, false).settled_in(run).into();
-    let portion = Portion { batches: vec![(end, bytes)], settled };
+    let portion = Portion { batches: vec![(end, bytes)], settled, least_ms: 0 };
     assert_eq!(rig.buffer.recover(&(7, None), portion, &mut rig.copies).unwrap().1, 2);
     assert_eq!(rig.send(10), ["x=stuck", "x=waiting"]);
 }
