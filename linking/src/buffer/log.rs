@@ -64,6 +64,8 @@ pub(super) struct Log {
     copies: Copies,
     /// The log whose recovered messages this one takes, until the buffer is closed.
     pub(super) origin: Option<Origin>,
+    /// Whether it takes the lost end of that log, whose earlier messages may be recovered later.
+    pub(super) has_lost_end: bool,
     /// No message counts as older than this, because another node has recovered and marked earlier ones.
     least_order_ms: u64,
     /// Whether a will waits in memory, because it could not be written.
@@ -115,6 +117,7 @@ impl Log {
             has_moved: false,
             copies: Copies::default(),
             origin: None,
+            has_lost_end: false,
             least_order_ms: 0,
             has_unstored: false,
             marked_at: Instant::now(),

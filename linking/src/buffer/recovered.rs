@@ -24,7 +24,7 @@ pub struct Portion {
     pub batches: Vec<(u64, Bytes)>,
     /// The records that are no longer needed, sorted.
     pub settled: Arc<[Range<u64>]>,
-    /// Its messages get at least this logical time, so that they wait for an earlier mark.
+    /// For the lost end of a log, the least logical time of its messages, so that they wait for a mark.
     pub least_ms: u64,
 }
 
@@ -87,6 +87,7 @@ impl LinkBuffer {
         let name = class_of(origin.1.as_deref());
         let Some(class) = self.classes.iter().find(|it| it.name == name) else { return true };
         let known = class.logs.iter().filter(|log| log.origin.as_ref() == Some(origin));
+        let known = known.filter(|log| !log.has_lost_end);
         // A log from before a restart has forgotten its origin, and may be this one's. If it is held, it may
         // instead wait for the rest of this one.
         let unknown = self.unheld_logs(class).filter(|it| it.is_recovered() && it.origin.is_none());
@@ -108,9 +109,9 @@ impl LinkBuffer {
         portion: Portion,
         copies: &mut Vec<CopiedBatch>,
     ) -> Option<(Vec<Records>, usize)> {
+        let place = self.log_from(origin, portion.least_ms > 0);
         let ((covered, mut entries), is_on_disk) = (portion.decode(), self.is_on_disk());
-        let first_ms = entries.first().map_or(u64::MAX, |it| it.head.order_ms());
-        let (count, place) = (entries.len(), self.log_from(origin, first_ms));
+        let count = entries.len();
         let class = &mut self.classes[place.0];
         if class.logs[place.1].is_latest() {
             entries.retain_mut(|it| {
@@ -128,18 +129,17 @@ impl LinkBuffer {
         Some((covered, count))
     }
 
-    /// Finds or creates the log for the messages of `origin` from the logical time `first_ms` on. They
-    /// need another log if the end of their own was recovered first.
-    fn log_from(&mut self, origin: &Origin, first_ms: u64) -> (usize, usize) {
+    /// Finds or creates the log for the messages of `origin`, or for the end that it has lost.
+    fn log_from(&mut self, origin: &Origin, is_lost_end: bool) -> (usize, usize) {
         let class = self.class_named(&class_of(origin.1.as_deref()));
-        let is_it = |log: &Log| {
-            log.origin.as_ref() == Some(origin) && log.front().is_none_or(|it| it.0 <= first_ms)
-        };
-        let log = self.classes[class].logs.iter().rposition(is_it).unwrap_or_else(|| {
+        let is_it =
+            |log: &Log| log.origin.as_ref() == Some(origin) && log.has_lost_end == is_lost_end;
+        let log = self.classes[class].logs.iter().position(is_it).unwrap_or_else(|| {
             let name = origin.1.as_deref().and_then(LogName::parse);
             self.add_log(class, self.new_name(class, name.is_some_and(|it| it.is_latest), true))
         });
-        self.classes[class].logs[log].origin = Some(origin.clone());
+        let found = &mut self.classes[class].logs[log];
+        (found.origin, found.has_lost_end) = (Some(origin.clone()), is_lost_end);
         (class, log)
     }
 

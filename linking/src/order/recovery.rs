@@ -110,24 +110,29 @@ impl Linking {
         FailureMarks(marks)
     }
 
+    /// Whether the end that the node of `source` has lost must wait for the rest of that log.
+    #[must_use]
+    pub fn orders_lost_end(&self, source: &Source) -> bool {
+        let (common, class) = (&self.common, class_of(source.log.as_deref()));
+        let link = self.registry.get(&source.link).filter(|_| source.node != common.node_id);
+        link.is_some_and(|link| ordered_classes(&link.entry.read().config).any(|it| it == class))
+            && common.ports.cluster.get(|state| state.cluster().features()) >= RECOVERY_LEVEL
+    }
+
     /// Whether [`Self::recover`] would take a portion of `source` now. May block on disk I/O.
     #[must_use]
-    pub fn has_room_for(&self, source: &Source) -> bool {
+    pub fn has_room_for(&self, source: &Source, is_lost_end: bool) -> bool {
         let buffer = self.registry.get(&source.link).and_then(|it| it.buffer.read().clone());
+        // A lost end waits for marks that last until all of it is recovered, so it must not pause.
         self.registry.space.room() != Room::Critical
-            && buffer.is_some_and(|buffer| buffer.lock().has_room_for(&source.origin()))
+            && buffer.is_some_and(|it| is_lost_end || it.lock().has_room_for(&source.origin()))
     }
 
     /// Makes a portion of the lost end of `source` wait for the earlier messages, which its node still has.
     /// Returns whether their mark was committed.
     pub async fn mark_rest(&self, source: &Source, portion: &mut Portion) -> bool {
         let (common, class) = (&self.common, class_of(source.log.as_deref()));
-        let keeps_order = |link: Arc<crate::registry::LinkState>| {
-            ordered_classes(&link.entry.read().config).any(|it| it == class)
-        };
-        let is_needed = self.registry.get(&source.link).is_some_and(keeps_order)
-            && common.ports.cluster.get(|state| state.cluster().features()) >= RECOVERY_LEVEL;
-        let Some((first_ms, _)) = portion.place().filter(|_| is_needed) else { return true };
+        let Some((first_ms, _)) = portion.place() else { return true };
         // They count as one millisecond later if the front of their log was recovered too.
         let (link, node, until_ms) = (source.link.clone(), source.node, first_ms + 1);
         portion.least_ms = until_ms + 1;

@@ -14,6 +14,7 @@ pub mod eviction;
 mod frame;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod overtaking;
 mod receiver;
 mod sender;
 #[cfg(test)]

@@ -2,11 +2,13 @@
 //! answer can be sent again.
 
 use std::ops::Range;
+use std::time::Instant;
 
 use rangemap::RangeMap;
 use spanmq_queue::{BUSY, NO_SPACE, Outcome};
 
 use crate::frame::{Item, RangeOutcome, push_answer};
+use crate::overtaking::Overtaking;
 
 /// Maximum number of sequence number ranges whose delivery state is kept, to answer duplicates. It
 /// exceeds the number of messages that a sender can have in flight (`Limits::items_max`).
@@ -31,6 +33,8 @@ enum State {
     /// Delivery is in progress, and the answer will follow.
     InProgress,
     Answered(Outcome),
+    /// It was refused without being delivered, to keep the order.
+    Deferred,
 }
 
 /// The receiving side of the queue of one peer.
@@ -41,35 +45,35 @@ pub struct Receiver {
     /// Delivery states by sequence number. A number below `next` without an entry was accepted
     /// (`Held`); that outcome is not stored because it is by far the most common.
     states: RangeMap<u64, State>,
-    /// Whether a message was refused that the sender may repeat, and no repeat has arrived since.
-    awaits_repeat: bool,
-    is_full: bool,
+    overtaking: Overtaking,
 }
 
 impl Receiver {
-    /// Says whether the sessions lack disk space. They then refuse for themselves what they cannot store.
+    /// Says whether the sessions lack disk space now.
     pub fn set_full(&mut self, is_full: bool) {
-        self.is_full = is_full;
+        self.overtaking.is_full = is_full;
     }
 
     /// Sorts the items of a frame into new ones and duplicates. A different `stream` resets the
     /// receiver: the sender has lost its state, so earlier sequence numbers no longer apply.
-    pub fn items(&mut self, stream: u64, mut items: Vec<Item>) -> Received {
+    pub fn items(&mut self, now: Instant, stream: u64, mut items: Vec<Item>) -> Received {
         if self.stream != Some(stream) {
-            *self = Self { stream: Some(stream), is_full: self.is_full, ..Self::default() };
+            let is_full = std::mem::take(self).overtaking.is_full;
+            (self.stream, self.overtaking.is_full) = (Some(stream), is_full);
         }
         let (mut again, mut answers) = (Vec::new(), Vec::new());
         // Record each run of consecutive new items as one range.
         let mut new = self.next..self.next;
         items.retain(|item| {
+            self.overtaking.arrived(item);
             if item.sequence != new.end {
                 self.begin(std::mem::replace(&mut new, self.next..self.next));
             }
             if item.sequence >= self.next {
                 self.next = item.sequences().end;
-                if self.would_overtake(item) {
+                if self.overtaking.defers(now, item) {
                     self.begin(std::mem::replace(&mut new, self.next..self.next));
-                    self.set(item.sequences(), State::Answered(Outcome::Refused(BUSY)));
+                    self.set(item.sequences(), State::Deferred);
                     push_answer(&mut answers, (item.sequences(), Outcome::Refused(BUSY)));
                     return false;
                 }
@@ -83,11 +87,15 @@ impl Receiver {
             }
             match self.states.get(&item.sequence).copied() {
                 Some(State::InProgress) => {}
-                Some(State::Answered(Outcome::Refused(BUSY | NO_SPACE))) => {
-                    self.begin(item.sequences());
-                    self.awaits_repeat = false;
-                    again.push(item.sequence);
-                    return true;
+                Some(
+                    state @ (State::Deferred | State::Answered(Outcome::Refused(BUSY | NO_SPACE))),
+                ) => {
+                    if !self.overtaking.defers(now, item) {
+                        self.begin(item.sequences());
+                        again.extend((state != State::Deferred).then_some(item.sequence));
+                        return true;
+                    }
+                    push_answer(&mut answers, (item.sequences(), Outcome::Refused(BUSY)));
                 }
                 Some(State::Answered(it)) => push_answer(&mut answers, (item.sequences(), it)),
                 None => push_answer(&mut answers, (item.sequences(), Outcome::Held)),
@@ -98,21 +106,15 @@ impl Receiver {
         Received { deliver: items, again, answers }
     }
 
-    /// Whether a new item may have left before its sender knew of a refusal. If so, it is refused too,
-    /// and the sender repeats both in their order.
-    fn would_overtake(&self, item: &Item) -> bool {
-        self.awaits_repeat && !self.is_full && item.acknowledged && item.plain
-    }
-
     fn begin(&mut self, sequences: Range<u64>) {
         self.set(sequences, State::InProgress);
     }
 
     /// Records the outcome of delivered messages. Returns false if they belong to an earlier
     /// stream, which needs no answer.
-    pub fn done(&mut self, stream: u64, (sequences, outcome): RangeOutcome) -> bool {
+    pub fn done(&mut self, now: Instant, stream: u64, (sequences, outcome): RangeOutcome) -> bool {
         if self.stream == Some(stream) {
-            self.awaits_repeat |= matches!(outcome, Outcome::Refused(BUSY | NO_SPACE));
+            self.overtaking.answered(now, outcome);
             self.set(sequences, State::Answered(outcome));
         }
         self.stream == Some(stream)

@@ -38,7 +38,9 @@ impl HomeHandle {
         let finished = async {
             // Wait for a CONNECT in progress, which may be the connection to close.
             let claim = home.clients.claim(client_id.clone()).await;
-            read_rest(home, client_id, epoch).await;
+            // Leave time to close a throttled connection that keeps sending.
+            let _ =
+                tokio::time::timeout(EVENT_WAIT_MAX / 2, read_rest(home, client_id, epoch)).await;
             let close = move |worker: &mut Worker, key| {
                 if worker.homes.slot(key).is_some_and(|it| it.conn.is_some()) {
                     worker.forget_older(key, epoch);

@@ -137,10 +137,10 @@ impl HomeHandle {
         self.home().stop.has_begun()
     }
 
-    /// Whether the home refuses messages for persistent sessions, because its disks are at their reserve.
+    /// Whether the home refuses messages for persistent sessions, for lack of disk space.
     #[must_use]
     pub fn lacks_space(&self) -> bool {
-        self.home().lacks_space()
+        self.home().lacks_space() || self.home().store.is_failing()
     }
 
     /// Disconnects the home's clients and removes it from the broker. Waits at most `deadline` for each step.

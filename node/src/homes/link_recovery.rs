@@ -260,12 +260,10 @@ impl Round<'_> {
         reached_ms: &mut Millis,
     ) -> bool {
         let (linking, mut settled, may_have_it) = (&self.copies.linking, None, after == 0);
-        // The end that another node has lost waits for that node's marks, and those wait for the end of
-        // this recovery. So it must not pause.
-        let is_lost_end = after > 0 && self.node != self.copies.homes.raft.id();
+        let is_lost_end = after > 0 && linking.orders_lost_end(source);
         while self.home.has_link_batches(buffer, after) {
             let parts = (linking.clone(), source.clone());
-            let has_room = move || is_lost_end || parts.0.has_room_for(&parts.1);
+            let has_room = move || parts.0.has_room_for(&parts.1, is_lost_end);
             if self.unrecorded.is_some() || !blocking(has_room).await {
                 return false;
             }

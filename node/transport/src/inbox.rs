@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use spanmq_forward::{
@@ -67,7 +68,7 @@ impl Inbox {
             };
             answers.expect(version, stream);
             let state = &mut *self.state.lock();
-            let received = state.receiver.items(stream, items);
+            let received = state.receiver.items(Instant::now(), stream, items);
             if !received.answers.is_empty() {
                 answers.give(stream, &received.answers, Urgency::Now);
             }
@@ -94,9 +95,9 @@ impl Inbox {
     /// wires are needed because the peer may have abandoned the original one, and a message resent
     /// while still being processed gets no outcome of its own.
     fn done(&self, stream: u64, outcomes: &[RangeOutcome], urgency: Urgency) {
-        let state = &mut *self.state.lock();
+        let (state, now) = (&mut *self.state.lock(), Instant::now());
         for answer in outcomes {
-            state.receiver.done(stream, answer.clone());
+            state.receiver.done(now, stream, answer.clone());
         }
         for wire in state.wires.iter().filter_map(Weak::upgrade) {
             wire.give(stream, outcomes, urgency.given(outcomes));

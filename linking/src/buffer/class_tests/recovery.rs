@@ -49,23 +49,23 @@ fn recovered_end_of_a_log_waits_for_the_messages_that_the_log_still_has() {
 fn lost_end_of_another_nodes_log_waits_for_its_mark_and_for_a_rest_that_is_recovered_later() {
     let (mut lost, mut rig, mut third) = (plain(), plain(), plain());
     lost.logical_ms = 100.try_into().ok();
-    for message in ["x=rest", "x=end"] {
+    for message in ["x=front", "x=rest", "x=end"] {
         lost.add(&[message]);
     }
-    let CopiedBatch { end, bytes, .. } = lost.copies.remove(1);
+    let CopiedBatch { end, bytes, .. } = lost.copies.remove(2);
+    rig.adopt(vec![lost.copies.remove(0)]);
+    rig.copies.clear();
     let portion = Portion { batches: vec![(end, bytes)], least_ms: 102, ..Portion::default() };
     assert_eq!(
         rig.buffer.recover(&(7, None), portion, &mut rig.copies).unwrap().0[0].order_ms,
         102
     );
     third.adopt(std::mem::take(&mut rig.copies));
-    for rig in [&mut rig, &mut third] {
-        rig.hold(101, false);
-        assert_eq!(rig.send(10), [""; 0]);
-    }
+    third.hold(101, false);
+    assert_eq!(third.send(10), [""; 0]);
     rig.adopt(lost.copies);
     rig.hold(101, true);
-    assert_eq!([rig.send(10), rig.send(10)], [["x=rest"], ["x=end"]]);
+    assert_eq!([(); 3].map(|()| rig.send(10)), [["x=front"], ["x=rest"], ["x=end"]]);
 }
 
 #[test]

@@ -1,0 +1,55 @@
+//! Messages that are in flight when the receiver's disk has space again.
+
+use std::ops::Range;
+
+use spanmq_queue::NO_SPACE;
+
+use super::*;
+
+fn frame(sequences: Range<u64>) -> Vec<Item> {
+    sequences.map(|sequence| Item { sequence, acknowledged: true, ..item(0) }).collect()
+}
+
+fn deferred(sequences: Range<u64>) -> Received {
+    Received { answers: vec![(sequences, Outcome::Refused(BUSY))], ..Received::default() }
+}
+
+/// Lets a full disk refuse the messages one by one, and then have space again.
+fn refuse(receiver: &mut Receiver, now: Instant, sequences: Range<u64>) {
+    receiver.set_full(true);
+    for one in sequences.map(|sequence| sequence..sequence + 1) {
+        assert_eq!(receiver.items(now, 9, frame(one.clone())).deliver.len(), 1);
+        receiver.done(now, 9, (one, Outcome::Refused(NO_SPACE)));
+    }
+    receiver.set_full(false);
+}
+
+#[test]
+fn new_messages_wait_for_the_repeat_of_a_refused_one() {
+    let (mut receiver, now) = (Receiver::default(), Instant::now());
+    refuse(&mut receiver, now, 1..3);
+    assert_eq!(receiver.items(now, 9, frame(3..5)), deferred(3..5));
+    let resent = receiver.items(now, 9, frame(1..6));
+    assert_eq!((resent.deliver, resent.again), (frame(1..6), vec![1, 2]));
+}
+
+#[test]
+fn rest_of_a_resend_waits_for_a_message_that_was_refused_again() {
+    let (mut receiver, now) = (Receiver::default(), Instant::now());
+    refuse(&mut receiver, now, 1..5);
+    refuse(&mut receiver, now, 1..3);
+    assert_eq!(receiver.items(now, 9, frame(3..5)), deferred(3..5));
+    assert_eq!(receiver.items(now, 9, frame(1..5)).again, [1, 2, 3, 4]);
+}
+
+#[test]
+fn sender_that_repeats_nothing_is_refused_only_until_it_has_paused() {
+    let (mut receiver, now) = (Receiver::default(), Instant::now());
+    refuse(&mut receiver, now, 1..2);
+    assert_eq!(receiver.items(now, 9, frame(2..3)), deferred(2..3));
+    let later = now + Limits::default().pause;
+    assert_eq!(receiver.items(later, 9, frame(3..4)).deliver, frame(3..4));
+    refuse(&mut receiver, later, 4..5);
+    let next_day = later + Duration::from_hours(24);
+    assert_eq!(receiver.items(next_day, 9, frame(5..6)).deliver, frame(5..6));
+}
