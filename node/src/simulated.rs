@@ -39,7 +39,7 @@ impl SimulatedNode {
         let raft = RaftNode::start_here(settings::raft(config)?).await?;
         let messaging = Messaging::new(raft.clone(), Handle::current());
         raft.ready().await.map_err(anyhow::Error::msg)?;
-        watch::persist_clock(clock, supervisor);
+        watch::persist_clock(clock, &raft, supervisor);
         let services =
             Services::start(config, messaging, access, space, Sources::default()).await?;
         let broker = services.port.broker.clone();

@@ -176,7 +176,7 @@ impl Node {
         // Return the memory that loading the state has freed. The allocator would reuse it for the
         // mostly empty buffers of the parts below, and it would stay resident.
         mimalloc::collect(true);
-        watch::persist_clock(clock, &supervisor);
+        watch::persist_clock(clock, &raft, &supervisor);
         let sources = Sources { file: reload.inputs.file.as_deref(), https: https.clone() };
         let space = disk::space(&config);
         let services = Services::start(&config, messaging, access, space, sources).await?;

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use spanmq_config::Config;
 use spanmq_mqtt::KeptClock;
 use spanmq_mqtt::config::MemoryGauge;
+use spanmq_raft::RaftNode;
 use spanmq_supervisor::{Supervisor, restarting};
 
 use crate::process::{machine_memory, needed_memory};
@@ -29,17 +30,18 @@ pub(crate) fn resume_clock(config: &Config) -> KeptClock {
     KeptClock::resume(config.node.data_dir.join("clock"))
 }
 
-/// Keeps saving the expiry clock for the next run.
-pub(crate) fn persist_clock(clock: KeptClock, supervisor: &Supervisor) {
-    let clock = Arc::new(Mutex::new(clock));
+/// Keeps saving the expiry clock for the next run. A step is saved at once, because after a reboot
+/// it would count as the age of all that was stored before it.
+pub(crate) fn persist_clock(clock: KeptClock, raft: &RaftNode, supervisor: &Supervisor) {
+    let (clock, raft) = (Arc::new(Mutex::new(clock)), raft.clone());
     supervisor.spawn("clock", move || {
-        let clock = clock.clone();
+        let (clock, raft) = (clock.clone(), raft.clone());
         async move {
             loop {
                 let clock = clock.clone();
                 // Ignore a panic of the task: it is already logged, and the next iteration retries.
                 let _ = spanmq_host::spawn_blocking(move || clock.lock().note()).await;
-                tokio::time::sleep(CLOCK_PERIOD).await;
+                let _ = tokio::time::timeout(CLOCK_PERIOD, raft.clock_stepped()).await;
             }
         }
     });

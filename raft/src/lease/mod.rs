@@ -94,6 +94,8 @@ pub(crate) struct Leases {
     /// Whether this node asks for no lease, so that nothing waits for it.
     is_given_up: AtomicBool,
     clock: Mutex<Clock>,
+    /// Notified when the expiry clock jumps forwards.
+    pub(crate) clock_stepped: Notify,
     started_at: LeaseTime,
     /// The newest date that this node had stored when it started, if any.
     date_at_start_ms: Option<Millis>,
@@ -120,6 +122,7 @@ impl Leases {
             held,
             is_given_up: AtomicBool::new(false),
             clock: Mutex::new(Clock::new(LeaseTime::now(), spanmq_clock::wall_ms())),
+            clock_stepped: Notify::new(),
             started_at: LeaseTime::now(),
             date_at_start_ms: Some(consensus.replica().newest_date_ms()).filter(|it| *it > 0),
             leader_state: Mutex::new(None),
@@ -175,9 +178,20 @@ impl Leases {
         let now = LeaseTime::now();
         clock.advance_to(now, self.consensus.replica().newest_date_ms());
         clock.lead(now, spanmq_clock::wall_ms());
-        set_expiry_clock(&clock, now, true);
+        self.set_expiry_clock(&clock, now, true);
         clock.heard(now, self.consensus.me(), self.identity.incarnation());
         clock.keep_members(|node| members.contains_key(&node));
+    }
+
+    fn set_expiry_clock(&self, clock: &Clock, now: LeaseTime, is_leader: bool) {
+        if let Some(ms) = spanmq_clock::follow(clock.date_ms(now), clock.wall_ms(now), is_leader) {
+            let seconds = ms / 1_000;
+            tracing::info!(
+                seconds,
+                "the clock has jumped forwards; running deadlines keep their time"
+            );
+            self.clock_stepped.notify_one();
+        }
     }
 
     /// Task that resets the leader's lease state whenever this node gains or loses leadership.
@@ -289,7 +303,7 @@ impl Leases {
             answer.map(|(DatedAnswer { lease, clock }, steps)| {
                 let (mut own, now) = (self.clock.lock(), LeaseTime::now());
                 own.follow(sent, now, clock);
-                set_expiry_clock(&own, now, false);
+                self.set_expiry_clock(&own, now, false);
                 spanmq_clock::adopt(spanmq_clock::Steps::from_numbers(&steps));
                 lease
             })
@@ -388,11 +402,4 @@ impl Leases {
 
 pub(crate) fn lease_request(applied: u64) -> Bytes {
     codec::encode(&LeaseRequest { applied }).into()
-}
-
-fn set_expiry_clock(clock: &Clock, now: LeaseTime, is_leader: bool) {
-    if let Some(ms) = spanmq_clock::follow(clock.date_ms(now), clock.wall_ms(now), is_leader) {
-        let seconds = ms / 1_000;
-        tracing::info!(seconds, "the clock has jumped forwards; running deadlines keep their time");
-    }
 }

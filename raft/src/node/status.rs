@@ -156,6 +156,11 @@ impl RaftNode {
         self.0.core.leases.date_ms()
     }
 
+    /// Completes when the expiry clock has jumped forwards since the previous call. For one caller.
+    pub async fn clock_stepped(&self) {
+        self.0.core.leases.clock_stepped.notified().await;
+    }
+
     /// The date of the last lease that `node` had before it failed; for this node, before it started.
     /// It may be too early after a restart of the whole cluster, and is `None` if nothing was dated
     /// before that.
