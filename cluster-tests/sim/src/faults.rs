@@ -151,8 +151,12 @@ impl World {
         Ok(self.nodes[node].kill(&mut self.sim)?)
     }
 
+    /// Starts a node, unless its whole cluster must stay down: the checks rely on that.
     fn restart(&mut self, node: Machine) {
-        self.nodes[node].start(&mut self.sim, false);
+        let is_remote = self.plan.cluster_of(node) == Cluster::B;
+        if !(is_remote && self.clients.history.borrow().is_remote_down()) {
+            self.nodes[node].start(&mut self.sim, false);
+        }
     }
 
     fn power_off(&mut self, node: Machine) -> anyhow::Result<()> {
