@@ -173,3 +173,30 @@ fn members_that_join_after_a_step_keep_the_deadlines_from_before_it() -> Result<
     ensure!(matches!(message.property(EXPIRY), Some(Property::Four(_, 480..=600))), "{message:?}");
     Ok(())
 }
+
+#[test]
+fn reboot_just_after_a_step_expires_no_queued_message() -> Result<()> {
+    let Some((options, dir)) = with_clock(0)? else { return Ok(()) };
+    let mut cluster = Cluster::start_with("rebooted", 1, &options)?;
+    let (node, keeper) = (&mut cluster.nodes[0], Connect::new("keeper").persistent());
+    let (mut client, _) = Client::connect(node.mqtt_port(), &keeper)?;
+    client.subscribe("alarm", 1)?;
+    client.disconnect()?;
+    let mut sensor = Client::simple(node.mqtt_port(), "sensor")?;
+    let id = sensor.send_publish("alarm", b"on", 1, false, &[Property::Four(EXPIRY, 600)])?;
+    sensor.finish_publish(id, 1)?;
+    clock::set(dir.path(), 900)?;
+    eventually(SETTLE, || {
+        ensure!(node.log().contains("the clock has jumped forwards"));
+        Ok(())
+    })?;
+    // That is much less than the period of the regular checkpoint.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    node.kill();
+    // The checkpoint names the boot in which it was written.
+    let file = node.data_dir().join("clock");
+    std::fs::write(&file, std::fs::read_to_string(&file)?.replacen("1 ", "1 earlier-", 1))?;
+    node.start()?;
+    ensure!(Client::connect(node.mqtt_port(), &keeper)?.0.payload()? == b"on");
+    Ok(())
+}
