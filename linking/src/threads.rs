@@ -3,7 +3,6 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::num::NonZeroUsize;
 
 use actix::{Actor, Addr, Context};
 use spanmq_host::LocalThread;
@@ -36,10 +35,9 @@ pub(crate) struct Threads {
 
 impl Threads {
     pub(crate) fn new(links_0: LocalThread) -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let mut started = vec![Some(links_0)];
         // A seed must give the same run on every machine.
-        started.resize(if spanmq_host::is_simulated() { 2 } else { cores }, None);
+        started.resize(if spanmq_host::is_simulated() { 2 } else { spanmq_host::cores() }, None);
         Self { started, first: HashMap::new() }
     }
 

@@ -50,7 +50,7 @@ impl Default for BrokerConfig {
     fn default() -> Self {
         Self {
             listeners: Vec::new(),
-            workers: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+            workers: spanmq_host::cores(),
             limits: Limits::default(),
             rules: ClientRules::default(),
             connections: ConnectionLimits::default(),

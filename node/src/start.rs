@@ -64,6 +64,7 @@ pub(crate) fn run(
     if let Some(interval) = config.sync_interval.finite() {
         spanmq_segment::sync_in_background(interval)?;
     }
+    spanmq_host::set_memory_limit(watch::memory_limit(&config));
     let runtime = node_runtime()?;
     log.watch(runtime.handle());
     let stop = stop_requests(exit_with_stdin);
@@ -93,7 +94,7 @@ pub(crate) fn run(
 /// The runtime for the node's wiring. Its threads for blocking work are limited, because a busy CPU
 /// otherwise leads to a thread for each job when many homes change their role at once.
 fn node_runtime() -> std::io::Result<tokio::runtime::Runtime> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let cores = spanmq_host::cores();
     spanmq_host::runtime("node", 2).max_blocking_threads(8 + 2 * cores).enable_all().build()
 }
 

@@ -47,13 +47,16 @@ pub(crate) fn persist_clock(clock: KeptClock, raft: &RaftNode, supervisor: &Supe
     });
 }
 
+/// The bytes of memory that this node may use.
+pub(crate) fn memory_limit(config: &Config) -> u64 {
+    config.limits.memory.finite().map(|size| size.0).or_else(machine_memory).unwrap_or(u64::MAX)
+}
+
 /// Monitors memory usage. Above the threshold, publishes and clients without queued messages are
 /// refused until usage is low again.
 pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
-    let limits = &config.limits;
-    let total = limits.memory.finite().map(|size| size.0).or_else(machine_memory);
-    let total = total.unwrap_or(u64::MAX);
-    let mark = total / 100 * u64::from(limits.memory_high_percent);
+    let total = memory_limit(config);
+    let mark = total / 100 * u64::from(config.limits.memory_high_percent);
     gauge.set_limit(total);
     let purge_delay_ms = mimalloc::option_get(mi_option_purge_delay);
     actix_rt::spawn(restarting("memory", move || {

@@ -2,8 +2,8 @@
 //! memory. `spanmq_access::CheckQueue` decides the order, and correct passwords are cached.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -17,6 +17,8 @@ use tokio::sync::oneshot;
 
 /// Maximum number of concurrent password checks, given enough cores. Each takes 19 MiB of memory.
 const THREADS_MAX: usize = 8;
+/// The node's memory for each concurrent check, so that the checks take at most about a seventh of it.
+const NODE_BYTES_PER_THREAD: u64 = 128 << 20;
 /// Maximum number of queued checks. In a longer queue, clients would time out many times before
 /// their turn.
 const WAITING_MAX: usize = 10_000;
@@ -49,6 +51,8 @@ struct Inner {
     pool: Mutex<Pool>,
     wake: Condvar,
     threads_max: usize,
+    /// How many threads the node's cores and memory allow. Those are known only after the pool is created.
+    threads_fitting: OnceLock<usize>,
     verified: Mutex<Verified>,
     counts: Counts,
 }
@@ -69,8 +73,7 @@ struct Counts {
 
 impl Passwords {
     pub(crate) fn new() -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        Self::with(cores.min(THREADS_MAX), WAITING_MAX)
+        Self::with(THREADS_MAX, WAITING_MAX)
     }
 
     fn with(threads_max: usize, waiting_max: usize) -> Self {
@@ -78,6 +81,7 @@ impl Passwords {
             pool: Mutex::new(Pool { queue: CheckQueue::new(waiting_max), threads: 0, idle: 0 }),
             wake: Condvar::new(),
             threads_max,
+            threads_fitting: OnceLock::new(),
             verified: Mutex::new(Verified::new(rand::random())),
             counts: Counts::default(),
         }))
@@ -155,7 +159,7 @@ impl Passwords {
         if refused.is_some() {
             self.0.counts.refused.fetch_add(1, Ordering::Relaxed);
         }
-        if pool.queue.waiting() > pool.idle && pool.threads < self.0.threads_max {
+        if pool.queue.waiting() > pool.idle && pool.threads < self.0.threads_max() {
             let inner = self.0.clone();
             let started = std::thread::Builder::new()
                 .name("passwords".to_owned())
@@ -188,6 +192,11 @@ impl Drop for QueuedCheck {
 }
 
 impl Inner {
+    fn threads_max(&self) -> usize {
+        let fitting = || spanmq_host::threads_for(NODE_BYTES_PER_THREAD);
+        self.threads_max.min(*self.threads_fitting.get_or_init(fitting))
+    }
+
     /// The main loop of a password thread: runs queued jobs until it has been idle for too long.
     fn serve(&self) {
         let mut scratch = Scratch::default();

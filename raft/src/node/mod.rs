@@ -65,11 +65,11 @@ impl RaftNode {
     pub fn start(options: RaftOptions) -> Result<Self, StartError> {
         let identity =
             Identity::open(&options.data_dir, &options.node_name, &options.cluster_name)?;
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let runtime = spanmq_host::runtime("raft", (cores / 2).clamp(1, THREADS_MAX))
-            .enable_all()
-            .build()
-            .map_err(StartError::Runtime)?;
+        let runtime =
+            spanmq_host::runtime("raft", (spanmq_host::cores() / 2).clamp(1, THREADS_MAX))
+                .enable_all()
+                .build()
+                .map_err(StartError::Runtime)?;
         // Wait on a channel, because `block_on` panics if the caller is inside another runtime.
         let (sender, receiver) = std_mpsc::sync_channel(1);
         runtime.spawn(async move {

@@ -111,8 +111,8 @@ settings! {
         "name" => name: NodeName = Scalar::blank(),
         /// Folder for all data of the node; created with mode 0700.
         "data_dir" => data_dir: PathBuf = PathBuf::from("data"),
-        /// Number of threads that serve MQTT clients; 0 means one per core. Lower it to leave cores
-        /// to other programs.
+        /// Number of threads that serve MQTT clients; 0 means one per core, but at most one for each
+        /// 32 MB of `limits.memory_bytes`. Lower it to leave cores to other programs.
         "workers" => workers: u32 = 0 => 0..=64,
         /// The node's availability zone or rack. Set it so that the copies of a session are placed
         /// in different zones where possible.
