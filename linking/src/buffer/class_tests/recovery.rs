@@ -65,7 +65,8 @@ fn lost_end_of_another_nodes_log_waits_for_its_mark_and_for_a_rest_that_is_recov
     assert_eq!(third.send(10), [""; 0]);
     rig.adopt(lost.copies);
     rig.hold(101, true);
-    assert_eq!([(); 3].map(|()| rig.send(10)), [["x=front"], ["x=rest"], ["x=end"]]);
+    assert_eq!(rig.send(10), ["x=front", "x=rest"]);
+    assert_eq!(rig.send(10), ["x=end"]);
 }
 
 #[test]
