@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mimalloc::sys::mi_option_purge_delay;
 use parking_lot::Mutex;
+use spanmq_access::Scratch;
 use spanmq_config::Config;
 use spanmq_mqtt::KeptClock;
 use spanmq_mqtt::config::MemoryGauge;
@@ -69,6 +70,7 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
                 // keeps that for seconds, and for as long as it is idle.
                 let is_near = needed_memory().is_some_and(|it| it > mark / 100 * NEAR_PERCENT);
                 mimalloc::collect(is_near);
+                let for_passwords = Scratch::total_bytes();
                 let Some(used) = needed_memory() else { continue };
                 // A page that is reused before it is returned stays resident, however little is in it.
                 let is_tight = used.saturating_add(TIGHT_BYTES) > mark;
@@ -76,7 +78,9 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
                     mi_option_purge_delay,
                     if is_tight { 0 } else { purge_delay_ms },
                 );
-                let high = if was_high { used > mark / 100 * LOW_PERCENT } else { used > mark };
+                // Password checks have a share above the threshold, and refusing publishes would not free it.
+                let counted = used.saturating_sub(for_passwords.max(Scratch::total_bytes()));
+                let high = counted > if was_high { mark / 100 * LOW_PERCENT } else { mark };
                 if high != was_high {
                     tracing::warn!(used, mark, high, "memory usage crossed its threshold");
                 }

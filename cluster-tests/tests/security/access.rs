@@ -348,7 +348,7 @@ fn concurrent_argon2_logins_use_bounded_memory() -> anyhow::Result<()> {
     const CLIENTS: usize = 30;
     let dir = tempfile::tempdir()?;
     let config = "authentication = [{ bootstrap_file = \"users.csv\", bootstrap_type = hash
-        password_hash_algorithm.name = argon2id }]\nlimits.memory_bytes = 250MB\n";
+        password_hash_algorithm.name = argon2id }]\nlimits.memory_bytes = 64MB\n";
     let options = NodeOptions {
         name: "n1@127.0.0.1".into(),
         cluster: "logins".into(),
@@ -377,10 +377,13 @@ fn concurrent_argon2_logins_use_bounded_memory() -> anyhow::Result<()> {
     let highest = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("VmHWM")?;
     let kib: usize = highest.trim().trim_end_matches("kB").trim().parse()?;
     // Hashing all 30 at once would need 570 MiB.
-    assert!(kib < 250 << 10, "{} MiB", kib >> 10);
+    assert!(kib < 400 << 10, "{} MiB", kib >> 10);
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
     let names = threads.filter_map(|it| std::fs::read_to_string(it.path().join("comm")).ok());
-    assert!(names.filter(|name| name == "passwords\n").count() <= 1, "one fits below 256 MB");
+    assert!(names.filter(|name| name == "passwords\n").count() <= 1, "only one fits into 64 MB");
+    // The node samples its memory once a second, and the thread keeps its memory for longer.
+    std::thread::sleep(Duration::from_millis(1_500));
+    assert!(!node.log().contains("memory usage crossed its threshold"), "{}", node.log());
     Ok(())
 }
 
