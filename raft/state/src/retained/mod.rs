@@ -338,7 +338,11 @@ impl Retained {
         let is_superseded = stamp.is_superseded(timing, &current);
         let (winner, loser) = if is_superseded { (current, stamp) } else { (stamp, current) };
         let later_ms = winner.date_after(&loser).filter(|_| timing != Timing::Remote);
-        stamp = Stamp { at_ms: later_ms.unwrap_or(winner.at_ms), ..winner };
+        let at_ms = match !is_superseded && level >= COPIED_LEVEL {
+            true => stamp.date_replacing(timing, &current),
+            false => winner.at_ms,
+        };
+        stamp = Stamp { at_ms: later_ms.unwrap_or(at_ms), ..winner };
         let reply = match is_superseded {
             true => RetainedReply::Superseded,
             false => self.write(limits, Write { stamp, ..write }),

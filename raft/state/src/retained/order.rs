@@ -94,6 +94,20 @@ impl Stamp {
         (is_by_session && ahead_ms.is_some_and(|it| it <= AHEAD_MAX_MS))
             .then(|| loser.at_ms.saturating_add(1))
     }
+
+    /// The date of this write once it replaces `current`. It is never the earlier one, or a linked cluster
+    /// would keep a concurrent write that has lost here, and prefer it to the backdated writes that follow.
+    #[must_use]
+    pub fn date_replacing(&self, timing: Timing, current: &Self) -> Millis {
+        let is_behind = current.at_ms.checked_sub(self.at_ms).is_some_and(|it| it <= AHEAD_MAX_MS);
+        match timing {
+            _ if !is_behind || !current.came_over(None) => self.at_ms,
+            // One more millisecond for each would carry a busy topic ahead of the clock.
+            Timing::Prompt => current.at_ms,
+            Timing::Backdated => current.at_ms + 1,
+            Timing::Remote => self.at_ms,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -196,5 +210,14 @@ mod tests {
             }
             assert_eq!(stored, all[4].0);
         }
+    }
+
+    #[test]
+    fn backdated_write_ends_later_than_a_concurrent_write_that_its_connection_has_replaced() {
+        let (rival, mut first) = (write(862, "b", 1), write(848, "a", 1));
+        first.at_ms = first.date_replacing(Timing::Prompt, &rival);
+        assert_eq!(first.at_ms, 862);
+        assert_eq!(write(849, "a", 1).date_replacing(Timing::Backdated, &first), 863);
+        assert_eq!(write(900, "a", 1).date_replacing(Timing::Backdated, &first), 900);
     }
 }
