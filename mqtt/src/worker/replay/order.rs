@@ -102,13 +102,20 @@ impl RecentValues {
         // A value that supersedes a fresh message is fresh too, and so in this memory. A later one from
         // the same connection is behind this one on the same path.
         let stored = (delivered.is_none() && is_settled(&stamp)).then(stored).flatten();
+        // The store would prefer this message to a later value from a link, but may never get one so old.
+        let is_behind_link = stored.is_some_and(|it| {
+            !it.came_over(None) && (stamp.at_ms + CONCURRENT_MS..=now_ms).contains(&it.at_ms)
+        }) && stamp.came_over(None);
         let stored = stored.filter(|it| is_newer(it) && !it.is_same_connection(&stamp));
         let mut newer = delivered.iter().chain(stored.iter().filter(|it| is_settled(it)));
         if yields(message) && newer.any(|it| !stamp.is_will_beside(it)) {
             return false;
         }
         self.note(now, message, stamp);
-        if delivered.or(stored).is_some() || self.doubts.contains_key(&message.topic) {
+        if delivered.or(stored).is_some()
+            || is_behind_link
+            || self.doubts.contains_key(&message.topic)
+        {
             self.doubt(now, message.topic.clone(), stamp, delivered.map(|it| it.at_ms));
         }
         true
@@ -399,5 +406,17 @@ mod tests {
         assert!(ahead.replaces(&before, true) && !ahead.replaces(&after, false));
         let beside_another = Ahead::new(&stored, since, false);
         assert!(beside_another.replaces(&before, false) && !beside_another.replaces(&before, true));
+    }
+
+    #[test]
+    fn late_write_is_corrected_by_a_later_value_from_a_link_unless_that_is_dated_ahead() {
+        for (link_ms, is_corrected) in [(8_000, true), (600_000, false)] {
+            let (mut recent, [late]) = (RecentValues::default(), values([1_000]));
+            let stored = Stamp::new(link_ms, Some("eu"), "device", b"newer");
+            let last = stamp(&late, "device");
+            assert!(recent.admit((NOW, 9_000), &late, (last, Timing::Prompt), || Some(stored)));
+            let due = recent.due_doubts(NOW + CORRECTION_DELAY, |_| Some(stored));
+            assert_eq!(due.iter().any(|(_, last)| needs_correction(last, &stored)), is_corrected);
+        }
     }
 }
