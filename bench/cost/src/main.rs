@@ -278,12 +278,12 @@ fn peer_forward<const BURST: usize>(rounds: usize) {
         let frame = Frame::Items { stream: 1, items }.encode(Version::Bursts).into();
         let Ok((Frame::Items { stream, items }, _)) = Frame::decode(&frame) else { unreachable!() };
         let (mut reader, mut answers) = (MessageReader::new(NOW), Vec::new());
-        for item in receiver.items(stream, items).deliver {
+        for item in receiver.items(now, stream, items).deliver {
             let first = black_box(reader.read(&item.message)).expect("it was written");
             item.rest.iter().flat_map(|it| it.messages(&first)).for_each(|it| drop(black_box(it)));
             push_answer(&mut answers, (item.sequences(), Outcome::Held));
         }
-        answers.iter().for_each(|answer| _ = receiver.done(stream, answer.clone()));
+        answers.iter().for_each(|answer| _ = receiver.done(now, stream, answer.clone()));
         black_box(sender.handle(now, Event::Answers(answers)));
     }
 }
