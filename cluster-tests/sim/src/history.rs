@@ -148,12 +148,19 @@ impl Receiver {
         self.unnoticed.iter().any(|(_, it)| *it == payload)
     }
 
+    /// Whether it has got the value `number` of a topic, or a later one.
+    pub(crate) fn has_had(&self, topic: &str, number: u64) -> bool {
+        self.newest.get(topic).is_some_and(|newest| u64::from(*newest) >= number)
+    }
+
     fn note_lateness(&mut self, topic: &str, payload: Payload) {
         let ((last_us, pause_us), now_us) = (self.quiet_us, now_us());
         self.quiet_us = (now_us, if now_us > last_us + PAUSE_US { last_us } else { pause_us });
         self.late_values.remove(topic);
         let number = match payload {
-            Payload::Message(_) | Payload::Will(_) => return,
+            Payload::Message(_) => return,
+            // `has_had` tells whether a newer value came before it.
+            Payload::Will(_) => 0,
             Payload::Value(number) => number,
             Payload::Empty => u32::MAX,
         };

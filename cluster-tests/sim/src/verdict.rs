@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use spanmq::SimulatedNode;
 use spanmq_test_checks::order::{self, Arrivals};
-use spanmq_test_checks::state::{Truth, View};
+use spanmq_test_checks::state::{Truth, Value, View};
 use spanmq_test_checks::{Exemption, Promise, Symptom, Violation, honesty};
 
 use crate::clients::{BUSY, LIVE_FIRST, PUBLISHERS, ROUTE_FILTER};
@@ -256,8 +256,9 @@ impl Judge<'_> {
                 let exemption =
                     exemption.or(self.will_in_memory(*since_us).filter(|_| is_remote_will));
                 let wrong = view.check(topic, *truth, *since_us);
-                found
-                    .extend(wrong.map(|it| it.exempt(exemption.or(self.uncorrected(view, topic)))));
+                found.extend(
+                    wrong.map(|it| it.exempt(exemption.or(self.uncorrected(view, topic, *truth)))),
+                );
             }
         }
         found
@@ -265,12 +266,16 @@ impl Judge<'_> {
 
     /// The exemption for a subscriber that has got an older value late, just before a node ended, or
     /// has dropped a value unnoticed.
-    fn uncorrected(&self, view: &View, topic: &str) -> Option<Exemption> {
+    fn uncorrected(&self, view: &View, topic: &str, truth: Truth) -> Option<Exemption> {
         let receiver = self.history.receivers.iter().find(|it| it.name == view.name)?;
         if receiver.unnoticed.iter().any(|(it, _)| it == topic) {
             return Some(Exemption::EnabledBeforeCheck);
         }
-        let queued_us = receiver.late_values.get(topic)?;
+        let is_late = match (view.values.get(topic), truth) {
+            (Some(Value::Will(_)), Truth::AtLeast(number)) => receiver.has_had(topic, number),
+            (value, _) => !matches!(value, Some(Value::Will(_))),
+        };
+        let queued_us = receiver.late_values.get(topic).filter(|_| is_late)?;
         let (exemption, within_us) = match view.is_local {
             true => (Exemption::StopBeforeCorrection, CORRECTION_US),
             false => (Exemption::StopBeforeRepeat, REPEAT_US),
