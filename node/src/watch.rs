@@ -78,8 +78,9 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
                     mi_option_purge_delay,
                     if is_tight { 0 } else { purge_delay_ms },
                 );
-                // Password checks have a share above the threshold, and refusing publishes would not free it.
-                let counted = used.saturating_sub(for_passwords.max(Scratch::total_bytes()));
+                // Password checks may use the memory above the threshold: refusing publishes would not free it.
+                let for_passwords = for_passwords.max(Scratch::total_bytes()).min(total - mark);
+                let counted = used.saturating_sub(for_passwords);
                 let high = counted > if was_high { mark / 100 * LOW_PERCENT } else { mark };
                 if high != was_high {
                     tracing::warn!(used, mark, high, "memory usage crossed its threshold");

@@ -44,10 +44,8 @@ impl Overtaking {
 
     /// Whether an item must be refused instead of being delivered now.
     pub(crate) fn defers(&mut self, now: Instant, item: &Item) -> bool {
-        let is_deferred = self.until.is_some_and(|until| now < until)
-            && !self.is_full
-            && item.acknowledged
-            && item.plain;
+        let is_deferred =
+            self.until.is_some_and(|until| now < until) && !self.is_full && item.plain;
         if is_deferred {
             self.until = Some(now + PAUSED_AFTER);
         }

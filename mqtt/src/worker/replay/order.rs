@@ -98,14 +98,17 @@ impl RecentValues {
     ) -> bool {
         let is_newer = |other: &Stamp| stamp.is_superseded(timing, other);
         let is_settled = |of: &Stamp| of.at_ms + CONCURRENT_MS < now_ms;
-        let delivered = self.get(&message.topic).map(|it| it.stamp).filter(is_newer);
+        let last = self.get(&message.topic).map(|it| it.stamp);
+        let delivered = last.filter(is_newer);
         // A value that supersedes a fresh message is fresh too, and so in this memory. A later one from
         // the same connection is behind this one on the same path.
         let stored = (delivered.is_none() && is_settled(&stamp)).then(stored).flatten();
         // The store would prefer this message to a later value from a link, but may never get one so old.
-        let is_behind_link = stored.is_some_and(|it| {
-            !it.came_over(None) && (stamp.at_ms + CONCURRENT_MS..=now_ms).contains(&it.at_ms)
-        }) && stamp.came_over(None);
+        let is_later_link = |it: &Stamp| {
+            let is_later = (stamp.at_ms + CONCURRENT_MS..=now_ms).contains(&it.at_ms);
+            is_later && stamp.came_over(None) && !it.came_over(None)
+        };
+        let is_behind_link = last.iter().chain(&stored).any(is_later_link);
         let stored = stored.filter(|it| is_newer(it) && !it.is_same_connection(&stamp));
         let mut newer = delivered.iter().chain(stored.iter().filter(|it| is_settled(it)));
         if yields(message) && newer.any(|it| !stamp.is_will_beside(it)) {

@@ -95,17 +95,16 @@ impl Stamp {
             .then(|| loser.at_ms.saturating_add(1))
     }
 
-    /// The date of this write once it replaces `current`. It is never the earlier one, or a linked cluster
-    /// would keep a concurrent write that has lost here, and prefer it to the backdated writes that follow.
+    /// The date of this write once it replaces the local write `current`, which can be the later one. A linked
+    /// cluster may have kept a concurrent write that has lost here, and must prefer the writes that follow.
     #[must_use]
     pub fn date_replacing(&self, timing: Timing, current: &Self) -> Millis {
-        let is_behind = current.at_ms.checked_sub(self.at_ms).is_some_and(|it| it <= AHEAD_MAX_MS);
-        match timing {
-            _ if !is_behind || !current.came_over(None) => self.at_ms,
-            // One more millisecond for each would carry a busy topic ahead of the clock.
-            Timing::Prompt => current.at_ms,
-            Timing::Backdated => current.at_ms + 1,
-            Timing::Remote => self.at_ms,
+        let is_local = current.came_over(None) && timing != Timing::Remote;
+        match current.at_ms.saturating_sub(self.at_ms) {
+            // Prompt writes pass that date by themselves, and would carry a busy topic ahead of the clock.
+            1..=CONCURRENT_MS if is_local && timing == Timing::Backdated => current.at_ms + 1,
+            1..=AHEAD_MAX_MS if is_local => current.at_ms,
+            _ => self.at_ms,
         }
     }
 }
@@ -215,9 +214,19 @@ mod tests {
     #[test]
     fn backdated_write_ends_later_than_a_concurrent_write_that_its_connection_has_replaced() {
         let (rival, mut first) = (write(862, "b", 1), write(848, "a", 1));
-        first.at_ms = first.date_replacing(Timing::Prompt, &rival);
+        first.at_ms = first.date_replacing(Prompt, &rival);
         assert_eq!(first.at_ms, 862);
-        assert_eq!(write(849, "a", 1).date_replacing(Timing::Backdated, &first), 863);
-        assert_eq!(write(900, "a", 1).date_replacing(Timing::Backdated, &first), 900);
+        assert_eq!(write(849, "a", 1).date_replacing(Backdated, &first), 863);
+        assert_eq!(write(900, "a", 1).date_replacing(Backdated, &first), 900);
+    }
+
+    #[test]
+    fn backdated_writes_of_several_clients_with_one_date_all_take_effect() {
+        let mut current = write(500, "a", 1);
+        for client in ["b", "c", "d"] {
+            let next = write(500, client, 1);
+            assert!(!next.is_superseded(Backdated, &current), "{client}");
+            current = Stamp { at_ms: next.date_replacing(Backdated, &current), ..next };
+        }
     }
 }
