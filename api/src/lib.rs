@@ -56,7 +56,7 @@ pub use server::openapi::openapi_json;
 pub use server::{Api, Sockets, serve};
 /// REST types that the node's implementations of `Node` and `WaitingNode` use.
 pub use spanmq_api_model::{
-    BalancingInfo, BalancingState, HomeCopy, HomeInfo, HomeMove, HomeState, HomesInfo, InitCluster,
-    JoinCluster, NodeLoad, RuleDatabase,
+    BalancingInfo, BalancingState, DiskUsage, HomeCopy, HomeInfo, HomeMove, HomeState, HomesInfo,
+    InitCluster, JoinCluster, MemoryUsage, NodeLoad, NodeUsage, RuleDatabase, UsageKind, UsagePart,
 };
 pub use waiting::{WaitingNode, serve_waiting};

@@ -206,6 +206,8 @@ pub trait Node: Send + Sync + 'static {
     fn resident_memory(&self) -> Option<u64>;
     /// Resource usage of the process.
     fn process(&self) -> ProcessView;
+    /// Measures what uses this node's memory and disk.
+    fn usage(&self) -> BoxFuture<crate::NodeUsage>;
     /// Commits `commands` through Raft, and resolves once this node has applied them.
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Applied, CommitError>>;
     /// Waits until this node has applied all entries that were committed at the time of the call.

@@ -12,6 +12,7 @@ use base64::Engine as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::cgroup::Cgroups;
 use crate::process::{Monitored, Process};
 use crate::wan;
 
@@ -53,6 +54,8 @@ pub(crate) struct Fleet {
     host: IpAddr,
     nodes: Vec<Node>,
     dir: TempDir,
+    /// Declared after `nodes`, because a cgroup can be removed only when its process has ended.
+    cgroups: Option<Cgroups>,
 }
 
 impl Fleet {
@@ -80,11 +83,23 @@ impl Fleet {
         host: IpAddr,
         config: &str,
     ) -> anyhow::Result<Self> {
+        Self::start_in(binary, name, size, host, config, None)
+    }
+
+    /// [`Fleet::start_with`], with each node in one of `cgroups`, also after a restart.
+    pub(crate) fn start_in(
+        binary: &str,
+        name: &'static str,
+        size: usize,
+        host: IpAddr,
+        config: &str,
+        cgroups: Option<Cgroups>,
+    ) -> anyhow::Result<Self> {
         let (dir, config) = (tempfile::tempdir()?, [CONFIG, config].concat());
         for (file, text) in [("acl.conf", ACL), ("spanmq.conf", &config), ("keys", KEY)] {
             fs::write(dir.path().join(file), text)?;
         }
-        let mut fleet = Self { name, host, nodes: Vec::new(), dir };
+        let mut fleet = Self { name, host, nodes: Vec::new(), dir, cgroups };
         for number in 1..=size {
             let node = fleet.start_node(binary, number);
             fleet.nodes.push(node.with_context(|| format!("node {number} of {name}"))?);
@@ -186,16 +201,17 @@ impl Fleet {
             self.nodes[node].process = self.spawn(binary, node + 1, listen)?;
         }
         for node in &mut self.nodes {
-            let url = format!("http://{}/api/v5/readyz?verbose", node.addresses.api);
             eventually(SETTLE * 2, || {
                 node.process.ensure_running()?;
-                let mut response = agent().get(&url).call()?;
-                let checks = response.body_mut().read_to_string()?;
-                anyhow::ensure!(response.status() == 200, "not ready: {checks}");
-                Ok(())
+                ensure_ready(node.addresses.api)
             })?;
         }
         Ok(start.elapsed())
+    }
+
+    /// Checks that every node passes `/readyz`.
+    pub(crate) fn ensure_ready(&self) -> anyhow::Result<()> {
+        self.nodes.iter().try_for_each(|node| ensure_ready(node.addresses.api))
     }
 
     /// The index of the Raft leader, according to `node`.
@@ -259,6 +275,10 @@ impl Fleet {
             data.display(),
             join.as_deref().unwrap_or("--init"),
         );
+        let command = match &self.cgroups {
+            Some(cgroups) => cgroups.wrap(number, &command, self.dir.path())?,
+            None => command,
+        };
         Process::start(&wan::command_at(host, &command), &data.with_extension("log"))
     }
 
@@ -414,6 +434,13 @@ fn leader(api: SocketAddr) -> anyhow::Result<usize> {
     let number = name.strip_prefix('n').and_then(|name| name.split('@').next());
     let number: usize = number.context("unexpected node name")?.parse()?;
     number.checked_sub(1).context("numbers start with 1")
+}
+
+fn ensure_ready(api: SocketAddr) -> anyhow::Result<()> {
+    let mut response = agent().get(format!("http://{api}/api/v5/readyz?verbose")).call()?;
+    let checks = response.body_mut().read_to_string()?;
+    anyhow::ensure!(response.status() == 200, "not ready: {checks}");
+    Ok(())
 }
 
 fn agent() -> ureq::Agent {

@@ -5,6 +5,7 @@
 mod across;
 mod boot;
 mod broker;
+mod cgroup;
 mod classes;
 mod clients;
 mod cluster;
@@ -77,6 +78,8 @@ enum Task {
         #[arg(long)]
         spanmq: String,
     },
+    /// Fails unless it can create a memory cgroup, which xbacklog and xoutage need.
+    CheckCgroup,
     /// Holds idle connections open; `scale` runs it as a child process.
     #[command(hide = true)]
     Hold {
@@ -184,7 +187,7 @@ impl CompareArgs {
 struct RunArgs {
     /// Workload names from `bench list`, or a group. `realistic` is r0, r0mix, r1, r1hash, r1mix,
     /// rdevices, rfanin, rbig, rgateway, rkeep, rfleet, rplus and rws. `all` is all others, except
-    /// xmillion, xbacklog and those that need root.
+    /// xmillion, xbacklog, xoutage and those that need root.
     #[arg(required = true)]
     workloads: Vec<String>,
     #[command(flatten)]
@@ -213,7 +216,8 @@ impl RunArgs {
     fn wants(&self, name: &str) -> bool {
         let group = match name {
             _ if realistic::contains(name) => Some(realistic::GROUP),
-            _ if name.starts_with("lwan") || matches!(name, "xmillion" | "xbacklog") => None,
+            "xmillion" | "xbacklog" | "xoutage" => None,
+            _ if name.starts_with("lwan") => None,
             _ => Some("all"),
         };
         self.workloads.iter().any(|w| w == name || Some(w.as_str()) == group)
@@ -272,6 +276,7 @@ fn main() -> anyhow::Result<()> {
             return Ok(());
         }
         Task::Compare(args) => return args.run(),
+        Task::CheckCgroup => return cgroup::Cgroups::create(1, 64 << 20).map(drop),
         Task::Scale(args) => return scale::run(&args),
         Task::Train { spanmq } => return train::run(&spanmq),
         Task::Hold { address, count, keep } => return scale::hold(address, count, keep),

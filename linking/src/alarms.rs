@@ -1,6 +1,7 @@
 //! Link alarms (O-3). The affected node raises an alarm, and clears it when the link recovers, is
 //! disabled or is deleted.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -14,6 +15,7 @@ use spanmq_sites::Site;
 use spanmq_state::command::AlarmCommand;
 use spanmq_state::{AlarmKind, Command, State};
 
+use crate::budget::BufferUse;
 use crate::context::Common;
 use crate::hub::{self, Hub};
 use crate::status::StatusView;
@@ -69,6 +71,16 @@ fn of_link(link: &str, view: &StatusView, now: SystemTime, wanted: &mut Wanted) 
     });
     if let Some(timed) = replication.or(view.fault.as_ref()) {
         wanted.insert(AlarmKind::LinkReplication.name_for(link), text(&timed.reason));
+    }
+}
+
+/// Raises the alarm about a link's backlog before its buffer is full, and adds the limit to its text.
+fn of_buffer(link: &str, buffer: Option<BufferUse>, wanted: &mut Wanted) {
+    let Some(BufferUse { text, is_high }) = buffer else { return };
+    match wanted.entry(AlarmKind::LinkBacklog.name_for(link)) {
+        Entry::Occupied(mut why) => *why.get_mut() = format!("{}; {text}", why.get()),
+        Entry::Vacant(why) if is_high => _ = why.insert(text),
+        Entry::Vacant(_) => {}
     }
 }
 
@@ -143,6 +155,7 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
             };
             if enabled {
                 of_link(&link, &state.status.view(), SystemTime::now(), &mut wanted);
+                of_buffer(&link, state.buffer_use(), &mut wanted);
                 let rejected = state.warnings.lock().rejected_within(REJECTED_SHOWN).cloned();
                 let name = || AlarmKind::LinkRejected.name_for(&link);
                 wanted.extend(rejected.map(|reason| (name(), reason.to_string())));

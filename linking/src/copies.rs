@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use spanmq_link_protocol::config::BufferMode;
+use spanmq_segment::Room;
 
 use crate::Linking;
 use crate::buffer::{BufferProgress, CopiedBatch};
@@ -14,8 +15,8 @@ pub trait BufferCopies: Send + Sync {
     /// Whether buffer replication is currently enabled in the cluster.
     fn are_wanted(&self) -> bool;
 
-    /// Whether a node that keeps the copies has disk space for more.
-    fn have_space(&self) -> bool;
+    /// The free disk space of the best node that keeps the copies.
+    fn room(&self) -> Room;
 
     /// Replicates the batches, each paired with its link's name. Calls `done` with true on success.
     fn keep(&self, batches: Vec<(Arc<str>, CopiedBatch)>, done: Box<dyn FnOnce(bool) + Send>);
@@ -43,17 +44,13 @@ impl Linking {
         counts.sum()
     }
 
-    /// Fits the files of the link buffers to the disk, and frees those that are no longer needed. May
-    /// block on disk I/O.
+    /// Frees the files of the link buffers that are no longer needed. May block on disk I/O.
     pub fn reclaim_disk_space(&self) {
-        let space = &self.registry.space;
-        let links = self.registry.all();
-        let file_bytes = space.cleaning_bytes() / links.len().max(1) as u64;
         let copies = self.registry.copies.get().filter(|it| it.are_wanted());
-        for state in links {
+        for state in self.registry.all() {
             let Some(buffer) = state.buffer.read().clone() else { continue };
             let mut moved = Vec::new();
-            buffer.lock().reclaim(file_bytes, copies.map(|_| &mut moved));
+            buffer.lock().reclaim(copies.map(|_| &mut moved));
             if let Some(copies) = copies.filter(|_| !moved.is_empty()) {
                 let link: Arc<str> = state.entry.read().config.name.as_str().into();
                 let moved = moved.into_iter().map(|batch| (link.clone(), batch));

@@ -9,6 +9,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod alarms;
+mod budget;
 mod buffer;
 mod cap;
 mod certs;
@@ -136,6 +137,8 @@ pub struct LinkingConfig {
     pub resync_interval: Option<Duration>,
     /// Every append to a buffer is synced (`durability = local-fsync`).
     pub fsync: bool,
+    /// The node's memory limit.
+    pub memory_bytes: u64,
     /// The disk of the buffers.
     pub space: spanmq_segment::DiskSpace,
     /// This node's ID in the cluster, which is included in its alarms.
@@ -178,7 +181,8 @@ impl Linking {
     ) -> std::io::Result<Self> {
         let links = config.data_dir.join("links");
         std::fs::create_dir_all(&links)?;
-        let registry = Arc::new(Registry::new(config.signature.clone(), config.space.clone()));
+        let (signature, space) = (config.signature.clone(), config.space.clone());
+        let registry = Arc::new(Registry::new(signature, space, config.memory_bytes));
         let store = Arc::new(Store::start(registry.clone())?);
         let common = Common {
             local_cluster: config.cluster.clone(),

@@ -74,7 +74,8 @@ impl Outlet {
         }
         let has_values = context.common.ports.cluster.get(|it| !it.retained().is_unused());
         let values = items.iter_mut().filter(|it| it.is_retained || it.has_waited && has_values);
-        let sent = Vec::from_iter(values.map(|it| (it.seq, outdated::prepare(context, it, now))));
+        let prepare = |it: &mut Item| (it.seq, outdated::prepare(context, &self.buffer, it, now));
+        let sent = Vec::from_iter(values.map(prepare));
         let values = &mut self.buffer.lock().sent_values;
         for (seq, value) in sent {
             match value {

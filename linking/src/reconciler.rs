@@ -469,6 +469,6 @@ impl Handler<StopAll> for Reconciler {
     fn handle(&mut self, _: StopAll, _: &mut Context<Self>) {
         let names: Vec<String> = self.running.keys().cloned().collect();
         names.iter().for_each(|name| self.stop(name, ReasonWord::Starting));
-        self.common.registry.all().iter().for_each(|state| state.maintain_buffer());
+        self.common.registry.maintain_buffers();
     }
 }

@@ -22,7 +22,7 @@ use spanmq_link_protocol::skew::SkewEstimate;
 use spanmq_link_protocol::status::ClassMetrics;
 use spanmq_segment::DiskSpace;
 
-use crate::buffer::{Blocked, BufferStats, LinkBuffer, is_late};
+use crate::buffer::{Blocked, BufferStats, LinkBuffer, Share, is_late};
 use crate::mqtt_handle::MqttHandle;
 use crate::remote_half::RemoteHalf;
 use crate::status::Status;
@@ -68,6 +68,8 @@ pub(crate) struct LinkState {
     pub(crate) status: Arc<Status>,
     /// None while the link is disabled, or its buffer cannot be opened.
     pub(crate) buffer: RwLock<Option<Arc<Mutex<LinkBuffer>>>>,
+    /// The free disk space that its buffer must leave to those of other links.
+    pub(crate) withheld_bytes: AtomicU64,
     /// Cached buffer statistics, used while the buffer is locked.
     stats: Mutex<BufferStats>,
     class_metrics: Mutex<Vec<ClassMetrics>>,
@@ -103,6 +105,7 @@ impl LinkState {
             entry: RwLock::new(entry),
             status: Status::new(),
             buffer: RwLock::new(None),
+            withheld_bytes: AtomicU64::new(0),
             stats: Mutex::default(),
             wakers: RwLock::new(Vec::new()),
             seen: Mutex::new(DedupWindow::default()),
@@ -156,9 +159,10 @@ impl LinkState {
     }
 
     /// Runs the buffer's periodic maintenance, unless the buffer is currently locked.
-    pub(crate) fn maintain_buffer(&self) {
+    pub(crate) fn maintain_buffer(&self, share: Share) {
         let buffer = self.buffer.read().clone();
         if let Some(mut buffer) = buffer.as_ref().and_then(|buffer| buffer.try_lock()) {
+            buffer.set_share(share);
             buffer.maintain();
         }
     }
@@ -274,6 +278,9 @@ pub(crate) struct Registry {
     links: RwLock<HashMap<Arc<str>, Arc<LinkState>>>,
     pub(crate) copies: std::sync::OnceLock<Box<dyn crate::BufferCopies>>,
     pub(crate) space: DiskSpace,
+    /// The node's memory limit, and the number of enabled links that share it.
+    pub(crate) memory_bytes: u64,
+    pub(crate) enabled: AtomicU64,
     pub(crate) coverage: Coverage,
     pub(crate) sources: crate::sources::Sources,
     pub(crate) marks: crate::marks::Marks,
@@ -283,8 +290,8 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn new(signature: Arc<str>, space: DiskSpace) -> Self {
-        Self { signature, space, ..Self::default() }
+    pub(crate) fn new(signature: Arc<str>, space: DiskSpace, memory_bytes: u64) -> Self {
+        Self { signature, space, memory_bytes, ..Self::default() }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<LinkState>> {

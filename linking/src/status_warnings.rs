@@ -37,7 +37,9 @@ impl Linking {
             found.push(Warning { reason, speaker: Some(speaker) });
         }
         if state.status.overflows() {
-            found.push(Warning { reason: ReasonWord::BufferFull.into(), speaker: None });
+            let reason =
+                state.buffer_use().map_or(ReasonWord::BufferFull.into(), |it| it.as_overflow());
+            found.push(Warning { reason, speaker: None });
         }
         let told = state.status.server().clock_skew_ms().map(|ahead_ms| -ahead_ms);
         if let Some(skew) = told.or_else(|| state.skew.lock().skew_ms(Instant::now())) {

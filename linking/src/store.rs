@@ -18,6 +18,7 @@ use spanmq_link_protocol::message::{MessageRecord, Qos};
 use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_queue::IdFlag;
 use spanmq_queue::{NO_SPACE, Outcome, REJECTED, lane_of};
+use spanmq_segment::Room;
 use spanmq_supervisor::Critical;
 use spanmq_trace::{Kind, Step, tracer};
 
@@ -222,7 +223,8 @@ fn store(registry: &Registry, jobs: Vec<Job>, wakes: &mut Wakes) {
     wakes.messages = wakes.messages.saturating_add(u32::try_from(batch.len()).unwrap_or(u32::MAX));
     let mut kept = vec![Outcome::NoSubscribers; batch.len()];
     let (copies, mut copied) = (registry.copies.get().filter(|it| it.are_wanted()), Vec::new());
-    if registry.space.is_closed() || copies.is_some_and(|it| !it.have_space()) {
+    if registry.space.is_closed_for_links() || copies.is_some_and(|it| it.room() == Room::Critical)
+    {
         refuse_for_space(registry, &mut batch, &mut kept);
     }
     for link in links_of(&batch) {
@@ -328,7 +330,9 @@ fn append(
     let (indexes, appends) = encode(state, link, registry, batch);
     let traced = spanmq_trace::is_on()
         .then(|| (state.entry.read().config.clone(), trace_steps::why_waiting(state)));
+    let share = registry.share_of(state, registry.disk_room());
     let mut buffer = buffer.lock();
+    buffer.set_share(share);
     let (outcomes, wake) = buffer.append(appends, copies);
     // Report this under the lock, so that it precedes the sending.
     if let Some((config, waits)) = traced {

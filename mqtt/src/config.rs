@@ -198,6 +198,11 @@ pub struct ListenerConfig {
     pub backlog: u32,
     /// Whether `TCP_NODELAY` is set, so that small packets are sent immediately. Default: yes.
     pub nodelay: bool,
+    /// `SO_SNDBUF`. Default: the kernel sizes the buffer for each connection.
+    pub send_buffer_bytes: Option<usize>,
+    /// A socket takes no further output while it has this much that it has not sent yet
+    /// (`TCP_NOTSENT_LOWAT`). Default: 128 KiB.
+    pub unsent_bytes_max: u32,
     /// If set, connections must start with a PROXY protocol header (version 1 or 2) within this
     /// time. Default: no PROXY protocol.
     pub proxy_timeout: Option<Duration>,
@@ -226,6 +231,8 @@ impl ListenerConfig {
             zone: "default".into(),
             backlog: 4_096,
             nodelay: true,
+            send_buffer_bytes: None,
+            unsent_bytes_max: 128 << 10,
             proxy_timeout: None,
             rates: Rates::default(),
             mountpoint: "".into(),

@@ -1,5 +1,5 @@
 //! The state of the node's memory (L10), and its budgets for queued messages that are also on disk
-//! (docs/decisions/0051). All homes and workers share them.
+//! (decision 51) and for unsent output (decision 74). All homes and workers share them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,6 +11,8 @@ const OFFLINE_SHARE: u64 = 32;
 const LOADED_SHARE: u64 = 32;
 /// One read for a session takes at most one part in this many of that budget.
 const READ_SHARE: u64 = 32;
+/// The unsent output of all connections may take one part in this many of the node's memory.
+const SOCKETS_SHARE: u64 = 4;
 /// The size of one read above the high-water mark. A read always has at least one message.
 const READ_BYTES_WHILE_HIGH: u64 = 4 << 10;
 
@@ -26,6 +28,9 @@ struct State {
     checks_above_limit: AtomicU64,
     offline: Arc<Budget>,
     loaded: Arc<Budget>,
+    sockets: Arc<Budget>,
+    /// The part of `sockets` that is in the kernel.
+    kernel: Arc<Budget>,
 }
 
 impl MemoryGauge {
@@ -33,6 +38,7 @@ impl MemoryGauge {
     pub fn set_limit(&self, bytes: u64) {
         self.0.offline.bytes_max.store(bytes / OFFLINE_SHARE, Relaxed);
         self.0.loaded.bytes_max.store(bytes / LOADED_SHARE, Relaxed);
+        self.0.sockets.bytes_max.store(bytes / SOCKETS_SHARE, Relaxed);
     }
 
     /// Records one memory check, and counts it if usage is above the high-water mark.
@@ -60,6 +66,24 @@ impl MemoryGauge {
         self.0.is_high.load(Relaxed)
     }
 
+    /// The output of all connections that their clients have not received yet.
+    #[must_use]
+    pub fn socket_bytes(&self) -> u64 {
+        self.0.sockets.bytes.load(Relaxed)
+    }
+
+    /// The part of [`Self::socket_bytes`] that is in the kernel. A container's limit includes it, but the
+    /// resident memory of the process does not.
+    #[must_use]
+    pub fn kernel_socket_bytes(&self) -> u64 {
+        self.0.kernel.bytes.load(Relaxed)
+    }
+
+    /// Whether unsent output exceeds its share of the memory.
+    pub(crate) fn are_sockets_full(&self) -> bool {
+        self.0.sockets.is_spent()
+    }
+
     pub(crate) fn is_near(&self) -> bool {
         self.0.is_near.load(Relaxed)
     }
@@ -84,6 +108,27 @@ impl MemoryGauge {
             true => READ_BYTES_WHILE_HIGH,
             false => self.0.loaded.bytes_max.load(Relaxed) / READ_SHARE,
         }
+    }
+}
+
+/// One connection's part of the budget for unsent output.
+#[derive(Debug, Default)]
+pub(crate) struct Unsent(Option<Box<[Charge; 2]>>);
+
+impl Unsent {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.as_ref().map_or(0, |charges| charges[0].bytes)
+    }
+
+    /// Sets the bytes in the connection's write buffer, and those in the kernel.
+    pub(crate) fn set(&mut self, gauge: &MemoryGauge, buffered: u64, kernel: u64) {
+        if buffered + kernel == 0 {
+            return self.0 = None;
+        }
+        let new = || Box::new([&gauge.0.sockets, &gauge.0.kernel].map(Charge::new));
+        let [all, in_kernel] = &mut **self.0.get_or_insert_with(new);
+        all.set(buffered + kernel);
+        in_kernel.set(kernel);
     }
 }
 

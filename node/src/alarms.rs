@@ -121,7 +121,7 @@ const LIMITS: [Limit; 19] = [
     },
     Limit {
         kind: AlarmKind::DiskReserveReached,
-        message: "messages are refused, because this node's disk or those of its mirrors are down to \
+        message: "messages are refused, because this node's disk or those of its mirrors are close to \
                   their reserve: the alarm disk_filling names the largest queues",
         trigger: Trigger::Hits(|of| of.metrics.disk_refused.get()),
     },

@@ -25,6 +25,7 @@ use crate::certificates::Certificates;
 use crate::disk::Disk;
 use crate::file_links::FileLinks;
 use crate::query_kind::QueryKind;
+use crate::usage::UsageMeter;
 
 /// The components of the node that REST handlers use.
 pub(crate) struct ApiPort {
@@ -41,6 +42,7 @@ pub(crate) struct ApiPort {
     pub(crate) health_checks: HealthChecks,
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) disk: Disk,
+    pub(crate) usage: Arc<UsageMeter>,
     pub(crate) homes: Arc<crate::homes::Homes>,
 }
 
@@ -156,6 +158,10 @@ impl Node for ApiPort {
 
     fn process(&self) -> ProcessView {
         crate::process::process()
+    }
+
+    fn usage(&self) -> BoxFuture<spanmq_api::NodeUsage> {
+        Box::pin(self.usage.clone().measure(self.name.to_string()))
     }
 
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Applied, CommitError>> {

@@ -2,7 +2,7 @@
 //! replaced. A full disk is reported in ways that need no write: `/readyz`, and an alarm that is
 //! kept in memory. Some disk space is reserved for the next start.
 
-mod warning;
+pub(crate) mod warning;
 
 use std::error::Error;
 use std::fs::{self, File};

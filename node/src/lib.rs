@@ -33,6 +33,7 @@ mod start;
 mod sys_topics;
 mod systemd;
 mod unreachable;
+mod usage;
 mod validate;
 mod watch;
 mod wiring;

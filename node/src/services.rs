@@ -25,6 +25,7 @@ use crate::link_tasks::{follow_links, follow_remotes, report_heartbeats};
 use crate::messaging::{Messaging, Started};
 use crate::query_kind::QueryKind;
 use crate::settings;
+use crate::usage::UsageMeter;
 use crate::wiring::links::durable::DurableHub;
 use crate::wiring::links::owners::LinkOwners;
 use crate::wiring::links::{self, LinkingPorts, LinkingSlot};
@@ -81,6 +82,14 @@ impl Services {
             health_checks: Default::default(),
             certificates: Certificates::watch(config, parts, https, supervisor),
             disk: Disk::watch(config, homes.space(), &raft, &broker, &linking, supervisor),
+            usage: Arc::new(UsageMeter {
+                raft: raft.clone(),
+                broker: broker.clone(),
+                linking: linking.clone(),
+                space: homes.space().clone(),
+                data_dir: config.node.data_dir.clone(),
+                memory_limit: crate::watch::memory_limit(config),
+            }),
             raft,
             linking,
             broker,

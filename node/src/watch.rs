@@ -68,6 +68,8 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
                 let was_high = gauge.is_high();
                 // Near the threshold, force the allocator to return freed memory to the system. It
                 // keeps that for seconds, and for as long as it is idle.
+                let in_sockets = gauge.kernel_socket_bytes();
+                let needed_memory = || Some(needed_memory()? + in_sockets);
                 let is_near = needed_memory().is_some_and(|it| it > mark / 100 * NEAR_PERCENT);
                 mimalloc::collect(is_near);
                 let for_passwords = Scratch::total_bytes();

@@ -19,6 +19,7 @@ mod secret;
 mod sites;
 mod stuck;
 mod traces;
+mod usage;
 mod web;
 
 pub use access::*;
@@ -36,6 +37,7 @@ pub use secret::Secret;
 pub use sites::*;
 pub use stuck::*;
 pub use traces::*;
+pub use usage::*;
 pub use web::*;
 
 use serde::{Deserialize, Serialize};

@@ -197,7 +197,9 @@ pub struct LinkWarning {
 /// Metrics of a link.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct LinkMetricsView {
-    /// Metrics for the whole cluster.
+    /// Metrics for the whole cluster. In `buffer`, `memory_bytes` is the buffer's memory, and
+    /// `limit_bytes` its effective size limit, both summed over the nodes. `full_in_s` estimates
+    /// when the first node reaches its limit: 0 if it is full, and absent if no buffer grows.
     pub metrics: serde_json::Value,
     /// Metrics for each node.
     pub node_metrics: Vec<serde_json::Value>,

@@ -24,3 +24,4 @@ pub(crate) mod prometheus;
 pub(crate) mod retained;
 pub(crate) mod sites;
 pub(crate) mod traces;
+pub(crate) mod usage;

@@ -90,6 +90,8 @@ pub(crate) enum Question {
     RetryLink(String),
     /// Get a trace's events, after the number that the reader has of each node.
     Trace(String, std::collections::BTreeMap<String, usize>),
+    /// Get what uses the node's memory and disk. Older nodes do not reply.
+    Usage,
 }
 
 /// The version, Raft position, load and clock that a node reports about itself.
@@ -250,6 +252,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
             Reply::rows(&node.history().points(*minutes, link.as_deref()))
         }
         Question::Certificates => Reply::rows(&node.certificates().await),
+        Question::Usage => Reply::rows(&node.usage().await),
         Question::Listeners => Reply::rows(&listeners::local(node)),
         Question::Subscribe(client_id, new) => {
             Reply::rows(&clients::subscribe(node, client_id, new).await)

@@ -4,7 +4,7 @@ use actix_web::HttpResponse;
 
 use crate::handlers::{
     about, access, bans, clients, console, emqx, health, history, joining, links, listeners, live,
-    maintenance, messages, metrics, nodes, operations, prometheus, retained, sites, traces,
+    maintenance, messages, metrics, nodes, operations, prometheus, retained, sites, traces, usage,
 };
 use crate::table::{Table, op};
 
@@ -13,6 +13,7 @@ pub(crate) fn table() -> Table {
     let mut table = Table::default();
     health::endpoints(&mut table);
     nodes::endpoints(&mut table);
+    usage::endpoints(&mut table);
     joining::endpoints(&mut table);
     maintenance::endpoints(&mut table);
     links::endpoints(&mut table);

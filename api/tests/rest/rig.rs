@@ -176,6 +176,10 @@ impl Node for TestNode {
         spanmq_api::ports::ProcessView::default()
     }
 
+    fn usage(&self) -> BoxFuture<spanmq_api::NodeUsage> {
+        Box::pin(async { spanmq_api::NodeUsage::default() })
+    }
+
     fn cluster(&self) -> ClusterView {
         let view = |node: Arc<TestNode>| MemberView {
             id: node.id,
@@ -354,6 +358,7 @@ fn make_node(
     let member = Member { id, name: name(id), ..member() };
     replicated.apply(vec![Command::Cluster(ClusterCommand::PutMember(member))]).unwrap();
     let config = LinkingConfig {
+        memory_bytes: u64::MAX,
         space: Default::default(),
         lost_after: std::time::Duration::from_secs(60),
         cluster: CLUSTER.into(),

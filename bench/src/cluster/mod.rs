@@ -52,6 +52,7 @@ pub(crate) const WORKLOADS: &[(&str, &str)] = &[
         "xbacklog",
         "2 GiB for 10,000 offline sessions on nodes with little memory: fill, kill, drain",
     ),
+    ("xoutage", "1 GB of 100-byte messages for a dead link, with little memory: fill, kill, drain"),
 ];
 
 /// `count` numbered client IDs.

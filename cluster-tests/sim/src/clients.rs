@@ -1,6 +1,7 @@
 //! The MQTT clients of a run. They connect through any node of their cluster, and resume their sessions as
 //! MQTT 5.0 requires. All run on one host, which no fault touches.
 
+mod bystander;
 mod churn;
 pub(crate) mod connection;
 pub(crate) mod device;
@@ -17,7 +18,7 @@ use tokio::task::spawn_local;
 
 use self::connection::Client;
 use crate::history::{History, Role, WILL_FILTER};
-use crate::plan::{Cluster, Plan};
+use crate::plan::{Buffer, Cluster, Plan};
 
 /// The cluster and QoS of each publisher, and whether it has a persistent session.
 pub(crate) const PUBLISHERS: [(Cluster, u8, bool); 6] = [
@@ -116,6 +117,9 @@ impl Clients {
         spawn_local(rivals::run(["rival-0", "rival-1"].map(|it| client(it, Cluster::A, false))));
         spawn_local(sensors::run(client("sensor", Cluster::A, false)));
         spawn_local(churn::run(client("churn", Cluster::A, false)));
+        if plan.link.is_some_and(|link| matches!(link.buffer, Buffer::Small(_))) {
+            spawn_local(bystander::run(client("bystander", Cluster::A, true)));
+        }
         std::future::pending().await
     }
 }

@@ -13,6 +13,8 @@ use crate::plan::{Cluster, Fault};
 
 /// A receiver that gets nothing for this long may be away, while its messages are queued.
 const PAUSE_US: u64 = 300_000;
+/// How long after the end of a disk fault a publisher can still get a refusal because of it.
+const REFUSAL_LAG_US: u64 = 10_000_000;
 
 pub(crate) const WILL_FILTER: &str = "wills/#";
 /// The prefix of the topics that two clients write at once.
@@ -289,6 +291,17 @@ impl History {
 
     pub(crate) fn running(&mut self, link: String) {
         self.running.push((now_us(), link));
+    }
+
+    /// Notes that a message for no link was refused for lack of space, which only a disk fault excuses.
+    pub(crate) fn bystander_refused(&mut self) {
+        let is_excused = self.faults.iter().any(|(fault, time)| {
+            matches!(fault, Fault::LowDisk(_) | Fault::FullDisk(_))
+                && now_us() < time.end.saturating_add(REFUSAL_LAG_US)
+        });
+        if !is_excused {
+            self.fail("a message that crosses no link was refused with 0x97".to_owned());
+        }
     }
 
     /// Records a broken guarantee that a client has noticed.

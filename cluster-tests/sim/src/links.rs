@@ -37,8 +37,13 @@ fn with_options(mut settings: Value, link: Link) -> Value {
         settings["cap"] =
             json!({"rate": if link.kind == LinkKind::Emqx { "40KB/s" } else { "100KB/s" }});
     }
-    if let Buffer::Small(overflow) = link.buffer {
-        settings["buffer"] = json!({"disk_max_bytes": "64KB", "overflow": overflow});
+    let buffer = match link.buffer {
+        Buffer::Large => None,
+        Buffer::Paged => Some(json!({"memory_max_bytes": "8KB", "overflow": "reject_qos1"})),
+        Buffer::Small(overflow) => Some(json!({"disk_max_bytes": "64KB", "overflow": overflow})),
+    };
+    if let Some(buffer) = buffer {
+        settings["buffer"] = buffer;
         // `resource_opts` would repeat the former size of the buffer.
         settings["resource_opts"] = json!({});
     }

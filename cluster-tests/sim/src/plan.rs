@@ -61,7 +61,9 @@ impl Plan {
         let latency_max = Duration::from_millis(pick(random, &[2, 10, 40]));
         let mut rounds = Vec::from_iter((0..ROUNDS).map(|_| Round::draw(random, nodes, copies)));
         let durability = pick(random, &["local", "local", "local+fsync"]);
-        let link = Link::draw(random, kind);
+        // A second generator, so that each seed keeps the rest of its plan.
+        let paging = &mut SmallRng::seed_from_u64(!seed);
+        let link = Link::draw(random, kind).map(|link| link.draw_paging(paging));
         let sizes = link.map_or([nodes, 0, 0], |link| match link.kind {
             LinkKind::Emqx => [nodes, 1, 0],
             _ => [nodes, pick(random, &[1, 1, 3]), random.random_ratio(1, 5).into()],

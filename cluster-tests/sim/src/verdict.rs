@@ -11,7 +11,7 @@ use spanmq_test_checks::{Exemption, Promise, Symptom, Violation, honesty};
 use crate::clients::{BUSY, LIVE_FIRST, PUBLISHERS, ROUTE_FILTER};
 use crate::history::{Dropped, History, Id, Payload, Receiver, Role, Sent};
 use crate::machines::name;
-use crate::plan::{Cluster, Fault, LinkKind, Plan};
+use crate::plan::{Buffer, Cluster, Fault, LinkKind, Plan};
 use crate::world::World;
 
 /// A message that arrives this long before a fault, or after its end, may be in flight when a connection
@@ -37,7 +37,14 @@ struct Judge<'a> {
 
 impl World {
     fn judge<T>(&self, find: impl FnOnce(Judge<'_>) -> T) -> T {
-        let dropped = self.nodes.iter().fold(Dropped::default(), |sum, it| sum + it.dropped());
+        let mut dropped = self.nodes.iter().fold(Dropped::default(), |sum, it| sum + it.dropped());
+        // The QoS 0 messages that a paged buffer drops must not excuse another loss. It drops wills
+        // too, but only while a disk fault limits it.
+        let has_disk_fault =
+            self.plan.has(|it| matches!(it, Fault::LowDisk(_) | Fault::FullDisk(_)));
+        if is_paged(&self.plan) && !has_disk_fault {
+            dropped.by_links = 0;
+        }
         find(Judge { history: &self.clients.history.borrow(), plan: &self.plan, dropped })
     }
 
@@ -151,6 +158,10 @@ fn first(mut all: impl Iterator<Item = Violation>) -> Option<String> {
     Some(format!("{text} (at {:.3} s)", at_us as f64 / 1e6))
 }
 
+fn is_paged(plan: &Plan) -> bool {
+    plan.link.is_some_and(|link| link.buffer == Buffer::Paged)
+}
+
 fn origin(publisher: u8) -> Cluster {
     PUBLISHERS[usize::from(publisher)].0
 }
@@ -193,7 +204,9 @@ impl Judge<'_> {
         [true, false].into_iter().find_map(|only_local| {
             let mut some = missing.iter().filter(|(id, _)| is_local(id) || !only_local);
             let times = Vec::from_iter(some.clone().map(|(_, sent)| sent.at_us));
-            let found = honesty::uncounted(&receiver.name, &times, self.counted(only_local))?;
+            // A paged buffer never drops an acknowledged message.
+            let counted = self.counted(only_local || is_paged(self.plan));
+            let found = honesty::uncounted(&receiver.name, &times, counted)?;
             Some(Violation {
                 text: format!("{}; the first is {:?}", found.text, some.next()?.0),
                 ..found

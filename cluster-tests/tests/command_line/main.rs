@@ -14,3 +14,4 @@ mod mqtt;
 mod suite_command;
 mod suite_target;
 mod tools;
+mod usage;

@@ -156,6 +156,15 @@ impl SmallDisk {
         Ok(())
     }
 
+    /// Writes the file of another program, so that only `bytes` stay free.
+    pub(crate) fn leave_free(&self, bytes: u64) -> anyhow::Result<()> {
+        let stat = Command::new("stat").args(["-f", "-c", "%a %S"]).arg(self.path()).output()?;
+        let text = String::from_utf8(stat.stdout)?;
+        let free = text.split_whitespace().map(str::parse::<u64>).product::<Result<u64, _>>()?;
+        anyhow::ensure!(free > bytes, "only {free} bytes are free");
+        Ok(fs::write(self.path().join("filler"), vec![1; usize::try_from(free - bytes)?])?)
+    }
+
     fn free(&self) -> anyhow::Result<()> {
         Ok(fs::remove_file(self.0.path().join("filler"))?)
     }
@@ -168,7 +177,7 @@ impl Drop for SmallDisk {
 }
 
 #[expect(clippy::print_stderr, reason = "a test that does nothing must say so")]
-fn report(text: &str) {
+pub(crate) fn report(text: &str) {
     eprintln!("{text}");
 }
 

@@ -10,11 +10,11 @@ use serde_json::json;
 use crate::damage::SmallDisk;
 use crate::disk_retries::disk;
 
-const QUOTA_EXCEEDED: u8 = 0x97;
+pub(crate) const QUOTA_EXCEEDED: u8 = 0x97;
 const MESSAGE_BYTES: usize = 100_000;
 
 /// A cluster whose nodes have disks of these sizes.
-fn cluster_on(megabytes: &[u32]) -> anyhow::Result<Option<(Vec<SmallDisk>, Vec<Node>)>> {
+pub(crate) fn cluster_on(megabytes: &[u32]) -> anyhow::Result<Option<(Vec<SmallDisk>, Vec<Node>)>> {
     let (mut disks, mut nodes) = (Vec::new(), Vec::<Node>::new());
     for (number, size) in (1..).zip(megabytes) {
         let Some(disk) = SmallDisk::new(*size)? else { return Ok(None) };
@@ -33,23 +33,23 @@ fn cluster_on(megabytes: &[u32]) -> anyhow::Result<Option<(Vec<SmallDisk>, Vec<N
     Ok(Some((disks, nodes)))
 }
 
-fn resume(node: &Node, name: &str) -> anyhow::Result<Client> {
+pub(crate) fn resume(node: &Node, name: &str) -> anyhow::Result<Client> {
     let connect = Connect::new(name).persistent();
     eventually(WAIT_TIMEOUT, || Ok(Client::connect(node.mqtt_port(), &connect)?.0))
 }
 
-fn offline_session(node: &Node, name: &str) -> anyhow::Result<()> {
+pub(crate) fn offline_session(node: &Node, name: &str) -> anyhow::Result<()> {
     let mut client = resume(node, name)?;
     client.subscribe(name, 1)?;
     client.disconnect()
 }
 
-fn message(number: u16) -> Vec<u8> {
+pub(crate) fn message(number: u16) -> Vec<u8> {
     number.to_be_bytes().repeat(MESSAGE_BYTES / 2)
 }
 
 /// Publishes numbered messages until one is refused, and returns how many were acknowledged.
-fn fill(node: &Node, topic: &str) -> anyhow::Result<u16> {
+pub(crate) fn fill(node: &Node, topic: &str) -> anyhow::Result<u16> {
     let mut publisher = Client::simple(node.mqtt_port(), "filler")?;
     for number in 0..1_000 {
         match publisher.publish(topic, &message(number), 1)? {
@@ -62,7 +62,7 @@ fn fill(node: &Node, topic: &str) -> anyhow::Result<u16> {
 }
 
 /// Fetches the numbered messages in order. The home may move meanwhile, which repeats some.
-fn drain(node: &Node, name: &str, count: u16) -> anyhow::Result<Client> {
+pub(crate) fn drain(node: &Node, name: &str, count: u16) -> anyhow::Result<Client> {
     let mut consumer = resume(node, name)?;
     let (mut next, mut reconnects) = (0, 0);
     while next < count {
@@ -78,7 +78,7 @@ fn drain(node: &Node, name: &str, count: u16) -> anyhow::Result<Client> {
     Ok(consumer)
 }
 
-fn accepts_again(node: &Node, topic: &str) -> anyhow::Result<()> {
+pub(crate) fn accepts_again(node: &Node, topic: &str) -> anyhow::Result<()> {
     eventually(WAIT_TIMEOUT, || {
         let code = Client::simple(node.mqtt_port(), "again")?.publish(topic, b"again", 1)?;
         ensure!(code == 0, "refused with {code:#x}");
@@ -86,7 +86,7 @@ fn accepts_again(node: &Node, topic: &str) -> anyhow::Result<()> {
     })
 }
 
-fn expect_alarms(node: &Node, texts: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn expect_alarms(node: &Node, texts: &[&str]) -> anyhow::Result<()> {
     eventually(WAIT_TIMEOUT, || {
         let alarms = node.rest().get("/alarms")?.expect(200)?.to_string();
         ensure!(texts.iter().all(|text| alarms.contains(text)), "{alarms}");
@@ -187,17 +187,22 @@ fn retained_messages_stop_at_the_reserve_and_can_be_deleted() -> anyhow::Result<
 }
 
 #[test]
-fn link_buffer_stops_at_the_reserve_and_frees_its_files() -> anyhow::Result<()> {
-    let Some((_disks, nodes)) = cluster_on(&[32])? else { return Ok(()) };
+fn link_buffer_stops_before_the_reserve_and_frees_its_files() -> anyhow::Result<()> {
+    let Some((disks, nodes)) = cluster_on(&[40])? else { return Ok(()) };
     let mut remote = Cluster::start("remote", 1)?;
     offline_session(&remote.nodes[0], "away")?;
     let server = format!("127.0.0.1:{}", remote.nodes[0].mqtt_port());
-    let link = json!({"name": "remote", "server": server, "protocol": "mqtt", "topics": [], "send": ["away"]});
+    let link = json!({
+        "name": "remote", "server": server, "protocol": "mqtt", "topics": [], "send": ["away"],
+        "buffer": {"overflow": "reject_qos1"},
+    });
     remote.nodes[0].stop()?;
     nodes[0].rest().post("/cluster/links", &link)?.expect(201)?;
     accepts_again(&nodes[0], "away")?;
     let count = fill(&nodes[0], "away")?;
-    expect_alarms(&nodes[0], &["disk_reserve_reached", "links/"])?;
+    // Only another file takes the disk to its reserve of 10 MB. The alarm still names the buffer.
+    disks[0].leave_free(9 << 20)?;
+    expect_alarms(&nodes[0], &["disk_filling", "links/"])?;
     remote.nodes[0].start()?;
     let mut consumer = resume(&remote.nodes[0], "away")?;
     while eventually(WAIT_TIMEOUT, || consumer.payload())? != message(count - 1) {}

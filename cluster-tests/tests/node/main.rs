@@ -3,6 +3,7 @@
 
 mod backlog_memory;
 mod basics;
+mod budget;
 mod damage;
 mod disk_reserve;
 mod disk_retries;

@@ -26,6 +26,14 @@ pub struct Usage {
     pub bytes: usize,
 }
 
+impl std::ops::Add for Usage {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { messages: self.messages + other.messages, bytes: self.bytes + other.bytes }
+    }
+}
+
 /// The properties of an entry that the queue needs. They must not change while it is queued.
 pub trait Queued {
     /// The entry's size in bytes.
@@ -198,8 +206,7 @@ impl<E: Queued> Queue<E> {
     /// The number of messages and bytes queued in memory and on disk together.
     #[must_use]
     pub fn total(&self) -> Usage {
-        let [memory, disk] = self.usage;
-        Usage { messages: memory.messages + disk.messages, bytes: memory.bytes + disk.bytes }
+        self.usage(Tier::Memory) + self.usage(Tier::Disk)
     }
 
     /// The entry with this sequence number.

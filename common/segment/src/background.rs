@@ -139,7 +139,7 @@ impl Unsynced {
     fn rewrite_from(&self, first: u64) -> Result<(), SegmentError> {
         let (newest, faults) = (self.reader.index.lock().newest().clone(), &*self.reader.faults);
         let first = first.max(newest.base);
-        let Some((begin, _)) = newest.span(first) else { return Ok(()) };
+        let Some(begin) = newest.offset_of(first)? else { return Ok(()) };
         let mut bytes = vec![0; (newest.end - begin) as usize];
         newest.file.read_exact_at(&mut bytes, begin).map_err(io_error("read", &newest.path))?;
         self.reader.iter_from(first).try_for_each(|checked| checked.map(drop))?;

@@ -3,11 +3,17 @@
 
 use std::{
     fs::File,
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use crate::record::HEADER_BYTES;
+use crate::{
+    SegmentError,
+    files::io_error,
+    offsets::{Block, Offsets},
+    record::{self, HEADER_BYTES},
+};
 
 /// One file of the log.
 #[derive(Debug, Clone)]
@@ -15,25 +21,45 @@ pub(crate) struct Segment {
     pub(crate) base: u64,
     pub(crate) path: Arc<Path>,
     pub(crate) file: Arc<File>,
-    /// File offset of each record. `None` for a sealed segment that has not been scanned yet.
-    pub(crate) offsets: Option<Vec<u32>>,
+    /// `None` for a sealed segment that has not been scanned yet.
+    pub(crate) offsets: Option<Offsets>,
     /// File offset of the end of the last record, or the file length if `offsets` is `None`.
     pub(crate) end: u64,
 }
 
 impl Segment {
     pub(crate) fn empty(base: u64, path: PathBuf, file: Arc<File>) -> Self {
-        Self { base, path: path.into(), file, offsets: Some(Vec::new()), end: HEADER_BYTES }
+        Self { base, path: path.into(), file, offsets: Some(Offsets::default()), end: HEADER_BYTES }
     }
 
-    /// Offsets where record `sequence` begins and ends.
-    pub(crate) fn span(&self, sequence: u64) -> Option<(u64, u64)> {
-        let at = usize::try_from(sequence.checked_sub(self.base)?).ok()?;
-        let offsets = self.offsets.as_ref()?;
-        let begin = u64::from(*offsets.get(at)?);
-        let end = offsets.get(at + 1).map_or(self.end, |next| u64::from(*next));
-        Some((begin, end))
+    /// The blocks from the one with record `sequence` on; none if the segment lacks that record.
+    pub(crate) fn blocks_from(&self, sequence: u64) -> impl Iterator<Item = Block> {
+        let known = self.offsets.as_ref().zip(sequence.checked_sub(self.base));
+        known.into_iter().flat_map(|(offsets, record)| offsets.blocks_from(record, self.end))
     }
+
+    /// Reads the offset at which record `sequence` begins, if the segment has that record.
+    ///
+    /// # Errors
+    /// The records before it in its block cannot be read.
+    pub(crate) fn offset_of(&self, sequence: u64) -> Result<Option<u64>, SegmentError> {
+        let Some(Block { records, bytes }) = self.blocks_from(sequence).next() else {
+            return Ok(None);
+        };
+        let before = sequence - self.base - records.start;
+        let mut block = vec![0; if before == 0 { 0 } else { (bytes.end - bytes.start) as usize }];
+        self.file.read_exact_at(&mut block, bytes.start).map_err(io_error("read", &self.path))?;
+        match record::skip(&block, before) {
+            Some(at) => Ok(Some(bytes.start + at as u64)),
+            None => Err(changed(&self.path, bytes.start, sequence)),
+        }
+    }
+}
+
+/// The error for a record that was intact when it was written or scanned, and no longer is.
+pub(crate) fn changed(file: &Path, offset: u64, sequence: u64) -> SegmentError {
+    let detail = "the record changed after it was written";
+    SegmentError::Damaged { file: file.to_path_buf(), offset, sequence, detail }
 }
 
 /// The segments of a log and its range of sequence numbers.
@@ -59,6 +85,22 @@ impl Index {
             return None;
         }
         self.segments.partition_point(|segment| segment.base <= sequence).checked_sub(1)
+    }
+
+    /// Removes record `sequence` and all later ones. The remaining ones of its segment `end` at this
+    /// offset. Returns the segments to delete.
+    pub(crate) fn shorten(&mut self, sequence: u64, end: u64) -> Vec<Segment> {
+        let sequence = sequence.max(self.segments.first().map_or(0, |segment| segment.base));
+        let keep = self.segments.partition_point(|segment| segment.base < sequence).max(1);
+        let dropped = self.segments.split_off(keep);
+        self.removals += 1;
+        (self.first, self.next) = (self.first.min(sequence), sequence);
+        let newest = self.newest_mut();
+        newest.end = end;
+        if let Some(offsets) = &mut newest.offsets {
+            offsets.truncate(sequence - newest.base);
+        }
+        dropped
     }
 
     pub(crate) fn newest(&self) -> &Segment {

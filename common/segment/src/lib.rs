@@ -21,6 +21,7 @@ mod fault;
 mod files;
 mod index;
 mod log;
+mod offsets;
 mod options;
 mod reader;
 mod record;

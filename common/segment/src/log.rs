@@ -193,8 +193,9 @@ impl SegmentLog {
         newest.end = end + bytes;
         let offsets = newest.offsets.as_mut().expect("the newest segment was read through");
         for payload in payloads {
-            offsets.push(end as u32);
+            let begin = end;
             end += (RECORD_HEAD_BYTES + payload.as_ref().len()) as u64;
+            offsets.push(begin..end);
         }
         index.next = from + payloads.len() as u64;
         if self.options.syncs_in_background {
@@ -274,9 +275,9 @@ impl SegmentLog {
         if sequence >= self.next() || self.lacks_file {
             return Ok(());
         }
-        self.reader().read_through_before(sequence)?;
+        let end = self.reader().end_before(sequence)?;
         self.reopen()?;
-        let dropped = self.unsynced.clone().truncate(sequence, || self.shorten_index(sequence));
+        let dropped = self.unsynced.truncate(sequence, || self.index.lock().shorten(sequence, end));
         self.synced = self.synced.min(self.next());
         // Delete the newest segment first, so that a crash leaves no gap.
         for segment in dropped.iter().rev() {
@@ -445,27 +446,6 @@ impl SegmentLog {
     fn remove(&mut self, segment: &Segment) -> Result<(), SegmentError> {
         fs::remove_file(&segment.path)
             .map_err(|source| self.stop(io_error("remove", &segment.path)(source)))
-    }
-
-    /// Removes record `sequence` and all later ones from the index. Returns the segments to delete.
-    fn shorten_index(&mut self, sequence: u64) -> Vec<Segment> {
-        let mut index = self.index.lock();
-        let oldest = index.segments.first().map_or(0, |segment| segment.base);
-        let sequence = sequence.max(oldest);
-        let keep = index.segments.partition_point(|segment| segment.base < sequence).max(1);
-        let dropped = index.segments.split_off(keep);
-        index.removals += 1;
-        index.next = sequence;
-        index.first = index.first.min(sequence);
-        let newest = index.newest_mut();
-        if let Some((begin, _)) = newest.span(sequence) {
-            newest.end = begin;
-        }
-        let kept = (sequence - newest.base) as usize;
-        if let Some(offsets) = &mut newest.offsets {
-            offsets.truncate(kept);
-        }
-        dropped
     }
 
     fn check_running(&self) -> Result<(), SegmentError> {

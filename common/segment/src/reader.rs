@@ -1,12 +1,13 @@
 //! Reads records concurrently with the writer.
 
-use std::{fs::File, os::unix::fs::FileExt, path::Path, sync::Arc};
+use std::{fs::File, ops::Range, os::unix::fs::FileExt, path::Path, sync::Arc};
 
 use crate::{
     SegmentError,
     fault::Faults,
     files::io_error,
-    index::{Segment, SharedIndex},
+    index::{Segment, SharedIndex, changed},
+    offsets::Block,
     record, scan,
 };
 
@@ -21,13 +22,14 @@ pub struct SegmentReader {
     pub(crate) record_bytes_max: u32,
 }
 
-/// Location of consecutive records in one segment file.
+/// Location of the blocks with consecutive records in one segment file.
 struct Run {
     file: Arc<File>,
     path: Arc<Path>,
-    from: u64,
-    /// Start offset of each record, followed by the end offset of the last record.
-    bounds: Vec<u64>,
+    sequences: Range<u64>,
+    /// The number of records in the first block that precede them.
+    skipped: u64,
+    bytes: Range<u64>,
     removals: u64,
 }
 
@@ -47,11 +49,15 @@ impl SegmentReader {
         self.index.lock().segments.iter().map(|segment| segment.end).sum()
     }
 
-    /// Size of the records `from..to`. A file that has not been scanned yet counts whole or not at all.
+    /// Size of the records `from..to`, to within a few kilobytes. A file that has not been scanned yet
+    /// counts whole or not at all.
     pub fn bytes_between(&self, from: u64, to: u64) -> u64 {
         let index = self.index.lock();
-        let offset = |segment: &Segment, sequence: u64| match segment.span(sequence) {
-            Some((begin, _)) => begin,
+        let offset = |segment: &Segment, sequence: u64| match segment.blocks_from(sequence).next() {
+            Some(Block { records, bytes }) => {
+                let before = sequence - segment.base - records.start;
+                bytes.start + (bytes.end - bytes.start) * before / (records.end - records.start)
+            }
             None if sequence <= segment.base => record::HEADER_BYTES,
             None => segment.end,
         };
@@ -80,7 +86,7 @@ impl SegmentReader {
     ) -> Result<Vec<Vec<u8>>, SegmentError> {
         loop {
             let Some(run) = self.locate(from, to, bytes_max)? else { return Ok(Vec::new()) };
-            match self.read_run(&run) {
+            match self.read_run(&run, bytes_max) {
                 Ok(records) => return Ok(records),
                 // Retry if records were removed from the log during the read, because the error
                 // then does not indicate damage.
@@ -110,16 +116,19 @@ impl SegmentReader {
         self.locate(from, to, bytes_max)
     }
 
-    /// Ensures that the segment holding the record before `sequence` has been scanned.
-    pub(crate) fn read_through_before(&self, sequence: u64) -> Result<(), SegmentError> {
-        let (segment, after) = {
-            let index = self.index.lock();
-            let at = index.segments.partition_point(|segment| segment.base < sequence).max(1) - 1;
-            (index.segments.get(at).cloned(), index.segments.get(at + 1).cloned())
-        };
-        match segment {
-            Some(segment) if segment.offsets.is_none() => self.read_through(segment, after),
-            _ => Ok(()),
+    /// The offset at which the newest file would end without record `sequence` and the later ones.
+    pub(crate) fn end_before(&self, sequence: u64) -> Result<u64, SegmentError> {
+        loop {
+            let (segment, after) = {
+                let index = self.index.lock();
+                let at = index.segments.partition_point(|it| it.base < sequence).max(1) - 1;
+                (index.segments.get(at).cloned(), index.segments.get(at + 1).cloned())
+            };
+            let Some(segment) = segment else { return Ok(record::HEADER_BYTES) };
+            if segment.offsets.is_some() {
+                return Ok(segment.offset_of(sequence.max(segment.base))?.unwrap_or(segment.end));
+            }
+            self.read_through(segment, after)?;
         }
     }
 
@@ -144,46 +153,49 @@ impl SegmentReader {
         Ok(())
     }
 
-    fn read_run(&self, run: &Run) -> Result<Vec<Vec<u8>>, SegmentError> {
+    fn read_run(&self, run: &Run, bytes_max: u64) -> Result<Vec<Vec<u8>>, SegmentError> {
         if let Some(error) = self.faults.on_read(&run.path) {
             return Err(io_error("read", &run.path)(error));
         }
-        let begin = run.bounds.first().copied().unwrap_or_default();
-        let end = run.bounds.last().copied().unwrap_or_default();
-        let mut bytes = vec![0; (end - begin) as usize];
-        run.file.read_exact_at(&mut bytes, begin).map_err(io_error("read", &run.path))?;
-        let mut records = Vec::with_capacity(run.bounds.len());
-        for (sequence, bounds) in (run.from..).zip(run.bounds.windows(2)) {
-            let &[from, to] = bounds else { continue };
-            let slice = bytes.get((from - begin) as usize..(to - begin) as usize);
-            match slice.and_then(|slice| record::decode(slice, self.record_bytes_max)) {
-                Some(record) if record.sequence == sequence => records.push(record.payload.into()),
-                _ => {
-                    return Err(SegmentError::Damaged {
-                        file: run.path.to_path_buf(),
-                        offset: from,
-                        sequence,
-                        detail: "the record changed after it was written",
-                    });
-                }
+        let mut bytes = vec![0; (run.bytes.end - run.bytes.start) as usize];
+        run.file.read_exact_at(&mut bytes, run.bytes.start).map_err(io_error("read", &run.path))?;
+        let damaged =
+            |at: usize, sequence| changed(&run.path, run.bytes.start + at as u64, sequence);
+        let begin = record::skip(&bytes, run.skipped);
+        let begin = begin.ok_or_else(|| damaged(0, run.sequences.start))?;
+        let (mut records, mut at) = (Vec::new(), begin);
+        for sequence in run.sequences.clone() {
+            let rest = bytes.get(at..).unwrap_or_default();
+            let end = at + record::peek_bytes(rest).unwrap_or(0);
+            if at > begin && (end - begin) as u64 > bytes_max {
+                break;
             }
+            let record = record::decode(rest, self.record_bytes_max);
+            let record = record.filter(|record| record.sequence == sequence);
+            records.push(record.ok_or_else(|| damaged(at, sequence))?.payload.into());
+            at = end;
         }
         Ok(records)
     }
 }
 
 fn run(segment: &Segment, from: u64, to: u64, bytes_max: u64, removals: u64) -> Option<Run> {
-    let (begin, mut end) = segment.span(from)?;
-    let mut bounds = vec![begin, end];
-    for sequence in from + 1..to {
-        let Some((_, next_end)) = segment.span(sequence) else { break };
-        if next_end - begin > bytes_max {
-            break;
-        }
-        end = next_end;
-        bounds.push(end);
-    }
-    Some(Run { file: segment.file.clone(), path: segment.path.clone(), from, bounds, removals })
+    let mut blocks = segment.blocks_from(from);
+    let first = blocks.next()?;
+    let is_wanted = |block: &Block| {
+        let is_small = block.records.end - block.records.start > 1;
+        let needed = if is_small { block.bytes.start } else { block.bytes.end };
+        segment.base + block.records.start < to && needed - first.bytes.end < bytes_max
+    };
+    let last = blocks.take_while(is_wanted).last().unwrap_or_else(|| first.clone());
+    Some(Run {
+        file: segment.file.clone(),
+        path: segment.path.clone(),
+        sequences: from..(segment.base + last.records.end).min(to.max(from + 1)),
+        skipped: from - segment.base - first.records.start,
+        bytes: first.bytes.start..last.bytes.end,
+        removals,
+    })
 }
 
 /// Iterator over records with their sequences; ends after the newest record or the first error.

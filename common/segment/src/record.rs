@@ -100,6 +100,17 @@ pub(crate) fn decode(bytes: &[u8], payload_bytes_max: u32) -> Option<Record<'_>>
     Some(Record { sequence: u64_at(bytes, 8)?, unsynced: u32_at(bytes, 16)?, payload })
 }
 
+/// The length on disk of the record at the start of `bytes`, without validating the record.
+pub(crate) fn peek_bytes(bytes: &[u8]) -> Option<usize> {
+    (u32_at(bytes, 0)? as usize).checked_sub(COUNTED_HEAD)?.checked_add(RECORD_HEAD_BYTES)
+}
+
+/// The offset of the record that follows the first `count` in `bytes`, which are not validated.
+pub(crate) fn skip(bytes: &[u8], count: u64) -> Option<usize> {
+    let next = |at: usize| at.checked_add(peek_bytes(bytes.get(at..)?)?);
+    (0..count).try_fold(0, |at, _| next(at)).filter(|at| *at <= bytes.len())
+}
+
 /// Reads the sequence number of the record at the start of `bytes` without validating the record.
 pub(crate) fn peek_sequence(bytes: &[u8]) -> Option<u64> {
     u64_at(bytes, 8)

@@ -14,8 +14,12 @@ use crate::{
     fault::Faults,
     files::{self, Extent, io_error},
     index::{Index, Segment},
+    offsets::Offsets,
     record::{self, BadHeader, HEADER_BYTES, RECORD_HEAD_BYTES},
 };
+
+/// A file is scanned in parts of this size, so that a small node can open a large one.
+const SCAN_BYTES: usize = 256 << 10;
 
 /// Result of the scan done when a log is opened.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -68,7 +72,7 @@ pub(crate) fn open(
                 cut(&segment, &torn, faults)?;
                 report.torn = Some(torn);
             }
-            report.records += found.offsets.len() as u64;
+            report.records += found.offsets.count();
             segment.offsets = Some(found.offsets);
             segment.end = found.end;
         }
@@ -90,7 +94,7 @@ pub(crate) fn open(
     let first = segments.first().map_or(0, |segment| segment.base);
     let next = segments
         .last()
-        .map_or(0, |newest| newest.base + newest.offsets.as_ref().map_or(0, Vec::len) as u64);
+        .map_or(0, |newest| newest.base + newest.offsets.as_ref().map_or(0, Offsets::count));
     Ok((Index { segments, first, next, removals: 0 }, report))
 }
 
@@ -136,7 +140,7 @@ fn open_file(base: u64, path: PathBuf) -> Result<Segment, SegmentError> {
 
 /// Checks that the newest segment still has the last record that the log had at its clean close.
 fn check_end(newest: &Segment, found: &Contents, closed: Closed) -> Result<(), SegmentError> {
-    let next = newest.base + found.offsets.len() as u64;
+    let next = newest.base + found.offsets.count();
     if next >= closed.next {
         return Ok(());
     }
@@ -166,7 +170,7 @@ fn check_begin(dir: &Path, oldest: Option<&Segment>, closed: Closed) -> Result<(
 
 /// Result of scanning one segment.
 pub(crate) struct Contents {
-    pub(crate) offsets: Vec<u32>,
+    pub(crate) offsets: Offsets,
     pub(crate) end: u64,
     torn: Option<TornTail>,
 }
@@ -177,39 +181,47 @@ pub(crate) fn read_through(
     record_bytes_max: u32,
     newest: bool,
 ) -> Result<Contents, SegmentError> {
-    let bytes = read_all(segment)?;
-    let mut offsets = Vec::new();
-    let mut at = HEADER_BYTES as usize;
+    let length = segment.file.metadata().map_err(io_error("stat", &segment.path))?.len();
+    let (offsets, end) = read_intact(segment, length, record_bytes_max)?;
+    let (rest, sequence) =
+        (read(segment, end, usize::MAX, length)?, segment.base + offsets.count());
+    if rest.iter().all(|byte| *byte == 0) {
+        return Ok(Contents { offsets, end, torn: None });
+    }
+    let (file, after) =
+        (segment.path.to_path_buf(), sound_records_after(&rest, sequence, record_bytes_max));
+    if !newest || after.proves_synced {
+        let detail = "a record that was synced fails its checksum";
+        return Err(SegmentError::Damaged { file, offset: end, sequence, detail });
+    }
+    let torn = TornTail { file, offset: end, bytes: rest.len() as u64, sound_records: after.count };
+    Ok(Contents { offsets, end, torn: Some(torn) })
+}
+
+/// Indexes the intact records at the start of a file of this `length`, and returns where they end.
+fn read_intact(
+    segment: &Segment,
+    length: u64,
+    record_bytes_max: u32,
+) -> Result<(Offsets, u64), SegmentError> {
+    let (mut offsets, mut end, mut wanted) = (Offsets::default(), HEADER_BYTES, SCAN_BYTES);
     loop {
-        let rest = bytes.get(at..).unwrap_or_default();
-        let sequence = segment.base + offsets.len() as u64;
-        match record::decode(rest, record_bytes_max) {
-            Some(record) if record.sequence == sequence => {
-                offsets.push(offset_u32(segment, at)?);
-                at += record.bytes();
-            }
-            _ if rest.iter().all(|byte| *byte == 0) => {
-                return Ok(Contents { offsets, end: at as u64, torn: None });
-            }
-            _ => {
-                let after = sound_records_after(rest, sequence, record_bytes_max);
-                if !newest || after.proves_synced {
-                    return Err(SegmentError::Damaged {
-                        file: segment.path.to_path_buf(),
-                        offset: at as u64,
-                        sequence,
-                        detail: "a record that was synced fails its checksum",
-                    });
-                }
-                let torn = TornTail {
-                    file: segment.path.to_path_buf(),
-                    offset: at as u64,
-                    bytes: rest.len() as u64,
-                    sound_records: after.count,
-                };
-                return Ok(Contents { offsets, end: at as u64, torn: Some(torn) });
-            }
+        let part = read(segment, end, wanted, length)?;
+        let mut rest = &part[..];
+        while let Some(record) = record::decode(rest, record_bytes_max)
+            && record.sequence == segment.base + offsets.count()
+        {
+            check_offset(segment, end)?;
+            offsets.push(end..end + record.bytes() as u64);
+            end += record.bytes() as u64;
+            rest = rest.get(record.bytes()..).unwrap_or_default();
         }
+        let next = record::peek_bytes(rest).unwrap_or(RECORD_HEAD_BYTES);
+        let is_cut = next > rest.len() && next <= RECORD_HEAD_BYTES + record_bytes_max as usize;
+        if !is_cut || part.len() < wanted {
+            return Ok((offsets, end));
+        }
+        wanted = next.max(SCAN_BYTES);
     }
 }
 
@@ -248,17 +260,23 @@ pub(crate) fn sound_records_after(rest: &[u8], bad: u64, record_bytes_max: u32) 
     after
 }
 
-fn read_all(segment: &Segment) -> Result<Vec<u8>, SegmentError> {
-    let length = segment.file.metadata().map_err(io_error("stat", &segment.path))?.len();
-    let mut bytes = vec![0; usize::try_from(length).unwrap_or(usize::MAX)];
-    segment.file.read_exact_at(&mut bytes, 0).map_err(io_error("read", &segment.path))?;
-    Ok(bytes)
+/// Reads up to `bytes` at `offset` from a file of this `length`.
+fn read(
+    segment: &Segment,
+    offset: u64,
+    bytes: usize,
+    length: u64,
+) -> Result<Vec<u8>, SegmentError> {
+    let left = usize::try_from(length.saturating_sub(offset)).unwrap_or(usize::MAX);
+    let mut part = vec![0; bytes.min(left)];
+    segment.file.read_exact_at(&mut part, offset).map_err(io_error("read", &segment.path))?;
+    Ok(part)
 }
 
-fn offset_u32(segment: &Segment, at: usize) -> Result<u32, SegmentError> {
-    u32::try_from(at).map_err(|_| SegmentError::Damaged {
+fn check_offset(segment: &Segment, offset: u64) -> Result<(), SegmentError> {
+    u32::try_from(offset).map(drop).map_err(|_| SegmentError::Damaged {
         file: segment.path.to_path_buf(),
-        offset: at as u64,
+        offset,
         sequence: segment.base,
         detail: "the file is longer than a segment can be",
     })
@@ -282,7 +300,7 @@ fn cut(segment: &Segment, torn: &TornTail, faults: &dyn Faults) -> Result<(), Se
 /// Checks that segment `after` starts where `before` ends. Passes if `before` has not been scanned.
 pub(crate) fn check_contiguous(before: &Segment, after: &Segment) -> Result<(), SegmentError> {
     let Some(offsets) = &before.offsets else { return Ok(()) };
-    let next = before.base + offsets.len() as u64;
+    let next = before.base + offsets.count();
     if next < after.base {
         return Err(SegmentError::Gap {
             file: after.path.to_path_buf(),

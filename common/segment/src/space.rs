@@ -1,8 +1,9 @@
 //! The free space of a node's disk, shared by everything that writes to it (decision 50).
 //!
 //! New messages may not use the last part of the disk, the *reserve*. It is left for the writes that
-//! free space or keep the cluster running: acknowledgements, cleaning and Raft. This module only
-//! keeps the account. Each writer asks [`DiskSpace::is_closed`] before it accepts a message.
+//! free space or keep the cluster running: acknowledgements, cleaning and Raft. Backlogs stop earlier,
+//! first those of links and then the largest queues, so that other clients can go on. This module only
+//! keeps the account. Each writer asks it before it accepts a message.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,6 +13,9 @@ use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64};
 const RESERVE_BYTES: (u64, u64) = (64 << 20, 1 << 30);
 /// The disk is measured again whenever this fraction of the reserve has been written.
 const SAMPLES_PER_RESERVE: u64 = 32;
+
+/// The bounds of [`DiskSpace::queue_bytes_max`] while it applies, as powers of two.
+const QUEUE_BITS: (f64, f64) = (12.0, 30.0);
 
 /// How much of a disk is free, from best to worst.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,9 +81,11 @@ struct Account {
     probe: Probe,
     configured: Option<u64>,
     room: AtomicU8,
-    /// Free bytes beyond the reserve; negative while the room is `Low` or worse.
+    /// Free bytes beyond the reserve; negative if part of the reserve is used.
     spare: AtomicI64,
     owed: AtomicI64,
+    /// The live data of all journals.
+    queued: AtomicI64,
     /// The reserve without `snapshot_bytes`. Never zero, because it determines the size of files.
     base: AtomicU64,
     snapshot_bytes: AtomicU64,
@@ -107,6 +113,7 @@ impl DiskSpace {
             room: AtomicU8::new(Room::Ample as u8),
             spare: AtomicI64::new(i64::MAX),
             owed: AtomicI64::new(0),
+            queued: AtomicI64::new(0),
             base: AtomicU64::new(RESERVE_BYTES.1),
             snapshot_bytes: AtomicU64::new(0),
             journals: AtomicU64::new(1),
@@ -127,9 +134,9 @@ impl DiskSpace {
         let reserve = self.reserve();
         if reserve > 0 {
             let room = self.room().after(usage.free, reserve);
-            let spare = i64::try_from(usage.free.saturating_sub(reserve)).unwrap_or(i64::MAX);
+            let spare = signed(usage.free) - signed(reserve);
             account.room.store(room as u8, Relaxed);
-            account.spare.store(if room >= Room::Low { -1 } else { spare }, Relaxed);
+            account.spare.store(spare, Relaxed);
         }
         Some(usage)
     }
@@ -149,15 +156,73 @@ impl DiskSpace {
         self.0.owed.fetch_add(change, Relaxed);
     }
 
-    /// Whether new messages must be refused.
+    /// Changes the bytes of live data in the journals.
+    pub fn queue(&self, change: i64) {
+        self.0.queued.fetch_add(change, Relaxed);
+    }
+
+    #[inline]
+    fn spare(&self) -> i64 {
+        self.0.spare.load(Relaxed).saturating_sub(self.0.owed.load(Relaxed))
+    }
+
+    /// The space above the reserve that large queues leave to small ones. It grows with the journals,
+    /// because cleaning must copy their live data to free what was delivered behind it.
+    #[inline]
+    fn headroom(&self) -> i64 {
+        signed(self.0.base.load(Relaxed) / 2).max(self.0.queued.load(Relaxed) / 16)
+    }
+
+    /// The bytes by which the link buffers may still grow, together.
+    #[must_use]
+    pub fn room_for_links(&self) -> u64 {
+        let spare = self.spare().saturating_sub(signed(self.0.unmeasured.load(Relaxed)));
+        let kept = signed(self.reserve()).max(self.headroom().saturating_mul(2));
+        spare.saturating_sub(kept).max(0).cast_unsigned()
+    }
+
+    /// Whether [`Self::queue_bytes_max`] applies.
+    #[must_use]
+    #[inline]
+    pub fn is_scarce(&self) -> bool {
+        self.spare() < self.headroom() || self.room() >= Room::Low
+    }
+
+    /// The size up to which a session's queue may grow. It falls as the disk approaches its reserve, so
+    /// the largest queues are refused first.
+    #[must_use]
+    pub fn queue_bytes_max(&self) -> u64 {
+        let left = self.spare() as f64 / self.headroom().max(1) as f64;
+        match left {
+            _ if self.is_closed() => 0,
+            1.0.. => u64::MAX,
+            _ => (QUEUE_BITS.0 + left * (QUEUE_BITS.1 - QUEUE_BITS.0)).exp2() as u64,
+        }
+    }
+
+    /// Whether the disk is down to its reserve, so that it takes only messages that soon leave again.
     #[must_use]
     #[inline]
     pub fn is_closed(&self) -> bool {
-        self.0.owed.load(Relaxed) > self.0.spare.load(Relaxed)
+        self.spare() < 0 || self.room() >= Room::Low
+    }
+
+    /// Whether an eighth of the reserve is used. Link buffers then take nothing, so that there is still
+    /// space for what the remote sends. Otherwise two clusters could wait for each other.
+    #[must_use]
+    pub fn is_closed_for_links(&self) -> bool {
+        self.spare() < -signed(self.0.base.load(Relaxed) / 8)
+    }
+
+    /// Whether a quarter of the reserve is used, so that all new messages must be refused.
+    #[must_use]
+    pub fn is_exhausted(&self) -> bool {
+        self.spare() < -signed(self.0.base.load(Relaxed) / 4)
     }
 
     /// The result of the last measurement.
     #[must_use]
+    #[inline]
     pub fn room(&self) -> Room {
         Room::from_number(self.0.room.load(Relaxed))
     }
@@ -203,6 +268,10 @@ impl DiskSpace {
     pub fn refusals(&self) -> u64 {
         self.0.refusals.load(Relaxed)
     }
+}
+
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]
@@ -260,9 +329,29 @@ mod tests {
     }
 
     #[test]
+    fn links_stop_first_then_the_largest_queues_and_then_all_messages() {
+        let state = |free| {
+            let space = disk(Some(36 * MB), free * MB).0;
+            (space.room_for_links() / MB, space.queue_bytes_max(), space.is_exhausted())
+        };
+        assert_eq!([80, 72, 54].map(state), [8, 0, 0].map(|links| (links, u64::MAX, false)));
+        assert_eq!([45, 36].map(state), [2 * MB, 4_096].map(|queue| (0, queue, false)));
+        assert!(disk(Some(36 * MB), 31 * MB).0.is_closed_for_links());
+        assert_eq!([27, 26].map(state), [(0, 0, false), (0, 0, true)]);
+    }
+
+    #[test]
+    fn large_journals_get_more_space_for_their_cleaning() {
+        let (space, _) = disk(Some(10 * MB), 50 * MB);
+        assert_eq!((space.room_for_links(), space.is_scarce()), (30 * MB, false));
+        space.queue(656 << 20);
+        assert_eq!((space.room_for_links(), space.is_scarce()), (0, true));
+    }
+
+    #[test]
     fn disk_without_a_reserve_never_closes() {
         let (space, _) = disk(Some(0), 0);
         space.owe(1 << 40);
-        assert_eq!((space.is_closed(), space.room()), (false, Room::Ample));
+        assert_eq!((space.is_scarce(), space.room()), (false, Room::Ample));
     }
 }

@@ -4,6 +4,7 @@
 //! number, and says that all records before that one are done. No message may begin with this byte.
 
 use std::error::Error;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::files::io_error;
@@ -65,16 +66,10 @@ impl Spool {
         self.log.bytes_on_disk()
     }
 
-    /// Sets the segment size for a spool that holds `bytes`. Space is freed in whole files, so a
-    /// small spool needs small files, while a large spool must not run out of file descriptors.
-    pub fn size_files_for(&mut self, bytes: u64) {
-        let most = SegmentOptions::default().segment_bytes;
-        self.log.set_segment_bytes((bytes / 8).clamp(1 << 20, most));
-    }
-
-    /// Sets the segment size to `bytes`, within the same bounds as [`Spool::size_files_for`].
+    /// Sets the size of new files, within bounds. Space is freed in whole files, so a small spool needs
+    /// small files, while a large spool must not run out of file descriptors.
     pub fn limit_files_to(&mut self, bytes: u64) {
-        self.size_files_for(bytes.saturating_mul(8));
+        self.log.set_segment_bytes(bytes.clamp(1 << 20, SegmentOptions::default().segment_bytes));
     }
 
     /// Deletes all files of a spool whose messages are all done. Unlike [`Spool::clear`], it keeps
@@ -123,6 +118,18 @@ impl Spool {
     /// As [`SegmentLog::read`].
     pub fn read(&self, record: u64) -> Result<Option<Vec<u8>>, SegmentError> {
         self.log.read(record)
+    }
+
+    /// The first of these `records`, up to `bytes_max` in all, and at least one unless it was trimmed.
+    ///
+    /// # Errors
+    /// As [`SegmentLog::read`].
+    pub fn read_range(
+        &self,
+        records: Range<u64>,
+        bytes_max: u64,
+    ) -> Result<Vec<Vec<u8>>, SegmentError> {
+        self.log.reader().read_range(records.start, records.end, bytes_max)
     }
 
     /// Marks the records before `oldest` as no longer needed, and deletes the files that hold only

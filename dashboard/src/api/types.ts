@@ -170,6 +170,23 @@ export interface BufferMetrics {
   lag_ms?: number;
   /** Estimated seconds until the buffer is empty. Absent if the backlog is not shrinking. */
   drain_s?: number;
+  memory_bytes?: number;
+  /** The configured size, or less if the disk or memory allows less. */
+  limit_bytes?: number;
+  /** Estimated seconds until the first node reaches its limit. Absent if the buffer is not growing. */
+  full_in_s?: number;
+}
+
+export interface UsagePart {
+  kind: string;
+  link?: string;
+  bytes: number;
+}
+
+export interface NodeUsage {
+  node: string;
+  memory: { used_bytes: number; limit_bytes?: number; high: boolean; parts: UsagePart[] };
+  disk: { used_bytes: number; capacity_bytes?: number; free_bytes?: number; reserve_bytes: number; at_reserve: boolean; parts: UsagePart[] };
 }
 
 export interface TrafficClass {

@@ -1,4 +1,4 @@
-/** English texts for bans, rate limits, client rankings and join tokens. */
+/** English texts for bans, rate limits, client rankings, join tokens, and memory and disk usage. */
 export const enLimits = {
   "menu.bans": "Banned Clients",
   "bans.lead": "These clients cannot connect to any node. A new ban also disconnects matching clients.",
@@ -53,4 +53,18 @@ export const enLimits = {
   "joining.replace.text": "The cluster switches to a new secret and CA without downtime. The old secret and all join tokens become invalid.",
   "joining.replacing": "The secret is being replaced, and the old one is still valid. Waiting for: {nodes}",
   "joining.once": "Copy it now. It will not be shown again.",
+  "resources.title": "Memory and Disk",
+  "resources.disk": "Disk",
+  "resources.space": "{used}; {free} of {capacity} free, {reserve} reserved",
+  "resources.kind.sessions": "Sessions",
+  "resources.kind.sockets": "Sockets",
+  "resources.kind.spools": "Messages for other nodes",
+  "resources.kind.other": "Other",
+  "resources.link": "Link {name}",
+  "resources.state": "Retained messages and cluster state",
+  "resources.more": "{count} more",
+  "resources.buffer.limit": "Buffer limit",
+  "resources.buffer.full_in": "Time until full",
+  "resources.buffer.full": "Full",
+  "resources.buffer.memory": "Buffer memory",
 };

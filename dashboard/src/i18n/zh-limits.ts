@@ -1,4 +1,4 @@
-/** 封禁、速率限制、繁忙客户端和加入令牌的中文文本，键与英文完全一致。 */
+/** 封禁、速率限制、繁忙客户端、加入令牌以及内存与磁盘用量的中文文本，键与英文完全一致。 */
 import type { enLimits } from "./en-limits";
 
 export const zhLimits: Record<keyof typeof enLimits, string> = {
@@ -55,4 +55,18 @@ export const zhLimits: Record<keyof typeof enLimits, string> = {
   "joining.replace.text": "集群将在不停机的情况下改用新的密钥和 CA。旧密钥和所有加入令牌都将失效。",
   "joining.replacing": "正在更换密钥，旧密钥仍然有效。正在等待：{nodes}",
   "joining.once": "请立即复制，之后不会再次显示。",
+  "resources.title": "内存与磁盘",
+  "resources.disk": "磁盘",
+  "resources.space": "{used}；容量 {capacity}，可用 {free}，预留 {reserve}",
+  "resources.kind.sessions": "会话",
+  "resources.kind.sockets": "套接字",
+  "resources.kind.spools": "发往其他节点的消息",
+  "resources.kind.other": "其他",
+  "resources.link": "连接 {name}",
+  "resources.state": "保留消息与集群状态",
+  "resources.more": "其余 {count} 项",
+  "resources.buffer.limit": "缓存上限",
+  "resources.buffer.full_in": "预计写满时间",
+  "resources.buffer.full": "已满",
+  "resources.buffer.memory": "缓存占用内存",
 };

@@ -24,6 +24,7 @@ import { Figures } from "./overview/figures";
 import { Headline } from "./overview/headline";
 import { SessionHomes } from "./overview/homes";
 import { Throughput } from "./overview/throughput";
+import { Usage } from "./overview/usage";
 
 /** Maximum number of remotes in the topology diagram. Links with problems come first. */
 const SHOWN_MAX = 8;
@@ -93,6 +94,7 @@ export function Overview() {
           {nodes.loading ? <Skeleton /> : <NodeTable nodes={nodes.value ?? []} stats={stats.value ?? []} />}
         </Card>
         <SessionHomes />
+        <Usage />
       </div>
     </>
   );

@@ -34,7 +34,7 @@ test("every translation key is used in the source", () => {
     });
   const source = files("src").join("\n");
   // Keys that are built at run time, mostly from the server's codes, and so never appear literally in the source.
-  const made = /^(create\.title|state|role|part|stage|stage\.state|theme|unit|dispatch|buffer|overflow|choice|tab|range|sort|usage|home|congestion|action|cause|verdict|bind|yes|ban|top|measure)\.|^budget\.(latest|live_first|exempt)$/;
+  const made = /^(create\.title|state|role|part|stage|stage\.state|theme|unit|dispatch|buffer|overflow|choice|tab|range|sort|usage|home|congestion|action|cause|verdict|bind|yes|ban|top|measure|resources\.kind)\.|^budget\.(latest|live_first|exempt)$/;
   const unused = Object.keys(en).filter((key) => !made.test(key) && ![`"${key}"`, `"@${key}"`].some((text) => source.includes(text)));
   expect(unused).toEqual([]);
 });

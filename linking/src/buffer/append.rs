@@ -4,10 +4,14 @@ use std::time::Instant;
 
 use spanmq_link_protocol::config::{BufferMode, Overflow};
 use spanmq_link_protocol::message::Qos;
-use spanmq_queue::{ClassAdmission, Outcome, Queued as _, REJECTED, Tier, admit_to_class};
+use spanmq_queue::{
+    ClassAdmission, ClassUsage, Outcome, Queued as _, REJECTED, Tier, Usage, admit_to_class,
+};
 
+use super::class::Class;
 use super::log::Inserted;
-use super::record::{Append, Buffered};
+use super::record::{Append, Buffered, Head};
+use super::share::weight;
 use super::{CopiedBatch, Dropped, LinkBuffer, traced};
 
 /// Identifies one log of a link's buffer: the index of its traffic class, and the log's index
@@ -98,12 +102,23 @@ impl LinkBuffer {
         let Append { head, record, .. } = append;
         let is_acknowledged = head.qos != Qos::AtMostOnce;
         let tier = self.tier(is_acknowledged);
+        let mut lacks_entry = tier == Tier::Disk && self.lacks_entry((class, log), head);
         loop {
             let replaced = self.classes[class].logs[log].replaced_by(head);
             let freed = replaced.filter(|old| old.tier() == tier).map(|old| old.size).sum();
-            match self.admission(class, record.len().saturating_sub(freed), tier) {
+            let added = Usage {
+                messages: usize::from(freed == 0),
+                bytes: record.len().saturating_sub(freed),
+            };
+            let admission = match (std::mem::take(&mut lacks_entry), self.config.overflow) {
+                (true, Overflow::DropOldest) => ClassAdmission::EvictFrom(class),
+                (true, _) => ClassAdmission::Full,
+                (false, _) => self.admission(class, added, tier),
+            };
+            match admission {
                 ClassAdmission::Fits => break,
-                ClassAdmission::EvictFrom(other) if self.may_evict(tier) => self.evict(other, tier),
+                ClassAdmission::EvictFrom(other)
+                    if self.may_evict(tier) && self.evict(other, tier) => {}
                 _ if self.config.overflow == Overflow::RejectQos1 && is_acknowledged => {
                     // Nobody sends a will again.
                     let counted = &mut self.classes[class].counted;
@@ -121,6 +136,14 @@ impl LinkBuffer {
         Ok(Buffered::new(head, record))
     }
 
+    /// Whether a message needs a further entry in a log with `latest` that has no memory for one.
+    fn lacks_entry(&mut self, place: Place, head: Head) -> bool {
+        self.classes[place.0].logs[place.1].is_latest() && {
+            let log = self.sized_log(place);
+            log.full_topics() > 0 && log.replaced_by(head).next().is_none()
+        }
+    }
+
     pub(super) fn tier(&self, is_acknowledged: bool) -> Tier {
         let is_on_disk = self.config.mode == BufferMode::Disk && is_acknowledged;
         if is_on_disk { Tier::Disk } else { Tier::Memory }
@@ -132,36 +155,40 @@ impl LinkBuffer {
         self.config.overflow != Overflow::RejectQos1 || tier != self.tier(true)
     }
 
-    fn admission(&self, class: usize, bytes: usize, tier: Tier) -> ClassAdmission {
-        let memory = self.config.memory_max_bytes.as_bytes();
-        let limit = match (tier, self.config.mode) {
-            (Tier::Disk, _) => self.config.disk_max_bytes.as_bytes(),
-            // QoS 0 gets half of the memory and the other half caches on-disk messages, so a QoS 0
-            // flood never evicts a message that was acknowledged to its publisher.
-            (Tier::Memory, BufferMode::Disk) => memory / 2,
-            (Tier::Memory, BufferMode::Memory) => memory,
-        } as usize;
+    /// Checks the configured limit, and then the buffer's share of the node.
+    fn admission(&self, class: usize, added: Usage, tier: Tier) -> ClassAdmission {
         let overflow = match self.config.overflow {
             Overflow::DropOldest => spanmq_queue::Overflow::DropOldest,
             Overflow::DropNewest | Overflow::RejectQos1 => spanmq_queue::Overflow::Refuse,
         };
-        let usage = self.classes.iter().map(|class| class.usage(tier, limit));
-        admit_to_class(usage, class, bytes, limit, overflow)
+        let of =
+            |it: &Class, bytes, share| ClassUsage { priority: it.tag().priority, bytes, share };
+        let limit = self.configured_limit(tier);
+        let usage = self.classes.iter().map(|it| of(it, it.usage(tier).bytes, it.part_of(limit)));
+        let admission = admit_to_class(usage, class, added.bytes, limit, overflow);
+        // One message may exceed a small share, or a link that keeps up would drop all large ones.
+        if admission != ClassAdmission::Fits || self.classes[class].usage(tier).messages == 0 {
+            return admission;
+        }
+        let usage = |it| of(it, weight(tier, it.usage(tier)), it.limits[tier as usize].bytes);
+        let (bytes, limit) = (weight(tier, added), self.limits[tier as usize].bytes);
+        admit_to_class(self.classes.iter().map(usage), class, bytes, limit, overflow)
     }
 
-    /// Drops the oldest message of a class in the given storage tier.
-    fn evict(&mut self, class: usize, tier: Tier) {
+    /// Drops the oldest message of a class in the given storage tier. Returns false if there is none.
+    fn evict(&mut self, class: usize, tier: Tier) -> bool {
         let class = &mut self.classes[class];
         for log in class.logs.iter_mut().filter(|log| !log.is_recovered()) {
-            let Some((sequence, _)) = log.queue.oldest(tier) else { continue };
-            if log.is_in_flight(sequence) {
-                self.dropped_in_flight.insert(sequence, Dropped::Evicted);
-            }
+            let Some((entry, in_flight)) = log.evict(tier) else { continue };
+            self.dropped_in_flight.extend(in_flight.map(|sequence| (sequence, Dropped::Evicted)));
             class.counted.dropped_queue_full += 1;
-            traced::step(log, sequence, &self.link, traced::dropped("buffer_full"));
-            log.remove(sequence);
-            return log.mark();
+            if spanmq_trace::is_on() {
+                traced::of_entry(log, &entry, &self.link, traced::dropped("buffer_full"));
+            }
+            log.mark();
+            return true;
         }
+        false
     }
 
     pub(super) fn insert(
@@ -170,10 +197,9 @@ impl LinkBuffer {
         entries: Vec<Buffered>,
         wake: &mut Vec<usize>,
     ) {
-        let cache_left = self.cache_left();
+        self.sized_log((class, log));
         let class = &mut self.classes[class];
         let (priority, log) = (class.tag().priority, &mut class.logs[log]);
-        let cache_max = log.cached_bytes() + cache_left;
         for entry in entries {
             let size = entry.size;
             if spanmq_trace::is_on() {
@@ -181,7 +207,7 @@ impl LinkBuffer {
                 log.replaced_by(entry.head)
                     .for_each(|old| traced::of_entry(log, old, &self.link, step));
             }
-            let Inserted { connection, replaced, .. } = log.insert(entry, cache_max);
+            let Inserted { connection, replaced } = log.insert(entry);
             self.drain
                 .added(priority, size.saturating_sub(replaced.iter().map(|old| old.size).sum()));
             class.counted.dropped_replaced += replaced.len() as u64;

@@ -10,16 +10,19 @@ use std::time::Duration;
 
 use spanmq_link_protocol::config::{DEFAULT_CLASS, DurationOrInfinity, TrafficClass};
 use spanmq_link_protocol::forward::ClassTag;
-use spanmq_queue::{ClassUsage, Tier};
+use spanmq_queue::{Tier, Usage};
 
 use super::log::Log;
 use super::log_name::LogName;
+use super::share::Limit;
 use super::stats::BufferStats;
 use super::traced;
 
 /// Maximum number of logs (separate message queues) per class. At this limit, new messages overtake
 /// the backlog within the newest log. The loss of the node can then repeat them.
 const LOGS_MAX: usize = 8;
+/// The same if the newest log has a tail, which new messages cannot overtake. At this limit, they wait.
+const LONG_LOGS_MAX: usize = 64;
 /// Maximum number of expired messages removed from one log at a time, so that the buffer's lock is
 /// not held long enough to delay appends.
 const EXPIRED_MAX: usize = 100_000;
@@ -37,12 +40,22 @@ pub(super) struct Class {
     pub(super) turn: u64,
     pub(super) counted: BufferStats,
     pub(super) sent: u64,
+    /// Its part of the buffer's share, for each tier.
+    pub(super) limits: [Limit; 2],
 }
 
 impl Default for Class {
     fn default() -> Self {
         let (name, counted) = (DEFAULT_CLASS.into(), BufferStats::default());
-        Self { name, settings: None, logs: Vec::new(), turn: 0, counted, sent: 0 }
+        Self {
+            name,
+            settings: None,
+            logs: Vec::new(),
+            turn: 0,
+            counted,
+            sent: 0,
+            limits: Default::default(),
+        }
     }
 }
 
@@ -73,16 +86,16 @@ impl Class {
         own.unwrap_or(of_buffer).as_duration()
     }
 
-    /// This class's usage and share of a storage tier whose capacity is `limit` bytes. Recovered
-    /// messages do not count, so that they never cause a drop.
-    pub(super) fn usage(&self, tier: Tier, limit: usize) -> ClassUsage {
-        let percent = self.setting(|it| it.buffer_share).filter(|percent| *percent < 100);
+    /// What this class holds in a tier. Recovered messages do not count, so that they never cause a drop.
+    pub(super) fn usage(&self, tier: Tier) -> Usage {
         let own = self.logs.iter().filter(|log| !log.is_recovered());
-        ClassUsage {
-            priority: self.tag().priority,
-            bytes: own.map(|log| log.queue.usage(tier).bytes).sum(),
-            share: percent.map_or(limit, |percent| limit / 100 * usize::from(percent)),
-        }
+        own.fold(Usage::default(), |sum, log| sum + log.usage(tier))
+    }
+
+    /// The part of the buffer's `limit` that this class may use.
+    pub(super) fn part_of(&self, limit: usize) -> usize {
+        let percent = self.setting(|it| it.buffer_share).filter(|percent| *percent < 100);
+        percent.map_or(limit, |percent| limit / 100 * usize::from(percent))
     }
 
     /// Whether the newest log starts with a message that has been queued for long enough to count
@@ -94,11 +107,11 @@ impl Class {
 
     /// With `live_first`, lets new messages overtake the backlog. Returns whether they will.
     pub(super) fn put_backlog_last(&mut self) -> bool {
-        let (is_live_first, is_full) = (self.is_live_first(), self.logs.len() >= LOGS_MAX);
+        let (is_live_first, logs) = (self.is_live_first(), self.logs.len());
         match self.logs.last_mut().filter(|_| is_live_first) {
-            Some(log) if is_full => log.defer(),
-            Some(log) => log.is_sealed = true,
-            None => return false,
+            Some(log) if logs >= LOGS_MAX && !log.has_tail() => log.defer(),
+            Some(log) if logs < LONG_LOGS_MAX => log.is_sealed = true,
+            _ => return false,
         }
         true
     }
@@ -121,6 +134,8 @@ impl Class {
 
     /// Deletes the empty logs that no longer accept messages, and returns their names.
     pub(super) fn remove_finished_logs(&mut self) -> Vec<LogName> {
+        let lost = self.logs.iter_mut().map(|log| std::mem::take(&mut log.lost));
+        self.counted.dropped_other += lost.sum::<u64>();
         let is_in_use = |log: &&Log| log.name.is_none() || self.settings.is_some();
         let current = self.logs.last().filter(is_in_use).filter(|log| !log.is_recovered());
         let current = current.map(|log| log.id);
@@ -130,12 +145,15 @@ impl Class {
 
     pub(super) fn stats(&self) -> BufferStats {
         let mut stats = self.counted;
-        for queue in self.logs.iter().map(|log| &log.queue) {
+        for log in &self.logs {
             stats.add_gauges(&BufferStats {
-                messages: queue.total().messages as u64,
-                bytes: queue.total().bytes as u64,
-                disk_bytes: queue.usage(Tier::Disk).bytes as u64,
-                oldest_at_ms: queue
+                messages: log.total().messages as u64,
+                bytes: log.total().bytes as u64,
+                disk_bytes: log.usage(Tier::Disk).bytes as u64,
+                memory_bytes: log.memory_bytes(),
+                full_topics: log.full_topics(),
+                oldest_at_ms: log
+                    .queue
                     .first()
                     .map(|entry| spanmq_clock::corrected_ms(entry.head.at_ms)),
                 ..BufferStats::default()

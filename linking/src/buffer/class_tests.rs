@@ -204,6 +204,16 @@ fn newer_message_in_a_latest_only_class_takes_the_replaced_ones_queue_position()
 }
 
 #[test]
+fn latest_only_class_keeps_as_many_topics_as_its_share_of_memory_allows() {
+    let mut rig = latest();
+    rig.buffer.set_share(Share { memory_bytes: 8 * 512, ..Share::UNLIMITED });
+    (0..10).for_each(|topic| drop(rig.add(&[format!("s/{topic}=1")])));
+    rig.add(&["s/5=2"]);
+    let stats = rig.buffer.stats();
+    assert_eq!((stats.full_topics, stats.dropped_queue_full, stats.dropped_replaced), (8, 2, 1));
+}
+
+#[test]
 fn message_replaced_while_in_flight_but_acknowledged_is_not_counted_as_dropped() {
     let mut rig = latest();
     rig.add(&["s/t=1"]);

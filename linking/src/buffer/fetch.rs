@@ -14,6 +14,7 @@ use spanmq_link_protocol::message::Qos;
 use spanmq_link_protocol::send::{Admission, Answer, Candidate, Hashes, Turn};
 
 use super::LinkBuffer;
+use super::append::Place;
 use super::class::Class;
 use super::log::Log;
 use super::record::{Buffered, Head, is_late};
@@ -23,6 +24,10 @@ use super::record::{Buffered, Head, is_late};
 const FETCHED_BYTES_MAX: usize = 256 * 1024;
 /// The pause while a rate or another node's backlog holds messages back.
 const PACED_PAUSE: Duration = Duration::from_millis(5);
+/// The pause while a connection waits for others to make room in a log's window.
+const WINDOW_PAUSE: Duration = Duration::from_millis(100);
+/// The others do not wait for a connection that has not fetched for this long.
+const ABSENT_AFTER: Duration = Duration::from_secs(5);
 
 /// Hashes what a message's failure may be about, besides its publisher.
 pub(crate) type Target = Arc<dyn Fn(Bytes) -> Hashes + Send + Sync>;
@@ -85,6 +90,9 @@ struct Fetch {
     /// The highest priority of the classes that wait for another node's backlog. That backlog shares
     /// the line with this node's backlog of lower priority, so the latter waits too.
     held_priority: Option<u8>,
+    /// Whether messages were read from a tail, and whether one has more.
+    has_loaded: bool,
+    has_tail: bool,
 }
 
 impl Fetch {
@@ -159,6 +167,7 @@ impl LinkBuffer {
             }
             None => {}
         }
+        self.fetched_at.get_mut(connection).into_iter().for_each(|at| *at = now);
         let released = self.engine.release(now, targets(&self.classes, self.target.as_ref()));
         self.put_back(&released);
         let mut fetch = Fetch {
@@ -172,6 +181,8 @@ impl LinkBuffer {
             bytes: 0,
             is_waiting: false,
             held_priority: None,
+            has_loaded: false,
+            has_tail: false,
         };
         let mut order: SmallVec<[usize; 8]> = (0..self.classes.len()).collect();
         order.sort_by_key(|at| (Reverse(self.classes[*at].tag().priority), self.classes[*at].turn));
@@ -179,7 +190,7 @@ impl LinkBuffer {
             let (before, logs) = (fetch.items.len(), self.classes[class].logs.len());
             let is_newest_first = self.classes[class].is_live_first();
             for log in (0..logs).map(|log| if is_newest_first { logs - 1 - log } else { log }) {
-                if !self.fetch_from(class, log, &mut fetch) {
+                if !self.fetch_from((class, log), &mut fetch) {
                     break;
                 }
             }
@@ -192,8 +203,11 @@ impl LinkBuffer {
             self.drop_unreadable(&fetch);
         }
         let paced = fetch.is_waiting.then(|| now + PACED_PAUSE);
-        let retry_at = self.engine.next_turn(&fetch.turn).into_iter().chain(paced).min();
-        let wakes = has_grown || released.wakes;
+        let reread =
+            fetch.has_tail.then(|| if fetch.has_loaded { now } else { now + WINDOW_PAUSE });
+        let retry_at =
+            self.engine.next_turn(&fetch.turn).into_iter().chain(paced).chain(reread).min();
+        let wakes = has_grown || released.wakes || fetch.has_loaded;
         Fetched { items: fetch.items, retry_at, wakes, is_draining: false }
     }
 
@@ -233,11 +247,40 @@ impl LinkBuffer {
         holds.filter_map(from_ms).min().unwrap_or(u64::MAX)
     }
 
-    /// Adds the next messages of one log to `fetch`. Returns true if the log has no more that this
-    /// connection may send, or false if a limit was reached first.
-    fn fetch_from(&mut self, class: usize, log: usize, fetch: &mut Fetch) -> bool {
-        let (has_classes, now_ms) = (self.classes.len() > 1, fetch.now_ms);
+    /// Adds the next messages of one log to `fetch`, and reads its tail once if necessary. Returns true
+    /// if the log has no more that this connection may send, or false if a limit was reached first.
+    fn fetch_from(&mut self, (class, log): Place, fetch: &mut Fetch) -> bool {
         let held_from_ms = self.held_from_ms(&self.classes[class], log);
+        if !self.classes[class].logs[log].has_tail() {
+            return self.fetch_queued((class, log), held_from_ms, fetch);
+        }
+        let priority = self.classes[class].tag().priority;
+        let is_working = |at: &usize| {
+            let is_present = fetch.now < self.fetched_at[*at] + ABSENT_AFTER;
+            // While everything fails, no connection can pass another.
+            is_present && !self.engine.is_down(*at) || self.engine.trouble().is_some()
+        };
+        let working: SmallVec<[usize; 8]> = (0..self.fetched_at.len()).filter(is_working).collect();
+        let found = self.sized_log((class, log));
+        let last = found.queue.iter_from(0).next_back().map(|it| found.order_ms(it.head));
+        let is_held = last.is_some_and(|order_ms| order_ms >= held_from_ms);
+        let is_low = found.queue.unsent(fetch.connection) < fetch.limits.count;
+        fetch.has_loaded |=
+            !is_held && is_low && found.has_room(working.into_iter()) && found.load();
+        let is_done = self.fetch_queued((class, log), held_from_ms, fetch);
+        if is_done && is_held {
+            fetch.is_waiting = true;
+            return fetch.is_held(priority, true, false);
+        }
+        // Later logs must not overtake the tail.
+        let is_behind = is_done && self.classes[class].logs[log].has_tail();
+        fetch.has_tail |= is_behind;
+        is_done && !is_behind
+    }
+
+    /// Like [`Self::fetch_from`], for the messages in the log's queue.
+    fn fetch_queued(&mut self, (class, log): Place, held_from_ms: u64, fetch: &mut Fetch) -> bool {
+        let (has_classes, now_ms) = (self.classes.len() > 1, fetch.now_ms);
         let class = &mut self.classes[class];
         let (tag, max_age) = (class.tag(), class.max_age(&self.config.max_age));
         let bytes_max = fetch.limits.bytes[usize::from(tag.priority)].min(FETCHED_BYTES_MAX);

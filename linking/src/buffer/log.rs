@@ -3,23 +3,27 @@
 
 mod compaction;
 mod copies;
+mod lines;
 mod replay;
+mod tail;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 use spanmq_link_protocol::message::Qos;
-use spanmq_queue::{Queue, Tier};
+use spanmq_queue::{Queue, Tier, Usage};
 use spanmq_segment::{SegmentError, Spool};
 
 use self::copies::Copies;
+use self::tail::Tail;
 use super::CopiedBatch;
 use super::latest::Latest;
 use super::log_name::{self, LogName, Origin};
 use super::record::{Buffered, Head};
+use super::share::ENTRY_BYTES;
 
 /// The send position is saved after this many on-disk messages have been settled (acknowledged,
 /// refused or dropped), or after this many of their bytes.
@@ -41,11 +45,21 @@ pub(super) struct Log {
     dir: PathBuf,
     fsync: bool,
     spool: Option<Spool>,
+    pub(super) file_bytes_max: u64,
     /// `run` is a random ID that changes each time the log is opened. `inherited` is the number
     /// that followed the last record on disk when it was opened.
     pub(super) run: u64,
     pub(super) inherited: u64,
+    /// The oldest messages. With `latest`, it has all of them.
     pub(super) queue: Queue<Buffered>,
+    tail: Tail,
+    pub(super) window: Window,
+    /// The position of the newest message.
+    position: u64,
+    /// Whether the last read of the tail has failed.
+    is_unreadable: bool,
+    /// Counts the messages in the tail that were lost to damage.
+    pub(super) lost: u64,
     latest: Option<Latest>,
     /// A sealed log accepts no new messages.
     pub(super) is_sealed: bool,
@@ -55,8 +69,6 @@ pub(super) struct Log {
     /// Record numbers with their sequence numbers, in the order of the files. An element is obsolete if
     /// its message has left the queue or has another record now.
     records: VecDeque<(u64, u64)>,
-    /// For each message that compaction has moved, its place in the order of the queue.
-    positions: HashMap<u64, u64>,
     /// The records that became obsolete since the send position was saved, and their total size.
     settled: (Vec<u64>, usize),
     /// Whether compaction has written records that may not be synced yet.
@@ -72,12 +84,21 @@ pub(super) struct Log {
     pub(super) has_unstored: bool,
     marked_at: Instant,
     /// Total size of the on-disk messages that are also cached in memory.
-    cached_bytes: u64,
+    cached_bytes: usize,
+}
+
+/// How much a log keeps in memory of its messages on disk.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Window {
+    /// The messages in its queue that wait for their turn.
+    pub(super) messages: usize,
+    /// All messages in its queue, including those that are in flight or stuck.
+    pub(super) messages_max: usize,
+    pub(super) cache_bytes: usize,
 }
 
 /// The result of inserting a message into a log.
 pub(super) struct Inserted {
-    sequence: u64,
     /// The index of the link connection that can now fetch the inserted message, if any.
     pub(super) connection: Option<usize>,
     pub(super) replaced: SmallVec<[Replaced; 2]>,
@@ -105,14 +126,19 @@ impl Log {
             dir,
             fsync,
             spool: None,
+            file_bytes_max: u64::MAX,
             run: rand::random(),
             inherited: 0,
             queue: Queue::new(connections),
+            tail: Tail::default(),
+            window: Window::default(),
+            position: 0,
+            is_unreadable: false,
+            lost: 0,
             is_sealed: false,
             next: (u64::from(id) << ID_SHIFT) + 1,
             deferred: vec![VecDeque::new(); connections.max(1)],
             records: VecDeque::new(),
-            positions: HashMap::new(),
             settled: Default::default(),
             has_moved: false,
             copies: Copies::default(),
@@ -138,7 +164,26 @@ impl Log {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.queue.first().is_none()
+        self.queue.first().is_none() && self.tail.is_empty()
+    }
+
+    pub(super) fn usage(&self, tier: Tier) -> Usage {
+        self.queue.usage(tier) + self.tail.usage(tier)
+    }
+
+    pub(super) fn total(&self) -> Usage {
+        self.usage(Tier::Memory) + self.usage(Tier::Disk)
+    }
+
+    /// With `latest`, the number of topics if there is no memory for another. Otherwise 0.
+    pub(super) fn full_topics(&self) -> u64 {
+        let topics = self.queue.usage(Tier::Disk).messages;
+        if self.is_latest() && topics >= self.window.messages_max { topics as u64 } else { 0 }
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let entries = self.queue.total().messages + self.tail.others.total().messages;
+        (entries * ENTRY_BYTES + self.usage(Tier::Memory).bytes + self.cached_bytes) as u64
     }
 
     /// The time by which a message of this log is compared with marks.
@@ -157,53 +202,7 @@ impl Log {
         sequence >> ID_SHIFT == u64::from(self.id)
     }
 
-    pub(super) fn is_in_flight(&self, sequence: u64) -> bool {
-        self.queue.is_sent(sequence) && self.queue.get(sequence).is_some_and(|it| !it.is_parked)
-    }
-
-    /// Notes that a message which is out of its connection's line is not in flight.
-    pub(super) fn park(&mut self, sequence: u64) {
-        self.queue.get_mut(sequence).into_iter().for_each(|entry| entry.is_parked = true);
-    }
-
-    /// Returns a message to its place in its connection's line.
-    pub(super) fn requeue(&mut self, sequence: u64) {
-        self.queue.get_mut(sequence).into_iter().for_each(|entry| entry.is_parked = false);
-        self.queue.mark_unsent(sequence);
-    }
-
-    /// Puts all messages in line again, for this many connections.
-    pub(super) fn rewind(&mut self, connections: usize) {
-        self.queue.iter_mut_from(0).for_each(|entry| entry.is_parked = false);
-        self.queue.rewind(connections);
-        self.deferred = vec![VecDeque::new(); connections.max(1)];
-    }
-
-    /// Lets all later messages overtake those that are in line now.
-    pub(super) fn defer(&mut self) {
-        for connection in 0..self.deferred.len() {
-            while let Some(sequence) = self.queue.next_unsent(connection) {
-                self.queue.mark_sent(connection);
-                self.park(sequence);
-                self.deferred[connection].push_back(sequence);
-            }
-            self.deferred[connection].retain(|sequence| self.queue.get(*sequence).is_some());
-            self.deferred[connection].make_contiguous().sort();
-        }
-    }
-
-    /// The next message in a connection's line.
-    pub(super) fn next_unsent(&mut self, connection: usize) -> Option<u64> {
-        loop {
-            if let Some(sequence) = self.queue.next_unsent(connection) {
-                return Some(sequence);
-            }
-            let sequence = self.deferred.get_mut(connection)?.pop_front()?;
-            self.requeue(sequence);
-        }
-    }
-
-    pub(super) fn cached_bytes(&self) -> u64 {
+    pub(super) fn cached_bytes(&self) -> usize {
         self.cached_bytes
     }
 
@@ -235,7 +234,7 @@ impl Log {
             return Ok(());
         }
         if self.spool.is_none() {
-            self.open(0)?;
+            self.open()?;
         }
         let new = entries.iter().filter(|it| durable(it)).filter_map(|it| it.bytes.as_deref());
         let records: Vec<&[u8]> = new.collect();
@@ -255,10 +254,11 @@ impl Log {
         records: &[&[u8]],
         copies: Option<&mut Vec<CopiedBatch>>,
     ) -> Result<u64, SegmentError> {
+        let held = self.usage(Tier::Disk).bytes as u64;
         let Some(spool) = &mut self.spool else { return Ok(0) };
-        if self.name.is_some() {
-            spool.size_files_for(self.queue.usage(Tier::Disk).bytes as u64);
-        }
+        // The logs of classes come and go, and get small files while they are short.
+        let wanted = if self.name.is_some() { held / 8 } else { u64::MAX };
+        spool.limit_files_to(wanted.min(self.file_bytes_max));
         let first = match positions {
             Some(positions) => spool.append(&[&[positions], records].concat())? + 1,
             None => spool.append(records)?,
@@ -283,45 +283,66 @@ impl Log {
         Some(entry.head.payload(record.ok()??))
     }
 
-    /// Queues an entry. `cache_max` limits the bytes of this log's on-disk records cached in
-    /// memory.
-    pub(super) fn insert(&mut self, mut entry: Buffered, cache_max: u64) -> Inserted {
-        if entry.record.is_some() {
-            let cached = self.cached_bytes + entry.size as u64;
-            if cached > cache_max {
-                entry.bytes = None;
+    /// Adds a new message.
+    pub(super) fn insert(&mut self, mut entry: Buffered) -> Inserted {
+        self.position = entry.record.map_or(self.position, replay::position_of);
+        entry.position = self.position;
+        if self.is_latest() {
+            return self.replace(entry);
+        }
+        let connection = Some((entry.head.lane % self.deferred.len() as u64) as usize);
+        if self.has_tail() || entry.record.is_some() && !self.has_room(0..self.deferred.len()) {
+            self.tail.push(entry);
+        } else {
+            self.enqueue(entry);
+        }
+        Inserted { connection, replaced: SmallVec::new() }
+    }
+
+    /// Adds a message to a log with `latest`, in the place of an older one on its topic if possible.
+    fn replace(&mut self, mut entry: Buffered) -> Inserted {
+        // Copy the bytes, so that a long-queued message does not pin a shared allocation.
+        entry.bytes = entry.bytes.as_deref().map(Bytes::copy_from_slice);
+        let (mut replaced, mut place) = (SmallVec::new(), None);
+        for sequence in
+            self.latest.as_ref().map(|it| it.replaced_by(entry.head)).into_iter().flatten()
+        {
+            let is_in_flight = self.is_in_flight(sequence);
+            let size = self.queue.get(sequence).map_or(0, |old| old.size);
+            replaced.push(Replaced { sequence, size, is_in_flight });
+            if is_in_flight || place.is_some() {
+                self.remove(sequence);
             } else {
-                self.cached_bytes = cached;
+                place = Some(sequence);
             }
         }
-        let mut replaced = SmallVec::new();
-        if let Some(latest) = &self.latest {
-            // Copy the bytes, so that a long-queued message does not pin a shared allocation.
-            entry.bytes = entry.bytes.as_deref().map(Bytes::copy_from_slice);
-            let mut position = None;
-            for sequence in latest.replaced_by(entry.head) {
-                let is_in_flight = self.is_in_flight(sequence);
-                let size = self.queue.get(sequence).map_or(0, |old| old.size);
-                replaced.push(Replaced { sequence, size, is_in_flight });
-                if is_in_flight || position.is_some() {
-                    self.remove(sequence);
-                } else {
-                    position = Some(sequence);
-                }
-            }
-            if let Some(sequence) = position {
-                entry.is_parked = self.queue.get(sequence).is_some_and(|old| old.is_parked);
-                if let Some(old) = self.queue.replace(sequence, entry) {
-                    self.forget(sequence, &old);
-                }
-                self.index(sequence);
-                return Inserted { sequence, connection: None, replaced };
-            }
+        let Some(sequence) = place else {
+            return Inserted { connection: Some(self.enqueue(entry)), replaced };
+        };
+        self.cache(&mut entry);
+        entry.is_parked = self.queue.get(sequence).is_some_and(|old| old.is_parked);
+        if let Some(old) = self.queue.replace(sequence, entry) {
+            self.forget(&old);
         }
-        let connection = Some(self.queue.push(self.next, entry));
+        self.index(sequence);
+        Inserted { connection: None, replaced }
+    }
+
+    /// Appends a message to the queue, and returns the connection that sends it.
+    fn enqueue(&mut self, mut entry: Buffered) -> usize {
+        self.cache(&mut entry);
+        let connection = self.queue.push(self.next, entry);
         self.index(self.next);
         self.next += 1;
-        Inserted { sequence: self.next - 1, connection, replaced }
+        connection
+    }
+
+    /// Keeps the record of an on-disk message in memory, if the cache has room.
+    fn cache(&mut self, entry: &mut Buffered) {
+        if entry.record.is_some() {
+            entry.bytes.take_if(|_| self.cached_bytes + entry.size > self.window.cache_bytes);
+            self.cached_bytes += entry.bytes.as_ref().map_or(0, Bytes::len);
+        }
     }
 
     fn index(&mut self, sequence: u64) {
@@ -333,19 +354,30 @@ impl Log {
     /// Removes a message, if it is queued.
     pub(super) fn remove(&mut self, sequence: u64) -> Option<Buffered> {
         let entry = self.queue.remove(sequence)?;
-        self.forget(sequence, &entry);
+        self.forget(&entry);
+        self.load_front();
         Some(entry)
     }
 
-    fn forget(&mut self, sequence: u64, entry: &Buffered) {
-        self.latest.iter_mut().for_each(|latest| latest.remove(entry));
-        if !self.positions.is_empty() {
-            self.positions.remove(&sequence);
+    /// Removes the oldest message of a tier. Also returns its sequence number if it was in flight.
+    pub(super) fn evict(&mut self, tier: Tier) -> Option<(Buffered, Option<u64>)> {
+        while tier == Tier::Disk && self.queue.usage(tier).messages == 0 && self.load() {}
+        if let Some((sequence, _)) = self.queue.oldest(tier) {
+            let in_flight = self.is_in_flight(sequence).then_some(sequence);
+            return Some((self.remove(sequence)?, in_flight));
         }
+        let (key, _) = self.tail.others.oldest(tier)?;
+        let entry = self.tail.remove_other(key)?;
+        self.forget(&entry);
+        Some((entry, None))
+    }
+
+    fn forget(&mut self, entry: &Buffered) {
+        self.latest.iter_mut().for_each(|latest| latest.remove(entry));
         if let Some(record) = entry.record {
             self.settled.0.push(record);
             self.settled.1 += entry.size;
-            self.cached_bytes -= entry.bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
+            self.cached_bytes -= entry.bytes.as_ref().map_or(0, Bytes::len);
         }
     }
 
@@ -353,7 +385,7 @@ impl Log {
     /// or if no on-disk message is left and `MARK_PAUSE` has passed.
     pub(super) fn mark(&mut self) {
         let is_due =
-            || self.queue.usage(Tier::Disk).messages == 0 && self.marked_at.elapsed() >= MARK_PAUSE;
+            || self.usage(Tier::Disk).messages == 0 && self.marked_at.elapsed() >= MARK_PAUSE;
         let (count, bytes) = (self.settled.0.len(), self.settled.1);
         if count >= SETTLED_PER_MARK.0 || bytes >= SETTLED_PER_MARK.1 || (count > 0 && is_due()) {
             self.checkpoint();
@@ -386,15 +418,12 @@ impl Log {
         (self.settled.1, self.marked_at) = (0, Instant::now());
     }
 
-    pub(super) fn limit_files_to(&mut self, bytes: u64) {
-        self.spool.iter_mut().for_each(|spool| spool.limit_files_to(bytes));
-    }
-
     /// Compacts the files, and deletes all of them if the log is empty and idle.
     pub(super) fn reclaim(&mut self, mut copies: Option<&mut Vec<CopiedBatch>>) {
         self.has_unstored = self.has_unstored && self.store_wills(copies.as_deref_mut()).is_err();
+        self.load_front();
         self.compact(0, copies);
-        let held = self.queue.usage(Tier::Disk);
+        let held = self.usage(Tier::Disk);
         let Some(spool) = &mut self.spool else { return };
         if held.messages == 0
             && self.marked_at.elapsed() >= SHRINK_AFTER
@@ -432,6 +461,7 @@ impl Log {
             self.records.shrink_to(2 * self.records.len());
         }
         let oldest = self.records.front().map(|(record, _)| *record);
+        let oldest = oldest.into_iter().chain(self.tail.oldest_record()).min();
         oldest.unwrap_or_else(|| self.spool.as_ref().map_or(0, Spool::end))
     }
 }

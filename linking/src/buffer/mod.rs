@@ -5,7 +5,7 @@
 //! QoS 0 messages stay in memory until a clean stop. The buffer owns the link's send [`Engine`].
 //!
 //! *Limits*: the link's `buffer` and `classes` settings limit the bytes in memory, the bytes on
-//! disk and the message age. Dropped messages are counted by reason.
+//! disk and the message age. So does its [`Share`] of the node. Dropped messages are counted by reason.
 
 mod append;
 mod class;
@@ -20,6 +20,7 @@ mod record;
 mod recovered;
 mod sent_values;
 mod settle;
+mod share;
 mod stats;
 mod stuck;
 #[cfg(test)]
@@ -52,6 +53,8 @@ pub(crate) use recovered::Records;
 use sent_values::SentValues;
 pub(crate) use sent_values::{Landed, SentValue};
 pub(crate) use settle::Settled;
+pub(crate) use share::Share;
+use share::{Growth, Limit};
 pub use stats::BufferStats;
 pub(crate) use stuck::Blocked;
 pub use stuck::StuckMessages;
@@ -73,7 +76,13 @@ pub(crate) struct LinkBuffer {
     /// The default class comes first. A class removed from the configuration stays until its
     /// messages are sent.
     classes: Vec<Class>,
+    share: Share,
+    /// The limits of both tiers that follow from `share`.
+    limits: [Limit; 2],
+    growth: Growth,
     connections: usize,
+    /// When each connection last fetched messages.
+    fetched_at: Vec<Instant>,
     /// The number of connections that the lanes are spread over as soon as nothing is in flight.
     grows_to: Option<usize>,
     pub(crate) engine: Engine,
@@ -136,6 +145,10 @@ impl LinkBuffer {
             fsync,
             classes: vec![Class::default()],
             connections,
+            share: Share::UNLIMITED,
+            limits: Default::default(),
+            growth: Growth::default(),
+            fetched_at: vec![Instant::now(); connections],
             grows_to: None,
             engine: engine(Protocol::Mqtt, connections),
             target: None,
@@ -168,33 +181,24 @@ impl LinkBuffer {
         Ok(buffer)
     }
 
-    /// Limits the size of new files, and frees old ones with [`Log::reclaim`].
-    pub(crate) fn reclaim(&mut self, file_bytes: u64, mut copies: Option<&mut Vec<CopiedBatch>>) {
-        self.limit_files_to(file_bytes);
+    /// Frees old files with [`Log::reclaim`].
+    pub(crate) fn reclaim(&mut self, mut copies: Option<&mut Vec<CopiedBatch>>) {
         self.logs_mut().for_each(|log| log.reclaim(copies.as_deref_mut()));
     }
 
-    /// Limits the size of the default class's new files. The other logs size their files themselves.
-    fn limit_files_to(&mut self, bytes: u64) {
-        let bytes = bytes.min(self.config.disk_max_bytes.as_bytes() / 4);
-        self.classes[0].logs.last_mut().into_iter().for_each(|log| log.limit_files_to(bytes));
+    /// Limits the size of new files, because space is freed in whole files.
+    fn limit_files(&mut self) {
+        let bytes = self.share.file_bytes.min(self.config.disk_max_bytes.as_bytes() / 4);
+        self.logs_mut().for_each(|log| log.file_bytes_max = bytes);
     }
 
     pub(crate) fn is_on_disk(&self) -> bool {
         self.config.mode == BufferMode::Disk
     }
 
-    fn open_spool(&mut self, (class, log): (usize, usize)) -> Result<(), SegmentError> {
-        let cache_left = self.cache_left();
-        self.classes[class].logs[log].open(cache_left)?;
-        self.limit_files_to(u64::MAX);
-        Ok(())
-    }
-
-    /// Free bytes in the cache of on-disk messages, which gets half of the memory limit.
-    fn cache_left(&self) -> u64 {
-        let cached = self.logs().map(Log::cached_bytes).sum();
-        (self.config.memory_max_bytes.as_bytes() / 2).saturating_sub(cached)
+    fn open_spool(&mut self, place: Place) -> Result<(), SegmentError> {
+        self.limit_files();
+        self.sized_log(place).open()
     }
 
     fn logs(&self) -> impl Iterator<Item = &Log> {
@@ -238,6 +242,7 @@ impl LinkBuffer {
         let at =
             if name.is_recovered { logs.partition_point(Log::is_recovered) } else { logs.len() };
         logs.insert(at, Log::new(id, Some(name), dir, self.fsync, self.connections));
+        self.limit_files();
         at
     }
 
@@ -274,6 +279,7 @@ impl LinkBuffer {
 
     fn spread_lanes(&mut self, connections: usize) {
         (self.connections, self.grows_to) = (connections, None);
+        self.fetched_at = vec![Instant::now(); connections];
         self.logs_mut().for_each(|log| log.rewind(connections));
     }
 
@@ -284,6 +290,7 @@ impl LinkBuffer {
         }
         self.config = config;
         self.apply_classes();
+        self.limit_files();
         if self.config.mode == BufferMode::Disk
             && self.classes[0].logs.last().is_some_and(|log| !log.is_open())
             && let Err(error) = self.open_spool(self.default_place())
@@ -298,6 +305,7 @@ impl LinkBuffer {
     /// first.
     pub(crate) fn resumed(&mut self) {
         let now_ms = expiry_clock_ms();
+        self.fetched_at.fill(Instant::now());
         for class in &mut self.classes {
             if class.has_late_messages(now_ms) && class.put_backlog_last() {
                 self.reordered_ms = now_ms;
@@ -324,7 +332,12 @@ impl LinkBuffer {
             total.add(&stats);
             total.add_gauges(&stats);
         }
-        BufferStats { drain_s: self.drain_s(0, &total, total.bytes), ..total }
+        let (drain_s, (limit_bytes, full_in_s)) =
+            (self.drain_s(0, &total, total.bytes), self.effective_limit());
+        // The size of a buffer that keeps up changes by chance.
+        let is_backlog = total.oldest_at_ms.is_some_and(|at| is_late(at, expiry_clock_ms()));
+        let full_in_s = full_in_s.filter(|seconds| is_backlog || *seconds == 0);
+        BufferStats { drain_s, limit_bytes, full_in_s, ..total }
     }
 
     /// Per-class metrics, with the default class last; empty for a link without classes. The
@@ -369,6 +382,7 @@ impl LinkBuffer {
     /// each log's send position, and deletes finished logs.
     pub(crate) fn maintain(&mut self) {
         self.drain.sample(Instant::now());
+        self.growth.sample(Instant::now(), self.own_usage(self.tier(true)).bytes as u64);
         if self.classes.len() > 1 {
             // Drop expired messages here and not only when sending, since a low-priority class may
             // not get to send for a long time.

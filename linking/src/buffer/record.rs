@@ -215,6 +215,8 @@ pub(super) struct Buffered {
     pub(super) bytes: Option<Bytes>,
     /// The record number in the log, if the message is on disk.
     pub(super) record: Option<u64>,
+    /// Its place in the order of a replay. A message in memory shares it with the record before it.
+    pub(super) position: u64,
     /// Whether the message is out of its connection's line without being in flight: it waits for a
     /// retry, or for newer messages to be sent first.
     pub(super) is_parked: bool,
@@ -242,7 +244,14 @@ impl Buffered {
     }
 
     pub(super) fn new(head: Head, bytes: Bytes) -> Self {
-        Self { head, size: bytes.len(), bytes: Some(bytes), record: None, is_parked: false }
+        Self {
+            head,
+            size: bytes.len(),
+            bytes: Some(bytes),
+            record: None,
+            position: 0,
+            is_parked: false,
+        }
     }
 }
 

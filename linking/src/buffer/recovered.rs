@@ -91,7 +91,7 @@ impl LinkBuffer {
         // A log from before a restart has forgotten its origin, and may be this one's. If it is held, it may
         // instead wait for the rest of this one.
         let unknown = self.unheld_logs(class).filter(|it| it.is_recovered() && it.origin.is_none());
-        let bytes: usize = known.chain(unknown).map(|log| log.queue.total().bytes).sum();
+        let bytes: usize = known.chain(unknown).map(|log| log.total().bytes).sum();
         bytes == 0 || (bytes as u64) < limit
     }
 

@@ -24,6 +24,8 @@ pub(crate) struct SentValue {
     pub(crate) stamp: Stamp,
     /// Whether a newer value may already have overtaken it.
     pub(crate) is_outdated: bool,
+    /// The stored value, if it is a newer local write that takes another path to the remote.
+    pub(crate) rival: Option<Stamp>,
 }
 
 /// The message that the remote may have received last on a topic.
@@ -91,6 +93,9 @@ pub(crate) struct SentValues {
     /// By sequence number.
     sent: HashMap<u64, Sent>,
     landed: HashMap<Arc<str>, Landed>,
+    /// The last [`SentValue::rival`] of each topic in `sent` or `landed`. The store forgets it at the
+    /// next write, while older messages can still be in the buffer.
+    rivals: HashMap<Arc<str>, Stamp>,
 }
 
 impl Sent {
@@ -101,9 +106,28 @@ impl Sent {
 
 impl SentValues {
     pub(crate) fn sent(&mut self, at: Instant, sequence: u64, connection: usize, value: SentValue) {
+        if let Some(rival) = value.rival {
+            self.rivals.insert(value.topic.clone(), rival);
+        }
         let is_unconfirmed = self.sent.contains_key(&sequence);
         let sent = Sent { value, connection, at, is_in_flight: true, is_unconfirmed };
         self.sent.insert(sequence, sent);
+    }
+
+    /// A known value that may have overtaken the message `own`, and that `stored` has since replaced.
+    pub(crate) fn rival_between(&self, topic: &str, own: &Stamp, stored: &Stamp) -> Option<Stamp> {
+        let rival = *self.rivals.get(topic)?;
+        let is_between = own.at_ms < rival.at_ms && rival.at_ms <= stored.at_ms;
+        (is_between && rival.replaces(own)).then_some(rival)
+    }
+
+    /// Forgets the rivals of topics that have no message left to check.
+    pub(super) fn prune_rivals(&mut self) {
+        if !self.rivals.is_empty() {
+            let (busy, landed) = (self.unsettled(), &self.landed);
+            self.rivals.retain(|topic, _| busy.contains(topic) || landed.contains_key(topic));
+            self.rivals.shrink_to(64);
+        }
     }
 
     /// Forgets the earlier attempts of a message, because newer values now wait for it.
@@ -205,6 +229,7 @@ mod tests {
             topic: "t".into(),
             stamp: Stamp::new(at_ms, None, "c", &[]),
             is_outdated: false,
+            rival: None,
         }
     }
 
@@ -250,6 +275,35 @@ mod tests {
             [499, 500].map(|at_ms| landed.is_overtaken_by(&stored(at_ms), || 2_000))
         });
         assert_eq!(overtakes, [[false, false], [false, true]]);
+    }
+
+    #[test]
+    fn replaced_rival_still_overtakes_the_messages_that_are_older() {
+        let (mut values, start) = (SentValues::default(), Instant::now());
+        let rival = Stamp::new(300, None, "rival", b"other");
+        values.sent(start, 1, 0, SentValue { rival: Some(rival), ..value(100) });
+        values.removed(start, 1, Arrival::Confirmed);
+        values.sent(start, 2, 0, value(200));
+        let stored = Stamp::new(900, None, "c", b"newest");
+        let found = |at_ms| values.rival_between("t", &value(at_ms).stamp, &stored);
+        assert_eq!([299, 300, 400].map(found), [Some(rival), None, None]);
+    }
+
+    #[test]
+    fn rival_is_kept_until_its_topic_is_forgotten() {
+        let (mut values, start) = (SentValues::default(), Instant::now());
+        let rival = Some(Stamp::new(300, None, "rival", b"other"));
+        let is_kept = |values: &mut SentValues| {
+            values.prune_rivals();
+            !values.rivals.is_empty()
+        };
+        values.sent(start, 1, 0, SentValue { rival, ..value(100) });
+        assert!(is_kept(&mut values), "the message is in flight");
+        values.removed(start, 1, Arrival::Confirmed);
+        assert!(is_kept(&mut values), "the message is not checked yet");
+        let (topic, landed) = values.due(start + CHECKS[0]).remove(0);
+        assert!(values.forget(&topic, &landed));
+        assert!(!is_kept(&mut values));
     }
 
     #[test]

@@ -125,6 +125,7 @@ impl LinkBuffer {
     /// The topics whose last message must be compared with the store now (`order::values`).
     pub(crate) fn due_values(&mut self, now: Instant) -> Vec<(Arc<str>, Landed)> {
         self.sent_values.find_removed(now, |seq| entry(&self.classes, seq).is_some());
+        self.sent_values.prune_rivals();
         self.sent_values.due(now)
     }
 

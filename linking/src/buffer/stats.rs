@@ -17,6 +17,12 @@ pub struct BufferStats {
     pub oldest_at_ms: Option<u64>,
     /// Estimated seconds until the backlog is sent. `None` if the backlog is not shrinking.
     pub drain_s: Option<u64>,
+    pub memory_bytes: u64,
+    /// The effective limit on the bytes of acknowledged messages, and the estimated seconds until then.
+    pub limit_bytes: u64,
+    pub full_in_s: Option<u64>,
+    /// The topics of a class with `latest` that has no memory for more; 0 if there is no such class.
+    pub full_topics: u64,
 }
 
 impl BufferStats {
@@ -33,6 +39,8 @@ impl BufferStats {
         self.messages += other.messages;
         self.bytes += other.bytes;
         self.disk_bytes += other.disk_bytes;
+        self.memory_bytes += other.memory_bytes;
+        self.full_topics = self.full_topics.max(other.full_topics);
         self.oldest_at_ms = self.oldest_at_ms.into_iter().chain(other.oldest_at_ms).min();
     }
 
@@ -40,7 +48,18 @@ impl BufferStats {
     #[must_use]
     pub fn gauges(&self, now_ms: u64) -> BufferMetrics {
         let Self { messages, bytes, disk_bytes, oldest_at_ms, drain_s, .. } = *self;
+        let Self { memory_bytes, limit_bytes, full_in_s, .. } = *self;
         let lag_ms = oldest_at_ms.map(|at| now_ms.saturating_sub(at));
-        BufferMetrics { messages, bytes, disk_bytes, oldest_at_ms, lag_ms, drain_s }
+        BufferMetrics {
+            messages,
+            bytes,
+            disk_bytes,
+            oldest_at_ms,
+            lag_ms,
+            drain_s,
+            memory_bytes,
+            limit_bytes,
+            full_in_s,
+        }
     }
 }

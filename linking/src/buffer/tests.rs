@@ -1,4 +1,5 @@
 mod files;
+mod tail;
 
 use std::time::Duration;
 

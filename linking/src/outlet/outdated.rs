@@ -5,21 +5,27 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use spanmq_link_protocol::config::{DEFAULT_CLASS, DispatchStrategy};
+use parking_lot::Mutex;
+use spanmq_link_protocol::config::{DEFAULT_CLASS, DispatchStrategy, LinkConfig};
 use spanmq_link_protocol::forward::Item;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_queue::IdFlag;
 use spanmq_state::{AHEAD_MAX_MS, Stamp, State, Writer};
 
-use crate::buffer::{SentValue, decode, encode_like};
+use crate::buffer::{LinkBuffer, SentValue, decode, encode_like};
 use crate::context::LinkContext;
 
 /// The time within which the nodes that accept retained messages have seen a new mark.
 const MARK_SEEN_MS: u64 = 2_000;
 
 /// Prepares a message that is about to be sent, and that may be retained or may have waited. Returns
-/// what must be checked once it has left the buffer.
-pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> Option<SentValue> {
+/// what must be checked once it has left the buffer. The caller must not hold the buffer's lock.
+pub(super) fn prepare(
+    context: &LinkContext,
+    buffer: &Mutex<LinkBuffer>,
+    item: &mut Item,
+    now: Instant,
+) -> Option<SentValue> {
     let LinkContext { common, link, .. } = context;
     let record = decode(item.payload.clone())?;
     let topic: Arc<str> = link.prefixes.inward(&record.topic, None)?.into();
@@ -45,8 +51,8 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
         it.is_same_client(&stamp) && !is_will && common.ports.cluster.get(is_persistent)
     };
     let seen_ms = |it: &Stamp| if has_moved(it) { 0 } else { MARK_SEEN_MS };
-    let class = link.class_of(&topic).map_or(DEFAULT_CLASS, |class| &class.name);
-    if let Some(moved_ms) = common.registry.marks.own(&link.name, class, item.order_ms)
+    if let Some(class) = class_ordered_by_marks(link, &topic)
+        && let Some(moved_ms) = common.registry.marks.own(&link.name, class, item.order_ms)
         && newer.is_none_or(|it| it.at_ms > moved_ms + seen_ms(&it) && !is_from_here(&it))
         && common.ports.cluster.has_lease()
     {
@@ -54,14 +60,50 @@ pub(super) fn prepare(context: &LinkContext, item: &mut Item, now: Instant) -> O
     }
     let keeps_order = link.resource_opts.dispatch_strategy == DispatchStrategy::PerClientId;
     let is_behind = |it: &Stamp| keeps_order && it.is_same_client(&stamp) && is_from_here(it);
-    let may_overtake = |it: &Stamp| item.may_be_overtaken || it.came_over(None) && !is_behind(it);
-    let is_outdated = newer.as_ref().is_some_and(may_overtake);
+    let rival = newer.filter(|it| it.came_over(None) && !is_behind(it));
+    let overtaker = match newer {
+        // The stored value cannot have overtaken this message, but one that it has replaced can.
+        Some(stored) if rival.is_none() && !item.may_be_overtaken => {
+            buffer.lock().sent_values.rival_between(&topic, &stamp, &stored)
+        }
+        _ => newer,
+    };
+    let is_outdated = overtaker.is_some();
     let will = stamp.by(Writer { is_will, ..Writer::default() });
-    if is_outdated && record.retain && is_will && newer.is_some_and(|it| !will.is_will_beside(&it))
-    {
+    if record.retain && is_will && overtaker.is_some_and(|it| !will.is_will_beside(&it)) {
         item.expires_at = Some(now);
     } else if is_outdated && record.retain {
         item.payload = encode_like(&item.payload, &MessageRecord { retain: false, ..record }, link);
     }
-    Some(SentValue { topic, stamp, is_outdated })
+    Some(SentValue { topic, stamp, is_outdated, rival })
+}
+
+/// The class of `topic`, if its marks keep newer values behind this node's backlog. They do not with
+/// `latest`: a message replaces another in place, so one from after a mark can be first in its log. The
+/// mark then counts as sent, although older messages still wait.
+fn class_ordered_by_marks<'a>(link: &'a LinkConfig, topic: &str) -> Option<&'a str> {
+    match link.class_of(topic) {
+        Some(class) => (!class.latest).then_some(&*class.name),
+        None => Some(DEFAULT_CLASS),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use spanmq_link_protocol::config::{ParseContext, parse_create};
+
+    use super::*;
+
+    #[test]
+    fn marks_do_not_order_a_class_with_latest() {
+        let classes = json!([
+            { "name": "state", "topics": ["state/#"], "latest": true },
+            { "name": "alarm", "topics": ["alarm/#"], "priority": 9 },
+        ]);
+        let link = json!({ "name": "b", "server": "b", "topics": [], "classes": classes });
+        let link = parse_create(&link, ParseContext { local_cluster: "a" }).unwrap();
+        let found = ["state/1", "alarm/1", "other"].map(|it| class_ordered_by_marks(&link, it));
+        assert_eq!(found, [None, Some("alarm"), Some(DEFAULT_CLASS)]);
+    }
 }

@@ -62,7 +62,9 @@ impl Reconciler {
         };
         match result {
             Ok(Some(mut buffer)) => {
+                let registry = &self.common.registry;
                 buffer.configure(config.buffer.clone());
+                buffer.set_share(registry.share_of(&state, registry.disk_room()));
                 crate::order::moves::skip_at_start(&self.common, name, &mut buffer);
                 // Add the messages recovered from disk to the `matched` counter (messages queued
                 // for the link), so that it covers all that are later counted as sent or dropped
@@ -92,13 +94,13 @@ impl Reconciler {
     /// Runs periodic buffer maintenance, records overflows, and retries buffers that failed to
     /// open.
     pub(super) fn watch_buffers(&mut self) {
+        self.common.registry.maintain_buffers();
         for name in self.running.keys().cloned().collect::<Vec<_>>() {
             let (Some(running), Some(state)) =
                 (self.running.get(&name), self.common.registry.get(&name))
             else {
                 continue;
             };
-            state.maintain_buffer();
             if let Some(stats) = state.buffer_stats() {
                 state.status.overflowed(stats.dropped_queue_full + stats.rejected);
                 continue;

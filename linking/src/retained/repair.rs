@@ -299,8 +299,18 @@ fn adopted(
 ) -> MessageRecord {
     let (mut record, written_ms) = theirs.unwrap_or_else(|| (deletion(context, topic), Some(0)));
     let written_ms = written_ms.unwrap_or(record.timestamp_ms.cast_unsigned());
-    redate(&mut record, written_ms.max(ours.map_or(0, |stamp| stamp.at_ms.saturating_add(1))));
+    date_after(&mut record, written_ms, ours);
     record
+}
+
+/// Dates a copied message so that it replaces `ours`. If it takes its date from a will, it counts as a
+/// will too. Nobody has written it at that date, so it must not supersede the wills of other clients.
+fn date_after(record: &mut MessageRecord, written_ms: u64, ours: Option<Stamp>) {
+    let later = ours.filter(|stamp| stamp.at_ms >= written_ms);
+    if later.is_some_and(|stamp| stamp.writer.is_will) {
+        record.id = IdFlag::Will.set(record.id);
+    }
+    redate(record, later.map_or(written_ms, |stamp| stamp.at_ms.saturating_add(1)));
 }
 
 /// Changes a message's timestamp while keeping its absolute expiry time.
@@ -351,4 +361,36 @@ pub(super) async fn give(context: &LinkContext, values: Vec<Ours>) -> Vec<Arc<st
     let mut outcomes = receiver.await.unwrap_or_default().into_iter();
     let is_refused = |_: &_| outcomes.next().is_none_or(|it| matches!(it, Outcome::Refused(_)));
     topics.into_iter().filter(is_refused).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use spanmq_state::Writer;
+
+    use super::*;
+
+    /// The date and will flag of a deletion from `written_ms` that replaces a local value from time 100.
+    fn copied(written_ms: u64, is_will: bool) -> (i64, bool) {
+        let mut record = MessageRecord {
+            id: [1; 16],
+            qos: Qos::AtLeastOnce,
+            from: Sender::Client("link".into()),
+            retain: true,
+            dup: false,
+            topic: "wills".into(),
+            payload: bytes::Bytes::new(),
+            timestamp_ms: 0,
+            publisher: Default::default(),
+            properties: Default::default(),
+        };
+        let ours = Stamp::new(100, Some("eu"), "sensor", b"offline");
+        date_after(&mut record, written_ms, Some(ours.by(Writer { is_will, ..Writer::default() })));
+        (record.timestamp_ms, IdFlag::Will.is_set(&record.id))
+    }
+
+    #[test]
+    fn copy_that_takes_its_date_from_a_will_counts_as_a_will() {
+        assert_eq!([copied(0, true), copied(100, true)], [(101, true); 2]);
+        assert_eq!([copied(0, false), copied(101, true)], [(101, false); 2]);
+    }
 }

@@ -3,12 +3,17 @@
 //! A sender learns of a refusal only after a round trip. If the disk has space again meanwhile, the
 //! messages in flight would be stored before the repeat of the refused one. The receiver therefore
 //! refuses them as busy, which makes the sender pause and resend all of them in order.
+//!
+//! The receiver itself can learn of a refusal late, because the outcomes of a batch are reported
+//! together, and one of them may wait for a mirror. A message that was delivered while the disk was
+//! full therefore holds back later messages until its outcome is known.
 
 use std::time::{Duration, Instant};
 
+use rangemap::RangeSet;
 use spanmq_queue::{BUSY, NO_SPACE, Outcome};
 
-use crate::frame::Item;
+use crate::frame::{Item, RangeOutcome};
 
 /// A sender has learnt of a refusal after this time, or has given up its connection.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
@@ -23,13 +28,28 @@ pub(crate) struct Overtaking {
     until: Option<Instant>,
     /// The end of the previous item's sequence numbers. An item below it begins a resend.
     previous_end: u64,
+    /// The QoS 1 and 2 messages that were delivered while the disk was full and have no outcome yet.
+    /// Bounded by the sender's queue (`Limits::items_max`).
+    in_doubt: RangeSet<u64>,
 }
 
 impl Overtaking {
-    /// Notes the answer of the sessions to a message.
-    pub(crate) fn answered(&mut self, now: Instant, outcome: Outcome) {
+    /// Notes the items that are about to be delivered to the sessions.
+    pub(crate) fn delivering(&mut self, items: &[Item]) {
+        if self.is_full {
+            let ordered = items.iter().filter(|item| item.plain && item.acknowledged);
+            self.in_doubt.extend(ordered.map(Item::sequences).filter(|it| !it.is_empty()));
+        }
+    }
+
+    /// Notes the answer of the sessions to a range of messages.
+    pub(crate) fn answered(&mut self, now: Instant, (sequences, outcome): RangeOutcome) {
+        let was_in_doubt = !sequences.is_empty() && self.in_doubt.overlaps(&sequences);
+        if was_in_doubt {
+            self.in_doubt.remove(sequences);
+        }
         if outcome == Outcome::Refused(NO_SPACE)
-            || self.is_full && outcome == Outcome::Refused(BUSY)
+            || (self.is_full || was_in_doubt) && outcome == Outcome::Refused(BUSY)
         {
             self.until = Some(now + ROUND_TRIP_MAX);
         }
@@ -44,8 +64,9 @@ impl Overtaking {
 
     /// Whether an item must be refused instead of being delivered now.
     pub(crate) fn defers(&mut self, now: Instant, item: &Item) -> bool {
-        let is_deferred =
-            self.until.is_some_and(|until| now < until) && !self.is_full && item.plain;
+        let may_overtake = self.until.is_some_and(|until| now < until)
+            || self.in_doubt.first().is_some_and(|oldest| oldest.start < item.sequence);
+        let is_deferred = may_overtake && !self.is_full && item.plain;
         if is_deferred {
             self.until = Some(now + PAUSED_AFTER);
         }

@@ -103,6 +103,7 @@ impl Receiver {
             false
         });
         self.begin(new);
+        self.overtaking.delivering(&items);
         Received { deliver: items, again, answers }
     }
 
@@ -114,7 +115,7 @@ impl Receiver {
     /// stream, which needs no answer.
     pub fn done(&mut self, now: Instant, stream: u64, (sequences, outcome): RangeOutcome) -> bool {
         if self.stream == Some(stream) {
-            self.overtaking.answered(now, outcome);
+            self.overtaking.answered(now, (sequences.clone(), outcome));
             self.set(sequences, State::Answered(outcome));
         }
         self.stream == Some(stream)

@@ -418,6 +418,10 @@ impl Inbox {
         self.qos0.iter().map(|queued| &queued.entry)
     }
 
+    pub(crate) fn fronts(&self) -> impl Iterator<Item = &Queued> {
+        self.acked.front().into_iter().chain(self.qos0.front())
+    }
+
     pub(crate) fn messages(&self) -> usize {
         self.qos0.len() + self.acked.len()
     }

@@ -140,7 +140,7 @@ impl HomeHandle {
     /// Whether the home refuses messages for persistent sessions, for lack of disk space.
     #[must_use]
     pub fn lacks_space(&self) -> bool {
-        self.home().lacks_space() || self.home().store.is_failing()
+        self.home().is_short_of_space() || self.home().store.is_failing()
     }
 
     /// Disconnects the home's clients and removes it from the broker. Waits at most `deadline` for each step.

@@ -19,6 +19,7 @@ mod simulated;
 mod subscribing;
 pub(crate) mod sys;
 mod threads;
+mod usage;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

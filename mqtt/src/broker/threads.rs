@@ -68,7 +68,7 @@ impl Threads {
                 let start = |(id, jobs)| {
                     let arbiter = Arbiter::with_name(format!("mqtt:worker:{id}"));
                     arbiter.handle().spawn(async {
-                        crate::net::socket::keep_pages();
+                        crate::net::buffers::keep_pages();
                         tokio::task::spawn_local(run_jobs(jobs));
                     });
                     arbiter

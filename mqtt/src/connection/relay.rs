@@ -25,6 +25,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use self::pings::Pings;
 use self::reporter::Reporter;
 use crate::codec::{Connect, Disconnect, Encoder};
+use crate::memory::MemoryGauge;
 use crate::net::listener::{ListenerState, Permit};
 use crate::net::relay_handshake::RelayHandshake;
 use crate::net::transport::Opened;
@@ -99,7 +100,8 @@ impl Relay {
             // registered. Close the newest relay, which is this one.
             worker.borrow_mut().relayed.close(1, close);
         }
-        let close = poll_fn(|cx| self.poll(cx, &mut leave)).await;
+        let memory = &shared.config.connections.memory_is_high;
+        let close = poll_fn(|cx| self.poll(cx, &mut leave, memory)).await;
         if close.is_some_and(|it| it.reason == CloseReason::Planned) {
             self.pipe.redirect();
         }
@@ -121,13 +123,17 @@ impl Relay {
         &mut self,
         cx: &mut Context<'_>,
         leave: &mut oneshot::Receiver<Close>,
+        memory: &MemoryGauge,
     ) -> Poll<Option<Close>> {
         if self.poll_from_client(cx).is_ready() || self.poll_to_client(cx).is_ready() {
             return Poll::Ready(None);
         }
         self.answer_late_pings(cx);
-        if self.reporter.poll(cx, self.io.is_wr_backpressure()) {
+        if self.reporter.poll(cx, &self.io, memory) {
             self.pipe.report_progress();
+        }
+        if self.reporter.sheds(memory) {
+            return Poll::Ready(Some(Close::slow()));
         }
         if !leave.is_terminated()
             && let Poll::Ready(close) = Pin::new(leave).poll(cx)

@@ -50,6 +50,12 @@ pub(crate) fn update(socket: &TcpListener, config: &ListenerConfig) -> io::Resul
 
 fn set_options(socket: &Socket, config: &ListenerConfig) -> io::Result<()> {
     socket.set_tcp_nodelay(config.nodelay)?;
+    if let Some(bytes) = config.send_buffer_bytes {
+        socket.set_send_buffer_size(bytes.min(i32::MAX as usize))?;
+    }
+    // This does not limit the bytes in flight, so a long line keeps its speed. Some sandboxes lack it.
+    #[cfg(target_os = "linux")]
+    let _ = socket.set_tcp_notsent_lowat(config.unsent_bytes_max);
     // Set the listen backlog, because std's default of 128 would drop SYNs in a mass reconnect.
     socket.listen(i32::try_from(config.backlog).unwrap_or(i32::MAX))
 }
@@ -73,6 +79,8 @@ mod tests {
             let _client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
             let (accepted, _) = SockRef::from(&listener).accept().unwrap();
             assert_eq!(accepted.tcp_nodelay().unwrap(), nodelay);
+            #[cfg(target_os = "linux")]
+            assert_eq!(accepted.tcp_notsent_lowat().unwrap(), config(0).unsent_bytes_max);
             assert!(accepted.keepalive().unwrap());
             assert_eq!(accepted.tcp_keepalive_time().unwrap(), TCP_KEEP_ALIVE);
             update(&listener, &ListenerConfig { nodelay: false, ..config(0) }).unwrap();

@@ -41,7 +41,7 @@ struct ListenerClients {
 
 impl ListenerState {
     pub(crate) fn new(config: ListenerConfig, tls: Option<Acceptor>, limits: &Limits) -> Self {
-        let io_config = crate::net::socket::io_config(&config.transport, limits.output_bytes_max);
+        let io_config = crate::net::buffers::io_config(&config.transport, limits.output_bytes_max);
         Self::with_io(config, tls, io_config)
     }
 

@@ -1,6 +1,7 @@
 //! From a socket to a byte stream: listeners, PROXY protocol, TLS, WebSocket.
 
 pub(crate) mod bind;
+pub(crate) mod buffers;
 pub(crate) mod bypass;
 pub(crate) mod certificate;
 #[cfg(any(test, feature = "fuzz"))]

@@ -18,6 +18,9 @@ const LEAD: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// Lower bound of the stall timeout, so that a few samples fit into it.
 const STALL_MIN: Duration = Duration::from_secs(5);
+/// The stall timeouts while unsent output exceeds its share of the node's memory: before a client has
+/// been seen reading, and afterwards.
+const STALL_MAX_WHILE_FULL: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 
 /// Byte counters of one connection since it was opened, measured below TLS and WebSocket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -81,6 +84,11 @@ impl Sampler {
     /// maximum, because a slow application frees its receive buffer in large, rare steps.
     pub(crate) fn stall_max(&self, silence_max: Duration) -> Duration {
         if self.has_read { STALL_MAX } else { silence_max.clamp(STALL_MIN, STALL_MAX) }
+    }
+
+    /// Like [`Self::stall_max`], while the node needs the memory of its sockets.
+    pub(crate) fn stall_max_while_full(&self) -> Duration {
+        STALL_MAX_WHILE_FULL[usize::from(self.has_read)]
     }
 }
 

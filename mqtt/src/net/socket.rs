@@ -19,17 +19,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use ntex_bytes::{BytePageSize, BytePages, BytesMut};
-use ntex_io::{Handle, Io, IoConfig, IoContext, IoStream, IoTaskStatus, Readiness};
+use ntex_bytes::{BytePages, BytesMut};
+use ntex_io::{Handle, Io, IoContext, IoRef, IoStream, IoTaskStatus, Readiness};
 use ntex_service::cfg::SharedCfg;
-use ntex_util::time::Seconds;
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::bypass::Bypass;
 use super::progress::Traffic;
-use crate::config::Transport;
+use crate::memory::{MemoryGauge, Unsent};
 use crate::metrics::Metrics;
 use crate::ports::Pipe;
 
@@ -50,6 +49,10 @@ const SHORT_READ_BYTES: usize = 1_000;
 const LARGE_PACKET_BYTES: usize = 4 * 1024;
 /// Bytes per read while a large packet is arriving.
 const LARGE_READ_BYTES: usize = 256 * 1024;
+/// Fewer unacknowledged bytes than this are not worth a system call to count them.
+const UNCOUNTED_BYTES: u64 = 8 * 1024;
+/// A connection with less unsent output than this is never closed for the sake of memory.
+const SHED_BYTES_MIN: u64 = 32 * 1024;
 
 thread_local! {
     /// Read buffer shared by all sockets of a thread; input is copied from here to its connection.
@@ -122,6 +125,10 @@ pub(crate) struct SocketState {
     read_much: Cell<bool>,
     /// Total bytes written to the stream.
     written: Cell<u64>,
+    /// How many of them were acknowledged at the last count.
+    acknowledged: Cell<u64>,
+    unsent: RefCell<Unsent>,
+    on_drained: Cell<Option<Box<dyn FnOnce()>>>,
     pub(super) bypass: Bypass,
 }
 
@@ -184,7 +191,9 @@ impl Handle for Direct {
 impl SocketState {
     fn new(stream: Stream) -> Rc<Self> {
         let (gone, read_much, written, bypass) = Default::default();
-        Rc::new(Self { stream: RefCell::new(stream), gone, read_much, written, bypass })
+        let (stream, (acknowledged, unsent, on_drained)) =
+            (RefCell::new(stream), Default::default());
+        Rc::new(Self { stream, gone, read_much, written, acknowledged, unsent, on_drained, bypass })
     }
 
     /// Discards output for a client that has closed the connection. Its last input may still be unread,
@@ -222,6 +231,36 @@ impl SocketState {
                 Traffic { received, reports, ..taken }
             }
         }
+    }
+
+    /// Charges the output that the client has not received to the node's memory.
+    pub(crate) fn count_unsent(&self, io: &IoRef, gauge: &MemoryGauge) {
+        let mut kernel = 0;
+        if self.written.get().saturating_sub(self.acknowledged.get()) >= UNCOUNTED_BYTES {
+            self.acknowledged.set(self.traffic().acknowledged);
+            kernel = self.written.get().saturating_sub(self.acknowledged.get());
+        }
+        let buffered = io.with_write_dst_buf(|buffered| buffered.len());
+        self.unsent.borrow_mut().set(gauge, buffered as u64, kernel);
+    }
+
+    /// Calls `then` once the write buffer is empty, instead of an earlier callback.
+    pub(crate) fn when_drained(&self, then: impl FnOnce() + 'static) {
+        self.on_drained.set(Some(Box::new(then)));
+    }
+
+    /// Returns whether so much output is unsent that the connection must be closed to free it. The close
+    /// then discards it, because the kernel would keep it for minutes.
+    pub(crate) fn shed(&self) -> bool {
+        if self.unsent.borrow().bytes() < SHED_BYTES_MIN {
+            return false;
+        }
+        if let Stream::Tcp(stream) = &*self.stream.borrow() {
+            let _ = socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO));
+        }
+        self.gone.set(true);
+        self.unsent.take();
+        true
     }
 
     /// Reads until the connection ends.
@@ -365,6 +404,10 @@ impl SocketState {
                 Ok(written) => {
                     output.advance_to(written);
                     give_page_back(output);
+                    if output.is_empty() {
+                        self.unsent.take();
+                        self.on_drained.take().into_iter().for_each(|then| then());
+                    }
                     Ok(true)
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
@@ -432,40 +475,3 @@ async fn discard_input(stream: &RefCell<Stream>) {
 
 /// Bytes per ordinary read.
 pub(crate) const READ_BYTES: usize = 16 * 1024;
-
-/// Lower bound of the output high-water mark, however low the configured output limit is.
-const WRITE_HIGH_BYTES_MIN: usize = 4 * 1024;
-
-/// Number of output buffer pages that a worker caches: one per connection that a tick may write to.
-const PAGES_KEPT: usize = 1_024;
-
-/// Buffer settings for ntex-io. Its timeouts stay off, because the connection's task has its own.
-pub(crate) fn io_config(transport: &Transport, output_bytes_max: u64) -> SharedCfg {
-    // With a quarter of the output limit buffered, stop delivering to and reading from the client
-    // (L9). The rest is headroom for the last batch of messages and for output awaiting the store.
-    let write_high = usize::try_from(output_bytes_max / 4).unwrap_or(usize::MAX);
-    let io = IoConfig::new()
-        .set_read_buf(READ_BYTES, 1_024, 64)
-        .set_write_buf(write_high.max(WRITE_HIGH_BYTES_MIN), 1_024, 16)
-        .set_write_page_size(page_size(transport))
-        .set_disconnect_timeout(Seconds(2));
-    // ntex-io keeps one list of deferred writes for each thread, which simulated nodes would share.
-    let io = if spanmq_host::is_simulated() { io.set_write_buf_threshold(1) } else { io };
-    SharedCfg::new("mqtt").add(io).into()
-}
-
-/// The page size of the output buffer. Small pages suit most writes, but TLS gets large ones,
-/// because each page becomes a TLS record with its own overhead.
-fn page_size(transport: &Transport) -> BytePageSize {
-    match transport {
-        Transport::Tcp | Transport::Ws(_) => BytePageSize::Size4,
-        Transport::Tls(_) | Transport::Wss(..) => BytePageSize::Size16,
-    }
-}
-
-/// Sets how many free output buffer pages the calling worker thread keeps for reuse.
-pub(crate) fn keep_pages() {
-    for size in [BytePageSize::Size4, BytePageSize::Size16] {
-        ntex_bytes::set_page_cache_size(size, PAGES_KEPT);
-    }
-}

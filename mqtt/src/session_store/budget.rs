@@ -14,6 +14,7 @@ pub(super) struct Budget {
     /// The size at which the journal starts a new file.
     pub(super) file_bytes: u64,
     idle_spare: u64,
+    cleaning_bytes: u64,
 }
 
 /// How eagerly a journal is cleaned.
@@ -24,7 +25,9 @@ pub(super) enum Pressure {
     Idle,
     /// A disk with a copy of the journal is short of space.
     Tight,
-    /// Half of the reserve is used up, so any space is worth the copying.
+    /// Large queues are being refused.
+    Scarce,
+    /// A disk is down to its reserve, so any space is worth the copying.
     Critical,
 }
 
@@ -34,7 +37,11 @@ impl Budget {
     pub(super) fn new(cleaning_bytes: u64, journals: u64, has_tight_mirror: bool) -> Self {
         let most = if has_tight_mirror { TIGHT_MIRROR_FILE_BYTES } else { FILE_BYTES.1 };
         let file_bytes = (cleaning_bytes / journals).clamp(FILE_BYTES.0, most);
-        Self { file_bytes, idle_spare: (IDLE_SPARE_BYTES / journals).min(2 * file_bytes) }
+        Self {
+            file_bytes,
+            idle_spare: (IDLE_SPARE_BYTES / journals).min(2 * file_bytes),
+            cleaning_bytes: cleaning_bytes / journals,
+        }
     }
 
     /// The size above which a journal with `live` bytes of needed records is cleaned.
@@ -43,7 +50,10 @@ impl Budget {
             Pressure::Busy => 2 * live + 2 * self.file_bytes,
             Pressure::Idle => 2 * live + self.idle_spare,
             Pressure::Tight => live + live / 4 + self.file_bytes.min(self.idle_spare),
-            Pressure::Critical => live + live / 64 + self.file_bytes.min(self.idle_spare),
+            Pressure::Scarce => live + live / 32 + self.file_bytes.min(self.idle_spare),
+            Pressure::Critical => {
+                live + (live / 64).min(self.cleaning_bytes) + self.file_bytes.min(self.idle_spare)
+            }
         }
     }
 }

@@ -130,7 +130,7 @@ impl HomeJournal {
         let mut recovery = self.recovery.lock();
         recovery.read(log, &self.index, usize::MAX)?;
         // Fail now, while the home can still stay with its primary.
-        super::check_size(config, recovery.index.bodies.bytes())?;
+        super::check_size(config, recovery.index.bodies.bytes() + self.index.links.lock().bytes())?;
         Ok(Rebuild::new(log, limits, directory).run(&mut recovery))
     }
 

@@ -1,6 +1,7 @@
 //! Writing and reading the journal's files.
 
 pub(super) mod cleaning;
+mod link_batches;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -14,7 +15,6 @@ use spanmq_session::MessageId;
 use super::budget::LiveData;
 use super::home::HomeJournal;
 use super::index::{Index, OldReferences};
-use super::links::LinkBatch;
 use super::owed::Owed;
 use super::rebuild::load_body;
 use super::record::{self, Read};
@@ -49,7 +49,11 @@ pub(super) struct Journal {
     /// The disk that the files are on.
     pub(super) space: DiskSpace,
     owed: Owed,
+    queued: Owed,
     live: LiveData,
+    /// The size of the files after the last cleaning, and the bytes that cleaning must move to keep pace.
+    cleaned_at_bytes: u64,
+    due_bytes: u64,
     /// When a worker's records were last written.
     written_at: Option<Instant>,
     log: SegmentLog,
@@ -80,7 +84,10 @@ impl Journal {
             flags: Weak::new(),
             space: DiskSpace::default(),
             owed: Owed::default(),
+            queued: Owed::default(),
             live: LiveData::default(),
+            cleaned_at_bytes: log.bytes_on_disk(),
+            due_bytes: 0,
             written_at: None,
             log,
             sync,
@@ -169,6 +176,7 @@ impl Journal {
             self.index.bodies.place(id, sequence, bytes);
         }
         self.index.bodies.shrink();
+        self.home.index.links.lock().sweep();
         written
     }
 
@@ -291,11 +299,10 @@ impl Journal {
             match entry {
                 IndexUpdate::Body { id, bytes } => self.new_bodies.push((id, sequence, bytes)),
                 IndexUpdate::LinkBatch { batch, bytes } => {
-                    let id = self.home.index.links.lock().keep(batch, &mut self.index.bodies);
-                    self.new_bodies.push((id, sequence, bytes));
+                    self.home.index.links.lock().keep(batch, sequence, bytes.into());
                 }
                 IndexUpdate::LinkDone { run, ends } => {
-                    self.home.index.links.lock().release(run, ends, &mut self.index.bodies)
+                    self.home.index.links.lock().release(run, ends);
                 }
                 IndexUpdate::Received => self.home.index.received.lock().rewritten(sequence),
                 IndexUpdate::Ops { client_id, ops } => {
@@ -378,31 +385,6 @@ impl Journal {
     pub(super) fn load(&self, ids: &[MessageId]) -> Loaded {
         let reader = self.log.reader();
         ids.iter().map(|id| (*id, load_body(&reader, &self.index, *id))).collect()
-    }
-
-    /// Loads about one megabyte of batches of the link buffer identified by `run`, starting with
-    /// the first batch that ends after buffer position `after`.
-    pub(super) fn load_link_batches(&self, run: u64, after: u64) -> Vec<LinkBatch> {
-        let read = |id| {
-            let bytes = self.log.read(self.index.bodies.sequence_of(id)?);
-            let bytes = bytes
-                .inspect_err(|error| tracing::error!(%error, "messages for a link cannot be read"));
-            match record::decode(&bytes.ok()??, Instant::now(), 0) {
-                Ok(Read::LinkBatch(batch)) => Some(batch),
-                _ => None,
-            }
-        };
-        let ids: Vec<_> =
-            self.home.index.links.lock().ending_after(run, after).take(4_096).collect();
-        let (mut batches, mut bytes) = (Vec::new(), 0);
-        for batch in ids.into_iter().map_while(read) {
-            bytes += batch.bytes.len();
-            batches.push(batch);
-            if bytes >= 1 << 20 {
-                break;
-            }
-        }
-        batches
     }
 
     fn move_body(&mut self, id: MessageId) -> bool {

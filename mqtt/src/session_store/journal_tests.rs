@@ -352,7 +352,8 @@ fn replicated_journal_is_purged_only_after_mirrors_confirm_its_live_data() {
     });
     client.records.forget("a".into());
     let buffer = crate::BufferId { node: 1, link: "eu".into(), run: 7 };
-    let batch = |end| LinkBatch { buffer: buffer.clone(), end, bytes: vec![1; 1 << 20].into() };
+    let batch =
+        |end| crate::LinkBatch { buffer: buffer.clone(), end, bytes: vec![1; 1 << 20].into() };
     for end in 1..=50 {
         client.records.link_batch(batch(end));
         client.write(&mut journal);
@@ -371,6 +372,36 @@ fn replicated_journal_is_purged_only_after_mirrors_confirm_its_live_data() {
         [true, false]
     );
     assert!(journal.load_link_batches(7, 0) == [batch(1)]);
+}
+
+#[test]
+fn many_small_link_batches_load_in_order_after_cleaning_and_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let ((mut journal, _), mut client) = (open(dir.path()), Client::new("a"));
+    let batch = |run, end: u64, bytes| crate::LinkBatch {
+        buffer: crate::BufferId { node: 1, link: "eu".into(), run },
+        end,
+        bytes: vec![end as u8; bytes].into(),
+    };
+    // Neighbours arrive out of order, between the batches of a link that keeps up.
+    for end in (2..6_002).map(|it| it ^ 1) {
+        client.records.link_batch(batch(7, end, 300));
+        client.records.link_batch(batch(8, end, 10_000));
+        client.records.link_done(8, 0..=u64::MAX);
+        client.write(&mut journal);
+        journal.clean();
+    }
+    client.records.link_done(7, 0..=999);
+    client.write(&mut journal);
+    assert!(journal.log.first() > 0);
+    drop(journal);
+    let ((journal, _), mut loaded) = (open(dir.path()), Vec::<crate::LinkBatch>::new());
+    while let next @ [_, ..] =
+        &journal.load_link_batches(7, loaded.last().map_or(0, |it| it.end))[..]
+    {
+        loaded.extend_from_slice(next);
+    }
+    assert!(loaded == Vec::from_iter((1_000..6_002).map(|end| batch(7, end, 300))));
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod home;
 mod index;
 mod journal;
 mod known;
+mod link_index;
 mod links;
 mod old_queues;
 mod owed;
@@ -120,7 +121,7 @@ impl StoreHandle {
     }
 
     pub(crate) fn has_link_batches(&self, run: u64, after: u64) -> bool {
-        self.0.home.index.links.lock().ending_after(run, after).next().is_some()
+        self.0.home.index.links.lock().ends_after(run, after).next().is_some()
     }
 
     pub(crate) async fn load_link_batches(&self, run: u64, after: u64) -> Vec<LinkBatch> {
@@ -168,7 +169,7 @@ pub(crate) fn open(
     let (home, in_memory) = (handle.0.home.clone(), config.durability == Durability::Memory);
     let (mut log, mut found) = home.read_all()?;
     found.index.settle_remembered();
-    let bytes = found.index.bodies.bytes();
+    let bytes = found.index.bodies.bytes() + home.index.links.lock().bytes();
     check_size(config, bytes)?;
     let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found);
     let is_written = has_mirrors || !in_memory;

@@ -10,7 +10,7 @@ use spanmq_session::JournalOp;
 
 use super::error::StoreError;
 use super::index::Index;
-use super::links::LinkBatches;
+use super::link_index::LinkBatches;
 use super::received::Received;
 use super::record::{self, Part, Read};
 use super::reduce::reduce;
@@ -119,6 +119,8 @@ impl Recovery {
             }
         }
         self.index.bodies.purged(first);
+        shared.links.lock().purged(first);
+        shared.links.lock().sweep();
         self.index.bodies.shrink();
         Ok(self.next >= end)
     }
@@ -166,13 +168,8 @@ impl Recovery {
                 self.note_ops(&client_id, &ops);
                 self.sessions.entry(client_id).or_default().extend(ops);
             }
-            Read::LinkBatch(batch) => {
-                let id = shared.links.lock().keep(&batch, &mut self.index.bodies);
-                self.index.bodies.found(id, sequence, bytes as u32);
-            }
-            Read::LinkDone { run, ends } => {
-                shared.links.lock().release(run, ends, &mut self.index.bodies)
-            }
+            Read::LinkBatch(batch) => shared.links.lock().keep(&batch, sequence, bytes as u64),
+            Read::LinkDone { run, ends } => shared.links.lock().release(run, ends),
             Read::Forget { client_id } => {
                 self.index.forget(&client_id);
                 self.remove(&client_id);

@@ -95,7 +95,7 @@ async fn run(
             // submitted before it.
             block_in_place(|| loads.into_iter().for_each(|load| load(&journal)));
         }
-        clean_after = journal.clean();
+        clean_after = journal.clean_in_time().await;
         queue.flags.failing.store(journal.is_failing(), Ordering::Relaxed);
         if stop.is_some() {
             let handover = std::mem::take(&mut *queue.handover.lock());

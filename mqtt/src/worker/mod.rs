@@ -52,6 +52,7 @@ pub(crate) mod pings;
 mod properties;
 mod proposals;
 mod qos2_history;
+mod refused;
 mod relay;
 mod replay;
 mod retained;

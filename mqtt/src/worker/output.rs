@@ -181,7 +181,12 @@ impl Output {
 
     /// Whether output goes straight to the socket: none is buffered or waits for the store.
     pub(super) fn is_idle(&self) -> bool {
-        self.gate.is_empty() && self.io.with_write_dst_buf(|buffered| buffered.is_empty())
+        self.gate.is_empty() && !self.is_socket_full()
+    }
+
+    /// Whether output waits in the write buffer.
+    pub(super) fn is_socket_full(&self) -> bool {
+        self.io.with_write_dst_buf(|buffered| !buffered.is_empty())
     }
 
     /// Releases the output that waited for store batches up to `batch`. The caller must then call

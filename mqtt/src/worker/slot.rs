@@ -94,6 +94,10 @@ pub(super) struct SlotMemory {
     pub(super) loaded: Option<(Charge, Instant)>,
     pub(super) is_unloading: bool,
     pub(super) is_waiting: bool,
+    /// Present after a message was refused for lack of disk space.
+    pub(super) refused: Option<Box<super::refused::Refused>>,
+    /// Whether its next message waits until other sockets have sent their output.
+    pub(super) awaits_sockets: bool,
 }
 
 impl Slot {

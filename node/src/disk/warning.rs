@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use spanmq_api::UsageKind;
 use spanmq_segment::DiskUsage;
 
 /// The number of sessions, and of other users of the disk, that the warning names.
@@ -23,20 +24,33 @@ pub(super) fn may_be_due(usage: DiskUsage, reserve: u64) -> bool {
     is_due(usage, reserve, usage.capacity.saturating_sub(usage.free))
 }
 
-/// The bytes in the data folder, by what they are used for.
-pub(super) fn uses(dir: &Path) -> BTreeMap<String, u64> {
-    let mut uses = BTreeMap::new();
-    let mut add = |name: String, path: &Path| *uses.entry(name).or_default() += size_of(path);
+/// Bytes by their purpose and, for a link, its name.
+pub(crate) type Uses = BTreeMap<(UsageKind, Option<String>), u64>;
+
+/// The bytes in the data folder, by what they are used for. Blocks on the disk.
+pub(crate) fn uses(dir: &Path) -> Uses {
+    let mut uses = Uses::new();
+    let mut add = |kind, link, path: &Path| *uses.entry((kind, link)).or_default() += size_of(path);
     for (name, path) in entries(dir) {
         match name.as_str() {
-            "sessions" | "homes" => add("session queues and their copies".into(), &path),
-            "raft" => add("retained messages and cluster state".into(), &path),
-            "peers" => add("spools for other members".into(), &path),
-            "links" => entries(&path).for_each(|(name, path)| add(format!("links/{name}"), &path)),
-            _ => add("other files".into(), &path),
+            "sessions" | "homes" | "old-queues" => add(UsageKind::Sessions, None, &path),
+            "raft" => add(UsageKind::Retained, None, &path),
+            "peers" => add(UsageKind::Spools, None, &path),
+            "links" => entries(&path).for_each(|(it, path)| add(UsageKind::Link, Some(it), &path)),
+            _ => add(UsageKind::Other, None, &path),
         }
     }
     uses
+}
+
+fn label(kind: UsageKind, link: Option<&str>) -> String {
+    match kind {
+        UsageKind::Sessions => "session queues and their copies".into(),
+        UsageKind::Link => format!("links/{}", link.unwrap_or_default()),
+        UsageKind::Retained => "retained messages and cluster state".into(),
+        UsageKind::Spools => "spools for other members".into(),
+        UsageKind::Sockets | UsageKind::Other => "other files".into(),
+    }
 }
 
 fn entries(dir: &Path) -> impl Iterator<Item = (String, std::path::PathBuf)> + use<> {
@@ -54,13 +68,14 @@ fn size_of(path: &Path) -> u64 {
 /// The details of the alarm. `queues` are sorted, largest first.
 pub(super) fn details(
     (usage, reserve): (DiskUsage, u64),
-    uses: BTreeMap<String, u64>,
+    uses: Uses,
     queues: &[(u64, Arc<str>)],
 ) -> Vec<String> {
     let mut uses: Vec<_> = uses.into_iter().collect();
     uses.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     let uses = uses.iter().take(NAMED_MAX).filter(|(_, bytes)| *bytes >= 1 << 20);
-    let uses = uses.map(|(name, bytes)| format!("{name} {}", size(*bytes)));
+    let uses = uses
+        .map(|((kind, link), bytes)| format!("{} {}", label(*kind, link.as_deref()), size(*bytes)));
     let queues = queues.iter().map(|(bytes, id)| {
         format!("{:?} {}", id.chars().take(NAME_CHARS_MAX).collect::<String>(), size(*bytes))
     });

@@ -106,10 +106,10 @@ impl BufferCopies for LinkCopies {
             && self.homes.copies_kept() > 1
     }
 
-    fn have_space(&self) -> bool {
+    fn room(&self) -> Room {
         let own = self.homes.copy(self.homes.raft.id());
         let feeds = own.and_then(|copy| copy.feeds.lock().upgrade());
-        feeds.is_none_or(|feeds| feeds.journal.best_mirror() < Some(Room::Low))
+        feeds.and_then(|feeds| feeds.journal.best_mirror()).unwrap_or_default()
     }
 
     fn keep(&self, batches: Vec<(Arc<str>, CopiedBatch)>, done: Box<dyn FnOnce(bool) + Send>) {

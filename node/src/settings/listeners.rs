@@ -14,6 +14,11 @@ use spanmq_mqtt::rate::{Rate, RateLimit, Rates};
 use spanmq_state::SecretText;
 
 use super::secret::read_secret;
+use crate::watch::memory_limit;
+
+/// One socket may hold one part in this many of the node's memory unsent, but at least these bytes.
+const SOCKETS_SHARE: u64 = 8_192;
+const UNSENT_BYTES_MIN: u32 = 16 << 10;
 
 pub(crate) fn listener(config: &Config, listener: &Listener<'_>) -> anyhow::Result<ListenerConfig> {
     let name = format!("{}:{}", listener.kind.as_str(), listener.name);
@@ -37,6 +42,9 @@ pub(crate) fn listener(config: &Config, listener: &Listener<'_>) -> anyhow::Resu
     settings.connections_max = listener.max_connections.finite().unwrap_or(0) as usize;
     settings.backlog = listener.tcp_options.backlog;
     settings.nodelay = listener.tcp_options.nodelay;
+    settings.send_buffer_bytes = listener.tcp_options.sndbuf.map(|size| size.0 as usize);
+    let unsent_bytes = u32::try_from(memory_limit(config) / SOCKETS_SHARE).unwrap_or(u32::MAX);
+    settings.unsent_bytes_max = unsent_bytes.clamp(UNSENT_BYTES_MIN, settings.unsent_bytes_max);
     settings.proxy_timeout = listener.proxy_protocol;
     settings.rates = Rates {
         connections: rate_limit([listener.max_conn_rate, listener.max_conn_burst]),

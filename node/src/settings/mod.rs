@@ -288,6 +288,7 @@ pub(crate) fn linking(
         data_dir: config.node.data_dir.clone(),
         resync_interval: (!links.resync_interval.is_zero()).then_some(links.resync_interval),
         fsync: config.durability == ConfigDurability::LocalFsync,
+        memory_bytes: crate::watch::memory_limit(config),
         space,
         node_id,
         signature,

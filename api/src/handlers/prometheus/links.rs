@@ -117,6 +117,12 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
     gauge("forward_inflight", "Messages not acknowledged yet.", forwarding.inflight as f64);
     gauge("forward_queuing_bytes", "Bytes queued in the buffer.", buffer.bytes as f64);
     gauge("buffer_disk_bytes", "Bytes of the buffer's files on disk.", buffer.disk_bytes as f64);
+    gauge("buffer_memory_bytes", "Memory that the buffer uses.", buffer.memory_bytes as f64);
+    let help =
+        "The buffer's configured size, or less if the disk or memory allows less; 0 if unknown.";
+    gauge("buffer_limit_bytes", help, buffer.limit_bytes as f64);
+    let help = "Estimated time until the buffer reaches its limit; +Inf if it does not grow.";
+    gauge("buffer_full_seconds", help, buffer.full_in_s.map_or(f64::INFINITY, |it| it as f64));
     let since =
         buffer.oldest_at_ms.map_or(0, |at| spanmq_clock::expiry_clock_ms().saturating_sub(at));
     gauge("forward_lag_seconds", "Age of the oldest queued message.", since as f64 / 1e3);

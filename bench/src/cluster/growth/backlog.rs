@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 
-use super::{Trial, step};
+use super::{Trial, memory, step};
 use crate::cluster::returning::Reconnecting;
 use crate::cluster::{names, offline};
 use crate::event_loop::{Net, Outputs, Scenario};
@@ -25,18 +25,13 @@ pub(super) fn run(trial: &Trial<'_>) -> anyhow::Result<Vec<(String, Numbers)>> {
 }
 
 fn run_with(trial: &Trial<'_>, nodes: usize) -> anyhow::Result<Vec<(String, Numbers)>> {
-    let limit = if nodes == 1 { "256MB" } else { "512MB" };
-    let mut fleet = trial.start(nodes, &format!("limits.memory_bytes = {limit}"))?;
+    let megabytes = if nodes == 1 { 256 } else { 512 };
+    let mut fleet = trial.start_limited(nodes, megabytes)?;
     let sessions = names("b", trial.options.backlog_sessions);
     let measured = |name: &str, fleet: &Fleet, time: Duration, mut numbers: Numbers| {
-        let mib = |key| fleet.largest_status(key).map(|bytes| bytes as f64 / f64::from(1 << 20));
-        numbers.extend([
-            ("seconds", time.as_secs_f64()),
-            ("peak MiB", mib("VmHWM:")?),
-            ("MiB at the end", mib("VmRSS:")?),
-            ("of it files", mib("RssFile:")?),
-        ]);
-        anyhow::Ok(step(format!("xbacklog {nodes} × {limit}, {name}"), numbers))
+        numbers.push(("seconds", time.as_secs_f64()));
+        numbers.extend(memory(fleet)?);
+        anyhow::Ok(step(format!("xbacklog {nodes} × {megabytes}MB, {name}"), numbers))
     };
     offline::create(&fleet.mqtt(), trial.version, &sessions)?;
     fleet.wait_for_routes(sessions.len(), SETTLE)?;

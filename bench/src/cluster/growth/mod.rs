@@ -1,21 +1,24 @@
-//! The workloads `xgrow`, `xscale`, `xmillion` and `xbacklog`, which measure how the load spreads
-//! over the nodes, and how its cost changes with their number and its size.
+//! The workloads `xgrow`, `xscale`, `xmillion`, `xbacklog` and `xoutage`, which measure how the load
+//! spreads over the nodes, and how its cost changes with their number and its size.
 
 mod backlog;
 mod grow;
 mod million;
+mod outage;
 mod sizes;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::builder::RangedU64ValueParser;
 
+use crate::cgroup::Cgroups;
 use crate::fleet::Fleet;
 use crate::report::Numbers;
 use crate::wire::Version;
 
-pub(crate) const WORKLOADS: [&str; 4] = ["xgrow", "xscale", "xmillion", "xbacklog"];
+pub(crate) const WORKLOADS: [&str; 5] = ["xgrow", "xscale", "xmillion", "xbacklog", "xoutage"];
 /// The node that is killed. The first node must stay, because it answers the REST requests.
 const VICTIM: usize = 1;
 /// Column names for the sessions of each node.
@@ -26,7 +29,8 @@ const NODES: [&str; 13] =
 #[derive(Debug, Clone, clap::Parser)]
 #[group(id = "growth")]
 pub(crate) struct Options {
-    /// A line of configuration for xgrow, xscale, xmillion and xbacklog; the baseline does not get it.
+    /// A line of configuration for xgrow, xscale, xmillion, xbacklog and xoutage; the baseline does
+    /// not get it.
     #[arg(long, value_name = "LINE")]
     config: Vec<String>,
     /// The cluster sizes of xscale.
@@ -56,6 +60,15 @@ pub(crate) struct Options {
     /// The cluster sizes of xbacklog. One node may use 256 MB, and each of several 512 MB.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 3], value_parser = count(1..=12))]
     backlog_nodes: Vec<usize>,
+    /// The cluster sizes of xoutage. One node may use 64 MB, and each of several 128 MB.
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 3], value_parser = count(1..=6))]
+    outage_nodes: Vec<usize>,
+    /// Ends the fill of xoutage after this many messages, instead of at 1 GB.
+    #[arg(long, value_parser = count(1..=100_000_000))]
+    outage_messages: Option<usize>,
+    /// Only tells the nodes of xbacklog and xoutage their memory limit, without a cgroup.
+    #[arg(long)]
+    unenforced: bool,
     /// An uneven load counts as settled after this many seconds without a change.
     #[arg(long, default_value_t = 30)]
     quiet_seconds: u64,
@@ -81,14 +94,34 @@ impl Trial<'_> {
             "xgrow" => grow::run(self),
             "xscale" => sizes::run(self),
             "xbacklog" => backlog::run(self),
+            "xoutage" => outage::run(self),
             _ => million::run(self),
         }
     }
 
     fn start(&self, nodes: usize, config: &str) -> anyhow::Result<Fleet> {
+        self.start_in(nodes, config, None)
+    }
+
+    /// Starts nodes with a memory limit each, which they read from their cgroups.
+    fn start_limited(&self, nodes: usize, megabytes: u64) -> anyhow::Result<Fleet> {
+        if self.options.unenforced {
+            eprintln!("  the limit of {megabytes} MB is NOT ENFORCED");
+            return self.start(nodes, &format!("limits.memory_bytes = {megabytes}MB"));
+        }
+        let cgroups = Cgroups::create(nodes, megabytes << 20);
+        self.start_in(nodes, "", Some(cgroups.context("only --unenforced can run here")?))
+    }
+
+    fn start_in(
+        &self,
+        nodes: usize,
+        config: &str,
+        cgroups: Option<Cgroups>,
+    ) -> anyhow::Result<Fleet> {
         let extra = if self.is_baseline { &[][..] } else { &self.options.config };
         let config = format!("{config}\n{}\n", extra.join("\n"));
-        Fleet::start_with(self.binary, "bench", nodes, Ipv4Addr::LOCALHOST.into(), &config)
+        Fleet::start_in(self.binary, "bench", nodes, Ipv4Addr::LOCALHOST.into(), &config, cgroups)
     }
 
     fn quiet(&self) -> Duration {
@@ -99,6 +132,17 @@ impl Trial<'_> {
 /// One column for each node, from the figures of the running nodes.
 fn per_node(fleet: &Fleet, figures: &[f64]) -> Numbers {
     NODES.into_iter().zip(fleet.with_gaps(figures)).collect()
+}
+
+/// The resident memory of the largest node. The peak is that since the node's last start. It includes
+/// the pages of the program's file, which the kernel can reclaim or may charge to another cgroup.
+fn memory(fleet: &Fleet) -> anyhow::Result<Numbers> {
+    let mib = |key| fleet.largest_status(key).map(|bytes| bytes as f64 / f64::from(1 << 20));
+    Ok(vec![
+        ("peak MiB", mib("VmHWM:")?),
+        ("MiB at the end", mib("VmRSS:")?),
+        ("of it files", mib("RssFile:")?),
+    ])
 }
 
 /// Names the figures of a step, and logs them so that a later failure does not discard them.

@@ -33,6 +33,9 @@ impl LinkKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Buffer {
     Large,
+    /// Large on disk, but with memory for only four messages, so that a backlog is read in pages. It
+    /// drops QoS 0 messages, and never an acknowledged one.
+    Paged,
     /// It is full after a few seconds, and then has this `overflow` policy.
     Small(&'static str),
 }
@@ -70,6 +73,14 @@ impl Link {
             profile: pick(random, &Profile::ALL),
         };
         (link.kind != LinkKind::None).then_some(link)
+    }
+
+    /// Pages half of the large buffers.
+    pub(super) fn draw_paging(mut self, random: &mut SmallRng) -> Self {
+        if self.buffer == Buffer::Large && random.random_ratio(1, 2) {
+            self.buffer = Buffer::Paged;
+        }
+        self
     }
 
     /// Whether `b` stores the retained messages of the devices in `a`.

@@ -102,6 +102,10 @@ fn options(plan: &Plan, from: &str) -> Vec<(&'static str, Value)> {
         // `resource_opts` would repeat the former size of the buffer.
         fields.extend([("buffer", json!({"disk_max_bytes": "2MB"})), ("resource_opts", json!({}))]);
         fields.push(("pool_size", json!(8)));
+    } else if plan.has(Feature::SmallDisk) {
+        // The checkers allow no loss on this link, so a buffer that the disk limits must refuse.
+        fields
+            .extend([("buffer", json!({"overflow": "reject_qos1"})), ("resource_opts", json!({}))]);
     }
     fields.extend((!classes.is_empty()).then(|| ("classes", classes.into())));
     fields

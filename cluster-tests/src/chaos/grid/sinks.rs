@@ -40,6 +40,10 @@ impl Sinks {
             if plan.has(Feature::SmallBuffer) {
                 link["buffer"] = json!({"disk_max_bytes": format!("{SMALL_BUFFER_BYTES}B")});
             }
+            // The checkers allow no loss on a small disk, so a buffer that it limits must refuse.
+            if plan.has(Feature::SmallDisk) {
+                link["buffer"]["overflow"] = "reject_qos1".into();
+            }
             within(CREATE_LIMIT, || rest.post("/cluster/links", &link)?.expect(201))?;
         }
         Ok(sinks)

@@ -57,6 +57,10 @@ impl Act<'_> {
             newest.insert(topic, number);
             anyhow::Ok(())
         });
+        // A node whose memory is high refuses all publishers (docs/limits.md).
+        if !arena.plan.has(Feature::SmallMemory) {
+            self.check_bystander();
+        }
         self.inner(0, during);
         thread::sleep(self.time);
         arena.set_consumers_away(false);
@@ -99,6 +103,7 @@ impl Act<'_> {
             grid.apply(self.number, Fault::reset(), line);
             self.link_is(false)?;
             self.publish_classes(self.place(sender), false)?;
+            self.check_bystander();
             self.inner(0, during);
             // If the sender was lost, its messages are buffered once another node has recovered them.
             for (class, count, _) in COUNTS.into_iter().filter(|it| it.0.is_lossless()) {

@@ -2,6 +2,7 @@
 //! of each.
 
 mod backlog;
+mod bystander;
 mod links;
 mod machine;
 mod members;

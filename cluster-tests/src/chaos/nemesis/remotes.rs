@@ -78,6 +78,7 @@ impl Act<'_> {
                 grid.apply(self.number, Fault::reset(), links);
                 grid.sinks.tell_kafka("down")?;
                 thread::sleep(self.time / 2);
+                self.check_bystander();
                 self.inner(0, during);
                 thread::sleep(self.time / 2);
                 grid.sinks.tell_kafka("up")

@@ -21,6 +21,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("GET /status", "", "", 0),
     ("GET /cluster", "", "", 0),
     ("GET /cluster/homes", "", "", 0),
+    ("GET /cluster/usage", "", "", 0),
     ("POST /cluster/rebalance", "", r#"{"dry_run":true}"#, 0),
     ("PUT /cluster", "", r#"{"description":"NAME"}"#, 0),
     ("PUT /cluster/{node}/invite", "", "{}", 0),

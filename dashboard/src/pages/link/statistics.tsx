@@ -137,6 +137,9 @@ function others(metrics: ReturnType<typeof chosen>): [string, string][] {
   const buffer = metrics?.buffer;
   if (buffer) {
     facts.push([t("others.buffer"), showBytes(buffer.bytes)]);
+    if (buffer.limit_bytes) facts.push([t("resources.buffer.limit"), showBytes(buffer.limit_bytes)]);
+    if (buffer.full_in_s !== undefined) facts.push([t("resources.buffer.full_in"), buffer.full_in_s === 0 ? t("resources.buffer.full") : showDuration(buffer.full_in_s * 1000)]);
+    if (buffer.memory_bytes !== undefined) facts.push([t("resources.buffer.memory"), showBytes(buffer.memory_bytes)]);
     if (buffer.lag_ms !== undefined) facts.push([t("others.lag"), showDuration(buffer.lag_ms)]);
     if (buffer.messages > 0 && buffer.drain_s !== 0) facts.push([t("budget.drain"), showDrain(buffer)]);
   }

@@ -160,6 +160,11 @@ impl Engine {
         self.connections.iter().all(|it| it.flights.is_empty())
     }
 
+    /// Whether the remote takes nothing over this connection.
+    pub fn is_down(&self, connection: usize) -> bool {
+        self.connections.get(connection).is_some_and(|it| it.down.is_some())
+    }
+
     /// The most messages that the next batch of a connection may have.
     pub fn batch(&self, connection: usize) -> usize {
         self.connections.get(connection).map_or(0, |it| it.batch)

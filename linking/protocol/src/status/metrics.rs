@@ -77,6 +77,15 @@ pub struct BufferMetrics {
     /// Estimated seconds to send the backlog, on the slowest node. Absent if it is not shrinking.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_s: Option<u64>,
+    /// The estimated memory of the buffer, including its cache.
+    pub memory_bytes: u64,
+    /// The effective limit on `bytes`: the configured one, or less if the node lacks the space. Absent
+    /// for a class.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub limit_bytes: u64,
+    /// Estimated seconds until the first node's buffer is full. Absent if none is growing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub full_in_s: Option<u64>,
 }
 
 /// The metrics of one traffic class of a link.
@@ -247,11 +256,16 @@ impl LatencyMetrics {
     }
 }
 
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
 impl BufferMetrics {
     fn add(&mut self, other: &BufferMetrics) {
         let drain_s = |of: &Self| of.drain_s.or((of.messages == 0).then_some(0));
         self.drain_s = drain_s(self).zip(drain_s(other)).map(|(own, other)| own.max(other));
-        sum_fields!(self, other: messages, bytes, disk_bytes);
+        sum_fields!(self, other: messages, bytes, disk_bytes, memory_bytes, limit_bytes);
+        self.full_in_s = self.full_in_s.into_iter().chain(other.full_in_s).min();
         self.oldest_at_ms = self.oldest_at_ms.into_iter().chain(other.oldest_at_ms).min();
         self.lag_ms = self.lag_ms.into_iter().chain(other.lag_ms).max();
     }

@@ -19,43 +19,39 @@ impl Log {
         if moved.is_empty() {
             return;
         }
-        let positions: Vec<_> =
-            moved.iter().map(|(sequence, _)| self.position(*sequence)).collect();
+        let position =
+            |(sequence, _): &(u64, _)| self.queue.get(*sequence).map_or(0, |it| it.position);
+        let positions: Vec<_> = moved.iter().map(position).collect();
         let records: Vec<&[u8]> = moved.iter().map(|(_, bytes)| &**bytes).collect();
         let header = replay::positions_record(&positions);
         let Ok(first) = self.append(Some(&header), &records, copies) else { return };
-        for (((sequence, _), position), record) in moved.iter().zip(positions).zip(first..) {
+        for ((sequence, _), record) in moved.iter().zip(first..) {
             let old = self.queue.get_mut(*sequence).and_then(|it| it.record.replace(record));
             self.settled.0.extend(old);
             self.records.push_back((record, *sequence));
-            self.positions.insert(*sequence, position);
         }
         self.has_moved = true;
         self.checkpoint();
     }
 
     fn records_to_move(&mut self, mut left: usize) -> Vec<(u64, Bytes)> {
-        let (oldest, live) = (self.oldest_record(), self.queue.usage(Tier::Disk));
+        let (oldest, live) = (self.oldest_record(), self.usage(Tier::Disk));
         let allowed = 2 * (live.bytes + live.messages * RECORD_BYTES) + SLACK_BYTES;
-        let has_gaps = self.records.len() > live.messages;
+        let has_gaps = self.records.len() > self.queue.usage(Tier::Disk).messages;
         if !(has_gaps
             && self.spool.as_ref().is_some_and(|it| it.bytes_from(oldest) > allowed as u64))
         {
             return Vec::new();
         }
-        let mut moved = Vec::new();
-        for (_, sequence) in self.records.iter().filter(|it| self.is_current(**it)) {
+        // The tail pins the files from its first record on.
+        let (mut moved, end) = (Vec::new(), self.tail.oldest_record().unwrap_or(u64::MAX));
+        let records = self.records.iter().take_while(|(record, _)| *record < end);
+        for (_, sequence) in records.filter(|it| self.is_current(**it)) {
             let record = self.queue.get(*sequence).and_then(|entry| self.read(entry).ok()?);
             let Some(record) = record.filter(|_| left > 0) else { break };
             left = left.saturating_sub(record.len());
             moved.push((*sequence, record));
         }
         moved
-    }
-
-    /// The place of an on-disk message in the order of a replay.
-    pub(super) fn position(&self, sequence: u64) -> u64 {
-        let record = || self.queue.get(sequence)?.record.map(replay::position_of);
-        self.positions.get(&sequence).copied().or_else(record).unwrap_or(0)
     }
 }

@@ -93,6 +93,12 @@ impl Log {
         records: &Range<u64>,
         is_meant: impl Fn(u64) -> bool,
     ) -> usize {
+        let behind = self.spool.as_ref().map(|spool| {
+            self.tail.remove_among(spool, records, |entry| is_meant(entry.head.at_ms))
+        });
+        // Messages that cannot be read now are sent twice.
+        let behind = behind.and_then(Result::ok).unwrap_or_default();
+        self.settled.0.extend(&behind);
         let [start, end] =
             [records.start, records.end].map(|at| self.records.partition_point(|it| it.0 < at));
         let waiting = self.records.range(start..end.max(start)).filter(|it| self.is_current(**it));
@@ -102,6 +108,6 @@ impl Log {
         }));
         sequences.iter().for_each(|sequence| drop(self.remove(*sequence)));
         self.checkpoint();
-        sequences.len()
+        sequences.len() + behind.len()
     }
 }

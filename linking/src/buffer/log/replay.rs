@@ -6,13 +6,15 @@
 //! and then send messages again or out of order.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
+use roaring::RoaringTreemap;
 use spanmq_link_protocol::message::Qos;
-use spanmq_queue::Tier;
 use spanmq_segment::{Replayed, SegmentError, Spool};
 
 use super::Log;
+use super::tail::Tail;
 use crate::buffer::CopiedBatch;
 use crate::buffer::record::Buffered;
 
@@ -48,10 +50,15 @@ pub(super) fn positions_record(positions: &[u64]) -> Vec<u8> {
 #[derive(Default)]
 struct Replay {
     is_latest: bool,
-    cache_left: u64,
     least_order_ms: u64,
-    /// By record number, each with its position.
-    messages: BTreeMap<u64, (u64, Buffered)>,
+    /// The records before `done` are settled, and those before `end` have been read.
+    done: u64,
+    end: u64,
+    /// The messages that were written in order, including the `settled` ones.
+    tail: Tail,
+    settled: RoaringTreemap,
+    /// The other messages, by record number. With `latest`, these are all.
+    messages: BTreeMap<u64, Buffered>,
     /// The record numbers and positions of the messages that the last [`POSITIONS`] record announced.
     announced: VecDeque<(u64, u64)>,
 }
@@ -59,15 +66,20 @@ struct Replay {
 impl Replay {
     fn read(&mut self, replayed: Replayed) {
         let (number, bytes) = match replayed {
-            Replayed::DoneBefore(done) => return self.messages = self.messages.split_off(&done),
+            Replayed::DoneBefore(done) => {
+                let done = done.clamp(self.done, self.end);
+                let records = std::mem::replace(&mut self.done, done)..done;
+                return self.settle(records);
+            }
             Replayed::Message(number, bytes) => (number, Bytes::from(bytes)),
         };
+        self.end = number + 1;
         let mut rest = bytes.get(1..).unwrap_or_default();
         let mut next = || rest.try_get_u64().ok();
         match bytes.first() {
             Some(&SETTLED) => {
                 while let Some((first, last)) = next().zip(next()).filter(|(a, b)| a <= b) {
-                    self.messages.extract_if(first..=last, |_, _| true).for_each(drop);
+                    self.settle(first..last.saturating_add(1).min(number));
                 }
             }
             Some(&POSITIONS) => {
@@ -78,43 +90,57 @@ impl Replay {
         }
     }
 
+    fn settle(&mut self, records: Range<u64>) {
+        if !records.is_empty() {
+            self.messages.extract_if(records.clone(), |_, _| true).for_each(drop);
+            self.settled.insert_range(records);
+        }
+    }
+
     fn message(&mut self, number: u64, bytes: Bytes) {
         let Some(mut entry) = Buffered::read(number, bytes, self.is_latest) else {
             return tracing::warn!(number, "link buffer holds a record of another version");
         };
-        if entry.head.qos != Qos::AtMostOnce {
-            entry.bytes.take_if(|_| self.cache_left < entry.size as u64);
-            self.cache_left = self.cache_left.saturating_sub(entry.size as u64);
-        }
         while self.announced.pop_front_if(|(record, _)| *record < number).is_some() {}
         let announced = self.announced.pop_front().map(|(_, position)| position);
-        self.messages.insert(number, (announced.unwrap_or(position_of(number)), entry));
+        let is_qos0 = entry.head.qos == Qos::AtMostOnce;
+        entry.position = announced.unwrap_or(position_of(number));
+        entry.bytes.take_if(|_| !is_qos0);
+        if announced.is_some() || is_qos0 || self.is_latest {
+            self.messages.insert(number, entry);
+        } else {
+            self.tail.push(entry);
+        }
     }
 }
 
 impl Log {
     /// Opens or creates the log's files, and queues the messages in them that are still to be
     /// delivered.
-    pub(in crate::buffer) fn open(&mut self, cache_left: u64) -> Result<(), SegmentError> {
-        let mut replay = Replay { is_latest: self.is_latest(), cache_left, ..Replay::default() };
+    pub(in crate::buffer) fn open(&mut self) -> Result<(), SegmentError> {
+        let mut replay = Replay { is_latest: self.is_latest(), ..Replay::default() };
         let mut spool = Spool::open(&self.dir, self.fsync, |replayed| replay.read(replayed))?;
+        replay.tail.remove_all(&spool, &replay.settled)?;
         self.inherited = spool.end();
         (self.copies.end, self.least_order_ms) = (self.inherited, replay.least_order_ms);
         // A crash has cut off announced messages, so new ones must not get their positions.
         if !replay.announced.is_empty() {
             spool.append_hint(&positions_record(&[]));
         }
-        self.spool = Some(spool);
-        let mut messages: Vec<_> = replay.messages.into_iter().collect();
-        messages.sort_by_key(|(_, (position, _))| *position);
-        for (record, (position, mut entry)) in messages {
+        (self.spool, self.tail, self.position) = (Some(spool), replay.tail, self.inherited);
+        let mut messages = Vec::from_iter(replay.messages.into_values());
+        messages.sort_by_key(|entry| entry.position);
+        for mut entry in messages {
             // QoS 0 returns to memory, so that it is sent at most once and takes no disk space.
             self.settled.0.extend(entry.record.take_if(|_| entry.head.qos == Qos::AtMostOnce));
-            let is_moved = entry.record.is_some() && position != position_of(record);
-            let sequence = self.insert(entry, cache_left).sequence;
-            self.positions.extend(is_moved.then_some((sequence, position)));
+            if self.is_latest() {
+                self.replace(entry);
+            } else {
+                self.tail.push(entry);
+            }
         }
         self.records.make_contiguous().sort_unstable();
+        self.load_front();
         self.checkpoint();
         Ok(())
     }
@@ -133,34 +159,31 @@ impl Log {
         &mut self,
         copies: Option<&mut Vec<CopiedBatch>>,
     ) -> Result<(), SegmentError> {
-        let (mut wills, mut before) = (Vec::new(), 0);
-        for (sequence, entry) in self.queue.iter() {
-            if entry.record.is_some() {
-                before = self.position(sequence);
-            } else if entry.head.qos != Qos::AtMostOnce {
-                wills
-                    .extend(entry.bytes.clone().map(|bytes| (sequence, before, entry.head, bytes)));
-            }
-        }
+        let is_will = |it: &Buffered| it.record.is_none() && it.head.qos != Qos::AtMostOnce;
+        let all = [(true, &self.queue), (false, &self.tail.others)].into_iter();
+        let all = all.flat_map(|(is_queued, all)| all.iter().map(move |it| (is_queued, it)));
+        let wills =
+            all.filter(|(_, (_, entry))| is_will(entry)).filter_map(|(is_queued, (key, it))| {
+                Some(((is_queued, key), it.position, it.bytes.clone()?))
+            });
+        let wills = Vec::from_iter(wills);
         if wills.is_empty() {
             return Ok(());
         }
         if self.spool.is_none() {
-            self.open(0)?;
+            self.open()?;
         }
-        let (positions, records): (Vec<_>, Vec<_>) = wills.iter().map(|it| (it.1, &*it.3)).unzip();
+        let (positions, records): (Vec<_>, Vec<_>) = wills.iter().map(|it| (it.1, &*it.2)).unzip();
         let first = self.append(Some(&positions_record(&positions)), &records, copies)?;
-        for ((sequence, position, head, bytes), record) in wills.into_iter().zip(first..) {
-            let is_parked = self.queue.get(sequence).is_some_and(|it| it.is_parked);
-            let stored = Buffered {
-                record: Some(record),
-                bytes: None,
-                is_parked,
-                ..Buffered::new(head, bytes)
-            };
-            self.queue.replace(sequence, stored);
-            self.records.push_back((record, sequence));
-            self.positions.insert(sequence, position);
+        for (((is_queued, key), ..), record) in wills.into_iter().zip(first..) {
+            let queue = if is_queued { &mut self.queue } else { &mut self.tail.others };
+            let Some(will) = queue.get(key) else { continue };
+            queue.replace(key, Buffered { record: Some(record), bytes: None, ..*will });
+            if is_queued {
+                self.records.push_back((record, key));
+            } else {
+                self.tail.other_records.insert(record);
+            }
         }
         Ok(())
     }
@@ -168,26 +191,21 @@ impl Log {
     /// Writes the queued QoS 0 messages to disk, at a clean stop. Those in flight are included only if
     /// they `may_repeat`.
     pub(in crate::buffer) fn store_qos0(&mut self, may_repeat: bool) {
-        let (mut stored, mut before) = (Vec::new(), 0);
-        let has_any = self.queue.usage(Tier::Memory).messages > 0;
-        for (sequence, entry) in self.queue.iter().take_while(|_| has_any) {
-            if entry.record.is_some() {
-                before = self.position(sequence);
-            } else if entry.head.qos == Qos::AtMostOnce
-                && (may_repeat || !self.is_in_flight(sequence))
-            {
-                // With `latest`, only the order of a topic's retained and plain message matters.
-                let position = match (self.is_latest(), entry.head.is_retained) {
-                    (true, true) => 0,
-                    (true, false) => u64::MAX,
-                    (false, _) => before,
-                };
-                stored.extend(entry.bytes.clone().map(|bytes| (position, bytes)));
-            }
-        }
+        let queued = self.queue.iter().filter(|(at, _)| may_repeat || !self.is_in_flight(*at));
+        let all = queued.chain(self.tail.others.iter()).map(|(_, entry)| entry);
+        let stored = all.filter(|entry| entry.head.qos == Qos::AtMostOnce).filter_map(|entry| {
+            // With `latest`, only the order of a topic's retained and plain message matters.
+            let position = match (self.is_latest(), entry.head.is_retained) {
+                (true, true) => 0,
+                (true, false) => u64::MAX,
+                (false, _) => entry.position,
+            };
+            Some((position, entry.bytes.clone()?))
+        });
+        let stored = Vec::from_iter(stored);
         let written = stored.chunks(STORED_AT_ONCE).try_for_each(|chunk| {
             if self.spool.is_none() {
-                self.open(0)?;
+                self.open()?;
             }
             let (positions, records): (Vec<_>, Vec<_>) =
                 chunk.iter().map(|(position, bytes)| (*position, &**bytes)).unzip();

@@ -59,12 +59,12 @@ fn drained_backlog_frees_its_files_although_its_first_message_is_stuck() {
     let dir = dir.path().join("b");
     let mut buffer =
         open(&dir, BufferConfig { replay_rate: ReplayRate::Infinity, ..Default::default() });
-    buffer.reclaim(1 << 20, None);
+    buffer.set_share(Share { file_bytes: 1 << 20, ..Share::UNLIMITED });
     buffer.append(vec![append(STUCK, "stuck")], None);
     (0..200).for_each(|_| drop(buffer.append(vec![append(HEALTHY, &large)], None)));
     send(&mut buffer);
     let mut copies = Vec::new();
-    buffer.reclaim(1 << 20, Some(&mut copies));
+    buffer.reclaim(Some(&mut copies));
     assert!(bytes_in(&dir) < 2 << 20, "{}", bytes_in(&dir));
     // The mirrors keep the old copy until they have the new one.
     let done = |buffer: &mut LinkBuffer| buffer.classes[0].logs[0].report().0;

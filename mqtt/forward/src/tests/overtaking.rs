@@ -24,6 +24,42 @@ fn refuse(receiver: &mut Receiver, now: Instant, sequences: Range<u64>) {
     receiver.set_full(false);
 }
 
+/// Delivers the messages while the disk is full. It has space again before their outcome is known.
+fn leave_unanswered(receiver: &mut Receiver, now: Instant, sequences: Range<u64>) {
+    receiver.set_full(true);
+    assert_eq!(receiver.items(now, 9, frame(sequences.clone())).deliver, frame(sequences));
+    receiver.set_full(false);
+}
+
+#[test]
+fn resend_waits_for_an_earlier_message_whose_refusal_is_reported_late() {
+    let (mut receiver, now) = (Receiver::default(), Instant::now());
+    leave_unanswered(&mut receiver, now, 1..3);
+    refuse(&mut receiver, now, 3..4);
+    let later = now + Limits::default().pause;
+    assert_eq!(receiver.items(later, 9, frame(1..5)), deferred(3..5));
+    receiver.done(later, 9, (1..3, Outcome::Refused(BUSY)));
+    let resent = receiver.items(later + Limits::default().pause, 9, frame(1..5));
+    assert_eq!((resent.deliver, resent.again), (frame(1..5), vec![1, 2, 3]));
+}
+
+#[test]
+fn refusal_reported_after_the_disk_has_space_defers_new_messages() {
+    let (mut receiver, now) = (Receiver::default(), Instant::now());
+    leave_unanswered(&mut receiver, now, 1..2);
+    receiver.done(now, 9, (1..2, Outcome::Refused(BUSY)));
+    assert_eq!(receiver.items(now, 9, frame(2..3)), deferred(2..3));
+    assert_eq!(receiver.items(now, 9, frame(1..3)).deliver, frame(1..3));
+}
+
+#[test]
+fn message_accepted_despite_a_full_disk_defers_nothing_once_answered() {
+    let (mut receiver, now) = (Receiver::default(), Instant::now());
+    leave_unanswered(&mut receiver, now, 1..2);
+    receiver.done(now, 9, (1..2, Outcome::Held));
+    assert_eq!(receiver.items(now, 9, frame(2..3)).deliver, frame(2..3));
+}
+
 #[test]
 fn new_messages_wait_for_the_repeat_of_a_refused_one() {
     let (mut receiver, now) = (Receiver::default(), Instant::now());

@@ -7,6 +7,7 @@
 
 mod handover;
 mod inbound;
+mod memory;
 mod outbound;
 mod overtaking;
 mod replay;

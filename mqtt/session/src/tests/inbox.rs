@@ -293,3 +293,13 @@ fn queue_that_the_store_does_not_hold_is_never_unloaded() {
         assert_eq!(rig.pump().len(), 1);
     }
 }
+
+#[test]
+fn memory_estimate_divides_a_shared_message_among_its_holders() {
+    let mut rig = Rig::persistent();
+    rig.deliver_message(Message { payload: vec![0; 100_000].into(), ..message(1, QOS1) });
+    let packet_id = rig.pumped()[0].1;
+    assert!((100_000..101_000).contains(&rig.session.memory_bytes()));
+    let _other_holder = rig.session.in_flight_as(packet_id).cloned();
+    assert!((50_000..51_000).contains(&rig.session.memory_bytes()));
+}

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use spanmq_segment::Room;
+use spanmq_segment::{DiskSpace, Room};
 
 use super::super::budget::{Budget, Pressure};
 use spanmq_host::block_in_place;
@@ -25,6 +25,13 @@ const COPIES: u64 = 3;
 /// Maximum number of sessions and message bodies that one cleaning pass copies from old files to
 /// the end of the journal, so that new writes are not delayed long.
 const MOVES_PER_ROUND: usize = 256;
+/// The same in bytes.
+const MOVED_PER_ROUND_BYTES: u64 = 2 << 20;
+/// While a disk is scarce, cleaning moves this many bytes for each new one, however long writes must wait.
+/// It thus gets through a backlog before they have used up the space that is left.
+const MOVED_PER_WRITTEN: u64 = 32;
+/// How often, and how long each time, urgent cleaning waits for the mirrors before the next write.
+const URGENT_WAITS: (usize, Duration) = (100, Duration::from_millis(1));
 /// A journal counts as idle after this long without a write.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// The pause while a purge waits for the mirrors.
@@ -33,22 +40,54 @@ const PAUSE_FOR_MIRRORS: Duration = Duration::from_millis(20);
 pub(in crate::session_store) const PAUSE_WHILE_WATCHING: Duration = Duration::from_secs(1);
 
 impl Journal {
+    /// Like [`Self::clean`], but holds new writes back while urgent cleaning waits for the mirrors.
+    pub(in crate::session_store) async fn clean_in_time(&mut self) -> Option<Duration> {
+        let mut pause = self.clean();
+        for _ in 0..URGENT_WAITS.0 {
+            if self.due_bytes == 0 {
+                break;
+            }
+            tokio::time::sleep(URGENT_WAITS.1).await;
+            pause = self.clean();
+        }
+        pause
+    }
+
     /// Does a portion of the cleaning that is due. Returns when to call it again, even if nothing
     /// is written meanwhile.
     pub(in crate::session_store) fn clean(&mut self) -> Option<Duration> {
-        self.reserve_for_deliveries();
-        let has_tight_mirror = self.home.has_tight_mirror();
-        let budget =
-            Budget::new(self.space.cleaning_bytes(), self.space.journals(), has_tight_mirror);
-        if self.log.newest_bytes() >= budget.file_bytes {
-            block_in_place(|| self.start_file());
+        let written = self.log.bytes_on_disk().saturating_sub(self.cleaned_at_bytes);
+        self.due_bytes += written * MOVED_PER_WRITTEN;
+        let pause = self.clean_once();
+        if pause != Some(PAUSE_FOR_MIRRORS) {
+            self.due_bytes = 0;
         }
+        self.cleaned_at_bytes = self.log.bytes_on_disk();
+        pause
+    }
+
+    fn clean_once(&mut self) -> Option<Duration> {
         let estimate = self.index.bodies.bytes()
             + self.index.bodies.references() * ENTRY_BYTES
             + self.index.sessions() as u64 * SESSION_BYTES
+            + self.home.index.links.lock().bytes()
             + self.home.index.received.lock().bytes();
-        let is_critical = self.space.room() == Room::Critical;
-        let strictest = if is_critical { Pressure::Critical } else { Pressure::Tight };
+        self.update_account(estimate);
+        // What is delivered behind a backlog must be freed in time for the next messages.
+        let strictest = match self.space.is_scarce() {
+            _ if self.space.is_closed() || self.home.best_mirror() >= Some(Room::Low) => {
+                Pressure::Critical
+            }
+            true => Pressure::Scarce,
+            false => Pressure::Tight,
+        };
+        let cleaning_bytes =
+            self.space.cleaning_bytes() / if strictest == Pressure::Tight { 1 } else { 4 };
+        let has_tight_mirror = self.home.has_tight_mirror();
+        let budget = Budget::new(cleaning_bytes, self.space.journals(), has_tight_mirror);
+        if self.log.newest_bytes() >= budget.file_bytes {
+            block_in_place(|| self.start_file());
+        }
         if self.log.bytes_on_disk() <= budget.allowed(self.live.bytes(estimate), strictest) {
             return None;
         }
@@ -64,7 +103,10 @@ impl Journal {
     }
 
     fn reclaim(&mut self, budget: &Budget, estimate: u64, pressure: Pressure) -> Option<Duration> {
-        for _ in 0..MOVES_PER_ROUND {
+        let is_urgent = matches!(pressure, Pressure::Scarce | Pressure::Critical);
+        self.due_bytes *= u64::from(is_urgent);
+        let (mut moves, mut moved) = (0, 0);
+        while moves < MOVES_PER_ROUND && moved < MOVED_PER_ROUND_BYTES || self.due_bytes > 0 {
             let allowed = budget.allowed(self.live.bytes(estimate), pressure);
             if self.log.bytes_on_disk() <= allowed {
                 return Some(PAUSE_WHILE_WATCHING);
@@ -78,21 +120,31 @@ impl Journal {
             if self.purging.is_some() {
                 return Some(PAUSE_FOR_MIRRORS);
             }
+            let before = self.log.bytes_on_disk();
             if !self.move_oldest(estimate) {
                 return Some(PAUSE_WHILE_WATCHING);
+            }
+            let bytes = self.log.bytes_on_disk().saturating_sub(before).max(1);
+            (moves, moved, self.due_bytes) =
+                (moves + 1, moved + bytes, self.due_bytes.saturating_sub(bytes));
+            // One file for all of this could be deleted only as a whole.
+            if self.log.newest_bytes() >= budget.file_bytes {
+                self.start_file();
             }
         }
         Some(Duration::ZERO)
     }
 
     fn is_tight(&self) -> bool {
-        self.space.room() >= Room::Tight || self.space.is_closed()
+        self.space.room() >= Room::Tight || self.space.is_scarce()
     }
 
-    /// Keeps space for the records that the delivery of all queued messages will write.
-    fn reserve_for_deliveries(&mut self) {
+    /// Keeps space for the records that the delivery of all queued messages will write, and for cleaning
+    /// the `live` bytes.
+    fn update_account(&mut self, live: u64) {
         let copies = if self.home.best_mirror().is_some() { COPIES } else { 1 };
         self.owed.set(&self.space, self.index.bodies.references() * ENTRY_BYTES * copies);
+        self.queued.set_in(&self.space, DiskSpace::queue, live * copies);
     }
 
     /// Starts a new file, with the record that makes the mirrors do the same.
@@ -109,20 +161,30 @@ impl Journal {
             return self.start_file();
         }
         let (before, end) = (self.log.bytes_on_disk(), self.log.next());
-        let (lower_bound, oldest_session) = (self.index.oldest(), self.index.oldest_session());
+        let (lower_bound, oldest_session) = (self.oldest(), self.index.oldest_session());
         // Looking for that session may have shown that the oldest file is no longer needed.
-        let oldest = self.index.oldest();
+        let oldest = self.oldest();
         if oldest != lower_bound && self.log.frees_file(oldest.unwrap_or(end)) {
             return true;
         }
-        let is_moved = match (oldest_session, self.index.bodies.first()) {
-            (Some(client_id), _) => self.rewrite_session(&client_id),
-            (None, Some((_, id))) => self.move_body(id),
-            (None, None) => false,
+        let link =
+            self.home.index.links.lock().oldest().filter(|(first, _)| Some(*first) == oldest);
+        let is_moved = match (link, oldest_session, self.index.bodies.first()) {
+            (Some((_, run)), ..) => self.move_link_batches(run),
+            (None, Some(client_id), _) => self.rewrite_session(&client_id),
+            (None, None, Some((_, id))) => self.move_body(id),
+            (None, None, None) => false,
         };
         self.live.copied(self.log.bytes_on_disk().saturating_sub(before), end, estimate);
-        self.live.reached(self.index.oldest().unwrap_or(u64::MAX));
+        let oldest = self.oldest();
+        self.live.reached(oldest.unwrap_or(u64::MAX));
         is_moved
+    }
+
+    /// A lower bound of the record numbers that are still needed.
+    fn oldest(&mut self) -> Option<u64> {
+        let link = self.home.index.links.lock().oldest().map(|(sequence, _)| sequence);
+        self.index.oldest().into_iter().chain(link).min()
     }
 
     /// Deletes the files that hold no needed record. Returns false if no space was freed.
@@ -144,7 +206,7 @@ impl Journal {
     /// old records stay until the newer records that replace them are confirmed and synced, because
     /// the next primary may truncate any unconfirmed record.
     fn needed_from(&mut self, allowed: u64) -> Option<u64> {
-        let keep = self.index.oldest().unwrap_or_else(|| self.log.next());
+        let keep = self.oldest().unwrap_or_else(|| self.log.next());
         if !self.home.has_primary() {
             return Some(keep);
         }

@@ -76,7 +76,7 @@ pub(super) fn enqueue(
     let is_stored = ticket.is_some() && qos.is_acknowledged() && cx.slot.session.is_persistent();
     if is_stored
         && cx.home.store.is_enabled()
-        && let Some(code) = cx.home.shared.space_refusal(message, !plain)
+        && let Some(code) = cx.home.shared.space_refusal((cx.worker.now, cx.slot), message, !plain)
     {
         tickets.refuse(ticket, code);
         return None;

@@ -23,6 +23,9 @@ const PUMP_BYTES: usize = 64 * 1024;
 /// A quarter of the output limit applies instead if that is less.
 const PUMP_IDLE_BYTES: usize = 256 * 1024;
 
+/// The same while unsent output exceeds its share of the memory.
+const PUMP_TIGHT_BYTES: usize = 8 * 1024;
+
 /// Payloads of at least this size are written without a copy.
 const UNCOPIED_FROM: usize = 16 * 1024;
 
@@ -33,22 +36,36 @@ pub(crate) fn pump(cx: &mut SlotCx<'_>) {
     }
     let now = cx.worker.now;
 
-    cx.slot.dirty = false;
+    let is_tight = cx.worker.memory().are_sockets_full();
+    let later = is_tight.then(|| cx.later());
+    (cx.slot.dirty, cx.slot.memory.awaits_sockets) = (false, false);
     let Some(conn) = cx.slot.conn.as_mut() else { return };
-    let is_stalled = conn.output.io.is_wr_backpressure();
+    let is_idle = conn.output.is_idle();
+    let is_over_share = is_tight && conn.output.is_socket_full();
+    if let Some(later) = later.filter(|_| is_over_share) {
+        let number = conn.number;
+        conn.socket.when_drained(move || later.run(move |cx| unstall(cx, number)));
+    }
+    let is_stalled = is_over_share || conn.output.io.is_wr_backpressure();
     if is_stalled {
         conn.stalled_since.get_or_insert(now);
     }
     let gate = &conn.output.gate;
     let overtakes = gate.passing() == Passing::Qos0;
     let is_capped = conn.output.pacer().is_some_and(|it| it.is_full());
-    if is_stalled || is_capped || gate.is_full() && !overtakes {
+    // The socket may take only a part of a large message, and the rest would be copied.
+    cx.slot.memory.awaits_sockets = is_tight && cx.slot.session.next_bytes() > PUMP_BYTES as u64;
+    if is_stalled || is_capped || cx.slot.memory.awaits_sockets || gate.is_full() && !overtakes {
         let drops = cx.slot.session.take_drops();
         drops::count(cx, &drops);
         return;
     }
     let mut outgoing = std::mem::take(&mut cx.worker.scratch.outgoing);
-    let room = pump_bytes(conn.output.is_idle(), cx.worker.limits.output_bytes_max);
+    let room = if is_tight {
+        PUMP_TIGHT_BYTES
+    } else {
+        pump_bytes(is_idle, cx.worker.limits.output_bytes_max)
+    };
     let used = if overtakes {
         let is_held = |topic: &TopicName| gate.holds_qos0(unmounted(&conn.mountpoint, topic));
         cx.slot.session.pump_qos0(now, room, is_held, &mut outgoing)
@@ -108,6 +125,10 @@ fn write_outgoing(cx: &mut SlotCx<'_>, outgoing: &[Outgoing], bytes: usize) {
     }
     // This is the client's last output in this tick, so send it while it is in the CPU cache.
     conn.output.send(out, &large);
+    if bytes >= PUMP_TIGHT_BYTES && conn.output.is_socket_full() {
+        let memory = &cx.worker.shared.config.connections.memory_is_high;
+        conn.socket.count_unsent(&conn.output.io, memory);
+    }
     conn.activity.messages_sent += sent;
     conn.activity.bytes_sent += bytes as u64;
     cx.worker.shared.metrics.messages_sent.add(sent);

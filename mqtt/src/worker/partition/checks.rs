@@ -15,6 +15,9 @@ use crate::worker::output::gate::Passing;
 use crate::worker::slot::Conn;
 use crate::worker::v3_refusal::V3Refusal;
 
+/// Number of housekeeping passes between two attempts of a refused MQTT 3.x publisher.
+const V3_RETRY_PASSES: u32 = 150;
+
 impl Partitions {
     /// Extends the keep-alive and stall timeouts by the time that this worker was paused.
     pub(crate) fn discount_pause(&mut self, missed: Duration) {
@@ -51,6 +54,7 @@ impl Partitions {
         self.connections().for_each(Conn::note_backpressure);
         for (key, slot) in self.slots() {
             let Some(conn) = &slot.conn else { continue };
+            conn.socket.count_unsent(&conn.output.io, worker.memory());
             let expires_at_ms = slot.client.grant.as_ref().and_then(|grant| grant.expires_at_ms());
             if expires_at_ms.is_some_and(|at| at <= unix_ms) {
                 ended.push((key, Close::expired()));
@@ -65,9 +69,15 @@ impl Partitions {
                 unreleased.push(key);
             }
         }
+        let is_full = worker.memory().are_sockets_full();
         for key in suspects {
             let conn = self.slot_mut(key).and_then(|slot| slot.conn.as_mut());
-            ended.extend(conn.and_then(|conn| conn.check_progress(now)).map(|close| (key, close)));
+            ended.extend(
+                conn.and_then(|conn| conn.check_progress(now, is_full)).map(|close| (key, close)),
+            );
+        }
+        for key in self.keys(|slot| slot.memory.awaits_sockets) {
+            self.handle(worker, key, |cx| cx.mark_dirty());
         }
         for key in unreleased {
             self.handle(worker, key, |cx| {
@@ -111,7 +121,11 @@ impl Partition {
     /// reconnect: the node has a lease, enough memory and a writable disk.
     pub(crate) fn take_v3_refused(&mut self, worker: &mut WorkerCx) -> Vec<V3Refusal> {
         let memory_is_high = worker.memory().is_high();
-        let can_store = !self.cx.store.has_unsaved() && !self.cx.shared.lacks_space();
+        // While only large queues are refused, a client tries again now and then.
+        let is_due = worker.timers.passes.is_multiple_of(V3_RETRY_PASSES);
+        let has_space =
+            !self.cx.shared.is_short_of_space() || is_due && !self.cx.shared.lacks_space();
+        let can_store = !self.cx.store.has_unsaved() && has_space;
         if !worker.routes.has_lease() || memory_is_high || !can_store {
             return Vec::new();
         }
@@ -136,7 +150,7 @@ impl Conn {
 
     /// Samples the connection's traffic, and restarts its timeouts if it has made progress. Returns
     /// the close reason if a timeout has expired.
-    fn check_progress(&mut self, now: Instant) -> Option<Close> {
+    fn check_progress(&mut self, now: Instant, are_sockets_full: bool) -> Option<Close> {
         let (traffic, is_stalled) = (self.socket.traffic(), self.stalled_since.is_some());
         let mut sampler = self.sampler.take();
         let progress =
@@ -155,6 +169,12 @@ impl Conn {
         // Do not close a throttled connection as a slow reader: its task is paused, and cannot
         // notice that the write buffer has drained.
         let stall = stall.filter(|_| self.resume.is_none());
+        if are_sockets_full
+            && stall.is_some_and(|stall| stall >= sampler.stall_max_while_full())
+            && self.socket.shed()
+        {
+            return Some(Close::slow());
+        }
         if stall.is_some_and(|stall| stall >= sampler.stall_max(self.silence_max)) {
             return Some(Close::slow());
         }

@@ -16,6 +16,8 @@ use crate::worker::slot::Slot;
 
 /// A connected client with this many queued messages counts as slow.
 const SLOW_FROM_MESSAGES: usize = 100;
+/// Typical memory for an idle connection: its task and its buffers.
+const CONNECTION_BYTES: u64 = 5 << 10;
 
 /// The search key for listing subscriptions.
 #[derive(Debug, Clone)]
@@ -62,6 +64,15 @@ impl Partition {
             .map(|(_, slot)| slot)
             .filter(|slot| !slot.residence.is_expected());
         Some(here.filter(|slot| Some(ranking.score(&activity(slot))) > floor).map(info).collect())
+    }
+
+    /// Estimates the memory of the sessions on one page of slots. `None` past the last page.
+    pub(crate) fn memory_bytes(&self, page: usize) -> Option<u64> {
+        let sizes = self.slots.page(page)?.map(|(_, slot)| {
+            let connection = if slot.conn.is_some() { CONNECTION_BYTES } else { 0 };
+            size_of::<Slot>() as u64 + connection + slot.session.memory_bytes()
+        });
+        Some(sizes.sum())
     }
 
     /// All subscriptions of these sessions, in no order.

@@ -109,6 +109,13 @@ impl RecentValues {
             is_later && stamp.came_over(None) && !it.came_over(None)
         };
         let is_behind_link = last.iter().chain(&stored).any(is_later_link);
+        // Two connections of one client are never concurrent. The store orders them by their epochs,
+        // which a live message lacks.
+        let is_reconnected = |it: &&Stamp| {
+            let is_later = timing == Timing::Prompt && it.at_ms > stamp.at_ms;
+            is_later && it.is_same_client(&stamp) && !it.is_same_connection(&stamp)
+        };
+        let reconnected_ms = last.iter().chain(&stored).find(is_reconnected).map(|it| it.at_ms);
         let stored = stored.filter(|it| is_newer(it) && !it.is_same_connection(&stamp));
         let mut newer = delivered.iter().chain(stored.iter().filter(|it| is_settled(it)));
         if yields(message) && newer.any(|it| !stamp.is_will_beside(it)) {
@@ -117,9 +124,11 @@ impl RecentValues {
         self.note(now, message, stamp);
         if delivered.or(stored).is_some()
             || is_behind_link
+            || reconnected_ms.is_some()
             || self.doubts.contains_key(&message.topic)
         {
-            self.doubt(now, message.topic.clone(), stamp, delivered.map(|it| it.at_ms));
+            let newer_ms = delivered.map(|it| it.at_ms).or(reconnected_ms);
+            self.doubt(now, message.topic.clone(), stamp, newer_ms);
         }
         true
     }
@@ -321,6 +330,22 @@ mod tests {
         assert!([first, second].iter().all(|it| admit(&mut recent, it, "old", Some(stored))));
         assert_eq!(recent.due_doubts(NOW, |_| Some(stored)), []);
         assert_eq!((corrections(&mut recent, stored), corrections(&mut recent, stored)), (1, 0));
+    }
+
+    #[test]
+    fn late_write_of_an_earlier_connection_is_corrected_after_a_quick_reconnect() {
+        let [old, new] = values([1_000, 1_100]);
+        for (client, expected) in [("device", 1), ("rival", 0)] {
+            let newer = stamp(&new, client).by(Writer { connection: 1, ..Writer::default() });
+            for was_delivered in [true, false] {
+                let mut recent = RecentValues::default();
+                if was_delivered {
+                    recent.note(NOW, &new, newer);
+                }
+                assert!(admit(&mut recent, &old, "device", (!was_delivered).then_some(newer)));
+                assert_eq!(corrections(&mut recent, newer), expected, "{client} {was_delivered}");
+            }
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! `spanmq doctor`: checks whether this machine is suitable for a node.
 
 pub(crate) mod checks;
+mod usage;
 
 use std::path::PathBuf;
 
@@ -15,10 +16,10 @@ use crate::{CheckConfig, Exit};
 use checks::{CheckResult, Finding};
 
 /// Checks this machine for problems: file descriptors, ports, disk speed, free space, certificates
-/// and cluster clocks.
+/// and cluster clocks. Also shows what uses the memory and the disk of each node.
 ///
-/// Run it with the node's configuration, before or while the node runs. The members' clocks are
-/// compared only if credentials for the API are available (a context, or SPANMQ_API_KEY and
+/// Run it with the node's configuration, before or while the node runs. The members' clocks and
+/// usage are shown only if credentials for the API are available (a context, or SPANMQ_API_KEY and
 /// SPANMQ_API_SECRET).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -55,6 +56,7 @@ pub(crate) fn run_doctor(args: &DoctorArgs, check: CheckConfig) -> Exit {
         })),
     }
     findings.extend(checks::clocks(&args.remote));
+    findings.extend(usage::findings(&args.remote));
     let printed = show(&findings, args.remote.output);
     match findings.iter().map(|finding| finding.verdict).max() {
         Some(CheckResult::Fail) => Exit::ConditionNotMet,

@@ -217,6 +217,9 @@ settings! {
         /// Send small packets immediately (`TCP_NODELAY`). Turn it off to trade latency for fewer
         /// packets.
         "nodelay" => nodelay: bool = true,
+        /// The kernel's send buffer of each connection (`SO_SNDBUF`). Without it, the kernel sizes
+        /// the buffer. A small one slows down clients with a long round trip.
+        "sndbuf" => sndbuf: Option<ByteSize> = None,
     }
 }
 

@@ -85,7 +85,8 @@ alarm_kinds! {
     }
     DiskReserveReached = "disk_reserve_reached" {
         meaning: "A message was refused, because the node's disk or those of all its mirrors are \
-            down to `limits.disk_reserve_bytes`. Clients still connect and get their messages.",
+            close to `limits.disk_reserve_bytes`. Messages for the largest queues are refused first, \
+            and clients that keep up still get theirs.",
         remedy: "As for `disk_filling`. The node accepts messages again when queues shrink.",
     }
     DiskFull = "disk_full" {
@@ -183,8 +184,9 @@ alarm_kinds! {
             enabled, and admits this cluster.",
     }
     LinkBacklog = "cluster_link_backlog" per "LINK" {
-        meaning: "The backlog is stalled, has not shrunk for 30 s, or has messages that the \
-            remote does not accept. A paused link does not raise this alarm.",
+        meaning: "The backlog is stalled, has not shrunk for 30 s, has messages that the remote \
+            does not accept, or has used three quarters of the buffer's limit. A paused link raises \
+            this alarm only for the last reason.",
         remedy: "`spanmq link show LINK` gives the cause, the measured line rate and the time to \
             drain. Send fewer topics, compress them, or use a faster line. \
             `spanmq link stuck LINK` lists the messages that are not accepted.",

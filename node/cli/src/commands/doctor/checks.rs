@@ -13,6 +13,7 @@ use spanmq_config::Config;
 
 use crate::api::client::Client;
 use crate::api::remote::{RemoteArgs, Target};
+use crate::terminal::failure::Failure;
 use crate::terminal::table::{cell, items};
 use crate::trust::read_certificates;
 
@@ -246,24 +247,26 @@ fn judge_certificate_expiry(left_s: i64) -> (CheckResult, String) {
     }
 }
 
+/// Runs `ask` against the cluster. The error is the reason for skipping the check.
+pub(super) fn query<T>(
+    remote: &RemoteArgs,
+    ask: impl FnOnce(&Client) -> Result<T, Failure>,
+) -> Result<T, String> {
+    let failed = |failure: Failure| format!("cannot query the cluster: {failure}");
+    let target = Target::of(remote).map_err(failed)?;
+    if target.credentials.is_none() {
+        let advice = "give --context, or --api-key with its secret";
+        return Err(format!("no credentials to query the cluster; {advice}"));
+    }
+    Client::at(&target, remote.timeout).and_then(|client| ask(&client)).map_err(failed)
+}
+
 /// Compares the queried node's clock with the local clock, and each member's clock with that
 /// node's.
 pub(crate) fn clocks(remote: &RemoteArgs) -> Vec<Finding> {
-    let skipped = |why: String| vec![Finding::new("clock", CheckResult::Skipped, why)];
-    let asked = match Target::of(remote) {
-        Ok(target) if target.credentials.is_none() => {
-            return skipped(
-                "no credentials to query the cluster; give --context, or --api-key with its secret"
-                    .into(),
-            );
-        }
-        Ok(target) => Client::at(&target, remote.timeout)
-            .and_then(|client| Ok((client.date()?, client.get("/nodes")?))),
-        Err(failure) => Err(failure),
-    };
-    let (own, nodes) = match asked {
+    let (own, nodes) = match query(remote, |client| Ok((client.date()?, client.get("/nodes")?))) {
         Ok(asked) => asked,
-        Err(failure) => return skipped(format!("cannot query the cluster: {failure}")),
+        Err(why) => return vec![Finding::new("clock", CheckResult::Skipped, why)],
     };
     let first = judge_clock("the queried node", "this machine", own);
     let members = items(&nodes);

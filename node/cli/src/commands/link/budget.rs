@@ -140,6 +140,9 @@ pub(super) fn print_traffic(metrics: &Value) {
         "COMPRESSION",
     ];
     table(&header, classes.chain([all]));
+    if let Some(line) = buffer_line(&metrics["buffer"]) {
+        out::print(format!("\n{line}\n"));
+    }
     if let Some(volume) = metrics.get("volume") {
         let [used, limit] = ["used", "limit"].map(|field| number(&volume[field]));
         let resets_at = std::time::Duration::from_millis(number(&volume["resets_at_ms"]));
@@ -149,9 +152,33 @@ pub(super) fn print_traffic(metrics: &Value) {
     }
 }
 
+/// The buffer's size, limit and memory, and when it is full. `None` for an older node.
+fn buffer_line(buffer: &Value) -> Option<String> {
+    let bytes = |field: &str| buffer[field].as_u64().map(size);
+    let limit = bytes("limit_bytes").map(|it| format!(" of {it}")).unwrap_or_default();
+    let full = match buffer["full_in_s"].as_u64() {
+        None => String::new(),
+        Some(0) => "; full".to_owned(),
+        Some(seconds) => format!("; full in about {}", time(seconds)),
+    };
+    let (used, memory) = (bytes("bytes")?, bytes("memory_bytes")?);
+    Some(format!("Buffer: {used}{limit}, using {memory} of memory{full}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn buffer_line_shows_the_limit_and_when_it_is_reached() {
+        let mut buffer = json!({ "bytes": 500, "memory_bytes": 20 });
+        assert_eq!(buffer_line(&buffer).unwrap(), "Buffer: 500 B, using 20 B of memory");
+        (buffer["limit_bytes"], buffer["full_in_s"]) = (json!(900), json!(600));
+        let line = "Buffer: 500 B of 900 B, using 20 B of memory; full in about 10 min";
+        assert_eq!(buffer_line(&buffer).unwrap(), line);
+        buffer["full_in_s"] = json!(0);
+        assert!(buffer_line(&buffer).unwrap().ends_with("; full"));
+    }
 
     #[test]
     fn class_flag_round_trips_and_bad_syntax_is_rejected() {

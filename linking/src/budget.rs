@@ -1,0 +1,143 @@
+//! Divides the node's memory and disk among the buffers of its links (decision 74).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use spanmq_link_protocol::config::BufferMode;
+use spanmq_link_protocol::line::{size, time};
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_segment::Room;
+
+use crate::Linking;
+use crate::buffer::{BufferStats, Share};
+use crate::registry::{LinkState, Registry};
+
+/// The memory that a node needs without links or a backlog, with a margin.
+const NODE_BYTES: u64 = 48 << 20;
+/// The least memory for all links together.
+const MEMORY_BYTES_MIN: u64 = 2 << 20;
+/// With copies, a node stores its own buffer, and the copies of about three.
+const COPIES_FACTOR: u64 = 4;
+
+/// The memory for all links of a node with this limit.
+fn memory_for_links(node_bytes: u64) -> u64 {
+    (node_bytes.saturating_sub(NODE_BYTES) / 4).max(MEMORY_BYTES_MIN)
+}
+
+/// For each buffer with the `used` bytes, the part of `room` that it must leave to the others. Each is
+/// sure of half an equal share, and the rest goes to those that need it first.
+fn withheld(used: &[u64], room: u64) -> impl Iterator<Item = u64> {
+    let all = used.iter().fold(room, |sum, used| sum.saturating_add(*used));
+    let assured = all / 2 / used.len().max(1) as u64;
+    let unused: u64 = used.iter().map(|used| assured.saturating_sub(*used)).sum();
+    used.iter().map(move |used| if *used < assured { 0 } else { unused })
+}
+
+impl Registry {
+    /// By how many bytes of messages all buffers may still grow on disk.
+    pub(crate) fn disk_room(&self) -> u64 {
+        match self.copies.get().filter(|it| it.are_wanted()).map(|it| it.room()) {
+            None => self.space.room_for_links(),
+            Some(Room::Ample) => self.space.room_for_links() / COPIES_FACTOR,
+            Some(_) => 0,
+        }
+    }
+
+    pub(crate) fn share_of(&self, link: &LinkState, disk_room: u64) -> Share {
+        let links = self.enabled.load(Relaxed).max(1);
+        let part = self.space.cleaning_bytes() / links;
+        Share {
+            memory_bytes: memory_for_links(self.memory_bytes) / links,
+            disk_room: disk_room.saturating_sub(link.withheld_bytes.load(Relaxed)),
+            disk_bytes_min: part / 4,
+            file_bytes: if self.space.is_scarce() { part / 4 } else { part },
+        }
+    }
+
+    /// Updates the shares from the present links and their sizes, and runs the periodic maintenance of
+    /// their buffers. Call it about once a second.
+    pub(crate) fn maintain_buffers(&self) {
+        let (mut links, room) = (self.all(), self.disk_room());
+        links.retain(|link| link.entry.read().running());
+        self.enabled.store(links.len() as u64, Relaxed);
+        links.iter().for_each(|link| link.maintain_buffer(self.share_of(link, room)));
+        links.retain(|link| link.entry.read().config.buffer.mode == BufferMode::Disk);
+        let used = links.iter().map(|link| link.buffer_stats().map_or(0, |it| it.disk_bytes));
+        for (link, bytes) in links.iter().zip(withheld(&Vec::from_iter(used), room)) {
+            link.withheld_bytes.store(bytes, Relaxed);
+        }
+    }
+}
+
+impl LinkState {
+    /// Says how much of its limit the buffer has used, and how long the rest lasts.
+    pub(crate) fn buffer_use(&self) -> Option<BufferUse> {
+        let BufferStats { bytes, disk_bytes, limit_bytes, full_in_s, full_topics, .. } =
+            self.buffer_stats()?;
+        if full_topics > 0 {
+            let text = format!(
+                "a class with latest holds {full_topics} topics, and the node has no memory for more"
+            );
+            return Some(BufferUse { text, is_high: true });
+        }
+        let config = self.entry.read().config.clone();
+        let (used, configured, place) = match config.buffer.mode {
+            BufferMode::Disk => (disk_bytes, &config.buffer.disk_max_bytes, "disk"),
+            BufferMode::Memory => (bytes, &config.buffer.memory_max_bytes, "memory"),
+        };
+        let cause = match limit_bytes < configured.as_bytes() {
+            true => format!("its share of the node's {place}"),
+            false => format!("buffer.{place}_max_bytes"),
+        };
+        let rest = match full_in_s {
+            Some(0) => ", and is full".to_owned(),
+            Some(seconds) => format!(", and is full in about {} at this rate", time(seconds)),
+            None => String::new(),
+        };
+        let text =
+            format!("the buffer holds {} of {} ({cause}){rest}", size(used), size(limit_bytes));
+        Some(BufferUse { text, is_high: used > limit_bytes / 4 * 3 })
+    }
+}
+
+/// How full a buffer is.
+pub(crate) struct BufferUse {
+    pub(crate) text: String,
+    /// Whether it has used three quarters of its limit.
+    pub(crate) is_high: bool,
+}
+
+impl BufferUse {
+    pub(crate) fn as_overflow(&self) -> Reason {
+        Reason::of_this_node(ReasonWord::BufferFull, &self.text)
+    }
+}
+
+impl Linking {
+    /// The estimated memory of each link's buffer on this node.
+    #[must_use]
+    pub fn memory_by_link(&self) -> Vec<(Arc<str>, u64)> {
+        let memory = |link: Arc<LinkState>| {
+            let bytes = link.buffer_stats()?.memory_bytes;
+            Some((link.entry.read().config.name.as_str().into(), bytes))
+        };
+        self.registry.all().into_iter().filter_map(memory).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_buffer_leaves_the_others_half_an_equal_share() {
+        assert_eq!(Vec::from_iter(withheld(&[700], 100)), [0]);
+        assert_eq!(Vec::from_iter(withheld(&[400, 0, 30], 170)), [170, 0, 0]);
+    }
+
+    #[test]
+    fn links_get_a_quarter_of_the_memory_that_the_node_itself_does_not_need() {
+        let megabytes = |node: u64| memory_for_links(node << 20) >> 20;
+        assert_eq!([32, 64, 128, 1_024].map(megabytes), [2, 4, 20, 244]);
+    }
+}

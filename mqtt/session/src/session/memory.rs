@@ -1,0 +1,41 @@
+//! Estimates the memory that a session holds.
+
+use std::sync::Arc;
+
+use super::Session;
+use crate::inbox::Queued;
+
+/// Maximum number of messages that are inspected to estimate how much of a queue is shared.
+const SAMPLES_MAX: usize = 16;
+/// Typical memory for a message in the store: its queue entry and its part of the store's index.
+const SPILLED_BYTES: usize = 100;
+/// Typical memory for a subscription, including its entries in the routing tables.
+const SUBSCRIPTION_BYTES: usize = 256;
+
+impl Session {
+    /// An upper bound for the size of the next queued message.
+    #[must_use]
+    pub fn next_bytes(&self) -> u64 {
+        self.inbox.fronts().map(Queued::size).max().unwrap_or(0)
+    }
+
+    /// Estimates the memory of the session's subscriptions and messages. A message that several
+    /// queues share is divided among them, so the estimates of all sessions can be added.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        let in_flight = self.window.unacked();
+        let count = self.inbox.messages() + in_flight.len();
+        let all = self.inbox.in_memory().chain(in_flight.iter().map(|it| &it.queued));
+        let (mut sampled, mut own) = (0_u64, 0_u64);
+        for queued in all.step_by(count / SAMPLES_MAX + 1) {
+            sampled += queued.size();
+            own += queued.size() / Arc::strong_count(&queued.message) as u64;
+        }
+        let share = own as f64 / sampled.max(1) as f64;
+        let messages = (self.inbox.bytes() + self.window.bytes()) as f64 * share;
+        let entries = count * size_of::<Queued>()
+            + self.inbox.spilled() * SPILLED_BYTES
+            + self.subscriptions.len() * SUBSCRIPTION_BYTES;
+        messages as u64 + entries as u64
+    }
+}
