@@ -12,11 +12,7 @@ use super::class::Class;
 use super::log::Inserted;
 use super::record::{Append, Buffered, Head};
 use super::share::weight;
-use super::{CopiedBatch, Dropped, LinkBuffer, traced};
-
-/// Identifies one log of a link's buffer: the index of its traffic class, and the log's index
-/// within that class.
-pub(super) type Place = (usize, usize);
+use super::{CopiedBatch, Dropped, LinkBuffer, Place, traced};
 
 /// The messages of one batch that were accepted for one log of the link buffer, with their indexes
 /// in that batch.

@@ -13,11 +13,10 @@ use spanmq_link_protocol::forward::{ClassTag, Item};
 use spanmq_link_protocol::message::Qos;
 use spanmq_link_protocol::send::{Admission, Answer, Candidate, Hashes, Turn};
 
-use super::LinkBuffer;
-use super::append::Place;
 use super::class::Class;
 use super::log::Log;
 use super::record::{Buffered, Head, is_late};
+use super::{LinkBuffer, Place};
 
 /// Maximum number of bytes that a connection takes from the buffer at once. It is small because
 /// these messages stay in memory for as long as the remote takes to read them.

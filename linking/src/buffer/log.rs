@@ -22,8 +22,7 @@ use self::tail::Tail;
 use super::CopiedBatch;
 use super::latest::Latest;
 use super::log_name::{self, LogName, Origin};
-use super::record::{Buffered, Head};
-use super::share::ENTRY_BYTES;
+use super::record::{Buffered, ENTRY_BYTES, Head, position_of};
 
 /// The send position is saved after this many on-disk messages have been settled (acknowledged,
 /// refused or dropped), or after this many of their bytes.
@@ -285,7 +284,7 @@ impl Log {
 
     /// Adds a new message.
     pub(super) fn insert(&mut self, mut entry: Buffered) -> Inserted {
-        self.position = entry.record.map_or(self.position, replay::position_of);
+        self.position = entry.record.map_or(self.position, position_of);
         entry.position = self.position;
         if self.is_latest() {
             return self.replace(entry);

@@ -40,7 +40,6 @@ use spanmq_link_protocol::send::{Engine, Protocol};
 use spanmq_link_protocol::status::ClassMetrics;
 use spanmq_segment::SegmentError;
 
-use append::Place;
 use class::Class;
 pub use copied::{BufferProgress, CopiedBatch};
 pub(crate) use fetch::{FetchLimits, Fetched, Hold, Target};
@@ -62,6 +61,10 @@ pub use stuck::StuckMessages;
 /// Maximum number of deleted logs whose names are remembered, so that their copies on other nodes
 /// can be released too.
 const FINISHED_MAX: usize = 256;
+
+/// Identifies one log of a link's buffer: the index of its traffic class, and the log's index
+/// within that class.
+type Place = (usize, usize);
 
 /// The buffer of one link on this node.
 #[derive(derive_more::Debug)]

@@ -23,12 +23,19 @@ const HEADER_BYTES: usize = 1 + 8 + 1 + 8;
 /// Consecutive records share one allocation of about this size. This bounds the memory that one
 /// long-lived record can keep alive.
 const SHARED_BYTES: usize = 4 * 1024;
+/// The estimated memory of a message in a queue, without its record.
+pub(super) const ENTRY_BYTES: usize = 256;
 /// Size of the expiry time (Unix milliseconds), and of the logical time.
 const TIME_BYTES: usize = 8;
 
 /// Whether a message appended at `at_ms` has been queued long enough to count as backlog.
 pub(crate) fn is_late(at_ms: u64, now_ms: u64) -> bool {
     Duration::from_millis(now_ms.saturating_sub(at_ms)) >= LATE
+}
+
+/// The position of a message that was never moved. Position 0 comes before all of these.
+pub(super) fn position_of(record: u64) -> u64 {
+    record + 1
 }
 
 /// Decodes a message of the buffer.

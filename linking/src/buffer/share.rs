@@ -7,12 +7,10 @@ use std::time::{Duration, Instant};
 use spanmq_link_protocol::config::BufferMode;
 use spanmq_queue::{Tier, Usage};
 
-use super::LinkBuffer;
-use super::append::Place;
 use super::log::{Log, Window};
+use super::record::ENTRY_BYTES;
+use super::{LinkBuffer, Place};
 
-/// The estimated memory of a message in a queue, without its record.
-pub(super) const ENTRY_BYTES: usize = 256;
 /// The least number of messages in a window.
 const WINDOW_MIN: usize = 4;
 /// The header of a record on disk.

@@ -16,7 +16,7 @@ use spanmq_segment::{Replayed, SegmentError, Spool};
 use super::Log;
 use super::tail::Tail;
 use crate::buffer::CopiedBatch;
-use crate::buffer::record::Buffered;
+use crate::buffer::record::{Buffered, position_of};
 
 /// Record type byte, followed by the first and the last number of each run of settled records.
 const SETTLED: u8 = 0x14;
@@ -26,11 +26,6 @@ const POSITIONS: u8 = 0x15;
 const LEAST_ORDER: u8 = 0x16;
 /// Number of QoS 0 messages in one write at a clean stop.
 const STORED_AT_ONCE: usize = 1_024;
-
-/// The position of a message that was never moved. Position 0 comes before all of these.
-pub(super) fn position_of(record: u64) -> u64 {
-    record + 1
-}
 
 fn record_of(kind: u8, numbers: impl Iterator<Item = u64>) -> Vec<u8> {
     std::iter::once(kind).chain(numbers.flat_map(u64::to_be_bytes)).collect()

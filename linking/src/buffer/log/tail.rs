@@ -11,8 +11,8 @@ use roaring::RoaringTreemap;
 use spanmq_queue::{Queue, Tier, Usage};
 use spanmq_segment::{SegmentError, Spool};
 
-use super::{Log, Window, replay};
-use crate::buffer::record::Buffered;
+use super::{Log, Window};
+use crate::buffer::record::{Buffered, position_of};
 
 /// One read takes at most this many records, and this many bytes.
 const READ_MAX: (usize, u64) = (1_024, 256 << 10);
@@ -53,7 +53,7 @@ impl Tail {
 
     pub(super) fn push(&mut self, mut entry: Buffered) {
         match entry.record {
-            Some(record) if entry.position == replay::position_of(record) => {
+            Some(record) if entry.position == position_of(record) => {
                 self.records.insert(record);
                 self.last_retained =
                     entry.head.is_retained.then_some(record).or(self.last_retained);
@@ -79,7 +79,7 @@ impl Tail {
     /// Takes the first of the other messages, if it precedes the message in `record`.
     fn take_other_before(&mut self, record: Option<u64>) -> Option<Buffered> {
         let position = self.others.first()?.position;
-        let is_before = record.is_none_or(|record| position < replay::position_of(record));
+        let is_before = record.is_none_or(|record| position < position_of(record));
         self.remove_other(self.others.first_sequence().filter(|_| is_before)?)
     }
 
@@ -192,7 +192,7 @@ impl Log {
                 }
                 // These flags only cause a look at the message, so they may be set in vain.
                 entry.head.is_retained = self.tail.last_retained >= Some(record);
-                (entry.head.is_traced, entry.position) = (is_traced, replay::position_of(record));
+                (entry.head.is_traced, entry.position) = (is_traced, position_of(record));
                 self.enqueue(entry);
             }
         }
