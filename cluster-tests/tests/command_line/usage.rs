@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::links::{SETTLE, Setup, create_link};
-use cluster_tests::harness::{eventually, free_port, on_node};
+use cluster_tests::harness::{Node, eventually, free_port, on_node};
 use serde_json::{Value, json};
 
 const PAYLOAD_BYTES: u64 = 100_000;
@@ -61,7 +61,10 @@ fn any_node_reports_the_memory_and_disk_usage_of_all() -> anyhow::Result<()> {
     assert!(shown.contains("Buffer: ") && shown.contains(" of memory"), "{shown}");
 
     site.nodes[2].kill();
-    let [first, asked, dead] = [0, 1, 2].map(|index| &site.nodes[index]);
+    expect_doctor_report([0, 1, 2].map(|index| &site.nodes[index]))
+}
+
+fn expect_doctor_report([first, asked, dead]: [&Node; 3]) -> anyhow::Result<()> {
     let data_dir = asked.data_dir().to_string_lossy().into_owned();
     let config = asked.data_dir().with_file_name("doctor.conf");
     // The check of the ports binds them, so let it choose free ones.

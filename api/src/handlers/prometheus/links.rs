@@ -39,6 +39,7 @@ pub(super) fn write(text: &mut Text, node: &dyn Node) {
         }
         if let Some(metrics) = metrics(node, &linking, link) {
             counters(text, link, &metrics);
+            gauges(text, link, &metrics);
         }
         if let Some((_, status, _)) = linking.status(link) {
             let label = [("link", &**link)];
@@ -76,8 +77,7 @@ fn states(text: &mut Text, link: &str, pool: PoolState, replication: Phase) {
 }
 
 fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
-    let LinkMetrics { router, forwarding, replication, inbound, buffer, line, classes, volume } =
-        metrics;
+    let LinkMetrics { forwarding, replication, inbound, line, classes, .. } = metrics;
     let label = [("link", link)];
     let mut counter = |name: &str, help: &str, value: u64| {
         text.add(Kind::Counter, &format!("cluster_link_{name}_total"), help, &label, value as f64);
@@ -109,6 +109,11 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
     lost(text, link, forwarding);
     line_bytes(text, link, line);
     classes.iter().for_each(|it| class(text, link, it));
+}
+
+fn gauges(text: &mut Text, link: &str, metrics: &LinkMetrics) {
+    let LinkMetrics { router, forwarding, replication, buffer, volume, .. } = metrics;
+    let label = [("link", link)];
     let mut gauge = |name: &str, help: &str, value: f64| {
         text.add(Kind::Gauge, &format!("cluster_link_{name}"), help, &label, value);
     };
