@@ -468,6 +468,7 @@ impl Linking {
     /// Closes all connections to remotes, and stores each link's volume usage.
     pub async fn stop(&self) {
         self.send_marked().await;
+        order::values::finish(&self.common).await;
         let _ = self.reconciler.send(StopAll).await;
         let links = self.registry.all();
         let storing = links.iter().map(|state| cap::store_count(&self.common, state));

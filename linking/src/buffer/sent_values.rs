@@ -96,6 +96,8 @@ pub(crate) struct SentValues {
     /// The last [`SentValue::rival`] of each topic in `sent` or `landed`. The store forgets it at the
     /// next write, while older messages can still be in the buffer.
     rivals: HashMap<Arc<str>, Stamp>,
+    /// Whether the repeats for forgotten topics are on their way into the buffer.
+    pub(crate) is_repeating: bool,
 }
 
 impl Sent {
@@ -190,6 +192,13 @@ impl SentValues {
     /// The topics with a message that was sent and is still in the buffer.
     pub(crate) fn unsettled(&self) -> HashSet<Arc<str>> {
         self.sent.values().map(|it| it.value.topic.clone()).collect()
+    }
+
+    /// Whether a message is in flight, has not passed its first check, or is about to be corrected.
+    pub(crate) fn awaits_check(&self) -> bool {
+        self.is_repeating
+            || self.sent.values().any(|it| it.is_in_flight)
+            || self.landed.values().any(|it| it.checks == 0)
     }
 
     /// Notes that the store has nothing newer than `landed`.
@@ -374,6 +383,23 @@ mod tests {
             }
             assert_eq!(values.due(start + CHECKS[0])[0].1.stamp.at_ms, 100, "{dates:?}");
         }
+    }
+
+    #[test]
+    fn stop_waits_for_the_first_check_of_a_sent_message_and_for_its_repeat() {
+        let (mut values, start) = (SentValues::default(), Instant::now());
+        values.sent(start, 1, 0, value(100));
+        assert!(values.awaits_check(), "it is in flight");
+        values.put_back(1);
+        assert!(!values.awaits_check(), "it stays in the buffer");
+        values.sent(start, 1, 0, value(100));
+        values.removed(start, 1, Arrival::Confirmed);
+        assert!(values.awaits_check(), "its check is not due yet");
+        let (topic, landed) = values.due(start + CHECKS[0]).remove(0);
+        values.checked(&topic, &landed);
+        assert!(!values.awaits_check(), "the second check takes too long");
+        values.is_repeating = true;
+        assert!(values.awaits_check(), "a repeat has not reached the buffer");
     }
 
     #[test]

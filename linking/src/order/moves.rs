@@ -93,7 +93,7 @@ pub(super) async fn propose(common: &Common, commands: Vec<Command>) -> bool {
     true
 }
 
-fn can_send(common: &Common, link: &str) -> bool {
+pub(super) fn can_send(common: &Common, link: &str) -> bool {
     common.registry.get(link).is_some_and(|state| {
         state.status.can_send() && !state.entry.read().paused && state.used_up_volume().is_none()
     })

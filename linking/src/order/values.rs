@@ -6,12 +6,13 @@
 use std::collections::HashSet;
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use spanmq_link_protocol::config::DEFAULT_CLASS;
 use spanmq_state::{Millis, NodeId, Stamp};
 
+use super::moves::can_send;
 use super::{Front, PERIOD};
 use crate::buffer::Landed;
 use crate::context::{Common, LinkContext};
@@ -19,6 +20,9 @@ use crate::registry::LinkState;
 
 /// Number of topics that are checked before other tasks get a turn.
 const PORTION: usize = 1_024;
+/// How long a node that is stopping waits for its checks and repeats, and how often it looks at them.
+const STOP_LIMIT: Duration = Duration::from_secs(1);
+const STOP_PERIOD: Duration = Duration::from_millis(20);
 
 /// Checks the values that links have sent against the store, until the node stops.
 pub(crate) async fn correct(common: Common) {
@@ -27,6 +31,25 @@ pub(crate) async fn correct(common: Common) {
         for state in common.registry.all() {
             correct_link(&common, &state).await;
         }
+    }
+}
+
+/// Waits briefly until [`correct`] has checked the last messages, and its repeats are sent. Call it before
+/// the links stop, because a restart forgets which topics still need a repeat.
+pub(crate) async fn finish(common: &Common) {
+    let until = Instant::now() + STOP_LIMIT;
+    let awaits_check = |state: &Arc<LinkState>| {
+        let buffer = state.buffer.read().clone();
+        buffer.is_some_and(|it| it.lock().sent_values.awaits_check())
+    };
+    let is_sending = |state: &Arc<LinkState>| {
+        let link = state.entry.read().config.name.clone();
+        let buffer = state.buffer.read().clone();
+        can_send(common, &link) && buffer.is_some_and(|it| it.lock().stats().messages > 0)
+    };
+    let links = Vec::from_iter(common.registry.all().into_iter().filter(awaits_check));
+    while links.iter().any(|it| awaits_check(it) || is_sending(it)) && Instant::now() < until {
+        tokio::time::sleep(STOP_PERIOD).await;
     }
 }
 
@@ -60,11 +83,16 @@ async fn correct_link(common: &Common, state: &Arc<LinkState>) {
             outdated.retain(|_| is_current());
             let busy = if outdated.is_empty() { HashSet::new() } else { sent.unsettled() };
             outdated.retain(|(topic, landed)| !busy.contains(*topic) && sent.forget(topic, landed));
+            sent.is_repeating = !outdated.is_empty();
         }
         let topics = outdated.iter().map(|(topic, _)| Arc::clone(topic)).collect();
         let refused = crate::retained::send_again(&context, topics).await;
+        let is_repeating = !outdated.is_empty();
         for (topic, landed) in outdated.into_iter().filter(|(topic, _)| refused.contains(*topic)) {
             buffer.lock().sent_values.refused(Instant::now(), topic.clone(), *landed);
+        }
+        if is_repeating {
+            buffer.lock().sent_values.is_repeating = false;
         }
         tokio::task::yield_now().await;
     }
