@@ -1,6 +1,7 @@
 //! Divides the node's memory and disk among the buffers of its links (decision 74).
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use spanmq_link_protocol::config::BufferMode;
@@ -24,31 +25,51 @@ fn memory_for_links(node_bytes: u64) -> u64 {
     (node_bytes.saturating_sub(NODE_BYTES) / 4).max(MEMORY_BYTES_MIN)
 }
 
-/// For each buffer with the `used` bytes, the part of `room` that it must leave to the others. Each is
-/// sure of half an equal share, and the rest goes to those that need it first.
-fn withheld(used: &[u64], room: u64) -> impl Iterator<Item = u64> {
+/// For each buffer with the `used` bytes, what it lacks of half an equal share, which it is sure of. The
+/// rest of `room` goes to those that need it first.
+fn assured(used: &[u64], room: u64) -> Vec<u64> {
     let all = used.iter().fold(room, |sum, used| sum.saturating_add(*used));
-    let assured = all / 2 / used.len().max(1) as u64;
-    let unused: u64 = used.iter().map(|used| assured.saturating_sub(*used)).sum();
-    used.iter().map(move |used| if *used < assured { 0 } else { unused })
+    used.iter().map(|it| (all / 2 / used.len() as u64).saturating_sub(*it)).collect()
+}
+
+/// By how many bytes of messages the buffers may still grow on disk.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DiskRoom {
+    all: u64,
+    /// The same for those that lack their assured size, because others have taken it before.
+    small: u64,
+}
+
+/// Memory for QoS 0 messages on their way to the buffers. Dropping it frees that.
+#[derive(Debug)]
+pub struct Reserved(Arc<AtomicU64>, u64);
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Relaxed);
+    }
 }
 
 impl Registry {
-    /// By how many bytes of messages all buffers may still grow on disk.
-    pub(crate) fn disk_room(&self) -> u64 {
+    pub(crate) fn disk_room(&self) -> DiskRoom {
+        let (all, small) = (self.space.room_for_links(), self.space.room_for_small_links());
         match self.copies.get().filter(|it| it.are_wanted()).map(|it| it.room()) {
-            None => self.space.room_for_links(),
-            Some(Room::Ample) => self.space.room_for_links() / COPIES_FACTOR,
-            Some(_) => 0,
+            None => DiskRoom { all, small },
+            Some(Room::Ample) => {
+                DiskRoom { all: all / COPIES_FACTOR, small: small / COPIES_FACTOR }
+            }
+            Some(Room::Tight) => DiskRoom { all: 0, small: small / COPIES_FACTOR },
+            Some(_) => DiskRoom { all: 0, small: 0 },
         }
     }
 
-    pub(crate) fn share_of(&self, link: &LinkState, disk_room: u64) -> Share {
+    pub(crate) fn share_of(&self, link: &LinkState, room: DiskRoom) -> Share {
         let links = self.enabled.load(Relaxed).max(1);
         let part = self.space.cleaning_bytes() / links;
         Share {
             memory_bytes: memory_for_links(self.memory_bytes) / links,
-            disk_room: disk_room.saturating_sub(link.withheld_bytes.load(Relaxed)),
+            disk_room: (room.all.saturating_sub(link.withheld_bytes.load(Relaxed)))
+                .max(room.small.min(link.assured_bytes.load(Relaxed))),
             disk_bytes_min: part / 4,
             file_bytes: if self.space.is_scarce() { part / 4 } else { part },
         }
@@ -63,8 +84,11 @@ impl Registry {
         links.iter().for_each(|link| link.maintain_buffer(self.share_of(link, room)));
         links.retain(|link| link.entry.read().config.buffer.mode == BufferMode::Disk);
         let used = links.iter().map(|link| link.buffer_stats().map_or(0, |it| it.disk_bytes));
-        for (link, bytes) in links.iter().zip(withheld(&Vec::from_iter(used), room)) {
-            link.withheld_bytes.store(bytes, Relaxed);
+        let assured = assured(&Vec::from_iter(used), room.all);
+        let all: u64 = assured.iter().sum();
+        for (link, bytes) in links.iter().zip(assured) {
+            link.assured_bytes.store(bytes, Relaxed);
+            link.withheld_bytes.store(if bytes > 0 { 0 } else { all }, Relaxed);
         }
     }
 }
@@ -109,11 +133,27 @@ pub(crate) struct BufferUse {
 
 impl BufferUse {
     pub(crate) fn as_overflow(&self) -> Reason {
-        Reason::of_this_node(ReasonWord::BufferFull, &self.text)
+        let past = if self.is_high { "" } else { "within the last minute; now " };
+        Reason::of_this_node(ReasonWord::BufferFull, &format!("{past}{}", self.text))
     }
 }
 
 impl Linking {
+    /// Reserves memory for QoS 0 messages until they have reached their buffers. `None` if those that
+    /// wait already take as much as all buffers may, so that these must be dropped.
+    #[must_use]
+    pub fn reserve(&self, bytes: u64) -> Option<Reserved> {
+        let waiting = &self.registry.waiting_bytes;
+        let (before, reserved) =
+            (waiting.fetch_add(bytes, Relaxed), Reserved(waiting.clone(), bytes));
+        (before < memory_for_links(self.registry.memory_bytes)).then_some(reserved)
+    }
+
+    /// Counts a message for `link` that was dropped because [`Self::reserve`] had no memory.
+    pub fn count_overflow(&self, link: &str) {
+        self.registry.get(link).inspect(|link| _ = link.shed.fetch_add(1, Relaxed));
+    }
+
     /// The estimated memory of each link's buffer on this node.
     #[must_use]
     pub fn memory_by_link(&self) -> Vec<(Arc<str>, u64)> {
@@ -131,8 +171,8 @@ mod tests {
 
     #[test]
     fn large_buffer_leaves_the_others_half_an_equal_share() {
-        assert_eq!(Vec::from_iter(withheld(&[700], 100)), [0]);
-        assert_eq!(Vec::from_iter(withheld(&[400, 0, 30], 170)), [170, 0, 0]);
+        assert_eq!(assured(&[700], 100), [0]);
+        assert_eq!(assured(&[400, 0, 30], 170), [0, 100, 70]);
     }
 
     #[test]

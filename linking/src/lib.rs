@@ -66,6 +66,7 @@ mod trace_steps;
 mod upstream;
 mod warnings;
 
+pub use budget::Reserved;
 pub use buffer::{BufferProgress, BufferStats, CopiedBatch, Portion, StuckMessages};
 pub use cap::InboundMeter;
 pub use client::Stage;

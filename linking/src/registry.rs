@@ -70,6 +70,10 @@ pub(crate) struct LinkState {
     pub(crate) buffer: RwLock<Option<Arc<Mutex<LinkBuffer>>>>,
     /// The free disk space that its buffer must leave to those of other links.
     pub(crate) withheld_bytes: AtomicU64,
+    /// What its buffer still lacks of the size that it is sure of.
+    pub(crate) assured_bytes: AtomicU64,
+    /// The QoS 0 messages that were dropped before its buffer, and are not counted there yet.
+    pub(crate) shed: AtomicU64,
     /// Cached buffer statistics, used while the buffer is locked.
     stats: Mutex<BufferStats>,
     class_metrics: Mutex<Vec<ClassMetrics>>,
@@ -106,6 +110,8 @@ impl LinkState {
             status: Status::new(),
             buffer: RwLock::new(None),
             withheld_bytes: AtomicU64::new(0),
+            assured_bytes: AtomicU64::new(0),
+            shed: AtomicU64::new(0),
             stats: Mutex::default(),
             wakers: RwLock::new(Vec::new()),
             seen: Mutex::new(DedupWindow::default()),
@@ -162,6 +168,9 @@ impl LinkState {
     pub(crate) fn maintain_buffer(&self, share: Share) {
         let buffer = self.buffer.read().clone();
         if let Some(mut buffer) = buffer.as_ref().and_then(|buffer| buffer.try_lock()) {
+            let shed = self.shed.swap(0, Ordering::Relaxed);
+            self.status.matched.fetch_add(shed, Ordering::Relaxed);
+            buffer.count_overflow(shed);
             buffer.set_share(share);
             buffer.maintain();
         }
@@ -281,6 +290,8 @@ pub(crate) struct Registry {
     /// The node's memory limit, and the number of enabled links that share it.
     pub(crate) memory_bytes: u64,
     pub(crate) enabled: AtomicU64,
+    /// The memory of the QoS 0 messages that wait for the store thread.
+    pub(crate) waiting_bytes: Arc<AtomicU64>,
     pub(crate) coverage: Coverage,
     pub(crate) sources: crate::sources::Sources,
     pub(crate) marks: crate::marks::Marks,

@@ -18,7 +18,7 @@ use spanmq_link_protocol::message::{MessageRecord, Qos};
 use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_queue::IdFlag;
 use spanmq_queue::{NO_SPACE, Outcome, REJECTED, lane_of};
-use spanmq_segment::Room;
+use spanmq_segment::{Room, Writer};
 use spanmq_supervisor::Critical;
 use spanmq_trace::{Kind, Step, tracer};
 
@@ -223,7 +223,8 @@ fn store(registry: &Registry, jobs: Vec<Job>, wakes: &mut Wakes) {
     wakes.messages = wakes.messages.saturating_add(u32::try_from(batch.len()).unwrap_or(u32::MAX));
     let mut kept = vec![Outcome::NoSubscribers; batch.len()];
     let (copies, mut copied) = (registry.copies.get().filter(|it| it.are_wanted()), Vec::new());
-    if registry.space.is_closed_for_links() || copies.is_some_and(|it| it.room() == Room::Critical)
+    if registry.space.left_for(Writer::LinkBuffer) == 0
+        || copies.is_some_and(|it| it.room() == Room::Critical)
     {
         refuse_for_space(registry, &mut batch, &mut kept);
     }

@@ -116,6 +116,14 @@ impl MemoryGauge {
 pub(crate) struct Unsent(Option<Box<[Charge; 2]>>);
 
 impl Unsent {
+    /// Notes that only the kernel still has output.
+    #[inline]
+    pub(crate) fn drained(&mut self) {
+        if let Some([all, kernel]) = self.0.as_deref_mut() {
+            all.set(kernel.bytes);
+        }
+    }
+
     pub(crate) fn bytes(&self) -> u64 {
         self.0.as_ref().map_or(0, |charges| charges[0].bytes)
     }

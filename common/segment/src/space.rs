@@ -1,7 +1,7 @@
 //! The free space of a node's disk, shared by everything that writes to it (decision 50).
 //!
-//! New messages may not use the last part of the disk, the *reserve*. It is left for the writes that
-//! free space or keep the cluster running: acknowledgements, cleaning and Raft. Backlogs stop earlier,
+//! Backlogs may not use the last part of the disk, the *reserve*. It is left for the writes that
+//! free space or keep the cluster running: acknowledgements, cleaning and Raft. They stop earlier,
 //! first those of links and then the largest queues, so that other clients can go on. This module only
 //! keeps the account. Each writer asks it before it accepts a message.
 
@@ -54,6 +54,17 @@ impl Room {
             _ => Self::Ample,
         }
     }
+}
+
+/// Who may use a part of the reserve, with that part in sixteenths. Link buffers stop first, so that
+/// there is still space for what the remote sends. Otherwise two clusters could wait for each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Writer {
+    LinkBuffer = 1,
+    /// A retained value, or a message for an almost empty queue.
+    Small = 2,
+    /// A message that soon leaves again, or that frees space at a linked cluster.
+    Passing = 4,
 }
 
 /// One measurement of a file system, in bytes.
@@ -176,8 +187,17 @@ impl DiskSpace {
     /// The bytes by which the link buffers may still grow, together.
     #[must_use]
     pub fn room_for_links(&self) -> u64 {
+        self.spare_above(signed(self.reserve()).max(self.headroom().saturating_mul(2)))
+    }
+
+    /// Like [`Self::room_for_links`], for a buffer whose share others have taken.
+    #[must_use]
+    pub fn room_for_small_links(&self) -> u64 {
+        self.spare_above(self.headroom())
+    }
+
+    fn spare_above(&self, kept: i64) -> u64 {
         let spare = self.spare().saturating_sub(signed(self.0.unmeasured.load(Relaxed)));
-        let kept = signed(self.reserve()).max(self.headroom().saturating_mul(2));
         spare.saturating_sub(kept).max(0).cast_unsigned()
     }
 
@@ -194,30 +214,24 @@ impl DiskSpace {
     pub fn queue_bytes_max(&self) -> u64 {
         let left = self.spare() as f64 / self.headroom().max(1) as f64;
         match left {
-            _ if self.is_closed() => 0,
+            _ if self.left_for(Writer::Small) == 0 => 0,
             1.0.. => u64::MAX,
-            _ => (QUEUE_BITS.0 + left * (QUEUE_BITS.1 - QUEUE_BITS.0)).exp2() as u64,
+            _ => (QUEUE_BITS.0 + left.max(0.0) * (QUEUE_BITS.1 - QUEUE_BITS.0)).exp2() as u64,
         }
     }
 
-    /// Whether the disk is down to its reserve, so that it takes only messages that soon leave again.
+    /// Whether the disk is down to its reserve, so that only a [`Writer`] may add messages.
     #[must_use]
     #[inline]
     pub fn is_closed(&self) -> bool {
         self.spare() < 0 || self.room() >= Room::Low
     }
 
-    /// Whether an eighth of the reserve is used. Link buffers then take nothing, so that there is still
-    /// space for what the remote sends. Otherwise two clusters could wait for each other.
+    /// The bytes that `writer` may still use, including its part of the reserve.
     #[must_use]
-    pub fn is_closed_for_links(&self) -> bool {
-        self.spare() < -signed(self.0.base.load(Relaxed) / 8)
-    }
-
-    /// Whether a quarter of the reserve is used, so that all new messages must be refused.
-    #[must_use]
-    pub fn is_exhausted(&self) -> bool {
-        self.spare() < -signed(self.0.base.load(Relaxed) / 4)
+    pub fn left_for(&self, writer: Writer) -> u64 {
+        let part = signed(self.0.base.load(Relaxed) / 16 * writer as u64);
+        self.spare().saturating_add(part).max(0).cast_unsigned()
     }
 
     /// The result of the last measurement.
@@ -332,12 +346,16 @@ mod tests {
     fn links_stop_first_then_the_largest_queues_and_then_all_messages() {
         let state = |free| {
             let space = disk(Some(36 * MB), free * MB).0;
-            (space.room_for_links() / MB, space.queue_bytes_max(), space.is_exhausted())
+            (
+                space.room_for_links() / MB,
+                space.queue_bytes_max(),
+                space.left_for(Writer::Passing) == 0,
+            )
         };
         assert_eq!([80, 72, 54].map(state), [8, 0, 0].map(|links| (links, u64::MAX, false)));
-        assert_eq!([45, 36].map(state), [2 * MB, 4_096].map(|queue| (0, queue, false)));
-        assert!(disk(Some(36 * MB), 31 * MB).0.is_closed_for_links());
-        assert_eq!([27, 26].map(state), [(0, 0, false), (0, 0, true)]);
+        assert_eq!([45, 36, 33].map(state), [2 * MB, 4_096, 4_096].map(|queue| (0, queue, false)));
+        assert_eq!(disk(Some(36 * MB), 33 * MB).0.left_for(Writer::LinkBuffer), 0);
+        assert_eq!([28, 27].map(state), [(0, 0, false), (0, 0, true)]);
     }
 
     #[test]

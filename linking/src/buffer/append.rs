@@ -14,6 +14,11 @@ use super::record::{Append, Buffered, Head};
 use super::share::weight;
 use super::{CopiedBatch, Dropped, LinkBuffer, Place, traced};
 
+/// By how much one write may exceed a limit.
+const OVERSHOOT_BYTES: usize = 256 << 10;
+/// The most messages for which a part of a batch allocates in advance.
+const CAPACITY_MAX: usize = 4_096;
+
 /// The messages of one batch that were accepted for one log of the link buffer, with their indexes
 /// in that batch.
 struct Admitted {
@@ -23,7 +28,7 @@ struct Admitted {
 }
 
 impl LinkBuffer {
-    /// Appends the batch in order, with one disk write per traffic class. Returns each message's
+    /// Appends the batch in order, normally with one disk write per traffic class. Returns each message's
     /// outcome and the connections that have new messages to fetch. The records written to disk are
     /// added to `copies` for replication.
     pub(crate) fn append(
@@ -31,16 +36,34 @@ impl LinkBuffer {
         batch: Vec<Append>,
         mut copies: Option<&mut Vec<CopiedBatch>>,
     ) -> (Vec<Outcome>, Vec<usize>) {
-        let (count, mut admitted) = (batch.len(), Vec::<Admitted>::new());
-        let mut outcomes = Vec::with_capacity(count);
+        let (mut outcomes, mut wake) = (Vec::with_capacity(batch.len()), Vec::new());
+        let mut batch = batch.into_iter();
+        while batch.len() > 0 {
+            let admitted = self.admit_part(&mut batch, &mut outcomes);
+            self.store(admitted, &mut outcomes, &mut wake, copies.as_deref_mut());
+        }
+        (outcomes, wake)
+    }
+
+    /// Takes the next messages of a batch. They do not count towards the limits until they are stored, so
+    /// a part ends soon after it has used up the room.
+    fn admit_part(
+        &mut self,
+        batch: &mut impl ExactSizeIterator<Item = Append>,
+        outcomes: &mut Vec<Outcome>,
+    ) -> Vec<Admitted> {
+        let (count, mut admitted) = (batch.len().min(CAPACITY_MAX), Vec::<Admitted>::new());
+        let (room, mut taken) = ([Tier::Memory, Tier::Disk].map(|tier| self.room(tier)), [0; 2]);
         for append in batch {
             let place = match &append.class {
                 Some(class) => self.log_for(&class.name, class.latest),
                 None => self.default_place(),
             };
-            let entry = self.admit(place, append);
+            let entry = self.admit(place, append, room);
             outcomes.push(entry.as_ref().map_or_else(|refusal| *refusal, |_| Outcome::Held));
             let Ok(entry) = entry else { continue };
+            let tier = self.tier(entry.head.qos != Qos::AtMostOnce);
+            taken[tier as usize] += weight(tier, Usage { messages: 1, bytes: entry.size });
             let at = admitted.iter().position(|it| it.place == place).unwrap_or_else(|| {
                 let (entries, positions) = (Vec::with_capacity(count), Vec::with_capacity(count));
                 admitted.push(Admitted { place, entries, positions });
@@ -48,8 +71,21 @@ impl LinkBuffer {
             });
             admitted[at].entries.push(entry);
             admitted[at].positions.push(outcomes.len() - 1);
+            if taken[tier as usize] > room[tier as usize].max(OVERSHOOT_BYTES) {
+                break;
+            }
         }
-        let mut wake = Vec::new();
+        admitted
+    }
+
+    /// Writes admitted messages and queues them. Corrects the `outcomes` of those that cannot be written.
+    fn store(
+        &mut self,
+        admitted: Vec<Admitted>,
+        outcomes: &mut [Outcome],
+        wake: &mut Vec<usize>,
+        mut copies: Option<&mut Vec<CopiedBatch>>,
+    ) {
         for Admitted { place, mut entries, positions } in admitted {
             let class = &mut self.classes[place.0];
             if self.config.mode == BufferMode::Disk
@@ -72,9 +108,13 @@ impl LinkBuffer {
             }
             self.is_failing &= entries.iter().all(|entry| entry.record.is_none());
             self.pace.came(Instant::now(), entries.len(), self.config.replay_rate);
-            self.insert(place, entries, &mut wake);
+            self.insert(place, entries, wake);
         }
-        (outcomes, wake)
+    }
+
+    /// Counts QoS 0 messages that were dropped on their way to the buffer, for lack of memory.
+    pub(crate) fn count_overflow(&mut self, messages: u64) {
+        self.counted.dropped_queue_full += messages;
     }
 
     /// Returns the log for new messages of the named class, creating one if necessary.
@@ -93,12 +133,22 @@ impl LinkBuffer {
         (class, self.add_log(class, name))
     }
 
-    /// Applies the overflow policy to one message.
-    fn admit(&mut self, (class, log): Place, append: Append) -> Result<Buffered, Outcome> {
+    /// Applies the overflow policy to one message. `room` has [`Self::room`] for both tiers.
+    fn admit(
+        &mut self,
+        (class, log): Place,
+        append: Append,
+        room: [usize; 2],
+    ) -> Result<Buffered, Outcome> {
         let Append { head, record, .. } = append;
         let is_acknowledged = head.qos != Qos::AtMostOnce;
         let tier = self.tier(is_acknowledged);
         let mut lacks_entry = tier == Tier::Disk && self.lacks_entry((class, log), head);
+        if !lacks_entry
+            && weight(tier, Usage { messages: 1, bytes: record.len() }) <= room[tier as usize]
+        {
+            return Ok(Buffered::new(head, record));
+        }
         loop {
             let replaced = self.classes[class].logs[log].replaced_by(head);
             let freed = replaced.filter(|old| old.tier() == tier).map(|old| old.size).sum();

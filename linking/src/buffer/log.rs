@@ -289,13 +289,16 @@ impl Log {
         if self.is_latest() {
             return self.replace(entry);
         }
-        let connection = Some((entry.head.lane % self.deferred.len() as u64) as usize);
-        if self.has_tail() || entry.record.is_some() && !self.has_room(0..self.deferred.len()) {
-            self.tail.push(entry);
-        } else {
-            self.enqueue(entry);
-        }
-        Inserted { connection, replaced: SmallVec::new() }
+        let connections = self.deferred.len();
+        let connection =
+            if self.has_tail() || entry.record.is_some() && !self.has_room(0..connections) {
+                let lane = entry.head.lane;
+                self.tail.push(entry);
+                (lane % connections as u64) as usize
+            } else {
+                self.enqueue(entry)
+            };
+        Inserted { connection: Some(connection), replaced: SmallVec::new() }
     }
 
     /// Adds a message to a log with `latest`, in the place of an older one on its topic if possible.

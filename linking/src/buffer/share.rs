@@ -116,6 +116,21 @@ impl LinkBuffer {
         }
     }
 
+    /// The [`weight`] that any class can add to a tier without reaching a limit.
+    pub(super) fn room(&self, tier: Tier) -> usize {
+        let left = |usage: Usage, configured: usize, limit: Limit| {
+            configured
+                .saturating_sub(usage.bytes)
+                .min(limit.bytes.saturating_sub(weight(tier, usage)))
+        };
+        let (at, configured) = (tier as usize, self.configured_limit(tier));
+        let classes = self
+            .classes
+            .iter()
+            .map(|it| left(it.usage(tier), it.part_of(configured), it.limits[at]));
+        classes.fold(left(self.own_usage(tier), configured, self.limits[at]), usize::min)
+    }
+
     /// The messages that count towards the limits of a tier.
     pub(super) fn own_usage(&self, tier: Tier) -> Usage {
         self.classes.iter().map(|class| class.usage(tier)).fold(Usage::default(), |a, b| a + b)

@@ -26,6 +26,12 @@ impl PlainSocket {
     pub(crate) fn try_write(&self, pieces: &[IoSlice<'_>]) -> usize {
         self.0.try_write(pieces).unwrap_or(0)
     }
+
+    /// Notes that the socket has taken all output.
+    #[inline]
+    pub(crate) fn drained(&self) {
+        self.0.drained();
+    }
 }
 
 /// Removes the packet reader when dropped. This breaks the reference cycle from the socket through

@@ -20,7 +20,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use ntex_bytes::{BytePages, BytesMut};
-use ntex_io::{Handle, Io, IoContext, IoRef, IoStream, IoTaskStatus, Readiness};
+use ntex_io::{Handle, Io, IoContext, IoStream, IoTaskStatus, Readiness};
 use ntex_service::cfg::SharedCfg;
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 use tokio::net::TcpStream;
@@ -233,15 +233,20 @@ impl SocketState {
         }
     }
 
-    /// Charges the output that the client has not received to the node's memory.
-    pub(crate) fn count_unsent(&self, io: &IoRef, gauge: &MemoryGauge) {
+    /// Charges the output that the client has not received to the node's memory: what is `buffered`,
+    /// and what the kernel has.
+    pub(crate) fn count_unsent(&self, buffered: usize, gauge: &MemoryGauge) {
         let mut kernel = 0;
         if self.written.get().saturating_sub(self.acknowledged.get()) >= UNCOUNTED_BYTES {
             self.acknowledged.set(self.traffic().acknowledged);
             kernel = self.written.get().saturating_sub(self.acknowledged.get());
         }
-        let buffered = io.with_write_dst_buf(|buffered| buffered.len());
         self.unsent.borrow_mut().set(gauge, buffered as u64, kernel);
+    }
+
+    #[inline]
+    pub(super) fn drained(&self) {
+        self.unsent.borrow_mut().drained();
     }
 
     /// Calls `then` once the write buffer is empty, instead of an earlier callback.
@@ -405,7 +410,7 @@ impl SocketState {
                     output.advance_to(written);
                     give_page_back(output);
                     if output.is_empty() {
-                        self.unsent.take();
+                        self.drained();
                         self.on_drained.take().into_iter().for_each(|then| then());
                     }
                     Ok(true)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
-use spanmq_segment::Room;
+use spanmq_segment::{Room, Writer};
 use spanmq_session::{Message, Session};
 
 use super::home::Home;
@@ -13,7 +13,8 @@ use super::shared::Shared;
 use super::slot::Slot;
 use crate::ports::{BUSY, NO_SPACE};
 
-/// A connected session keeps up if at most this many bytes wait behind its messages in flight.
+/// A connected session keeps up if at most this many bytes wait behind its messages in flight, or half of
+/// the space that is left for such sessions.
 const KEEPS_UP_BYTES: u64 = 64 << 10;
 
 /// The refusal for a message that a home would have to store, if any. `fits` says whether the disks have
@@ -52,10 +53,15 @@ impl Home {
         self.shared.config.store.space.is_scarce() || self.store.best_mirror() >= Some(Room::Low)
     }
 
-    /// Whether the disks have no space even for messages that soon leave again.
-    fn is_exhausted(&self) -> bool {
-        let mirror = self.store.best_mirror();
-        self.shared.config.store.space.is_exhausted() || mirror == Some(Room::Critical)
+    /// The bytes that `writer` may still use. Of a mirror's disk, only the [`Room`] is known. It counts as
+    /// equal to this node's if both are low.
+    fn left_for(&self, writer: Writer) -> u64 {
+        let space = &self.shared.config.store.space;
+        match self.store.best_mirror() {
+            Some(Room::Critical) => 0,
+            Some(Room::Low) if !space.is_closed() => u64::from(writer == Writer::Passing),
+            _ => space.left_for(writer),
+        }
     }
 
     /// The refusal of a QoS 1 or 2 message for a persistent session, if it may not be stored.
@@ -74,11 +80,10 @@ impl Home {
     fn fits(&self, slot: &Slot, was_refused: bool) -> bool {
         // A refused queue must shrink to half, so that its messages are not accepted and refused in turn.
         let bytes = queued_bytes(&slot.session) << u8::from(was_refused);
-        let keeps_up = slot.conn.is_some() && bytes <= KEEPS_UP_BYTES;
-        // A message is acknowledged only once a mirror has it too.
-        let is_small =
-            !self.lacks_space() && bytes < self.shared.config.store.space.queue_bytes_max();
-        is_small || keeps_up && !self.is_exhausted()
+        let left = self.left_for(Writer::Passing);
+        let keeps_up = slot.conn.is_some() && left > 0 && bytes <= KEEPS_UP_BYTES.max(left / 2);
+        let is_small = bytes < self.shared.config.store.space.queue_bytes_max();
+        keeps_up || is_small && self.left_for(Writer::Small) > 0
     }
 
     #[cold]
@@ -112,13 +117,11 @@ impl Home {
 }
 
 /// Whether a retained message may be stored, judged by the `near` home if there is one. Deletions and
-/// wills always may. One from a link may use part of the reserve, or it would hold up the link's backlog.
+/// wills always may. One from a link may use more of the reserve, or it would hold up the link's backlog.
 pub(super) fn may_retain(shared: &Shared, near: Option<&Home>, message: &Message) -> bool {
     let space = &shared.config.store.space;
-    let lacks_space = match message.origin.link() {
-        None => near.map_or_else(|| space.is_closed(), Home::lacks_space),
-        Some(_) => near.map_or_else(|| space.is_exhausted(), Home::is_exhausted),
-    };
+    let writer = if message.origin.link().is_some() { Writer::Passing } else { Writer::Small };
+    let lacks_space = near.map_or_else(|| space.left_for(writer), |it| it.left_for(writer)) == 0;
     if lacks_space && !message.payload.is_empty() && !message.id.is_will() {
         space.count_refusals(1);
         return false;

@@ -139,6 +139,9 @@ impl Output {
         {
             let written = plain.try_write(rest);
             IoSlice::advance_slices(&mut rest, written);
+            if rest.is_empty() && self.gate.is_empty() {
+                plain.drained();
+            }
         }
         if !rest.is_empty() {
             // Ignore errors: they mean that the socket is gone, and its task then ends the
@@ -182,6 +185,13 @@ impl Output {
     /// Whether output goes straight to the socket: none is buffered or waits for the store.
     pub(super) fn is_idle(&self) -> bool {
         self.gate.is_empty() && !self.is_socket_full()
+    }
+
+    /// The output that has not reached the socket.
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.gate.bytes()
+            + self.unsent.len()
+            + self.io.with_write_dst_buf(|buffered| buffered.len())
     }
 
     /// Whether output waits in the write buffer.

@@ -5,6 +5,7 @@ pub(crate) mod durable;
 mod leader;
 pub(crate) mod list;
 mod meter;
+mod overflow;
 pub(crate) mod owners;
 mod pacer;
 pub(crate) mod policy;
@@ -139,10 +140,11 @@ impl LinkPort {
         self.linking.get().into_iter().for_each(|linking| linking.settings_changed());
     }
 
-    fn pass_to_links(&self, batch: Vec<LinkForward>, done: Done<Outcomes>) {
+    fn pass_to_links(&self, mut batch: Vec<LinkForward>, done: Done<Outcomes>) {
         let Some(linking) = self.linking.get() else {
             return done.answer(Outcomes::All(Outcome::Refused(mqtt::BUSY)));
         };
+        let (reserved, dropped) = overflow::reserve(linking, &mut batch);
         let messages = batch.len();
         let crossings = self.policy.crossings.load_full();
         let outbound = move |forward: LinkForward| Outbound {
@@ -151,8 +153,11 @@ impl LinkPort {
             lane: forward.lane,
             record: records::to_live_record(&forward.message),
         };
-        let batch = Box::new(move |all: &mut Vec<_>| all.extend(batch.into_iter().map(outbound)));
-        let answer = move |outcomes| done.answer(Outcomes::Each(outcomes));
+        let batch = Box::new(move |all: &mut Vec<_>| {
+            all.extend(batch.into_iter().map(outbound));
+            drop(reserved);
+        });
+        let answer = move |outcomes| done.answer(Outcomes::Each(dropped.complete(outcomes)));
         linking.append(messages, batch, Box::new(answer));
     }
 

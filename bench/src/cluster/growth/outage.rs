@@ -88,16 +88,18 @@ fn buffered_bytes(site: &Fleet) -> anyhow::Result<u64> {
 }
 
 /// Publishes numbered messages through all nodes, until there are `limit` or the buffers hold
-/// [`FULL_BYTES`] together. Returns their number.
+/// [`FULL_BYTES`] each. Returns their number.
 fn fill(site: &Fleet, limit: Option<usize>) -> anyhow::Result<usize> {
     let mut publishers = Vec::new();
     for (index, address) in site.mqtt().into_iter().cycle().take(PUBLISHERS).enumerate() {
         let client = Client::simple(address.port(), &format!("sensor-{index}"))?;
         publishers.push((client, format!("up/sensor-{index}")));
     }
+    // The publishers are spread evenly over the nodes.
+    let full_bytes = FULL_BYTES * site.mqtt().len() as u64;
     let (limit, mut sent) = (limit.unwrap_or(usize::MAX), 0_usize);
     while sent < limit {
-        if sent.is_multiple_of(MESSAGES_PER_CHECK) && buffered_bytes(site)? >= FULL_BYTES {
+        if sent.is_multiple_of(MESSAGES_PER_CHECK) && buffered_bytes(site)? >= full_bytes {
             break;
         }
         let mut counts = Vec::new();

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::client::Client;
 use cluster_tests::harness::links::{ACL, metrics_become, routes_learnt};
-use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually, free_port};
 use serde_json::{Value, json};
 
 use super::{BELOW_RESERVE_BYTES, DISK_MEGABYTES, exchange};
@@ -125,6 +125,39 @@ fn dead_link_drops_its_oldest_messages_and_spares_local_clients() -> Result<()> 
 #[test]
 fn dead_link_refuses_its_publishers_and_spares_local_clients() -> Result<()> {
     dead_link_harms_only_itself("reject_qos1")
+}
+
+fn add_dead_link(node: &Node, name: &str) -> Result<()> {
+    let server = free_port()?.to_string();
+    let link =
+        json!({"name": name, "server": server, "protocol": "mqtt", "topics": [], "send": [name]});
+    node.rest().post("/cluster/links", &link)?.expect(201)?;
+    eventually(WAIT_TIMEOUT, || buffer(node, name, "limit_bytes")).map(drop)
+}
+
+#[test]
+fn new_link_gets_space_beside_a_full_buffer_that_does_not_shrink() -> Result<()> {
+    let Some(disk) = SmallDisk::new(DISK_MEGABYTES)? else { return Ok(()) };
+    let mut node = node_on(&disk, "")?;
+    node.start()?;
+    let mut camera = Client::simple(node.mqtt_port(), "camera")?;
+    let mut offer = |link: &str, count| {
+        (0..count).try_for_each(|number| camera.publish(link, &message(number), 1).map(drop))
+    };
+    add_dead_link(&node, "old")?;
+    offer("old", OFFERED / 2)?;
+    let before = buffer(&node, "old", "messages")?;
+    add_dead_link(&node, "new")?;
+    eventually(WAIT_TIMEOUT, || {
+        let limit = buffer(&node, "new", "limit_bytes")?;
+        ensure!(limit > 2 << 20, "the limit is {limit}");
+        Ok(())
+    })?;
+    offer("new", 20)?;
+    offer("old", 20)?;
+    assert_eq!(buffer(&node, "new", "messages")?, 20);
+    ensure!(buffer(&node, "old", "messages")? + 1 >= before, "the old buffer has shrunk");
+    Ok(())
 }
 
 /// A cluster of one node, with an offline session whose client ID and topic are the cluster's name.

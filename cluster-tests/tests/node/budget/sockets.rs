@@ -22,13 +22,17 @@ fn start(config: &str) -> Result<Cluster> {
 /// A subscriber to `camera` with a small receive buffer, so that what it does not read stays on the
 /// node.
 fn stalled_subscriber(node: &Node, name: &str) -> Result<Client> {
+    stalled_with(node, &Connect::new(name), 0)
+}
+
+fn stalled_with(node: &Node, connect: &Connect, qos: u8) -> Result<Client> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.set_recv_buffer_size(16 << 10)?;
     socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
     socket.connect(&SocketAddr::from((Ipv4Addr::LOCALHOST, node.mqtt_port())).into())?;
     let mut client = Client::over(TcpStream::from(socket), Version::V5);
-    ensure!(client.handshake(&Connect::new(name))?.code == 0, "{name} is refused");
-    client.subscribe("camera", 0)?;
+    ensure!(client.handshake(connect)?.code == 0, "a subscriber is refused");
+    client.subscribe("camera", qos)?;
     Ok(client)
 }
 
@@ -74,6 +78,25 @@ fn hundreds_of_stalled_subscribers_stay_within_the_memory_and_spare_others() -> 
         }
     }
     node.rest().get("/readyz")?.expect_text(200, "")
+}
+
+#[test]
+fn large_message_is_not_copied_for_all_stalled_persistent_subscribers() -> Result<()> {
+    let cluster = start("limits.memory_bytes = 256MB")?;
+    let node = &cluster.nodes[0];
+    let connect = |number| Connect::new(&format!("archive-{number}")).persistent();
+    let stalled = (0..300).map(|number| stalled_with(node, &connect(number), 1));
+    let _stalled = stalled.collect::<Result<Vec<_>>>()?;
+    let mut bystander = Client::simple(node.mqtt_port(), "bystander")?;
+    bystander.subscribe("valve", 1)?;
+    let mut camera = Client::simple(node.mqtt_port(), "camera")?;
+    for number in 0..3 {
+        assert_eq!(camera.publish("camera", &vec![number; 1_000_000], 1)?, 0);
+        exchange(&mut camera, &mut bystander, "valve", &[number])?;
+        let (own, sockets) = (bytes_in_process(node)?, bytes_in_sockets(node)?);
+        ensure!(own + sockets < 256 << 20, "{own} bytes, and {sockets} more in sockets");
+    }
+    Ok(())
 }
 
 #[test]

@@ -112,7 +112,9 @@ fn messages_in_memory_are_limited_by_the_share_of_the_node() {
     let mut buffer = open(dir.path(), BufferConfig::default());
     buffer.set_share(Share { memory_bytes: 64 << 10, ..Share::UNLIMITED });
     add(&mut buffer, 0, &numbers(0..1_000));
-    (0..1_000).for_each(|_| drop(buffer.append(vec![with_qos(Qos::AtMostOnce, 0, "z")], None)));
+    buffer.append(vec![with_qos(Qos::AtMostOnce, 0, "z"); 100_000], None);
+    assert!(buffer.stats().memory_bytes <= 512 << 10, "one batch has exceeded the share");
+    buffer.append(vec![with_qos(Qos::AtMostOnce, 0, "z")], None);
     let stats = buffer.stats();
     assert!(stats.memory_bytes <= 64 << 10, "{stats:?}");
     assert_eq!(stats.disk_bytes, 1_000 * (HEADER_BYTES + 5));

@@ -47,16 +47,17 @@ impl Reporter {
     /// report to the session's node.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, io: &IoRef, memory: &MemoryGauge) -> bool {
         let (mut has_moved, is_stalled) = (false, io.is_wr_backpressure());
+        let buffered = || io.with_write_dst_buf(|buffered| buffered.len());
         if !is_stalled {
             self.stalled_since = None;
         } else if self.stalled_since.is_none() {
             self.stalled_since = Some(Instant::now());
-            self.socket.count_unsent(io, memory);
+            self.socket.count_unsent(buffered(), memory);
             let due = self.timer.deadline().min(Instant::now() + BUSY_PAUSE);
             self.timer.as_mut().reset(due);
         }
         while self.timer.as_mut().poll(cx).is_ready() {
-            self.socket.count_unsent(io, memory);
+            self.socket.count_unsent(buffered(), memory);
             let progress = self.sampler.sample(self.socket.traffic(), is_stalled);
             // Count bytes from the client as progress only if none were relayed, since the
             // session's node sees relayed bytes itself. Also ignore them while output to the client

@@ -54,7 +54,8 @@ pub(crate) fn pump(cx: &mut SlotCx<'_>) {
     let overtakes = gate.passing() == Passing::Qos0;
     let is_capped = conn.output.pacer().is_some_and(|it| it.is_full());
     // The socket may take only a part of a large message, and the rest would be copied.
-    cx.slot.memory.awaits_sockets = is_tight && cx.slot.session.next_bytes() > PUMP_BYTES as u64;
+    cx.slot.memory.awaits_sockets = is_tight
+        && (cx.slot.session.next_bytes() > PUMP_BYTES as u64 || gate.bytes() >= PUMP_TIGHT_BYTES);
     if is_stalled || is_capped || cx.slot.memory.awaits_sockets || gate.is_full() && !overtakes {
         let drops = cx.slot.session.take_drops();
         drops::count(cx, &drops);
@@ -125,9 +126,9 @@ fn write_outgoing(cx: &mut SlotCx<'_>, outgoing: &[Outgoing], bytes: usize) {
     }
     // This is the client's last output in this tick, so send it while it is in the CPU cache.
     conn.output.send(out, &large);
-    if bytes >= PUMP_TIGHT_BYTES && conn.output.is_socket_full() {
+    if bytes >= PUMP_TIGHT_BYTES && conn.output.buffered_bytes() >= PUMP_TIGHT_BYTES {
         let memory = &cx.worker.shared.config.connections.memory_is_high;
-        conn.socket.count_unsent(&conn.output.io, memory);
+        conn.socket.count_unsent(conn.output.buffered_bytes(), memory);
     }
     conn.activity.messages_sent += sent;
     conn.activity.bytes_sent += bytes as u64;
@@ -250,7 +251,7 @@ pub(crate) fn on_stored(cx: &mut SlotCx<'_>, batch: u64) {
     let has_paused = output.gate.is_full() || output.gate.passing() == Passing::Qos0;
     output.stored(batch);
     cx.send_later();
-    if has_paused {
+    if has_paused || cx.slot.memory.awaits_sockets {
         cx.mark_dirty();
     }
 }

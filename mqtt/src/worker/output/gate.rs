@@ -60,6 +60,10 @@ impl Gate {
         self.parts.back().is_some_and(|(_, held)| held.len() >= BYTES_MAX)
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.parts.iter().map(|(_, held)| held.len()).sum()
+    }
+
     pub(crate) fn passing(&self) -> Passing {
         self.opening.as_ref().map_or(Passing::Nothing, |it| it.passing)
     }

@@ -54,7 +54,7 @@ impl Partitions {
         self.connections().for_each(Conn::note_backpressure);
         for (key, slot) in self.slots() {
             let Some(conn) = &slot.conn else { continue };
-            conn.socket.count_unsent(&conn.output.io, worker.memory());
+            conn.socket.count_unsent(conn.output.buffered_bytes(), worker.memory());
             let expires_at_ms = slot.client.grant.as_ref().and_then(|grant| grant.expires_at_ms());
             if expires_at_ms.is_some_and(|at| at <= unix_ms) {
                 ended.push((key, Close::expired()));
