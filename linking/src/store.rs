@@ -381,18 +381,18 @@ fn encode(
             DispatchStrategy::PerClientId => outbound.lane,
             DispatchStrategy::Random => rand::random(),
         };
-        (lane, index, outbound, class)
+        (lane % connections, lane, index, outbound, class)
     });
     let mut mine: Vec<_> = classified.collect();
-    mine.sort_by_key(|(lane, ..)| lane % connections);
+    mine.sort_by_key(|(connection, ..)| *connection);
     let demand = config.sends_on_demand().then(|| state.hub_demand.read().clone()).flatten();
     let mut indexes = Vec::with_capacity(mine.len());
     let reads_compact =
         !config.is_cluster_link() || state.status.reads_compact.load(Ordering::Relaxed);
     let (own, logical_ms) = (&*registry.signature, registry.marks.logical_ms());
     let (at_ms, mut appends) = (expiry_clock_ms(), Appends::default());
-    for of_connection in mine.chunk_by(|a, b| a.0 % connections == b.0 % connections) {
-        for &(lane, index, outbound, class) in of_connection {
+    for of_connection in mine.chunk_by(|a, b| a.0 == b.0) {
+        for &(_, lane, index, outbound, class) in of_connection {
             let Some(record) = leaving(state, &config, demand.as_deref(), outbound, own) else {
                 if spanmq_trace::is_on() {
                     let step = Step::new(Kind::Dropped).link(&**link).cause("not_wanted");

@@ -59,17 +59,23 @@ impl LinkBuffer {
                 Some(class) => self.log_for(&class.name, class.latest),
                 None => self.default_place(),
             };
-            let entry = self.admit(place, append, room);
-            outcomes.push(entry.as_ref().map_or_else(|refusal| *refusal, |_| Outcome::Held));
-            let Ok(entry) = entry else { continue };
-            let tier = self.tier(entry.head.qos != Qos::AtMostOnce);
-            taken[tier as usize] += weight(tier, Usage { messages: 1, bytes: entry.size });
+            let Append { head, record, .. } = append;
+            let tier = self.tier(head.qos != Qos::AtMostOnce);
+            let size = weight(tier, Usage { messages: 1, bytes: record.len() });
+            let fits =
+                size <= room[tier as usize] && !self.classes[place.0].logs[place.1].is_latest();
+            if !fits && let Err(refusal) = self.admit(place, head, record.len()) {
+                outcomes.push(refusal);
+                continue;
+            }
+            outcomes.push(Outcome::Held);
+            taken[tier as usize] += size;
             let at = admitted.iter().position(|it| it.place == place).unwrap_or_else(|| {
                 let (entries, positions) = (Vec::with_capacity(count), Vec::with_capacity(count));
                 admitted.push(Admitted { place, entries, positions });
                 admitted.len() - 1
             });
-            admitted[at].entries.push(entry);
+            admitted[at].entries.push(Buffered::new(head, record));
             admitted[at].positions.push(outcomes.len() - 1);
             if taken[tier as usize] > room[tier as usize].max(OVERSHOOT_BYTES) {
                 break;
@@ -133,29 +139,17 @@ impl LinkBuffer {
         (class, self.add_log(class, name))
     }
 
-    /// Applies the overflow policy to one message. `room` has [`Self::room`] for both tiers.
-    fn admit(
-        &mut self,
-        (class, log): Place,
-        append: Append,
-        room: [usize; 2],
-    ) -> Result<Buffered, Outcome> {
-        let Append { head, record, .. } = append;
+    /// Applies the overflow policy to one message whose record has this size.
+    #[inline(never)]
+    fn admit(&mut self, (class, log): Place, head: Head, bytes: usize) -> Result<(), Outcome> {
         let is_acknowledged = head.qos != Qos::AtMostOnce;
         let tier = self.tier(is_acknowledged);
         let mut lacks_entry = tier == Tier::Disk && self.lacks_entry((class, log), head);
-        if !lacks_entry
-            && weight(tier, Usage { messages: 1, bytes: record.len() }) <= room[tier as usize]
-        {
-            return Ok(Buffered::new(head, record));
-        }
         loop {
             let replaced = self.classes[class].logs[log].replaced_by(head);
             let freed = replaced.filter(|old| old.tier() == tier).map(|old| old.size).sum();
-            let added = Usage {
-                messages: usize::from(freed == 0),
-                bytes: record.len().saturating_sub(freed),
-            };
+            let added =
+                Usage { messages: usize::from(freed == 0), bytes: bytes.saturating_sub(freed) };
             let admission = match (std::mem::take(&mut lacks_entry), self.config.overflow) {
                 (true, Overflow::DropOldest) => ClassAdmission::EvictFrom(class),
                 (true, _) => ClassAdmission::Full,
@@ -179,7 +173,7 @@ impl LinkBuffer {
                 }
             }
         }
-        Ok(Buffered::new(head, record))
+        Ok(())
     }
 
     /// Whether a message needs a further entry in a log with `latest` that has no memory for one.

@@ -283,6 +283,7 @@ impl Log {
     }
 
     /// Adds a new message.
+    #[inline]
     pub(super) fn insert(&mut self, mut entry: Buffered) -> Inserted {
         self.position = entry.record.map_or(self.position, position_of);
         entry.position = self.position;
@@ -302,6 +303,7 @@ impl Log {
     }
 
     /// Adds a message to a log with `latest`, in the place of an older one on its topic if possible.
+    #[inline(never)]
     fn replace(&mut self, mut entry: Buffered) -> Inserted {
         // Copy the bytes, so that a long-queued message does not pin a shared allocation.
         entry.bytes = entry.bytes.as_deref().map(Bytes::copy_from_slice);
@@ -321,43 +323,44 @@ impl Log {
         let Some(sequence) = place else {
             return Inserted { connection: Some(self.enqueue(entry)), replaced };
         };
-        self.cache(&mut entry);
         entry.is_parked = self.queue.get(sequence).is_some_and(|old| old.is_parked);
-        if let Some(old) = self.queue.replace(sequence, entry) {
+        // The old message must be forgotten first, because both can have the same key in `latest`.
+        if let Some(old) = self.queue.get_mut(sequence) {
+            let old = Buffered { bytes: old.bytes.take(), ..*old };
             self.forget(&old);
         }
-        self.index(sequence);
+        self.index(sequence, &mut entry);
+        self.queue.replace(sequence, entry);
         Inserted { connection: None, replaced }
     }
 
     /// Appends a message to the queue, and returns the connection that sends it.
+    #[inline]
     fn enqueue(&mut self, mut entry: Buffered) -> usize {
-        self.cache(&mut entry);
-        let connection = self.queue.push(self.next, entry);
-        self.index(self.next);
+        self.index(self.next, &mut entry);
         self.next += 1;
-        connection
+        self.queue.push(self.next - 1, entry)
     }
 
-    /// Keeps the record of an on-disk message in memory, if the cache has room.
-    fn cache(&mut self, entry: &mut Buffered) {
-        if entry.record.is_some() {
+    /// Indexes a message that enters the queue. Keeps its record in memory only if the cache has room.
+    #[inline]
+    fn index(&mut self, sequence: u64, entry: &mut Buffered) {
+        if let Some(record) = entry.record {
             entry.bytes.take_if(|_| self.cached_bytes + entry.size > self.window.cache_bytes);
             self.cached_bytes += entry.bytes.as_ref().map_or(0, Bytes::len);
+            self.records.push_back((record, sequence));
         }
-    }
-
-    fn index(&mut self, sequence: u64) {
-        let Some(entry) = self.queue.get(sequence) else { return };
-        self.records.extend(entry.record.map(|record| (record, sequence)));
         self.latest.iter_mut().for_each(|latest| latest.add(sequence, entry));
     }
 
     /// Removes a message, if it is queued.
+    #[inline]
     pub(super) fn remove(&mut self, sequence: u64) -> Option<Buffered> {
         let entry = self.queue.remove(sequence)?;
         self.forget(&entry);
-        self.load_front();
+        if self.has_tail() {
+            self.load_front();
+        }
         Some(entry)
     }
 

@@ -170,23 +170,23 @@ impl<'a> Round<'a> {
         }
     }
 
-    pub(super) fn replace(&mut self, client_id: &'a Arc<str>, mut ops: Vec<JournalOp>) {
+    pub(super) fn replace(&mut self, client_id: &'a Arc<str>, ops: Vec<JournalOp>) {
         if ops.is_empty() {
             return self.forget(client_id);
         }
         self.entries.push((self.place(), IndexUpdate::Reset { client_id }));
-        let mut part = Part { is_first: true, is_last: false };
+        let (mut part, mut ops) = (Part { is_first: true, is_last: false }, ops.into_iter());
         while !part.is_last {
-            match record::whole(client_id, part.is_first, &ops, &mut self.payloads.bytes) {
+            match record::whole(client_id, part.is_first, ops.as_slice(), &mut self.payloads.bytes)
+            {
                 Ok(count) => {
                     part = Part { is_first: false, is_last: count == ops.len() };
-                    let others = ops.split_off(count);
-                    let these = Cow::Owned(std::mem::replace(&mut ops, others));
+                    let these = Cow::Owned(ops.by_ref().take(count).collect());
                     self.end(IndexUpdate::Ops { client_id, ops: these });
                 }
                 Err(error) => {
                     too_large(client_id, &error);
-                    ops.remove(0);
+                    ops.next();
                 }
             }
         }

@@ -39,8 +39,9 @@ impl Default for Tail {
 }
 
 impl Tail {
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.usage.messages == 0 && self.others.first().is_none()
+        self.usage.messages + self.others.total().messages == 0
     }
 
     pub(super) fn usage(&self, tier: Tier) -> Usage {
@@ -145,6 +146,7 @@ impl Tail {
 }
 
 impl Log {
+    #[inline]
     pub(in crate::buffer) fn has_tail(&self) -> bool {
         !self.tail.is_empty()
     }
