@@ -8,6 +8,8 @@
 //!
 //! This is a separate stream type because the one in ntex-net does not expose its socket.
 
+mod unsent;
+
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -28,7 +30,7 @@ use tokio::time::timeout;
 
 use super::bypass::Bypass;
 use super::progress::Traffic;
-use crate::memory::{MemoryGauge, Unsent};
+use crate::memory::Unsent;
 use crate::metrics::Metrics;
 use crate::ports::Pipe;
 
@@ -49,10 +51,6 @@ const SHORT_READ_BYTES: usize = 1_000;
 const LARGE_PACKET_BYTES: usize = 4 * 1024;
 /// Bytes per read while a large packet is arriving.
 const LARGE_READ_BYTES: usize = 256 * 1024;
-/// Fewer unacknowledged bytes than this are not worth a system call to count them.
-const UNCOUNTED_BYTES: u64 = 8 * 1024;
-/// A connection with less unsent output than this is never closed for the sake of memory.
-const SHED_BYTES_MIN: u64 = 32 * 1024;
 
 thread_local! {
     /// Read buffer shared by all sockets of a thread; input is copied from here to its connection.
@@ -127,6 +125,8 @@ pub(crate) struct SocketState {
     written: Cell<u64>,
     /// How many of them were acknowledged at the last count.
     acknowledged: Cell<u64>,
+    /// For how many scans that number has not changed, although the kernel has more.
+    frozen_scans: Cell<u8>,
     unsent: RefCell<Unsent>,
     on_drained: Cell<Option<Box<dyn FnOnce()>>>,
     pub(super) bypass: Bypass,
@@ -191,9 +191,19 @@ impl Handle for Direct {
 impl SocketState {
     fn new(stream: Stream) -> Rc<Self> {
         let (gone, read_much, written, bypass) = Default::default();
-        let (stream, (acknowledged, unsent, on_drained)) =
+        let (stream, (acknowledged, frozen_scans, unsent, on_drained)) =
             (RefCell::new(stream), Default::default());
-        Rc::new(Self { stream, gone, read_much, written, acknowledged, unsent, on_drained, bypass })
+        Rc::new(Self {
+            stream,
+            gone,
+            read_much,
+            written,
+            acknowledged,
+            frozen_scans,
+            unsent,
+            on_drained,
+            bypass,
+        })
     }
 
     /// Discards output for a client that has closed the connection. Its last input may still be unread,
@@ -231,41 +241,6 @@ impl SocketState {
                 Traffic { received, reports, ..taken }
             }
         }
-    }
-
-    /// Charges the output that the client has not received to the node's memory: what is `buffered`,
-    /// and what the kernel has.
-    pub(crate) fn count_unsent(&self, buffered: usize, gauge: &MemoryGauge) {
-        let mut kernel = 0;
-        if self.written.get().saturating_sub(self.acknowledged.get()) >= UNCOUNTED_BYTES {
-            self.acknowledged.set(self.traffic().acknowledged);
-            kernel = self.written.get().saturating_sub(self.acknowledged.get());
-        }
-        self.unsent.borrow_mut().set(gauge, buffered as u64, kernel);
-    }
-
-    #[inline]
-    pub(super) fn drained(&self) {
-        self.unsent.borrow_mut().drained();
-    }
-
-    /// Calls `then` once the write buffer is empty, instead of an earlier callback.
-    pub(crate) fn when_drained(&self, then: impl FnOnce() + 'static) {
-        self.on_drained.set(Some(Box::new(then)));
-    }
-
-    /// Returns whether so much output is unsent that the connection must be closed to free it. The close
-    /// then discards it, because the kernel would keep it for minutes.
-    pub(crate) fn shed(&self) -> bool {
-        if self.unsent.borrow().bytes() < SHED_BYTES_MIN {
-            return false;
-        }
-        if let Stream::Tcp(stream) = &*self.stream.borrow() {
-            let _ = socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO));
-        }
-        self.gone.set(true);
-        self.unsent.take();
-        true
     }
 
     /// Reads until the connection ends.

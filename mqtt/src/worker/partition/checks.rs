@@ -15,6 +15,8 @@ use crate::worker::output::gate::Passing;
 use crate::worker::slot::Conn;
 use crate::worker::v3_refusal::V3Refusal;
 
+/// While the node needs the memory of its sockets, a client may acknowledge nothing for this many scans.
+const FROZEN_SCANS_MAX: u8 = 10;
 /// Number of housekeeping passes between two attempts of a refused MQTT 3.x publisher.
 const V3_RETRY_PASSES: u32 = 150;
 
@@ -50,11 +52,17 @@ impl Partitions {
     ) -> Vec<(SlotKey, Close)> {
         let (mut ended, mut suspects, mut unreleased) = (Vec::new(), Vec::new(), Vec::new());
         let unix_ms = crate::clock::unix_ms();
+        let is_full = worker.memory().are_sockets_full();
         self.end_expired_rights(unix_ms);
         self.connections().for_each(Conn::note_backpressure);
         for (key, slot) in self.slots() {
             let Some(conn) = &slot.conn else { continue };
             conn.socket.count_unsent(conn.output.buffered_bytes(), worker.memory());
+            // A client whose output is all in the kernel never counts as stalled.
+            if conn.socket.count_scan() >= FROZEN_SCANS_MAX && is_full && conn.socket.shed() {
+                ended.push((key, Close::slow()));
+                continue;
+            }
             let expires_at_ms = slot.client.grant.as_ref().and_then(|grant| grant.expires_at_ms());
             if expires_at_ms.is_some_and(|at| at <= unix_ms) {
                 ended.push((key, Close::expired()));
@@ -69,7 +77,6 @@ impl Partitions {
                 unreleased.push(key);
             }
         }
-        let is_full = worker.memory().are_sockets_full();
         for key in suspects {
             let conn = self.slot_mut(key).and_then(|slot| slot.conn.as_mut());
             ended.extend(
