@@ -62,6 +62,8 @@ fn client_on_another_node_is_relayed_to_its_existing_session() -> anyhow::Result
     }
     // Each new connection takes the session over, whichever node it connects to.
     for port in [ports[2], ports[0], ports[1]] {
+        // The SUBACK shows that the last acknowledgement has arrived, so nothing is sent again.
+        rover.subscribe("large", 1)?;
         let (mut next, present) = Client::connect(port, &connect)?;
         assert!(present);
         assert_eq!(next.publish("to/rover", b"again", 1)?, 0);
