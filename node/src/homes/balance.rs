@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use spanmq_api::{BalancingInfo, BalancingState, HomeMove};
 use spanmq_port::RequestError;
 use spanmq_replica::{Availability, BalanceStep, Balancer, Balancing, Layout, Move, NodeStatus};
-use spanmq_state::{Command, NodeId};
+use spanmq_state::{Command, Home, NodeId};
 use spanmq_supervisor::ticker;
 use tokio::task::JoinSet;
 
@@ -102,11 +102,15 @@ impl Homes {
             },
             anchor: status.and_then(|it| it.anchor),
         });
-        let homes = self.registers().into_iter().map(|home| {
+        Layout { nodes: nodes.collect(), homes: self.homes_with_sizes(), is_automatic }
+    }
+
+    fn homes_with_sizes(&self) -> Vec<(Home, u64)> {
+        let with_size = |home: Home| {
             let sessions = self.sessions_in(home.id);
             (home, sessions)
-        });
-        Layout { nodes: nodes.collect(), homes: homes.collect(), is_automatic }
+        };
+        self.registers().into_iter().map(with_size).collect()
     }
 
     pub(super) async fn balance(self: Arc<Self>) {
@@ -152,8 +156,14 @@ impl Homes {
     }
 
     async fn round(self: &Arc<Self>, balancer: &mut Balancer) {
-        let layout = self.layout().await;
+        let mut layout = self.layout().await;
         let mut step = balancer.tick(Instant::now(), &self.balancing(), &layout);
+        if matches!(step, BalanceStep::Store(_)) {
+            // A stored decision is final, so it must include the sessions of the last moment.
+            self.forget_session_counts();
+            layout.homes = self.homes_with_sizes();
+            step = balancer.tick(Instant::now(), &self.balancing(), &layout);
+        }
         if let BalanceStep::Store(next) = &step {
             if self.balancing().is_due && !next.moves.is_empty() {
                 tracing::info!(moves = next.moves.len(), "balancing after a change of membership");
@@ -176,6 +186,7 @@ impl Homes {
     /// Makes a plan for an operator, and the command that starts it. There is no command if a plan is
     /// running or nothing can move.
     pub(crate) async fn plan_rebalance(self: Arc<Self>) -> (BalancingInfo, Option<Command>) {
+        self.forget_session_counts();
         let layout = self.layout().await;
         let info = self.balancing_info(self.balancing(), &layout);
         let can_start = matches!(info.state, BalancingState::Uneven | BalancingState::Waiting);

@@ -90,6 +90,11 @@ impl Homes {
         counts.by_home.get(&home).copied().unwrap_or(0)
     }
 
+    /// Makes the next [`Self::sessions_in`] count again.
+    pub(super) fn forget_session_counts(&self) {
+        self.counts.lock().counted = None;
+    }
+
     /// How many copies the settings ask for.
     pub(super) fn copies_asked(&self) -> usize {
         let asked = self.config.copies.map_or(COPIES, |copies| copies as usize);
