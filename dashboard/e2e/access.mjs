@@ -107,6 +107,11 @@ async function userRules(page, name, van) {
   await checkAxe(page, "rules of a user");
   await confirmed("Move up 2");
   await gone("dialog .notice");
+  await fill({ filter: "$share/vans/jobs" });
+  await confirmed("Add rule");
+  await see("dialog .notice", /\$share\/vans\/jobs.*neither allows nor denies/);
+  await confirmed("Delete 3");
+  await gone("dialog .notice");
   await eventually(() => assert.rejects(van.subscribe("depot/keys")));
   await confirmed("Close");
   await menu("Access Rules");

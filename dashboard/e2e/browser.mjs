@@ -90,6 +90,12 @@ export async function shot(page, folder, name, fullPage = true) {
   if (height > size.height) await page.setViewportSize(size);
 }
 
+/** Clicks the button that downloads a file, and returns the file's name and content. */
+export async function download(page) {
+  const [file] = await Promise.all([page.waitForEvent("download"), page.getByRole("button", { name: "Download", exact: true }).click()]);
+  return { name: file.suggestedFilename(), content: readFileSync(await file.path()) };
+}
+
 export async function logIn(page, base, username, password, path = "/") {
   await page.goto(base + path);
   await page.locator("input[autocomplete=username]").fill(username);

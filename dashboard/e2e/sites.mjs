@@ -65,8 +65,9 @@ async function invitation({ page, A, A_MQTT, restA, shots }, site) {
   await site.device.publish("data/1", "x");
   await eventually(() => assert.deepEqual(centre.received, ["plants/17/data/1"]));
   centre.end();
-  await hub.see(".vrow", /plant-17Connected.*\d+\.\d+\.\d+/);
+  await hub.see(".sites tr", /plant-17.* · \d+\.\d+\.\d+.*Connected/);
   await inBothLanguages(page, shots, "sites", "已连接");
+  await longReport(page, shots);
   await page.goto(`${A}/`);
   await hub.see(".health", "The site is connected.");
   await hub.see(".remote.good", "1 / 1 online");
@@ -94,7 +95,26 @@ async function invitation({ page, A, A_MQTT, restA, shots }, site) {
   await plant.see(".page-actions .tag", "Running");
   await hub.button("Revoke plant-17").click();
   await hub.confirmed("Revoke");
-  await hub.gone(".vrow", "plant-17");
+  await hub.gone(".sites tr", "plant-17");
+}
+
+/** Adds alarms to the real answer, and checks that no width cuts them off. */
+async function longReport(page, shots) {
+  const alarms = ["cluster_link_backlog", "disk_reserve_reached", "certificate_expiring"];
+  await page.route("**/api/v5/sites?*", async (route) => {
+    const json = await (await route.fetch()).json();
+    Object.assign(json.data[0].health, { alarms, dropped: 1234, volume_used: 4.2e8, volume_limit: 5e8 });
+    await route.fulfill({ json });
+  });
+  await page.reload();
+  const cell = page.locator("td[data-title=Reported]", { hasText: new RegExp(`${alarms.join("")}1234 dropped`) });
+  for (const width of [390, 1024, 1280]) {
+    await page.setViewportSize({ width, height: 900 });
+    assert.ok(await cell.evaluate((td) => td.scrollWidth <= td.clientWidth && td.clientWidth > 140 && td.getBoundingClientRect().right <= innerWidth), `cut off at ${width} px`);
+    await checkWidth(page, `sites at ${width} px`);
+    await shot(page, shots, `sites-alarmed-${width}-en`);
+  }
+  await page.unrouteAll({ behavior: "wait" });
 }
 
 async function mqttLink({ B_MQTT, password, shots }, { page, base, device }) {

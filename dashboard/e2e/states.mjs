@@ -30,7 +30,7 @@ export async function numbers(stage) {
   step("charts survive a reload");
   const reloaded = Date.now();
   await page.reload();
-  await see(".curves canvas");
+  await see(".curves .curve path");
   const history = await restA("GET", "/metrics/history");
   assert.ok(history.times.some((at, index) => at < reloaded && history.series.published[index] > 0));
   const [hours] = await Promise.all([page.waitForResponse(/history\?minutes=360/), button("6 hours").click()]);

@@ -5,10 +5,11 @@ import { checkAxe, checkWidth, logIn, openPage, shot } from "./browser.mjs";
 import { client, controls, generator, step } from "./tools.mjs";
 
 const LINK = "/cluster-linking/west";
-const PLAIN = ["sites", "clients", "subscriptions", "routes", "retained", "console", "trace", "alarms", "certificates", "mqtt-users", "rules", "users", "api-keys", "audit", "banned", "listeners", "join-tokens"];
+const PLAIN = ["sites", "clients", "subscriptions", "routes", "retained", "console", "trace", "topics", "alarms", "certificates", "mqtt-users", "rules", "users", "api-keys", "audit", "banned", "listeners", "join-tokens"];
 const PAGES = {
   ...Object.fromEntries(PLAIN.map((name) => [name, `/${name}`])),
   "client": "/client?id=meter-1",
+  "queue": "/client?id=meter-1&tab=queue",
   "tester": "/topic-tester?topic=e2e/out",
   "links": "/cluster-linking",
   "create": "/cluster-linking/create",
@@ -68,7 +69,7 @@ async function visit({ browser, A, password, shots }, look) {
   for (const name of look.only ?? Object.keys(PAGES)) {
     await page.goto(A + PAGES[name]);
     await see(name === "tester" ? ".rows li" : ".frame h1");
-    await gone(".loading, .ghost, .chart-box:empty");
+    await gone(".loading, .ghost, .chart:empty");
     if (look.lang === "zh" && CHINESE[name]) await see("main", CHINESE[name]);
     await inspect(name);
   }

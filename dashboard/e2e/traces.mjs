@@ -1,6 +1,6 @@
 // Two clusters are linked by an invitation in their web UIs, and a trace follows messages from one to the other.
 import assert from "node:assert/strict";
-import { checkAxe, checkWidth, logIn, openPage, shot } from "./browser.mjs";
+import { checkAxe, checkWidth, download, logIn, openPage, shot } from "./browser.mjs";
 import { configure, node } from "./nodes.mjs";
 import { client, controls, eventually, rest, step } from "./tools.mjs";
 
@@ -71,6 +71,9 @@ async function timeline(us, eu, { password, shots }) {
   await see(".trace-steps .bad", "denied for truck-7");
   await see(".payload", "<img src=x");
   await inspect(page, shots, "trace-en");
+  const file = await download(page);
+  assert.match(file.name, /^spanmq-trace-\w+\.json$/);
+  assert.ok(JSON.parse(file.content).data.some((event) => event.topic === "fleet/keys" && event.event === "denied"));
   await page.reload();
   await page.getByText("Problems", { exact: true }).click();
   await see(".trace-steps .bad");

@@ -19,6 +19,7 @@ import { LinkList } from "./pages/link-list";
 import { LinkCreate } from "./pages/link/create";
 import { LinkDetail } from "./pages/link/detail";
 import { TopicTester } from "./pages/topic-tester";
+import { BusiestTopics } from "./pages/topics";
 import { Traces } from "./pages/trace/list";
 import { Clients } from "./pages/clients";
 import { Routes } from "./pages/routes";
@@ -78,7 +79,10 @@ const MENU: { title: Key; items: Item[] }[] = [
       item("audit", "menu.audit", "file"),
     ],
   },
-  { title: "menu.diagnose", items: [item("trace", "menu.trace", "eye"), item("topic-tester", "menu.tester", "tester"), item("console", "menu.console", "send")] },
+  {
+    title: "menu.diagnose",
+    items: [item("trace", "menu.trace", "eye"), item("topics", "menu.topics", "ranking"), item("topic-tester", "menu.tester", "tester"), item("console", "menu.console", "send")],
+  },
 ];
 
 const PLAIN: Record<PlainPage, FunctionComponent> = {
@@ -89,6 +93,7 @@ const PLAIN: Record<PlainPage, FunctionComponent> = {
   "retained": RetainedMessages,
   "console": Console,
   "trace": Traces,
+  "topics": BusiestTopics,
   "alarms": Alarms,
   "audit": Audit,
   "users": Users,
@@ -115,7 +120,7 @@ function Current() {
     case "topic-tester":
       return <TopicTester topic={here.topic} />;
     case "client":
-      return <ClientDetail key={here.id} id={here.id} />;
+      return <ClientDetail key={here.id} id={here.id} queue={here.queue} />;
     case "unknown":
       return (
         <Empty title={t("notfound")}>

@@ -6,7 +6,6 @@ import { start as followEvents } from "./state/live";
 import { finishOidc } from "./state/oidc";
 import { applyPrefs } from "./state/prefs";
 import { followOtherTabs } from "./state/session";
-import "uplot/dist/uPlot.min.css";
 import "./styles/base.css";
 import "./styles/controls.css";
 import "./styles/layout.css";

@@ -2,11 +2,11 @@
 import { signal } from "@preact/signals";
 import { at, root } from "./root";
 
-export const LINK_TABS = ["overview", "history", "routes", "events", "settings"] as const;
+export const LINK_TABS = ["overview", "history", "topics", "buffer", "routes", "events", "settings"] as const;
 export type LinkTab = (typeof LINK_TABS)[number];
 
 /** Pages whose name is their path. */
-const PLAIN = ["sites", "clients", "subscriptions", "routes", "retained", "console", "trace", "alarms", "audit", "users", "api-keys", "mqtt-users", "rules", "certificates", "banned", "listeners", "join-tokens"] as const;
+const PLAIN = ["sites", "clients", "subscriptions", "routes", "retained", "console", "trace", "topics", "alarms", "audit", "users", "api-keys", "mqtt-users", "rules", "certificates", "banned", "listeners", "join-tokens"] as const;
 export type PlainPage = (typeof PLAIN)[number];
 
 export type Page =
@@ -15,7 +15,7 @@ export type Page =
   | { page: "link-create" }
   | { page: "link"; name: string; tab: LinkTab }
   | { page: "topic-tester"; topic: string }
-  | { page: "client"; id: string }
+  | { page: "client"; id: string; queue: boolean }
   | { page: PlainPage }
   | { page: "unknown" };
 
@@ -38,7 +38,7 @@ export function parse(path: string, search: string): Page {
     case "topic-tester":
       return { page: "topic-tester", topic: query.get("topic") ?? "" };
     case "client":
-      return { page: "client", id: query.get("id") ?? "" };
+      return { page: "client", id: query.get("id") ?? "", queue: query.get("tab") === "queue" };
     default:
       return { page: PLAIN.find((name) => name === first) ?? "unknown" };
   }
@@ -59,6 +59,7 @@ export function linkHref(name: string, tab: LinkTab = "overview"): string {
 
 /** The URL of a client's page. The ID goes in the query, because it may be any string, even `..`. */
 export const clientHref = (id: string): string => at(`/client?id=${encodeURIComponent(id)}`);
+export const queueHref = (id: string): string => `${clientHref(id)}&tab=queue`;
 
 const here = (): Page =>
   typeof location === "undefined" ? { page: "overview" } : parse(location.pathname.slice(root.length - 1), location.search);

@@ -1,5 +1,5 @@
 /** REST calls and types for access control: single sign-on, users, API keys, rules and the audit log. */
-import { call, Refusal } from "./client";
+import { call, Refusal, unreachableOf } from "./client";
 import type { Call, PageQuery } from "./endpoints";
 import type { LoginAnswer, Page } from "./types";
 
@@ -123,7 +123,7 @@ export const access = {
 
   audit: async (o: Call) => {
     let missing: string[] = [];
-    const onHeaders = (headers: Headers) => (missing = headers.get("x-spanmq-unreachable")?.split(",") ?? []);
+    const onHeaders = (headers: Headers) => (missing = unreachableOf(headers));
     const entries = await call<AuditEntry[]>("/audit", { ...o, query: { limit: 1000 }, onHeaders });
     return { entries, missing };
   },

@@ -38,6 +38,8 @@ export const retryTick = signal(0);
 
 /** Timeout of each request. The server's longest wait is 10 s, for a connection test. */
 const TIMEOUT_MS = 15_000;
+/** Timeout of a download, which may be large and wait for a silent node. */
+const DOWNLOAD_TIMEOUT_MS = 120_000;
 
 interface Options {
   method?: "GET" | "POST" | "PUT" | "DELETE";
@@ -48,6 +50,8 @@ interface Options {
   /** Sends no token, as for a login request. A 401 then does not mean that the session has expired. */
   anonymous?: boolean;
   onHeaders?: (headers: Headers) => void;
+  /** Returns the body of a successful response as a `Blob`. */
+  file?: boolean;
 }
 
 export function urlOf(path: string, query?: Options["query"]): string {
@@ -64,9 +68,10 @@ export async function call<T>(path: string, options: Options = {}): Promise<T> {
   const token = session.value?.token;
   if (token && !options.anonymous) headers["authorization"] = `Bearer ${token}`;
   if (options.body !== undefined) headers["content-type"] = "application/json";
-  const limit = AbortSignal.timeout(TIMEOUT_MS);
+  const limit = AbortSignal.timeout(options.file ? DOWNLOAD_TIMEOUT_MS : TIMEOUT_MS);
   let response: Response;
-  let text: string;
+  let text = "";
+  let file: Blob | undefined;
   try {
     response = await fetch(urlOf(path, options.query), {
       method: options.method ?? "GET",
@@ -77,7 +82,8 @@ export async function call<T>(path: string, options: Options = {}): Promise<T> {
       redirect: "error",
       signal: options.signal ? AbortSignal.any([options.signal, limit]) : limit,
     });
-    text = await response.text();
+    if (options.file && response.ok) file = await response.blob();
+    else text = await response.text();
   } catch (error) {
     if (options.signal?.aborted) throw error;
     // Writes and connection tests can be slow on a reachable server, so their timeouts do not mark it offline.
@@ -91,13 +97,23 @@ export async function call<T>(path: string, options: Options = {}): Promise<T> {
   }
   online.value = true;
   options.onHeaders?.(response.headers);
-  const body = parse(text);
+  const body = file ?? parse(text);
   if (response.ok) return body as T;
   const refusal = refusalOf(response, body, text);
   if (response.status === 401 && !options.anonymous && session.value?.token === token) {
     expireSession();
   }
   throw refusal;
+}
+
+/** The nodes that did not answer, for responses whose body has no place for them. */
+export const unreachableOf = (headers: Headers): string[] => headers.get("x-spanmq-unreachable")?.split(",") ?? [];
+
+export async function download(path: string): Promise<{ name: string; content: Blob; missing: string[] }> {
+  let headers = new Headers();
+  const content = await call<Blob>(path, { file: true, headers: { accept: "*/*" }, onHeaders: (got) => (headers = got) });
+  const name = /filename="(.+?)"/.exec(headers.get("content-disposition") ?? "")?.[1] ?? "spanmq";
+  return { name, content, missing: unreachableOf(headers) };
 }
 
 function parse(text: string): unknown {

@@ -36,6 +36,8 @@ export interface PageQuery {
 
 export type Call = { signal?: AbortSignal };
 
+export const BUNDLE_PATH = "/support_bundle";
+
 export const api = {
   login: (username: string, password: string) =>
     call<LoginAnswer>("/login", { method: "POST", body: { username, password }, anonymous: true }),

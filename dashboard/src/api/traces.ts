@@ -56,4 +56,5 @@ export const traces = {
   start: (body: Record<string, unknown>) => call<TraceEvents>("/traces", { method: "POST", body }),
   read: (id: string, cursor: string | undefined, o: Call) => call<TraceEvents>(path(id), { ...o, query: { cursor } }),
   remove: (id: string) => call<void>(path(id), { method: "DELETE" }),
+  filePath: (id: string) => `${path(id)}/download`,
 };

@@ -313,7 +313,6 @@ export interface ClusterInfo {
   self: string;
   nodes: string[];
   leader?: string | null;
-  term?: number;
   applied?: number;
   quorum?: boolean;
   failures_tolerated?: number;
@@ -327,7 +326,6 @@ export interface NodeInfo {
   id?: number;
   node_status: string;
   role?: string;
-  term?: number;
   applied?: number;
   lag?: number;
   connections?: number;

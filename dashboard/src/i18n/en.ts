@@ -1,6 +1,7 @@
 /** English texts. `{name}` is a placeholder for a parameter. */
 import { enAdmin } from "./en-admin";
 import { enBudget } from "./en-budget";
+import { enInside } from "./en-inside";
 import { enSink } from "./en-sink";
 import { enLimits } from "./en-limits";
 import { enSites } from "./en-sites";
@@ -9,6 +10,7 @@ import { enTrace } from "./en-trace";
 export const en = {
   ...enAdmin,
   ...enBudget,
+  ...enInside,
   ...enSink,
   ...enLimits,
   ...enSites,
@@ -179,9 +181,7 @@ export const en = {
   "nodes.name": "Name",
   "nodes.self": "(this node)",
   "nodes.role": "Role",
-  "nodes.term": "Term",
-  "nodes.applied": "Applied",
-  "nodes.lag": "Lag",
+  "nodes.lag": "Changes behind",
   "nodes.memory": "Memory",
   "nodes.uptime": "Uptime",
   "nodes.version": "Version",

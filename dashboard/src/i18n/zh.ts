@@ -2,6 +2,7 @@
 import type { en } from "./en";
 import { zhAdmin } from "./zh-admin";
 import { zhBudget } from "./zh-budget";
+import { zhInside } from "./zh-inside";
 import { zhSink } from "./zh-sink";
 import { zhLimits } from "./zh-limits";
 import { zhSites } from "./zh-sites";
@@ -10,6 +11,7 @@ import { zhTrace } from "./zh-trace";
 export const zh: Record<keyof typeof en, string> = {
   ...zhAdmin,
   ...zhBudget,
+  ...zhInside,
   ...zhSink,
   ...zhLimits,
   ...zhSites,
@@ -180,9 +182,7 @@ export const zh: Record<keyof typeof en, string> = {
   "nodes.name": "名称",
   "nodes.self": "（当前）",
   "nodes.role": "角色",
-  "nodes.term": "任期",
-  "nodes.applied": "已应用",
-  "nodes.lag": "落后",
+  "nodes.lag": "落后的变更",
   "nodes.memory": "内存",
   "nodes.uptime": "运行时间",
   "nodes.version": "版本",

@@ -8,12 +8,14 @@ export interface Timeline {
   steps: [TraceEvent, ...TraceEvent[]];
 }
 
-const LOST = new Set(["connect_refused", "subscribe_refused", "denied", "refused", "dropped"]);
-const UNWANTED = new Set(["no_subscriber", "not_requested", "retrying"]);
-const ARRIVED = new Set(["delivered", "acknowledged", "sent"]);
+const LOST = new Set(["connect_refused", "connect_failed", "subscribe_refused", "denied", "refused", "dropped"]);
+const UNWANTED = new Set(["no_subscriber", "not_requested", "retrying", "will_delayed", "not_retained", "not_sent"]);
+const ARRIVED = new Set(["delivered", "acknowledged", "sent", "retained"]);
 
 export function toneOf({ event, cause }: TraceEvent): Tone {
   if (LOST.has(event)) return "bad";
+  if (event === "will_dropped") return cause === "normal" ? "off" : "warn";
+  if (cause === "remote_unmatched") return "warn";
   // A message that waits has a cause, such as an offline client or a paused link.
   if (UNWANTED.has(event) || (cause && ["queued", "buffered", "link_changed"].includes(event))) return "warn";
   return ARRIVED.has(event) ? "good" : "off";

@@ -1,10 +1,11 @@
-/** The detail page of a client: connection, session, subscriptions and denied actions. */
+/** The detail page of a client: connection, session, subscriptions, denied actions and queue. */
 import { api } from "../api/endpoints";
 import type { Client } from "../api/types";
+import { queuePath } from "../api/waiting";
 import { t, word } from "../i18n";
 import { showBytes, showCount, showDuration } from "../model/units";
 import { at } from "../root";
-import { go } from "../router";
+import { clientHref, go, queueHref } from "../router";
 import { usePoll } from "../state/poll";
 import { attempt } from "../ui/attempt";
 import { Card, Empty, Facts, Failure, MissingNodes, Notice, PageHead, When } from "../ui/blocks";
@@ -13,6 +14,7 @@ import { confirm } from "../ui/dialog";
 import { Table } from "../ui/table";
 import { BanButton } from "./access/bans";
 import { flags } from "./subscriptions";
+import { Waiting } from "./waiting";
 
 const VERSIONS: Record<number, string> = { 3: "MQTT 3.1", 4: "MQTT 3.1.1", 5: "MQTT 5.0" };
 /** Maximum number of subscriptions listed here; the Subscriptions page has the rest. */
@@ -41,7 +43,7 @@ export function KickButton({ client, done, small = false }: { client: Client; do
   );
 }
 
-export function ClientDetail({ id }: { id: string }) {
+export function ClientDetail({ id, queue }: { id: string; queue: boolean }) {
   const polled = usePoll((signal) => api.clients({ limit: 10, clientid: id }, { signal }), 3000, ["client", id]);
   // During a takeover, two nodes list the same client ID.
   const known = (polled.value?.data ?? []).filter((one) => one.clientid === id);
@@ -54,7 +56,18 @@ export function ClientDetail({ id }: { id: string }) {
       <Failure error={polled.error} retry={polled.refresh} />
       {polled.loading ? <Skeleton /> : null}
       {polled.value && !client ? [<MissingNodes nodes={polled.value.meta.unreachable} />, <Empty title={t("client.gone")} />] : null}
-      {client ? [<Summary client={client} />, <Subscriptions id={id} count={client.subscriptions_cnt ?? 0} />, <Denied client={client} />] : null}
+      {client ? (
+        <nav class="tabs" aria-label={t("client.tabs")}>
+          <a href={clientHref(id)} aria-current={queue ? undefined : "page"}>
+            {t("tab.overview")}
+          </a>
+          <a href={queueHref(id)} aria-current={queue ? "page" : undefined}>
+            {t("tab.queue")}
+          </a>
+        </nav>
+      ) : null}
+      {client && queue ? <Waiting path={queuePath(id)} /> : null}
+      {client && !queue ? [<Summary client={client} />, <Subscriptions id={id} count={client.subscriptions_cnt ?? 0} />, <Denied client={client} />] : null}
     </>
   );
 }

@@ -50,7 +50,7 @@ export function Curves({ title, history, lines, none, ...chart }: Props) {
           {...chart}
           times={history.times}
           label={`${title}: ${drawn.map((line) => `${line.text} ${line.value}`).join(", ")}`}
-          series={drawn.map(({ text, color, values }) => ({ label: text, color: `--series-${color}`, values, thin: !!chart.band, fill: !chart.band }))}
+          series={drawn}
         />
       )}
     </section>

@@ -14,12 +14,14 @@ import { reasonTone, tolerates } from "../model/status";
 import { showBytes, showDuration } from "../model/units";
 import { cluster } from "../state/cluster";
 import { usePoll } from "../state/poll";
+import { mayWrite } from "../state/session";
 import { linkHref } from "../router";
 import { at } from "../root";
 import { Card, Empty, Failure, Notice, PageHead, ReasonNotice } from "../ui/blocks";
 import { Skeleton, Tag } from "../ui/controls";
 import { Topology, type Traffic } from "../ui/topology";
 import { AlarmTable, LinkNames } from "./alarms";
+import { SupportBundle } from "./overview/bundle";
 import { Figures } from "./overview/figures";
 import { Headline } from "./overview/headline";
 import { SessionHomes } from "./overview/homes";
@@ -95,6 +97,7 @@ export function Overview() {
         </Card>
         <SessionHomes />
         <Usage />
+        {mayWrite.value ? <SupportBundle /> : null}
       </div>
     </>
   );
@@ -138,8 +141,6 @@ function NodeTable({ nodes, stats }: { nodes: NodeInfo[]; stats: NodeNumbers[] }
             <th>{t("nodes.name")}</th>
             <th>{t("status")}</th>
             <th>{t("nodes.role")}</th>
-            <th class="end minor">{t("nodes.term")}</th>
-            <th class="end minor">{t("nodes.applied")}</th>
             <th class="end">{t("nodes.lag")}</th>
             <th class="end">{t("menu.clients")}</th>
             <th class="end">{t("clients.links")}</th>
@@ -163,8 +164,6 @@ function NodeTable({ nodes, stats }: { nodes: NodeInfo[]; stats: NodeNumbers[] }
                   <Tag tone={running ? "good" : "bad"}>{word("state", node.node_status)}</Tag>
                 </td>
                 <td>{word("role", node.role ?? "", node.role ?? "–")}</td>
-                <td class="end minor">{node.term ?? (own ? cluster.value?.term : undefined) ?? "–"}</td>
-                <td class="end minor">{node.applied ?? (own ? cluster.value?.applied : undefined) ?? "–"}</td>
                 <td class="end">{lagOf(node) ?? "–"}</td>
                 <td class="end">{ofClients(numbers, "clients") ?? "–"}</td>
                 <td class="end">{inAll(numbers, "link_connections") ?? "–"}</td>

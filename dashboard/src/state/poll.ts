@@ -64,7 +64,8 @@ export function usePoll<T>(
       running = true;
       missed = false;
       began = Date.now();
-      if (!document.hidden) {
+      // A value that is not polled has no later request, so fetch it even in a hidden tab.
+      if (!document.hidden || everyMs === 0) {
         try {
           const value = await reader.current(stop.signal);
           if (!stop.signal.aborted) setState({ value, error: undefined, loading: false });

@@ -26,9 +26,6 @@ const pick = <T extends string>(all: readonly T[], value: string | null): T | un
 
 export const theme = signal<Theme>(pick(THEMES, load("spanmq.theme")) ?? "auto");
 
-/** Whether the dark theme is in effect, with `auto` resolved. Charts redraw when it changes. */
-export const dark = signal(false);
-
 export function setLang(value: Lang): void {
   save("spanmq.lang", value);
   lang.value = value;
@@ -49,7 +46,7 @@ export function applyPrefs(): void {
     document.documentElement.lang = lang.value === "zh" ? "zh-CN" : "en";
   });
   effect(() => {
-    dark.value = theme.value === "dark" || (theme.value === "auto" && systemDark.value);
-    document.documentElement.dataset["theme"] = dark.value ? "dark" : "light";
+    const dark = theme.value === "dark" || (theme.value === "auto" && systemDark.value);
+    document.documentElement.dataset["theme"] = dark ? "dark" : "light";
   });
 }

@@ -4,6 +4,7 @@ import { expect, test } from "vitest";
 import { en } from "../i18n/en";
 import { fill, lang } from "../i18n";
 import { ALARMS, BECAUSE, REASONS, sayAlarm, describeIn } from "../i18n/reasons";
+import { RULE_WARNINGS, sayRuleWarning } from "../i18n/rule-warnings";
 import { zh } from "../i18n/zh";
 
 const names = (text: string) => [...new Set([...text.matchAll(/\{(\w+)\}/g)].map((match) => match[1] ?? ""))];
@@ -34,7 +35,7 @@ test("every translation key is used in the source", () => {
     });
   const source = files("src").join("\n");
   // Keys that are built at run time, mostly from the server's codes, and so never appear literally in the source.
-  const made = /^(create\.title|state|role|part|stage|stage\.state|theme|unit|dispatch|buffer|overflow|choice|tab|range|sort|usage|home|congestion|action|cause|verdict|bind|yes|ban|top|measure|resources\.kind)\.|^budget\.(latest|live_first|exempt)$/;
+  const made = /^(create\.title|state|role|part|stage|stage\.state|theme|unit|dispatch|buffer|overflow|choice|tab|range|sort|usage|home|congestion|action|cause|verdict|bind|yes|ban|top|measure|resources\.kind|topics\.way)\.|^budget\.(latest|live_first|exempt)$/;
   const unused = Object.keys(en).filter((key) => !made.test(key) && ![`"${key}"`, `"@${key}"`].some((text) => source.includes(text)));
   expect(unused).toEqual([]);
 });
@@ -105,4 +106,13 @@ test("a full-queue alarm lists the affected sessions in Chinese", () => {
   expect(sayAlarm(alarm)).toContain("（n1@h：a、b等 5 个会话）");
   lang.value = "en";
   expect(sayAlarm(alarm)).toBe("queues are full");
+});
+
+test("warnings about rules are translated, and keep their place and topic", () => {
+  const rust = readFileSync("../mqtt/access/src/acl/lint.rs", "utf8").replace(/\\\n +/g, "");
+  for (const english of Object.keys(RULE_WARNINGS)) expect(rust).toContain(`"${english}"`);
+  lang.value = "zh";
+  const said = [`cluster:2: "$share/g/a" ${Object.keys(RULE_WARNINGS)[0]}`, "something new"].map(sayRuleWarning);
+  lang.value = "en";
+  expect(said).toEqual([expect.stringMatching(/^cluster:2: "\$share\/g\/a" 既不允许.*\$share\/GROUP/), "something new"]);
 });

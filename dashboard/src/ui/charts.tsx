@@ -1,10 +1,9 @@
 /** Ring, bar and line charts. Each is accompanied by its values as text. */
-import { useEffect, useRef } from "preact/hooks";
-import UPlot from "uplot";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { t } from "../i18n";
+import { runs, timeTicks, valueTicks } from "../model/plot";
 import type { Slice } from "../model/statistics";
-import { showCount, showRate } from "../model/units";
-import { dark } from "../state/prefs";
+import { showCount } from "../model/units";
 
 const RADIUS = 42;
 const AROUND = 2 * Math.PI * RADIUS;
@@ -56,125 +55,80 @@ export function Bars({ values, slots, label }: { values: number[]; slots: number
   );
 }
 
-export interface Series {
-  label: string;
-  /** Name of a CSS colour variable. */
-  color: string;
-  values: (number | null)[];
-  thin?: boolean;
-  /** Whether to shade the area below the line. Defaults to true. */
-  fill?: boolean;
-}
-
 interface ChartProps {
   times: number[];
-  series: Series[];
+  /** `color` is a CSS class. */
+  series: { color: string; values: (number | null)[] }[];
   label: string;
-  height?: number;
-  /** Indices of the two series between which the area is shaded, the upper one first. */
+  /** Indices of the two series between which the area is shaded, the upper one first. By default, each is shaded to zero. */
   band?: readonly [number, number];
   /** Formats a value for the y axis. */
-  show?: (value: number) => string;
+  show: (value: number) => string;
   /** Minimum upper bound of the y axis. */
-  least?: number;
+  least: number;
 }
 
 export function Chart(props: ChartProps) {
   const box = useRef<HTMLDivElement>(null);
-  const plot = useRef<UPlot | undefined>(undefined);
-  const latest = useRef(props);
-  latest.current = props;
-  const isDark = dark.value;
-  const names = props.series.map((one) => one.label).join("\n");
-  const height = props.height ?? 190;
-
-  useEffect(() => {
-    const element = box.current;
-    if (!element) return undefined;
-    const watch = new ResizeObserver(() => {
-      plot.current?.setSize({ width: element.clientWidth, height });
-    });
-    plot.current = new UPlot(options(latest.current, element.clientWidth, height), data(latest.current), element);
-    watch.observe(element);
-    return () => {
-      watch.disconnect();
-      plot.current?.destroy();
-      plot.current = undefined;
-    };
-  }, [isDark, names, height]);
-
-  useEffect(() => {
-    plot.current?.setData(data(props));
-  }, [props.times, names]);
-
+  const [width, setWidth] = useState(0);
+  useLayoutEffect(() => {
+    const watch = new ResizeObserver(([entry]) => setWidth(entry?.contentRect.width ?? 0));
+    if (box.current) watch.observe(box.current);
+    return () => watch.disconnect();
+  }, []);
   return (
-    <div class="chart" role="img" aria-label={props.label}>
-      <div class="chart-box" ref={box} />
+    <div class={props.band ? "chart band" : "chart"} role="img" aria-label={props.label} ref={box}>
+      {width > 0 ? <Plot {...props} right={width - 26} /> : null}
     </div>
   );
 }
 
-function data(props: { times: number[]; series: Series[] }): UPlot.AlignedData {
-  return [props.times.map((ms) => ms / 1000), ...props.series.map((one) => one.values)] as UPlot.AlignedData;
-}
-
+/** Edges of the plotting area, in pixels. */
+const [LEFT, TOP, BOTTOM] = [56, 8, 164];
+/** Minimum distance between two labels of the time axis. */
+const TICK_PIXELS = 72;
 /** Minimum range of the time axis, so that the first few readings are drawn at a sensible scale. */
-const WINDOW_MIN_S = 60;
+const WINDOW_MIN_MS = 60_000;
 
-/** The range of the time axis. Replaces uPlot's default, which is a whole day for a single point. */
-function lately(plot: UPlot): [number, number] {
-  const times = plot.data?.[0] ?? [];
-  const end = times[times.length - 1] ?? Date.now() / 1000;
-  return [Math.min(times[0] ?? end, end - WINDOW_MIN_S), end];
-}
-
-function options({ series, band, show = showRate, least = 1 }: ChartProps, width: number, height: number): UPlot.Options {
-  const style = getComputedStyle(document.documentElement);
-  const color = (name: string) => style.getPropertyValue(name).trim();
-  const two = (value: number) => String(value).padStart(2, "0");
-  const axis = {
-    stroke: color("--text-soft"),
-    font: `11px ${style.fontFamily || "sans-serif"}`,
-    grid: { stroke: color("--line"), width: 1 },
-    ticks: { show: false },
-  };
-  return {
-    width,
-    height,
-    padding: [8, 26, 0, 0],
-    legend: { show: false },
-    cursor: { y: false, drag: { x: false, y: false } },
-    scales: {
-      x: { time: true, range: lately },
-      y: { range: (_plot, _low, high) => [0, Math.max(high * 1.15, least)] },
-    },
-    axes: [
-      {
-        ...axis,
-        size: 26,
-        space: 90,
-        values: (_plot, ticks) =>
-          ticks.map((tick) => {
-            const at = new Date(tick * 1000);
-            const seconds = ticks.some((one) => one % 60 !== 0) ? `:${two(at.getSeconds())}` : "";
-            return `${two(at.getHours())}:${two(at.getMinutes())}${seconds}`;
-          }),
-      },
-      { ...axis, size: 56, space: 34, values: (_plot, ticks) => ticks.map(show) },
-    ],
-    bands: band ? [{ series: [band[0] + 1, band[1] + 1], fill: `${color(series[band[1]]?.color ?? "--line")}2b` }] : [],
-    series: [
-      {},
-      ...series.map((one) => ({
-        label: one.label,
-        stroke: color(one.color),
-        width: one.thin ? 1 : 2,
-        ...(one.fill === false ? {} : { fill: `${color(one.color)}1f` }),
-        points: { show: (plot: UPlot) => plot.data[0].length < 2, size: 5 },
-        spanGaps: false,
-      })),
-    ],
-  };
+function Plot({ times, series, band, show, least, right }: ChartProps & { right: number }) {
+  const to = times.at(-1) ?? 0;
+  const from = Math.min(times[0] ?? to, to - WINDOW_MIN_MS);
+  const high = Math.max(least, ...series.flatMap(({ values }) => values.map((value) => (value ?? 0) * 1.15)));
+  const x = (time: number) => Math.round(LEFT + ((time - from) / (to - from)) * (right - LEFT));
+  const y = (value: number) => Math.round(BOTTOM - (value / high) * (BOTTOM - TOP));
+  // A series that does not exist lies on the time axis.
+  const points = (run: number[], of: number) => run.map((index) => `${x(times[index] ?? to)},${y(series[of]?.values[index] ?? 0)}`).join(" ");
+  const area = (upper: number, lower: number) =>
+    runs(series[upper]?.values ?? [])
+      .map((run) => `M${points(run, upper)} ${points([...run].reverse(), lower)}z`)
+      .join("");
+  return (
+    <svg aria-hidden="true">
+      {valueTicks(high, 4).map((value) => (
+        <>
+          <path d={`M${LEFT},${y(value) + 0.5}H${right}`} />
+          <text x={LEFT - 6} y={y(value) + 4} text-anchor="end">
+            {show(value)}
+          </text>
+        </>
+      ))}
+      {timeTicks(from, to, (right - LEFT) / TICK_PIXELS).map(({ at, text }) => (
+        <>
+          <path d={`M${x(at) + 0.5},${TOP}V${BOTTOM}`} />
+          <text x={x(at)} y={BOTTOM + 16} text-anchor="middle">
+            {text}
+          </text>
+        </>
+      ))}
+      {series.map(({ color, values }, index) => (
+        <g class={`curve ${color}`}>
+          {!band || band[1] === index ? <path class="area" d={band ? area(...band) : area(index, -1)} /> : null}
+          {/* `h0` makes a single reading a dot. */}
+          <path d={runs(values).map((run) => `M${points(run, index)}h0`).join("")} />
+        </g>
+      ))}
+    </svg>
+  );
 }
 
 export function Legend({ items }: { items: { color: string; text: string; value: string }[] }) {

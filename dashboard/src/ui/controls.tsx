@@ -13,6 +13,7 @@ interface ButtonProps {
   small?: boolean;
   type?: "button" | "submit";
   busy?: boolean;
+  off?: boolean;
   /** Marks a button that changes data, which is disabled for read-only users. */
   writes?: boolean;
   label?: string;
@@ -22,7 +23,7 @@ interface ButtonProps {
 export function Button(props: ButtonProps) {
   const { children, icon, kind = "plain", small, type = "button", busy, writes, label, onClick } = props;
   const denied = writes === true && !mayWrite.value;
-  const off = denied || busy === true;
+  const off = denied || busy === true || props.off === true;
   return (
     <button
       type={type}

@@ -8,13 +8,15 @@ import type { Children } from "./icons";
 /** Number of rows shown at first, and added by each click on "Show more". */
 const PORTION = 50;
 
+export type Column<T> = readonly [title: string, cell: (row: T) => Children];
+
 interface Props<T> {
   label: string;
   /** Undefined while loading. */
   rows: readonly T[] | undefined;
   source?: { error: unknown; refresh: () => void };
   none?: string;
-  columns: readonly (readonly [title: string, cell: (row: T) => Children])[];
+  columns: readonly Column<T>[];
 }
 
 export function Table<T>({ label, rows, source, none = "", columns }: Props<T>) {

@@ -3,6 +3,7 @@ import { useState } from "preact/hooks";
 import { access, type Owner, type Rule } from "../../api/access";
 import { Refusal } from "../../api/client";
 import { t, word } from "../../i18n";
+import { sayRuleWarning } from "../../i18n/rule-warnings";
 import { usePoll } from "../../state/poll";
 import { Failure, Notice } from "../../ui/blocks";
 import { Button, Tag } from "../../ui/controls";
@@ -60,7 +61,7 @@ export function RuleSetDialog({ owner, superuser, onClose }: { owner: Owner; sup
       <div class="rule-set">
         <p class="soft">{t("rule_set.lead")}</p>
         {superuser ? <Notice tone="warn">{t("cause.superuser")}</Notice> : null}
-        {source.value?.warnings?.map((text) => <Notice tone="warn">{text}</Notice>)}
+        {source.value?.warnings?.map((text) => <Notice tone="warn">{sayRuleWarning(text)}</Notice>)}
         <Failure error={error} />
         <Table
           label={t("menu.rules")}

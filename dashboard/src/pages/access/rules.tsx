@@ -2,6 +2,7 @@
 import { useState } from "preact/hooks";
 import { access, type Decision, type NodeRules, type Owner } from "../../api/access";
 import { t, word } from "../../i18n";
+import { sayRuleWarning } from "../../i18n/rule-warnings";
 import { topicProblem } from "../../model/messages";
 import { param } from "../../router";
 import { usePoll } from "../../state/poll";
@@ -112,7 +113,7 @@ function Editor({ nodes, onSaved }: { nodes: NodeRules[]; onSaved: () => void })
   return (
     <Card title={t("rules.cluster")} class="rules">
       {[...new Set(nodes.flatMap((node) => node.warnings ?? []))].map((text) => (
-        <Notice tone="warn">{text}</Notice>
+        <Notice tone="warn">{sayRuleWarning(text)}</Notice>
       ))}
       <Form
         key={round}

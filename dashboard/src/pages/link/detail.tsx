@@ -3,6 +3,7 @@ import { useMemo, useState } from "preact/hooks";
 import { Refusal } from "../../api/client";
 import { api } from "../../api/endpoints";
 import type { Link, LinkEvent } from "../../api/types";
+import { bufferPath } from "../../api/waiting";
 import { t, word } from "../../i18n";
 import { LinkRates } from "../../model/link-rates";
 import { linkWord, partialOf, toneOf } from "../../model/status";
@@ -13,6 +14,8 @@ import { usePoll } from "../../state/poll";
 import { Card, Empty, Failure, PageHead, When } from "../../ui/blocks";
 import { Button, Skeleton, Switch, Tag } from "../../ui/controls";
 import { DirectionsPicture } from "../../ui/topology";
+import { TopicSample } from "../topics";
+import { Waiting } from "../waiting";
 import { pauseLink, removeLink, switchLink } from "./actions";
 import { Budget } from "./budget";
 import { Course, LastErrors } from "./course";
@@ -93,6 +96,8 @@ export function LinkDetail({ name, tab }: { name: string; tab: LinkTab }) {
           </nav>
           {tab === "overview" ? <LinkOverview link={value} onChanged={link.refresh} /> : null}
           {tab === "history" ? <OverTime link={name} classes={value.classes?.map((one) => one.name) ?? []} /> : null}
+          {tab === "topics" ? <TopicSample link={name} /> : null}
+          {tab === "buffer" ? <Waiting path={bufferPath(name)} /> : null}
           {tab === "routes" ? <RouteBrowser name={name} learnt={value.routes} first={value.protocol === "mqtt" ? "sent" : "learnt"} /> : null}
           {tab === "events" ? <LinkEvents link={value} /> : null}
           {tab === "settings" ? <Settings link={value} onSaved={link.refresh} /> : null}

@@ -4,15 +4,15 @@ import { sites, SITES_MAX, type Issued, type Site } from "../../api/sites";
 import { t } from "../../i18n";
 import { isAlarmed } from "../../model/health";
 import { showBytes, showCount } from "../../model/units";
-import { clientHref } from "../../router";
+import { clientHref, queueHref } from "../../router";
 import { usePoll } from "../../state/poll";
 import { attempt, EditButton } from "../../ui/attempt";
-import { Cut, Empty, Failure, MissingNodes, PageHead, When } from "../../ui/blocks";
+import { Card, Cut, Empty, Failure, MissingNodes, PageHead, When } from "../../ui/blocks";
 import { Button, Choice, Skeleton, Tag } from "../../ui/controls";
 import { confirm } from "../../ui/dialog";
 import { optionsOf } from "../../ui/form";
 import { Search } from "../../ui/search";
-import { listRows, VirtualTable, type Column } from "../../ui/virtual";
+import { Table, type Column } from "../../ui/table";
 import { useParam } from "../list-page";
 import { EditDialog } from "./edit";
 import { InviteDialog, TokenDialog } from "./invitation";
@@ -21,13 +21,17 @@ const TONES = { connected: "good", disconnected: "bad", alarmed: "warn", invited
 
 const stateOf = (site: Site) => (isAlarmed(site) ? "alarmed" : site.status);
 
-/** A site's pending edit and rotation, drops, alarms and used volume. */
-function reported({ health, edit_pending, rotation_pending }: Site): string {
-  const pending = [...(edit_pending ? [t("sites.edit_pending")] : []), ...(rotation_pending ? [t("sites.rotation_pending")] : [])];
-  if (!health) return pending.join(" · ");
-  const { dropped, alarms, volume_used: used, volume_limit: limit } = health;
-  const volume = used === undefined || limit === undefined ? [] : [t("budget.used", { used: showBytes(used), limit: showBytes(limit) })];
-  return [...pending, ...(dropped > 0 ? [t("sites.dropped", { count: dropped })] : []), ...alarms, ...volume].join(" · ");
+/** A site's alarms, drops, pending edit and rotation, and used volume, each on a line of its own. */
+function reported({ health, edit_pending, rotation_pending }: Site) {
+  const { dropped = 0, alarms = [], volume_used: used, volume_limit: limit } = health ?? {};
+  const lines = [
+    ...alarms.map((alarm) => <strong>{alarm}</strong>),
+    dropped > 0 && t("sites.dropped", { count: dropped }),
+    edit_pending && t("sites.edit_pending"),
+    rotation_pending && t("sites.rotation_pending"),
+    used !== undefined && limit !== undefined && t("budget.used", { used: showBytes(used), limit: showBytes(limit) }),
+  ].filter(Boolean);
+  return lines.length > 0 ? lines.map((line) => <p>{line}</p>) : "–";
 }
 
 export function Sites() {
@@ -63,15 +67,9 @@ export function Sites() {
               {t("sites.count", { connected: all.filter((site) => site.status === "connected").length, all: all.length })}
             </span>
           </div>
-          <VirtualTable
-            label={t("menu.sites")}
-            class="sites"
-            rows={listRows(shown)}
-            columns={columns(setEditing, (former) => setInviting({ former }), polled.refresh)}
-            rowKey={(site) => site.name}
-            rowHeight={42}
-            phoneRowHeight={84}
-          />
+          <Card class="sites">
+            <Table label={t("menu.sites")} rows={shown} none={t("sites.no_match")} columns={columns(setEditing, (former) => setInviting({ former }), polled.refresh)} />
+          </Card>
         </>
       ) : null}
       {inviting ? <InviteDialog {...inviting} onIssued={onIssued} onClose={() => setInviting(undefined)} /> : null}
@@ -88,7 +86,7 @@ function columns(edit: (site: Site) => void, replace: (site: Site) => void, refr
   };
   const topics = (site: Site) => [...new Set([...site.from_site, ...site.to_site])].map((filter) => site.prefix + filter).join(" ");
   const actions = (site: Site) => (
-    <>
+    <div class="row-actions">
       <EditButton name={site.name} onClick={() => edit(site)} />
       <Button small kind="quiet" writes label={`${t("sites.replace")} ${site.name}`} onClick={() => replace(site)}>
         {t("sites.replace")}
@@ -96,18 +94,33 @@ function columns(edit: (site: Site) => void, replace: (site: Site) => void, refr
       <Button small kind="quiet" writes label={`${t("sites.revoke")} ${site.name}`} onClick={() => void revoke(site.name)}>
         {t("sites.revoke")}
       </Button>
+    </div>
+  );
+  const name = (site: Site) => (
+    <>
+      {site.expires_at ? site.name : <a href={clientHref(site.clientid)}>{site.name}</a>}
+      <p class="hint">{[site.ip_address, site.health?.version].filter(Boolean).join(" · ")}</p>
+      <p class="hint">
+        <Cut mono text={topics(site)} />
+      </p>
+    </>
+  );
+  const status = (site: Site) => (
+    <>
+      <Tag tone={TONES[stateOf(site)]}>{t(`state.site.${stateOf(site)}`)}</Tag>
+      {site.since ? (
+        <p class="hint">
+          <When at={site.since} />
+        </p>
+      ) : null}
     </>
   );
   return [
-    { name: "name", title: t("sites.name"), cell: (site) => <Cut text={site.name} href={site.expires_at ? "" : clientHref(site.clientid)} /> },
-    { name: "status", title: t("status"), cell: (site) => <Tag tone={TONES[stateOf(site)]}>{t(`state.site.${stateOf(site)}`)}</Tag> },
-    { name: "since", title: t("sites.since"), cell: (site) => <When at={site.since} /> },
-    { name: "queued", title: t("sites.queued"), end: true, cell: (site) => showCount(site.queued) },
-    { name: "backlog", title: t("sites.backlog"), end: true, cell: (site) => (site.backlog ? showCount(site.backlog.messages) : "–") },
-    { name: "reported", title: t("sites.reported"), cell: (site) => <Cut text={reported(site) || undefined} /> },
-    { name: "version", title: t("nodes.version"), cell: (site) => <Cut text={site.health?.version} /> },
-    { name: "peer", title: t("sites.address"), cell: (site) => <Cut mono text={site.ip_address} /> },
-    { name: "topics", title: t("form.topics"), cell: (site) => <Cut mono text={topics(site)} /> },
-    { name: "actions", title: t("links.actions"), cell: actions },
+    [t("sites.name"), name],
+    [t("status"), status],
+    [t("sites.reported"), reported],
+    [t("sites.queued"), (site) => (site.queued > 0 ? <a href={queueHref(site.clientid)}>{showCount(site.queued)}</a> : 0)],
+    [t("sites.backlog"), (site) => (site.backlog ? showCount(site.backlog.messages) : "–")],
+    [t("links.actions"), actions],
   ];
 }

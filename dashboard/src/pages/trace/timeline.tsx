@@ -11,6 +11,7 @@ import { usePoll } from "../../state/poll";
 import { DeleteButton } from "../../ui/attempt";
 import { Card, Empty, Failure, MissingNodes, Notice, PageHead, When } from "../../ui/blocks";
 import { Button, Segmented, Skeleton, Tag } from "../../ui/controls";
+import { DownloadButton } from "../../ui/download";
 import { Payload } from "../../ui/payload";
 
 /** Number of timelines, and of steps in each, shown at first and added by each click on "Show more". */
@@ -49,6 +50,7 @@ export function TraceTimeline({ id }: { id: string }) {
     <>
       <PageHead title={title} back={{ href: at("/trace"), text: t("trace.all") }}>
         {value ? <StateTag trace={value.trace} /> : null}
+        {value ? <DownloadButton path={traces.filePath(id)} /> : null}
         <DeleteButton name={title} question="trace.delete" remove={() => traces.remove(id)} done={() => go(at("/trace"))} />
       </PageHead>
       <Failure error={error} retry={refresh} />
