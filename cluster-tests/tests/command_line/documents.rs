@@ -128,6 +128,11 @@ fn the_commands_of_the_quick_start_work() -> anyhow::Result<()> {
     let printed = run("docs/quick-start.md", "")?;
     assert_eq!(printed.matches("greeting hello").count(), 2, "{printed}");
     assert!(printed.contains("fleet/7/position 52.5 13.4"), "{printed}");
+    for step in ["received from truck-7", "received over link us-east", "acknowledged by dispatch"]
+    {
+        assert!(printed.contains(step), "no {step:?} in {printed}");
+    }
+    assert!(!printed.contains("inbound"), "an invited link needs no inbound rule: {printed}");
     Ok(())
 }
 
@@ -267,7 +272,11 @@ fn link_checker_derives_heading_anchors_as_github_does() {
 #[test]
 fn relative_links_in_the_documents_resolve() -> anyhow::Result<()> {
     let mut broken = Vec::new();
-    for page in [pages_in(&repository())?, pages_below(&repository().join("docs"))?].concat() {
+    let mut pages = pages_below(&repository().join("docs"))?;
+    for folder in ["", "common", "linking", "mqtt", "node", "raft"] {
+        pages.extend(pages_in(&repository().join(folder))?);
+    }
+    for page in pages {
         let text = fs::read_to_string(&page)?;
         for part in prose(&text).flat_map(|line| line.split("](").skip(1)) {
             let link = part.split([')', ' ']).next().unwrap_or_default();
