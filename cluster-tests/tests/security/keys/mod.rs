@@ -138,10 +138,19 @@ fn start(config: &str) -> Result<Cluster> {
 }
 
 /// The keys of the reference, and whether a reload applies each.
-fn reference() -> impl Iterator<Item = (&'static str, bool)> {
+fn reference() -> impl Iterator<Item = (String, bool)> {
     let rows = REFERENCE.split("## Keys of EMQX").next().unwrap().lines();
     let rows = rows.filter(|row| row.ends_with("| reload |") || row.ends_with("| restart |"));
-    rows.filter_map(|row| Some((row.split('`').nth(1)?, row.ends_with("| reload |"))))
+    let rows = rows.filter_map(|row| Some((row.split('`').nth(1)?, row.ends_with("| reload |"))));
+    rows.flat_map(|(keys, reloads)| expand(keys).into_iter().map(move |key| (key, reloads)))
+}
+
+/// Expands `a.{b,c}.d` into `a.b.d` and `a.c.d`.
+fn expand(keys: &str) -> Vec<String> {
+    match Vec::from_iter(keys.split(['{', '}']))[..] {
+        [head, words, tail] => words.split(',').map(|word| format!("{head}{word}{tail}")).collect(),
+        _ => vec![keys.to_owned()],
+    }
 }
 
 /// Runs each case without its key and with it. Those that a reload applies share a node that starts
@@ -201,7 +210,7 @@ fn every_security_key_of_the_reference_has_a_case() -> Result<()> {
         is_named && !is_list && !is_tuning
     };
     let keys = Vec::from_iter(reference().map(|(key, _)| key).filter(|key| is_security(key)));
-    let missing = Vec::from_iter(keys.iter().filter(|key| !covered.contains(**key)));
+    let missing = Vec::from_iter(keys.iter().filter(|key| !covered.contains(*key)));
     ensure!(keys.len() > 100 && missing.is_empty(), "add a case for each of {missing:?}");
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Checks that `docs/configuration.md` lists every key with its type, range and default. `UPDATE=1`
 //! regenerates it.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -18,7 +19,7 @@ Every key of the configuration file, generated from the program's schema (`spanm
 - **Flags** of `spanmq start` override both.
 - `spanmq config check FILE` validates a file without starting a node. `spanmq config show` prints the effective values and their origins.
 
-In a key, `NAME` stands for a name that you choose, and `[]` for each element of a list. The last column says whether a [reload](reloading.md) applies a change, or the node needs a restart.
+In a key, `NAME` stands for a name that you choose, `[]` for each element of a list, and `{a,b}` for either word. The last column says whether a [reload](reloading.md) applies a change, or the node needs a restart.
 
 ## Types
 | type | syntax |
@@ -146,6 +147,45 @@ fn rows(at: &str, schema: &Value, out: &mut String) {
     }
 }
 
+/// Joins the rows that differ only in the kind of listener, as in `listeners.{ssl,wss}.NAME`.
+fn listener_rows(section: &Value, out: &mut String) {
+    const START: &str = "| `listeners.";
+    let mut table = String::new();
+    rows("listeners", section, &mut table);
+    let mut joined: Vec<(Vec<&str>, &str)> = Vec::new();
+    for row in table.lines() {
+        let (kind, rest) = row.strip_prefix(START).unwrap().split_once('.').unwrap();
+        match joined.iter_mut().find(|(_, known)| *known == rest) {
+            Some((kinds, _)) => kinds.push(kind),
+            None => joined.push((vec![kind], rest)),
+        }
+    }
+    // The addresses have a default for each kind, and come first.
+    joined.sort_by_key(|(kinds, _)| kinds.len() > 1);
+    for (kinds, rest) in joined {
+        let (open, close) = if kinds.len() > 1 { ("{", "}") } else { ("", "") };
+        writeln!(out, "{START}{open}{}{close}.{rest}", kinds.join(",")).unwrap();
+    }
+}
+
+/// Replaces a long description that an earlier section has by the key that has it there.
+fn without_repeats(page: &str) -> String {
+    let mut first_keys = BTreeMap::new();
+    let mut out = String::new();
+    for line in page.lines() {
+        let cells = Vec::from_iter(line.strip_prefix("| ").unwrap_or_default().splitn(3, " | "));
+        if let [key, text, rest] = cells[..] {
+            let first = *first_keys.entry(text).or_insert(key);
+            if first.split('.').next() != key.split('.').next() && text.split(' ').count() > 9 {
+                writeln!(out, "| {key} | See {first}. | {rest}").unwrap();
+                continue;
+            }
+        }
+        writeln!(out, "{line}").unwrap();
+    }
+    out
+}
+
 fn reference() -> String {
     let schema = schema();
     let mut out = HEAD.to_owned();
@@ -161,11 +201,15 @@ fn reference() -> String {
             )
             .unwrap();
         }
-        rows(name, section, into);
+        if name == "listeners" {
+            listener_rows(section, into);
+        } else {
+            rows(name, section, into);
+        }
     }
     write!(out, "\n## Others\n| key | meaning | type | default | applied by |\n|---|---|---|---|---|\n{alone}")
         .unwrap();
-    out.push_str(EMQX);
+    let mut out = without_repeats(&out) + EMQX;
     for (keys, answer) in keys_of_emqx() {
         let keys: Vec<_> = keys.iter().map(|key| format!("`{key}`")).collect();
         writeln!(out, "| {} | {answer} |", keys.join(", ")).unwrap();
