@@ -252,7 +252,7 @@ impl Caller {
                 let bytes_max = self.shared.message_bytes_max.load(Ordering::Relaxed);
                 let limits = DecodeLimits::for_message_limit(bytes_max);
                 let decoded = MessageRecord::decode_after(&mut self.last, payload, limits);
-                if spanmq_trace::is_on() {
+                if spanmq_trace::is_on() || spanmq_trace::top::is_on() {
                     traced = decoded.as_ref().ok().map(|it| Box::new(it.message.clone()));
                 }
                 // SpanMQ remotes never resend QoS 0 messages, so those need no deduplication.
@@ -271,9 +271,10 @@ impl Caller {
             }
             Err(Dropped { code, why }) => {
                 delivery.link.drops_inbound(&why);
-                traced
-                    .iter()
-                    .for_each(|it| crate::trace_steps::not_admitted(&delivery.config, it, &why));
+                if let Some(record) = &traced {
+                    crate::trace_steps::not_admitted(&delivery.config, record, &why);
+                    crate::top::not_admitted(&delivery.config, record);
+                }
                 self.log_drop(&delivery.name, &why);
                 match why {
                     DropCause::LinkDisabled => ControlReply::Disconnect(code),

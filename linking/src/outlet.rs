@@ -62,6 +62,9 @@ impl Outlet {
         }
         if !fetched.items.is_empty() {
             retime::outgoing(&self.context, &mut fetched.items);
+            if spanmq_trace::top::is_on() {
+                crate::top::sending(link, &fetched.items);
+            }
         }
         fetched
     }

@@ -153,6 +153,9 @@ impl Reader {
         };
         if let Err(why) = entered {
             context.state.drops_inbound(&why);
+            if spanmq_trace::top::is_on() {
+                crate::top::not_admitted(&context.link, &record);
+            }
             if spanmq_trace::is_on() {
                 crate::trace_steps::not_admitted(&context.link, &record, &why);
             }

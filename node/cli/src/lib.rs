@@ -42,6 +42,7 @@ use commands::routes::{RoutesArgs, run_routes};
 pub use commands::start::{StartArgs, report};
 use commands::subs::{SubsArgs, run_subs};
 use commands::subscribe::{SubArgs, run_sub};
+use commands::topics::{TopicsArgs, run_topics};
 use commands::trace::{TraceArgs, run_trace};
 use commands::users::{UsersArgs, run_users};
 use commands::version::{VersionArgs, run_version};
@@ -66,6 +67,7 @@ pub(crate) enum Command {
     Cluster(Box<ClusterArgs>),
     Link(Box<LinkArgs>),
     Trace(Box<TraceArgs>),
+    Topics(Box<TopicsArgs>),
     Clients(Box<ClientsArgs>),
     Bans(Box<BansArgs>),
     Listeners(Box<ListenersArgs>),
@@ -120,6 +122,7 @@ pub fn run(program: &Program) -> Exit {
         Command::Config(args) => Ok(run_config(&args, program.check)),
         Command::Link(args) => run_link(&args),
         Command::Trace(args) => run_trace(&args),
+        Command::Topics(args) => run_topics(&args),
         Command::Clients(args) => run_clients(&args),
         Command::Bans(args) => run_bans(&args),
         Command::Listeners(args) => run_listeners(&args),

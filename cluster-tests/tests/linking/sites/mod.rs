@@ -8,6 +8,7 @@ mod initial;
 mod lifecycle;
 mod refusals;
 mod rotation;
+mod top;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -15,7 +15,7 @@ use crate::worker::peer_batch::PeerBatch;
 use crate::worker::router::{Admission, Waited, retained_sync};
 use crate::worker::source::Source;
 use crate::worker::ticket::{HOME_LEFT, Matched, NO_TICKET, Owner};
-use crate::worker::{Worker, trace};
+use crate::worker::{Worker, top, trace};
 
 impl Worker {
     /// Publishes one message. `owner` receives the outcome once all destinations have answered.
@@ -35,6 +35,9 @@ impl Worker {
         if spanmq_trace::is_on() {
             self.traced.received(message, ticket);
         }
+        if spanmq_trace::top::is_on() {
+            top::published(message, source);
+        }
         match self.router.admit(&mut self.cx, &mut self.homes, (message, epoch), source, ticket) {
             Admission::Route => self.route_and_release(message, source, ticket),
             Admission::Wait => {}
@@ -53,6 +56,9 @@ impl Worker {
     ) {
         if let Some(message) = retained_sync::wanted(&*self.cx.shared.ports.link_in, message) {
             return self.publish(&message, epoch, source, owner);
+        }
+        if spanmq_trace::top::is_on() {
+            top::published(message, source);
         }
         self.cx.shared.metrics.publishes_unmatched.inc();
         if let Some(owner) = owner {

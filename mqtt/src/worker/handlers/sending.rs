@@ -93,6 +93,9 @@ fn write_outgoing(cx: &mut SlotCx<'_>, outgoing: &[Outgoing], bytes: usize) {
     if outgoing.is_empty() {
         return;
     }
+    if spanmq_trace::top::is_on() {
+        crate::worker::top::outgoing(&cx.slot.client.client_id, outgoing);
+    }
     let Scratch { properties, packets: out, .. } = &mut cx.worker.scratch;
     let Some(conn) = cx.slot.conn.as_mut() else {
         return;
