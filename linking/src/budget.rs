@@ -150,7 +150,11 @@ impl Linking {
     }
 
     /// Counts a message for `link` that was dropped because [`Self::reserve`] had no memory.
-    pub fn count_overflow(&self, link: &str) {
+    pub fn count_overflow(&self, link: &str, id: &[u8; 16]) {
+        if spanmq_trace::is_on() {
+            let step = spanmq_trace::Step::new(spanmq_trace::Kind::Dropped).link(link);
+            spanmq_trace::tracer().followed(id, step.cause(spanmq_trace::Cause::LowMemory));
+        }
         self.registry.get(link).inspect(|link| _ = link.shed.fetch_add(1, Relaxed));
     }
 

@@ -397,6 +397,9 @@ impl Connected for ForwardActor {
             return self.pump(Instant::now(), ctx);
         }
         self.status.answered(acks.iter().map(|(_, code)| *code));
+        if spanmq_trace::is_on() {
+            self.outlet.buffer.lock().trace_acks(&acks);
+        }
         self.step(Event::Acks(acks), ctx);
     }
 }

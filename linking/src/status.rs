@@ -340,6 +340,11 @@ impl Status {
         inner.replication.values().any(|(timed, _)| timed.state == Phase::Online)
     }
 
+    /// The reason of the first sending connection that has one.
+    pub(crate) fn why_down(&self) -> Option<Reason> {
+        self.inner.lock().connections.values().find_map(|it| it.0.reason.clone())
+    }
+
     /// Whether any sending connection is up.
     pub(crate) fn can_send(&self) -> bool {
         let inner = self.inner.lock();

@@ -20,7 +20,7 @@ use spanmq_queue::IdFlag;
 use spanmq_queue::{NO_SPACE, Outcome, REJECTED, lane_of};
 use spanmq_segment::{Room, Writer};
 use spanmq_supervisor::Critical;
-use spanmq_trace::{Kind, Step, tracer};
+use spanmq_trace::{Cause, Kind, Step, tracer};
 
 use crate::buffer::{Append, Appends, CopiedBatch, Head};
 use crate::ports::OnOutcomes;
@@ -170,6 +170,11 @@ impl Store {
         let mut waiting = self.0.waiting.lock();
         if waiting.jobs.len() >= BATCHES_WAITING_MAX {
             drop(waiting);
+            if spanmq_trace::is_on() {
+                let mut refused = Vec::new();
+                batch(&mut refused);
+                links_of(&refused).iter().for_each(|it| trace_refusal(it, &refused, Cause::Busy));
+            }
             return done(vec![Outcome::Refused(REJECTED); messages]);
         }
         waiting.jobs.push(Job { batch, done });
@@ -297,6 +302,12 @@ fn refuse(link: &Arc<str>, batch: &[Outbound], kept: &mut [Outcome]) {
     }
 }
 
+#[cold]
+fn trace_refusal(link: &Arc<str>, batch: &[Outbound], cause: Cause) {
+    let refused = batch.iter().filter(|it| it.links.contains(link));
+    refused.for_each(|it| trace_steps::not_appended(link, &it.record, cause));
+}
+
 /// Counts the messages for a link without a buffer that no publisher sends again.
 fn count_lost(state: &LinkState, link: &Arc<str>, batch: &[Outbound]) {
     let records = batch.iter().filter(|it| it.links.contains(link)).map(|it| &it.record);
@@ -320,7 +331,12 @@ fn append(
     copies: Option<&mut Vec<CopiedBatch>>,
 ) {
     let Some(buffer) = state.buffer.read().clone() else {
-        if state.entry.read().running() {
+        let is_enabled = state.entry.read().running();
+        if spanmq_trace::is_on() {
+            let cause = if is_enabled { Cause::BufferRefused } else { Cause::LinkDisabled };
+            trace_refusal(link, batch, cause);
+        }
+        if is_enabled {
             // Refuse the messages, because the link is enabled but its buffer is not open to store
             // them.
             refuse(link, batch, kept);
@@ -330,7 +346,7 @@ fn append(
     };
     let (indexes, appends) = encode(state, link, registry, batch);
     let traced = spanmq_trace::is_on()
-        .then(|| (state.entry.read().config.clone(), trace_steps::why_waiting(state)));
+        .then(|| (state.entry.read().config.clone(), trace_steps::Waiting::of(state)));
     let share = registry.share_of(state, registry.disk_room());
     let mut buffer = buffer.lock();
     buffer.set_share(share);
@@ -339,7 +355,7 @@ fn append(
     if let Some((config, waits)) = traced {
         let all = indexes.iter().zip(&outcomes);
         all.for_each(|(at, outcome)| {
-            trace_steps::appended(&config, &batch[*at].record, *outcome, waits)
+            trace_steps::appended(&config, &batch[*at].record, *outcome, &waits)
         });
     }
     drop(buffer);
@@ -395,7 +411,7 @@ fn encode(
         for &(_, lane, index, outbound, class) in of_connection {
             let Some(record) = leaving(state, &config, demand.as_deref(), outbound, own) else {
                 if spanmq_trace::is_on() {
-                    let step = Step::new(Kind::Dropped).link(&**link).cause("not_wanted");
+                    let step = Step::new(Kind::Dropped).link(&**link).cause(Cause::NotWanted);
                     tracer().followed(&outbound.record.id, step);
                 }
                 continue;

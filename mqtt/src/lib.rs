@@ -48,8 +48,10 @@ pub use routing::interest::{InterestChange, InterestEvent, InterestStream};
 pub use session_store::{
     BufferId, DiskThread, HomeJournal, LinkBatch, Mirrors, OldQueues, StoreError,
 };
+pub use spanmq_trace::Cause as TraceCause;
 pub use worker::event_order::EVENT_WAIT_MAX;
 pub use worker::events::DISCONNECTED as DISCONNECTED_EVENT;
 pub use worker::full_queues::FullQueues;
 pub use worker::partition::Countdown;
 pub use worker::sys_topics::SysValues;
+pub use worker::trace::trace_encoded_drop;

@@ -17,6 +17,8 @@ mod restart;
 mod sites;
 mod status;
 mod switch;
+mod top;
 mod trace;
+mod trace_endings;
 mod user_guide;
 mod values;

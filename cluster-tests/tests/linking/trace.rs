@@ -213,7 +213,9 @@ fn trace_over_an_mqtt_link_ends_with_the_brokers_acknowledgement() -> Result<()>
     Client::simple(a.nodes[0].mqtt_port(), "device")?.publish("t/1", b"x", 1)?;
     trace.step("a", "device connected")?;
     trace.step("a", "buffered for link cloud")?;
-    assert_eq!(trace.step("a", "acknowledged by the remote cloud")?["ends_trace"], true);
+    let last =
+        trace.step("a", "acknowledged by the remote cloud: no subscriber there has got it")?;
+    assert_eq!(last["ends_trace"], true);
     Ok(())
 }
 

@@ -8,6 +8,8 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 
+use crate::Cause;
+
 /// Longer topics, client IDs and details are truncated.
 const TEXT_BYTES_MAX: usize = 512;
 const PAYLOAD_BYTES_MAX: usize = 1_024;
@@ -20,7 +22,12 @@ const PAYLOAD_BYTES_MAX: usize = 1_024;
 pub enum Kind {
     Connected,
     ConnectRefused,
+    /// A connection has ended before it was accepted or refused.
+    ConnectFailed,
     Disconnected,
+    SessionEnded,
+    WillDelayed,
+    WillDropped,
     Subscribed,
     SubscribeRefused,
     Unsubscribed,
@@ -30,7 +37,12 @@ pub enum Kind {
     Denied,
     /// The publisher was told that the message is not accepted.
     Refused,
+    /// The message has replaced or deleted the retained value of its topic.
+    Retained,
+    NotRetained,
     NoSubscriber,
+    /// A subscriber or link is left out. Unlike a drop, this is intended, or the sender may try again.
+    NotSent,
     /// The message was passed to another node or home.
     Forwarded,
     Queued,
@@ -79,8 +91,7 @@ pub struct Step<'a> {
     pub kind: Kind,
     pub client: Option<Who<'a>>,
     pub link: Option<&'a str>,
-    /// A code for programs, such as `queue_full`.
-    pub cause: Option<&'a str>,
+    pub cause: Option<Cause>,
     /// A text for people. It is built only if a trace keeps the step.
     pub detail: Option<&'a dyn Fn() -> String>,
 }
@@ -102,7 +113,7 @@ impl<'a> Step<'a> {
     }
 
     #[must_use]
-    pub fn cause(self, cause: impl Into<Option<&'a str>>) -> Self {
+    pub fn cause(self, cause: impl Into<Option<Cause>>) -> Self {
         Self { cause: cause.into(), ..self }
     }
 
@@ -129,6 +140,7 @@ pub struct Event {
     pub client: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,
+    /// The code of a [`Cause`], perhaps that of another version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -153,7 +165,7 @@ impl Event {
             topic: topic.map(bounded),
             client: step.client.map(|it| bounded(it.id)),
             link: step.link.map(bounded),
-            cause: step.cause.map(bounded),
+            cause: step.cause.map(|it| it.code().to_owned()),
             detail: step.detail.map(|it| bounded(&it())).filter(|it| !it.is_empty()),
             ..Self::default()
         }

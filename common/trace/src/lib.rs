@@ -4,15 +4,18 @@
 //! `linking` starts and ends the traces, and exchanges their events with remotes.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+mod cause;
 mod event;
 mod spec;
 #[cfg(test)]
 mod tests;
+pub mod top;
 mod trace;
 mod tracer;
 
+pub use cause::Cause;
 pub use event::{Event, Kind, Message, Step, Who, hex};
-pub use spec::{Selector, Spec};
+pub use spec::{SUBSCRIPTIONS_MAX, Selector, Spec};
 pub use trace::{Page, RemoteState, Trace};
 pub use tracer::{MARK_PROPERTY, Tracer};
 

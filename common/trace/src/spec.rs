@@ -7,6 +7,9 @@ use spanmq_topic::{Subscription, intersect, matches};
 
 use crate::{Message, Who};
 
+/// For how many subscriptions of its client a trace selects the messages.
+pub const SUBSCRIPTIONS_MAX: usize = 64;
+
 /// Selects clients and messages. All conditions that are set must hold.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -42,6 +45,9 @@ pub struct Spec {
     pub origin: Option<String>,
     /// If set, it records only messages that match these filters. This limits a site at its hub.
     pub scope: Option<Vec<String>>,
+    /// The subscriptions that the selected client had at the start.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub subscriptions: Vec<String>,
 }
 
 impl Spec {
@@ -60,7 +66,17 @@ impl Spec {
     pub(crate) fn selects(&self, message: &Message<'_>, client: Option<Who<'_>>) -> bool {
         let selector = &self.selector;
         [Some(message.publisher), client].into_iter().flatten().any(|it| selector.has_client(it))
-            && selector.topic.as_ref().is_none_or(|filter| matches(message.topic, filter))
+            && self.selects_topic(message.topic)
+    }
+
+    pub(crate) fn selects_topic(&self, topic: &str) -> bool {
+        self.selector.topic.as_ref().is_none_or(|filter| matches(topic, filter))
+    }
+
+    /// Whether the trace wants a connection from `ip` whose client ID is unknown.
+    pub(crate) fn selects_address(&self, ip: IpAddr) -> bool {
+        self.scope.is_none()
+            && self.selector.ip.is_some_and(|it| it.to_canonical() == ip.to_canonical())
     }
 
     /// Whether the trace wants a step of a connection, or of its subscription to `filter`.

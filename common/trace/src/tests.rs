@@ -140,3 +140,67 @@ fn events_of_a_remote_are_bounded_and_missing_ones_are_counted() {
     assert_eq!((events.len(), dropped), (2, 13));
     assert!(events.iter().all(|it| it.bytes() < 1_000 && it.payload.is_none()));
 }
+
+#[test]
+fn every_cause_has_a_code_and_words_of_its_own() {
+    for cause in Cause::ALL {
+        let (code, words) = (cause.code(), cause.words());
+        assert_eq!(Cause::of_code(code), Some(*cause), "{code} is used twice");
+        assert!(words.contains(' ') && !words.ends_with('.'), "{code}: {words:?}");
+        assert_eq!(Cause::ALL.iter().filter(|it| it.words() == words).count(), 1, "{words}");
+    }
+}
+
+#[test]
+fn trace_of_a_subscriber_shows_messages_for_it_that_end_elsewhere() {
+    let other = Who { id: "other", ip: None };
+    let tracer = running(Spec { subscriptions: vec!["a/#".into()], ..spec(Some("app"), None) });
+    tracer.client(APP, Some("$share/g/b"), Step::new(Kind::Subscribed));
+    tracer.client(other, Some("c"), Step::new(Kind::Subscribed));
+    assert!(tracer.message(&message(1, "a/1"), Step::new(Kind::Denied).client(DEVICE)));
+    assert!(!tracer.message(&message(2, "a/1"), Step::new(Kind::Queued).client(other)));
+    assert!(tracer.message(&message(3, "b"), Step::new(Kind::Delivered).client(other)));
+    assert!(!tracer.message(&message(4, "c"), Step::new(Kind::Received).client(DEVICE)));
+    // Remotes are not told the topics of other publishers.
+    assert!(tracer.message(&message(5, "a/2"), Step::new(Kind::Received).client(DEVICE)));
+    assert_eq!(tracer.get("t").unwrap().topics(0), [""; 0]);
+}
+
+#[test]
+fn losses_from_before_the_trace_are_counted_for_their_client_only() {
+    let (tracer, step) = (running(spec(Some("app"), None)), Step::new(Kind::Dropped));
+    tracer.message(&message(1, "a"), Step::new(Kind::Queued).client(APP));
+    tracer.lost(APP, (3, &[message(1, "a").id, message(2, "a").id]), step);
+    tracer.lost(DEVICE, (3, &[]), step);
+    let shown = Vec::from_iter(page(&tracer).events.into_iter().map(|it| (it.topic, it.detail)));
+    let counted = "2 messages that this trace has not followed".to_owned();
+    assert_eq!(shown[1..], [(Some("a".to_owned()), None), (None, Some(counted))]);
+}
+
+#[test]
+fn connection_without_a_client_id_is_selected_by_its_address_only() {
+    let ip = "10.0.0.7".parse().unwrap();
+    let by_address =
+        || Spec { selector: Selector { ip: Some(ip), ..Selector::default() }, ..spec(None, None) };
+    let of_site = Spec { scope: Some(vec!["#".into()]), ..by_address() };
+    for (spec, count) in [(by_address(), 1), (of_site, 0), (spec(Some(""), Some("#")), 0)] {
+        let tracer = running(spec);
+        tracer.address(ip, Step::new(Kind::ConnectFailed));
+        tracer.address("10.0.0.8".parse().unwrap(), Step::new(Kind::ConnectFailed));
+        assert_eq!(kinds(&tracer).len(), count);
+    }
+}
+
+#[test]
+fn message_that_waits_for_a_link_is_explained_once() {
+    let tracer = running(spec(None, Some("#")));
+    for (number, topic, last) in [(1, "sent", Kind::Sent), (2, "kept", Kind::Retrying)] {
+        tracer.message(&message(number, topic), Step::new(Kind::Buffered).link("b"));
+        tracer.message(&message(number, topic), Step::new(last).link("b"));
+    }
+    tracer.message(&message(3, "other"), Step::new(Kind::Buffered).link("c"));
+    (0..2).for_each(|_| tracer.get("t").unwrap().explain_waiting("b", Cause::RemoteDisabled));
+    let added = page(&tracer).events.split_off(5);
+    let added = Vec::from_iter(added.iter().map(|it| (it.topic.as_deref(), it.cause.as_deref())));
+    assert_eq!(added, [(Some("kept"), Some("remote_disabled"))]);
+}

@@ -3,16 +3,17 @@
 //! A trace follows the first messages that it selects to their end, and only counts the steps of later
 //! ones. Complete histories of a few messages say more than parts of many.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
+use spanmq_topic::{Subscription, matches};
 
 use crate::event::{bounded, excerpt};
-use crate::{Event, Kind, Message, Spec, Step, hex};
+use crate::{Cause, Event, Kind, Message, SUBSCRIPTIONS_MAX, Spec, Step, Who, hex};
 
 pub(crate) const MESSAGES_MAX: usize = 1_000;
 pub(crate) const EVENTS_MAX: usize = 10_000;
@@ -51,6 +52,8 @@ pub struct Trace {
     pub id: String,
     pub spec: Spec,
     pub(crate) ends_at: RwLock<Instant>,
+    /// The subscriptions that a selected client has had during the trace, as far as this node knows.
+    subscriptions: RwLock<Vec<Subscription>>,
     dropped: AtomicU64,
     log: RwLock<Log>,
 }
@@ -61,6 +64,8 @@ struct Log {
     bytes: usize,
     /// The messages that are followed, each with the ID to show and its topic.
     followed: HashMap<[u8; 16], (String, String)>,
+    /// The messages that were not sent to a subscriber or link, although it might want them.
+    withheld: HashSet<String>,
     /// The first topics that clients have published to.
     topics: Vec<String>,
     /// The links that have buffered a message, each with the cause for which it last did not send.
@@ -84,7 +89,33 @@ fn is_own(event: &Event) -> bool {
 
 impl Trace {
     pub(crate) fn new(id: String, spec: Spec, ends_at: Instant) -> Self {
-        Self { id, spec, ends_at: ends_at.into(), dropped: 0.into(), log: RwLock::default() }
+        let (subscriptions, dropped, log) = Default::default();
+        let trace = Self { id, spec, ends_at: ends_at.into(), subscriptions, dropped, log };
+        trace.spec.subscriptions.iter().for_each(|it| trace.add_subscription(it));
+        trace
+    }
+
+    /// Selects the messages for a subscription of the traced client, also those that never reach it.
+    pub fn add_subscription(&self, filter: &str) {
+        let Ok(subscription) = Subscription::parse(filter) else { return };
+        let all = &mut *self.subscriptions.write();
+        if self.spec.scope.is_none()
+            && all.len() < SUBSCRIPTIONS_MAX
+            && !all.contains(&subscription)
+        {
+            all.push(subscription);
+        }
+    }
+
+    /// Whether a traced client may wait for `message`. Steps at another subscriber count only for a
+    /// shared subscription, where they show which member has got it instead.
+    pub(crate) fn is_awaited(&self, message: &Message<'_>, client: Option<Who<'_>>) -> bool {
+        let is_elsewhere = client.is_some_and(|it| it.id != message.publisher.id);
+        let awaits = |it: &Subscription| {
+            (!is_elsewhere || matches!(it, Subscription::Shared(_)))
+                && matches(message.topic, it.filter())
+        };
+        self.subscriptions.read().iter().any(awaits) && self.spec.selects_topic(message.topic)
     }
 
     pub fn is_running(&self) -> bool {
@@ -101,10 +132,16 @@ impl Trace {
         if self.log.read().is_full() {
             return self.count_dropped(1);
         }
-        let (event, log) = (event(), &mut *self.log.write());
+        let (mut event, log) = (event(), &mut *self.log.write());
         match (event.kind, &event.link, &event.topic) {
             (Kind::Received, None, Some(topic))
                 if is_own(&event)
+                    && self
+                        .spec
+                        .selector
+                        .client
+                        .iter()
+                        .all(|id| event.client.as_ref() == Some(id))
                     && log.topics.len() < TOPICS_MAX
                     && !log.topics.contains(topic) =>
             {
@@ -112,6 +149,15 @@ impl Trace {
             }
             (Kind::Buffered | Kind::LinkChanged, Some(link), _) if event.remote.is_none() => {
                 log.links.insert(link.clone(), event.cause.clone());
+            }
+            (Kind::NotSent, ..) if event.remote.is_none() => {
+                log.withheld.extend(event.message.clone())
+            }
+            (Kind::NoSubscriber, ..)
+                if event.remote.is_none()
+                    && event.message.as_ref().is_some_and(|id| log.withheld.contains(id)) =>
+            {
+                event.cause = Some(Cause::ExceptAbove.code().to_owned());
             }
             _ => {}
         }
@@ -160,6 +206,29 @@ impl Trace {
             ..Event::of(step, Some(message.topic))
         });
         true
+    }
+
+    /// Repeats the `buffered` step with `cause` for each message in a link's buffer that does not say
+    /// why it waits. A link may learn that only from the message's own attempt.
+    pub fn explain_waiting(&self, link: &str, cause: Cause) {
+        let mut waiting = BTreeMap::new();
+        let log = self.log.read();
+        let at_link = |it: &&Arc<Event>| it.remote.is_none() && it.link.as_deref() == Some(link);
+        for event in log.events.iter().filter(|_| !log.is_full()).filter(at_link) {
+            match (event.kind, &event.cause) {
+                (Kind::Buffered, None) | (Kind::Retrying, _) => {
+                    waiting.insert(&event.message, event.clone())
+                }
+                _ => waiting.remove(&event.message),
+            };
+        }
+        let waiting = Vec::from_iter(waiting.into_values());
+        drop(log);
+        let step = Step::new(Kind::Buffered).link(link).cause(cause);
+        for last in waiting {
+            let message = last.message.clone();
+            self.push(|| Event { message, ..Event::of(&step, last.topic.as_deref()) });
+        }
     }
 
     pub fn event_count(&self) -> usize {

@@ -1,12 +1,13 @@
 //! The traces of one node, and the choice of those that record a step.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
 
-use crate::{Message, Spec, Step, Trace, Who, hex};
+use crate::{Kind, Message, Spec, Step, Trace, Who, hex};
 
 /// The user property of a traced message between a site and its hub: `MESSAGE/TRACE/TRACE…`. Their
 /// link is plain MQTT, which carries neither the message's ID nor its publisher.
@@ -67,7 +68,9 @@ impl Tracer {
         self.each(|trace| {
             let shown = marked_for(message, trace);
             trace.spec.may_show(message.topic)
-                && (shown.is_some() || trace.spec.selects(message, step.client))
+                && (shown.is_some()
+                    || trace.spec.selects(message, step.client)
+                    || trace.is_awaited(message, step.client))
                 && trace.record_message(message, shown, &step)
         })
     }
@@ -86,7 +89,33 @@ impl Tracer {
     pub fn client(&self, who: Who<'_>, filter: Option<&str>, step: Step<'_>) {
         self.each(|trace| {
             let is_selected = trace.spec.selects_client(who, filter);
+            let names_client = trace.spec.selects_client(who, None);
+            if let Some(filter) = filter.filter(|_| names_client && step.kind == Kind::Subscribed) {
+                trace.add_subscription(filter);
+            }
             is_selected.then(|| trace.record(filter, &step.client(who))).is_some()
+        });
+    }
+
+    /// Reports a step of a connection whose client ID is unknown.
+    pub fn address(&self, ip: IpAddr, step: Step<'_>) {
+        self.each(|trace| {
+            trace.spec.selects_address(ip).then(|| trace.record(None, &step)).is_some()
+        });
+    }
+
+    /// Reports that `count` messages have left a client's queue, `ids` among them. A trace of that
+    /// client gets the number of those that it does not follow.
+    pub fn lost(&self, who: Who<'_>, (count, ids): (usize, &[[u8; 16]]), step: Step<'_>) {
+        let step = step.client(who);
+        self.each(|trace| {
+            let followed = ids.iter().filter(|id| trace.record_followed(id, &step)).count();
+            let detail = || match count - followed {
+                1 => "1 message that this trace has not followed".to_owned(),
+                others => format!("{others} messages that this trace has not followed"),
+            };
+            let is_due = count > followed && trace.spec.selects_client(who, None);
+            is_due.then(|| trace.record(None, &step.detail(&detail))).is_some()
         });
     }
 

@@ -7,6 +7,7 @@ use spanmq_link_protocol::message::Qos;
 use spanmq_queue::{
     ClassAdmission, ClassUsage, Outcome, Queued as _, REJECTED, Tier, Usage, admit_to_class,
 };
+use spanmq_trace::Cause;
 
 use super::class::Class;
 use super::log::Inserted;
@@ -223,7 +224,9 @@ impl LinkBuffer {
             self.dropped_in_flight.extend(in_flight.map(|sequence| (sequence, Dropped::Evicted)));
             class.counted.dropped_queue_full += 1;
             if spanmq_trace::is_on() {
-                traced::of_entry(log, &entry, &self.link, traced::dropped("buffer_full"));
+                let detail = || in_flight.map_or("", |_| "it was sent, and may arrive").to_owned();
+                let step = traced::dropped(Cause::BufferFull).detail(&detail);
+                traced::of_entry(log, &entry, &self.link, step);
             }
             log.mark();
             return true;
@@ -243,7 +246,7 @@ impl LinkBuffer {
         for entry in entries {
             let size = entry.size;
             if spanmq_trace::is_on() {
-                let step = traced::dropped("replaced");
+                let step = traced::dropped(Cause::Replaced);
                 log.replaced_by(entry.head)
                     .for_each(|old| traced::of_entry(log, old, &self.link, step));
             }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use spanmq_link_protocol::config::{DEFAULT_CLASS, DurationOrInfinity, TrafficClass};
 use spanmq_link_protocol::forward::ClassTag;
 use spanmq_queue::{Tier, Usage};
+use spanmq_trace::Cause;
 
 use super::log::Log;
 use super::log_name::LogName;
@@ -125,7 +126,7 @@ impl Class {
                 let first =
                     log.queue.first_sequence().filter(|it| is_expired && !log.is_in_flight(*it));
                 let Some(sequence) = first else { break };
-                traced::step(log, sequence, link, traced::dropped("expired"));
+                traced::step(log, sequence, link, traced::dropped(Cause::Expired));
                 log.remove(sequence);
                 self.counted.dropped_expired += 1;
             }

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use spanmq_link_protocol::forward::ForwardCounters;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::send::{Answer, Changes, Fate};
+use spanmq_reason_code::ReasonCode;
+use spanmq_trace::Cause;
 
 use super::class::Class;
 use super::fetch::{entry, targets};
@@ -59,6 +61,30 @@ impl LinkBuffer {
         settled
     }
 
+    /// Notes for the traces which of the remote's acknowledgements report no subscriber.
+    #[cold]
+    pub(crate) fn trace_acks(&mut self, acks: &[(u64, ReasonCode)]) {
+        for (seq, code) in acks {
+            match *code {
+                ReasonCode::NO_MATCHING_SUBSCRIBERS => {
+                    self.note_cause(*seq, Cause::RemoteUnmatched)
+                }
+                _ => _ = self.noted_causes.remove(seq),
+            }
+        }
+    }
+
+    /// Keeps a cause for the last step of a traced message.
+    #[cold]
+    pub(crate) fn note_cause(&mut self, seq: u64, cause: Cause) {
+        if self.noted_causes.len() == self.noted_causes.capacity() {
+            self.noted_causes.retain(|seq, _| entry(&self.classes, *seq).is_some());
+        }
+        if entry(&self.classes, seq).is_some_and(|(_, it)| it.head.is_traced) {
+            self.noted_causes.insert(seq, cause);
+        }
+    }
+
     /// Whether a message is queued and not in flight.
     fn is_waiting(&self, seq: u64) -> bool {
         entry(&self.classes, seq).is_some_and(|(log, _)| !log.is_in_flight(seq))
@@ -95,7 +121,13 @@ impl LinkBuffer {
         let message = is_given_up.then(|| self.message(seq)).flatten();
         let Some((class, log)) = find(&mut self.classes, seq) else { return };
         if spanmq_trace::is_on() {
-            traced::finished(&class.logs[log], seq, &self.link, &fate);
+            traced::finished(
+                &class.logs[log],
+                seq,
+                &self.link,
+                &fate,
+                self.noted_causes.remove(&seq),
+            );
         }
         if let Some(dropped) = dropped {
             let counter = match dropped {
@@ -140,7 +172,7 @@ impl LinkBuffer {
     /// Removes a message that is not in flight, and counts it as dropped.
     pub(super) fn discard(&mut self, seq: u64) {
         if let Some((class, log)) = find(&mut self.classes, seq) {
-            traced::step(&class.logs[log], seq, &self.link, traced::dropped("discarded"));
+            traced::step(&class.logs[log], seq, &self.link, traced::dropped(Cause::Discarded));
             class.counted.dropped_other += u64::from(class.logs[log].remove(seq).is_some());
         }
     }

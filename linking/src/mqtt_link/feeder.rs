@@ -159,6 +159,9 @@ impl Feeder {
             let Some((seq, is_qos0)) = self.offered.remove(&number) else { continue };
             if let SendResult::Code(code) = result {
                 codes.extend((!is_qos0 && !code.is_failure()).then_some(code));
+                if spanmq_trace::is_on() {
+                    self.outlet.buffer.lock().trace_acks(&[(seq, code)]);
+                }
             }
             answers.push((seq, result.answer(is_qos0)));
         }

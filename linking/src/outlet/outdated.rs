@@ -11,6 +11,7 @@ use spanmq_link_protocol::forward::Item;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_queue::IdFlag;
 use spanmq_state::{AHEAD_MAX_MS, Stamp, State, Writer};
+use spanmq_trace::{Cause, Kind, Step, tracer};
 
 use crate::buffer::{LinkBuffer, SentValue, decode, encode_like};
 use crate::context::LinkContext;
@@ -72,7 +73,10 @@ pub(super) fn prepare(
     let will = stamp.by(Writer { is_will, ..Writer::default() });
     if record.retain && is_will && overtaker.is_some_and(|it| !will.is_will_beside(&it)) {
         item.expires_at = Some(now);
+        buffer.lock().note_cause(item.seq, Cause::Superseded);
     } else if is_outdated && record.retain {
+        let step = Step::new(Kind::NotRetained).link(&*link.name).cause(Cause::Superseded);
+        tracer().followed(&record.id, step);
         item.payload = encode_like(&item.payload, &MessageRecord { retain: false, ..record }, link);
     }
     Some(SentValue { topic, stamp, is_outdated, rival })

@@ -3,7 +3,7 @@
 use spanmq_link_protocol::control::TraceNews;
 use spanmq_state::State;
 use spanmq_topic::{check_filter, check_name, matches};
-use spanmq_trace::{Kind, RemoteState, Selector, Spec, Step, Trace, tracer};
+use spanmq_trace::{Cause, Kind, RemoteState, Selector, Spec, Step, Trace, tracer};
 
 use super::remote::Remote;
 use super::stored::{self, TRACE_SECONDS_MAX, TRACES_MAX};
@@ -113,9 +113,9 @@ async fn explain(common: &Common, remote: &Remote, trace: &Trace, topics: Vec<St
         spanmq_host::spawn_blocking(scan).await.unwrap_or_default()
     {
         let cause = match (has_subscriber, may_cross) {
-            (true, false) => "link_filter",
-            (false, false) => "no_subscriber",
-            (false, true) if remote.sends_on_demand() => "no_subscriber",
+            (true, false) => Cause::LinkFilter,
+            (false, false) => Cause::NoSubscriber,
+            (false, true) if remote.sends_on_demand() => Cause::NoSubscriber,
             (_, true) => continue,
         };
         trace.record(Some(&topic), &Step::new(Kind::NotRequested).link(&*name).cause(cause));

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use spanmq_link_protocol::control::TraceNews;
-use spanmq_trace::{Kind, RemoteState, Step, Trace, tracer};
+use spanmq_trace::{Cause, Kind, RemoteState, SUBSCRIPTIONS_MAX, Step, Trace, tracer};
 
 use super::remote::Remote;
 use super::{receive, stored};
 use crate::context::Common;
-use crate::trace_steps;
+use crate::trace_steps::Waiting;
 
 const PERIOD: Duration = Duration::from_millis(250);
 /// The pause before a remote is asked again, which may have missed the request.
@@ -83,6 +83,7 @@ impl Sharing {
     async fn step(&mut self, common: &Common) {
         if self.trace.is_running() {
             self.watch_links(common);
+            self.watch_subscriptions(common);
             if common.ports.leader.leading()
                 && self.asked_at.is_none_or(|at| at.elapsed() >= ASK_PERIOD)
             {
@@ -99,14 +100,26 @@ impl Sharing {
     /// Records when a link with a traced message stops or resumes sending.
     fn watch_links(&self, common: &Common) {
         for (link, before) in self.trace.links() {
-            let cause = common
-                .registry
-                .get(&link)
-                .map_or(Some("link_disabled"), |it| trace_steps::why_waiting(&it));
-            if cause != before.as_deref() {
-                self.trace.record(None, &Step::new(Kind::LinkChanged).link(&*link).cause(cause));
+            let waits = common.registry.get(&link).map_or(Waiting::DISABLED, |it| Waiting::of(&it));
+            if waits.cause.map(|it| it.code()) != before.as_deref() {
+                let step = Step::new(Kind::LinkChanged).link(&*link).cause(waits.cause);
+                self.trace.record(None, &step.detail(&|| waits.detail()));
+            }
+            // A class may be exempt from the cap, and a disabled link has no buffer.
+            let holds_all = |it: &Cause| ![Cause::VolumeUsedUp, Cause::LinkDisabled].contains(it);
+            if let Some(cause) = waits.cause.filter(holds_all) {
+                self.trace.explain_waiting(&link, cause);
             }
         }
+    }
+
+    /// Learns the subscriptions of the traced client's persistent session, which may be on another node.
+    fn watch_subscriptions(&self, common: &Common) {
+        let Some(client) = &self.trace.spec.selector.client else { return };
+        common.ports.cluster.get(|state| {
+            let all = state.sessions().get(client).into_iter().flat_map(|it| it.subscriptions());
+            all.take(SUBSCRIPTIONS_MAX).for_each(|it| self.trace.add_subscription(&it.filter));
+        });
     }
 
     /// Asks the remotes to continue the trace for `seconds`.

@@ -4,6 +4,16 @@ use spanmq_queue::Outcome;
 
 use crate::frame::{Item, RangeOutcome};
 
+/// Why the queue has dropped an item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loss {
+    QueueFull,
+    /// The item has QoS 0, and the connection is down.
+    Unreachable,
+    /// The peer was removed from the cluster.
+    PeerRemoved,
+}
+
 /// Identifies the caller that waits for the outcome of an item.
 pub trait Token {
     /// Returns the token for the message at `index` within a burst.

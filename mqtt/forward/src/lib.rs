@@ -21,7 +21,7 @@ mod sender;
 mod tests;
 mod urgency;
 
-pub use event::{Command, Event, Process, Token};
+pub use event::{Command, Event, Loss, Process, Token};
 pub use frame::{BadFrame, Frame, Item, RangeOutcome, Version, push_answer};
 pub use receiver::{Received, Receiver};
 pub use sender::{Limits, Sender, Stats, first_sequence};

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use spanmq_queue::{Admission, BUSY, NO_SPACE, Outcome, Overflow, Queue, Queued, Tier, Usage};
 use spanmq_reason_code::ReasonCode;
 
-use crate::event::{Command, Event, Process, Token};
+use crate::event::{Command, Event, Loss, Process, Token};
 use crate::frame::{Item, RangeOutcome, Version};
 
 /// Index of the queue's only connection: a peer has a single connection for messages.
@@ -124,6 +124,7 @@ pub struct Sender<T> {
     /// See [`Sender::set_cut_off`].
     is_cut_off: bool,
     stats: Stats,
+    on_loss: fn(&Item, Loss),
 }
 
 impl<T> Queued for Unanswered<T> {
@@ -195,6 +196,7 @@ impl<T: Token> Sender<T> {
             replicated: false,
             is_cut_off: false,
             stats: Stats::default(),
+            on_loss: |_, _| {},
         }
     }
 
@@ -347,7 +349,7 @@ impl<T: Token> Sender<T> {
                 }
                 Admission::Evict(oldest) => self.evict(oldest, out),
                 Admission::Full => {
-                    self.stats.refused_full += 1;
+                    self.count_refusal(&entry.item);
                     let code = if self.replicated { BUSY } else { ReasonCode::QUOTA_EXCEEDED };
                     out.extend(
                         entry.token.map(|token| Command::Done(token, Outcome::Refused(code))),
@@ -462,6 +464,7 @@ impl<T: Token> Sender<T> {
     fn drop_qos_0(&mut self, which: impl Fn(&Unanswered<T>) -> bool) {
         self.split_bursts();
         for sequence in self.select(0, |entry| !entry.item.acknowledged && which(entry)) {
+            self.report_loss(sequence, Loss::Unreachable);
             self.queue.remove(sequence);
             self.stats.dropped_unreachable += 1;
         }
@@ -474,6 +477,7 @@ impl<T: Token> Sender<T> {
         let (mut out, mut reassigned) = (Vec::new(), Vec::new());
         let ended = self.select(0, |entry| !entry.is_acked_for_groups_only());
         for sequence in &ended {
+            self.report_loss(*sequence, Loss::PeerRemoved);
             self.remove(*sequence, Outcome::NoSubscribers, &mut out);
         }
         for entry in self.queue.iter_mut_from(0).filter(|entry| !entry.reassigning) {

@@ -22,7 +22,7 @@ impl BrokerHandle {
             let config = ListenerConfig::new("simulated", peer, Transport::Tcp);
             let listener = Arc::new(ListenerState::new(config, None, &shared.limits()));
             let opened = Opened::over(pipe, listener.clone(), peer, shared.metrics.clone());
-            crate::connection::spawn_opening(cell, listener, peer, || async { Ok(opened) });
+            crate::connection::spawn_opening(cell, listener, peer, async move |_| Ok(opened));
         })));
     }
 }

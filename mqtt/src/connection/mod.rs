@@ -13,8 +13,10 @@ mod refusal;
 pub(crate) mod relay;
 mod storm;
 mod terms;
+mod trace;
 mod will;
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -24,7 +26,7 @@ use std::time::Duration;
 
 use ntex_io::{Io, IoStatusUpdate, Sealed};
 use spanmq_reason_code::ReasonCode;
-use spanmq_trace::{Kind, Who};
+use spanmq_trace::Cause;
 use tokio::time::timeout;
 
 use self::connect::{Destination, Known};
@@ -35,7 +37,8 @@ use crate::codec::{self, BadPacket, ConnAck, Connect, Encoder, Packet, Version, 
 use crate::net::bypass::{Handled, PacketReader};
 use crate::net::listener::{Accepted, ListenerState, Permit};
 use crate::net::plain::{PlainSocket, Reading};
-use crate::net::transport::{self, Opened};
+use crate::net::trace::failed;
+use crate::net::transport::{self, Opened, Stage};
 use crate::net::{tls, wrong_protocol};
 use crate::ports::Client;
 use crate::worker::external_authorization::look_up;
@@ -66,15 +69,16 @@ enum Served {
 
 /// Serves one accepted socket on this thread.
 pub(crate) fn spawn(worker: WorkerCell, accepted: Accepted) {
-    spawn_opening(worker, accepted.listener.clone(), accepted.peer, || transport::open(accepted));
+    let (listener, peer) = (accepted.listener.clone(), accepted.peer);
+    spawn_opening(worker, listener, peer, async move |it| transport::open(accepted, it).await);
 }
 
 /// Serves the connection from `peer` that `open` yields.
-pub(crate) fn spawn_opening<F: Future<Output = io::Result<Opened>> + 'static>(
+pub(crate) fn spawn_opening(
     worker: WorkerCell,
     listener: Arc<ListenerState>,
     peer: SocketAddr,
-    open: impl FnOnce() -> F + 'static,
+    open: impl AsyncFnOnce(&Cell<Stage>) -> io::Result<Opened> + 'static,
 ) {
     let shared = worker.borrow().cx.shared.clone();
     // Box the handshake separately from the task, which lives as long as the connection. Most
@@ -130,17 +134,19 @@ async fn serve(worker: &WorkerCell, shared: &Shared, served: Option<Served>) {
 
 /// Runs the handshakes up to CONNACK. Returns `None` if they fail or the client is refused; any
 /// error response has then been sent.
-async fn begin<F: Future<Output = io::Result<Opened>>>(
+async fn begin(
     worker: WorkerCell,
     shared: Arc<Shared>,
     (listener, peer): (Arc<ListenerState>, SocketAddr),
-    open: impl FnOnce() -> F,
+    open: impl AsyncFnOnce(&Cell<Stage>) -> io::Result<Opened>,
 ) -> Option<Served> {
     let (limit, tls) = (listener.config.connect_timeout, listener.config.transport.tls());
     // A TLS handshake has a time limit of its own.
     let whole = limit + tls.map(|it| it.handshake_timeout).unwrap_or_default();
+    let stage = &Cell::new(Stage { peer, failure: Cause::SocketFailed });
     let opening = async {
-        let opened = open().await?;
+        let opened = open(stage).await?;
+        stage.set(Stage { peer: opened.peer, failure: Cause::NoConnect });
         let connect = timeout(limit, read_connect(&opened)).await;
         io::Result::Ok((opened, connect))
     };
@@ -149,22 +155,31 @@ async fn begin<F: Future<Output = io::Result<Opened>>>(
             return admit(worker, shared, opened, connect, Known::Nothing).await;
         }
         Ok(Ok((opened, Ok(Err(refused))))) => refuse(&shared, opened, refused).await,
-        Ok(Err(error)) => not_opened(&shared, &listener.config.name, peer, &error),
-        Ok(Ok((_, Err(_)))) | Err(_) => shared.metrics.closed_connect_timeout.inc(),
+        Ok(Err(error)) => not_opened(&shared, &listener.config.name, stage.get(), &error),
+        Ok(Ok((_, Err(_)))) | Err(_) => {
+            shared.metrics.closed_connect_timeout.inc();
+            let Stage { peer, failure } = stage.get();
+            failed(peer.ip(), &listener.config.name, failure, Some(&"timed out"));
+        }
     }
     None
 }
 
 /// Logs a failed TLS handshake, WebSocket upgrade or PROXY header. A client that simply disconnects
 /// is logged at debug level only.
-fn not_opened(shared: &Shared, listener: &str, peer: SocketAddr, error: &io::Error) {
+fn not_opened(shared: &Shared, listener: &str, Stage { peer, failure }: Stage, error: &io::Error) {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
     let left = matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected | UnexpectedEof);
     shared.metrics.closed_connect_timeout.add((error.kind() == io::ErrorKind::TimedOut).into());
+    let why = || tls::why(error).unwrap_or_else(|| error.to_string());
+    if spanmq_trace::is_on() {
+        let why = if left { "the client has closed the connection".to_owned() } else { why() };
+        failed(peer.ip(), listener, failure, Some(&why));
+    }
     if left {
         tracing::debug!(%peer, %listener, %error, "not opened");
     } else if let Some(suppressed) = shared.log_limit.allow() {
-        let error = tls::why(error).unwrap_or_else(|| error.to_string());
+        let error = why();
         tracing::warn!(%peer, %listener, error, suppressed, "a connection was not opened");
     }
 }
@@ -233,9 +248,10 @@ fn take_connect(
 
 /// Rejects an invalid CONNECT, with a CONNACK if the protocol version has a code for the error.
 async fn refuse(shared: &Shared, opened: Opened, refused: Refused) {
-    let Some(bad) = refused.bad else { return };
+    let (ip, listener) = (opened.peer.ip(), &opened.listener.config.name);
+    let Some(bad) = refused.bad else { return failed(ip, listener, Cause::ClosedEarly, None) };
+    failed(ip, listener, Cause::BadConnect, Some(&bad));
     if let Some(suppressed) = shared.log_limit.allow() {
-        let listener = &opened.listener.config.name;
         tracing::warn!(error = %bad, peer = %opened.peer, %listener, suppressed, "CONNECT refused");
     }
     match bad {
@@ -282,7 +298,13 @@ async fn admit(
     if shared.ports.authenticate.uses_services() {
         opened.permit.iter_mut().for_each(Permit::authenticated);
     }
-    match crate::connection::connect::admit(&worker, &shared, &opened, *connect, known).await {
+    let admitted = connect::admit(&worker, &shared, &opened, *connect, known).await;
+    if let Err(refusal) = &admitted
+        && spanmq_trace::is_on()
+    {
+        trace::not_admitted(&shared, &opened, &client_id, refusal);
+    }
+    match admitted {
         Ok(Destination::Elsewhere(pipe)) => {
             Some(Served::Elsewhere(Box::new(Relay::new(opened, pipe, encoder, keep_alive_s))))
         }
@@ -301,12 +323,6 @@ async fn admit(
             None
         }
         Err(Refusal { code, why, reason_string }) => {
-            if spanmq_trace::is_on() {
-                let who = Who { id: &client_id, ip: Some(opened.peer.ip()) };
-                let detail = || format!("{why} (reason code 0x{code:02X}, from {})", opened.peer);
-                let step = spanmq_trace::Step::new(Kind::ConnectRefused).detail(&detail);
-                spanmq_trace::tracer().client(who, None, step);
-            }
             if let Some(suppressed) = shared.log_limit.allow() {
                 let (listener, peer) = (&opened.listener.config.name, opened.peer);
                 let code = format_args!("{code:#04x}");

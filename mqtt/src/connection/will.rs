@@ -3,6 +3,7 @@
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::Will;
 use spanmq_topic::{TopicName, check_limits};
+use spanmq_trace::{Cause, Kind, Step};
 
 use super::refusal::Refusal;
 use crate::codec;
@@ -10,6 +11,7 @@ use crate::mountpoint::mounted;
 use crate::ports::{Action, Client, Refused};
 use crate::worker::bridge::is_notice;
 use crate::worker::shared::Shared;
+use crate::worker::trace;
 
 /// Checks the will and converts it to its stored form. A denied will normally refuses the CONNECT.
 /// But the client is accepted without its will if the will only announces a bridge's connection
@@ -30,6 +32,9 @@ pub(super) async fn admit_will(
                 let who = if is_notice(&will.topic) { "bridge" } else { "client" };
                 tracing::warn!(?client_id, ?username, %why, suppressed, "a {who}'s will is dropped");
             }
+            let (step, detail) = (Step::new(Kind::WillDropped), || why.to_string());
+            let topic = mounted(client.mountpoint(), &will.topic);
+            trace::client(client, Some(&topic), step.cause(Cause::WillDenied).detail(&detail));
             Ok(None)
         }
         checked => checked.map(Some),

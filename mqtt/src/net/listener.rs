@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use spanmq_session::Limits;
+use spanmq_trace::Cause;
 
 use super::socket::Lingering;
 use super::tls::Acceptor;
 use crate::config::{ConnectionLimits, ListenerConfig};
-use crate::metrics::Metrics;
+use crate::metrics::{Counter, Metrics};
 use crate::rate::{Limiter, PublishRates, Rate, RateLimit};
 
 /// How long new connections wait in the listen backlog at the `pending_max` limit before they are
@@ -199,24 +200,26 @@ impl Gate {
         metrics: &Arc<Metrics>,
         address: IpAddr,
     ) -> Option<Permit> {
+        let refuse = |counter: &Counter, cause| {
+            counter.inc();
+            super::trace::failed(address, &listener.config.name, cause, None);
+            None
+        };
         if self.pending.load(Ordering::Relaxed) >= limits.pending_allowed() {
-            metrics.refused_pending.inc();
-            return None;
+            return refuse(&metrics.refused_pending, Cause::TooManyPending);
         }
         let on_listener = listener.connections();
         let listener_max = listener.config.connections_max;
         if self.total.load(Ordering::Relaxed) >= limits.total_max
             || (listener_max > 0 && on_listener >= listener_max)
         {
-            metrics.refused_total.inc();
-            return None;
+            return refuse(&metrics.refused_total, Cause::TooManyConnections);
         }
         // Apply the limit per IP address now, except behind a proxy: there the client's address is
         // known only once the PROXY header has been read.
         let counted = limits.per_address_max > 0 && listener.config.proxy_timeout.is_none();
         if counted && !self.count_address(address, limits.per_address_max) {
-            metrics.refused_address.inc();
-            return None;
+            return refuse(&metrics.refused_address, Cause::TooManyFromAddress);
         }
         self.total.fetch_add(1, Ordering::Relaxed);
         self.pending.fetch_add(1, Ordering::Relaxed);

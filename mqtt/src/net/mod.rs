@@ -15,6 +15,7 @@ pub(crate) mod revocation;
 pub(crate) mod socket;
 pub(crate) mod subject;
 pub(crate) mod tls;
+pub(crate) mod trace;
 pub(crate) mod transport;
 pub(crate) mod wrong_protocol;
 mod ws;

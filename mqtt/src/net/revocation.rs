@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 use std::io;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ntex_io::IoRef;
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 use spanmq_tls::{ClientChain, ListSource, RevocationStatus, Revocations};
 use tokio::sync::{Notify, watch};
 
+use super::socket::SocketState;
 use crate::config::RevocationConfig;
 use crate::metrics::Metrics;
 
@@ -66,7 +68,7 @@ impl Revocation {
     pub(crate) async fn admit(
         &self,
         chain: ClientChain,
-        io: IoRef,
+        (io, socket): (IoRef, Rc<SocketState>),
         metrics: Arc<Metrics>,
     ) -> io::Result<()> {
         self.note_missing(&chain);
@@ -99,6 +101,7 @@ impl Revocation {
                 true = revoked => {
                     tracing::info!(subject = ?chain.subject(), "a connection with a revoked certificate is closed");
                     metrics.closed_revoked.inc();
+                    socket.is_revoked.set(true);
                     io.close();
                 }
             }

@@ -130,6 +130,8 @@ pub(crate) struct SocketState {
     unsent: RefCell<Unsent>,
     on_drained: Cell<Option<Box<dyn FnOnce()>>>,
     pub(super) bypass: Bypass,
+    /// The socket was closed because the client's certificate is revoked.
+    pub(crate) is_revoked: Cell<bool>,
 }
 
 /// Wraps an accepted, non-blocking socket in an ntex-io stream.
@@ -203,6 +205,7 @@ impl SocketState {
             unsent,
             on_drained,
             bypass,
+            is_revoked: Cell::new(false),
         })
     }
 

@@ -1,5 +1,6 @@
 //! From an accepted socket to a byte stream: TCP, TLS, WebSocket.
 
+use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use ntex_io::{Filter, Io, Layer, Sealed};
 use rustls::ServerConnection;
 use spanmq_tls::TlsFilter;
+use spanmq_trace::Cause;
 use tokio::time::timeout;
 
 use super::listener::{Accepted, ListenerState, Permit};
@@ -50,11 +52,20 @@ impl Opened {
     }
 }
 
-/// Runs the handshakes of the listener's transport.
+/// How far a new connection has come.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stage {
+    /// The client's address, or that of its proxy until the PROXY header is read.
+    pub(crate) peer: SocketAddr,
+    /// What a failure or timeout means now.
+    pub(crate) failure: Cause,
+}
+
+/// Runs the handshakes of the listener's transport, and keeps `stage` up to date.
 ///
 /// # Errors
 /// TLS or HTTP errors; they end the connection and are logged by the caller.
-pub(crate) async fn open(accepted: Accepted) -> io::Result<Opened> {
+pub(crate) async fn open(accepted: Accepted, stage: &Cell<Stage>) -> io::Result<Opened> {
     let Accepted { stream, mut peer, listener, mut permit } = accepted;
     let (lingering, metrics) = permit.lingering();
     let (io, socket) =
@@ -62,20 +73,26 @@ pub(crate) async fn open(accepted: Accepted) -> io::Result<Opened> {
     let plain =
         matches!(listener.config.transport, Transport::Tcp).then(|| PlainSocket(socket.clone()));
     if let Some(limit) = listener.config.proxy_timeout {
+        stage.set(Stage { peer, failure: Cause::ProxyFailed });
         peer = proxy::client_address(&io, limit).await?.unwrap_or(peer);
+        stage.set(Stage { peer, failure: Cause::TooManyFromAddress });
         permit.comes_from(peer.ip())?;
     }
+    let upgrade = Stage { peer, failure: Cause::WebSocketFailed };
+    let has_tls = listener.config.transport.tls().is_some();
+    stage.set(if has_tls { Stage { peer, failure: Cause::TlsFailed } } else { upgrade });
     let (io, subject) = match &listener.config.transport {
         Transport::Tcp => (io.seal(), None),
         Transport::Ws(config) => (ws::accept(io, config).await?.seal(), None),
         Transport::Tls(tls) => {
-            let io = tls_handshake(io, &listener, tls, metrics).await?;
+            let io = tls_handshake((io, &socket), &listener, tls, metrics).await?;
             let subject = subject(&io, listener.config.subject_format);
             (io.seal(), subject)
         }
         Transport::Wss(tls, config) => {
-            let io = tls_handshake(io, &listener, tls, metrics).await?;
+            let io = tls_handshake((io, &socket), &listener, tls, metrics).await?;
             let subject = subject(&io, listener.config.subject_format);
+            stage.set(upgrade);
             (ws::accept(io, config).await?.seal(), subject)
         }
     };
@@ -83,7 +100,7 @@ pub(crate) async fn open(accepted: Accepted) -> io::Result<Opened> {
 }
 
 async fn tls_handshake<F: Filter>(
-    io: Io<F>,
+    (io, socket): (Io<F>, &Rc<SocketState>),
     listener: &ListenerState,
     tls: &TlsConfig,
     metrics: Arc<Metrics>,
@@ -102,7 +119,7 @@ async fn tls_handshake<F: Filter>(
     if let Some(revocation) = &config.revocation
         && let presented @ [_, ..] = &io.filter().peer_certificates()[..]
     {
-        revocation.admit(config.chain(presented), io.get_ref(), metrics).await?;
+        revocation.admit(config.chain(presented), (io.get_ref(), socket.clone()), metrics).await?;
     }
     Ok(io)
 }

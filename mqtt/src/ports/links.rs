@@ -53,6 +53,11 @@ pub trait LinkOut: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The disabled links that could otherwise send a message on this topic. Only a trace asks.
+    fn disabled_for(&self, _topic: &str) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
     /// Whether messages received over this link may be forwarded over other links.
     fn is_transit(&self, _link: &str) -> bool {
         false

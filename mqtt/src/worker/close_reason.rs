@@ -2,9 +2,13 @@
 
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::CloseCause;
+use spanmq_trace::Cause;
 
 use crate::codec::BadPacket;
 use crate::ports::NO_MAJORITY;
+
+/// The DISCONNECT text for a link's control message that is not accepted.
+pub(super) const LINK_REFUSED: &str = "cluster link protocol error";
 
 /// Why a connection ended, as counted in the metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +66,38 @@ impl Close {
             CloseReason::V3Refusal => self.code != Some(ReasonCode::QUOTA_EXCEEDED),
             _ => false,
         }
+    }
+
+    /// The cause for a trace, and what its words leave out.
+    pub(super) fn traced(self) -> (Cause, &'static str) {
+        let cause = match (self.reason, self.code) {
+            (CloseReason::Disconnect, _) if self.cause == CloseCause::Broken => {
+                return (Cause::Normal, "its reason code reports an error");
+            }
+            (CloseReason::Disconnect, _) => Cause::Normal,
+            (CloseReason::Gone, _) => Cause::TcpClosed,
+            (CloseReason::Protocol, _) if self.text == LINK_REFUSED => Cause::LinkRefused,
+            (CloseReason::Protocol, Some(ReasonCode::NOT_AUTHORIZED)) => Cause::NotAuthorized,
+            (CloseReason::Protocol, Some(ReasonCode::SERVER_BUSY)) => Cause::LinkBusy,
+            (CloseReason::Protocol, _) => return (Cause::ProtocolError, self.text),
+            (CloseReason::TooLarge, _) => Cause::FrameTooLarge,
+            (CloseReason::KeepAlive, _) => Cause::KeepAlive,
+            (CloseReason::Slow, Some(ReasonCode::SERVER_BUSY)) => Cause::VolumeUsedUp,
+            (CloseReason::Slow, _) => Cause::Slow,
+            (CloseReason::TakenOver, _) if self == Self::taken_over(true) => Cause::TakenOverClean,
+            (CloseReason::TakenOver, _) => Cause::TakenOver,
+            (CloseReason::Kicked, _) => Cause::Kicked,
+            (CloseReason::Banned, _) => Cause::Banned,
+            (CloseReason::Expired, _) => Cause::LoginExpired,
+            (CloseReason::V3Refusal, _) => return (Cause::V3Refusal, self.text),
+            (CloseReason::Isolated, _) => Cause::Isolated,
+            (CloseReason::Planned, _) if self == Self::shutdown() => Cause::Shutdown,
+            (CloseReason::Planned, _) if self == Self::elsewhere() => Cause::Drained,
+            (CloseReason::Planned, _) if self == Self::listener_changed() => Cause::ListenerChanged,
+            (CloseReason::Planned | CloseReason::Deposed, _) => Cause::HomeMoves,
+            (CloseReason::Panic, _) => Cause::InternalError,
+        };
+        (cause, "")
     }
 
     pub(crate) fn code(code: ReasonCode, text: &'static str) -> Self {
@@ -158,5 +194,38 @@ impl Close {
 impl From<BadPacket> for Close {
     fn from(bad: BadPacket) -> Self {
         Self::bad_packet(bad)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_way_to_close_has_its_own_cause_in_a_trace() {
+        let closes = [
+            Close::protocol("a rule"),
+            Close::protocol(LINK_REFUSED),
+            Close::code(ReasonCode::NOT_AUTHORIZED, ""),
+            Close::code(ReasonCode::SERVER_BUSY, ""),
+            Close::bad_packet(BadPacket::TooLarge { announced: 2, limit: 1 }),
+            Close::reason(CloseReason::Gone),
+            Close::keep_alive(),
+            Close::slow(),
+            Close::taken_over(false),
+            Close::taken_over(true),
+            Close::kicked(),
+            Close::banned(),
+            Close::expired(),
+            Close::v3_refused(NO_MAJORITY),
+            Close::elsewhere(),
+            Close::moved(),
+            Close::listener_changed(),
+            Close::shutdown(),
+        ];
+        let codes = std::collections::BTreeSet::from_iter(closes.map(|it| it.traced().0.code()));
+        assert_eq!(codes.len(), closes.len(), "{codes:?}");
+        let mut blamed = closes.into_iter().filter(|it| it.traced().0.words().contains("operator"));
+        assert_eq!((blamed.next(), blamed.next()), (Some(Close::kicked()), None));
     }
 }

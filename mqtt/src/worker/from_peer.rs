@@ -8,11 +8,13 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::{BurstRest, CodecError};
 use spanmq_session::{Message, QoS};
 use spanmq_topic::{SharedFilter, TopicFilter};
+use spanmq_trace::{Cause, Kind};
 
 use super::context::WorkerCx;
 use super::mail::{Delivery, DeliveryRest, HomeKey, Mail, TicketAddress};
 use super::partition::{Partition, Partitions};
 use super::ticket::{Matched, Owner, Tickets};
+use super::trace;
 use crate::mailbox::Mailbox;
 use crate::ports::{Done, Outcome, Outcomes, PeerMessage};
 
@@ -101,7 +103,11 @@ impl<'a> Arrival<'a> {
         let Self { home, forward, batch, index } = self;
         let mut route = |worker: &mut WorkerCx, ticket| {
             let route = |it: &mut Partition| it.route_to(worker, workers, message, ticket);
-            Matched::of(forward.plain && homes.get_mut(home).is_some_and(route))
+            let is_matched = forward.plain && homes.get_mut(home).is_some_and(route);
+            if forward.plain && !is_matched && !message.retain {
+                trace::message(message, Kind::NotSent, Some(Cause::SubscriberLeft));
+            }
+            Matched::of(is_matched)
         };
         // QoS 0 gets no ticket, as on the publisher's node. Otherwise one worker's full mailbox
         // would make the peer resend the message, duplicating it for the other workers.

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use spanmq_session::DropReason;
+use spanmq_trace::{Cause, Kind, Step, tracer};
 
 use super::home::Home;
 use super::partition::Partition;
@@ -69,8 +70,13 @@ impl Partition {
                 is_full: slot.full.is_some(),
                 denied: slot.denied.0.clone(),
             };
-            for _ in 0..writer.add(volatile, &messages) {
+            let lost = writer.add(volatile, &messages);
+            for _ in 0..lost {
                 self.cx.shared.shared.metrics.count_drop(DropReason::Moved);
+            }
+            if spanmq_trace::is_on() {
+                let step = Step::new(Kind::Dropped).cause(Cause::Moved);
+                tracer().lost(super::trace::who(&slot.client), (lost, &[]), step);
             }
         }
         true

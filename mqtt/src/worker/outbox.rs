@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use spanmq_state::command::SessionCommand;
 use spanmq_state::{Command, Reply, portions};
+use spanmq_trace::{Cause, Kind};
 use tokio::sync::oneshot;
 
 use super::barrier::Barrier;
@@ -82,6 +83,7 @@ pub(crate) enum CommandWaiter {
         id: spanmq_session::MessageId,
         /// Whether the message was published in this cluster, and did not come over a link.
         is_local: bool,
+        is_deletion: bool,
         /// Whether nobody waits for the write, and nothing can have overtaken it.
         may_defer: bool,
     },
@@ -251,6 +253,10 @@ impl Outbox {
 
     /// Handles a full mailbox at the target worker: drops QoS 0, and refuses QoS 1/2 as `BUSY`.
     fn refuse_deliveries(&mut self, batch: &[Delivery]) {
+        for Delivery { message, ticket, rest, .. } in batch {
+            let kind = if ticket.is_some() { Kind::NotSent } else { Kind::Dropped };
+            super::trace::burst(message, rest.as_ref().map(|it| &it.messages), kind, Cause::Busy);
+        }
         for address in batch.iter().flat_map(Delivery::tickets) {
             self.answer(address.worker, address.ticket, Outcome::Refused(BUSY));
         }

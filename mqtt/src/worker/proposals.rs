@@ -99,9 +99,12 @@ pub(super) fn on_reply(
                 homes.handle(worker, *key, directory::store_subscriptions_later);
             }
         }
-        CommandWaiter::Retained { ticket, charge, id, is_local, .. } => {
+        CommandWaiter::Retained { ticket, charge, id, is_local, is_deletion, .. } => {
             refund(worker, homes, *charge);
             worker.shared.retained_in_flight.fetch_sub(1, Ordering::SeqCst);
+            if spanmq_trace::is_on() {
+                spanmq_trace::tracer().followed(&id.0, retained::traced(reply, *is_deletion));
+            }
             let outcome = retained::outcome(&worker.shared.metrics, *id, *is_local, reply);
             return ticket.map(|it| FollowUp::Release(it, outcome));
         }

@@ -9,6 +9,7 @@ use spanmq_session::codec::encode_message;
 use spanmq_session::{Limits, Message, MessageId};
 use spanmq_state::command::{RetainedCommand, RetainedReply};
 use spanmq_state::{Command, Opaque, Reply, Stamp, Timing};
+use spanmq_trace::{Cause, Kind, Step};
 
 use crate::clock::expiry_clock_ms_at;
 use crate::metrics::Metrics;
@@ -48,6 +49,31 @@ pub(super) fn command(
     // Copy the encoded message into an allocation of its exact size, because the replicated state
     // keeps that allocation for as long as the message is retained.
     put(Some(Opaque::new(Bytes::copy_from_slice(&bytes))), expiry_at_ms)
+}
+
+/// The step for a trace, from Raft's reply to the write of a retained message.
+#[cold]
+pub(super) fn traced(
+    reply: Result<&Reply, Option<&ProposeError>>,
+    is_deletion: bool,
+) -> Step<'static> {
+    let stored = Step::new(Kind::Retained).cause(is_deletion.then_some(Cause::Cleared));
+    let cause = match reply {
+        Ok(Reply::Retained(RetainedReply::Done { .. })) | Err(Some(ProposeError::NotVisible)) => {
+            return stored;
+        }
+        Ok(Reply::Retained(RetainedReply::Superseded)) => Cause::Superseded,
+        Ok(Reply::Retained(RetainedReply::Full { .. })) => Cause::RetainedFull,
+        Ok(Reply::Retained(RetainedReply::TooLarge { .. })) | Err(Some(ProposeError::TooLarge)) => {
+            Cause::RetainedTooLarge
+        }
+        Ok(_) | Err(None | Some(ProposeError::Open)) => Cause::Unconfirmed,
+        Err(Some(ProposeError::DiskFull)) => Cause::DiskFull,
+        Err(Some(ProposeError::NoQuorum)) => Cause::NoMajority,
+        Err(Some(ProposeError::Busy)) => Cause::Busy,
+        Err(Some(ProposeError::Stopping)) => Cause::HomeMoves,
+    };
+    Step::new(Kind::NotRetained).cause(cause)
 }
 
 /// The outcome for the publisher of a retained message, from Raft's reply to its write.

@@ -154,6 +154,7 @@ impl WorkerCx {
         if let Some(stored) = self.shared.ports.retained.stamp(&will.topic) {
             if is_outdated_will((stamp, timing), stored, ms) {
                 self.shared.metrics.wills_superseded.inc();
+                super::trace::will_dropped(&will, spanmq_trace::Cause::Superseded);
                 return None;
             }
             will.timestamp_ms = stamp.date_after(&stored).unwrap_or(will.timestamp_ms);

@@ -240,6 +240,10 @@ impl LinkOut for LinkPort {
         self.policy.of_event(topic)
     }
 
+    fn disabled_for(&self, topic: &str) -> Vec<Arc<str>> {
+        self.policy.crossings.load().disabled_for(topic)
+    }
+
     fn is_transit(&self, link: &str) -> bool {
         self.policy.crossings.load().is_transit(link)
     }

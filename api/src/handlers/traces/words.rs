@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use spanmq_api_model::{TraceEvent, TraceRemote};
 use spanmq_sites::site_of;
-use spanmq_trace::{Event, Kind, RemoteState};
+use spanmq_trace::{Cause, Event, Kind, RemoteState};
 
 /// The last time that RFC 3339 can express. A remote may send any.
 const LAST_US: u64 = 253_402_300_799_000_000;
@@ -37,11 +37,12 @@ pub(super) fn remote(remote: &str, state: RemoteState) -> TraceRemote {
 
 /// `cluster` and `node` are where the event was read, and `remotes` those of its trace.
 pub(super) fn event(
-    event: Event,
+    mut event: Event,
     cluster: &str,
     node: String,
     remotes: &BTreeMap<String, RemoteState>,
 ) -> TraceEvent {
+    update_cause(&mut event);
     // A remote's messages are followed into this cluster, but not into a third.
     let continues = |link: &String| match &event.remote {
         None => remotes.get(link) == Some(&RemoteState::Tracing),
@@ -76,6 +77,16 @@ pub(super) fn event(
     }
 }
 
+/// Nodes of 0.4.0 report two ends of a connection with the codes of unrelated drops.
+fn update_cause(event: &mut Event) {
+    let cause = match (event.kind, event.cause.as_deref().and_then(Cause::of_code)) {
+        (Kind::Disconnected, Some(Cause::Discarded)) => Cause::TakenOverClean,
+        (Kind::Disconnected, Some(Cause::Expired)) => Cause::LoginExpired,
+        _ => return,
+    };
+    (event.cause, event.detail) = (Some(cause.code().to_owned()), None);
+}
+
 fn text(event: &Event) -> String {
     let (client, link) =
         (event.client.as_deref().unwrap_or_default(), event.link.as_deref().map(short));
@@ -83,7 +94,12 @@ fn text(event: &Event) -> String {
     let what = match event.kind {
         Kind::Connected => format!("{client} connected"),
         Kind::ConnectRefused => format!("{client} may not connect"),
+        Kind::ConnectFailed if client.is_empty() => "a connection failed".to_owned(),
+        Kind::ConnectFailed => format!("{client} did not connect"),
         Kind::Disconnected => format!("{client} disconnected"),
+        Kind::SessionEnded => format!("the session of {client} has ended"),
+        Kind::WillDelayed => format!("the will of {client} is delayed"),
+        Kind::WillDropped => format!("the will of {client} is not published"),
         Kind::Subscribed => format!("{client} subscribed"),
         Kind::SubscribeRefused => format!("{client} may not subscribe"),
         Kind::Unsubscribed => format!("{client} unsubscribed"),
@@ -91,6 +107,12 @@ fn text(event: &Event) -> String {
         Kind::Received => format!("received from {client}"),
         Kind::Denied => format!("denied for {client}"),
         Kind::Refused => "refused".to_owned(),
+        Kind::Retained => "stored as the topic's retained value".to_owned(),
+        Kind::NotRetained if link.is_some() => format!("goes to {to} without its retain flag"),
+        Kind::NotRetained => "not stored as the topic's retained value".to_owned(),
+        Kind::NotSent if link.is_some() => format!("not sent to {to}"),
+        Kind::NotSent if event.client.is_some() => format!("not sent to {client}"),
+        Kind::NotSent => "not passed on".to_owned(),
         Kind::NoSubscriber => "no subscriber here, and no link or site wants it".to_owned(),
         Kind::Forwarded => "passed on to a subscriber's node".to_owned(),
         Kind::Queued => format!("queued for {client}"),
@@ -103,7 +125,7 @@ fn text(event: &Event) -> String {
         Kind::LinkChanged if cause.is_some() => format!("link {to} stops sending"),
         Kind::LinkChanged => format!("link {to} sends again"),
         Kind::Retrying => format!("not accepted by {to}, and kept"),
-        Kind::Sent if cause.is_some() => format!("sent to {to}"),
+        Kind::Sent if cause == Some(Cause::Qos0.code()) => format!("sent to {to}"),
         Kind::Sent => format!("acknowledged by the remote {to}"),
         Kind::NotRequested => format!("not requested from {to}"),
         Kind::Unknown => "a step that this version does not know".to_owned(),
@@ -112,34 +134,29 @@ fn text(event: &Event) -> String {
     [&*what].into_iter().chain(why).collect::<Vec<_>>().join(": ")
 }
 
-fn because(cause: &str) -> &str {
-    match cause {
-        "offline" => "the client is not connected",
-        "queue_full" => "its queue is full",
-        "evicted" => "its queue is full, and a newer message has taken the place",
-        "group_full" => "the queues of all members of a shared group are full",
-        "expired" => "it has expired",
-        "too_large" => "it exceeds the client's maximum packet size",
-        "lost" => "it could not be read from disk",
-        "moved" => "the session has moved",
-        "again" => "a retransmission",
-        "may_not_receive" => "the rules do not let the client receive this topic",
-        "low_memory" => "the node is short of memory",
-        "looped" => "it has been in this cluster before",
-        "duplicate" => "it has arrived before",
-        "buffer_full" => "the link's buffer is full",
-        "replaced" => "a newer value of its topic has replaced it",
-        "discarded" => "an operator has discarded it",
-        "given_up" => "it was given up",
-        "not_wanted" => "the remote has no subscriber, or the message has been there",
-        "paused" => "the link is paused",
-        "link_down" => "the link is down",
-        "link_disabled" => "the link is disabled",
-        "volume_used_up" => "the link's volume cap is used up",
-        "qos0" => "QoS 0 has no acknowledgement",
-        "link_filter" => "it has a subscriber here, but the link's topics exclude it",
-        "not_listed" => "the link's topics exclude it",
-        "no_subscriber" => "no client here subscribes to it",
-        code => code,
+/// A code that only a newer remote knows stands for itself.
+fn because(code: &str) -> &str {
+    Cause::of_code(code).map_or(code, |it| it.words())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn said(kind: Kind, cause: &str) -> String {
+        let (client, cause) = (Some("c".to_owned()), Some(cause.to_owned()));
+        let step = Event { kind, client, cause, ..Event::default() };
+        event(step, "a", "n1".into(), &BTreeMap::new()).text
+    }
+
+    #[test]
+    fn takeover_on_a_node_of_an_earlier_version_blames_no_operator() {
+        assert_eq!(
+            said(Kind::Disconnected, "discarded"),
+            said(Kind::Disconnected, "taken_over_clean")
+        );
+        assert_eq!(said(Kind::Disconnected, "expired"), "c disconnected: its login has expired");
+        assert_eq!(said(Kind::Dropped, "discarded"), "dropped for c: an operator has discarded it");
+        assert_eq!(said(Kind::Dropped, "newer"), "dropped for c: newer");
     }
 }

@@ -16,12 +16,14 @@ pub struct Crossings {
     links: HashMap<Arc<str>, Arc<LinkConfig>>,
     /// Maps each local filter to the links that may want matching messages.
     candidates: FilterTable<Vec<Arc<str>>>,
+    disabled: Vec<Arc<LinkConfig>>,
 }
 
 impl Crossings {
     pub fn new(links: impl IntoIterator<Item = Arc<LinkConfig>>) -> Self {
-        let mut table = Self::default();
-        for link in links.into_iter().filter(|link| link.enable && link.is_extended()) {
+        let (enabled, disabled): (Vec<_>, _) = links.into_iter().partition(|link| link.enable);
+        let mut table = Self { disabled, ..Self::default() };
+        for link in enabled.into_iter().filter(|link| link.is_extended()) {
             let name: Arc<str> = link.name.as_str().into();
             let filters = match link.send() {
                 Some(send) => link.prefixes.here(send),
@@ -46,6 +48,14 @@ impl Crossings {
 
     pub fn syncs_retained(&self, link: &str) -> bool {
         self.links.get(link).is_some_and(|link| link.syncs_retained)
+    }
+
+    /// Returns the disabled links whose settings would let a message on `topic` leave.
+    pub fn disabled_for(&self, topic: &str) -> Vec<Arc<str>> {
+        let could_send = |link: &&Arc<LinkConfig>| {
+            may_cross(topic) && link.prefixes.outward(topic, link.send()).is_some()
+        };
+        self.disabled.iter().filter(could_send).map(|link| link.name.as_str().into()).collect()
     }
 
     /// Returns the sinks that send the client event with this `$events/` topic.

@@ -111,3 +111,16 @@ fn trail_says_whether_a_dated_value_is_a_will() {
         assert_eq!(Trail::find(&properties, "t", b"offline"), Some(trail));
     }
 }
+
+#[test]
+fn disabled_link_is_named_only_for_topics_that_it_would_send() {
+    let links = [
+        json!({ "name": "sends", "enable": false, "send": ["up/#"] }),
+        json!({ "name": "cluster", "enable": false, "protocol": "link" }),
+        json!({ "name": "enabled", "send": ["#"] }),
+    ];
+    let table = Crossings::new(links.map(|it| std::sync::Arc::new(link(it))));
+    let named = ["up/1", "other", "$SYS/brokers/x"].map(|it| table.disabled_for(it).join(" "));
+    assert_eq!(named[..2], ["sends cluster", "cluster"]);
+    assert!(!named[2].contains("sends"));
+}

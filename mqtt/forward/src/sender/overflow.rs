@@ -3,8 +3,8 @@
 use spanmq_queue::Outcome;
 use spanmq_reason_code::ReasonCode;
 
-use super::{Limits, Overflow, Sender, SpoolState, WIRE};
-use crate::event::{Command, Token};
+use super::{Limits, Overflow, Sender, SpoolState, Unanswered, WIRE};
+use crate::event::{Command, Loss, Token};
 use crate::frame::{Item, RangeOutcome};
 
 impl<T: Token> Sender<T> {
@@ -15,7 +15,29 @@ impl<T: Token> Sender<T> {
         if self.replicated { Overflow::Refuse } else { self.limits.overflow }
     }
 
+    /// Has `observer` called for each item that is dropped, unless its message may still take another way.
+    pub fn observe_losses(&mut self, observer: fn(&Item, Loss)) {
+        self.on_loss = observer;
+    }
+
+    /// Call it before the entry is removed.
+    pub(super) fn report_loss(&self, sequence: u64, loss: Loss) {
+        let is_final = |it: &&Unanswered<T>| it.item.plain || !it.elsewhere || it.token.is_none();
+        if let Some(entry) = self.queue.get(sequence).filter(is_final) {
+            (self.on_loss)(&entry.item, loss);
+        }
+    }
+
+    /// Counts an item that does not fit into the queue.
+    pub(super) fn count_refusal(&mut self, item: &Item) {
+        self.stats.refused_full += 1;
+        if !item.acknowledged || item.plain && !self.replicated {
+            (self.on_loss)(item, Loss::QueueFull);
+        }
+    }
+
     pub(super) fn evict(&mut self, sequence: u64, out: &mut Vec<Command<T>>) {
+        self.report_loss(sequence, Loss::QueueFull);
         self.stats.dropped_full += 1;
         self.end(sequence, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED), out);
     }
@@ -43,6 +65,7 @@ impl<T: Token> Sender<T> {
     pub(super) fn evict_all(&mut self, sequences: &[u64], out: &mut Vec<Command<T>>) {
         for &sequence in sequences {
             if self.queue.get(sequence).is_some_and(|entry| !entry.reassigning) {
+                self.report_loss(sequence, Loss::QueueFull);
                 self.stats.dropped_full += 1;
                 self.remove(sequence, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED), out);
             }

@@ -39,6 +39,12 @@ impl Session {
         self.inbox.is_loading()
     }
 
+    /// The queued messages, in memory or spilled, except those that a shared group can take back.
+    pub fn queued_for_it_alone(&self) -> impl Iterator<Item = MessageId> {
+        let entries = self.inbox.acked_entries().chain(self.inbox.qos0_entries().cloned());
+        entries.filter(|it| it.shared.is_none()).map(|it| it.message)
+    }
+
     /// The size of the messages that are queued in memory, in flight, or being loaded.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {

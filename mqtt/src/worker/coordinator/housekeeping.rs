@@ -73,7 +73,7 @@ impl Worker {
             }
             Due::SessionEnd if slot.conn.is_none() && slot.ends_at.is_some_and(|at| at <= now) => {
                 publish_inherited_will(self);
-                self.end_session(key);
+                self.end_session(key, spanmq_trace::Cause::SessionExpired);
             }
             Due::Replay => _ = self.handle(key, replays::on_timer),
             Due::Corrections => _ = self.handle(key, corrections::expire),

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use spanmq_session::{CloseCause, MessageId};
 use spanmq_state::command::WillAction;
 use spanmq_state::{Command, Epoch};
+use spanmq_trace::{Cause, Kind};
 
 use crate::ports::{BUSY, Client, Outcome};
 use crate::worker::handlers::closing::{self, Ended};
+use crate::worker::handlers::trace;
 use crate::worker::mail::{HomeKey, SlotKey};
 use crate::worker::outbox::CommandWaiter;
 use crate::worker::partition::Transfer;
@@ -42,7 +44,7 @@ impl Worker {
         if !moves {
             self.handle(key, |cx| closing::detach(cx, expiry, will));
             if !expiry.is_persistent() {
-                self.homes.get_mut(key.home).and_then(|it| it.forget(&mut self.cx, key));
+                self.homes.get_mut(key.home).and_then(|it| it.forget(&mut self.cx, key, None));
             }
         }
         Step::End
@@ -61,11 +63,11 @@ impl Worker {
     }
 
     /// Ends a session, for example on expiry, and removes it from the directory.
-    pub(crate) fn end_session(&mut self, key: SlotKey) {
+    pub(crate) fn end_session(&mut self, key: SlotKey, cause: Cause) {
         // A delayed will must be published when the session ends, at the latest [MQTT-3.1.2-8].
         let will = self.publish_will(key);
         self.handle(key, |cx| closing::report_end(cx, will));
-        self.homes.get_mut(key.home).and_then(|it| it.forget(&mut self.cx, key));
+        self.homes.get_mut(key.home).and_then(|it| it.forget(&mut self.cx, key, Some(cause)));
     }
 
     /// Ends a session that is older than `epoch`, because another home has its client ID or the
@@ -91,7 +93,7 @@ impl Worker {
             closing::close_connection(&self.cx.shared, &slot.client, &mut conn, close);
             Some((slot.client.clone(), conn.connected_at_ms))
         });
-        self.end_session(key);
+        self.end_session(key, Cause::InternalError);
         if let Some((client, connected_at_ms)) = closed {
             self.announce_disconnected(key.home, &client, connected_at_ms, close);
         }
@@ -105,6 +107,9 @@ impl Worker {
         if !keep && delayed_will {
             // The session ends, so publish its delayed will now [MQTT-3.1.2-8].
             self.publish_will(key);
+        } else if delayed_will {
+            let step = spanmq_trace::Step::new(Kind::WillDropped).cause(Cause::WillCancelled);
+            self.homes.slot(key).into_iter().for_each(|slot| trace::will(slot, step));
         }
         self.homes.get_mut(key.home)?.give_up(&mut self.cx, key, keep)
     }

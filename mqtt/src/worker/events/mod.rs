@@ -13,13 +13,12 @@ use serde_json::{Value, json};
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{CloseCause, Message, Publisher, QoS};
 use spanmq_topic::TopicName;
-use spanmq_trace::{Kind, Step};
 
 use super::context::WorkerCx;
 use super::mail::{HomeKey, SlotKey};
 use super::partition::Partitions;
 use super::source::Source;
-use super::{Close, CloseReason, lane_of, trace};
+use super::{Close, CloseReason, lane_of};
 use crate::ids::MessageIds;
 use crate::ports::{Client, LinkForward, LinkOut, Ports};
 
@@ -82,10 +81,6 @@ pub(super) fn disconnected(
     connected_at_ms: u64,
     close: Close,
 ) -> Option<(u32, Option<Arc<Message>>)> {
-    if spanmq_trace::is_on() {
-        let (step, detail) = (Step::new(Kind::Disconnected), || close.text.to_owned());
-        trace::client(client, None, step.cause(reason(close, client)).detail(&detail));
-    }
     let fields = || {
         let mut fields = describe(client, connected_at_ms);
         fields["reason"] = reason(close, client).into();

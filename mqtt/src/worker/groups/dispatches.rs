@@ -68,12 +68,12 @@ pub(crate) struct Attempt {
 /// What the worker must do after the outcome of an attempt.
 pub(crate) enum Next {
     Try(Attempt),
-    /// No further node is tried: release the ticket with `outcome`. `dropped` names the shared
-    /// subscription if the worker must count the message as dropped for it.
+    /// No further node is tried: release the ticket with `outcome`. `dropped` has the message and its
+    /// shared subscription if the worker must count a drop.
     End {
         ticket: u32,
         outcome: Outcome,
-        dropped: Option<Arc<SharedFilter>>,
+        dropped: Option<(Arc<Message>, Arc<SharedFilter>)>,
     },
 }
 
@@ -152,8 +152,8 @@ impl Dispatches {
     }
 
     fn end(&mut self, index: u32, outcome: Outcome, is_uncounted: bool) -> Option<Next> {
-        let Dispatch { ticket, filter, .. } = self.open.try_remove(index as usize)?;
-        Some(Next::End { ticket, outcome, dropped: is_uncounted.then_some(filter) })
+        let Dispatch { ticket, message, filter, .. } = self.open.try_remove(index as usize)?;
+        Some(Next::End { ticket, outcome, dropped: is_uncounted.then_some((message, filter)) })
     }
 }
 

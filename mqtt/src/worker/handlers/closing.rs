@@ -6,8 +6,9 @@ use std::sync::Arc;
 use spanmq_session::{SessionExpiry, WillVerdict};
 use spanmq_state::Command;
 use spanmq_state::command::{DEFERRED_WILL_S, SessionCommand, WillAction};
+use spanmq_trace::{Cause, Kind, Step};
 
-use super::{memory, replays};
+use super::{drops, memory, replays, trace};
 use crate::clock::expiry_clock_ms;
 use crate::codec::Disconnect;
 use crate::metrics::Metrics;
@@ -58,6 +59,11 @@ pub(crate) fn end_connection(cx: &mut SlotCx<'_>, mut conn: Conn, close: Close) 
         will.on_close(now, close.cause, expiry, &cx.worker.limits)
     });
     cx.journal();
+    if spanmq_trace::is_on() && expiry.is_persistent() {
+        // Report the QoS 0 messages that the session has just dropped, without waiting for its next message.
+        let drops = cx.slot.session.take_drops();
+        drops::count(cx, &drops);
+    }
     let will_date = date_will(cx, verdict, |dating| {
         dating.of_will(now, &dates, heard, close.reason == CloseReason::KeepAlive)
     });
@@ -69,6 +75,9 @@ pub(crate) fn end_connection(cx: &mut SlotCx<'_>, mut conn: Conn, close: Close) 
 
 /// Closes a connection, and reports that to the log, the metrics and its link. Does not use the session.
 pub(crate) fn close_connection(shared: &Shared, client: &Client, conn: &mut Conn, close: Close) {
+    if spanmq_trace::is_on() {
+        trace::disconnected(client, conn, close);
+    }
     close_output(shared, conn, close);
     conn.count_for_link();
     log_close(shared, client, close);
@@ -110,14 +119,21 @@ pub(crate) fn settle_will(
         // Leave the will to the nodes that have a quorum. From here, it would reach them only
         // when the network heals, long after the client has reconnected to one of them.
         _ if why == CloseReason::Isolated => {
+            trace::will(cx.slot, Step::new(Kind::WillDelayed).cause(Cause::WillHandedOver));
             Some(cx.slot.will.take().map_or(WillAction::Discard, |_| WillAction::Publish))
         }
         WillVerdict::Discard => {
+            let is_normal = why == CloseReason::Disconnect;
+            let cause = if is_normal { Cause::Normal } else { Cause::WillCancelled };
+            trace::will(cx.slot, Step::new(Kind::WillDropped).cause(cause));
             cx.slot.will = None;
             Some(WillAction::Discard)
         }
         WillVerdict::Publish => None,
         WillVerdict::PublishAt(due) => {
+            let detail =
+                || format!("for {} s", due.saturating_duration_since(cx.worker.now).as_secs());
+            trace::will(cx.slot, Step::new(Kind::WillDelayed).detail(&detail));
             cx.slot.will_due = Some(due);
             cx.worker.timers.add(due, cx.key, Due::Will);
             Some(WillAction::Publish)

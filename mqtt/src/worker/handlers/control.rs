@@ -10,7 +10,7 @@ use spanmq_session::{FlowId, QoS};
 use super::answers;
 use crate::codec::PublishIn;
 use crate::ports::{ControlKind, ControlPublish, Done, LinkClient, Outcome, Verdict};
-use crate::worker::close_reason::Close;
+use crate::worker::close_reason::{Close, LINK_REFUSED};
 use crate::worker::context::SlotCx;
 use crate::worker::mail::Mail;
 
@@ -76,7 +76,7 @@ pub(crate) fn on_verdicts(
             (Verdict::Disconnect(code), _) => {
                 let text = match code {
                     ReasonCode::SERVER_BUSY => "the node cannot take the link's messages now",
-                    _ => "cluster link protocol error",
+                    _ => LINK_REFUSED,
                 };
                 return Err(Close::code(code, text));
             }

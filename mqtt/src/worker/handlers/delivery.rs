@@ -8,12 +8,14 @@ use spanmq_session::{
     DropReason, JournalOp, MatchedOptions, Message, MessageId, QoS, Redispatch, RetainFlag,
     SessionExport,
 };
+use spanmq_trace::{Cause, Kind};
 use tokio::sync::oneshot;
 
 use super::{corrections, queueing, replays};
 use crate::ports::Outcome;
 use crate::worker::context::SlotCx;
 use crate::worker::slot::{Buffer, Buffered, Residence};
+use crate::worker::trace;
 
 /// Delivers the message to the session. If a persistent session drops it because its queue is full
 /// (`drop_newest`), the publisher gets a refusal. Any other loss is only counted.
@@ -48,6 +50,7 @@ pub(crate) fn offer(
     }
     let is_live = cx.slot.replays.is_some() && options.retain != RetainFlag::Set;
     if is_live && !replays::precede_live(cx, message, options) {
+        trace::not_sent(message, &cx.slot.client, Cause::Superseded);
         return None;
     }
     queueing::enqueue(cx, message, options, ticket)
@@ -137,6 +140,7 @@ pub(crate) fn cancel_redeliveries(cx: &mut SlotCx<'_>) {
 pub(crate) fn settle(cx: &mut SlotCx<'_>, back: Redispatch, taken: bool) {
     if !taken && !put_back(cx, &back) {
         cx.worker.shared.metrics.count_drop(DropReason::Offline);
+        trace::message(&back.message, Kind::Dropped, Some(Cause::NoMember));
     }
     cx.worker.scratch.ops.extend(back.op);
     cx.journal();

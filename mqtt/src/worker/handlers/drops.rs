@@ -6,12 +6,18 @@ use super::trace;
 use crate::worker::context::SlotCx;
 
 /// Counts a session's dropped messages, and marks it as full if they were overflow drops.
+#[inline]
 pub(crate) fn count(cx: &mut SlotCx<'_>, drops: &Drops) {
+    count_with(cx, drops, None);
+}
+
+/// Like [`count`], if `drops` may include a message that was just dropped on `arrival`.
+pub(crate) fn count_with(cx: &mut SlotCx<'_>, drops: &Drops, arrival: Option<DropReason>) {
     if drops.is_empty() {
         return;
     }
     cx.worker.shared.metrics.count_drops(drops);
-    trace::dropped(cx);
+    trace::dropped(cx, drops, arrival);
 
     cx.slot.dropped += drops.iter().map(|(_, count)| u64::from(count)).sum::<u64>();
     if [DropReason::QueueFull, DropReason::Evicted].map(|reason| drops.get(reason)) == [0, 0] {

@@ -4,14 +4,19 @@ use std::sync::Arc;
 
 use spanmq_session::Message;
 use spanmq_topic::SharedFilter;
+use spanmq_trace::{Cause, Kind};
 
 use crate::worker::context::{HomeCx, SlotCx, WorkerCx};
 use crate::worker::mail::Mail;
+use crate::worker::trace;
 
 /// Call it before the session is removed.
 pub(crate) fn keep(cx: &mut SlotCx<'_>) {
     let (mut in_memory, spilled) = (Vec::new(), cx.slot.session.spilled_shared());
     cx.slot.session.reclaim_shared(|_, _, _| true, &mut in_memory);
+    in_memory
+        .iter()
+        .for_each(|it| trace::not_sent(&it.message, &cx.slot.client, Cause::Reassigned));
     in_memory.into_iter().for_each(|it| add(cx.worker, cx.home, it.filter, Some(it.message)));
     if spilled.is_empty() || !cx.home.store.is_enabled() {
         return;
@@ -36,8 +41,11 @@ fn add(
     filter: Arc<SharedFilter>,
     message: Option<Arc<Message>>,
 ) {
-    match home.groups.leftovers.push(filter, message) {
+    match home.groups.leftovers.push(filter, message.clone()) {
         Ok(()) => worker.flusher.arm(),
-        Err(reason) => worker.shared.metrics.count_drop(reason),
+        Err(reason) => {
+            worker.shared.metrics.count_drop(reason);
+            message.inspect(|it| trace::message(it, Kind::Dropped, Some(Cause::SomeQueueFull)));
+        }
     }
 }

@@ -9,7 +9,9 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Begun, FlowId, InboundDecision, Message, Origin, QoS};
 use spanmq_state::Epoch;
 use spanmq_topic::{TopicFilter, TopicName, check_limits};
+use spanmq_trace::{Cause, Kind};
 
+use super::trace::Unrouted;
 use super::{answers, control, denials, trace};
 use crate::codec::{self, Frame, PublishIn, Version, kind};
 use crate::config::DenyAction;
@@ -52,7 +54,7 @@ pub(in crate::worker) fn on_publish<'a>(
     if offered.is_err() && !is_notice(&topic) {
         return offered.map(|()| None);
     }
-    let Some(flow) = begin_flow(cx, packet.packet_id, qos)? else { return Ok(None) };
+    let Some(flow) = begin_flow(cx, (&topic, packet), qos)? else { return Ok(None) };
     #[cfg(feature = "mutants")]
     fail::fail_point!("mutant::refused-without-need", |_| {
         answers::refuse(cx, flow, ReasonCode::QUOTA_EXCEEDED);
@@ -62,7 +64,7 @@ pub(in crate::worker) fn on_publish<'a>(
     if let Err(code) =
         offered.or(Err(ReasonCode::NOT_AUTHORIZED)).and_then(|()| may_publish(cx, action, &topic))
     {
-        trace::unrouted(cx, (&topic, packet), Some(action));
+        trace::unrouted(cx, (&topic, packet), denial(action, &topic));
         return deny_publish(cx, flow, action, &topic, code).map(|()| None);
     }
     if let Some(control) = control::intercept(&topic, packet, qos, &mut cx.worker.scratch.remote) {
@@ -72,7 +74,7 @@ pub(in crate::worker) fn on_publish<'a>(
     }
     if cx.worker.lacks_memory_for(&topic, packet.retain && packet.payload.is_empty()) {
         cx.worker.shared.metrics.publishes_refused.inc();
-        trace::unrouted(cx, (&topic, packet), None);
+        trace::unrouted(cx, (&topic, packet), Unrouted::Other(Kind::Refused, Cause::LowMemory));
         answers::refuse(cx, flow, ReasonCode::QUOTA_EXCEEDED);
         return Ok(None);
     }
@@ -191,10 +193,10 @@ pub(crate) fn topic_of(cx: &mut SlotCx<'_>, packet: &PublishIn<'_>) -> Result<To
 /// refused).
 fn begin_flow(
     cx: &mut SlotCx<'_>,
-    packet_id: Option<NonZeroU16>,
+    (topic, packet): (&TopicName, &PublishIn<'_>),
     qos: QoS,
 ) -> Result<Option<Option<FlowId>>, Close> {
-    let Some(id) = packet_id.filter(|_| qos.is_acknowledged()) else {
+    let Some(id) = packet.packet_id.filter(|_| qos.is_acknowledged()) else {
         return Ok(Some(None));
     };
 
@@ -208,12 +210,17 @@ fn begin_flow(
             Ok(Some(Some(flow)))
         }
         InboundDecision::Repeat => {
+            trace::unrouted(cx, (topic, packet), Unrouted::Other(Kind::NotSent, Cause::Duplicate));
             let code = ReasonCode::SUCCESS;
             cx.write(|encoder, out| encoder.ack(kind::PUBREC, id, code, out));
             Ok(None)
         }
         InboundDecision::Pending => Ok(None),
-        InboundDecision::Refuse(code) => refuse_flow(cx, id, code).map(|()| None),
+        InboundDecision::Refuse(code) => {
+            let why = Unrouted::Other(Kind::Refused, Cause::TooManyUnreleased);
+            trace::unrouted(cx, (topic, packet), why);
+            refuse_flow(cx, id, code).map(|()| None)
+        }
         InboundDecision::Close(code) => Err(Close::code(code, "too many unfinished publishes")),
     }
 }
@@ -234,6 +241,13 @@ fn refuse_flow(cx: &mut SlotCx<'_>, id: NonZeroU16, code: ReasonCode) -> Result<
     conn.answer_in_order(ReadyAck { packet: Some(kind::PUBREC), id, code });
     cx.send_later();
     Ok(())
+}
+
+fn denial(action: Action, topic: &str) -> Unrouted {
+    match is_reserved(topic) {
+        true => Unrouted::Other(Kind::Denied, Cause::Reserved),
+        false => Unrouted::Denied(action),
+    }
 }
 
 fn deny_publish(

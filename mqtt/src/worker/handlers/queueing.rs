@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use spanmq_session::{Delivered, DropReason, Drops, MatchedOptions, Message, QoS};
+use spanmq_trace::Cause;
 
 use super::{corrections, drops, memory, trace};
 use crate::ports::BUSY;
 use crate::worker::context::SlotCx;
 use crate::worker::slot::Residence;
+use crate::worker::trace::{cause_of_refusal, not_sent, withheld};
 
 /// Whether the session is to get the message now. It is not if the rules forbid that, or if the session
 /// is still moving to this worker: the message is then buffered, or refused if the buffer is full.
@@ -19,13 +21,16 @@ pub(super) fn is_due(
     ticket: Option<u32>,
 ) -> bool {
     if !cx.worker.shared.ports.authorize.may_receive(&cx.slot.client, options.qos, &message.topic) {
-        crate::worker::trace::withheld(message, &cx.slot.client);
+        withheld(message, &cx.slot.client);
         return false;
     }
     let Residence::Expected(buffer) = &mut cx.slot.residence else { return true };
     match buffer.push(message, options, ticket) {
         true => cx.worker.tickets.hold(ticket),
-        false => cx.worker.tickets.refuse(ticket, BUSY),
+        false => {
+            not_sent(message, &cx.slot.client, Cause::Busy);
+            cx.worker.tickets.refuse(ticket, BUSY);
+        }
     }
     false
 }
@@ -56,6 +61,7 @@ pub(super) fn enqueue(
     let tickets = &mut cx.worker.tickets;
     let qos = message.qos.min(options.qos);
     if cx.slot.unsaved && qos.is_acknowledged() && ticket.is_some() {
+        not_sent(message, &cx.slot.client, Cause::Busy);
         tickets.refuse(ticket, BUSY);
         return None;
     }
@@ -78,6 +84,7 @@ pub(super) fn enqueue(
         && cx.home.store.is_enabled()
         && let Some(code) = cx.home.shared.space_refusal((cx.worker.now, cx.slot), message, !plain)
     {
+        not_sent(message, &cx.slot.client, cause_of_refusal(code));
         tickets.refuse(ticket, code);
         return None;
     }
@@ -89,7 +96,7 @@ pub(super) fn enqueue(
     if plain && cx.slot.residence.is_frozen() && !matches!(delivered, Delivered::Dropped(_)) {
         cx.slot.residence.note_received(message.id);
     }
-    after_offer(cx, delivered, message, ticket)
+    after_offer(cx, (delivered, !plain), message, ticket)
 }
 
 /// Updates the metrics and the journal, and schedules sending, after a session has queued or
@@ -97,12 +104,12 @@ pub(super) fn enqueue(
 #[inline]
 fn after_offer(
     cx: &mut SlotCx<'_>,
-    delivered: Delivered,
+    (delivered, is_shared): (Delivered, bool),
     message: &Arc<Message>,
     ticket: Option<u32>,
 ) -> Option<DropReason> {
     if spanmq_trace::is_on() {
-        trace::offered(cx, message, delivered);
+        trace::offered(cx, message, delivered, is_shared);
     }
 
     let (mut dropped, is_offline) = (None, cx.slot.conn.is_none());
@@ -131,7 +138,7 @@ fn after_offer(
     if cx.worker.lagging.is_watching() {
         cx.worker.lagging.note(cx.worker.now, (cx.key, cx.slot), message);
     }
-    drops::count(cx, &drops);
+    drops::count_with(cx, &drops, dropped);
     if is_offline && delivered == Delivered::Queued {
         memory::charge_offline(cx);
     }

@@ -8,6 +8,7 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::SubscriptionOptions;
 use spanmq_state::command::SubscriptionChange;
 use spanmq_topic::Subscription;
+use spanmq_trace::{Cause, Kind, Step};
 use tokio::sync::oneshot;
 
 use super::{answers, denials, digest, directory, filters, trace, unsubscribe};
@@ -240,6 +241,8 @@ fn roll_back(cx: &mut SlotCx<'_>, pending: &mut PendingSuback) -> bool {
         {
             removed.push(SubscriptionChange::Remove(filter.to_string().into()));
         }
+        let step = Step::new(Kind::SubscribeRefused).cause(Cause::NoMajority);
+        crate::worker::trace::client(&cx.slot.client, Some(&filter.to_string()), step);
         if let Some(code) = pending.codes.get_mut(place) {
             *code = ReasonCode::UNSPECIFIED_ERROR;
         }

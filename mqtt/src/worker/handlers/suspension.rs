@@ -8,12 +8,14 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::{RetainHandling, SubscriptionOptions};
 use spanmq_state::command::SubscriptionChange;
 use spanmq_topic::Subscription;
+use spanmq_trace::{Cause, Kind, Step};
 use tokio::sync::oneshot;
 
 use super::{directory, subscribe};
 use crate::ports::{Action, from_stored};
 use crate::worker::context::SlotCx;
 use crate::worker::route_waits::{PendingSuback, Requester};
+use crate::worker::trace;
 
 type Subscriptions = Vec<(Subscription, SubscriptionOptions)>;
 
@@ -125,6 +127,13 @@ fn store(cx: &mut SlotCx<'_>, subscriptions: &Subscriptions) {
 
 /// Logs a suspension, which has the options that are `denied`, or its end.
 fn log(cx: &SlotCx<'_>, filter: &Subscription, denied: Option<SubscriptionOptions>) {
+    if spanmq_trace::is_on() {
+        let step = match denied {
+            Some(_) => Step::new(Kind::SubscribeRefused).cause(Cause::Suspended),
+            None => Step::new(Kind::Subscribed).cause(Cause::Resumed),
+        };
+        trace::client(&cx.slot.client, Some(&filter.to_string()), step);
+    }
     let Some(suppressed) = cx.worker.shared.log_limit.allow() else { return };
     let (client, topic) = (&cx.slot.client, filter.to_string());
     let client_id = &client.client_id;

@@ -4,13 +4,15 @@
 use std::sync::Arc;
 
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{Delivered, Message, Outgoing};
-use spanmq_trace::{Kind, MARK_PROPERTY, SITE_PREFIX, Step, tracer};
+use spanmq_session::{Delivered, DropReason, Drops, Message, Outgoing};
+use spanmq_trace::{Cause, Kind, MARK_PROPERTY, SITE_PREFIX, Step, tracer};
 
 use crate::codec::PublishIn;
 use crate::ports::{Action, Client};
+use crate::worker::close_reason::Close;
 use crate::worker::context::SlotCx;
-use crate::worker::trace::{at_subscriber, client, view, who};
+use crate::worker::slot::{Conn, Slot};
+use crate::worker::trace::{at_subscriber, cause_of_drop, client, view, who};
 
 #[cold]
 pub(crate) fn connected(cx: &SlotCx<'_>, clean_start: bool) {
@@ -28,13 +30,52 @@ pub(crate) fn connected(cx: &SlotCx<'_>, clean_start: bool) {
     client(&cx.slot.client, None, Step::new(Kind::Connected).detail(&detail));
 }
 
-/// Reports a publish that is not routed: it is `denied` by the rules, or else memory is short.
+#[cold]
+pub(crate) fn disconnected(who: &Client, conn: &Conn, close: Close) {
+    let (cause, text) = close.traced();
+    let cause = match cause {
+        Cause::TcpClosed if conn.socket.is_revoked.get() => Cause::Revoked,
+        Cause::TcpClosed if conn.socket.is_redirected() => Cause::RelayClosed,
+        Cause::TcpClosed if who.listener.starts_with("ssl:") => Cause::SslClosed,
+        cause => cause,
+    };
+    client(who, None, Step::new(Kind::Disconnected).cause(cause).detail(&|| text.to_owned()));
+}
+
+/// Reports the end of a persistent session, and the messages that any session loses at its end.
+#[cold]
+pub(crate) fn session_ended(cx: &mut SlotCx<'_>, cause: Option<Cause>) {
+    if cx.slot.session.is_persistent() {
+        client(&cx.slot.client, None, Step::new(Kind::SessionEnded).cause(cause));
+    }
+    let drops = cx.slot.session.take_drops();
+    dropped(cx, &drops, None);
+    let ids = Vec::from_iter(cx.slot.session.queued_for_it_alone().map(|id| id.0));
+    let step = Step::new(Kind::Dropped).cause(Cause::SessionEnded);
+    tracer().lost(who(&cx.slot.client), (ids.len(), &ids), step);
+}
+
+/// Reports a step of the session's will, if it has one. Needs no running trace.
+pub(crate) fn will(slot: &Slot, step: Step<'_>) {
+    if let Some(will) = &slot.will {
+        client(&slot.client, Some(&will.topic), step);
+    }
+}
+
+/// Why a publish is not routed.
+#[derive(Clone, Copy)]
+pub(crate) enum Unrouted {
+    /// The rules deny it.
+    Denied(Action),
+    Other(Kind, Cause),
+}
+
 /// Needs no running trace.
 #[cold]
 pub(crate) fn unrouted(
     cx: &mut SlotCx<'_>,
     (topic, packet): (&str, &PublishIn<'_>),
-    denied: Option<Action>,
+    why: Unrouted,
 ) {
     if !spanmq_trace::is_on() {
         return;
@@ -43,12 +84,17 @@ pub(crate) fn unrouted(
 
     let (publisher, &PublishIn { qos, retain, payload, .. }) = (who(&cx.slot.client), packet);
     let message = spanmq_trace::Message { id, topic, publisher, qos, retain, payload, mark: None };
-    let why = || denied.map(|it| why_denied(cx, it, topic)).unwrap_or_default();
-    let step = match denied {
-        Some(_) => Step::new(Kind::Denied).detail(&why),
-        None => Step::new(Kind::Refused).cause("low_memory"),
-    };
-    tracer().message(&message, step.client(publisher));
+    let report = |step: Step<'_>| _ = tracer().message(&message, step.client(publisher));
+    match why {
+        Unrouted::Denied(it) => {
+            report(Step::new(Kind::Denied).detail(&|| why_denied(cx, it, topic)))
+        }
+        Unrouted::Other(Kind::Denied, cause) => report(Step::new(Kind::Denied).cause(cause)),
+        Unrouted::Other(kind, cause) => {
+            report(Step::new(Kind::Received));
+            tracer().followed(&id, Step::new(kind).cause(cause));
+        }
+    }
 }
 
 fn why_denied(cx: &SlotCx<'_>, action: Action, topic: &str) -> String {
@@ -76,12 +122,21 @@ pub(crate) fn subscribed(
 }
 
 #[cold]
-pub(crate) fn offered(cx: &mut SlotCx<'_>, message: &Message, delivered: Delivered) {
+pub(crate) fn offered(
+    cx: &mut SlotCx<'_>,
+    message: &Message,
+    delivered: Delivered,
+    is_shared: bool,
+) {
     let step = match delivered {
         Delivered::Queued | Delivered::Spilled => {
-            Step::new(Kind::Queued).cause(cx.slot.conn.is_none().then_some("offline"))
+            Step::new(Kind::Queued).cause(cx.slot.conn.is_none().then_some(Cause::Offline))
         }
-        Delivered::Dropped(reason) => Step::new(Kind::Dropped).cause(reason.label()),
+        // Another member of the group may still get it.
+        Delivered::Dropped(DropReason::QueueFull) if is_shared => {
+            Step::new(Kind::NotSent).cause(Cause::QueueFull)
+        }
+        Delivered::Dropped(reason) => Step::new(Kind::Dropped).cause(cause_of_drop(reason)),
         Delivered::Repeat => return,
     };
     if at_subscriber(message, &cx.slot.client, step) {
@@ -89,16 +144,23 @@ pub(crate) fn offered(cx: &mut SlotCx<'_>, message: &Message, delivered: Deliver
     }
 }
 
-/// Reports the traced messages that have left a session's queue without being sent. Call it even
-/// without a trace, to end the session's list.
-pub(crate) fn dropped(cx: &mut SlotCx<'_>) {
-    let Some(dropped) = cx.slot.session.take_dropped().filter(|_| spanmq_trace::is_on()) else {
+/// Reports the messages that have left a session's queue without being sent. `drops` also counts a
+/// message that was just dropped on `arrival`, which [`offered`] has reported. Call it even without a
+/// trace, to end the session's list.
+pub(crate) fn dropped(cx: &mut SlotCx<'_>, drops: &Drops, arrival: Option<DropReason>) {
+    let listed = cx.slot.session.take_dropped();
+    if !spanmq_trace::is_on() {
         return;
-    };
-    cx.slot.session.list_dropped();
-    for (id, reason) in dropped {
-        let step = Step::new(Kind::Dropped).client(who(&cx.slot.client)).cause(reason.label());
-        tracer().followed(&id.0, step);
+    }
+    if listed.is_some() {
+        cx.slot.session.list_dropped();
+    }
+    for (reason, count) in drops.iter() {
+        let listed = listed.iter().flatten().filter(|it| it.1 == reason);
+        let ids = Vec::from_iter(listed.map(|(id, _)| id.0));
+        let count = count as usize - usize::from(arrival == Some(reason));
+        let step = Step::new(Kind::Dropped).cause(cause_of_drop(reason));
+        tracer().lost(who(&cx.slot.client), (count, &ids), step);
     }
 }
 
@@ -109,7 +171,7 @@ pub(crate) fn outgoing(cx: &SlotCx<'_>, outgoing: &mut [Outgoing]) {
     let (client, bytes_max) = (&cx.slot.client, cx.slot.session.packet_size_max().unwrap_or(0));
     for packet in outgoing {
         let Outgoing::Publish(publish) = packet else { continue };
-        let step = Step::new(Kind::Delivered).cause(publish.dup.then_some("again"));
+        let step = Step::new(Kind::Delivered).cause(publish.dup.then_some(Cause::Again));
         let is_traced = at_subscriber(&publish.message, client, step);
         let mark = Some(&*client.client_id)
             .filter(|id| is_traced && id.starts_with(SITE_PREFIX))
@@ -131,7 +193,10 @@ pub(crate) fn outgoing(cx: &SlotCx<'_>, outgoing: &mut [Outgoing]) {
 #[cold]
 pub(crate) fn acknowledged(cx: &SlotCx<'_>, packet_id: u16, code: ReasonCode) {
     let Some(message) = cx.slot.session.in_flight_as(packet_id) else { return };
-    let detail =
-        || if code.is_failure() { format!("reason code 0x{code:02X}") } else { String::new() };
-    at_subscriber(message, &cx.slot.client, Step::new(Kind::Acknowledged).detail(&detail));
+    let detail = || format!("reason code 0x{code:02X}");
+    let step = match code.is_failure() {
+        true => Step::new(Kind::Dropped).cause(Cause::Rejected).detail(&detail),
+        false => Step::new(Kind::Acknowledged),
+    };
+    at_subscriber(message, &cx.slot.client, step);
 }

@@ -138,7 +138,7 @@ impl Partition {
             self.at(worker, key).iter_mut().for_each(delivery::cancel_redeliveries);
             self.remove(key)
         } else {
-            self.forget(worker, key)
+            self.forget(worker, key, Some(spanmq_trace::Cause::SessionReplaced))
         }?;
         // Send the pending journal records now, because the worker that takes the session rewrites
         // its journal.

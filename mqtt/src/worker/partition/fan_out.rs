@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use spanmq_session::{MatchedOptions, Message};
 use spanmq_topic::Subscription;
+use spanmq_trace::Cause;
 
 use super::{Partition, Partitions};
 use crate::ports::StoredWrite;
@@ -12,6 +13,7 @@ use crate::worker::context::WorkerCx;
 use crate::worker::handlers::delivery;
 use crate::worker::replay::needs_correction;
 use crate::worker::timers::Due;
+use crate::worker::trace;
 
 /// The slots whose subscriptions match a message, with their options.
 pub(super) type Matches = Vec<(u32, MatchedOptions)>;
@@ -65,9 +67,12 @@ impl Partition {
         let mut matches = std::mem::take(&mut worker.scratch.matches);
         matches.clear();
         let is_own = |index| {
-            self.slots
-                .at_index(index)
-                .is_some_and(|(_, slot)| *slot.session.client_id() == message.from)
+            let slot = self.slots.at_index(index).map(|(_, slot)| slot);
+            let own = slot.filter(|it| *it.session.client_id() == message.from);
+            if spanmq_trace::is_on() {
+                own.iter().for_each(|it| trace::not_sent(message, &it.client, Cause::NoLocal));
+            }
+            own.is_some()
         };
         self.cx.table.matches(message, is_own, &mut matches);
         matches
@@ -133,6 +138,11 @@ impl Partition {
     ) -> bool {
         let (stamp, now_ms) = (worker.stamp_of(message, 0), worker.read_clock());
         if !self.cx.replayer.admit((worker.now, now_ms), message, stamp) {
+            for (index, _) in matches.iter().filter(|_| spanmq_trace::is_on()) {
+                if let Some((_, slot)) = self.slots.at_index(*index) {
+                    trace::not_sent(message, &slot.client, Cause::Superseded);
+                }
+            }
             return false;
         }
         self.deliver_to_all(worker, matches, message, ticket);

@@ -9,6 +9,7 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::{DropReason, Message, Redispatch};
 use spanmq_state::subgroup;
 use spanmq_topic::SharedFilter;
+use spanmq_trace::{Cause, Kind};
 
 use super::{Partition, Partitions};
 use crate::ports::{BUSY, Outcome, members_of};
@@ -17,6 +18,7 @@ use crate::worker::context::WorkerCx;
 use crate::worker::handlers::delivery;
 use crate::worker::mail::SlotKey;
 use crate::worker::ticket::Matched;
+use crate::worker::trace;
 
 /// The result of offering a message to a group's members on this worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -208,13 +210,7 @@ impl Partition {
         {
             self.cx.groups.backlog.note_drop(filter, worker.now);
             worker.shared.metrics.count_drop(DropReason::QueueFull);
-            if spanmq_trace::is_on() {
-                crate::worker::trace::message(
-                    message,
-                    spanmq_trace::Kind::Dropped,
-                    Some("group_full"),
-                );
-            }
+            trace::message(message, Kind::Dropped, Some(Cause::GroupFull));
         }
     }
 

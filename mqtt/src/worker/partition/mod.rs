@@ -18,9 +18,11 @@ mod takeover;
 
 use std::sync::Arc;
 
+use spanmq_trace::Cause;
+
 use super::clients::Place;
 use super::context::{HomeCx, SlotCx, WorkerCx};
-use super::handlers::leftovers;
+use super::handlers::{leftovers, trace};
 use super::home::Home;
 use super::mail::SlotKey;
 use super::slot::{Slot, Slots};
@@ -95,8 +97,17 @@ impl Partition {
 
     /// Removes a session from this partition and from the store. Other members get its shared-group
     /// messages.
-    pub(super) fn forget(&mut self, worker: &mut WorkerCx, key: SlotKey) -> Option<Box<Slot>> {
-        leftovers::keep(&mut self.at(worker, key)?);
+    pub(super) fn forget(
+        &mut self,
+        worker: &mut WorkerCx,
+        key: SlotKey,
+        cause: Option<Cause>,
+    ) -> Option<Box<Slot>> {
+        let cx = &mut self.at(worker, key)?;
+        if spanmq_trace::is_on() {
+            trace::session_ended(cx, cause);
+        }
+        leftovers::keep(cx);
         let slot = self.remove(key)?;
         self.cx.store.forget(&slot);
         Some(slot)

@@ -7,6 +7,7 @@ use rand::seq::SliceRandom as _;
 use spanmq_session::{DropReason, Message, SharedStrategy};
 use spanmq_state::{SharedGroup, subgroup};
 use spanmq_topic::{SharedFilter, TopicFilter};
+use spanmq_trace::{Cause, Kind};
 
 use super::Router;
 use super::to_homes::RouteCx;
@@ -21,6 +22,7 @@ use crate::worker::mail::{HomeKey, Mail};
 use crate::worker::partition::Partitions;
 use crate::worker::source::Source;
 use crate::worker::ticket::{Matched, Owner};
+use crate::worker::trace;
 
 /// Sends each shared-group message to one home that has a member.
 pub(super) struct GroupRouter {
@@ -170,8 +172,8 @@ impl GroupRouter {
         match next? {
             Next::Try(attempt) => self.send_attempt(cx, attempt),
             Next::End { ticket, outcome, dropped } => {
-                if let Some(filter) = dropped {
-                    count_group_drop(cx.worker, cx.homes, cx.local.first(), &filter);
+                if let Some((message, filter)) = dropped {
+                    count_group_drop(cx.worker, cx.homes, cx.local.first(), (&message, &filter));
                 }
                 Some((ticket, outcome))
             }
@@ -288,8 +290,9 @@ fn count_group_drop(
     worker: &WorkerCx,
     homes: &mut Partitions,
     home: Option<HomeKey>,
-    filter: &Arc<SharedFilter>,
+    (message, filter): (&Message, &Arc<SharedFilter>),
 ) {
+    trace::message(message, Kind::Dropped, Some(Cause::GroupFull));
     if let Some(home) = home.and_then(|it| homes.cx(it)) {
         home.groups.backlog.note_drop(filter, worker.now);
     }
@@ -315,7 +318,7 @@ fn pass_to_homes(
         if !homes.get_mut(home).is_some_and(|it| it.offer_qos0(cx, &message, &filter))
             && !pass_to_homes(cx, &message, &filter, partitions)
         {
-            count_group_drop(cx, homes, Some(home), &filter);
+            count_group_drop(cx, homes, Some(home), (&message, &filter));
         }
         worker.count_mail(1, bytes);
     })));

@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::Message;
 use spanmq_state::{Epoch, Timing};
-use spanmq_trace::Kind;
+use spanmq_trace::{Cause, Kind};
 
 use self::group_delivery::GroupRouter;
 use self::lease_wait::LeaseWait;
@@ -74,9 +74,7 @@ impl Router {
     ) -> Admission {
         let links = &worker.shared.ports.link_out;
         if !message.properties.user.is_empty() && links.has_returned(message) {
-            if spanmq_trace::is_on() {
-                trace::message(message, Kind::Dropped, Some("looped"));
-            }
+            trace::message(message, Kind::Dropped, Some(Cause::Looped));
             worker.shared.metrics.publishes_unmatched.inc();
             return Admission::End(Outcome::NoSubscribers);
         }
@@ -86,8 +84,13 @@ impl Router {
         if message.retain && should_store() && worker.shared.config.rules.retainer.keeps {
             self.keep_retained(worker, homes, (message, epoch), source, ticket);
             if message.payload.is_empty() && worker.shared.config.rules.retainer.hides_clearing {
+                trace::message(message, Kind::NotSent, Some(Cause::ClearHidden));
                 return Admission::End(Outcome::NoSubscribers);
             }
+        } else if message.retain && spanmq_trace::is_on() {
+            let keeps = worker.shared.config.rules.retainer.keeps;
+            let cause = if keeps { Cause::NotSynced } else { Cause::RetainerOff };
+            trace::message(message, Kind::NotRetained, Some(cause));
         }
         match ticket {
             Some(ticket) => self.lease_wait.admit(worker, homes, message, source, ticket),
@@ -116,6 +119,7 @@ impl Router {
             return Err(BUSY);
         }
         if message.retain && message.id.is_backdated() && worker.is_too_late(message) {
+            trace::message(message, Kind::NotSent, Some(Cause::Superseded));
             return Err(NO_MAJORITY);
         }
         let mut targets = worker.scratch.targets.take().unwrap_or_default();
@@ -135,6 +139,9 @@ impl Router {
         }
         let links = &*worker.shared.ports.link_out;
         links.choose(&message.topic, &mut *worker.routes, &mut targets.links);
+        if spanmq_trace::is_on() {
+            trace::skipped_links(message, (links, &targets.links), may_cross(message, links));
+        }
         if !targets.links.is_empty() && may_cross(message, links) {
             met = Matched::Taken;
             worker.tickets.hold(ticket);
@@ -160,6 +167,7 @@ impl Router {
         let near = self.local.near(source).and_then(|it| homes.get(it)).map(|it| &*it.cx.shared);
         match retained::command(message, stamp, worker.now, &worker.limits, rules) {
             Ok(_) if !disk_space::may_retain(&worker.shared, near, message) => {
+                trace::message(message, Kind::NotRetained, Some(Cause::DiskFull));
                 worker.tickets.refuse(ticket, NO_SPACE)
             }
             Ok(command) => {
@@ -170,7 +178,15 @@ impl Router {
                 });
                 let (id, is_local) = (message.id, message.origin.link().is_none());
                 let may_defer = ticket.is_none() && stamp.1 == Timing::Prompt && !id.is_will();
-                let waiter = CommandWaiter::Retained { ticket, charge, id, is_local, may_defer };
+                let is_deletion = message.payload.is_empty();
+                let waiter = CommandWaiter::Retained {
+                    ticket,
+                    charge,
+                    id,
+                    is_local,
+                    is_deletion,
+                    may_defer,
+                };
                 let failed = proposals::propose(worker, homes, source.home, command, waiter);
                 if let Some(FollowUp::Release(ticket, outcome)) = failed {
                     worker.tickets.record(ticket, outcome);
@@ -178,6 +194,7 @@ impl Router {
             }
             Err(code) => {
                 worker.shared.metrics.retained_refused.inc();
+                trace::message(message, Kind::NotRetained, Some(Cause::RetainedTooLarge));
                 worker.tickets.refuse(ticket, code);
             }
         }

@@ -5,6 +5,7 @@
 use spanmq_session::{DropReason, Message, QoS, Redispatch};
 use spanmq_state::MemberCount;
 use spanmq_topic::SharedFilter;
+use spanmq_trace::{Cause, Kind};
 
 use super::Router;
 use super::to_homes::RouteCx;
@@ -17,7 +18,8 @@ use crate::worker::lane_of;
 use crate::worker::mail::{HomeKey, SlotKey};
 use crate::worker::partition::{Partition, Partitions};
 use crate::worker::source::Source;
-use crate::worker::ticket::Owner;
+use crate::worker::ticket::{Matched, Owner};
+use crate::worker::trace;
 
 impl Router {
     /// Passes the shared-group messages of a persistent session that has gone offline to other members.
@@ -97,6 +99,9 @@ impl Router {
                 Some(ticket),
             );
             worker.scratch.targets = Some(targets);
+            if matched == Matched::Nobody {
+                trace::message(&message, Kind::Dropped, Some(Cause::NoMember));
+            }
             if let Some((_, outcome)) = worker.tickets.release(ticket, matched.outcome())
                 && let Some(partition) = homes.get_mut(home)
             {
@@ -130,7 +135,10 @@ impl Partition {
         match self.at(worker, key) {
             Some(mut cx) => delivery::settle(&mut cx, back, is_taken),
             None if is_taken => {}
-            None => worker.shared.metrics.count_drop(DropReason::Offline),
+            None => {
+                worker.shared.metrics.count_drop(DropReason::Offline);
+                trace::message(&back.message, Kind::Dropped, Some(Cause::NoMember));
+            }
         }
     }
 

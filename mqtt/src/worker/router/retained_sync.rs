@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use spanmq_session::Message;
+use spanmq_trace::{Cause, Kind};
 
 use crate::ports::LinkIn;
+use crate::worker::trace;
 
 const INITIAL_PROPERTY: &str = "spanmq-initial";
 /// Only sites can log in with a client ID that begins like this.
@@ -21,9 +23,11 @@ pub(crate) fn is_initial(message: &Message) -> bool {
 
 /// A site's initial value without its mark, if this cluster lacks it and so publishes it.
 pub(crate) fn wanted(links: &dyn LinkIn, message: &Message) -> Option<Arc<Message>> {
-    (message.retain && links.wants_initial(message)).then(|| {
-        let mut message = message.clone();
-        message.properties.user.retain(|(name, _)| &**name != INITIAL_PROPERTY);
-        Arc::new(message)
-    })
+    if !(message.retain && links.wants_initial(message)) {
+        trace::message(message, Kind::NotSent, Some(Cause::InitialKnown));
+        return None;
+    }
+    let mut message = message.clone();
+    message.properties.user.retain(|(name, _)| &**name != INITIAL_PROPERTY);
+    Some(Arc::new(message))
 }

@@ -41,7 +41,7 @@ pub(super) fn reserve(
     }
     let dropped = Dropped(batch.iter().map(may_drop).collect());
     for forward in batch.extract_if(.., |it| may_drop(it)) {
-        forward.links.iter().for_each(|link| linking.count_overflow(link));
+        forward.links.iter().for_each(|link| linking.count_overflow(link, &forward.message.id.0));
     }
     (None, dropped)
 }

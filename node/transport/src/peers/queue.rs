@@ -86,6 +86,7 @@ impl PeerQueue {
         // may be higher than any in the spool.
         let first = first_sequence(common.raft.incarnation()).max(next.load(Ordering::Acquire));
         let mut machine = Sender::new(common.limits, first);
+        machine.observe_losses(eviction::trace_loss);
         machine.restore(Instant::now(), held);
         let (session, opening) = (None, None);
         let chosen = mpsc::channel(CHOSEN_WAITING_MAX);

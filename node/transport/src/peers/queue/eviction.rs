@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_forward::eviction::{Held, Interest, choose_evictions};
-use spanmq_forward::{Event, Item};
-use spanmq_mqtt::FullQueues;
+use spanmq_forward::{Event, Item, Loss};
+use spanmq_mqtt::{FullQueues, TraceCause, trace_encoded_drop};
 use spanmq_session::DropReason;
 use spanmq_session::codec::decode_message;
 use spanmq_state::{NodeId, State};
@@ -18,6 +18,16 @@ use super::PeerQueue;
 
 /// The spool is compacted once its obsolete records outnumber its live records by more than this.
 const WASTE_MAX: usize = 1_024;
+
+/// Reports a dropped item to the running traces.
+pub(super) fn trace_loss(item: &Item, loss: Loss) {
+    let cause = match loss {
+        Loss::QueueFull => TraceCause::PeerQueueFull,
+        Loss::Unreachable => TraceCause::PeerUnreachable,
+        Loss::PeerRemoved => TraceCause::PeerRemoved,
+    };
+    trace_encoded_drop(&item.message, item.rest.as_deref(), cause);
+}
 
 /// The messages to evict, and the sessions that lose them.
 pub(super) struct Choice {
