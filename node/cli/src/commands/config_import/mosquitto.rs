@@ -119,6 +119,7 @@ fn read_options(
 }
 
 fn defaults(draft: &mut Draft, all: &Options) {
+    draft.set("mqtt.mqueue_store_qos0", is_on(all, "queue_qos0_messages"));
     if !all.contains_key("persistent_client_expiration") {
         global(draft, "persistent_client_expiration", "1y");
         draft.note(
@@ -229,7 +230,8 @@ fn settle_default_listener(draft: &mut Draft, listeners: &mut Vec<Listener>) {
 
 fn global(draft: &mut Draft, key: &str, value: &str) {
     match (key, value.parse::<u64>()) {
-        ("per_listener_settings", _) | ("max_packet_size" | "message_size_limit", Ok(0)) => {}
+        ("per_listener_settings" | "queue_qos0_messages", _)
+        | ("max_packet_size" | "message_size_limit", Ok(0)) => {}
         ("max_packet_size" | "message_size_limit", Ok(bytes)) => {
             // `message_size_limit` limits only the payload, so add space for the topic and
             // properties.
@@ -239,7 +241,6 @@ fn global(draft: &mut Draft, key: &str, value: &str) {
             draft.set("retainer.max_payload_size", bytes);
         }
         ("retain_available", _) => draft.set("mqtt.retain_available", value),
-        ("queue_qos0_messages", _) => draft.set("mqtt.mqueue_store_qos0", value),
         ("sys_interval", _) => draft.set("sys_topics.sys_msg_interval", format!("{value}s")),
         ("persistent_client_expiration", _) => {
             // In mosquitto, the unit `m` means months, not minutes.
