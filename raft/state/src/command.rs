@@ -102,6 +102,9 @@ pub const HEALTH_LEVEL: u32 = 11;
 /// recovered at once.
 pub const RECOVERY_LEVEL: u32 = 11;
 
+/// The feature level from which members can read an access rule for `$share/…` or `$queue/…`.
+pub const SHARED_RULES_LEVEL: u32 = 11;
+
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -274,6 +274,12 @@ fn record_commands(state: &State, records: Vec<BackupRecord>) -> ApiResult<Vec<C
         if kind == AccessKind::Acl && record.name != ClusterRules::NAME {
             check_can_provision(state, 0)?;
         }
+        if let Err(why) = rule_sets::check_shared_filters(state)
+            && kind == AccessKind::Acl
+            && has_shared_filter(&record) == Some(true)
+        {
+            return Err(ApiError::bad_request(format!("records[{index}]: {why}")));
+        }
         commands.push(Command::Access(AccessCommand::Put {
             kind,
             record: SecretText::new(merged(state, kind, &record)),
@@ -283,6 +289,14 @@ fn record_commands(state: &State, records: Vec<BackupRecord>) -> ApiResult<Vec<C
         }));
     }
     Ok(commands)
+}
+
+fn has_shared_filter(record: &BackupRecord) -> Option<bool> {
+    let text = &record.secret_record;
+    Some(match RuleOwner::parse(&record.name) {
+        Some(owner) => rule_sets::compile(owner, text)?.has_shared_filter(),
+        None => Acl::parse("", &ClusterRules::from_record(text)?).ok()?.has_shared_filter(),
+    })
 }
 
 /// The text to store for a record. A restore does not bring back a rotated key or login.

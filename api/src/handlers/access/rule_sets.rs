@@ -207,6 +207,9 @@ async fn store(
 }
 
 fn check_can_store(state: &State, sets: &[Checked], create_only: bool) -> ApiResult<()> {
+    if sets.iter().any(|set| set.has_shared_filter) {
+        stored::check_shared_filters(state).map_err(ApiError::bad_request)?;
+    }
     let existing = Vec::from_iter(
         sets.iter().filter(|set| state.access().get(AccessKind::Acl, &set.name).is_some()),
     );

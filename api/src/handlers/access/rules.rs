@@ -15,6 +15,7 @@ use crate::body::{Body, if_match};
 use crate::error::{ApiError, ApiResult};
 use crate::question::{Question, gather};
 use crate::records::ClusterRules;
+use crate::rule_sets::check_shared_filters;
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -81,8 +82,11 @@ async fn replace(
     request: HttpRequest,
     Body(change): Body<ChangeRules>,
 ) -> ApiResult<HttpResponse> {
-    Acl::parse(ClusterRules::FILE, &change.text)
+    let acl = Acl::parse(ClusterRules::FILE, &change.text)
         .map_err(|error| ApiError::bad_request(format!("Field text: {error}")))?;
+    if acl.has_shared_filter() {
+        shared.node.get(check_shared_filters).map_err(ApiError::bad_request)?;
+    }
     // Read the expected revision from `If-Match`. "0" means that the cluster must have no rules
     // yet.
     let expected = if_match(&request)?;

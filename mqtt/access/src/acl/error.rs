@@ -18,9 +18,7 @@ pub struct Place {
 pub enum AclError {
     #[error("{at}: found {found}, expected {expected}")]
     Unexpected { at: Place, found: String, expected: String },
-    #[error(
-        "{at}: {filter:?} is not a topic filter; shared subscriptions are checked by their inner filter"
-    )]
+    #[error("{at}: {filter:?} is not a topic filter")]
     BadFilter {
         at: Place,
         filter: String,

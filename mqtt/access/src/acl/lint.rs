@@ -90,6 +90,10 @@ fn has_false_placeholder(text: &str) -> bool {
 fn topic_problem(pattern: &TopicPattern) -> Option<String> {
     let text = pattern.sample("${…}");
     let advice = match &text {
+        _ if pattern.is_shared() => {
+            "neither allows nor denies a subscription, because $share/GROUP/FILTER and \
+             $queue/FILTER are checked as FILTER; write the rule for FILTER"
+        }
         _ if pattern.is_literal() => return None,
         text if text.contains([',', ';']) => {
             "is one topic, not a list; give each topic its own string"
@@ -145,6 +149,8 @@ mod tests {
             (r#"{deny, all, all, ["a/$username/#"]}."#, "as written"),
             (r#"{deny, all, all, ["a/dev-%c"]}."#, "as written"),
             (r#"{deny, all, all, [" a"]}."#, "space"),
+            (r#"{allow, all, all, ["$share/+/a/#"]}."#, "checked as FILTER"),
+            (r#"{deny, all, all, [{eq, "$queue/a"}]}."#, "checked as FILTER"),
             (r#"{deny, {'or', [{user, "truck-*"}]}, all, all}."#, "exactly"),
             (r#"{deny, all}. {allow, {user, "a"}, all, ["a"]}."#, "never reached"),
             (r#"{allow, all, all, ["a/#"]}. {deny, all, publish, ["a/%u"]}."#, "never reached"),

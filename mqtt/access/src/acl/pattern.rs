@@ -94,6 +94,12 @@ impl TopicPattern {
         self.prefix.starts_with('$')
     }
 
+    /// Whether the pattern is written like a shared subscription. No subscription matches it,
+    /// because those are checked by their inner filter (A5).
+    pub(super) fn is_shared(&self) -> bool {
+        self.prefix.starts_with("$share/") || self.prefix.starts_with("$queue/")
+    }
+
     /// Matches exactly this text; placeholders are not filled in.
     pub(super) fn verbatim(text: &str) -> Self {
         Self::new(vec![Piece::Text(text.to_owned())], true)
@@ -118,7 +124,10 @@ impl TopicPattern {
         }
         let pattern = Self::new(pieces, literal);
         // Validate the pattern as a topic filter, with a dummy value for each placeholder.
-        TopicFilter::new(pattern.sample("x")).map_err(BadPattern::Filter)?;
+        // Without its `$`, the prefix of a shared subscription is an ordinary level.
+        let sample = pattern.sample("x");
+        TopicFilter::new(&sample[usize::from(pattern.is_shared())..])
+            .map_err(BadPattern::Filter)?;
         Ok(pattern)
     }
 

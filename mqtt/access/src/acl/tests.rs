@@ -342,6 +342,16 @@ fn shared_subscription_is_authorized_by_its_filter_without_the_share_prefix_a5()
 }
 
 #[test]
+fn rule_for_a_shared_filter_grants_nothing_a5() {
+    let text = r#"{allow, all, all, ["$share/g/a", "$share/#", "$queue/a"]}."#;
+    for topic in ["$share/g/a", "$queue/a", "a"] {
+        assert!([PUBLISH, SUBSCRIBE].iter().all(|it| !allows(text, &client(), *it, topic)));
+    }
+    let denying = r#"{deny, all, all, ["$share/#"]}. {allow, all}."#;
+    assert!(allows(denying, &client(), SUBSCRIBE, "$share/g/a"));
+}
+
+#[test]
 fn a_malformed_topic_is_denied() {
     for (action, topic) in
         [(PUBLISH, "a/+"), (PUBLISH, ""), (SUBSCRIBE, "a#"), (SUBSCRIBE, "$share/g")]
@@ -403,7 +413,7 @@ const INVALID_FILES: &[(&str, (u32, u32), &str)] = &[
     ("{allow, all, all, []}.", (1, 19), "at least one topic"),
     ("{allow, all, all, \"a\"}.", (1, 19), "expected topics"),
     ("{allow, all, all, [\"a#\"]}.", (1, 20), "\"a#\" is not a topic filter"),
-    ("{allow, all, all, [\"$share/g/a\"]}.", (1, 20), "inner filter"),
+    ("{allow, all, all, [\"$share/g/a#\"]}.", (1, 20), "is not a topic filter"),
     ("{deny, all, all, [{eq, \"a#\"}]}.", (1, 19), "is not a topic filter"),
     ("{allow, all, all, [\"a/${user}\"]}.", (1, 20), "the placeholder \"user\""),
     ("{allow, all, all, [{re, \"a\"}]}.", (1, 20), "expected \"filter\""),

@@ -8,6 +8,8 @@ pub(super) const CONFIG: &str = "spanmq.conf";
 pub(super) const REPORT: &str = "report.md";
 const DENY_ALL: &str =
     "%% Stands in for rules that could not be imported; see report.md.\n{deny, all}.\n";
+/// Maximum number of rules for shared subscriptions that the report lists.
+const SHARED_RULES_LISTED: usize = 20;
 
 /// The sections of the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,29 +79,36 @@ impl Draft {
         self.files.contains_key(name)
     }
 
-    /// Adds a report note for each imported ACL rule with the condition `{security_profile,
-    /// legacy}`, which matches no client in SpanMQ.
-    pub(super) fn note_legacy_rules(&mut self) {
-        let of_file = |(name, content): (&String, &Vec<u8>)| {
-            let text = String::from_utf8_lossy(content);
-            let is_legacy = |line: &str| {
-                line.split('%').next().is_some_and(|rule| {
-                    rule.contains("security_profile") && rule.contains("legacy")
-                })
-            };
-            Vec::from_iter(
-                (1..)
-                    .zip(text.lines())
-                    .filter(|(_, line)| is_legacy(line))
-                    .map(|(number, _)| format!("{name}:{number}")),
-            )
-        };
-        for place in Vec::from_iter(self.files.iter().flat_map(of_file)) {
+    /// Adds report notes for the imported rules that have no effect: those with the condition
+    /// `{security_profile, legacy}`, and those for a shared subscription.
+    pub(super) fn note_ineffective_rules(&mut self) {
+        for place in
+            self.places(|rule| rule.contains("security_profile") && rule.contains("legacy"))
+        {
             let advice = "`{security_profile, legacy}` matches no client in SpanMQ, so EMQX's default \
                  rules deny everything to remote clients; replace it with `all` if EMQX ran with \
                  that profile, which is its default";
             self.note(Level::Action, place, advice);
         }
+        let starts = ["\"$share/", "\"$queue/", "\"eq $share/", "\"eq $queue/"];
+        let shared = self.places(|rule| starts.iter().any(|start| rule.contains(start)));
+        for place in shared.into_iter().take(SHARED_RULES_LISTED) {
+            let advice = "a rule for $share/GROUP/FILTER or $queue/FILTER is kept, but neither allows \
+                 nor denies a subscription; the rules for FILTER decide";
+            self.note(Level::Differs, place, advice);
+        }
+    }
+
+    /// The lines of the imported files for which `is_wanted` holds without their comment.
+    fn places(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+        let mut places = Vec::new();
+        for (name, content) in &self.files {
+            let text = String::from_utf8_lossy(content);
+            let lines = (1_usize..).zip(text.lines());
+            let found = lines.filter(|(_, line)| line.split('%').next().is_some_and(&is_wanted));
+            places.extend(found.map(|(number, _)| format!("{name}:{number}")));
+        }
+        places
     }
 
     /// Adds a rule file and returns the `authorization.sources` entry for it.

@@ -79,7 +79,7 @@ impl Draft {
         if self.closes_listeners {
             self.disable_listeners(|_| true);
         }
-        self.note_legacy_rules();
+        self.note_ineffective_rules();
         self
     }
 
