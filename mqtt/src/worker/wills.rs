@@ -118,6 +118,7 @@ impl Wills {
         let action = Action::Publish { qos: message.qos, retain: message.retain };
         if worker.shared.ports.authorize.denies(client, action, &message.topic) {
             worker.shared.metrics.wills_denied.inc();
+            super::trace::will_dropped(&message, spanmq_trace::Cause::WillDenied);
             denials::log_denied_will(&worker.shared, client, action, &message.topic);
             return Some((index, None));
         }
