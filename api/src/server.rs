@@ -108,6 +108,7 @@ pub fn serve(config: ApiConfig, sockets: Sockets, node: Arc<dyn Node>) -> std::i
                     #[cfg(feature = "testing")]
                     crate::handlers::debug::install(config);
                 }))
+                .route("/status", web::get().to(crate::handlers::health::public_status))
                 .default_service(web::to(dashboard::page_or_unknown))
         });
     listen!(server, &listening, sockets)

@@ -83,3 +83,136 @@ pub struct MonitorCurrent {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<String>,
 }
+
+/// Query parameters of GET `/status`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct StatusQuery {
+    /// Without credentials: `json` gives `broker_status` and `app_status` instead of text.
+    pub format: Option<String>,
+}
+
+/// An entry of the authentication chain, without its secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AuthenticatorInfo {
+    /// `password_based:built_in_database`, `password_based:http` or `jwt`.
+    pub id: String,
+    /// `password_based` or `jwt`.
+    pub mechanism: String,
+    /// For passwords: `built_in_database` or `http`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backend: Option<String>,
+    /// Whether the entry is in force.
+    pub enable: bool,
+    /// `username` or `clientid`.
+    pub user_id_type: String,
+    /// Built-in database: how imported hashes were made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password_hash_algorithm: Option<PasswordHashInfo>,
+    /// HTTP: the scheme, host and port of the service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    /// The parts of a request that had no effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// A password hash algorithm. Further parameters in a request are ignored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PasswordHashInfo {
+    /// Name of the algorithm, such as `sha256`.
+    pub name: String,
+    /// For a plain digest: `prefix`, `suffix` or `disable`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub salt_position: Option<String>,
+}
+
+/// The built-in authenticator, as a setup script asks for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WantedAuthenticator {
+    /// `password_based`.
+    pub mechanism: String,
+    /// `built_in_database`.
+    pub backend: String,
+    /// Must not be false.
+    pub enable: Option<bool>,
+    /// Must be `username`.
+    pub user_id_type: Option<String>,
+    /// Another algorithm than the configured one gets a warning.
+    pub password_hash_algorithm: Option<PasswordHashInfo>,
+    /// Ignored.
+    pub id: Option<String>,
+}
+
+/// The rule sources of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RuleSources {
+    /// The sources in the order in which they are checked.
+    pub sources: Vec<RuleSourceInfo>,
+}
+
+/// A source of access rules, without its secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RuleSourceInfo {
+    /// `built_in_database`, `file` or `http`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// Whether the source is in force.
+    pub enable: bool,
+    /// Built-in database: the maximum number of rules in a set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_rules: Option<u32>,
+    /// File: its path, or `cluster` for the cluster's rules. `/authorization/rules` has the text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// HTTP: the scheme, host and port of the service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+}
+
+/// The source `built_in_database`, as a setup script asks for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WantedRuleSource {
+    /// `built_in_database`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// Whether it should be in force. Default: true.
+    pub enable: Option<bool>,
+    /// Ignored; the configured limit applies.
+    pub max_rules: Option<u32>,
+}
+
+/// The settings under `authorization`. A request may leave fields out.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AuthorizationSettings {
+    /// The decision when no rule matches: `allow` or `deny`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_match: Option<String>,
+    /// The response to a denied publish: `ignore` or `disconnect`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deny_action: Option<String>,
+    /// The cache of HTTP decisions per connection. A request's is ignored without an HTTP source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache: Option<AuthorizationCache>,
+}
+
+/// The settings under `authorization.cache`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AuthorizationCache {
+    /// Whether decisions are cached.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enable: Option<bool>,
+    /// Maximum number of decisions per connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_size: Option<u32>,
+    /// How long a decision is reused, such as `1m`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<String>,
+    /// Topic filters whose decisions are never cached.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub excludes: Option<Vec<String>>,
+}

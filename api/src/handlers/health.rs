@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use actix_web::{HttpRequest, HttpResponse, web};
-use spanmq_api_model::{NodeStatus, Readiness, ReadyQuery};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, web};
+use serde_json::json;
+use spanmq_api_model::{NodeStatus, Readiness, ReadyQuery, StatusQuery};
 
+use crate::logins::Caller;
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -28,7 +30,15 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.get(
         "/status",
-        op("health", "Summarises the node and the cluster.").json::<NodeStatus>(200),
+        op(
+            "health",
+            "Summarises the node and the cluster. Without credentials, says only whether the node \
+             is ready.",
+        )
+        .query::<StatusQuery>()
+        .json::<NodeStatus>(200)
+        .text(200)
+        .text(503),
         status,
     );
 }
@@ -44,10 +54,7 @@ async fn ready(
     request: HttpRequest,
     query: web::Query<ReadyQuery>,
 ) -> HttpResponse {
-    if let Some(peer) = request.peer_addr() {
-        shared.node.health_checks().note(Instant::now(), peer.ip());
-    }
-    let ready = shared.node.ready().and_then(|()| accepts_clients(&shared));
+    let ready = health_check(&shared, &request);
     let mut response = match &ready {
         Ok(()) => HttpResponse::Ok(),
         Err(_) => HttpResponse::ServiceUnavailable(),
@@ -66,6 +73,14 @@ async fn ready(
     response.content_type("text/plain; charset=utf-8").body(text)
 }
 
+/// Notes a poll for the drain's estimate, and returns why the node is not ready, if it is not.
+fn health_check(shared: &Shared, request: &HttpRequest) -> Result<(), String> {
+    if let Some(peer) = request.peer_addr() {
+        shared.node.health_checks().note(Instant::now(), peer.ip());
+    }
+    shared.node.ready().and_then(|()| accepts_clients(shared))
+}
+
 /// Fails if the node has been without a majority for longer than an election takes. Such a node
 /// keeps its clients but refuses new ones, because it cannot claim their sessions, so load
 /// balancers should avoid it.
@@ -81,7 +96,33 @@ fn accepts_clients(shared: &Shared) -> Result<(), String> {
     }
 }
 
-async fn status(shared: web::Data<Shared>) -> HttpResponse {
+/// Readiness in the form that scripts and load balancers expect of EMQX. It needs no credentials, so
+/// it shows neither the node's name nor its version.
+pub(crate) async fn public_status(
+    shared: web::Data<Shared>,
+    request: HttpRequest,
+    query: web::Query<StatusQuery>,
+) -> HttpResponse {
+    let (mut response, state) = match health_check(&shared, &request) {
+        Ok(()) => (HttpResponse::Ok(), "running"),
+        Err(_) => (HttpResponse::ServiceUnavailable(), "not_running"),
+    };
+    if query.format.as_deref() == Some("json") {
+        return response.json(json!({ "broker_status": "started", "app_status": state }));
+    }
+    let text = format!("Node is started\nspanmq is {state}");
+    response.content_type("text/plain; charset=utf-8").body(text)
+}
+
+async fn status(
+    shared: web::Data<Shared>,
+    request: HttpRequest,
+    query: web::Query<StatusQuery>,
+) -> HttpResponse {
+    let has_caller = request.extensions().contains::<Caller>();
+    if !has_caller {
+        return public_status(shared, request, query).await;
+    }
     let cluster = shared.node.cluster();
     HttpResponse::Ok().json(NodeStatus {
         node: shared.node.name().to_string(),

@@ -19,6 +19,12 @@ pub(super) async fn enforce_rule_sets(node: &dyn Node) -> bool {
     is_current
 }
 
+/// Always returns true: the request has no way to fail.
+pub(super) fn clear_cache(node: &dyn Node) -> bool {
+    node.clear_authorization_cache();
+    true
+}
+
 /// Returns `None` if the client is not connected here, or the query is about another user.
 pub(super) async fn check_connected(
     node: &dyn Node,

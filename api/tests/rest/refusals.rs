@@ -38,7 +38,7 @@ fn without_credentials_everything_but_health_and_login_is_401_a1() {
     let mut tried = 0;
     for (method, path, _) in operations() {
         let answer = call(&rig.anonymous(), &method, &path);
-        if OPEN.contains(&path.as_str()) {
+        if OPEN.contains(&path.as_str()) || path == "/status" {
             assert_ne!(answer.status, 401, "{method} {path}");
             continue;
         }
@@ -50,6 +50,20 @@ fn without_credentials_everything_but_health_and_login_is_401_a1() {
     rig.anonymous().get("/no/such/path").refused(401, "AUTHORIZATION_HEADER_ERROR");
 }
 
+#[test]
+fn status_without_credentials_shows_only_readiness_a1() {
+    let rig = Rig::start();
+    for path in ["/api/v5/status", "/api/v5/%73tatus", "/status"] {
+        let get = |query| {
+            rig.anonymous().call_full_path("GET", &format!("{path}{query}"), None, &[]).expect(200)
+        };
+        assert_eq!(get("").text, "Node is started\nspanmq is running");
+        let expected = json!({ "broker_status": "started", "app_status": "running" });
+        assert_eq!(get("?format=json").json(), expected);
+    }
+    rig.anonymous().basic("admin", "wrong").get("/status").refused(401, "BAD_API_KEY_OR_SECRET");
+}
+
 // The router percent-decodes a path before matching it, so the authentication middleware must do
 // the same.
 #[test]
@@ -57,7 +71,7 @@ fn percent_encoded_paths_cannot_bypass_authentication_a1_a3() {
     let rig = Rig::start();
     let encoded = |letter: char| format!("%{:02x}", u32::from(letter));
     for (method, path, _) in operations() {
-        if OPEN.contains(&path.as_str()) {
+        if OPEN.contains(&path.as_str()) || path == "/status" {
             continue;
         }
         let (first, rest) = path[1..].split_at(1);
@@ -102,7 +116,7 @@ fn a_viewer_reads_everything_but_traces_and_changes_nothing_a4() {
         match method.as_str() {
             _ if open => {}
             _ if users => drop(answer.refused(401, "API_KEY_NOT_ALLOW")),
-            "GET" if !path.starts_with("/traces") => {
+            "GET" if path != "/support_bundle" && !path.starts_with("/traces") => {
                 assert!(![401, 403].contains(&answer.status), "{path}: {answer:?}")
             }
             _ => drop(answer.refused(403, "UNAUTHORIZED_ROLE")),

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use spanmq_access::{Action, ClientInfo, Decision, HashScheme, LoginIdentity, Scratch};
-use spanmq_api::ports::{AuthServiceView, HashWork, PasswordsView, RulesView};
-use spanmq_config::{Config, KeyPath};
+use spanmq_api::ports::{AccessSetup, AuthServiceView, HashWork, PasswordsView, RulesView};
+use spanmq_config::{Config, DenyAction, KeyPath};
 use spanmq_mqtt::mountpoint;
 use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Client, Credentials};
 use spanmq_mqtt::query::is_link_id;
@@ -39,6 +39,8 @@ pub struct Access {
     pub(crate) enforced: watch::Sender<u64>,
     /// Asks for `enforced` to be brought up to date.
     pub(crate) enforce: Notify,
+    /// `authorization.deny_action` at the start, because a reload does not apply it.
+    deny_action: DenyAction,
 }
 
 impl Access {
@@ -57,6 +59,7 @@ impl Access {
                 rules,
                 enforced: watch::Sender::new(0),
                 enforce: Notify::new(),
+                deny_action: config.authorization.deny_action,
                 stats,
             })),
             (logins, rules) => {
@@ -122,6 +125,22 @@ impl Access {
         self.rules.view()
     }
 
+    /// The authenticators, rule sources and settings in force, without their secrets.
+    pub fn setup(&self) -> AccessSetup {
+        let (sources, settings) = self.rules.setup(self.deny_action);
+        AccessSetup { authenticators: self.logins.load().view.clone(), sources, settings }
+    }
+
+    /// Forgets the decisions of HTTP rule sources that the node and its connections have cached.
+    pub fn clear_authorization_cache(&self) {
+        self.rules.clear_cache();
+    }
+
+    /// Whether one of this node's user files lists the user.
+    pub(crate) fn has_file_user(&self, user_id: &str) -> bool {
+        self.logins.load().is_superuser(user_id).is_some()
+    }
+
     /// Runs a job on the threads that hash passwords. The job is dropped if their queue is full.
     pub fn hash(&self, work: HashWork) -> BoxFuture<()> {
         self.passwords.hash(work)
@@ -147,7 +166,7 @@ impl Access {
 #[derive(Clone)]
 pub struct AccessPort {
     pub(crate) access: Arc<Access>,
-    raft: RaftNode,
+    pub(crate) raft: RaftNode,
 }
 
 impl Access {
@@ -250,10 +269,8 @@ impl AccessPort {
             }
         })
     }
-}
 
-impl Authenticate for AccessPort {
-    fn authenticate(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
+    fn admit(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
         let Credentials { client_id, username, peer, .. } = &credentials;
         if let Some(ban) = self.access.bans.find(client_id, username.as_deref(), *peer) {
             let why = format!("see {:?}", ban.replacen('/', " ", 2));
@@ -280,6 +297,12 @@ impl Authenticate for AccessPort {
                 false => answer,
             }
         })
+    }
+}
+
+impl Authenticate for AccessPort {
+    fn authenticate(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
+        self.freeing_client_id(credentials.client_id.clone(), self.admit(credentials))
     }
 
     fn knows_mountpoints(&self) -> bool {

@@ -15,6 +15,7 @@ mod authorize;
 mod bans;
 mod chain;
 mod database;
+mod deleted_users;
 mod logins;
 mod passwords;
 mod rules;
@@ -22,5 +23,6 @@ mod services;
 mod sites;
 mod tasks;
 mod tokens;
+mod views;
 
 pub use access::{Access, AccessPort, api_keys};

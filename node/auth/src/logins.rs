@@ -6,11 +6,13 @@ use spanmq_access::{
     DigestName, HashScheme, ImportKind, MacName, PasswordHash, SaltPosition, User, UserIdType,
     UserStore, import_csv, import_json, import_mosquitto,
 };
+use spanmq_api::ports::AuthenticatorInfo;
 use spanmq_config::{Authenticator, BootstrapType, Config, HashAlgorithm, HashName};
 use spanmq_mqtt::ports::{Authenticated, Credentials};
 use spanmq_reason_code::ReasonCode;
 
 use super::chain::{ChainStats, External};
+use super::views;
 
 /// The identity shared by all unauthenticated clients, which cannot be told apart (A6).
 const ANONYMOUS: &str = "anonymous";
@@ -26,6 +28,8 @@ pub(crate) struct Logins {
     allow_anonymous: bool,
     /// The algorithm of the last built-in entry, which the replicated users belong to.
     algorithm: HashAlgorithm,
+    /// The chain as REST shows it.
+    pub(crate) view: Vec<AuthenticatorInfo>,
 }
 
 struct Users {
@@ -80,8 +84,11 @@ impl Logins {
     /// An authenticator or its user file is invalid; the error names the file, the line and the
     /// problem.
     pub(crate) fn load(config: &Config, stats: &ChainStats) -> anyhow::Result<Self> {
-        let mut logins =
-            Self { allow_anonymous: config.allow_anonymous || config.dev, ..Self::default() };
+        let mut logins = Self {
+            allow_anonymous: config.allow_anonymous || config.dev,
+            view: views::authenticators(config),
+            ..Self::default()
+        };
         for (number, one) in (1..).zip(&config.authentication).filter(|(_, one)| one.enable) {
             let external = External::load(number, one, config, stats)
                 .with_context(|| format!("entry {number}"))?;

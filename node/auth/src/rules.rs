@@ -8,15 +8,16 @@ use anyhow::Context as _;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use spanmq_access::{Acl, Permission, RuleOwner};
-use spanmq_api::ports::{RuleFileView, RulesView};
+use spanmq_api::ports::{AuthorizationSettings, RuleFileView, RuleSourceInfo, RulesView};
 use spanmq_api::{ClusterRules, RuleDatabase};
-use spanmq_config::{AclSourceType, Config, ConnectionCache};
+use spanmq_config::{AclSourceType, Config, ConnectionCache, DenyAction};
 use spanmq_mqtt::mountpoint;
 use spanmq_raft::RaftNode;
 use spanmq_state::AccessKind;
 
 use super::database::Database;
 use super::services::{Service, Settings, Stats};
+use super::views;
 
 /// The rules that apply with `--dev` if none are configured. They allow linking two clusters on one
 /// machine: local clients whose client ID has the format of a link (W-4) may use the link
@@ -36,6 +37,8 @@ pub(crate) struct Rules {
     /// overwrite each other.
     parts: Mutex<Parts>,
     pub(crate) in_force: ArcSwap<InForce>,
+    /// The settings from which `parts` were last read.
+    config: ArcSwap<spanmq_config::AuthorizationConfig>,
     /// Incremented after each change of the rules.
     revision: AtomicU64,
     /// This flag and the next are read for each packet or delivery, so they are kept outside
@@ -54,8 +57,6 @@ pub(crate) enum Source {
 }
 
 struct Parts {
-    /// The settings from which the other fields were last read.
-    settings: Option<spanmq_config::AuthorizationConfig>,
     sources: Vec<Source>,
     cache: ConnectionCache,
     files: Vec<RuleFileView>,
@@ -101,7 +102,6 @@ impl Rules {
     /// A source is invalid; the error names the file, the line and the problem.
     pub(crate) fn load(config: &Config) -> anyhow::Result<Self> {
         let parts = Parts {
-            settings: None,
             sources: Vec::new(),
             cache: ConnectionCache::default(),
             files: Vec::new(),
@@ -114,6 +114,7 @@ impl Rules {
         let rules = Self {
             in_force: ArcSwap::from_pointee(parts.combined(None)),
             parts: Mutex::new(parts),
+            config: ArcSwap::default(),
             revision: AtomicU64::new(0),
             has_services: false.into(),
             checks_on_delivery: false.into(),
@@ -131,11 +132,11 @@ impl Rules {
         let mut parts = self.parts.lock();
         let (sources, files) = read_sources(config, &self.stats)?;
         let texts = |files: &[RuleFileView]| Vec::from_iter(files.iter().map(|it| it.text.clone()));
-        let has_changed = parts.settings.as_ref() != Some(&config.authorization)
+        let has_changed = **self.config.load() != config.authorization
             || parts.otherwise_allow != is_allowed_otherwise(config)
             || texts(&parts.files) != texts(&files);
         (parts.sources, parts.files) = (sources, files);
-        parts.settings = Some(config.authorization.clone());
+        self.config.store(Arc::new(config.authorization.clone()));
         parts.cache = config.authorization.cache.clone();
         self.checks_on_delivery.store(config.authorization.check_on_delivery, Ordering::Release);
         parts.includes_mountpoint = config.authorization.include_mountpoint;
@@ -192,6 +193,30 @@ impl Rules {
             self.put_in_force(Arc::new(next));
         }
         names
+    }
+
+    /// Clears the caches of the HTTP sources. The new generation outdates those of the connections.
+    pub(crate) fn clear_cache(&self) {
+        let parts = self.parts.lock();
+        for source in &parts.sources {
+            if let Source::Http(service) = source {
+                service.clear_cache();
+            }
+        }
+        let mut next = InForce::clone(&self.in_force.load());
+        next.generation += 1;
+        self.put_in_force(Arc::new(next));
+    }
+
+    /// The sources and the settings as REST shows them.
+    pub(crate) fn setup(
+        &self,
+        deny_action: DenyAction,
+    ) -> (Vec<RuleSourceInfo>, AuthorizationSettings) {
+        let (rules, config) = (self.in_force.load(), self.config.load());
+        let of_cluster = rules.view.cluster_revision.map(|_| ClusterRules::FILE);
+        let settings = views::settings(&config, rules.view.no_match, deny_action);
+        (views::sources(&config, of_cluster), settings)
     }
 
     /// Activates `rules`. The revision is incremented last, so that decisions cached under the old

@@ -24,7 +24,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use pool::Pool;
-pub(crate) use settings::Settings;
+pub(crate) use settings::{Settings, origin};
 
 /// Maximum number of queued requests per kind of service. Further requests are refused as busy.
 const WAITING_MAX: i64 = 16_384;
@@ -161,6 +161,12 @@ impl Service {
         sending.await.map_err(|_| Failure::Transport("the request panicked".into()))?
     }
 
+    pub(crate) fn clear_cache(&self) {
+        if let Some(cache) = &self.cache {
+            cache.lock().clear(self.started.elapsed());
+        }
+    }
+
     fn is_down(&self) -> bool {
         self.unanswered.load(Ordering::Relaxed) >= UNANSWERED_MAX
     }
@@ -188,6 +194,7 @@ impl Service {
     }
 
     async fn send<T>(&self, request: &Request, parse: Parse<T>) -> Result<T, Failure> {
+        let sent = self.started.elapsed();
         let response = self.pool.send(request).await.map_err(|error| {
             // Errors that are specific to one request do not count towards the circuit breaker.
             if !matches!(error.kind(), ErrorKind::FileTooLarge | ErrorKind::InvalidInput)
@@ -202,7 +209,10 @@ impl Service {
         }
         let parsed = parse(&response)?;
         if let Some(cache) = &self.cache {
-            self.stats.evicted.add(cache.lock().insert(self.started.elapsed(), request, response));
+            let mut cache = cache.lock();
+            if !cache.was_cleared_since(sent) {
+                self.stats.evicted.add(cache.insert(self.started.elapsed(), request, response));
+            }
         }
         Ok(parsed)
     }

@@ -13,7 +13,7 @@ use spanmq_supervisor::Supervisor;
 
 use super::access::Access;
 use super::database::Affected;
-use super::sites;
+use super::{deleted_users, sites};
 
 /// Delay before the read barrier is retried while the cluster has no quorum.
 const BARRIER_RETRY: Duration = Duration::from_millis(500);
@@ -51,6 +51,9 @@ impl Access {
         supervisor.spawn("expiry of bans", move || bans.clone().expire(node.clone()));
         let (bans, clients) = (self.bans.clone(), broker.clone());
         supervisor.spawn("banned connections", move || bans.clone().sweep(clients.clone()));
+        let (node, users) = (raft.clone(), self.clone());
+        supervisor
+            .spawn("deleted users", move || deleted_users::clean_up(node.clone(), users.clone()));
         let (hub, sessions) = (raft.clone(), broker.clone());
         supervisor.spawn("sites", move || sites::sweep(hub.clone(), sessions.clone()));
         let (raft, access, broker) = (raft.clone(), self.clone(), broker.clone());

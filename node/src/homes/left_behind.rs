@@ -88,8 +88,8 @@ impl Homes {
     ) -> anyhow::Result<()> {
         // Skip a session that has ended since, even if its client has a new one.
         let is_owed = |it: &spanmq_state::Session| it.orphans.iter().any(|it| it.epoch == *epoch);
-        if self.raft.state().sessions().get(client_id).is_some_and(is_owed) {
-            for queues in journals {
+        for queues in journals {
+            if self.raft.state().sessions().get(client_id).is_some_and(is_owed) {
                 deliver((&self.raft, &self.broker), queues, client_id, client_id).await?;
             }
         }

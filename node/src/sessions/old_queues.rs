@@ -34,7 +34,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &BrokerSlot) {
 }
 
 /// Sends the queue that is stored under `name` to the session of `client_id`. Each batch is repeated
-/// until the session's home has stored it, or the session has ended.
+/// until the session's home has stored it, the session has ended, or another login has the client ID.
 ///
 /// # Errors
 /// The journal cannot be read.
@@ -44,6 +44,7 @@ pub(crate) async fn deliver(
     name: &str,
     client_id: &Arc<str>,
 ) -> anyhow::Result<()> {
+    let owner = raft.state().sessions().get(client_id).map(|it| it.principal.clone());
     let mut entries = queues.entries(name);
     while !entries.is_empty() {
         let (queues, id) = (queues.clone(), client_id.clone());
@@ -51,7 +52,9 @@ pub(crate) async fn deliver(
         let (batch, left) = read.await?;
         let (count, batch) = batch.context("a queued message cannot be read")?;
         let batch = Bytes::from(batch);
-        while let Err(error) = send(raft, broker, client_id, batch.clone()).await {
+        while let Err(error) =
+            send(raft, broker, (client_id, owner.as_deref()), batch.clone()).await
+        {
             tracing::debug!(%client_id, "an old queue waits for its session: {error:#}");
             tokio::time::sleep(RETRY).await;
         }
@@ -65,12 +68,13 @@ pub(crate) async fn deliver(
 async fn send(
     raft: &RaftNode,
     broker: &BrokerHandle,
-    client_id: &str,
+    (client_id, owner): (&str, Option<&str>),
     batch: Bytes,
 ) -> anyhow::Result<()> {
     let primary = {
         let state = raft.state();
-        let session = state.sessions().get(client_id).filter(|it| it.persistent);
+        let session = state.sessions().get(client_id);
+        let session = session.filter(|it| it.persistent && Some(&*it.principal) == owner);
         session.map(|it| state.cluster().primary_of(it.owner.node))
     };
     let is_taken = match primary {

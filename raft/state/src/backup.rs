@@ -28,6 +28,7 @@ const OF_SESSIONS: Coverage = Coverage::Omitted("a backup holds no sessions");
 /// The kinds of access records. A `*` stands for any text.
 pub const RECORDS: &[(AccessKind, &str, Coverage)] = &[
     (AccessKind::User, "mqtt/*", Coverage::Record),
+    (AccessKind::User, "mqtt_deleted/*", OF_SESSIONS),
     (AccessKind::User, "dashboard/*", Coverage::Record),
     (AccessKind::User, "site/*", Coverage::Record),
     (AccessKind::User, "link/*", Coverage::Record),

@@ -21,6 +21,7 @@ mod cluster;
 mod codec;
 pub mod command;
 mod cow_map;
+pub mod deleted_users;
 mod digest;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;

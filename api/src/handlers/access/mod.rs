@@ -11,6 +11,7 @@ mod mqtt_users;
 mod oidc;
 mod rule_sets;
 mod rules;
+mod setup;
 mod users;
 
 pub use first::{BootstrapError, FirstAdmin, bootstrap_admin};
@@ -36,6 +37,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     rule_sets::endpoints(table);
     check::endpoints(table);
     rules::endpoints(table);
+    setup::endpoints(table);
     backup::endpoints(table);
 }
 
@@ -62,7 +64,12 @@ async fn delete(node: &dyn Node, kind: AccessKind, name: String) -> ApiResult<()
 }
 
 pub(crate) async fn propose(node: &dyn Node, command: AccessCommand) -> ApiResult<()> {
-    let applied = node.propose(vec![Command::Access(command)]).await?;
+    propose_all(node, vec![Command::Access(command)]).await
+}
+
+/// Commits the commands together. The reply to the first one is the result.
+async fn propose_all(node: &dyn Node, commands: Vec<Command>) -> ApiResult<()> {
+    let applied = node.propose(commands).await?;
     match applied.replies.into_iter().next() {
         Some(Reply::Access(AccessReply::Done { .. })) => Ok(()),
         Some(Reply::Access(AccessReply::AlreadyExists)) => {

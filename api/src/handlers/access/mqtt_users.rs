@@ -4,7 +4,7 @@
 use actix_web::{HttpResponse, web};
 use spanmq_access::User;
 use spanmq_api_model::{ChangeMqttUser, MqttUser, MqttUsersQuery, NewMqttUser, PageQuery};
-use spanmq_state::{AccessKind, Revision, State};
+use spanmq_state::{AccessKind, Revision, State, deleted_users};
 
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
@@ -13,7 +13,7 @@ use crate::records::{mqtt_name, mqtt_users};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
-const ID: &str = "password_based:built_in_database";
+pub(super) const ID: &str = "password_based:built_in_database";
 const USERS: &str = "/authentication/{id}/users";
 const USER: &str = "/authentication/{id}/users/{user_id}";
 pub(super) const USER_ID_BYTES_MAX: usize = 1_024;
@@ -156,6 +156,6 @@ async fn remove(
 ) -> ApiResult<HttpResponse> {
     check_id(&path.0)?;
     get(&shared, &path.1)?;
-    super::delete(&*shared.node, AccessKind::User, mqtt_name(&path.1)).await?;
+    super::propose_all(&*shared.node, deleted_users::delete(&path.1)).await?;
     Ok(HttpResponse::NoContent().finish())
 }

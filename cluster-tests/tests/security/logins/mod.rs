@@ -1,6 +1,7 @@
 //! HTTP and JWT logins, client events, and migration from other brokers, on real nodes and servers.
 
 mod authorization;
+mod deleted_users;
 mod events;
 mod file_warnings;
 mod http;
@@ -13,6 +14,7 @@ mod moving;
 mod provisioning;
 mod quirks;
 pub(crate) mod server;
+mod setup_scripts;
 
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect, Packet};

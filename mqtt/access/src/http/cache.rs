@@ -28,12 +28,23 @@ pub struct ResponseCache {
     responses: HashMap<Key, Response>,
     oldest_first: VecDeque<(Duration, Key)>,
     bytes: usize,
+    cleared_at: Option<Duration>,
 }
 
 impl ResponseCache {
     /// Creates an empty cache. `salt` is used to hash the requests, and must be random.
     pub fn new(limits: CacheLimits, salt: [u8; 32]) -> Self {
-        Self { limits, salt, responses: HashMap::new(), oldest_first: VecDeque::new(), bytes: 0 }
+        let (responses, oldest_first) = (HashMap::new(), VecDeque::new());
+        Self { limits, salt, responses, oldest_first, bytes: 0, cleared_at: None }
+    }
+
+    pub fn clear(&mut self, now: Duration) {
+        *self = Self { cleared_at: Some(now), ..Self::new(self.limits, self.salt) };
+    }
+
+    /// Whether the response to a request that was sent at this time may be outdated already.
+    pub fn was_cleared_since(&self, sent: Duration) -> bool {
+        self.cleared_at.is_some_and(|at| at >= sent)
     }
 
     pub fn get(&mut self, now: Duration, request: &Request) -> Option<Response> {

@@ -125,6 +125,11 @@ impl<'a> Settings<'a> {
     }
 }
 
+/// The scheme, host and port of a valid URL. The rest may hold a secret.
+pub(crate) fn origin(url: &str) -> Option<String> {
+    split(url).ok().map(|(origin, _)| origin.to_owned())
+}
+
 /// Splits a URL into its origin, and its path with the query.
 fn split(url: &str) -> anyhow::Result<(&str, String)> {
     let rest = url.strip_prefix("https://").or(url.strip_prefix("http://"));
