@@ -61,9 +61,11 @@ mod subscriptions;
 mod threads;
 mod timed_state;
 mod timer;
+mod top;
 mod trace;
 mod trace_steps;
 mod upstream;
+pub mod waiting;
 mod warnings;
 
 pub use budget::Reserved;

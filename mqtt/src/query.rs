@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use spanmq_session::{ProtocolVersion, WindowLimit};
+use spanmq_session::{ProtocolVersion, WaitingEntry, WindowLimit};
 
 /// Filter, order and paging for a list of clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -218,6 +218,23 @@ pub fn first<T>(rows: &mut Vec<T>, limit: usize, order: impl Fn(&T, &T) -> Order
         rows.truncate(limit);
     }
     rows.sort_unstable_by(order);
+}
+
+/// Consecutive messages that wait for one client.
+#[derive(Debug, Clone)]
+pub struct QueuePage {
+    /// An entry lacks its message if that has left the store meanwhile, or is unreadable.
+    pub entries: Vec<WaitingEntry>,
+    /// Whether further entries follow.
+    pub has_more: bool,
+    /// The number of entries on all pages.
+    pub count: usize,
+    /// The sequence number of the first entry of all.
+    pub oldest: Option<u64>,
+    /// The longest time that a message may wait, for [`WaitingEntry::expiry`].
+    pub expiry_max_s: Option<u32>,
+    /// The session's epoch.
+    pub epoch: u64,
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ macro_rules! for_each_kind {
 for_each_kind!(
     clean_restart_keeps_exactly_the_waiting_messages: Rig::narrow(),
     backlog_waits_while_everything_is_refused: Rig::narrow(),
+    listed_backlog_is_delivered_once_and_in_order: Rig::with(json!({ "buffer": { "memory_max_bytes": "64KB" } })),
     refused_message_is_dropped_only_after_another_has_succeeded: Rig::narrow(),
     stuck_messages_hold_back_no_others_and_can_be_discarded: Rig::narrow(),
     message_that_outlasts_the_timeouts_on_a_slow_line_is_sent_once: Rig::impatient(),
@@ -101,6 +102,27 @@ fn backlog_waits_while_everything_is_refused(mut linked: Linked) -> Result<()> {
     linked.expect("ok", 0..100)?;
     counts(&linked, 0, 0, 0)?;
     running(&linked.site, HUB)
+}
+
+/// Most of the backlog is only on disk.
+fn listed_backlog_is_delivered_once_and_in_order(linked: Linked) -> Result<()> {
+    let buffer = |options: &[&str]| {
+        let words = [&["link", "buffer", HUB], options].concat();
+        on_node(&linked.site.nodes[0], &words, 0).map(|it| it.0)
+    };
+    act(&linked, "pause")?;
+    send(&linked, ("meter", "ok"), 0..150, 0)?;
+    let list: Value = serde_json::from_str(&buffer(&["--all", "--payloads", "-o", "json"])?)?;
+    let payloads = list["data"].as_array().into_iter().flatten().map(|it| it["payload"].clone());
+    ensure!(payloads.eq((0..150).map(|number| json!(format!("{number} ")))), "{list}");
+    ensure!(list["data"][149]["from_clientid"] == "meter" && list["meta"]["count"] == 150);
+    let summary = buffer(&["--topics"])?;
+    ensure!(summary.contains("up/ok") && summary.contains(" 150 "), "{summary}");
+    act(&linked, "resume")?;
+    linked.expect("ok", 0..150)?;
+    counts(&linked, 0, 0, 0)?;
+    ensure!(buffer(&[])?.starts_with("No messages"));
+    Ok(())
 }
 
 fn refused_message_is_dropped_only_after_another_has_succeeded(linked: Linked) -> Result<()> {

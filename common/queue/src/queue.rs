@@ -250,7 +250,29 @@ impl<E: Queued> Queue<E> {
 
     /// All entries with their sequence numbers, in order.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &E)> {
-        self.slots.iter().filter_map(|(sequence, entry)| Some((*sequence, entry.as_ref()?)))
+        self.numbered_from(0)
+    }
+
+    /// The entries from `sequence` on with their sequence numbers, in order.
+    pub fn numbered_from(&self, sequence: u64) -> impl Iterator<Item = (u64, &E)> {
+        let slots = self.slots.range(self.start_of(sequence)..);
+        slots.filter_map(|(sequence, entry)| Some((*sequence, entry.as_ref()?)))
+    }
+
+    /// The sequence number from which on all entries are `is_later`, by binary search. No entry
+    /// that is `is_later` may precede one that is not.
+    pub fn boundary(&self, is_later: impl Fn(&E) -> bool) -> u64 {
+        let mut low = self.first_sequence().unwrap_or(0);
+        let mut high = self.slots.back().map_or(0, |(last, _)| last + 1);
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.first_in(middle..high).is_none_or(&is_later) {
+                high = middle;
+            } else {
+                low = middle + 1;
+            }
+        }
+        low
     }
 
     /// The first entry whose first sequence number is within `sequences`.

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::files::io_error;
-use crate::{SegmentError, SegmentLog, SegmentOptions};
+use crate::{SegmentError, SegmentLog, SegmentOptions, SegmentReader};
 
 const MARK: u8 = 0x12;
 
@@ -110,6 +110,11 @@ impl Spool {
     /// As [`SegmentLog::sync`].
     pub fn sync_before_trim(&mut self, oldest: u64) -> Result<bool, SegmentError> {
         self.log.frees_file(oldest).then(|| self.log.sync()).transpose().map(|it| it.is_some())
+    }
+
+    /// A reader for other threads, which does not hold up writes.
+    pub fn reader(&self) -> SegmentReader {
+        self.log.reader()
     }
 
     /// The message in a record, unless it was trimmed.

@@ -1,6 +1,7 @@
 //! An outbound [`Queue`] with its [`Spool`] on disk. It holds the messages of one traffic class, or
 //! that class's backlog from one outage.
 
+pub(super) mod browse;
 mod compaction;
 mod copies;
 mod lines;
@@ -53,8 +54,9 @@ pub(super) struct Log {
     pub(super) queue: Queue<Buffered>,
     tail: Tail,
     pub(super) window: Window,
-    /// The position of the newest message.
+    /// The position and the rank of the newest message.
     position: u64,
+    rank: u32,
     /// Whether the last read of the tail has failed.
     is_unreadable: bool,
     /// Counts the messages in the tail that were lost to damage.
@@ -132,6 +134,7 @@ impl Log {
             tail: Tail::default(),
             window: Window::default(),
             position: 0,
+            rank: 0,
             is_unreadable: false,
             lost: 0,
             is_sealed: false,
@@ -286,7 +289,8 @@ impl Log {
     #[inline]
     pub(super) fn insert(&mut self, mut entry: Buffered) -> Inserted {
         self.position = entry.record.map_or(self.position, position_of);
-        entry.position = self.position;
+        self.rank = if entry.record.is_some() { 0 } else { self.rank.wrapping_add(1) };
+        (entry.position, entry.rank) = (self.position, self.rank);
         if self.is_latest() {
             return self.replace(entry);
         }

@@ -8,6 +8,7 @@
 //! disk and the message age. So does its [`Share`] of the node. Dropped messages are counted by reason.
 
 mod append;
+mod browse;
 mod class;
 #[cfg(test)]
 mod class_tests;
@@ -40,10 +41,12 @@ use spanmq_link_protocol::send::{Engine, Protocol};
 use spanmq_link_protocol::status::ClassMetrics;
 use spanmq_segment::SegmentError;
 
+pub use browse::{Bookmarks, BufferEntry, BufferListing};
 use class::Class;
 pub use copied::{BufferProgress, CopiedBatch};
 pub(crate) use fetch::{FetchLimits, Fetched, Hold, Target};
 use log::Log;
+pub use log::browse::Bookmark;
 use log_name::LogName;
 pub(crate) use log_name::{Origin, class_of, classes_dir};
 pub(crate) use record::{Append, Appends, Head, decode, encode_like, is_late};
@@ -99,6 +102,8 @@ pub(crate) struct LinkBuffer {
     /// Messages that were dropped from the buffer (for space, or for a newer one on the same topic)
     /// while in flight. If the remote still acknowledges one, it counts as sent instead of dropped.
     dropped_in_flight: HashMap<u64, Dropped>,
+    /// For traced messages, the cause of their last step if the send engine cannot know it.
+    noted_causes: HashMap<u64, spanmq_trace::Cause>,
     /// Counts the fetches from the buffer, so that classes of equal priority take turns.
     turn: u64,
     /// The last time from which newer messages may overtake older ones, in Unix milliseconds: the
@@ -159,6 +164,7 @@ impl LinkBuffer {
             last_log_id: 0,
             finished: VecDeque::new(),
             dropped_in_flight: HashMap::new(),
+            noted_causes: HashMap::new(),
             turn: 0,
             reordered_ms: expiry_clock_ms(),
             adopted_ms: 0,
@@ -319,6 +325,10 @@ impl LinkBuffer {
     /// Closes the files and discards all messages. Returns the final counters, in which the
     /// discarded messages count as dropped.
     pub(crate) fn close(&mut self) -> BufferStats {
+        if spanmq_trace::is_on() {
+            let logs = self.classes.iter().flat_map(|class| &class.logs);
+            logs.for_each(|log| traced::closed(log, &self.link));
+        }
         let stats = self.stats();
         self.generation += 1;
         // Switch to memory mode, so that a late append does not recreate the files.

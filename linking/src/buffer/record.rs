@@ -224,6 +224,8 @@ pub(super) struct Buffered {
     pub(super) record: Option<u64>,
     /// Its place in the order of a replay. A message in memory shares it with the record before it.
     pub(super) position: u64,
+    /// Orders the messages that share a position, for listing them. It wraps around.
+    pub(super) rank: u32,
     /// Whether the message is out of its connection's line without being in flight: it waits for a
     /// retry, or for newer messages to be sent first.
     pub(super) is_parked: bool,
@@ -257,6 +259,7 @@ impl Buffered {
             bytes: Some(bytes),
             record: None,
             position: 0,
+            rank: 0,
             is_parked: false,
         }
     }

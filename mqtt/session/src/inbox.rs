@@ -5,6 +5,7 @@
 //! first. MQTT guarantees order only per topic and QoS [MQTT-4.6.0-6], but while the window has
 //! space, both queues are still sent in overall arrival order.
 
+pub(crate) mod browse;
 mod spilled;
 
 use std::collections::VecDeque;

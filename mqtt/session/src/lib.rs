@@ -36,13 +36,14 @@ pub use drops::{Delivered, DropReason, Drops};
 pub use expiry::{ExpiryFromZero, SessionExpiry};
 pub use inbound::{Begun, FlowId, InboundDecision, PublishAnswer, PubrelOutcome};
 pub use inbox::InboxEntry;
+pub use inbox::browse::WaitingEntry;
 pub use journal::{JournalOp, SessionExport, SessionMeta};
 pub use limits::{Limits, Overflow};
 pub use message::{
     BoxedProperties, Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS,
     prefetch,
 };
-pub use session::{ImportError, ReplayError, Session, in_flight_messages};
+pub use session::{ImportError, QueuePart, ReplayError, Session, in_flight_messages};
 pub use shared::{Redispatch, Share, SharedBalancer, SharedPicker, SharedStrategy};
 pub use subscriptions::{
     MatchedOptions, RetainFlag, RetainHandling, SubscribeError, Subscribed, SubscriptionIds,

@@ -20,6 +20,7 @@ mod subscribing;
 pub(crate) mod sys;
 mod threads;
 mod usage;
+mod waiting;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -209,7 +210,7 @@ impl BrokerHandle {
         let kick = move |worker: &mut Worker, key| {
             worker.close(key, Close::kicked());
             if purge {
-                worker.end_session(key);
+                worker.end_session(key, spanmq_trace::Cause::SessionDeleted);
             }
         };
         home.ask_session(&client_id, kick).await.is_some()

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use spanmq_clock::Instant;
 use spanmq_host::{Simulator, block_in_place};
-use spanmq_segment::{DiskSpace, SegmentError, SegmentLog};
+use spanmq_segment::{DiskSpace, SegmentError, SegmentLog, SegmentReader};
 use spanmq_session::MessageId;
 
 use super::budget::LiveData;
@@ -385,6 +385,11 @@ impl Journal {
     pub(super) fn load(&self, ids: &[MessageId]) -> Loaded {
         let reader = self.log.reader();
         ids.iter().map(|id| (*id, load_body(&reader, &self.index, *id))).collect()
+    }
+
+    /// The record numbers of messages, and a reader for these records.
+    pub(super) fn locate(&self, ids: &[MessageId]) -> (SegmentReader, Vec<Option<u64>>) {
+        (self.log.reader(), ids.iter().map(|id| self.index.bodies.sequence_of(*id)).collect())
     }
 
     fn move_body(&mut self, id: MessageId) -> bool {

@@ -39,7 +39,7 @@ use tokio::sync::oneshot;
 
 use self::journal::Journal;
 use self::queue::{Queue, Request};
-use self::rebuild::Rebuild;
+use self::rebuild::{Rebuild, read_body};
 pub(crate) use self::writer::StoreTask;
 use crate::config::{Durability, StoreConfig};
 use crate::ports::Directory;
@@ -114,6 +114,18 @@ impl StoreHandle {
 
     pub(crate) fn load(&self, ids: Vec<MessageId>, answer: impl FnOnce(Loaded) + Send + 'static) {
         self.send(Request::Load(Box::new(move |journal| answer(journal.load(&ids)))));
+    }
+
+    /// Like [`Self::load`], but reads the files on another thread, so that no write waits for it. A
+    /// message that cleaning moves meanwhile is not found. Empty if the store has stopped.
+    pub(crate) async fn peek(&self, ids: Vec<MessageId>) -> Vec<Option<Arc<Message>>> {
+        let (reply, located) = oneshot::channel();
+        self.send(Request::Load(Box::new(move |journal| drop(reply.send(journal.locate(&ids))))));
+        let Ok((log, records)) = located.await else { return Vec::new() };
+        spanmq_host::blocking(move || {
+            records.into_iter().map(|record| read_body(&log, record?)).collect()
+        })
+        .await
     }
 
     pub(crate) fn link_buffers(&self) -> Vec<(BufferId, u64)> {

@@ -150,8 +150,13 @@ impl<'a> Rebuild<'a> {
 
 /// Loads one message from the journal.
 pub(super) fn load_body(log: &SegmentReader, index: &Index, id: MessageId) -> Option<Arc<Message>> {
-    let bytes = log.read(index.bodies.sequence_of(id)?);
-    let bytes = bytes
+    read_body(log, index.bodies.sequence_of(id)?)
+}
+
+/// Reads the message in one record of the journal.
+pub(super) fn read_body(log: &SegmentReader, sequence: u64) -> Option<Arc<Message>> {
+    let bytes = log
+        .read(sequence)
         .inspect_err(|error| tracing::error!(%error, "a stored message cannot be read"))
         .ok()??;
     match record::decode(&bytes, Instant::now(), expiry_clock_ms()) {

@@ -45,6 +45,8 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("PUT /cluster/links/link/{name}", "", LINK, 0),
     ("GET /cluster/links/link/{name}/routes", "", "", 0),
     ("GET /cluster/links/link/{name}/events", "", "", 0),
+    ("GET /cluster/links/link/{name}/buffer", "", "", 0),
+    ("GET /cluster/links/link/{name}/buffer/topics", "", "", 0),
     ("GET /cluster/links/link/{name}/stuck", "", "", 0),
     ("DELETE /cluster/links/link/{name}/stuck/{id}", "", "", 404),
     ("POST /cluster/links/link/{name}/pause", "", "{}", 0),
@@ -79,12 +81,20 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("POST /traces", "", r#"{"topic":"t","remotes":[]}"#, 0),
     ("GET /traces", "", "", 0),
     ("GET /traces/{id}", "", "", 0),
+    ("GET /traces/{id}/download", "", "", 0),
     ("DELETE /traces/{id}", "", "", 0),
+    ("POST /topic_samples", "", r#"{"duration_s":1}"#, 0),
+    ("GET /topic_samples/{id}", "", "", 0),
+    ("DELETE /topic_samples/{id}", "", "", 0),
     // Send an invalid token, as a valid one needs a second cluster; `tests/linking/sites` has one.
     ("POST /cluster/invitation", "", r#"{"token":"none"}"#, 400),
     ("GET /clients", "", "", 0),
     ("GET /clients/{clientid}", "", "", 0),
     ("GET /clients/{clientid}/subscriptions", "", "", 0),
+    ("GET /clients/{clientid}/queue", "", "", 0),
+    ("GET /clients/{clientid}/queue/topics", "", "", 0),
+    ("GET /clients/{clientid}/mqueue_messages", "", "", 0),
+    ("GET /clients/{clientid}/inflight_messages", "", "", 0),
     ("GET /subscriptions", "", "", 0),
     ("GET /routes", "", "", 0),
     ("GET /topics", "", "", 0),
@@ -120,6 +130,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("GET /features", "", "", 0),
     ("GET /events", "", "", 0),
     ("GET /about", "", "", 0),
+    ("GET /support_bundle", "", "", 0),
     ("GET /certificates", "", "", 0),
     ("GET /metrics/history", "?minutes=360", "", 0),
     ("POST /console/publish", "", r#"{"topic":"NAME"}"#, 0),
@@ -155,6 +166,18 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("GET /authentication/{id}/users/{user_id}", "", "", 0),
     ("PUT /authentication/{id}/users/{user_id}", "", r#"{"password":"q"}"#, 0),
     ("DELETE /authentication/{id}/users/{user_id}", "", "", 0),
+    ("GET /authentication", "", "", 0),
+    ("POST /authentication", "", BUILT_IN, 0),
+    ("GET /authentication/{id}", "", "", 0),
+    ("PUT /authentication/{id}", "", BUILT_IN, 0),
+    ("GET /authorization/sources", "", "", 0),
+    ("POST /authorization/sources", "", r#"{"type":"built_in_database"}"#, 0),
+    ("GET /authorization/sources/{type}", "", "", 0),
+    ("PUT /authorization/sources/{type}", "", r#"{"type":"built_in_database"}"#, 0),
+    ("DELETE /authorization/sources/{type}", "", "", 400),
+    ("GET /authorization/settings", "", "", 0),
+    ("PUT /authorization/settings", "", "{}", 0),
+    ("DELETE /authorization/cache", "", "", 0),
     ("GET /authorization/check", "?clientid=c&action=publish&topic=t", "", 0),
     ("PUT /authorization/rules", "", r#"{"text":"{allow, all}."}"#, 0),
     ("GET /authorization/rules", "", "", 0),
@@ -202,6 +225,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
 const LINK: &str =
     r#"{"name":"NAME","server":"127.0.0.1:1","clientid":"NAME","topics":["t/#"],"enable":false}"#;
 const RULES: &str = r#"{"rules":[{"permission":"deny","action":"all","topic":"unused"}]}"#;
+const BUILT_IN: &str = r#"{"mechanism":"password_based","backend":"built_in_database"}"#;
 const MESSAGE: &str = r#"{"topic":"NAME","payload":"x","qos":1,"retain":true}"#;
 
 /// Non-GET operations that need no Raft commit, and so do not have to fail without a majority.
@@ -217,11 +241,15 @@ const WITHOUT_MAJORITY: &[&str] = &[
     "DELETE /cluster/links/link/{name}/stuck/{id}",
     "PUT /cluster/links/link/{name}/metrics/reset",
     "PUT /cluster/links/{name}/metrics/reset",
+    "PUT /authorization/settings",
+    "DELETE /authorization/cache",
     "POST /publish/bulk",
     "POST /clients/{clientid}/subscribe",
     "POST /clients/{clientid}/unsubscribe",
     "POST /clients/kickout/bulk",
     "DELETE /clients/{clientid}",
+    "POST /topic_samples",
+    "DELETE /topic_samples/{id}",
     "POST /login",
     "POST /login/oidc",
     "POST /login/oidc/start",
@@ -258,6 +286,7 @@ impl Round {
         let member = if template.contains("force_leave") { "gone@127.0.0.1" } else { &self.member };
         let own = template
             .replace("{node}", member)
+            .replace("{type}", "built_in_database")
             .replace("/nodes/{name}", &format!("/nodes/{member}"));
         let own =
             own.replace("{id}", "password_based:built_in_database").replace("{as}", "username");
@@ -281,10 +310,18 @@ impl Round {
                 &body,
             );
         }
-        if template == "/traces/{id}" {
+        if template.starts_with("/traces/{id}") {
             let all = self.rest.get("/traces")?.expect(200)?;
             let id = all[0]["id"].as_str().context("no trace")?;
-            return self.rest.call(method, &format!("/traces/{id}"), &body);
+            return self.rest.call(method, &template.replace("{id}", id), &body);
+        }
+        if template == "/topic_samples/{id}" {
+            // Earlier calls may have used up the limit, but their samples end after a second.
+            let new = serde_json::json!({ "duration_s": 1 });
+            let new = eventually(SETTLE, || self.rest.post("/topic_samples", &new)?.expect(201))?;
+            let path = format!("/topic_samples/{}", new["id"].as_str().context("no sample")?);
+            let answer = self.rest.call(method, &path, &body);
+            return self.rest.delete(&path).and(answer);
         }
         let users_only = ["/users", "/api_key", "/logout", "/backup", "/console"];
         let rest = match users_only.iter().any(|start| template.starts_with(start)) {

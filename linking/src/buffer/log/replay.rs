@@ -126,6 +126,8 @@ impl Log {
         let mut messages = Vec::from_iter(replay.messages.into_values());
         messages.sort_by_key(|entry| entry.position);
         for mut entry in messages {
+            self.rank = self.rank.wrapping_add(1);
+            entry.rank = self.rank;
             // QoS 0 returns to memory, so that it is sent at most once and takes no disk space.
             self.settled.0.extend(entry.record.take_if(|_| entry.head.qos == Qos::AtMostOnce));
             if self.is_latest() {

@@ -20,7 +20,7 @@ const READ_MAX: (usize, u64) = (1_024, 256 << 10);
 #[derive(Debug)]
 pub(super) struct Tail {
     /// The messages whose record numbers give their order.
-    records: RoaringTreemap,
+    pub(super) records: RoaringTreemap,
     usage: Usage,
     /// The last of them that is known to be retained, because their headers lack that flag.
     last_retained: Option<u64>,

@@ -59,6 +59,12 @@ impl Spilled {
         self.entries.iter().map(|entry| self.expand(entry))
     }
 
+    /// The entries from sequence number `seq` on.
+    pub(super) fn iter_from(&self, seq: u64) -> impl Iterator<Item = InboxEntry> {
+        let start = self.entries.partition_point(|entry| entry.seq < seq);
+        self.entries.range(start..).map(|entry| self.expand(entry))
+    }
+
     fn expand(&self, entry: &Entry) -> InboxEntry {
         let run = self.runs.partition_point(|(first, _)| *first <= entry.seq).saturating_sub(1);
         let (Entry { seq, message, size, .. }, Terms { qos, retain, ids, shared }) =

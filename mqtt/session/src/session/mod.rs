@@ -5,6 +5,7 @@
 //! Every method that changes durable state takes `ops`, a buffer to which a persistent session
 //! appends its [`JournalOp`]s. Other sessions append nothing.
 
+mod browse;
 mod handover;
 mod inbound;
 mod memory;
@@ -28,6 +29,7 @@ use crate::{
     SessionMeta, SubscribeError, Subscribed, SubscriptionOptions,
 };
 
+pub use self::browse::QueuePart;
 pub use self::replay::{ImportError, ReplayError, in_flight_messages};
 
 /// The session of one client ID. It is plain data and can be moved between threads.
@@ -247,9 +249,10 @@ impl Session {
         self.meta.offline_since_ms = Some(now_ms);
         self.log(ops, || JournalOp::Meta(self.meta.clone()));
         if !self.accepts_qos0() {
-            for _ in 0..self.inbox.clear_qos0() {
-                self.drops.add(DropReason::Offline);
+            for entry in self.inbox.qos0_entries() {
+                self.drops.add_queued(entry.message, DropReason::Offline);
             }
+            self.inbox.clear_qos0();
         }
     }
 

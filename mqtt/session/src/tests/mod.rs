@@ -3,6 +3,7 @@
 
 mod acks;
 mod aliases;
+mod browse;
 mod burst;
 mod codec;
 mod deliver;

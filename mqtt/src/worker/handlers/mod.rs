@@ -26,3 +26,4 @@ pub(crate) mod subscribe;
 pub(crate) mod suspension;
 pub(crate) mod trace;
 pub(crate) mod unsubscribe;
+pub(crate) mod waiting;

@@ -34,8 +34,21 @@ pub(crate) fn fetch(
     query: &Query<'_>,
     paging: PagingArgs,
 ) -> Result<Value, Failure> {
+    fetch_after(client, (path, query), paging, None)
+}
+
+/// Like [`fetch`], for the rows that follow `cursor`.
+///
+/// # Errors
+/// As [`fetch`].
+pub(crate) fn fetch_after(
+    client: &Client,
+    (path, query): (&str, &Query<'_>),
+    paging: PagingArgs,
+    mut cursor: Option<String>,
+) -> Result<Value, Failure> {
     let wanted = if paging.all { usize::MAX } else { paging.limit };
-    let (mut data, mut cursor) = (Vec::new(), None::<String>);
+    let mut data = Vec::new();
     loop {
         let limit = (wanted - data.len()).min(PAGE_ROWS_MAX).to_string();
         let mut given = query.to_vec();

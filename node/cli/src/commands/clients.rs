@@ -1,8 +1,9 @@
-//! `spanmq clients ls | top | show | kick`.
+//! `spanmq clients ls | top | show | queue | kick`.
 
 use serde_json::Value;
 
 use super::subs;
+use super::waiting::{QueueArgs, run_queue};
 use crate::Exit;
 use crate::api::client::{Client, segment};
 use crate::api::paging::{PagingArgs, list};
@@ -27,6 +28,7 @@ pub(crate) enum ClientsCommand {
     Ls(LsArgs),
     Top(TopArgs),
     Show(ShowArgs),
+    Queue(QueueArgs),
     Kick(KickArgs),
 }
 
@@ -128,6 +130,7 @@ pub(crate) fn run_clients(args: &ClientsArgs) -> Result<Exit, Failure> {
         ClientsCommand::Ls(ls) => run_ls(ls, &args.remote),
         ClientsCommand::Top(top) => run_top(top, &args.remote),
         ClientsCommand::Show(show) => run_show(show, &args.remote),
+        ClientsCommand::Queue(queue) => run_queue(queue, &args.remote),
         ClientsCommand::Kick(kick) => run_kick(kick, &args.remote),
     }
 }

@@ -1,5 +1,5 @@
 //! `spanmq link ls | show | add | edit | rm | enable | disable | pause | resume | test | watch |
-//! explain | stuck | apply`.
+//! explain | buffer | stuck | apply`.
 
 pub(crate) mod apply;
 pub(crate) mod both;
@@ -20,6 +20,7 @@ use std::path::PathBuf;
 use sites::{AcceptArgs, InviteArgs, RevokeArgs, SitesArgs};
 use spanmq_api_model::LinkSummary;
 
+use super::waiting::BufferArgs;
 use crate::api::remote::RemoteArgs;
 
 /// Manages links to other clusters.
@@ -50,6 +51,7 @@ pub(crate) enum LinkCommand {
     Test(TestArgs),
     Watch(WatchArgs),
     Explain(ExplainArgs),
+    Buffer(BufferArgs),
     Stuck(stuck::StuckArgs),
     Apply(ApplyArgs),
     Invite(InviteArgs),

@@ -16,6 +16,7 @@ use super::{AddArgs, LinkArgs, LinkCommand, ShowArgs};
 use crate::Exit;
 use crate::api::client::{Client, segment, wait_for};
 use crate::api::remote::{RemoteArgs, Target};
+use crate::commands::waiting::run_buffer;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::confirm;
@@ -31,6 +32,7 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Add(add) if !add.both.is_empty() => run_both(add, remote),
         LinkCommand::Watch(watch) => run_watch(watch, remote),
         LinkCommand::Apply(apply) => run_apply(apply, remote),
+        LinkCommand::Buffer(buffer) => run_buffer(buffer, &link_path(&buffer.name), remote),
         LinkCommand::Stuck(stuck) => run_stuck(stuck, &link_path(&stuck.name), remote),
         LinkCommand::Invite(invite) => run_invite(invite, remote),
         LinkCommand::Accept(accept) => run_accept(accept, remote),
