@@ -89,7 +89,7 @@ pub struct RetainedQuery {
     pub topic: Option<String>,
     /// Only messages that were received over this link.
     pub link: Option<String>,
-    /// Approximate number of rows per page, 1 to 10,000. Default: 100.
+    /// Rows per page, 1 to 10,000. Default: 100.
     pub limit: Option<usize>,
     /// The `meta.cursor` of the previous page.
     pub cursor: Option<String>,

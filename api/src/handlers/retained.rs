@@ -6,7 +6,7 @@ use actix_web::{HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use spanmq_api_model::{
-    Page, PageMeta, RemovedMessages, RetainedMessage, RetainedOfLinkQuery, RetainedQuery,
+    Page, RemovedMessages, RetainedMessage, RetainedOfLinkQuery, RetainedQuery,
 };
 use spanmq_clock::Instant;
 use spanmq_session::Origin;
@@ -14,14 +14,13 @@ use spanmq_state::command::{RetainedCommand, RetainedReply};
 use spanmq_state::{Command, Reply};
 use spanmq_topic::check_filter;
 
+use super::clients;
 use crate::error::{ApiError, ApiResult};
 use crate::paging::{self, limit_of};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::rfc3339_ms;
 
-/// Batch size for scanning retained messages when only a few may match.
-const SCAN_BATCH: usize = 10_000;
 /// Batch size for deleting retained messages.
 const DELETE_BATCH: usize = 1_000;
 
@@ -64,19 +63,9 @@ async fn retained(
     let filter = query.topic.as_deref().unwrap_or("#");
     check_filter(filter)
         .map_err(|error| ApiError::bad_request(format!("topic: {filter:?}: {error}")))?;
-    let cursor = paging::decode::<1>(query.cursor.as_deref())?;
-    let cursor = cursor.and_then(|[shard]| shard.parse().ok()).unwrap_or(0);
-    let (data, next) = match query.link.as_deref() {
-        None => read(&shared, filter, cursor, limit).await?,
-        Some(link) => of_link(&shared, link, (filter, cursor, limit)).await?,
-    };
-    let cursor = next.map(|shard| paging::encode(&[&shard.to_string()]));
-    let meta = PageMeta { limit, hasnext: cursor.is_some(), cursor, ..PageMeta::default() };
-    Ok(HttpResponse::Ok().json(Page { data, meta }))
+    let page = read(&shared, filter, query.link.as_deref(), query.cursor.as_deref(), limit).await?;
+    Ok(HttpResponse::Ok().json(page))
 }
-
-/// A page of messages, and the cursor of the next page.
-type Found = (Vec<RetainedMessage>, Option<usize>);
 
 /// Runs `read` on a thread that may block, because payloads may be on disk.
 pub(super) async fn read_payloads<T: Send + 'static>(
@@ -85,26 +74,49 @@ pub(super) async fn read_payloads<T: Send + 'static>(
     web::block(read).await.map_err(|_| ApiError::internal("Retained messages cannot be read"))
 }
 
-async fn read(shared: &Shared, filter: &str, cursor: usize, limit: usize) -> ApiResult<Found> {
-    let (mut found, next) = shared.node.get(|state| state.retained().page(filter, cursor, limit));
-    found.sort_by(|(a, _), (b, _)| a.as_str().cmp(b.as_str()));
-    let views = move || found.iter().filter_map(|(_, message)| view(message, false)).collect();
-    Ok((read_payloads(views).await?, next))
+/// Decodes a cursor into a shard, and the last topic that was listed of it.
+fn position(cursor: Option<&str>) -> ApiResult<(usize, String)> {
+    // Up to 0.4.0, a cursor named only a shard.
+    let [shard, after] = match paging::decode::<1>(cursor) {
+        Ok(older) => [older.unwrap_or_default().concat(), String::new()],
+        Err(_) => paging::decode::<2>(cursor)?.unwrap_or_default(),
+    };
+    Ok((shard.parse().unwrap_or(0), after))
 }
 
-/// Finds the retained messages that were received over `link`.
-async fn of_link(
+/// A page of the messages that match `filter`; with `link`, only of those received over it.
+/// Pages follow the order of shard and topic, so only the shards on this page are read.
+async fn read(
     shared: &Shared,
-    link: &str,
-    (filter, cursor, limit): (&str, usize, usize),
-) -> ApiResult<Found> {
-    let (mut found, mut next) = (Vec::new(), Some(cursor));
-    while let Some(cursor) = next.filter(|_| found.len() < limit) {
-        let (page, after) = read(shared, filter, cursor, SCAN_BATCH).await?;
-        found.extend(page.into_iter().filter(|message| message.link.as_deref() == Some(link)));
-        next = after;
-    }
-    Ok((found, next))
+    filter: &str,
+    link: Option<&str>,
+    cursor: Option<&str>,
+    limit: usize,
+) -> ApiResult<Page<RetainedMessage>> {
+    let (first, mut after) = position(cursor)?;
+    let (node, filter, link) = (shared.node.clone(), filter.to_owned(), link.map(str::to_owned));
+    let list = move || {
+        let (mut found, mut next) = (Vec::new(), Some(first));
+        while let Some(shard) = next.filter(|_| found.len() <= limit) {
+            let (mut rows, following) =
+                node.get(|state| state.retained().page_until(&filter, shard, |_| true));
+            rows.retain(|(topic, _)| *topic.as_str() > *after);
+            rows.sort_unstable_by(|(a, _), (b, _)| a.as_str().cmp(b.as_str()));
+            let views = rows.iter().filter_map(|(_, message)| view(message, false));
+            let wanted = views.filter(|message| link.is_none() || message.link == link);
+            let room = limit + 1 - found.len();
+            found.extend(wanted.take(room).map(|message| (shard, message)));
+            next = following;
+            after.clear();
+        }
+        let page = clients::page(found, limit, Vec::new(), |(shard, last)| {
+            paging::encode(&[&shard.to_string(), &last.topic])
+        });
+        let mut page = page.map(|(_, message)| message);
+        page.data.sort_unstable_by(|a, b| a.topic.cmp(&b.topic));
+        page
+    };
+    read_payloads(list).await
 }
 
 /// Converts a stored retained message to its REST form. Blocks if the payload is on disk.
@@ -162,10 +174,11 @@ async fn forget_of_link(
     shared: web::Data<Shared>,
     query: web::Query<RetainedOfLinkQuery>,
 ) -> ApiResult<HttpResponse> {
-    let (mut removed, mut next) = (0, Some(0));
+    let (mut removed, mut next) = (0, Some(String::new()));
     while let Some(cursor) = next {
-        let (found, after) = of_link(&shared, &query.link, ("#", cursor, DELETE_BATCH)).await?;
-        next = after;
+        let Page { data: found, meta } =
+            read(&shared, "#", Some(&query.link), Some(&cursor), DELETE_BATCH).await?;
+        next = meta.cursor;
         let clear = |message: &RetainedMessage| {
             Command::Retained(RetainedCommand::Clear { topic: message.topic.as_str().into() })
         };

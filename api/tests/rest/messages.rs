@@ -101,3 +101,31 @@ fn retained_messages_are_listed_shown_and_deleted() {
     http.get("/retainer/message/a%2F1").refused(404, "NOT_FOUND");
     assert_eq!(count(), 2);
 }
+
+#[test]
+fn retained_pages_obey_their_limit_and_list_each_topic_once() {
+    const COUNT: usize = 300;
+    let rig = Rig::start();
+    let http = rig.admin();
+    let topics: Vec<_> = (0..COUNT).map(|number| format!("t/{number:03}")).collect();
+    for part in topics.chunks(50) {
+        let body = |topic| json!({ "topic": topic, "payload": "x", "qos": 1, "retain": true });
+        http.post("/publish/bulk", &json!(part.iter().map(body).collect::<Vec<_>>())).expect(202);
+    }
+    let page = |query: &str| http.get(&format!("/retainer/messages?{query}")).expect(200).json();
+    eventually("all are stored", || page("limit=1000")["data"].as_array().unwrap().len() == COUNT);
+    // There are more topics than shards, so pages end within shards.
+    let (mut listed, mut cursor) = (Vec::new(), String::new());
+    for number in 1..=COUNT / 3 {
+        let found = page(&format!("limit=3&cursor={cursor}"));
+        let rows = found["data"].as_array().unwrap();
+        assert_eq!((rows.len(), &found["meta"]["hasnext"]), (3, &json!(number < COUNT / 3)));
+        listed.extend(rows.iter().map(|row| row["topic"].as_str().unwrap().to_owned()));
+        cursor = found["meta"]["cursor"].as_str().unwrap_or_default().to_owned();
+    }
+    listed.sort();
+    assert_eq!(listed, topics);
+    // This cursor of 0.4.0 names the first shard.
+    assert_eq!(page("limit=3&cursor=WyIwIl0"), page("limit=3"));
+    http.get("/retainer/messages?cursor=e30").refused(400, "BAD_REQUEST");
+}
