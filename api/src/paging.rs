@@ -1,8 +1,11 @@
 //! Pagination of lists, by page number or by an opaque cursor.
 
+use std::cmp::Ordering;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use spanmq_api_model::{Page, PageMeta, PageQuery};
+use spanmq_mqtt::query::first;
 
 use crate::error::{ApiError, ApiResult};
 
@@ -65,6 +68,30 @@ impl Paging {
         }
     }
 
+    /// Like [`Paging::counted`], for rows in any order. It holds and sorts only twice as many rows
+    /// as lead up to the end of the page.
+    pub(crate) fn selected<T>(
+        &self,
+        rows: impl Iterator<Item = T>,
+        order: impl Fn(&T, &T) -> Ordering,
+        key: impl Fn(&T) -> Vec<String>,
+    ) -> Page<T> {
+        let wanted = self.skipped().saturating_add(self.limit + 1);
+        let (mut kept, mut count) = (Vec::new(), 0);
+        for row in rows {
+            count += 1;
+            kept.push(row);
+            if kept.len() / 2 >= wanted {
+                kept.select_nth_unstable_by(wanted, &order);
+                kept.truncate(wanted);
+            }
+        }
+        first(&mut kept, wanted, order);
+        let mut page = self.counted(kept.into_iter(), key);
+        page.meta.count = self.number.map(|_| count);
+        page
+    }
+
     /// Takes the requested page from `rows`, which must yield all rows after the cursor.
     pub(crate) fn counted<T>(
         &self,
@@ -112,6 +139,17 @@ pub(crate) fn decode<const N: usize>(cursor: Option<&str>) -> ApiResult<Option<[
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn page_of_unordered_rows_equals_that_of_sorted_rows() {
+        let key = |row: &u32| vec![row.to_string()];
+        for number in [None, Some(1), Some(2), Some(100), Some(101), Some(usize::MAX)] {
+            let paging = Paging { limit: 10, number, cursor: None };
+            let selected = paging.selected((0..1_000).map(|it| it * 377 % 1_000), u32::cmp, key);
+            let counted = paging.counted(0..1_000, key);
+            assert_eq!((selected.data, selected.meta), (counted.data, counted.meta), "{number:?}");
+        }
+    }
 
     #[test]
     fn decoding_accepts_an_encoded_cursor_but_refuses_invalid_ones() {

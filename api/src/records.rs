@@ -26,7 +26,7 @@ pub fn mqtt_user(state: &State, user_id: &str) -> Option<User> {
 /// Whether any MQTT users were created over REST.
 #[must_use]
 pub fn has_mqtt_users(state: &State) -> bool {
-    mqtt_users(state, None).next().is_some()
+    mqtt_users(state, None).any(|(_, it)| User::from_record(it.record.reveal()).is_ok())
 }
 
 pub(crate) fn mqtt_name(user_id: &str) -> String {
@@ -259,14 +259,12 @@ impl ClusterRules {
     }
 }
 
-/// The MQTT users whose ID sorts after `after`, in ID order.
+/// The IDs and records of the MQTT users whose ID sorts after `after`, in ID order.
 pub(crate) fn mqtt_users<'a>(
     state: &'a State,
-    after: Option<&'a str>,
-) -> impl Iterator<Item = User> + 'a {
-    with_prefix(state, AccessKind::User, MQTT)
-        .filter(move |(id, _)| after.is_none_or(|after| id.as_str() > after))
-        .filter_map(|(_, record)| User::from_record(record.record.reveal()).ok())
+    after: Option<&str>,
+) -> impl Iterator<Item = (&'a str, &'a AccessRecord)> + use<'a> {
+    state.access().below(AccessKind::User, MQTT, &after.map(mqtt_name).unwrap_or_default())
 }
 
 /// The records of `kind` whose name begins with `prefix`, each with the rest of its name.

@@ -88,8 +88,8 @@ async fn topics(
     let (paging, node) = (Paging::of(&paging)?, shared.node.clone());
     let after = paging.after::<2>()?.map(|[topic, node]| TopicRoute { topic, node });
     let list = move || {
-        let (table, mut rows) = (RouteTable::of(&*node), Vec::new());
-        for (filter, entry) in table.iter() {
+        let table = RouteTable::of(&*node);
+        let rows = table.iter().flat_map(|(filter, entry)| {
             let plain = entry.nodes().iter().map(|id| (filter.to_owned(), *id));
             let groups = entry.whole_groups();
             let shared = groups.flat_map(|it| {
@@ -98,15 +98,17 @@ async fn topics(
             let all = plain
                 .chain(shared)
                 .map(|(topic, id)| TopicRoute { topic, node: node_name(&table.state, id) });
-            rows.extend(all.filter(|row| {
+            let mut rows = Vec::from_iter(all.filter(|row| {
                 query.topic.as_ref().is_none_or(|topic| topic == filter || *topic == row.topic)
                     && query.node.as_ref().is_none_or(|node| *node == row.node)
                     && after.as_ref().is_none_or(|after| row > after)
             }));
-        }
-        rows.sort_unstable();
-        rows.dedup();
-        paging.counted(rows.into_iter(), |last| vec![last.topic.clone(), last.node.clone()])
+            // A node that serves several homes has a route for each.
+            rows.sort_unstable();
+            rows.dedup();
+            rows
+        });
+        paging.selected(rows, TopicRoute::cmp, |last| vec![last.topic.clone(), last.node.clone()])
     };
     Ok(HttpResponse::Ok().json(web::block(list).await.map_err(failed)?))
 }
@@ -122,11 +124,15 @@ async fn messages(
     let (paging, state) = (Paging::of(&paging)?, shared.node.get(State::clone));
     let after = paging.after::<1>()?.map(|[after]| after).unwrap_or_default();
     let list = move || {
-        let (mut all, _) = state.retained().page(&filter, 0, usize::MAX);
-        all.retain(|(topic, _)| *topic.as_str() > *after);
-        all.sort_unstable_by(|(a, _), (b, _)| a.as_str().cmp(b.as_str()));
+        let mut next = Some(0);
+        let shards = std::iter::from_fn(|| {
+            let (rows, following) = state.retained().page_until(&filter, next?, |_| true);
+            next = following;
+            Some(rows)
+        });
+        let rows = shards.flatten().filter(|(topic, _)| *topic.as_str() > *after);
         paging
-            .counted(all.into_iter(), |(last, _)| vec![last.to_string()])
+            .selected(rows, |a, b| a.0.as_str().cmp(b.0.as_str()), |(it, _)| vec![it.to_string()])
             .map(|(_, message)| retained::view(&message, false))
     };
     Ok(HttpResponse::Ok().json(web::block(list).await.map_err(failed)?))

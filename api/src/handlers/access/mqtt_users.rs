@@ -3,8 +3,8 @@
 
 use actix_web::{HttpResponse, web};
 use spanmq_access::User;
-use spanmq_api_model::{ChangeMqttUser, MqttUser, MqttUsersQuery, NewMqttUser, PageQuery};
-use spanmq_state::{AccessKind, Revision, State, deleted_users};
+use spanmq_api_model::{ChangeMqttUser, MqttUser, MqttUsersQuery, NewMqttUser, Page, PageQuery};
+use spanmq_state::{AccessKind, AccessRecord, Revision, State, deleted_users};
 
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
@@ -84,15 +84,18 @@ async fn list(
     check_id(&id)?;
     let (paging, state) = (Paging::of(&paging)?, shared.node.get(State::clone));
     let list = move || {
-        let wanted = |user: &User| {
-            query.like_user_id.as_ref().is_none_or(|part| user.user_id.contains(part.as_str()))
-                && query.is_superuser.is_none_or(|is| is == user.is_superuser)
-        };
-        let mut page = paging
-            .counted(mqtt_users(&state, paging.cursor.as_deref()).filter(wanted), |_| Vec::new());
+        // Counting the users must not decode them.
+        let read =
+            |it: &AccessRecord| User::from_record(it.record.reveal()).ok().map(|it| view(&it));
+        let rows = mqtt_users(&state, paging.cursor.as_deref()).filter(|(id, record)| {
+            let has_flag = |flag| read(record).is_some_and(|user| user.is_superuser == flag);
+            query.like_user_id.as_ref().is_none_or(|part| id.contains(part.as_str()))
+                && query.is_superuser.is_none_or(has_flag)
+        });
+        let Page { data, mut meta } = paging.counted(rows, |_| Vec::new());
         // If there is a next page, use the last user ID, without encoding, as its cursor.
-        page.meta.cursor = page.meta.cursor.and(page.data.last().map(|last| last.user_id.clone()));
-        page.map(|user| view(&user))
+        meta.cursor = meta.cursor.and(data.last().map(|(id, _)| (*id).to_owned()));
+        Page { data: data.into_iter().filter_map(|(_, record)| read(record)).collect(), meta }
     };
     Ok(HttpResponse::Ok()
         .json(web::block(list).await.map_err(|_| ApiError::internal("The users cannot be read"))?))

@@ -7,6 +7,7 @@ use spanmq_api_model::{
     LearntRouteView, LinkRoutes, LinkRoutesMeta, LinkRoutesQuery, RemoteActor, SentRouteView,
 };
 use spanmq_link_protocol::config::LinkConfig;
+use spanmq_mqtt::query::first;
 use spanmq_state::{LearntRoute, RemoteCluster};
 
 use super::read;
@@ -118,12 +119,14 @@ fn sent(
     let state = &table.state;
     let mut routes: Vec<_> = table
         .iter()
+        .filter(|(_, entry)| !entry.nodes().is_empty() || entry.whole_groups().next().is_some())
         .map(|(filter, entry)| {
             (filter, entry, link.prefixes.requested_filters(&link.topics, filter))
         })
         .filter(|(_, _, common)| common.iter().any(|common| common.contains(part)))
         .collect();
-    routes.sort_unstable_by_key(|(filter, ..)| *filter);
+    // Each of these routes gives at least one row.
+    first(&mut routes, window.skip.saturating_add(window.limit + 1), |a, b| a.0.cmp(b.0));
     let rows = routes.into_iter().flat_map(|(filter, entry, common)| {
         let mut sources = Vec::new();
         if !entry.nodes().is_empty() {
