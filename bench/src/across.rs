@@ -15,8 +15,8 @@ use crate::scenario::Shape;
 use crate::wire::Version;
 use crate::workload::{own_cpu, shape};
 use crate::{
-    boot, classes, cluster, cut, line_bytes, listing, logins, logins_http, noisy, retained, sinks,
-    slow_line, wan_throughput,
+    boot, classes, cluster, cut, habits, line_bytes, listing, logins, logins_http, noisy, retained,
+    sinks, slow_line, wan_throughput,
 };
 
 /// Workload names and descriptions, as shown by `bench list` and in the report.
@@ -56,9 +56,9 @@ const WORKLOADS: &[(&str, &str)] = &[
     ("lwanalarm", "high-priority alarms behind a 100 MB backlog, at 20 kB/s and 600 ms round trip"),
 ];
 
-/// The workloads of this module, followed by the cluster workloads.
+/// The workloads of this module, followed by those of clusters and of devices.
 pub(crate) fn workloads() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
-    WORKLOADS.iter().chain(cluster::WORKLOADS)
+    WORKLOADS.iter().chain(cluster::WORKLOADS).chain(habits::WORKLOADS)
 }
 
 /// Command-line options of the link and cluster workloads.
@@ -88,6 +88,8 @@ pub(crate) struct Options {
     pub(crate) row: Option<String>,
     #[command(flatten)]
     pub(crate) growth: growth::Options,
+    #[command(flatten)]
+    pub(crate) habits: habits::Options,
 }
 
 impl Options {
@@ -104,8 +106,11 @@ pub(crate) fn setups(
     recipes: &[Recipe],
     options: &Options,
 ) -> Vec<Setup> {
-    let mosquitto = recipes.iter().any(|recipe| recipe.name == "mosquitto");
-    let binary = binary.to_owned();
+    let mosquitto = recipes.iter().find(|recipe| recipe.name == "mosquitto");
+    if habits::contains(workload) {
+        return habits::setups(workload, binary, options.older.as_deref(), mosquitto);
+    }
+    let (mosquitto, binary) = (mosquitto.is_some(), binary.to_owned());
     match workload {
         "ret" => return recipes.iter().cloned().map(Setup::Single).collect(),
         "login" | "loginhttp" => return vec![Setup::Single(Recipe::spanmq(&binary))],
@@ -138,6 +143,10 @@ pub(crate) fn setups(
         _ if workload.starts_with('x') => return cluster_setups(workload, binary, options),
         _ => {}
     }
+    link_setups(workload, binary, mosquitto, options)
+}
+
+fn link_setups(workload: &str, binary: String, mosquitto: bool, options: &Options) -> Vec<Setup> {
     let linked = |binary, nodes, is_older| Setup::Linked { binary, nodes, is_older };
     let mut setups = vec![linked(binary.clone(), 1, false)];
     setups.extend(options.older.clone().map(|binary| linked(binary, 1, true)));
@@ -170,6 +179,8 @@ pub(crate) fn run(
 ) -> anyhow::Result<Vec<Run>> {
     let named = |workload: String, numbers| Run { workload, setup: setup.name(), numbers };
     let one = |numbers| vec![named(workload.to_owned(), numbers)];
+    let steps =
+        |all: Vec<(String, Numbers)>| Vec::from_iter(all.into_iter().map(|it| named(it.0, it.1)));
     if let Setup::SlowLine(transport) = setup {
         return match slow_line::line(workload) {
             Some(line) => slow_line::run(line, transport, version, length).map(one),
@@ -177,18 +188,17 @@ pub(crate) fn run(
         };
     }
     match workload {
+        _ if habits::contains(workload) => {
+            habits::run(workload, setup, version, length, &options.habits).map(steps)
+        }
         _ if let Setup::Noisy { binary, flood } = setup => {
             noisy::run(binary, *flood, length).map(one)
         }
-        "ret" => {
-            let Setup::Single(recipe) = setup else { return Ok(Vec::new()) };
+        "ret" if let Setup::Single(recipe) = setup => {
             retained::run(&Broker::start(recipe)?, version, retained::DEVICES).map(one)
         }
-        "login" | "loginhttp" => {
-            let Setup::Single(recipe) = setup else { return Ok(Vec::new()) };
-            let run = if workload == "login" { logins::run } else { logins_http::run };
-            run(recipe).map(one)
-        }
+        "login" if let Setup::Single(recipe) = setup => logins::run(recipe).map(one),
+        "loginhttp" if let Setup::Single(recipe) = setup => logins_http::run(recipe).map(one),
         _ if let Setup::Sink { binary, .. } = setup => {
             sinks::run(workload, binary, version, length).map(one)
         }
@@ -202,10 +212,8 @@ pub(crate) fn run(
             listing::run(binary, length).map(one)
         }
         "lboot" if let Setup::Linked { binary, .. } = setup => {
-            let step = |count: &usize| {
-                let numbers = boot::run(binary, *count, version)?;
-                Ok(named(format!("lboot {count}"), numbers))
-            };
+            let step =
+                |it: &usize| Ok(named(format!("lboot {it}"), boot::run(binary, *it, version)?));
             options.routes.iter().map(step).collect()
         }
         "lcut" | "lwancut" => outage(workload, setup, version, options),
@@ -214,8 +222,7 @@ pub(crate) fn run(
         }
         _ if cluster::WORKLOADS.iter().any(|(name, _)| *name == workload) => {
             let Setup::Cluster { binary, .. } = setup else { return Ok(Vec::new()) };
-            let runs = cluster::run(workload, binary, version, length, &options.routes)?;
-            Ok(runs.into_iter().map(|(name, numbers)| named(name, numbers)).collect())
+            cluster::run(workload, binary, version, length, &options.routes).map(steps)
         }
         _ => throughput(workload, setup, version, length).map(one),
     }

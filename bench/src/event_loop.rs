@@ -95,6 +95,8 @@ pub(crate) struct Net {
     due: Option<Instant>,
     tls: Option<Arc<ClientConfig>>,
     is_websocket: bool,
+    /// Replaces the anonymous CONNECT of [`Net::connect`]; it gets the client ID.
+    pub(crate) connect_packet: Option<fn(Version, &str) -> Vec<u8>>,
 }
 
 impl Net {
@@ -115,6 +117,7 @@ impl Net {
             due: None,
             tls,
             is_websocket: false,
+            connect_packet: None,
         })
     }
 
@@ -198,7 +201,10 @@ impl Net {
                     None => Stream::new(stream, self.tls.as_ref(), &names[next])?,
                 };
                 let mut out = Vec::with_capacity(64);
-                wire::connect(&mut out, version, &names[next], keep, None);
+                match self.connect_packet {
+                    Some(packet) => out.extend(packet(version, &names[next])),
+                    None => wire::connect(&mut out, version, &names[next], keep, None),
+                }
                 self.connections.push(Connection {
                     stream,
                     version,

@@ -1,5 +1,6 @@
 //! Clusters of SpanMQ nodes on loopback, and their REST API.
 
+mod devices;
 mod load;
 
 use std::fs;

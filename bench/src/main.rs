@@ -14,6 +14,7 @@ mod curves;
 mod cut;
 mod event_loop;
 mod fleet;
+mod habits;
 mod handshakes;
 mod line_bytes;
 mod listing;

@@ -16,6 +16,8 @@ use crate::wan::{Line, Wan};
 pub(crate) enum Setup {
     /// One broker, which serves both publishers and subscribers.
     Single(Recipe),
+    /// One node, whose workload starts and configures it.
+    Node { binary: String, is_older: bool },
     /// One node with a link to HTTP or Kafka.
     Sink { binary: String, is_older: bool },
     /// Two linked clusters of `nodes` nodes each. `is_older` marks the `--baseline` binary.
@@ -43,8 +45,12 @@ impl Setup {
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Single(recipe) => recipe.name.clone(),
-            Self::Sink { is_older: false, .. } => "SpanMQ".to_owned(),
-            Self::Sink { is_older: true, .. } => "SpanMQ, baseline".to_owned(),
+            Self::Node { is_older: false, .. } | Self::Sink { is_older: false, .. } => {
+                "SpanMQ".to_owned()
+            }
+            Self::Node { is_older: true, .. } | Self::Sink { is_older: true, .. } => {
+                "SpanMQ, baseline".to_owned()
+            }
             Self::Noisy { flood, .. } => flood.name().to_owned(),
             Self::Linked { nodes, is_older, .. } => {
                 format!("{}SpanMQ link {nodes}+{nodes}", if *is_older { "older " } else { "" })
@@ -138,7 +144,7 @@ impl Pair {
                 (Parts::Bridge(local, remote), from, to)
             }
             Setup::SlowLine(transport) => anyhow::bail!("{} is not a pair", transport.name()),
-            Setup::Noisy { .. } | Setup::Sink { .. } | Setup::RabbitMq => {
+            Setup::Node { .. } | Setup::Noisy { .. } | Setup::Sink { .. } | Setup::RabbitMq => {
                 anyhow::bail!("{} is not a pair", setup.name())
             }
         };

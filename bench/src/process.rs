@@ -12,7 +12,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 
-/// The open file limit to request. The workloads hold up to 10,000 connections.
+/// The open file limit to request. The workloads hold almost as many connections.
 const DESCRIPTORS: u64 = 20_000;
 
 /// Raises the usual limit of 1,024 open files as far as allowed, for the generator and its children.
@@ -39,6 +39,12 @@ pub(crate) trait Monitored {
     /// Resident memory of all processes in bytes.
     fn memory(&self) -> anyhow::Result<u64> {
         self.pids().into_iter().map(|pid| size(pid, "VmRSS:")).sum()
+    }
+
+    /// The bytes that all processes have passed to `write` and its like, which excludes `send`.
+    fn written(&self) -> anyhow::Result<u64> {
+        let of = |pid: u32| number(&fs::read_to_string(format!("/proc/{pid}/io"))?, "wchar:");
+        self.pids().into_iter().map(of).sum()
     }
 
     fn threads(&self) -> anyhow::Result<Threads> {

@@ -25,6 +25,7 @@ pub(crate) struct Shape {
     pub(crate) publishers: usize,
     pub(crate) subscribers: usize,
     pub(crate) qos: u8,
+    pub(crate) retain: bool,
     pub(crate) content: Content,
     /// The payload size; see [`Content::payloads`].
     pub(crate) payload_bytes: usize,
@@ -61,6 +62,7 @@ impl Shape {
             publishers: count,
             subscribers: count,
             qos,
+            retain: false,
             content: Content::Filler,
             payload_bytes,
             window,
@@ -186,7 +188,7 @@ impl Messages {
             content.write_stamp(payload, stamp);
             let id = &mut self.next_id[publisher];
             *id = id.checked_add(1).unwrap_or(PROBES_MAX + 1);
-            let flags = (self.shape.qos, false);
+            let flags = (self.shape.qos, self.shape.retain);
             wire::publish_with(out, self.version, topic, flags, *id, content.properties(), payload);
         }
         if publisher < self.shape.publishers - self.shape.unmatched {

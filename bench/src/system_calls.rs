@@ -4,7 +4,8 @@
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
 
-const EVENT: &str = "raw_syscalls:sys_enter";
+const ALL: &str = "raw_syscalls:sys_enter";
+const SYNCS: &str = "syscalls:sys_enter_fsync,syscalls:sys_enter_fdatasync";
 
 /// A running count.
 pub(crate) struct SystemCalls(Child);
@@ -12,10 +13,19 @@ pub(crate) struct SystemCalls(Child);
 impl SystemCalls {
     /// Returns `None` if `perf` is not installed, or may not trace the processes.
     pub(crate) fn start(pids: &[u32]) -> Option<Self> {
+        Self::of(ALL, pids)
+    }
+
+    /// [`SystemCalls::start`] for the calls that sync a file.
+    pub(crate) fn syncs(pids: &[u32]) -> Option<Self> {
+        Self::of(SYNCS, pids)
+    }
+
+    fn of(events: &str, pids: &[u32]) -> Option<Self> {
         let pids = Vec::from_iter(pids.iter().map(u32::to_string)).join(",");
         // `perf` counts while `cat` runs, which is until its input closes.
         let mut perf = Command::new("perf");
-        perf.args(["stat", "-x,", "-e", EVENT, "-p", &pids, "--", "cat"]);
+        perf.args(["stat", "-x,", "-e", events, "-p", &pids, "--", "cat"]);
         perf.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut perf = perf.spawn().ok()?;
         // The echo shows that the count has begun.
@@ -33,7 +43,9 @@ impl SystemCalls {
 }
 
 fn parse(report: &str) -> Option<u64> {
-    report.lines().find(|line| line.contains(EVENT))?.split(',').next()?.parse().ok()
+    let lines = report.lines().filter(|line| line.contains("syscalls:sys_enter"));
+    let counts = lines.map(|line| line.split(',').next()?.parse::<u64>().ok());
+    counts.reduce(|sum, count| Some(sum? + count?))?
 }
 
 #[cfg(test)]
@@ -44,5 +56,7 @@ mod tests {
     fn count_is_read_from_the_report_and_a_missing_one_is_not_zero() {
         assert_eq!(parse("a warning\n2917,,raw_syscalls:sys_enter,16700,100.00,,\n"), Some(2_917));
         assert_eq!(parse("<not counted>,,raw_syscalls:sys_enter,0,100.00,,\n"), None);
+        let syncs = "3,,syscalls:sys_enter_fsync,1,100.00,,\n4,,syscalls:sys_enter_fdatasync,1,,\n";
+        assert_eq!((parse(syncs), parse("")), (Some(7), None));
     }
 }

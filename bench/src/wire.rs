@@ -1,11 +1,23 @@
 //! A minimal MQTT client codec: packets are written straight into the output buffer and parsed in
 //! place. It covers only what the scenarios need, and does not validate the broker's packets.
 
+use spanmq_test_client::Connect;
+
 /// Protocol level of CONNECT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Version {
     V311,
     V5,
+}
+
+impl Version {
+    /// A CONNECT of the test client, which has all fields.
+    pub(crate) fn connect(self, client_id: &str) -> Connect {
+        match self {
+            Self::V311 => Connect::new(client_id).v311(),
+            Self::V5 => Connect::new(client_id),
+        }
+    }
 }
 
 fn remaining_length(out: &mut Vec<u8>, mut length: usize) {
