@@ -112,7 +112,7 @@ async fn add(
         return Err(ApiError::bad_request("user_id: use 1 to 1024 bytes"));
     }
     check_password(password.reveal())?;
-    let password = shared.passwords.hash(password.reveal()).await?;
+    let password = shared.passwords.hash_for_mqtt(password.reveal()).await?;
     let user = User { user_id, password, is_superuser, namespace: None };
     let name = mqtt_name(&user.user_id);
     super::create(&*shared.node, AccessKind::User, name, user.to_record()).await?;
@@ -145,7 +145,7 @@ async fn change(
     let (mut user, revision) = get(&shared, &path.1)?;
     if let Some(password) = &body.0.password {
         check_password(password.reveal())?;
-        user.password = shared.passwords.hash(password.reveal()).await?;
+        user.password = shared.passwords.hash_for_mqtt(password.reveal()).await?;
     }
     user.is_superuser = body.0.is_superuser.unwrap_or(user.is_superuser);
     let (name, record) = (mqtt_name(&user.user_id), user.to_record());
