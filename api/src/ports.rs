@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_access::{Action, ClientInfo, Decision, HashScheme, Scratch};
+use spanmq_access::{Action, ClientInfo, Decision, HashScheme, Scratch, SlowHashes};
 use spanmq_link_protocol::status::ReasonReport;
 use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
@@ -146,6 +146,19 @@ pub struct PasswordsView {
     pub refused: u64,
     /// Password checks that currently wait in the queue of hashing jobs.
     pub waiting: usize,
+    /// Correct passwords in the cache, including those that other members have verified.
+    pub cached: usize,
+}
+
+/// How a node hashes and checks the passwords of MQTT users.
+#[derive(Debug, Clone)]
+pub struct PasswordSetup {
+    /// The scheme of new passwords.
+    pub scheme: HashScheme,
+    /// The slow hashes in the node's user files.
+    pub in_files: SlowHashes,
+    /// The number of checks that can run at once.
+    pub threads: usize,
 }
 
 /// Counters of requests to one kind of HTTP auth service since the node started.
@@ -260,6 +273,10 @@ pub trait Node: Send + Sync + 'static {
     fn enforce_rule_sets(&self) -> BoxFuture<()>;
     /// The scheme of imported password hashes (`password_hash_algorithm`).
     fn import_scheme(&self) -> HashScheme;
+    /// How this node hashes and checks the passwords of MQTT users.
+    fn password_setup(&self) -> PasswordSetup {
+        PasswordSetup { scheme: HashScheme::Argon2id, in_files: SlowHashes::default(), threads: 1 }
+    }
     /// This node's Raft status, for the chaos suite (docs/dev/chaos.md).
     #[cfg(feature = "testing")]
     fn debug_state(&self) -> serde_json::Value {

@@ -324,6 +324,10 @@ impl Node for ApiPort {
         self.access.import_scheme()
     }
 
+    fn password_setup(&self) -> spanmq_api::ports::PasswordSetup {
+        self.access.password_setup()
+    }
+
     #[cfg(feature = "testing")]
     fn debug_state(&self) -> serde_json::Value {
         debug::state(&self.raft.status())

@@ -1,6 +1,7 @@
 //! `spanmq doctor`: checks whether this machine is suitable for a node.
 
 pub(crate) mod checks;
+mod cold_start;
 mod usage;
 
 use std::path::PathBuf;
@@ -57,6 +58,7 @@ pub(crate) fn run_doctor(args: &DoctorArgs, check: CheckConfig) -> Exit {
     }
     findings.extend(checks::clocks(&args.remote));
     findings.extend(usage::findings(&args.remote));
+    findings.push(cold_start::finding(&args.remote));
     let printed = show(&findings, args.remote.output);
     match findings.iter().map(|finding| finding.verdict).max() {
         Some(CheckResult::Fail) => Exit::ConditionNotMet,
