@@ -58,10 +58,33 @@ impl Passwords {
         Ok(right)
     }
 
-    /// Hashes a new password.
+    /// Hashes the new password of a web UI user.
     pub(crate) async fn hash(&self, password: &str) -> ApiResult<PasswordHash> {
+        self.hash_by(HashScheme::Argon2id, password).await
+    }
+
+    /// Hashes the new password of an MQTT user, as the configuration asks.
+    pub(crate) async fn hash_for_mqtt(&self, password: &str) -> ApiResult<PasswordHash> {
+        self.hash_by(self.node.password_setup().scheme, password).await
+    }
+
+    /// Measures how long one check against `hash` takes.
+    pub(crate) async fn time(&self, hash: PasswordHash) -> ApiResult<Duration> {
+        self.run(move |scratch| {
+            let mut once = || {
+                let begun = Instant::now();
+                std::hint::black_box(hash.verify(b"", scratch));
+                begun.elapsed()
+            };
+            // The first check also allocates its memory.
+            once().min(once())
+        })
+        .await
+    }
+
+    async fn hash_by(&self, scheme: HashScheme, password: &str) -> ApiResult<PasswordHash> {
         let (password, salt) = (Secret::new(password), rand::random());
-        self.run(move |scratch| HashScheme::Argon2id.hash(&password, salt, scratch))
+        self.run(move |scratch| scheme.covering(&password).hash(&password, salt, scratch))
             .await?
             .map_err(|error| ApiError::bad_request(error.to_string()))
     }

@@ -13,6 +13,7 @@ use spanmq_transport::{BrokerSlot, HomeRouter, Parts, PeerPort};
 use tokio::runtime::Handle;
 
 use crate::homes::{Homes, Launcher};
+use crate::query_kind::QueryKind;
 use crate::sessions::event_order::EventOrder;
 use crate::sessions::placer::Placer;
 use crate::sessions::{countdown, legacy, old_queues};
@@ -56,6 +57,7 @@ impl Messaging {
         let (raft, supervisor) = (&self.raft, Supervisor::new(self.runtime.clone()));
         let links = Arc::new(LinkPort::new(linking, raft));
         access.catch_up(raft);
+        access.share_passwords(raft, QueryKind::VerifiedPasswords.into(), &supervisor).await;
         let name = Arc::<str>::from(config.node.name.as_str());
         let router = HomeRouter::new(raft.clone(), name.clone());
         let peers = self.peers(config, &router, &space)?;

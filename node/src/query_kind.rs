@@ -42,6 +42,8 @@ pub(crate) enum QueryKind {
     FormerEvents = APPLICATION_KINDS + 26,
     /// An exchange of reports on the two nodes' health, as JSON.
     Health = APPLICATION_KINDS + 27,
+    /// Asks for the next page of a node's cache of verified passwords.
+    VerifiedPasswords = APPLICATION_KINDS + 32,
 }
 
 impl From<QueryKind> for u16 {
@@ -71,6 +73,7 @@ mod tests {
             (QueryKind::Linking, 280),
             (QueryKind::FormerEvents, 282),
             (QueryKind::Health, 283),
+            (QueryKind::VerifiedPasswords, 288),
         ];
         for (kind, number) in pinned {
             assert_eq!(u16::from(kind), number, "{kind:?}");

@@ -165,3 +165,17 @@ pub struct ImportedUsers {
     /// Always 0, because one invalid user fails the whole request.
     pub failed: usize,
 }
+
+/// An estimate of the password checks after all nodes were stopped at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ColdStart {
+    /// The users with an argon2id, bcrypt or PBKDF2 hash, in the cluster and in this node's files.
+    pub slow_passwords: u64,
+    /// The members of the cluster.
+    pub nodes: usize,
+    /// The checks that this node runs at once.
+    pub threads: usize,
+    /// The time until each of these users has logged in once, if the clients spread evenly and all
+    /// members are like this node.
+    pub duration_ms: u64,
+}

@@ -18,6 +18,7 @@ mod json_value;
 pub mod jwt;
 mod lru;
 mod secret;
+mod slow_hashes;
 mod template;
 mod throttle;
 mod users;
@@ -37,6 +38,7 @@ pub use client::{Action, ClientInfo, Subject};
 pub use flapping::{Flap, Flapping};
 pub use grant::{Accepted, Grant};
 pub use secret::Secret;
+pub use slow_hashes::SlowHashes;
 pub use template::{Stage, UnknownPlaceholder, Values};
 pub use throttle::Throttle;
 pub use users::{
@@ -44,4 +46,4 @@ pub use users::{
     PasswordHash, SaltPosition, Scratch, User, UserIdType, UserStore, import_csv, import_json,
     import_mosquitto, import_passwords, user_file_warning,
 };
-pub use verified::Verified;
+pub use verified::{CacheCursor, Verified};

@@ -12,7 +12,7 @@ pub(crate) struct Recent<K, V> {
 }
 
 impl<K: Hash + Eq + Copy, V> Recent<K, V> {
-    /// Creates a map that keeps between `half` and `2 * half` of the most recently used entries.
+    /// Creates a map that keeps between `half` and `2 * half` of the most recently added entries.
     pub(crate) fn new(half: usize) -> Self {
         Self { young: HashMap::new(), old: HashMap::new(), half }
     }
@@ -28,15 +28,6 @@ impl<K: Hash + Eq + Copy, V> Recent<K, V> {
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         self.young.remove(key).or_else(|| self.old.remove(key))
     }
-
-    /// Looks up an entry and marks it as recently used.
-    pub(crate) fn get(&mut self, key: K) -> Option<&V> {
-        if let Some(value) = self.old.remove(&key) {
-            self.insert(key, value);
-            return self.young.get(&key);
-        }
-        self.young.get(&key)
-    }
 }
 
 #[cfg(test)]
@@ -44,14 +35,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recently_used_entries_stay_and_others_are_evicted() {
+    fn recently_added_entries_stay_and_others_are_evicted() {
         let mut recent = Recent::new(10);
         (0..1_000).for_each(|n| {
             recent.insert(n, n);
-            assert_eq!(recent.get(0), Some(&0));
+            recent.insert(0, 0);
         });
         assert!(recent.young.len() <= 10 && recent.old.len() <= 10);
-        assert_eq!((recent.get(999).copied(), recent.get(5).copied()), (Some(999), None));
+        assert_eq!((recent.remove(&0), recent.remove(&5)), (Some(0), None));
         assert_eq!((recent.remove(&999), recent.remove(&999)), (Some(999), None));
     }
 }

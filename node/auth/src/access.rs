@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use spanmq_access::{Action, ClientInfo, Decision, HashScheme, LoginIdentity, Scratch};
-use spanmq_api::ports::{AccessSetup, AuthServiceView, HashWork, PasswordsView, RulesView};
+use spanmq_api::ports::{
+    AccessSetup, AuthServiceView, HashWork, PasswordSetup, PasswordsView, RulesView,
+};
 use spanmq_config::{Config, DenyAction, KeyPath};
 use spanmq_mqtt::mountpoint;
 use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Client, Credentials};
@@ -31,7 +33,7 @@ const KEYS_PERIOD: Duration = Duration::from_secs(1);
 pub struct Access {
     logins: ArcSwap<Logins>,
     stats: ChainStats,
-    passwords: Passwords,
+    pub(crate) passwords: Passwords,
     pub(crate) bans: Arc<Bans>,
     /// The authorization rules.
     pub(crate) rules: Rules,
@@ -118,6 +120,16 @@ impl Access {
     /// The counters of the threads that hash and verify passwords.
     pub fn passwords(&self) -> PasswordsView {
         self.passwords.view()
+    }
+
+    /// How this node hashes and checks the passwords of MQTT users.
+    pub fn password_setup(&self) -> PasswordSetup {
+        let logins = self.logins.load();
+        PasswordSetup {
+            scheme: logins.new_scheme(),
+            in_files: logins.slow_hashes.clone(),
+            threads: self.passwords.threads_max(),
+        }
     }
 
     /// The authorization rules in force, grouped by their source.

@@ -7,6 +7,7 @@
 //! A login starts in `access`, which checks `bans` and then asks `sites`, the `chain` of HTTP and
 //! JWT authenticators, or the built-in users in `logins`. `authorize` applies the `rules` and
 //! the `database` of rules per user to publishes and subscriptions. `tasks` keeps them up to date.
+//! `passwords` runs the slow password checks, and `sharing` copies their results between members.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod access;
@@ -20,6 +21,7 @@ mod logins;
 mod passwords;
 mod rules;
 mod services;
+mod sharing;
 mod sites;
 mod tasks;
 mod tokens;

@@ -3,8 +3,8 @@
 
 use anyhow::Context as _;
 use spanmq_access::{
-    DigestName, HashScheme, ImportKind, MacName, PasswordHash, SaltPosition, User, UserIdType,
-    UserStore, import_csv, import_json, import_mosquitto,
+    DigestName, HashScheme, ImportKind, MacName, PasswordHash, SaltPosition, SlowHashes, User,
+    UserIdType, UserStore, import_csv, import_json, import_mosquitto,
 };
 use spanmq_api::ports::AuthenticatorInfo;
 use spanmq_config::{Authenticator, BootstrapType, Config, HashAlgorithm, HashName};
@@ -28,6 +28,8 @@ pub(crate) struct Logins {
     allow_anonymous: bool,
     /// The algorithm of the last built-in entry, which the replicated users belong to.
     algorithm: HashAlgorithm,
+    /// The slow hashes in `files`.
+    pub(crate) slow_hashes: SlowHashes,
     /// The chain as REST shows it.
     pub(crate) view: Vec<AuthenticatorInfo>,
 }
@@ -97,7 +99,9 @@ impl Logins {
             match external {
                 Some(external) => logins.external.push(external),
                 None => {
-                    logins.files.push(load_users(number, one)?);
+                    let users = load_users(number, one)?;
+                    users.store.iter().for_each(|user| logins.slow_hashes.add(&user.password));
+                    logins.files.push(users);
                     logins.algorithm = one.password_hash_algorithm.clone();
                 }
             }
@@ -158,15 +162,15 @@ impl Logins {
                 return Claim::Password { user: Some(user.into()), decoy: users.decoy.clone() };
             }
         }
-        let argon2id = || HashScheme::Argon2id.decoy();
+        let of_cluster = || slow_decoy(&self.algorithm);
         if let Some(user) = username.and_then(replicated) {
-            return Claim::Password { user: Some((&user).into()), decoy: Some(argon2id()) };
+            return Claim::Password { user: Some((&user).into()), decoy: Some(of_cluster()) };
         }
         if self.files.is_empty() && self.external.is_empty() && self.allow_anonymous {
             return Claim::Decided(self.without_login());
         }
         let decoy = self.files.iter().find_map(|users| users.decoy.clone());
-        match decoy.or_else(|| has_replicated().then(argon2id)) {
+        match decoy.or_else(|| has_replicated().then(of_cluster)) {
             None => Claim::Decided(Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD)),
             decoy => Claim::Password { user: None, decoy },
         }
@@ -179,6 +183,10 @@ impl Logins {
 
     pub(crate) fn import_scheme(&self) -> HashScheme {
         scheme_of(&self.algorithm)
+    }
+
+    pub(crate) fn new_scheme(&self) -> HashScheme {
+        new_scheme(&self.algorithm)
     }
 
     pub(crate) fn without_login(&self) -> Authenticated {
@@ -218,7 +226,7 @@ fn load_users(number: usize, authenticator: &Authenticator) -> anyhow::Result<Us
         store.bootstrap(users);
     }
     let decoy = match authenticator.bootstrap_type {
-        BootstrapType::Plain => Some(HashScheme::Argon2id.decoy()),
+        BootstrapType::Plain => Some(slow_decoy(&authenticator.password_hash_algorithm)),
         BootstrapType::Hash => Some(scheme.decoy()).filter(|decoy| !decoy.is_quick()),
         // Use any slow hash from the file as the dummy that failed logins are checked against. Only
         // the time matters, not the result.
@@ -238,6 +246,18 @@ fn scheme(authenticator: &Authenticator) -> HashScheme {
     }
 }
 
+/// Returns the scheme for new passwords. The default name describes only imported hashes.
+fn new_scheme(algorithm: &HashAlgorithm) -> HashScheme {
+    algorithm.name.map_or(HashScheme::Argon2id, |_| scheme_of(algorithm).for_new_passwords())
+}
+
+/// Returns a slow dummy hash. It costs as much as a new password's hash if that is slow, so that an
+/// unknown user is refused as late as a wrong password.
+fn slow_decoy(algorithm: &HashAlgorithm) -> PasswordHash {
+    let decoy = new_scheme(algorithm).decoy();
+    if decoy.is_quick() { HashScheme::Argon2id.decoy() } else { decoy }
+}
+
 fn scheme_of(algorithm: &HashAlgorithm) -> HashScheme {
     let salt_position = match algorithm.salt_position {
         spanmq_config::SaltPosition::Prefix => SaltPosition::Prefix,
@@ -245,7 +265,7 @@ fn scheme_of(algorithm: &HashAlgorithm) -> HashScheme {
         spanmq_config::SaltPosition::Disable => SaltPosition::Disable,
     };
     let digest = |name| HashScheme::Digest { name, salt_position };
-    match algorithm.name {
+    match algorithm.imported() {
         HashName::Argon2id => HashScheme::Argon2id,
         HashName::Plain => HashScheme::Plain,
         HashName::Md5 => digest(DigestName::Md5),
@@ -279,11 +299,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("users.csv");
         std::fs::write(&file, text).unwrap();
-        let config = format!(
-            "authentication = [{{ bootstrap_file = \"{}\", bootstrap_type = {kind} }}]",
-            file.display()
-        );
-        let inputs = Inputs { file: Some(dir.path().join("spanmq.conf")), ..Inputs::default() };
+        configured(&format!("bootstrap_file = \"{}\", bootstrap_type = {kind}", file.display()))
+    }
+
+    fn configured(entry: &str) -> Logins {
+        let config = format!("authentication = [{{ {entry} }}]");
+        let inputs = Inputs { file: Some("spanmq.conf".into()), ..Inputs::default() };
         let loaded = load(&inputs, |_| Ok(config.clone())).unwrap();
         Logins::load(&loaded.config, &ChainStats::default()).unwrap()
     }
@@ -307,6 +328,32 @@ mod tests {
 
     fn is_costly(decoy: Option<PasswordHash>) -> bool {
         decoy.is_some_and(|decoy| !decoy.is_quick())
+    }
+
+    #[test]
+    fn new_passwords_use_only_a_named_algorithm_that_is_fit_a8() {
+        for (keys, imported, new, of_unknown) in [
+            ("", "sha256", "argon2id", "argon2id"),
+            ("salt_position = suffix", "sha256", "argon2id", "argon2id"),
+            ("name = sha256", "sha256", "sha256", "argon2id"),
+            ("name = sha512, salt_position = suffix", "sha512", "sha512", "argon2id"),
+            ("name = sha256, salt_position = disable", "sha256", "argon2id", "argon2id"),
+            ("name = sha", "sha", "argon2id", "argon2id"),
+            ("name = md5", "md5", "argon2id", "argon2id"),
+            ("name = plain", "sha256", "argon2id", "argon2id"),
+            ("name = bcrypt", "bcrypt", "bcrypt", "bcrypt"),
+            ("name = pbkdf2", "pbkdf2", "pbkdf2", "pbkdf2"),
+            ("name = pbkdf2, mac_fun = md5", "pbkdf2", "argon2id", "argon2id"),
+            ("name = pbkdf2, dk_length = 15", "pbkdf2", "argon2id", "argon2id"),
+        ] {
+            let logins = configured(&format!("password_hash_algorithm {{ {keys} }}"));
+            let schemes = [logins.import_scheme(), logins.new_scheme()];
+            assert_eq!(schemes.map(|it| it.decoy().algorithm()), [imported, new], "{keys}");
+            let Claim::Password { decoy: Some(decoy), .. } = claim(&logins, "nobody", None) else {
+                panic!("no dummy hash with {keys}");
+            };
+            assert_eq!(decoy.algorithm(), of_unknown, "{keys}");
+        }
     }
 
     #[test]

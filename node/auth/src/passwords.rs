@@ -7,13 +7,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use spanmq_access::{
     CheckQueue, EnqueueResult, LoginIdentity, PasswordHash, Requester, Scratch, Ticket, Verified,
 };
 use spanmq_api::ports::{HashWork, PasswordsView};
 use spanmq_mqtt::ports::BoxFuture;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 /// Maximum number of concurrent password checks, given enough cores. Each takes 19 MiB of memory.
 const THREADS_MAX: usize = 8;
@@ -54,6 +54,8 @@ struct Inner {
     /// How many threads the node's cores and memory allow. Those are known only after the pool is created.
     threads_fitting: OnceLock<usize>,
     verified: Mutex<Verified>,
+    /// Changes when this node has added a password to `verified`.
+    added: watch::Sender<()>,
     counts: Counts,
 }
 
@@ -82,7 +84,8 @@ impl Passwords {
             wake: Condvar::new(),
             threads_max,
             threads_fitting: OnceLock::new(),
-            verified: Mutex::new(Verified::new(rand::random())),
+            verified: Mutex::new(Verified::new(rand::random(), rand::random())),
+            added: watch::Sender::new(()),
             counts: Counts::default(),
         }))
     }
@@ -105,6 +108,7 @@ impl Passwords {
             let right = known || hash.verify(&password, scratch) && !is_decoy;
             if right && !known {
                 inner.verified.lock().remember(&user_id, &hash, &password);
+                inner.added.send_replace(());
             }
             let counts = &inner.counts;
             if right { &counts.right } else { &counts.wrong }.fetch_add(1, Ordering::Relaxed);
@@ -135,7 +139,23 @@ impl Passwords {
         })
     }
 
+    /// Locks the cache of correct passwords.
+    pub(crate) fn cache(&self) -> MutexGuard<'_, Verified> {
+        self.0.verified.lock()
+    }
+
+    /// A receiver that changes when this node has verified a further password.
+    pub(crate) fn watch_verified(&self) -> watch::Receiver<()> {
+        self.0.added.subscribe()
+    }
+
+    /// The number of checks that can run at once.
+    pub(crate) fn threads_max(&self) -> usize {
+        self.0.threads_max()
+    }
+
     pub(crate) fn view(&self) -> PasswordsView {
+        let cached = self.cache().count();
         let Counts { right, wrong, remembered, refused } = &self.0.counts;
         let get = |count: &AtomicU64| count.load(Ordering::Relaxed);
         PasswordsView {
@@ -144,6 +164,7 @@ impl Passwords {
             remembered: get(remembered),
             refused: get(refused),
             waiting: self.0.pool.lock().queue.waiting(),
+            cached,
         }
     }
 
@@ -267,7 +288,8 @@ mod tests {
             assert!(!passwords.check(check("ann", "guess", Some(&stored))).await.unwrap());
             assert!(!passwords.check(check("bob", "secret", None)).await.unwrap());
         }
-        let expected = PasswordsView { right: 1, wrong: 6, remembered: 2, refused: 0, waiting: 0 };
+        let expected =
+            PasswordsView { right: 1, wrong: 6, remembered: 2, refused: 0, waiting: 0, cached: 1 };
         assert_eq!(passwords.view(), expected);
     }
 

@@ -28,8 +28,9 @@ fn authenticator(of: &Authenticator) -> AuthenticatorInfo {
     let backend = (of.mechanism == Mechanism::PasswordBased).then(|| of.backend.as_str());
     let is_http = backend.is_some() && of.backend == AuthBackend::Http;
     let hash = &of.password_hash_algorithm;
+    let name = hash.imported();
     let is_digest =
-        matches!(hash.name, HashName::Md5 | HashName::Sha | HashName::Sha256 | HashName::Sha512);
+        matches!(name, HashName::Md5 | HashName::Sha | HashName::Sha256 | HashName::Sha512);
     AuthenticatorInfo {
         id: backend.map_or_else(|| mechanism.clone(), |backend| format!("{mechanism}:{backend}")),
         mechanism,
@@ -37,7 +38,7 @@ fn authenticator(of: &Authenticator) -> AuthenticatorInfo {
         enable: of.enable,
         user_id_type: of.user_id_type.as_str().to_owned(),
         password_hash_algorithm: is_built_in(of).then(|| PasswordHashInfo {
-            name: hash.name.as_str().to_owned(),
+            name: name.as_str().to_owned(),
             salt_position: is_digest.then(|| hash.salt_position.as_str().to_owned()),
         }),
         url: of.url.as_deref().filter(|_| is_http).and_then(origin),

@@ -20,7 +20,7 @@ use crate::records::{mqtt_name, put_command};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
-/// Maximum number of plain passwords in a request. Each takes about 20 ms to hash.
+/// Maximum number of plain passwords in a request. With argon2id, each takes about 20 ms.
 const PASSWORDS_MAX: usize = 1_000;
 
 pub(super) fn endpoints(table: &mut Table) {
@@ -132,7 +132,8 @@ async fn with_passwords(shared: &Shared, text: String, is_json: bool) -> ApiResu
     // Hash one at a time, so that clients can log in meanwhile.
     let mut users = Vec::with_capacity(plain.len());
     for (user, password) in plain {
-        users.push(User { password: shared.passwords.hash(password.expose()).await?, ..user });
+        let password = shared.passwords.hash_for_mqtt(password.expose()).await?;
+        users.push(User { password, ..user });
     }
     Ok(users)
 }

@@ -3,6 +3,7 @@
 mod backup;
 mod backup_messages;
 mod check;
+mod cold_start;
 mod first;
 mod import_users;
 mod keys;
@@ -34,6 +35,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     keys::endpoints(table);
     mqtt_users::endpoints(table);
     import_users::endpoints(table);
+    cold_start::endpoints(table);
     rule_sets::endpoints(table);
     check::endpoints(table);
     rules::endpoints(table);

@@ -159,8 +159,8 @@ fn built_in(shared: &Shared, body: Value) -> ApiResult<AuthenticatorInfo> {
         (json!(wanted.password_hash_algorithm), json!(known.password_hash_algorithm));
     let differs = |field: &&str| !wanted[field].is_null() && wanted[field] != own[field];
     if ["name", "salt_position"].iter().any(differs) {
-        let warning = "password_hash_algorithm was not changed, which matters only for imported \
-                       hashes; set it in the configuration file before you import any";
+        let warning = "password_hash_algorithm was not changed; set it in the configuration file, \
+                       where it applies to new passwords and imported hashes";
         tracing::warn!(warning, "a request asks for another authenticator");
         known.warnings.push(warning.to_owned());
     }

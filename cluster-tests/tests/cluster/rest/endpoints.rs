@@ -163,6 +163,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("DELETE /api_key/{name}", "", "", 0),
     ("POST /authentication/{id}/users", "", r#"{"user_id":"NAME","password":"p"}"#, 0),
     ("GET /authentication/{id}/users", "", "", 0),
+    ("GET /authentication/{id}/cold_start", "", "", 0),
     ("GET /authentication/{id}/users/{user_id}", "", "", 0),
     ("PUT /authentication/{id}/users/{user_id}", "", r#"{"password":"q"}"#, 0),
     ("DELETE /authentication/{id}/users/{user_id}", "", "", 0),

@@ -11,6 +11,7 @@ mod import_stays_closed;
 pub(crate) mod jwt;
 mod mosquitto;
 mod moving;
+mod passwords;
 mod provisioning;
 mod quirks;
 pub(crate) mod server;

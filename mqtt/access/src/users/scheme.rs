@@ -57,8 +57,38 @@ const ARGON2_PASSES: u32 = 2;
 const BCRYPT_COST_MAX: u32 = 15;
 const PBKDF2_ITERATIONS_MAX: u32 = 10_000_000;
 const PBKDF2_BYTES_MAX: usize = 1024;
+/// With a shorter key, wrong passwords match too easily.
+const PBKDF2_NEW_BYTES_MIN: usize = 16;
+/// bcrypt ignores the rest of a longer password.
+const BCRYPT_PASSWORD_BYTES_MAX: usize = 72;
 
 impl HashScheme {
+    /// The scheme for new passwords if the configuration names this one: itself if it is salted
+    /// SHA-2, PBKDF2 or bcrypt, and otherwise argon2id.
+    #[must_use]
+    pub fn for_new_passwords(self) -> Self {
+        let is_fit = match self {
+            Self::Argon2id | Self::Bcrypt { .. } => true,
+            Self::Plain => false,
+            Self::Digest { name, salt_position } => {
+                matches!(name, DigestName::Sha256 | DigestName::Sha512)
+                    && salt_position != SaltPosition::Disable
+            }
+            Self::Pbkdf2 { mac, iterations, dk_length } => {
+                let bytes = pbkdf2_bytes(mac, iterations, dk_length);
+                mac != MacName::Md5 && bytes.is_ok_and(|bytes| bytes >= PBKDF2_NEW_BYTES_MIN)
+            }
+        };
+        if is_fit { self } else { Self::Argon2id }
+    }
+
+    /// This scheme, or argon2id if this one would ignore a part of `password`.
+    #[must_use]
+    pub fn covering(self, password: &Secret) -> Self {
+        let is_long = password.expose().len() > BCRYPT_PASSWORD_BYTES_MAX;
+        if is_long && matches!(self, Self::Bcrypt { .. }) { Self::Argon2id } else { self }
+    }
+
     /// Hashes a new password. `salt` must be random. Schemes with a text salt use its 32
     /// hexadecimal digits.
     ///

@@ -341,3 +341,11 @@ fn user_record_of_an_unknown_version_is_rejected_without_quoting_it_a9() {
     let error = User::from_record(r#"{"v":"2","user_id":"hush"}"#).unwrap_err();
     assert!(!format!("{error} {error:?}").contains("hush"));
 }
+
+#[test]
+fn new_password_that_bcrypt_would_truncate_gets_argon2id() {
+    let bcrypt = HashScheme::Bcrypt { salt_rounds: 5 };
+    assert_eq!(bcrypt.covering(&"x".repeat(72).into()), bcrypt);
+    assert_eq!(bcrypt.covering(&"x".repeat(73).into()), HashScheme::Argon2id);
+    assert_eq!(sha256().covering(&"x".repeat(73).into()), sha256());
+}

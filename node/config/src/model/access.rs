@@ -94,8 +94,8 @@ settings! {
         /// The CONNECT field that identifies the user, who owns the session. Use `clientid` if
         /// users are stored by client ID, or if usernames change between connections.
         "user_id_type" => user_id_type: UserIdType = UserIdType::Username,
-        /// How the passwords were hashed that `import_users` receives, and those in
-        /// `bootstrap_file` with `bootstrap_type = hash`.
+        /// How new passwords are hashed, and how the hashes were made that `import_users` receives
+        /// and that are in `bootstrap_file` with `bootstrap_type = hash`.
         "password_hash_algorithm" => password_hash_algorithm: HashAlgorithm =
             HashAlgorithm::default(),
         /// CSV or JSON file with users, read at each start and reload.
@@ -155,11 +155,12 @@ settings! {
 }
 
 settings! {
-    /// How the passwords of a user file are hashed.
+    /// How the passwords of built-in users are hashed.
     pub struct HashAlgorithm {
-        /// The hash algorithm. With `bootstrap_type = hash`, set it and its parameters to those
-        /// that produced the hashes.
-        "name" => name: HashName = HashName::Sha256,
+        /// The algorithm of imported hashes, which is sha256 if this is not set. New passwords use
+        /// it if it is salted sha256 or sha512, pbkdf2 or bcrypt, and otherwise argon2id. Set sha256
+        /// for fast logins if the passwords are long and random.
+        "name" => name: Option<HashName> = None,
         /// For sha512, sha256, sha and md5: whether the salt comes before or after the password, or
         /// is not used.
         "salt_position" => salt_position: SaltPosition = SaltPosition::Prefix,
@@ -172,6 +173,14 @@ settings! {
         /// For pbkdf2: the length of the derived key in bytes. Defaults to the length of the
         /// digest.
         "dk_length" => dk_length_bytes: Option<u32> = None,
+    }
+}
+
+impl HashAlgorithm {
+    /// The algorithm of imported hashes.
+    #[must_use]
+    pub fn imported(&self) -> HashName {
+        self.name.unwrap_or(HashName::Sha256)
     }
 }
 
