@@ -137,7 +137,8 @@ pub struct RaftOptions {
     /// Maximum time without contact from the leader before a member starts an election. Default: 1
     /// s.
     pub election: Duration,
-    /// Log entries after which a snapshot is taken at the latest. Default: 20,000.
+    /// Log entries after which a snapshot is taken at the latest. Default: 0, which leaves it to the
+    /// sizes of the log and the state.
     pub snapshot_after: u64,
     /// Maximum number of voters; further members are learners. Default: 5.
     pub voters_max: usize,
@@ -178,7 +179,7 @@ impl RaftOptions {
             port: PortTuning::default(),
             heartbeat: Duration::from_millis(150),
             election: Duration::from_secs(1),
-            snapshot_after: 20_000,
+            snapshot_after: 0,
             voters_max: 5,
             lease: LEASE,
             lag_max: LAG_MAX,
@@ -202,6 +203,10 @@ impl RaftOptions {
             let drawn = rand::random_range(timeouts);
             timeouts = drawn..drawn + 1;
         }
+        let (snapshot_policy, lag) = match self.snapshot_after {
+            0 => (openraft::SnapshotPolicy::Never, 40_000),
+            count => (openraft::SnapshotPolicy::LogsSinceLast(count), count.saturating_mul(2)),
+        };
         openraft::Config {
             cluster_name: self.cluster_name.clone(),
             heartbeat_interval: heartbeat,
@@ -209,8 +214,8 @@ impl RaftOptions {
             election_timeout_min: timeouts.start,
             install_snapshot_timeout: 120_000,
             max_payload_entries: 256,
-            replication_lag_threshold: self.snapshot_after.saturating_mul(2).max(1_000),
-            snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_after),
+            replication_lag_threshold: lag.max(1_000),
+            snapshot_policy,
             // `compaction` purges the log, because it counts bytes as well as entries.
             max_in_snapshot_log_to_keep: u64::MAX,
             ..openraft::Config::default()
