@@ -170,7 +170,7 @@ pub trait Cluster: Send + Sync + 'static {
     /// nothing to wait for, because the leader owns all links or this node is alone.
     fn fence(&self) -> Option<BoxFuture<bool>>;
 
-    /// Waits until the replicated state has the retained writes that this node has deferred.
+    /// Waits until the replicated state has the retained writes that this cluster's nodes have deferred.
     fn flush_retained(&self) -> BoxFuture<()> {
         Box::pin(std::future::ready(()))
     }

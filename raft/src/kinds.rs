@@ -26,6 +26,9 @@ pub(crate) const MOVED: u16 = 5;
 /// An append without entries, sent while a large append occupies the Raft connection. Releases up
 /// to 0.3.0 reject it as an unknown kind.
 pub(crate) const HEARTBEAT: u16 = 6;
+/// A request to send the deferred proposals now, from feature level 11. The answer is the next index
+/// that the member will apply, once it has applied them.
+pub(crate) const FLUSH: u16 = 7;
 
 /// Request kinds on join connections. The response to `JOIN` is the ID of the cluster that has
 /// admitted the node; versions up to 0.3.0 leave it empty.

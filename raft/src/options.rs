@@ -85,8 +85,11 @@ pub struct BatchLimits {
     /// is full. The leader also leaves this interval between the log entries it appends. Default: 5
     /// ms.
     pub gather: Duration,
-    /// How long a single node may defer a proposal that nobody waits for. Default: 1 s.
+    /// How long a node may defer a proposal that nobody waits for. Default: 1 s.
     pub defer: Duration,
+    /// Replaces `defer` for retained writes in a cluster, where other members may want to read them.
+    /// Default: 250 ms.
+    pub defer_retained: Duration,
     /// Maximum number of batches in flight. Default: 8.
     pub in_flight: usize,
     /// Maximum number of queued commands. Default: 262,144.
@@ -103,6 +106,7 @@ impl Default for BatchLimits {
             proposal_bytes: 8 << 20,
             gather: Duration::from_millis(5),
             defer: Duration::from_secs(1),
+            defer_retained: Duration::from_millis(250),
             in_flight: 8,
             waiting_ops: 262_144,
             waiting_bytes: 64 << 20,

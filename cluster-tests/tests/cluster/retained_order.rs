@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use cluster_tests::client::Client;
-use cluster_tests::harness::Cluster;
+use cluster_tests::harness::{Cluster, Node};
 
 #[test]
 fn new_subscriber_never_gets_an_older_retained_value_after_a_newer_one() -> Result<()> {
@@ -63,5 +63,73 @@ fn retained_replay_larger_than_the_queue_delivers_all_latest_values() -> Result<
         assert!(is_current || !was_current, "{} reverted to an older value", message.topic);
         current += usize::from(is_current && !was_current);
     }
+    Ok(())
+}
+
+/// Publishes a retained QoS 0 value, and waits until the node has read it.
+fn report(sensor: &mut Client, topic: &str, value: &[u8]) -> Result<()> {
+    sensor.publish_retained(topic, value, 0)?;
+    sensor.expect_idle()
+}
+
+/// The stored value of `topic` after `node` has sent all that it has gathered.
+fn settled(node: &Node, topic: &str) -> Result<Vec<u8>> {
+    let mut reader = Client::simple(node.mqtt_port(), "reader")?;
+    reader.publish_retained("marker", b"x", 1)?;
+    reader.subscribe(topic, 0)?;
+    reader.payload()
+}
+
+#[test]
+fn gathered_readings_share_entries_and_new_subscribers_end_with_the_newest() -> Result<()> {
+    let cluster = Cluster::start("gather", 3)?;
+    let applied = || cluster.nodes[0].metric("spanmq_raft_applied_index");
+    let mut sensor = Client::simple(cluster.nodes[0].mqtt_port(), "sensor")?;
+    let connect = |at: usize| Client::simple(cluster.nodes[at].mqtt_port(), &format!("r{at}"));
+    let readers = [connect(0)?, connect(1)?, connect(2)?];
+    let (began, before) = (Instant::now(), applied()?);
+    for value in 0..100 {
+        report(&mut sensor, "value", &[value])?;
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    // Four entries a second, and some for the cluster's own start.
+    let entries = applied()? - before;
+    ensure!(entries <= 4.0 * began.elapsed().as_secs_f64() + 30.0, "{entries} entries");
+    for (mut reader, newest) in readers.into_iter().rev().zip(100..) {
+        report(&mut sensor, "value", &[newest])?;
+        reader.subscribe("value", 0)?;
+        let mut values = vec![reader.payload()?];
+        while values.last() != Some(&vec![newest]) {
+            values.push(reader.payload()?);
+        }
+        ensure!(values.is_sorted(), "{values:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn gathered_value_does_not_replace_a_write_of_the_next_connection() -> Result<()> {
+    let cluster = Cluster::start("gather", 3)?;
+    for qos in [0, 1] {
+        let topic = format!("value/{qos}");
+        let mut old = Client::simple(cluster.nodes[0].mqtt_port(), "sensor")?;
+        report(&mut old, &topic, b"old")?;
+        let mut new = Client::simple(cluster.nodes[1].mqtt_port(), "sensor")?;
+        new.publish_retained(&topic, b"new", qos)?;
+        new.expect_idle()?;
+        settled(&cluster.nodes[1], &topic)?;
+        ensure!(settled(&cluster.nodes[0], &topic)? == b"new", "QoS {qos}");
+    }
+    Ok(())
+}
+
+#[test]
+fn gathered_value_survives_a_stop_of_its_node() -> Result<()> {
+    let mut cluster = Cluster::start("gather", 3)?;
+    let mut sensor = Client::simple(cluster.nodes[2].mqtt_port(), "sensor")?;
+    sensor.publish_retained("value", b"first", 1)?;
+    report(&mut sensor, "value", b"last")?;
+    cluster.nodes[2].stop()?;
+    ensure!(settled(&cluster.nodes[0], "value")? == b"last");
     Ok(())
 }

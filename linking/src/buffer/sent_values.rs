@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use spanmq_state::{CONCURRENT_MS, Millis, Stamp};
 
 /// When a message is compared with the store, counted from its acknowledgement. A newer value is
-/// normally stored by the first time. By the second, its proposal has timed out if it is not.
-const CHECKS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(6)];
+/// normally stored by the first time, even if its node has gathered it for 250 ms. By the second, its
+/// proposal has timed out if it is not.
+const CHECKS: [Duration; 2] = [Duration::from_millis(400), Duration::from_secs(6)];
 /// The pause before the next attempt, if the buffer has refused to repeat the newest value.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Above this number of topics, only messages that are known to be outdated are remembered. Those are

@@ -1,6 +1,7 @@
 //! `RaftNode`: the handle through which the rest of the broker uses the Raft group. This module
-//! starts and stops it; `state`, `membership`, `status` and `health` have the other methods.
+//! starts and stops it; `state`, `flush`, `membership`, `status` and `health` have the other methods.
 
+mod flush;
 mod health;
 mod membership;
 mod state;
@@ -38,7 +39,7 @@ struct Inner {
     core: Arc<Core>,
     views: ViewReaderFactory,
     was_repaired: bool,
-    proposer: Proposer,
+    proposer: Arc<Proposer>,
     handle: Handle,
     runtime: Mutex<Option<Runtime>>,
 }
@@ -100,11 +101,13 @@ impl RaftNode {
     async fn open(options: RaftOptions, identity: Identity) -> Result<Self, StartError> {
         let (core, views) = start::open(Arc::new(options), Arc::new(identity)).await?;
         let (handle, runtime) = (Handle::current(), Mutex::new(None));
-        let proposer = tasks::spawn_all(&handle, &core);
+        let proposer = Arc::new(tasks::spawn_all(&handle, &core));
         let joiner = core.joiner.clone();
         handle.spawn(async move { joiner.enter_cluster().await });
         let was_repaired = repair_marker(&core).exists();
-        Ok(Self(Arc::new(Inner { core, views, was_repaired, proposer, handle, runtime })))
+        let node = Self(Arc::new(Inner { core, views, was_repaired, proposer, handle, runtime }));
+        node.answer_flushes();
+        Ok(node)
     }
 
     /// Whether this run began with a repaired log, so that the state may lack committed changes.

@@ -1,5 +1,6 @@
 //! Changing, reading and watching the replicated state.
 
+use spanmq_state::command::RetainedCommand;
 use spanmq_state::{Applied, Command, DirectoryPart, Event, Reply, view::ViewReader};
 use tokio::sync::watch;
 
@@ -26,11 +27,18 @@ impl RaftNode {
     /// # Errors
     /// [`ProposeError`].
     pub async fn propose_at(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
+        // This deletion leaves no tombstone, so an earlier write that is gathered would undo it.
+        let clears =
+            matches!(commands.first(), Some(Command::Retained(RetainedCommand::Clear { .. })));
+        if clears && self.members_gather() {
+            self.flush_members().await;
+        }
         self.0.proposer.propose(commands, false).await
     }
 
-    /// [`RaftNode::propose`], for commands that nobody waits for. A single node holds them back until
-    /// its next other proposal or read barrier, or for a second, so that they share a disk sync.
+    /// [`RaftNode::propose`], for commands that nobody waits for. This node holds them back until
+    /// its next other proposal or read barrier, or for a second, so that they share a disk sync. In a
+    /// cluster, retained writes wait for a quarter of a second at most.
     ///
     /// # Errors
     /// [`ProposeError`].
@@ -39,12 +47,6 @@ impl RaftNode {
         commands: Vec<Command>,
     ) -> Result<Vec<Reply>, ProposeError> {
         self.0.proposer.propose(commands, true).await.map(|proposed| proposed.replies)
-    }
-
-    /// Waits until the commands that [`RaftNode::propose_deferred`] holds back are applied or refused.
-    pub async fn flush_deferred(&self) {
-        // Their own proposers get the error.
-        let _ = self.0.proposer.flush().await;
     }
 
     /// Waits until every lease holder has the routes that this node has now, so that a publish

@@ -70,15 +70,15 @@ impl<P> Batcher<P> {
         Ok(())
     }
 
-    /// Like [`Self::push`], for a proposal that nobody waits for.
+    /// Like [`Self::push`], for a proposal that nobody waits for. It is sent at `until` at the latest.
     pub(super) fn defer(
         &mut self,
         proposal: P,
         weight: Weight,
-        now: Instant,
+        until: Instant,
     ) -> Result<(), (P, Rejection)> {
-        let until =
-            self.waiting.is_empty().then(|| now + self.limits.defer).or(self.deferred_until);
+        let earliest = self.deferred_until.map(|it| it.min(until));
+        let until = if self.waiting.is_empty() { Some(until) } else { earliest };
         self.push(proposal, weight)?;
         let is_small = self.total.ops < DEFERRED_MAX.ops && self.total.bytes < DEFERRED_MAX.bytes;
         self.deferred_until = until.filter(|_| is_small);
@@ -168,6 +168,7 @@ mod tests {
             proposal_bytes: 5_000,
             gather: GATHER,
             defer: DEFER,
+            defer_retained: DEFER / 4,
             in_flight: 2,
             waiting_ops: 30,
             waiting_bytes: 10_000,
@@ -244,18 +245,27 @@ mod tests {
     #[test]
     fn deferred_proposals_share_a_batch_when_the_oldest_is_due() {
         let (mut b, t0) = (batcher(), Instant::now());
-        b.defer(1, weight(1), t0).unwrap();
-        b.defer(2, weight(1), t0 + DEFER / 2).unwrap();
+        b.defer(1, weight(1), t0 + DEFER).unwrap();
+        b.defer(2, weight(1), t0 + DEFER * 3 / 2).unwrap();
         assert_eq!((b.take(t0 + DEFER / 2), b.due_at()), (None, Some(t0 + DEFER)));
         assert_eq!(b.take(t0 + DEFER), Some(vec![1, 2]));
     }
 
     #[test]
+    fn deferred_proposal_with_an_earlier_deadline_takes_older_ones_along() {
+        let (mut b, t0) = (batcher(), Instant::now());
+        b.defer(1, weight(1), t0 + DEFER).unwrap();
+        b.defer(2, weight(1), t0 + DEFER / 4).unwrap();
+        assert_eq!((b.take(t0), b.due_at()), (None, Some(t0 + DEFER / 4)));
+        assert_eq!(b.take(t0 + DEFER / 4), Some(vec![1, 2]));
+    }
+
+    #[test]
     fn awaited_proposal_takes_deferred_ones_along_in_order() {
         let (mut b, t0) = (batcher(), Instant::now());
-        b.defer(1, weight(1), t0).unwrap();
+        b.defer(1, weight(1), t0 + DEFER).unwrap();
         b.push(2, weight(1)).unwrap();
-        b.defer(3, weight(1), t0).unwrap();
+        b.defer(3, weight(1), t0 + DEFER).unwrap();
         assert_eq!(b.take(t0), Some(vec![1, 2, 3]));
     }
 
@@ -263,9 +273,9 @@ mod tests {
     fn many_deferred_proposals_are_sent_at_once() {
         let t0 = Instant::now();
         let mut b = Batcher::new(BatchLimits::default(), t0);
-        b.defer(1, weight(DEFERRED_MAX.ops - 1), t0).unwrap();
+        b.defer(1, weight(DEFERRED_MAX.ops - 1), t0 + DEFER).unwrap();
         assert_eq!(b.take(t0), None);
-        b.defer(2, weight(1), t0).unwrap();
+        b.defer(2, weight(1), t0 + DEFER).unwrap();
         assert_eq!(b.take(t0), Some(vec![1, 2]));
     }
 

@@ -5,21 +5,27 @@
 //! each is applied once. `order` keeps their order.
 
 mod batcher;
+mod gather;
 mod order;
 mod pipeline;
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use spanmq_state::{Applied, Command};
+use spanmq_state::{Applied, Command, GATHER_LEVEL};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::codec;
 use crate::consensus::Consensus;
 use crate::identity::Identity;
+use crate::options::RaftOptions;
 use crate::requests::LeaderError;
 use batcher::Weight;
 
 pub(crate) use pipeline::Pipeline;
+
+/// How long a member of a cluster waits for a flush, which cannot succeed without a quorum.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a proposal failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -67,8 +73,8 @@ impl From<LeaderError> for ProposeError {
 struct Proposal {
     commands: Vec<Command>,
     reply: oneshot::Sender<Result<Applied, ProposeError>>,
-    /// Set if the proposal may be deferred: a clone of [`Proposer::deferred`].
-    deferred: Option<Arc<()>>,
+    /// Set if the proposal may be deferred: for how long, and a clone of [`Proposer::deferred`].
+    deferred: Option<(Duration, Arc<()>)>,
 }
 
 impl Proposal {
@@ -79,27 +85,50 @@ impl Proposal {
 
 /// The handle through which callers submit proposals to a [`Pipeline`].
 pub(crate) struct Proposer {
+    options: Arc<RaftOptions>,
     identity: Arc<Identity>,
     consensus: Arc<Consensus>,
     proposals: mpsc::Sender<Proposal>,
-    /// Its clones count the deferred proposals that are not in a batch yet.
+    /// Its clones count the deferred proposals that have no result yet.
     deferred: Arc<()>,
 }
 
 impl Proposer {
-    /// Waits until the deferred proposals, if there are any, are applied.
-    pub(crate) async fn flush(&self) -> Result<(), ProposeError> {
-        if Arc::strong_count(&self.deferred) > 1 {
-            self.propose(Vec::new(), false).await?;
-        }
-        Ok(())
+    pub(crate) fn has_deferred(&self) -> bool {
+        Arc::strong_count(&self.deferred) > 1
     }
 
-    /// Queues `commands`, and waits until this node has applied them. Only a single node defers them:
-    /// in a cluster, they could be overtaken by later writes through other members.
+    /// Waits until the deferred proposals, if there are any, have their results, but in a cluster at
+    /// most for [`FLUSH_TIMEOUT`]. Returns the next index to apply. Must run on the Raft runtime.
+    pub(crate) async fn flush(&self) -> u64 {
+        if self.has_deferred() {
+            // Ignore the result: their own proposers get it.
+            let flushed = self.propose(Vec::new(), false);
+            match self.consensus.is_alone() {
+                true => _ = flushed.await,
+                false => _ = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await,
+            }
+        }
+        self.consensus.replica().next_index()
+    }
+
+    /// How long commands that nobody waits for may be deferred. In a cluster, later retained writes
+    /// through other members can overtake them, so they are marked as gathered, or do not wait.
+    fn deferral(&self, commands: &mut [Command]) -> Option<Duration> {
+        let is_retained = |it: &Command| matches!(it, Command::Retained(_));
+        if self.consensus.is_alone() || !commands.iter().any(is_retained) {
+            return Some(self.options.batch.defer);
+        }
+        let state = self.consensus.state();
+        let is_gathered = state.cluster().features() >= GATHER_LEVEL
+            && gather::mark(commands, |topic| state.retained().stamp(topic));
+        is_gathered.then_some(self.options.batch.defer_retained)
+    }
+
+    /// Queues `commands`, and waits until this node has applied them.
     pub(crate) async fn propose(
         &self,
-        commands: Vec<Command>,
+        mut commands: Vec<Command>,
         may_defer: bool,
     ) -> Result<Applied, ProposeError> {
         if self.identity.cluster_id().is_none() {
@@ -116,7 +145,8 @@ impl Proposer {
             return Err(ProposeError::TooNew { needed, level });
         }
         let (reply, answer) = oneshot::channel();
-        let deferred = (may_defer && self.consensus.is_alone()).then(|| self.deferred.clone());
+        let deferral = if may_defer { self.deferral(&mut commands) } else { None };
+        let deferred = deferral.map(|it| (it, self.deferred.clone()));
         let proposal = Proposal { commands, reply, deferred };
         // Exempt the send from tokio's cooperative budget, because yielding here could queue
         // proposals out of call order.

@@ -13,6 +13,7 @@ use spanmq_state::{Applied, Batch, Command, Reply, command::Numbered};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::batcher::{Batcher, Rejection};
+use super::gather::{ReplyPositions, keep_newest};
 use super::order::{Mode, Order};
 use super::{Proposal, ProposeError, Proposer};
 use crate::blocking::sleep_until;
@@ -35,6 +36,10 @@ struct Sent {
     number: Option<u64>,
     batch: Batch,
     shares: Vec<(usize, oneshot::Sender<Result<Applied, ProposeError>>)>,
+    /// Set if the batch lacks gathered writes that later ones have replaced.
+    positions: Option<ReplyPositions>,
+    /// Set if the batch has deferred proposals, so that a flush waits for it.
+    deferred: Option<Arc<()>>,
     deadline: tokio::time::Instant,
     /// Whether an earlier attempt may already have written the batch to a leader's Raft log.
     maybe_written: bool,
@@ -76,6 +81,7 @@ impl Pipeline {
     ) -> (Self, Proposer) {
         let (sender, receiver) = mpsc::channel(PROPOSAL_CHANNEL_SIZE);
         let proposer = Proposer {
+            options: options.clone(),
             identity: identity.clone(),
             consensus: consensus.clone(),
             proposals: sender,
@@ -160,13 +166,15 @@ impl Pipeline {
             head.awaited = order.begin(number);
             commands.push(Command::Numbered(head));
         }
+        let deferred = proposals.iter().find_map(|it| Some(it.deferred.as_ref()?.1.clone()));
         for proposal in proposals {
             shares.push((proposal.commands.len(), proposal.reply));
             commands.extend(proposal.commands);
         }
+        let positions = deferred.as_ref().and_then(|_| keep_newest(&mut commands));
         let deadline = tokio::time::Instant::now() + self.options.propose_timeout;
         let (batch, _timing) = (Batch::new(commands), self.consensus.proposals().start());
-        Sent { number, batch, shares, deadline, maybe_written: false, _timing }
+        Sent { number, batch, shares, positions, deferred, deadline, maybe_written: false, _timing }
     }
 
     fn send(self: &Arc<Self>, sent: Sent, mode: Mode, done: &mpsc::UnboundedSender<Ended>) {
@@ -234,15 +242,19 @@ impl Pipeline {
     async fn end(
         &self,
         sent: Sent,
-        result: Result<Applied, ProposeError>,
+        mut result: Result<Applied, ProposeError>,
         done: &mpsc::UnboundedSender<Ended>,
     ) {
         // Report the batch as done now, so that the next need not wait until it is applied here.
         let _ = done.send(Ended { number: sent.number, lost: None });
+        if let (Ok(applied), Some(positions)) = (&mut result, &sent.positions) {
+            applied.replies = positions.expand(&applied.replies);
+        }
         let result = match result.and_then(|applied| answered(sent.number, applied)) {
             Ok(applied) => self.applied_here(applied).await,
             Err(error) => Err(error),
         };
+        drop(sent.deferred);
         resolve(sent.shares, result);
     }
 
@@ -261,7 +273,7 @@ impl Pipeline {
 fn take(batcher: &mut Batcher<Proposal>, proposal: Proposal) {
     let weight = proposal.weight();
     let queued = match proposal.deferred {
-        Some(_) => batcher.defer(proposal, weight, Instant::now()),
+        Some((deferral, _)) => batcher.defer(proposal, weight, Instant::now() + deferral),
         None => batcher.push(proposal, weight),
     };
     if let Err((proposal, why)) = queued {

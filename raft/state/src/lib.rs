@@ -63,7 +63,9 @@ pub use payload::{MovablePayload, Payload, StoredPayload};
 pub use portions::portions;
 pub use remote::Remotes;
 pub use remote::peer::{Actor, LearntRoute, RemoteCluster};
-pub use retained::{AHEAD_MAX_MS, CONCURRENT_MS, Retained, RetainedMessage, Stamp, Timing, Writer};
+pub use retained::{
+    AHEAD_MAX_MS, CONCURRENT_MS, GATHER_LEVEL, Retained, RetainedMessage, Stamp, Timing, Writer,
+};
 pub use route_entry::{RouteEntry, SharedGroup};
 pub use routes::Routes;
 pub use routes::replace::NodeRun;

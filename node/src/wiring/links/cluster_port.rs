@@ -106,7 +106,7 @@ impl Cluster for ClusterPort {
 
     fn flush_retained(&self) -> BoxFuture<()> {
         let raft = self.raft.clone();
-        Box::pin(async move { raft.flush_deferred().await })
+        Box::pin(async move { raft.flush_members().await })
     }
 
     fn ask(&self, node: NodeId, request: Bytes, limit: Duration) -> BoxFuture<Option<Bytes>> {

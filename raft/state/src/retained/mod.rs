@@ -18,7 +18,7 @@ use crate::payload::{MovablePayload, Payload};
 use crate::shards::{SHARDS, Shards, shard_of};
 use crate::types::{Millis, Opaque, Revision};
 use command::{RetainedCommand, RetainedRef, RetainedReply};
-pub use order::{AHEAD_MAX_MS, CONCURRENT_MS, Timing};
+pub use order::{AHEAD_MAX_MS, CONCURRENT_MS, GATHER_LEVEL, Timing};
 use stamps::Tombstones;
 pub use stamps::{COPIED_LEVEL, Stamp, Writer};
 

@@ -14,6 +14,8 @@ use crate::types::Millis;
 pub const CONCURRENT_MS: Millis = 500;
 /// A date that is this far ahead of a clock comes from a wrong clock, and is ignored.
 pub const AHEAD_MAX_MS: Millis = 86_400_000;
+/// The feature level that introduces [`Timing::Gathered`].
+pub const GATHER_LEVEL: u32 = 11;
 
 /// How a write got its date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +27,9 @@ pub enum Timing {
     Backdated,
     /// It has the date that another cluster gave it.
     Remote,
+    /// Like `Prompt`, but its node has held it back to share a log entry. Later writes through other
+    /// nodes can therefore precede it in the log.
+    Gathered,
 }
 
 impl Stamp {
@@ -42,6 +47,9 @@ impl Stamp {
                 !self.is_same_client(current)
                     && (self.at_ms, self.payload) < (current.at_ms, current.payload)
             }
+            Timing::Gathered => {
+                self.is_superseded(Timing::Prompt, current) || self.is_overtaken_by(current)
+            }
             // A connection's will follows its writes, unless the connection has proved to be alive.
             _ if self.is_same_connection(current) && self.came_over(None) => {
                 let is_alive = timing == Timing::Prompt
@@ -54,6 +62,18 @@ impl Stamp {
                 current.came_over(None) && behind_ms > margin_ms && behind_ms <= AHEAD_MAX_MS
             }
             Timing::Backdated => behind_ms > 0,
+        }
+    }
+
+    /// Whether `current` was written while this gathered write waited. The writes of one node keep
+    /// their order in the log. A link may have copied this very value back from its remote.
+    fn is_overtaken_by(&self, current: &Self) -> bool {
+        let Some(behind_ms @ ..=AHEAD_MAX_MS) = current.at_ms.checked_sub(self.at_ms) else {
+            return false;
+        };
+        match current.came_over(None) {
+            true => current.writer.node != self.writer.node,
+            false => behind_ms > 0 && current.payload != self.payload,
         }
     }
 
@@ -112,7 +132,7 @@ impl Stamp {
 #[cfg(test)]
 mod tests {
     use super::super::Writer;
-    use super::Timing::{Backdated, Prompt, Remote};
+    use super::Timing::{Backdated, Gathered, Prompt, Remote};
     use super::*;
 
     fn write(at_ms: Millis, client: &str, epoch: u64) -> Stamp {
@@ -134,6 +154,44 @@ mod tests {
         let current = write(10_000, "a", 1);
         assert!(!write(10_000 - CONCURRENT_MS, "b", 1).is_superseded(Prompt, &current));
         assert!(write(9_999 - CONCURRENT_MS, "b", 1).is_superseded(Prompt, &current));
+    }
+
+    fn on_other_node(stamp: Stamp) -> Stamp {
+        stamp.by(Writer { node: 2, ..stamp.writer })
+    }
+
+    #[test]
+    fn gathered_write_yields_to_what_another_node_has_received_meanwhile() {
+        let gathered = write(10_000, "a", 1);
+        for other in [write, will] {
+            let yields = |ms| gathered.is_superseded(Gathered, &on_other_node(other(ms, "b", 1)));
+            let dates = [9_999, 10_000, 10_250, 10_001 + AHEAD_MAX_MS];
+            assert_eq!(dates.map(yields), [false, true, true, false]);
+        }
+    }
+
+    #[test]
+    fn gathered_writes_of_one_node_take_effect_in_the_order_of_arrival() {
+        for client in ["a", "b"] {
+            assert!(!write(10_000, "a", 1).is_superseded(Gathered, &write(10_002, client, 1)));
+        }
+    }
+
+    #[test]
+    fn gathered_write_is_ordered_by_its_session_and_connection_whatever_the_dates_say() {
+        let yields = |other| write(10_000, "a", 2).is_superseded(Gathered, &on_other_node(other));
+        assert!(yields(write(9_990, "a", 3)), "the client has reconnected");
+        assert!(yields(will(9_700, "a", 2)), "its node counts as dead");
+        assert!(!yields(will(10_100, "a", 1)), "the will of its previous session");
+        assert!(!yields(will(1_000, "a", 2)), "the connection has outlived a false will");
+    }
+
+    #[test]
+    fn gathered_write_yields_to_a_later_value_from_a_link_but_not_to_its_own_copy() {
+        let gathered = write(10_000, "a", 1);
+        let copy = Stamp::new(10_100, Some("eu"), "a", &10_000_u64.to_be_bytes());
+        let stored = [over_link(9_999, "b"), over_link(10_001, "b"), copy];
+        assert_eq!(stored.map(|it| gathered.is_superseded(Gathered, &it)), [false, true, false]);
     }
 
     #[test]

@@ -161,6 +161,38 @@ fn write_of_a_lost_session_replaces_neither_a_value_nor_a_deletion() {
     }
 }
 
+/// A write or deletion that `client` made through `node`.
+fn put_through(node: u32, client: &str, payload: &str, at: (Millis, Timing)) -> RetainedCommand {
+    RetainedCommand::Put {
+        topic: "t".into(),
+        message: (!payload.is_empty()).then(|| Opaque::new(payload.as_bytes().to_vec())),
+        expiry_at_ms: None,
+        stamp: Stamp::new(at.0, None, client, payload.as_bytes()),
+        writer: Writer { epoch: 1, node, ..Writer::default() },
+        timing: at.1,
+    }
+}
+
+#[test]
+fn newest_write_wins_wherever_gathered_writes_enter_the_log() {
+    let cases = [Timing::Prompt, Timing::Gathered].map(|it| [(it, "x"), (it, "")]);
+    for (timing, newest) in cases.into_iter().flatten() {
+        let all = [
+            put_through(1, "a", "1", (1_000, Timing::Gathered)),
+            put_through(2, "b", "", (1_010, Timing::Gathered)),
+            put_through(3, "c", newest, (1_020, timing)),
+        ];
+        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+            let mut r = Retained::default();
+            for (index, at) in (1..).zip(order) {
+                apply(&mut r, index, all[at].clone());
+            }
+            let value = r.get("t").map(|it| it.message.read()).unwrap_or_default();
+            assert_eq!(value, newest, "{timing:?} {order:?}");
+        }
+    }
+}
+
 #[test]
 fn dated_write_is_lowered_to_what_older_members_understand() {
     let lowered = |level, payload| {

@@ -252,7 +252,8 @@ fn will_date() -> impl Strategy<Value = Command> {
 }
 
 fn dated_write(topic: impl Strategy<Value = &'static str>) -> impl Strategy<Value = Command> {
-    let timing = prop::sample::select(vec![Timing::Prompt, Timing::Backdated, Timing::Remote]);
+    let timings = vec![Timing::Prompt, Timing::Backdated, Timing::Remote, Timing::Gathered];
+    let timing = prop::sample::select(timings);
     (topic, name(), 0u64..4, 0u64..3, timing, any::<[bool; 2]>()).prop_map(
         |(topic, client, at_ms, epoch, timing, [sets, is_will])| {
             Command::Retained(RetainedCommand::Put {
@@ -260,7 +261,7 @@ fn dated_write(topic: impl Strategy<Value = &'static str>) -> impl Strategy<Valu
                 message: sets.then(|| Opaque::new(vec![9])),
                 expiry_at_ms: None,
                 stamp: spanmq_state::Stamp::new(at_ms * 400, None, client, &[]),
-                writer: Writer { epoch, is_will, ..Writer::default() },
+                writer: Writer { epoch, is_will, node: at_ms as u32 % 2, ..Writer::default() },
                 timing,
             })
         },
