@@ -80,6 +80,8 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Gap> {
     let done: Vec<u64> = all
         .iter()
         .filter(|o| o.invoke.op == Op::Publish && o.outcome == Outcome::Ok)
+        // A sensor's many unacknowledged readings prove no progress.
+        .filter(|o| !o.invoke.proc.starts_with("sensor-"))
         .map(Operation::end_us)
         .collect();
     for (from, until) in PHASES {

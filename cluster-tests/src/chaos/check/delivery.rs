@@ -207,11 +207,11 @@ impl Duplicate<'_> {
         let was_superseded =
             |it: &Message<'_>| it.operation.end.is_some_and(|end| end.number("code") == 0x83);
         // A write is dated when its node reads it. Of two clients, the one that sent first can be
-        // read last, unless it was acknowledged before the other sent.
+        // read last, unless it was acknowledged before the other sent. QoS 0 never is.
         let may_be_dated_earlier = |it: &Message<'_>| {
             let (other, own) = (&it.operation, &message.operation);
             let is_concurrent = other.invoke.proc != own.invoke.proc
-                && own.end.is_some_and(|end| other.start_us() < end.t_us);
+                && (message.qos == 0 || own.end.is_some_and(|end| other.start_us() < end.t_us));
             other.start_us() < own.start_us() || is_concurrent
         };
         let is_older_value = |it: &Message<'_>| {

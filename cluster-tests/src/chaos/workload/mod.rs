@@ -125,6 +125,15 @@ fn retained(arena: &Arena, all: &mut Vec<Worker>) {
         publisher.pace = Duration::from_millis(300);
         all.push(Worker::Publisher(Box::new(publisher)));
     }
+    // Its node gathers these readings. They end with the faults, so that none may outlast the
+    // acknowledged writes to the two topics that it shares.
+    let mut sensor = Publisher::new("sensor-p0", Version::V5, 0, &places, 2);
+    for topic in ["r/0", "r/1", "r/readings"] {
+        sensor.topic(topic);
+    }
+    (sensor.retain, sensor.is_heavy) = (true, true);
+    sensor.pace = Duration::from_millis(60);
+    all.push(Worker::Publisher(Box::new(sensor)));
 }
 
 fn shared(arena: &Arena, all: &mut Vec<Worker>) {
