@@ -1,7 +1,8 @@
 //! Keeps this node's Raft files small (decision 52): starts snapshots, purges the log, and has the
 //! database of retained payloads shrunk. Every member does this for itself. `policy` decides.
 //!
-//! openraft also starts a snapshot after a number of entries, but it purges nothing by itself.
+//! If the operator has set a number of entries, openraft also starts a snapshot after that many. It
+//! purges nothing by itself.
 
 mod policy;
 
@@ -24,7 +25,10 @@ const KEPT_ENTRIES_MAX: u64 = 1_000;
 /// Task that compacts the files for as long as the node runs.
 pub(crate) async fn compact(options: &RaftOptions, consensus: &Consensus, dir: &SnapshotDir) {
     let (log, mut grown_at) = (consensus.log(), Instant::now());
-    let kept_entries = (options.snapshot_after / 10).min(KEPT_ENTRIES_MAX);
+    let kept_entries = match options.snapshot_after {
+        0 => KEPT_ENTRIES_MAX,
+        count => (count / 10).min(KEPT_ENTRIES_MAX),
+    };
     let mut cleaned_for = None;
     loop {
         let usage = measure(consensus, dir, grown_at.elapsed() >= QUIET_AFTER).await;
@@ -69,6 +73,7 @@ async fn measure(consensus: &Consensus, dir: &SnapshotDir, is_quiet: bool) -> Us
     Usage {
         log: log.file_bytes(),
         fresh: log.bytes_between(first_fresh, replica.next_index()),
+        fresh_entries: replica.next_index().saturating_sub(first_fresh),
         snapshot,
         live: policy::estimate(snapshot, replica.snapshot_weight(), replica.read().weight()),
         payloads,

@@ -7,16 +7,21 @@ const BUSY_LOG_BYTES: u64 = 64 * MB;
 const QUIET_LOG_BYTES: u64 = 12 * MB;
 /// Less log than this is not worth a snapshot, however full the disk is.
 const LOG_BYTES_MIN: u64 = MB / 2;
+/// A restart replays the log entry by entry. So this many entries are worth a snapshot even if they are
+/// small, as soon as they have twice its size.
+const REPLAY_ENTRIES: u64 = 20_000;
 /// Space for a small file, on a file system with large blocks.
 const MARK_BYTES: u64 = 64 << 10;
 
-/// The sizes on which the decisions depend, in bytes.
+/// The sizes on which the decisions depend, in bytes unless they count entries.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
     /// The files of the log.
     pub(super) log: u64,
     /// The applied entries that the newest snapshot lacks.
     pub(super) fresh: u64,
+    /// The number of those entries.
+    pub(super) fresh_entries: u64,
     /// The newest snapshot.
     pub(super) snapshot: u64,
     /// A snapshot of the current state, as estimated.
@@ -48,7 +53,8 @@ impl Usage {
 
     pub(super) fn wants_snapshot(&self) -> bool {
         let obsolete = self.fresh + self.snapshot.saturating_sub(self.live);
-        obsolete > self.limit() && self.free >= self.live
+        let slows_restart = self.fresh_entries >= REPLAY_ENTRIES && self.fresh > 2 * self.live;
+        (obsolete > self.limit() || slows_restart) && self.free >= self.live
     }
 
     /// How much of the log before the snapshot may stay, so that a member that lags a little needs no
@@ -95,6 +101,17 @@ mod tests {
     }
 
     #[test]
+    fn many_small_entries_are_replaced_once_they_have_twice_the_size_of_the_state() {
+        for is_quiet in [false, true] {
+            let wants = |live, fresh_entries| {
+                Usage { fresh_entries, is_quiet, ..usage(live, 5, 100_000) }.wants_snapshot()
+            };
+            assert_eq!([wants(2, REPLAY_ENTRIES - 1), wants(2, REPLAY_ENTRIES)], [false, true]);
+            assert_eq!([wants(3, REPLAY_ENTRIES), wants(100, 10 * REPLAY_ENTRIES)], [false; 2]);
+        }
+    }
+
+    #[test]
     fn without_load_the_files_stay_within_three_times_the_live_data() {
         for (live, halves) in
             [0, 5, 100, 4_000].into_iter().flat_map(|it| [0, 2, 4].map(|n| (it, n)))
@@ -125,6 +142,7 @@ mod tests {
     #[test]
     fn snapshot_that_cannot_fit_is_not_started() {
         assert!(!usage(20, 10, 19).wants_snapshot());
+        assert!(!Usage { fresh_entries: REPLAY_ENTRIES, ..usage(20, 50, 19) }.wants_snapshot());
     }
 
     #[test]

@@ -133,9 +133,10 @@ settings! {
         /// if a slow network or disk causes needless elections.
         "election_timeout" => election_timeout: Duration = Duration::from_millis(600)
             => Duration::from_millis(30)..=Duration::from_secs(60),
-        /// Maximum number of log entries between snapshots. Raise it to snapshot a large state less
-        /// often. A log that takes much disk space is replaced by a snapshot earlier.
-        "snapshot_after" => snapshot_after_entries: u64 = 20_000 => 1..=u64::MAX,
+        /// Maximum number of log entries between snapshots. With 0, a snapshot is taken only
+        /// when the log is large compared with the state or the free disk space. A number makes a
+        /// large state restart sooner, but rewrites it more often.
+        "snapshot_after" => snapshot_after_entries: u64 = 0,
     }
 }
 
