@@ -5,6 +5,7 @@ mod balancer;
 mod basics;
 mod between_nodes;
 mod client_events;
+mod deferred_ends;
 mod device_state;
 mod full_queues;
 mod group_leftovers;

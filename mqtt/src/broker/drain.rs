@@ -61,6 +61,9 @@ impl BrokerHandle {
                 redirected +=
                     redirect_clients(mailbox, number, portion as usize - redirected).await;
             }
+            if redirected == 0 {
+                shared.ports.propose.flush_deferred().await;
+            }
             if !shared.drain.is_current(number) {
                 return;
             }
@@ -78,9 +81,11 @@ impl BrokerHandle {
     }
 
     /// Begins a shutdown: accepts no more connections, and closes those that this node relays.
+    /// Sends the deferred commands now, because the other members may be stopping too.
     pub async fn stop_accepting(&self) {
         let close = self.shared().stop.begin(Close::shutdown());
         self.ask_all(move |worker| worker.relayed.close(usize::MAX, close)).await;
+        self.shared().ports.propose.flush_deferred().await;
     }
 
     /// Disconnects all clients with persistent sessions, because this node is cut off from the

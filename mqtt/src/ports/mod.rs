@@ -85,13 +85,24 @@ pub trait Propose: Send + Sync + 'static {
     /// Commits the commands in order, and returns their replies once this node has applied them.
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>>;
 
-    /// Like [`Self::propose`], for commands that nobody waits for. A single node may hold them back
+    /// Like [`Self::propose`], for commands that nobody waits for. The node may hold them back
     /// until its next other proposal, so that they share a disk sync.
     fn propose_deferred(
         &self,
         commands: Vec<Command>,
     ) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
         self.propose(commands)
+    }
+
+    /// Waits until the commands that [`Self::propose_deferred`] holds back are applied or refused.
+    fn flush_deferred(&self) -> BoxFuture<()> {
+        Box::pin(async {})
+    }
+
+    /// Has the end of the client's last connection proposed, if any node holds that back. Returns
+    /// whether the client ID may be free afterwards.
+    fn flush_end_of(&self, _client_id: &str) -> BoxFuture<bool> {
+        Box::pin(async { false })
     }
 
     /// Waits until every member with a lease has applied the routes that this node currently has

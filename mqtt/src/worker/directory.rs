@@ -65,7 +65,22 @@ pub(crate) async fn claim_session(
         sync_presence(home, client_id.clone(), UNCLAIMED).await;
     }
     let clean_start = connect.clean_start || has_expired(home, client_id).await;
-    let command = claim(home, client, clean_start, terms.expiry, will);
+    let attempt =
+        || propose_claim(worker, home, claim(home, client, clean_start, terms.expiry, will), will);
+    let claimed = attempt().await;
+    if !matches!(claimed, Err(ReasonCode::NOT_AUTHORIZED)) {
+        return claimed;
+    }
+    // The other user may have left through a node that has deferred the record of it.
+    if propose.flush_end_of(client_id).await { attempt().await } else { claimed }
+}
+
+async fn propose_claim(
+    worker: &WorkerCell,
+    home: &Home,
+    command: SessionCommand,
+    will: Option<&Will>,
+) -> Result<Claimed, ReasonCode> {
     if let Some(will) = will {
         let is_large = will.payload.len() + will.topic.len() > LARGE_WILL_BYTES;
         let _turn = if is_large { home.shared.large_wills.acquire().await.ok() } else { None };

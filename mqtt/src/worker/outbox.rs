@@ -66,6 +66,8 @@ type ReplySender = oneshot::Sender<Result<Reply, ProposeError>>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CommandWaiter {
     Nobody,
+    /// Like `Nobody`, and the command may share a later log entry.
+    Later,
     /// The command dates a will. If it fails, the directory may keep the connection.
     WillDate(HomeKey),
     /// The command defers a will. It counts as an open connection, so that a shutdown waits for it.

@@ -61,7 +61,9 @@ impl WorkerCx {
     }
 
     fn propose_commands(&self, commands: Vec<Command>, waiters: Vec<CommandWaiter>) {
-        let may_defer = |it: &_| matches!(it, CommandWaiter::Retained { may_defer: true, .. });
+        let may_defer = |it: &_| {
+            matches!(it, CommandWaiter::Retained { may_defer: true, .. } | CommandWaiter::Later)
+        };
         let mut replies = match waiters.iter().all(may_defer) {
             true => self.shared.ports.propose.propose_deferred(commands),
             false => self.shared.ports.propose.propose(commands),
@@ -90,7 +92,10 @@ pub(super) fn on_reply(
         CommandWaiter::WillDate(home) if reply.is_err() => {
             homes.get(*home).into_iter().for_each(|it| it.cx.shared.wills.note_stale())
         }
-        CommandWaiter::Nobody | CommandWaiter::WillDate(_) | CommandWaiter::Shutdown { .. } => {}
+        CommandWaiter::Nobody
+        | CommandWaiter::Later
+        | CommandWaiter::WillDate(_)
+        | CommandWaiter::Shutdown { .. } => {}
         CommandWaiter::Subscriptions(charge, key) => {
             refund(worker, homes, *charge);
             if let Err(Some(error)) = reply

@@ -36,6 +36,10 @@ impl AccessPort {
                 Authenticated::Allowed { principal, .. } | Authenticated::Granted { principal, .. }
                     if built_in_user(principal) != built_in_user(&owner)
             );
+            if is_other {
+                // The session counts as connected while its node defers the record of the end.
+                port.raft.flush_members().await;
+            }
             // Without a quorum the claim fails too, and tells the client.
             if is_other && port.raft.read_barrier().await.is_ok() {
                 port.end_if_abandoned(client_id).await;

@@ -144,6 +144,8 @@ async fn sync_presence(
         }
     }
     confirming.join_all().await;
+    // Clients that have just left are not stale.
+    raft.flush_deferred().await;
     let (state, mut lost, mut stale) = (raft.clone(), Vec::new(), Vec::new());
     let attached = spawn_blocking(move || state.scan_sessions(|part| part.attached_to(me)));
     for (client_id, epoch, expiry_s) in attached.await.unwrap_or_default() {

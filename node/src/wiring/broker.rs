@@ -13,7 +13,7 @@ use spanmq_state::command::{
     WillAction,
 };
 use spanmq_state::view::{Targets, ViewReader};
-use spanmq_state::{Command, Epoch, Millis, NodeId, Reply, Revision, Stamp};
+use spanmq_state::{Command, Epoch, GATHER_LEVEL, Millis, NodeId, Reply, Revision, Stamp};
 use spanmq_topic::{TopicFilter, TopicName};
 
 use super::retained_writes::LastSubscribe;
@@ -79,6 +79,14 @@ impl Directory for HomeDirectory {
 }
 
 impl RaftPort {
+    /// Whether the directory lets a command wait. Older members would not ask for a deferred end of a
+    /// connection before they refuse its client ID.
+    fn may_defer(&self, command: &Command) -> bool {
+        let Command::Session(command) = command else { return true };
+        self.raft.level() >= GATHER_LEVEL
+            && self.raft.try_state().is_some_and(|it| it.sessions().may_defer(command))
+    }
+
     /// Proposes `commands` in the form that the cluster's feature level knows.
     fn submit(
         &self,
@@ -132,7 +140,28 @@ impl Propose for RaftPort {
         &self,
         commands: Vec<Command>,
     ) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
-        self.submit(commands, true)
+        let may_defer = commands.iter().all(|it| self.may_defer(it));
+        self.submit(commands, may_defer)
+    }
+
+    fn flush_deferred(&self) -> BoxFuture<()> {
+        let raft = self.raft.clone();
+        Box::pin(async move { raft.flush_deferred().await })
+    }
+
+    fn flush_end_of(&self, client_id: &str) -> BoxFuture<bool> {
+        let raft = self.raft.clone();
+        let may_be_free = raft
+            .state()
+            .sessions()
+            .get(client_id)
+            .is_none_or(|it| it.expiry_s == 0 && it.may_have_left());
+        Box::pin(async move {
+            if may_be_free {
+                raft.flush_members().await;
+            }
+            may_be_free
+        })
     }
 
     fn routes_visible(&self) -> BoxFuture<Result<(), ProposeError>> {

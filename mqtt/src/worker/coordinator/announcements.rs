@@ -85,13 +85,14 @@ impl Worker {
     }
 
     /// Sends a `disconnected` event to its subscribers and links, and tracks it until they have it.
+    /// Returns whether anybody wants the event.
     pub(super) fn announce_disconnected(
         &mut self,
         home: HomeKey,
         client: &Client,
         connected_at_ms: u64,
         close: Close,
-    ) {
+    ) -> bool {
         let Some((ticket, event)) = events::disconnected(
             &mut self.cx,
             &mut self.homes,
@@ -100,7 +101,7 @@ impl Worker {
             connected_at_ms,
             close,
         ) else {
-            return;
+            return false;
         };
         if let Some(event) = event {
             let source = Source::new(home, lane_of(&client.client_id));
@@ -110,5 +111,6 @@ impl Worker {
             markers::send_to_homes(&mut self.cx, &self.homes, &event.topic, &source, ticket);
         }
         self.release(ticket, Outcome::Held);
+        true
     }
 }

@@ -40,9 +40,15 @@ impl Worker {
             let (command, waiter) = (Command::Session(command), CommandWaiter::WillDate(key.home));
             proposals::propose(&mut self.cx, &mut self.homes, key.home, command, waiter);
         }
-        self.announce_disconnected(key.home, &client, connected_at_ms, close);
+        let is_announced = self.announce_disconnected(key.home, &client, connected_at_ms, close);
         if !moves {
-            self.handle(key, |cx| closing::detach(cx, expiry, will));
+            let has_left = matches!(
+                close.reason,
+                CloseReason::Disconnect | CloseReason::Gone | CloseReason::KeepAlive
+            );
+            // If this node fails before the directory knows, another one publishes the event again.
+            let may_defer = has_left && !is_announced;
+            self.handle(key, |cx| closing::detach(cx, expiry, will, may_defer));
             if !expiry.is_persistent() {
                 self.homes.get_mut(key.home).and_then(|it| it.forget(&mut self.cx, key, None));
             }

@@ -142,14 +142,21 @@ pub(crate) fn settle_will(
 }
 
 /// Reports the disconnect to the directory, and starts the expiry timer of a persistent session. The
-/// caller must remove any other session.
-pub(crate) fn detach(cx: &mut SlotCx<'_>, expiry: SessionExpiry, will: WillAction) {
+/// caller must remove any other session. With `may_defer`, the report may share a later log entry,
+/// unless the node or the home is sending its clients away.
+pub(crate) fn detach(
+    cx: &mut SlotCx<'_>,
+    expiry: SessionExpiry,
+    will: WillAction,
+    may_defer: bool,
+) {
     let (client_id, epoch) = (cx.slot.client.client_id.clone(), cx.slot.session.meta().epoch);
     let (at_ms, expiry_s) = (expiry_clock_ms(), expiry.interval());
     cx.slot.ends_at = expiry.ends_at(cx.worker.now);
     if epoch != UNCLAIMED {
         let waiter = match will {
             WillAction::Defer => CommandWaiter::Shutdown { _open: cx.home.shared.open.clone() },
+            _ if may_defer && cx.home.shared.forced_close(false).is_none() => CommandWaiter::Later,
             _ => CommandWaiter::Nobody,
         };
         report(cx, SessionCommand::Detached { client_id, epoch, at_ms, expiry_s, will }, waiter);

@@ -100,6 +100,20 @@ impl Sessions {
         self.shards.of(client_id).wills_of(client_id)
     }
 
+    /// Whether `command` may wait for a later log entry: the directory ends up the same if a claim
+    /// overtakes it, or if it is lost and the client is later counted as lost with its node. That holds
+    /// for the end of a connection that affects no will and keeps the expiry interval of its CONNECT.
+    #[must_use]
+    pub fn may_defer(&self, command: &SessionCommand) -> bool {
+        let SessionCommand::Detached { client_id, epoch, expiry_s, .. } = command else {
+            return false;
+        };
+        let is_plain = |it: &Session| {
+            it.may_have_left() && it.owner.epoch == *epoch && it.expiry_s == *expiry_s
+        };
+        self.get(client_id).is_some_and(is_plain) && self.wills_of(client_id).next().is_none()
+    }
+
     pub(crate) fn digest(&self) -> u64 {
         self.shards.iter().fold(EntryHash::new(3), |h, shard| h.u64(shard.digest())).finish()
     }

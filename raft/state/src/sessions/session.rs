@@ -81,6 +81,12 @@ impl Session {
         Some(detached.saturating_add(u64::from(self.expiry_s) * 1000))
     }
 
+    /// Whether the connection may be over although it is listed, because its node defers the record.
+    #[must_use]
+    pub fn may_have_left(&self) -> bool {
+        self.detached_at_ms.is_none() && self.will.is_none() && self.claim.is_none()
+    }
+
     /// The subscriptions of a persistent session, sorted by filter.
     #[must_use]
     pub fn subscriptions(&self) -> &[Subscription] {

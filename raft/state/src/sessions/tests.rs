@@ -437,3 +437,41 @@ fn only_the_same_user_replaces_a_session_of_another_mountpoint() {
         }
     }
 }
+
+fn end_of(epoch: Epoch, expiry_s: u32) -> SessionCommand {
+    let will = WillAction::Discard;
+    SessionCommand::Detached { client_id: "c".into(), epoch, at_ms: 2000, expiry_s, will }
+}
+
+#[test]
+fn only_an_end_without_wills_and_with_the_same_expiry_may_be_deferred() {
+    let mut rig = Rig::default();
+    let epoch = rig.epoch(Connect::to(1));
+    let ends = [end_of(epoch, 60), end_of(epoch, 0), end_of(epoch + 1, 60)];
+    assert_eq!(ends.map(|it| rig.sessions.may_defer(&it)), [true, false, false]);
+    let epoch = rig.epoch(Connect { will: will(0), ..Connect::to(1) });
+    assert!(!rig.sessions.may_defer(&end_of(epoch, 60)), "a crash would publish the will");
+    let epoch = rig.epoch(Connect::to(1));
+    assert!(!rig.sessions.may_defer(&end_of(epoch, 60)), "the earlier will is pending");
+}
+
+#[test]
+fn claim_that_overtakes_a_deferred_end_gives_the_same_directory() {
+    for (expiry_s, node, clean_start) in
+        [(0, 2, false), (0, 1, true), (60, 2, true), (60, 1, false)]
+    {
+        let [in_order, overtaken] = [false, true].map(|is_late| {
+            let mut rig = Rig::default();
+            let end = end_of(rig.epoch(Connect { expiry_s, ..Connect::to(1) }), expiry_s);
+            if !is_late {
+                rig.apply(&end);
+            }
+            rig.epoch(Connect { clean_start, ..Connect::to(node) });
+            if is_late {
+                rig.apply(&end);
+            }
+            rig.sessions.get("c").cloned().unwrap()
+        });
+        assert_eq!(in_order, overtaken);
+    }
+}
