@@ -30,6 +30,10 @@ pub(super) async fn run(clients: [Client; 2]) {
         if !(all.have_devices.get() && all.are_publishing.get()) {
             continue;
         }
+        if round % 2 == 0 {
+            // Leave and return at once, so that the claim can overtake the deferred end.
+            rivals[0].connection = None;
+        }
         join_all(rivals.iter_mut().map(Rival::connect)).await;
         let topic = format!("{RIVAL_TOPICS}{series}");
         let writes =
