@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actix_web::{HttpResponse, web};
+use spanmq_access::User;
 use spanmq_api_model::ColdStart;
 use spanmq_state::State;
 
@@ -30,7 +31,9 @@ async fn estimate(shared: web::Data<Shared>, id: web::Path<String>) -> ApiResult
     let state = shared.node.get(State::clone);
     let nodes = state.cluster().members().count().max(1);
     let hashes = blocking(move || {
-        mqtt_users(&state, None).for_each(|user| hashes.add(&user.password));
+        mqtt_users(&state, None)
+            .filter_map(|(_, it)| User::from_record(it.record.reveal()).ok())
+            .for_each(|user| hashes.add(&user.password));
         Ok(hashes)
     });
     let (mut slow_passwords, mut work) = (0, Duration::ZERO);
