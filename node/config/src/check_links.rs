@@ -51,7 +51,7 @@ pub(crate) fn links(
     let links: Vec<_> = config.cluster.links.configs().cloned().collect();
     for error in check_list(&links) {
         findings
-            .error(origin(&all), Problem::Unusable { key: all.clone(), reason: text(&error.body) });
+            .error(origin(&all), Problem::Unusable { key: all.clone(), reason: error.explain() });
     }
 }
 
@@ -61,7 +61,7 @@ fn problems(at: &KeyPath, error: &ValidationError) -> Vec<(KeyPath, Problem)> {
     let key = at.joined(&KeyPath::from_segments(inner));
     let field = |name: &str| error.body.get(name).and_then(Value::as_str).unwrap_or_default();
     if field("reason") != "unknown_fields" {
-        let reason = text(&error.body);
+        let reason = error.explain();
         return vec![(key.clone(), Problem::Unusable { key, reason })];
     }
     field("unknown")
@@ -72,25 +72,6 @@ fn problems(at: &KeyPath, error: &ValidationError) -> Vec<(KeyPath, Problem)> {
             (key.clone(), Problem::UnknownKey { key, nearest })
         })
         .collect()
-}
-
-/// Formats an error body as `reason (detail = value, …)`, or as only the details if it has no
-/// reason.
-fn text(body: &serde_json::Map<String, Value>) -> String {
-    let mut reason = String::new();
-    let mut details = vec![];
-    for (name, value) in body {
-        match value {
-            Value::Object(inner) if name == "reason" => reason = text(inner),
-            value if name == "reason" => reason = crate::error::text(value),
-            value => details.push(format!("{name} = {}", crate::error::text(value))),
-        }
-    }
-    match (reason.is_empty(), details.join(", ")) {
-        (_, details) if details.is_empty() => reason,
-        (true, details) => details,
-        (false, details) => format!("{reason} ({details})"),
-    }
 }
 
 fn files(seed: &LinkSeed, read: &dyn Fn(&Path) -> io::Result<String>, findings: &mut Findings) {

@@ -13,6 +13,7 @@ mod change;
 mod classes;
 mod edit;
 mod error;
+mod explain;
 mod fields;
 mod link;
 mod list;
@@ -41,6 +42,7 @@ pub use classes::{
 };
 pub use edit::{edit, merge};
 pub use error::{PathBase, ValidationError, all_errors_text, first_error_text};
+pub use explain::explain_errors;
 pub use link::{INFLIGHT_UNSET, LinkConfig, POOL_UNSET};
 pub use list::check_list;
 pub use mqtt::{MqttOptions, MqttVersion, Variant};

@@ -9,10 +9,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
+use spanmq_link_protocol::config::explain_errors;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{ConnectProxyConnector, Connector as _, TcpConnector};
 
-use super::field_errors::plain;
 use super::https::Https;
 use super::remote::{Credentials, RemoteArgs, Target};
 use crate::terminal::failure::Failure;
@@ -166,6 +166,13 @@ impl Client {
         Err(refusal(status, &serde_json::from_str(&text).unwrap_or(Value::Null)))
     }
 
+    /// Downloads a file that is not JSON.
+    pub(crate) fn download(&self, path: &str) -> Result<Vec<u8>, Failure> {
+        let request = self.agent.get(format!("{}{path}", self.base));
+        let got = request.header("authorization", &self.authorization).call();
+        self.read_bytes(got)
+    }
+
     /// Returns the absolute offset between the node's clock and the local clock.
     pub(crate) fn date(&self) -> Result<Duration, Failure> {
         let began = SystemTime::now();
@@ -226,19 +233,25 @@ impl Client {
         &self,
         got: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
     ) -> ApiResult {
+        Ok(serde_json::from_slice(&self.read_bytes(got)?).unwrap_or(Value::Null))
+    }
+
+    fn read_bytes(
+        &self,
+        got: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
+    ) -> Result<Vec<u8>, Failure> {
         let mut response = got.map_err(|error| self.unreachable(&error))?;
         self.warn_if_stale(&response);
         let status = response.status().as_u16();
-        let text = response
+        let body = response
             .body_mut()
             .with_config()
             .limit(RESPONSE_BYTES_MAX)
-            .read_to_string()
+            .read_to_vec()
             .map_err(|error| self.unreachable(&error))?;
-        let body: Value = serde_json::from_str(&text).unwrap_or(Value::Null);
         match status {
             200..300 => Ok(body),
-            _ => Err(refusal(status, &body)),
+            _ => Err(refusal(status, &serde_json::from_slice(&body).unwrap_or(Value::Null))),
         }
     }
 }
@@ -249,7 +262,7 @@ fn refusal(status: u16, body: &Value) -> Failure {
         404 => Exit::NotFound,
         _ => Exit::Failed,
     };
-    let failure = Failure::new(exit, format!("{} (HTTP {status})", plain(message)));
+    let failure = Failure::new(exit, format!("{} (HTTP {status})", explain_errors(message)));
     Failure { is_transient: status == 503, status, ..failure }
 }
 

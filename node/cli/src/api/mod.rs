@@ -2,7 +2,6 @@
 
 pub(crate) mod client;
 pub(crate) mod contexts;
-pub(crate) mod field_errors;
 pub(crate) mod https;
 pub(crate) mod paging;
 pub(crate) mod remote;

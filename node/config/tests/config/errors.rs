@@ -216,22 +216,19 @@ fn link_validation_errors_include_file_positions() {
         { name = a, server = \"a:1\", topics = [\"a/#\",\n \"a/b\"] } ] }";
     let found = errors(text);
     assert!(
-        found
-            .iter()
-            .any(|error| error.starts_with("3:3: `cluster.links.1.name`: cluster_link_to_self")),
+        found.iter().any(|error| error
+            .starts_with("3:3: `cluster.links.1.name`: this is the name of this cluster")),
         "{found:#?}"
     );
     assert!(found.iter().any(|error| error == "5:3: unknown key `cluster.links.2.pasword`; did you mean `cluster.links.2.password`?"), "{found:#?}");
     assert!(
-        found
-            .iter()
-            .any(|error| error == "5:22: `cluster.links.2.pool_size`: expected = pos_integer()"),
+        found.iter().any(|error| error
+            == "5:22: `cluster.links.2.pool_size`: expected a whole number from 1 to 1024"),
         "{found:#?}"
     );
     assert!(
-        found
-            .iter()
-            .any(|error| error.starts_with("6:29: `cluster.links.3.topics`: redundant_topics")),
+        found.iter().any(|error| error
+            .starts_with("6:29: `cluster.links.3.topics`: other filters already cover these: a/b")),
         "{found:#?}"
     );
     assert_eq!(found.len(), 4, "{found:#?}");
@@ -243,7 +240,7 @@ fn two_links_to_one_cluster_are_refused() {
     let link = "{ name = eu, server = \"h:1\", topics = [] }";
     one_error(
         &format!("cluster.links = [{link}, {link}]"),
-        "1:1: `cluster.links`: duplicated_cluster_links (duplicates = [\"eu\"])",
+        "1:1: `cluster.links`: several links have the same name: eu",
     );
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use spanmq_link_protocol::config::{
-    LinkConfig, ParseContext, PathBase, all_errors_text, check_list, parse_create,
+    LinkConfig, ParseContext, PathBase, all_errors_text, check_list, explain_errors, parse_create,
 };
 
 use super::ApplyArgs;
@@ -10,7 +10,6 @@ use super::file::read_list;
 use super::plan::{Step, Wanted, holds_secret, plan};
 use crate::Exit;
 use crate::api::client::Client;
-use crate::api::field_errors::plain;
 use crate::api::remote::{RemoteArgs, Target};
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
@@ -95,7 +94,7 @@ fn parse_links(list: &[Value], local_cluster: &str) -> Result<Vec<Wanted>, Failu
         match parse_create(body, context) {
             Ok(link) => wanted.push(Wanted { body: body.clone(), link }),
             Err(errors) => {
-                let text = plain(&all_errors_text(&errors, PathBase::Saving { position }));
+                let text = explain_errors(&all_errors_text(&errors, PathBase::Saving { position }));
                 let name = body["name"].as_str().unwrap_or("?");
                 faults.push(format!("link {}: {text}", printable(name)));
             }
@@ -104,7 +103,7 @@ fn parse_links(list: &[Value], local_cluster: &str) -> Result<Vec<Wanted>, Failu
     let links: Vec<LinkConfig> = wanted.iter().map(|wanted| wanted.link.clone()).collect();
     let of_list = check_list(&links);
     if !of_list.is_empty() {
-        faults.push(plain(&all_errors_text(&of_list, PathBase::Saving { position: 0 })));
+        faults.push(explain_errors(&all_errors_text(&of_list, PathBase::Saving { position: 0 })));
     }
     match faults.is_empty() {
         true => Ok(wanted),
