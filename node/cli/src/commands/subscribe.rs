@@ -176,11 +176,7 @@ fn show(args: &SubArgs, publish: &Publish) -> Result<bool, Failure> {
             }
             bytes.push(b'\n');
         }
-        Format::Json => bytes.extend_from_slice(format!("{}\n", document(publish)).as_bytes()),
-        Format::Yaml => {
-            let text = crate::terminal::yaml::render(&document(publish));
-            bytes.extend_from_slice(format!("---\n{text}").as_bytes());
-        }
+        format => bytes = out::record(&document(publish), format).into_bytes(),
     }
     match stdout.write_all(&bytes).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(true),

@@ -9,6 +9,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde_json::Value;
 
+use super::escape;
 use crate::Exit;
 
 /// The output format selected with `-o`.
@@ -57,7 +58,15 @@ pub(crate) fn print(text: impl Display) -> Exit {
 pub(crate) fn document(value: &Value, format: Format) -> Exit {
     match format {
         Format::Yaml => print(super::yaml::render(value)),
-        Format::Json | Format::Table => print(format!("{value:#}\n")),
+        Format::Json | Format::Table => print(escape::json(&format!("{value:#}\n"))),
+    }
+}
+
+/// One of a series of documents: a line of JSON, or a YAML document with its separator.
+pub(crate) fn record(value: &Value, format: Format) -> String {
+    match format {
+        Format::Yaml => format!("---\n{}", super::yaml::render(value)),
+        Format::Json | Format::Table => escape::json(&format!("{value}\n")),
     }
 }
 
@@ -87,16 +96,11 @@ pub fn fail(what: impl Display) -> Exit {
     Exit::Failed
 }
 
-/// Whether `c` is a bidirectional control, a line separator or a zero-width character.
-fn is_invisible(c: char) -> bool {
-    matches!(c, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
-}
-
 /// `text` with its control characters escaped.
 pub(crate) fn printable(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
-        match c.is_control() || is_invisible(c) {
+        match escape::is_unprintable(c) {
             true => safe.extend(c.escape_default()),
             false => safe.push(c),
         }

@@ -34,7 +34,7 @@ pub(crate) fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
         Value::String(text) => printable(text),
-        other => other.to_string(),
+        other => super::escape::json(&other.to_string()),
     }
 }
 
@@ -52,6 +52,7 @@ mod tests {
     fn cells_escape_terminal_control_characters() {
         assert_eq!(cell(&json!("a\u{1b}[2Jb\nü")), "a\\u{1b}[2Jb\\nü");
         assert_eq!(cell(&json!("a\u{202e}b")), "a\\u{202e}b");
+        assert_eq!(cell(&json!(["a\u{202e}b"])), r#"["a\u202eb"]"#);
         assert_eq!(cell(&Value::Null), "-");
         assert_eq!(cell(&json!(7)), "7");
     }

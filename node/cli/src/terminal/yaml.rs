@@ -100,7 +100,7 @@ fn scalar(value: &Value) -> String {
         {
             word.clone()
         }
-        other => other.to_string(),
+        other => super::escape::yaml(&other.to_string()),
     }
 }
 
@@ -114,6 +114,16 @@ mod tests {
         let words = ["007", "5.0", "a: b", "t/#", "******", "inf", "NaN", "e5", "", "ü\n\"\\\0"];
         let value = json!([{ "words": words, "more": [0, -1, 0.25, true, null, {}, [[]]] }]);
         assert_eq!(parse(&render(&value)).unwrap(), value);
+    }
+
+    #[test]
+    fn yaml_escapes_every_unprintable_character_and_keeps_its_value() {
+        use crate::terminal::escape::is_unprintable;
+        let all: String = ('\0'..=char::MAX).filter(|c| is_unprintable(*c)).collect();
+        let value = json!({ "a\u{202e}": [all, "ü😀"] });
+        let text = render(&value);
+        assert!(!text.contains(|c| c != '\n' && is_unprintable(c)), "{text}");
+        assert_eq!(parse(&text).unwrap(), value);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 use crate::Exit;
+use crate::terminal::escape;
 use crate::terminal::failure::Failure;
 use crate::terminal::table::items;
 
@@ -51,7 +52,7 @@ impl<'a> Writer<'a> {
         };
         let written = match &mut self.file {
             Some(file) => file.write_all(text.as_bytes()),
-            None => io::stdout().write_all(text.as_bytes()),
+            None => io::stdout().write_all(escape::json(&text).as_bytes()),
         };
         written.map_err(|error| failed(self.path, error))
     }

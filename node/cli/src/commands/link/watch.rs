@@ -144,10 +144,7 @@ fn line(link: &Value, format: Format) -> String {
     if format != Format::Table {
         let mut link = link.clone();
         link["at"] = json!(now);
-        return match format {
-            Format::Yaml => format!("---\n{}", crate::terminal::yaml::render(&link)),
-            _ => format!("{link}\n"),
-        };
+        return out::record(&link, format);
     }
     let mut text = format!("{now} {:<20} {}", cell(&link["name"]), status(link));
     let summary = LinkSummary::of(link);
