@@ -37,3 +37,97 @@ tests:
         eval_time: 3m
         exp_samples:
           - { labels: '{source="soon.pem"}', value: 1 }
+  - name: each alarm of a site fires, although the hub has none
+    interval: 1m
+    input_series:
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="h1", cluster_name="hub"}', values: 1+0x90 }
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="h2", cluster_name="hub"}', values: 1+0x90 }
+      - { series: 'spanmq_alarms{job="spanmq", instance="h1"}', values: 0+0x20 }
+      - { series: 'spanmq_site_connected{job="spanmq", instance="h1", site="a"}', values: 1+0x20 }
+      - { series: 'spanmq_site_alarm_active{job="spanmq", instance="h1", site="a", alarm="disk_filling"}', values: 1+0x5 stale }
+      - { series: 'spanmq_site_alarm_active{job="spanmq", instance="h1", site="a", alarm="cluster_link_volume"}', values: 1+0x5 stale }
+    promql_expr_test:
+      - expr: count by (alertname, site, alarm) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="SpanmqSiteAlarm", site="a", alarm="disk_filling"}', value: 1 }
+          - { labels: '{alertname="SpanmqSiteAlarm", site="a", alarm="cluster_link_volume"}', value: 1 }
+      - expr: count by (alertname, site, alarm) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: []
+  - name: an alarm of a link fires, and so does one that a node cannot store
+    interval: 1m
+    input_series:
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="h1", cluster_name="hub"}', values: 1+0x90 }
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="h2", cluster_name="hub"}', values: 1+0x90 }
+      - { series: 'spanmq_alarms{job="spanmq", instance="h1"}', values: 1+0x5 }
+      - { series: 'spanmq_local_alarms{job="spanmq", instance="h1"}', values: 0+0x5 }
+      - { series: 'spanmq_local_alarms{job="spanmq", instance="h2"}', values: 1+0x5 }
+    promql_expr_test:
+      - expr: count by (alertname, site, alarm) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="SpanmqAlarm"}', value: 1 }
+          - { labels: '{alertname="SpanmqLocalAlarm"}', value: 1 }
+  - name: a disconnected site fires once, and a short outage does not
+    interval: 1m
+    input_series:
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="h1", cluster_name="hub"}', values: 1+0x90 }
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="h2", cluster_name="hub"}', values: 1+0x90 }
+      - { series: 'spanmq_site_connected{job="spanmq", instance="h1", site="a"}', values: 0+0x20 }
+      - { series: 'spanmq_site_connected{job="spanmq", instance="h2", site="a"}', values: 0+0x20 }
+      - { series: 'spanmq_site_connected{job="spanmq", instance="h1", site="b"}', values: 0+0x5 1+0x15 }
+    promql_expr_test:
+      - expr: count by (alertname, site, alarm) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (alertname, site, alarm) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="SpanmqSiteDown", site="a"}', value: 1 }
+  - name: a lasting backlog fires, also if its site moves to another node
+    interval: 1m
+    input_series:
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="h1", cluster_name="hub"}', values: 1+0x90 }
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="h2", cluster_name="hub"}', values: 1+0x90 }
+      - { series: 'spanmq_site_backlog_messages{job="spanmq", instance="h1", site="a"}', values: 9+0x7 stale }
+      - { series: 'spanmq_site_backlog_messages{job="spanmq", instance="h2", site="a"}', values: _x8 9+0x12 }
+      - { series: 'spanmq_site_backlog_messages{job="spanmq", instance="h1", site="b"}', values: 9+0x7 0+0x12 }
+    promql_expr_test:
+      - expr: count by (alertname, site, alarm) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - { labels: '{alertname="SpanmqSiteBacklog", site="a"}', value: 1 }
+  - name: new drops fire, also those of an outage, and old ones do not
+    interval: 1m
+    input_series:
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="h1", cluster_name="hub"}', values: 1+0x90 }
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="h2", cluster_name="hub"}', values: 1+0x90 }
+      - { series: 'spanmq_site_dropped_messages{job="spanmq", instance="h1", site="connected"}', values: 0+0x30 4+0x50 }
+      - { series: 'spanmq_site_dropped_messages{job="spanmq", instance="h1", site="returns"}', values: 0+0x5 stale }
+      - { series: 'spanmq_site_dropped_messages{job="spanmq", instance="h2", site="returns"}', values: _x32 7+0x50 }
+      - { series: 'spanmq_site_dropped_messages{job="spanmq", instance="h1", site="old"}', values: 3+0x20 stale }
+      - { series: 'spanmq_site_dropped_messages{job="spanmq", instance="h2", site="old"}', values: _x32 3+0x50 }
+    promql_expr_test:
+      - expr: count by (alertname, site, alarm) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{alertname="SpanmqSiteDrops", site="connected"}', value: 1 }
+          - { labels: '{alertname="SpanmqSiteDrops", site="returns"}', value: 1 }
+      - expr: count by (alertname, site, alarm) (ALERTS{alertstate="firing"})
+        eval_time: 50m
+        exp_samples: []
+  - name: a volume cap fires above nine tenths
+    interval: 1m
+    input_series:
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="h1", cluster_name="hub"}', values: 1+0x90 }
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="h2", cluster_name="hub"}', values: 1+0x90 }
+      - { series: 'spanmq_site_volume_used_bytes{job="spanmq", instance="h1", site="a"}', values: 95+0x5 }
+      - { series: 'spanmq_site_volume_limit_bytes{job="spanmq", instance="h1", site="a"}', values: 100+0x5 }
+      - { series: 'spanmq_site_volume_used_bytes{job="spanmq", instance="h1", site="b"}', values: 50+0x5 }
+      - { series: 'spanmq_site_volume_limit_bytes{job="spanmq", instance="h1", site="b"}', values: 100+0x5 }
+    promql_expr_test:
+      - expr: count by (alertname, site, alarm) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="SpanmqSiteVolume", site="a"}', value: 1 }

@@ -60,6 +60,13 @@ groups:
         annotations:
           summary: "{{ $labels.cluster_name }}: {{ $value }} alarms are active"
           description: "See the Alarms page of the web UI, or GET /api/v5/alarms, for details and advice."
+      - alert: SpanmqLocalAlarm
+        expr: spanmq_local_alarms > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has an alarm that it cannot store in the cluster"
+          description: "Its disk is full, or it is too slow. `spanmq cluster status` shows the alarm."
 
   - name: spanmq-links
     rules:
@@ -109,6 +116,44 @@ groups:
         annotations:
           summary: "{{ $labels.cluster_name }}: Link {{ $labels.link }} reconnects repeatedly"
           description: "`GET /api/v5/cluster/links/link/{{ $labels.link }}/events` lists the reasons."
+
+  # A hub exports these metrics, so its sites need not be scraped. The alarms of a site are not among
+  # the hub's own in spanmq_alarms.
+  - name: spanmq-sites
+    rules:
+      - alert: SpanmqSiteDown
+        expr: max by (job, cluster_name, site) (spanmq_site_connected * on (job, instance) group_left (cluster_name) spanmq_cluster_info) == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.cluster_name }}: Site {{ $labels.site }} is disconnected"
+          description: "Check the site's network and power. Messages wait at both ends. `spanmq link sites --status disconnected` lists all such sites."
+      - alert: SpanmqSiteAlarm
+        expr: max by (job, cluster_name, site, alarm) (spanmq_site_alarm_active * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.cluster_name }}: Site {{ $labels.site }} has the alarm {{ $labels.alarm }}"
+          description: "docs/alarms.md explains it. `spanmq cluster status` at the site shows the details."
+      - alert: SpanmqSiteBacklog
+        expr: max by (job, cluster_name, site) (spanmq_site_backlog_messages * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.cluster_name }}: Site {{ $labels.site }} is connected, but {{ $value | humanize }} messages wait there"
+          description: "Its line or its cap is too small for its traffic. `spanmq link show` at the site gives the time to drain."
+      # A site drops most while it is disconnected and has no series, which increase() would miss.
+      - alert: SpanmqSiteDrops
+        expr: max by (job, cluster_name, site) (spanmq_site_dropped_messages * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 0 unless on (job, cluster_name, site) ((last_over_time(spanmq_site_dropped_messages[1h] offset 15m) * on (job, instance) group_left (cluster_name) spanmq_cluster_info) == on (job, cluster_name, site) group_left () max by (job, cluster_name, site) (spanmq_site_dropped_messages * on (job, instance) group_left (cluster_name) spanmq_cluster_info))
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.cluster_name }}: Site {{ $labels.site }} has dropped {{ $value | humanize }} messages since its start"
+          description: "They have expired, or its buffer was full. `spanmq link show` at the site gives the reason."
+      - alert: SpanmqSiteVolume
+        expr: max by (job, cluster_name, site) (spanmq_site_volume_used_bytes * on (job, instance) group_left (cluster_name) spanmq_cluster_info) / max by (job, cluster_name, site) (spanmq_site_volume_limit_bytes * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 0.9
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.cluster_name }}: Site {{ $labels.site }} has used {{ $value | humanizePercentage }} of its volume cap"
+          description: "At the cap it sends only exempt classes. `spanmq topics top` at the site shows what uses the volume."
 
   - name: spanmq-broker
     rules:

@@ -287,6 +287,8 @@ pub(crate) struct Registry {
     links: RwLock<HashMap<Arc<str>, Arc<LinkState>>>,
     pub(crate) copies: std::sync::OnceLock<Box<dyn crate::BufferCopies>>,
     pub(crate) space: DiskSpace,
+    /// Whether this node has the alarm `disk_full`, which the replicated state cannot hold.
+    pub(crate) is_disk_full: AtomicBool,
     /// The node's memory limit, and the number of enabled links that share it.
     pub(crate) memory_bytes: u64,
     pub(crate) enabled: AtomicU64,

@@ -35,7 +35,7 @@ impl Linking {
             let state = self.registry.get(&link)?;
             match kind {
                 Kind::RateDemand => Some(json(&*state.rate_demand.lock())),
-                Kind::Backlog => Some(json(&site::Share::of(&state))),
+                Kind::Backlog => Some(json(&site::Share::of(&state, &self.registry))),
                 Kind::Demand => {
                     site::apply_demand(&state, &parts.next()?);
                     None
@@ -87,6 +87,11 @@ impl Linking {
                 ports.publish.answer(site_control(&site), Bytes::new(), payload).await;
             }
         });
+    }
+
+    /// Notes whether this node's disk is full, for a site's report to its hub.
+    pub fn set_disk_full(&self, is_full: bool) {
+        self.registry.is_disk_full.store(is_full, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// The latest reports of the sites that are connected to their sessions on this node.

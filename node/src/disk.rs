@@ -153,6 +153,7 @@ impl Monitor {
             let free = usage.await.ok().flatten().map(|usage| usage.free);
             let is_writable = !self.raft.is_disk_full() && self.broker.keeps();
             self.disk.note(DiskStatus { free, is_writable }, spanmq_clock::wall_ms());
+            self.linking.set_disk_full(self.disk.ready().is_err());
             set(&metrics.retained_disk_bytes, self.raft.payloads().stored_bytes());
             set(&metrics.disk_free_bytes, free.unwrap_or(0));
             set(&metrics.disk_reserve_bytes, space.reserve());

@@ -69,6 +69,7 @@ async fn stats(shared: web::Data<Shared>) -> HttpResponse {
     passwords::write(&mut text, &shared.node.passwords());
     process::write(&mut text, &shared.node.process());
     certificates(&mut text, &*shared.node);
+    local_alarms(&mut text, &*shared.node);
     links::write(&mut text, &*shared.node);
     sites::write(&mut text, &*shared.node);
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text.finish())
@@ -93,6 +94,18 @@ fn broker(text: &mut Text, node: &dyn Node) {
             }
         }
     }
+}
+
+/// Counts the alarms that `spanmq_alarms` misses, because this node cannot store them.
+fn local_alarms(text: &mut Text, node: &dyn Node) {
+    let is_stored = |name: &str| {
+        node.get(|state| {
+            state.alarms().standing().any(|it| it.node == node.id() && *it.name == *name)
+        })
+    };
+    let count = node.local_alarms().iter().filter(|alarm| !is_stored(alarm.name)).count();
+    let help = "Active alarms that only this node knows, such as `disk_full`.";
+    text.add(Kind::Gauge, "local_alarms", help, &[], count as f64);
 }
 
 fn certificates(text: &mut Text, node: &dyn Node) {

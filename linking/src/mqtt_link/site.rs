@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -14,13 +15,13 @@ use spanmq_link_protocol::hub::{Reporting, SiteBacklog, SiteDemand, SiteHealth, 
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::topics::{site_of, site_report};
 use spanmq_sites::follow_edit;
-use spanmq_state::Command;
 use spanmq_state::command::LinkCommand;
+use spanmq_state::{AlarmKind, Command};
 
 use crate::buffer::is_late;
 use crate::context::LinkContext;
 use crate::nodes::{self, Kind};
-use crate::registry::LinkState;
+use crate::registry::{LinkState, Registry};
 use crate::spec::link_spec;
 
 const POLL_PERIOD: Duration = Duration::from_secs(2);
@@ -34,10 +35,11 @@ pub(crate) struct Share {
     #[serde(flatten)]
     backlog: SiteBacklog,
     dropped: u64,
+    is_disk_full: bool,
 }
 
 impl Share {
-    pub(crate) fn of(state: &LinkState) -> Self {
+    pub(crate) fn of(state: &LinkState, registry: &Registry) -> Self {
         let (stats, now_ms) = (state.buffer_stats().unwrap_or_default(), expiry_clock_ms());
         let backlog = |at_ms: u64| SiteBacklog {
             messages: stats.messages,
@@ -49,22 +51,28 @@ impl Share {
         Self {
             backlog: oldest_ms.map(backlog).unwrap_or_default(),
             dropped: dropped + state.status.given_up(),
+            is_disk_full: registry.is_disk_full.load(Ordering::Relaxed),
         }
     }
 
     fn plus(self, other: Self) -> Self {
-        Self { backlog: self.backlog.plus(other.backlog), dropped: self.dropped + other.dropped }
+        Self {
+            backlog: self.backlog.plus(other.backlog),
+            dropped: self.dropped + other.dropped,
+            is_disk_full: self.is_disk_full || other.is_disk_full,
+        }
     }
 }
 
 async fn report(LinkContext { common, link, state, .. }: &LinkContext) -> SiteReport {
     let others = nodes::ask_others(common, Kind::Backlog, &link.name, ASK_LIMIT).await;
-    let Share { backlog, dropped } =
-        others.into_iter().flatten().fold(Share::of(state), Share::plus);
-    let kinds: BTreeSet<_> = common.ports.cluster.get(|it| {
+    let Share { backlog, dropped, is_disk_full } =
+        others.into_iter().flatten().fold(Share::of(state, &common.registry), Share::plus);
+    let mut kinds: BTreeSet<String> = common.ports.cluster.get(|it| {
         let kinds = it.alarms().standing().filter_map(|alarm| alarm.name.split(':').next());
         kinds.map(str::to_owned).collect()
     });
+    kinds.extend(is_disk_full.then(|| AlarmKind::DiskFull.name().to_owned()));
     let health = SiteHealth {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         alarms: kinds.into_iter().collect(),

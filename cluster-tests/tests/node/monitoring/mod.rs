@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use cluster_tests::client::Client;
 use cluster_tests::harness::links::{Setup, change_link};
-use cluster_tests::harness::{Cluster, eventually};
+use cluster_tests::harness::{Node, eventually, on_node};
 use serde_json::{Value, json};
 use yaml_rust2::{Yaml, YamlLoader};
 
@@ -25,14 +26,17 @@ fn read(path: &str) -> anyhow::Result<String> {
 }
 
 /// Returns the metrics of a node with one site and one link. The link's remote is unreachable, since
-/// values do not matter.
+/// values do not matter. The site has the alarm `certificate_expiring`.
 fn exported() -> anyhow::Result<Exposition> {
-    let made = rcgen::generate_simple_self_signed(["broker".into()])?;
-    let setup =
-        Setup::default().file("own.pem", &(made.cert.pem() + &made.signing_key.serialize_pem()));
+    let key = rcgen::KeyPair::generate()?;
+    let mut params = rcgen::CertificateParams::new(vec!["broker".into()])?;
+    params.not_after = rcgen::date_time_ymd(2_001, 1, 1);
+    let pem = params.self_signed(&key)?.pem() + &key.serialize_pem();
+    let setup = Setup::default().file("own.pem", &pem);
     let options = r#"ssl_options { certfile = "DIR/own.pem", keyfile = "DIR/own.pem" }"#;
     let listener = format!("listeners.ssl.a {{ bind = \"127.0.0.1:0\", {options} }}");
-    let cluster = setup.config(&listener).start("monitored", 1)?;
+    let setup = setup.config(&listener);
+    let (cluster, mut site) = (setup.start("monitored", 1)?, setup.start("site", 3)?);
     let rest = cluster.nodes[0].rest();
     let link = json!({
         "name": "eu", "server": "127.0.0.1:1", "clientid": "c", "topics": ["t/#"],
@@ -43,18 +47,47 @@ fn exported() -> anyhow::Result<Exposition> {
     let invitation =
         json!({ "name": "a", "server": server, "trust": "plaintext", "from_site": ["t/#"] });
     let token = json!({ "token": rest.post("/sites", &invitation)?.expect(201)?["token"] });
-    let site = Cluster::start("site", 1)?;
     eventually(Duration::from_secs(20), || {
+        anyhow::ensure!(!site.nodes[0].rest().nodes_with_alarm("certificate_expiring")?.is_empty());
         site.nodes[0].rest().post("/cluster/invitation", &token)?.expect(200)
     })?;
     change_link(&site, "monitored", &json!({ "cap": { "volume": "1GB/month" } }))?;
-    eventually(Duration::from_secs(60), || {
+    let exported = eventually(Duration::from_secs(60), || {
         let answer = rest.get("/prometheus/stats")?;
         anyhow::ensure!(answer.status == 200, "{}", answer.text);
         let found = Exposition::parse(&answer.text)?;
         anyhow::ensure!(found.families.contains_key("spanmq_cluster_link_class_queuing"));
         anyhow::ensure!(found.families.contains_key("spanmq_site_volume_used_bytes"));
         Ok(found)
+    })?;
+    let hub = &cluster.nodes[0];
+    shows(
+        hub,
+        r#"site_alarm_active{site="a",alarm="certificate_expiring"} 1"#,
+        "certificate_expiring",
+    )?;
+    shows(hub, r#"site_connected{site="a"} 1"#, "alarms: ")?;
+    // This alarm is not in the site's replicated state.
+    let leader = site.leader()?;
+    let full = &site.nodes[(leader + 1) % 3];
+    let mut client = Client::simple(site.nodes[leader].mqtt_port(), "meter")?;
+    full.fail_point("disk::write", "return(full)")?;
+    client.send_publish("value", b"1", 1, true, &[])?;
+    shows(hub, r#"site_alarm_active{site="a",alarm="disk_full"} 1"#, "disk_full")?;
+    full.rest().get("/prometheus/stats")?.expect_text(200, "\nspanmq_local_alarms 1")?;
+    site.nodes.iter_mut().for_each(Node::kill);
+    shows(hub, r#"site_connected{site="a"} 0"#, "disconnected")?;
+    Ok(exported)
+}
+
+/// Waits until the hub exports `sample`, and the line of its site in `cluster status` has `words`.
+fn shows(hub: &Node, sample: &str, words: &str) -> anyhow::Result<()> {
+    eventually(Duration::from_secs(60), || {
+        hub.rest().get("/prometheus/stats")?.expect_text(200, sample)?;
+        let status = on_node(hub, &["cluster", "status"], 0)?.0;
+        let is_shown = status.lines().any(|it| it.starts_with("Site a: ") && it.contains(words));
+        anyhow::ensure!(is_shown, "{status}");
+        Ok(())
     })
 }
 
@@ -89,7 +122,7 @@ fn check_dashboard(exported: &Exposition) -> anyhow::Result<()> {
     let panels = dashboard["panels"].as_array().context("panels")?;
     let rows = panels.iter().filter(|panel| panel["type"] == "row");
     let rows: Vec<&str> = rows.filter_map(|panel| panel["title"].as_str()).collect();
-    anyhow::ensure!(rows == ["Cluster", "Links", "Broker", "Process"], "{rows:?}");
+    anyhow::ensure!(rows == ["Cluster", "Links", "Sites", "Broker", "Process"], "{rows:?}");
     Ok(())
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod drain;
 pub(crate) mod homes;
 mod joining;
 mod rebalance;
+mod sites;
 
 use comfy_table::{Table, presets::NOTHING};
 use serde_json::{Value, json};
@@ -51,7 +52,7 @@ pub(crate) enum Condition {
     Healthy,
 }
 
-/// Shows members, leader, session copies, alarms, and how many more failures the cluster tolerates.
+/// Shows members, leader, session copies, sites, alarms, and how many more failures the cluster tolerates.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -142,10 +143,13 @@ fn is_healthy(cluster: &Value) -> bool {
 }
 
 fn run_status(args: &StatusArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    let (cluster, healthy) = match args.wait {
-        Some(Condition::Healthy) => wait_for(remote, fetch_status, is_healthy)?,
-        None => (fetch_status(&Client::new(remote)?)?, true),
+    let waited = args.wait.map(|Condition::Healthy| wait_for(remote, fetch_status, is_healthy));
+    let (waited, client) = (waited.transpose()?, Client::new(remote)?);
+    let (mut cluster, healthy) = match waited {
+        Some(waited) => waited,
+        None => (fetch_status(&client)?, true),
     };
+    cluster["sites"] = sites::fetch_summary(&client);
     let shown = show(&cluster, remote.output);
     match healthy {
         true => Ok(shown),
@@ -181,10 +185,11 @@ fn show(cluster: &Value, format: Format) -> Exit {
     let advice = cluster["election_advice"].as_str();
     let advice = advice.map(|it| format!("Note: {}\n", out::printable(it))).unwrap_or_default();
     out::print(format!(
-        "Cluster {name}: leader {leader} (term {term}), {health}\n{advice}{}\n{}{}{}",
+        "Cluster {name}: leader {leader} (term {term}), {health}\n{advice}{}\n{}{}{}{}",
         table.trim_fmt(),
         homes::table(&cluster["homes"], cluster["balance"] == false),
         homes::balancing_notes(&cluster["balancing"], &cluster["load"]),
+        sites::lines(&cluster["sites"]),
         cluster["alarms"].as_array().into_iter().flatten().map(alarm_line).collect::<String>()
     ))
 }
