@@ -41,7 +41,8 @@ pub(crate) async fn guard(
     // Use the decoded path, as the router does: `/%61pi` reaches the same handlers as `/api`.
     let full_path = request.match_info().as_str().to_owned();
     let path = full_path.strip_prefix(BASE).unwrap_or(&full_path).to_owned();
-    let recorded = is_recorded(request.method(), &path);
+    let has_payloads = asks_for_payloads(&path, request.query_string());
+    let recorded = has_payloads || is_recorded(request.method(), &path);
     let mut entry = recorded.then(|| entry(&shared, &request));
     let refuse = async |entry: Option<AuditEntry>, refusal: ApiError| {
         if let Some(entry) = entry {
@@ -52,7 +53,7 @@ pub(crate) async fn guard(
     let mut stale = false;
     // Require credentials except on the open API paths and for the web UI's static files. Those
     // files can be public, because all data that the UI shows comes from the API.
-    if !OPEN.contains(&path.as_str()) && !paths::is_page(&full_path) {
+    if !is_open(&request, &path) && !paths::is_page(&full_path) {
         let identity = match identify(&shared, &request).await {
             Ok(identity) => identity,
             Err(refusal) => return refuse(entry, refusal).await,
@@ -60,7 +61,8 @@ pub(crate) async fn guard(
         if let Some(entry) = &mut entry {
             entry.source.clone_from(&identity.caller.name);
         }
-        if let Err(refusal) = permit(&identity, request.method(), &path) {
+        let permitted = permit(&identity, request.method(), &path);
+        if let Err(refusal) = permitted.and_then(|()| check_payloads(identity.role, has_payloads)) {
             return refuse(entry, refusal).await;
         }
         match catch_up_if_needed(&shared, &request, &path).await {
@@ -88,12 +90,40 @@ pub(crate) async fn guard(
     Ok(response)
 }
 
+/// `/status` answers without credentials too, but then shows only whether the node is ready.
+fn is_open(request: &ServiceRequest, path: &str) -> bool {
+    OPEN.contains(&path) || path == "/status" && !request.headers().contains_key(AUTHORIZATION)
+}
+
 /// Whether a request is audited. Publishes are not: they do not change the configuration, and would
 /// evict all other records.
 fn is_recorded(method: &Method, path: &str) -> bool {
     !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
         && !path.starts_with("/publish")
         && path != "/login/oidc/start"
+        || is_download(path)
+}
+
+/// Whether `path` is a file for use outside the cluster. Such reads are for administrators, and are
+/// audited.
+fn is_download(path: &str) -> bool {
+    path == "/support_bundle" || is_below(path, "/traces") && path.ends_with("/download")
+}
+
+/// Whether a request asks for the payloads of waiting messages.
+fn asks_for_payloads(path: &str, query: &str) -> bool {
+    const LISTS: [&str; 4] = ["/queue", "/buffer", "/mqueue_messages", "/inflight_messages"];
+    LISTS.iter().any(|end| path.ends_with(end))
+        && form_urlencoded::parse(query.as_bytes())
+            .any(|(name, value)| name == "payload" && value != "none")
+}
+
+fn check_payloads(role: Role, has_payloads: bool) -> ApiResult<()> {
+    if !has_payloads || matches!(role, Role::Administrator) {
+        return Ok(());
+    }
+    let message = "Only administrators may see payloads; ask without them";
+    Err(ApiError::new(403, "UNAUTHORIZED_ROLE", message))
 }
 
 fn is_read(method: &Method) -> bool {
@@ -210,7 +240,7 @@ fn check_role(role: Role, method: &Method, path: &str) -> ApiResult<()> {
     let allowed = match role {
         Role::Administrator => true,
         // A trace shows payloads, and what the clients of other clusters do.
-        Role::Viewer => reads && !is_below(path, "/traces") || own,
+        Role::Viewer => reads && !is_below(path, "/traces") && !is_download(path) || own,
         Role::Publisher => is_below(path, "/publish"),
     };
     if allowed {
@@ -237,7 +267,10 @@ const SCOPES: &[(&str, &[&str])] = &[
             "/monitor_current",
         ],
     ),
-    ("connections", &["/clients", "/subscriptions", "/routes", "/topics", "/banned"]),
+    (
+        "connections",
+        &["/clients", "/subscriptions", "/routes", "/topics", "/topic_samples", "/banned"],
+    ),
     ("publish", &["/publish", "/retainer", "/mqtt/retainer"]),
     ("access_control", &["/authentication", "/authorization", "/rotation", "/sites"]),
     ("audit", &["/audit"]),
@@ -269,6 +302,7 @@ mod tests {
             (Role::Viewer, Method::GET, "/cluster/links", true),
             (Role::Viewer, Method::POST, "/cluster/links", false),
             (Role::Viewer, Method::GET, "/traces/1", false),
+            (Role::Viewer, Method::GET, "/support_bundle", false),
             (Role::Viewer, Method::POST, "/logout", true),
             (Role::Viewer, Method::POST, "/users/ann/change_pwd", true),
             (Role::Viewer, Method::PUT, "/users/ann", false),

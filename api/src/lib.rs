@@ -7,7 +7,7 @@
 //!
 //! *Invariants*:
 //! - Only `/livez`, `/readyz`, the login endpoints and the static files of the web UI and
-//!   `/api-docs` need no credentials.
+//!   `/api-docs` need no credentials. Without them, `/status` shows only readiness.
 //! - Every endpoint is declared once, in a table that generates both the server's routes and the
 //!   OpenAPI document.
 //! - Responses that are served without a majority are marked as stale.

@@ -15,6 +15,9 @@ use crate::audit::AuditLog;
 use crate::history::History;
 
 pub use spanmq_api_model::CertificateView;
+pub use spanmq_api_model::{
+    AuthenticatorInfo, AuthorizationCache, AuthorizationSettings, PasswordHashInfo, RuleSourceInfo,
+};
 
 /// A boxed future that may be awaited on any thread.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -121,6 +124,17 @@ pub struct RulesView {
     pub warnings: Vec<String>,
 }
 
+/// How a node authenticates and authorizes clients, without secrets.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AccessSetup {
+    /// The authentication chain, in order.
+    pub authenticators: Vec<AuthenticatorInfo>,
+    /// The rule sources, in order.
+    pub sources: Vec<RuleSourceInfo>,
+    /// The settings under `authorization`.
+    pub settings: AuthorizationSettings,
+}
+
 /// A rule file as it was last loaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuleFileView {
@@ -202,6 +216,14 @@ pub trait Node: Send + Sync + 'static {
     fn ready(&self) -> Result<(), String>;
     /// This node's active alarms that are not in the replicated state.
     fn local_alarms(&self) -> Vec<LocalAlarm>;
+    /// The settings in force on this node, with secrets masked.
+    fn settings(&self) -> serde_json::Value {
+        serde_json::Value::Null
+    }
+    /// The latest warnings and errors of this node's log.
+    fn warnings(&self) -> serde_json::Value {
+        serde_json::Value::Null
+    }
     /// Resident memory of the process in bytes, if the operating system reports it.
     fn resident_memory(&self) -> Option<u64>;
     /// Resource usage of the process.
@@ -255,6 +277,12 @@ pub trait Node: Send + Sync + 'static {
     fn check_access(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision;
     /// The access rules in force on this node.
     fn access_rules(&self) -> RulesView;
+    /// The authenticators, rule sources and authorization settings of this node.
+    fn access_setup(&self) -> AccessSetup {
+        AccessSetup::default()
+    }
+    /// Forgets the cached decisions of HTTP rule sources.
+    fn clear_authorization_cache(&self) {}
     /// Waits until this node enforces the rule sets of its replicated state, also on the existing
     /// subscriptions.
     fn enforce_rule_sets(&self) -> BoxFuture<()>;

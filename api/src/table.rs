@@ -104,6 +104,10 @@ impl Op {
         self.answer(status, "text/plain", Content::new(Some(string())))
     }
 
+    pub(crate) fn gzip(self, status: u16) -> Self {
+        self.answer(status, "application/gzip", Content::new(Some(string())))
+    }
+
     pub(crate) fn event_stream(self, status: u16) -> Self {
         self.answer(status, "text/event-stream", Content::new(Some(string())))
     }

@@ -25,6 +25,7 @@ use crate::certificates::Certificates;
 use crate::disk::Disk;
 use crate::file_links::FileLinks;
 use crate::query_kind::QueryKind;
+use crate::running_settings::RunningSettings;
 use crate::usage::UsageMeter;
 
 /// The components of the node that REST handlers use.
@@ -44,6 +45,7 @@ pub(crate) struct ApiPort {
     pub(crate) disk: Disk,
     pub(crate) usage: Arc<UsageMeter>,
     pub(crate) homes: Arc<crate::homes::Homes>,
+    pub(crate) settings: Arc<RunningSettings>,
 }
 
 /// How long requests keep waiting for a quorum that was just lost, such as during an election.
@@ -138,6 +140,14 @@ impl Node for ApiPort {
             since_ms: it.since_ms,
         });
         self.disk.alarms().into_iter().chain(health).collect()
+    }
+
+    fn settings(&self) -> serde_json::Value {
+        self.settings.to_json()
+    }
+
+    fn warnings(&self) -> serde_json::Value {
+        crate::log::recent::warnings()
     }
 
     fn resident_memory(&self) -> Option<u64> {
@@ -314,6 +324,14 @@ impl Node for ApiPort {
 
     fn access_rules(&self) -> RulesView {
         self.access.rules()
+    }
+
+    fn access_setup(&self) -> spanmq_api::ports::AccessSetup {
+        self.access.setup()
+    }
+
+    fn clear_authorization_cache(&self) {
+        self.access.clear_authorization_cache();
     }
 
     fn enforce_rule_sets(&self) -> BoxFuture<()> {

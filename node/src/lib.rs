@@ -22,6 +22,7 @@ mod process;
 mod query_kind;
 mod reload;
 mod revocation;
+mod running_settings;
 mod seed;
 mod self_signed;
 mod services;

@@ -1,6 +1,8 @@
 //! Writes log lines to standard error through a dedicated thread. A thread that logs never waits
 //! for the log's reader or for the disk: a busy file system can block a write for many seconds.
 
+pub(crate) mod recent;
+
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -8,9 +10,10 @@ use spanmq_config::{Config, LogFormatter, LogLevel};
 use spanmq_supervisor::Supervisor;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{
-    Layer as _,
+    Layer,
     filter::{LevelFilter, ParseError, Targets},
     layer::SubscriberExt as _,
+    registry::LookupSpan,
     reload,
     util::SubscriberInitExt as _,
 };
@@ -45,6 +48,7 @@ impl Log {
     pub(crate) fn start(config: &Config) -> (Self, SetLevel) {
         let console = &config.log.console;
         if !console.enable {
+            let _ = tracing_subscriber::registry().with(recorder()).try_init();
             return (Self::default(), Box::new(|_| {}));
         }
         let (lines, writer) = NonBlockingBuilder::default()
@@ -63,7 +67,10 @@ impl Log {
         };
         // Ignore the error if a tracing subscriber is already installed, as in tests. Changing the
         // log level then has no effect.
-        let _ = tracing_subscriber::registry().with(level).with(lines).try_init();
+        let _ = tracing_subscriber::registry()
+            .with(lines.with_filter(level))
+            .with(recorder())
+            .try_init();
         if let Some(Err(error)) = env_filter() {
             tracing::warn!(%error, "RUST_LOG is not a list of target=level and is ignored");
         }
@@ -111,6 +118,15 @@ fn filter(config: &Config) -> Targets {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
+    at_level(level)
+}
+
+/// The layer that keeps recent warnings.
+fn recorder<S: tracing::Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
+    recent::Recorder.with_filter(at_level(LevelFilter::WARN))
+}
+
+fn at_level(level: LevelFilter) -> Targets {
     // These libraries log errors that we already handle and log ourselves.
     let quiet = ["ntex", "ntex_io", "actix_server", "mio"];
     Targets::new()

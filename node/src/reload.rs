@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use rustls_pki_types::CertificateDer;
 use spanmq_auth::Access;
-use spanmq_config::{Config, Effective, Inputs, LinksSource, Loaded, load, waiting_for_restart};
+use spanmq_config::{Config, Inputs, LinksSource, Loaded, load};
 use spanmq_host::spawn_blocking;
 use spanmq_linking::Linking;
 use spanmq_mqtt::{BrokerHandle, PreparedReload, ServerCertificate};
@@ -21,14 +21,15 @@ use crate::api_port::ApiPort;
 use crate::certificates::{Certificates, distrusting};
 use crate::file_links::FileLinks;
 use crate::log::SetLevel;
+use crate::log::recent::QUOTES_FILE;
+use crate::running_settings::RunningSettings;
 use crate::seed::seed_keys;
 use crate::{settings, validate};
 
 /// The state needed to reload the configuration.
 pub(crate) struct Reload {
     pub(crate) inputs: Inputs,
-    /// The settings that the node was started with.
-    pub(crate) effective: Vec<Effective>,
+    pub(crate) settings: Arc<RunningSettings>,
     pub(crate) set_level: SetLevel,
 }
 
@@ -128,7 +129,7 @@ impl Reload {
         (self.set_level)(config);
         targets.file_links.reload(config);
         targets.file_links.log_differences(&targets.raft.state());
-        let mut keys = waiting_for_restart(&self.effective, &loaded.effective);
+        let mut keys = self.settings.reload(&loaded.effective);
         // Even a restart applies the file's links only with `links_source = file`.
         keys.retain(|key| {
             key != "cluster.links" || config.cluster.links_source == LinksSource::File
@@ -139,7 +140,7 @@ impl Reload {
         }
         if let Err(error) = seed_keys(&targets.raft, config).await {
             let error = format!("{error:#}");
-            tracing::error!(error, "the API keys of the file were not reloaded");
+            tracing::error!(name: QUOTES_FILE, error = error.as_str(), "the API keys of the file were not reloaded");
         }
     }
 }
@@ -147,7 +148,7 @@ impl Reload {
 /// Performs the steps that can refuse a reload. If one does, logs why and returns `None`.
 fn begin(inputs: &Inputs, targets: &ReloadTargets) -> Option<(Loaded, PreparedReload)> {
     let refuse = |error: String| {
-        tracing::error!(error, "nothing was reloaded; the previous settings stay in effect");
+        tracing::error!(name: QUOTES_FILE, error = error.as_str(), "nothing was reloaded; the previous settings stay in effect");
     };
     let loaded = load(inputs, spanmq_text::read).map_err(|found| {
         found.errors.iter().for_each(|it| refuse(format!("{}: {}", it.origin, it.problem)));

@@ -24,6 +24,7 @@ use crate::homes::Homes;
 use crate::link_tasks::{follow_links, follow_remotes, report_heartbeats};
 use crate::messaging::{Messaging, Started};
 use crate::query_kind::QueryKind;
+use crate::running_settings::RunningSettings;
 use crate::settings;
 use crate::usage::UsageMeter;
 use crate::wiring::links::durable::DurableHub;
@@ -40,6 +41,7 @@ pub(crate) struct Sources<'a> {
     /// The configuration file.
     pub(crate) file: Option<&'a Path>,
     pub(crate) https: Option<Arc<ServerCertificate>>,
+    pub(crate) settings: Arc<RunningSettings>,
 }
 
 #[derive(Clone)]
@@ -59,7 +61,7 @@ impl Services {
         messaging: Messaging,
         access: Arc<Access>,
         space: DiskSpace,
-        Sources { file, https }: Sources<'_>,
+        Sources { file, https, settings }: Sources<'_>,
     ) -> anyhow::Result<Self> {
         let (raft, runtime) = (messaging.raft.clone(), messaging.runtime.clone());
         let (supervisor, slot) = (&Supervisor::new(runtime.clone()), LinkingSlot::default());
@@ -95,6 +97,7 @@ impl Services {
             broker,
             homes,
             access,
+            settings,
         });
         serve_questions(port.clone());
         Ok(Self { port, peers, link_owners })

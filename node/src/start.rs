@@ -18,6 +18,7 @@ use crate::disk;
 use crate::log::Log;
 use crate::messaging::Messaging;
 use crate::reload::{Reload, ReloadTargets};
+use crate::running_settings::RunningSettings;
 use crate::seed::{first_administrator, put_limits, rule_sets, seed};
 use crate::services::{STOP_LIMIT, Services, Sources};
 use crate::settings::https;
@@ -42,7 +43,7 @@ pub(crate) fn run(
     #[cfg(feature = "testing")]
     let _fail_points = fail::FailScenario::setup();
     let (log, set_level) = Log::start(&config);
-    let reload = Reload { inputs, effective, set_level };
+    let reload = Reload { inputs, settings: Arc::new(RunningSettings::new(effective)), set_level };
     preflight::build();
     if config.cluster.name.as_str() == ClusterName::DEFAULT {
         tracing::info!("{}", ClusterName::DEFAULT_ADVICE);
@@ -178,7 +179,8 @@ impl Node {
         // mostly empty buffers of the parts below, and it would stay resident.
         mimalloc::collect(true);
         watch::persist_clock(clock, &raft, &supervisor);
-        let sources = Sources { file: reload.inputs.file.as_deref(), https: https.clone() };
+        let (file, settings) = (reload.inputs.file.as_deref(), reload.settings.clone());
+        let sources = Sources { file, https: https.clone(), settings };
         let space = disk::space(&config);
         let services = Services::start(&config, messaging, access, space, sources).await?;
         let Services { port, peers, .. } = &services;

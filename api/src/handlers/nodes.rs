@@ -62,7 +62,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     membership(table);
 }
 
-async fn homes(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
+pub(super) async fn homes(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
     Ok(HttpResponse::Ok().json(shared.node.homes().await))
 }
 
@@ -138,7 +138,7 @@ async fn join(shared: web::Data<Shared>, _: Body<JoinCluster>) -> ApiResult<Http
     Err(ApiError::new(409, "CONFLICT", message))
 }
 
-async fn cluster(shared: web::Data<Shared>) -> HttpResponse {
+pub(super) async fn cluster(shared: web::Data<Shared>) -> HttpResponse {
     HttpResponse::Ok().json(info(&shared))
 }
 
@@ -214,7 +214,7 @@ fn leader(view: &ClusterView) -> Option<String> {
     leader.map(|member| member.name.to_string())
 }
 
-async fn nodes(shared: web::Data<Shared>) -> HttpResponse {
+pub(super) async fn nodes(shared: web::Data<Shared>) -> HttpResponse {
     let facts = facts(&*shared.node, |_| true).await;
     let view = shared.node.cluster();
     let rows = view.members.iter().map(|member| row(member, facts.get(&*member.name)));

@@ -43,7 +43,10 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
 }
 
-async fn alarms(shared: web::Data<Shared>, query: web::Query<AlarmsQuery>) -> HttpResponse {
+pub(super) async fn alarms(
+    shared: web::Data<Shared>,
+    query: web::Query<AlarmsQuery>,
+) -> HttpResponse {
     if query.activated.unwrap_or(true) {
         return HttpResponse::Ok().json(active_alarms(&*shared.node).await);
     }

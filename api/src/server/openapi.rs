@@ -4,7 +4,8 @@ use actix_web::HttpResponse;
 
 use crate::handlers::{
     about, access, bans, clients, console, emqx, health, history, joining, links, listeners, live,
-    maintenance, messages, metrics, nodes, operations, prometheus, retained, sites, traces, usage,
+    maintenance, messages, metrics, nodes, operations, prometheus, retained, sites, support_bundle,
+    top, traces, usage, waiting,
 };
 use crate::table::{Table, op};
 
@@ -19,8 +20,10 @@ pub(crate) fn table() -> Table {
     links::endpoints(&mut table);
     sites::endpoints(&mut table);
     traces::endpoints(&mut table);
+    top::endpoints(&mut table);
     emqx::endpoints(&mut table);
     clients::endpoints(&mut table);
+    waiting::endpoints(&mut table);
     listeners::endpoints(&mut table);
     bans::endpoints(&mut table);
     messages::endpoints(&mut table);
@@ -33,6 +36,7 @@ pub(crate) fn table() -> Table {
     console::endpoints(&mut table);
     history::endpoints(&mut table);
     about::endpoints(&mut table);
+    support_bundle::endpoints(&mut table);
     table.get("/openapi.json", op("health", "Returns this document.").any_json(200), document);
     table
 }

@@ -134,7 +134,8 @@ impl Http {
         let headers = answer.headers().iter().map(|(name, v)| (name.to_string(), text(v)));
         let headers = headers.collect();
         let status = answer.status().as_u16();
-        RestResponse { status, text: answer.body_mut().read_to_string().unwrap(), headers }
+        let text = String::from_utf8_lossy(&answer.body_mut().read_to_vec().unwrap()).into_owned();
+        RestResponse { status, text, headers }
     }
 }
 

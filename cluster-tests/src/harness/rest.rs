@@ -179,7 +179,7 @@ fn answer(mut response: ureq::http::Response<ureq::Body>) -> anyhow::Result<Rest
     let stale = response.headers().contains_key("x-spanmq-stale");
     Ok(RestResponse {
         status,
-        text: response.body_mut().read_to_string()?,
+        text: String::from_utf8_lossy(&response.body_mut().read_to_vec()?).into_owned(),
         etag,
         stale,
         retry_after,

@@ -22,6 +22,8 @@ use spanmq_link_protocol::status::Dialect;
 use crate::shared::Shared;
 use crate::table::{Op, Table, op};
 
+pub(super) use read::list;
+
 const LIST: &str = "/cluster/links";
 /// The link path that always responds in EMQX's format. It must be matched before
 /// `/cluster/links/{name}`.

@@ -17,7 +17,7 @@ use crate::shared::Shared;
 
 pub(super) const NOT_FOUND: &str = "Cluster link not found";
 
-pub(super) async fn list(
+pub(crate) async fn list(
     shared: web::Data<Shared>,
     options: web::Query<LinkListOptions>,
 ) -> ApiResult<HttpResponse> {

@@ -56,8 +56,21 @@ pub(crate) fn endpoints(table: &mut Table) {
     rotation::endpoints(table);
 }
 
-async fn list(shared: web::Data<Shared>, query: web::Query<SitesQuery>) -> ApiResult<HttpResponse> {
+pub(super) async fn list(
+    shared: web::Data<Shared>,
+    query: web::Query<SitesQuery>,
+) -> ApiResult<HttpResponse> {
     let limit = limit_of(query.limit)?;
+    // Without sites, do not wait for a member that hangs: `cluster status` asks every cluster.
+    if shared.node.get(|state| Site::names(state).next().is_none()) {
+        let name = |last: &SiteView| last.name.clone();
+        return Ok(HttpResponse::Ok().json(super::clients::page(
+            Vec::new(),
+            limit,
+            Vec::new(),
+            name,
+        )));
+    }
     let question = Question::Clients(ClientFilter {
         like_client_id: Some(LOGIN_PREFIX.to_owned()),
         limit: 2 * SITES_MAX,

@@ -1,10 +1,12 @@
 //! `/traces`: starts, reads and deletes traces. Only administrators may use them.
 
+mod subscriber;
 mod words;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use actix_web::http::header::{CACHE_CONTROL, ContentDisposition};
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{NewTrace, TraceEvents, TraceQuery, TraceView};
 use spanmq_linking::{NotStarted, TRACE_REMOTES_MAX, TRACE_SECONDS_MAX, TRACES_MAX};
@@ -24,6 +26,8 @@ const DEFAULT_SECONDS: u64 = 300;
 const TEXT_BYTES_MAX: usize = 4_096;
 /// How long the start of a trace waits for the answers of remotes.
 const REMOTES_LIMIT: Duration = Duration::from_secs(3);
+/// Maximum number of reads for one download. A node keeps ten pages of events.
+const PAGES_MAX: usize = 16;
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 
 pub(crate) fn endpoints(table: &mut Table) {
@@ -47,6 +51,13 @@ pub(crate) fn endpoints(table: &mut Table) {
             .json::<TraceEvents>(200)
             .fails(&[400, 404]),
         read,
+    );
+    table.get(
+        "/traces/{id}/download",
+        op("traces", "Downloads all events of a trace as one file.")
+            .json::<TraceEvents>(200)
+            .fails(&[404]),
+        download,
     );
     table.delete(
         "/traces/{id}",
@@ -98,8 +109,9 @@ async fn start(
         return Err(ApiError::bad_request(format!("remotes: give at most {TRACE_REMOTES_MAX}")));
     }
     shared.node.barrier().await?;
-    let spec =
-        Spec { selector, payloads: new.payloads, by: caller.name.clone(), ..Spec::default() };
+    let subscriptions = subscriber::filters(&shared, selector.client.as_deref()).await;
+    let (payloads, by) = (new.payloads, caller.name.clone());
+    let spec = Spec { selector, payloads, by, subscriptions, ..Spec::default() };
     let started = shared.node.linking().start_trace(spec, seconds, new.remotes.as_deref()).await;
     let id = started.map_err(|error| match error {
         NotStarted::NoQuorum => NoQuorum.into(),
@@ -129,15 +141,34 @@ async fn read(
     id: web::Path<String>,
     query: web::Query<TraceQuery>,
 ) -> ApiResult<HttpResponse> {
+    let seen = positions(query.cursor.as_deref().unwrap_or_default())?;
+    Ok(HttpResponse::Ok().json(events(&shared, &id, seen).await?))
+}
+
+/// The number of events of each node that precede a cursor.
+fn positions(cursor: &str) -> ApiResult<BTreeMap<String, usize>> {
     let of_node = |part: &str| {
         let (count, node) = part.split_once(':')?;
         Some((node.to_owned(), count.parse().ok()?))
     };
-    let parts = query.cursor.iter().flat_map(|it| it.split_terminator(','));
-    let seen: Option<_> = parts.map(of_node).collect();
-    let seen =
-        seen.ok_or_else(|| ApiError::bad_request("cursor: use that of the previous response"))?;
-    Ok(HttpResponse::Ok().json(events(&shared, &id, seen).await?))
+    let seen: Option<_> = cursor.split_terminator(',').map(of_node).collect();
+    seen.ok_or_else(|| ApiError::bad_request("cursor: use that of the previous response"))
+}
+
+async fn download(shared: web::Data<Shared>, id: web::Path<String>) -> ApiResult<HttpResponse> {
+    let mut all = events(&shared, &id, BTreeMap::new()).await?;
+    for _ in 1..PAGES_MAX {
+        if !all.more {
+            break;
+        }
+        let mut next = events(&shared, &id, positions(&all.cursor)?).await?;
+        all.data.append(&mut next.data);
+        all = TraceEvents { data: all.data, ..next };
+    }
+    // Times in RFC 3339 and UTC sort as text.
+    all.data.sort_by(|a, b| a.time.cmp(&b.time));
+    let file = ContentDisposition::attachment(format!("spanmq-trace-{}.json", all.trace.id));
+    Ok(HttpResponse::Ok().insert_header(file).insert_header((CACHE_CONTROL, "no-store")).json(all))
 }
 
 async fn delete(shared: web::Data<Shared>, id: web::Path<String>) -> ApiResult<HttpResponse> {

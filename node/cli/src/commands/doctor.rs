@@ -1,5 +1,6 @@
 //! `spanmq doctor`: checks whether this machine is suitable for a node.
 
+mod bundle;
 pub(crate) mod checks;
 mod usage;
 
@@ -10,6 +11,7 @@ use spanmq_config::{Flags, Inputs};
 
 use super::start::environment;
 use crate::api::remote::RemoteArgs;
+use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::table::table;
 use crate::{CheckConfig, Exit};
@@ -21,11 +23,16 @@ use checks::{CheckResult, Finding};
 /// Run it with the node's configuration, before or while the node runs. The members' clocks and
 /// usage are shown only if credentials for the API are available (a context, or SPANMQ_API_KEY and
 /// SPANMQ_API_SECRET).
+///
+/// With --bundle it runs no checks, but saves an archive for a bug report: versions, settings,
+/// status, alarms, metrics and recent warnings of all nodes, without secrets and payloads. That needs
+/// one running node, and the role administrator.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq doctor --config /etc/spanmq/spanmq.conf
   spanmq doctor --data-dir /var/lib/spanmq -o json
+  spanmq doctor --bundle
 Exit codes: 0 no check failed (warnings are possible), 5 a check failed")]
 pub(crate) struct DoctorArgs {
     /// Configuration file; without it, only defaults and environment variables apply
@@ -34,11 +41,17 @@ pub(crate) struct DoctorArgs {
     /// Data folder of the node [default: from the configuration]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    /// Save an archive about all nodes in this new file; `-` is standard output [default: spanmq-bundle-TIME.tar.gz]
+    #[arg(long, value_name = "FILE")]
+    pub bundle: Option<Option<PathBuf>>,
     #[command(flatten)]
     pub remote: RemoteArgs,
 }
 
 pub(crate) fn run_doctor(args: &DoctorArgs, check: CheckConfig) -> Exit {
+    if let Some(file) = &args.bundle {
+        return bundle::run(file.as_deref(), &args.remote).unwrap_or_else(Failure::end);
+    }
     let flags = Flags { data_dir: args.data_dir.clone(), ..Flags::default() };
     let inputs = Inputs { file: args.config.clone(), env: environment(), flags };
     let mut findings = vec![checks::descriptors()];

@@ -1,16 +1,19 @@
 //! `spanmq trace`: starts a trace, prints its events until it ends, and deletes it.
 
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::Exit;
-use crate::api::client::Client;
+use crate::api::client::{Client, segment};
 use crate::api::remote::{RemoteArgs, Target};
+use crate::terminal::escape;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
+use crate::terminal::save::Destination;
 use crate::terminal::table::{cell, items};
 
 const POLL_PERIOD: Duration = Duration::from_millis(300);
@@ -28,7 +31,8 @@ const READS_AFTER_END: u32 = 2;
 Examples:
   spanmq trace --client truck-7
   spanmq trace --topic 'fleet/+/position' --duration 30s --payloads
-  spanmq trace --ip 203.0.113.9 --link plant-17 -o json")]
+  spanmq trace --ip 203.0.113.9 --link plant-17 -o json
+  spanmq trace --client truck-7 --duration 1m --save truck-7.json")]
 pub(crate) struct TraceArgs {
     /// Client ID of a publisher or subscriber
     #[arg(long, value_name = "ID", group = "what")]
@@ -48,12 +52,26 @@ pub(crate) struct TraceArgs {
     /// Continue only in this link or site; may be repeated [default: all that the trace concerns]
     #[arg(long = "link", value_name = "NAME")]
     links: Vec<String>,
+    /// When the trace ends, save all its events in this new file, as JSON
+    #[arg(long, value_name = "FILE")]
+    save: Option<PathBuf>,
+    /// Start no trace, but save the events of this one so far; without --save, in spanmq-trace-ID.json
+    #[arg(long, value_name = "ID", group = "what", conflicts_with_all = ["client", "topic", "ip", "duration", "payloads", "links"])]
+    download: Option<String>,
     #[command(flatten)]
     remote: RemoteArgs,
 }
 
 pub(crate) fn run_trace(args: &TraceArgs) -> Result<Exit, Failure> {
     let client = Client::for_links(&Target::of(&args.remote)?, &args.remote)?;
+    if let Some(id) = args.download.as_deref().map(segment) {
+        let default = PathBuf::from(format!("spanmq-trace-{id}.json"));
+        let file = args.save.as_deref().unwrap_or(&default);
+        return save(&client, &format!("/traces/{id}"), file).map(|()| Exit::Ok);
+    }
+    if args.save.as_deref().map(Destination::create).transpose()?.is_some_and(|it| it.is_stdout()) {
+        return Err(Failure::new(Exit::Usage, "--save needs a file; -o json prints the events"));
+    }
     let body = json!({
         "clientid": args.client,
         "topic": args.topic,
@@ -67,7 +85,8 @@ pub(crate) fn run_trace(args: &TraceArgs) -> Result<Exit, Failure> {
     let mut printer = Printer { format: args.remote.output, notes: Vec::new(), events: 0 };
     let mut reads_left = READS_AFTER_END;
     printer.notes(&page);
-    out::notice(format!("tracing until {}; press Ctrl-C to stop", cell(&page["trace"]["ends_at"])));
+    let [id, end] = ["id", "ends_at"].map(|field| cell(&page["trace"][field]));
+    out::notice(format!("tracing until {end}, with the ID {id}; press Ctrl-C to stop"));
     while printer.events(&page) == Exit::Ok && reads_left > 0 {
         if page["more"] != true {
             reads_left -= u32::from(page["trace"]["running"] != true);
@@ -85,13 +104,28 @@ pub(crate) fn run_trace(args: &TraceArgs) -> Result<Exit, Failure> {
         };
         printer.notes(&page);
     }
+    if let Some(file) = &args.save {
+        save(&client, &path, file)?;
+    }
     client.delete(&path)?;
     printer.summary(&page);
     Ok(Exit::Ok)
 }
 
+/// Downloads all events of the trace at the API's `path`.
+fn save(client: &Client, path: &str, file: &Path) -> Result<(), Failure> {
+    let destination = Destination::create(file)?;
+    let all = client.get(&format!("{path}/download"))?;
+    destination.write(escape::json(&format!("{all:#}\n")).as_bytes())?;
+    for node in items(&all["unreachable"]) {
+        out::warning(None, format!("node {} does not answer; its events are missing", cell(node)));
+    }
+    out::notice(format!("saved {} events in {}", items(&all["data"]).len(), file.display()));
+    Ok(())
+}
+
 /// Receives a value on Ctrl-C.
-fn on_interrupt() -> Receiver<()> {
+pub(super) fn on_interrupt() -> Receiver<()> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
@@ -140,8 +174,7 @@ impl Printer {
         self.events += events.len();
         let text = |event: &Value| match self.format {
             Format::Table => line(event),
-            Format::Json => format!("{event}\n"),
-            Format::Yaml => format!("---\n{}", crate::terminal::yaml::render(event)),
+            format => out::record(event, format),
         };
         out::print(String::from_iter(events.iter().map(text)))
     }
