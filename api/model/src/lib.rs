@@ -18,8 +18,10 @@ mod provisioning;
 mod secret;
 mod sites;
 mod stuck;
+mod top;
 mod traces;
 mod usage;
+mod waiting;
 mod web;
 
 pub use access::*;
@@ -36,8 +38,10 @@ pub use provisioning::*;
 pub use secret::Secret;
 pub use sites::*;
 pub use stuck::*;
+pub use top::*;
 pub use traces::*;
 pub use usage::*;
+pub use waiting::*;
 pub use web::*;
 
 use serde::{Deserialize, Serialize};

@@ -23,5 +23,8 @@ pub(crate) mod operations;
 pub(crate) mod prometheus;
 pub(crate) mod retained;
 pub(crate) mod sites;
+pub(crate) mod support_bundle;
+pub(crate) mod top;
 pub(crate) mod traces;
 pub(crate) mod usage;
+pub(crate) mod waiting;

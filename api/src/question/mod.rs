@@ -3,12 +3,15 @@
 
 pub(crate) mod access;
 pub(crate) mod clients;
+mod diagnostics;
 pub(crate) mod drain;
 pub(crate) mod links;
 mod listeners;
 pub(crate) mod numbers;
 mod stuck;
+pub(crate) mod top;
 pub(crate) mod traces;
+pub(crate) mod waiting;
 
 use std::time::Duration;
 
@@ -92,6 +95,14 @@ pub(crate) enum Question {
     Trace(String, std::collections::BTreeMap<String, usize>),
     /// Get what uses the node's memory and disk. Older nodes do not reply.
     Usage,
+    /// Get the node's settings, recent warnings and link events. Nodes up to 0.4.0 do not reply.
+    Diagnostics,
+    /// Forget the cached decisions of HTTP rule sources. Nodes before 0.5.0 do not reply.
+    ClearAuthorizationCache,
+    /// Start, read or discard the sample of topics with this ID. Older nodes do not reply.
+    TopicSample(String, top::Action),
+    /// List or summarise the messages of a session or a link. Nodes up to 0.4.0 do not reply.
+    Waiting(waiting::Ask),
 }
 
 /// The version, Raft position, load and clock that a node reports about itself.
@@ -228,6 +239,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::ResetLinkMetrics(link) => links::local_reset(node, link),
         Question::RetryLink(link) => Reply::Done(stuck::retry(node, link).await),
         Question::Trace(id, seen) => Reply::rows(&traces::local(node, id, seen).await),
+        Question::TopicSample(id, action) => Reply::rows(&top::local(id, action)),
         Question::Facts => Reply::rows(&Facts::of(node)),
         Question::DrainState => Reply::rows(&drain::state(node)),
         Question::Drain(wanted) => Reply::rows(&drain::drain(node, wanted)),
@@ -235,6 +247,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::EndDrain => Reply::rows(&drain::end_drain(node)),
         Question::Rules => Reply::rows(&rules(node)),
         Question::LinkEvents(link) => links::local_events(node, link),
+        Question::Waiting(ask) => waiting::answer(node, ask).await,
         Question::Stuck(link) => Reply::rows(&stuck::list(node, link).await),
         Question::DiscardStuck { link, id, all } => {
             Reply::rows(&stuck::discard(node, link, *id, *all).await)
@@ -252,6 +265,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
             Reply::rows(&node.history().points(*minutes, link.as_deref()))
         }
         Question::Certificates => Reply::rows(&node.certificates().await),
+        Question::Diagnostics => Reply::rows(&diagnostics::local(node)),
         Question::Usage => Reply::rows(&node.usage().await),
         Question::Listeners => Reply::rows(&listeners::local(node)),
         Question::Subscribe(client_id, new) => {
@@ -260,11 +274,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::Unsubscribe(client_id, filter) => {
             Reply::rows(&node.broker().unsubscribe_client(client_id, filter.clone()).await)
         }
-        Question::KickAll(ids) => {
-            let broker = node.broker();
-            let kicks = ids.iter().map(|id| broker.kick(id.as_str().into(), true));
-            Reply::Done(join_all(kicks).await.contains(&true))
-        }
+        Question::KickAll(ids) => Reply::Done(kick_all(node, ids).await),
         Question::CatchUp => Reply::Done(node.barrier().await.is_ok()),
         Question::UpdateBans(name) => {
             let is_current = node.barrier().await.is_ok();
@@ -272,6 +282,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
             Reply::Done(is_current)
         }
         Question::EnforceRuleSets => Reply::Done(access::enforce_rule_sets(node).await),
+        Question::ClearAuthorizationCache => Reply::Done(access::clear_cache(node)),
         Question::CheckConnected(query) => Reply::rows(&access::check_connected(node, query).await),
         Question::Audit { limit, source } => {
             let wanted = |entry: &spanmq_api_model::AuditEntry| {
@@ -280,6 +291,12 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
             Reply::rows(&node.audit().newest(*limit, wanted))
         }
     }
+}
+
+/// Ends the sessions of these clients. Returns whether any of them was here.
+async fn kick_all(node: &dyn Node, ids: &[String]) -> bool {
+    let broker = node.broker();
+    join_all(ids.iter().map(|id| broker.kick(id.as_str().into(), true))).await.contains(&true)
 }
 
 /// Sends `question` to all running members in parallel. The reply is `None` for members that are

@@ -22,6 +22,8 @@ pub(crate) mod routes;
 pub(crate) mod start;
 pub(crate) mod subs;
 pub(crate) mod subscribe;
+pub(crate) mod topics;
 pub(crate) mod trace;
 pub(crate) mod users;
 pub(crate) mod version;
+pub(crate) mod waiting;
