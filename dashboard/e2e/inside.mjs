@@ -6,19 +6,23 @@ import { client, controls, eventually, step } from "./tools.mjs";
 
 const MARKUP = "<b>温度</b>";
 
-/** Checks the page in English at its size, and in Chinese on a phone. */
+/** Checks the page in both languages, on a phone and at its own size. */
 async function inspect(page, shots, name, chinese) {
   const { button, see } = controls(page);
   const size = page.viewportSize();
+  const atBothSizes = async (lang) => {
+    await page.setViewportSize({ width: 375, height: 800 });
+    await checkWidth(page, `${name}-phone-${lang}`);
+    await shot(page, shots, `${name}-phone-${lang}`);
+    await page.setViewportSize(size);
+    await checkWidth(page, `${name}-${lang}`);
+    await shot(page, shots, `${name}-${lang}`, false);
+  };
   await checkAxe(page, name);
-  await checkWidth(page, name);
-  await shot(page, shots, `${name}-en`);
+  await atBothSizes("en");
   await button("中文").click();
   await see("main", chinese);
-  await page.setViewportSize({ width: 375, height: 800 });
-  await checkWidth(page, `${name} on a phone`);
-  await shot(page, shots, `${name}-phone-zh`);
-  await page.setViewportSize(size);
+  await atBothSizes("zh");
   await button("English").click();
 }
 

@@ -32,14 +32,15 @@ const RULES = `{allow, {clientid, {re, "^(clink-|west:)"}}, all, ["$LINK/#"]}.
 async function startClusters() {
   certificates(folder);
   const sso = await provider(folder);
-  configure(RULES, `${listener(folder)}\n${sso.settings}`);
+  const configureEast = () => configure(RULES, `${listener(folder)}\n${sso.settings}`);
+  configureEast();
   const east = [await node("east", 1, ["--init"])];
   for (const number of [2, 3]) east.push(await node("east", number, ["--join", east[0].cluster]));
   configure(RULES, listener(folder), { generatedPassword: true });
   const west = await node("west", 1, ["--init"]);
   const generated = /password (\S+);/.exec(readFileSync(join(folder, "west-n1.log"), "utf8"))?.[1];
   const [A_MQTT, A2_MQTT, B_MQTT] = [east[0], east[1], west].map((one) => one.mqtt["tcp:default"]);
-  return { east, west, sso, generated, A: `http://${east[0].api}`, B: `http://${west.api}`, A_MQTT, A2_MQTT, B_MQTT };
+  return { east, configureEast, west, sso, generated, A: `http://${east[0].api}`, B: `http://${west.api}`, A_MQTT, A2_MQTT, B_MQTT };
 }
 
 async function report(error, browser) {

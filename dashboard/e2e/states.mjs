@@ -43,7 +43,7 @@ export async function numbers(stage) {
   all.forEach((one) => one.end());
 }
 
-async function pausedAndDisabled({ page, restA }, out, incoming) {
+async function pausedAndDisabled({ page, restA, restB }, out, incoming) {
   const { see, button, confirmed } = controls(page);
   const way = (hasText) => page.locator(".way-text", { hasText });
   step("a link paused through the API shows as paused and buffers its messages");
@@ -54,12 +54,22 @@ async function pausedAndDisabled({ page, restA }, out, incoming) {
   await button("Resume").click();
   await see(`.ring-lines div:first-child dd[title="${count}"]`);
 
-  step("a disabled link warns that the remote is still sending");
+  step("a disabled link receives nothing, and the remote keeps its messages");
   await page.getByRole("switch").click();
   await confirmed("Disable");
   await see(".page-actions .tag", "Stopped");
-  await incoming.isShownBy(way(/west still sends .* msg\/s, discarded here; disable it there too/));
+  await eventually(async () => assert.ok((await restB("GET", "/cluster/links/link/east/metrics")).metrics.buffer.messages > 20));
+  await see(".way-text", "Not receiving");
   await incoming.stop();
+
+  step("a disabled link warns about a remote that goes on sending, as EMQX does");
+  await page.route(`**${LINK}/metrics`, async (route) => {
+    const json = await (await route.fetch()).json();
+    json.metrics.inbound.received = Math.floor(Date.now() / 50);
+    await route.fulfill({ json });
+  });
+  await see(".way-text", /west still sends (19|20|21)\.\d msg\/s, discarded here; disable it there too/);
+  await page.unrouteAll({ behavior: "wait" });
   await page.getByRole("switch", { checked: false }).click();
   await see(".page-actions .tag", "Running");
 }
@@ -115,7 +125,8 @@ export async function manyLinks({ westPage: page, B, restB, shots }) {
   await page.setViewportSize({ width: 1024, height: 768 });
   await page.goto(B);
   await see(".health", "50 of 51");
-  for (const place of [".notice", ".alarms tbody tr"]) {
+  // The test's short-lived certificate has an alarm of its own.
+  for (const place of [".notice", '.alarms tbody tr:not(:has-text("certificate_expiring"))']) {
     await see(place, "and 49 more");
     await eventually(async () => assert.equal(await page.locator(place).count(), 1));
   }

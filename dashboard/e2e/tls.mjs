@@ -8,15 +8,22 @@ import { join } from "node:path";
 /** The host name in the server's certificate. It does not resolve in DNS. */
 const NAME = "west.example";
 
-/** Creates a CA in `folder`, and certificates for a server, a client and the OpenID provider. */
+const opensslIn = (folder) => (...args) => execFileSync("openssl", args, { cwd: folder, stdio: ["ignore", "ignore", "pipe"] });
+
+/** Issues the certificate `name` from its request, or renews it. */
+export function sign(folder, name, days) {
+  opensslIn(folder)("x509", "-req", "-in", `${name}.csr`, "-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial", "-days", String(days), "-extfile", `${name}.ext`, "-out", `${name}.pem`);
+}
+
+/** Creates a CA in `folder`, and certificates for a server, a client and the OpenID provider. The server's expires soon. */
 export function certificates(folder) {
-  const openssl = (...args) => execFileSync("openssl", args, { cwd: folder, stdio: ["ignore", "ignore", "pipe"] });
+  const openssl = opensslIn(folder);
   const key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
   openssl("req", "-x509", ...key, "-keyout", "ca.key", "-out", "ca.pem", "-days", "365", "-subj", "/CN=e2e authority");
   for (const [name, usage, names = `DNS:${NAME}`] of [["server", "serverAuth"], ["client", "clientAuth"], ["provider", "serverAuth", "IP:127.0.0.1"]]) {
     writeFileSync(join(folder, `${name}.ext`), `subjectAltName=${names}\nextendedKeyUsage=${usage}\n`);
     openssl("req", ...key, "-keyout", `${name}.key`, "-out", `${name}.csr`, "-subj", `/CN=${name}`);
-    openssl("x509", "-req", "-in", `${name}.csr`, "-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial", "-days", "21", "-extfile", `${name}.ext`, "-out", `${name}.pem`);
+    sign(folder, name, name === "server" ? 21 : 365);
   }
 }
 

@@ -2,6 +2,8 @@
 // takes screenshots.
 import assert from "node:assert/strict";
 import { checkAxe, checkWidth, logIn, openPage, shot } from "./browser.mjs";
+import { folder } from "./nodes.mjs";
+import { sign } from "./tls.mjs";
 import { client, controls, generator, step } from "./tools.mjs";
 
 const LINK = "/cluster-linking/west";
@@ -45,7 +47,26 @@ export async function tour(stage) {
   await far.subscribe("e2e/out");
   const traffic = shots ? [generator(near, "e2e/out", 80), generator(far, "e2e/in", 40)] : [];
   for (const look of [...CHECKED, ...(shots ? PICTURED : [])]) await visit(stage, look);
+  if (shots) await mainPicture(stage);
   for (const one of traffic) await one.stop();
+}
+
+/** The overview down to its nodes, after the test's certificate is renewed so that no alarm is active. */
+async function mainPicture({ browser, east, configureEast, A, password, shots }) {
+  sign(folder, "server", 365);
+  // Other clusters have since overwritten the shared configuration file.
+  configureEast();
+  for (const { child } of east) child.kill("SIGHUP");
+  const page = await openPage(browser, A);
+  const { see, gone } = controls(page);
+  await logIn(page, A, "admin", password);
+  await see(".health.good");
+  await see(".arrow-text", /\d msg/);
+  await gone(".loading, .ghost, .chart:empty");
+  const { y, height } = await page.getByRole("region", { name: "Nodes", exact: true }).boundingBox();
+  await page.setViewportSize({ width: 1280, height: Math.round(y + height) + 15 });
+  await shot(page, shots, "overview-en", false);
+  await page.context().close();
 }
 
 async function visit({ browser, A, password, shots }, look) {

@@ -55,7 +55,7 @@ export const enLimits = {
   "joining.once": "Copy it now. It will not be shown again.",
   "resources.title": "Memory and Disk",
   "resources.disk": "Disk",
-  "resources.space": "{used}; {free} of {capacity} free, {reserve} reserved",
+  "resources.space": "{used} used; {free} of {capacity} free, {reserve} reserved",
   "resources.kind.sessions": "Sessions",
   "resources.kind.sockets": "Sockets",
   "resources.kind.spools": "Messages for other nodes",

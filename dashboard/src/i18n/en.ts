@@ -183,6 +183,7 @@ export const en = {
   "nodes.role": "Role",
   "nodes.lag": "Changes behind",
   "nodes.memory": "Memory",
+  "nodes.resident": "Resident memory",
   "nodes.uptime": "Uptime",
   "nodes.version": "Version",
 

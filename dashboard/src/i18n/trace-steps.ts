@@ -59,6 +59,7 @@ export const CAUSES: Record<string, string> = {
   frame_too_large: "它发送的报文超过大小上限",
   quota_exceeded: "客户端不读取发给它的数据",
   v3_refusal: "MQTT 3 只能以断开连接来拒绝消息或订阅",
+  link_refused: "其连接在本集群已停用、不属于它，或违反了连接协议",
   link_busy: "节点目前无法接收其集群连接的消息",
   server_shutting_down: "节点正在关闭",
   drained: "节点因维护而被排空",

@@ -1,9 +1,9 @@
-/** 最繁忙的主题、等待中的消息和下载的中文文本，键与英文完全一致。 */
+/** 主题排行、等待中的消息和下载的中文文本，键与英文完全一致。 */
 import type { enInside } from "./en-inside";
 
 export const zhInside: Record<keyof typeof enInside, string> = {
-  "menu.topics": "最繁忙的主题",
-  "tab.topics": "最繁忙的主题",
+  "menu.topics": "主题排行",
+  "tab.topics": "主题排行",
   "tab.buffer": "缓冲区",
   "tab.queue": "队列",
   "client.tabs": "客户端页面分区",
@@ -36,6 +36,7 @@ export const zhInside: Record<keyof typeof enInside, string> = {
   "waiting.too_many": "主题太多，无法全部统计，消息较多的主题也可能未列出。请减少分组的级数。",
   "waiting.oldest": "最长等待",
   "waiting.newest": "最短等待",
+  "waiting.messages": "消息",
   "waiting.order": "最早的在前。查看不会消耗消息。",
   "waiting.payloads": "显示消息内容（记入审计日志）",
   "waiting.payloads.hide": "隐藏消息内容",

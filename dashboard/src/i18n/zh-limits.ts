@@ -57,7 +57,7 @@ export const zhLimits: Record<keyof typeof enLimits, string> = {
   "joining.once": "请立即复制，之后不会再次显示。",
   "resources.title": "内存与磁盘",
   "resources.disk": "磁盘",
-  "resources.space": "{used}；容量 {capacity}，可用 {free}，预留 {reserve}",
+  "resources.space": "已用 {used}；容量 {capacity}，可用 {free}，预留 {reserve}",
   "resources.kind.sessions": "会话",
   "resources.kind.sockets": "套接字",
   "resources.kind.spools": "发往其他节点的消息",

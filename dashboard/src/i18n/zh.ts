@@ -184,6 +184,7 @@ export const zh: Record<keyof typeof en, string> = {
   "nodes.role": "角色",
   "nodes.lag": "落后的变更",
   "nodes.memory": "内存",
+  "nodes.resident": "常驻内存",
   "nodes.uptime": "运行时间",
   "nodes.version": "版本",
 

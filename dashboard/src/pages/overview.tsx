@@ -144,7 +144,7 @@ function NodeTable({ nodes, stats }: { nodes: NodeInfo[]; stats: NodeNumbers[] }
             <th class="end">{t("nodes.lag")}</th>
             <th class="end">{t("menu.clients")}</th>
             <th class="end">{t("clients.links")}</th>
-            {hasMemory ? <th class="end">{t("nodes.memory")}</th> : null}
+            {hasMemory ? <th class="end">{t("nodes.resident")}</th> : null}
             {hasUptime ? <th class="end">{t("nodes.uptime")}</th> : null}
             <th>{t("nodes.version")}</th>
           </tr>

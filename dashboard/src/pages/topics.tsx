@@ -84,7 +84,7 @@ function Result({ started }: { started: Sample }) {
   const [sort, setSort] = useState<Measure>("bytes");
   const { sample, isOver, isGone, isStopping, stop, error, refresh } = useSample(started, sort);
   const orders = (["bytes", "messages"] as const).map((value) => ({ value, text: t(`top.${value}`) }));
-  const time = showDuration(Math.round(sample.elapsed_ms / 1000) * 1000);
+  const time = showDuration(Math.max(sample.elapsed_ms, 1000));
   return (
     <div class="sample">
       <div class="tools">

@@ -51,7 +51,7 @@ export function Waiting({ path }: { path: string }) {
           <Card title={t("waiting.summary")} actions={<Choice label={t("levels")} options={levelOptions()} value={levels} onChange={setLevels} />}>
             <Summary source={summary} />
           </Card>
-          <Card title={t("measure.messages")} note={t("waiting.order")} actions={mayWrite.value ? payloadButton : null}>
+          <Card title={t("waiting.messages")} note={t("waiting.order")} actions={mayWrite.value ? payloadButton : null}>
             <Messages source={page} />
             <Pager cursors={cursors} next={page.value?.meta.cursor} onChange={setCursors} />
           </Card>

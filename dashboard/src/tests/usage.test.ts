@@ -10,3 +10,7 @@ test("a short list of parts is shown completely", () => {
 test("the smallest parts of a long list are counted and summed", () => {
   expect(largest(links(13))).toEqual({ shown: links(13).slice(0, 10), more: 3, moreBytes: 6 });
 });
+
+test("empty parts are neither listed nor counted", () => {
+  expect(largest([...links(10), { kind: "sockets", bytes: 0 }])).toEqual({ shown: links(10), more: 0, moreBytes: 0 });
+});

@@ -86,7 +86,7 @@ export function Chart(props: ChartProps) {
 /** Edges of the plotting area, in pixels. */
 const [LEFT, TOP, BOTTOM] = [56, 8, 164];
 /** Minimum distance between two labels of the time axis. */
-const TICK_PIXELS = 72;
+const TICK_PIXELS = 60;
 /** Minimum range of the time axis, so that the first few readings are drawn at a sensible scale. */
 const WINDOW_MIN_MS = 60_000;
 

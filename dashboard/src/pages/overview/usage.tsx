@@ -17,7 +17,7 @@ export function Usage() {
   const rows = polled.value?.data;
   const silent = polled.value?.meta.unreachable?.length ?? 0;
   return (
-    <Card title={t("resources.title")} class="span2" {...noteOf(partial((rows?.length ?? 0) + silent, silent))}>
+    <Card title={t("resources.title")} class="span2 resources" {...noteOf(partial((rows?.length ?? 0) + silent, silent))}>
       <Table
         label={t("resources.title")}
         rows={rows}

@@ -25,7 +25,7 @@ const stateOf = (site: Site) => (isAlarmed(site) ? "alarmed" : site.status);
 function reported({ health, edit_pending, rotation_pending }: Site) {
   const { dropped = 0, alarms = [], volume_used: used, volume_limit: limit } = health ?? {};
   const lines = [
-    ...alarms.map((alarm) => <strong>{alarm}</strong>),
+    ...alarms.map((alarm) => <code>{alarm}</code>),
     dropped > 0 && t("sites.dropped", { count: dropped }),
     edit_pending && t("sites.edit_pending"),
     rotation_pending && t("sites.rotation_pending"),
