@@ -36,7 +36,16 @@ pub(crate) fn uses(dir: &Path) -> Uses {
             "sessions" | "homes" | "old-queues" => add(UsageKind::Sessions, None, &path),
             "raft" => add(UsageKind::Retained, None, &path),
             "peers" => add(UsageKind::Spools, None, &path),
-            "links" => entries(&path).for_each(|(it, path)| add(UsageKind::Link, Some(it), &path)),
+            "links" => {
+                for (link, path) in entries(&path) {
+                    // The files beside the buffers' folders belong to no link.
+                    if path.is_dir() {
+                        add(UsageKind::Link, Some(link), &path);
+                    } else {
+                        add(UsageKind::Other, None, &path);
+                    }
+                }
+            }
             _ => add(UsageKind::Other, None, &path),
         }
     }
@@ -107,6 +116,16 @@ mod tests {
         assert!(is_due(usage(10_999), 1_000 * MB, 30_000 * MB));
         assert!(!is_due(usage(2_000), 1_000 * MB, 0) && is_due(usage(1_999), 1_000 * MB, 0));
         assert!(may_be_due(usage(20_000), 1_000 * MB) && !may_be_due(usage(30_000), 1_000 * MB));
+    }
+
+    #[test]
+    fn file_of_incarnations_is_not_listed_as_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join("links/eu")).unwrap();
+        std::fs::write(dir.path().join("links/incarnations"), "12345").unwrap();
+        let uses = uses(dir.path());
+        assert_eq!(Vec::from_iter(uses.keys().filter_map(|it| it.1.as_deref())), ["eu"]);
+        assert_eq!(uses[&(UsageKind::Other, None)], 5);
     }
 
     #[test]
