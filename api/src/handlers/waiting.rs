@@ -14,7 +14,9 @@ use spanmq_api_model::{
     BufferQuery, Page, PageMeta, PayloadFormat, SessionMessages, SessionMessagesQuery,
     WaitingMessage, WaitingQuery, WaitingTopics, WaitingTopicsQuery,
 };
+use spanmq_link_protocol::topics::LOGIN_PREFIX;
 use spanmq_session::QueuePart;
+use spanmq_sites::Site;
 
 use super::clients::absent;
 use crate::error::{ApiError, ApiResult};
@@ -93,7 +95,7 @@ async fn ask_session<T: DeserializeOwned>(
     found.max_by_key(|(_, reply)| epoch(reply)).ok_or_else(|| {
         let mut error = absent(shared, client_id, &unreachable);
         if error.status == 503 {
-            error.message.push_str(". Nodes before 0.5.0 cannot list waiting messages");
+            error.message.push_str(", or is older than 0.5.0 and cannot list waiting messages");
         }
         error
     })
@@ -107,6 +109,11 @@ async fn ask_link<T: DeserializeOwned>(
     ask: Ask,
 ) -> ApiResult<(Vec<(String, T)>, Vec<String>)> {
     if !shared.node.get(|state| state.links().get(link).is_some()) {
+        if shared.node.get(|state| Site::find(state, link).is_some()) {
+            return Err(ApiError::not_found(format!(
+                "{link} is a site; its messages wait in the queue of client {LOGIN_PREFIX}{link}"
+            )));
+        }
         return Err(ApiError::not_found("Cluster link not found"));
     }
     let question = Question::Waiting(ask);

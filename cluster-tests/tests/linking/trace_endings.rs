@@ -97,7 +97,7 @@ fn trace_shows_what_becomes_of_retained_values_and_wills() -> Result<()> {
     node.rest().delete("/clients/old")?.expect(204)?;
     trace.step("a", "the will of old is not published: its topic has a newer retained value")?;
     successor.publish_retained("state", b"", 1)?;
-    trace.step("a", "stored as the topic's retained value: the empty payload deletes").map(drop)
+    trace.step("a", "deletes the topic's retained value").map(drop)
 }
 
 #[test]

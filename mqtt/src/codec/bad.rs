@@ -16,7 +16,7 @@ pub(crate) enum BadPacket {
     #[error("packet of {announced} bytes exceeds the limit of {limit}")]
     TooLarge { announced: u32, limit: u32 },
     /// The topic of a PUBLISH or will has wildcards, is empty or too long (0x90).
-    #[error("topic name: {0}")]
+    #[error("cannot publish: {0}")]
     TopicName(&'static str),
     /// A topic alias is outside of 1…maximum, or was never set (0x94).
     #[error("topic alias {0} is out of range or unknown")]

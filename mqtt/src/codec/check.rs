@@ -185,10 +185,10 @@ fn connect_properties(reader: &mut Reader<'_>) -> Result<(), BadPacket> {
 #[inline]
 pub(crate) fn topic_name(topic: &str) -> Result<(), BadPacket> {
     if topic.is_empty() {
-        return Err(BadPacket::TopicName("empty"));
+        return Err(BadPacket::TopicName("the topic is empty"));
     }
     if spanmq_topic::any_byte(topic.as_bytes(), |byte| (byte == b'+') | (byte == b'#')) {
-        return Err(BadPacket::TopicName("contains a wildcard"));
+        return Err(BadPacket::TopicName("the topic contains a wildcard"));
     }
     Ok(())
 }
@@ -325,6 +325,14 @@ mod tests {
         assert_eq!(connect(b"a/b"), Ok(()));
         assert!(matches!(connect(b""), Err(BadPacket::TopicName(_))));
         assert!(matches!(connect(b"a/+"), Err(BadPacket::TopicName(_))));
+    }
+
+    #[test]
+    fn reason_for_a_bad_topic_names_the_topic() {
+        for topic in ["", "a/+"] {
+            let Err(BadPacket::TopicName(text)) = topic_name(topic) else { panic!("{topic:?}") };
+            assert!(text.starts_with("the topic "), "{text}");
+        }
     }
 
     #[test]

@@ -273,8 +273,7 @@ impl AccessPort {
     fn admit(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
         let Credentials { client_id, username, peer, .. } = &credentials;
         if let Some(ban) = self.access.bans.find(client_id, username.as_deref(), *peer) {
-            let why = format!("see {:?}", ban.replacen('/', " ", 2));
-            let banned = Authenticated::DeniedBecause(ReasonCode::BANNED, why);
+            let banned = Authenticated::DeniedBecause(ReasonCode::BANNED, ban_reason(&ban));
             return Box::pin(std::future::ready(banned));
         }
         if sites::is_site(&credentials) {
@@ -337,4 +336,28 @@ pub fn api_keys(config: &Config) -> anyhow::Result<Vec<spanmq_access::ApiKeyLine
     let text = spanmq_text::read(path)
         .map_err(|error| anyhow::anyhow!("{name}: the API key file cannot be read: {error}"))?;
     spanmq_access::parse_api_keys(&text).map_err(|error| anyhow::anyhow!("{name}: {error}"))
+}
+
+/// Explains a refusal by the ban with this stored name. The text is logged, so it omits usernames,
+/// which may be tokens.
+fn ban_reason(name: &str) -> String {
+    let mut parts = name.splitn(3, '/').skip(1);
+    match (parts.next(), parts.next()) {
+        (Some(kind), Some(who)) if !kind.starts_with("username") => {
+            format!("it is banned as {kind} {who:?}")
+        }
+        _ => "its username is banned".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_names_the_ban_but_no_username() {
+        assert_eq!(ban_reason("ban/clientid/a/b"), r#"it is banned as clientid "a/b""#);
+        assert_eq!(ban_reason("ban/username/token"), "its username is banned");
+        assert_eq!(ban_reason("ban/username_re/^token"), "its username is banned");
+    }
 }

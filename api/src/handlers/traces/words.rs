@@ -20,7 +20,8 @@ pub(super) fn remote(remote: &str, state: RemoteState) -> TraceRemote {
     let text = match state {
         RemoteState::Tracing => format!("the trace continues in {name}"),
         RemoteState::NotAllowed => format!(
-            "{name} refuses the trace: it must set allow_trace for this cluster, or has too many traces"
+            "{name} refuses the trace: it must set allow_trace for this cluster, has too many traces, \
+             or already follows this one over another link"
         ),
         RemoteState::Unsupported => {
             format!(
@@ -49,7 +50,8 @@ pub(super) fn event(
         Some((remote, _)) => link == cluster || site_of(remote).is_some(),
     };
     let ends_trace = event.kind == Kind::Sent && !event.link.as_ref().is_some_and(continues);
-    let text = text(&event) + if ends_trace { "; the trace does not continue there" } else { "" };
+    let text = whole_text(&event).map_or_else(|| text(&event), str::to_owned)
+        + if ends_trace { "; the trace does not continue there" } else { "" };
     let (cluster, node) = match event.remote {
         Some((remote, node)) => (short(&remote).to_owned(), node),
         None => (cluster.to_owned(), node),
@@ -85,6 +87,17 @@ fn update_cause(event: &mut Event) {
         _ => return,
     };
     (event.cause, event.detail) = (Some(cause.code().to_owned()), None);
+}
+
+/// The words of a step whose cause changes its meaning.
+fn whole_text(event: &Event) -> Option<&'static str> {
+    match (event.kind, Cause::of_code(event.cause.as_deref()?)?) {
+        (Kind::Retained, Cause::Cleared) => Some("deletes the topic's retained value"),
+        (Kind::NoSubscriber, Cause::ExceptAbove) => {
+            Some("no other subscriber, link or site wants it")
+        }
+        _ => None,
+    }
 }
 
 fn text(event: &Event) -> String {
@@ -147,6 +160,12 @@ mod tests {
         let (client, cause) = (Some("c".to_owned()), Some(cause.to_owned()));
         let step = Event { kind, client, cause, ..Event::default() };
         event(step, "a", "n1".into(), &BTreeMap::new()).text
+    }
+
+    #[test]
+    fn deletion_is_not_called_stored_and_a_withheld_message_is_not_called_unwanted() {
+        assert_eq!(said(Kind::Retained, "cleared"), "deletes the topic's retained value");
+        assert!(said(Kind::NoSubscriber, "except_above").starts_with("no other subscriber"));
     }
 
     #[test]

@@ -245,3 +245,13 @@ fn waiting_buffer_of_three_nodes_is_merged_by_age_and_then_delivered_once() -> R
         Ok(())
     })
 }
+
+#[test]
+fn buffer_of_a_site_points_to_its_queue() -> Result<()> {
+    let cluster = start("site-buffer", 1)?;
+    let invite = ["link", "invite", "a", "--trust", "plaintext", "--topic", "t/#"];
+    on_node(&cluster.nodes[0], &invite, 0)?;
+    let (_, error) = on_node(&cluster.nodes[0], &["link", "buffer", "a"], 3)?;
+    ensure!(error.contains("spanmq-site:a"), "{error}");
+    Ok(())
+}

@@ -168,9 +168,10 @@ pub(crate) fn topic_of(cx: &mut SlotCx<'_>, packet: &PublishIn<'_>) -> Result<To
             return Ok(last.clone());
         }
         _ => {
-            check_limits(packet.topic, &limits).map_err(|_| Close::topic("over a limit"))?;
+            check_limits(packet.topic, &limits)
+                .map_err(|_| Close::topic("the topic is too long or has too many levels"))?;
             let topic = mounted(&conn.mountpoint, packet.topic);
-            Some(TopicName::new(&*topic).map_err(|_| Close::topic("invalid"))?)
+            Some(TopicName::new(&*topic).map_err(|_| Close::topic("the topic is invalid"))?)
         }
     };
     let topic = match (named, packet.properties.topic_alias) {

@@ -14,7 +14,7 @@ use crate::api::remote::{RemoteArgs, Target};
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
 use crate::terminal::progress::Progress;
-use crate::terminal::table::table;
+use crate::terminal::table::{table, topic_cell};
 
 const SAMPLES: &str = "/topic_samples";
 const POLL_PERIOD: Duration = Duration::from_secs(1);
@@ -172,7 +172,7 @@ fn rows(sample: &TopicSample, ranking: &TopicRanking) -> Vec<Vec<String>> {
             _ => (it.bytes, ranking.bytes),
         };
         vec![
-            printable(&it.topic),
+            topic_cell(&it.topic),
             range(it.messages.to_string(), it.messages_max.to_string()),
             format!("{:.1}", it.messages as f64 / seconds),
             range(size(it.bytes), size(it.bytes_max)),

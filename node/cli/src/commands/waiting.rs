@@ -9,7 +9,7 @@ use crate::api::paging::{PagingArgs, fetch_after};
 use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
-use crate::terminal::table::{cell, items, table};
+use crate::terminal::table::{cell, items, table, topic_cell};
 
 /// The most rows that the API gives of a summary.
 const TOPICS_MAX: usize = 10_000;
@@ -120,6 +120,10 @@ fn duration(ms: &Value) -> String {
     ms.as_u64().map_or_else(|| "-".to_owned(), |ms| time(ms / 1_000))
 }
 
+fn topic(row: &Value) -> String {
+    topic_cell(row["topic"].as_str().unwrap_or_default())
+}
+
 /// The beginning of a message's payload.
 fn payload(message: &Value) -> String {
     let whole = message["payload"].as_str().unwrap_or_default();
@@ -134,7 +138,7 @@ type Column = (&'static str, &'static str, fn(&Value) -> String);
 /// The heading, the field and the text of each column. It is shown if a message has that field.
 const COLUMNS: [Column; 10] = [
     ("AGE", "age_ms", |it| duration(&it["age_ms"])),
-    ("TOPIC", "topic", |it| cell(&it["topic"])),
+    ("TOPIC", "topic", topic),
     ("QOS", "qos", |it| cell(&it["qos"])),
     ("SIZE", "payload_bytes", |it| bytes(&it["payload_bytes"])),
     ("FROM", "from_clientid", |it| cell(&it["from_clientid"])),
@@ -167,7 +171,7 @@ fn print_messages(page: &Value) -> Exit {
 fn print_topics(summary: &Value) -> Exit {
     let row = |it: &Value| {
         let [oldest, newest] = ["oldest_age_ms", "newest_age_ms"].map(|age| duration(&it[age]));
-        vec![cell(&it["topic"]), cell(&it["messages"]), bytes(&it["payload_bytes"]), oldest, newest]
+        vec![topic(it), cell(&it["messages"]), bytes(&it["payload_bytes"]), oldest, newest]
     };
     let others = (summary["other_messages"] != 0).then(|| {
         row(&serde_json::json!({ "topic": "(others)", "messages": summary["other_messages"],

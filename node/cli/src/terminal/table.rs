@@ -8,6 +8,9 @@ use serde_json::Value;
 use super::out::{self, printable};
 use crate::Exit;
 
+/// A table shows this many characters of a topic.
+const TOPIC_CHARS_MAX: usize = 100;
+
 /// Prints a table.
 pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Exit {
     let mut table = Table::new();
@@ -38,6 +41,17 @@ pub(crate) fn cell(value: &Value) -> String {
     }
 }
 
+/// Formats a topic as a table cell. A long one loses its middle, because it would widen every row.
+pub(crate) fn topic_cell(topic: &str) -> String {
+    let chars = Vec::from_iter(topic.chars());
+    if chars.len() <= TOPIC_CHARS_MAX {
+        return printable(topic);
+    }
+    let half = TOPIC_CHARS_MAX / 2;
+    let [start, end] = [&chars[..half], &chars[chars.len() - half..]].map(String::from_iter);
+    printable(&format!("{start}…{end}"))
+}
+
 /// Formats the named fields of an object as table cells.
 pub(crate) fn cells(value: &Value, names: &[&str]) -> Vec<String> {
     names.iter().map(|name| cell(&value[*name])).collect()
@@ -47,6 +61,14 @@ pub(crate) fn cells(value: &Value, names: &[&str]) -> Vec<String> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn long_topics_keep_their_start_and_end() {
+        assert_eq!(topic_cell("a/\u{1b}"), "a/\\u{1b}");
+        let short = topic_cell(&format!("a/{}/z", "ü".repeat(3_000)));
+        assert!(short.starts_with("a/ü") && short.ends_with("ü/z"));
+        assert_eq!(short.chars().count(), TOPIC_CHARS_MAX + 1);
+    }
 
     #[test]
     fn cells_escape_terminal_control_characters() {
