@@ -313,7 +313,6 @@ export interface ClusterInfo {
   self: string;
   nodes: string[];
   leader?: string | null;
-  applied?: number;
   quorum?: boolean;
   failures_tolerated?: number;
   settled?: boolean;

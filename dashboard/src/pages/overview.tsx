@@ -129,7 +129,7 @@ const memory = (value: number | string | undefined) =>
   value === undefined ? "–" : typeof value === "number" ? showBytes(value) : value;
 
 function NodeTable({ nodes, stats }: { nodes: NodeInfo[]; stats: NodeNumbers[] }) {
-  const applied = Math.max(...nodes.map((node) => node.applied ?? 0), cluster.value?.applied ?? 0);
+  const applied = Math.max(...nodes.map((node) => node.applied ?? 0));
   const lagOf = (node: NodeInfo) => node.lag ?? (node.applied === undefined ? undefined : Math.max(applied - node.applied, 0));
   const hasMemory = nodes.some((node) => node.memory_used !== undefined);
   const hasUptime = nodes.some((node) => node.uptime !== undefined);
