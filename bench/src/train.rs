@@ -10,7 +10,7 @@ use crate::broker::Recipe;
 use crate::cluster::growth;
 use crate::proxy::Cut;
 use crate::wire::Version;
-use crate::{across, compare, workload};
+use crate::{across, compare, habits, workload};
 
 /// Single-broker workloads to train with, in addition to those that `bench compare` runs.
 const SINGLE: [&str; 2] = ["q2", "wild"];
@@ -35,6 +35,7 @@ pub(crate) fn run(binary: &str) -> anyhow::Result<()> {
         cut_seconds: 0,
         row: None,
         growth,
+        habits: habits::Options::parse_from(["defaults"]),
     };
     for version in [Version::V311, Version::V5] {
         let (_, failures) = compare::run(&compare::select(&[])?, &recipes, 1, version, LENGTH);

@@ -35,7 +35,7 @@ const VISIT_EVERY: Duration = Duration::from_millis(20);
 const PAYLOAD_BYTES: usize = 100;
 
 /// Command-line options of [`WORKLOADS`].
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, Clone, clap::Parser)]
 #[group(id = "habits")]
 pub(crate) struct Options {
     /// The fleet sizes of lday; each gets its own run. The generator opens at most 20,000 files.
