@@ -89,3 +89,40 @@ fn sender_that_repeats_nothing_is_refused_only_until_it_has_paused() {
     let next_day = later + Duration::from_hours(24);
     assert_eq!(receiver.items(next_day, 9, frame(5..6)).deliver, frame(5..6));
 }
+
+/// Lets a home refuse message 1 as busy. The home still counts as full afterwards.
+fn full_and_busy(now: Instant) -> Receiver {
+    let mut receiver = Receiver::default();
+    receiver.set_full(true);
+    receiver.items(now, 9, frame(1..2));
+    receiver.done(now, 9, (1..2, Outcome::Refused(BUSY)));
+    receiver
+}
+
+#[test]
+fn full_home_defers_a_publisher_that_was_refused_as_busy() {
+    let now = Instant::now();
+    let mut receiver = full_and_busy(now);
+    assert_eq!(receiver.items(now, 9, frame(2..3)), deferred(2..3));
+    let resent = receiver.items(now + Limits::default().pause, 9, frame(1..3));
+    assert_eq!((resent.deliver, resent.again), (frame(1..3), vec![1]));
+}
+
+#[test]
+fn full_home_defers_neither_other_publishers_nor_qos_0() {
+    let (now, first) = (Instant::now(), frame(1..2).remove(0));
+    let items = vec![
+        Item { sequence: 2, lane: first.lane + 1, ..first.clone() },
+        Item { sequence: 3, acknowledged: false, ..first },
+    ];
+    assert_eq!(full_and_busy(now).items(now, 9, items.clone()).deliver, items);
+}
+
+#[test]
+fn deferred_message_is_not_overtaken_when_the_disk_fills_again() {
+    let (mut receiver, now) = (Receiver::default(), Instant::now());
+    refuse(&mut receiver, now, 1..2);
+    assert_eq!(receiver.items(now, 9, frame(2..3)), deferred(2..3));
+    receiver.set_full(true);
+    assert_eq!(receiver.items(now, 9, frame(3..4)), deferred(3..4));
+}
