@@ -90,7 +90,7 @@ pub struct StartArgs {
     /// Time without a heartbeat after which a member starts an election
     #[arg(long, value_name = "MS", help_heading = "Timing (equal on all members)")]
     pub raft_election_ms: Option<u64>,
-    /// Number of log entries after which a snapshot is taken
+    /// Number of log entries after which a snapshot is taken; 0 decides by the size of the log
     #[arg(long, value_name = "N", help_heading = "Timing (equal on all members)")]
     pub snapshot_after: Option<u64>,
     /// Time without a heartbeat after which a linked cluster's replication actor expires
