@@ -43,7 +43,7 @@ fn problem(field: &str, error: &Value) -> String {
                 if valid.is_empty() { valid } else { format!("; other valid fields: {valid}") };
             format!("unknown fields (unknown: {unknown}{valid})")
         }
-        Some(code) => words(code),
+        Some(code) => words(code) + &details(error),
         None if error["expected_data_type"] == "array" => "expected a list in brackets".to_owned(),
         None => match (reason["expected"].as_str(), reason.as_object()) {
             (Some(types), _) => format!("expected {}", expected(field, types)),
@@ -56,6 +56,15 @@ fn problem(field: &str, error: &Value) -> String {
         },
     };
     error["advice"].as_str().map_or_else(|| what.clone(), |advice| format!("{what}. {advice}"))
+}
+
+/// The further fields of an error, such as the `cause` of an unusable TLS file and its `node`.
+fn details(error: &Value) -> String {
+    const OMITTED: [&str; 6] = ["kind", "path", "reason", "value", "expected", "got"];
+    let fields = error.as_object().into_iter().flatten();
+    let fields = fields.filter(|(name, _)| !OMITTED.contains(&name.as_str()));
+    let texts = Vec::from_iter(fields.map(|(name, value)| format!("{name}: {}", list(value))));
+    if texts.is_empty() { String::new() } else { format!(" ({})", texts.join("; ")) }
 }
 
 /// Formats a text, a list of names, or names with the code of each one's problem.
@@ -167,6 +176,8 @@ mod tests {
         let expected = "cluster.links.2: unknown fields (unknown: pass_word; other valid fields: a, b_c); \
                         server: bad port number; http.method: Use POST.";
         assert_eq!(explain_errors(&errors.to_string()), expected);
+        let tls = json!({ "path": "ssl", "reason": "bad_ssl_config", "cause": "no /c.pem" });
+        assert_eq!(explain_errors(&tls.to_string()), "ssl: bad ssl config (cause: no /c.pem)");
         assert_eq!(explain_errors("no JSON"), "no JSON");
     }
 }

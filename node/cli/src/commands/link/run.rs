@@ -102,7 +102,7 @@ fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         Ok(link) => link["clientid"] == ClusterName::DEFAULT && link["protocol"] != "mqtt",
         Err(failure) => {
             add.name.as_deref() == Some(ClusterName::DEFAULT)
-                && failure.to_string().contains("link to self")
+                && failure.to_string().contains("the name of this cluster")
         }
     };
     if has_default_name {
