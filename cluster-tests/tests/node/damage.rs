@@ -391,9 +391,12 @@ fn node_starts_although_the_leader_is_lost_during_startup() -> anyhow::Result<()
     let lost = ("FAILPOINTS".to_owned(), "node::seed=2*return->off".to_owned());
     let options = NodeOptions { env: vec![lost], ..NodeOptions::default() };
     let cluster = Cluster::start_with("single", 1, &options)?;
-    let log = cluster.nodes[0].log();
-    assert_eq!(log.matches("the leader was lost before it answered").count(), 2, "{log}");
-    Ok(())
+    eventually(cluster_tests::harness::WAIT_TIMEOUT, || {
+        let log = cluster.nodes[0].log();
+        let count = log.matches("the leader was lost before it answered").count();
+        anyhow::ensure!(count == 2, "{log}");
+        Ok(())
+    })
 }
 
 #[test]

@@ -479,8 +479,10 @@ fn panic_in_a_connection_closes_only_that_connection_and_is_counted() -> anyhow:
     let mut again = Client::simple(node.mqtt_port(), "victim")?;
     again.publish("t", b"fine too", 1)?;
     bystander.expect_message("t")?;
-    let log = node.log();
-    assert_eq!(log.matches("panicked at").count(), 4, "{log}");
-    assert_eq!(log.matches("a connection ended by a panic").count(), 4, "{log}");
-    Ok(())
+    eventually(WAIT_TIMEOUT, || {
+        let log = node.log();
+        let lines = ["panicked at", "a connection ended by a panic"];
+        anyhow::ensure!(lines.map(|it| log.matches(it).count()) == [4; 2], "{log}");
+        Ok(())
+    })
 }
