@@ -76,6 +76,8 @@ impl Rest {
     pub fn within(address: SocketAddr, key: &str, secret: &str, limit: Duration) -> Self {
         let agent = ureq::Agent::config_builder()
             .timeout_global(Some(limit))
+            // A node closes a connection after five idle seconds, and a request could cross that.
+            .max_idle_age(Duration::from_secs(2))
             .http_status_as_error(false)
             .build();
         Self {

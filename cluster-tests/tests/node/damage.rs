@@ -8,7 +8,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cluster_tests::client::{Client, Connect};
-use cluster_tests::harness::{Cluster, Node, NodeOptions, binary, eventually, on_node};
+use cluster_tests::harness::{
+    Cluster, Node, NodeOptions, WAIT_TIMEOUT, binary, eventually, on_node,
+};
 
 use crate::disk_retries::disk;
 
@@ -391,7 +393,7 @@ fn node_starts_although_the_leader_is_lost_during_startup() -> anyhow::Result<()
     let lost = ("FAILPOINTS".to_owned(), "node::seed=2*return->off".to_owned());
     let options = NodeOptions { env: vec![lost], ..NodeOptions::default() };
     let cluster = Cluster::start_with("single", 1, &options)?;
-    eventually(cluster_tests::harness::WAIT_TIMEOUT, || {
+    eventually(WAIT_TIMEOUT, || {
         let log = cluster.nodes[0].log();
         let count = log.matches("the leader was lost before it answered").count();
         anyhow::ensure!(count == 2, "{log}");

@@ -83,6 +83,8 @@ impl Client {
         let mut config = ureq::Agent::config_builder()
             .timeout_global(Some(timeout))
             .max_redirects(0)
+            // A node closes a connection after five idle seconds, and a request could cross that.
+            .max_idle_age(Duration::from_secs(2))
             .http_status_as_error(false);
         if endpoint.on_loopback {
             // Bypass `http_proxy`: the proxy would resolve 127.0.0.1 to its own machine.
