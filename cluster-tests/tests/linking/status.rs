@@ -278,8 +278,13 @@ fn link_status_is_published_on_sys_topics_also_to_late_subscribers() -> anyhow::
     // The topic follows the link's status by up to a second.
     await_message(&mut monitor, "/status", |it| value(it)["status"] == "connected")?;
 
-    let mut late = subscriber("monitor-late")?;
-    let stored = await_message(&mut late, "/status", |it| it.retain)?;
+    // A value that is published during the SUBSCRIBE replaces the stored one, so try again then.
+    let (mut late, stored) = eventually(SETTLE, || {
+        let mut late = subscriber("monitor-late")?;
+        let first = await_message(&mut late, "/status", |_| true)?;
+        anyhow::ensure!(first.retain, "{first:?}");
+        Ok((late, first))
+    })?;
     assert_eq!(value(&stored)["status"], "connected");
     let metrics = await_message(&mut late, "/metrics", |_| true)?;
     assert_eq!(value(&metrics)["forwarding"]["matched"], 0);
