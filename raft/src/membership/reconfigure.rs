@@ -225,6 +225,15 @@ mod tests {
         Nodes { nodes, _dir: dir }
     }
 
+    impl Nodes {
+        /// Stops the nodes before their folder is deleted, because a failed write ends the process.
+        async fn stop(&self) {
+            for node in &self.nodes {
+                node.shutdown().await;
+            }
+        }
+    }
+
     async fn holds(core: &Core, what: &str, of: impl Fn(&MemberSet) -> bool) {
         let now = |now: &Metrics| of(&member_set(now)) && membership(now).1;
         let seen = core.consensus.metrics_until(TIMEOUT, now).await;
@@ -251,6 +260,7 @@ mod tests {
             core.consensus.state().cluster().member(gone).is_none(),
             "also removed from the state"
         );
+        all.stop().await;
     }
 
     #[tokio::test]
@@ -270,6 +280,7 @@ mod tests {
         drop(one);
         let answer = move_request.await.map(drop);
         assert!(!core.consensus.members().contains_key(&gone.consensus.me()), "{answer:?}");
+        all.stop().await;
     }
 
     #[tokio::test]
@@ -292,6 +303,7 @@ mod tests {
         assert!(announced(gone).is_some());
         drop(one);
         tokio::time::timeout(TIMEOUT, until(false)).await.unwrap();
+        all.stop().await;
     }
 
     #[tokio::test]

@@ -133,5 +133,6 @@ mod tests {
         assert!(!port.renew_certificate(now + month * 9).unwrap(), "already renewed");
         let stored = Credentials::load(&port.certificate_dir()).unwrap().unwrap();
         assert!(stored.not_after() > now + month * 20);
+        node.shutdown().await;
     }
 }
