@@ -12,13 +12,7 @@ use crate::support::{TestBroker, client};
 
 #[test]
 fn a_client_that_reconnects_all_the_time_gets_each_message_once_and_in_order() {
-    let broker = TestBroker::with(|config| {
-        config.workers = 3;
-        // Publishers are not slowed down by the subscriber, so its inbox must hold the whole
-        // backlog.
-        config.limits.inbox_messages_max = 1_000_000;
-        config.limits.inbox_bytes_max = 1 << 30;
-    });
+    let broker = broker_with_long_queues();
     let address = broker.address();
     let mut client = client::dial(address, V5);
     client.handshake(&client::resume("nomad", 600)).unwrap();
@@ -80,7 +74,7 @@ fn subscription(properties: &[Property]) -> usize {
 // [MQTT-4.8.2]: a session with both a plain and a shared subscription gets one copy for each.
 #[test]
 fn session_moving_between_workers_gets_messages_of_shared_and_plain_subscriptions() {
-    let broker = TestBroker::with(|config| config.workers = 3);
+    let broker = broker_with_long_queues();
     let address = broker.address();
     let mut client = client::dial(address, V5);
     client.handshake(&client::resume("nomad", 600)).unwrap();
@@ -136,4 +130,14 @@ fn session_moving_between_workers_gets_messages_of_shared_and_plain_subscription
         let missing: Vec<_> = all.difference(got).collect();
         assert!(missing.is_empty(), "subscription {} never got {missing:?}", of + 1);
     }
+}
+
+fn broker_with_long_queues() -> TestBroker {
+    TestBroker::with(|config| {
+        config.workers = 3;
+        // Publishers are not slowed down by the subscriber, so its inbox must hold the whole
+        // backlog.
+        config.limits.inbox_messages_max = 1_000_000;
+        config.limits.inbox_bytes_max = 1 << 30;
+    })
 }
