@@ -294,8 +294,12 @@ fn operation(path: &str, method: &HttpMethod, op: Op) -> OperationBuilder {
     for (status, contents) in responses {
         builder = builder.response(status.to_string(), response(status, contents));
     }
+    // `/status` answers with or without credentials.
+    if open || path == "/status" {
+        builder = builder.security(SecurityRequirement::default());
+    }
     match open {
-        true => builder.security(SecurityRequirement::default()),
+        true => builder,
         false => builder
             .security(SecurityRequirement::new("basic", [""; 0]))
             .security(SecurityRequirement::new("bearer", [""; 0])),

@@ -162,6 +162,7 @@ pub struct RuleSourceInfo {
     pub enable: bool,
     /// Built-in database: the maximum number of rules in a set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(format = Int64, maximum = 4_294_967_295_u32)]
     pub max_rules: Option<u32>,
     /// File: its path, or `cluster` for the cluster's rules. `/authorization/rules` has the text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -181,6 +182,7 @@ pub struct WantedRuleSource {
     /// Whether it should be in force. Default: true.
     pub enable: Option<bool>,
     /// Ignored; the configured limit applies.
+    #[schema(format = Int64, maximum = 4_294_967_295_u32)]
     pub max_rules: Option<u32>,
 }
 
@@ -208,6 +210,7 @@ pub struct AuthorizationCache {
     pub enable: Option<bool>,
     /// Maximum number of decisions per connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(format = Int64, maximum = 4_294_967_295_u32)]
     pub max_size: Option<u32>,
     /// How long a decision is reused, such as `1m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
