@@ -108,6 +108,7 @@ pub struct AuthenticatorInfo {
     pub user_id_type: String,
     /// Built-in database: how imported hashes were made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "section")]
     pub password_hash_algorithm: Option<PasswordHashInfo>,
     /// HTTP: the scheme, host and port of the service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -140,6 +141,7 @@ pub struct WantedAuthenticator {
     /// Must be `username`.
     pub user_id_type: Option<String>,
     /// Another algorithm than the configured one gets a warning.
+    #[serde(default, deserialize_with = "section")]
     pub password_hash_algorithm: Option<PasswordHashInfo>,
     /// Ignored.
     pub id: Option<String>,
@@ -198,6 +200,7 @@ pub struct AuthorizationSettings {
     pub deny_action: Option<String>,
     /// The cache of HTTP decisions per connection. A request's is ignored without an HTTP source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "section")]
     pub cache: Option<AuthorizationCache>,
 }
 
@@ -218,4 +221,15 @@ pub struct AuthorizationCache {
     /// Topic filters whose decisions are never cached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub excludes: Option<Vec<String>>,
+}
+
+/// Reads a nested object. A derived implementation would also take a list, as its fields in order.
+fn section<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
+where
+    D: serde::Deserializer<'de>,
+    T: serde::de::DeserializeOwned,
+{
+    let fields = Option::<serde_json::Map<String, serde_json::Value>>::deserialize(deserializer)?;
+    let parsed = fields.map(|fields| serde_json::from_value(fields.into()));
+    parsed.transpose().map_err(serde::de::Error::custom)
 }
