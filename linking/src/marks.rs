@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use spanmq_state::command::{ClusterCommand, RECOVERY_LEVEL};
@@ -22,6 +22,8 @@ const NEWEST: &str = "links.newest_mark/";
 /// The least by which a new mark is later than the newest. Messages take one millisecond of that, and each
 /// recovery of a part of their log takes another.
 const GAP_MS: Millis = 8;
+/// Follows the time in the key of a restart's mark, so that no other mark replaces it.
+const RESTART: &str = ".restart";
 
 /// Why a mark was set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::EnumString, strum::IntoStaticStr)]
@@ -36,6 +38,10 @@ pub(crate) enum Cause {
     /// The node has the backlog after a failure. Later messages may have left before the mark was set.
     #[strum(serialize = r#""aftermath""#)]
     Aftermath,
+    /// The node has restarted with another mark of this time, and may have lost that backlog. Only the
+    /// primary of its first home removes the mark.
+    #[strum(serialize = r#""restart""#)]
+    Restart,
 }
 
 /// Says that `node` has unacknowledged messages from up to `until_ms` in a class of a link.
@@ -70,10 +76,38 @@ impl Mark {
         kept.chain(marks.iter().map(Self::set)).collect()
     }
 
+    /// A restart's mark for each mark of `node`. Lost logs are recovered one by one, so these keep a newer
+    /// log behind an older one that is still only in the copies.
+    pub(crate) fn of_restart(state: &State, node: NodeId) -> Vec<Self> {
+        let cluster = state.cluster();
+        if cluster.features() < RECOVERY_LEVEL || cluster.home(node).is_none() {
+            return Vec::new();
+        }
+        let own = Self::all(state).filter(|it| it.node == node && it.cause != Cause::Restart);
+        own.map(|it| Self { cause: Cause::Restart, ..it }).collect()
+    }
+
+    /// Whether a part of the backlog may be only in the copies.
+    pub(crate) fn awaits_copies(&self) -> bool {
+        matches!(self.cause, Cause::Failure | Cause::Restart)
+    }
+
+    /// The commands that end the wait for the copies, once nothing that the mark covers is only there.
+    /// The node that has recovered messages, if any, gets a mark for them.
+    pub(crate) fn resolve(&self, is_down: bool, recoverer: Option<NodeId>) -> Vec<Command> {
+        let aftermath = |node| Self { node, cause: Cause::Aftermath, ..self.clone() }.set();
+        let stays = !is_down && self.cause == Cause::Failure;
+        let taken = recoverer.filter(|node| *node != self.node).map(aftermath);
+        taken
+            .into_iter()
+            .chain([if stays { aftermath(self.node) } else { self.remove() }])
+            .collect()
+    }
+
     /// Whether the backlog is recovered from its copies as soon as its node is down. After a planned
     /// move, it waits for the node's restart instead.
     pub(crate) fn follows_failure(&self) -> bool {
-        self.cause != Cause::Move
+        matches!(self.cause, Cause::Failure | Cause::Aftermath)
     }
 
     pub(crate) fn set(&self) -> Command {
@@ -85,14 +119,17 @@ impl Mark {
     }
 
     fn put(&self, value: Option<Arc<str>>) -> Command {
-        let key = format!("{PREFIX}{}/{}/{}/{}", self.link, self.node, self.until_ms, self.class);
+        let Self { link, class, node, until_ms, cause } = self;
+        let suffix = if *cause == Cause::Restart { RESTART } else { "" };
+        let key = format!("{PREFIX}{link}/{node}/{until_ms}{suffix}/{class}");
         Command::Cluster(ClusterCommand::PutSetting { key: key.into(), value })
     }
 
     fn parse(key: &str, value: &str) -> Option<Self> {
         let mut parts = key.strip_prefix(PREFIX)?.splitn(4, '/');
         let (link, node, until_ms) = (parts.next()?, parts.next()?, parts.next()?);
-        let (node, until_ms) = (node.parse().ok()?, until_ms.parse().ok()?);
+        let (node, until_ms) =
+            (node.parse().ok()?, until_ms.trim_end_matches(RESTART).parse().ok()?);
         let cause = value.parse().unwrap_or(Cause::Aftermath);
         Some(Self { link: link.into(), class: parts.next()?.into(), node, until_ms, cause })
     }
@@ -114,17 +151,20 @@ pub(crate) struct Marks {
     by_link: RwLock<HashMap<Arc<str>, [Vec<Mark>; 2]>>,
     /// Zero while no other node can have marks, or cannot read a record with a logical time.
     logical_ms: AtomicU64,
+    /// Whether the marks of this node's restart were committed. Until then, they count as set.
+    is_restart_marked: AtomicBool,
     pub(crate) changed: tokio::sync::Notify,
 }
 
 impl Marks {
     pub(crate) fn read(&self, me: NodeId, state: &State) {
-        let mut by_link = HashMap::<_, [Vec<_>; 2]>::new();
-        for mark in Mark::all(state) {
+        let (mut known, mut by_link) = (self.by_link.write(), HashMap::<_, [Vec<_>; 2]>::new());
+        let is_marked = self.is_restart_marked.load(Ordering::Relaxed);
+        let uncommitted = if is_marked { Vec::new() } else { Mark::of_restart(state, me) };
+        for mark in Mark::all(state).chain(uncommitted) {
             by_link.entry(mark.link.clone()).or_default()[usize::from(mark.node != me)].push(mark);
         }
         let has_any = !by_link.is_empty();
-        let mut known = self.by_link.write();
         if *known != by_link {
             let all = by_link.values().flatten().flatten();
             let all = all.map(|it| (&it.class, it.node, it.until_ms, it.cause));
@@ -139,6 +179,24 @@ impl Marks {
         if has_any {
             self.changed.notify_one();
         }
+    }
+
+    /// Call this when [`Mark::of_restart`] is committed, and then read the marks again.
+    pub(crate) fn restart_marked(&self) {
+        self.is_restart_marked.store(true, Ordering::Relaxed);
+    }
+
+    /// The marks that this node may remove once its buffer has none of their messages.
+    pub(crate) fn removable(&self) -> Vec<Mark> {
+        let mut own = self.list(false);
+        let waiting = Vec::from_iter(own.extract_if(.., |mark| mark.awaits_copies()));
+        // An earlier mark must not stay: a backlog above the recovery window has to be sent before its
+        // own mark ends, and may wait for that one.
+        own.retain(|mark| {
+            let is_of_class = |it: &&Mark| (&it.link, &it.class) == (&mark.link, &mark.class);
+            waiting.iter().filter(is_of_class).all(|it| mark.until_ms < it.until_ms)
+        });
+        own
     }
 
     /// The date of this node's first planned move whose mark covers the logical time `at_ms`.
@@ -160,8 +218,7 @@ impl Marks {
         let Some([own, others]) = by_link.get(link) else { return Vec::new() };
         let hold =
             |it: &Mark, is_own| Hold { class: it.class.clone(), after_ms: it.until_ms, is_own };
-        // After a failure, a part of this node's backlog may still be only in the copies.
-        let elsewhere = others.iter().chain(own.iter().filter(|it| it.cause == Cause::Failure));
+        let elsewhere = others.iter().chain(own.iter().filter(|it| it.awaits_copies()));
         own.iter().map(|it| hold(it, true)).chain(elsewhere.map(|it| hold(it, false))).collect()
     }
 
@@ -173,12 +230,113 @@ impl Marks {
 
 #[cfg(test)]
 mod tests {
-    use spanmq_state::{Batch, Changes};
+    use spanmq_state::{Batch, Changes, Home};
 
     use super::*;
 
     fn mark(node: NodeId, until_ms: Millis) -> Mark {
         Mark { link: "eu".into(), class: "a/b".into(), node, until_ms, cause: Cause::Move }
+    }
+
+    fn caused(cause: Cause, node: NodeId, until_ms: Millis) -> Mark {
+        Mark { cause, ..mark(node, until_ms) }
+    }
+
+    /// The replicated state, and its marks as node 1 reads them after its start.
+    #[derive(Default)]
+    struct Rig {
+        state: State,
+        marks: Marks,
+    }
+
+    impl Rig {
+        fn new(level: u32, marks: &[Mark]) -> Self {
+            let (name, in_sync) = ("n1".into(), Vec::new());
+            let home = Home { id: 1, name, number: 0, version: 1, epoch: 1, server: 1, in_sync };
+            let cluster = [ClusterCommand::RaiseFeatures { level }, ClusterCommand::PutHome(home)];
+            let mut rig = Self::default();
+            rig.apply(cluster.map(Command::Cluster).into());
+            rig.apply(marks.iter().map(Mark::set).collect());
+            rig
+        }
+
+        /// Like [`Self::new`], once the marks of the restart are committed.
+        fn restarted(marks: &[Mark]) -> Self {
+            let mut rig = Self::new(RECOVERY_LEVEL, marks);
+            rig.marks.restart_marked();
+            rig.apply(Mark::of_restart(&rig.state, 1).iter().map(Mark::set).collect());
+            rig
+        }
+
+        fn apply(&mut self, commands: Vec<Command>) {
+            self.state.apply(1, &Batch::new(commands), &mut Changes::default());
+            self.marks.read(1, &self.state);
+        }
+
+        /// The times behind which messages wait even if the buffer has no older ones.
+        fn waits(&self) -> Vec<Millis> {
+            let elsewhere = self.marks.holds("eu").into_iter().filter(|it| !it.is_own);
+            std::collections::BTreeSet::from_iter(elsewhere.map(|it| it.after_ms))
+                .into_iter()
+                .collect()
+        }
+    }
+
+    #[test]
+    fn restarted_node_waits_for_its_own_backlogs_without_a_failover() {
+        let before = [caused(Cause::Aftermath, 1, 100), mark(2, 150), mark(1, 200)];
+        for rig in [Rig::new(RECOVERY_LEVEL, &before), Rig::restarted(&before)] {
+            assert_eq!((rig.waits(), rig.marks.removable()), (vec![100, 150, 200], vec![]));
+            assert_eq!(rig.marks.list(true), [mark(2, 150)]);
+            assert_eq!(rig.marks.own("eu", "a/b", 101), Some(200));
+        }
+    }
+
+    #[test]
+    fn restart_sets_no_marks_below_the_recovery_level() {
+        let rig = Rig::new(RECOVERY_LEVEL - 1, &[mark(1, 100)]);
+        assert_eq!((rig.waits(), rig.marks.removable()), (vec![], vec![mark(1, 100)]));
+    }
+
+    #[test]
+    fn mark_of_a_recovered_portion_does_not_end_the_wait_for_the_rest() {
+        let portion = caused(Cause::Aftermath, 1, 100);
+        let mut rig = Rig::restarted(std::slice::from_ref(&portion));
+        rig.apply(vec![portion.set()]);
+        assert_eq!((rig.waits(), rig.marks.removable()), (vec![100], vec![]));
+    }
+
+    #[test]
+    fn earlier_mark_can_end_while_a_later_backlog_is_still_in_the_copies() {
+        let mut rig = Rig::restarted(&[mark(1, 100), caused(Cause::Failure, 1, 300)]);
+        rig.apply(caused(Cause::Restart, 1, 100).resolve(false, Some(1)));
+        assert_eq!((rig.waits(), rig.marks.removable()), (vec![300], vec![mark(1, 100)]));
+    }
+
+    #[test]
+    fn recoverer_gets_a_mark_and_only_a_node_that_is_up_keeps_that_of_its_failure() {
+        let resolved = |cause, is_down, recoverer| {
+            let mut rig = Rig::new(RECOVERY_LEVEL, &[caused(cause, 2, 100)]);
+            rig.apply(caused(cause, 2, 100).resolve(is_down, recoverer));
+            let marks = Vec::from_iter(Mark::all(&rig.state));
+            assert!(marks.iter().all(|it| *it == caused(Cause::Aftermath, it.node, 100)));
+            Vec::from_iter(marks.iter().map(|it| it.node))
+        };
+        assert_eq!(resolved(Cause::Failure, false, Some(3)), [2, 3]);
+        assert_eq!(resolved(Cause::Failure, false, Some(2)), [2]);
+        assert_eq!(resolved(Cause::Failure, true, Some(3)), [3]);
+        assert_eq!(resolved(Cause::Move, true, Some(3)), [3]);
+        assert_eq!(resolved(Cause::Restart, false, Some(3)), [3]);
+        assert!(resolved(Cause::Restart, false, None).is_empty());
+    }
+
+    #[test]
+    fn planned_restart_does_not_make_another_node_recover_the_backlog() {
+        let rig = Rig::restarted(&[mark(1, 100)]);
+        assert_eq!(
+            Vec::from_iter(Mark::all(&rig.state).map(|it| it.follows_failure())),
+            [false; 2]
+        );
     }
 
     #[test]

@@ -25,11 +25,12 @@ const ASK_LIMIT: Duration = Duration::from_secs(1);
 /// Starts the tasks of all parts. Call it before any link starts.
 pub(crate) fn start(common: &Common, lost_after: Duration, supervisor: &Supervisor) {
     moves::read(common);
-    let [first, second, third] = [common; 3].map(Common::clone);
+    let [first, second, third, fourth] = [common; 4].map(Common::clone);
     supervisor.spawn("last values of links", move || values::correct(first.clone()));
     supervisor.spawn("own link backlogs", move || moves::remove_own(second.clone()));
     supervisor
         .spawn("other link backlogs", move || moves::remove_stalled(third.clone(), lost_after));
+    supervisor.spawn("link backlogs after a restart", move || moves::mark_restart(fourth.clone()));
 }
 
 /// How far a node has sent one class of a link.

@@ -99,16 +99,25 @@ pub(super) fn can_send(common: &Common, link: &str) -> bool {
     })
 }
 
+/// Keeps this node's marks in force until the primary of its first home has compared the buffers with
+/// their copies. Runs once, when the node starts.
+pub(crate) async fn mark_restart(common: Common) {
+    let cluster = &common.ports.cluster;
+    let marks = || cluster.get(|state| Mark::of_restart(state, common.node_id));
+    // Without a lease, the state can lack the last marks of the previous run.
+    while !(cluster.has_lease() && propose(&common, marks().iter().map(Mark::set).collect()).await)
+    {
+        tokio::time::sleep(PERIOD).await;
+    }
+    common.registry.marks.restart_marked();
+    read(&common);
+}
+
 /// Removes this node's marks once their messages are sent, until the node stops.
 pub(crate) async fn remove_own(common: Common) {
     let marks = &common.registry.marks;
     loop {
-        let (mut own, mut sent) = (marks.list(false), Vec::new());
-        // After a failure, the buffer may lack messages that its copies have yet to restore.
-        let failures = Vec::from_iter(own.extract_if(.., |mark| mark.cause == Cause::Failure));
-        own.retain(|mark| {
-            failures.iter().all(|it| (&it.link, &it.class) != (&mark.link, &mark.class))
-        });
+        let (own, mut sent) = (marks.removable(), Vec::new());
         if skip_recovered(&common).await && own.is_empty() {
             marks.changed.notified().await;
         }
@@ -133,7 +142,7 @@ pub(crate) async fn remove_stalled(common: Common, lost_after: Duration) {
         let (mut earlier, mut over) = (std::mem::take(&mut moved), Vec::new());
         let (own, others) = (common.registry.marks.list(false), common.registry.marks.list(true));
         let (all, mut silent) = ([own, others].concat(), Vec::new());
-        let failures = all.iter().filter(|it| it.follows_failure());
+        let failures = all.iter().filter(|it| it.cause != Cause::Move);
         let failed = HashSet::<_>::from_iter(failures.map(|it| (&it.link, it.node)));
         for mark in &all {
             let has_failed = failed.contains(&(&mark.link, mark.node));

@@ -27,7 +27,7 @@ pub struct Recovered {
     records: Vec<Records>,
 }
 
-/// All marks of a node on the links where one of them follows a failure.
+/// All marks of a node on the links where one of them follows a failure, and those of its restart.
 #[derive(Debug, Default)]
 pub struct FailureMarks(Vec<Mark>);
 
@@ -49,7 +49,7 @@ impl FailureMarks {
     /// Whether the backlogs of `link` must be recovered at once if their node is down.
     #[must_use]
     pub fn covers(&self, link: &str) -> bool {
-        self.0.iter().any(|mark| *mark.link == *link)
+        self.0.iter().any(|mark| *mark.link == *link && mark.follows_failure())
     }
 }
 
@@ -106,7 +106,7 @@ impl Linking {
         marks.retain(|mark| mark.node == node);
         let failures = marks.iter().filter(|mark| mark.follows_failure());
         let links = std::collections::HashSet::<_>::from_iter(failures.map(|it| it.link.clone()));
-        marks.retain(|mark| links.contains(&mark.link));
+        marks.retain(|mark| links.contains(&mark.link) || mark.awaits_copies());
         FailureMarks(marks)
     }
 
@@ -192,7 +192,7 @@ impl Linking {
         propose(common, commands).await
     }
 
-    /// Ends the marks of a failure whose backlog is no longer only in the copies. `unrecovered` has the
+    /// Ends the marks whose backlog is no longer only in the copies. `unrecovered` has the
     /// logs that still are, each with a logical time that none of their remaining messages precedes. A node that
     /// `is_down` loses its marks, and one that is up removes them itself once it has sent its backlog.
     pub async fn resolve_marks(
@@ -207,18 +207,11 @@ impl Linking {
                 (&source.link, class_of(source.log.as_deref())) == (&mark.link, mark.class.clone())
                     && *from_ms <= mark.until_ms
             };
-            if unrecovered.iter().any(is_covered) || !is_down && mark.cause != Cause::Failure {
+            if unrecovered.iter().any(is_covered) || !is_down && !mark.awaits_copies() {
                 continue;
             }
-            let own = Mark { node: common.node_id, cause: Cause::Aftermath, ..mark.clone() };
-            if self.must_mark(&mark.link, &mark.class).await {
-                commands.push(own.set());
-            }
-            commands.push(if is_down {
-                mark.remove()
-            } else {
-                Mark { node: mark.node, ..own }.set()
-            });
+            let has_recovered = self.must_mark(&mark.link, &mark.class).await;
+            commands.extend(mark.resolve(is_down, has_recovered.then_some(common.node_id)));
         }
         propose(common, commands).await;
     }
