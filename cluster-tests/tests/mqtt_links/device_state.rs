@@ -331,6 +331,23 @@ fn messages_wait_only_until_lost_after_for_a_node_that_stopped_with_a_backlog() 
 }
 
 #[test]
+fn order_survives_the_loss_of_a_link_buffer_after_a_planned_move() -> Result<()> {
+    let mut site = Setup::default().config("cluster.lost_after = 1h").start("site", 3)?;
+    let hub = single(HUB)?;
+    let (line, mut watcher) = (proxy(port(&hub))?, listener(port(&hub), "up/#")?);
+    link(&site, line.address().port(), json!({}))?;
+    site.wait_for_copies()?;
+    line.set(Fault::reset());
+    let expected = publish_through_two_nodes(&mut site, false)?;
+    site.nodes[0].stop()?;
+    std::fs::remove_dir_all(site.nodes[0].data_dir().join("links").join(HUB).join("buffer"))?;
+    line.heal();
+    site.nodes[0].start()?;
+    assert_eq!(read_until(&mut watcher, |all| all.len() == MOVED)?, expected);
+    Ok(())
+}
+
+#[test]
 fn link_that_waits_for_a_stopped_node_names_that_node() -> Result<()> {
     let mut site = Setup::default().config("cluster.lost_after = 1h").start("site", 3)?;
     let hub = single(HUB)?;
