@@ -240,7 +240,7 @@ pub(super) fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>)
             return None;
         }
         Some(stored) => context.common.ports.cluster.decode(stored)?,
-        None => (deletion(context, topic), None),
+        None => (deletion(&context.link, topic, stamp.writer.is_will), None),
     };
     if stamp.at_ms > 0 {
         redate(&mut record, super::entries::written_ms(stamp));
@@ -274,11 +274,13 @@ pub(super) fn provenance(link: &LinkConfig, transit_links: &[String], stamp: Sta
     }
 }
 
-fn deletion(context: &LinkContext, topic: &Arc<str>) -> MessageRecord {
+/// The deletion of `topic`. One that repeats an empty will must not supersede the wills of other clients.
+fn deletion(link: &LinkConfig, topic: &Arc<str>, is_will: bool) -> MessageRecord {
+    let id = rand::random();
     MessageRecord {
-        id: rand::random(),
+        id: if is_will { IdFlag::Will.set(id) } else { id },
         qos: Qos::AtLeastOnce,
-        from: Sender::Client(Login::publisher_id(&context.link)),
+        from: Sender::Client(Login::publisher_id(link)),
         retain: true,
         dup: false,
         topic: topic.clone(),
@@ -297,7 +299,8 @@ fn adopted(
     theirs: Option<(MessageRecord, Option<u64>)>,
     ours: Option<Stamp>,
 ) -> MessageRecord {
-    let (mut record, written_ms) = theirs.unwrap_or_else(|| (deletion(context, topic), Some(0)));
+    let (mut record, written_ms) =
+        theirs.unwrap_or_else(|| (deletion(&context.link, topic, false), Some(0)));
     let written_ms = written_ms.unwrap_or(record.timestamp_ms.cast_unsigned());
     date_after(&mut record, written_ms, ours);
     record
@@ -365,6 +368,7 @@ pub(super) async fn give(context: &LinkContext, values: Vec<Ours>) -> Vec<Arc<st
 
 #[cfg(test)]
 mod tests {
+    use spanmq_link_protocol::config::{ParseContext, parse_create};
     use spanmq_state::Writer;
 
     use super::*;
@@ -386,6 +390,15 @@ mod tests {
         let ours = Stamp::new(100, Some("eu"), "sensor", b"offline");
         date_after(&mut record, written_ms, Some(ours.by(Writer { is_will, ..Writer::default() })));
         (record.timestamp_ms, IdFlag::Will.is_set(&record.id))
+    }
+
+    #[test]
+    fn deletion_that_repeats_an_empty_will_counts_as_a_will() {
+        let link = serde_json::json!({ "name": "b", "server": "b", "topics": [] });
+        let link = parse_create(&link, ParseContext { local_cluster: "a" }).unwrap();
+        for is_will in [false, true] {
+            assert_eq!(IdFlag::Will.is_set(&deletion(&link, &"wills".into(), is_will).id), is_will);
+        }
     }
 
     #[test]
