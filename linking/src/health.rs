@@ -16,6 +16,7 @@ use crate::log_limit::LogLimit;
 use crate::ports::Leader;
 use crate::reconciler::{Doubted, Reconciler};
 use crate::registry::{LinkEntry, LinkState};
+use crate::remote_half::is_about_half;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// Maximum number of links that one round of health checks tells to repeat their handshake. The
@@ -58,7 +59,13 @@ fn warn(common: &Common, state: &LinkState, log_limit: &LogLimit) {
         );
     }
     let refusal = blocked.refusal.filter(|_| state.status.can_send());
-    backlog.stalled = refusal.as_ref().map(stalled).or(backlog.stalled);
+    let half = refusal.as_ref().and_then(|refusal| {
+        let replication = state.status.view().replication;
+        missing_half(refusal, replication.values().filter_map(|(timed, _)| timed.reason.as_ref()))
+    });
+    backlog.stalled = half.as_ref().or(refusal.as_ref()).map(stalled).or(backlog.stalled);
+    // The link's own reason names the half already.
+    let refusal = refusal.filter(|_| half.is_none());
     backlog.stuck = blocked.warning;
     let nodes = *state.status.server().nodes.lock();
     let is_single =
@@ -98,6 +105,15 @@ fn awaited_nodes(common: &Common, state: &LinkState, link: &str) -> Vec<String> 
         let name = |node| state.cluster().member(node).map(|it| it.name.to_string());
         nodes.iter().map(|it| name(*it).unwrap_or_else(|| "a removed node".to_owned())).collect()
     })
+}
+
+/// The cause of a "not authorized" `refusal`, if one of the `handshakes` has found the remote's half
+/// missing or disabled. A remote without that half refuses messages with the same code as its access rules.
+fn missing_half<'a>(
+    refusal: &Reason,
+    mut handshakes: impl Iterator<Item = &'a Reason>,
+) -> Option<Reason> {
+    handshakes.find(|it| refusal.word == ReasonWord::AclDenied && is_about_half(it)).cloned()
 }
 
 /// The status of a connected link whose remote has accepted nothing since `refusal`.
@@ -171,4 +187,20 @@ fn check(state: &LinkState, leader: &dyn Leader) -> Option<String> {
         }
     }
     found.ask.then_some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_by_a_missing_half_is_not_blamed_on_access_rules() {
+        use ReasonWord::{AclDenied, QuotaExceeded, ServerBusy, UnknownCluster};
+        let cause = |refusal: ReasonWord, handshake: ReasonWord| {
+            missing_half(&refusal.into(), [Reason::new(handshake)].iter()).map(|it| it.word)
+        };
+        assert_eq!(cause(AclDenied, UnknownCluster), Some(UnknownCluster));
+        assert_eq!(cause(AclDenied, ServerBusy), None);
+        assert_eq!(cause(QuotaExceeded, UnknownCluster), None);
+    }
 }
