@@ -24,6 +24,8 @@ struct State {
     followed_at_ms: Option<u64>,
     /// Whether the clock has had no source but this machine's wall clock since the boot.
     is_new: bool,
+    /// The highest value that the clock has shown before a correction.
+    peak_ms: u64,
 }
 
 /// The clock of one node.
@@ -47,7 +49,12 @@ impl Clock {
             caught_up_ms: AtomicU64::new(0),
             caught_up_at_ms: AtomicU64::new(0),
             affects_until_ms: AtomicU64::new(0),
-            state: Mutex::new(State { steps: Steps::NONE, followed_at_ms: None, is_new: false }),
+            state: Mutex::new(State {
+                steps: Steps::NONE,
+                followed_at_ms: None,
+                is_new: false,
+                peak_ms: 0,
+            }),
         }
     }
 }
@@ -80,6 +87,14 @@ pub fn expiry_clock_ms() -> u64 {
 #[must_use]
 pub fn expiry_clock_ms_at(now: Instant) -> u64 {
     now.since_boot_ms().saturating_add_signed(clock().base_ms.load(Relaxed))
+}
+
+/// The highest value that the clock has shown. It slews in steps of some milliseconds, so a time that
+/// was read a moment ago can be later than [`expiry_clock_ms`].
+#[must_use]
+pub fn expiry_clock_peak_ms() -> u64 {
+    let state = state();
+    state.peak_ms.max(expiry_clock_ms())
 }
 
 /// How far the expiry clock is ahead of the leader's wall clock, if that is more than [`STEP_MIN_MS`].
@@ -144,7 +159,7 @@ pub fn resume(now_ms: Option<u64>, mut steps: Steps) {
         steps.boot(expiry_clock_ms(), true);
     }
     clock().affects_until_ms.store(steps.affects_until_ms(), Relaxed);
-    *state = State { steps, followed_at_ms: None, is_new: now_ms.is_none() };
+    *state = State { steps, followed_at_ms: None, is_new: now_ms.is_none(), peak_ms: 0 };
 }
 
 /// Sets the clock by the cluster clock, which shows `date_ms` while the leader's wall clock shows
@@ -167,7 +182,11 @@ pub fn follow(date_ms: u64, leader_ms: u64, is_leader: bool) -> Option<u64> {
     };
     let ahead_ms = new_ms.cast_signed() - leader_ms.cast_signed();
     clock().affects_until_ms.store(state.steps.affects_until_ms(), Relaxed);
-    clock().base_ms.store(new_ms.cast_signed() - since_boot_ms.cast_signed(), Relaxed);
+    let old_base_ms =
+        clock().base_ms.swap(new_ms.cast_signed() - since_boot_ms.cast_signed(), Relaxed);
+    // Other threads have read the old base until now.
+    let shown_ms = Instant::now().since_boot_ms().saturating_add_signed(old_base_ms);
+    state.peak_ms = if is_new { 0 } else { state.peak_ms.max(shown_ms) };
     let ahead_ms = if ahead_ms.unsigned_abs() > STEP_MIN_MS { ahead_ms } else { 0 };
     let fall_ms = clock().ahead_ms.swap(ahead_ms, Relaxed) - ahead_ms;
     if fall_ms > STEP_MIN_MS.cast_signed() {
@@ -175,4 +194,21 @@ pub fn follow(date_ms: u64, leader_ms: u64, is_leader: bool) -> Option<u64> {
         clock().caught_up_at_ms.store(new_ms, Relaxed);
     }
     step_ms
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn peak_stays_when_the_clock_slews_backwards() {
+        let begun_ms = expiry_clock_ms();
+        follow(begun_ms, begun_ms, false);
+        std::thread::sleep(Duration::from_millis(100));
+        let shown_ms = expiry_clock_ms();
+        follow(begun_ms, begun_ms, false);
+        assert!(expiry_clock_peak_ms() >= shown_ms);
+    }
 }

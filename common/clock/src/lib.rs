@@ -22,7 +22,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 pub use expiry::{
     STEP_MIN_MS, adopt, ahead_ms, caught_up_ms, corrected_ms, expiry_clock_ms, expiry_clock_ms_at,
-    follow, resume, shift_ms, steps, timestamp_ms,
+    expiry_clock_peak_ms, follow, resume, shift_ms, steps, timestamp_ms,
 };
 pub use steps::Steps;
 pub use stopwatch::{Stopwatch, Timing};

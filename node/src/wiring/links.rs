@@ -267,8 +267,7 @@ impl LinkOut for LinkPort {
 
 impl LinkBuffers for LinkPort {
     fn oldest_buffered_ms(&self, link: &str) -> Option<u64> {
-        let (_, _, buffer) = self.linking.get()?.status(link)?;
-        buffer.oldest_at_ms
+        self.linking.get()?.oldest_waiting_ms(link)
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_clock::expiry_clock_ms;
+use spanmq_clock::{expiry_clock_ms, expiry_clock_peak_ms};
 use spanmq_host::spawn_blocking;
 use spanmq_mqtt::ports::LinkOut;
 use spanmq_mqtt::{DISCONNECTED_EVENT, EVENT_WAIT_MAX};
@@ -14,19 +14,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// This node's link buffers.
 pub(crate) trait LinkBuffers: LinkOut {
-    /// When the oldest message in the link's buffer was appended. May block.
+    /// When the oldest message in the link's buffer was appended. Waits for the buffer's lock,
+    /// because a cached value may lack the event.
     fn oldest_buffered_ms(&self, link: &str) -> Option<u64>;
 }
 
 pub(super) struct Sinks {
     links: Arc<dyn LinkBuffers>,
     /// The last result of [`sent_before`]. Its lock lets one task poll the buffers for all.
-    sent_before_ms: Mutex<u64>,
+    sent_before_ms: Arc<Mutex<u64>>,
 }
 
 impl Sinks {
     pub(super) fn new(links: Arc<dyn LinkBuffers>) -> Self {
-        Self { links, sent_before_ms: Mutex::new(0) }
+        Self { links, sent_before_ms: Arc::default() }
     }
 
     /// Waits until the links that forward `disconnected` events have sent what they hold now.
@@ -35,20 +36,21 @@ impl Sinks {
         if names.is_empty() {
             return;
         }
-        let asked_ms = expiry_clock_ms();
-        let mut sent_before_ms = self.sent_before_ms.lock().await;
+        // The clock may have slewed backwards since the event was appended.
+        let asked_ms = expiry_clock_peak_ms();
+        let mut sent_before_ms = self.sent_before_ms.clone().lock_owned().await;
         while *sent_before_ms <= asked_ms {
             tokio::time::sleep(POLL_INTERVAL).await;
             let (links, names) = (self.links.clone(), names.clone());
-            // A buffer's lock can be held during a write to disk.
+            // A buffer's lock can be held during a write to disk. The poll keeps the guard even if
+            // this task gives up, so that a stalled disk blocks only one thread.
             let polled = spawn_blocking(move || {
-                sent_before(
-                    expiry_clock_ms(),
-                    names.iter().filter_map(|it| links.oldest_buffered_ms(it)),
-                )
+                let oldest_ms = names.iter().filter_map(|it| links.oldest_buffered_ms(it));
+                *sent_before_ms = sent_before(expiry_clock_ms(), oldest_ms);
+                sent_before_ms
             });
             let Ok(polled) = polled.await else { return };
-            *sent_before_ms = polled;
+            sent_before_ms = polled;
         }
     }
 }
