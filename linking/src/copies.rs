@@ -38,8 +38,9 @@ impl Linking {
             if !config.enable || has_copies && config.buffer.mode == BufferMode::Disk {
                 return 0;
             }
-            let is_unknown = link.buffer.read().as_ref().is_none_or(|it| it.is_locked());
-            link.buffer_stats().map_or(0, |it| it.messages).max(is_unknown.into())
+            let buffer = link.buffer.read().clone();
+            let exact = buffer.as_ref().and_then(|it| Some(it.try_lock()?.stats().messages));
+            exact.unwrap_or_else(|| link.buffer_stats().map_or(0, |it| it.messages).max(1))
         });
         counts.sum()
     }
