@@ -124,13 +124,28 @@ fn demo_survives_a_port_conflict_on_node_restart_and_exits_cleanly() -> anyhow::
 /// Pausing the nodes simulates a machine that is swapping or overloaded.
 #[test]
 fn demo_waits_for_nodes_that_pause_during_link_setup() -> anyhow::Result<()> {
-    let mut demo = Demo::start(&["--plain", "--seconds", "1"], &[])?;
+    // The setup takes a fraction of a second, so delay it until the nodes are paused.
+    let mut demo = Demo::start(&["--plain"], &[("FAILPOINTS", "demo::link=sleep(1000)")])?;
     demo.terminal.wait_for("linking them", STEP_TIMEOUT)?;
     let nodes = demo.nodes()?;
+    assert_eq!(nodes.len(), 6, "{}", demo.terminal.transcript());
     nodes.iter().try_for_each(|node| kill(*node, Signal::SIGSTOP))?;
     std::thread::sleep(Duration::from_secs(8));
-    nodes.iter().try_for_each(|node| kill(*node, Signal::SIGCONT))?;
+    let resumed = nodes.iter().try_for_each(|node| kill(*node, Signal::SIGCONT));
+    resumed.with_context(|| demo.terminal.transcript())?;
+    demo.terminal.wait_for("the first message has crossed", STEP_TIMEOUT)?;
+    demo.terminal.signal(Signal::SIGTERM)?;
     assert!(demo.terminal.wait_exit(STEP_TIMEOUT)?.success(), "{}", demo.terminal.transcript());
+    demo.is_clean()
+}
+
+#[test]
+fn demo_counts_its_seconds_from_the_first_message() -> anyhow::Result<()> {
+    let points = [("FAILPOINTS", "demo::truck=sleep(2000)")];
+    let mut demo = Demo::start(&["--plain", "--seconds", "1"], &points)?;
+    let (status, printed) = (demo.terminal.wait_exit(STEP_TIMEOUT)?, demo.terminal.transcript());
+    assert!(status.success() && printed.contains(" acknowledged, "), "{printed}");
+    assert!(!printed.contains(" 0 acknowledged, "), "{printed}");
     demo.is_clean()
 }
 

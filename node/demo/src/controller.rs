@@ -92,6 +92,8 @@ impl Running {
         let layout = clusters.start()?;
         self.report(News::Formed(layout.clone()));
         self.report(News::Step("linking them"));
+        #[cfg(feature = "testing")]
+        fail::fail_point!("demo::link");
         let mut traffic = Traffic::listen(&layout.mqtt[1], self.ledger.clone())?;
         clusters.link(&layout)?;
         self.waiter.until("the services have not subscribed", || {
@@ -99,6 +101,9 @@ impl Running {
         })?;
         clusters.wait_for_routes(&layout, usize::from(CLIENTS))?;
         traffic.publish(&layout.mqtt[0], self.rate)?;
+        // `--seconds` counts from `Ready`, and a verdict needs at least one message.
+        self.waiter
+            .until("no truck has connected", || Ok(traffic.has_published().then_some(())))?;
         self.report(News::Ready);
         while let Ok(order) = orders.recv() {
             match order {

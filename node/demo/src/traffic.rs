@@ -87,6 +87,11 @@ impl Traffic {
         Ok(())
     }
 
+    /// Whether a truck has sent a message.
+    pub(crate) fn has_published(&self) -> bool {
+        self.shared.ledger.lock().numbers(Instant::now()).published > 0
+    }
+
     /// Stops publishing and waits up to `limit` for all acknowledged messages to arrive. Returns
     /// early if `waiter` is cancelled. The result tells whether any message arrived meanwhile.
     pub(crate) fn finish(&self, limit: Duration, waiter: &Waiter) -> bool {
@@ -144,6 +149,8 @@ struct Truck {
 
 impl Truck {
     fn drive(mut self, shared: &Shared, ports: &[u16]) {
+        #[cfg(feature = "testing")]
+        fail::fail_point!("demo::truck");
         let id = format!("truck-{}", self.number);
         for node in usize::from(self.number).. {
             let done = !shared.is_publishing() && self.open.is_empty() && self.refused.is_empty();
