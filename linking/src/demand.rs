@@ -49,7 +49,7 @@ fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSubscription> 
         let Some(config) = config else { continue };
         demand.sent(&config);
         let peer = state.remotes().peer(&other.name).filter(|_| config.is_cluster_link());
-        for route in peer.map(|peer| peer.page(None, peer.routes() as usize)).unwrap_or_default() {
+        for route in peer.map(|peer| peer.page("", 0, usize::MAX)).unwrap_or_default() {
             demand.learnt(&config, &route.filter, &route.id);
         }
     }

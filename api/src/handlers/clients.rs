@@ -7,16 +7,16 @@ use spanmq_api_model::{
     Client, ClientsQuery, GroupMembers, KickQuery, Page, PageMeta, PageQuery, Route, RouteGroup,
     RoutesQuery, Subscription, SubscriptionsQuery,
 };
-use spanmq_mqtt::query::first;
 use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::{MemberCount, NodeId, RouteEntry, State};
 
 use crate::error::{ApiError, ApiResult};
 use crate::paging::{self, Paging};
+use crate::ports::Node;
 use crate::question::clients::{ClientFilter, MoreConditions, SubscriptionFilter};
 use crate::question::numbers::Numbers;
 use crate::question::{Question, Reply, ask_all, gather};
-use crate::route_table::RouteTable;
+use crate::route_table::{RouteTable, Selection};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::parse_unix_ms;
@@ -367,46 +367,46 @@ async fn routes(
     query: web::Query<RoutesQuery>,
     paging: web::Query<PageQuery>,
 ) -> ApiResult<HttpResponse> {
-    let fetch = async |cursor: Option<String>, limit: usize| {
-        let after = paging::decode::<1>(cursor.as_deref())?.map(|[after]| after);
-        let (node, query) = (shared.node.clone(), query.0.clone());
-        // This scans all filters, so run it on the blocking thread pool.
-        let found = web::block(move || {
-            first_routes(&RouteTable::of(&*node), &query, after.as_deref(), limit + 1)
-        })
-        .await;
-        let found = found.map_err(|_| ApiError::internal("The routes cannot be read"))?;
-        Ok(page(found, limit, Vec::new(), |last| paging::encode(&[&last.topic])))
-    };
-    Ok(HttpResponse::Ok().json(Paging::of(&paging)?.walk(fetch).await?))
+    let (paging, node) = (Paging::of(&paging)?, shared.node.clone());
+    let after = paging.after::<1>()?.map(|[after]| after).unwrap_or_default();
+    // This scans all filters, so run it on the blocking thread pool.
+    let page = web::block(move || page_of_routes(&*node, &query, &after, &paging)).await;
+    Ok(HttpResponse::Ok().json(page.map_err(|_| ApiError::internal("The routes cannot be read"))?))
 }
 
-/// The first `limit` matching routes whose filter sorts after `after`, in filter order.
-fn first_routes(
-    table: &RouteTable,
+/// The requested page of the matching routes whose filter sorts after `after`, in filter order.
+fn page_of_routes(
+    node: &(dyn Node + 'static),
     query: &RoutesQuery,
-    after: Option<&str>,
-    limit: usize,
-) -> Vec<Route> {
-    let state = &table.state;
-    let leads_to = |entry: &RouteEntry, name: &str| {
+    after: &str,
+    paging: &Paging,
+) -> Page<Route> {
+    let leads_to = |state: &State, entry: &RouteEntry, name: &str| {
         let members =
             entry.groups().iter().flat_map(|group| group.members.iter().map(|(id, _)| id));
         entry.nodes().iter().chain(members).any(|id| node_name(state, *id) == name)
     };
-    let wanted = |filter: &str, entry: &RouteEntry| {
-        query.topic.as_ref().is_none_or(|topic| topic == filter)
-            && after.is_none_or(|after| filter > after)
+    let wanted = |state: &State, filter: &str, entry: &RouteEntry| {
+        filter > after
             && query.like_topic.as_ref().is_none_or(|part| filter.contains(part.as_str()))
-            && query.node.as_ref().is_none_or(|node| leads_to(entry, node))
+            && query.node.as_ref().is_none_or(|node| leads_to(state, entry, node))
     };
-    let mut found: Vec<_> = match &query.topic {
-        Some(topic) => table.get(topic).map(|entry| (topic.as_str(), entry)).into_iter().collect(),
-        None => table.iter().collect(),
+    let selection = Selection { from: after, limit: paging.rows_needed(), wanted: &wanted };
+    let table = match query.topic.as_deref() {
+        Some(topic) => RouteTable::for_filters(node, &[topic]),
+        None => RouteTable::for_page(node, &selection),
     };
-    found.retain(|(filter, entry)| wanted(filter, entry));
-    first(&mut found, limit, |a, b| a.0.cmp(b.0));
-    found.into_iter().map(|(filter, entry)| route(state, filter, &entry)).collect()
+    let found = match query.topic.as_deref() {
+        Some(topic) => {
+            let entry = table.get(topic).filter(|entry| wanted(&table.state, topic, entry));
+            Vec::from_iter(entry.map(|entry| (topic, entry)))
+        }
+        None => table.select(&selection),
+    };
+    let mut page = paging.counted(found.into_iter(), |(filter, _)| vec![(*filter).to_owned()]);
+    // The rows behind the page were not counted.
+    page.meta.count = page.meta.count.filter(|_| !page.meta.hasnext);
+    page.map(|(filter, entry)| route(&table.state, filter, &entry))
 }
 
 /// Converts a route entry to its REST form, with sorted node names.

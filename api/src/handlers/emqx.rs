@@ -1,6 +1,8 @@
 //! Endpoints for compatibility with scripts written for EMQX, built on the other handlers
 //! (docs/moving.md).
 
+mod topics;
+
 use std::time::{Duration, Instant};
 
 use actix_web::{HttpResponse, web};
@@ -9,10 +11,10 @@ use spanmq_api_model::{
     RetainedTopicQuery, Subscription, TopicRoute, TopicsQuery,
 };
 use spanmq_reason_code::ReasonCode;
-use spanmq_state::State;
+use spanmq_state::{RetainedSearch, Smallest};
 use spanmq_topic::check_filter;
 
-use super::clients::{absent, node_name};
+use super::clients::absent;
 use super::metrics::replicated;
 use super::retained;
 use crate::body::Body;
@@ -20,7 +22,6 @@ use crate::error::{ApiError, ApiResult};
 use crate::paging::Paging;
 use crate::question::numbers::Numbers;
 use crate::question::{Question, ask_all, gather};
-use crate::route_table::RouteTable;
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -88,27 +89,11 @@ async fn topics(
     let (paging, node) = (Paging::of(&paging)?, shared.node.clone());
     let after = paging.after::<2>()?.map(|[topic, node]| TopicRoute { topic, node });
     let list = move || {
-        let table = RouteTable::of(&*node);
-        let rows = table.iter().flat_map(|(filter, entry)| {
-            let plain = entry.nodes().iter().map(|id| (filter.to_owned(), *id));
-            let groups = entry.whole_groups();
-            let shared = groups.flat_map(|it| {
-                it.members.iter().map(|(id, _)| (format!("$share/{}/{filter}", it.group), *id))
-            });
-            let all = plain
-                .chain(shared)
-                .map(|(topic, id)| TopicRoute { topic, node: node_name(&table.state, id) });
-            let mut rows = Vec::from_iter(all.filter(|row| {
-                query.topic.as_ref().is_none_or(|topic| topic == filter || *topic == row.topic)
-                    && query.node.as_ref().is_none_or(|node| *node == row.node)
-                    && after.as_ref().is_none_or(|after| row > after)
-            }));
-            // A node that serves several homes has a route for each.
-            rows.sort_unstable();
-            rows.dedup();
-            rows
-        });
-        paging.selected(rows, TopicRoute::cmp, |last| vec![last.topic.clone(), last.node.clone()])
+        let (rows, count) =
+            topics::first_rows(&*node, &query, after.as_ref(), paging.rows_needed());
+        paging.with_total(rows.into_iter(), Some(count), |last| {
+            vec![last.topic.clone(), last.node.clone()]
+        })
     };
     Ok(HttpResponse::Ok().json(web::block(list).await.map_err(failed)?))
 }
@@ -121,19 +106,20 @@ async fn messages(
     let filter = query.into_inner().topic.unwrap_or_else(|| "#".to_owned());
     check_filter(&filter)
         .map_err(|error| ApiError::bad_request(format!("topic: {filter:?}: {error}")))?;
-    let (paging, state) = (Paging::of(&paging)?, shared.node.get(State::clone));
+    let (paging, node) = (Paging::of(&paging)?, shared.node.clone());
     let after = paging.after::<1>()?.map(|[after]| after).unwrap_or_default();
     let list = move || {
-        let mut next = Some(0);
-        let shards = std::iter::from_fn(|| {
-            let (rows, following) = state.retained().page_until(&filter, next?, |_| true);
-            next = following;
-            Some(rows)
-        });
-        let rows = shards.flatten().filter(|(topic, _)| *topic.as_str() > *after);
-        paging
-            .selected(rows, |a, b| a.0.as_str().cmp(b.0.as_str()), |(it, _)| vec![it.to_string()])
-            .map(|(_, message)| retained::view(&message, false))
+        let search = RetainedSearch { filter: &filter, after: &after, link: None };
+        let (mut first, mut count, mut next) = (Smallest::new(paging.rows_needed()), 0, Some(0));
+        while let Some(shard) = next {
+            node.read(&mut |state| {
+                let (offered, following) = state.retained().select(shard, search, &mut first);
+                (count, next) = (count + offered, following);
+            });
+        }
+        let rows = first.into_sorted().into_iter();
+        let page = paging.with_total(rows, Some(count), |(topic, _)| vec![topic.to_string()]);
+        page.map(|(_, message)| retained::view(&message, false))
     };
     Ok(HttpResponse::Ok().json(web::block(list).await.map_err(failed)?))
 }

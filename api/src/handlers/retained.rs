@@ -11,7 +11,7 @@ use spanmq_api_model::{
 use spanmq_clock::Instant;
 use spanmq_session::Origin;
 use spanmq_state::command::{RetainedCommand, RetainedReply};
-use spanmq_state::{Command, Reply};
+use spanmq_state::{Command, Reply, RetainedSearch, Smallest};
 use spanmq_topic::check_filter;
 
 use super::clients;
@@ -23,6 +23,8 @@ use crate::time::rfc3339_ms;
 
 /// Batch size for deleting retained messages.
 const DELETE_BATCH: usize = 1_000;
+/// Minimum number of candidates that a search by link takes from one pass over a shard.
+const LINK_CANDIDATES_MIN: usize = 1_000;
 
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
@@ -98,16 +100,22 @@ async fn read(
     let list = move || {
         let (mut found, mut next) = (Vec::new(), Some(first));
         while let Some(shard) = next.filter(|_| found.len() <= limit) {
-            let (mut rows, following) =
-                node.get(|state| state.retained().page_until(&filter, shard, |_| true));
-            rows.retain(|(topic, _)| *topic.as_str() > *after);
-            rows.sort_unstable_by(|(a, _), (b, _)| a.as_str().cmp(b.as_str()));
+            let room = limit + 1 - found.len();
+            let batch = if link.is_some() { room.max(LINK_CANDIDATES_MIN) } else { room };
+            let search = RetainedSearch { filter: &filter, after: &after, link: link.as_deref() };
+            let (rows, (offered, following)) = node.get(|state| {
+                let mut rows = Smallest::new(batch);
+                let outcome = state.retained().select(shard, search, &mut rows);
+                (rows, outcome)
+            });
+            let rows = rows.into_sorted();
             let views = rows.iter().filter_map(|(_, message)| view(message, false));
             let wanted = views.filter(|message| link.is_none() || message.link == link);
-            let room = limit + 1 - found.len();
             found.extend(wanted.take(room).map(|message| (shard, message)));
-            next = following;
-            after.clear();
+            (next, after) = match rows.last().filter(|_| offered > rows.len()) {
+                Some((last, _)) => (Some(shard), last.to_string()),
+                None => (following, String::new()),
+            };
         }
         let page = clients::page(found, limit, Vec::new(), |(shard, last)| {
             paging::encode(&[&shard.to_string(), &last.topic])

@@ -9,9 +9,12 @@ use std::hash::BuildHasher;
 
 use spanmq_hash::{DefaultHashBuilder, HashTable, hash_table::Entry};
 
+/// The number of sub-tables.
+pub(crate) const PARTS: usize = 8;
+
 /// How many of every 256 keys go to each sub-table. Each share is 2^(1/8) times the previous one,
 /// which spreads the doublings of the eight tables evenly.
-const SHARES: [u8; 8] = [23, 25, 28, 30, 33, 36, 39, 42];
+const SHARES: [u8; PARTS] = [23, 25, 28, 30, 33, 36, 39, 42];
 
 /// Maps 8 bits of a key's hash to the index of its sub-table.
 const PART_OF: [u8; 256] = {
@@ -142,6 +145,11 @@ impl<K: Borrow<str>, V> SteadyMap<K, V> {
     /// All entries, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.parts.0.iter().flatten().map(|(key, value)| (key, value))
+    }
+
+    /// The entries of one sub-table.
+    pub(crate) fn part(&self, part: usize) -> impl Iterator<Item = (&K, &V)> {
+        self.parts.0.get(part).into_iter().flatten().map(|(key, value)| (key, value))
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {

@@ -30,5 +30,5 @@ pub use name::{BadTopic, TopicName, check_name};
 pub use names::NameTable;
 pub use scan::any_byte;
 pub use subscription::{QUEUE_GROUP, SharedFilter, Subscription};
-pub use table::{FilterTable, LastMatch};
+pub use table::{FILTER_TABLE_PARTS, FilterTable, LastMatch};
 pub use union::{Union, intersections, union};

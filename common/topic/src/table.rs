@@ -6,9 +6,12 @@
 mod trie;
 
 use crate::filter::{TopicFilter, has_wildcard};
-use crate::incremental_map::SteadyMap;
+use crate::incremental_map::{PARTS, SteadyMap};
 pub use trie::LastMatch;
 use trie::WildTrie;
+
+/// The number of parts in which a [`FilterTable`] can be read.
+pub const FILTER_TABLE_PARTS: usize = PARTS;
 
 /// Topic filters with one value each.
 ///
@@ -87,6 +90,13 @@ impl<V> FilterTable<V> {
     /// All filters with their values, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (&TopicFilter, &V)> {
         self.exact.iter().chain(self.wild.iter())
+    }
+
+    /// The filters of one of the [`FILTER_TABLE_PARTS`], for a reader that lets writers in between
+    /// parts. A filter stays in its part until it is removed. It has the same part in a clone that
+    /// has received the same changes.
+    pub fn part(&self, part: usize) -> impl Iterator<Item = (&TopicFilter, &V)> {
+        self.exact.part(part).chain(self.wild.part(part, FILTER_TABLE_PARTS))
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&TopicFilter, &mut V)> {

@@ -192,10 +192,21 @@ impl BrokerHandle {
 
     /// The filters of local non-shared subscriptions that may be missing from the replicated state,
     /// because a single-node cluster does not propose them to Raft. Subscribing is blocked during
-    /// the call.
+    /// the call, so it reads only one of the [`spanmq_topic::FILTER_TABLE_PARTS`], and `keep`, which
+    /// selects the filters to return, must be quick.
     #[must_use]
-    pub fn withheld_routes(&self) -> Vec<spanmq_topic::TopicFilter> {
-        self.served().iter().flat_map(|it| it.routes.withheld()).collect()
+    pub fn withheld_routes(
+        &self,
+        part: usize,
+        mut keep: impl FnMut(&str) -> bool,
+    ) -> Vec<spanmq_topic::TopicFilter> {
+        self.served().iter().flat_map(|it| it.routes.withheld(part, &mut keep)).collect()
+    }
+
+    /// Whether `filter` is among the [withheld routes](Self::withheld_routes).
+    #[must_use]
+    pub fn withholds_route(&self, filter: &spanmq_topic::TopicFilter) -> bool {
+        self.served().iter().any(|it| it.routes.withholds(filter))
     }
 
     /// Number of filters that a single-node cluster has withheld from the replicated state.

@@ -240,14 +240,29 @@ impl NodeRoutes {
 
     /// The non-shared filters that the cluster may not know yet, because a single node does not
     /// announce those whose subscribers' sessions all end with their connection.
-    pub(crate) fn withheld(&self) -> Vec<TopicFilter> {
+    ///
+    /// Reads one [part](spanmq_topic::FilterTable::part) of them, and copies those that `keep`
+    /// selects. `keep` runs under the lock that subscribing needs.
+    pub(crate) fn withheld(
+        &self,
+        part: usize,
+        mut keep: impl FnMut(&str) -> bool,
+    ) -> Vec<TopicFilter> {
         let (sums, mut filters) = (self.sums.lock(), Vec::new());
         if sums.sharing != RouteSharing::Complete {
-            sums.view.for_each_plain(|filter, workers| {
-                filters.extend(is_only_transient(workers).then(|| filter.clone()));
+            sums.view.for_each_of_part(part, |filter, workers| {
+                if is_only_transient(workers) && keep(filter.as_str()) {
+                    filters.push(filter.clone());
+                }
             });
         }
         filters
+    }
+
+    /// Whether `filter` is among the [withheld](Self::withheld) ones.
+    pub(crate) fn withholds(&self, filter: &TopicFilter) -> bool {
+        let sums = self.sums.lock();
+        sums.sharing != RouteSharing::Complete && is_only_transient(sums.view.workers_of(filter))
     }
 
     /// Number of filters that this node has not announced because their subscribers' sessions all

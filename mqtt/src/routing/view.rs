@@ -26,7 +26,7 @@ impl Workers {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct View {
     plain: FilterTable<Workers>,
     shared: HashMap<Arc<SharedFilter>, Vec<Members>>,
@@ -93,7 +93,8 @@ pub(crate) struct ViewReader {
 
 /// Creates an empty view, and returns its writer and a factory for readers.
 pub(crate) fn view() -> (ViewWriter, ReadHandleFactory<View>) {
-    let (mut write, read) = left_right::new();
+    // The copies are clones and so share their hash seeds, which gives a filter the same part in both.
+    let (mut write, read) = left_right::new_from_empty(View::default());
     write.publish();
     (ViewWriter(write), read.factory())
 }
@@ -115,6 +116,17 @@ impl ViewWriter {
     pub(crate) fn for_each_plain(&self, mut each: impl FnMut(&TopicFilter, Workers)) {
         if let Some(view) = self.0.enter() {
             view.plain.iter().for_each(|(filter, workers)| each(filter, *workers));
+        }
+    }
+
+    /// Like [`Self::for_each_plain`], for one [part](FilterTable::part) of the filters.
+    pub(crate) fn for_each_of_part(
+        &self,
+        part: usize,
+        mut each: impl FnMut(&TopicFilter, Workers),
+    ) {
+        if let Some(view) = self.0.enter() {
+            view.plain.part(part).for_each(|(filter, workers)| each(filter, *workers));
         }
     }
 

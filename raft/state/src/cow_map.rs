@@ -113,13 +113,6 @@ impl<V: Clone> CowMap<V> {
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &V)> {
         self.parts.iter().flat_map(|part| part.iter()).map(|(key, value)| (key, value))
     }
-
-    /// All entries by key, for results that must be the same on every node.
-    pub(crate) fn sorted(&self) -> Vec<(&Arc<str>, &V)> {
-        let mut all = Vec::from_iter(self.iter());
-        all.sort_unstable_by_key(|(key, _)| *key);
-        all
-    }
 }
 
 fn part_mut<V: Clone>(parts: &mut [Arc<Part<V>>], hash: u64) -> &mut Part<V> {

@@ -38,6 +38,7 @@ mod routes;
 mod sessions;
 mod shards;
 mod slots;
+mod smallest;
 mod snapshot;
 mod state;
 pub mod subgroup;
@@ -64,13 +65,15 @@ pub use portions::portions;
 pub use remote::Remotes;
 pub use remote::peer::{Actor, LearntRoute, RemoteCluster};
 pub use retained::{
-    AHEAD_MAX_MS, CONCURRENT_MS, GATHER_LEVEL, Retained, RetainedMessage, Stamp, Timing, Writer,
+    AHEAD_MAX_MS, CONCURRENT_MS, GATHER_LEVEL, Retained, RetainedMessage, RetainedSearch, Stamp,
+    Timing, Writer,
 };
 pub use route_entry::{RouteEntry, SharedGroup};
 pub use routes::Routes;
 pub use routes::replace::NodeRun;
 pub use sessions::session::{NEVER_EXPIRES, PendingClaim, PendingWill, Session};
 pub use sessions::{DirectoryPart, Sessions};
+pub use smallest::Smallest;
 pub use snapshot::{
     SNAPSHOT_CHUNK_MAX, SNAPSHOT_VERSION, Snapshot, SnapshotDecoder, SnapshotError,
 };

@@ -7,19 +7,16 @@ use spanmq_api_model::{
     LearntRouteView, LinkRoutes, LinkRoutesMeta, LinkRoutesQuery, RemoteActor, SentRouteView,
 };
 use spanmq_link_protocol::config::LinkConfig;
-use spanmq_mqtt::query::first;
-use spanmq_state::{LearntRoute, RemoteCluster};
+use spanmq_state::{RemoteCluster, RouteEntry, State};
 
 use super::read;
 use crate::error::{ApiError, ApiResult};
 use crate::handlers::clients::node_names;
 use crate::paging::limit_of;
-use crate::route_table::RouteTable;
+use crate::ports::Node;
+use crate::route_table::{RouteTable, Selection};
 use crate::shared::Shared;
 use crate::time::rfc3339_ms;
-
-/// Number of learnt routes that are read per batch.
-const STEP: usize = 1_000;
 
 /// Lists the routes of a link. A remote may have millions, so they are scanned on the blocking
 /// thread pool, using a cheap copy of the state.
@@ -36,10 +33,9 @@ pub(super) async fn routes(
     let node = shared.node.clone();
     let (part, window) = (query.filter.clone(), Window { skip, limit });
     let answer = web::block(move || {
-        let table = RouteTable::of(&*node);
-        let peer = table.state.remotes().peer(&link.name).cloned();
+        let peer = node.get(|state| state.remotes().peer(&link.name).cloned());
         let part = part.as_deref().unwrap_or_default();
-        let (sent, sent_more) = sent(&table, &config, part, window);
+        let (sent, sent_more) = sent(&*node, &config, part, window);
         let (learnt, learnt_more) =
             peer.as_deref().map(|peer| learnt(peer, part, window)).unwrap_or_default();
         let count = peer.as_ref().map_or(0, |peer| peer.routes());
@@ -87,20 +83,8 @@ fn actors(peer: &Arc<RemoteCluster>) -> Vec<RemoteActor> {
 }
 
 fn learnt(peer: &RemoteCluster, part: &str, window: Window) -> (Vec<LearntRouteView>, bool) {
-    let mut after: Option<LearntRoute> = None;
-    let mut ended = false;
-    let steps = std::iter::from_fn(|| {
-        if ended {
-            return None;
-        }
-        let from = after.as_ref().map(|last| (&*last.filter, &*last.id));
-        let step = peer.page(from, STEP);
-        ended = step.len() < STEP;
-        after = step.last().cloned();
-        Some(step)
-    });
-    let rows = steps.flatten().filter(|route| route.filter.contains(part));
-    window.cut(rows.map(|route| LearntRouteView {
+    let rows = peer.page(part, window.skip, window.limit + 1).into_iter();
+    Window { skip: 0, ..window }.cut(rows.map(|route| LearntRouteView {
         topic: route.filter.to_string(),
         id: route.id.to_string(),
         actors: route.actors.iter().map(ToString::to_string).collect(),
@@ -111,23 +95,26 @@ fn learnt(peer: &RemoteCluster, part: &str, window: Window) -> (Vec<LearntRouteV
 /// The routes that this cluster announces to the remote, computed from the current route table and
 /// the link's topics.
 fn sent(
-    table: &RouteTable,
+    node: &(dyn Node + 'static),
     link: &LinkConfig,
     part: &str,
     window: Window,
 ) -> (Vec<SentRouteView>, bool) {
+    let requested = |filter: &str| {
+        let mut common = link.prefixes.requested_filters(&link.topics, filter);
+        common.retain(|common| common.contains(part));
+        common
+    };
+    let wanted = |_: &State, filter: &str, entry: &RouteEntry| {
+        (!entry.nodes().is_empty() || entry.whole_groups().next().is_some())
+            && !requested(filter).is_empty()
+    };
+    // Each wanted route gives at least one row.
+    let limit = window.skip.saturating_add(window.limit + 1);
+    let selection = Selection { from: "", limit, wanted: &wanted };
+    let table = RouteTable::for_page(node, &selection);
     let state = &table.state;
-    let mut routes: Vec<_> = table
-        .iter()
-        .filter(|(_, entry)| !entry.nodes().is_empty() || entry.whole_groups().next().is_some())
-        .map(|(filter, entry)| {
-            (filter, entry, link.prefixes.requested_filters(&link.topics, filter))
-        })
-        .filter(|(_, _, common)| common.iter().any(|common| common.contains(part)))
-        .collect();
-    // Each of these routes gives at least one row.
-    first(&mut routes, window.skip.saturating_add(window.limit + 1), |a, b| a.0.cmp(b.0));
-    let rows = routes.into_iter().flat_map(|(filter, entry, common)| {
+    let rows = table.select(&selection).into_iter().flat_map(|(filter, entry)| {
         let mut sources = Vec::new();
         if !entry.nodes().is_empty() {
             let nodes = node_names(state, entry.nodes().iter().copied());
@@ -137,11 +124,9 @@ fn sent(
             let nodes = node_names(state, group.members.iter().map(|(home, _)| *home));
             sources.push((format!("$share/{}/{filter}", group.group), nodes));
         }
-        let common: Vec<String> =
-            common.iter().filter(|c| c.contains(part)).map(ToString::to_string).collect();
-        common.into_iter().flat_map(move |topic| {
+        requested(filter).into_iter().flat_map(move |topic| {
             let view = |(subscription, nodes): &(String, Vec<String>)| SentRouteView {
-                topic: topic.clone(),
+                topic: topic.to_string(),
                 subscription: subscription.clone(),
                 nodes: nodes.clone(),
             };

@@ -3,6 +3,7 @@
 
 mod emqx;
 mod endpoints;
+mod route_lists;
 mod waiting;
 
 use std::time::{Duration, Instant};

@@ -111,6 +111,17 @@ impl<V> WildTrie<V> {
         self.entries.iter().flatten().map(|(filter, value)| (filter, value))
     }
 
+    /// The entries of every `parts`-th run of slots. An entry keeps its slot until it is removed.
+    pub(super) fn part(
+        &self,
+        part: usize,
+        parts: usize,
+    ) -> impl Iterator<Item = (&TopicFilter, &V)> {
+        const RUN_SLOTS: usize = 64;
+        let slots = self.entries.chunks(RUN_SLOTS).skip(part).step_by(parts).flatten();
+        slots.flatten().map(|(filter, value)| (filter, value))
+    }
+
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&TopicFilter, &mut V)> {
         self.entries.iter_mut().flatten().map(|(filter, value)| (&*filter, value))
     }

@@ -1,3 +1,5 @@
+use spanmq_topic::FILTER_TABLE_PARTS;
+
 use super::*;
 use crate::routing::interest::{InterestChange, InterestEvent};
 
@@ -28,6 +30,10 @@ fn report(routes: &NodeRoutes, worker: u16, ops: Vec<RouteOp>) -> Vec<RouteChang
     batches.into_iter().flat_map(|applied| applied.changes).collect()
 }
 
+fn withheld(routes: &NodeRoutes) -> Vec<TopicFilter> {
+    (0..FILTER_TABLE_PARTS).flat_map(|part| routes.withheld(part, |_| true)).collect()
+}
+
 fn add(filter: &str) -> RouteChange {
     RouteChange::Add(filter.into())
 }
@@ -47,7 +53,7 @@ fn route_is_added_for_the_first_worker_and_removed_after_the_last() {
     let changes = report(&routes, 1, vec![op("a", NOBODY), op("b/+", TRANSIENT)]);
     assert_eq!(changes, [remove("a"), add("b/+")]);
     assert_eq!(routes.all(), [add("b/+")]);
-    assert_eq!((routes.withheld(), routes.withheld_count()), (vec![], 0));
+    assert_eq!((withheld(&routes), routes.withheld_count()), (vec![], 0));
 }
 
 #[test]
@@ -65,8 +71,35 @@ fn single_node_keeps_a_route_out_of_raft_only_if_it_has_no_persistent_subscriber
 
     routes.set_sharing(RouteSharing::Announcing);
     assert_eq!(routes.all(), [add("a")]);
-    assert_eq!(routes.withheld(), ["a"], "withheld until the announcement completes");
+    assert_eq!(withheld(&routes), ["a"], "withheld until the announcement completes");
     assert_eq!(report(&routes, 0, vec![op("a", NOBODY)]), [remove("a")]);
+}
+
+#[test]
+fn withheld_routes_are_read_once_in_small_parts_while_others_subscribe() {
+    let routes = NodeRoutes::new(Arc::default());
+    routes.set_sharing(RouteSharing::Withheld);
+    let filters = (0..2_000).flat_map(|number| [format!("a/{number}"), format!("a/{number}/+")]);
+    let mut filters = Vec::from_iter(filters);
+    report(&routes, 0, filters.iter().map(|filter| op(filter, TRANSIENT)).collect());
+    report(&routes, 0, vec![op("a/persistent", PERSISTENT)]);
+    let mut seen = Vec::new();
+    for part in 0..FILTER_TABLE_PARTS {
+        let found = routes.withheld(part, |filter| filter.starts_with('a'));
+        assert!(found.len() < filters.len() / 4, "{}", found.len());
+        seen.extend(found.iter().map(ToString::to_string));
+        // This swaps the copies of the view, and makes its tables grow.
+        let more = (0..500).flat_map(|it| [format!("b/{part}/{it}"), format!("b/{part}/{it}/#")]);
+        report(&routes, 1, more.map(|filter| op(&filter, TRANSIENT)).collect());
+    }
+    filters.sort();
+    seen.sort();
+    assert_eq!(seen, filters);
+
+    let withholds = |filter: &str| routes.withholds(&filter.parse().unwrap());
+    assert_eq!(["a/7", "a/7/+", "a/persistent", "c"].map(withholds), [true, true, false, false]);
+    routes.set_sharing(RouteSharing::Complete);
+    assert!(!withholds("a/7"));
 }
 
 #[test]

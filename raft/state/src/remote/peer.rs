@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use crate::cow_map::CowMap;
 use crate::digest::EntryHash;
 use crate::remote::ids::Ids;
-use crate::shards::{SHARDS, Shards, shard_of};
+use crate::shards::{SHARDS, Shards};
 use crate::slots::{SlotSet, lowest_free};
+use crate::smallest::Smallest;
 use crate::types::{Incarnation, Millis};
 
 /// One actor of a remote.
@@ -109,30 +110,33 @@ impl RemoteCluster {
         self.held_since_ms.is_none() && !self.actors.is_empty()
     }
 
-    /// One page of the remote's routes: up to `limit` that follow `after`, the (filter, route ID)
-    /// that ended the previous page. The order is by hash shard, not alphabetical.
+    /// Up to `limit` routes whose filter contains `part`, after the first `skip`. The order is by
+    /// hash shard, filter and route ID. Only the shards up to the page's end are read, and those
+    /// before its start are only counted.
     #[must_use]
-    pub fn page(&self, after: Option<(&str, &str)>, limit: usize) -> Vec<LearntRoute> {
+    pub fn page(&self, part: &str, mut skip: usize, limit: usize) -> Vec<LearntRoute> {
         let mut found = Vec::new();
-        let first = after.map_or(0, |(filter, _)| shard_of(filter));
-        for number in first..SHARDS {
-            let Some(shard) = self.shards.at(number) else { break };
-            let bound = after.filter(|_| number == first);
-            for (filter, ids) in shard.filters.sorted() {
-                if bound.is_some_and(|(b, _)| **filter < *b) {
+        for shard in self.shards.iter() {
+            let room = limit - found.len();
+            if room == 0 {
+                break;
+            }
+            let matching = || shard.filters.iter().filter(|(filter, _)| filter.contains(part));
+            if skip > 0 {
+                let count: usize = matching().map(|(filter, ids)| ids.iter(filter).count()).sum();
+                if count <= skip {
+                    skip -= count;
                     continue;
                 }
-                let from = bound.filter(|(b, _)| **filter == **b).map(|(_, id)| id);
-                for (id, slots) in ids.iter(filter) {
-                    if from.is_some_and(|from| **id <= *from) {
-                        continue;
-                    }
-                    if found.len() == limit {
-                        return found;
-                    }
-                    found.push(self.learnt(filter, id, slots));
-                }
             }
+            // Each filter has at least one route.
+            let mut first = Smallest::new(skip.saturating_add(room));
+            matching().for_each(|(filter, ids)| first.insert(filter, ids));
+            let routes = first.into_sorted().into_iter().flat_map(|(filter, ids)| {
+                ids.iter(filter).map(move |(id, slots)| (filter, id, slots))
+            });
+            let routes = routes.skip(std::mem::take(&mut skip)).take(room);
+            found.extend(routes.map(|(filter, id, slots)| self.learnt(filter, id, slots)));
         }
         found
     }

@@ -65,7 +65,7 @@ impl Rig {
 
     fn routes(&self, peer: &str) -> Vec<String> {
         let Some(peer) = self.state.remotes().peer(peer) else { return Vec::new() };
-        let mut all: Vec<_> = peer.page(None, 100).iter().map(text).collect();
+        let mut all: Vec<_> = peer.page("", 0, 100).iter().map(text).collect();
         all.sort();
         all
     }
@@ -300,13 +300,13 @@ fn paging_returns_every_route_id_of_a_filter_once() {
     let ops = (0..50).flat_map(|n| [add("t", &format!("i{n}")), add(&format!("f{n}"), "i")]);
     assert_eq!(rig.ops("eu", "a", 1, ops.collect()), done(100, 0, 0));
     let peer = rig.state.remotes().peer("eu").unwrap();
-    let mut seen = std::collections::BTreeSet::new();
-    let mut after: Option<LearntRoute> = None;
-    loop {
-        let page = peer.page(after.as_ref().map(|r| (&*r.filter, &*r.id)), 7);
-        let Some(last) = page.last() else { break };
-        after = Some(last.clone());
-        assert!(page.iter().all(|route| seen.insert(text(route))));
+    for (part, count) in [("", 100), ("t", 50), ("f1", 11), ("none", 0)] {
+        let all = peer.page(part, 0, usize::MAX);
+        let seen = std::collections::BTreeSet::from_iter(all.iter().map(text));
+        assert_eq!((all.len(), seen.len()), (count, count), "{part}");
+        for skip in 0..=count {
+            assert_eq!(peer.page(part, skip, 7), all[skip..count.min(skip + 7)], "{part} {skip}");
+        }
     }
-    assert_eq!(seen.len(), 100);
+    assert!(peer.page("", usize::MAX, 7).is_empty());
 }

@@ -1,6 +1,7 @@
 //! Retained messages: one per topic, with limits on their count and total size (L8).
 
 pub(crate) mod command;
+mod listing;
 mod order;
 mod stamps;
 #[cfg(test)]
@@ -18,6 +19,7 @@ use crate::payload::{MovablePayload, Payload};
 use crate::shards::{SHARDS, Shards, shard_of};
 use crate::types::{Millis, Opaque, Revision};
 use command::{RetainedCommand, RetainedRef, RetainedReply};
+pub use listing::RetainedSearch;
 pub use order::{AHEAD_MAX_MS, CONCURRENT_MS, GATHER_LEVEL, Timing};
 use stamps::Tombstones;
 pub use stamps::{COPIED_LEVEL, Stamp, Writer};
