@@ -3,6 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::links::{Setup, create_link, link_body};
 use cluster_tests::harness::{Cluster, Rest, WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -91,4 +92,31 @@ fn retained_topics_are_paged_in_order_across_shards() -> Result<()> {
     })?;
     check_pages(&rest, "/mqtt/retainer/messages?", &names, true)?;
     check_pages(&rest, "/mqtt/retainer/messages?topic=r/3/%2B&", &names[30..40], true)
+}
+
+#[test]
+fn retained_messages_of_a_link_are_listed_and_deleted_without_local_ones() -> Result<()> {
+    let (a, b) = (Setup::default().start("a", 1)?, Setup::default().start("b", 1)?);
+    for (cluster, prefix) in [(&a, "local"), (&b, "remote")] {
+        let (mut client, _) = Client::connect(cluster.nodes[0].mqtt_port(), &Connect::new("c"))?;
+        for number in 0..20 {
+            client.publish_retained(&format!("{prefix}/{number}"), b"x", 1)?;
+        }
+    }
+    for (here, name, there, filter) in [(&a, "a", &b, "remote/#"), (&b, "b", &a, "none")] {
+        let mut link = link_body(name, there, &[filter]);
+        link["retained"] = json!("sync");
+        create_link(here, &link)?;
+    }
+    let rest = a.nodes[0].rest();
+    let has_only = |query: &str, prefix: &str| -> Result<()> {
+        let found = topics(&rest.get(&format!("/retainer/messages?{query}"))?.expect(200)?["data"]);
+        ensure!(found.len() == 20 && found.iter().all(|it| it.starts_with(prefix)), "{found:?}");
+        Ok(())
+    };
+    eventually(WAIT_TIMEOUT, || has_only("link=b", "remote/"))?;
+    // Without the link, no sync can bring the messages back.
+    rest.delete("/cluster/links/link/b")?.expect(204)?;
+    assert_eq!(rest.delete("/retainer/messages?link=b")?.expect(200)?["removed"], 20);
+    eventually(WAIT_TIMEOUT, || has_only("", "local/"))
 }
