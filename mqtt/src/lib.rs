@@ -18,6 +18,7 @@ mod memory;
 pub mod metrics;
 pub mod mountpoint;
 mod net;
+mod passes;
 pub mod ports;
 pub mod query;
 pub mod rate;
@@ -43,6 +44,7 @@ pub use net::certificate::ServerCertificate;
 pub use net::fuzz::{proxy_header, ws_frames};
 pub use net::revocation::Revocation;
 pub use net::tls::TlsError;
+pub use passes::{PassId, PeerPass};
 pub use ports::UNCLAIMED;
 pub use routing::interest::{InterestChange, InterestEvent, InterestStream};
 pub use session_store::{

@@ -254,6 +254,7 @@ fn peer_forward<const BURST: usize>(rounds: usize) {
     let publisher = |id: usize| Message { from: id.to_string().into(), ..message() };
     let publishers: Vec<_> = (0..100 / BURST).map(publisher).collect();
     let (mut sender, mut receiver) = (Sender::new(Limits::default(), 1), Receiver::default());
+    let mut pass = spanmq_forward::Pass::default();
     sender.set_version(Version::Bursts);
     sender.handle(now, Event::Up);
     for _ in 0..rounds {
@@ -278,12 +279,12 @@ fn peer_forward<const BURST: usize>(rounds: usize) {
         let frame = Frame::Items { stream: 1, items }.encode(Version::Bursts).into();
         let Ok((Frame::Items { stream, items }, _)) = Frame::decode(&frame) else { unreachable!() };
         let (mut reader, mut answers) = (MessageReader::new(NOW), Vec::new());
-        for item in receiver.items(now, stream, items).deliver {
+        for item in receiver.items(&mut pass, stream, items).deliver {
             let first = black_box(reader.read(&item.message)).expect("it was written");
             item.rest.iter().flat_map(|it| it.messages(&first)).for_each(|it| drop(black_box(it)));
             push_answer(&mut answers, (item.sequences(), Outcome::Held));
         }
-        answers.iter().for_each(|answer| _ = receiver.done(now, stream, answer.clone()));
+        answers.iter().for_each(|answer| _ = receiver.done(stream, answer.clone()));
         black_box(sender.handle(now, Event::Answers(answers)));
     }
 }

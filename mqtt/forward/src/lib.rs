@@ -14,7 +14,7 @@ pub mod eviction;
 mod frame;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-mod overtaking;
+mod pass;
 mod receiver;
 mod sender;
 #[cfg(test)]
@@ -23,6 +23,7 @@ mod urgency;
 
 pub use event::{Command, Event, Loss, Process, Token};
 pub use frame::{BadFrame, Frame, Item, RangeOutcome, Version, push_answer};
+pub use pass::Pass;
 pub use receiver::{Received, Receiver};
 pub use sender::{Limits, Sender, Stats, first_sequence};
 pub use spanmq_queue::Overflow;

@@ -2,13 +2,12 @@
 //! answer can be sent again.
 
 use std::ops::Range;
-use std::time::Instant;
 
 use rangemap::RangeMap;
 use spanmq_queue::{BUSY, NO_SPACE, Outcome};
 
 use crate::frame::{Item, RangeOutcome, push_answer};
-use crate::overtaking::Overtaking;
+use crate::pass::Pass;
 
 /// Maximum number of sequence number ranges whose delivery state is kept, to answer duplicates. It
 /// exceeds the number of messages that a sender can have in flight (`Limits::items_max`).
@@ -45,33 +44,30 @@ pub struct Receiver {
     /// Delivery states by sequence number. A number below `next` without an entry was accepted
     /// (`Held`); that outcome is not stored because it is by far the most common.
     states: RangeMap<u64, State>,
-    overtaking: Overtaking,
 }
 
 impl Receiver {
-    /// Says whether the sessions lack disk space now.
-    pub fn set_full(&mut self, is_full: bool) {
-        self.overtaking.is_full = is_full;
-    }
-
     /// Sorts the items of a frame into new ones and duplicates. A different `stream` resets the
     /// receiver: the sender has lost its state, so earlier sequence numbers no longer apply.
-    pub fn items(&mut self, now: Instant, stream: u64, mut items: Vec<Item>) -> Received {
+    /// `pass` belongs to the wire on which the frame has arrived.
+    pub fn items(&mut self, pass: &mut Pass, stream: u64, mut items: Vec<Item>) -> Received {
         if self.stream != Some(stream) {
-            let is_full = std::mem::take(self).overtaking.is_full;
-            (self.stream, self.overtaking.is_full) = (Some(stream), is_full);
+            *self = Self { stream: Some(stream), ..Self::default() };
         }
+        pass.advance(stream, &items);
         let (mut again, mut answers) = (Vec::new(), Vec::new());
         // Record each run of consecutive new items as one range.
         let mut new = self.next..self.next;
         items.retain(|item| {
-            self.overtaking.arrived(item);
+            if pass.is_outdated {
+                return false;
+            }
             if item.sequence != new.end {
                 self.begin(std::mem::replace(&mut new, self.next..self.next));
             }
             if item.sequence >= self.next {
                 self.next = item.sequences().end;
-                if self.overtaking.defers(now, item) {
+                if pass.defers(item, |it| self.is_settled(it)) {
                     self.begin(std::mem::replace(&mut new, self.next..self.next));
                     self.set(item.sequences(), State::Deferred);
                     push_answer(&mut answers, (item.sequences(), Outcome::Refused(BUSY)));
@@ -81,16 +77,17 @@ impl Receiver {
                 return true;
             }
             // Drop a burst that is not new: bursts are never resent, so it arrived late on an old
-            // connection. The sender resends its messages singly on the new connection.
+            // connection. The sender resends it singly on the new one, with all that follows.
             if item.rest.is_some() {
+                pass.is_outdated = true;
                 return false;
             }
             match self.states.get(&item.sequence).copied() {
-                Some(State::InProgress) => {}
+                Some(State::InProgress) => pass.skip(item),
                 Some(
                     state @ (State::Deferred | State::Answered(Outcome::Refused(BUSY | NO_SPACE))),
                 ) => {
-                    if !self.overtaking.defers(now, item) {
+                    if !pass.defers(item, |it| self.is_settled(it)) {
                         self.begin(item.sequences());
                         again.extend((state != State::Deferred).then_some(item.sequence));
                         return true;
@@ -103,8 +100,18 @@ impl Receiver {
             false
         });
         self.begin(new);
-        self.overtaking.delivering(&items);
         Received { deliver: items, again, answers }
+    }
+
+    /// Whether a received message has an outcome after which it is not delivered again.
+    fn is_settled(&self, sequence: u64) -> bool {
+        match self.states.get(&sequence) {
+            Some(State::InProgress | State::Deferred) => false,
+            Some(State::Answered(outcome)) => {
+                !matches!(*outcome, Outcome::Refused(BUSY | NO_SPACE))
+            }
+            None => true,
+        }
     }
 
     fn begin(&mut self, sequences: Range<u64>) {
@@ -113,9 +120,8 @@ impl Receiver {
 
     /// Records the outcome of delivered messages. Returns false if they belong to an earlier
     /// stream, which needs no answer.
-    pub fn done(&mut self, now: Instant, stream: u64, (sequences, outcome): RangeOutcome) -> bool {
+    pub fn done(&mut self, stream: u64, (sequences, outcome): RangeOutcome) -> bool {
         if self.stream == Some(stream) {
-            self.overtaking.answered(now, (sequences.clone(), outcome));
             self.set(sequences, State::Answered(outcome));
         }
         self.stream == Some(stream)

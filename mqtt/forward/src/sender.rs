@@ -1,5 +1,6 @@
 //! The outbound queue for one peer: unsent, in-flight and spooled messages.
 
+mod answers;
 mod bursts;
 mod overflow;
 mod spooling;
@@ -12,7 +13,7 @@ use spanmq_queue::{Admission, BUSY, NO_SPACE, Outcome, Overflow, Queue, Queued, 
 use spanmq_reason_code::ReasonCode;
 
 use crate::event::{Command, Event, Loss, Process, Token};
-use crate::frame::{Item, RangeOutcome, Version};
+use crate::frame::{Item, Version};
 
 /// Index of the queue's only connection: a peer has a single connection for messages.
 const WIRE: usize = 0;
@@ -117,6 +118,8 @@ pub struct Sender<T> {
     down_since: Option<Instant>,
     /// End of the pause after a `BUSY` answer. Nothing is sent until then, to preserve order.
     busy_until: Option<Instant>,
+    /// Whether the peer has refused a message of this pass with `NO_SPACE`, and none that is retried.
+    pauses_briefly: bool,
     /// Whether a `ChooseEvictions` command is awaiting its reply.
     choosing_evictions: bool,
     /// Whether the peer's sessions are replicated; see [`Sender::set_replicated`].
@@ -192,6 +195,7 @@ impl<T: Token> Sender<T> {
             receiver: None,
             down_since: None,
             busy_until: None,
+            pauses_briefly: false,
             choosing_evictions: false,
             replicated: false,
             is_cut_off: false,
@@ -308,7 +312,7 @@ impl<T: Token> Sender<T> {
         let gone = |since| now.saturating_duration_since(since) >= spool_delay;
         let is_unreachable =
             !self.up && (self.stats.spooled > 0 || self.down_since.is_some_and(gone));
-        if (is_unreachable || self.busy_until.is_some()) && !self.replicated {
+        if (is_unreachable || self.is_in_long_pause()) && !self.replicated {
             self.spool_through(u64::MAX, &mut out);
         }
         self.choose_evictions(&mut out);
@@ -335,7 +339,7 @@ impl<T: Token> Sender<T> {
         let again = self.queue.iter_from(0).take_while(|e| e.item.sequence < self.sent_below());
         self.stats.resent += again.count() as u64;
         self.queue.rewind(1);
-        self.busy_until = None;
+        (self.busy_until, self.pauses_briefly) = (None, false);
         self.flush_into(out);
     }
 
@@ -401,32 +405,6 @@ impl<T: Token> Sender<T> {
         }
         if !frame.is_empty() {
             out.push(Command::Send(frame));
-        }
-    }
-
-    fn answers(&mut self, now: Instant, outcomes: Vec<RangeOutcome>, out: &mut Vec<Command<T>>) {
-        let mut reassigned = Vec::new();
-        for (mut sequences, outcome) in outcomes {
-            while let Some(sequence) = self.next_whole(&mut sequences) {
-                let Some(entry) = self.queue.get_mut(sequence).filter(|entry| !entry.reassigning)
-                else {
-                    continue;
-                };
-                if entry.must_retry(outcome) {
-                    self.busy_until = Some(now + self.limits.pause);
-                } else if outcome != Outcome::Held && entry.is_acked_for_groups_only() {
-                    entry.reassigning = true;
-                    reassigned.push(entry.item.clone());
-                } else {
-                    self.end(sequence, outcome, out);
-                }
-            }
-        }
-        if !reassigned.is_empty() {
-            out.push(Command::ChooseAgain(reassigned));
-        }
-        if self.busy_until.is_some() {
-            self.spool_through(u64::MAX, out);
         }
     }
 

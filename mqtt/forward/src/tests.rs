@@ -337,7 +337,7 @@ fn sequence_numbers_are_not_reused_after_a_crash() {
     append(&mut sender, now, 2);
     let mut wire = |commands: Vec<Command<u8>>| {
         let frames = commands.into_iter().filter_map(|command| match command {
-            Command::Send(items) => Some(receiver.items(Instant::now(), 9, items).deliver),
+            Command::Send(items) => Some(receiver.items(&mut Pass::default(), 9, items).deliver),
             _ => None,
         });
         frames.flatten().map(|item| item.message[0]).collect::<Vec<_>>()
@@ -354,12 +354,12 @@ fn sequence_numbers_are_not_reused_after_a_crash() {
 #[test]
 fn resent_message_gets_its_earlier_outcome_and_is_not_delivered_again() {
     let mut receiver = Receiver::default();
-    let first = receiver.items(Instant::now(), 9, vec![Item { sequence: 5, ..item(5) }]);
+    let first = receiver.items(&mut Pass::default(), 9, vec![Item { sequence: 5, ..item(5) }]);
     assert_eq!(first.deliver.len(), 1);
-    let again = receiver.items(Instant::now(), 9, vec![Item { sequence: 5, ..item(5) }]);
+    let again = receiver.items(&mut Pass::default(), 9, vec![Item { sequence: 5, ..item(5) }]);
     assert_eq!(again, Received::default(), "the first delivery is still in progress");
-    assert!(receiver.done(Instant::now(), 9, (5..6, Outcome::NoSubscribers)));
-    let third = receiver.items(Instant::now(), 9, vec![Item { sequence: 5, ..item(5) }]);
+    assert!(receiver.done(9, (5..6, Outcome::NoSubscribers)));
+    let third = receiver.items(&mut Pass::default(), 9, vec![Item { sequence: 5, ..item(5) }]);
     assert_eq!(third.answers, [(5..6, Outcome::NoSubscribers)]);
 }
 
@@ -367,14 +367,14 @@ fn resent_message_gets_its_earlier_outcome_and_is_not_delivered_again() {
 fn message_refused_as_busy_is_redelivered_and_marked_as_a_retry() {
     let mut receiver = Receiver::default();
     let frame = || vec![Item { sequence: 5, ..item(5) }, Item { sequence: 6, ..item(6) }];
-    receiver.items(Instant::now(), 9, frame());
-    receiver.done(Instant::now(), 9, (5..6, Outcome::Refused(BUSY)));
-    receiver.done(Instant::now(), 9, (6..7, Outcome::Held));
-    let again = receiver.items(Instant::now(), 9, frame());
+    receiver.items(&mut Pass::default(), 9, frame());
+    receiver.done(9, (5..6, Outcome::Refused(BUSY)));
+    receiver.done(9, (6..7, Outcome::Held));
+    let again = receiver.items(&mut Pass::default(), 9, frame());
     assert_eq!(again.deliver, frame()[..1]);
     assert_eq!((again.again, again.answers), (vec![5], vec![(6..7, Outcome::Held)]));
     assert_eq!(
-        receiver.items(Instant::now(), 9, frame()[..1].to_vec()),
+        receiver.items(&mut Pass::default(), 9, frame()[..1].to_vec()),
         Received::default(),
         "in progress"
     );

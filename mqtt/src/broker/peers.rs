@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 
 use super::BrokerHandle;
 use super::home::HomeHandle;
+use crate::passes::PeerPass;
 use crate::ports::{BUSY, Done, Outcome, Outcomes, PeerMessage};
 use crate::worker::mail::{Mail, Unrouted};
 
@@ -48,6 +49,12 @@ impl BrokerHandle {
 }
 
 impl HomeHandle {
+    /// Begins a pass of a peer through its queue for this home.
+    #[must_use]
+    pub fn begin_pass(&self) -> PeerPass {
+        self.home().shared.passes.begin()
+    }
+
     /// Delivers messages that `node` has forwarded to local sessions. Order is kept per lane among the
     /// calls with the same `lanes`.
     pub fn receive_peer(

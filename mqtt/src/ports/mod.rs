@@ -25,6 +25,8 @@ use spanmq_state::{Command, NodeId, Reply};
 use spanmq_topic::TopicName;
 use tokio::io::ReadBuf;
 
+use crate::passes::PassId;
+
 pub use spanmq_state::StoredWrite;
 pub use spanmq_state::view::Targets;
 
@@ -232,6 +234,8 @@ pub struct PeerMessage {
     pub groups: Vec<(String, String)>,
     /// The hash of the publisher's client ID, as in [`Forward`].
     pub lane: u64,
+    /// The peer's pass through its queue. Without one, the message may overtake a refused one.
+    pub pass: Option<PassId>,
 }
 
 impl PeerMessage {
@@ -257,6 +261,7 @@ impl PeerMessage {
             plain: true,
             groups: Vec::new(),
             lane,
+            pass: None,
         })
     }
 }

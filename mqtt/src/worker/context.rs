@@ -135,7 +135,8 @@ impl WorkerCx {
         ticket: Option<u32>,
     ) {
         self.tickets.hold(ticket);
-        let ticket = ticket.map(|ticket| TicketAddress { worker: self.id, ticket });
+        let pass = self.tickets.pass_of(ticket);
+        let ticket = ticket.map(|ticket| TicketAddress { worker: self.id, ticket, pass });
         let (group, passed) = group.map_or((None, 0), |(group, passed)| (Some(group), passed));
         self.outbox.deliver(
             worker,

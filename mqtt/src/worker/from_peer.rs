@@ -16,6 +16,7 @@ use super::partition::{Partition, Partitions};
 use super::ticket::{Matched, Owner, Tickets};
 use super::trace;
 use crate::mailbox::Mailbox;
+use crate::passes::PassId;
 use crate::ports::{Done, Outcome, Outcomes, PeerMessage};
 
 /// A message from a peer, and its position in the batch of messages whose outcomes are reported back
@@ -62,7 +63,8 @@ impl<'a> Arrival<'a> {
     /// peer never resends it.
     pub(super) fn owners(self, qos: QoS) -> impl Iterator<Item = Owner> {
         let awaited = if qos.is_acknowledged() { self.indexes() } else { 0..0 };
-        awaited.map(move |index| Owner::of_peer(self.batch, index))
+        let (batch, pass) = (self.batch, self.forward.pass);
+        awaited.map(move |index| Owner::of_peer(batch, index, pass))
     }
 
     /// Answers the messages of the burst that have no [owner](Self::owners).
@@ -82,7 +84,8 @@ impl<'a> Arrival<'a> {
         to: u16,
     ) {
         let tickets = self.owners(first.qos).map(|owner| worker.tickets.open_matched(owner));
-        let mut tickets = tickets.map(|ticket| TicketAddress { worker: worker.id, ticket });
+        let pass = self.forward.pass;
+        let mut tickets = tickets.map(|ticket| TicketAddress { worker: worker.id, ticket, pass });
         let (ticket, tickets) = (tickets.next(), tickets.collect());
         // Copy the burst's bytes: a slice would keep the whole frame in memory, while only the
         // slice would count against the size limit of the other worker's mailbox.
@@ -115,7 +118,7 @@ impl<'a> Arrival<'a> {
             let met = route(worker, None);
             return worker.tickets.answer_batch(batch, index, met.outcome());
         }
-        let ticket = worker.tickets.open(Owner::of_peer(batch, index));
+        let ticket = worker.tickets.open(Owner::of_peer(batch, index, forward.pass));
         let mut met = route(worker, Some(ticket));
         for (group, filter) in &forward.groups {
             // Choose among local members only: the publisher's node has already picked this home.
@@ -164,9 +167,12 @@ pub(super) fn deliver_alone(
     worker: &mut WorkerCx,
     partition: &mut Partition,
     message: &Arc<Message>,
+    pass: Option<PassId>,
     done: Done<Outcomes>,
 ) {
-    let ticket = worker.tickets.open_single(done, false);
+    let batch = worker.tickets.open_batch(1, done);
+    let ticket = worker.tickets.open(Owner::of_peer(batch, 0, pass));
+    worker.tickets.close_batch(batch);
     partition.deliver(worker, message, Some(ticket));
     // A subscriber matched when the message was routed.
     worker.tickets.release_in_batch(ticket, Outcome::Held);

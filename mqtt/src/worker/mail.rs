@@ -8,6 +8,7 @@ use spanmq_session::{FlowId, Message};
 use spanmq_topic::SharedFilter;
 
 use super::{Worker, WorkerCell};
+use crate::passes::PassId;
 use crate::ports::{Done, Outcome, Outcomes, PeerMessage, Verdict};
 use crate::routing::visibility::RouteOutcome;
 use crate::session_store::Stored;
@@ -34,6 +35,8 @@ pub(crate) struct SlotKey {
 pub(crate) struct TicketAddress {
     pub(crate) worker: u16,
     pub(crate) ticket: u32,
+    /// The pass in which a peer has sent the message.
+    pub(crate) pass: Option<PassId>,
 }
 
 /// A message for one home's sessions on another worker.
@@ -116,6 +119,7 @@ pub(crate) enum Mail {
     DeliverAlone {
         home: HomeKey,
         message: Arc<Message>,
+        pass: Option<PassId>,
         done: Done<Outcomes>,
     },
     /// The outcomes of messages that this worker forwarded to a peer or link, with the tickets that

@@ -22,6 +22,7 @@ use crate::log_limit::LogLimit;
 use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
 use crate::net::relay_handshake::RemoteListeners;
+use crate::passes::Passes;
 use crate::ports::{BUSY, Done, Outcome, Outcomes, Ports, Retained};
 use crate::reconnects::Reconnects;
 use crate::routing::balancers::GroupBalancers;
@@ -54,6 +55,7 @@ pub(crate) struct Shared {
     pub(crate) home_waits: HomeWaits,
     pub(crate) remote_listeners: RemoteListeners,
     pub(crate) full: FullQueuesByWorker,
+    pub(crate) passes: Arc<Passes>,
     pub(crate) started: Instant,
     pub(crate) reconnects: Mutex<Reconnects>,
     /// Limits concurrent claims with a large will, so that they cannot fill Raft's proposal queue.
@@ -92,6 +94,7 @@ impl Shared {
             home_waits: HomeWaits::default(),
             remote_listeners: RemoteListeners::default(),
             full: FullQueuesByWorker::default(),
+            passes: Arc::default(),
             started: Instant::now(),
             reconnects: Mutex::default(),
             large_wills: Semaphore::new(LARGE_WILLS_MAX),

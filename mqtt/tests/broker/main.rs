@@ -15,6 +15,7 @@ mod malformed;
 mod moving;
 mod mqtt31_and_bridges;
 mod old_queues;
+mod overtaking;
 mod routes;
 mod rules;
 mod single_node;

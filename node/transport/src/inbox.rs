@@ -2,14 +2,14 @@
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 use parking_lot::Mutex;
 use spanmq_forward::{
-    ANSWER_DELAY, BadFrame, Delayed, Frame, Item, RangeOutcome, Receiver, Urgency, push_answer,
+    ANSWER_DELAY, BadFrame, Delayed, Frame, Item, Pass, RangeOutcome, Receiver, Urgency,
+    push_answer,
 };
 use spanmq_mqtt::ports::{BUSY, Done, NO_SPACE, Outcome, Outcomes, PeerMessage};
-use spanmq_mqtt::{HomeHandle, PeerLanes};
+use spanmq_mqtt::{HomeHandle, PeerLanes, PeerPass};
 use spanmq_port::{WireFrame, WireInbound, WireTx};
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
@@ -38,9 +38,17 @@ struct State {
     delayed: Delayed,
 }
 
-/// The new messages of consecutive frames from one queue.
+/// The current pass of the sender on one wire, as the receiver and the sessions know it.
+#[derive(Default)]
+struct Position {
+    pass: Pass,
+    sessions: Arc<PeerPass>,
+}
+
+/// The new messages of consecutive frames from one pass.
 struct Arrivals {
     stream: u64,
+    pass: Arc<PeerPass>,
     messages: Vec<PeerMessage>,
     sequences: Vec<Range<u64>>,
     urgency: Urgency,
@@ -60,6 +68,7 @@ impl Inbox {
         &self,
         frames: impl Iterator<Item = WireFrame>,
         answers: &Answers,
+        position: &mut Position,
         all: &mut Vec<Arrivals>,
     ) -> Result<(), BadFrame> {
         for frame in frames {
@@ -68,23 +77,30 @@ impl Inbox {
             };
             answers.expect(version, stream);
             let state = &mut *self.state.lock();
-            let received = state.receiver.items(Instant::now(), stream, items);
+            let previous = position.pass.number();
+            let received = state.receiver.items(&mut position.pass, stream, items);
+            let is_new_pass = position.pass.number() != previous;
+            if is_new_pass {
+                position.sessions = Arc::new(position.sessions.successor());
+            }
             if !received.answers.is_empty() {
                 answers.give(stream, &received.answers, Urgency::Now);
             }
-            if all.last().is_none_or(|last| last.stream != stream) {
+            if is_new_pass || all.is_empty() {
+                let pass = position.sessions.clone();
                 let (messages, sequences) = Default::default();
-                all.push(Arrivals { stream, messages, sequences, urgency: Urgency::Soon });
+                all.push(Arrivals { stream, pass, messages, sequences, urgency: Urgency::Soon });
             }
             let Some(arrivals) = all.last_mut() else { continue };
             if state.delayed.add(&received.deliver) == Urgency::Now {
                 arrivals.urgency = Urgency::Now;
             }
             arrivals.sequences.extend(received.deliver.iter().map(Item::sequences));
+            let pass = Some(arrivals.pass.id());
             let arrived = |Item { sequence, lane, plain, groups, message, rest, .. }| {
                 // Flag resent items, so that sessions do not accept a QoS 2 message twice.
                 let is_repeated = received.again.binary_search(&sequence).is_ok();
-                PeerMessage { record: message, rest, is_repeated, plain, groups, lane }
+                PeerMessage { record: message, rest, is_repeated, plain, groups, lane, pass }
             };
             arrivals.messages.extend(received.deliver.into_iter().map(arrived));
         }
@@ -95,9 +111,9 @@ impl Inbox {
     /// wires are needed because the peer may have abandoned the original one, and a message resent
     /// while still being processed gets no outcome of its own.
     fn done(&self, stream: u64, outcomes: &[RangeOutcome], urgency: Urgency) {
-        let (state, now) = (&mut *self.state.lock(), Instant::now());
+        let state = &mut *self.state.lock();
         for answer in outcomes {
-            state.receiver.done(now, stream, answer.clone());
+            state.receiver.done(stream, answer.clone());
         }
         for wire in state.wires.iter().filter_map(Weak::upgrade) {
             wire.give(stream, outcomes, urgency.given(outcomes));
@@ -128,12 +144,15 @@ pub(super) async fn receive(
     let (answers, metrics) = (inbox.open(inbound.acker().clone()), home.broker().metrics());
     let mut wire = Wire { inbound, answers: answers.clone() };
     let (mut frames, mut all, is_peer) = (Vec::new(), Vec::new(), from != raft.id());
+    let mut position = Position { pass: Pass::default(), sessions: Arc::new(home.begin_pass()) };
     let receiving = Arc::new(Receiving { home, raft, inbox });
     let reading = async {
         while wire.inbound.recv_many(&mut frames, FRAMES_AT_ONCE).await > 0 {
             let lanes = &mut *receiving.inbox.lanes.lock();
-            receiving.inbox.state.lock().receiver.set_full(receiving.home.lacks_space());
-            let taken = receiving.inbox.take(frames.drain(..), &answers, &mut all);
+            if position.sessions.must_end(|| receiving.home.lacks_space()) {
+                position.pass.close();
+            }
+            let taken = receiving.inbox.take(frames.drain(..), &answers, &mut position, &mut all);
             for arrivals in all.drain(..).filter(|it| !it.messages.is_empty()) {
                 if is_peer {
                     let counts = arrivals.sequences.iter().map(|it| it.end - it.start);
@@ -164,9 +183,11 @@ struct Receiving {
 }
 
 fn deliver(receiving: &Arc<Receiving>, from: (NodeId, &mut PeerLanes), arrivals: Arrivals) {
-    let Arrivals { stream, messages, sequences, urgency } = arrivals;
+    let Arrivals { stream, pass, messages, sequences, urgency } = arrivals;
     let held = receiving.clone();
     let done = Done::new(move |outcomes: Option<Outcomes>| {
+        // The sessions had to remember their refusals until now.
+        drop(pass);
         let Receiving { home, raft, inbox } = &*held;
         if outcomes.is_none() && home.is_stopping() {
             // The home is stopping, so send no outcome and let the peer retry. A refusal would
@@ -206,7 +227,8 @@ mod tests {
         let (answers, mut all) = (inbox.open(inbound.acker().clone()), Vec::new());
         let items = vec![Item { sequence: 1, acknowledged: true, ..Item::default() }];
         let body = Frame::Items { stream: STREAM, items }.encode(Version::Bursts).into();
-        inbox.take([WireFrame { seq: 1, body }].into_iter(), &answers, &mut all).unwrap();
+        let frames = [WireFrame { seq: 1, body }].into_iter();
+        inbox.take(frames, &answers, &mut Position::default(), &mut all).unwrap();
         (session, Wire { inbound, answers }, !all[0].messages.is_empty())
     }
 
@@ -251,6 +273,23 @@ mod tests {
         assert_eq!(next(&mut session, 20).await, None);
         drop(wire);
         assert_eq!(next(&mut session, 10_000).await, Some(held(3..4)));
+    }
+
+    #[tokio::test]
+    async fn resend_reaches_the_sessions_as_another_pass() {
+        let (inbox, (_session, inbound)) = (Inbox::default(), WireSession::local());
+        let (answers, mut all) = (inbox.open(inbound.acker().clone()), Vec::new());
+        let frame = |sequences: Range<u64>| {
+            let items = sequences.map(|sequence| Item { sequence, ..Item::default() }).collect();
+            let body = Frame::Items { stream: STREAM, items }.encode(Version::Bursts).into();
+            WireFrame { seq: 1, body }
+        };
+        let frames = [1..2, 2..3, 2..4].into_iter().map(frame);
+        inbox.take(frames, &answers, &mut Position::default(), &mut all).unwrap();
+        let passes = Vec::from_iter(all.iter().flat_map(|it| &it.messages).map(|it| it.pass));
+        let (first, second) = (Some(all[0].pass.id()), Some(all[1].pass.id()));
+        assert_eq!(passes, [first, first, second]);
+        assert_ne!(first, second);
     }
 
     /// Runs the timer of a wire's answers, until they overflow.

@@ -31,6 +31,7 @@ struct World {
     now: Instant,
     sender: Sender<u64>,
     receiver: Receiver,
+    pass: Pass,
     to_peer: Vec<Vec<Item>>,
     to_sender: Vec<RangeOutcome>,
     undone: Vec<u64>,
@@ -66,7 +67,7 @@ impl World {
 
     fn answer(&mut self, outcome: Outcome) {
         for sequence in std::mem::take(&mut self.undone) {
-            self.receiver.done(Instant::now(), 1, (sequence..sequence + 1, outcome));
+            self.receiver.done(1, (sequence..sequence + 1, outcome));
             self.to_sender.push((sequence..sequence + 1, outcome));
         }
         let answers = std::mem::take(&mut self.to_sender);
@@ -99,7 +100,7 @@ impl World {
                     return;
                 }
                 let items = self.to_peer.remove(0);
-                let received = self.receiver.items(Instant::now(), 1, items);
+                let received = self.receiver.items(&mut self.pass, 1, items);
                 for item in received.deliver {
                     self.undone.push(item.sequence);
                     let number = u64::from_be_bytes(item.message[..].try_into().unwrap());
@@ -135,6 +136,7 @@ proptest! {
             now: Instant::now(),
             sender: Sender::new(Limits::default(), 1),
             receiver: Receiver::default(),
+            pass: Pass::default(),
             to_peer: vec![],
             to_sender: vec![],
             undone: vec![],

@@ -238,19 +238,19 @@ fn receiver_deduplicates_burst_messages_that_are_resent_individually() {
     let numbered = |(sequence, item)| Item { sequence, ..item };
     let (burst, singles) = (numbered((5, burst)), (5..).zip(singles).map(numbered));
     let (mut receiver, singles) = (Receiver::default(), singles.collect::<Vec<_>>());
-    assert_eq!(receiver.items(Instant::now(), 9, vec![burst]).deliver.len(), 1);
+    assert_eq!(receiver.items(&mut Pass::default(), 9, vec![burst]).deliver.len(), 1);
     assert_eq!(
-        receiver.items(Instant::now(), 9, singles.clone()),
+        receiver.items(&mut Pass::default(), 9, singles.clone()),
         Received::default(),
         "in progress"
     );
-    receiver.done(Instant::now(), 9, (5..7, Outcome::Held));
-    receiver.done(Instant::now(), 9, (7..8, Outcome::Refused(BUSY)));
-    receiver.done(Instant::now(), 9, (8..9, Outcome::NoSubscribers));
+    receiver.done(9, (5..7, Outcome::Held));
+    receiver.done(9, (7..8, Outcome::Refused(BUSY)));
+    receiver.done(9, (8..9, Outcome::NoSubscribers));
     let answers = vec![(5..7, Outcome::Held), (8..9, Outcome::NoSubscribers)];
     let deliver = vec![singles[2].clone()];
     assert_eq!(
-        receiver.items(Instant::now(), 9, singles),
+        receiver.items(&mut Pass::default(), 9, singles),
         Received { deliver, again: vec![7], answers }
     );
 }
@@ -260,8 +260,10 @@ fn late_burst_is_dropped_if_one_of_its_messages_was_already_resent_individually(
     let (burst, singles) = burst_and_singles(0..2);
     let numbered = |item: &Item, sequence| vec![Item { sequence, ..item.clone() }];
     let mut receiver = Receiver::default();
-    assert_eq!(receiver.items(Instant::now(), 9, numbered(&singles[0], 5)).deliver.len(), 1);
-    receiver.done(Instant::now(), 9, (5..6, Outcome::Refused(BUSY)));
-    assert_eq!(receiver.items(Instant::now(), 9, numbered(&burst, 5)), Received::default());
-    assert_eq!(receiver.items(Instant::now(), 9, numbered(&singles[1], 6)).deliver.len(), 1);
+    assert_eq!(receiver.items(&mut Pass::default(), 9, numbered(&singles[0], 5)).deliver.len(), 1);
+    receiver.done(9, (5..6, Outcome::Refused(BUSY)));
+    let mut old = Pass::default();
+    assert_eq!(receiver.items(&mut old, 9, numbered(&burst, 5)), Received::default());
+    assert_eq!(receiver.items(&mut old, 9, numbered(&singles[0], 7)), Received::default());
+    assert_eq!(receiver.items(&mut Pass::default(), 9, numbered(&singles[1], 6)).deliver.len(), 1);
 }

@@ -55,7 +55,7 @@ impl Worker {
         let source = Source::new(None, lane_of(&will.from));
         let done = wills::when_routed(&self.cx, (&will, source), done);
         let batch = self.cx.tickets.open_batch(1, done);
-        let owner = Owner::Batch { batch, index: 0, is_publisher: true };
+        let owner = Owner::Batch { batch, index: 0, is_publisher: true, pass: None };
         self.publish(&Arc::new(will), epoch, &source, Some(owner));
         self.cx.tickets.close_batch(batch);
     }

@@ -71,7 +71,8 @@ impl Worker {
             && let Some(mailbox) =
                 from_peer::reserve_only_worker(&self.cx, partition, forward, message)
         {
-            return mailbox.send(Mail::DeliverAlone { home, message: message.clone(), done });
+            let (message, pass) = (message.clone(), forward.pass);
+            return mailbox.send(Mail::DeliverAlone { home, message, pass, done });
         }
         let (batch, mut index) = (self.cx.tickets.open_batch(messages, done), 0);
         for forward in &forwards {

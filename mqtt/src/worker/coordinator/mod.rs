@@ -85,10 +85,10 @@ impl Worker {
                 self.on_peer_batch(home, batch, done);
                 self.cx.outbox.unrouted.push(unrouted);
             }
-            Mail::DeliverAlone { home, message, done } => {
+            Mail::DeliverAlone { home, message, pass, done } => {
                 self.cx.mailbox().release(1, message.payload.len());
                 let Some(partition) = self.homes.get_mut(home) else { return };
-                from_peer::deliver_alone(&mut self.cx, partition, &message, done);
+                from_peer::deliver_alone(&mut self.cx, partition, &message, pass, done);
                 self.count_mail(1, message.payload.len());
             }
             Mail::External { tickets, outcomes } => self.on_external(&tickets, outcomes.as_ref()),

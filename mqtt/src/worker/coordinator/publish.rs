@@ -80,7 +80,7 @@ impl Worker {
         for (index, message) in messages.iter().enumerate() {
             let index = u32::try_from(index).unwrap_or(u32::MAX);
             let source = Source::new(home, lane_of(&message.from));
-            let owner = Owner::Batch { batch, index, is_publisher: true };
+            let owner = Owner::Batch { batch, index, is_publisher: true, pass: None };
             let dated = message.retain.then(|| self.cx.date_relayed(message)).flatten();
             self.publish(dated.as_ref().unwrap_or(message), UNCLAIMED, &source, Some(owner));
         }

@@ -48,7 +48,7 @@ pub(crate) fn send_to_peers(
         return None;
     }
     let (answer, answered) = oneshot::channel::<()>();
-    let ticket = worker.tickets.open_single(Done::new(move |_| drop(answer)), true);
+    let ticket = worker.tickets.open_single(Done::new(move |_| drop(answer)));
     send(worker, &others, topic, source.lane, ticket);
     worker.tickets.release_in_batch(ticket, Outcome::Held);
     worker.flusher.arm();

@@ -96,7 +96,7 @@ pub(super) fn disconnected(
         return None;
     }
     let delivered = homes.get(home)?.cx.shared.events.begin(client.client_id.clone());
-    let ticket = worker.tickets.open_single(delivered, true);
+    let ticket = worker.tickets.open_single(delivered);
     if let Some(forward) = for_links {
         worker.tickets.hold(ticket);
         worker.outbox.link(forward, Some(ticket));

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Delivered, DropReason, Drops, MatchedOptions, Message, QoS};
-use spanmq_trace::Cause;
 
 use super::{corrections, drops, memory, trace};
 use crate::ports::BUSY;
@@ -27,12 +27,34 @@ pub(super) fn is_due(
     let Residence::Expected(buffer) = &mut cx.slot.residence else { return true };
     match buffer.push(message, options, ticket) {
         true => cx.worker.tickets.hold(ticket),
-        false => {
-            not_sent(message, &cx.slot.client, Cause::Busy);
-            cx.worker.tickets.refuse(ticket, BUSY);
-        }
+        false => refuse(cx, (message, options), ticket, BUSY),
     }
     false
+}
+
+/// Refuses a message that its sender may repeat. If that is a peer, the session takes nothing more from
+/// the peer's current pass. Shared groups have no order to keep.
+#[cold]
+fn refuse(
+    cx: &mut SlotCx<'_>,
+    (message, options): (&Arc<Message>, &MatchedOptions),
+    ticket: Option<u32>,
+    code: ReasonCode,
+) {
+    not_sent(message, &cx.slot.client, cause_of_refusal(code));
+    if let Some(pass) = cx.worker.tickets.pass_of(ticket).filter(|_| options.shared.is_none()) {
+        cx.worker.shared.passes.note_refusal(pass, cx.slot.session.client_id());
+    }
+    cx.worker.tickets.refuse(ticket, code);
+}
+
+/// Whether the message could overtake one that the session has refused.
+#[cold]
+fn follows_refusal(cx: &SlotCx<'_>, message: &Message, ticket: Option<u32>) -> bool {
+    let Some(pass) = cx.worker.tickets.pass_of(ticket) else { return false };
+    // A will may use the reserve of the disk, and must not wait behind messages that may not.
+    let is_exempt = message.id.is_will() && cx.home.shared.is_short_of_space();
+    !is_exempt && cx.worker.shared.passes.has_refused(pass, cx.slot.session.client_id())
 }
 
 /// Adds the message to the session's queue, and returns the reason if the session has dropped it. If
@@ -58,13 +80,13 @@ pub(super) fn enqueue(
         cx.home.store.await_copies(ticket, &mut cx.worker.tickets);
         return None;
     }
-    let tickets = &mut cx.worker.tickets;
     let qos = message.qos.min(options.qos);
-    if cx.slot.unsaved && qos.is_acknowledged() && ticket.is_some() {
-        not_sent(message, &cx.slot.client, Cause::Busy);
-        tickets.refuse(ticket, BUSY);
+    let is_awaited = ticket.is_some() && qos.is_acknowledged();
+    if is_awaited && cx.slot.unsaved {
+        refuse(cx, (message, options), ticket, BUSY);
         return None;
     }
+    let tickets = &mut cx.worker.tickets;
     let (once, client_id) = (plain && qos == QoS::ExactlyOnce, cx.slot.session.client_id());
     // Skip the journal's duplicate check for retained messages (they have no ticket), because
     // each new subscription must get them.
@@ -79,13 +101,8 @@ pub(super) fn enqueue(
         cx.home.store.await_copies(ticket, tickets);
         return None;
     }
-    let is_stored = ticket.is_some() && qos.is_acknowledged() && cx.slot.session.is_persistent();
-    if is_stored
-        && cx.home.store.is_enabled()
-        && let Some(code) = cx.home.shared.space_refusal((cx.worker.now, cx.slot), message, !plain)
-    {
-        not_sent(message, &cx.slot.client, cause_of_refusal(code));
-        tickets.refuse(ticket, code);
+    if is_awaited && let Some(code) = refusal(cx, message, plain, ticket) {
+        refuse(cx, (message, options), ticket, code);
         return None;
     }
     let delivered =
@@ -97,6 +114,25 @@ pub(super) fn enqueue(
         cx.slot.residence.note_received(message.id);
     }
     after_offer(cx, (delivered, !plain), message, ticket)
+}
+
+/// The reason to refuse a new QoS 1 or 2 message, if any. A lack of space comes first, because it can
+/// last for days, and a peer would retry a message that is refused as busy.
+#[inline]
+fn refusal(
+    cx: &mut SlotCx<'_>,
+    message: &Message,
+    plain: bool,
+    ticket: Option<u32>,
+) -> Option<ReasonCode> {
+    if cx.slot.session.is_persistent()
+        && cx.home.store.is_enabled()
+        && let Some(code) = cx.home.shared.space_refusal((cx.worker.now, cx.slot), message, !plain)
+    {
+        return Some(code);
+    }
+    let may_follow = plain && cx.worker.shared.passes.has_refusals();
+    (may_follow && follows_refusal(cx, message, ticket)).then_some(BUSY)
 }
 
 /// Updates the metrics and the journal, and schedules sending, after a session has queued or

@@ -209,7 +209,7 @@ impl Router {
         let mut targets = cx.worker.scratch.targets.take().unwrap_or_default();
         for (index, Forward { message, groups, lane, .. }) in forwards.into_iter().enumerate() {
             let (message, source) = (rerouted(&message), Source::new(None, lane));
-            let ticket = cx.worker.tickets.open(Owner::of_peer(batch, index));
+            let ticket = cx.worker.tickets.open(Owner::of_peer(batch, index, None));
             cx.worker.routes.targets(&message.topic, &mut targets);
             for (group, filter) in groups {
                 let Ok(filter) = TopicFilter::new(filter) else { continue };

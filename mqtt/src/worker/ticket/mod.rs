@@ -6,7 +6,8 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::{FlowId, Overflow};
 
 use super::mail::{HomeKey, SlotKey, TicketAddress};
-use crate::ports::{Done, NOT_RETAINED, Outcome, Outcomes};
+use crate::passes::PassId;
+use crate::ports::{BUSY, Done, NO_SPACE, NOT_RETAINED, Outcome, Outcomes};
 
 /// Placeholder in a batch's ticket list for a message whose outcome is not needed.
 pub(super) const NO_TICKET: u32 = u32::MAX;
@@ -26,7 +27,7 @@ pub(crate) enum Owner {
     Worker(TicketAddress),
     /// One message of a batch from outside the workers: from a local publisher such as the API
     /// (`is_publisher`), or from another node.
-    Batch { batch: u32, index: u32, is_publisher: bool },
+    Batch { batch: u32, index: u32, is_publisher: bool, pass: Option<PassId> },
     /// The outcome confirms a message that went directly to another home of this node.
     Direct { index: u32 },
     /// The outcome goes to the pending dispatch of a message to the chosen member of a shared
@@ -46,8 +47,9 @@ pub(crate) enum Owner {
 impl Owner {
     /// The ticket owner that records its outcome as that of message `index` in a batch from another
     /// node.
-    pub(super) fn of_peer(batch: u32, index: usize) -> Self {
-        Self::Batch { batch, index: u32::try_from(index).unwrap_or(u32::MAX), is_publisher: false }
+    pub(super) fn of_peer(batch: u32, index: usize, pass: Option<PassId>) -> Self {
+        let index = u32::try_from(index).unwrap_or(u32::MAX);
+        Self::Batch { batch, index, is_publisher: false, pass }
     }
 
     /// Whether the ticket's outcome goes to the message's original publisher. Other recipients need
@@ -127,6 +129,15 @@ impl Tickets {
         }
     }
 
+    /// The pass in which a peer has sent the message of `ticket`.
+    #[inline]
+    pub(super) fn pass_of(&self, ticket: Option<u32>) -> Option<PassId> {
+        match self.entries.get(ticket? as usize)?.owner {
+            Owner::Batch { pass, .. } | Owner::Worker(TicketAddress { pass, .. }) => pass,
+            _ => None,
+        }
+    }
+
     /// Records a refusal by a destination that was not added. The ticket stays open.
     pub(crate) fn refuse(&mut self, ticket: Option<u32>, code: ReasonCode) {
         if let Some(ticket) = ticket {
@@ -168,10 +179,10 @@ impl Tickets {
         u32::try_from(batch).expect("fewer than 2^32 batches")
     }
 
-    /// Opens the ticket of a batch that has only one message.
-    pub(super) fn open_single(&mut self, done: Done<Outcomes>, is_publisher: bool) -> u32 {
+    /// Opens the ticket of a local publisher's batch that has only one message.
+    pub(super) fn open_single(&mut self, done: Done<Outcomes>) -> u32 {
         let batch = self.open_batch(1, done);
-        let ticket = self.open(Owner::Batch { batch, index: 0, is_publisher });
+        let ticket = self.open(Owner::Batch { batch, index: 0, is_publisher: true, pass: None });
         self.close_batch(batch);
         ticket
     }
@@ -219,10 +230,12 @@ fn despite_full_queues(outcome: Outcome, overflow: Overflow) -> Outcome {
 
 /// Combines two outcomes. A refusal wins over `Held`, which wins over `NoSubscribers`. Among
 /// refusals, [`HOME_LEFT`] has the highest priority, then a temporary one, and `NOT_RETAINED` the lowest.
+/// [`BUSY`] wins over [`NO_SPACE`], or a session could wait for its peer's next pass for ever.
 fn sum(a: Outcome, b: Outcome) -> Outcome {
     match (a, b) {
         (HOME_LEFT, _) | (_, HOME_LEFT) => HOME_LEFT,
         (Outcome::Refused(_), Outcome::Refused(NOT_RETAINED)) => a,
+        (Outcome::Refused(NO_SPACE), Outcome::Refused(BUSY)) => b,
         (Outcome::Refused(_), Outcome::Refused(_)) if a.is_final() => b,
         (Outcome::Refused(code), _) | (_, Outcome::Refused(code)) => Outcome::Refused(code),
         (Outcome::Held, _) | (_, Outcome::Held) => Outcome::Held,

@@ -1,5 +1,4 @@
 use super::*;
-use crate::ports::BUSY;
 
 #[test]
 fn full_queue_refuses_the_publisher_only_with_drop_newest() {
@@ -10,7 +9,7 @@ fn full_queue_refuses_the_publisher_only_with_drop_newest() {
     assert_eq!(busy.for_publisher(), full, "a full disk refuses");
 }
 
-const OWNER: Owner = Owner::Batch { batch: 1, index: 0, is_publisher: true };
+const OWNER: Owner = Owner::Batch { batch: 1, index: 0, is_publisher: true, pass: None };
 
 #[test]
 fn ticket_completes_after_the_last_destination_answers() {
@@ -37,6 +36,12 @@ fn one_refusing_destination_refuses_the_publish() {
 fn temporary_refusal_takes_priority_over_a_final_one() {
     let (full, busy) = (Outcome::Refused(0x97.into()), Outcome::Refused(BUSY));
     assert_eq!((sum(full, busy), sum(busy, full)), (busy, busy));
+}
+
+#[test]
+fn busy_takes_priority_over_a_lack_of_space() {
+    let (no_space, busy) = (Outcome::Refused(NO_SPACE), Outcome::Refused(BUSY));
+    assert_eq!((sum(no_space, busy), sum(busy, no_space)), (busy, busy));
 }
 
 #[test]
