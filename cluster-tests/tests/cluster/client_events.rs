@@ -1,6 +1,6 @@
 //! The order of a client's events when it returns in another home or on another node.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect, Version};
@@ -55,20 +55,26 @@ fn expect_alternating(monitor: &mut Client, rounds: usize) -> Result<()> {
 
 fn create_hook(cluster: &Cluster, receiver: &Receiver) -> Result<()> {
     let server = format!("http://{}/in", receiver.address);
-    let link = json!({ "name": "hook", "protocol": "http", "server": server, "send": ["$events/#"],
+    let link = json!({ "name": "hook", "protocol": "http", "server": server, "send": ["$events/#", "load"],
                        "http": { "batch_size": 100 } });
     create_link(cluster, &link)?;
     running(cluster, "hook")
 }
 
+/// Waits until a link has posted `count` events of the device, and returns them.
+fn posted_events(receiver: &Receiver, count: usize) -> Result<Vec<Value>> {
+    eventually(SETTLE, || {
+        let bodies = receiver.requests().into_iter().map(|it| it.json());
+        let all = bodies.flat_map(|it| it.as_array().cloned()).flatten();
+        let events = Vec::from_iter(all.filter(|it| it["clientid"] == "device"));
+        ensure!(events.len() == count, "{} events", events.len());
+        Ok(events)
+    })
+}
+
 /// Like [`expect_alternating`], for the events that a link has posted.
 fn expect_alternating_posts(receiver: &Receiver, rounds: usize) -> Result<()> {
-    let posted = eventually(SETTLE, || {
-        let bodies = receiver.requests().into_iter().map(|it| it.json());
-        let events: Vec<Value> = bodies.flat_map(|it| it.as_array().cloned()).flatten().collect();
-        ensure!(events.len() == 2 * rounds, "{} events", events.len());
-        Ok(events)
-    })?;
+    let posted = posted_events(receiver, 2 * rounds)?;
     let names = ["client.connected", "client.disconnected"];
     let is_misplaced = |number: &usize| posted[*number]["event"] != names[number % 2];
     let misplaced = Vec::from_iter((0..posted.len()).filter(is_misplaced));
@@ -161,6 +167,49 @@ fn http_link_posts_events_in_order_while_a_client_roams() -> Result<()> {
     // A receiver that is down does not keep the client from connecting.
     receiver.answer(|_| response("503 Service Unavailable"));
     roam(&cluster.nodes, 10)
+}
+
+#[test]
+fn connected_waits_for_an_event_in_a_buffer_that_is_being_written() -> Result<()> {
+    let (cluster, receiver) = (Setup::default().start("writing", 3)?, Receiver::start()?);
+    create_hook(&cluster, &receiver)?;
+    let leader = cluster.leader()?;
+    let (new, old) = (&cluster.nodes[leader], &cluster.nodes[(leader + 1) % 3]);
+    let mut meter = Client::simple(old.mqtt_port(), "meter")?;
+    eventually(SETTLE, || {
+        ensure!(receiver.requests().iter().any(|it| it.json()[0]["clientid"] == "meter"));
+        Ok(())
+    })?;
+    // The `disconnected` event stays in the buffer until the `connected` event is answered.
+    let (arrived, arrival) = std::sync::mpsc::channel();
+    let mut arrived = Some(arrived);
+    receiver.answer(move |request| {
+        let first = arrived.take_if(|_| request.json()[0]["clientid"] == "device");
+        if first.is_some_and(|it| it.send(()).is_ok()) {
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        response("200 OK")
+    });
+    old.fail_point("disk::write", "sleep(30)")?;
+    let began = Instant::now();
+    let device = Client::simple(old.mqtt_port(), "device")?;
+    arrival.recv_timeout(SETTLE)?;
+    device.disconnect()?;
+    // These messages keep the buffer locked.
+    let load = std::thread::spawn(move || {
+        for _ in 0..25 {
+            meter.send_publish("load", b"x", 1, false, &[])?;
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        anyhow::Ok(meter)
+    });
+    let _device = Client::simple(new.mqtt_port(), "device")?;
+    // The order is promised only while the link lags by less than a second.
+    let is_promised = began.elapsed() < Duration::from_secs(1);
+    let _meter = load.join().expect("the meter does not panic")?;
+    let posted = posted_events(&receiver, 3)?;
+    ensure!(posted[1]["event"] == "client.disconnected" || !is_promised, "{posted:?}");
+    Ok(())
 }
 
 #[test]
