@@ -1,11 +1,8 @@
 //! Pagination of lists, by page number or by an opaque cursor.
 
-use std::cmp::Ordering;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use spanmq_api_model::{Page, PageMeta, PageQuery};
-use spanmq_mqtt::query::first;
 
 use crate::error::{ApiError, ApiResult};
 
@@ -44,6 +41,12 @@ impl Paging {
         self.number.map_or(0, |number| (number - 1).saturating_mul(self.limit))
     }
 
+    /// The number of rows after the cursor that reach to the end of the page, plus one that shows
+    /// whether a next page exists.
+    pub(crate) fn rows_needed(&self) -> usize {
+        self.skipped().saturating_add(self.limit + 1)
+    }
+
     /// Gets the requested page through `fetch`, which takes a cursor and a limit. For a numbered
     /// page, the earlier rows are fetched and discarded.
     pub(crate) async fn walk<T>(
@@ -68,27 +71,20 @@ impl Paging {
         }
     }
 
-    /// Like [`Paging::counted`], for rows in any order. It holds and sorts only twice as many rows
-    /// as lead up to the end of the page.
-    pub(crate) fn selected<T>(
+    /// Like [`Paging::counted`], but if `total` gives the number of rows, it reads only one row
+    /// past the page.
+    pub(crate) fn with_total<T>(
         &self,
         rows: impl Iterator<Item = T>,
-        order: impl Fn(&T, &T) -> Ordering,
+        total: Option<usize>,
         key: impl Fn(&T) -> Vec<String>,
     ) -> Page<T> {
-        let wanted = self.skipped().saturating_add(self.limit + 1);
-        let (mut kept, mut count) = (Vec::new(), 0);
-        for row in rows {
-            count += 1;
-            kept.push(row);
-            if kept.len() / 2 >= wanted {
-                kept.select_nth_unstable_by(wanted, &order);
-                kept.truncate(wanted);
-            }
+        let Some(total) = total else { return self.counted(rows, key) };
+        let mut page = self.counted(rows.take(self.rows_needed()), key);
+        // The rows that were read take precedence, because `total` may lag behind them.
+        if page.meta.hasnext {
+            page.meta.count = page.meta.count.map(|read| read.max(total));
         }
-        first(&mut kept, wanted, order);
-        let mut page = self.counted(kept.into_iter(), key);
-        page.meta.count = self.number.map(|_| count);
         page
     }
 
@@ -141,14 +137,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn page_of_unordered_rows_equals_that_of_sorted_rows() {
+    fn page_with_a_known_total_reads_one_row_past_its_end() {
         let key = |row: &u32| vec![row.to_string()];
-        for number in [None, Some(1), Some(2), Some(100), Some(101), Some(usize::MAX)] {
-            let paging = Paging { limit: 10, number, cursor: None };
-            let selected = paging.selected((0..1_000).map(|it| it * 377 % 1_000), u32::cmp, key);
+        let pages = [(None, 11), (Some(1), 11), (Some(3), 31), (Some(100), 1_000)];
+        for (number, expected) in pages.into_iter().chain([(Some(usize::MAX), 1_000)]) {
+            let (paging, mut read) = (Paging { limit: 10, number, cursor: None }, 0);
+            let page = paging.with_total((0..1_000).inspect(|_| read += 1), Some(1_000), key);
             let counted = paging.counted(0..1_000, key);
-            assert_eq!((selected.data, selected.meta), (counted.data, counted.meta), "{number:?}");
+            assert_eq!((page.data, page.meta, read), (counted.data, counted.meta, expected));
         }
+    }
+
+    #[test]
+    fn outdated_total_never_contradicts_the_page() {
+        let paging = Paging { limit: 10, number: Some(1), cursor: None };
+        let count = |rows, total| paging.with_total(0..rows, total, |_| Vec::new()).meta.count;
+        assert_eq!(
+            [count(50, Some(0)), count(5, Some(50)), count(50, None)],
+            [11, 5, 50].map(Some)
+        );
     }
 
     #[test]

@@ -267,6 +267,11 @@ pub(crate) fn mqtt_users<'a>(
     state.access().below(AccessKind::User, MQTT, &after.map(mqtt_name).unwrap_or_default())
 }
 
+/// The number of MQTT users, from a counter.
+pub(crate) fn mqtt_user_count(state: &State) -> Option<usize> {
+    state.access().count(AccessKind::User, MQTT)
+}
+
 /// The records of `kind` whose name begins with `prefix`, each with the rest of its name.
 fn with_prefix<'a>(
     state: &'a State,
@@ -289,7 +294,7 @@ pub(crate) fn put_command(
 
 #[cfg(test)]
 mod tests {
-    use spanmq_access::{ApiSecretHash, HashScheme};
+    use spanmq_access::{ApiSecretHash, HashScheme, RuleOwner};
 
     use super::*;
 
@@ -319,6 +324,15 @@ mod tests {
             role: None,
         };
         assert!(Login::from_record(&login.to_record()).is_none());
+    }
+
+    #[test]
+    fn state_counts_the_prefixes_of_users_and_rule_sets() {
+        let state = State::default();
+        assert_eq!(mqtt_user_count(&state), Some(0));
+        for owner in [RuleOwner::User(""), RuleOwner::Client("")] {
+            assert_eq!(state.access().count(AccessKind::Acl, &owner.to_string()), Some(0));
+        }
     }
 
     #[test]

@@ -72,6 +72,18 @@ impl User {
             serde_json::from_str(record).map_err(|error| BadRecord::new(&error))?;
         Ok(Self { user_id, password, is_superuser, namespace })
     }
+
+    /// Reads only the superuser flag of a record, without allocating, for a search of all users.
+    /// `None` if the text is not a record of a known version.
+    pub fn is_superuser_in(record: &str) -> Option<bool> {
+        #[derive(Deserialize)]
+        struct Flag<'a> {
+            v: &'a str,
+            is_superuser: bool,
+        }
+        let Flag { v, is_superuser } = serde_json::from_str(record).ok()?;
+        (v == "1").then_some(is_superuser)
+    }
 }
 
 /// A stored record cannot be parsed. Only the position is reported, because a JSON error may quote

@@ -9,7 +9,7 @@ use spanmq_state::{AccessKind, AccessRecord, Revision, State, deleted_users};
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::paging::Paging;
-use crate::records::{mqtt_name, mqtt_users};
+use crate::records::{mqtt_name, mqtt_user_count, mqtt_users};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -84,15 +84,17 @@ async fn list(
     check_id(&id)?;
     let (paging, state) = (Paging::of(&paging)?, shared.node.get(State::clone));
     let list = move || {
-        // Counting the users must not decode them.
+        let part = query.like_user_id.as_deref().unwrap_or_default();
+        // Only the users on the page are decoded.
         let read =
             |it: &AccessRecord| User::from_record(it.record.reveal()).ok().map(|it| view(&it));
         let rows = mqtt_users(&state, paging.cursor.as_deref()).filter(|(id, record)| {
-            let has_flag = |flag| read(record).is_some_and(|user| user.is_superuser == flag);
-            query.like_user_id.as_ref().is_none_or(|part| id.contains(part.as_str()))
-                && query.is_superuser.is_none_or(has_flag)
+            let has_flag = |flag| User::is_superuser_in(record.record.reveal()) == Some(flag);
+            id.contains(part) && query.is_superuser.is_none_or(has_flag)
         });
-        let Page { data, mut meta } = paging.counted(rows, |_| Vec::new());
+        let is_unfiltered = part.is_empty() && query.is_superuser.is_none();
+        let total = mqtt_user_count(&state).filter(|_| is_unfiltered);
+        let Page { data, mut meta } = paging.with_total(rows, total, |_| Vec::new());
         // If there is a next page, use the last user ID, without encoding, as its cursor.
         meta.cursor = meta.cursor.and(data.last().map(|(id, _)| (*id).to_owned()));
         Page { data: data.into_iter().filter_map(|(_, record)| read(record)).collect(), meta }

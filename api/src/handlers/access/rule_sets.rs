@@ -117,12 +117,14 @@ async fn list(
     like: Option<String>,
 ) -> ApiResult<HttpResponse> {
     let (paging, access) = (Paging::of(&page)?, shared.node.get(|state| state.access().clone()));
+    let like = like.filter(|part| !part.is_empty());
     let [after] = paging.after::<1>()?.unwrap_or_default();
     let [prefix, after] = ["", &after].map(|name| scope.owner(name).to_string());
     let page = blocking(move || {
         let rows = access.below(AccessKind::Acl, &prefix, &after);
         let rows = rows.filter(|(name, _)| like.as_ref().is_none_or(|part| name.contains(part)));
-        let page = paging.counted(rows, |(name, _)| vec![(*name).to_owned()]);
+        let total = access.count(AccessKind::Acl, &prefix).filter(|_| like.is_none());
+        let page = paging.with_total(rows, total, |(name, _)| vec![(*name).to_owned()]);
         Ok(page.map(|(name, stored)| view(scope, name, stored.record.reveal())))
     });
     Ok(HttpResponse::Ok().json(page.await?))

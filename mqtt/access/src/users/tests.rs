@@ -88,6 +88,16 @@ fn each_scheme_verifies_its_own_hashes_a8() {
 }
 
 #[test]
+fn superuser_flag_is_read_only_from_records_of_a_known_version() {
+    for is_superuser in [true, false] {
+        let (user_id, password) = (r#"","is_superuser":true"#.into(), hashed(sha256()));
+        let record = User { user_id, password, is_superuser, namespace: None }.to_record();
+        assert_eq!(User::is_superuser_in(&record), Some(is_superuser));
+        assert_eq!(User::is_superuser_in(&record.replace(r#""v":"1""#, r#""v":"2""#)), None);
+    }
+}
+
+#[test]
 fn suffix_salt_is_appended_to_the_password_a8() {
     let hash = hashed(digest(DigestName::Sha256, SaltPosition::Suffix));
     let user = User { user_id: "u".into(), password: hash, is_superuser: false, namespace: None };

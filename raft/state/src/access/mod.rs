@@ -23,12 +23,21 @@ pub struct AccessRecord {
 
 type Key = (AccessKind, Arc<str>);
 
+/// The name prefixes whose records are counted, because REST lists report their totals.
+const COUNTED: [(AccessKind, &str); 3] = [
+    (AccessKind::User, "mqtt/"),
+    (AccessKind::Acl, "built_in_database/users/"),
+    (AccessKind::Acl, "built_in_database/clients/"),
+];
+
 /// The tables of users, API keys and ACL overrides. The digest is updated incrementally, because
 /// there may be 100,000 users.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Access {
     records: Arc<BTreeMap<Key, AccessRecord>>,
     digest: u64,
+    /// The number of records below each prefix of [`COUNTED`].
+    counts: [usize; COUNTED.len()],
 }
 
 impl Access {
@@ -62,6 +71,13 @@ impl Access {
         })
     }
 
+    /// The number of records whose name starts with `prefix`, in constant time. `None` unless the
+    /// prefix is that of MQTT users, or of the rule sets of users or of clients.
+    #[must_use]
+    pub fn count(&self, kind: AccessKind, prefix: &str) -> Option<usize> {
+        COUNTED.iter().position(|it| *it == (kind, prefix)).map(|index| self.counts[index])
+    }
+
     /// A hash of all records, which changes whenever a record changes.
     #[must_use]
     pub fn digest(&self) -> u64 {
@@ -72,6 +88,16 @@ impl Access {
         self.digest = self.digest.wrapping_add(hash(&key, &record));
         if let Some(old) = Arc::make_mut(&mut self.records).insert(key.clone(), record) {
             self.digest = self.digest.wrapping_sub(hash(&key, &old));
+        } else if let Some(index) = counter_of(&key) {
+            self.counts[index] += 1;
+        }
+    }
+
+    fn remove(&mut self, key: &Key) {
+        let Some(old) = Arc::make_mut(&mut self.records).remove(key) else { return };
+        self.digest = self.digest.wrapping_sub(hash(key, &old));
+        if let Some(index) = counter_of(key) {
+            self.counts[index] -= 1;
         }
     }
 
@@ -94,13 +120,15 @@ impl Access {
             AccessCommand::Put { record, .. } => {
                 self.put(key, AccessRecord { record: record.clone(), revision: index });
             }
-            AccessCommand::Delete { .. } => match Arc::make_mut(&mut self.records).remove(&key) {
-                Some(old) => self.digest = self.digest.wrapping_sub(hash(&key, &old)),
-                None => return AccessReply::NotFound,
-            },
+            AccessCommand::Delete { .. } if present.is_none() => return AccessReply::NotFound,
+            AccessCommand::Delete { .. } => self.remove(&key),
         }
         AccessReply::Done { revision: index }
     }
+}
+
+fn counter_of((kind, name): &Key) -> Option<usize> {
+    COUNTED.iter().position(|(of, prefix)| of == kind && name.starts_with(prefix))
 }
 
 fn hash(key: &Key, record: &AccessRecord) -> u64 {
@@ -143,6 +171,27 @@ mod tests {
         access.apply(3, &delete);
         assert_eq!(access.digest(), 0);
         assert_eq!(access.apply(4, &delete), AccessReply::NotFound);
+    }
+
+    #[test]
+    fn counts_equal_a_pass_after_puts_replacements_and_deletions() {
+        let mut access = Access::default();
+        for step in 0..1_000_usize {
+            let kind = [AccessKind::User, AccessKind::Acl][step / 3 % 2];
+            let name = format!("{}{}", COUNTED[step % 3].1, step % 11).into();
+            let (record, create_only) = (SecretText::new("a"), step % 7 == 0);
+            let command = match step % 5 {
+                0 | 1 => AccessCommand::Delete { kind, name, expected: None },
+                _ => AccessCommand::Put { kind, name, record, create_only, expected: None },
+            };
+            access.apply(step as u64, &command);
+            for (kind, prefix) in COUNTED {
+                let found = access.below(kind, prefix, "").count();
+                assert_eq!(access.count(kind, prefix), Some(found), "{prefix} at {step}");
+            }
+        }
+        assert!(access.counts.iter().all(|count| *count > 0));
+        assert_eq!(access.count(AccessKind::Acl, "mqtt/"), None);
     }
 
     #[test]
