@@ -276,6 +276,8 @@ pub trait Node: Send + Sync + 'static {
     fn cluster_secret(&self, given: Option<&str>) -> Result<String, String>;
     /// Makes this node enforce the current replicated state of the ban `name`, or of all bans.
     fn update_bans(&self, name: Option<String>) -> BoxFuture<()>;
+    /// The number of bans that this node enforces at `now_s`, without a pass over them.
+    fn active_bans(&self, now_s: u64) -> usize;
     /// The tracker of `/readyz` polls. Every call returns the same instance.
     fn health_checks(&self) -> &crate::HealthChecks;
     /// Removes a member from the cluster, whether or not it is running.

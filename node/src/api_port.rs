@@ -288,6 +288,10 @@ impl Node for ApiPort {
         Box::pin(async { drop(updating.await) })
     }
 
+    fn active_bans(&self, now_s: u64) -> usize {
+        self.access.active_bans(now_s)
+    }
+
     fn health_checks(&self) -> &HealthChecks {
         &self.health_checks
     }

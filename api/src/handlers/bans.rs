@@ -4,7 +4,7 @@ use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, web};
 use spanmq_access::{Ban, BanKind, PATTERN_BANS_MAX};
 use spanmq_api_model::{BanView, BansQuery, NewBan, PageQuery};
 use spanmq_state::command::{AccessReply, BANS_LEVEL};
-use spanmq_state::{AccessKind, Command, Reply, State, portions};
+use spanmq_state::{Access, AccessKind, AccessRecord, Command, Reply, State, portions};
 
 use crate::bans as stored;
 use crate::body::Body;
@@ -52,13 +52,13 @@ fn view(ban: Ban) -> BanView {
     }
 }
 
-fn is_wanted(query: &BansQuery, ban: &Ban) -> bool {
+fn is_wanted(query: &BansQuery, kind: BanKind, who: &str) -> bool {
     use BanKind::{Clientid, ClientidRe, Peerhost, PeerhostNet, Username, UsernameRe};
-    let is = |who: &Option<String>, kind| {
-        who.as_ref().is_none_or(|who| ban.kind == kind && ban.who == *who)
+    let is = |wanted: &Option<String>, of: BanKind| {
+        wanted.as_deref().is_none_or(|wanted| kind == of && who == wanted)
     };
     let has = |part: &Option<String>, kinds: &[BanKind]| {
-        part.as_ref().is_none_or(|part| kinds.contains(&ban.kind) && ban.who.contains(part))
+        part.as_deref().is_none_or(|part| kinds.contains(&kind) && who.contains(part))
     };
     is(&query.clientid, Clientid)
         && is(&query.username, Username)
@@ -67,7 +67,30 @@ fn is_wanted(query: &BansQuery, ban: &Ban) -> bool {
         && has(&query.like_username, &[Username, UsernameRe])
         && has(&query.like_peerhost, &[Peerhost])
         && has(&query.like_peerhost_net, &[PeerhostNet])
-        && has(&query.like_who, &[ban.kind])
+        && has(&query.like_who, &[kind])
+}
+
+/// The records of the matching bans after the name `after`, including expired ones. They are
+/// selected by their names, so none is decoded.
+fn matching<'a>(
+    access: &'a Access,
+    query: &'a BansQuery,
+    after: &str,
+) -> impl Iterator<Item = &'a AccessRecord> + use<'a> {
+    let exact = [
+        (BanKind::Clientid, &query.clientid),
+        (BanKind::Username, &query.username),
+        (BanKind::Peerhost, &query.peerhost),
+    ];
+    let named = exact.into_iter().find_map(|(kind, who)| Some((kind, who.as_deref()?)));
+    let one = named.filter(|(kind, who)| is_wanted(query, *kind, who));
+    let name = one.map(|(kind, who)| Ban::name_of(kind, who)).filter(|it| it.as_str() > after);
+    let all = named.is_none().then(|| access.below(AccessKind::User, Ban::RECORD_PREFIX, after));
+    let found = all.into_iter().flatten().filter_map(move |(name, record)| {
+        let (kind, who) = name.split_once('/')?;
+        is_wanted(query, BanKind::parse(kind).ok()?, who).then_some(record)
+    });
+    name.and_then(|name| access.get(AccessKind::User, &name)).into_iter().chain(found)
 }
 
 async fn list(
@@ -75,13 +98,15 @@ async fn list(
     query: web::Query<BansQuery>,
     page: web::Query<PageQuery>,
 ) -> ApiResult<HttpResponse> {
-    let (paging, access) = (Paging::of(&page)?, shared.node.get(State::clone));
-    let after = paging.after::<1>()?.map(|[after]| after).unwrap_or_default();
+    let (paging, access) = (Paging::of(&page)?, shared.node.get(|state| state.access().clone()));
+    let [after] = paging.after::<1>()?.unwrap_or_default();
+    let now_s = now_ms() / 1_000;
+    let total = (query.0 == BansQuery::default()).then(|| shared.node.active_bans(now_s));
     let page = web::block(move || {
-        let now_s = now_ms() / 1_000;
-        let rows =
-            stored::all(&access, &after).filter(|ban| ban.holds(now_s) && is_wanted(&query, ban));
-        paging.counted(rows, |last| vec![last.name()]).map(view)
+        let rows = matching(&access, &query, &after)
+            .filter_map(|stored| Ban::from_record(stored.record.reveal()))
+            .filter(|ban| ban.holds(now_s));
+        paging.with_total(rows, total, |last| vec![last.name()]).map(view)
     });
     Ok(HttpResponse::Ok()
         .json(page.await.map_err(|_| ApiError::internal("The bans cannot be read"))?))

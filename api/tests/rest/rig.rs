@@ -239,6 +239,11 @@ impl Node for TestNode {
         Box::pin(async {})
     }
 
+    fn active_bans(&self, now_s: u64) -> usize {
+        self.replicated
+            .look(|it| spanmq_api::bans::all(it, "").filter(|it| it.holds(now_s)).count())
+    }
+
     fn health_checks(&self) -> &spanmq_api::HealthChecks {
         &self.health_checks
     }

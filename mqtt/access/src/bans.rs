@@ -1,6 +1,7 @@
 //! Bans: which clients may not connect, and until when.
 
-use std::collections::HashMap;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -187,12 +188,14 @@ enum Matcher {
     Network(IpNet),
 }
 
-/// An index of bans for fast lookup. Both maps are keyed by the name under which the ban is stored
-/// in the replicated state, and hold its expiry time in Unix seconds.
+/// An index of bans for fast lookup. Both hash maps are keyed by the name under which the ban is
+/// stored in the replicated state, and hold its expiry time in Unix seconds.
 #[derive(Debug, Default)]
 pub struct BanList {
     ends: HashMap<String, u64>,
     patterns: HashMap<String, (Matcher, u64)>,
+    /// The number of bans for each expiry time.
+    counts_by_end: BTreeMap<u64, usize>,
 }
 
 impl BanList {
@@ -205,14 +208,29 @@ impl BanList {
             BanKind::PeerhostNet => network(&ban.who).ok().map(Matcher::Network),
             BanKind::Clientid | BanKind::Username | BanKind::Peerhost => None,
         };
-        self.patterns.extend(matcher.map(|matcher| (ban.name(), (matcher, until_s))));
-        self.ends.insert(ban.name(), until_s);
+        let name = ban.name();
+        self.remove(&name);
+        self.patterns.extend(matcher.map(|matcher| (name.clone(), (matcher, until_s))));
+        self.ends.insert(name, until_s);
+        *self.counts_by_end.entry(until_s).or_default() += 1;
     }
 
     /// Removes the ban with this record name.
     pub fn remove(&mut self, name: &str) {
-        self.ends.remove(name);
+        let Some(until_s) = self.ends.remove(name) else { return };
         self.patterns.remove(name);
+        if let Entry::Occupied(mut count) = self.counts_by_end.entry(until_s) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+
+    /// The number of bans in force. Cost: one step per expiry time that has passed.
+    #[must_use]
+    pub fn active(&self, now_s: u64) -> usize {
+        self.len() - self.counts_by_end.range(..=now_s).map(|(_, count)| count).sum::<usize>()
     }
 
     /// The number of bans, including expired ones.
@@ -306,6 +324,22 @@ mod tests {
             list.remove(&ban.name());
             assert_eq!(list.find("truck/7", Some("ann"), address, 99), None);
         }
+    }
+
+    #[test]
+    fn count_of_active_bans_follows_expiry_renewal_and_removal() {
+        let mut list = BanList::default();
+        for (who, until_s) in [("a", Some(100)), ("b", Some(100)), ("c", Some(100)), ("d", None)] {
+            list.put(&Ban { until_s, ..ban("clientid", who).unwrap() });
+        }
+        assert_eq!([99, 100].map(|now_s| list.active(now_s)), [4, 1]);
+        list.put(&Ban { until_s: Some(200), ..ban("clientid", "a").unwrap() });
+        assert_eq!([99, 100, 200].map(|now_s| list.active(now_s)), [4, 2, 1]);
+        for who in ["b", "b", "c", "d"] {
+            list.remove(&Ban::name_of(BanKind::Clientid, who));
+        }
+        assert_eq!([99, 100, 200].map(|now_s| list.active(now_s)), [1, 1, 0]);
+        assert_eq!(list.counts_by_end, BTreeMap::from([(200, 1)]));
     }
 
     #[test]

@@ -172,6 +172,12 @@ impl Access {
     pub fn update_bans(&self, raft: &RaftNode, name: Option<&str>) {
         self.bans.update(raft, name);
     }
+
+    /// The number of bans that this node enforces at `now_s`.
+    #[must_use]
+    pub fn active_bans(&self, now_s: u64) -> usize {
+        self.bans.active(now_s)
+    }
 }
 
 /// Implements the broker's authentication and authorization traits.

@@ -62,6 +62,10 @@ impl Bans {
         list.find(client_id, username, peer.map(|peer| peer.ip()), now_s()).map(str::to_owned)
     }
 
+    pub(crate) fn active(&self, now_s: u64) -> usize {
+        self.list.read().active(now_s)
+    }
+
     /// Reloads the named ban from the replicated state, or all bans if `name` is `None`.
     pub(crate) fn update(&self, raft: &RaftNode, name: Option<&str>) {
         let _one = self.updating.lock();
