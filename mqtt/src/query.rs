@@ -2,6 +2,7 @@
 //! Results are sorted by client ID, and the subscriptions of one client by filter.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -12,6 +13,8 @@ use spanmq_session::{ProtocolVersion, WaitingEntry, WindowLimit};
 pub struct ClientQuery {
     /// Only this client id.
     pub client_id: Option<Arc<str>>,
+    /// Only these client IDs, unless the set is empty.
+    pub client_ids: BTreeSet<Arc<str>>,
     /// Only client IDs that contain this text.
     pub like_client_id: Option<String>,
     /// Only this user name.

@@ -49,10 +49,13 @@ impl Reconnects {
     /// The client IDs that have reconnected, each with its reconnect count.
     pub(crate) fn all(&self) -> Vec<(Arc<str>, u64)> {
         let [present, before] = &self.windows;
-        let ids = present.keys().chain(before.keys().filter(|id| !present.contains_key(*id)));
-        ids.map(|id| (id, self.of(id)))
-            .filter(|(_, count)| *count > 0)
-            .map(|(id, count)| (id.clone(), count))
+        // CONNECTs wait meanwhile, so each entry gets at most one lookup.
+        let recent = present.iter().map(|(id, count)| (id, count + before.get(id).unwrap_or(&0)));
+        let earlier = before.iter().filter(|(id, count)| **count > 1 && !present.contains_key(*id));
+        let connects = recent.chain(earlier.map(|(id, count)| (id, *count)));
+        connects
+            .filter(|(_, count)| *count > 1)
+            .map(|(id, count)| (id.clone(), count - 1))
             .collect()
     }
 }
@@ -65,6 +68,9 @@ mod tests {
     fn reconnect_counts_expire_after_two_windows() {
         let (mut reconnects, start, id) = (Reconnects::default(), Instant::now(), Arc::from("a"));
         (0..3).for_each(|_| reconnects.connected(start, &id));
+        reconnects.connected(start, &"once before".into());
+        reconnects.expire(start + WINDOW);
+        assert_eq!(reconnects.all(), [(id.clone(), 2)]);
         reconnects.connected(start + WINDOW, &id);
         reconnects.connected(start + WINDOW, &"once".into());
         assert_eq!(reconnects.all(), [(id.clone(), 3)]);

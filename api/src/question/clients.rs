@@ -32,8 +32,8 @@ pub(crate) struct ClientFilter {
     pub(crate) more: Option<MoreConditions>,
 }
 
-/// Client filter conditions that the broker's query does not support, and that are applied to its
-/// results.
+/// Further client filter conditions. The broker looks up the client IDs, and the others are applied
+/// to its results.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MoreConditions {
     /// The client IDs to match. An empty list matches any client.
@@ -52,8 +52,7 @@ impl MoreConditions {
             all.is_empty() || all.iter().any(|it| Some(&**it) == name)
         };
         let connected = |holds: &dyn Fn(u64) -> bool| info.connected_at_ms.is_some_and(holds);
-        is_among(&self.client_ids, Some(&info.client_id))
-            && is_among(&self.usernames, info.username.as_deref())
+        is_among(&self.usernames, info.username.as_deref())
             && self
                 .address
                 .is_none_or(|it| info.peer.is_some_and(|peer| peer.ip().to_canonical() == it))
@@ -84,8 +83,10 @@ pub(crate) struct SubscriptionFilter {
 }
 
 pub(super) async fn local_clients(node: &dyn Node, filter: &ClientFilter) -> Vec<Client> {
+    let client_ids = filter.more.iter().flat_map(|more| &more.client_ids);
     let mut query = ClientQuery {
         client_id: filter.client_id.as_deref().map(Into::into),
+        client_ids: client_ids.map(|id| id.as_str().into()).collect(),
         like_client_id: filter.like_client_id.clone(),
         username: filter.username.as_deref().map(Into::into),
         like_username: filter.like_username.clone(),

@@ -4,7 +4,9 @@
 //! size. Workers are queried only for the sessions on the page, in chunks, and serve their clients
 //! in between. Searches by filter or topic use the subscription tables that deliver messages.
 
-use std::ops::{Bound, RangeBounds as _};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use spanmq_clock::Instant;
@@ -26,9 +28,9 @@ const PART: usize = 1_000;
 /// A cursor over the node's sessions, ordered by client ID.
 struct Walk<'a> {
     clients: &'a Clients,
-    /// If set, only this client ID is returned.
-    only: Option<&'a Arc<str>>,
-    /// Only client IDs that contain this substring are returned.
+    /// Unless it is empty, only these client IDs are looked up.
+    only: BTreeSet<Arc<str>>,
+    /// Otherwise, only client IDs that contain this substring are returned.
     part: &'a str,
     from: Bound<Arc<str>>,
 }
@@ -36,19 +38,26 @@ struct Walk<'a> {
 impl Walk<'_> {
     /// Returns at most `limit` further sessions, or an empty list at the end.
     fn next(&mut self, limit: usize) -> Vec<(Arc<str>, Place)> {
-        let found = match self.only {
-            Some(id) => {
-                let ahead = (self.from.as_ref(), Bound::Unbounded).contains(id);
-                let place = self.clients.place(id).filter(|_| ahead);
-                place.into_iter().map(|place| (id.clone(), place)).collect()
-            }
-            None => self.clients.page(self.from.as_ref().map(|id| &**id), self.part, limit),
+        let from = self.from.as_ref().map(|id| &**id);
+        let found = if self.only.is_empty() {
+            self.clients.page(from, self.part, limit)
+        } else {
+            let ahead = self.only.range::<str, _>((from, Bound::Unbounded));
+            places(self.clients, ahead).take(limit).collect()
         };
         if let Some((last, _)) = found.last() {
             self.from = Bound::Excluded(last.clone());
         }
         found
     }
+}
+
+/// The locations of those of `ids` that have a session.
+fn places<'a>(
+    clients: &Clients,
+    ids: impl Iterator<Item = &'a Arc<str>>,
+) -> impl Iterator<Item = (Arc<str>, Place)> {
+    ids.filter_map(move |id| Some((id.clone(), clients.place(id)?)))
 }
 
 impl BrokerHandle {
@@ -73,7 +82,9 @@ impl BrokerHandle {
         found
     }
 
-    /// Returns the `limit` clients with the highest score. Scans all sessions, a page at a time.
+    /// Returns the `limit` clients with the highest score. Scans all sessions, a page at a time,
+    /// because an index would need an update for each message. Once `limit` clients are found, a
+    /// session is copied only if it outranks the last of them.
     async fn ranked(&self, query: &ClientQuery, ranking: Ranking, limit: usize) -> Vec<ClientInfo> {
         let score = |info: &ClientInfo| ranking.score(&info.activity);
         let mut found: Vec<ClientInfo> = Vec::new();
@@ -98,22 +109,26 @@ impl BrokerHandle {
     /// Lists clients by their number of reconnects. A client in a reconnect loop is listed even if
     /// it has no session at this moment.
     async fn reconnecting(&self, query: &ClientQuery, limit: usize) -> Vec<ClientInfo> {
-        let mut all = self.shared().reconnects.lock().all();
-        all.sort_unstable_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
+        let all = self.shared().reconnects.lock().all();
+        // A heap is built in linear time, and orders only the clients that are taken from it.
+        let mut ranking: BinaryHeap<_> =
+            all.into_iter().map(|(id, count)| (count, Reverse(id))).collect();
         let mut found = Vec::new();
-        for (client_id, _) in all {
-            let mut info = None;
-            if let Some(home) = self.home_of(&client_id) {
-                let places = Vec::from_iter(
-                    home.clients.place(&client_id).map(|it| (client_id.clone(), it)),
-                );
-                info = ask_each(&home, places, Partition::clients).await.pop();
+        while found.len() < limit && !ranking.is_empty() {
+            let next = std::iter::from_fn(|| ranking.pop()).take(PART.min(limit - found.len()));
+            let ids: Vec<Arc<str>> = next.map(|(_, Reverse(id))| id).collect();
+            let mut sessions = BTreeMap::new();
+            for home in self.served() {
+                let here: Vec<_> = places(&home.clients, ids.iter()).collect();
+                for info in ask_each(&home, here, Partition::clients).await {
+                    sessions.entry(info.client_id.clone()).or_insert(info);
+                }
             }
-            let info = info.unwrap_or_else(|| ClientInfo { client_id, ..ClientInfo::default() });
-            found.extend(is_client_wanted(query, &info).then_some(info));
-            if found.len() >= limit {
-                break;
-            }
+            let infos = ids.into_iter().map(|client_id| match sessions.remove(&client_id) {
+                Some(info) => info,
+                None => ClientInfo { client_id, ..ClientInfo::default() },
+            });
+            found.extend(infos.filter(|info| is_client_wanted(query, info)));
         }
         found
     }
@@ -174,7 +189,7 @@ async fn clients_of(home: &Home, query: &ClientQuery) -> Vec<ClientInfo> {
         || query.links == Some(true);
     let mut walk = Walk {
         clients: &home.clients,
-        only: query.client_id.as_ref(),
+        only: query.client_ids.iter().chain(&query.client_id).cloned().collect(),
         part: query.like_client_id.as_deref().unwrap_or_default(),
         from: query.after.clone().map_or(Bound::Unbounded, Bound::Excluded),
     };
@@ -200,7 +215,7 @@ async fn subscriptions_by_client(
 ) -> Vec<SubscriptionInfo> {
     let mut walk = Walk {
         clients: &home.clients,
-        only: query.client_id.as_ref(),
+        only: query.client_id.iter().cloned().collect(),
         part: "",
         // Include the last client of the previous page, which may have more subscriptions.
         from: query.after.clone().map_or(Bound::Unbounded, |(id, _)| Bound::Included(id)),
@@ -257,6 +272,7 @@ fn is_client_wanted(query: &ClientQuery, info: &ClientInfo) -> bool {
         && query.links.is_none_or(|links| links == is_link_id(&info.client_id))
         && query.congested.is_none_or(|congested| congested == info.congestion.is_some())
         && query.client_id.as_ref().is_none_or(|id| *id == info.client_id)
+        && (query.client_ids.is_empty() || query.client_ids.contains(&info.client_id))
         && query.after.as_ref().is_none_or(|after| info.client_id > *after)
 }
 
@@ -272,4 +288,22 @@ fn is_subscription_wanted(query: &SubscriptionQuery, info: &SubscriptionInfo) ->
 
 fn key(info: &SubscriptionInfo) -> (&str, &str) {
     (&info.client_id, &info.filter)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn walk_over_named_clients_visits_only_their_sessions() {
+        let (clients, place) = (Clients::new(), Place { worker: 0, key: SlotKey::default() });
+        (0..1_000).for_each(|number| clients.put(format!("c{number}").into(), place));
+        let only = ["c1", "c2", "c2-absent", "c500", "c999", "d"].map(Arc::<str>::from).into();
+        let mut walk =
+            Walk { clients: &clients, only, part: "", from: Bound::Excluded("c1".into()) };
+        let mut next = || Vec::from_iter(walk.next(2).into_iter().map(|(id, _)| id.to_string()));
+        assert_eq!(next(), ["c2", "c500"]);
+        assert_eq!(next(), ["c999"]);
+        assert!(next().is_empty());
+    }
 }
