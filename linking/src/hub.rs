@@ -131,6 +131,15 @@ impl Hub {
         self.sites.lock().iter().map(|(name, site)| (name.clone(), site.last.clone())).collect()
     }
 
+    /// The reports of those of `names` that have sent one.
+    pub(crate) fn reports_of(&self, names: &[String]) -> BTreeMap<String, ReportedState> {
+        let sites = self.sites.lock();
+        names
+            .iter()
+            .filter_map(|name| Some((name.clone(), sites.get(name)?.last.clone())))
+            .collect()
+    }
+
     pub(crate) fn is_connected_here(&self, site: &str) -> bool {
         self.connection_of(site).is_some()
     }

@@ -23,8 +23,8 @@ pub(crate) enum Kind {
     IsBehind = 5,
     RateDemand = 6,
     Backlog = 7,
-    /// Requests the latest status report that the node has received from each site. The request's
-    /// link name is unused.
+    /// Requests the latest status report that the node has received from each named site. The
+    /// request's link name is unused. Up to 0.4.0, nodes name no sites and answer for all.
     SiteReports = 8,
     /// Asks how far the node has sent the class that the request names.
     Front = 9,
@@ -82,7 +82,16 @@ pub(crate) async fn ask_others<T: DeserializeOwned>(
     link: &str,
     limit: Duration,
 ) -> Vec<Option<T>> {
-    let ask = |node| common.ports.cluster.ask(node, request(kind, link, []), limit);
+    send_to_others(common, request(kind, link, []), limit).await
+}
+
+/// Like [`ask_others`], for a request that has further parts.
+pub(crate) async fn send_to_others<T: DeserializeOwned>(
+    common: &Common,
+    request: Bytes,
+    limit: Duration,
+) -> Vec<Option<T>> {
+    let ask = |node| common.ports.cluster.ask(node, request.clone(), limit);
     let answers = futures_util::future::join_all(others(common).into_iter().map(ask)).await;
     answers.into_iter().map(|answer| parse(&answer?)).collect()
 }

@@ -23,7 +23,8 @@ impl Linking {
         let answer = async {
             let (kind, link, mut parts) = nodes::split(request)?;
             if kind == Kind::SiteReports {
-                return Some(json(&self.hub.reports()));
+                let Some(names) = parts.next() else { return Some(json(&self.hub.reports())) };
+                return Some(json(&self.hub.reports_of(&nodes::parse::<Vec<String>>(&names)?)));
             }
             if kind == Kind::ConfirmDemand {
                 let asked: Vec<_> = nodes::parse(&parts.next()?)?;
@@ -102,10 +103,12 @@ impl Linking {
         reports
     }
 
-    /// Returns each site's latest report, gathered from all nodes that respond.
-    pub async fn site_reports(&self) -> BTreeMap<String, ReportedState> {
-        let mut all = self.hub.reports();
-        let asked = nodes::ask_others(&self.common, Kind::SiteReports, "", ASK_LIMIT);
+    /// Returns the latest report of each of the sites `names`, gathered from all nodes that respond.
+    /// An older node adds those of other sites.
+    pub async fn site_reports(&self, names: &[String]) -> BTreeMap<String, ReportedState> {
+        let mut all = self.hub.reports_of(names);
+        let request = nodes::request(Kind::SiteReports, "", [json(&names).as_slice()]);
+        let asked = nodes::send_to_others(&self.common, request, ASK_LIMIT);
         let others: Vec<Option<BTreeMap<_, ReportedState>>> = asked.await;
         for (site, report) in others.into_iter().flatten().flatten() {
             if all.get(&site).is_none_or(|known| known.at_ms <= report.at_ms) {

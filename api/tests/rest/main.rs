@@ -11,6 +11,7 @@ mod events;
 mod https;
 mod links;
 mod links_errors;
+mod lists;
 mod messages;
 mod operations;
 mod parameters;

@@ -186,6 +186,15 @@ impl Site {
         Self::names_of(state, Invitee::Site)
     }
 
+    /// The names of the sites that sort after `after`, in alphabetical order.
+    pub fn names_after<'a>(
+        state: &'a State,
+        after: &str,
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
+        let (prefix, after) = (Invitee::Site.record_prefix(), record_name(Invitee::Site, after));
+        state.access().below(AccessKind::User, prefix, &after).map(|(name, _)| name)
+    }
+
     pub fn names_of(state: &State, invitee: Invitee) -> impl Iterator<Item = &str> {
         state.access().below(AccessKind::User, invitee.record_prefix(), "").map(|(name, _)| name)
     }

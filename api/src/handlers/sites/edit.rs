@@ -40,6 +40,8 @@ pub(super) async fn edit(
     };
     let site = old.clone().edited(terms, spanmq_mqtt::unix_ms());
     let site = site.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    // While a clone of the state exists, a write copies all access records.
+    drop(state);
     crate::handlers::access::propose(&*shared.node, site.put()).await?;
     if (site.edited_ms, site.terms.max_age_s) != (old.edited_ms, old.terms.max_age_s) {
         // A connection keeps the rights of its login, so the site must log in again.
@@ -47,7 +49,7 @@ pub(super) async fn edit(
         super::disconnect(&shared, &site.name, false).await;
     }
     narrow_subscriptions(&shared, &site).await?;
-    let reports = shared.node.linking().site_reports().await;
+    let reports = shared.node.linking().site_reports(std::slice::from_ref(&site.name)).await;
     let state = shared.node.get(State::clone);
     Ok(HttpResponse::Ok().json(super::view(site, None, reports.get(&*name), &state)))
 }

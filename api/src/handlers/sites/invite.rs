@@ -56,6 +56,8 @@ pub(crate) async fn issue(
     let invitation = Invitation::issue(&hub, &new.name, terms, issued_ms, rand::random())
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
     let site = Site::new(&invitation, now_ms + valid_s * 1_000, previous.as_ref());
+    // While a clone of the state exists, a write copies all access records.
+    drop(state);
     crate::handlers::access::propose(&*shared.node, site.put()).await?;
     if previous.is_some() && invitee == Invitee::Site {
         super::disconnect(shared, &new.name, false).await;

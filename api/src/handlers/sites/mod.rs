@@ -18,7 +18,7 @@ use spanmq_state::State;
 
 use crate::error::{ApiError, ApiResult};
 use crate::paging::limit_of;
-use crate::question::clients::ClientFilter;
+use crate::question::clients::{ClientFilter, MoreConditions};
 use crate::question::{Question, ask_all, gather};
 use crate::shared::Shared;
 use crate::table::{Table, op};
@@ -26,6 +26,9 @@ use crate::time::rfc3339_ms;
 
 /// Maximum number of sites per hub.
 const SITES_MAX: usize = 10_000;
+/// Maximum number of sites whose clients are looked up by ID, so that the question to the nodes
+/// stays far below its size limit. For more, they search their sessions.
+const LOOKUPS_MAX: usize = 2_000;
 
 pub(crate) fn endpoints(table: &mut Table) {
     let listing = op("sites", "Lists the sites of this hub by name.").query::<SitesQuery>();
@@ -60,42 +63,58 @@ pub(super) async fn list(
     shared: web::Data<Shared>,
     query: web::Query<SitesQuery>,
 ) -> ApiResult<HttpResponse> {
-    let limit = limit_of(query.limit)?;
+    let (limit, state) = (limit_of(query.limit)?, shared.node.get(State::clone));
+    let names = candidates(&state, &query, limit);
+    let cursor = |last: &SiteView| last.name.clone();
     // Without sites, do not wait for a member that hangs: `cluster status` asks every cluster.
-    if shared.node.get(|state| Site::names(state).next().is_none()) {
-        let name = |last: &SiteView| last.name.clone();
-        return Ok(HttpResponse::Ok().json(super::clients::page(
-            Vec::new(),
-            limit,
-            Vec::new(),
-            name,
-        )));
+    if names.is_empty() {
+        let page = super::clients::page(Vec::new(), limit, Vec::new(), cursor);
+        return Ok(HttpResponse::Ok().json(page));
     }
-    let question = Question::Clients(ClientFilter {
-        like_client_id: Some(LOGIN_PREFIX.to_owned()),
-        limit: 2 * SITES_MAX,
-        ..ClientFilter::default()
-    });
+    let question = Question::Clients(clients_of(&names));
     let linking = shared.node.linking();
     let gathering = gather::<Vec<Client>>(&*shared.node, &question, None);
-    let ((rows, unreachable), reports) = tokio::join!(gathering, linking.site_reports());
+    let ((rows, unreachable), reports) = tokio::join!(gathering, linking.site_reports(&names));
     let mut clients: Vec<_> = rows.iter().flat_map(|(_, rows)| rows).collect();
     // Sort by epoch, so that the map keeps the newer owner if two nodes report the same session
     // during a takeover.
     clients.sort_by_key(|client| client.epoch);
     let clients: HashMap<_, _> = clients.into_iter().map(|one| (&one.clientid, one)).collect();
-    let state = shared.node.get(State::clone);
-    let sites = Site::names(&state)
-        .filter(|name| query.cursor.as_deref().is_none_or(|after| *name > after))
-        .filter(|name| query.like_name.as_deref().is_none_or(|part| name.contains(part)))
+    let sites = names
+        .iter()
         .filter_map(|name| {
             let client = clients.get(&login_name(name)).copied();
             Some(view(Site::find(&state, name)?, client, reports.get(name), &state))
         })
         .filter(|site| query.status.is_none_or(|status| status == site.status));
     let sites = sites.take(limit + 1).collect();
-    let page = super::clients::page(sites, limit, unreachable, |last| last.name.clone());
-    Ok(HttpResponse::Ok().json(page))
+    Ok(HttpResponse::Ok().json(super::clients::page(sites, limit, unreachable, cursor)))
+}
+
+/// The names of the sites on the page, and of the next one. With a `status`, those of all later
+/// pages too, because only the nodes know which sites are connected.
+fn candidates(state: &State, query: &SitesQuery, limit: usize) -> Vec<String> {
+    let part = query.like_name.as_deref().unwrap_or_default();
+    let names = Site::names_after(state, query.cursor.as_deref().unwrap_or_default());
+    let names = names.filter(|name| name.contains(part)).map(str::to_owned);
+    match query.status {
+        Some(_) => names.collect(),
+        None => names.filter(|name| Site::find(state, name).is_some()).take(limit + 1).collect(),
+    }
+}
+
+/// Selects the clients of these sites.
+fn clients_of(names: &[String]) -> ClientFilter {
+    let by_id = || MoreConditions {
+        client_ids: names.iter().map(|name| login_name(name)).collect(),
+        ..MoreConditions::default()
+    };
+    ClientFilter {
+        like_client_id: Some(LOGIN_PREFIX.to_owned()),
+        limit: 2 * SITES_MAX,
+        more: (names.len() <= LOOKUPS_MAX).then(by_id),
+        ..ClientFilter::default()
+    }
 }
 
 fn backlog(ReportedState { backlog, at_ms, .. }: &ReportedState) -> SiteBacklogView {
