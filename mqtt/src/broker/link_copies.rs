@@ -10,10 +10,9 @@ impl HomeHandle {
     /// Returns false if replication is not confirmed.
     pub async fn keep_link_batch(&self, batch: LinkBatch) -> bool {
         let home = self.home();
-        match home
-            .ask_partition(home.shared.worker(0), move |it| it.cx.store.journal_link_batch(batch))
-            .await
-        {
+        // On the buffer's node, this worker also reads the mirrors' acknowledgements.
+        let worker = home.shared.worker(batch.buffer.node);
+        match home.ask_partition(worker, move |it| it.cx.store.journal_link_batch(batch)).await {
             Some(stored) => stored.await == Ok(true),
             None => false,
         }

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use spanmq_host::blocking;
 use spanmq_linking::{BufferCopies, BufferProgress, CopiedBatch, Linking};
 use spanmq_mqtt::{BufferId, LinkBatch};
 use spanmq_segment::Room;
 use spanmq_state::{Command, Home, NodeId};
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 
 use super::wire::json;
 use super::{Homes, TICK};
@@ -121,7 +121,8 @@ impl BufferCopies for LinkCopies {
             return done(false);
         };
         let copies = self.clone();
-        self.homes.launcher.runtime.spawn(async move {
+        // The worker that reads the mirrors' acknowledgements is woken for them anyway.
+        self.homes.broker.reader_for(self.homes.raft.id()).spawn(async move {
             copies.keep_all(batches).await;
             done(true);
             drop(capacity);
@@ -139,17 +140,16 @@ impl LinkCopies {
             let CopiedBatch { log, run, end, bytes, pending } = batch;
             let link = log.map_or(link.clone(), |log| format!("{link}/{log}").into());
             let batch = LinkBatch { buffer: BufferId { node, link, run }, end, bytes };
-            let copies = self.clone();
             async move {
-                copies.keep_one(batch).await;
+                self.keep_one(batch).await;
                 drop(pending);
             }
         });
-        keeping.collect::<JoinSet<()>>().join_all().await;
+        join_all(keeping).await;
     }
 
     /// Retries until this node's home has stored the batch, whichever node is its primary.
-    async fn keep_one(self, batch: LinkBatch) {
+    async fn keep_one(&self, batch: LinkBatch) {
         let me = batch.buffer.node;
         while !self.keep_here(batch.clone()).await
             && let Some(home) = self.homes.router.register(me)
