@@ -11,7 +11,7 @@ use spanmq_mqtt::{BrokerHandle, FullQueues};
 use spanmq_raft::{ProposeError, RaftNode};
 use spanmq_state::command::AlarmCommand;
 use spanmq_state::{AlarmKind, Command};
-use spanmq_supervisor::Supervisor;
+use spanmq_supervisor::{Supervisor, next_tick};
 use spanmq_transport::PeerPort;
 
 use crate::api_port::{ApiPort, health_message};
@@ -295,7 +295,7 @@ async fn monitor(raft: RaftNode, sources: Arc<Sources>) {
         Watch { is_active, ..Watch::default() }
     });
     loop {
-        tokio::time::sleep(PERIOD).await;
+        next_tick(PERIOD).await;
         for (limit, watch) in LIMITS.iter().zip(&mut watches) {
             let now = Instant::now();
             let (full, names) = match limit.trigger {

@@ -24,7 +24,7 @@ use spanmq_mqtt::metrics::Gauge;
 use spanmq_raft::RaftNode;
 use spanmq_segment::{DiskSpace, DiskUsage};
 use spanmq_state::AlarmKind;
-use spanmq_supervisor::{Critical, Supervisor};
+use spanmq_supervisor::{Critical, Supervisor, next_tick};
 
 use crate::settings;
 
@@ -158,7 +158,7 @@ impl Monitor {
             set(&metrics.disk_free_bytes, free.unwrap_or(0));
             set(&metrics.disk_reserve_bytes, space.reserve());
             metrics.disk_refused.add(space.refusals().saturating_sub(metrics.disk_refused.get()));
-            tokio::time::sleep(PERIOD).await;
+            next_tick(PERIOD).await;
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use spanmq_raft::RaftNode;
 use spanmq_state::command::AlarmCommand;
 use spanmq_state::{Alarm, AlarmKind, Command, NodeId, State};
-use spanmq_supervisor::Supervisor;
+use spanmq_supervisor::{Supervisor, next_tick};
 
 use crate::homes::Homes;
 
@@ -80,7 +80,7 @@ pub(crate) fn watch(raft: &RaftNode, homes: &Arc<Homes>, supervisor: &Supervisor
 async fn monitor(raft: RaftNode, cause: Cause, affected: impl Fn(&RaftNode) -> BTreeSet<NodeId>) {
     let mut unreachable = Unreachable::default();
     loop {
-        tokio::time::sleep(PERIOD).await;
+        next_tick(PERIOD).await;
         if !raft.is_leader() {
             unreachable = Unreachable::default();
             continue;
@@ -106,7 +106,7 @@ async fn monitor(raft: RaftNode, cause: Cause, affected: impl Fn(&RaftNode) -> B
 /// Clears the alarms that members have left behind when they were removed.
 async fn clear_former(raft: RaftNode) {
     loop {
-        tokio::time::sleep(PERIOD).await;
+        next_tick(PERIOD).await;
         let commands = if raft.is_leader() { ends_for_former(&raft.state()) } else { Vec::new() };
         if !commands.is_empty() {
             // Ignore a failure: the next check proposes them again.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep};
 
 /// Pause before a restart, so that a part that panics at once does not take a whole core.
 pub const RESTART_PAUSE: Duration = Duration::from_millis(500);
@@ -68,13 +68,22 @@ impl Supervisor {
     }
 }
 
+/// The start of the schedule that all periodic tasks share.
+static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+
 /// Creates an interval on the same schedule as all others with this period or a multiple of it, so
 /// that a thread with many periodic tasks wakes once for all of them. The first tick is immediate.
 pub fn ticker(period: Duration) -> Interval {
-    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
     let mut interval = tokio::time::interval_at(*ORIGIN, period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
     interval
+}
+
+/// Sleeps until the next tick of a [`ticker`] with this period, and so at most for the period.
+pub fn next_tick(period: Duration) -> Sleep {
+    let (origin, now) = (*ORIGIN, Instant::now());
+    let passed = now.saturating_duration_since(origin).as_nanos() % period.as_nanos().max(1);
+    tokio::time::sleep_until(now + (period - Duration::from_nanos(passed as u64)))
 }
 
 /// A guard that ends the process if the thread or task holding it panics. The string names that
@@ -111,6 +120,14 @@ impl Drop for Critical {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn sleeps_that_begin_at_different_times_end_on_the_same_tick() {
+        let day = Duration::from_secs(86_400);
+        let first = next_tick(day).deadline();
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        assert_eq!((first, next_tick(day).deadline()), (*ORIGIN + day, *ORIGIN + day));
+    }
 
     #[tokio::test]
     async fn task_restarts_after_a_panic_but_not_after_completing() {

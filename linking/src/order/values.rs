@@ -27,7 +27,7 @@ const STOP_PERIOD: Duration = Duration::from_millis(20);
 /// Checks the values that links have sent against the store, until the node stops.
 pub(crate) async fn correct(common: Common) {
     loop {
-        tokio::time::sleep(PERIOD).await;
+        spanmq_supervisor::next_tick(PERIOD).await;
         for state in common.registry.all() {
             correct_link(&common, &state).await;
         }

@@ -36,7 +36,7 @@ impl Leases {
     pub(crate) async fn collect_routes(&self) {
         let mut known: HashMap<NodeId, RemainingRoutes> = HashMap::new();
         loop {
-            tokio::time::sleep(self.options.lease / 6).await;
+            spanmq_supervisor::next_tick(self.options.lease / 6).await;
             let gone = self.without_lease();
             known.retain(|_, left| gone.contains(&left.primary));
             for (node, homes) in self.due_for_collection(&known) {
