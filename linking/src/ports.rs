@@ -143,6 +143,9 @@ pub trait Cluster: Send + Sync + 'static {
     /// A watch channel that changes whenever this node applies a Raft log entry.
     fn applied(&self) -> tokio::sync::watch::Receiver<u64>;
 
+    /// Like [`Self::applied`], but changes only for members, settings, links and access records.
+    fn configured(&self) -> tokio::sync::watch::Receiver<u64>;
+
     /// Starts to collect the changes of the cluster's subscriptions.
     fn subscription_events(&self) -> SubscriptionEvents;
 

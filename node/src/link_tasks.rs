@@ -13,7 +13,7 @@ use crate::query_kind::QueryKind;
 use crate::wiring::links::owners::LinkOwners;
 use crate::wiring::links::{self, LinkPort};
 
-/// Minimum interval between two reads of the link list, as the replicated state changes constantly.
+/// Minimum interval between two reads of the link list.
 const DEBOUNCE: Duration = Duration::from_millis(10);
 /// Interval at which heartbeats of remote actors are reported to the leader (W-28).
 const HEARTBEATS_PERIOD: Duration = Duration::from_secs(2);
@@ -64,7 +64,7 @@ async fn link_list(
     owners: Arc<LinkOwners>,
     cluster: Arc<str>,
 ) {
-    let mut applied = raft.applied();
+    let mut configured = raft.configured();
     let mut seen = None;
     let mut read = links::list::LinkList::default();
     loop {
@@ -96,7 +96,7 @@ async fn link_list(
         }
         // Debounce: a single change is handled immediately, and rapid changes are handled together.
         tokio::time::sleep(DEBOUNCE).await;
-        if applied.changed().await.is_err() {
+        if configured.changed().await.is_err() {
             return;
         }
     }

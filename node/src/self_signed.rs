@@ -14,11 +14,10 @@ use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::RaftNode;
 use spanmq_sites::{Invitee, SelfSigned, Site};
 use spanmq_state::{Command, State};
-use spanmq_supervisor::Supervisor;
+use spanmq_supervisor::{Supervisor, next_tick};
 use spanmq_tls::ClusterCertificates;
 
 const PERIOD: Duration = Duration::from_millis(500);
-const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 /// The certificates that this process serves.
 pub(crate) static SERVED: LazyLock<Arc<ClusterCertificates>> = LazyLock::new(Arc::default);
@@ -49,7 +48,7 @@ pub(crate) fn follow(raft: &RaftNode, broker: &BrokerHandle, supervisor: &Superv
 }
 
 async fn run(raft: RaftNode, broker: BrokerHandle) {
-    let (mut served, mut applied) = (None, raft.applied());
+    let (mut served, mut configured) = (None, raft.configured());
     loop {
         let mut all = broker.listeners().filter_map(|(it, _)| it.transport.tls().cloned());
         if SelfSigned::revision(&raft.state()).is_none()
@@ -65,8 +64,10 @@ async fn run(raft: RaftNode, broker: BrokerHandle) {
         }
         note_locked_out(&raft);
         // An invitation can name a certificate as soon as it is stored, so follow the state closely.
-        tokio::time::sleep(PAUSE_MIN).await;
-        let _ = tokio::time::timeout(PERIOD, applied.changed()).await;
+        tokio::select! {
+            Ok(()) = configured.changed() => {}
+            () = next_tick(PERIOD) => {}
+        }
     }
 }
 

@@ -265,6 +265,10 @@ impl linking::Cluster for LinkingPort {
         tokio::sync::watch::channel(0).1
     }
 
+    fn configured(&self) -> tokio::sync::watch::Receiver<u64> {
+        self.applied()
+    }
+
     fn subscription_events(&self) -> linking::SubscriptionEvents {
         Box::new(|| None)
     }

@@ -38,7 +38,7 @@ impl Hub {
     /// Keeps [`Self::coverage`] up to date with the invitations.
     async fn follow_sites(&self, common: &Common, waiting: &Arc<Waiting>) {
         let (cluster, mut seen) = (&common.ports.cluster, None);
-        let mut applied = cluster.applied();
+        let mut configured = cluster.configured();
         loop {
             let [.., access, _] = cluster.get(|state| state.digest().areas);
             let began = tokio::time::Instant::now();
@@ -49,7 +49,7 @@ impl Hub {
                 self.coverage.cover(filters.map(|filter| (filter, waiting.clone())));
             }
             tokio::time::sleep(PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR)).await;
-            if applied.changed().await.is_err() {
+            if configured.changed().await.is_err() {
                 return;
             }
         }

@@ -76,6 +76,12 @@ impl HomeHandle {
         self.home().clients.place(client_id).is_some()
     }
 
+    /// Like [`Self::has_session`], but also true while a CONNECT of this client is in progress.
+    #[must_use]
+    pub fn may_have_session(&self, client_id: &str) -> bool {
+        self.home().clients.is_in_use(client_id)
+    }
+
     /// Whether the home has any session, persistent or not.
     #[must_use]
     pub fn has_sessions(&self) -> bool {

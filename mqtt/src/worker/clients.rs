@@ -54,6 +54,12 @@ impl Clients {
         self.shard(client_id).lock().places.get(client_id).copied()
     }
 
+    /// Whether the client ID has a session or is locked.
+    pub(crate) fn is_in_use(&self, client_id: &str) -> bool {
+        let shard = self.shard(client_id).lock();
+        shard.places.contains_key(client_id) || shard.claims.contains_key(client_id)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.shards.iter().all(|shard| shard.lock().places.is_empty())
     }

@@ -131,9 +131,7 @@ impl DirectoryFollower {
                 claim.node != me
                     && (previous.is_some_and(|it| it.node == me) || handle.has_session(client_id))
             }
-            Event::SessionEnded { client_id, owner } => {
-                owner.node == me || handle.has_session(client_id)
-            }
+            Event::SessionEnded { client_id, .. } => handle.may_have_session(client_id),
             _ => false,
         })
     }

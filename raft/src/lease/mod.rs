@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use spanmq_port::RequestError;
 use spanmq_state::command::{DATES_LEVEL, STEPS_LEVEL};
 use spanmq_state::{Incarnation, Millis};
-use tokio::{sync::Notify, time::Instant};
+use tokio::sync::Notify;
 
 use crate::consensus::Consensus;
 use crate::identity::Identity;
@@ -29,9 +29,6 @@ use clock::{Clock, Report};
 use rules::{Grantor, Visibility, held_for};
 
 pub use rules::HeldLease;
-
-/// Minimum interval between reports of the applied index to the leader, unless a route changed.
-const REPORT_GAP: Duration = Duration::from_millis(20);
 
 /// A member's lease renewal request, which also reports its applied index.
 #[derive(Debug, Serialize, Deserialize)]
@@ -253,20 +250,20 @@ impl Leases {
         }
     }
 
-    /// Task that renews this node's lease with the leader, periodically and whenever it has applied
-    /// more entries. Route changes are reported immediately, because subscribers wait for them;
-    /// other entries wait for [`REPORT_GAP`].
+    /// Task that renews this node's lease with the leader, which also reports what it has applied.
+    /// Changes of routes and configuration are reported at once, because others wait for them.
     pub(crate) async fn renew_lease(&self) {
         let pause = self.options.lease / 10;
-        let (mut applied, mut routed) =
-            (self.consensus.replica().applied(), self.consensus.replica().routed());
+        let replica = self.consensus.replica();
+        let (mut configured, mut routed) = (replica.configured(), replica.routed());
         let mut topology = self.consensus.watch_topology();
         loop {
-            // Report the next log index to apply. Take the larger of the two counters, because
-            // `routed` (the progress of route changes) is updated before `applied`.
+            // Report the next log index to apply. Take the largest counter, because the other
+            // two are updated before the applied index.
             let next = *routed.borrow_and_update();
-            let next = next.max(*applied.borrow_and_update());
-            let (leader, asked) = (topology.borrow_and_update().leader, Instant::now());
+            let next = next.max(*configured.borrow_and_update());
+            let next = next.max(replica.next_index());
+            let leader = topology.borrow_and_update().leader;
             #[cfg(feature = "testing")]
             fail::fail_point!("raft::lease");
             if let Some(leader) = leader.filter(|leader| *leader != self.consensus.me())
@@ -274,18 +271,13 @@ impl Leases {
             {
                 self.ask_for_lease(leader, next).await;
             }
-            let applied_more = async {
-                if applied.changed().await.is_ok() {
-                    tokio::time::sleep_until(asked + REPORT_GAP).await;
-                }
-            };
             tokio::select! {
                 biased;
                 changed = routed.changed() => if changed.is_err() { return },
                 changed = topology.wait_for(|now| now.leader != leader) => if changed.is_err() {
                     return;
                 },
-                () = applied_more => {}
+                Ok(()) = configured.changed() => {}
                 () = tokio::time::sleep(pause) => {}
             }
         }

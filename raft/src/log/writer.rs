@@ -44,7 +44,7 @@ const FULL_DISK_RETRY: Duration = Duration::from_millis(200);
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 
 /// Interval at which the last committed log ID is written to its file while it keeps advancing.
-const HINT_PERIOD: Duration = Duration::from_millis(10);
+const HINT_PERIOD: Duration = Duration::from_millis(100);
 
 /// The last entry that openraft said was committed.
 pub(super) struct Committed {

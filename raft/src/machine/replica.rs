@@ -15,10 +15,18 @@ pub(crate) struct Replica {
     inner: RwLock<Inner>,
     applied: watch::Sender<u64>,
     routed: watch::Sender<u64>,
+    configured: watch::Sender<u64>,
     listeners: Listeners,
     newest_date_ms: AtomicU64,
     /// The weight of the state in the newest snapshot.
     pub(super) snapshot_weight: AtomicU64,
+}
+
+/// What some applied entries may have changed.
+#[derive(Default)]
+pub(super) struct Changed {
+    pub(super) routes: bool,
+    pub(super) configuration: bool,
 }
 
 pub(super) struct Inner {
@@ -36,6 +44,7 @@ impl Replica {
         Arc::new(Self {
             applied: watch::Sender::new(position(applied)),
             routed: watch::Sender::new(position(applied)),
+            configured: watch::Sender::new(position(applied)),
             listeners: Listeners::default(),
             newest_date_ms: state.newest_date_ms().into(),
             snapshot_weight: state.weight().into(),
@@ -67,6 +76,11 @@ impl Replica {
     /// that has applied up to this index has the same routes as this node.
     pub(crate) fn routed(&self) -> watch::Receiver<u64> {
         self.routed.subscribe()
+    }
+
+    /// Like [`Self::applied`], but advances only for members, settings, links and access records.
+    pub(crate) fn configured(&self) -> watch::Receiver<u64> {
+        self.configured.subscribe()
     }
 
     pub(crate) fn events(&self, wants: impl Fn(&Event) -> bool + Send + Sync + 'static) -> Events {
@@ -121,14 +135,17 @@ impl Replica {
         // Drop the old state outside the lock, because freeing a large state is slow.
         let _old = std::mem::replace(&mut *self.inner.write(), fresh);
         self.listeners.notify_missed();
-        self.published(true);
+        self.published(Changed { routes: true, configuration: true });
     }
 
     /// Publishes the applied index to readers and proposers. Call this after the state and the
     /// views are updated.
-    pub(super) fn published(&self, has_routes: bool) {
+    pub(super) fn published(&self, changed: Changed) {
         let position = position(self.inner.read().applied);
-        if has_routes {
+        if changed.configuration {
+            self.configured.send_replace(position);
+        }
+        if changed.routes {
             // Update the index of the last route change before the applied index, because a
             // proposer reads the former as soon as it sees that its entry is applied.
             self.routed.send_replace(position);

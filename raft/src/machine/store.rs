@@ -14,7 +14,7 @@ use super::build::{Current, SnapshotBuilder};
 use super::dir::SnapshotDir;
 use super::file::{self, SnapshotError};
 use super::payloads::PayloadStore;
-use super::replica::{Inner, Replica};
+use super::replica::{Changed, Inner, Replica};
 use crate::blocking;
 use crate::fatal::{FatalCause, FatalHook};
 use crate::types::{
@@ -205,10 +205,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         // Lets tests pause applying while replication continues, so that this node lags silently.
         blocking::fail_point("raft::apply").await;
-        let (mut replies, mut has_routes) = (Vec::new(), false);
+        let (mut replies, mut changed) = (Vec::new(), Changed::default());
         for entry in entries {
+            changed.configuration |= match &entry.payload {
+                EntryPayload::Normal(batch) => batch.configures(),
+                EntryPayload::Blank | EntryPayload::Membership(_) => true,
+            };
             let applied = self.apply_entry(entry)?;
-            has_routes |= !self.changes.view.is_empty();
+            changed.routes |= !self.changes.view.is_empty();
             if self.changes.view.len() >= BUFFERED_CHANGES_MAX {
                 self.publish_view(applied.index);
             }
@@ -221,7 +225,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             self.publish_view(last.index);
         }
         self.payloads.add(std::mem::take(&mut self.changes.payloads));
-        self.replica.published(has_routes);
+        self.replica.published(changed);
         Ok(replies)
     }
 

@@ -59,13 +59,13 @@ impl RaftNode {
         self.await_visible(index, None).await
     }
 
-    /// Waits until every lease holder has applied what this node has applied so far. Skips `member`
+    /// Waits until every lease holder has the configuration that this node has now. Skips `member`
     /// if it is silent, instead of waiting for its lease to expire.
     ///
     /// # Errors
     /// [`ProposeError::NotVisible`], [`ProposeError::Stopping`].
     pub async fn visible_without(&self, member: NodeId) -> Result<(), ProposeError> {
-        let index = self.applied().borrow().saturating_sub(1);
+        let index = self.configured().borrow().saturating_sub(1);
         self.await_visible(index, Some(member)).await
     }
 
@@ -132,6 +132,11 @@ impl RaftNode {
     /// Watches the index of the next entry to be applied; all entries below it are applied.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.0.core.consensus.replica().applied()
+    }
+
+    /// Like [`Self::applied`], but advances only for members, settings, links and access records.
+    pub fn configured(&self) -> watch::Receiver<u64> {
+        self.0.core.consensus.replica().configured()
     }
 
     /// Subscribes to future events that match the filter `wants`. The filter runs on the thread

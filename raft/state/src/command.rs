@@ -129,6 +129,22 @@ impl Batch {
         self.commands.chunk_by(|_, next| !matches!(next, Command::Numbered(_)))
     }
 
+    /// Whether the batch may change members, settings, links or access records. The commands that
+    /// follow from the clients' traffic do not.
+    #[must_use]
+    pub fn configures(&self) -> bool {
+        self.commands.iter().any(|command| match command {
+            Command::Cluster(_) | Command::Link(_) | Command::Remote(_) | Command::Access(_) => {
+                true
+            }
+            Command::Route(_)
+            | Command::Session(_)
+            | Command::Retained(_)
+            | Command::Alarm(_)
+            | Command::Numbered(_) => false,
+        })
+    }
+
     /// Whether this build can apply the batch. A node that finds a newer version in its log must
     /// stop, because skipping the entry would make its state diverge (P9). Proposers prevent this
     /// by checking the cluster's feature level first.

@@ -49,6 +49,10 @@ impl Cluster for ClusterPort {
         self.raft.applied()
     }
 
+    fn configured(&self) -> watch::Receiver<u64> {
+        self.raft.configured()
+    }
+
     fn subscription_events(&self) -> spanmq_linking::ports::SubscriptionEvents {
         let wants =
             |it: &Event| matches!(it, Event::Route { .. } | Event::PersistentSubscribed { .. });
