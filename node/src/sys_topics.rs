@@ -9,21 +9,33 @@ use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::RaftNode;
 use spanmq_state::NodeId;
 use spanmq_state::command::PLANNED_MOVES_LEVEL;
-use spanmq_supervisor::{Supervisor, ticker};
+use spanmq_supervisor::{Supervisor, next_tick, ticker};
 use tokio::task::JoinSet;
 
 use crate::query_kind::QueryKind;
 
 /// Interval at which each peer is asked for new values.
 const FETCH_PERIOD: Duration = Duration::from_millis(500);
+/// For how many such intervals a peer without new values holds its answer.
+const HELD_PERIODS: usize = 6;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts the tasks, which run until the node stops.
 pub(crate) fn start(raft: &RaftNode, broker: &BrokerHandle, supervisor: &Supervisor) {
     let asked = broker.clone();
     raft.peers().on_query(QueryKind::SysValues, move |_, body| {
-        let values = asked.sys_values(serde_json::from_slice(&body).unwrap_or_default());
-        async move { Ok(serde_json::to_vec(&values).unwrap_or_default().into()) }
+        let (broker, known) = (asked.clone(), serde_json::from_slice(&body).unwrap_or_default());
+        async move {
+            let mut values = broker.sys_values(known);
+            for _ in 0..HELD_PERIODS {
+                if values.is_some() {
+                    break;
+                }
+                next_tick(FETCH_PERIOD).await;
+                values = broker.sys_values(known);
+            }
+            Ok(serde_json::to_vec(&values).unwrap_or_default().into())
+        }
     });
     if !broker.sys_interval().is_zero() {
         let broker = broker.clone();

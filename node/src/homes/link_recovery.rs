@@ -13,6 +13,7 @@ use spanmq_mqtt::{BufferId, HomeHandle, LinkBatch};
 use spanmq_port::RequestError;
 use spanmq_state::command::RECOVERY_LEVEL;
 use spanmq_state::{Millis, NodeId};
+use spanmq_supervisor::next_tick;
 
 use super::Homes;
 use super::links::{ANSWER_LIMIT, LinkCopies, split};
@@ -86,7 +87,7 @@ impl Recovery {
         let homes = self.copies.homes.clone();
         let mut served = homes.router.watch_served();
         loop {
-            let _ = tokio::time::timeout(PAUSE, served.changed()).await;
+            let _ = tokio::time::timeout_at(next_tick(PAUSE).deadline(), served.changed()).await;
             let (now, seen) = (Instant::now(), &self.seen);
             let last_seen =
                 |node| seen.get(&node).copied().filter(|_| !homes.is_up(node)).unwrap_or(now);

@@ -57,8 +57,10 @@ pub(crate) async fn compact(options: &RaftOptions, consensus: &Consensus, dir: &
         // The more space is left, the less often a fast writer has to be checked.
         tokio::time::sleep(Duration::from_millis((usage.spare() >> 23).clamp(2, 100))).await;
         let period = if is_working { WORKING_PERIOD } else { PERIOD };
-        if tokio::time::timeout(period, log.grown()).await.is_ok() {
-            grown_at = Instant::now();
+        tokio::select! {
+            biased;
+            () = log.grown() => grown_at = Instant::now(),
+            () = spanmq_supervisor::next_tick(period) => {}
         }
     }
 }

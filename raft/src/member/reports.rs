@@ -57,7 +57,7 @@ pub(crate) async fn exchange_reports(
         }
         let is_starting = identity.is_member() && !identity.is_incarnation_final();
         let is_urgent = is_starting || voting.is_restored();
-        tokio::time::sleep(if is_urgent { SHORT_PAUSE } else { PAUSE }).await;
+        spanmq_supervisor::next_tick(if is_urgent { SHORT_PAUSE } else { PAUSE }).await;
     }
 }
 
