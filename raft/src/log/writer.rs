@@ -43,7 +43,8 @@ const FULL_DISK_RETRY: Duration = Duration::from_millis(200);
 /// disk.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 
-/// Interval at which the last committed log ID is written to its file while it keeps advancing.
+/// During a run of commits, how long the last committed log ID waits for an append, with which it is
+/// written to its file.
 const HINT_PERIOD: Duration = Duration::from_millis(100);
 
 /// The last entry that openraft said was committed.
@@ -307,6 +308,7 @@ impl Running {
                 Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
             });
         }
+        self.hint_commit();
         held
     }
 
