@@ -160,14 +160,15 @@ fn others(section: &mut Section<'_>) {
 
 /// Makes the node ask its service about each of `names`. Returns whether all were allowed.
 fn ask(node: &Node, is_login: bool, names: &[&str]) -> Result<bool> {
-    if is_login {
-        let login = |name: &&str| is_admitted(node, &Connect::new(name).login(name, "planted"));
-        return names.iter().try_fold(true, |all, name| Ok(login(name)? && all));
-    }
-    let mut client = Client::simple(node.mqtt_port(), "device")?;
+    let mut client = (!is_login).then(|| Client::simple(node.mqtt_port(), "device")).transpose()?;
     names.iter().try_fold(true, |all, name| {
+        // Let an answer with a short lifetime leave the cache.
         std::thread::sleep(Duration::from_millis(20));
-        Ok(client.publish(name, b"", 1)? < 0x80 && all)
+        let is_allowed = match &mut client {
+            Some(client) => client.publish(name, b"", 1)? < 0x80,
+            None => is_admitted(node, &Connect::new(name).login(name, "planted"))?,
+        };
+        Ok(is_allowed && all)
     })
 }
 
