@@ -335,11 +335,12 @@ fn node_components_restart_after_a_panic() -> anyhow::Result<()> {
     others.iter().try_for_each(|node| panic_at(node, "raft::entries", 1))?;
     let try_it = || -> anyhow::Result<()> {
         let mut client = Client::simple(node.mqtt_port(), "c")?;
-        client.subscribe("t", 1)
+        client.subscribe("t", 1)?;
+        // A takeover through another node is an event of the session directory.
+        Client::simple(cluster.nodes[0].mqtt_port(), "c").map(drop)
     };
     eventually(Duration::from_secs(40), || {
-        // Connect and subscribe to trigger the fail points. Ignore errors: a panic refuses the
-        // client.
+        // Trigger the fail points. Ignore errors: a panic refuses the client.
         let _ = try_it();
         let counts = PARTS.map(|point| panics_at(node, point));
         anyhow::ensure!(counts == [2; PARTS.len()], "{PARTS:?}: {counts:?}");
