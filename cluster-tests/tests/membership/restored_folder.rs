@@ -177,7 +177,7 @@ fn cluster_status_explains_that_a_restored_member_blocks_the_election() -> Resul
 fn restored_member_of_two_elects_the_other_and_catches_up() -> Result<()> {
     let mut cluster = Cluster::start("restored", 2)?;
     back_up_stopped(&mut cluster.nodes[1])?;
-    write(&cluster.nodes[1], 1)?;
+    write_until_reported(&cluster, &cluster.nodes[0])?;
     describe(&cluster.nodes[0], "after the backup")?;
     cluster.nodes[0].kill();
     restore(&mut cluster.nodes[1])?;
