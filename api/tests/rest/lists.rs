@@ -1,9 +1,25 @@
 //! Totals, filters and cursors of the lists that read only their page.
 
 use serde_json::{Value, json};
+use spanmq_state::Command;
+use spanmq_state::command::{ClusterCommand, Member, RULE_SETS_LEVEL};
 
 use crate::client::{Http, connect_mqtt};
-use crate::rig::Rig;
+use crate::rig::{CLUSTER, Rig};
+
+/// A founded cluster whose members support bans, sites and rule sets.
+fn upgraded(nodes: u64) -> Rig {
+    let rig = Rig::with(nodes, |_| {});
+    let mut commands = vec![ClusterCommand::Found { cluster_id: 7, name: CLUSTER.into() }];
+    rig.replicated.look(|state| {
+        for member in state.cluster().members() {
+            let member = Member { features: RULE_SETS_LEVEL, ..Member::clone(member) };
+            commands.push(ClusterCommand::PutMember(member));
+        }
+    });
+    rig.replicated.apply(commands.into_iter().map(Command::Cluster).collect()).unwrap();
+    rig
+}
 
 /// The `field` of each row, and the page's `meta`.
 fn page(http: &Http, path: &str, field: &str) -> (String, Value) {
@@ -22,7 +38,7 @@ fn check(http: &Http, path: &str, field: &str, queries: &[(&str, &str, u64)]) {
 
 #[test]
 fn user_list_counts_only_matching_mqtt_users() {
-    let rig = Rig::start();
+    let rig = upgraded(1);
     let (http, users) = (rig.admin(), "/authentication/password_based:built_in_database/users");
     for id in ["a", "b1", "b2", "b3", "c"] {
         let user = json!({ "user_id": id, "password": "p", "is_superuser": id == "b2" });
@@ -41,7 +57,7 @@ fn user_list_counts_only_matching_mqtt_users() {
 
 #[test]
 fn rule_set_lists_count_users_and_clients_separately() {
-    let rig = Rig::start();
+    let rig = upgraded(1);
     let (http, rules) = (rig.admin(), "/authorization/sources/built_in_database/rules");
     let (users, clients) = (format!("{rules}/users"), format!("{rules}/clients"));
     let sets = |field: &str, names: &[&str]| -> Value {
@@ -55,7 +71,7 @@ fn rule_set_lists_count_users_and_clients_separately() {
 
 #[test]
 fn bans_are_filtered_by_kind_and_name() {
-    let rig = Rig::start();
+    let rig = upgraded(1);
     let http = rig.admin();
     for (kind, who) in
         [("clientid", "a/1"), ("clientid", "a/10"), ("clientid_re", "^a"), ("username", "a/1")]
@@ -81,7 +97,7 @@ fn bans_are_filtered_by_kind_and_name() {
 
 #[test]
 fn site_list_is_paged_and_filtered() {
-    let rig = Rig::with(2, |_| {});
+    let rig = upgraded(2);
     let http = rig.admin();
     for name in ["a", "b1", "b2", "b3"] {
         let site =
@@ -103,7 +119,7 @@ fn site_list_is_paged_and_filtered() {
 
 #[test]
 fn clients_are_looked_up_by_ids_and_ranked_by_reconnects() {
-    let rig = Rig::with(2, |_| {});
+    let rig = upgraded(2);
     let connects = [(0, "a"), (0, "a"), (0, "b"), (0, "b"), (0, "b"), (1, "c"), (0, "d"), (0, "d")];
     let _clients = connects.map(|(node, id)| connect_mqtt(rig.mqtt(node), id, None));
     for (query, rows) in [
