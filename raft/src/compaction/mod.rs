@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crate::consensus::Consensus;
 use crate::machine::SnapshotDir;
 use crate::options::RaftOptions;
-use policy::Usage;
+use policy::{EarlySnapshots, Usage};
 
 /// Interval between checks while the log grows slowly.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -29,10 +29,10 @@ pub(crate) async fn compact(options: &RaftOptions, consensus: &Consensus, dir: &
         0 => KEPT_ENTRIES_MAX,
         count => (count / 10).min(KEPT_ENTRIES_MAX),
     };
-    let mut cleaned_for = None;
+    let (mut cleaned_for, mut early) = (None, EarlySnapshots::new(grown_at));
     loop {
         let usage = measure(consensus, dir, grown_at.elapsed() >= QUIET_AFTER).await;
-        let wants_snapshot = usage.wants_snapshot();
+        let wants_snapshot = early.admit(Instant::now(), consensus.replica().next_index(), &usage);
         let upto =
             purge_target(consensus, kept_entries, usage.kept()).filter(|_| usage.can_purge());
         // Ignore the errors, which mean that Raft has stopped. It skips what is already under way.

@@ -1,5 +1,7 @@
 //! Decides when the log is replaced by a snapshot, and how much of it stays. Pure.
 
+use std::time::{Duration, Instant};
+
 const MB: u64 = 1 << 20;
 /// Under load, a snapshot waits for this much log, or for twice its own size if that is more.
 const BUSY_LOG_BYTES: u64 = 64 * MB;
@@ -12,6 +14,44 @@ const LOG_BYTES_MIN: u64 = MB / 2;
 const REPLAY_ENTRIES: u64 = 20_000;
 /// Space for a small file, on a file system with large blocks.
 const MARK_BYTES: u64 = 64 << 10;
+
+/// The node is at rest once it has applied no entry for this long.
+const REST_AFTER: Duration = Duration::from_secs(5);
+/// Over time, one early snapshot is taken in this period. A second one may come ahead of its time.
+const EARLY_PERIOD: Duration = Duration::from_secs(3_600);
+
+/// Limits *early* snapshots, which free less than twice their size. They keep the files of a node at rest
+/// small, but would multiply the writes of a slow or bursty load.
+pub(super) struct EarlySnapshots {
+    /// The next index to apply, and since when it has been that.
+    position: (u64, Instant),
+    /// The position of the last early snapshot, which takes several checks to finish.
+    taken_at: Option<u64>,
+    /// When the periods of all early snapshots so far have passed.
+    free_at: Instant,
+}
+
+impl EarlySnapshots {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { position: (0, now), taken_at: None, free_at: now }
+    }
+
+    /// Whether to take a snapshot now. `position` is the next index to apply.
+    pub(super) fn admit(&mut self, now: Instant, position: u64, usage: &Usage) -> bool {
+        if self.position.0 != position {
+            self.position = (position, now);
+        }
+        let is_wanted = usage.wants_snapshot();
+        if !is_wanted || !usage.is_early() || self.taken_at == Some(position) {
+            return is_wanted;
+        }
+        let is_allowed = now >= self.position.1 + REST_AFTER && self.free_at <= now + EARLY_PERIOD;
+        if is_allowed {
+            (self.taken_at, self.free_at) = (Some(position), self.free_at.max(now) + EARLY_PERIOD);
+        }
+        is_allowed
+    }
+}
 
 /// The sizes on which the decisions depend, in bytes unless they count entries.
 #[derive(Debug, Clone, Copy, Default)]
@@ -51,10 +91,19 @@ impl Usage {
         wanted.min(self.spare().saturating_add(self.log) / 8).max(LOG_BYTES_MIN)
     }
 
-    pub(super) fn wants_snapshot(&self) -> bool {
-        let obsolete = self.fresh + self.snapshot.saturating_sub(self.live);
+    /// What a snapshot would free.
+    fn obsolete(&self) -> u64 {
+        self.fresh + self.snapshot.saturating_sub(self.live)
+    }
+
+    /// Whether a snapshot would free less than twice its size, and the disk has room to wait.
+    fn is_early(&self) -> bool {
+        self.obsolete() <= 2 * self.live && !Self { is_quiet: false, ..*self }.wants_snapshot()
+    }
+
+    fn wants_snapshot(&self) -> bool {
         let slows_restart = self.fresh_entries >= REPLAY_ENTRIES && self.fresh > 2 * self.live;
-        (obsolete > self.limit() || slows_restart) && self.free >= self.live
+        (self.obsolete() > self.limit() || slows_restart) && self.free >= self.live
     }
 
     /// How much of the log before the snapshot may stay, so that a member that lags a little needs no
@@ -121,6 +170,37 @@ mod tests {
             let most = usage.snapshot + payloads + usage.limit() + usage.kept();
             assert!(most <= (3 * live + 16) * MB, "{usage:?}");
         }
+    }
+
+    /// The seconds at which snapshots of 100 MB are taken, if `written` gives each second's MB of log.
+    fn snapshot_times(seconds: u64, written: impl Fn(u64) -> u64) -> Vec<u64> {
+        let start = Instant::now();
+        let (mut early, mut fresh, mut position) = (EarlySnapshots::new(start), 0, 0);
+        let is_taken = |second: &u64| {
+            (fresh, position) = (fresh + written(*second), position + written(*second));
+            let usage = Usage { is_quiet: true, payloads: 200 * MB, ..usage(100, fresh, 100_000) };
+            let is_taken = early.admit(start + Duration::from_secs(*second), position, &usage);
+            fresh *= u64::from(!is_taken);
+            is_taken
+        };
+        (0..seconds).filter(is_taken).collect()
+    }
+
+    #[test]
+    fn steady_slow_load_gets_no_early_snapshot() {
+        assert_eq!(snapshot_times(1_000, |second| second % 2), [401, 803]);
+    }
+
+    #[test]
+    fn bursts_get_two_early_snapshots_and_then_one_an_hour() {
+        let bursts = |second| if second < 60 && second % 10 == 0 { 20 } else { 0 };
+        assert_eq!(snapshot_times(10_000, bursts), [5, 15, 3_605]);
+    }
+
+    #[test]
+    fn snapshot_that_a_small_disk_needs_is_not_early() {
+        let usage = |free| Usage { is_quiet: true, payloads: 200 * MB, ..usage(100, 30, free) };
+        assert_eq!([usage(100_000).is_early(), usage(200).is_early()], [true, false]);
     }
 
     #[test]
