@@ -308,7 +308,10 @@ impl Running {
                 Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
             });
         }
-        self.hint_commit();
+        let last = self.writer.committed.lock().last;
+        if std::mem::replace(&mut self.hinted, last) != last {
+            self.writer.files.committed.write(&last);
+        }
         held
     }
 
