@@ -7,6 +7,7 @@
 mod corrections;
 mod order;
 mod pending;
+mod successors;
 mod young;
 
 use std::sync::Arc;

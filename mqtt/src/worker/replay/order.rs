@@ -9,8 +9,10 @@ use std::time::Duration;
 use spanmq_clock::Instant;
 use spanmq_hash::HashMap;
 use spanmq_session::{Message, MessageId, QoS};
-use spanmq_state::{CONCURRENT_MS, Millis, Stamp, Timing, Writer};
+use spanmq_state::{CONCURRENT_MS, Millis, Stamp, Timing};
 use spanmq_topic::TopicName;
+
+use super::successors::{Successors, without_connection};
 
 /// The longest time from the routing of a retained message to its storage on a node with a lease. A
 /// proposal that takes longer has timed out.
@@ -69,6 +71,7 @@ pub(super) struct RecentValues {
     /// The topics whose last delivery may not be their newest value. Each of them is a stored topic
     /// or was in `generations` lately, which limits them.
     doubts: HashMap<TopicName, Doubt>,
+    successors: Successors,
 }
 
 /// A delivery that must be compared with the store.
@@ -101,7 +104,7 @@ impl RecentValues {
         let last = self.get(&message.topic).map(|it| it.stamp);
         let delivered = last.filter(is_newer);
         // A value that supersedes a fresh message is fresh too, and so in this memory. A later one from
-        // the same connection is behind this one on the same path.
+        // the same connection is normally behind this one on the same path; see `Successors`.
         let stored = (delivered.is_none() && is_settled(&stamp)).then(stored).flatten();
         // The store would prefer this message to a later value from a link, but may never get one so old.
         let is_later_link = |it: &Stamp| {
@@ -116,12 +119,18 @@ impl RecentValues {
             is_later && it.is_same_client(&stamp) && !it.is_same_connection(&stamp)
         };
         let reconnected_ms = last.iter().chain(&stored).find(is_reconnected).map(|it| it.at_ms);
+        let is_successor = |it: &Stamp| it.is_same_connection(&stamp) && it.at_ms > stamp.at_ms;
+        let is_outdated = delivered.is_some() || last.iter().chain(&stored).any(is_successor);
         let stored = stored.filter(|it| is_newer(it) && !it.is_same_connection(&stamp));
         let mut newer = delivered.iter().chain(stored.iter().filter(|it| is_settled(it)));
         if yields(message) && newer.any(|it| !stamp.is_will_beside(it)) {
             return false;
         }
         self.note(now, message, stamp);
+        // A will has no successor, and a link's backlog can be far behind a synced store.
+        if is_outdated && !stamp.writer.is_will && stamp.came_over(None) {
+            self.successors.expect(message.topic.clone(), stamp, now + STORING_MAX);
+        }
         if delivered.or(stored).is_some()
             || is_behind_link
             || reconnected_ms.is_some()
@@ -143,6 +152,7 @@ impl RecentValues {
         if self.generations[0].len() >= TOPICS_MAX {
             self.rotate(now);
         }
+        self.successors.forget(&message.topic);
         self.count += 1;
         let live = Live { version: Version::of(message), stamp, count: self.count };
         self.generations[0].insert(message.topic.clone(), live);
@@ -168,9 +178,7 @@ impl RecentValues {
         let known_ms = stored.map_or(late.at_ms, |it| it.at_ms.max(late.at_ms));
         let pending_ms = self.get(topic).map(|live| live.stamp.at_ms).filter(|ms| *ms > known_ms);
         if pending_ms.is_some() {
-            // Without its connection, no live message is expected to follow it.
-            let late = late.by(Writer { connection: !late.writer.connection, ..late.writer });
-            self.doubt(now, topic.clone(), late, pending_ms);
+            self.doubt(now, topic.clone(), without_connection(late), pending_ms);
         }
         pending_ms.is_some()
     }
@@ -178,6 +186,7 @@ impl RecentValues {
     /// Ends the wait of all topics for their newest value to arrive live, or to be stored.
     pub(super) fn make_doubts_due(&mut self, now: Instant) {
         self.doubts.values_mut().for_each(|doubt| (doubt.due, doubt.awaited) = (now, None));
+        self.successors.make_due(now);
     }
 
     /// Takes the topics that are due for a comparison with the store, each with its last delivery.
@@ -193,13 +202,15 @@ impl RecentValues {
             }
             doubt.due <= now
         };
-        self.doubts.extract_if(is_due).map(|(topic, doubt)| (topic, doubt.last)).collect()
+        let due = self.doubts.extract_if(is_due).map(|(topic, doubt)| (topic, doubt.last));
+        due.chain(self.successors.overdue(now)).collect()
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
         if self.rotated_at.is_none_or(|at| now.saturating_duration_since(at) >= STORING_MAX) {
             self.rotate(now);
             self.doubts.shrink_to_fit();
+            self.successors.shrink_to_fit();
         }
     }
 
@@ -288,6 +299,8 @@ impl Ahead {
 
 #[cfg(test)]
 mod tests {
+    use spanmq_state::Writer;
+
     use super::*;
     use crate::ids::MessageIds;
 
@@ -369,6 +382,28 @@ mod tests {
             assert!(admit(&mut recent, &old, "old", Some(stored)));
             assert!(admit(&mut recent, &new, writer, Some(stored)));
             assert_eq!(corrections(&mut recent, stored), 0);
+        }
+    }
+
+    #[test]
+    fn late_write_is_corrected_only_if_its_connections_newer_value_does_not_follow() {
+        let [old, new] = values([1_000, 5_000]);
+        let stored = stamp(&new, "device");
+        for delivered_by in [None, Some("device"), Some("rival")] {
+            for does_follow in [false, true] {
+                let mut recent = RecentValues::default();
+                if let Some(client) = delivered_by {
+                    recent.note(NOW, &new, stamp(&new, client));
+                }
+                assert!(admit(&mut recent, &old, "device", Some(stored)));
+                assert_eq!(corrections(&mut recent, stored), 0, "it may still be on its way");
+                if does_follow {
+                    assert!(admit(&mut recent, &new, "device", Some(stored)));
+                }
+                let due = recent.due_doubts(NOW + STORING_MAX, |_| Some(stored));
+                let is_corrected = due.iter().any(|(_, last)| needs_correction(last, &stored));
+                assert_eq!(is_corrected, !does_follow, "{delivered_by:?}");
+            }
         }
     }
 
