@@ -195,6 +195,10 @@ impl RecentValues {
         now: Instant,
         stored: impl Fn(&TopicName) -> Option<Stamp>,
     ) -> Vec<(TopicName, Stamp)> {
+        for (topic, last) in self.successors.overdue(now) {
+            let doubt = self.doubts.entry(topic).or_insert(Doubt { last, due: now, awaited: None });
+            doubt.last = last;
+        }
         let is_due = |topic: &TopicName, doubt: &mut Doubt| {
             let lags = |(ms, until)| now < until && stored(topic).is_none_or(|it| it.at_ms < ms);
             if doubt.due <= now && doubt.awaited.is_some_and(lags) {
@@ -202,8 +206,7 @@ impl RecentValues {
             }
             doubt.due <= now
         };
-        let due = self.doubts.extract_if(is_due).map(|(topic, doubt)| (topic, doubt.last));
-        due.chain(self.successors.overdue(now)).collect()
+        self.doubts.extract_if(is_due).map(|(topic, doubt)| (topic, doubt.last)).collect()
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
