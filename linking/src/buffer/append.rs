@@ -13,7 +13,7 @@ use super::class::Class;
 use super::log::Inserted;
 use super::record::{Append, Buffered, Head};
 use super::share::weight;
-use super::{CopiedBatch, Dropped, LinkBuffer, Place, traced};
+use super::{CopiedBatch, LinkBuffer, Place, traced};
 
 /// By how much one write may exceed a limit.
 const OVERSHOOT_BYTES: usize = 256 << 10;
@@ -220,11 +220,11 @@ impl LinkBuffer {
     fn evict(&mut self, class: usize, tier: Tier) -> bool {
         let class = &mut self.classes[class];
         for log in class.logs.iter_mut().filter(|log| !log.is_recovered()) {
-            let Some((entry, in_flight)) = log.evict(tier) else { continue };
-            self.dropped_in_flight.extend(in_flight.map(|sequence| (sequence, Dropped::Evicted)));
+            let Some((entry, is_in_flight)) = log.evict(tier) else { continue };
             class.counted.dropped_queue_full += 1;
             if spanmq_trace::is_on() {
-                let detail = || in_flight.map_or("", |_| "it was sent, and may arrive").to_owned();
+                let detail =
+                    || if is_in_flight { "it was sent, and may arrive" } else { "" }.to_owned();
                 let step = traced::dropped(Cause::BufferFull).detail(&detail);
                 traced::of_entry(log, &entry, &self.link, step);
             }
@@ -251,14 +251,8 @@ impl LinkBuffer {
                     .for_each(|old| traced::of_entry(log, old, &self.link, step));
             }
             let Inserted { connection, replaced } = log.insert(entry);
-            self.drain
-                .added(priority, size.saturating_sub(replaced.iter().map(|old| old.size).sum()));
+            self.drain.added(priority, size.saturating_sub(replaced.iter().sum()));
             class.counted.dropped_replaced += replaced.len() as u64;
-            // If a replaced message is already in flight, remember it, so that it counts as sent
-            // if the remote acknowledges it.
-            for old in replaced.iter().filter(|old| old.is_in_flight) {
-                self.dropped_in_flight.insert(old.sequence, Dropped::Replaced);
-            }
             wake.extend(connection.filter(|connection| !wake.contains(connection)));
         }
         if log.is_latest() {

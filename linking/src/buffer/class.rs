@@ -140,7 +140,9 @@ impl Class {
         let is_in_use = |log: &&Log| log.name.is_none() || self.settings.is_some();
         let current = self.logs.last().filter(is_in_use).filter(|log| !log.is_recovered());
         let current = current.map(|log| log.id);
-        let is_finished = |log: &mut Log| log.is_empty() && Some(log.id) != current;
+        let is_finished = |log: &mut Log| {
+            log.is_empty() && log.dropped_in_flight.is_empty() && Some(log.id) != current
+        };
         self.logs.extract_if(.., is_finished).filter_map(Log::delete).collect()
     }
 

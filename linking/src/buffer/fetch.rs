@@ -116,7 +116,8 @@ impl LinkBuffer {
 
     /// The classes that keep their order and have unacknowledged messages.
     pub(crate) fn waiting_classes(&self) -> impl Iterator<Item = Arc<str>> {
-        let waits = |it: &&Class| !it.is_live_first() && it.stats().messages > 0;
+        let is_pending = |log: &Log| !log.is_empty() || !log.dropped_in_flight.is_empty();
+        let waits = move |it: &&Class| !it.is_live_first() && it.logs.iter().any(is_pending);
         self.classes.iter().filter(waits).map(|class| class.name.clone())
     }
 
@@ -133,11 +134,14 @@ impl LinkBuffer {
         // What a full buffer drops from a held log is no progress.
         let logs = self.classes.iter().filter(is_ahead).chain([class]);
         let logs = logs.flat_map(|it| self.unheld_logs(it));
-        let progress = logs.filter_map(|log| log.queue.first_sequence()).fold(0, u64::wrapping_add);
+        let progress =
+            logs.filter_map(|log| Some(log.first_pending()?.0)).fold(0, u64::wrapping_add);
         let is_held =
             |it: &Class| self.holds.iter().any(|hold| !hold.is_own && hold.class == it.name);
         let is_behind_hold = self.classes.iter().filter(is_ahead).any(is_held);
-        (class.stats().oldest_at_ms, if is_behind_hold { now_ms } else { progress })
+        let first = class.logs.iter().filter_map(Log::first_pending);
+        let oldest_ms = first.map(|(_, head)| spanmq_clock::corrected_ms(head.at_ms)).min();
+        (oldest_ms, if is_behind_hold { now_ms } else { progress })
     }
 
     /// Whether a class has unacknowledged messages that a mark with this time covers.

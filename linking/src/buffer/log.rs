@@ -8,7 +8,7 @@ mod lines;
 mod replay;
 mod tail;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -20,10 +20,10 @@ use spanmq_segment::{SegmentError, Spool};
 
 use self::copies::Copies;
 use self::tail::Tail;
-use super::CopiedBatch;
 use super::latest::Latest;
 use super::log_name::{self, LogName, Origin};
 use super::record::{Buffered, ENTRY_BYTES, Head, position_of};
+use super::{CopiedBatch, Dropped};
 
 /// The send position is saved after this many on-disk messages have been settled (acknowledged,
 /// refused or dropped), or after this many of their bytes.
@@ -53,6 +53,9 @@ pub(super) struct Log {
     /// The oldest messages. With `latest`, it has all of them.
     pub(super) queue: Queue<Buffered>,
     tail: Tail,
+    /// Messages that were dropped while in flight, until they are answered. They may still arrive, so
+    /// marks cover them. If the remote acknowledges one, it counts as sent instead of dropped.
+    pub(super) dropped_in_flight: BTreeMap<u64, (Head, Dropped)>,
     pub(super) window: Window,
     /// The position and the rank of the newest message.
     position: u64,
@@ -102,14 +105,8 @@ pub(super) struct Window {
 pub(super) struct Inserted {
     /// The index of the link connection that can now fetch the inserted message, if any.
     pub(super) connection: Option<usize>,
-    pub(super) replaced: SmallVec<[Replaced; 2]>,
-}
-
-/// A message that a newer one on its topic has replaced, because of the `latest` option.
-pub(super) struct Replaced {
-    pub(super) sequence: u64,
-    pub(super) size: usize,
-    pub(super) is_in_flight: bool,
+    /// The sizes of the messages on its topic that it has replaced, because of the `latest` option.
+    pub(super) replaced: SmallVec<[usize; 2]>,
 }
 
 impl Log {
@@ -132,6 +129,7 @@ impl Log {
             inherited: 0,
             queue: Queue::new(connections),
             tail: Tail::default(),
+            dropped_in_flight: BTreeMap::new(),
             window: Window::default(),
             position: 0,
             rank: 0,
@@ -193,9 +191,16 @@ impl Log {
         head.order_ms().max(self.least_order_ms)
     }
 
-    /// The place of the first message among those of all logs, beginning with its [`Self::order_ms`].
+    /// The first message that may still reach the remote, with its sequence number.
+    pub(super) fn first_pending(&self) -> Option<(u64, Head)> {
+        let queued = self.queue.first_sequence().zip(self.queue.first().map(|it| it.head));
+        let dropped = self.dropped_in_flight.first_key_value().map(|(at, (head, _))| (*at, *head));
+        queued.into_iter().chain(dropped).min_by_key(|(sequence, _)| *sequence)
+    }
+
+    /// The place of that message among those of all logs, beginning with its [`Self::order_ms`].
     pub(super) fn front(&self) -> Option<(u64, u64, bool, u16)> {
-        let head = self.queue.first()?.head;
+        let (_, head) = self.first_pending()?;
         Some((self.order_ms(head), head.at_ms, self.is_recovered(), self.id))
     }
 
@@ -315,11 +320,9 @@ impl Log {
         for sequence in
             self.latest.as_ref().map(|it| it.replaced_by(entry.head)).into_iter().flatten()
         {
-            let is_in_flight = self.is_in_flight(sequence);
-            let size = self.queue.get(sequence).map_or(0, |old| old.size);
-            replaced.push(Replaced { sequence, size, is_in_flight });
-            if is_in_flight || place.is_some() {
-                self.remove(sequence);
+            replaced.push(self.queue.get(sequence).map_or(0, |old| old.size));
+            if self.is_in_flight(sequence) || place.is_some() {
+                self.drop_queued(sequence, Dropped::Replaced);
             } else {
                 place = Some(sequence);
             }
@@ -368,17 +371,26 @@ impl Log {
         Some(entry)
     }
 
-    /// Removes the oldest message of a tier. Also returns its sequence number if it was in flight.
-    pub(super) fn evict(&mut self, tier: Tier) -> Option<(Buffered, Option<u64>)> {
+    /// Removes a message that has no answer yet. Also returns whether it is in flight.
+    fn drop_queued(&mut self, sequence: u64, why: Dropped) -> Option<(Buffered, bool)> {
+        let is_in_flight = self.is_in_flight(sequence);
+        let entry = self.remove(sequence)?;
+        if is_in_flight {
+            self.dropped_in_flight.insert(sequence, (entry.head, why));
+        }
+        Some((entry, is_in_flight))
+    }
+
+    /// Removes the oldest message of a tier. Also returns whether it is in flight.
+    pub(super) fn evict(&mut self, tier: Tier) -> Option<(Buffered, bool)> {
         while tier == Tier::Disk && self.queue.usage(tier).messages == 0 && self.load() {}
         if let Some((sequence, _)) = self.queue.oldest(tier) {
-            let in_flight = self.is_in_flight(sequence).then_some(sequence);
-            return Some((self.remove(sequence)?, in_flight));
+            return self.drop_queued(sequence, Dropped::Evicted);
         }
         let (key, _) = self.tail.others.oldest(tier)?;
         let entry = self.tail.remove_other(key)?;
         self.forget(&entry);
-        Some((entry, None))
+        Some((entry, false))
     }
 
     fn forget(&mut self, entry: &Buffered) {

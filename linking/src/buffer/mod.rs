@@ -99,9 +99,6 @@ pub(crate) struct LinkBuffer {
     generation: u64,
     last_log_id: u16,
     finished: VecDeque<LogName>,
-    /// Messages that were dropped from the buffer (for space, or for a newer one on the same topic)
-    /// while in flight. If the remote still acknowledges one, it counts as sent instead of dropped.
-    dropped_in_flight: HashMap<u64, Dropped>,
     /// For traced messages, the cause of their last step if the send engine cannot know it.
     noted_causes: HashMap<u64, spanmq_trace::Cause>,
     /// Counts the fetches from the buffer, so that classes of equal priority take turns.
@@ -163,7 +160,6 @@ impl LinkBuffer {
             generation: 0,
             last_log_id: 0,
             finished: VecDeque::new(),
-            dropped_in_flight: HashMap::new(),
             noted_causes: HashMap::new(),
             turn: 0,
             reordered_ms: expiry_clock_ms(),
@@ -272,7 +268,6 @@ impl LinkBuffer {
     ) -> u64 {
         (self.engine, self.target) = (engine(protocol, connections), target);
         self.spread_lanes(connections);
-        self.dropped_in_flight.clear();
         self.sent_values.put_all_back();
         self.generation += 1;
         self.generation

@@ -94,13 +94,11 @@ impl LinkBuffer {
     pub(super) fn put_back(&mut self, changes: &Changes) {
         let parked = changes.parked.iter().map(|seq| (*seq, true));
         for (seq, is_parked) in parked.chain(changes.requeued.iter().map(|seq| (*seq, false))) {
-            self.dropped_in_flight.remove(&seq);
             self.sent_values.put_back(seq);
-            match find(&mut self.classes, seq) {
-                Some((class, log)) if is_parked => class.logs[log].park(seq),
-                Some((class, log)) => class.logs[log].requeue(seq),
-                None => {}
-            }
+            let Some((class, log)) = find(&mut self.classes, seq) else { continue };
+            let log = &mut class.logs[log];
+            log.dropped_in_flight.remove(&seq);
+            if is_parked { log.park(seq) } else { log.requeue(seq) }
         }
     }
 
@@ -115,8 +113,6 @@ impl LinkBuffer {
             _ => Arrival::None,
         };
         self.sent_values.removed(now, seq, arrival);
-        let is_any_dropped = !self.dropped_in_flight.is_empty();
-        let dropped = is_any_dropped.then(|| self.dropped_in_flight.remove(&seq)).flatten();
         let is_given_up = matches!(fate, Fate::GivenUp(_));
         let message = is_given_up.then(|| self.message(seq)).flatten();
         let Some((class, log)) = find(&mut self.classes, seq) else { return };
@@ -129,7 +125,7 @@ impl LinkBuffer {
                 self.noted_causes.remove(&seq),
             );
         }
-        if let Some(dropped) = dropped {
+        if let Some((_, dropped)) = class.logs[log].dropped_in_flight.remove(&seq) {
             let counter = match dropped {
                 Dropped::Evicted => &mut class.counted.dropped_queue_full,
                 Dropped::Replaced => &mut class.counted.dropped_replaced,

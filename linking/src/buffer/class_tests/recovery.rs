@@ -187,3 +187,34 @@ fn held_log_from_before_a_restart_leaves_room_for_the_backlog_that_it_waits_for(
     rig.hold(0, false);
     assert!(rig.buffer.has_room_for(&(8, None)));
 }
+
+#[test]
+fn mark_covers_an_evicted_message_until_it_is_answered() {
+    for result in [Answer::Delivered, Answer::Unanswered, Answer::Unsent] {
+        let mut rig = Rig::with(config(json!([]), json!({ "disk_max_bytes": "1KB" })));
+        let message = format!("x={}", "a".repeat(600));
+        rig.logical_ms = 1.try_into().ok();
+        rig.add_aged(500, &[&message]);
+        let (sent, front) = (fetch(&mut rig.buffer, 0, 1), rig.buffer.front("default"));
+        rig.logical_ms = 101.try_into().ok();
+        rig.add(&[&message]);
+        assert_eq!(rig.buffer.stats().dropped_queue_full, 1);
+        assert!(rig.buffer.has_until("default", 100));
+        assert_eq!(rig.buffer.front("default"), front);
+        answer(&mut rig.buffer, &sent, result);
+        assert!(!rig.buffer.has_until("default", 100));
+    }
+}
+
+#[test]
+fn class_needs_a_mark_while_its_only_message_is_evicted_and_in_flight() {
+    let mut rig = Rig::with(config(three_priorities(), json!({ "disk_max_bytes": "1KB" })));
+    rig.add(&[format!("low={}", "a".repeat(600))]);
+    let sent = fetch(&mut rig.buffer, 0, 1);
+    rig.add(&[format!("high={}", "a".repeat(600))]);
+    rig.buffer.maintain();
+    let waits = |rig: &Rig| rig.buffer.waiting_classes().any(|it| &*it == "low");
+    assert_eq!((rig.buffer.stats().messages, waits(&rig)), (1, true));
+    answer(&mut rig.buffer, &sent, Answer::Delivered);
+    assert!(!waits(&rig));
+}

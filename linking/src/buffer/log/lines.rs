@@ -24,6 +24,7 @@ impl Log {
     pub(in crate::buffer) fn rewind(&mut self, connections: usize) {
         self.queue.iter_mut_from(0).for_each(|entry| entry.is_parked = false);
         self.queue.rewind(connections);
+        self.dropped_in_flight.clear();
         self.deferred = vec![VecDeque::new(); connections.max(1)];
     }
 
