@@ -320,8 +320,11 @@ impl Log {
         for sequence in
             self.latest.as_ref().map(|it| it.replaced_by(entry.head)).into_iter().flatten()
         {
-            replaced.push(self.queue.get(sequence).map_or(0, |old| old.size));
-            if self.is_in_flight(sequence) || place.is_some() {
+            let old = self.queue.get(sequence);
+            replaced.push(old.map_or(0, |old| old.size));
+            // Marks are compared with the first message only, so logical times must stay in order.
+            let is_across_mark = old.is_some_and(|it| it.head.logical_ms != entry.head.logical_ms);
+            if is_across_mark || self.is_in_flight(sequence) || place.is_some() {
                 self.drop_queued(sequence, Dropped::Replaced);
             } else {
                 place = Some(sequence);

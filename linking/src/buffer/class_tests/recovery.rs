@@ -218,3 +218,16 @@ fn class_needs_a_mark_while_its_only_message_is_evicted_and_in_flight() {
     answer(&mut rig.buffer, &sent, Answer::Delivered);
     assert!(!waits(&rig));
 }
+
+#[test]
+fn latest_value_from_after_a_mark_goes_behind_the_marked_ones() {
+    let mut rig = Rig::new(json!([{ "name": "state", "latest": true }]));
+    rig.logical_ms = 1.try_into().ok();
+    rig.add(&["state/a=1", "state/b=1"]);
+    rig.logical_ms = 101.try_into().ok();
+    rig.add(&["state/a=2"]);
+    assert!(rig.buffer.has_until("state", 100));
+    assert_eq!(rig.send(1), ["state/b=1"]);
+    assert!(!rig.buffer.has_until("state", 100));
+    assert_eq!(rig.send(10), ["state/a=2"]);
+}
