@@ -23,6 +23,8 @@ pub(crate) struct SentValue {
     /// The local topic.
     pub(crate) topic: Arc<str>,
     pub(crate) stamp: Stamp,
+    /// The date of this attempt, by the cluster clock.
+    pub(crate) sent_ms: Millis,
     /// Whether a newer value may already have overtaken it.
     pub(crate) is_outdated: bool,
     /// The stored value, if it is a newer local write that takes another path to the remote.
@@ -35,6 +37,8 @@ pub(crate) struct Landed {
     stamp: Stamp,
     /// When it was acknowledged, or left the buffer without an answer.
     pub(crate) at: Instant,
+    /// The date of `at`, counted from the date of the last attempt.
+    at_ms: Millis,
     connection: usize,
     /// The last message that another connection has delivered, and when it was acknowledged.
     rival: Option<(Stamp, Instant)>,
@@ -45,12 +49,15 @@ pub(crate) struct Landed {
 
 impl Landed {
     /// Whether the remote may have got the `stored` value before this older message. `landed_ms` gives
-    /// the date of the acknowledgement.
+    /// the date of the acknowledgement, counted back from the present.
     pub(crate) fn is_overtaken_by(
         &self,
         stored: &Stamp,
         landed_ms: impl FnOnce() -> Millis,
     ) -> bool {
+        // Counting back is too early while the cluster clock slews backwards, and `at_ms` is too early
+        // if this node has learned of a jump late.
+        let landed_ms = || landed_ms().max(self.at_ms);
         // A later value normally crosses by itself, but a buffer that refuses may have refused it too.
         let may_be_missing = || self.refused_at.is_some() || stored.at_ms <= landed_ms();
         // Between concurrent writes the store decides, but this message may still be on its way there.
@@ -176,7 +183,9 @@ impl SentValues {
         // If this message has not arrived, an older one is still the last.
         let earlier = before.filter(|it| !is_confirmed && it.stamp.at_ms < stamp.at_ms);
         let stamp = earlier.map_or(stamp, |it| it.stamp);
-        let landed = Landed { stamp, at: now, connection, rival, checks: 0, refused_at: None };
+        let at_ms = value.sent_ms + now.saturating_duration_since(sent_at).as_millis() as Millis;
+        let landed =
+            Landed { stamp, at: now, at_ms, connection, rival, checks: 0, refused_at: None };
         self.landed.insert(value.topic, landed);
     }
 
@@ -238,6 +247,7 @@ mod tests {
         SentValue {
             topic: "t".into(),
             stamp: Stamp::new(at_ms, None, "c", &[]),
+            sent_ms: at_ms,
             is_outdated: false,
             rival: None,
         }
@@ -271,6 +281,20 @@ mod tests {
             [99, 100, 101, 300].map(|at_ms| landed.is_overtaken_by(&stored(at_ms), || 200))
         });
         assert_eq!(overtakes, [[false, false, true, false], [false, true, true, false]]);
+    }
+
+    #[test]
+    fn value_from_before_the_acknowledgement_is_repeated_although_the_clock_slews_or_jumps() {
+        let (mut values, start) = (SentValues::default(), Instant::now());
+        values.sent(start, 1, 0, SentValue { sent_ms: 1_000, ..value(100) });
+        values.removed(start + MS * 20, 1, Arrival::Confirmed);
+        let (_, landed) = values.due(start + CHECKS[1]).remove(0);
+        let overtakes = |counted_back_ms| {
+            let stored = |at_ms| Stamp::new(at_ms, None, "rival", b"other");
+            [990, 1_020, 1_021].map(|ms| landed.is_overtaken_by(&stored(ms), || counted_back_ms))
+        };
+        assert_eq!(overtakes(980), [true, true, false], "the clock has slewed backwards");
+        assert_eq!(overtakes(60_000), [true; 3], "the clock has jumped");
     }
 
     #[test]

@@ -79,7 +79,7 @@ pub(super) fn prepare(
         tracer().followed(&record.id, step);
         item.payload = encode_like(&item.payload, &MessageRecord { retain: false, ..record }, link);
     }
-    Some(SentValue { topic, stamp, is_outdated, rival })
+    Some(SentValue { topic, stamp, sent_ms: common.ports.cluster.date_ms(), is_outdated, rival })
 }
 
 /// The class of `topic`, if its marks keep newer values behind this node's backlog. They do not with
