@@ -19,6 +19,7 @@ use super::TICK;
 use super::ticks::ticks;
 use crate::context::LinkContext;
 use crate::nodes::{Kind, json, parse, request};
+use crate::outlet::retime;
 use crate::registry::LinkState;
 
 const PHASE_PERIOD: Duration = Duration::from_millis(300);
@@ -70,7 +71,7 @@ async fn take(
     (node, stream, first, lives_ms, classes): OfferHead,
     payloads: Vec<Bytes>,
 ) -> Receipt {
-    let (now, count) = (Instant::now(), payloads.len());
+    let (now, now_ms, count) = (Instant::now(), spanmq_clock::expiry_clock_ms(), payloads.len());
     let Some(actor) = state.mqtt.read().clone() else { return unsent(first, count) };
     let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
     let lives_ms = lives_ms.into_iter().chain(std::iter::repeat(None));
@@ -78,11 +79,11 @@ async fn take(
     let messages = payloads.into_iter().zip(lives_ms).map(|(payload, life_ms)| {
         let class = classes.next().unwrap_or_default();
         let expires_at = life_ms.and_then(|ms| now.checked_add(Duration::from_millis(ms)));
-        Some(Offered {
-            record: MessageRecord::decode(payload, limits).ok()?.message,
-            expires_at,
-            class,
-        })
+        let mut record = MessageRecord::decode(payload, limits).ok()?.message;
+        if let Some(life_ms) = life_ms {
+            retime::offered(&mut record, life_ms, now_ms);
+        }
+        Some(Offered { record, expires_at, class })
     });
     let offer = Offer { node, stream, first, messages: messages.collect() };
     actor.exchange(offer).await.unwrap_or_else(|| unsent(first, count))

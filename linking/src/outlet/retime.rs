@@ -75,9 +75,61 @@ pub(crate) fn incoming(records: &mut [MessageRecord], connected_at_ms: u64) {
     }
 }
 
+/// Keeps the `life_ms` that a message has left at the member that offers it to an MQTT link's runner.
+///
+/// The runner measures the age of the timestamp. Its clock can be far ahead of that member's, if only
+/// one of them has booted with a wrong time.
+pub(crate) fn offered(record: &mut MessageRecord, life_ms: u64, now_ms: u64) {
+    let Some(ends_ms) = record.ends_ms() else { return };
+    let at_ms = record.timestamp_ms.max(0).cast_unsigned();
+    let ends_ms = ends_ms.saturating_add(corrected_ms(at_ms) - at_ms);
+    let lacking_ms = now_ms.saturating_add(life_ms).saturating_sub(ends_ms);
+    if lacking_ms > STEP_MIN_MS {
+        extend(record, lacking_ms.cast_signed());
+    }
+}
+
 /// Lengthens the expiry interval, if there is one and `ms` is positive.
 fn extend(record: &mut MessageRecord, ms: i64) {
     if let Some(seconds) = &mut record.properties.message_expiry_interval_s {
         *seconds = seconds.saturating_add(u32::try_from(ms.max(0) / 1_000).unwrap_or(u32::MAX));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use spanmq_link_protocol::message::{Qos, Sender};
+
+    use super::*;
+
+    const NOW_MS: u64 = 1_800_000_000_000;
+
+    /// The time that the runner finds left of a message with an interval of 400 s.
+    fn left_ms(age_ms: u64, life_ms: u64) -> u64 {
+        let mut record = MessageRecord {
+            id: [0; 16],
+            qos: Qos::AtLeastOnce,
+            from: Sender::Client("c".into()),
+            retain: false,
+            dup: false,
+            topic: "t".into(),
+            payload: bytes::Bytes::new(),
+            timestamp_ms: (NOW_MS - age_ms).cast_signed(),
+            publisher: Default::default(),
+            properties: Default::default(),
+        };
+        record.properties.message_expiry_interval_s = Some(400);
+        offered(&mut record, life_ms, NOW_MS);
+        record.ends_ms().unwrap().saturating_sub(NOW_MS)
+    }
+
+    #[test]
+    fn message_from_a_member_whose_clock_is_behind_keeps_its_lifetime() {
+        assert_eq!(left_ms(3 * 3_600_000, 390_000), 390_000);
+    }
+
+    #[test]
+    fn small_clock_difference_or_a_maximum_age_leaves_the_interval_alone() {
+        assert_eq!([left_ms(11_500, 390_000), left_ms(10_000, 5_000)], [388_500, 390_000]);
     }
 }
