@@ -10,7 +10,8 @@ pub(crate) const REPORT: u16 = 4;
 pub(crate) const VOTE_WITH_REPORT: u16 = 5;
 /// A lease request whose answer also sets the cluster clock, from feature level 10.
 pub(crate) const DATED_LEASE: u16 = 6;
-/// A [`DATED_LEASE`] whose answer is followed by the steps of that clock, from feature level 11.
+/// A [`DATED_LEASE`] that is followed by the member's date, and its answer by the steps of that clock,
+/// from feature level 11.
 pub(crate) const STEPPED_LEASE: u16 = 7;
 /// A candidate's request to start no election. Releases up to 0.4.0 reject it as unknown.
 pub(crate) const HOLD: u16 = 8;

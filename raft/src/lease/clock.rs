@@ -3,7 +3,8 @@
 //!
 //! The leader's clock follows its wall clock, so that linked clusters can compare dates. It jumps only
 //! forwards, and slews backwards. Each lease renewal sets a member's clock by it, so the members' own wall clocks do
-//! not matter. A new leader continues with the clock that it had as a follower.
+//! not matter. A new leader continues with the clock that it had as a follower. One that has restarted
+//! continues with the clock of the members that have not.
 
 use std::collections::BTreeMap;
 
@@ -73,6 +74,21 @@ impl Clock {
         if (1..=AHEAD_MAX_MS).contains(&date_ms.saturating_sub(self.date_ms(now))) {
             (self.wall_ms, self.date_ms, self.at) = (self.wall_ms(now), date_ms, now);
         }
+    }
+
+    /// The date, unless this node has had nothing but its own wall clock since it started.
+    pub(super) fn shared_date_ms(&self, now: LeaseTime) -> Option<Millis> {
+        (!self.contacts.is_empty()).then(|| self.date_ms(now))
+    }
+
+    /// On the leader: advances the clock to the date that `node` has from an earlier leader, if this
+    /// clock has never set that node's. Returns whether it has advanced.
+    pub(super) fn continue_from(&mut self, now: LeaseTime, node: NodeId, date_ms: Millis) -> bool {
+        let is_behind = !self.contacts.contains_key(&node) && date_ms > self.date_ms(now);
+        if is_behind {
+            (self.wall_ms, self.date_ms, self.at) = (self.wall_ms(now), date_ms, now);
+        }
+        is_behind
     }
 
     /// On the leader: follows this reading of its wall clock from now on.
@@ -187,6 +203,31 @@ mod tests {
         clock.advance_to(LeaseTime(0), NOON);
         clock.advance_to(LeaseTime(0), NOON + 25 * HOUR);
         assert_eq!(clock.date_ms(LeaseTime(0)), NOON);
+    }
+
+    #[test]
+    fn leader_that_has_booted_behind_continues_with_the_clock_of_a_running_member() {
+        let (mut former, now) = (Clock::new(LeaseTime(0), NOON), LeaseTime(0));
+        let mut member = Clock::new(now, NOON + HOUR);
+        assert_eq!(member.shared_date_ms(now), None);
+        former.heard(now, 2, 1);
+        member.follow(now, now, former.report(now));
+
+        let mut leader = Clock::new(now, NOON - 30 * HOUR);
+        assert!(leader.continue_from(now, 2, member.shared_date_ms(now).unwrap()));
+        leader.lead(now, NOON - 30 * HOUR);
+        member.follow(now, now, leader.report(now));
+        assert_eq!([leader.date_ms(now), member.date_ms(now)], [NOON, NOON]);
+        assert_eq!(member.wall_ms(now), NOON - 30 * HOUR);
+    }
+
+    #[test]
+    fn leader_ignores_an_earlier_date_and_that_of_a_member_it_has_heard() {
+        let (mut leader, now) = (Clock::new(LeaseTime(0), NOON), LeaseTime(0));
+        assert!(!leader.continue_from(now, 2, NOON - HOUR));
+        leader.heard(now, 2, 1);
+        assert!(!leader.continue_from(now, 2, NOON + HOUR));
+        assert_eq!(leader.date_ms(now), NOON);
     }
 
     #[test]

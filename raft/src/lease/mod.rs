@@ -287,9 +287,7 @@ impl Leases {
         let Some(peer) = self.port.peer(leader) else { return };
         let (sent, limit) = (LeaseTime::now(), self.options.lag_max);
         let answer = if self.consensus.level() >= DATES_LEVEL {
-            let request = codec::encode(&(LeaseRequest { applied }, self.identity.incarnation()));
-            let has_steps = self.consensus.level() >= STEPS_LEVEL;
-            let kind = if has_steps { kinds::STEPPED_LEASE } else { kinds::DATED_LEASE };
+            let (kind, request) = self.dated_request(applied);
             let answer = peer.raft(kind, request.into(), limit).await;
             let answer = answer.ok().and_then(|bytes| DatedAnswer::decode(kind, &bytes));
             answer.map(|(DatedAnswer { lease, clock }, steps)| {
@@ -306,6 +304,16 @@ impl Leases {
         if let Some(ms) = answer.and_then(|answer| answer.granted_ms) {
             self.held.granted(sent, Duration::from_millis(ms));
         }
+    }
+
+    /// The kind and body of a lease request whose answer sets the cluster clock.
+    fn dated_request(&self, applied: u64) -> (u16, Vec<u8>) {
+        let request = (LeaseRequest { applied }, self.identity.incarnation());
+        if self.consensus.level() < STEPS_LEVEL {
+            return (kinds::DATED_LEASE, codec::encode(&request));
+        }
+        let date_ms = self.clock.lock().shared_date_ms(LeaseTime::now());
+        (kinds::STEPPED_LEASE, codec::encode(&(request, date_ms)))
     }
 
     /// Members whose lease expired at least `RaftOptions::gone_after` ago. Empty except on the
@@ -339,15 +347,20 @@ impl Leases {
         Ok(LeaseAnswer { granted_ms: granted.map(|granted| granted.as_millis() as u64) })
     }
 
-    /// Like [`Self::answer_lease`], and notes that both nodes are alive.
+    /// Like [`Self::answer_lease`], and notes that both nodes are alive. `date_ms` is the member's
+    /// copy of the cluster clock, if it has sent one.
     pub(crate) fn answer_dated_lease(
         &self,
         from: NodeId,
         (request, incarnation): &(LeaseRequest, Incarnation),
+        date_ms: Option<Millis>,
     ) -> Result<DatedAnswer, RequestError> {
         let lease = self.answer_lease(from, request)?;
         let mut clock = self.clock.lock();
         let now = LeaseTime::now();
+        if date_ms.is_some_and(|date_ms| clock.continue_from(now, from, date_ms)) {
+            self.set_expiry_clock(&clock, now, true);
+        }
         clock.heard(now, self.consensus.me(), self.identity.incarnation());
         clock.heard(now, from, *incarnation);
         Ok(DatedAnswer { lease, clock: clock.report(now) })

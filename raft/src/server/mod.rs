@@ -163,7 +163,11 @@ impl RequestHandler for RaftRequests {
                 Ok(codec::encode(&answer).into())
             }
             kinds::DATED_LEASE | kinds::STEPPED_LEASE => {
-                let answer = server.leases.answer_dated_lease(from.node_id.0, &body_of(&body)?)?;
+                let (request, date_ms) = match kind {
+                    kinds::STEPPED_LEASE => body_of(&body)?,
+                    _ => (body_of(&body)?, None),
+                };
+                let answer = server.leases.answer_dated_lease(from.node_id.0, &request, date_ms)?;
                 Ok(answer.encode(kind))
             }
             kind => Err(RequestError::UnknownKind { kind }),
