@@ -136,7 +136,7 @@ fn high_priority_message_does_not_wait_for_a_download() -> Result<()> {
     publish(port(&linked.site), "up/alarm", "fire")?;
     while next(&mut linked.reader)?.payload != b"fire" {}
     let parts = machine.payloads_until_silence()?.len();
-    ensure!(parts < 25, "the alarm waited for {parts} parts of the download");
+    ensure!(parts < 10, "the alarm waited for {parts} parts of the download");
     Ok(())
 }
 

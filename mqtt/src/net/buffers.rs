@@ -16,9 +16,9 @@ const PAGES_KEPT: usize = 1_024;
 
 /// Buffer settings for ntex-io. Its timeouts stay off, because the connection's task has its own.
 pub(crate) fn io_config(transport: &Transport, output_bytes_max: u64) -> SharedCfg {
-    // With a quarter of the output limit buffered, stop delivering to and reading from the client
-    // (L9). The rest is headroom for the last batch of messages and for output awaiting the store.
-    let write_high = usize::try_from(output_bytes_max / 4).unwrap_or(usize::MAX);
+    // With half of the output limit buffered, stop reading from the client (L9). The rest is
+    // headroom for the last batch of messages and for output awaiting the store.
+    let write_high = usize::try_from(output_bytes_max / 2).unwrap_or(usize::MAX);
     let io = IoConfig::new()
         .set_read_buf(READ_BYTES, 1_024, 64)
         .set_write_buf(write_high.max(WRITE_HIGH_BYTES_MIN), 1_024, 16)

@@ -37,16 +37,15 @@ pub(crate) fn pump(cx: &mut SlotCx<'_>) {
     let now = cx.worker.now;
 
     let is_tight = cx.worker.memory().are_sockets_full();
-    let later = is_tight.then(|| cx.later());
+    let later = must_drain(cx, is_tight).then(|| cx.later());
     (cx.slot.dirty, cx.slot.memory.awaits_sockets) = (false, false);
     let Some(conn) = cx.slot.conn.as_mut() else { return };
     let is_idle = conn.output.is_idle();
-    let is_over_share = is_tight && conn.output.is_socket_full();
-    if let Some(later) = later.filter(|_| is_over_share) {
+    let is_stalled = later.is_some() || conn.output.io.is_wr_backpressure();
+    if let Some(later) = later {
         let number = conn.number;
         conn.socket.when_drained(move || later.run(move |cx| unstall(cx, number)));
     }
-    let is_stalled = is_over_share || conn.output.io.is_wr_backpressure();
     if is_stalled {
         conn.stalled_since.get_or_insert(now);
     }
@@ -87,6 +86,14 @@ pub(crate) fn pump(cx: &mut SlotCx<'_>) {
         cx.mark_dirty();
     }
     memory::refill(cx);
+}
+
+/// Whether messages wait until the write buffer is empty. They stop at half of the size that pauses the
+/// client's input, so that it is still read during a download.
+fn must_drain(cx: &SlotCx<'_>, is_tight: bool) -> bool {
+    let bytes_max = if is_tight { 0 } else { cx.worker.limits.output_bytes_max / 4 };
+    let output = cx.slot.conn.as_ref().map(|conn| &conn.output);
+    output.is_some_and(|it| it.is_socket_full() && it.buffered_bytes() as u64 > bytes_max)
 }
 
 fn write_outgoing(cx: &mut SlotCx<'_>, outgoing: &[Outgoing], bytes: usize) {

@@ -57,7 +57,7 @@ impl Gate {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.parts.back().is_some_and(|(_, held)| held.len() >= BYTES_MAX)
+        self.bytes() >= BYTES_MAX
     }
 
     pub(crate) fn bytes(&self) -> usize {
