@@ -9,7 +9,7 @@ use spanmq::SimulatedNode;
 use spanmq_session::DropReason;
 use spanmq_test_checks::state::{Truth, Value};
 
-use crate::plan::{Cluster, Fault};
+use crate::plan::{Cluster, Fault, Machine};
 
 /// A receiver that gets nothing for this long may be away, while its messages are queued.
 const PAUSE_US: u64 = 300_000;
@@ -196,7 +196,7 @@ pub(crate) fn micros(time: Duration) -> u64 {
     time.as_micros().try_into().expect("a run is short")
 }
 
-fn now_us() -> u64 {
+pub(crate) fn now_us() -> u64 {
     micros(turmoil::sim_elapsed().unwrap_or_default())
 }
 
@@ -287,6 +287,19 @@ impl History {
         self.faults
             .iter()
             .any(|(it, time)| *it == Fault::KillAll(Cluster::B) && time.end == u64::MAX)
+    }
+
+    /// Whether `node` has reached no other member since `since_us`. The end of another fault of the
+    /// network can repair some of its paths.
+    pub(crate) fn is_isolated_since(&self, node: Machine, since_us: u64) -> bool {
+        let mut cuts = self.faults.iter().filter(|(fault, _)| fault.cuts_members());
+        let all = cuts.clone();
+        cuts.any(|(fault, time)| {
+            matches!(fault, Fault::Isolate(it, _) if *it == node)
+                && time.start < since_us
+                && time.end == u64::MAX
+                && all.clone().filter(|(_, other)| other.end >= time.start).count() == 1
+        })
     }
 
     pub(crate) fn running(&mut self, link: String) {

@@ -43,7 +43,7 @@ use self::run::Seeds;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The planted bugs that the simulated faults can reach.
-const MUTANTS: [&str; 18] = [
+const MUTANTS: [&str; 19] = [
     "ack-before-copies",
     "old-server-answers",
     "lost-tail-counts",
@@ -52,6 +52,7 @@ const MUTANTS: [&str; 18] = [
     "left-behind-discarded",
     "outdated-wire-read",
     "purged-early",
+    "claim-skipped",
     "reordered",
     "resync-keeps-routes",
     "retained-clear-skipped",

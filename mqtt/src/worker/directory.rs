@@ -36,10 +36,15 @@ pub(crate) fn skip_claim(
     will: Option<&Will>,
 ) -> Option<Claimed> {
     let propose = &home.shared.ports.propose;
+    let is_alone = || {
+        #[cfg(feature = "mutants")]
+        fail::fail_point!("mutant::claim-skipped", |_| true);
+        propose.is_alone()
+    };
     let skips = !terms.expiry.is_persistent()
         && will.is_none()
         && home.clients.place(client_id).is_none()
-        && propose.is_alone()
+        && is_alone()
         && !propose.has_session(client_id);
     let (previous, subscriptions) = (None, Vec::new());
     skips.then_some(Claimed { epoch: UNCLAIMED, previous, session_present: false, subscriptions })

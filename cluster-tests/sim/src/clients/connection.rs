@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use turmoil::net::TcpStream;
 
 use super::Clients;
+use crate::history::now_us;
 use crate::machines;
 use crate::plan::{Cluster, Machine, Plan};
 
@@ -67,12 +68,16 @@ impl Client {
         let (node, connect) =
             (rand::random_range(self.nodes.clone()), complete(Connect::new(&self.name)));
         let connect = if self.is_persistent { connect.persistent() } else { connect };
+        let sent_us = now_us();
         let (connection, has_session) = Connection::open(node, &connect).await.ok()?;
         tracing::info!(client = self.name, node, "connected");
         let history = &mut self.all.history.borrow_mut();
         history.note((&self.name, node));
         if self.is_persistent && self.connections > 0 && !has_session {
             history.fail(format!("{} has lost its session", self.name));
+        }
+        if history.is_isolated_since(node, sent_us) {
+            history.fail(format!("n{node} has admitted {} without a quorum", self.name));
         }
         self.connections += 1;
         Some(connection)

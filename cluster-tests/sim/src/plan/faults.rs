@@ -115,6 +115,11 @@ impl Fault {
         matches!(self, Self::CutLine(outage, _) if outage != Outage::Delayed)
     }
 
+    /// Whether it breaks a path between the members of a cluster.
+    pub(crate) fn cuts_members(self) -> bool {
+        matches!(self, Self::Isolate(..) | Self::Cut(..) | Self::PowerOff(_) | Self::Replace(_))
+    }
+
     pub(crate) fn is_of_link(self) -> bool {
         matches!(self, Self::CutLine(..) | Self::SlowLine | Self::DisableHalf | Self::Busy)
     }
