@@ -108,6 +108,16 @@ fn three_priorities() -> Value {
 }
 
 #[test]
+fn messages_from_before_a_restart_may_be_overtaken() {
+    let mut rig = Rig::new(json!([]));
+    rig.add(&["x=1", "x=2"]);
+    rig.restart();
+    rig.add(&["x=3"]);
+    let items = fetch(&mut rig.buffer, 0, 10);
+    assert_eq!(Vec::from_iter(items.iter().map(|it| it.may_be_overtaken)), [true, true, false]);
+}
+
+#[test]
 fn priority_order_survives_restart_and_failover() {
     let (mut rig, mut other) = (Rig::new(three_priorities()), Rig::new(three_priorities()));
     rig.add(&["low=1", "x=1", "high=1", "low=2", "high=2"]);

@@ -317,6 +317,8 @@ impl LinkBuffer {
                 log.park(seq);
                 continue;
             };
+            // An earlier run may have sent this message and its successors, and the log may have lost those.
+            let is_inherited = entry.record.is_some_and(|it| it < log.inherited);
             let payload = log.payload(entry);
             log.queue.mark_sent(fetch.connection);
             let Some(payload) = payload else {
@@ -325,13 +327,13 @@ impl LinkBuffer {
             };
             let after = |ends: u64| fetch.now + Duration::from_millis(ends.saturating_sub(now_ms));
             let is_from_outage = head.at_ms <= self.reordered_ms.max(self.adopted_ms);
-            let has_waited = head.is_late(now_ms) || is_from_outage;
+            let has_waited = head.is_late(now_ms) || is_from_outage || is_inherited;
             let is_reordered = has_failed || head.at_ms <= self.adopted_ms || log.is_recovered();
             fetch.bytes += payload.len();
             fetch.items.push(Item {
                 expires_at: head.ends_ms(max_age).map(after),
                 class: ClassTag { is_deferred: is_live_first && is_from_outage, ..tag },
-                may_be_overtaken: is_reordered || has_classes && has_waited,
+                may_be_overtaken: is_reordered || is_inherited || has_classes && has_waited,
                 is_retained: head.is_retained,
                 has_waited,
                 order_ms,
