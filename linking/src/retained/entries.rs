@@ -45,10 +45,9 @@ pub fn digest_entries(
     values.chain(deleted).collect()
 }
 
-/// The date of a write as other clusters must see it: corrected, if this cluster has given it while its
-/// clock was behind.
-pub(super) fn written_ms(stamp: Stamp) -> u64 {
-    if stamp.came_over(None) { corrected_ms(stamp.at_ms) } else { stamp.at_ms }
+/// The date of a write as other clusters must see it, without reading its message.
+fn written_ms(stamp: Stamp) -> u64 {
+    stamp.shared_date_ms(corrected_ms(stamp.at_ms), None)
 }
 
 fn version(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use spanmq_clock::{expiry_clock_ms, shift_ms};
+use spanmq_clock::{corrected_ms, expiry_clock_ms, shift_ms};
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::crossing::{self, Trail};
 use spanmq_link_protocol::message::{MessageRecord, Qos, Sender};
@@ -243,7 +243,8 @@ pub(super) fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>)
         None => (deletion(&context.link, topic, stamp.writer.is_will), None),
     };
     if stamp.at_ms > 0 {
-        redate(&mut record, super::entries::written_ms(stamp));
+        let reported_ms = Trail::of(&record).and_then(|trail| trail.written_ms);
+        redate(&mut record, stamp.shared_date_ms(corrected_ms(stamp.at_ms), reported_ms));
     }
     let is_transit = |link: &str| {
         context.common.registry.get(link).is_some_and(|it| it.entry.read().config.transit)

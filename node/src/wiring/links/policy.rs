@@ -156,12 +156,13 @@ pub(crate) fn dated_page(
 }
 
 /// Encodes a message with its write time as a user property.
-fn dated(mut message: Message, stamp: Stamp) -> Option<Bytes> {
-    let at_ms = if stamp.at_ms > 0 { stamp.at_ms } else { message.timestamp_ms };
-    // A step of this cluster's clock does not move the date that another cluster has given.
-    let is_reported = trail(&message).is_some_and(|it| it.written_ms == Some(at_ms));
-    let is_own = stamp.came_over(None) && !is_reported;
-    let written_ms = Some(if is_own { spanmq_clock::corrected_ms(at_ms) } else { at_ms });
+fn dated(mut message: Message, mut stamp: Stamp) -> Option<Bytes> {
+    if stamp.at_ms == 0 {
+        stamp.at_ms = message.timestamp_ms;
+    }
+    let reported_ms = trail(&message).and_then(|it| it.written_ms);
+    let written_ms =
+        Some(stamp.shared_date_ms(spanmq_clock::corrected_ms(stamp.at_ms), reported_ms));
     let trail = Trail { written_ms, is_will: message.id.is_will(), clusters: Vec::new() };
     trail.write(&mut message.properties.user, &message.topic, &message.payload);
     let mut bytes = Vec::new();

@@ -336,6 +336,7 @@ impl Retained {
         let current = self.stamp(topic).unwrap_or_default();
         if level >= COPIED_LEVEL {
             stamp = stamp.after(&current);
+            stamp.is_reported = timing == Timing::Remote && stamp.came_over(None);
         }
         let is_superseded = stamp.is_superseded(timing, &current);
         let (winner, loser) = if is_superseded { (current, stamp) } else { (stamp, current) };

@@ -34,6 +34,10 @@ pub struct Stamp {
     /// combined; 0 if there is none. The store sets it, and snapshots carry it separately.
     #[serde(skip)]
     pub(crate) copied: u32,
+    /// Whether another cluster's MQTT link, which is a client here, has reported the date. The store sets
+    /// it from feature level 11, and snapshots carry it separately.
+    #[serde(skip)]
+    pub(crate) is_reported: bool,
 }
 
 /// The connection that made a retained write. All fields are zero if they are unknown.
@@ -66,6 +70,7 @@ impl Stamp {
             payload: hash(payload),
             writer: Writer::default(),
             copied: 0,
+            is_reported: false,
         }
     }
 
@@ -79,6 +84,19 @@ impl Stamp {
     #[must_use]
     pub fn came_over(&self, link: Option<&str>) -> bool {
         self.link == crc32fast::hash(link.unwrap_or_default().as_bytes())
+    }
+
+    /// The date as other clusters must see it. `corrected_ms` is the date plus the steps of this cluster's
+    /// clock since, which do not apply to a date from another clock. A `reported_ms` that lay in the future
+    /// was clamped to this clock, so the steps can restore it. Only a message keeps it, not a tombstone.
+    #[must_use]
+    pub fn shared_date_ms(&self, corrected_ms: Millis, reported_ms: Option<Millis>) -> Millis {
+        match reported_ms {
+            _ if !self.came_over(None) => self.at_ms,
+            Some(reported_ms) => corrected_ms.min(reported_ms).max(self.at_ms),
+            None if self.is_reported => self.at_ms,
+            None => corrected_ms,
+        }
     }
 
     /// Whether the remote of `link` had this payload before this write was made.

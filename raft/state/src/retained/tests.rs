@@ -227,3 +227,18 @@ fn local_writes_and_deletions_remember_the_last_value_that_the_remote_had() {
     apply(&mut r, 7, put("shut", 1, 7_000));
     assert!(follows(&r, "open") && !follows(&r, "offline"));
 }
+
+#[test]
+fn step_of_the_clock_moves_a_reported_date_no_further_than_it_was_clamped() {
+    for payload in ["x", ""] {
+        let mut r = Retained::default();
+        let shared = |r: &Retained, reported_ms| {
+            r.stamp("t").map(|it| it.shared_date_ms(it.at_ms + 600_000, reported_ms))
+        };
+        apply(&mut r, 1, put_through(1, "link", payload, (1_000, Timing::Remote)));
+        let dates = [None, Some(1_000), Some(1_020), Some(900_000)].map(|it| shared(&r, it));
+        assert_eq!(dates, [1_000, 1_000, 1_020, 601_000].map(Some));
+        apply(&mut r, 2, put_through(1, "valve", payload, (2_000, Timing::Prompt)));
+        assert_eq!(shared(&r, None), Some(602_000));
+    }
+}

@@ -212,6 +212,9 @@ fn stamps(state: &State) -> impl Iterator<Item = Record> + '_ {
     let written = written.map(|(topic, message)| (topic.clone().into(), message.stamp));
     let deleted = state.retained().deleted("").map(|(topic, stamp)| (topic.clone(), stamp));
     written.chain(deleted).map(|(topic, stamp)| match stamp.writer == crate::Writer::default() {
+        _ if stamp.is_reported => {
+            Record::ReportedStamp { topic, stamp, writer: stamp.writer, copied: stamp.copied }
+        }
         _ if stamp.copied != 0 => {
             Record::CopiedStamp { topic, stamp, writer: stamp.writer, copied: stamp.copied }
         }

@@ -156,4 +156,11 @@ pub(crate) enum Record {
         writer: crate::Writer,
         copied: u32,
     },
+    /// A `CopiedStamp` record whose date another cluster has reported, from feature level 11.
+    ReportedStamp {
+        topic: Arc<str>,
+        stamp: crate::Stamp,
+        writer: crate::Writer,
+        copied: u32,
+    },
 }

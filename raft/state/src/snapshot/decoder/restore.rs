@@ -101,6 +101,10 @@ impl Restore {
                 stamp.copied = copied;
                 self.stamp(&topic, stamp.by(writer))
             }
+            Record::ReportedStamp { topic, mut stamp, writer, copied } => {
+                (stamp.copied, stamp.is_reported) = (copied, true);
+                self.stamp(&topic, stamp.by(writer))
+            }
             Record::Alarm(alarm) => self.alarm(alarm),
             Record::Proposer { .. } | Record::Answered { .. } | Record::Reply(_) => {
                 self.proposals(record)
