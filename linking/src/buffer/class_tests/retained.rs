@@ -12,10 +12,14 @@ impl Rig {
 
     /// Adds a message for each letter. An upper-case letter stands for a retained one.
     fn publish(&mut self, age_ms: u64, letters: &str) {
+        self.publish_at(Qos::AtLeastOnce, age_ms, letters);
+    }
+
+    fn publish_at(&mut self, qos: Qos, age_ms: u64, letters: &str) {
         for letter in letters.bytes() {
             let record = MessageRecord {
                 id: [letter; 16],
-                qos: Qos::AtLeastOnce,
+                qos,
                 from: Sender::Client("c".into()),
                 retain: letter.is_ascii_uppercase(),
                 dup: false,
@@ -32,7 +36,7 @@ impl Rig {
                 at_ms,
                 ends_ms: None,
                 is_retained: record.retain,
-                logical_ms: None,
+                logical_ms: self.logical_ms,
                 is_traced: false,
                 is_will: false,
             };
@@ -97,5 +101,40 @@ fn compaction_keeps_the_plain_message_behind_the_retained_one() {
         rig.add(&[format!("state/busy={}", "x".repeat(100_000))]);
         rig.restart();
         assert_eq!([(); 4].map(|()| rig.letters(1)).concat(), "Ab");
+    }
+}
+
+#[test]
+fn clean_stop_keeps_the_plain_message_behind_the_retained_one_at_any_qos() {
+    let all = [Qos::AtMostOnce, Qos::AtLeastOnce];
+    for (retained, plain) in all.into_iter().flat_map(|first| all.map(|second| (first, second))) {
+        let mut rig = Rig::latest();
+        rig.publish_at(retained, 0, "A");
+        rig.publish_at(plain, 0, "b");
+        for _ in 0..2 {
+            rig.buffer.finish();
+            rig.restart();
+        }
+        assert_eq!(rig.letters(10), "Ab", "{retained:?}, {plain:?}");
+    }
+}
+
+#[test]
+fn clean_stop_keeps_qos_0_on_its_side_of_a_mark() {
+    for (letter, is_marked) in [("a", true), ("A", false)] {
+        let mut rig = Rig::latest();
+        rig.logical_ms = 1.try_into().ok();
+        if is_marked {
+            rig.publish_at(Qos::AtMostOnce, 0, letter);
+            rig.logical_ms = 101.try_into().ok();
+            rig.add(&["state/other=1"]);
+        } else {
+            rig.add(&["state/other=1"]);
+            rig.logical_ms = 101.try_into().ok();
+            rig.publish_at(Qos::AtMostOnce, 0, letter);
+        }
+        rig.buffer.finish();
+        rig.restart();
+        assert!(rig.buffer.has_until("state", 100), "{letter}");
     }
 }

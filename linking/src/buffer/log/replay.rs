@@ -191,12 +191,11 @@ impl Log {
         let queued = self.queue.iter().filter(|(at, _)| may_repeat || !self.is_in_flight(*at));
         let all = queued.chain(self.tail.others.iter()).map(|(_, entry)| entry);
         let stored = all.filter(|entry| entry.head.qos == Qos::AtMostOnce).filter_map(|entry| {
-            // With `latest`, only the order of a topic's retained and plain message matters.
-            let position = match (self.is_latest(), entry.head.is_retained) {
-                (true, true) => 0,
-                (true, false) => u64::MAX,
-                (false, _) => entry.position,
-            };
+            // With `latest`, a retained message must be replayed before the plain one of its topic, or
+            // it would replace it. A will that was written late can have the same position.
+            let plain = self.replaced_by(entry.head).filter(|it| it.record.is_some());
+            let position =
+                plain.map(|it| it.position.saturating_sub(1)).fold(entry.position, u64::min);
             Some((position, entry.bytes.clone()?))
         });
         let stored = Vec::from_iter(stored);
