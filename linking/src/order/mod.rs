@@ -36,7 +36,9 @@ pub(crate) fn start(common: &Common, lost_after: Duration, supervisor: &Supervis
 /// How far a node has sent one class of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Front {
-    /// The date of the oldest message that the remote has not acknowledged, by the cluster clock.
+    /// The date of the oldest message that the remote has not acknowledged, by the cluster clock. With
+    /// `latest`, it is that of the first one, and older values of other topics can wait behind it. A
+    /// repeat can then precede its original, which only makes that the duplicate.
     oldest_ms: Option<Millis>,
     /// Changes whenever this class's backlog moves, or one that is sent before it.
     progress: u64,

@@ -82,9 +82,10 @@ pub(super) fn prepare(
     Some(SentValue { topic, stamp, sent_ms: common.ports.cluster.date_ms(), is_outdated, rival })
 }
 
-/// The class of `topic`, if its marks keep newer values behind this node's backlog. They do not with
-/// `latest`: a message replaces another in place, so one from after a mark can be first in its log. The
-/// mark then counts as sent, although older messages still wait.
+/// The class of `topic`, if its marks make a comparison with the store unnecessary. They do not with
+/// `latest`: an older message can have replaced the newest value in the buffer, which must then be
+/// repeated. Below feature level 11, a value from after a mark can also take the first place in its log,
+/// and so end the mark early.
 fn class_ordered_by_marks<'a>(link: &'a LinkConfig, topic: &str) -> Option<&'a str> {
     match link.class_of(topic) {
         Some(class) => (!class.latest).then_some(&*class.name),
