@@ -184,6 +184,8 @@ pub(crate) struct History {
     pub(crate) faults: Vec<(Fault, Range<u64>)>,
     /// When which link has reported `running`, although its remote was down.
     pub(crate) running: Vec<(u64, String)>,
+    /// When which node of `a` was seen without its lease, in the order of time.
+    pub(crate) without_lease: Vec<(u64, Machine)>,
     /// From this time on, each cluster knows the subscriptions of its remotes.
     pub(crate) linked_us: u64,
     /// The broken guarantees that clients have noticed.
@@ -304,6 +306,10 @@ impl History {
 
     pub(crate) fn running(&mut self, link: String) {
         self.running.push((now_us(), link));
+    }
+
+    pub(crate) fn lacks_lease(&mut self, node: Machine) {
+        self.without_lease.push((now_us(), node));
     }
 
     /// Notes that a message for no link was refused for lack of space, which only a disk fault excuses.

@@ -11,7 +11,7 @@ use spanmq_test_checks::{Exemption, Promise, Symptom, Violation, honesty};
 use crate::clients::{BUSY, LIVE_FIRST, PUBLISHERS, ROUTE_FILTER};
 use crate::history::{Dropped, History, Id, Payload, Receiver, Role, Sent};
 use crate::machines::name;
-use crate::plan::{Buffer, Cluster, Fault, LinkKind, Plan};
+use crate::plan::{Buffer, Cluster, Fault, LinkKind, Machine, Plan};
 use crate::world::World;
 
 /// A message that arrives this long before a fault, or after its end, may be in flight when a connection
@@ -303,8 +303,22 @@ impl Judge<'_> {
         let earlier = self.history.faults.iter().filter(|(_, time)| time.start < queued_us.end);
         let hangs_us = earlier.filter_map(delay_us).max();
         let until_us = hangs_us.filter(|_| !view.is_local).unwrap_or(0).max(queued_us.end);
-        let time_us = queued_us.start..until_us.saturating_add(within_us);
-        ends.any(|(_, time)| time_us.contains(&time.start)).then_some(exemption)
+        let is_too_soon = |(fault, time): &(Fault, Range<u64>)| {
+            let ended = self.plan.nodes(Cluster::A).filter(|it| !view.is_local && fault.ends(*it));
+            let until_us =
+                ended.map(|it| self.lease_back_us(it, until_us)).fold(until_us, u64::max);
+            (queued_us.start..until_us.saturating_add(within_us)).contains(&time.start)
+        };
+        ends.any(is_too_soon).then_some(exemption)
+    }
+
+    /// The first time from `from_us` on at which `node` keeps its lease long enough for a repeat. A cluster
+    /// link sends without a lease, but repeats only with one.
+    fn lease_back_us(&self, node: Machine, from_us: u64) -> u64 {
+        let lapses = self.history.without_lease.iter().filter(|(_, it)| *it == node);
+        lapses.fold(from_us, |back_us, (at_us, _)| {
+            if at_us.saturating_sub(back_us) < REPEAT_US { back_us.max(*at_us) } else { back_us }
+        })
     }
 
     fn looped(&self, receiver: &Receiver) -> Option<Violation> {

@@ -24,6 +24,8 @@ const RECOVERY_LIMIT: Duration = Duration::from_secs(150);
 /// The process ends with SIGALRM if a simulated second takes this many real ones.
 const REAL_SECONDS_MAX: u32 = 60;
 const CHECK_EVERY: Duration = Duration::from_millis(200);
+/// The interval at which the history notes the nodes that lack their lease.
+const LEASE_SAMPLE_MS: u32 = 100;
 
 pub(crate) struct World {
     pub(crate) sim: Sim<'static>,
@@ -80,7 +82,21 @@ impl World {
         if self.sim.elapsed().subsec_millis() == 0 {
             self.sample_links();
         }
+        if self.sim.elapsed().subsec_millis().is_multiple_of(LEASE_SAMPLE_MS) {
+            self.sample_leases();
+        }
         Ok(())
+    }
+
+    fn sample_leases(&self) {
+        for machine in self.plan.nodes(Cluster::A) {
+            let clients = self.clients.clone();
+            drop(self.nodes[machine].ask(async move |node| {
+                if !node.raft.lease_held() {
+                    clients.history.borrow_mut().lacks_lease(machine);
+                }
+            }));
+        }
     }
 
     pub(crate) fn run_to(&mut self, time: Duration) -> anyhow::Result<()> {
