@@ -257,9 +257,8 @@ fn store(registry: &Registry, jobs: Vec<Job>, wakes: &mut Wakes) {
 fn buffered_ms(record: &MessageRecord, now_ms: u64) -> u64 {
     const ON_THE_WAY_MAX_MS: u64 = 10_000;
     let published_ms = record.timestamp_ms.cast_unsigned();
-    let corrected_ms = spanmq_clock::corrected_ms(published_ms);
-    let has_jumped =
-        corrected_ms != published_ms && corrected_ms.abs_diff(now_ms) < ON_THE_WAY_MAX_MS;
+    let shift_ms = spanmq_clock::shift_ms(published_ms);
+    let has_jumped = shift_ms > 0 && (published_ms + shift_ms).abs_diff(now_ms) < ON_THE_WAY_MAX_MS;
     if has_jumped { published_ms } else { now_ms }
 }
 

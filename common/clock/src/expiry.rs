@@ -4,6 +4,9 @@
 //! Deadlines are shared between nodes and survive restarts, so they count from 1970. The clock
 //! follows the cluster clock, and so the leader's wall clock. It jumps only forwards, and remembers
 //! each step, so that a deadline from before it keeps its remaining time. Backwards it slews.
+//!
+//! A deadline must move by [`shift_ms`], which may be too much but is never too little.
+//! [`corrected_ms`] is for timestamps and dates only, because it ignores those of earlier boots.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
@@ -17,6 +20,17 @@ pub const STEP_MIN_MS: u64 = 2_000;
 /// The clock is corrected by at most one millisecond per `SLEW` elapsed milliseconds. That is faster
 /// than the cluster clock slews.
 const SLEW: u64 = 5;
+
+/// Where a node gets the cluster clock from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    /// The leader, which has sent these steps.
+    Leader(Steps),
+    /// This node, which leads other members.
+    Leading,
+    /// This node, which is the only member.
+    Alone,
+}
 
 struct State {
     steps: Steps,
@@ -127,7 +141,7 @@ pub fn shift_ms(start_ms: u64) -> u64 {
     if start_ms >= clock().affects_until_ms.load(Relaxed) {
         0
     } else {
-        state().steps.shift_ms(start_ms)
+        state().steps.shift_ms(start_ms, expiry_clock_ms())
     }
 }
 
@@ -144,13 +158,6 @@ pub fn steps() -> Steps {
     state().steps.clone()
 }
 
-/// Takes the steps of the leader's clock. Call it after [`follow`].
-pub fn adopt(leader: Steps) {
-    let mut state = state();
-    state.steps.adopt(leader);
-    clock().affects_until_ms.store(state.steps.affects_until_ms(), Relaxed);
-}
-
 /// Continues the clock of an earlier run. `now_ms` is its present value, or `None` after a boot.
 pub fn resume(now_ms: Option<u64>, mut steps: Steps) {
     let mut state = state();
@@ -164,7 +171,8 @@ pub fn resume(now_ms: Option<u64>, mut steps: Steps) {
 
 /// Sets the clock by the cluster clock, which shows `date_ms` while the leader's wall clock shows
 /// `leader_ms`. Returns the size of the step, if the clock has jumped forwards.
-pub fn follow(date_ms: u64, leader_ms: u64, is_leader: bool) -> Option<u64> {
+pub fn follow(date_ms: u64, leader_ms: u64, source: Source) -> Option<u64> {
+    let is_leader = !matches!(source, Source::Leader(_));
     let (mut state, now) = (state(), Instant::now());
     let (own_ms, since_boot_ms) = (expiry_clock_ms_at(now), now.since_boot_ms());
     let before_ms = state.followed_at_ms.replace(since_boot_ms).unwrap_or(since_boot_ms);
@@ -174,6 +182,13 @@ pub fn follow(date_ms: u64, leader_ms: u64, is_leader: bool) -> Option<u64> {
     // After a boot, the cluster's time replaces this machine's in either direction.
     if is_new && (!is_leader || own_ms.abs_diff(date_ms) > STEP_MIN_MS) {
         state.steps.boot(date_ms, is_leader);
+    }
+    match (source, step_ms) {
+        (Source::Leader(steps), _) => state.steps.adopt(steps),
+        // Other members may have kept running while this machine was off. For them, what looks like
+        // the correction of its boot is a step.
+        (Source::Leading, Some(by_ms)) => state.steps.skip(own_ms, by_ms),
+        _ => {}
     }
     let most_ms = since_boot_ms.saturating_sub(before_ms) / SLEW;
     let new_ms = match is_new || step_ms.is_some() {
@@ -205,10 +220,10 @@ mod tests {
     #[test]
     fn peak_stays_when_the_clock_slews_backwards() {
         let begun_ms = expiry_clock_ms();
-        follow(begun_ms, begun_ms, false);
+        follow(begun_ms, begun_ms, Source::Leader(Steps::NONE));
         std::thread::sleep(Duration::from_millis(100));
         let shown_ms = expiry_clock_ms();
-        follow(begun_ms, begun_ms, false);
+        follow(begun_ms, begun_ms, Source::Leader(Steps::NONE));
         assert!(expiry_clock_peak_ms() >= shown_ms);
     }
 }

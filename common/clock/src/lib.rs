@@ -10,6 +10,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod expiry;
+mod skips;
 mod steps;
 mod stopwatch;
 #[cfg(feature = "testing")]
@@ -21,7 +22,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustix::time::{ClockId, clock_gettime};
 
 pub use expiry::{
-    STEP_MIN_MS, adopt, ahead_ms, caught_up_ms, corrected_ms, expiry_clock_ms, expiry_clock_ms_at,
+    STEP_MIN_MS, Source, ahead_ms, caught_up_ms, corrected_ms, expiry_clock_ms, expiry_clock_ms_at,
     expiry_clock_peak_ms, follow, resume, shift_ms, steps, timestamp_ms,
 };
 pub use steps::Steps;

@@ -1,6 +1,8 @@
 //! The forward steps of the expiry clock, and what they mean for the times that were stored before
 //! them. Pure.
 
+use crate::skips::{Skip, Skips};
+
 /// Maximum number of steps that are remembered.
 const STEPS_MAX: usize = 16;
 /// The most by which the sizes of one step differ between members.
@@ -10,6 +12,8 @@ const SPREAD_MS: u64 = 1_000;
 const LAG_MAX_MS: u64 = 10_000;
 /// The first step within this time of a boot counts as the correction of a clock that was behind.
 const CORRECTION_WITHIN_MS: u64 = 86_400_000;
+/// Among the saved numbers, this marks a skipped range. A step has 0 or 1 in its place.
+const SKIP_TAG: u64 = 2;
 
 /// A jump of the clock by `by_ms`, when it showed `at_ms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +53,8 @@ pub struct Steps {
     list: Vec<Step>,
     /// The steps of earlier boots that the clock has not reached again.
     ahead: Vec<Step>,
+    /// A lower bound for the shift of deadlines. Unlike `list`, it loses nothing to a boot or a new leader.
+    skips: Skips,
     /// The time of the boot, by the present clock.
     boot_ms: u64,
     /// Whether the clock still runs on from what this machine believed at its boot.
@@ -56,8 +62,13 @@ pub struct Steps {
 }
 
 impl Steps {
-    pub(crate) const NONE: Self =
-        Self { list: Vec::new(), ahead: Vec::new(), boot_ms: 0, is_unconfirmed: false };
+    pub(crate) const NONE: Self = Self {
+        list: Vec::new(),
+        ahead: Vec::new(),
+        skips: Skips::NONE,
+        boot_ms: 0,
+        is_unconfirmed: false,
+    };
 
     /// Begins a boot at `now_ms`. A step from that time or later is set aside, because new times would
     /// be mistaken for those before it. It counts again if the cluster's time then turns out to be later.
@@ -74,10 +85,19 @@ impl Steps {
         self.list.push(Step { boot_ms: self.boot_ms, at_ms, by_ms, is_correction });
         self.list.drain(..self.list.len().saturating_sub(STEPS_MAX));
         self.boot_ms += by_ms;
+        if !is_correction {
+            self.skip(at_ms, by_ms);
+        }
+    }
+
+    /// Keeps a jump from counting towards any age, even if it looks like the correction of a boot.
+    pub(crate) fn skip(&mut self, at_ms: u64, by_ms: u64) {
+        self.skips.add(Skip { from_ms: at_ms, to_ms: at_ms + by_ms });
     }
 
     /// Takes the leader's steps, because its deadlines are replicated to members that have not seen them.
     pub(crate) fn adopt(&mut self, leader: Self) {
+        leader.skips.iter().for_each(|it| self.skips.add(it));
         let mut all = leader.list;
         for own in &self.list {
             let is_same = |it: &Step| it.overlaps(own) && it.by_ms.abs_diff(own.by_ms) <= SPREAD_MS;
@@ -95,23 +115,25 @@ impl Steps {
 
     /// No later time is affected by a step.
     pub(crate) fn affects_until_ms(&self) -> u64 {
-        self.list.iter().map(Step::last_ms).max().unwrap_or(0)
+        self.list.iter().map(Step::last_ms).fold(self.skips.end_ms(), u64::max)
     }
 
     /// What the present clock would have shown when it showed `ms`, if that was during this boot.
     pub(crate) fn corrected_ms(&self, ms: u64) -> u64 {
-        self.moved(ms, |_| false)
+        self.moved(ms, |step, ms| ms >= step.boot_ms)
     }
 
     /// By how much a deadline that began at `start_ms` must move to keep its remaining time.
-    pub(crate) fn shift_ms(&self, start_ms: u64) -> u64 {
-        self.moved(start_ms, |step| !step.is_correction) - start_ms
+    pub(crate) fn shift_ms(&self, start_ms: u64, now_ms: u64) -> u64 {
+        let stepped_ms = self.moved(start_ms, |step, ms| ms >= step.boot_ms || !step.is_correction);
+        // The ranges are in the cluster's time, which a time from before a correction is not.
+        let shared_ms = self.moved(start_ms, |step, ms| ms >= step.boot_ms && step.is_correction);
+        stepped_ms.max(shared_ms + self.skips.since_ms(shared_ms, now_ms)) - start_ms
     }
 
-    fn moved(&self, ms: u64, moves_earlier_boots: impl Fn(&Step) -> bool) -> u64 {
+    fn moved(&self, ms: u64, applies: impl Fn(&Step, u64) -> bool) -> u64 {
         self.list.iter().fold(ms, |ms, step| {
-            let is_covered = ms >= step.boot_ms || moves_earlier_boots(step);
-            if is_covered && ms <= step.last_ms() { ms + step.by_ms } else { ms }
+            if applies(step, ms) && ms <= step.last_ms() { ms + step.by_ms } else { ms }
         })
     }
 
@@ -120,7 +142,8 @@ impl Steps {
     pub fn to_numbers(&self) -> Vec<u64> {
         let steps = self.list.iter();
         let steps = steps.flat_map(|it| [it.boot_ms, it.at_ms, it.by_ms, it.is_correction.into()]);
-        [self.boot_ms, self.is_unconfirmed.into()].into_iter().chain(steps).collect()
+        let skips = self.skips.iter().flat_map(|it| [0, it.from_ms, it.to_ms, SKIP_TAG]);
+        [self.boot_ms, self.is_unconfirmed.into()].into_iter().chain(steps).chain(skips).collect()
     }
 
     /// The inverse of [`Self::to_numbers`]. Too few or implausible numbers give no steps.
@@ -132,14 +155,17 @@ impl Steps {
         else {
             return Self::NONE;
         };
-        let step = |&[boot_ms, at_ms, by_ms, is_correction]: &[u64; 4]| Step {
-            boot_ms,
-            at_ms,
-            by_ms,
-            is_correction: is_correction > 0,
-        };
-        let list = steps.as_chunks().0.iter().take(STEPS_MAX).map(step).collect();
-        Self { list, ahead: Vec::new(), boot_ms, is_unconfirmed: is_unconfirmed > 0 }
+        let (mut list, mut skips) = (Vec::new(), Skips::NONE);
+        for entry in steps.as_chunks::<4>().0 {
+            match *entry {
+                [_, from_ms, to_ms, SKIP_TAG] => skips.add(Skip { from_ms, to_ms }),
+                [boot_ms, at_ms, by_ms, tag] => {
+                    list.push(Step { boot_ms, at_ms, by_ms, is_correction: tag > 0 });
+                }
+            }
+        }
+        list.truncate(STEPS_MAX);
+        Self { list, ahead: Vec::new(), skips, boot_ms, is_unconfirmed: is_unconfirmed > 0 }
     }
 }
 
@@ -149,6 +175,8 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
     const BOOT: u64 = 1_000 * HOUR;
+    /// A time after all steps.
+    const LATER: u64 = BOOT + 99 * HOUR;
 
     /// The clock jumps by three hours, one hour after the boot.
     fn after_a_step(is_unconfirmed: bool) -> Steps {
@@ -161,14 +189,17 @@ mod tests {
     #[test]
     fn correction_after_a_boot_moves_only_the_deadlines_of_that_boot() {
         let shifts = [BOOT - 1, BOOT, BOOT + HOUR, BOOT + 4 * HOUR]
-            .map(|it| after_a_step(true).shift_ms(it));
+            .map(|it| after_a_step(true).shift_ms(it, LATER));
         assert_eq!(shifts, [0, 3 * HOUR, 3 * HOUR, 0]);
     }
 
     #[test]
     fn any_other_step_moves_all_deadlines_but_no_date_of_an_earlier_boot() {
         let mut steps = after_a_step(false);
-        assert_eq!((steps.shift_ms(BOOT - 1), steps.corrected_ms(BOOT - 1)), (3 * HOUR, BOOT - 1));
+        assert_eq!(
+            (steps.shift_ms(BOOT - 1, LATER), steps.corrected_ms(BOOT - 1)),
+            (3 * HOUR, BOOT - 1)
+        );
         steps.add(BOOT + 5 * HOUR, HOUR);
         assert_eq!(steps.corrected_ms(BOOT + 1), BOOT + 1 + 4 * HOUR);
         assert_eq!(steps.corrected_ms(BOOT + 4 * HOUR), BOOT + 5 * HOUR);
@@ -179,7 +210,7 @@ mod tests {
         for (by_ms, shifts) in [(HOUR, [HOUR, HOUR, 0]), (3_000, [3_000, 0, 0])] {
             let mut steps = Steps::NONE;
             steps.add(BOOT, by_ms);
-            assert_eq!([2_000, 9_000, by_ms].map(|it| steps.shift_ms(BOOT + it)), shifts);
+            assert_eq!([2_000, 9_000, by_ms].map(|it| steps.shift_ms(BOOT + it, LATER)), shifts);
         }
     }
 
@@ -197,7 +228,7 @@ mod tests {
             for _ in 0..2 {
                 member.adopt(after_a_step(true));
                 assert_eq!(
-                    [BOOT + 5, BOOT + 6 * HOUR].map(|it| member.shift_ms(it)),
+                    [BOOT + 5, BOOT + 6 * HOUR].map(|it| member.shift_ms(it, LATER)),
                     [3 * HOUR, 0]
                 );
             }
@@ -218,13 +249,45 @@ mod tests {
     }
 
     #[test]
+    fn leaders_correction_that_overshoots_moves_earlier_deadlines_on_all_members() {
+        let (mut leader, mut member) = (Steps::NONE, Steps::NONE);
+        leader.boot(BOOT - 3 * HOUR, true);
+        leader.add(BOOT - 3 * HOUR, 4 * HOUR);
+        leader.skip(BOOT - 3 * HOUR, 4 * HOUR);
+        member.boot(BOOT - HOUR, true);
+        member.add(BOOT - HOUR, 2 * HOUR);
+        member.adopt(Steps::from_numbers(&leader.to_numbers()));
+        for steps in [leader, member] {
+            assert_eq!([BOOT - 5, BOOT + HOUR].map(|it| steps.shift_ms(it, LATER)), [HOUR + 5, 0]);
+            assert_eq!(steps.corrected_ms(BOOT - 5), BOOT - 5);
+        }
+    }
+
+    #[test]
+    fn step_moves_all_deadlines_although_the_leader_takes_it_for_a_correction() {
+        let mut member = after_a_step(false);
+        member.adopt(after_a_step(true));
+        assert_eq!(member.shift_ms(BOOT - 1, LATER), 3 * HOUR);
+    }
+
+    #[test]
+    fn step_counts_again_once_a_clock_that_has_booted_behind_jumps_past_it() {
+        let mut steps = after_a_step(false);
+        steps.boot(BOOT - HOUR, true);
+        assert_eq!(steps.shift_ms(BOOT + 5, BOOT - HOUR), 0);
+        let mut steps = Steps::from_numbers(&steps.to_numbers());
+        steps.add(BOOT - HOUR, 6 * HOUR);
+        assert_eq!(steps.shift_ms(BOOT + 5, BOOT + 5 * HOUR), 3 * HOUR);
+    }
+
+    #[test]
     fn steps_outlive_a_boot_unless_the_clock_starts_before_them_again() {
         let saved = after_a_step(true).to_numbers();
         for (now_ms, shift_ms) in [(BOOT + 9 * HOUR, 3 * HOUR), (BOOT, 0)] {
             let mut steps = Steps::from_numbers(&saved);
             assert_eq!(steps, after_a_step(true));
             steps.boot(now_ms, true);
-            assert_eq!(steps.shift_ms(BOOT + 5), shift_ms);
+            assert_eq!(steps.shift_ms(BOOT + 5, LATER), shift_ms);
         }
         assert_eq!(Steps::from_numbers(&[]), Steps::NONE);
     }

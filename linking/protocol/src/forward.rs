@@ -88,6 +88,9 @@ pub struct Item {
     /// Whether the clock has jumped since the message was buffered.
     #[debug(skip)]
     pub predates_step: bool,
+    /// How much further the clock's steps have moved the message's expiry than its timestamp.
+    #[debug(skip)]
+    pub extension_ms: u64,
     /// The time by which the message is compared with the marks of link backlogs.
     #[debug(skip)]
     pub order_ms: u64,
@@ -107,6 +110,7 @@ impl Item {
             is_retained: false,
             has_waited: false,
             predates_step: false,
+            extension_ms: 0,
             order_ms: 0,
         }
     }

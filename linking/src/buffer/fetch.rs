@@ -338,6 +338,7 @@ impl LinkBuffer {
                 has_waited,
                 order_ms,
                 predates_step: spanmq_clock::corrected_ms(head.at_ms) != head.at_ms,
+                extension_ms: head.extension_ms(),
                 ..Item::new(seq, head.qos, payload)
             });
         }

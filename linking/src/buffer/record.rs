@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use spanmq_clock::corrected_ms;
+use spanmq_clock::{corrected_ms, shift_ms};
 use spanmq_link_protocol::config::{LinkConfig, TrafficClass};
 use spanmq_link_protocol::forward::LATE;
 use spanmq_link_protocol::message::{MessageRecord, Qos, is_compact};
@@ -116,7 +116,14 @@ impl Head {
             self.at_ms.saturating_add(u64::try_from(max.as_millis()).unwrap_or(u64::MAX))
         });
         let ends_ms = [is_old, self.ends_ms].into_iter().flatten().min()?;
-        Some(ends_ms.saturating_add(corrected_ms(self.at_ms) - self.at_ms))
+        Some(ends_ms.saturating_add(shift_ms(self.at_ms)))
+    }
+
+    /// How much further the clock's steps move the expiry than the timestamp. They leave the timestamp
+    /// of an earlier boot as it is.
+    pub(super) fn extension_ms(self) -> u64 {
+        let shifted_ms = |_| self.at_ms + shift_ms(self.at_ms);
+        self.ends_ms.map_or(0, shifted_ms).saturating_sub(corrected_ms(self.at_ms))
     }
 
     fn write(self, out: &mut Vec<u8>) {

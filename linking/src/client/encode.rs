@@ -8,7 +8,7 @@ use ntex_mqtt::error::EncodeError;
 use ntex_mqtt::v3::codec as v3;
 use ntex_mqtt::v5::codec::{self as v5, QoS};
 use smallvec::SmallVec;
-use spanmq_clock::{corrected_ms, expiry_clock_ms};
+use spanmq_clock::{expiry_clock_ms, shift_ms};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Alias, LINK_PROPERTY, STATE_DOWN, Variant};
 use spanmq_link_protocol::retained::digest::QUERY_PROPERTY;
@@ -200,9 +200,9 @@ pub(super) fn publish(
     // Subtract the time spent in the buffer from the Message Expiry Interval [MQTT-3.3.2-6].
     let left_s = record.ends_ms().map(|ends_ms| {
         // The clock may have stepped since the message left its buffer.
-        let at_ms = record.timestamp_ms.cast_unsigned();
-        let ends_ms = ends_ms.saturating_add(corrected_ms(at_ms) - at_ms);
-        ends_ms.saturating_sub(expiry_clock_ms()).div_ceil(1_000)
+        let now_ms = expiry_clock_ms();
+        let ends_ms = ends_ms.saturating_add(shift_ms(record.timestamp_ms.cast_unsigned()));
+        ends_ms.saturating_sub(now_ms).div_ceil(1_000)
     });
     let given = &record.properties;
     let properties = v5::PublishProperties {

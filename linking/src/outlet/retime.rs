@@ -19,12 +19,14 @@ pub(super) fn outgoing(context: &LinkContext, items: &mut [Item]) {
     let skew_ms = || context.state.status.server().clock_skew_ms();
     let remote_ahead_ms = link.is_cluster_link().then(skew_ms).flatten().unwrap_or(0);
     for item in items {
-        if (item.predates_step || ahead_ms != 0 || remote_ahead_ms > 0)
+        let has_stepped = item.predates_step || item.extension_ms > 0;
+        if (has_stepped || ahead_ms != 0 || remote_ahead_ms > 0)
             && let Some(mut record) = decode(item.payload.clone())
         {
             if item.predates_step {
                 correct(&mut record);
             }
+            extend(&mut record, item.extension_ms.cast_signed());
             convert(link, &mut record, ahead_ms, remote_ahead_ms);
             item.payload = encode_like(&item.payload, &record, link);
         }
@@ -79,14 +81,18 @@ pub(crate) fn incoming(records: &mut [MessageRecord], connected_at_ms: u64) {
 ///
 /// The runner measures the age of the timestamp. Its clock can be far ahead of that member's, if only
 /// one of them has booted with a wrong time.
+///
+/// The age so far is taken off the interval, and the timestamp becomes recent. So the runner adds only
+/// later steps of the clock, and not those that the member has allowed for.
 pub(crate) fn offered(record: &mut MessageRecord, life_ms: u64, now_ms: u64) {
     let Some(ends_ms) = record.ends_ms() else { return };
+    let life_ms = life_ms.min(u64::from(u32::MAX) * 1_000);
     let at_ms = record.timestamp_ms.max(0).cast_unsigned();
-    let ends_ms = ends_ms.saturating_add(corrected_ms(at_ms) - at_ms);
-    let lacking_ms = now_ms.saturating_add(life_ms).saturating_sub(ends_ms);
-    if lacking_ms > STEP_MIN_MS {
-        extend(record, lacking_ms.cast_signed());
-    }
+    let left_ms = ends_ms.saturating_add(corrected_ms(at_ms) - at_ms).saturating_sub(now_ms);
+    let left_ms = if life_ms.saturating_sub(left_ms) > STEP_MIN_MS { life_ms } else { left_ms };
+    let left_s = left_ms.div_ceil(1_000);
+    record.timestamp_ms = (now_ms + left_ms).saturating_sub(left_s * 1_000).cast_signed();
+    record.properties.message_expiry_interval_s = Some(u32::try_from(left_s).unwrap_or(u32::MAX));
 }
 
 /// Lengthens the expiry interval, if there is one and `ms` is positive.
@@ -120,6 +126,7 @@ mod tests {
         };
         record.properties.message_expiry_interval_s = Some(400);
         offered(&mut record, life_ms, NOW_MS);
+        assert!(NOW_MS.abs_diff(record.timestamp_ms.cast_unsigned()) < 1_000);
         record.ends_ms().unwrap().saturating_sub(NOW_MS)
     }
 
@@ -129,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn small_clock_difference_or_a_maximum_age_leaves_the_interval_alone() {
+    fn small_clock_difference_or_a_maximum_age_leaves_the_expiry_alone() {
         assert_eq!([left_ms(11_500, 390_000), left_ms(10_000, 5_000)], [388_500, 390_000]);
     }
 }

@@ -12,6 +12,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use spanmq_clock::{Source, Steps};
 use spanmq_port::RequestError;
 use spanmq_state::command::{DATES_LEVEL, STEPS_LEVEL};
 use spanmq_state::{Incarnation, Millis};
@@ -175,13 +176,14 @@ impl Leases {
         let now = LeaseTime::now();
         clock.advance_to(now, self.consensus.replica().newest_date_ms());
         clock.lead(now, spanmq_clock::wall_ms());
-        self.set_expiry_clock(&clock, now, true);
+        let source = if members.len() > 1 { Source::Leading } else { Source::Alone };
+        self.set_expiry_clock(&clock, now, source);
         clock.heard(now, self.consensus.me(), self.identity.incarnation());
         clock.keep_members(|node| members.contains_key(&node));
     }
 
-    fn set_expiry_clock(&self, clock: &Clock, now: LeaseTime, is_leader: bool) {
-        if let Some(ms) = spanmq_clock::follow(clock.date_ms(now), clock.wall_ms(now), is_leader) {
+    fn set_expiry_clock(&self, clock: &Clock, now: LeaseTime, source: Source) {
+        if let Some(ms) = spanmq_clock::follow(clock.date_ms(now), clock.wall_ms(now), source) {
             let seconds = ms / 1_000;
             tracing::info!(
                 seconds,
@@ -293,8 +295,7 @@ impl Leases {
             answer.map(|(DatedAnswer { lease, clock }, steps)| {
                 let (mut own, now) = (self.clock.lock(), LeaseTime::now());
                 own.follow(sent, now, clock);
-                self.set_expiry_clock(&own, now, false);
-                spanmq_clock::adopt(spanmq_clock::Steps::from_numbers(&steps));
+                self.set_expiry_clock(&own, now, Source::Leader(Steps::from_numbers(&steps)));
                 lease
             })
         } else {
@@ -359,7 +360,7 @@ impl Leases {
         let mut clock = self.clock.lock();
         let now = LeaseTime::now();
         if date_ms.is_some_and(|date_ms| clock.continue_from(now, from, date_ms)) {
-            self.set_expiry_clock(&clock, now, true);
+            self.set_expiry_clock(&clock, now, Source::Leading);
         }
         clock.heard(now, self.consensus.me(), self.identity.incarnation());
         clock.heard(now, from, *incarnation);
