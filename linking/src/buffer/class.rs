@@ -13,8 +13,8 @@ use spanmq_link_protocol::forward::ClassTag;
 use spanmq_queue::{Tier, Usage};
 use spanmq_trace::Cause;
 
+use super::copied::Finished;
 use super::log::Log;
-use super::log_name::LogName;
 use super::share::Limit;
 use super::stats::BufferStats;
 use super::traced;
@@ -133,8 +133,8 @@ impl Class {
         }
     }
 
-    /// Deletes the empty logs that no longer accept messages, and returns their names.
-    pub(super) fn remove_finished_logs(&mut self) -> Vec<LogName> {
+    /// Deletes the empty logs that no longer accept messages.
+    pub(super) fn remove_finished_logs(&mut self) -> Vec<Finished> {
         let lost = self.logs.iter_mut().map(|log| std::mem::take(&mut log.lost));
         self.counted.dropped_other += lost.sum::<u64>();
         let is_in_use = |log: &&Log| log.name.is_none() || self.settings.is_some();

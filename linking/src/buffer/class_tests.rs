@@ -330,7 +330,8 @@ fn messages_of_a_removed_class_are_still_sent_and_then_released_on_replicas() {
     assert_eq!(rig.send(10), ["a=1"]);
     rig.buffer.maintain();
     assert_eq!((rig.folders(), rig.buffer.class_metrics().len()), (0, 0));
-    assert_eq!(rig.buffer.progress(rig.copies[0].log.as_deref(), false), BufferProgress::DROPPED);
+    let CopiedBatch { log, run, end, .. } = &rig.copies[0];
+    assert!(rig.buffer.progress(log.as_deref(), false).of(*run).0 >= *end);
 }
 
 #[test]

@@ -98,21 +98,35 @@ impl BufferProgress {
     }
 }
 
+/// A log that was sent and deleted. If it had lost its end before it was opened, the copies of that end
+/// must still be recovered.
+#[derive(Debug)]
+pub(super) struct Finished {
+    pub(super) name: LogName,
+    pub(super) run: u64,
+    pub(super) inherited: u64,
+}
+
 impl LinkBuffer {
     /// Returns the progress of the named log, or of the default class's log for `None`.
     /// `was_dropped` means that an earlier buffer of this link was dropped since the process
     /// started.
     pub(crate) fn progress(&mut self, log: Option<&str>, was_dropped: bool) -> BufferProgress {
         let name = log.and_then(LogName::parse);
-        let is_finished = name.as_ref().is_some_and(|name| self.finished.contains(name));
+        let finished = self.finished.iter().find(|it| Some(&it.name) == name.as_ref());
+        let finished = finished.map(|&Finished { run, inherited, .. }| BufferProgress {
+            run,
+            inherited: Some(inherited),
+            ..BufferProgress::DROPPED
+        });
         match self.logs_mut().find(|log| log.name == name) {
             Some(log) => {
                 let ((done, settled), inherited) = (log.report(), log.inherited);
                 let inherited = (!was_dropped).then_some(inherited);
                 BufferProgress { run: log.run, done, inherited, settled }
             }
-            None if was_dropped || is_finished => BufferProgress::DROPPED,
-            None => BufferProgress::LOST,
+            None if was_dropped => BufferProgress::DROPPED,
+            None => finished.unwrap_or(BufferProgress::LOST),
         }
     }
 }

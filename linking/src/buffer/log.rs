@@ -20,6 +20,7 @@ use spanmq_segment::{SegmentError, Spool};
 
 use self::copies::Copies;
 use self::tail::Tail;
+use super::copied::Finished;
 use super::latest::Latest;
 use super::log_name::{self, LogName, Origin};
 use super::record::{Buffered, ENTRY_BYTES, Head, position_of};
@@ -461,13 +462,13 @@ impl Log {
         self.spool.iter_mut().for_each(Spool::close);
     }
 
-    /// Deletes the log's files, and returns its name.
-    pub(super) fn delete(self) -> Option<LogName> {
+    /// Deletes the log's files.
+    pub(super) fn delete(self) -> Option<Finished> {
         if self.spool.is_some() {
             drop(self.spool);
             log_name::delete(&self.dir);
         }
-        self.name
+        Some(Finished { name: self.name?, run: self.run, inherited: self.inherited })
     }
 
     /// Whether an element of `records` is not obsolete.

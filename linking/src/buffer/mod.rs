@@ -98,7 +98,7 @@ pub(crate) struct LinkBuffer {
     /// or settle messages.
     generation: u64,
     last_log_id: u16,
-    finished: VecDeque<LogName>,
+    finished: VecDeque<copied::Finished>,
     /// For traced messages, the cause of their last step if the send engine cannot know it.
     noted_causes: HashMap<u64, spanmq_trace::Cause>,
     /// Counts the fetches from the buffer, so that classes of equal priority take turns.

@@ -23,6 +23,27 @@ fn recovered_messages_go_before_newer_ones_also_after_a_restart() {
 }
 
 #[test]
+fn lost_end_of_a_log_is_recovered_although_its_rest_was_sent_and_deleted() {
+    let (mut lost, mut rig) = (plain(), plain());
+    lost.add(&["x=rest"]);
+    lost.add(&["x=end"]);
+    rig.adopt(vec![lost.copies.remove(0)]);
+    let log = spanmq_segment::folders_in(&rig.dir.path().join("classes")).unwrap().remove(0);
+    let file = std::fs::read_dir(log).unwrap().next().unwrap().unwrap().path();
+    let synced = std::fs::read(&file).unwrap();
+    rig.adopt(lost.copies);
+    std::fs::write(file, synced).unwrap();
+    rig.restart();
+
+    assert_eq!(rig.send(10), ["x=rest"]);
+    rig.buffer.maintain();
+    assert_eq!(rig.folders(), 0);
+    let [rest, end] = &rig.copies[..] else { panic!("{:?}", rig.copies) };
+    let progress = rig.buffer.progress(end.log.as_deref(), false);
+    assert_eq!(progress.of(end.run), (rest.end, Some(rest.end)));
+}
+
+#[test]
 fn own_mark_holds_newer_messages_until_the_recovered_ones_are_acknowledged() {
     let (mut lost, mut rig) = (plain(), plain());
     lost.add_aged(500, &["x=1"]);
