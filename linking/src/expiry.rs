@@ -53,13 +53,14 @@ impl ExpiryWatch {
         let leads = self.ports.leader.leading();
         let now = Instant::now();
         let mut state = self.state.lock();
-        let mut commands = Vec::new();
-        if leads != state.leads {
-            state.leads = leads;
-            commands.extend(state.take_over(now, leads, &self.ports));
-        } else if leads {
-            commands.extend(state.scan(now, self.ports.leader.stored_actors()));
-        }
+        let mut commands = match (state.leads, leads) {
+            (_, false) => {
+                state.follow(now);
+                Vec::new()
+            }
+            (false, true) => state.lead(now, &self.ports),
+            (true, true) => state.scan(now, self.ports.leader.stored_actors()),
+        };
         commands.extend(state.machine.handle(now, Event::Tick));
         commands
     }
@@ -80,19 +81,24 @@ impl ExpiryWatch {
             return;
         }
         let commands = commands.into_iter().map(state_command).collect();
-        // Ignore a failed proposal, such as without a quorum: no remote actor expires then, and the
-        // expiry state machine decides again at its next tick.
-        let _ = self.ports.learnt.propose(commands).await;
+        if self.ports.learnt.propose(commands).await.is_err() {
+            // The state machine takes its commands for applied. So the next tick must start again
+            // from the replicated state, as after an election.
+            self.state.lock().follow(Instant::now());
+        }
     }
 }
 
 impl State {
-    fn take_over(&mut self, now: Instant, leads: bool, ports: &Ports) -> Vec<Command> {
+    fn follow(&mut self, now: Instant) {
+        self.leads = false;
         self.known.clear();
-        if !leads {
-            return self.machine.handle(now, Event::Follow);
-        }
+        self.machine.handle(now, Event::Follow);
+    }
+
+    fn lead(&mut self, now: Instant, ports: &Ports) -> Vec<Command> {
         let (actors, held) = (ports.leader.stored_actors(), ports.leader.held_remotes());
+        self.leads = true;
         self.known = actors.iter().map(|a| (a.actor.clone(), (a.incarnation, a.seen_ms))).collect();
         self.machine.handle(now, Event::Lead { actors, held })
     }
