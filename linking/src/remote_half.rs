@@ -16,7 +16,7 @@ pub(crate) struct RemoteHalf {
     /// Counts the results of the replication actor's handshakes.
     results: AtomicU64,
     is_refused: AtomicBool,
-    /// Whether a forwarding connection was refused, which the replication actor may not know yet.
+    /// Whether the last check of a forwarding connection was refused. The replication actor may not know that.
     has_refused_check: AtomicBool,
     /// When a check was sent to which the remote replied that it lacks this node's routes.
     pub(crate) forgotten_at: Mutex<Option<Instant>>,
@@ -45,8 +45,10 @@ impl RemoteHalf {
         (self.results.load(Ordering::Acquire), self.is_refused.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn note_refused_check(&self) {
-        self.has_refused_check.store(true, Ordering::Relaxed);
+    pub(crate) fn note_check(&self, verdict: &Verdict) {
+        if !matches!(verdict, Verdict::Unanswered(_)) {
+            self.has_refused_check.store(*verdict == Verdict::Refused, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn has_refused_check(&self) -> bool {
@@ -60,4 +62,21 @@ impl RemoteHalf {
 
 pub(crate) fn is_about_half(reason: &Reason) -> bool {
     matches!(reason.word, ReasonWord::UnknownCluster | ReasonWord::LinkDisabledAtRemote)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_ends_with_the_next_successful_check_although_replication_stays_online() {
+        let half = RemoteHalf::default();
+        half.note(Phase::Online, None);
+        let unanswered = Verdict::Unanswered(ReasonWord::HandshakeTimeout.into());
+        let is_refused = [Verdict::Refused, unanswered, Verdict::Works].map(|verdict| {
+            half.note_check(&verdict);
+            half.has_refused_check()
+        });
+        assert_eq!(is_refused, [true, true, false]);
+    }
 }

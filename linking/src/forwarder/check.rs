@@ -69,9 +69,7 @@ impl ForwardActor {
 
     pub(super) fn checked(&mut self, verdict: Verdict, ctx: &mut Context<Self>) {
         self.check = None;
-        if verdict == Verdict::Refused {
-            self.outlet.context.state.remote_half.note_refused_check();
-        }
+        self.outlet.context.state.remote_half.note_check(&verdict);
         self.step(Event::Checked(verdict), ctx);
     }
 
