@@ -100,6 +100,11 @@ impl Fetch {
         self.held_priority = self.held_priority.max(is_behind_mark.then_some(priority));
         is_behind_mark || is_backlog && self.held_priority > Some(priority)
     }
+
+    /// Converts a wall-clock time to an instant. A time in the past becomes the present.
+    fn instant_of(&self, at_ms: u64) -> Instant {
+        self.now + Duration::from_millis(at_ms.saturating_sub(self.now_ms))
+    }
 }
 
 /// Each log has lanes of its own.
@@ -305,9 +310,8 @@ impl LinkBuffer {
                 fetch.is_waiting = true;
                 return is_held;
             }
-            let candidate = candidate(seq, head, log);
             let target = || target_of(log, entry, self.target.as_ref());
-            let admission = self.engine.admit(&mut fetch.turn, candidate, target);
+            let admission = self.engine.admit(&mut fetch.turn, candidate(seq, head, log), target);
             let Admission::Send { has_failed } = admission else {
                 is_paced.then(|| self.pace.refund());
                 if admission == Admission::Stop {
@@ -317,7 +321,7 @@ impl LinkBuffer {
                 log.park(seq);
                 continue;
             };
-            // An earlier run may have sent this message and its successors, and the log may have lost those.
+            // An earlier run may have sent this message, and successors that the log has lost.
             let is_inherited = entry.record.is_some_and(|it| it < log.inherited);
             let payload = log.payload(entry);
             log.queue.mark_sent(fetch.connection);
@@ -325,13 +329,12 @@ impl LinkBuffer {
                 fetch.unreadable.push(seq);
                 continue;
             };
-            let after = |ends: u64| fetch.now + Duration::from_millis(ends.saturating_sub(now_ms));
             let is_from_outage = head.at_ms <= self.reordered_ms.max(self.adopted_ms);
             let has_waited = head.is_late(now_ms) || is_from_outage || is_inherited;
             let is_reordered = has_failed || head.at_ms <= self.adopted_ms || log.is_recovered();
             fetch.bytes += payload.len();
             fetch.items.push(Item {
-                expires_at: head.ends_ms(max_age).map(after),
+                expires_at: head.ends_ms(max_age).map(|it| fetch.instant_of(it)),
                 class: ClassTag { is_deferred: is_live_first && is_from_outage, ..tag },
                 may_be_overtaken: is_reordered || is_inherited || has_classes && has_waited,
                 is_retained: head.is_retained,

@@ -49,7 +49,8 @@ impl Restore {
         Ok(self.state)
     }
 
-    pub(super) fn record(&mut self, record: Record) -> Checked {
+    /// Closes the session or the remote that is being read, unless `record` belongs to it.
+    fn close_before(&mut self, record: &Record) -> Checked {
         if !matches!(record, Record::SessionSubscription(_)) {
             self.close_session()?;
         }
@@ -57,6 +58,11 @@ impl Restore {
         {
             self.close_peer()?;
         }
+        Ok(())
+    }
+
+    pub(super) fn record(&mut self, record: Record) -> Checked {
+        self.close_before(&record)?;
         match record {
             Record::Cluster { identity, features, limits } => {
                 let cluster = &mut self.state.cluster;
