@@ -94,7 +94,7 @@ impl WorkerCx {
             tickets: Tickets::new(shared.limits().overflow),
             outbox: Outbox::new(id, shared.workers.len()),
             timers: Timers::default(),
-            dating: Dating::default(),
+            dating: Dating::new(spanmq_clock::corrected_ms),
             lagging: Lagging::default(),
             proposed: Proposed::default(),
             reads: QueueReads::default(),

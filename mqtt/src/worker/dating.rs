@@ -50,15 +50,21 @@ struct Lapse {
 }
 
 /// One worker's reading of the cluster clock, and its latest lapse.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Dating {
     read_at: Option<Instant>,
     now_ms: Millis,
     lapse: Option<Lapse>,
     is_enabled: bool,
+    /// Moves a date by the steps of the clock since then, as a link does before it sends a message.
+    corrected_ms: fn(Millis) -> Millis,
 }
 
 impl Dating {
+    pub(super) fn new(corrected_ms: fn(Millis) -> Millis) -> Self {
+        Self { read_at: None, now_ms: 0, lapse: None, is_enabled: false, corrected_ms }
+    }
+
     /// Reads the clock, unless that was already done at `now`.
     pub(super) fn update(&mut self, now: Instant, read: impl FnOnce() -> ClockReading) {
         let before = self.read_at.replace(now);
@@ -103,7 +109,8 @@ impl Dating {
     /// a link sees only their dates.
     pub(super) fn of_write(&self, now: Instant, conn: &mut ConnDates) -> Date {
         let mut date = self.date(conn, |lapse| now <= lapse.ended + SETTLE);
-        date.ms += Millis::from(date.ms == conn.last_ms && date.ms < self.now_ms);
+        let is_tie = || date.ms == self.last_ms(conn, date.ms);
+        date.ms += Millis::from(date.ms < self.now_ms && is_tie());
         conn.last_ms = date.ms;
         date
     }
@@ -124,13 +131,24 @@ impl Dating {
 
     fn date(&self, conn: &ConnDates, is_affected: impl Fn(&Lapse) -> bool) -> Date {
         let lapse = self.lapse.filter(|it| conn.opened < it.ended && is_affected(it));
-        let ms = lapse.map_or(self.now_ms, |it| it.date_ms).max(conn.last_ms);
-        Date { ms, is_backdated: lapse.is_some() }
+        match lapse {
+            Some(it) => Date::backdated(it.date_ms.max(self.last_ms(conn, it.date_ms))),
+            None => Date { ms: self.now_ms.max(conn.last_ms), is_backdated: false },
+        }
+    }
+
+    /// The connection's last date, moved by the steps of the clock that the date `beside_ms` includes.
+    fn last_ms(&self, conn: &ConnDates, beside_ms: Millis) -> Millis {
+        let later_steps_ms = (self.corrected_ms)(beside_ms) - beside_ms;
+        let moved_ms = (self.corrected_ms)(conn.last_ms).saturating_sub(later_steps_ms);
+        moved_ms.min(self.now_ms).max(conn.last_ms)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::convert::identity;
+
     use super::*;
 
     /// A worker whose clock shows the milliseconds since the start of the test.
@@ -154,7 +172,7 @@ mod tests {
 
         /// A connection opens, and the worker hangs from 1 s to 7 s.
         fn after_hang() -> (Self, ConnDates) {
-            let mut rig = Self(Dating::default());
+            let mut rig = Self(Dating::new(identity));
             rig.run(0, 0, None);
             let conn = rig.0.open(at(0));
             rig.run(200, 1_000, None);
@@ -197,7 +215,7 @@ mod tests {
 
     #[test]
     fn without_a_lease_dates_stay_at_the_last_one_but_follow_the_connections_writes() {
-        let mut rig = Rig(Dating::default());
+        let mut rig = Rig(Dating::new(identity));
         rig.run(0, 0, None);
         let (mut busy, mut idle) = (rig.0.open(at(0)), rig.0.open(at(0)));
         rig.run(200, 3_000, None);
@@ -207,9 +225,36 @@ mod tests {
         assert_eq!(rig.0.of_will(at(20_000), &busy, at(3_000), false), Date::backdated(3_000));
     }
 
+    /// Writes at 3 s, and twice more after the clock has stepped by 600 s at 4 s. The lease is lost
+    /// from `lost_at` on, with its last renewal at 2 s.
+    fn dates_around_a_step(lost_at: Millis) -> [Millis; 3] {
+        let mut rig = Rig(Dating::new(|ms| if ms <= 4_000 { ms + 600_000 } else { ms }));
+        rig.run(0, 3_000, None);
+        let mut conn = rig.0.open(at(0));
+        let first = rig.0.of_write(at(3_000), &mut conn).ms;
+        for ms in (3_200..=5_000).step_by(200) {
+            let step_ms = if ms > 4_000 { 600_000 } else { 0 };
+            let lost_lease_ms = (ms >= lost_at).then_some(2_000 + step_ms);
+            let reading = ClockReading { now_ms: ms + step_ms, lost_lease_ms, is_shared: true };
+            rig.0.update(at(ms), || reading);
+        }
+        let mut write = || rig.0.of_write(at(5_000), &mut conn).ms;
+        [first, write(), write()]
+    }
+
+    #[test]
+    fn backdated_write_follows_its_connections_write_from_before_a_clock_step() {
+        assert_eq!(dates_around_a_step(4_400), [3_000, 603_001, 603_002]);
+    }
+
+    #[test]
+    fn lapse_that_began_before_a_clock_step_keeps_its_dates() {
+        assert_eq!(dates_around_a_step(3_400), [3_000, 3_001, 3_002]);
+    }
+
     #[test]
     fn nothing_is_backdated_during_a_rolling_upgrade() {
-        let mut dating = Dating::default();
+        let mut dating = Dating::new(identity);
         for now_ms in [0, 6_000] {
             let reading = ClockReading { now_ms, lost_lease_ms: Some(0), is_shared: false };
             dating.update(at(now_ms), || reading);
