@@ -178,6 +178,12 @@ pub trait Cluster: Send + Sync + 'static {
         Box::pin(std::future::ready(()))
     }
 
+    /// Waits until this node has applied all that the cluster has committed by now. The future yields
+    /// false if the leader has not confirmed that.
+    fn read_barrier(&self) -> BoxFuture<bool> {
+        Box::pin(std::future::ready(true))
+    }
+
     /// Calls [`Linking::answer`](crate::Linking::answer) on another node. Returns `None` if that
     /// node does not respond within `limit`.
     fn ask(

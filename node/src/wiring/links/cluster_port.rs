@@ -113,6 +113,11 @@ impl Cluster for ClusterPort {
         Box::pin(async move { raft.flush_members().await })
     }
 
+    fn read_barrier(&self) -> BoxFuture<bool> {
+        let raft = self.raft.clone();
+        Box::pin(async move { raft.read_barrier().await.is_ok() })
+    }
+
     fn ask(&self, node: NodeId, request: Bytes, limit: Duration) -> BoxFuture<Option<Bytes>> {
         let raft = self.raft.clone();
         Box::pin(
