@@ -11,7 +11,7 @@ use spanmq_state::{CONCURRENT_MS, Millis, Stamp};
 /// normally stored by the first time, even if its node has gathered it for 250 ms. By the second, its
 /// proposal has timed out if it is not.
 const CHECKS: [Duration; 2] = [Duration::from_millis(400), Duration::from_secs(6)];
-/// The pause before the next attempt, if the newest value could not be repeated.
+/// The pause before the next attempt, if the buffer has refused to repeat the newest value.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Above this number of topics, only messages that are known to be outdated are remembered. Those are
 /// limited by the number of retained messages.
@@ -43,7 +43,7 @@ pub(crate) struct Landed {
     /// The last message that another connection has delivered, and when it was acknowledged.
     rival: Option<(Stamp, Instant)>,
     checks: usize,
-    /// When an attempt to repeat the newest value last failed.
+    /// When the buffer last refused to repeat the newest value.
     refused_at: Option<Instant>,
 }
 
@@ -220,7 +220,7 @@ impl SentValues {
         }
     }
 
-    /// Remembers a forgotten topic again, because its newest value could not be repeated. A message
+    /// Remembers a forgotten topic again, because the buffer has refused its newest value. A message
     /// that has landed since takes precedence.
     pub(crate) fn refused(&mut self, now: Instant, topic: Arc<str>, landed: Landed) {
         self.landed.entry(topic).or_insert(Landed { refused_at: Some(now), ..landed });

@@ -76,6 +76,10 @@ async fn correct_link(common: &Common, state: &Arc<LinkState>) {
                 outdated.push((topic, landed));
             }
         }
+        // Wait before the topics are forgotten, because this node may send newer values meanwhile.
+        if !outdated.is_empty() && !catch_up(common).await {
+            outdated.clear();
+        }
         {
             let sent = &mut buffer.lock().sent_values;
             checked.into_iter().for_each(|(topic, landed)| sent.checked(topic, landed));
@@ -96,6 +100,13 @@ async fn correct_link(common: &Common, state: &Arc<LinkState>) {
         }
         tokio::task::yield_now().await;
     }
+}
+
+/// Waits until this node's store has the writes of the other nodes. Returns false if it may lack some:
+/// a node that is cut off keeps its lease for seconds, while others store and send newer values.
+async fn catch_up(common: &Common) -> bool {
+    common.ports.cluster.flush_retained().await;
+    common.ports.cluster.read_barrier().await
 }
 
 /// How far each node that answers has sent a class.

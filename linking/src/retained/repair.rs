@@ -325,16 +325,11 @@ pub(super) fn redate(record: &mut MessageRecord, at_ms: u64) {
     record.timestamp_ms = i64::try_from(at_ms).unwrap_or(i64::MAX);
 }
 
-/// Sends the stored values of these local topics again, as new messages. Returns the topics that need
-/// another attempt, because the buffer has refused them or this node's store may be outdated.
+/// Sends the stored values of these local topics again, as new messages. Returns the topics that the
+/// buffer has refused.
 pub(crate) async fn send_again(context: &LinkContext, topics: Vec<Arc<str>>) -> BTreeSet<Arc<str>> {
     if topics.is_empty() {
         return BTreeSet::new();
-    }
-    context.common.ports.cluster.flush_retained().await;
-    // A node that is cut off keeps its lease for seconds, while others store and send newer values.
-    if !context.common.ports.cluster.read_barrier().await {
-        return topics.into_iter().collect();
     }
     let stored = context.common.ports.cluster.get(|state| state.retained().clone());
     let values = topics.iter().filter_map(|topic| ours(context, &stored, topic));
