@@ -350,7 +350,8 @@ impl Connected for ForwardActor {
     }
 
     fn on_open(&mut self, info: OpenInfo, ctx: &mut Context<Self>) {
-        let OpenInfo { remote, offers, round_trip } = info;
+        let OpenInfo { remote, offers, round_trip, time } = info;
+        self.outlet.remote_time = time;
         (self.reads_compact, self.reads_bundles) = (offers.reads_compact, offers.reads_bundles);
         let packet_max = remote.maximum_packet_size.map_or(usize::MAX, |size| size as usize);
         self.payload_max = payload_max(packet_max, &self.topic);

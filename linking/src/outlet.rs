@@ -15,6 +15,7 @@ use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::send::{Answer, Hashes, Protocol};
 use spanmq_link_protocol::sink::{Event, KafkaRecord};
+use spanmq_link_protocol::skew::RemoteTime;
 use tokio::sync::Notify;
 
 use crate::buffer::{FetchLimits, Fetched, LinkBuffer, Settled, Target, decode};
@@ -32,6 +33,8 @@ pub(crate) struct Outlet {
     pub(crate) generation: u64,
     /// The connection's number in the link's status, starting at 1.
     pub(crate) number: u32,
+    /// The time in the CONNACK of a cluster link's connection.
+    pub(crate) remote_time: Option<RemoteTime>,
 }
 
 impl Outlet {
@@ -61,7 +64,7 @@ impl Outlet {
             fetched.retry_at = Some(now);
         }
         if !fetched.items.is_empty() {
-            retime::outgoing(&self.context, &mut fetched.items);
+            retime::outgoing(&self.context, self.remote_time, &mut fetched.items);
             if spanmq_trace::top::is_on() {
                 crate::top::sending(link, &fetched.items);
             }

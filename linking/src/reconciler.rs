@@ -257,8 +257,8 @@ impl Reconciler {
         let mut wakers = state.wakers.write();
         for number in numbers {
             let thread = self.threads.of(name, (number as usize - 1) * stride);
-            let outlet =
-                Outlet { context: context.clone(), buffer: buffer.clone(), generation, number };
+            let (shared, buffer) = (context.clone(), buffer.clone());
+            let outlet = Outlet { context: shared, buffer, generation, number, remote_time: None };
             let (actor, waker) = match context.link.sink.clone() {
                 Some(sink) => {
                     Pooled::start(&thread, outlet, |it, woken| SinkActor::new(it, woken, sink))

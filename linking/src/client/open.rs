@@ -10,6 +10,7 @@ use rustls::ClientConnection;
 use spanmq_link_protocol::config::ServerAddress;
 use spanmq_link_protocol::mqtt::{Remote, Variant};
 use spanmq_link_protocol::reason::{CLOSED_EARLY, Reason, ReasonWord};
+use spanmq_link_protocol::skew::RemoteTime;
 use tokio::time::timeout;
 
 use super::breaker::Permit;
@@ -39,6 +40,8 @@ pub(crate) struct Opened {
     pub(crate) offers: Offers,
     /// The time from CONNECT to CONNACK.
     pub(crate) round_trip: Duration,
+    /// The remote's time, if it has told it.
+    pub(crate) time: Option<RemoteTime>,
     /// The milliseconds that each step of connecting took.
     pub(crate) stages: Vec<(Stage, u64)>,
 }
@@ -195,12 +198,12 @@ impl Attempt<'_> {
         let (remote, offers) = answer.map_err(|reason| self.explain(reason, variant, &asked))?;
         steps.finish();
         server.nodes.lock().met(offers.node);
-        offers.time_ms.into_iter().for_each(|ms| server.told_time(ms, began.elapsed()));
+        let time = offers.time_ms.map(|ms| server.told_time(ms, began.elapsed()));
         server.takes_initial_values.store(offers.takes_initial_values, Ordering::Relaxed);
         let (peer, round_trip) = ((self.position, stream.peer()?), began.elapsed());
         let connection =
             Connection::new(self.login, (stream, peer), packets, (&remote, &offers), round_trip);
-        Ok(Opened { connection, remote, offers, round_trip, stages: Vec::new() })
+        Ok(Opened { connection, remote, offers, round_trip, time, stages: Vec::new() })
     }
 
     async fn dial(&self, steps: &mut Steps) -> Result<Stream, Reason> {

@@ -48,16 +48,24 @@ impl Server {
         *self.hurried_at.lock() > Some(since)
     }
 
-    /// Notes the time in a CONNACK that has just arrived.
-    pub(super) fn told_time(&self, told_ms: u64, round_trip: Duration) {
+    /// Notes the time in a CONNACK that has just arrived, and returns it.
+    pub(super) fn told_time(&self, told_ms: u64, round_trip: Duration) -> RemoteTime {
         let at_ms = spanmq_clock::Instant::now().since_boot_ms();
-        *self.time.lock() = Some(RemoteTime { told_ms, at_ms, round_trip });
+        *self.time.lock().insert(RemoteTime { told_ms, at_ms, round_trip })
     }
 
     /// How far the remote's clock is ahead of this cluster's, if it has told its time and they differ.
     pub(crate) fn clock_skew_ms(&self) -> Option<i64> {
-        let time = (*self.time.lock())?;
-        time.ahead_ms(spanmq_clock::Instant::now().since_boot_ms(), spanmq_clock::timestamp_ms())
+        ahead_ms((*self.time.lock())?)
+    }
+
+    /// The time to add to the timestamps on a connection whose own CONNACK has told `own`.
+    ///
+    /// A later CONNACK may come from a member that has not taken a step of its cluster's clock yet, while
+    /// the receiver allows only for the steps since its own CONNACK. So the later of both clocks counts.
+    pub(crate) fn remote_ahead_ms(&self, own: Option<RemoteTime>) -> i64 {
+        let or_zero = |ms: Option<i64>| ms.unwrap_or(0);
+        or_zero(self.clock_skew_ms()).max(or_zero(own.and_then(ahead_ms)))
     }
 
     pub(crate) fn line_report(&self) -> LineReport {
@@ -65,6 +73,10 @@ impl Server {
         let is_capped = self.meter.throttle.lock().is_limiting(now);
         LineReport { is_capped, ..self.line.lock().report(now) }
     }
+}
+
+fn ahead_ms(time: RemoteTime) -> Option<i64> {
+    time.ahead_ms(spanmq_clock::Instant::now().since_boot_ms(), spanmq_clock::timestamp_ms())
 }
 
 /// Information about the remote cluster's nodes, gathered while connecting.
@@ -81,5 +93,21 @@ impl Nodes {
     pub(super) fn met(&mut self, node: Option<(u64, usize)>) {
         let before = std::mem::replace(&mut self.last, node);
         self.has_alternatives |= before.zip(node).is_some_and(|(before, now)| before.0 != now.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connack_of_a_member_that_lags_behind_a_step_does_not_set_other_connections_back() {
+        let server = Server::default();
+        let tell = |ms| server.told_time(spanmq_clock::timestamp_ms() + ms, Duration::ZERO);
+        let minutes = |own| (server.remote_ahead_ms(Some(own)) + 30_000) / 60_000;
+        let (stepped, lagging) = (tell(600_000), tell(0));
+        assert_eq!([stepped, lagging].map(minutes), [10, 0]);
+        tell(600_000);
+        assert_eq!([stepped, lagging].map(minutes), [10, 10]);
     }
 }

@@ -12,6 +12,7 @@ use spanmq_link_protocol::backoff::Backoff;
 use spanmq_link_protocol::line::Progress;
 use spanmq_link_protocol::mqtt::Remote;
 use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::skew::RemoteTime;
 
 use super::connection::Connection;
 use super::decode::{Offers, Packet};
@@ -82,6 +83,7 @@ pub(crate) struct OpenInfo {
     pub(crate) remote: Remote,
     pub(crate) offers: Offers,
     pub(crate) round_trip: Duration,
+    pub(crate) time: Option<RemoteTime>,
 }
 
 /// An actor with one connection to the remote.
@@ -136,7 +138,7 @@ pub(crate) fn connect<A: Connected>(
 }
 
 fn opened_now<A: Connected>(actor: &mut A, ctx: &mut Context<A>, opened: Opened) {
-    let Opened { connection, remote, offers, round_trip, .. } = opened;
+    let Opened { connection, remote, offers, round_trip, time, .. } = opened;
     let connection = Rc::new(connection);
     let reading =
         Task::of(actor.read(connection.clone()), ctx, |read, actor: &mut A, ctx| match read {
@@ -146,7 +148,7 @@ fn opened_now<A: Connected>(actor: &mut A, ctx: &mut Context<A>, opened: Opened)
     let preferred = Some((connection.peer.0, Instant::now()));
     let wire = actor.wire();
     (wire.connection, wire.task, wire.preferred) = (Some(connection), Some(reading), preferred);
-    actor.on_open(OpenInfo { remote, offers, round_trip }, ctx);
+    actor.on_open(OpenInfo { remote, offers, round_trip, time }, ctx);
 }
 
 /// Drops the current connection for `reason`. During `on_lost`, the actor can still query it for

@@ -69,7 +69,7 @@ pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipi
     };
     let Some(generation) = context.unless_retired(attach) else { return };
     let (stream, room, offered) = (rand::random(), first_limits(&context), BTreeMap::new());
-    let outlet = Outlet { context, buffer, generation, number: CONNECTION };
+    let outlet = Outlet { context, buffer, generation, number: CONNECTION, remote_time: None };
     let mut feeder = Feeder { outlet, stream, next: 0, room, offered };
     let (mut pause, mut was_online, mut was_open) = (PAUSE_MIN, false, true);
     loop {

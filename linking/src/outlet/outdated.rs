@@ -30,8 +30,11 @@ pub(super) fn prepare(
     let LinkContext { common, link, .. } = context;
     let record = decode(item.payload.clone())?;
     let topic: Arc<str> = link.prefixes.inward(&record.topic, None)?.into();
-    let at_ms = u64::try_from(record.timestamp_ms).unwrap_or(0);
     let stored = common.ports.cluster.get(|state| state.retained().stamp(&topic));
+    let mut at_ms = u64::try_from(record.timestamp_ms).unwrap_or(0);
+    if stored.is_some_and(|it| spanmq_clock::corrected_ms(it.at_ms) != it.at_ms) {
+        at_ms = buffer.lock().sent_values.stored_date_ms(&topic, at_ms);
+    }
     // A date far in the future is from before a boot with a wrong clock.
     let latest_ms = spanmq_clock::expiry_clock_ms().saturating_add(AHEAD_MAX_MS);
     let newer =

@@ -6,18 +6,21 @@ use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::crossing::Trail;
 use spanmq_link_protocol::forward::Item;
 use spanmq_link_protocol::message::MessageRecord;
+use spanmq_link_protocol::skew::RemoteTime;
 use spanmq_state::AHEAD_MAX_MS;
 
 use crate::buffer::{decode, encode_like};
 use crate::context::LinkContext;
 
-/// Corrects the messages that are about to be sent.
-pub(super) fn outgoing(context: &LinkContext, items: &mut [Item]) {
+/// Corrects the messages that are about to be sent on a connection whose CONNACK has told `time`.
+pub(super) fn outgoing(context: &LinkContext, time: Option<RemoteTime>, items: &mut [Item]) {
     let link = &*context.link;
     // An MQTT link sends the remaining expiry interval instead of a timestamp.
     let ahead_ms = if link.mqtt.is_some() { 0 } else { ahead_ms() };
-    let skew_ms = || context.state.status.server().clock_skew_ms();
-    let remote_ahead_ms = link.is_cluster_link().then(skew_ms).flatten().unwrap_or(0);
+    let remote_ahead_ms = match link.is_cluster_link() {
+        true => context.state.status.server().remote_ahead_ms(time),
+        false => 0,
+    };
     for item in items {
         let has_stepped = item.predates_step || item.extension_ms > 0;
         if (has_stepped || ahead_ms != 0 || remote_ahead_ms > 0)

@@ -339,6 +339,13 @@ pub(crate) async fn send_again(context: &LinkContext, topics: Vec<Arc<str>>) -> 
         let new = rand::random();
         *id = if IdFlag::Will.is_set(id) { IdFlag::Will.set(new) } else { new };
     }
+    let buffer = context.state.buffer.read().clone();
+    if let Some(mut buffer) = buffer.as_ref().map(|it| it.lock()) {
+        for Ours { record, stamp, .. } in &values {
+            let shared_ms = record.timestamp_ms.cast_unsigned();
+            buffer.sent_values.repeated(&record.topic, stamp.at_ms, shared_ms);
+        }
+    }
     give(context, values).await.into_iter().collect()
 }
 
