@@ -1,5 +1,7 @@
 //! The thread that appends to the links' buffers, so that no worker waits for a disk.
 
+mod time;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -49,6 +51,12 @@ pub struct Outbound {
     /// The link over which the message arrived, if that link allows forwarding it over other links
     /// (transit).
     pub came_over: Option<Arc<str>>,
+    /// The date in the store, if the message was made from a retained value there. Its own date is
+    /// already corrected for the steps of the clock.
+    pub stored_ms: Option<u64>,
+    /// Whether it repeats the newest retained value behind an older one. A restart would forget the need
+    /// for it, so it does not wait for space on the disk.
+    pub is_repeat: bool,
 }
 
 impl Outbound {
@@ -252,16 +260,6 @@ fn store(registry: &Registry, jobs: Vec<Job>, wakes: &mut Wakes) {
     }
 }
 
-/// The time under which a message is buffered. If the clock has jumped since its publication a moment
-/// ago, that is the time before the step, so that its expiry and its timestamp move with the step.
-fn buffered_ms(record: &MessageRecord, now_ms: u64) -> u64 {
-    const ON_THE_WAY_MAX_MS: u64 = 10_000;
-    let published_ms = record.timestamp_ms.cast_unsigned();
-    let shift_ms = spanmq_clock::shift_ms(published_ms);
-    let has_jumped = shift_ms > 0 && (published_ms + shift_ms).abs_diff(now_ms) < ON_THE_WAY_MAX_MS;
-    if has_jumped { published_ms } else { now_ms }
-}
-
 /// Refuses the messages that a link would write to disk, and removes them from all their links.
 fn refuse_for_space(registry: &Registry, batch: &mut [Outbound], kept: &mut [Outcome]) {
     let mut on_disk = links_of(batch);
@@ -272,8 +270,8 @@ fn refuse_for_space(registry: &Registry, batch: &mut [Outbound], kept: &mut [Out
     for (outbound, kept) in batch.iter_mut().zip(kept) {
         let is_stored = outbound.links.iter().any(|link| on_disk.contains(link));
         // A client cannot connect again until its will is published.
-        let is_will = IdFlag::Will.is_set(&outbound.record.id);
-        if is_stored && outbound.record.qos != Qos::AtMostOnce && !is_will {
+        let uses_reserve = IdFlag::Will.is_set(&outbound.record.id) || outbound.is_repeat;
+        if is_stored && outbound.record.qos != Qos::AtMostOnce && !uses_reserve {
             registry.space.count_refusals(1);
             outbound.links.clear();
             *kept = Outcome::Refused(NO_SPACE);
@@ -349,6 +347,12 @@ fn append(
     let share = registry.share_of(state, registry.disk_room());
     let mut buffer = buffer.lock();
     buffer.set_share(share);
+    for Outbound { record, stored_ms, .. } in indexes.iter().map(|at| &batch[*at]) {
+        if let Some(stored_ms) = *stored_ms {
+            let shared_ms = record.timestamp_ms.cast_unsigned();
+            buffer.sent_values.note_dates(&record.topic, stored_ms, shared_ms);
+        }
+    }
     let (outcomes, wake) = buffer.append(appends, copies);
     // Report this under the lock, so that it precedes the sending.
     if let Some((config, waits)) = traced {
@@ -419,12 +423,13 @@ fn encode(
             let head = Head {
                 lane,
                 qos: record.qos,
-                at_ms: buffered_ms(&record, at_ms),
+                at_ms: time::buffered_ms(outbound, at_ms),
                 ends_ms: record.ends_ms(),
                 logical_ms,
                 is_retained: record.retain,
                 is_traced: spanmq_trace::is_on() && tracer().follows(&record.id),
                 is_will: IdFlag::Will.is_set(&record.id),
+                is_repeat: outbound.is_repeat,
             };
             if reads_compact {
                 appends.add(head, class.cloned(), record.compact_size_hint(), |out| {

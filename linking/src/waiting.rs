@@ -65,6 +65,7 @@ mod tests {
             is_retained: false,
             is_traced: false,
             is_will: false,
+            is_repeat: false,
         };
         let mut appends = Appends::default();
         appends.add(head, None, 1, |out| out.push(b'x'));

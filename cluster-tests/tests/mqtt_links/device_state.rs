@@ -171,7 +171,7 @@ fn newest_value_crosses_although_an_older_will_has_replaced_it_in_a_latest_class
 }
 
 #[test]
-fn newest_value_is_repeated_once_a_full_disk_has_space_again() -> Result<()> {
+fn newest_value_is_repeated_although_the_disk_is_full() -> Result<()> {
     let hub = single(HUB)?;
     let mut site = site_with_replaced_value(&hub)?;
     let node = &mut site.nodes[0];
@@ -181,9 +181,8 @@ fn newest_value_is_repeated_once_a_full_disk_has_space_again() -> Result<()> {
     resume_link(node)?;
     node.fail_point("disk::write", "return(full)")?;
     node.fail_point("link-store::round", "off")?;
-    metrics_become(node, HUB, |it| it["classes"][0]["dropped_queue_full"].as_u64() > Some(0))?;
-    node.fail_point("disk::write", "off")?;
-    wait_for_retained(port(&hub), &["up/state=online"])
+    wait_for_retained(port(&hub), &["up/state=online"])?;
+    node.fail_point("disk::write", "off")
 }
 
 /// Region `dies` is killed, and one of its two devices connects to region `stays`. Meanwhile the

@@ -85,12 +85,9 @@ pub struct Item {
     pub is_retained: bool,
     /// Whether the message is part of a backlog, or was read from disk at the start.
     pub has_waited: bool,
-    /// Whether the clock has jumped since the message was buffered.
+    /// When the message was buffered. The clock's steps since then move its times.
     #[debug(skip)]
-    pub predates_step: bool,
-    /// How much further the clock's steps have moved the message's expiry than its timestamp.
-    #[debug(skip)]
-    pub extension_ms: u64,
+    pub buffered_ms: u64,
     /// The time by which the message is compared with the marks of link backlogs.
     #[debug(skip)]
     pub order_ms: u64,
@@ -109,8 +106,7 @@ impl Item {
             may_be_overtaken: false,
             is_retained: false,
             has_waited: false,
-            predates_step: false,
-            extension_ms: 0,
+            buffered_ms: u64::MAX,
             order_ms: 0,
         }
     }

@@ -103,8 +103,9 @@ impl LinkBuffer {
                     tracing::error!(error, "a link buffer cannot be written");
                 }
                 for (entry, at) in std::mem::take(&mut entries).into_iter().zip(positions) {
-                    // A will has no publisher that could send it again, so it waits in memory.
-                    if entry.head.is_will || entry.head.qos == Qos::AtMostOnce {
+                    // A will or a repeat has no publisher to send it again, so it waits in memory.
+                    let Head { is_will, is_repeat, qos, .. } = entry.head;
+                    if is_will || is_repeat || qos == Qos::AtMostOnce {
                         class.logs[place.1].has_unstored |= entry.head.qos != Qos::AtMostOnce;
                         entries.push(entry);
                     } else {

@@ -61,6 +61,7 @@ impl Rig {
                 logical_ms: self.logical_ms,
                 is_traced: false,
                 is_will: false,
+                is_repeat: false,
             };
             appends.add(head, class, text.len(), |out| out.extend_from_slice(text.as_bytes()));
         }

@@ -340,8 +340,7 @@ impl LinkBuffer {
                 is_retained: head.is_retained,
                 has_waited,
                 order_ms,
-                predates_step: spanmq_clock::corrected_ms(head.at_ms) != head.at_ms,
-                extension_ms: head.extension_ms(),
+                buffered_ms: head.at_ms,
                 ..Item::new(seq, head.qos, payload)
             });
         }

@@ -71,6 +71,8 @@ pub(crate) struct Head {
     pub(crate) is_traced: bool,
     /// Whether the message is a will. This is not stored.
     pub(crate) is_will: bool,
+    /// Whether the message repeats the newest retained value. This is not stored.
+    pub(crate) is_repeat: bool,
 }
 
 impl Head {
@@ -119,13 +121,6 @@ impl Head {
         Some(ends_ms.saturating_add(shift_ms(self.at_ms)))
     }
 
-    /// How much further the clock's steps move the expiry than the timestamp. They leave the timestamp
-    /// of an earlier boot as it is.
-    pub(super) fn extension_ms(self) -> u64 {
-        let shifted_ms = |_| self.at_ms + shift_ms(self.at_ms);
-        self.ends_ms.map_or(0, shifted_ms).saturating_sub(corrected_ms(self.at_ms))
-    }
-
     fn write(self, out: &mut Vec<u8>) {
         let kind = if self.ends_ms.is_some() { EXPIRING } else { MESSAGE };
         out.push(if self.logical_ms.is_some() { kind | ORDERED } else { kind });
@@ -155,6 +150,7 @@ impl Head {
             is_retained: false,
             is_traced: false,
             is_will: false,
+            is_repeat: false,
         })
     }
 }

@@ -104,7 +104,7 @@ pub(crate) struct SentValues {
     /// The last [`SentValue::rival`] of each topic in `sent` or `landed`. The store forgets it at the
     /// next write, while older messages can still be in the buffer.
     rivals: HashMap<Arc<str>, Stamp>,
-    /// The date of a topic's repeat and that of its stored value, if a step of the clock lies between them.
+    /// The date with which a topic's stored value was buffered, and its date in the store, if they differ.
     redated: HashMap<Arc<str>, (Millis, Millis)>,
     /// Whether the repeats for forgotten topics are on their way into the buffer.
     pub(crate) is_repeating: bool,
@@ -126,8 +126,8 @@ impl SentValues {
         self.sent.insert(sequence, sent);
     }
 
-    /// Notes that the repeat of a value with the date `stored_ms` goes into the buffer with `shared_ms`.
-    pub(crate) fn repeated(&mut self, topic: &str, stored_ms: Millis, shared_ms: Millis) {
+    /// Notes that a value with the date `stored_ms` goes into the buffer with `shared_ms`.
+    pub(crate) fn note_dates(&mut self, topic: &str, stored_ms: Millis, shared_ms: Millis) {
         if shared_ms != stored_ms {
             self.redated.insert(topic.into(), (shared_ms, stored_ms));
         }
@@ -136,6 +136,11 @@ impl SentValues {
     /// The date by which a message is compared with the store, whose dates no step corrects.
     pub(crate) fn stored_date_ms(&self, topic: &str, at_ms: Millis) -> Millis {
         self.redated.get(topic).filter(|it| it.0 == at_ms).map_or(at_ms, |it| it.1)
+    }
+
+    /// Forgets what [`Self::note_dates`] has noted. The buffer must be empty.
+    pub(super) fn forget_dates(&mut self) {
+        self.redated = HashMap::new();
     }
 
     /// A known value that may have overtaken the message `own`, and that `stored` has since replaced.
@@ -244,12 +249,8 @@ impl SentValues {
     pub(crate) fn forget(&mut self, topic: &str, landed: &Landed) -> bool {
         let is_forgotten =
             self.landed.get(topic) == Some(landed) && self.landed.remove(topic).is_some();
-        if is_forgotten {
-            self.redated.remove(topic);
-        }
         if self.landed.is_empty() {
             self.landed.shrink_to(64);
-            self.redated.shrink_to(64);
         }
         is_forgotten
     }
@@ -359,15 +360,10 @@ mod tests {
     }
 
     #[test]
-    fn repeat_after_a_clock_step_is_compared_by_its_stored_date_until_its_topic_is_forgotten() {
-        let (mut values, start) = (SentValues::default(), Instant::now());
-        values.repeated("t", 100, 60_100);
+    fn repeat_after_a_clock_step_is_compared_by_its_stored_date() {
+        let mut values = SentValues::default();
+        values.note_dates("t", 100, 60_100);
         assert_eq!([60_100, 60_200].map(|it| values.stored_date_ms("t", it)), [100, 60_200]);
-        values.sent(start, 1, 0, value(100));
-        values.removed(start, 1, Arrival::Confirmed);
-        let (topic, landed) = values.due(start + CHECKS[0]).remove(0);
-        assert!(values.forget(&topic, &landed));
-        assert_eq!(values.stored_date_ms("t", 60_100), 60_100);
     }
 
     #[test]

@@ -154,6 +154,9 @@ impl LinkBuffer {
     pub(crate) fn due_values(&mut self, now: Instant) -> Vec<(Arc<str>, Landed)> {
         self.sent_values.find_removed(now, |seq| entry(&self.classes, seq).is_some());
         self.sent_values.prune_rivals();
+        if self.classes.iter().flat_map(|it| &it.logs).all(|log| log.is_empty()) {
+            self.sent_values.forget_dates();
+        }
         self.sent_values.due(now)
     }
 

@@ -30,6 +30,7 @@ fn with_qos(qos: Qos, lane: u64, text: &str) -> Append {
             logical_ms: None,
             is_traced: false,
             is_will: false,
+            is_repeat: false,
         },
         text,
     )
@@ -223,6 +224,7 @@ fn message_expiry_time_survives_a_restart() {
         logical_ms: None,
         is_traced: false,
         is_will: false,
+        is_repeat: false,
     };
     let mut buffer = open(&dir, config.clone());
     let hour = now + 3_600_000;
@@ -249,6 +251,7 @@ fn old_buffered_messages_are_sent_rate_limited_and_before_new_ones_of_their_lane
         logical_ms: None,
         is_traced: false,
         is_will: false,
+        is_repeat: false,
     };
     open(&dir, BufferConfig::default()).append(vec![until(head, "late"); 2_000], None);
     let mut buffer = open(&dir, BufferConfig::default());
@@ -285,6 +288,7 @@ fn expired_messages_do_not_count_against_the_rate_limit_for_draining_the_buffer(
         logical_ms: None,
         is_traced: false,
         is_will: false,
+        is_repeat: false,
     };
     buffer.append(vec![until(old, "old"); 5_000], None);
     buffer.append(vec![append(0, "new")], None);

@@ -73,13 +73,19 @@ async fn correct_link(common: &Common, state: &Arc<LinkState>) {
                 unknown.insert(all_fronts(common, &link.name, class).await);
             }
             if is_sent(&newer, common.node_id, &fronts[class]) {
-                outdated.push((topic, landed));
+                outdated.push((topic, landed, newer));
             }
         }
         // Wait before the topics are forgotten, because this node may send newer values meanwhile.
         if !outdated.is_empty() && !catch_up(common).await {
             outdated.clear();
         }
+        // A value that has just arrived in the store may still wait in a buffer, so it needs its own check.
+        let is_stored = |topic: &str, value: &Stamp| {
+            common.ports.cluster.get(|state| state.retained().stamp(topic)) == Some(*value)
+        };
+        let outdated = outdated.into_iter().filter(|(topic, _, value)| is_stored(topic, value));
+        let mut outdated = Vec::from_iter(outdated.map(|(topic, landed, _)| (topic, landed)));
         {
             let sent = &mut buffer.lock().sent_values;
             checked.into_iter().for_each(|(topic, landed)| sent.checked(topic, landed));
@@ -123,7 +129,8 @@ fn is_sent(value: &Stamp, me: NodeId, fronts: &[(NodeId, Front)]) -> bool {
     let writer = if value.writer.node == 0 { me as u32 } else { value.writer.node };
     fronts.iter().all(|(node, front)| {
         let may_have_it = *node as u32 == writer || value.at_ms <= front.recovered_ms;
-        !may_have_it || front.has_passed(value.at_ms)
+        // The date of a front is corrected for the steps of the clock.
+        !may_have_it || front.has_passed(spanmq_clock::corrected_ms(value.at_ms))
     })
 }
 

@@ -22,14 +22,18 @@ pub(super) fn outgoing(context: &LinkContext, time: Option<RemoteTime>, items: &
         false => 0,
     };
     for item in items {
-        let has_stepped = item.predates_step || item.extension_ms > 0;
+        // Read the steps after the skew, or a step in between would count in neither.
+        let moved_ms = corrected_ms(item.buffered_ms) - item.buffered_ms;
+        // Steps leave the timestamp of an earlier boot as it is, but not its expiry.
+        let extension_ms = shift_ms(item.buffered_ms).saturating_sub(moved_ms);
+        let has_stepped = moved_ms > 0 || extension_ms > 0 && item.expires_at.is_some();
         if (has_stepped || ahead_ms != 0 || remote_ahead_ms > 0)
             && let Some(mut record) = decode(item.payload.clone())
         {
-            if item.predates_step {
+            if moved_ms > 0 {
                 correct(&mut record);
             }
-            extend(&mut record, item.extension_ms.cast_signed());
+            extend(&mut record, extension_ms.cast_signed());
             convert(link, &mut record, ahead_ms, remote_ahead_ms);
             item.payload = encode_like(&item.payload, &record, link);
         }

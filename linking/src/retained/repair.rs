@@ -339,28 +339,27 @@ pub(crate) async fn send_again(context: &LinkContext, topics: Vec<Arc<str>>) -> 
         let new = rand::random();
         *id = if IdFlag::Will.is_set(id) { IdFlag::Will.set(new) } else { new };
     }
-    let buffer = context.state.buffer.read().clone();
-    if let Some(mut buffer) = buffer.as_ref().map(|it| it.lock()) {
-        for Ours { record, stamp, .. } in &values {
-            let shared_ms = record.timestamp_ms.cast_unsigned();
-            buffer.sent_values.repeated(&record.topic, stamp.at_ms, shared_ms);
-        }
-    }
-    give(context, values).await.into_iter().collect()
+    append(context, values, true).await.into_iter().collect()
 }
 
 /// Appends the values to the link's buffer, and returns the topics of those that it has refused.
 pub(super) async fn give(context: &LinkContext, values: Vec<Ours>) -> Vec<Arc<str>> {
+    append(context, values, false).await
+}
+
+async fn append(context: &LinkContext, values: Vec<Ours>, is_repeat: bool) -> Vec<Arc<str>> {
     if values.is_empty() {
         return Vec::new();
     }
     let (link, count): (Arc<str>, _) = (context.link.name.as_str().into(), values.len());
     let topics = Vec::from_iter(values.iter().map(|it| it.record.topic.clone()));
-    let outbound = move |Ours { record, came_over, .. }| Outbound {
+    let outbound = move |Ours { record, came_over, stamp, .. }| Outbound {
         links: [link.clone()].into(),
         lane: 0,
         record,
         came_over,
+        stored_ms: Some(stamp.at_ms).filter(|it| *it > 0),
+        is_repeat,
     };
     let (sender, receiver) = tokio::sync::oneshot::channel();
     context.common.store.append(

@@ -152,6 +152,8 @@ impl LinkPort {
             links: forward.links,
             lane: forward.lane,
             record: records::to_live_record(&forward.message),
+            stored_ms: None,
+            is_repeat: false,
         };
         let batch = Box::new(move |all: &mut Vec<_>| {
             all.extend(batch.into_iter().map(outbound));

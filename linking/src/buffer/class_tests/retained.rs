@@ -39,6 +39,7 @@ impl Rig {
                 logical_ms: self.logical_ms,
                 is_traced: false,
                 is_will: false,
+                is_repeat: false,
             };
             let mut appends = Appends::default();
             let class = self.buffer.config.classes.of(&record.topic).cloned();
