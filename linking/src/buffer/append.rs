@@ -10,7 +10,7 @@ use spanmq_queue::{
 use spanmq_trace::Cause;
 
 use super::class::Class;
-use super::log::Inserted;
+use super::log::{Inserted, Log};
 use super::record::{Append, Buffered, Head};
 use super::share::weight;
 use super::{CopiedBatch, LinkBuffer, Place, traced};
@@ -26,6 +26,18 @@ struct Admitted {
     place: Place,
     entries: Vec<Buffered>,
     positions: Vec<usize>,
+}
+
+/// Whether a message that could not be written is kept. A will has no publisher that could send it again.
+/// A repeat is kept if it fits into `room`, and does not replace a message that is on disk.
+fn may_wait_in_memory(log: &Log, entry: &Buffered, room: &mut usize) -> bool {
+    let Buffered { head, size, .. } = *entry;
+    if head.is_will || head.qos == Qos::AtMostOnce {
+        return true;
+    }
+    let may_stay = head.is_repeat && log.replaced_by(head).all(|it| it.record.is_none());
+    let left = room.checked_sub(weight(Tier::Memory, Usage { messages: 1, bytes: size }));
+    left.filter(|_| may_stay).inspect(|left| *room = *left).is_some()
 }
 
 impl LinkBuffer {
@@ -94,19 +106,20 @@ impl LinkBuffer {
         mut copies: Option<&mut Vec<CopiedBatch>>,
     ) {
         for Admitted { place, mut entries, positions } in admitted {
-            let class = &mut self.classes[place.0];
+            let log = &mut self.classes[place.0].logs[place.1];
             if self.config.mode == BufferMode::Disk
-                && let Err(error) = class.logs[place.1].write(&mut entries, copies.as_deref_mut())
+                && let Err(error) = log.write(&mut entries, copies.as_deref_mut())
             {
                 if !std::mem::replace(&mut self.is_failing, true) {
                     let error = &error as &dyn std::error::Error;
                     tracing::error!(error, "a link buffer cannot be written");
                 }
+                let mut room = self.room(Tier::Memory);
+                let class = &mut self.classes[place.0];
                 for (entry, at) in std::mem::take(&mut entries).into_iter().zip(positions) {
-                    // A will or a repeat has no publisher to send it again, so it waits in memory.
-                    let Head { is_will, is_repeat, qos, .. } = entry.head;
-                    if is_will || is_repeat || qos == Qos::AtMostOnce {
-                        class.logs[place.1].has_unstored |= entry.head.qos != Qos::AtMostOnce;
+                    let log = &mut class.logs[place.1];
+                    if may_wait_in_memory(log, &entry, &mut room) {
+                        log.has_unstored |= entry.head.qos != Qos::AtMostOnce;
                         entries.push(entry);
                     } else {
                         class.counted.rejected += 1;
@@ -159,6 +172,11 @@ impl LinkBuffer {
             };
             match admission {
                 ClassAdmission::Fits => break,
+                // The link tries a repeat again, so it need not cost another message.
+                _ if head.is_repeat => {
+                    self.classes[class].counted.rejected += 1;
+                    return Err(Outcome::Refused(REJECTED));
+                }
                 ClassAdmission::EvictFrom(other)
                     if self.may_evict(tier) && self.evict(other, tier) => {}
                 _ if self.config.overflow == Overflow::RejectQos1 && is_acknowledged => {

@@ -105,6 +105,7 @@ pub(crate) struct SentValues {
     /// next write, while older messages can still be in the buffer.
     rivals: HashMap<Arc<str>, Stamp>,
     /// The date with which a topic's stored value was buffered, and its date in the store, if they differ.
+    /// It has at most [`TOPICS_MAX`] entries.
     redated: HashMap<Arc<str>, (Millis, Millis)>,
     /// Whether the repeats for forgotten topics are on their way into the buffer.
     pub(crate) is_repeating: bool,
@@ -128,7 +129,7 @@ impl SentValues {
 
     /// Notes that a value with the date `stored_ms` goes into the buffer with `shared_ms`.
     pub(crate) fn note_dates(&mut self, topic: &str, stored_ms: Millis, shared_ms: Millis) {
-        if shared_ms != stored_ms {
+        if shared_ms != stored_ms && self.redated.len() < TOPICS_MAX {
             self.redated.insert(topic.into(), (shared_ms, stored_ms));
         }
     }

@@ -211,6 +211,21 @@ fn buffer_file_truncated_after_clean_shutdown_is_reported_as_corrupt() {
 }
 
 #[test]
+fn repeat_is_refused_by_a_full_buffer_instead_of_evicting_or_being_dropped() {
+    for overflow in [Overflow::DropOldest, Overflow::DropNewest] {
+        let dir = tempfile::tempdir().unwrap();
+        let disk_max_bytes = ByteSize::from_bytes(2 * (HEADER_BYTES + 1));
+        let config = BufferConfig { disk_max_bytes, overflow, ..BufferConfig::default() };
+        let mut buffer = open(&dir.path().join("b"), config);
+        let repeat = |text| until(Head { is_repeat: true, ..append(0, "").head }, text);
+        let outcomes = [append(0, "a"), repeat("b"), repeat("c")]
+            .map(|message| buffer.append(vec![message], None).0.remove(0));
+        assert_eq!(outcomes, [Outcome::Held, Outcome::Held, Outcome::Refused(REJECTED)]);
+        assert_eq!(texts(&fetch(&mut buffer, 0, 10)), ["a", "b"]);
+    }
+}
+
+#[test]
 fn message_expiry_time_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
