@@ -176,6 +176,12 @@ impl LinkState {
         }
     }
 
+    /// Whether this node may still have to repeat a retained value. It does not wait for a busy buffer.
+    pub(crate) fn owes_repeat(&self) -> bool {
+        let buffer = self.buffer.read().clone();
+        buffer.is_some_and(|it| it.try_lock().is_none_or(|it| it.sent_values.owes_repeat()))
+    }
+
     /// Returns the buffer's statistics, or `None` without a buffer. While the buffer is locked,
     /// this returns the previous values, so the caller never waits for the disk.
     pub(crate) fn buffer_stats(&self) -> Option<BufferStats> {

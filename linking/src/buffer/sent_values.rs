@@ -43,6 +43,8 @@ pub(crate) struct Landed {
     /// The last message that another connection has delivered, and when it was acknowledged.
     rival: Option<(Stamp, Instant)>,
     checks: usize,
+    /// Whether it was already outdated when it was sent.
+    is_outdated: bool,
     /// When the buffer last refused to repeat the newest value.
     refused_at: Option<Instant>,
 }
@@ -204,8 +206,10 @@ impl SentValues {
         let earlier = before.filter(|it| !is_confirmed && it.stamp.at_ms < stamp.at_ms);
         let stamp = earlier.map_or(stamp, |it| it.stamp);
         let at_ms = value.sent_ms + now.saturating_duration_since(sent_at).as_millis() as Millis;
+        let is_outdated = value.is_outdated || earlier.is_some_and(|it| it.is_outdated);
+        let (at, checks, refused_at) = (now, 0, None);
         let landed =
-            Landed { stamp, at: now, at_ms, connection, rival, checks: 0, refused_at: None };
+            Landed { stamp, at, at_ms, connection, rival, checks, is_outdated, refused_at };
         self.landed.insert(value.topic, landed);
     }
 
@@ -229,6 +233,13 @@ impl SentValues {
         self.is_repeating
             || self.sent.values().any(|it| it.is_in_flight)
             || self.landed.values().any(|it| it.checks == 0)
+    }
+
+    /// Whether an outdated message has been sent, and the newest value has not been queued behind it yet.
+    pub(crate) fn owes_repeat(&self) -> bool {
+        self.is_repeating
+            || self.sent.values().any(|it| it.value.is_outdated)
+            || self.landed.values().any(|it| it.is_outdated && it.checks == 0)
     }
 
     /// Notes that the store has nothing newer than `landed`.
@@ -365,6 +376,19 @@ mod tests {
         let mut values = SentValues::default();
         values.note_dates("t", 100, 60_100);
         assert_eq!([60_100, 60_200].map(|it| values.stored_date_ms("t", it)), [100, 60_200]);
+    }
+
+    #[test]
+    fn repeat_is_owed_from_the_sending_of_an_outdated_message_until_its_topic_is_forgotten() {
+        let (mut values, start) = (SentValues::default(), Instant::now());
+        values.sent(start, 1, 0, SentValue { is_outdated: true, ..value(100) });
+        assert!(values.owes_repeat());
+        values.removed(start, 1, Arrival::Confirmed);
+        assert!(values.owes_repeat());
+        let (topic, landed) = values.due(start + CHECKS[0]).remove(0);
+        values.forget(&topic, &landed);
+        values.sent(start, 2, 0, value(200));
+        assert!(!values.owes_repeat());
     }
 
     #[test]

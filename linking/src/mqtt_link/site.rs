@@ -36,6 +36,8 @@ pub(crate) struct Share {
     backlog: SiteBacklog,
     dropped: u64,
     is_disk_full: bool,
+    /// Not for the report: retained sync asks for it with the backlog.
+    owes_repeat: bool,
 }
 
 impl Share {
@@ -52,6 +54,7 @@ impl Share {
             backlog: oldest_ms.map(backlog).unwrap_or_default(),
             dropped: dropped + state.status.given_up(),
             is_disk_full: registry.is_disk_full.load(Ordering::Relaxed),
+            owes_repeat: state.owes_repeat(),
         }
     }
 
@@ -60,13 +63,14 @@ impl Share {
             backlog: self.backlog.plus(other.backlog),
             dropped: self.dropped + other.dropped,
             is_disk_full: self.is_disk_full || other.is_disk_full,
+            owes_repeat: self.owes_repeat || other.owes_repeat,
         }
     }
 }
 
 async fn report(LinkContext { common, link, state, .. }: &LinkContext) -> SiteReport {
     let others = nodes::ask_others(common, Kind::Backlog, &link.name, ASK_LIMIT).await;
-    let Share { backlog, dropped, is_disk_full } =
+    let Share { backlog, dropped, is_disk_full, .. } =
         others.into_iter().flatten().fold(Share::of(state, &common.registry), Share::plus);
     let mut kinds: BTreeSet<String> = common.ports.cluster.get(|it| {
         let kinds = it.alarms().standing().filter_map(|alarm| alarm.name.split(':').next());

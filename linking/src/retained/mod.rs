@@ -18,7 +18,6 @@ use std::time::{Duration, Instant, SystemTime};
 use actix::{Message, Recipient};
 use spanmq_link_protocol::backoff::PAUSE_MAX;
 use spanmq_link_protocol::crossing::{Trail, receives, sends_synced};
-use spanmq_link_protocol::hub::SiteBacklog;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
@@ -103,7 +102,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         }
         // The backlog of a short outage counts as one only once its messages are late.
         let is_early = since.elapsed().is_ok_and(|it| it < Duration::from_millis(LATE_MS));
-        if is_early || backlogs.postpone(Instant::now(), &other_backlogs(&context).await) {
+        if is_early || is_postponed(&context, &mut backlogs).await {
             sync.comparison.iter().for_each(|it| it.report(SyncState::Comparing));
             continue;
         }
@@ -306,10 +305,22 @@ fn has_backlog(context: &LinkContext) -> bool {
     context.state.buffer_stats().and_then(|stats| stats.oldest_at_ms).is_some_and(is_late)
 }
 
-/// Whether each of the other nodes has a backlog; `None` for a node that does not answer.
-async fn other_backlogs(LinkContext { common, link, .. }: &LinkContext) -> Vec<Option<bool>> {
-    let answers = nodes::ask_others(common, Kind::Backlog, &link.name, PERIOD * 2).await;
-    answers.into_iter().map(|it: Option<SiteBacklog>| Some(it?.messages > 0)).collect()
+/// The part of a node's answer to [`Kind::Backlog`] that concerns a comparison.
+#[derive(serde::Deserialize)]
+struct Unsent {
+    messages: u64,
+    #[serde(default)]
+    owes_repeat: bool,
+}
+
+/// Whether a comparison must wait for the backlog of another node, or for a repeat of any node.
+async fn is_postponed(context: &LinkContext, backlogs: &mut OtherBacklogs) -> bool {
+    let LinkContext { common, link, state, .. } = context;
+    let answers: Vec<Option<Unsent>> =
+        nodes::ask_others(common, Kind::Backlog, &link.name, PERIOD * 2).await;
+    let has_backlog = Vec::from_iter(answers.iter().map(|it| Some(it.as_ref()?.messages > 0)));
+    let is_owed = || state.owes_repeat() || answers.iter().flatten().any(|it| it.owes_repeat);
+    backlogs.postpone(Instant::now(), &has_backlog) || backlogs.postpone_for_repeats(is_owed())
 }
 
 fn is_late(since_ms: u64) -> bool {
