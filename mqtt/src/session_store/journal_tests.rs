@@ -375,6 +375,21 @@ fn replicated_journal_is_purged_only_after_mirrors_confirm_its_live_data() {
 }
 
 #[test]
+fn qos_1_message_from_before_a_restart_is_recognised_when_it_is_sent_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let ((mut journal, _), mut client) = (open(dir.path()), Client::new("a"));
+    let options = MatchedOptions { qos: QoS::AtLeastOnce, ..Default::default() };
+    client.act(|session, ops| {
+        session.deliver(Instant::now(), &message(1), &options, ops);
+    });
+    client.write(&mut journal);
+    drop(journal);
+    let (journal, _) = open(dir.path());
+    let skips = |it| journal.home.index.resends.skips(Instant::now(), message(it).id, "p", "a");
+    assert_eq!([1, 2].map(skips), [true, false]);
+}
+
+#[test]
 fn many_small_link_batches_load_in_order_after_cleaning_and_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let ((mut journal, _), mut client) = (open(dir.path()), Client::new("a"));

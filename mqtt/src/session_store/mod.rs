@@ -26,6 +26,7 @@ mod record;
 mod records;
 mod recovery;
 mod reduce;
+mod resends;
 mod round;
 mod sequential;
 mod writer;
@@ -33,6 +34,7 @@ mod writer;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use spanmq_clock::Instant;
 use spanmq_segment::{DiskSpace, Room};
 use spanmq_session::{Limits, Message, MessageId};
 use tokio::sync::oneshot;
@@ -88,6 +90,12 @@ impl StoreHandle {
     /// Whether the journal records that the session of `client_id` received this QoS 2 message.
     pub(crate) fn has_received(&self, message: MessageId, client_id: &str) -> bool {
         self.0.home.index.received.lock().contains(message, client_id)
+    }
+
+    /// Whether the session of `client_id` had this QoS 1 message before the store was opened.
+    #[inline]
+    pub(crate) fn is_resent(&self, now: Instant, message: &Message, client_id: &str) -> bool {
+        self.0.home.index.resends.skips(now, message.id, &message.from, client_id)
     }
 
     /// Whether the store is running and has no hand-over yet.

@@ -21,11 +21,14 @@ pub(super) struct Received {
     since: Option<u64>,
 }
 
-fn key(message: MessageId, client_id: &str) -> Key {
-    // FNV-1a, because the hash must be the same in every build.
+/// FNV-1a, because the hash must be the same in every build.
+pub(super) fn hash(client_id: &str) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    let hash = client_id.bytes().fold(0xcbf2_9ce4_8422_2325, step);
-    (u128::from_be_bytes(message.0) ^ u128::from(hash) << 64).to_be_bytes()
+    client_id.bytes().fold(0xcbf2_9ce4_8422_2325, step)
+}
+
+pub(super) fn key(message: MessageId, client_id: &str) -> Key {
+    (u128::from_be_bytes(message.0) ^ u128::from(hash(client_id)) << 64).to_be_bytes()
 }
 
 impl Received {

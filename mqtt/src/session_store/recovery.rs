@@ -14,6 +14,7 @@ use super::link_index::LinkBatches;
 use super::received::Received;
 use super::record::{self, Part, Read};
 use super::reduce::reduce;
+use super::resends::Resends;
 use crate::clock::expiry_clock_ms;
 
 /// A session's ops are compacted in memory above this count, and again whenever they have doubled.
@@ -68,6 +69,7 @@ pub(super) enum Changed {
 #[derive(Default)]
 pub(super) struct SharedIndex {
     pub(super) received: Mutex<Received>,
+    pub(super) resends: Resends,
     pub(super) links: Mutex<LinkBatches>,
 }
 
@@ -137,6 +139,7 @@ impl Recovery {
         }
         *self = Self { first, next: first, changed, ..Self::default() };
         (*shared.received.lock(), *shared.links.lock()) = Default::default();
+        shared.resends.clear();
     }
 
     fn note_ops(&mut self, client_id: &Arc<str>, ops: &[JournalOp]) {
@@ -164,6 +167,7 @@ impl Recovery {
             Read::Received(keys) => *shared.received.lock() = Received::read(sequence, keys),
             Read::Ops { client_id, ops } => {
                 shared.received.lock().note(sequence, &client_id, &ops);
+                shared.resends.note(&client_id, &ops);
                 self.index.ops(&client_id, &ops, sequence);
                 self.note_ops(&client_id, &ops);
                 self.sessions.entry(client_id).or_default().extend(ops);

@@ -91,8 +91,12 @@ pub(super) fn enqueue(
     // Skip the journal's duplicate check for retained messages (they have no ticket), because
     // each new subscription must get them.
     let is_journaled = || ticket.is_some() && cx.home.shared.has_received(message.id, client_id);
-    if once && (cx.home.qos2_history.had(message.id, message.repeated, client_id) || is_journaled())
-    {
+    let is_duplicate = if once {
+        cx.home.qos2_history.had(message.id, message.repeated, client_id) || is_journaled()
+    } else {
+        plain && is_awaited && cx.home.shared.store.is_resent(cx.worker.now, message, client_id)
+    };
+    if is_duplicate {
         // If the first delivery was spilled and its write failed, the queue has no body for it.
         if cx.slot.session.spilled_messages() > 0 && cx.home.store.is_enabled() {
             cx.home.store.journal_body(message, None, tickets);
