@@ -428,4 +428,4 @@ impl Journal {
 mod random_tests;
 #[cfg(test)]
 #[path = "journal_tests.rs"]
-mod tests;
+pub(super) mod tests;

@@ -11,7 +11,7 @@ use super::*;
 use crate::ports::{Directory, KnownSession};
 use crate::session_store::budget::FILE_BYTES;
 
-pub(super) fn message(id: u8) -> Arc<Message> {
+pub(crate) fn message(id: u8) -> Arc<Message> {
     Arc::new(Message {
         id: MessageId([id; 16]),
         topic: "t".parse().unwrap(),
@@ -378,14 +378,16 @@ fn replicated_journal_is_purged_only_after_mirrors_confirm_its_live_data() {
 fn qos_1_message_from_before_a_restart_is_recognised_when_it_is_sent_again() {
     let dir = tempfile::tempdir().unwrap();
     let ((mut journal, _), mut client) = (open(dir.path()), Client::new("a"));
+    client.deliver(1);
+    // The body of this one is not in the journal.
     let options = MatchedOptions { qos: QoS::AtLeastOnce, ..Default::default() };
     client.act(|session, ops| {
-        session.deliver(Instant::now(), &message(1), &options, ops);
+        session.deliver(Instant::now(), &message(2), &options, ops);
     });
     client.write(&mut journal);
     drop(journal);
     let (journal, _) = open(dir.path());
-    let skips = |it| journal.home.index.resends.skips(Instant::now(), message(it).id, "p", "a");
+    let skips = |it| journal.home.index.resends.skips(Instant::now(), &message(it), "a");
     assert_eq!([1, 2].map(skips), [true, false]);
 }
 

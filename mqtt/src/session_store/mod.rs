@@ -95,7 +95,7 @@ impl StoreHandle {
     /// Whether the session of `client_id` had this QoS 1 message before the store was opened.
     #[inline]
     pub(crate) fn is_resent(&self, now: Instant, message: &Message, client_id: &str) -> bool {
-        self.0.home.index.resends.skips(now, message.id, &message.from, client_id)
+        self.0.home.index.resends.skips(now, message, client_id)
     }
 
     /// Whether the store is running and has no hand-over yet.

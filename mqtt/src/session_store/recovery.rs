@@ -167,7 +167,9 @@ impl Recovery {
             Read::Received(keys) => *shared.received.lock() = Received::read(sequence, keys),
             Read::Ops { client_id, ops } => {
                 shared.received.lock().note(sequence, &client_id, &ops);
-                shared.resends.note(&client_id, &ops);
+                shared
+                    .resends
+                    .note(&client_id, &ops, |id| self.index.bodies.sequence_of(id).is_some());
                 self.index.ops(&client_id, &ops, sequence);
                 self.note_ops(&client_id, &ops);
                 self.sessions.entry(client_id).or_default().extend(ops);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use spanmq_clock::Instant;
-use spanmq_session::{JournalOp, MessageId, QoS};
+use spanmq_session::{JournalOp, Message, MessageId, QoS};
 
 use super::received::{Key, hash, key};
 
@@ -45,13 +45,20 @@ struct Filter {
 }
 
 impl Resends {
-    /// Remembers the QoS 1 messages that `ops` from the journal add to a session's queue.
-    pub(super) fn note(&self, client_id: &str, ops: &[JournalOp]) {
-        let messages = ops.iter().filter_map(|op| match op {
-            JournalOp::Enqueued(entry) if entry.qos == QoS::AtLeastOnce => Some(entry.message),
+    /// Remembers the QoS 1 messages that `ops` from the journal add to a session's queue. An entry
+    /// without a body is never delivered, and one of a shared group may pass to another member.
+    pub(super) fn note(
+        &self,
+        client_id: &str,
+        ops: &[JournalOp],
+        has_body: impl Fn(MessageId) -> bool,
+    ) {
+        let entries = ops.iter().filter_map(|op| match op {
+            JournalOp::Enqueued(entry) if entry.shared.is_none() => Some(entry),
             _ => None,
         });
-        self.add(client_id, messages);
+        let messages = entries.filter(|it| it.qos == QoS::AtLeastOnce).map(|it| it.message);
+        self.add(client_id, messages.filter(|it| has_body(*it)));
     }
 
     fn add(&self, client_id: &str, messages: impl Iterator<Item = MessageId>) {
@@ -70,13 +77,15 @@ impl Resends {
         *self.state.lock() = State::default();
     }
 
-    /// Whether the session of `client_id` has had this message of the publisher `from`, and may skip it.
+    /// Whether the session of `client_id` has had this message, and may skip it. It never skips a retained
+    /// one, which its worker has already noted as the topic's last value.
     #[inline]
-    pub(super) fn skips(&self, now: Instant, id: MessageId, from: &str, client_id: &str) -> bool {
-        self.is_active.load(Relaxed) && self.look_up(now, id, from, client_id)
+    pub(super) fn skips(&self, now: Instant, message: &Message, client_id: &str) -> bool {
+        self.is_active.load(Relaxed) && self.look_up(now, message, client_id)
     }
 
-    fn look_up(&self, now: Instant, id: MessageId, from: &str, client_id: &str) -> bool {
+    fn look_up(&self, now: Instant, message: &Message, client_id: &str) -> bool {
+        let (key, pair) = (key(message.id, client_id), (hash(&message.from), hash(client_id)));
         let State { read, filter: kept } = &mut *self.state.lock();
         let filter = kept.get_or_insert_with(|| {
             let known = std::mem::take(read).into_iter().collect();
@@ -87,8 +96,8 @@ impl Resends {
             self.is_active.store(false, Relaxed);
             return false;
         }
-        let pair = (hash(from), hash(client_id));
-        let skips = filter.known.contains(&key(id, client_id)) && !filter.passed.contains(&pair);
+        let skips =
+            !message.retain && filter.known.contains(&key) && !filter.passed.contains(&pair);
         if !skips {
             filter.passed.insert(pair);
         }
@@ -104,6 +113,11 @@ mod tests {
         MessageId((number as u128).to_be_bytes())
     }
 
+    fn of(number: usize, from: &str) -> Message {
+        let message = crate::session_store::journal::tests::message(0);
+        Message { id: id(number), from: from.into(), ..Message::clone(&message) }
+    }
+
     fn after(deliveries: usize) -> Resends {
         let resends = Resends::default();
         resends.add("s", (0..deliveries).map(id));
@@ -113,22 +127,29 @@ mod tests {
     #[test]
     fn only_the_session_that_has_had_a_message_skips_it() {
         let (resends, now) = (after(2), Instant::now());
-        assert!(!resends.skips(now, id(0), "p", "other"));
-        assert_eq!([0, 1, 2].map(|it| resends.skips(now, id(it), "p", "s")), [true, true, false]);
+        assert!(!resends.skips(now, &of(0, "p"), "other"));
+        assert_eq!([0, 1, 2].map(|it| resends.skips(now, &of(it, "p"), "s")), [true, true, false]);
     }
 
     #[test]
     fn successors_of_a_forgotten_duplicate_follow_it() {
         let (resends, now) = (after(DELIVERIES_MAX + 1), Instant::now());
-        assert_eq!([0, 1].map(|it| resends.skips(now, id(it), "p", "s")), [false, false]);
-        assert!(resends.skips(now, id(2), "other", "s"));
+        assert_eq!([0, 1].map(|it| resends.skips(now, &of(it, "p"), "s")), [false, false]);
+        assert!(resends.skips(now, &of(2, "other"), "s"));
+    }
+
+    #[test]
+    fn retained_message_and_its_successors_are_delivered_again() {
+        let (resends, now) = (after(2), Instant::now());
+        assert!(!resends.skips(now, &Message { retain: true, ..of(0, "p") }, "s"));
+        assert!(!resends.skips(now, &of(1, "p"), "s"));
     }
 
     #[test]
     fn deliveries_are_forgotten_after_the_window() {
         let (resends, now) = (after(2), Instant::now());
-        assert!(resends.skips(now, id(0), "p", "s"));
-        assert!(!resends.skips(now + WINDOW, id(1), "p", "s"));
+        assert!(resends.skips(now, &of(0, "p"), "s"));
+        assert!(!resends.skips(now + WINDOW, &of(1, "p"), "s"));
         assert!(!resends.is_active.load(Relaxed) && resends.state.lock().filter.is_none());
     }
 }
