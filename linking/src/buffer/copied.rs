@@ -67,15 +67,21 @@ pub struct BufferProgress {
     /// The records behind `done` that were sent or dropped since the previous report.
     #[serde(default)]
     settled: Vec<Range<u64>>,
+    /// The logical time that the log's first messages count with, if it is later than their own because
+    /// another node has recovered their predecessors. Otherwise 0.
+    #[serde(default)]
+    pub floor_ms: u64,
 }
 
 impl BufferProgress {
     /// The progress reported for a disabled or deleted link: other nodes may delete all replicas of
     /// its buffered messages.
-    pub const DROPPED: Self = Self { run: 0, done: u64::MAX, inherited: None, settled: Vec::new() };
+    pub const DROPPED: Self =
+        Self { done: u64::MAX, inherited: None, settled: Vec::new(), run: 0, floor_ms: 0 };
     /// The progress assumed for a log whose node was lost: all its batches must be recovered from
     /// their replicas on other nodes.
-    pub const LOST: Self = Self { run: 0, done: 0, inherited: Some(0), settled: Vec::new() };
+    pub const LOST: Self =
+        Self { run: 0, done: 0, inherited: Some(0), settled: Vec::new(), floor_ms: 0 };
 
     /// Returns two thresholds for the replicated batches written during `run` (one opening of the
     /// log). A batch that ends at or before the first record number is no longer needed. A batch
@@ -123,7 +129,9 @@ impl LinkBuffer {
             Some(log) => {
                 let ((done, settled), inherited) = (log.report(), log.inherited);
                 let inherited = (!was_dropped).then_some(inherited);
-                BufferProgress { run: log.run, done, inherited, settled }
+                let first = log.first_pending().map(|(_, it)| (it.order_ms(), log.order_ms(it)));
+                let floor_ms = first.filter(|(own, ms)| own < ms).map_or(0, |(_, ms)| ms);
+                BufferProgress { run: log.run, done, inherited, settled, floor_ms }
             }
             None if was_dropped => BufferProgress::DROPPED,
             None => finished.unwrap_or(BufferProgress::LOST),

@@ -26,6 +26,8 @@ pub struct Portion {
     pub settled: Arc<[Range<u64>]>,
     /// For the lost end of a log, the least logical time of its messages, so that they wait for a mark.
     pub least_ms: u64,
+    /// The last [`BufferProgress::floor_ms`](super::BufferProgress::floor_ms) of their log.
+    pub floor_ms: u64,
 }
 
 /// Consecutive records of a log that another node has stored or knows to be settled.
@@ -50,6 +52,7 @@ impl Portion {
     /// Returns the records that the batches cover, and the messages among them that are not settled.
     fn decode(self) -> (Vec<Records>, Vec<Buffered>) {
         let (mut covered, mut entries) = (Vec::<Records>::new(), Vec::new());
+        let least_ms = self.least_ms.max(self.floor_ms);
         let is_settled = |number: u64| {
             let before = self.settled.partition_point(|run| run.start <= number);
             before > 0 && self.settled[before - 1].contains(&number)
@@ -58,7 +61,7 @@ impl Portion {
             let (mut numbers, messages) = copied::decode(end, bytes);
             let mut dates = Vec::from_iter(messages.iter().map(|it| it.head.at_ms));
             let mut order_ms =
-                messages.iter().map(|it| it.head.order_ms()).fold(self.least_ms, u64::max);
+                messages.iter().map(|it| it.head.order_ms()).fold(least_ms, u64::max);
             if let Some(before) = covered.pop_if(|it| it.numbers.end == numbers.start) {
                 (numbers.start, order_ms) = (before.numbers.start, before.order_ms.max(order_ms));
                 dates.extend([*before.dates_ms.start(), *before.dates_ms.end()]);
@@ -71,7 +74,7 @@ impl Portion {
             }));
             let numbered = (end.saturating_sub(messages.len() as u64)..).zip(messages);
             let waiting = numbered.filter(|(number, _)| !is_settled(*number));
-            entries.extend(waiting.map(|(_, it)| Buffered::not_before(self.least_ms, it)));
+            entries.extend(waiting.map(|(_, it)| Buffered::not_before(least_ms, it)));
         }
         (covered, entries)
     }

@@ -23,12 +23,17 @@ use crate::query_kind::QueryKind;
 /// Interval at which a home's primary asks how far each link buffer has been delivered. If a node
 /// is lost, the messages that it delivered since the last poll are sent again.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Ends the name of the batches that list a buffer's settled records instead of its messages.
+/// Ends the name of the batches that describe a buffer's messages instead of holding them.
 const SETTLED: &str = "#settled";
 
 /// The ID under which the journal keeps the lists of the settled records of `buffer`.
 fn settled_id(buffer: &BufferId) -> BufferId {
     BufferId { link: format!("{}{SETTLED}", buffer.link).into(), run: !buffer.run, ..*buffer }
+}
+
+/// The ID of the batches whose ends are the reported [`BufferProgress::floor_ms`] of `buffer`.
+fn floor_id(buffer: &BufferId) -> BufferId {
+    BufferId { run: !buffer.run ^ 1, ..settled_id(buffer) }
 }
 
 impl Homes {
@@ -149,6 +154,7 @@ impl Round<'_> {
             let mut lost = Vec::new();
             for (progress, (buffer, oldest)) in progress.iter().cycle().zip(&runs) {
                 self.release(buffer, *oldest, progress).await;
+                self.keep_floor(buffer, progress.floor_ms).await;
                 let after = progress.of(buffer.run).1;
                 let after = after.filter(|after| self.home.has_link_batches(buffer, *after));
                 lost.extend(after.map(|after| (buffer, after)));
@@ -184,10 +190,13 @@ impl Round<'_> {
     /// Releases the lists of settled records that have outlived their messages.
     fn logs(&self) -> BTreeMap<Arc<str>, Vec<(BufferId, u64)>> {
         let (all, mut logs) = (self.home.link_buffers(), BTreeMap::<_, Vec<_>>::new());
+        let describes = |it: &BufferId, other: &BufferId| {
+            !other.link.ends_with(SETTLED) && [settled_id(other), floor_id(other)].contains(it)
+        };
         for (buffer, oldest) in &all {
             if !buffer.link.ends_with(SETTLED) {
                 logs.entry(buffer.link.clone()).or_default().push((buffer.clone(), *oldest));
-            } else if all.iter().all(|(other, _)| other.run != !buffer.run) {
+            } else if all.iter().all(|(other, _)| !describes(buffer, other)) {
                 self.home.release_link_batches(buffer, 0..=u64::MAX);
             }
         }
@@ -240,6 +249,15 @@ impl Round<'_> {
         }
     }
 
+    /// Stores that the messages of `buffer` wait for marks which their own logical time would pass.
+    async fn keep_floor(&self, buffer: &BufferId, floor_ms: Millis) {
+        if floor_ms > 0 && !self.home.has_link_batches(&floor_id(buffer), floor_ms - 1) {
+            let batch =
+                LinkBatch { buffer: floor_id(buffer), end: floor_ms, bytes: json(&floor_ms) };
+            let _ = tokio::time::timeout(PAUSE, self.home.keep_link_batch(batch)).await;
+        }
+    }
+
     /// The settled records of `buffer`, sorted.
     async fn settled(&self, buffer: &BufferId) -> Arc<[Range<u64>]> {
         let (lists, mut after, mut all) = (settled_id(buffer), 0, Vec::<Range<u64>>::new());
@@ -276,7 +294,9 @@ impl Round<'_> {
             let ends = Vec::from_iter(batches.iter().map(|batch| batch.end));
             let batches = batches.into_iter().map(|batch| (batch.end, batch.bytes)).collect();
             let settled = settled.clone().unwrap_or_default();
-            let mut portion = Portion { batches, settled, least_ms: 0 };
+            let floors = self.home.link_batches(&floor_id(buffer), 0).await;
+            let floor_ms = floors.last().map_or(0, |it| it.end);
+            let mut portion = Portion { batches, settled, least_ms: 0, floor_ms };
             if is_lost_end && !linking.mark_rest(source, &mut portion).await {
                 return false;
             }

@@ -126,7 +126,7 @@ fn messages_delivered_behind_a_stuck_one_are_not_recovered() {
     answer(&mut lost.buffer, &sent[1..], Answer::Delivered);
     let CopiedBatch { run, end, bytes, .. } = lost.copies.remove(0);
     let settled = lost.buffer.progress(None, false).settled_in(run).into();
-    let portion = Portion { batches: vec![(end, bytes)], settled, least_ms: 0 };
+    let portion = Portion { batches: vec![(end, bytes)], settled, ..Portion::default() };
     assert_eq!(rig.buffer.recover(&(7, None), portion, &mut rig.copies).unwrap().1, 2);
     assert_eq!(rig.send(10), ["x=stuck", "x=waiting"]);
 }
@@ -158,6 +158,25 @@ fn rest_of_a_recovered_log_waits_for_the_mark_of_the_other_node_also_after_a_res
     assert_eq!(failed.send(10), [""; 0]);
     failed.buffer.holding(Vec::new());
     assert_eq!(failed.send(10), ["x=2"]);
+}
+
+#[test]
+fn rest_of_a_recovered_log_waits_for_the_mark_of_the_other_node_if_it_is_recovered_too() {
+    let (mut failed, mut third) = (plain(), plain());
+    failed.logical_ms = 100.try_into().ok();
+    failed.add(&["x=1"]);
+    let recovered = plain().adopt(std::mem::take(&mut failed.copies));
+    failed.add(&["x=2"]);
+    assert_eq!(failed.buffer.progress(None, false).floor_ms, 0);
+    failed.buffer.skip(None, &recovered[0]);
+    let floor_ms = failed.buffer.progress(None, false).floor_ms;
+    let CopiedBatch { end, bytes, .. } = failed.copies.remove(0);
+    let portion = Portion { batches: vec![(end, bytes)], floor_ms, ..Portion::default() };
+    third.buffer.recover(&(7, None), portion, &mut third.copies).unwrap();
+    third.hold(recovered[0].order_ms, false);
+    assert_eq!(third.send(10), [""; 0]);
+    third.buffer.holding(Vec::new());
+    assert_eq!(third.send(10), ["x=2"]);
 }
 
 #[test]
