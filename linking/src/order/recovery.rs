@@ -134,7 +134,8 @@ impl Linking {
         let (common, class) = (&self.common, class_of(source.log.as_deref()));
         let Some((first_ms, _)) = portion.place() else { return true };
         // They count as one millisecond later if the front of their log was recovered too.
-        let (link, node, until_ms) = (source.link.clone(), source.node, first_ms + 1);
+        let until_ms = first_ms.max(portion.floor_ms) + 1;
+        let (link, node) = (source.link.clone(), source.node);
         portion.least_ms = until_ms + 1;
         let mark = Mark { link, class, node, until_ms, cause: Cause::Aftermath };
         propose(common, vec![mark.set()]).await

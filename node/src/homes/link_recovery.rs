@@ -154,8 +154,11 @@ impl Round<'_> {
             let mut lost = Vec::new();
             for (progress, (buffer, oldest)) in progress.iter().cycle().zip(&runs) {
                 self.release(buffer, *oldest, progress).await;
-                self.keep_floor(buffer, progress.floor_ms).await;
                 let after = progress.of(buffer.run).1;
+                // The floor says nothing about a run of which the log has no record.
+                if after != Some(0) {
+                    self.keep_floor(buffer, progress.floor_ms).await;
+                }
                 let after = after.filter(|after| self.home.has_link_batches(buffer, *after));
                 lost.extend(after.map(|after| (buffer, after)));
             }
@@ -191,7 +194,7 @@ impl Round<'_> {
     fn logs(&self) -> BTreeMap<Arc<str>, Vec<(BufferId, u64)>> {
         let (all, mut logs) = (self.home.link_buffers(), BTreeMap::<_, Vec<_>>::new());
         let describes = |it: &BufferId, other: &BufferId| {
-            !other.link.ends_with(SETTLED) && [settled_id(other), floor_id(other)].contains(it)
+            !other.link.ends_with(SETTLED) && [!other.run, !other.run ^ 1].contains(&it.run)
         };
         for (buffer, oldest) in &all {
             if !buffer.link.ends_with(SETTLED) {
