@@ -146,7 +146,8 @@ mod tests {
     #[test]
     fn replicas_of_lost_buffer_records_are_kept_when_their_record_numbers_are_reused() {
         let settled = vec![4..6, 8..12, 60..61];
-        let restored = BufferProgress { run: 2, done: 50, inherited: Some(10), settled };
+        let restored =
+            BufferProgress { run: 2, done: 50, inherited: Some(10), settled, floor_ms: 0 };
         assert_eq!((restored.of(2), restored.of(1)), ((50, None), (10, Some(10))));
         assert_eq!(restored.settled_in(2), restored.settled);
         assert_eq!(restored.settled_in(1), [4..6, 8..10]);
