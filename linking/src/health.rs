@@ -66,7 +66,7 @@ fn warn(common: &Common, state: &LinkState, log_limit: &LogLimit) {
     backlog.stalled = half.as_ref().or(refusal.as_ref()).map(stalled).or(backlog.stalled);
     // The link's own reason names the half already.
     let refusal = refusal.filter(|_| half.is_none());
-    backlog.stuck = blocked.warning;
+    backlog.stuck = blocked.warning.map(|stuck| with_held(common, &config.name, stuck));
     let nodes = *state.status.server().nodes.lock();
     let is_single =
         config.enable && config.server.addresses().len() == 1 && !nodes.has_alternatives;
@@ -91,6 +91,16 @@ fn warn(common: &Common, state: &LinkState, log_limit: &LogLimit) {
         .for_each(|it| log_limit.warn(&config.name, it));
     // Report no backlog for a paused link, because it queues messages on purpose.
     state.status.backlog(if paused { BacklogFinding::default() } else { backlog });
+}
+
+/// Adds to the warning about stuck messages that all publishers wait for them, if this node has a mark.
+fn with_held(common: &Common, link: &str, mut stuck: Reason) -> Reason {
+    let is_marked = common.registry.marks.list(false).iter().any(|it| *it.link == *link);
+    if let Some(detail) = stuck.detail.as_mut().filter(|_| is_marked) {
+        *detail += "; but if they are from before this node's last move or a failover, the newer \
+                    messages of all publishers wait for them, for up to cluster.lost_after";
+    }
+    stuck
 }
 
 /// The names of the nodes whose marked backlogs hold back all buffered messages of this node.

@@ -49,6 +49,7 @@ mod renewals;
 mod replicator;
 mod requests;
 mod retained;
+mod shutdown;
 mod sink;
 mod sources;
 mod spec;
@@ -115,15 +116,13 @@ use hub::Hub;
 use incarnation::Incarnations;
 use log_limit::LogLimit;
 use ports::{BoxFuture, Ports};
-use reconciler::{Configure, Heard, Reconciler, StopAll};
+use reconciler::{Configure, Heard, Reconciler};
 use registry::Registry;
 use store::Store;
 use upstream::Upstream;
 
 /// Polling interval while waiting for a link to start or stop.
 const SETTLE_PERIOD: Duration = Duration::from_millis(20);
-/// How long shutdown waits for the links' volume usage to be stored.
-const STORE_LIMIT: Duration = Duration::from_secs(2);
 /// Interval for checking that the reconciler actor is still alive.
 const LIVENESS_PERIOD: Duration = Duration::from_secs(1);
 
@@ -457,26 +456,6 @@ impl Linking {
     ) -> Result<(), Reason> {
         let sent = self.reconciler.send(reconciler::Counterpart(link, token)).await;
         sent.unwrap_or_else(|_| Err(ReasonWord::ConnectionLost.into()))
-    }
-
-    /// Closes the buffer files once clients have stopped publishing. May block on disk I/O.
-    pub fn close_buffers(&self) {
-        for state in self.registry.all() {
-            if let Some(buffer) = state.buffer.read().clone() {
-                buffer.lock().finish();
-            }
-        }
-    }
-
-    /// Closes all connections to remotes, and stores each link's volume usage.
-    pub async fn stop(&self) {
-        self.send_marked().await;
-        order::values::finish(&self.common).await;
-        let _ = self.reconciler.send(StopAll).await;
-        let links = self.registry.all();
-        let storing = links.iter().map(|state| cap::store_count(&self.common, state));
-        // Ignore a timeout: like a crash, it loses at most 0.1 % of the cap in counted volume.
-        let _ = tokio::time::timeout(STORE_LIMIT, futures_util::future::join_all(storing)).await;
     }
 }
 

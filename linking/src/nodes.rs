@@ -35,6 +35,8 @@ pub(crate) enum Kind {
     Demand = 11,
     /// At a site, passes a control message to the node that is connected to the hub.
     Control = 12,
+    /// Passes on the topics that a stopping node has not compared with the store yet.
+    Unchecked = 13,
 }
 
 pub(crate) fn request<'p>(

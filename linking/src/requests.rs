@@ -11,7 +11,7 @@ use spanmq_sites::{Site, login_name};
 use crate::hub::ReportedState;
 use crate::mqtt_link::{runner_requests, site};
 use crate::nodes::{self, Kind, json};
-use crate::order::Front;
+use crate::order::{Front, values};
 use crate::{InboundClient, Linking, Pacer};
 
 /// Timeout for asking another node for the reports that sites sent it about their buffers.
@@ -42,6 +42,9 @@ impl Linking {
                     None
                 }
                 Kind::Control => Some(json(&state.control.send(parts.next()?.into()))),
+                Kind::Unchecked => {
+                    Some(json(&values::take_over(&self.common, &state, &parts.next()?)?))
+                }
                 Kind::Front => {
                     let class = parts.next()?;
                     Some(json(&Front::here(&self.common, &state, str::from_utf8(&class).ok()?)))

@@ -1,6 +1,8 @@
 //! Remembers which message the remote may have received last on each topic with a retained value, until
 //! it has been compared with the store (`order::values`). Does no I/O.
 
+mod hand_over;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -111,6 +113,7 @@ pub(crate) struct SentValues {
     redated: HashMap<Arc<str>, (Millis, Millis)>,
     /// Whether the repeats for forgotten topics are on their way into the buffer.
     pub(crate) is_repeating: bool,
+    has_handed_over: bool,
 }
 
 impl Sent {

@@ -3,19 +3,20 @@
 //! If the remote may have received an older message last, the newest value is sent again. This needs
 //! nothing from the remote, so it works with any broker.
 
-use std::collections::HashSet;
 use std::collections::hash_map::{Entry, HashMap};
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use spanmq_link_protocol::config::DEFAULT_CLASS;
-use spanmq_state::{Millis, NodeId, Stamp};
+use spanmq_state::{Millis, NodeId, Stamp, portions};
 
 use super::moves::can_send;
-use super::{Front, PERIOD};
+use super::{ASK_LIMIT, Front, PERIOD};
 use crate::buffer::Landed;
 use crate::context::{Common, LinkContext};
+use crate::nodes::{self, Kind};
 use crate::registry::LinkState;
 
 /// Number of topics that are checked before other tasks get a turn.
@@ -23,6 +24,8 @@ const PORTION: usize = 1_024;
 /// How long a node that is stopping waits for its checks and repeats, and how often it looks at them.
 const STOP_LIMIT: Duration = Duration::from_secs(1);
 const STOP_PERIOD: Duration = Duration::from_millis(20);
+/// How long it then tries to pass the remaining checks on. That allows for two nodes that do not answer.
+const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
 
 /// Checks the values that links have sent against the store, until the node stops.
 pub(crate) async fn correct(common: Common) {
@@ -35,7 +38,7 @@ pub(crate) async fn correct(common: Common) {
 }
 
 /// Waits briefly until [`correct`] has checked the last messages, and its repeats are sent. Call it before
-/// the links stop, because a restart forgets which topics still need a repeat.
+/// the links stop.
 pub(crate) async fn finish(common: &Common) {
     let until = Instant::now() + STOP_LIMIT;
     let awaits_check = |state: &Arc<LinkState>| {
@@ -51,6 +54,64 @@ pub(crate) async fn finish(common: &Common) {
     while links.iter().any(|it| awaits_check(it) || is_sending(it)) && Instant::now() < until {
         tokio::time::sleep(STOP_PERIOD).await;
     }
+}
+
+/// Has another node make the checks that are left, because a restart forgets them. Call it once the links
+/// have stopped: until the end, a message or a repeat can follow a newer value to the remote.
+pub(crate) async fn hand_over(common: &Common) {
+    join_all(common.registry.all().iter().map(|state| hand_over_link(common, state))).await;
+}
+
+async fn hand_over_link(common: &Common, state: &LinkState) {
+    let Some(buffer) = state.buffer.read().clone() else { return };
+    let (link, until) = (state.entry.read().config.clone(), Instant::now() + HAND_OVER_LIMIT);
+    let taken_ms = common.ports.cluster.date_ms();
+    let mut unchecked = buffer.lock().sent_values.hand_over(Instant::now());
+    // A value that still waits here crosses after the restart, and a repeat would precede it.
+    let mut fronts = HashMap::new();
+    unchecked.retain(|it| {
+        let stored = common.ports.cluster.get(|state| state.retained().stamp(&it.topic));
+        let Some(own) = stored.filter(|it| it.writer.node == common.node_id as u32) else {
+            return true;
+        };
+        let class = link.class_of(&it.topic).map_or(DEFAULT_CLASS, |class| &class.name);
+        let front = fronts.entry(class).or_insert_with(|| Front::here(common, state, class));
+        front.is_none_or(|it| it.has_passed(spanmq_clock::corrected_ms(own.at_ms)))
+    });
+    let (mut successors, mut topics) = (VecDeque::from(nodes::others(common)), 0);
+    for portion in portions(unchecked) {
+        let body = nodes::json(&(taken_ms, &portion));
+        let request = nodes::request(Kind::Unchecked, &link.name, [body.as_slice()]);
+        successors.retain(|_| Instant::now() < until);
+        while let Some(&node) = successors.front() {
+            let answer = common.ports.cluster.ask(node, request.clone(), ASK_LIMIT).await;
+            if answer.and_then(|it| nodes::parse(&it)) == Some(true) {
+                break;
+            }
+            successors.pop_front();
+            successors.retain(|_| Instant::now() < until);
+        }
+        if successors.is_empty() {
+            topics += portion.iter().filter(|it| !it.has_passed_a_check()).count();
+        }
+    }
+    if topics > 0 && !nodes::others(common).is_empty() {
+        let link = &link.name;
+        tracing::warn!(
+            link,
+            topics,
+            "no node checks whether the remote has the newest retained values"
+        );
+    }
+}
+
+/// Continues the checks of a node that is stopping. Returns false if this node's link has stopped too.
+pub(crate) fn take_over(common: &Common, state: &LinkState, body: &[u8]) -> Option<bool> {
+    let (buffer, (taken_ms, unchecked)) = (state.buffer.read().clone()?, nodes::parse(body)?);
+    let delay = Duration::from_millis(common.ports.cluster.date_ms().saturating_sub(taken_ms));
+    let taken_at = Instant::now().checked_sub(delay.min(HAND_OVER_LIMIT))?;
+    let values = &mut buffer.lock().sent_values;
+    Some(values.take_over(taken_at, unchecked))
 }
 
 async fn correct_link(common: &Common, state: &Arc<LinkState>) {
@@ -117,7 +178,7 @@ async fn catch_up(common: &Common) -> bool {
 
 /// How far each node that answers has sent a class.
 async fn all_fronts(common: &Common, link: &str, class: &str) -> Vec<(NodeId, Front)> {
-    let nodes = crate::nodes::others(common).into_iter().chain([common.node_id]);
+    let nodes = nodes::others(common).into_iter().chain([common.node_id]);
     let ask = |node| async move { Some((node, Front::of(common, node, link, class).await?)) };
     join_all(nodes.map(ask)).await.into_iter().flatten().collect()
 }
