@@ -121,8 +121,9 @@ impl WaitingNode for PendingNode {
     }
 
     fn waits_for(&self) -> String {
-        if let Some(advice) = self.raft.status().election_advice {
-            return advice;
+        let status = self.raft.status();
+        if let Some(advice) = &status.election_advice {
+            return advice.clone();
         }
         let text = match &*self.raft.phase().borrow() {
             Phase::Waiting => {
@@ -130,6 +131,9 @@ impl WaitingNode for PendingNode {
             }
             Phase::Joining => {
                 "no node in --join has admitted it yet; if there is no cluster, run `spanmq cluster init` on one of them"
+            }
+            Phase::Member if status.has_quorum() => {
+                "it has not got the latest changes and the time from its leader yet"
             }
             Phase::Member => "no majority of its cluster answers",
             Phase::Removed => "it was removed from its cluster",

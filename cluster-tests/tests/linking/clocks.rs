@@ -155,6 +155,21 @@ fn member_with_a_wrong_clock_raises_an_alarm_until_it_is_corrected() -> Result<(
 }
 
 #[test]
+fn member_that_boots_behind_serves_no_home_before_it_has_the_clusters_time() -> Result<()> {
+    let Some((mut options, _dir)) = with_clock(-HOURS_3)? else { return Ok(()) };
+    options.env.push(("FAILPOINTS".into(), "raft::lease_request=50*return".into()));
+    let mut cluster = Cluster::start("booting", 1)?;
+    cluster.add(&options)?;
+    eventually(SETTLE, || {
+        let log = cluster.nodes[1].log();
+        let steps = ["the clock has jumped forwards", "this node serves a home"];
+        let [jumped, served] = steps.map(|step| log.find(step));
+        ensure!(jumped.is_some() && jumped < served, "{log}");
+        Ok(())
+    })
+}
+
+#[test]
 fn members_that_join_after_a_step_keep_the_deadlines_from_before_it() -> Result<()> {
     let Some((options, dir)) = with_clock(-HOURS_3)? else { return Ok(()) };
     let mut cluster = Cluster::start_with("grown", 1, &options)?;

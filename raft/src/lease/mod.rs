@@ -92,6 +92,8 @@ pub(crate) struct Leases {
     /// Whether this node asks for no lease, so that nothing waits for it.
     is_given_up: AtomicBool,
     clock: Mutex<Clock>,
+    /// Whether the cluster clock has set the expiry clock since the start.
+    is_clock_set: AtomicBool,
     /// Notified when the expiry clock jumps forwards.
     pub(crate) clock_stepped: Notify,
     started_at: LeaseTime,
@@ -120,6 +122,7 @@ impl Leases {
             held,
             is_given_up: AtomicBool::new(false),
             clock: Mutex::new(Clock::new(LeaseTime::now(), spanmq_clock::wall_ms())),
+            is_clock_set: AtomicBool::new(false),
             clock_stepped: Notify::new(),
             started_at: LeaseTime::now(),
             date_at_start_ms: Some(consensus.replica().newest_date_ms()).filter(|it| *it > 0),
@@ -191,6 +194,18 @@ impl Leases {
             );
             self.clock_stepped.notify_one();
         }
+        self.is_clock_set.store(true, Ordering::Release);
+    }
+
+    /// Whether the expiry clock still shows what this machine believed at the start, although the cluster
+    /// has a clock.
+    pub(crate) fn awaits_clock(&self) -> bool {
+        !self.is_clock_set.load(Ordering::Acquire) && self.consensus.level() >= DATES_LEVEL
+    }
+
+    /// The pause between two renewals. A start waits for the first, so that is repeated sooner.
+    fn renewal_pause(&self) -> Duration {
+        self.options.lease / if self.awaits_clock() { 100 } else { 10 }
     }
 
     /// Task that resets the leader's lease state whenever this node gains or loses leadership.
@@ -231,7 +246,6 @@ impl Leases {
     /// Task that periodically confirms this node's leadership with a quorum, and renews its own
     /// lease.
     pub(crate) async fn confirm_leadership(&self) {
-        let pause = self.options.lease / 10;
         loop {
             if self.leader_state.lock().is_some() && self.leadership.takes_changes() {
                 let sent = LeaseTime::now();
@@ -243,10 +257,11 @@ impl Leases {
                         self.held.granted(sent, held_for(self.options.lease));
                     }
                 }
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(self.renewal_pause()).await;
             } else {
                 // Wait for a leadership change, but with a timeout: the notification is missed if
                 // the node became leader between the check above and this wait.
+                let pause = self.renewal_pause();
                 let _ = tokio::time::timeout(pause, self.leader_state_changed.notified()).await;
             }
         }
@@ -255,7 +270,6 @@ impl Leases {
     /// Task that renews this node's lease with the leader, which also reports what it has applied.
     /// Changes of routes and configuration are reported at once, because others wait for them.
     pub(crate) async fn renew_lease(&self) {
-        let pause = self.options.lease / 10;
         let replica = self.consensus.replica();
         let (mut configured, mut routed) = (replica.configured(), replica.routed());
         let mut topology = self.consensus.watch_topology();
@@ -280,12 +294,14 @@ impl Leases {
                     return;
                 },
                 Ok(()) = configured.changed() => {}
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(self.renewal_pause()) => {}
             }
         }
     }
 
     async fn ask_for_lease(&self, leader: NodeId, applied: u64) {
+        #[cfg(feature = "testing")]
+        fail::fail_point!("raft::lease_request", |_| ());
         let Some(peer) = self.port.peer(leader) else { return };
         let (sent, limit) = (LeaseTime::now(), self.options.lag_max);
         let answer = if self.consensus.level() >= DATES_LEVEL {

@@ -8,6 +8,7 @@ mod state;
 mod status;
 
 use std::sync::{Arc, mpsc as std_mpsc};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use spanmq_state::view::ViewReaderFactory;
@@ -25,6 +26,10 @@ use crate::tasks;
 pub use health::Delays;
 pub use membership::MembershipError;
 pub use status::{MemberStatus, Role, Status, is_cut_off};
+
+/// The pause between two checks whether a starting node is ready.
+const READY_PAUSE: Duration = Duration::from_millis(5);
+const REMOVED: &str = "this node was removed from its cluster";
 
 /// Maximum number of threads for Raft and the cluster port. Small machines get only one, because
 /// the threads wake each other constantly.
@@ -123,8 +128,9 @@ impl RaftNode {
         }
     }
 
-    /// Resolves when the node belongs to its cluster, knows a leader and has applied all entries
-    /// committed before.
+    /// Resolves when the node belongs to its cluster, knows a leader, has applied all entries
+    /// committed before, and has the cluster's time. The other members could not correct a time that it
+    /// stored earlier, such as the start of a session's expiry.
     ///
     /// # Errors
     /// A message with the reason if the node will never become ready.
@@ -134,22 +140,29 @@ impl RaftNode {
             match &*phase.borrow_and_update() {
                 Phase::Member => break,
                 Phase::Failed(reason) => return Err(reason.clone()),
-                Phase::Removed => return Err("this node was removed from its cluster".into()),
+                Phase::Removed => return Err(REMOVED.into()),
                 Phase::Waiting | Phase::Joining => {}
             }
             if phase.changed().await.is_err() {
                 return Err("this node is stopping".into());
             }
         }
-        while self.read_barrier().await.is_err() {
-            if let Phase::Failed(reason) = &*phase.borrow() {
-                return Err(reason.clone());
+        let mut is_current = false;
+        loop {
+            is_current = is_current || self.read_barrier().await.is_ok();
+            if is_current && !self.0.core.leases.awaits_clock() {
+                return Ok(());
             }
-            if self.0.handle.spawn(async {}).await.is_err() {
+            match &*phase.borrow() {
+                Phase::Failed(reason) => return Err(reason.clone()),
+                Phase::Removed => return Err(REMOVED.into()),
+                Phase::Waiting | Phase::Joining | Phase::Member => {}
+            }
+            let pause = async { tokio::time::sleep(READY_PAUSE).await };
+            if self.0.handle.spawn(pause).await.is_err() {
                 return Err("this node is stopping".into());
             }
         }
-        Ok(())
     }
 
     /// A handle for sending queries and opening wires to the other members.
