@@ -7,8 +7,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use spanmq_host::blocking;
-use spanmq_linking::{BufferProgress, FailureMarks, Linking, Portion, Recovered, Source};
+use spanmq_linking::{
+    BufferProgress, FailureMarks, Linking, Portion, Recovered, Source, has_marks,
+};
 use spanmq_mqtt::{BufferId, HomeHandle, LinkBatch};
 use spanmq_port::RequestError;
 use spanmq_state::command::RECOVERY_LEVEL;
@@ -31,9 +34,22 @@ fn settled_id(buffer: &BufferId) -> BufferId {
     BufferId { link: format!("{}{SETTLED}", buffer.link).into(), run: !buffer.run, ..*buffer }
 }
 
-/// The ID of the batches whose ends are the reported [`BufferProgress::floor_ms`] of `buffer`.
+/// The ID of the batches whose ends are the floors of `buffer` ([`BufferProgress::floor_ms`]).
 fn floor_id(buffer: &BufferId) -> BufferId {
     BufferId { run: !buffer.run ^ 1, ..settled_id(buffer) }
+}
+
+/// The content of a floor that a recovery has set. One that the buffer's node has reported is a number.
+#[derive(Serialize, Deserialize)]
+struct SetBy {
+    recoverer: NodeId,
+}
+
+/// The least logical time for the next portion that `recoverer` takes. It need not wait for the mark of its
+/// own last portion, which is ahead in its buffer. Otherwise each portion would raise the time.
+fn floor_for((floor_ms, content): (Millis, &[u8]), recoverer: Option<NodeId>) -> Millis {
+    let set_by = serde_json::from_slice::<SetBy>(content).ok();
+    floor_ms - Millis::from(set_by.is_some_and(|it| Some(it.recoverer) == recoverer))
 }
 
 impl Homes {
@@ -157,14 +173,18 @@ impl Round<'_> {
                 let after = progress.of(buffer.run).1;
                 // The floor says nothing about a run of which the log has no record.
                 if after != Some(0) {
-                    self.keep_floor(buffer, progress.floor_ms).await;
+                    self.keep_floor(buffer, progress.floor_ms, &progress.floor_ms).await;
                 }
                 let after = after.filter(|after| self.home.has_link_batches(buffer, *after));
                 lost.extend(after.map(|after| (buffer, after)));
             }
             let mut is_recovered = progress.is_some();
             // A later run must not overtake the rest of an earlier one.
+            let mut follows_whole_run = false;
             for (buffer, after) in self.oldest_first(lost).await {
+                if std::mem::replace(&mut follows_whole_run, after == 0) && after == 0 {
+                    self.keep_recovered(buffer, reached_ms).await;
+                }
                 is_recovered =
                     is_recovered && self.recover((&source, buffer), after, &mut reached_ms).await;
             }
@@ -190,16 +210,23 @@ impl Round<'_> {
     }
 
     /// The runs of each log that have batches here, each with the end of its oldest batch.
-    /// Releases the lists of settled records that have outlived their messages.
+    /// Releases the lists of settled records and the floors that have outlived their messages. They stay
+    /// while there are marks, because a member can send a further batch that must wait for those.
     fn logs(&self) -> BTreeMap<Arc<str>, Vec<(BufferId, u64)>> {
         let (all, mut logs) = (self.home.link_buffers(), BTreeMap::<_, Vec<_>>::new());
         let describes = |it: &BufferId, other: &BufferId| {
             !other.link.ends_with(SETTLED) && [!other.run, !other.run ^ 1].contains(&it.run)
         };
+        let homes = &self.copies.homes;
+        let is_marked = || {
+            let members = homes.members();
+            members.contains(&self.node)
+                && members.iter().any(|it| has_marks(&homes.raft.state(), *it))
+        };
         for (buffer, oldest) in &all {
             if !buffer.link.ends_with(SETTLED) {
                 logs.entry(buffer.link.clone()).or_default().push((buffer.clone(), *oldest));
-            } else if all.iter().all(|(other, _)| !describes(buffer, other)) {
+            } else if all.iter().all(|(other, _)| !describes(buffer, other)) && !is_marked() {
                 self.home.release_link_batches(buffer, 0..=u64::MAX);
             }
         }
@@ -253,11 +280,24 @@ impl Round<'_> {
     }
 
     /// Stores that the messages of `buffer` wait for marks which their own logical time would pass.
-    async fn keep_floor(&self, buffer: &BufferId, floor_ms: Millis) {
+    async fn keep_floor(
+        &self,
+        buffer: &BufferId,
+        floor_ms: Millis,
+        content: &(impl Serialize + Sync),
+    ) {
         if floor_ms > 0 && !self.home.has_link_batches(&floor_id(buffer), floor_ms - 1) {
-            let batch =
-                LinkBatch { buffer: floor_id(buffer), end: floor_ms, bytes: json(&floor_ms) };
+            let batch = LinkBatch { buffer: floor_id(buffer), end: floor_ms, bytes: json(content) };
             let _ = tokio::time::timeout(PAUSE, self.home.keep_link_batch(batch)).await;
+        }
+    }
+
+    /// Stores that the rest of `buffer` follows what this node has recovered up to `reached_ms`. The buffer's
+    /// node reports the same floor when it returns, unless it fails again first.
+    async fn keep_recovered(&self, buffer: &BufferId, reached_ms: Millis) {
+        let raft = &self.copies.homes.raft;
+        if reached_ms > 0 && raft.level() >= RECOVERY_LEVEL {
+            self.keep_floor(buffer, reached_ms + 1, &SetBy { recoverer: raft.id() }).await;
         }
     }
 
@@ -298,7 +338,8 @@ impl Round<'_> {
             let batches = batches.into_iter().map(|batch| (batch.end, batch.bytes)).collect();
             let settled = settled.clone().unwrap_or_default();
             let floors = self.home.link_batches(&floor_id(buffer), 0).await;
-            let floor_ms = floors.last().map_or(0, |it| it.end);
+            let recoverer = may_have_it.then(|| self.copies.homes.raft.id());
+            let floor_ms = floors.last().map_or(0, |it| floor_for((it.end, &it.bytes), recoverer));
             let mut portion = Portion { batches, settled, least_ms: 0, floor_ms };
             if is_lost_end && !linking.mark_rest(source, &mut portion).await {
                 return false;
@@ -315,6 +356,9 @@ impl Round<'_> {
             let written = recovered.copies.drain(..).map(|batch| (source.link.clone(), batch));
             self.copies.keep_all(Vec::from_iter(written)).await;
             (after, *reached_ms) = (last, recovered.newest_ms().max(*reached_ms));
+            if may_have_it {
+                self.keep_recovered(buffer, recovered.newest_ms()).await;
+            }
             let (source, buffer) = (source.clone(), buffer.clone());
             self.record(Stored { source, buffer, ends, recovered, may_have_it }).await;
         }
@@ -330,5 +374,22 @@ impl Round<'_> {
         } else {
             self.unrecorded = Some(stored);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn portion_waits_for_the_last_one_only_if_another_node_has_recovered_that() {
+        let content = json(&SetBy { recoverer: 2 });
+        let floors = [Some(2), Some(3), None].map(|node| floor_for((102, &content), node));
+        assert_eq!(floors, [101, 102, 102]);
+    }
+
+    #[test]
+    fn reported_floor_applies_to_every_node() {
+        assert_eq!(floor_for((102, &json(&102)), Some(102)), 102);
     }
 }
