@@ -68,6 +68,7 @@ impl Partition {
     /// Ends the standby. All partitions of the home must do so before any of them routes a message.
     pub(crate) fn end_recovery(&mut self, is_journaled: bool) {
         self.cx.is_running = true;
+        self.cx.replayer.note_arrival();
         if is_journaled {
             self.cx.store.enable(&self.cx.shared.store);
         }

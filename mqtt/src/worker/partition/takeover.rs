@@ -79,6 +79,7 @@ impl Partition {
         // Mark the placeholder as persistent, so that this worker does not report its subscriptions
         // to links: links read persistent subscriptions from the directory.
         slot.transient = false;
+        self.cx.replayer.note_arrival();
         self.insert_unlisted(slot)
     }
 
@@ -91,6 +92,7 @@ impl Partition {
 
     /// Takeover step 5, on the new worker: removes the placeholder slot and returns its buffer.
     pub(crate) fn take_buffer(&mut self, key: SlotKey) -> Buffer {
+        self.cx.replayer.note_arrival();
         match self.remove(key).map(|slot| slot.residence) {
             Some(Residence::Expected(buffer)) => buffer,
             _ => Buffer::default(),

@@ -72,6 +72,12 @@ impl Replayer {
         self.recent.admit(now, message, stamp, || self.source.stamp(&message.topic))
     }
 
+    /// Notes that a session comes from another worker or node. Live messages that are older than
+    /// this moment are compared with the store afterwards.
+    pub(super) fn note_arrival(&mut self) {
+        self.recent.note_arrival(self.source.clock().now_ms);
+    }
+
     /// Remembers a retained message that is delivered without [`Self::admit`].
     pub(super) fn note_live(&mut self, now: Instant, message: &Message, stamp: Stamp) {
         self.recent.note(now, message, stamp);
