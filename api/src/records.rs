@@ -9,8 +9,7 @@ use spanmq_access::{ApiKey, PasswordHash, Role, User};
 use spanmq_state::command::AccessCommand;
 use spanmq_state::{AccessKind, AccessRecord, Millis, Revision, SecretText, State};
 
-/// New bans, rule sets and imported users are refused once the cluster has this many records.
-pub(crate) const RECORDS_MAX: usize = 2_000_000;
+pub(crate) use spanmq_state::RECORDS_MAX;
 
 const MQTT: &str = "mqtt/";
 const DASHBOARD: &str = "dashboard/";

@@ -18,6 +18,7 @@ use spanmq_state::{AlarmKind, Command, State};
 use crate::budget::BufferUse;
 use crate::context::Common;
 use crate::hub::{self, Hub};
+use crate::region;
 use crate::status::StatusView;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -159,6 +160,9 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
                 let rejected = state.warnings.lock().rejected_within(REJECTED_SHOWN).cloned();
                 let name = || AlarmKind::LinkRejected.name_for(&link);
                 wanted.extend(rejected.map(|reason| (name(), reason.to_string())));
+                let stale = region::status::stale_logins(&common, &state);
+                let name = || AlarmKind::LoginsStale.name_for(&link);
+                wanted.extend(stale.map(|reason| (name(), reason.to_string())));
             }
             // The volume cap is cluster-wide, so only the leader raises its alarm.
             if let Some(volume) =
@@ -168,6 +172,7 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
                 wanted.insert(AlarmKind::LinkVolume.name_for(&link), why);
             }
         }
+        region::logins::forget_unused_source(&common).await;
         let known = active.take().unwrap_or_else(|| ports.leader.active_alarms());
         let commands = changes(&known, &wanted, *node);
         active = Some(match commands.is_empty() {
@@ -205,6 +210,7 @@ fn reason(name: &str) -> &'static str {
         (AlarmKind::LinkBacklog, "backlog"),
         (AlarmKind::LinkVolume, "volume_used_up"),
         (AlarmKind::LinkRejected, "inbound_unusable"),
+        (AlarmKind::LoginsStale, "logins_stale"),
         (AlarmKind::SiteAbsent, "site_absent"),
     ];
     let found = reasons.into_iter().find(|(kind, _)| name.starts_with(kind.name()));

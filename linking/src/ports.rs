@@ -135,6 +135,9 @@ pub trait Leader: Send + Sync + 'static {
 /// if some were missed.
 pub type SubscriptionEvents = Box<dyn FnMut() -> Option<Vec<spanmq_state::Event>> + Send>;
 
+/// A stream of the events of the replicated state, in batches. `None` stands for missed ones.
+pub type StateEvents = futures_util::stream::BoxStream<'static, Option<Vec<spanmq_state::Event>>>;
+
 /// Access to the replicated state and to the other nodes.
 pub trait Cluster: Send + Sync + 'static {
     /// Calls `visit` with the replicated state. Writes to the state are blocked meanwhile.
@@ -148,6 +151,11 @@ pub trait Cluster: Send + Sync + 'static {
 
     /// Starts to collect the changes of the cluster's subscriptions.
     fn subscription_events(&self) -> SubscriptionEvents;
+
+    /// Starts to collect the events that `wants` selects.
+    fn events(&self, _wants: fn(&spanmq_state::Event) -> bool) -> StateEvents {
+        Box::pin(futures_util::stream::pending())
+    }
 
     /// The current date by the cluster clock, in Unix milliseconds.
     fn date_ms(&self) -> u64;

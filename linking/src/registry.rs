@@ -101,6 +101,7 @@ pub(crate) struct LinkState {
     /// everything.
     pub(crate) hub_demand: RwLock<Option<Arc<SiteDemand>>>,
     pub(crate) control: crate::control::channel::Channel,
+    pub(crate) region: crate::region_state::RegionTasks,
 }
 
 impl LinkState {
@@ -132,6 +133,7 @@ impl LinkState {
             rate_demand: Mutex::default(),
             hub_demand: RwLock::default(),
             control: Default::default(),
+            region: Default::default(),
         })
     }
 

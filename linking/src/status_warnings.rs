@@ -5,7 +5,7 @@ use std::time::Instant;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 
 use crate::registry::Speaker;
-use crate::{Linking, cap};
+use crate::{Linking, cap, region};
 
 /// A warning in a link's status.
 #[derive(Debug, Clone, PartialEq)]
@@ -50,6 +50,8 @@ impl Linking {
             found.push(Warning { reason, speaker: None });
         }
         found.extend(state.warnings.lock().all().map(|reason| Warning { reason, speaker: None }));
+        let of_region = region::status::warnings(&self.common, &state);
+        found.extend(of_region.into_iter().map(|reason| Warning { reason, speaker: None }));
         let used_up = state.used_up_volume().map(|volume| cap::used_up(&volume));
         found.extend(
             used_up

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use spanmq_clock::wall_ms;
 use spanmq_link_protocol::binding::may_act_as;
 use spanmq_link_protocol::control::Control;
+use spanmq_link_protocol::ids::is_region;
 use spanmq_link_protocol::message::{RouteAction, RouteOp};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
@@ -31,6 +32,7 @@ use crate::inbound::{
 };
 use crate::log_limit::LogLimit;
 use crate::ports::Ports;
+use crate::region::Receiver;
 use crate::registry::{LinkState, Registry};
 
 /// Maximum number of batches of publishes that wait for the task of one inbound link connection. A
@@ -132,7 +134,8 @@ async fn serve(
     let identity = client.identity.clone();
     let machine =
         UpstreamConnection::new(&shared.local_cluster, identity, DecodeLimits::for_routes());
-    let mut task = Connection { shared, client, caller, machine, next_token: 0 };
+    let notes = Receiver::default();
+    let mut task = Connection { shared, client, caller, machine, notes, next_token: 0 };
     while let Some(batch) = batches.recv().await {
         let verdicts = task.batch(batch.publishes).await;
         (batch.answer)(verdicts);
@@ -144,6 +147,7 @@ struct Connection {
     client: InboundClient,
     caller: Arc<Mutex<Caller>>,
     machine: UpstreamConnection,
+    notes: Receiver,
     next_token: u64,
 }
 
@@ -178,14 +182,18 @@ impl Connection {
         receiver.await.unwrap_or(refused)
     }
 
+    /// The cluster link with this name, if the client may act as its remote.
+    fn link_of(&self, cluster: &Arc<str>) -> Option<Arc<LinkState>> {
+        let link = self.shared.registry.get(cluster)?;
+        let holder = self.caller.lock().holder(&link, cluster);
+        let config = link.entry.read().config.clone();
+        let is_remote = may_act_as(&self.client.identity, &config.inbound, holder.as_ref());
+        (config.is_cluster_link() && is_remote).then_some(link)
+    }
+
     /// Handles a control message of another SpanMQ cluster. One of a later version is ignored.
     async fn control(&self, ControlPublish { cluster, payload, .. }: ControlPublish) -> ReasonCode {
         let (Shared { registry, ports, .. }, client) = (&*self.shared, &self.client.identity);
-        let is_remote = |link: Arc<LinkState>| {
-            let (holder, config) =
-                (self.caller.lock().holder(&link, &cluster), link.entry.read().config.clone());
-            config.is_cluster_link() && may_act_as(client, &config.inbound, holder.as_ref())
-        };
         match Control::parse(&payload) {
             Some(Control::Counterpart(token)) => {
                 counterpart::accept(ports, client, &cluster, &token).await
@@ -198,7 +206,7 @@ impl Connection {
                 }
                 ReasonCode::SUCCESS
             }
-            Some(Control::Trace { id, news }) if registry.get(&cluster).is_some_and(is_remote) => {
+            Some(Control::Trace { id, news }) if self.link_of(&cluster).is_some() => {
                 registry.inbox.push(&cluster, id, news);
                 ReasonCode::SUCCESS
             }
@@ -209,6 +217,10 @@ impl Connection {
     async fn route(&mut self, publish: ControlPublish) -> ControlReply {
         if Control::is_json(&publish.payload) {
             return ControlReply::Ack(self.control(publish).await);
+        }
+        if spanmq_region::is_frame(&publish.payload) && is_region(&self.client.identity.client_id) {
+            let link = self.link_of(&publish.cluster);
+            return self.notes.receive(&self.shared, link, &publish.payload).await;
         }
         self.next_token += 1;
         let link = self.shared.registry.get(&publish.cluster);

@@ -223,7 +223,7 @@ metrics! {
     wills_published: Counter,
     /// Wills not published because their client was no longer allowed to publish them.
     wills_denied: Counter,
-    /// Retained wills not stored or published because their topic had a newer value.
+    /// Wills not published because their topic had a newer retained value, or their client another region.
     wills_superseded: Counter,
     /// Retained messages not stored because their topic had a newer value.
     retained_superseded: Counter,

@@ -50,6 +50,7 @@ causes! {
     SslClosed = "ssl_closed", "the TLS connection has ended without DISCONNECT";
     KeepAlive = "keepalive_timeout", "the client was silent for longer than its keep-alive or the idle timeout allows";
     TakenOver = "takenover", "another connection with the same client ID has taken over the session";
+    ChangedRegion = "changed_region", "the client has connected to another region";
     TakenOverClean = "taken_over_clean", "another connection with the same client ID has taken over, with a new session";
     Kicked = "kicked", "an operator has disconnected it";
     Banned = "banned", "the client is banned";

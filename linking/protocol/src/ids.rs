@@ -2,8 +2,9 @@
 
 use sha1::{Digest, Sha1};
 
-use crate::retained::READER_SUFFIX;
-
+/// Client ID suffix of the connection that reads the remote's retained messages. A SpanMQ remote
+/// also sends such a client each message's write time, and the deletions.
+pub const READER_SUFFIX: &str = ":retained";
 /// Name prefix of the temporary actor that a link test uses.
 pub const PROBE_ACTOR: &str = "probe-";
 
@@ -35,6 +36,24 @@ pub fn forwarder(base: &str, node: &NodeHash, worker: u32) -> String {
 /// The client ID of a temporary connection: of a link test, or with `number` 0 of a check (W-37).
 pub fn probe(base: &str, node: &NodeHash, number: u32) -> String {
     format!("{base}:probe:{}:{number:08x}", node.0)
+}
+
+/// The client ID of a connection that carries the notes of regions. It extends that of route
+/// replication, so the remote's access rules for links allow it.
+pub fn region(base: &str, node: &NodeHash, number: u32) -> String {
+    format!("{}:{number}", routesync(base, node))
+}
+
+/// Whether a client ID is that of a connection that carries the notes of regions.
+pub fn is_region(client_id: &str) -> bool {
+    client_id.rsplit_once(":routesync:").is_some_and(|(_, rest)| rest.contains(':'))
+}
+
+/// Whether a client ID is that of any connection of a cluster link or a site.
+pub fn belongs_to_link(client_id: &str) -> bool {
+    base_of(client_id).is_some()
+        || [":routesync-ps:", ":probe:"].iter().any(|role| client_id.contains(role))
+        || ["spanmq-site:", "spanmq-link:"].iter().any(|login| client_id.starts_with(login))
 }
 
 /// Whether a client id is that of a forwarding connection.

@@ -22,9 +22,7 @@ use std::time::SystemTime;
 
 use crate::config::LinkConfig;
 
-/// Client ID suffix of the connection that reads the remote's retained messages. A SpanMQ remote
-/// also sends such a client each message's write time, and the deletions.
-pub const READER_SUFFIX: &str = ":retained";
+pub use crate::ids::READER_SUFFIX;
 /// Maximum number of topics that are compared individually; above it, all topics are compared.
 const SUSPECT_TOPICS_MAX: usize = 100;
 /// Maximum number of topics for which the direction (sent or received) of the last retained message

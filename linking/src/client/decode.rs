@@ -47,6 +47,7 @@ pub(crate) struct Offers {
     pub(crate) takes_initial_values: bool,
     pub(crate) takes_control: bool,
     pub(crate) answers_pings: bool,
+    pub(crate) answers_notes: bool,
     /// The remote's time, in Unix milliseconds.
     pub(super) time_ms: Option<u64>,
     pub(super) compresses: bool,
@@ -71,6 +72,7 @@ impl Offers {
             time_ms: all().find(|it| it.0 == TIME_PROPERTY).and_then(|it| it.1.parse().ok()),
             answers_pings: all().any(|it| it == spanmq_link_protocol::forward::PING_OFFER),
             takes_control: all().any(|it| it == spanmq_link_protocol::control::CONTROL_OFFER),
+            answers_notes: all().any(|it| it == spanmq_region::OFFER),
             compresses: all().any(|it| it == spanmq_compress::OFFER),
             topic_alias_max: ack.topic_alias_max,
             node,

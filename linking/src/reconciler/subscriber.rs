@@ -22,6 +22,8 @@ pub(super) struct Subscriber {
     comparing: Option<JoinHandle<()>>,
     /// The task that releases SUBACKs once the remote knows their subscriptions.
     confirming: JoinHandle<()>,
+    /// The task that sends notes to the other region, if the link has `region` settings.
+    notes: Option<JoinHandle<()>>,
 }
 
 #[derive(Clone)]
@@ -58,7 +60,12 @@ impl Subscriber {
             false => actix::spawn(crate::retained::unsynced::run(context.clone())),
         });
         let confirming = actix::spawn(confirm(context.clone(), actor.clone()));
-        Self { context, actor, comparing, confirming }
+        let notes = crate::region::start(&context);
+        Self { context, actor, comparing, confirming, notes }
+    }
+
+    fn tasks(&self) -> impl Iterator<Item = &JoinHandle<()>> {
+        self.comparing.iter().chain([&self.confirming]).chain(&self.notes)
     }
 
     pub(super) fn retire(&self) {
@@ -68,7 +75,7 @@ impl Subscriber {
     /// Stops the actor and its tasks. `next` is the replacing configuration if this is a restart.
     pub(super) fn stop(&self, word: ReasonWord, next: Option<&LinkConfig>) {
         self.retire();
-        self.comparing.iter().chain([&self.confirming]).for_each(JoinHandle::abort);
+        self.tasks().for_each(JoinHandle::abort);
         match &self.actor {
             LinkActor::Sink => {}
             LinkActor::Link(actor) => actor.do_send(replicator::Stop(word)),
@@ -90,7 +97,7 @@ impl Subscriber {
             LinkActor::Mqtt(actor) => actor.connected(),
             LinkActor::Sink => true,
         };
-        !lives || self.comparing.iter().chain([&self.confirming]).any(JoinHandle::is_finished)
+        !lives || self.tasks().any(JoinHandle::is_finished)
     }
 
     pub(super) fn replicator(&self) -> Option<&Addr<Replicator>> {

@@ -50,6 +50,9 @@ enum UserRecord {
         is_superuser: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         namespace: Option<String>,
+        /// The marker of a record that was copied from another region.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        copy: bool,
     },
 }
 
@@ -61,6 +64,7 @@ impl User {
             password: self.password.clone(),
             is_superuser: self.is_superuser,
             namespace: self.namespace.clone(),
+            copy: false,
         };
         serde_json::to_string(&record).expect("the record has string keys only")
     }
@@ -68,7 +72,7 @@ impl User {
     /// # Errors
     /// When the text is not a user record of a known version. The error holds no secret.
     pub fn from_record(record: &str) -> Result<Self, BadRecord> {
-        let UserRecord::V1 { user_id, password, is_superuser, namespace } =
+        let UserRecord::V1 { user_id, password, is_superuser, namespace, copy: _ } =
             serde_json::from_str(record).map_err(|error| BadRecord::new(&error))?;
         Ok(Self { user_id, password, is_superuser, namespace })
     }

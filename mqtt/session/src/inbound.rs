@@ -249,6 +249,10 @@ impl Inbound {
         self.unanswered.retain(|(of, _)| *of != packet_id);
     }
 
+    pub(crate) fn take_unanswered(&mut self) -> impl Iterator<Item = u16> + use<> {
+        std::mem::take(&mut self.unanswered).into_iter().map(|(packet_id, _)| packet_id)
+    }
+
     /// Ends the flow of a refused PUBLISH, so that a retransmission is routed again. Some destinations
     /// may have the message, and the refusal may be lost, so the message IDs of up to `max` such
     /// publishes are kept for reuse. Calls `discard` with each packet ID whose message ID is not kept.

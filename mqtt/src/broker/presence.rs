@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use spanmq_state::Epoch;
+use spanmq_state::region::Departure;
 
 use super::BrokerHandle;
 use super::home::HomeHandle;
@@ -105,6 +106,16 @@ impl HomeHandle {
         if !is_connected(home, &client_id, UNCLAIMED).await {
             forget(home, client_id, epoch.saturating_add(1)).await;
         }
+    }
+
+    /// Closes the connection `epoch` of a client that has left for another region. Waits for a CONNECT
+    /// in progress.
+    pub async fn depart(&self, client_id: Arc<str>, epoch: Epoch, departure: Departure) {
+        let home = self.home();
+        let _claim = home.clients.claim(client_id.clone()).await;
+        read_rest(home, &client_id, epoch.saturating_add(1)).await;
+        home.ask_session(&client_id, move |worker, key| worker.depart(key, epoch, &departure))
+            .await;
     }
 
     /// The local sessions with their epochs, for comparison with the directory.

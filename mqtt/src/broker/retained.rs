@@ -24,6 +24,12 @@ impl BrokerHandle {
         })));
     }
 
+    /// See [`Regions::is_awaited`](crate::ports::Regions::is_awaited).
+    #[must_use]
+    pub fn awaits_regions(&self, client_id: &str) -> bool {
+        self.shared().ports.link_out.regions().is_awaited(client_id)
+    }
+
     /// Reports retained writes that this node has stored, and that a subscriber may lack. Returns when
     /// all workers have handled them.
     pub async fn retained_stored(&self, writes: Arc<[StoredWrite]>) {

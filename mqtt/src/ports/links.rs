@@ -9,6 +9,7 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Message, QoS};
 use spanmq_topic::{Subscription, TopicName};
 
+use super::regions::{NoRegions, Regions};
 use super::{BoxFuture, Client, DigestQuery, Done, Outcomes, RoutesReader};
 
 /// A message to send over links.
@@ -77,6 +78,10 @@ pub trait LinkOut: Send + Sync + 'static {
     /// the message has it already.
     fn date_property(&self, _message: &Message) -> Option<UserProperty> {
         None
+    }
+
+    fn regions(&self) -> &dyn Regions {
+        &NoRegions
     }
 
     /// The date that another cluster's MQTT link has reported for a retained message.

@@ -10,6 +10,7 @@ mod done;
 mod fence;
 mod home;
 mod links;
+mod regions;
 mod retained;
 
 use std::future::Future;
@@ -43,6 +44,7 @@ pub use self::links::{
     ControlKind, ControlPublish, LinkClient, LinkForward, LinkIn, LinkMeter, LinkOffer, LinkOut,
     LinkPacer, UserProperty, Verdict,
 };
+pub use self::regions::{Regions, WillCheck, WillFate};
 pub use self::retained::{ClockReading, Retained, RetainedPage, RetainedSource};
 pub use spanmq_queue::{
     BUSY, NO_MAJORITY, NO_SPACE, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE,

@@ -85,6 +85,7 @@ impl Close {
             (CloseReason::Slow, Some(ReasonCode::SERVER_BUSY)) => Cause::VolumeUsedUp,
             (CloseReason::Slow, _) => Cause::Slow,
             (CloseReason::TakenOver, _) if self == Self::taken_over(true) => Cause::TakenOverClean,
+            (CloseReason::TakenOver, _) if self == Self::changed_region() => Cause::ChangedRegion,
             (CloseReason::TakenOver, _) => Cause::TakenOver,
             (CloseReason::Kicked, _) => Cause::Kicked,
             (CloseReason::Banned, _) => Cause::Banned,
@@ -141,6 +142,11 @@ impl Close {
     pub(crate) fn taken_over(clean: bool) -> Self {
         let cause = if clean { CloseCause::TakenOverClean } else { CloseCause::TakenOver };
         Self::new(Some(ReasonCode::SESSION_TAKEN_OVER), "taken over", CloseReason::TakenOver, cause)
+    }
+
+    pub(crate) fn changed_region() -> Self {
+        let (code, text) = (ReasonCode::SESSION_TAKEN_OVER, "connected to another region");
+        Self::new(Some(code), text, CloseReason::TakenOver, CloseCause::Broken)
     }
 
     pub(crate) fn kicked() -> Self {
@@ -214,6 +220,7 @@ mod tests {
             Close::slow(),
             Close::taken_over(false),
             Close::taken_over(true),
+            Close::changed_region(),
             Close::kicked(),
             Close::banned(),
             Close::expired(),

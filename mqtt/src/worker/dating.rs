@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use spanmq_clock::Instant;
-use spanmq_state::Millis;
+use spanmq_session::Message;
+use spanmq_state::{Epoch, Millis};
 
 use crate::ports::ClockReading;
 
@@ -32,6 +33,15 @@ impl Date {
     pub(crate) fn backdated(ms: Millis) -> Self {
         Self { ms, is_backdated: true }
     }
+}
+
+/// A will whose time has come.
+pub(super) struct DueWill {
+    pub(super) message: Message,
+    /// The epoch of the connection that has set it.
+    pub(super) epoch: Epoch,
+    /// When that connection ended, for a retained will.
+    pub(super) ended: Option<Date>,
 }
 
 /// What dating remembers about a connection.

@@ -6,16 +6,18 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::encode_message;
 use spanmq_session::{ConnectTerms, MessageId, SessionExpiry, Will};
 use spanmq_state::command::{
-    Holder, SessionCommand, SessionReply, Subscription, Will as StoredWill, WillAction,
+    Holder, RegionCommand, SessionCommand, SessionReply, Subscription, Will as StoredWill,
+    WillAction,
 };
-use spanmq_state::{Command, Epoch, Opaque, Reply};
+use spanmq_state::region::Arrival;
+use spanmq_state::{Command, Epoch, Millis, Opaque, Reply};
 
 use super::handlers::directory;
 use super::home::Home;
 use super::{Close, Presence, WorkerCell, ask};
 use crate::clock::expiry_clock_ms;
 use crate::codec::Connect;
-use crate::ports::{Client, ProposeError, UNCLAIMED};
+use crate::ports::{Client, ProposeError, Regions, UNCLAIMED};
 
 const LARGE_WILL_BYTES: usize = 1_024;
 
@@ -28,7 +30,8 @@ pub(crate) struct Claimed {
 }
 
 /// A single-node cluster skips the claim, and its disk write, for a new non-persistent session without
-/// a will. The presence sync registers such sessions when a second node joins.
+/// a will, unless its client may change region. The presence sync registers such sessions when a second
+/// node joins.
 pub(crate) fn skip_claim(
     home: &Home,
     client_id: &str,
@@ -45,6 +48,7 @@ pub(crate) fn skip_claim(
         && will.is_none()
         && home.clients.place(client_id).is_none()
         && is_alone()
+        && !home.shared.ports.link_out.regions().selects(client_id)
         && !propose.has_session(client_id);
     let (previous, subscriptions) = (None, Vec::new());
     skips.then_some(Claimed { epoch: UNCLAIMED, previous, session_present: false, subscriptions })
@@ -70,8 +74,12 @@ pub(crate) async fn claim_session(
         sync_presence(home, client_id.clone(), UNCLAIMED).await;
     }
     let clean_start = connect.clean_start || has_expired(home, client_id).await;
-    let attempt =
-        || propose_claim(worker, home, claim(home, client, clean_start, terms.expiry, will), will);
+    let arrival = if connect.clean_start { Arrival::Clean } else { Arrival::Resuming };
+    let attempt = || {
+        let claim = claim(home, client, clean_start, terms.expiry, will);
+        let command = stamped(home, client, claim, arrival, |it| it.next_stamp());
+        propose_claim(worker, home, command, will)
+    };
     let claimed = attempt().await;
     if !matches!(claimed, Err(ReasonCode::NOT_AUTHORIZED)) {
         return claimed;
@@ -83,7 +91,7 @@ pub(crate) async fn claim_session(
 async fn propose_claim(
     worker: &WorkerCell,
     home: &Home,
-    command: SessionCommand,
+    command: Command,
     will: Option<&Will>,
 ) -> Result<Claimed, ReasonCode> {
     if let Some(will) = will {
@@ -91,7 +99,7 @@ async fn propose_claim(
         let _turn = if is_large { home.shared.large_wills.acquire().await.ok() } else { None };
         // Propose a claim with a will on its own, so that a will too large for the Raft log does
         // not fail a whole batch of claims.
-        return claimed(propose_one(home, command).await);
+        return claimed(propose_command(home, command).await);
     }
     if home.fence.is_raised() {
         return claimed(Err(ProposeError::Stopping));
@@ -123,9 +131,26 @@ async fn has_expired(home: &Home, client_id: &Arc<str>) -> bool {
 /// # Errors
 /// As [`claim_session`].
 pub(crate) async fn claim_again(home: &Home, presence: &Presence) -> Result<Claimed, ReasonCode> {
-    let Presence { client, expiry, will } = presence;
-    let command = claim(home, client, false, *expiry, will.as_ref());
-    claimed(propose_one(home, command).await)
+    let Presence { client, expiry, will, connected_at_ms } = presence;
+    let claim = claim(home, client, false, *expiry, will.as_ref());
+    let age_ms = expiry_clock_ms().saturating_sub(*connected_at_ms);
+    let stamp = |_: &dyn Regions| home.shared.ports.retained.clock().now_ms.saturating_sub(age_ms);
+    claimed(propose_command(home, stamped(home, client, claim, Arrival::Again, stamp)).await)
+}
+
+/// The command for a claim. That of a client that may change region also stamps its connection.
+fn stamped(
+    home: &Home,
+    client: &Client,
+    claim: SessionCommand,
+    arrival: Arrival,
+    stamp: impl FnOnce(&dyn Regions) -> Millis,
+) -> Command {
+    let regions = home.shared.ports.link_out.regions();
+    match regions.selects(&client.client_id) {
+        true => Command::Region(RegionCommand::Connect { claim, stamp: stamp(regions), arrival }),
+        false => Command::Session(claim),
+    }
 }
 
 fn claim(
@@ -162,8 +187,11 @@ pub(super) async fn propose_one(
     home: &Home,
     command: SessionCommand,
 ) -> Result<Reply, ProposeError> {
-    let replies =
-        home.fence.propose(&*home.shared.ports.propose, vec![Command::Session(command)]).await;
+    propose_command(home, Command::Session(command)).await
+}
+
+async fn propose_command(home: &Home, command: Command) -> Result<Reply, ProposeError> {
+    let replies = home.fence.propose(&*home.shared.ports.propose, vec![command]).await;
     replies.and_then(|mut replies| replies.pop().ok_or(ProposeError::Open))
 }
 

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use spanmq_state::command::SessionCommand;
 use spanmq_state::{Command, Reply, portions};
 use spanmq_trace::{Cause, Kind};
 use tokio::sync::oneshot;
@@ -166,10 +165,10 @@ impl Outbox {
     /// Queues a CONNECT's command for the session directory. Returns a channel for the reply.
     pub(super) fn claim(
         &mut self,
-        command: SessionCommand,
+        command: Command,
     ) -> oneshot::Receiver<Result<Reply, ProposeError>> {
         let (reply, answer) = oneshot::channel();
-        self.claims.push((Command::Session(command), reply));
+        self.claims.push((command, reply));
         answer
     }
 

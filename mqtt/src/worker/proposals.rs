@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt as _;
-use spanmq_state::command::SessionCommand;
 use spanmq_state::{Command, Reply};
 use tokio::sync::oneshot;
 
@@ -44,7 +43,7 @@ impl WorkerCx {
     /// Queues a command for the session directory, to be proposed at the end of the tick.
     pub(crate) fn ask_directory(
         &mut self,
-        command: SessionCommand,
+        command: Command,
     ) -> oneshot::Receiver<Result<Reply, ProposeError>> {
         self.flusher.arm();
         self.outbox.claim(command)

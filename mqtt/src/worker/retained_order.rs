@@ -11,13 +11,16 @@ use spanmq_state::{AHEAD_MAX_MS, CONCURRENT_MS, Epoch, Millis, Stamp, Timing, Wr
 use spanmq_topic::{TopicFilter, TopicName};
 
 use super::context::WorkerCx;
-use super::dating::Date;
+use super::dating::{Date, DueWill};
 use super::replay::{deletion, read};
 use super::shared::Shared;
 use super::slot::Slot;
 use crate::clock::expiry_clock_ms_at;
 use crate::codec::Encoder;
-use crate::ports::UserProperty;
+use crate::ports::{UserProperty, WillFate};
+
+/// How far the clock of another region may be behind, if a client connects there just after its will.
+const REGION_SKEW_MS: Millis = 2_000;
 
 /// A checksum that tells the connections of one client apart.
 fn connection_of(peer: Option<SocketAddr>) -> u16 {
@@ -68,6 +71,22 @@ fn is_outdated_will(
         }
     }
     will.is_superseded(timing, &stored) && !will.is_will_beside(&stored)
+}
+
+/// The date of a retained will whose client may be in another region. A node can notice the end of a
+/// connection long after that move, so the will gets the earliest date that still follows the `stored`
+/// value, unless the client has written that in another region.
+fn roaming_will_date(
+    will: &Stamp,
+    stored: Option<&Stamp>,
+    connected_ms: Millis,
+    is_confirmed: bool,
+) -> Millis {
+    let is_from_elsewhere = |it: &Stamp| !it.came_over(None) && it.has_client_id_of(will);
+    let stored = stored.filter(|it| is_confirmed || !is_from_elsewhere(it));
+    let after_stored_ms = stored.map_or(0, |it| it.at_ms.saturating_add(1));
+    let present_ms = if is_confirmed { will.at_ms.saturating_sub(REGION_SKEW_MS) } else { 0 };
+    connected_ms.max(after_stored_ms).max(present_ms).min(will.at_ms)
 }
 
 impl WorkerCx {
@@ -132,14 +151,15 @@ impl WorkerCx {
         (Stamp::new(at_ms, link, &message.from, &message.payload).by(writer), timing)
     }
 
-    /// Marks and dates a will whose connection `ended` then. Returns `None` if it is retained and its topic has
-    /// a newer value other than another client's will, so that it must not be published.
-    pub(super) fn dated_will(
-        &mut self,
-        mut will: Message,
-        epoch: Epoch,
-        ended: Option<Date>,
-    ) -> Option<Message> {
+    /// Marks and dates a will. Returns `None` if it must not be published: its client has changed region,
+    /// or it is retained and its topic has a newer value other than another client's will.
+    pub(super) fn dated_will(&mut self, will: DueWill, fate: WillFate) -> Option<Message> {
+        let DueWill { message: mut will, epoch, ended } = will;
+        if fate == WillFate::Drop {
+            self.shared.metrics.wills_superseded.inc();
+            super::trace::will_dropped(&will, spanmq_trace::Cause::ChangedRegion);
+            return None;
+        }
         will.timestamp_ms = expiry_clock_ms_at(self.now);
         let ms = self.read_clock();
         if !will.retain {
@@ -150,8 +170,14 @@ impl WorkerCx {
         }
         will.id = will.id.for_will();
         set_date(&mut will, ended.unwrap_or(Date { ms, is_backdated: false }));
+        let stored = self.shared.ports.retained.stamp(&will.topic);
+        if let WillFate::Backdate { connected_ms, is_confirmed } = fate {
+            let (stamp, _) = self.stamp_of(&will, epoch);
+            let ms = roaming_will_date(&stamp, stored.as_ref(), connected_ms, is_confirmed);
+            set_date(&mut will, Date::backdated(ms));
+        }
         let (stamp, timing) = self.stamp_of(&will, epoch);
-        if let Some(stored) = self.shared.ports.retained.stamp(&will.topic) {
+        if let Some(stored) = stored {
             if is_outdated_will((stamp, timing), stored, ms) {
                 self.shared.metrics.wills_superseded.inc();
                 super::trace::will_dropped(&will, spanmq_trace::Cause::Superseded);
@@ -193,5 +219,33 @@ impl WorkerCx {
         };
         let live_id = std::mem::replace(&mut value.id, self.ids.next());
         Some((Arc::new(value), live_id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stamp(at_ms: Millis, link: Option<&str>, client: &str) -> Stamp {
+        Stamp::new(at_ms, link, client, b"")
+    }
+
+    #[test]
+    fn unconfirmed_will_follows_the_stored_value_but_not_its_clients_write_in_another_region() {
+        let will = stamp(90_000, None, "truck");
+        let date = |stored| roaming_will_date(&will, Some(&stored), 1_000, false);
+        assert_eq!(roaming_will_date(&will, None, 1_000, false), 1_000);
+        assert_eq!(date(stamp(1_020, None, "truck")), 1_021);
+        assert_eq!(date(stamp(50_000, Some("eu"), "operator")), 50_001);
+        assert_eq!(date(stamp(50_000, Some("eu"), "truck")), 1_000);
+        assert_eq!(date(stamp(95_000, None, "operator")), 90_000);
+    }
+
+    #[test]
+    fn confirmed_will_is_dated_shortly_before_the_end_of_its_connection() {
+        let will = stamp(90_000, None, "truck");
+        let date = |stored| roaming_will_date(&will, Some(&stored), 1_000, true);
+        assert_eq!(date(stamp(1_020, None, "truck")), 90_000 - REGION_SKEW_MS);
+        assert_eq!(date(stamp(89_000, Some("eu"), "truck")), 89_001);
     }
 }

@@ -14,7 +14,7 @@ use spanmq_state::{Command, Epoch};
 use spanmq_topic::TopicName;
 
 use super::context::{SlotCx, WorkerCx};
-use super::dating::Date;
+use super::dating::{Date, DueWill};
 use super::events::markers;
 use super::handlers::denials;
 use super::home::Home;
@@ -25,16 +25,7 @@ use super::partition::{Partition, Partitions};
 use super::proposals::{self, FollowUp};
 use super::source::Source;
 use crate::clock::expiry_clock_ms;
-use crate::ports::{Action, Client, Done, OrphanedWill, Outcome, Outcomes, UNCLAIMED};
-
-/// A will whose time has come.
-pub(super) struct DueWill {
-    pub(super) message: Message,
-    /// The epoch of the connection that has set it.
-    pub(super) epoch: Epoch,
-    /// When that connection ended, for a retained will.
-    pub(super) ended: Option<Date>,
-}
+use crate::ports::{Action, Client, Done, OrphanedWill, Outcome, Outcomes, UNCLAIMED, WillFate};
 
 impl DueWill {
     /// Decodes a will from the directory.
@@ -99,35 +90,38 @@ struct PendingWill {
 }
 
 impl Wills {
-    /// Starts to track a will, and returns its index. The message to publish is `None` if the client
-    /// is no longer authorized (A6) or the will is outdated. Returns `None` if the home has ended.
+    /// Starts to track a will, and returns its index. Returns `None` if the home has ended.
     pub(super) fn begin(
         &mut self,
-        worker: &mut WorkerCx,
         homes: &Partitions,
         (home, client): (HomeKey, &Client),
-        will: DueWill,
-    ) -> Option<(u32, Option<Arc<Message>>)> {
-        let DueWill { message, epoch, ended } = will;
+        epoch: Epoch,
+    ) -> Option<u32> {
         let (home, client_id) = (homes.get(home)?.cx.shared.clone(), client.client_id.clone());
         home.wills.begin(client_id.clone(), epoch);
         let leaving =
             PendingWill { home, client_id, epoch, is_published: false, unconfirmed: None };
-        let index = u32::try_from(self.pending.insert(leaving)).expect("fewer than 2^32 wills");
+        Some(u32::try_from(self.pending.insert(leaving)).expect("fewer than 2^32 wills"))
+    }
 
-        let action = Action::Publish { qos: message.qos, retain: message.retain };
-        if worker.shared.ports.authorize.denies(client, action, &message.topic) {
-            worker.shared.metrics.wills_denied.inc();
-            super::trace::will_dropped(&message, spanmq_trace::Cause::WillDenied);
-            denials::log_denied_will(&worker.shared, client, action, &message.topic);
-            return Some((index, None));
-        }
-        let message = worker.dated_will(message, epoch, ended);
-        if let Some(message) = &message {
-            worker.shared.metrics.wills_published.inc();
-            self.pending[index as usize].unconfirmed = unconfirmed_topic(message);
-        }
-        Some((index, message.map(Arc::new)))
+    /// The message to publish for the will `index`. `None` if that is outdated.
+    pub(super) fn prepare(
+        &mut self,
+        worker: &mut WorkerCx,
+        index: u32,
+        will: DueWill,
+        fate: WillFate,
+    ) -> Option<Arc<Message>> {
+        let message = worker.dated_will(will, fate)?;
+        worker.shared.metrics.wills_published.inc();
+        self.pending[index as usize].unconfirmed = unconfirmed_topic(&message);
+        Some(Arc::new(message))
+    }
+
+    /// Whether the home of the will `index` still runs.
+    pub(super) fn has_home(&self, homes: &Partitions, index: u32) -> bool {
+        let home = &self.pending[index as usize].home;
+        homes.get(home.key).is_some() && !home.fence.is_raised()
     }
 
     /// Whether the directory must keep or discard a will that has just been routed.
@@ -179,6 +173,18 @@ impl Wills {
             will.home.wills.end(will.client_id, will.epoch);
         }
     }
+}
+
+/// Whether the client is no longer authorized to publish its will (A6). Reports that if so.
+pub(super) fn is_denied(worker: &WorkerCx, client: &Client, will: &Message) -> bool {
+    let action = Action::Publish { qos: will.qos, retain: will.retain };
+    let is_denied = worker.shared.ports.authorize.denies(client, action, &will.topic);
+    if is_denied {
+        worker.shared.metrics.wills_denied.inc();
+        super::trace::will_dropped(will, spanmq_trace::Cause::WillDenied);
+        denials::log_denied_will(&worker.shared, client, action, &will.topic);
+    }
+    is_denied
 }
 
 /// Wraps `done`, so that the outcome of a QoS 0 will reaches it only when other nodes have routed the

@@ -92,6 +92,9 @@ impl Wills {
                 if overdue_ms < GRACE_MS || is_paused || self.in_flight.contains_key(&key) {
                     continue;
                 }
+                if self.broker.awaits_regions(&key.0) {
+                    continue;
+                }
                 // A live node publishes its own wills, and so does a returning client's new node.
                 if !alive.contains(&pending.node) && !is_back {
                     orphaned.push(key);

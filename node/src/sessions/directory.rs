@@ -132,6 +132,7 @@ impl DirectoryFollower {
                     && (previous.is_some_and(|it| it.node == me) || handle.has_session(client_id))
             }
             Event::SessionEnded { client_id, .. } => handle.may_have_session(client_id),
+            Event::Departed { owner, .. } => owner.node == me,
             _ => false,
         })
     }
@@ -183,6 +184,11 @@ impl DirectoryFollower {
                 let (follower, client_id, owner) = (self.clone(), client_id.clone(), *owner);
                 self.spawn(async move { follower.ended(client_id, owner).await });
             }
+            Event::Departed { client_id, owner, departure } => {
+                let (handle, client_id) = (self.handle.clone(), client_id.clone());
+                let (epoch, departure) = (owner.epoch, departure.clone());
+                self.spawn(async move { handle.depart(client_id, epoch, departure).await });
+            }
             _ => {}
         }
     }
@@ -207,7 +213,7 @@ impl DirectoryFollower {
         let is_upgraded = self.upgrading.as_ref().is_some_and(legacy::Marker::is_set);
         for (client_id, epoch) in self.handle.held_sessions().await {
             consume_budget().await;
-            let owner = {
+            let (owner, departure) = {
                 let state = self.raft.state();
                 let entry = state.sessions().get(&client_id);
                 if legacy::is_left_over(self.home, (&client_id, epoch), entry, is_upgraded) {
@@ -215,12 +221,15 @@ impl DirectoryFollower {
                     continue;
                 }
                 abandoned.extend(entry.and_then(|entry| legacy::abandon(&client_id, entry)));
-                entry.map(|entry| entry.owner)
+                (entry.map(|entry| entry.owner), state.sessions().departure(&client_id).cloned())
             };
             // Skip sessions that are not in the directory. They are non-persistent or have ended,
             // and `reconcile_recovered` handles them.
             if let Some(owner) = owner.filter(|it| it.node != self.home) {
                 self.handle.forget_session(client_id, owner.epoch).await;
+            } else if let Some((owner, departure)) = owner.zip(departure) {
+                let handle = self.handle.clone();
+                self.spawn(async move { handle.depart(client_id, owner.epoch, departure).await });
             }
         }
         if origin.is_some() {

@@ -23,14 +23,18 @@ fn connected_ms(will: &Will) -> Option<Millis> {
     Some(message.ok()?.timestamp_ms)
 }
 
+/// When the will was set, by the cluster clock, which shows `now_ms`.
+pub(crate) fn set_at(will: &Will, now_ms: Millis) -> Option<Millis> {
+    Some(now_ms.saturating_sub(expiry_clock_ms().saturating_sub(connected_ms(will)?)))
+}
+
 /// The command that dates the will of a connection that the directory lists for this node, although
 /// it is not open. Its CONNECT may never have been answered, so the will gets that date. It still
 /// follows the connection's own writes.
 pub(crate) fn of_stale(raft: &RaftNode, client_id: &Arc<str>, epoch: Epoch) -> Option<Command> {
     let will = raft.state().sessions().get(client_id)?.will.clone();
     let will = will.filter(|_| raft.level() >= DATES_LEVEL)?;
-    let age_ms = expiry_clock_ms().saturating_sub(connected_ms(&will)?);
-    command((client_id, epoch, &will), Some(raft.date_ms().saturating_sub(age_ms)))
+    command((client_id, epoch, &will), Some(set_at(&will, raft.date_ms())?))
 }
 
 /// The command that dates a will at `last_lease_ms`, unless it has a date.

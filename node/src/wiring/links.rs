@@ -10,6 +10,7 @@ pub(crate) mod owners;
 mod pacer;
 pub(crate) mod policy;
 pub(crate) mod records;
+mod regions;
 mod retained_sync;
 
 use std::future::Future;
@@ -23,7 +24,7 @@ use spanmq_link_protocol::binding::ClientIdentity;
 use spanmq_link_protocol::control::CONTROL_OFFER;
 use spanmq_link_protocol::forward::PING_OFFER;
 use spanmq_link_protocol::hub::HUB_OFFER;
-use spanmq_link_protocol::ids::is_forwarder;
+use spanmq_link_protocol::ids::{is_forwarder, is_region};
 use spanmq_link_protocol::message::{
     BUNDLE_OFFER, CODES, COMPACT_OFFER, MessageRecord, RECEIVE_MAXIMUM,
 };
@@ -46,7 +47,7 @@ use spanmq_mqtt::ports::{
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::Message;
-use spanmq_state::command::{BANS_LEVEL, CONTROL_LEVEL, INITIAL_VALUES_LEVEL};
+use spanmq_state::command::{BANS_LEVEL, CONTROL_LEVEL, INITIAL_VALUES_LEVEL, REGIONS_LEVEL};
 use spanmq_state::{Command, Reply};
 use spanmq_topic::{Subscription, TopicName};
 
@@ -108,10 +109,10 @@ impl LinkPort {
         let early = Mutex::new(Some(Early::default()));
         let retained_sync = retained_sync::RetainedSync::new(raft);
         Self {
+            policy: LinkPolicy::new(raft, linking.clone()),
             linking,
             early,
             is_open: AtomicBool::new(false),
-            policy: LinkPolicy::new(raft),
             retained_sync,
         }
     }
@@ -262,6 +263,10 @@ impl LinkOut for LinkPort {
         policy::date_property(message)
     }
 
+    fn regions(&self) -> &dyn mqtt::Regions {
+        &self.policy.regions
+    }
+
     fn reported_date(&self, message: &Message) -> Option<u64> {
         policy::trail(message)?.written_ms
     }
@@ -308,6 +313,8 @@ impl LinkIn for LinkPort {
         let takes_control =
             (is_site || is_forwarder(client_id)) && self.policy.level() >= CONTROL_LEVEL;
         let forms = forms.chain(takes_control.then_some(&CONTROL_OFFER));
+        let takes_notes = is_region(client_id) && self.policy.level() >= REGIONS_LEVEL;
+        let forms = forms.chain(takes_notes.then_some(&spanmq_region::OFFER));
         let forms = forms.map(|(name, value)| (*name, (*value).to_owned()));
         let time = (TIME_PROPERTY, spanmq_clock::timestamp_ms().to_string());
         let properties = forms.chain([(NODE_PROPERTY, self.policy.node()), time]).collect();

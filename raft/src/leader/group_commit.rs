@@ -93,7 +93,7 @@ fn pause(in_flight: usize, limits: &BatchLimits) -> Option<Duration> {
 /// their rate, as it would that of a publisher who waits for acknowledgements.
 fn storm_pause(entry: &Batch, members: usize) -> Duration {
     let limit = STORM_PAUSE_MAX.min(STORM_PAUSE_PER_MEMBER * members.saturating_sub(3) as u32);
-    let is_connect = |it: &&Command| matches!(it, Command::Session(SessionCommand::Claim { .. }));
+    let is_connect = |it: &&Command| matches!(it.of_session(), Some(SessionCommand::Claim { .. }));
     limit.min(STORM_PAUSE_PER_CONNECT * entry.commands.iter().filter(is_connect).count() as u32)
 }
 

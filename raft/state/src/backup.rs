@@ -4,7 +4,7 @@
 //! Instead, a debug build refuses to propose one that is not listed here, which fails every test
 //! that writes it.
 
-use crate::command::{AccessCommand, ClusterCommand, Command};
+use crate::command::{AccessCommand, ClusterCommand, Command, RegionCommand};
 use crate::types::AccessKind;
 
 /// The part of a backup that holds a kind of data.
@@ -37,6 +37,7 @@ pub const RECORDS: &[(AccessKind, &str, Coverage)] = &[
     (AccessKind::User, "token/*", Coverage::Omitted("users log in again")),
     (AccessKind::User, "key_file/*", OF_FILES),
     (AccessKind::User, "cluster/secret", OF_MEMBERS),
+    (AccessKind::User, "region/*", OF_REMOTES),
     (AccessKind::ApiKey, "*", Coverage::Record),
     (AccessKind::Acl, "rules", Coverage::Record),
     (AccessKind::Acl, "built_in_database/*", Coverage::Record),
@@ -91,7 +92,8 @@ impl Coverage {
             Command::Cluster(ClusterCommand::PutLimits(_)) => OF_FILES,
             Command::Cluster(_) | Command::Alarm(_) | Command::Numbered(_) => OF_MEMBERS,
             Command::Route(_) | Command::Session(_) => OF_SESSIONS,
-            Command::Remote(_) => OF_REMOTES,
+            Command::Region(RegionCommand::Copy { .. }) => Self::Record,
+            Command::Remote(_) | Command::Region(_) => OF_REMOTES,
         })
     }
 }

@@ -43,6 +43,10 @@ pub enum Event {
         /// The last owner.
         owner: Holder,
     },
+    /// The connection of a client that a region selects has got its stamp.
+    Stamped(crate::region::RegionClaim),
+    /// A client has connected to another region. The primary of its home closes its connection here.
+    Departed { client_id: Arc<str>, owner: Holder, departure: crate::region::Departure },
     /// A persistent session added or removed a subscription (`ps-routes-v1`, W-12). The full
     /// current set is in the state.
     PersistentSubscribed {
@@ -58,6 +62,11 @@ pub enum Event {
     Remote {
         /// The remote cluster's name.
         peer: Arc<str>,
+    },
+    /// An MQTT user may have been added, changed or deleted.
+    User {
+        /// The name of the user's access record.
+        name: Arc<str>,
     },
     /// A ban may have been added, changed or deleted.
     Ban {

@@ -18,6 +18,8 @@ pub use crate::alarms::command::{AlarmCommand, AlarmReply};
 pub use crate::cluster::BALANCE_LEVEL;
 pub use crate::cluster::command::{ClusterCommand, ClusterReply, Limits, Member};
 pub use crate::links::command::{LinkCommand, LinkReply, LinkSpec};
+pub use crate::region::RegionReply;
+pub use crate::region_command::RegionCommand;
 pub use crate::remote::command::{ActorRef, RemoteCommand, RemoteOp, RemoteReply};
 pub use crate::retained::command::{RetainedCommand, RetainedRef, RetainedReply};
 pub use crate::routes::command::{RouteChange, RouteCommand, RouteReply};
@@ -105,6 +107,9 @@ pub const RECOVERY_LEVEL: u32 = 11;
 /// The feature level from which members can read an access rule for `$share/…` or `$queue/…`.
 pub const SHARED_RULES_LEVEL: u32 = 11;
 
+/// The feature level that introduces the stamps of connections and the copies of logins.
+pub const REGIONS_LEVEL: u32 = 11;
+
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +142,7 @@ impl Batch {
             Command::Cluster(_) | Command::Link(_) | Command::Remote(_) | Command::Access(_) => {
                 true
             }
+            Command::Region(command) => matches!(command, RegionCommand::Copy { .. }),
             Command::Route(_)
             | Command::Session(_)
             | Command::Retained(_)
@@ -190,6 +196,8 @@ pub enum Command {
     /// A header that identifies the commands after it, up to the next such header, so that they are
     /// applied only once.
     Numbered(Numbered),
+    /// Connections and logins that concern other regions.
+    Region(RegionCommand),
 }
 
 impl RetainedCommand {
@@ -209,12 +217,23 @@ impl RetainedCommand {
 }
 
 impl Command {
+    /// The change to the session directory that this command makes for a client of this cluster.
+    #[must_use]
+    pub fn of_session(&self) -> Option<&SessionCommand> {
+        match self {
+            Self::Session(command)
+            | Self::Region(RegionCommand::Connect { claim: command, .. }) => Some(command),
+            _ => None,
+        }
+    }
+
     /// The minimum cluster feature level at which this command may be proposed.
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
             Self::Cluster(ClusterCommand::Refound { .. }) => 1,
             Self::Numbered(_) => NUMBERED_LEVEL,
+            Self::Region(_) => REGIONS_LEVEL,
             Self::Retained(RetainedCommand::Write { .. }) => CROSSING_LEVEL,
             Self::Retained(RetainedCommand::Matched { .. }) => COPIED_LEVEL,
             Self::Retained(RetainedCommand::Put { .. })
@@ -262,6 +281,8 @@ pub enum Reply {
         /// the batch then gets this reply.
         index: u64,
     },
+    /// The reply to [`Command::Region`], except for a connect.
+    Region(RegionReply),
 }
 
 /// Encodes a batch for the Raft log.

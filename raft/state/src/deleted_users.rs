@@ -7,12 +7,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::access::{DELETED_USER as MARKER, USER};
 use crate::command::{AccessCommand, Command};
 use crate::state::State;
 use crate::types::{AccessKind, Epoch, Revision, SecretText};
-
-const USER: &str = "mqtt/";
-const MARKER: &str = "mqtt_deleted/";
 
 /// The built-in user of a principal. `None` for every other kind of login.
 #[must_use]

@@ -31,6 +31,8 @@ mod member_count;
 mod payload;
 mod portions;
 mod proposals;
+pub mod region;
+mod region_command;
 mod remote;
 mod retained;
 mod route_entry;
@@ -45,7 +47,7 @@ pub mod subgroup;
 mod types;
 pub mod view;
 
-pub use access::{Access, AccessRecord};
+pub use access::{Access, AccessRecord, RECORDS_MAX};
 pub use alarms::kind::AlarmKind;
 pub use alarms::{Alarm, Alarms};
 pub use changes::{Changes, Event, StoredWrite, ViewOp};

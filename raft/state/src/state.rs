@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::cluster::home::Home;
 use crate::command::{
     BALANCE_LEVEL, Batch, ClusterCommand, ClusterReply, Command, LinkCommand, Numbered,
-    REMOUNT_LEVEL, Reply, RouteCommand, RouteReply, SessionCommand, SessionReply,
+    REMOUNT_LEVEL, RegionCommand, Reply, RouteCommand, RouteReply, SessionCommand, SessionReply,
 };
 use crate::digest::Digest;
 use crate::links::command::LinkReply;
@@ -131,12 +131,12 @@ impl State {
     fn guard_homes(&self, proposer: Option<NodeId>, command: &Command) -> Option<Reply> {
         // Entries from before this level may hand single sessions over, and must apply as they did.
         let moves_whole_homes = self.cluster.features() >= BALANCE_LEVEL;
-        match command {
+        match (command, command.of_session()) {
             _ if self.cluster.homes.is_empty() => None,
-            Command::Cluster(ClusterCommand::RemoveHome { id }) => (moves_whole_homes
+            (Command::Cluster(ClusterCommand::RemoveHome { id }), _) => (moves_whole_homes
                 && self.sessions.persistent_in(*id) > 0)
                 .then_some(Reply::Cluster(ClusterReply::Conflict)),
-            Command::Session(SessionCommand::Claim { client_id, node, clean_start, .. }) => {
+            (_, Some(SessionCommand::Claim { client_id, node, clean_start, .. })) => {
                 let session = self.sessions.get(client_id);
                 let is_deposed = proposer.is_some_and(|by| by != self.cluster.primary_of(*node));
                 let resumed = session.filter(|session| session.persistent && !clean_start);
@@ -150,7 +150,7 @@ impl State {
             }
             // Ignore `NodeGone` if the member's home has persistent sessions: they continue on
             // another node, so their routes must stay.
-            Command::Route(RouteCommand::NodeGone { node, .. }) => {
+            (Command::Route(RouteCommand::NodeGone { node, .. }), _) => {
                 let stays =
                     self.cluster.home(*node).is_some() && self.sessions.persistent_in(*node) > 0;
                 stays.then_some(Reply::Route(RouteReply::Done {
@@ -297,6 +297,7 @@ impl State {
                 Reply::Session(self.sessions.claim(claim, may_remount, changes))
             }
             Command::Session(command) => Reply::Session(self.sessions.apply(command, changes)),
+            Command::Region(command) => self.apply_region(index, command, changes),
             Command::Link(command) => {
                 touched[1] = true;
                 Reply::Link(self.apply_link(index, command, changes))
@@ -331,6 +332,26 @@ impl State {
                 touched[2] = true;
                 let history_max = self.cluster.limits().alarm_history_max;
                 Reply::Alarm(self.alarms.apply(command, history_max))
+            }
+        }
+    }
+
+    fn apply_region(
+        &mut self,
+        index: u64,
+        command: &RegionCommand,
+        changes: &mut Changes,
+    ) -> Reply {
+        match command {
+            RegionCommand::Connect { claim, stamp, arrival } => {
+                Reply::Session(self.sessions.connect(claim, (*stamp, *arrival), changes))
+            }
+            RegionCommand::Claims { region, claims } => {
+                let own = self.cluster.identity().map_or("", |identity| &identity.name);
+                Reply::Region(self.sessions.apply_claims((region, own), claims, changes))
+            }
+            RegionCommand::Copy { source, changes: logins } => {
+                Reply::Region(self.access.copy(index, source, logins, changes))
             }
         }
     }

@@ -41,6 +41,7 @@ fn subscribes_differently(old: &LinkConfig, new: &LinkConfig) -> bool {
         || old.prefixes != new.prefixes
         || old.syncs_retained != new.syncs_retained
         || old.transit != new.transit
+        || old.region != new.region
 }
 
 fn forwards_differently(old: &LinkConfig, new: &LinkConfig) -> bool {

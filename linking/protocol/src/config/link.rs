@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    BufferConfig, Cap, Compression, MqttOptions, Prefixes, ResourceOpts, Secret, Servers, Sink,
-    Span, SslConfig, TcpOpts, TopicList, TrafficClass,
+    BufferConfig, Cap, Compression, MqttOptions, Prefixes, Region, ResourceOpts, Secret, Servers,
+    Sink, Span, SslConfig, TcpOpts, TopicList, TrafficClass,
 };
 use crate::binding::InboundRule;
 
@@ -45,6 +45,7 @@ pub struct LinkConfig {
     pub transit: bool,
     /// Whether the remote's administrators may continue a trace in this cluster. Default: false.
     pub allow_trace: bool,
+    pub region: Region,
     pub compression: Compression,
     /// Forwarding connections per node. Default: [`POOL_UNSET`].
     pub pool_size: u32,
@@ -109,6 +110,7 @@ impl LinkConfig {
             (10, self.mqtt.as_ref().is_some_and(|it| !it.follow_hub), "mqtt.follow_hub"),
             (10, self.state_topic().is_some(), "mqtt.state_topic"),
             (10, self.sink.as_ref().is_some_and(|it| it.sends_lines()), "http.batch_format"),
+            (11, self.region.is_set(), "region"),
         ];
         settings.into_iter().filter(|(_, is_used, _)| *is_used).find_map(|(level, _, names)| {
             let (link, node) = (&self.name, member_below(level)?);

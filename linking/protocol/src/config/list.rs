@@ -2,7 +2,7 @@
 
 use super::{LinkConfig, ValidationError};
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Validates the complete list of links before it is saved. Render the errors with
 /// `PathBase::List`, because they concern the list and not one link.
@@ -20,6 +20,12 @@ pub fn check_list(links: &[LinkConfig]) -> Vec<ValidationError> {
         if names.iter().any(|name| Some(name) != names.first()) {
             errors.push(list_error("duplicated_server_and_clientid", "links", &names));
         }
+    }
+    // A cluster has one source of logins, and passes on no copies.
+    let sources = links.iter().filter_map(|link| link.region.logins_from.clone());
+    let sources = Vec::from_iter(BTreeSet::from_iter(sources));
+    if sources.len() > 1 {
+        errors.push(list_error("several_login_sources", "logins_from", &sources));
     }
     errors
 }

@@ -6,14 +6,15 @@ use super::redact::{drop_redacted, keep_stored_secrets};
 use super::ssl::read_ssl;
 use super::{
     BufferConfig, Cap, Classes, Compression, INFLIGHT_UNSET, LinkConfig, MqttOptions, POOL_UNSET,
-    Prefixes, ReplayRate, ResourceOpts, Reveal, Scheme, Secret, Servers, Sink, Span, TcpOpts,
-    TopicList, ValidationError, sink_rules,
+    Prefixes, Region, ReplayRate, ResourceOpts, Reveal, Scheme, Secret, Servers, Sink, Span,
+    TcpOpts, TopicList, ValidationError, region_rules, sink_rules,
 };
 use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
 
 /// Read-only fields of API responses. They are ignored if a client sends them back.
-const READ_ONLY: [&str; 14] = [
+const READ_ONLY: [&str; 15] = [
+    "region_status",
     "session",
     "retained_sync",
     "status",
@@ -157,6 +158,9 @@ fn parse(
     let mut link = read_link(&mut fields, context, strictness);
     if let Some(link) = &mut link {
         sink_rules::apply(&mut fields, link);
+        if strictness != Strictness::Stored {
+            region_rules::check(&mut fields, link, context.local_cluster);
+        }
         if matches!(strictness, Strictness::Create | Strictness::Update) && !link.ssl.enable {
             refuse_tls_scheme(&mut fields, &link.server);
         }
@@ -188,12 +192,11 @@ fn read_link(
     let syncs_retained = fields.word("retained", &[("off", false), ("sync", true)]) == Some(true);
     let transit = fields.flag("transit").unwrap_or(false);
     let allow_trace = fields.flag("allow_trace").unwrap_or(false);
+    let region = fields.object("region", Region::read).unwrap_or_default();
     let compression = fields.word("compression", &Compression::WORDS).unwrap_or_default();
-    let pool_size =
-        fields.int32("pool_size", 1..=POOL_SIZE_MAX, "pos_integer()").unwrap_or(POOL_UNSET);
+    let pool_size = read_pool_size(fields);
     let retry_interval = fields.span("retry_interval").unwrap_or_else(|| Span::from_ms(15_000));
-    let max_inflight =
-        fields.int32("max_inflight", 0..=u32::MAX, "non_neg_integer()").unwrap_or(INFLIGHT_UNSET);
+    let max_inflight = read_max_inflight(fields);
     let tcp_opts = fields.object("tcp_opts", read_tcp_opts);
     let (resource_opts, buffer) = read_buffering(fields);
     let cap = fields.object("cap", Cap::read).unwrap_or_default();
@@ -219,6 +222,7 @@ fn read_link(
         syncs_retained,
         transit,
         allow_trace,
+        region,
         compression,
         pool_size,
         retry_interval,
@@ -231,6 +235,14 @@ fn read_link(
         share_client_address,
         ps_actor_incarnation,
     })
+}
+
+fn read_pool_size(fields: &mut Fields<'_, '_>) -> u32 {
+    fields.int32("pool_size", 1..=POOL_SIZE_MAX, "pos_integer()").unwrap_or(POOL_UNSET)
+}
+
+fn read_max_inflight(fields: &mut Fields<'_, '_>) -> u32 {
+    fields.int32("max_inflight", 0..=u32::MAX, "non_neg_integer()").unwrap_or(INFLIGHT_UNSET)
 }
 
 fn read_incarnation(fields: &mut Fields<'_, '_>) -> u64 {

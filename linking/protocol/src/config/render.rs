@@ -45,6 +45,7 @@ impl LinkConfig {
         put(&mut out, "retained", self.syncs_retained.then_some("sync"));
         put(&mut out, "transit", self.transit.then_some(true));
         put(&mut out, "allow_trace", self.allow_trace.then_some(true));
+        put(&mut out, "region", Some(&self.region).filter(|it| it.is_set()));
         put(&mut out, "compression", Some(self.compression).filter(|it| *it != Default::default()));
         out.insert("ssl".into(), ssl(&self.ssl, &self.name, reveal));
         out.insert("pool_size".into(), json!(self.pool_size));

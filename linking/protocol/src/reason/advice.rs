@@ -77,8 +77,36 @@ impl Reason {
             W::Paused => "Resume the link.".to_owned(),
             W::ConnectionLost if self.detail.as_deref() == Some(CLOSED_EARLY) => format!("This often means that only one side uses TLS. Check whether the listener at {server} uses TLS, and set the link's ssl.enable to match. Otherwise, check the remote's log."),
             W::ConnectionLost | W::KeepAliveTimeout | W::ServerBusy | W::HandshakeTimeout | W::BatchTimeout | W::UnackedTooLong | W::SessionEnded | W::SyncOverflow | W::Starting => String::new(),
+            word @ (W::RegionUnsupported | W::RegionMismatch | W::RegionInterrupted | W::LoginsStale | W::LoginSourceRefused | W::LoginConflict | W::ClientIdCollision) => about_regions(word).to_owned(),
             word => about_any_broker(word, clientid),
         }
+    }
+}
+
+fn about_regions(word: W) -> &'static str {
+    match word {
+        W::RegionUnsupported => {
+            "Upgrade all nodes of the remote to SpanMQ 0.5.0 or later, or remove region from the link."
+        }
+        W::RegionMismatch => {
+            "Give both halves of the link the same region.clients and region.logins_from."
+        }
+        W::RegionInterrupted => {
+            "The link tries again. Check its status in both clusters, and that both have a quorum."
+        }
+        W::LoginsStale => {
+            "Check the link's status at the source, and that its half has the same region.logins_from. If the source is lost, set region.logins_from to another cluster."
+        }
+        W::LoginSourceRefused => {
+            "Check that the source has all users, rules and bans. To accept it, remove region.logins_from in the cluster that copies, and set it again a few seconds later; copies that the source lacks are then deleted."
+        }
+        W::LoginConflict => {
+            "Delete the local ones to use those of the source, which appear within a minute."
+        }
+        W::ClientIdCollision => {
+            "Give each device its own client ID and the same login in both regions, or narrow region.clients."
+        }
+        _ => "",
     }
 }
 

@@ -52,6 +52,15 @@ impl Session {
         });
     }
 
+    /// Forgets the QoS 2 publishes that are routed but not complete, so that their packet IDs are free.
+    pub fn forget_inbound(&mut self, ops: &mut Vec<JournalOp>) {
+        let unanswered = self.inbound.take_unanswered();
+        for packet_id in Vec::from_iter(self.inbound.held_ids()).into_iter().chain(unanswered) {
+            self.inbound.on_pubrel(packet_id);
+            self.log(ops, || JournalOp::Qos2Done { packet_id });
+        }
+    }
+
     /// Chooses the message ID for routing a publish: `fresh`, or the earlier ID if the publish was
     /// routed before without being acknowledged. The caller must journal what this adds to `ops`
     /// before the journal entries of the sessions that receive the message.

@@ -6,13 +6,13 @@ use spanmq_session::Message;
 use spanmq_state::Epoch;
 use spanmq_state::command::WillAction;
 
-use crate::ports::{Client, Done, OrphanedWill, Outcome, Outcomes, UNCLAIMED};
-use crate::worker::dating::Date;
+use crate::ports::{Client, Done, OrphanedWill, Outcome, Outcomes, UNCLAIMED, WillCheck, WillFate};
+use crate::worker::dating::{Date, DueWill};
 use crate::worker::events::{self, markers};
-use crate::worker::mail::{HomeKey, SlotKey};
+use crate::worker::mail::{HomeKey, Mail, SlotKey};
 use crate::worker::source::Source;
 use crate::worker::ticket::Owner;
-use crate::worker::wills::{self, DueWill};
+use crate::worker::wills;
 use crate::worker::{Close, Worker, lane_of};
 
 impl Worker {
@@ -49,31 +49,66 @@ impl Worker {
         (will, epoch, ended_ms): (Message, Epoch, Option<u64>),
         done: Done<Outcomes>,
     ) {
-        let Some(will) = self.cx.dated_will(will, epoch, ended_ms.map(Date::backdated)) else {
-            return done.answer(Outcomes::All(Outcome::NoSubscribers));
-        };
-        let source = Source::new(None, lane_of(&will.from));
-        let done = wills::when_routed(&self.cx, (&will, source), done);
-        let batch = self.cx.tickets.open_batch(1, done);
-        let owner = Owner::Batch { batch, index: 0, is_publisher: true, pass: None };
-        self.publish(&Arc::new(will), epoch, &source, Some(owner));
-        self.cx.tickets.close_batch(batch);
+        let will = DueWill { message: will, epoch, ended: ended_ms.map(Date::backdated) };
+        self.with_fate(will, move |worker, will, fate| {
+            let Some(will) = worker.cx.dated_will(will, fate) else {
+                return done.answer(Outcomes::All(Outcome::NoSubscribers));
+            };
+            let source = Source::new(None, lane_of(&will.from));
+            let done = wills::when_routed(&worker.cx, (&will, source), done);
+            let batch = worker.cx.tickets.open_batch(1, done);
+            let owner = Owner::Batch { batch, index: 0, is_publisher: true, pass: None };
+            worker.publish(&Arc::new(will), epoch, &source, Some(owner));
+            worker.cx.tickets.close_batch(batch);
+        });
     }
 
     fn send_will(&mut self, (home, client): (HomeKey, &Client), will: DueWill) -> WillAction {
         let epoch = will.epoch;
-        let Some((index, message)) =
-            self.wills.begin(&mut self.cx, &self.homes, (home, client), will)
-        else {
+        let Some(index) = self.wills.begin(&self.homes, (home, client), epoch) else {
             return WillAction::Publish;
         };
-        if let Some(message) = message {
-            let source = Source::new(home, lane_of(&message.from));
-            self.publish(&message, epoch, &source, Some(Owner::Will { index }));
-        } else {
-            self.wills.on_published(&mut self.cx, &mut self.homes, index, Outcome::NoSubscribers);
+        let omit = move |worker: &mut Self| {
+            let Self { wills, cx, homes, .. } = worker;
+            wills.on_published(cx, homes, index, Outcome::NoSubscribers);
+        };
+        if wills::is_denied(&self.cx, client, &will.message) {
+            omit(self);
+            return self.wills.action(index);
         }
+        self.with_fate(will, move |worker, will, fate| {
+            if fate != WillFate::Publish && !worker.wills.has_home(&worker.homes, index) {
+                // The directory keeps the will for the home's next primary.
+                return worker.wills.finish(index);
+            }
+            let Some(message) = worker.wills.prepare(&mut worker.cx, index, will, fate) else {
+                return omit(worker);
+            };
+            let source = Source::new(home, lane_of(&message.from));
+            worker.publish(&message, epoch, &source, Some(Owner::Will { index }));
+        });
         self.wills.action(index)
+    }
+
+    /// Calls `then` at once, unless other regions must first be asked about the will's client.
+    fn with_fate(
+        &mut self,
+        will: DueWill,
+        then: impl FnOnce(&mut Self, DueWill, WillFate) + Send + 'static,
+    ) {
+        let regions = self.cx.shared.ports.link_out.regions();
+        let pending = match regions.check_will(&will.message.from, will.epoch) {
+            WillCheck::Done(fate) => return then(self, will, fate),
+            WillCheck::Pending(pending) => pending,
+        };
+        let mailbox = self.cx.mailbox().clone();
+        tokio::task::spawn_local(async move {
+            let fate = pending.await;
+            mailbox.send(Mail::Task(Box::new(move |worker| {
+                worker.cx.begin();
+                then(worker, will, fate);
+            })));
+        });
     }
 
     pub(crate) fn announce_connected(&mut self, key: SlotKey, clean_start: bool) {

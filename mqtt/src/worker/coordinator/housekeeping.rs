@@ -13,7 +13,8 @@ use crate::worker::{Worker, wills};
 const SCAN_EVERY: u32 = 5;
 /// Number of housekeeping passes between two sweeps for expired messages.
 const SWEEP_EVERY: u32 = 300;
-/// The interval at which wills and expiries check whether their node has returned from stepping aside.
+/// The interval at which wills and expiries check whether their node has returned from stepping aside, or
+/// has reached the other regions.
 const ASIDE_PAUSE: Duration = Duration::from_secs(1);
 
 impl Worker {
@@ -62,9 +63,15 @@ impl Worker {
                 worker.publish_orphaned_wills(key.home, &client, &[will]);
             }
         };
+        let inherits_will = slot.will.is_none() && slot.will_due.is_some();
+        let regions = self.cx.shared.ports.link_out.regions();
+        let awaits_regions = || regions.is_awaited(&slot.client.client_id);
         match due {
             // The session may have resumed on another node, which a slow node learns only late.
             Due::Will | Due::SessionEnd if self.cx.shared.is_aside() => {
+                self.cx.timers.add(now + ASIDE_PAUSE, key, due);
+            }
+            Due::Will | Due::SessionEnd if inherits_will && awaits_regions() => {
                 self.cx.timers.add(now + ASIDE_PAUSE, key, due);
             }
             Due::Will if slot.will_due.is_some_and(|at| at <= now) => {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use spanmq_session::{CloseCause, MessageId};
 use spanmq_state::command::WillAction;
+use spanmq_state::region::Departure;
 use spanmq_state::{Command, Epoch};
 use spanmq_trace::{Cause, Kind};
 
@@ -89,6 +90,20 @@ impl Worker {
         // instead, without waiting for this one. The directory keeps the will until then.
         slot.will.take_if(|_| !has_lease);
         self.give_up(key, false);
+    }
+
+    /// Closes the connection `epoch` without its will, because its client has connected to another
+    /// region. The session ends if the client has asked for that.
+    pub(crate) fn depart(&mut self, key: SlotKey, epoch: Epoch, departure: &Departure) {
+        self.cx.begin();
+        if self.homes.slot(key).is_none_or(|it| it.session.meta().epoch > epoch) {
+            return;
+        }
+        self.handle(key, |cx| closing::depart(cx, &departure.region));
+        self.close(key, Close::changed_region());
+        if departure.ends_session && self.homes.slot(key).is_some() {
+            self.end_session(key, Cause::ChangedRegion);
+        }
     }
 
     /// Ends connection and session after a panic: their state cannot be trusted.

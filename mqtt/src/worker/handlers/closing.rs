@@ -141,6 +141,16 @@ pub(crate) fn settle_will(
     }
 }
 
+/// Discards the will of a client that has connected to `region`, and its unreleased QoS 2 packet IDs. It
+/// releases those there, and may use them for new messages when it returns.
+pub(crate) fn depart(cx: &mut SlotCx<'_>, region: &str) {
+    let detail = || format!("in {region}");
+    trace::will(cx.slot, Step::new(Kind::WillDropped).cause(Cause::ChangedRegion).detail(&detail));
+    (cx.slot.will, cx.slot.will_due, cx.slot.will_date) = (None, None, None);
+    cx.slot.session.forget_inbound(&mut cx.worker.scratch.ops);
+    cx.journal();
+}
+
 /// Reports the disconnect to the directory, and starts the expiry timer of a persistent session. The
 /// caller must remove any other session. With `may_defer`, the report may share a later log entry,
 /// unless the node or the home is sending its clients away.

@@ -210,6 +210,14 @@ fn begin_flow(
             }
             Ok(Some(Some(flow)))
         }
+        // The client may have released this packet ID in another region.
+        InboundDecision::Repeat
+            if !packet.dup
+                && cx.worker.shared.ports.link_out.regions().selects(&cx.slot.client.client_id) =>
+        {
+            cx.slot.session.on_pubrel(id.get(), &mut cx.worker.scratch.ops);
+            begin_flow(cx, (topic, packet), qos)
+        }
         InboundDecision::Repeat => {
             trace::unrouted(cx, (topic, packet), Unrouted::Other(Kind::NotSent, Cause::Duplicate));
             let code = ReasonCode::SUCCESS;

@@ -15,6 +15,7 @@ pub(crate) struct Presence {
     pub(crate) client: Arc<Client>,
     pub(crate) expiry: SessionExpiry,
     pub(crate) will: Option<Will>,
+    pub(crate) connected_at_ms: u64,
 }
 
 impl Partition {
@@ -39,7 +40,8 @@ impl Slot {
 
     /// The details of the client's connection, if it is connected under `epoch`.
     pub(crate) fn presence(&self, epoch: Epoch) -> Option<Presence> {
-        self.is_connected_as(epoch).then(|| Presence {
+        self.conn.as_ref().filter(|_| self.is_connected_as(epoch)).map(|conn| Presence {
+            connected_at_ms: conn.connected_at_ms,
             client: self.client.clone(),
             expiry: self.session.meta().expiry,
             will: self.will.as_deref().cloned(),

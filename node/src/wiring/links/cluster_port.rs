@@ -71,6 +71,16 @@ impl Cluster for ClusterPort {
         })
     }
 
+    fn events(&self, wants: fn(&Event) -> bool) -> spanmq_linking::ports::StateEvents {
+        Box::pin(futures_util::stream::unfold(self.raft.events(wants), |mut events| async {
+            let batch = match events.next().await {
+                StateNotification::Events(batch) => Some(batch),
+                StateNotification::Missed => None,
+            };
+            Some((batch, events))
+        }))
+    }
+
     fn date_ms(&self) -> u64 {
         self.raft.date_ms()
     }

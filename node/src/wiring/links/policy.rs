@@ -19,7 +19,8 @@ use spanmq_state::{NodeId, Stamp, State};
 use spanmq_topic::{TopicFilter, TopicName};
 
 use super::list::LinkList;
-use super::records;
+use super::regions::RegionPort;
+use super::{LinkingSlot, records};
 
 /// The link settings that affect publishing. Workers read them without locks.
 pub(crate) struct LinkPolicy {
@@ -29,6 +30,7 @@ pub(crate) struct LinkPolicy {
     has_crossings: AtomicBool,
     /// The cluster's feature level, which enables features only once all members support them.
     level: AtomicU32,
+    pub(super) regions: RegionPort,
     signature: Arc<str>,
     node: NodeId,
     members: AtomicUsize,
@@ -48,11 +50,12 @@ pub(crate) fn trail(message: &Message) -> Option<Trail> {
 
 impl LinkPolicy {
     /// Loads the stored links immediately, because clients may publish before `linking` starts.
-    pub(crate) fn new(raft: &RaftNode) -> Self {
+    pub(crate) fn new(raft: &RaftNode, linking: LinkingSlot) -> Self {
         let policy = Self {
             crossings: ArcSwap::default(),
             has_crossings: false.into(),
             level: 0.into(),
+            regions: RegionPort::new(raft, linking),
             signature: signature(raft),
             node: raft.id(),
             members: 0.into(),
@@ -64,6 +67,7 @@ impl LinkPolicy {
     }
 
     pub(crate) fn follow_links(&self, links: &[LinkEntry]) {
+        self.regions.follow_links(links);
         let crossings = Arc::new(Crossings::new(links.iter().map(|link| link.config.clone())));
         self.crossings.store(crossings.clone());
         self.has_crossings.store(!crossings.is_empty(), Ordering::Release);

@@ -60,6 +60,9 @@ impl AccessCommand {
         let (Self::Put { kind, name, .. } | Self::Delete { kind, name, .. }) = self;
         match kind {
             AccessKind::User if name.starts_with("ban/") => Some(Event::Ban { name: name.clone() }),
+            AccessKind::User if name.starts_with("mqtt/") => {
+                Some(Event::User { name: name.clone() })
+            }
             AccessKind::Acl => Some(Event::Rules { name: name.clone() }),
             AccessKind::User | AccessKind::ApiKey => None,
         }

@@ -1,6 +1,7 @@
 //! Users, API keys and ACL overrides: three tables of text records, each record with a revision.
 
 pub(crate) mod command;
+mod copies;
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -21,13 +22,23 @@ pub struct AccessRecord {
     pub revision: Revision,
 }
 
+/// New bans, rule sets, imported users and copies are refused once the cluster has this many records.
+pub const RECORDS_MAX: usize = 2_000_000;
+
+/// The name prefix of MQTT users, and of the markers that their deletions leave.
+pub(crate) const USER: &str = "mqtt/";
+pub(crate) const DELETED_USER: &str = "mqtt_deleted/";
+/// The name prefix of the checksums of source records that local ones hide.
+const HIDDEN: &str = "region/hidden/";
+
 type Key = (AccessKind, Arc<str>);
 
-/// The name prefixes whose records are counted, because REST lists report their totals.
-const COUNTED: [(AccessKind, &str); 3] = [
-    (AccessKind::User, "mqtt/"),
+/// The name prefixes whose records are counted, because REST reports their totals.
+const COUNTED: [(AccessKind, &str); 4] = [
+    (AccessKind::User, USER),
     (AccessKind::Acl, "built_in_database/users/"),
     (AccessKind::Acl, "built_in_database/clients/"),
+    (AccessKind::User, HIDDEN),
 ];
 
 /// The tables of users, API keys and ACL overrides. The digest is updated incrementally, because
@@ -38,6 +49,7 @@ pub struct Access {
     digest: u64,
     /// The number of records below each prefix of [`COUNTED`].
     counts: [usize; COUNTED.len()],
+    copies: usize,
 }
 
 impl Access {
@@ -78,6 +90,12 @@ impl Access {
         COUNTED.iter().position(|it| *it == (kind, prefix)).map(|index| self.counts[index])
     }
 
+    /// The number of records that were copied from another region.
+    #[must_use]
+    pub fn copies(&self) -> usize {
+        self.copies
+    }
+
     /// A hash of all records, which changes whenever a record changes.
     #[must_use]
     pub fn digest(&self) -> u64 {
@@ -86,8 +104,10 @@ impl Access {
 
     pub(crate) fn put(&mut self, key: Key, record: AccessRecord) {
         self.digest = self.digest.wrapping_add(hash(&key, &record));
+        self.copies += usize::from(record.is_copy());
         if let Some(old) = Arc::make_mut(&mut self.records).insert(key.clone(), record) {
             self.digest = self.digest.wrapping_sub(hash(&key, &old));
+            self.copies -= usize::from(old.is_copy());
         } else if let Some(index) = counter_of(&key) {
             self.counts[index] += 1;
         }
@@ -96,6 +116,7 @@ impl Access {
     fn remove(&mut self, key: &Key) {
         let Some(old) = Arc::make_mut(&mut self.records).remove(key) else { return };
         self.digest = self.digest.wrapping_sub(hash(key, &old));
+        self.copies -= usize::from(old.is_copy());
         if let Some(index) = counter_of(key) {
             self.counts[index] -= 1;
         }
@@ -177,8 +198,8 @@ mod tests {
     fn counts_equal_a_pass_after_puts_replacements_and_deletions() {
         let mut access = Access::default();
         for step in 0..1_000_usize {
-            let kind = [AccessKind::User, AccessKind::Acl][step / 3 % 2];
-            let name = format!("{}{}", COUNTED[step % 3].1, step % 11).into();
+            let kind = [AccessKind::User, AccessKind::Acl][step / 4 % 2];
+            let name = format!("{}{}", COUNTED[step % 4].1, step % 11).into();
             let (record, create_only) = (SecretText::new("a"), step % 7 == 0);
             let command = match step % 5 {
                 0 | 1 => AccessCommand::Delete { kind, name, expected: None },

@@ -201,6 +201,11 @@ alarm_kinds! {
         remedy: "`spanmq link show LINK` gives the cause of the last one, and `inbound.rejected` \
             counts them. Fix its publisher, or raise `mqtt.max_packet_size`.",
     }
+    LoginsStale = "cluster_link_logins_stale" per "LINK" {
+        meaning: "The logins that this cluster copies have not been compared with their source for \
+            150 s. The copies keep working, but later deletions and bans are missing.",
+        remedy: "`spanmq link show LINK` says why. If the source is lost, change `region.logins_from`.",
+    }
     SiteAbsent = "cluster_link_site_absent" per "SITE" {
         meaning: "A site has not been connected for `links.site_absent_after`. Beyond 100 such \
             sites, one alarm without a site name covers the rest.",

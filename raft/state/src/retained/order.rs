@@ -98,6 +98,12 @@ impl Stamp {
         (self.link, self.client) == (other.link, other.client)
     }
 
+    /// Whether both writes have the same client ID, in whichever cluster they were published.
+    #[must_use]
+    pub fn has_client_id_of(&self, other: &Self) -> bool {
+        self.client == other.client
+    }
+
     /// For writes of different sessions of one client: whether this one's session is the older.
     fn has_older_epoch(&self, other: &Self) -> Option<bool> {
         let (own, others) = (self.writer.epoch, other.writer.epoch);

@@ -10,6 +10,7 @@ pub(crate) mod command;
 mod interest;
 pub(crate) mod session;
 pub(crate) mod shard;
+mod stamps;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,8 @@ use shard::SessionShard;
 pub struct Sessions {
     pub(crate) shards: Shards<SessionShard>,
     count: u64,
+    /// The highest stamp that another region has reported. New stamps exceed it.
+    pub(crate) highest_foreign_stamp: Millis,
 }
 
 impl Sessions {
@@ -115,7 +118,9 @@ impl Sessions {
     }
 
     pub(crate) fn digest(&self) -> u64 {
-        self.shards.iter().fold(EntryHash::new(3), |h, shard| h.u64(shard.digest())).finish()
+        let shards = self.shards.iter().fold(EntryHash::new(3), |h, shard| h.u64(shard.digest()));
+        // Without regions, the digest is that of released snapshots.
+        shards.finish() ^ self.highest_foreign_stamp
     }
 
     pub(crate) fn insert_new(&mut self, client_id: &Arc<str>, session: Session) {
@@ -154,6 +159,7 @@ impl Sessions {
             SessionCommand::WillDone { client_id, epoch } => {
                 let shard = self.shards.of_mut(client_id);
                 let done = shard.take_will(client_id, *epoch).is_some();
+                self.drop_unused_stamp(client_id);
                 if done { SessionReply::Done } else { SessionReply::Unknown }
             }
             SessionCommand::OrphanDrained { client_id, epoch } => self.drained(client_id, *epoch),
@@ -326,6 +332,7 @@ impl Sessions {
         }
         let Some(session) = shard.remove(client_id) else { return };
         self.count -= 1;
+        self.drop_unused_stamp(client_id);
         for subscription in &session.subscriptions {
             changes.events.push(Event::PersistentSubscribed {
                 client_id: client_id.clone(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::cow_map::CowMap;
 use crate::digest::EntryHash;
+use crate::region::ConnectionStamp;
 use crate::sessions::command::{Subscription, SubscriptionChange};
 use crate::sessions::session::{PendingWill, Session, subscription_hash, will_hash};
 use crate::types::NodeId;
@@ -17,6 +18,8 @@ use crate::types::{Epoch, Millis};
 pub(crate) struct SessionShard {
     pub(crate) sessions: CowMap<Session>,
     pub(crate) wills: BTreeMap<(Arc<str>, Epoch), PendingWill>,
+    /// The stamps of the clients that a region selects.
+    pub(crate) stamps: CowMap<ConnectionStamp>,
     /// The last epoch issued to any client ID in this shard. The counter is per shard, so a client
     /// ID never gets the same epoch twice, even after its session has ended.
     pub(crate) last_epoch: Epoch,
@@ -50,6 +53,10 @@ impl Deadlines {
             }
         }
     }
+}
+
+fn stamp_hash(stamp: &ConnectionStamp) -> u64 {
+    EntryHash::new(34).value(stamp).finish()
 }
 
 fn home_of(session: &Session) -> Option<NodeId> {
@@ -160,6 +167,21 @@ impl SessionShard {
         self.digest = self.digest.wrapping_sub(will_hash(client_id, epoch, &will));
         self.due_wills.remove(&(will.due_at_ms, client_id.clone(), epoch));
         Some(will)
+    }
+
+    pub(crate) fn put_stamp(&mut self, stamp: ConnectionStamp) {
+        self.remove_stamp(&stamp.claim.client_id);
+        self.digest = self.digest.wrapping_add(stamp_hash(&stamp));
+        self.stamps.insert(stamp.claim.client_id.clone(), stamp);
+    }
+
+    pub(crate) fn remove_stamp(&mut self, client_id: &str) {
+        // Look first, because a removal copies a part that a snapshot shares.
+        if self.stamps.get(client_id).is_some()
+            && let Some(stamp) = self.stamps.remove(client_id)
+        {
+            self.digest = self.digest.wrapping_sub(stamp_hash(&stamp));
+        }
     }
 
     /// The pending wills of a client ID, ordered by epoch.

@@ -42,6 +42,8 @@ impl Sessions {
         // §4.1). So it is never resumed, even without Clean Start.
         let session_present = !clean_start && before.is_some_and(|session| session.persistent);
         let epoch = self.shards.of_mut(client_id).next_epoch();
+        // The stamp belongs to the previous connection.
+        self.shards.of_mut(client_id).remove_stamp(client_id);
         let holder = Holder { node: *node, epoch };
         let claim = PendingClaim {
             holder,

@@ -76,7 +76,7 @@ impl Iterator for Chunks<'_> {
 
 fn records(state: &State) -> impl Iterator<Item = Record> + '_ {
     let iter = cluster(state).chain(routes(state)).chain(sessions(state)).chain(will_ends(state));
-    iter.chain(links(state)).chain(remotes(state)).chain(others(state))
+    iter.chain(regions(state)).chain(links(state)).chain(remotes(state)).chain(others(state))
 }
 
 fn cluster(state: &State) -> impl Iterator<Item = Record> + '_ {
@@ -229,6 +229,12 @@ fn will_ends(state: &State) -> impl Iterator<Item = Record> + '_ {
         epoch,
         ended_ms,
     })
+}
+
+fn regions(state: &State) -> impl Iterator<Item = Record> + '_ {
+    let highest = Some(state.sessions().highest_foreign_stamp).filter(|stamp| *stamp > 0);
+    let stamps = state.sessions().stamps().cloned().map(Record::ConnectionStamp);
+    stamps.chain(highest.map(Record::ForeignStamp))
 }
 
 fn proposals(state: &State) -> impl Iterator<Item = Record> + '_ {

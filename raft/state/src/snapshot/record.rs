@@ -163,4 +163,8 @@ pub(crate) enum Record {
         writer: crate::Writer,
         copied: u32,
     },
+    /// The stamp of a selected client's connection, from feature level 11.
+    ConnectionStamp(crate::region::ConnectionStamp),
+    /// The highest stamp that another region has reported, from feature level 11.
+    ForeignStamp(Millis),
 }

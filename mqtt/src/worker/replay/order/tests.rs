@@ -19,12 +19,7 @@ fn stamp(message: &Message, client: &str) -> Stamp {
 }
 
 /// Offers a live message of `client` at 9 s, while the store has `stored`.
-fn admit(
-    recent: &mut RecentValues,
-    live: &Message,
-    client: &str,
-    stored: Option<Stamp>,
-) -> bool {
+fn admit(recent: &mut RecentValues, live: &Message, client: &str, stored: Option<Stamp>) -> bool {
     let timing = if live.id.is_backdated() { Timing::Backdated } else { Timing::Prompt };
     recent.admit((NOW, 9_000), live, (stamp(live, client), timing), || stored)
 }

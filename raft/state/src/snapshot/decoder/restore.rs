@@ -91,6 +91,7 @@ impl Restore {
             | Record::SessionSubscription(_)
             | Record::Will { .. }
             | Record::WillEnd { .. } => self.sessions(record),
+            Record::ConnectionStamp(_) | Record::ForeignStamp(_) => self.regions(record),
             Record::LinkList { .. } | Record::LinkCounter { .. } | Record::Link(_) => {
                 self.links(record)
             }
@@ -272,6 +273,18 @@ impl Restore {
             }
             _ => Err("record"),
         }
+    }
+
+    fn regions(&mut self, record: Record) -> Checked {
+        let sessions = &mut self.state.sessions;
+        match record {
+            Record::ConnectionStamp(it) => {
+                sessions.shards.of_mut(&it.claim.client_id).put_stamp(it)
+            }
+            Record::ForeignStamp(stamp) => sessions.highest_foreign_stamp = stamp,
+            _ => return Err("record"),
+        }
+        Ok(())
     }
 
     fn will_end(&mut self, client_id: &Arc<str>, epoch: u64, ended_ms: u64) -> Checked {

@@ -1,0 +1,160 @@
+//! The claims that one node sends to one region, and the wills that wait for their answers.
+//!
+//! The leader sends the claim of each new connection. Any node sends that of a will before it
+//! publishes it, because the answer names the client's later connection if there is one.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use spanmq_link_protocol::config::Region;
+use spanmq_state::Sessions;
+use spanmq_state::region::RegionClaim;
+
+use crate::unsent::Unsent;
+
+/// `W` stands for a will that waits. Dropping it releases the will without a confirmation.
+#[derive(Debug)]
+pub struct Claims<W> {
+    pub unsent: Unsent<RegionClaim>,
+    /// Each will has the number of notes that had been sent when it began to wait.
+    wills: HashMap<Arc<str>, Vec<(u64, W)>>,
+    notes: u64,
+    is_leader: bool,
+}
+
+impl<W> Default for Claims<W> {
+    fn default() -> Self {
+        Self { unsent: Unsent::default(), wills: HashMap::new(), notes: 0, is_leader: false }
+    }
+}
+
+impl<W> Claims<W> {
+    /// A new leader sends all claims, because it does not know how far the last one has got.
+    pub fn set_leader(&mut self, is_leader: bool) {
+        if !std::mem::replace(&mut self.is_leader, is_leader) && is_leader {
+            self.unsent.request_scan();
+        }
+    }
+
+    /// Notes that events of the directory were lost.
+    pub fn missed(&mut self) {
+        if self.is_leader {
+            self.unsent.request_scan();
+        }
+    }
+
+    /// A client has connected to this cluster. Its CONNECT waits for its wills, so they are released.
+    pub fn connected(&mut self, now: Instant, claim: &RegionClaim) {
+        self.wills.remove(&claim.client_id);
+        if self.is_leader {
+            self.push(now, claim);
+        }
+    }
+
+    pub fn hold_will(&mut self, now: Instant, claim: &RegionClaim, will: W) {
+        self.push(now, claim);
+        self.wills.entry(claim.client_id.clone()).or_default().push((self.notes, will));
+    }
+
+    /// Releases all wills, because the other region cannot be asked.
+    pub fn release_wills(&mut self) {
+        self.wills = HashMap::new();
+    }
+
+    pub fn next_note(&mut self) -> Vec<RegionClaim> {
+        self.notes += 1;
+        self.unsent.next_note(|it| it.client_id.len() + it.principal.len() + 20)
+    }
+
+    /// Call this once the later claims in the answer to `note` are applied. Returns the wills that it
+    /// has confirmed, unless the directory has dropped them.
+    pub fn answered(&mut self, now: Instant, note: &[RegionClaim]) -> Vec<W> {
+        self.unsent.confirm(now);
+        let mut confirmed = Vec::new();
+        for claim in note {
+            let Some(wills) = self.wills.get_mut(&claim.client_id) else { continue };
+            confirmed.extend(wills.extract_if(.., |(notes, _)| *notes < self.notes).map(|it| it.1));
+            if wills.is_empty() {
+                self.wills.remove(&claim.client_id);
+            }
+        }
+        confirmed
+    }
+
+    /// The claims of all selected clients that have not left, the latest last. It scans the directory.
+    #[must_use]
+    pub fn scan(sessions: &Sessions, region: &Region) -> Vec<RegionClaim> {
+        let present = sessions.stamps().filter(|it| it.departure.is_none()).map(|it| &it.claim);
+        let mut all = Vec::from_iter(present.filter(|it| region.selects(&it.client_id)).cloned());
+        all.sort_unstable_by(|a, b| (a.stamp, &a.client_id).cmp(&(b.stamp, &b.client_id)));
+        all
+    }
+
+    /// Only a client's latest claim matters, and its latest clean start.
+    fn push(&mut self, now: Instant, claim: &RegionClaim) {
+        self.unsent.push(now, &claim.client_id, |former| {
+            let Some(former) = former.filter(|it| it.principal == claim.principal) else {
+                return claim.clone();
+            };
+            RegionClaim {
+                stamp: former.stamp.max(claim.stamp),
+                clean_stamp: former.clean_stamp.max(claim.clean_stamp),
+                ..former
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn claim(client_id: &str, stamp: u64, clean_stamp: u64) -> RegionClaim {
+        RegionClaim { client_id: client_id.into(), principal: "u".into(), stamp, clean_stamp }
+    }
+
+    #[test]
+    fn leader_sends_only_the_latest_claim_of_a_client_with_its_latest_clean_start() {
+        let (now, mut claims) = (Instant::now(), Claims::<()>::default());
+        claims.connected(now, &claim("before", 1, 0));
+        claims.set_leader(true);
+        claims.connected(now, &claim("a", 5, 5));
+        claims.connected(now, &claim("a", 9, 0));
+        assert_eq!(claims.next_note(), [claim("a", 9, 5)]);
+    }
+
+    #[test]
+    fn scan_follows_a_change_of_leader_or_lost_events() {
+        let mut claims = Claims::<()>::default();
+        claims.missed();
+        assert!(!claims.unsent.take_scan());
+        for expected in [true, false] {
+            claims.set_leader(true);
+            assert_eq!(claims.unsent.take_scan(), expected);
+        }
+        claims.missed();
+        assert!(claims.unsent.take_scan());
+    }
+
+    #[test]
+    fn will_is_confirmed_only_by_a_note_that_was_sent_after_it_began_to_wait() {
+        let (now, mut claims) = (Instant::now(), Claims::default());
+        claims.hold_will(now, &claim("a", 1, 0), "first");
+        let note = claims.next_note();
+        claims.hold_will(now, &claim("a", 2, 0), "second");
+        assert_eq!(claims.answered(now, &note), ["first"]);
+        let note = claims.next_note();
+        assert_eq!(claims.answered(now, &note), ["second"]);
+    }
+
+    #[test]
+    fn reconnect_to_this_cluster_releases_the_will_at_once() {
+        let (now, will, mut claims) = (Instant::now(), Arc::new(()), Claims::default());
+        claims.hold_will(now, &claim("a", 1, 0), will.clone());
+        claims.connected(now, &claim("b", 2, 0));
+        assert_eq!(Arc::strong_count(&will), 2);
+        claims.connected(now, &claim("a", 2, 0));
+        assert_eq!(Arc::strong_count(&will), 1);
+    }
+}

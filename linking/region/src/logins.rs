@@ -1,0 +1,175 @@
+//! Which logins cross, and how the source finds those that differ. The comparison is that of retained
+//! sync, with record names for topics.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::ids::belongs_to_link;
+use spanmq_link_protocol::retained::digest::{Content, Entry, Query, Remembered, Search, Version};
+use spanmq_state::Access;
+use spanmq_state::region::logins::{LoginChange, table_of};
+
+/// The interval between two comparisons.
+pub const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
+/// Copies count as stale after two missed comparisons.
+pub const STALE_AFTER: Duration = Duration::from_secs(150);
+/// The limits of a query and of its answer, in bytes.
+pub const QUERY_LIMITS: (usize, usize) = (32 << 10, 128 << 10);
+
+const OF_USERS: [&str; 3] = ["mqtt/", "built_in_database/users/", "ban/username/"];
+const OF_CLIENTS: [&str; 2] = ["built_in_database/clients/", "ban/clientid/"];
+
+/// Keeps the logins of a cluster's links out of the copy, on both sides. Otherwise a source would hand
+/// out the credentials of its links, and could replace or lock out those of the other cluster.
+#[derive(Debug, Clone, Default)]
+pub struct Filter {
+    link_users: BTreeSet<String>,
+}
+
+impl Filter {
+    pub fn new<'a>(links: impl IntoIterator<Item = &'a LinkConfig>) -> Self {
+        let users = links.into_iter().flat_map(|link| {
+            let own = link.username.as_ref().filter(|_| link.is_cluster_link());
+            link.inbound.username.iter().chain(own)
+        });
+        Self { link_users: users.cloned().collect() }
+    }
+
+    /// Whether the access record with this name is copied.
+    #[must_use]
+    pub fn allows(&self, name: &str) -> bool {
+        let after = |prefixes: &[&str]| prefixes.iter().find_map(|it| name.strip_prefix(it));
+        let is_link_user = |user: &str| self.link_users.contains(user) || belongs_to_link(user);
+        table_of(name).is_some()
+            && !after(&OF_USERS).is_some_and(is_link_user)
+            && !after(&OF_CLIENTS).is_some_and(belongs_to_link)
+    }
+
+    /// The source's record of this name, or its deletion.
+    #[must_use]
+    pub fn change(&self, access: &Access, name: &Arc<str>) -> LoginChange {
+        let record = access.login(name).filter(|_| self.allows(name));
+        LoginChange { name: name.clone(), record: record.map(|it| it.original()) }
+    }
+
+    /// Begins a comparison at the source. It reads all logins.
+    #[must_use]
+    pub fn search(&self, access: &Access, salt: u64) -> Search {
+        let ours = access.logins().map(|(name, record)| (name.clone(), record.checksum()));
+        Search::new(salt, self.entries(ours), &Remembered::default())
+    }
+
+    /// Answers the source's query about the copies. It reads all logins.
+    #[must_use]
+    pub fn answer(&self, access: &Access, query: &str) -> Option<Vec<u8>> {
+        Some(Query::parse(query)?.answer(self.entries(access.copied_checksums())))
+    }
+
+    fn entries(&self, checksums: impl Iterator<Item = (Arc<str>, u32)>) -> Vec<Entry> {
+        let version = |checksum| Version { content: Content::Checksum(checksum), written_ms: 0 };
+        let allowed = checksums.filter(|(name, _)| self.allows(name));
+        allowed.map(|(name, checksum)| (name, version(checksum))).collect()
+    }
+}
+
+/// The names that differ, the most urgent last: a user must not appear before its rules and bans.
+#[must_use]
+pub fn differences(search: Search) -> Vec<Arc<str>> {
+    let mut names = Vec::from_iter(search.into_differences().map(|(name, _)| name));
+    names.sort_unstable_by(|a, b| (!a.starts_with("mqtt/"), a).cmp(&(!b.starts_with("mqtt/"), b)));
+    names
+}
+
+/// The size of a change in a note.
+#[must_use]
+pub fn bytes_of(access: &Access, name: &str) -> usize {
+    name.len() + access.login(name).map_or(0, |it| it.record.reveal().len()) + 8
+}
+
+#[cfg(test)]
+mod tests {
+    use spanmq_link_protocol::config::{ParseContext, parse_stored};
+    use spanmq_state::command::{AccessCommand, Batch, RegionCommand};
+    use spanmq_state::region::logins::LoginSource;
+    use spanmq_state::{Changes, Command, SecretText, State};
+
+    use super::*;
+
+    fn apply(state: &mut State, commands: Vec<Command>) {
+        state.apply(state.applied() + 1, &Batch::new(commands), &mut Changes::default());
+    }
+
+    fn put(name: &str, text: &str) -> Command {
+        let (kind, record) = (table_of(name).unwrap(), SecretText::new(text));
+        let (name, create_only, expected) = (name.into(), false, None);
+        Command::Access(AccessCommand::Put { kind, name, record, create_only, expected })
+    }
+
+    /// Compares and repairs. Returns the names that differed, and the bytes that found them.
+    fn sync(source: &State, copy: &mut State) -> (Vec<Arc<str>>, usize) {
+        let (filter, mut bytes) = (Filter::default(), 0);
+        let mut search = filter.search(source.access(), 7);
+        while let Some(query) = search.query(QUERY_LIMITS) {
+            let answer = filter.answer(copy.access(), &query).unwrap();
+            bytes += query.len() + answer.len();
+            search.answered(&answer).unwrap();
+        }
+        let names = differences(search);
+        let changes = names.iter().map(|name| filter.change(source.access(), name)).collect();
+        let source =
+            LoginSource { region: "us".into(), cluster_id: 1, revision: 1, compared_ms: 1 };
+        apply(copy, vec![Command::Region(RegionCommand::Copy { source, changes })]);
+        (names, bytes)
+    }
+
+    #[test]
+    fn comparison_of_100_000_unchanged_users_costs_less_than_a_kilobyte() {
+        let (mut source, mut copy) = (State::default(), State::default());
+        let users = (0..100_000).map(|it| put(&format!("mqtt/truck-{it}"), r#"{"v":"1"}"#));
+        apply(&mut source, users.collect());
+        assert_eq!(sync(&source, &mut copy).0.len(), 100_000);
+        let (names, bytes) = sync(&source, &mut copy);
+        assert!(names.is_empty() && bytes < 1_000, "{bytes}");
+    }
+
+    #[test]
+    fn local_record_is_no_difference_until_it_is_deleted() {
+        let (mut source, mut copy) = (State::default(), State::default());
+        apply(&mut source, vec![put("mqtt/ann", r#"{"v":1}"#), put("rules", r#"{"v":1}"#)]);
+        apply(&mut copy, vec![put("mqtt/ann", r#"{"v":2}"#), put("mqtt/bob", r#"{"v":2}"#)]);
+        assert_eq!(sync(&source, &mut copy).0, ["mqtt/ann".into(), "rules".into()]);
+        assert_eq!((sync(&source, &mut copy).0.len(), copy.access().conflicts().1), (0, 1));
+        apply(&mut copy, spanmq_state::deleted_users::delete("ann"));
+        assert_eq!(sync(&source, &mut copy).0, ["mqtt/ann".into()]);
+        assert!(copy.access().login("mqtt/ann").unwrap().is_copy());
+        assert!(copy.access().login("mqtt/bob").is_some() && copy.access().conflicts().1 == 0);
+    }
+
+    #[test]
+    fn logins_of_links_and_other_secrets_are_not_copied() {
+        let link = serde_json::json!({
+            "name": "eu", "server": "localhost:1883", "topics": ["#"],
+            "username": "to-eu", "inbound": { "username": "from-eu" },
+        });
+        let filter =
+            Filter::new([&parse_stored(&link, ParseContext { local_cluster: "us" }).unwrap()]);
+        for name in ["mqtt/ann", "rules", "ban/username/ann", "built_in_database/clients/truck"] {
+            assert!(filter.allows(name), "{name}");
+        }
+        for name in [
+            "mqtt/to-eu",
+            "mqtt/from-eu",
+            "mqtt/spanmq-link:eu",
+            "built_in_database/users/from-eu",
+            "ban/username/from-eu",
+            "ban/clientid/eu:routesync:2bd61c44",
+            "dashboard/admin",
+            "cluster/secret",
+            "region/source",
+        ] {
+            assert!(!filter.allows(name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The changes that the other region has not confirmed yet.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::note::NOTE_BYTES;
+
+/// Maximum number of new changes that wait. Further ones are left to a scan of the replicated state.
+pub(crate) const WAITING_MAX: usize = 100_000;
+
+/// A queue with one entry per name. New changes overtake what a scan has found.
+#[derive(Debug)]
+pub struct Unsent<T> {
+    order: VecDeque<(Arc<str>, Instant)>,
+    values: HashMap<Arc<str>, T>,
+    /// The rest of the last scan, which is sent from the end, and the time of that scan.
+    scanned: (Vec<T>, Option<Instant>),
+    /// The contents of the unanswered note, and since when the oldest of them has waited.
+    in_flight: (Vec<T>, Option<Instant>),
+    needs_scan: bool,
+    last_lag: Duration,
+    /// The number of changes that did not fit.
+    pub overflows: u64,
+}
+
+impl<T> Default for Unsent<T> {
+    fn default() -> Self {
+        let (order, values, scanned, in_flight, last_lag) = Default::default();
+        Self { order, values, scanned, in_flight, needs_scan: false, last_lag, overflows: 0 }
+    }
+}
+
+impl<T: Clone> Unsent<T> {
+    /// Adds a change. `merge` gets the one that waits under the same name, if any.
+    pub fn push(&mut self, now: Instant, name: &Arc<str>, merge: impl FnOnce(Option<T>) -> T) {
+        let former = self.values.remove(name);
+        if former.is_none() {
+            if self.order.len() >= WAITING_MAX {
+                self.overflows += 1;
+                return self.request_scan();
+            }
+            self.order.push_back((name.clone(), now));
+        }
+        self.values.insert(name.clone(), merge(former));
+    }
+
+    /// Notes that changes may have been missed.
+    pub fn request_scan(&mut self) {
+        self.needs_scan = true;
+    }
+
+    /// Whether a scan must begin now. It waits until the rest of the last one is sent.
+    pub fn take_scan(&mut self) -> bool {
+        self.scanned.0.is_empty() && std::mem::take(&mut self.needs_scan)
+    }
+
+    /// Queues what a scan has found, the most urgent last.
+    pub fn set_scanned(&mut self, now: Instant, found: Vec<T>) {
+        self.scanned = (found, Some(now));
+    }
+
+    /// The contents of the next note. They stay the same until [`Self::confirm`].
+    pub fn next_note(&mut self, mut bytes_of: impl FnMut(&T) -> usize) -> Vec<T> {
+        if self.in_flight.0.is_empty() {
+            self.in_flight.1 = self.oldest();
+            let new = std::iter::from_fn(|| self.values.remove(&self.order.pop_front()?.0));
+            let (mut all, mut bytes) = (new.chain(std::iter::from_fn(|| self.scanned.0.pop())), 0);
+            while bytes < NOTE_BYTES
+                && let Some(value) = all.next()
+            {
+                bytes += bytes_of(&value);
+                self.in_flight.0.push(value);
+            }
+        }
+        self.in_flight.0.clone()
+    }
+
+    /// Notes that the other region has stored the last note.
+    pub fn confirm(&mut self, now: Instant) {
+        if let (_, Some(since)) = std::mem::take(&mut self.in_flight) {
+            self.last_lag = now.saturating_duration_since(since);
+        }
+        if self.scanned.0.is_empty() {
+            self.scanned = Default::default();
+        }
+    }
+
+    /// Whether anything that the last scan has found is still to be sent.
+    #[must_use]
+    pub fn has_scanned(&self) -> bool {
+        !self.scanned.0.is_empty()
+    }
+
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.order.len() + self.scanned.0.len() + self.in_flight.0.len()
+    }
+
+    /// How long the oldest change has waited, or else how long the last one took.
+    #[must_use]
+    pub fn lag(&self, now: Instant) -> Duration {
+        let since = self.oldest().into_iter().chain(self.in_flight.1).min();
+        since.map_or(self.last_lag, |since| now.saturating_duration_since(since))
+    }
+
+    fn oldest(&self) -> Option<Instant> {
+        let scanned_at = self.scanned.1.filter(|_| self.has_scanned());
+        self.order.front().map(|(_, at)| *at).into_iter().chain(scanned_at).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn two_per_note(_: &usize) -> usize {
+        NOTE_BYTES / 2
+    }
+
+    #[test]
+    fn new_changes_overtake_a_scan_and_an_unanswered_note_is_repeated() {
+        let (start, mut unsent) = (Instant::now(), Unsent::default());
+        unsent.set_scanned(start, vec![30, 20, 10]);
+        for value in [1, 2] {
+            unsent.push(start + SECOND, &"a".into(), |former| former.unwrap_or(0) + value);
+        }
+        assert_eq!(unsent.next_note(two_per_note), [3, 10]);
+        unsent.push(start + SECOND, &"a".into(), |former| former.unwrap_or(4));
+        assert_eq!(unsent.next_note(two_per_note), [3, 10]);
+        assert_eq!((unsent.count(), unsent.lag(start + 5 * SECOND)), (5, 5 * SECOND));
+        for expected in [&[4, 20][..], &[30], &[]] {
+            unsent.confirm(start + 6 * SECOND);
+            assert_eq!(unsent.next_note(two_per_note), expected);
+        }
+        assert_eq!((unsent.count(), unsent.lag(start + 99 * SECOND)), (0, 6 * SECOND));
+    }
+
+    #[test]
+    fn full_queue_requests_a_scan_instead_of_growing() {
+        let (now, mut unsent) = (Instant::now(), Unsent::default());
+        (0..WAITING_MAX).for_each(|it| unsent.push(now, &it.to_string().into(), |_| it));
+        unsent.push(now, &"0".into(), |_| 0);
+        assert!(!unsent.take_scan());
+        unsent.push(now, &"one more".into(), |_| 0);
+        assert_eq!((unsent.count(), unsent.overflows), (WAITING_MAX, 1));
+        assert_eq!([unsent.take_scan(), unsent.take_scan()], [true, false]);
+    }
+}

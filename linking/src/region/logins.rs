@@ -1,0 +1,228 @@
+//! Sends the source's logins to the other region: each change at once, and what a comparison finds
+//! on connecting and every minute. Only the leader does.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt as _;
+use spanmq_host::spawn_blocking;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_region::logins::{COMPARE_INTERVAL, Filter, QUERY_LIMITS, bytes_of, differences};
+use spanmq_region::{Answer, Note, Partner, Unsent};
+use spanmq_state::region::logins::{LoginChange, LoginSource};
+use spanmq_state::{Command, Event, Revision, State};
+use tokio::time::sleep;
+
+use super::connection::{NoteConnection, malformed, online_since, unexpected};
+use super::{RETRY_PAUSE, TICK};
+use crate::context::{Common, LinkContext};
+use crate::region_state::Running;
+use crate::registry::Registry;
+
+/// The pause after the other region has refused this source.
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+
+pub(super) fn filter(registry: &Registry) -> Filter {
+    let links = Vec::from_iter(registry.all().iter().map(|it| it.entry.read().config.clone()));
+    Filter::new(links.iter().map(|link| &**link))
+}
+
+/// On the leader, forgets the source of the copies once no link names it. They can then be edited.
+pub(crate) async fn forget_unused_source(common: &Common) {
+    let is_unused = |state: &State| {
+        let source = LoginSource::find(state.access())?;
+        let Some(stored) = state.links().get(&source.region) else { return Some(true) };
+        let entry = common.registry.get(&source.region)?.entry.read().clone();
+        Some(entry.revision == stored.revision && !entry.config.copies_logins())
+    };
+    if common.ports.leader.leading() && common.ports.cluster.get(is_unused) == Some(true) {
+        // Ignore a failure: the caller tries again in a second.
+        let _ = common.ports.learnt.propose(vec![Command::Access(LoginSource::forget())]).await;
+    }
+}
+
+pub(super) async fn run(context: &LinkContext) {
+    tokio::join!(collect(context), connect(context));
+}
+
+async fn collect(context: &LinkContext) {
+    let wants =
+        |it: &Event| matches!(it, Event::User { .. } | Event::Ban { .. } | Event::Rules { .. });
+    let (mut events, region) = (context.common.ports.cluster.events(wants), &context.state.region);
+    while let Some(batch) = events.next().await {
+        let (now, is_leader) = (Instant::now(), context.is_runner());
+        region.with(|running| {
+            let Some(batch) = batch.filter(|_| is_leader) else {
+                return running.logins.request_scan();
+            };
+            for event in batch {
+                if let Event::User { name } | Event::Ban { name } | Event::Rules { name } = event {
+                    running.logins.push(now, &name, |_| name.clone());
+                }
+            }
+        });
+        region.has_logins.notify_one();
+    }
+}
+
+async fn connect(context: &LinkContext) {
+    let (region, ours) = (&context.state.region, &context.link.region);
+    let is_agreed = |it: &mut Running| match &it.partner {
+        Partner::Answering(theirs) => theirs.logins_from == ours.logins_from,
+        _ => false,
+    };
+    loop {
+        sleep(TICK).await;
+        if !context.is_runner() {
+            region.with(|it| (it.logins, it.logins_problem) = (Unsent::default(), None));
+            continue;
+        }
+        if region.with(is_agreed) != Some(true) {
+            region.with(|it| it.logins_problem = None);
+            continue;
+        }
+        let Ok(since) = online_since(context) else { continue };
+        let sent = match NoteConnection::open(context, 2, since).await {
+            Ok(Some(connection)) => Sender { context, connection, omitted: 0 }.run().await,
+            failed => failed.map(drop),
+        };
+        let Err(reason) = sent else { continue };
+        let (problem, pause) = match reason.word {
+            ReasonWord::LoginSourceRefused | ReasonWord::RegionMismatch => (reason, REFUSED_PAUSE),
+            _ => (interrupted(&reason.to_string()), RETRY_PAUSE),
+        };
+        context.log(&problem);
+        region.with(|it| it.logins_problem = Some(problem));
+        sleep(pause).await;
+    }
+}
+
+fn interrupted(detail: &str) -> Reason {
+    Reason::with_detail(ReasonWord::RegionInterrupted, detail)
+}
+
+struct Sender<'a> {
+    context: &'a LinkContext,
+    connection: NoteConnection<'a>,
+    /// The number of records that did not fit since the last comparison began.
+    omitted: u32,
+}
+
+impl Sender<'_> {
+    fn with<T: Default>(&self, visit: impl FnOnce(&mut Unsent<Arc<str>>) -> T) -> T {
+        self.context.state.region.with(|running| visit(&mut running.logins)).unwrap_or_default()
+    }
+
+    /// Returns when this node is no longer the leader.
+    async fn run(mut self) -> Result<(), Reason> {
+        self.connection.hello().await?;
+        let (mut compared_at, mut is_repairing) = (None::<Instant>, false);
+        while self.context.is_runner() {
+            let is_due = compared_at.is_none_or(|at| at.elapsed() >= COMPARE_INTERVAL);
+            if !is_repairing && (self.with(Unsent::take_scan) || is_due) {
+                self.compare().await?;
+                is_repairing = true;
+            } else if is_repairing && !self.with(|it| it.has_scanned()) {
+                self.send_changes().await?;
+                self.send(Vec::new(), true).await?;
+                (compared_at, is_repairing) = (Some(Instant::now()), false);
+                let full = format!("{} records do not fit into the remote's tables", self.omitted);
+                let problem = (self.omitted > 0).then(|| interrupted(&full));
+                self.context.state.region.with(|it| it.logins_problem = problem);
+            } else if !self.send_changes().await? {
+                self.connection.idle(&self.context.state.region.has_logins).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues the names that differ. New changes are sent between its steps.
+    async fn compare(&mut self) -> Result<(), Reason> {
+        let common = &self.context.common;
+        // A new leader may not have applied all that its predecessor has sent.
+        if !common.ports.cluster.read_barrier().await {
+            return Err(common.why_not_stored().into());
+        }
+        self.omitted = 0;
+        self.send(Vec::new(), false).await?;
+        self.send_changes().await?;
+        let (access, filter) =
+            (common.ports.cluster.get(|state| state.access().clone()), filter(&common.registry));
+        let searching = spawn_blocking(move || filter.search(&access, rand::random()));
+        let mut search = searching.await.map_err(|_| ReasonWord::ClusterBusy)?;
+        while let Some(query) = search.query(QUERY_LIMITS) {
+            self.send_changes().await?;
+            match self.connection.send(&Note::Query(query)).await? {
+                Answer::Digests(bytes) => search.answered(&bytes).map_err(|_| malformed())?,
+                other => return Err(self.failure(&other)),
+            }
+        }
+        let names = spawn_blocking(move || differences(search)).await.unwrap_or_default();
+        self.with(|unsent| unsent.set_scanned(Instant::now(), names));
+        Ok(())
+    }
+
+    /// Sends one note with what waits. Returns false if nothing does.
+    async fn send_changes(&mut self) -> Result<bool, Reason> {
+        let access = self.context.common.ports.cluster.get(|state| state.access().clone());
+        let names = self.with(|unsent| unsent.next_note(|name| bytes_of(&access, name)));
+        // A write copies the table while this clone exists.
+        drop(access);
+        if names.is_empty() {
+            return Ok(false);
+        }
+        self.send(names, false).await?;
+        self.with(|unsent| unsent.confirm(Instant::now()));
+        Ok(true)
+    }
+
+    /// Sends the records that these names have now.
+    async fn send(&mut self, names: Vec<Arc<str>>, is_compared: bool) -> Result<(), Reason> {
+        let common = &self.context.common;
+        let filter = filter(&common.registry);
+        let (cluster_id, revision, changes) = common.ports.cluster.get(|state| {
+            let changes = names.iter().map(|name| filter.change(state.access(), name));
+            let cluster_id = state.cluster().identity().map_or(0, |it| it.cluster_id);
+            (cluster_id, state.applied(), Vec::<LoginChange>::from_iter(changes))
+        });
+        let note = Note::Logins { cluster_id, revision, changes, is_compared };
+        match self.connection.send(&note).await? {
+            Answer::Copied(omitted) => self.omitted = self.omitted.saturating_add(omitted),
+            Answer::Refused(known) => return Err(self.refused(&known, cluster_id).await),
+            other => return Err(self.failure(&other)),
+        }
+        Ok(())
+    }
+
+    /// Finds out whether this node is only behind, or its cluster has lost its newest state.
+    async fn refused(&self, known: &LoginSource, cluster_id: u128) -> Reason {
+        let common = &self.context.common;
+        if known.cluster_id == cluster_id && !known.is_rewound() {
+            if !common.ports.cluster.read_barrier().await
+                || common.ports.cluster.get(State::applied) >= known.revision
+            {
+                return ReasonWord::ClusterBusy.into();
+            }
+            // The index will pass the known one again, so the refusal must be stored.
+            let (revision, changes) = (Revision::MAX, Vec::new());
+            let note = Note::Logins { cluster_id, revision, changes, is_compared: false };
+            if let Err(reason) = self.connection.send(&note).await {
+                return reason;
+            }
+        }
+        refusal(known.cluster_id == cluster_id)
+    }
+
+    fn failure(&self, answer: &Answer) -> Reason {
+        let Answer::Hello(theirs) = answer else { return unexpected(answer) };
+        Partner::Answering(theirs.clone()).warning(&self.context.link.region).unwrap_or(malformed())
+    }
+}
+
+pub(super) fn refusal(is_same_cluster: bool) -> Reason {
+    let detail = match is_same_cluster {
+        true => "it has returned with an older state",
+        false => "it has another cluster ID",
+    };
+    Reason::with_detail(ReasonWord::LoginSourceRefused, detail)
+}

@@ -1,0 +1,110 @@
+//! Answers the notes that arrive on one connection from another region.
+
+use std::sync::Arc;
+
+use spanmq_link_protocol::config::Region;
+use spanmq_link_protocol::reason::ReasonWord;
+use spanmq_reason_code::ReasonCode;
+use spanmq_region::{Answer, Frames, Note, Received};
+use spanmq_state::command::{REGIONS_LEVEL, RegionCommand};
+use spanmq_state::region::RegionClaim;
+use spanmq_state::region::logins::LoginSource;
+use spanmq_state::{Command, Reply};
+
+use super::{claims, logins};
+use crate::inbound::{ControlReply, Shared};
+use crate::ports::Ports;
+use crate::registry::LinkState;
+
+#[derive(Default)]
+pub(crate) struct Receiver {
+    frames: Frames,
+    /// The settings that the sender has announced on this connection.
+    theirs: Region,
+}
+
+impl Receiver {
+    /// `link` is the link that the frame names, if its sender may act as that link's remote.
+    pub(crate) async fn receive(
+        &mut self,
+        shared: &Shared,
+        link: Option<Arc<LinkState>>,
+        frame: &[u8],
+    ) -> ControlReply {
+        let has_level = || shared.ports.cluster.get(|it| it.cluster().features() >= REGIONS_LEVEL);
+        let is_enabled = |link: &Arc<LinkState>| link.entry.read().config.enable;
+        let Some(link) = link.filter(|it| is_enabled(it) && has_level()) else {
+            return ControlReply::Ack(ReasonCode::NOT_AUTHORIZED);
+        };
+        ControlReply::AckEach(match self.frames.receive(frame) {
+            None => return ControlReply::Disconnect(ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR),
+            Some(Received::Text(text)) => text,
+            Some(Received::Note(note)) => {
+                let answer = self.answer(shared, &link, note).await.unwrap_or(Answer::Busy);
+                self.frames.answer(&answer)
+            }
+        })
+    }
+
+    async fn answer(&mut self, shared: &Shared, link: &LinkState, note: Note) -> Option<Answer> {
+        let (config, ports) = (link.entry.read().config.clone(), &shared.ports);
+        let (ours, region) = (&config.region, Arc::<str>::from(config.name.as_str()));
+        match note {
+            Note::Hello(_) if !ports.cluster.has_quorum() => None,
+            Note::Hello(theirs) => {
+                self.theirs = theirs;
+                Some(Answer::Hello(ours.clone()))
+            }
+            _ if !note.is_allowed(&region, ours, &self.theirs) => Some(Answer::Hello(ours.clone())),
+            Note::Claims(claims) => {
+                let answer = answer_claims(ports, region, claims).await?;
+                if let Answer::Claims { collision: Some(client_id), .. } = &answer {
+                    link.warnings.lock().add(claims::collision_of(client_id));
+                }
+                Some(answer)
+            }
+            Note::Logins { cluster_id, revision, mut changes, is_compared } => {
+                let filter = logins::filter(&shared.registry);
+                changes.retain(|it| filter.allows(&it.name));
+                let compared_ms = if is_compared { ports.cluster.date_ms() } else { 0 };
+                let source = LoginSource { region, cluster_id, revision, compared_ms };
+                let answer = propose(ports, RegionCommand::Copy { source, changes }).await?;
+                match &answer {
+                    Answer::Refused(known) if known.cluster_id != cluster_id => {
+                        link.warnings.lock().add(logins::refusal(false));
+                    }
+                    _ => link.warnings.lock().clear(ReasonWord::LoginSourceRefused),
+                }
+                Some(answer)
+            }
+            // This node has applied the last note, because it has answered it.
+            Note::Query(query) => {
+                let access = ports.cluster.get(|state| state.access().clone());
+                let filter = logins::filter(&shared.registry);
+                let answering = spanmq_host::spawn_blocking(move || filter.answer(&access, &query));
+                Some(Answer::Digests(answering.await.ok()?.unwrap_or_default()))
+            }
+        }
+    }
+}
+
+/// Most claims concern clients that have never been here, and cost no entry of the Raft log.
+async fn answer_claims(ports: &Ports, region: Arc<str>, all: Vec<RegionClaim>) -> Option<Answer> {
+    let relevant = || ports.cluster.get(|state| state.sessions().relevant_claims(all.clone()));
+    // The answer must cover all clients that have connected to any node by now.
+    let claims = match relevant() {
+        claims if claims.len() == all.len() => claims,
+        _ => ports.cluster.read_barrier().await.then(relevant)?,
+    };
+    if claims.is_empty() {
+        return Some(Answer::Claims { later: Vec::new(), collision: None });
+    }
+    propose(ports, RegionCommand::Claims { region, claims }).await
+}
+
+async fn propose(ports: &Ports, command: RegionCommand) -> Option<Answer> {
+    match ports.learnt.propose(vec![Command::Region(command)]).await.ok()?.pop()? {
+        Reply::Region(reply) => Some(reply.into()),
+        _ => None,
+    }
+}

@@ -1,0 +1,96 @@
+//! Reports the state of a link's `region` settings, and their warnings.
+
+use std::time::{Duration, Instant};
+
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_region::logins::STALE_AFTER;
+use spanmq_region::{CopyReport, RegionReport};
+use spanmq_state::region::logins::LoginSource;
+
+use super::logins;
+use crate::Linking;
+use crate::context::Common;
+use crate::registry::LinkState;
+
+/// The time that a link gets for its first comparison, before old copies count as stale.
+const START_GRACE: Duration = Duration::from_secs(30);
+/// A shorter interruption causes no warning.
+const INTERRUPTION_GRACE: Duration = Duration::from_secs(5);
+/// Maximum number of conflicts that are named; the rest are only counted.
+const CONFLICTS_NAMED: usize = 10;
+
+impl Linking {
+    /// The state of a link's `region` settings, if this node is the leader.
+    #[must_use]
+    pub fn region_status(&self, link: &str) -> Option<RegionReport> {
+        let state = self.registry.get(link).filter(|_| self.common.ports.leader.leading())?;
+        let (config, now) = (state.entry.read().config.clone(), Instant::now());
+        let logins = copies(&self.common, &state).map(|(report, _)| report);
+        state.region.with(|running| {
+            let claims = &running.claims.unsent;
+            RegionReport {
+                state: running.partner.state(&config.region),
+                lag_ms: claims.lag(now).max(running.logins.lag(now)).as_millis() as u64,
+                pending: (claims.count() + running.logins.count()) as u64,
+                overflows: claims.overflows + running.logins.overflows,
+                logins,
+            }
+        })
+    }
+}
+
+/// On the leader of a cluster that copies the logins of this link's remote: what it has, and from where.
+fn copies(common: &Common, state: &LinkState) -> Option<(CopyReport, Option<LoginSource>)> {
+    let link = state.entry.read().config.clone();
+    if !link.copies_logins() || !common.ports.leader.leading() {
+        return None;
+    }
+    let now_ms = common.ports.cluster.date_ms();
+    Some(common.ports.cluster.get(|state| {
+        let source = LoginSource::find(state.access()).filter(|it| *it.region == link.name);
+        let compared_ms = source.as_ref().map(|it| it.compared_ms).filter(|ms| *ms > 0);
+        let (names, conflicts) = state.access().conflicts();
+        let report = CopyReport {
+            copies: state.access().copies() as u64,
+            compared_ago_ms: compared_ms.map(|ms| now_ms.saturating_sub(ms)),
+            conflicts: conflicts as u64,
+            conflict_names: names.take(CONFLICTS_NAMED).map(CopyReport::describe).collect(),
+        };
+        (report, source)
+    }))
+}
+
+/// On the leader: why the logins that this link copies may be outdated.
+pub(crate) fn stale_logins(common: &Common, state: &LinkState) -> Option<Reason> {
+    let age = state.region.with(|running| running.started.elapsed())?;
+    let (report, _) = copies(common, state)?;
+    let detail = match report.compared_ago_ms.map(Duration::from_millis) {
+        _ if state.used_up_volume().is_some() => "the link's volume is used up",
+        _ if age < START_GRACE => return None,
+        None if age >= STALE_AFTER || report.copies == 0 => "no comparison has been completed",
+        Some(ago) if ago >= STALE_AFTER => "the source has not been heard for more than 150 s",
+        _ => return None,
+    };
+    Some(Reason::with_detail(ReasonWord::LoginsStale, detail))
+}
+
+pub(crate) fn warnings(common: &Common, state: &LinkState) -> Vec<Reason> {
+    let link = state.entry.read().config.clone();
+    let of_sending = state.region.with(|running| {
+        let is_brief = running.failing_since.is_some_and(|at| at.elapsed() < INTERRUPTION_GRACE);
+        let of_partner = running.partner.warning(&link.region).filter(|_| !is_brief);
+        let is_new = |it: &Reason| of_partner.as_ref().is_none_or(|known| known.word != it.word);
+        [running.logins_problem.clone().filter(is_new), of_partner]
+    });
+    let mut all = Vec::from_iter(of_sending.into_iter().flatten().flatten());
+    all.extend(stale_logins(common, state));
+    if let Some((report, source)) = copies(common, state) {
+        all.extend(source.filter(LoginSource::is_rewound).map(|_| logins::refusal(true)));
+        let more = report.conflicts.saturating_sub(1);
+        all.extend(report.conflict_names.first().map(|name| {
+            let detail = if more == 0 { name.clone() } else { format!("{name} and {more} more") };
+            Reason::with_detail(ReasonWord::LoginConflict, &detail)
+        }));
+    }
+    all
+}

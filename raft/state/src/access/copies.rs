@@ -1,0 +1,179 @@
+//! The copies of another region's MQTT users, access rules and bans.
+//!
+//! A copy is an ordinary access record whose text begins with a marker, so it is enforced and listed
+//! like a local one. A local record of the same name takes precedence. Of the source's record only a
+//! checksum is kept then, so that comparisons do not find it missing each time.
+
+use std::sync::Arc;
+
+use super::command::AccessCommand;
+use super::{Access, AccessRecord, DELETED_USER, HIDDEN, RECORDS_MAX, USER};
+use crate::changes::Changes;
+use crate::region::RegionReply;
+use crate::region::logins::{LoginChange, LoginSource, table_of};
+use crate::types::{AccessKind, SecretText};
+
+/// The start of a copy's JSON text, in place of the original's `{`.
+const MARKER: &str = r#"{"copy":true,"#;
+/// The name of the record of the [`LoginSource`].
+const SOURCE: &str = "region/source";
+
+impl LoginSource {
+    /// The source of the copies. Without one, copies count as local records, and can be changed.
+    #[must_use]
+    pub fn find(access: &Access) -> Option<Self> {
+        let text = access.get(AccessKind::User, SOURCE)?.record.reveal();
+        let [cluster_id, revision, compared_ms, region] = *Vec::from_iter(text.splitn(4, ' '))
+        else {
+            return None;
+        };
+        Some(Self {
+            region: region.into(),
+            cluster_id: cluster_id.parse().ok()?,
+            revision: revision.parse().ok()?,
+            compared_ms: compared_ms.parse().ok()?,
+        })
+    }
+
+    /// The command after which any source is accepted.
+    #[must_use]
+    pub fn forget() -> AccessCommand {
+        let (kind, name) = (AccessKind::User, SOURCE.into());
+        AccessCommand::Delete { kind, name, expected: None }
+    }
+
+    fn to_record(&self) -> String {
+        let Self { region, cluster_id, revision, compared_ms } = self;
+        format!("{cluster_id} {revision} {compared_ms} {region}")
+    }
+}
+
+impl AccessRecord {
+    /// Whether the record was copied from another region, and has not been changed here since.
+    #[must_use]
+    pub fn is_copy(&self) -> bool {
+        self.record.reveal().starts_with(MARKER)
+    }
+
+    /// The text as its author has stored it.
+    #[must_use]
+    pub fn original(&self) -> SecretText {
+        let rest = self.record.reveal().strip_prefix(MARKER);
+        rest.map_or_else(|| self.record.clone(), |rest| SecretText::new(format!("{{{rest}")))
+    }
+
+    /// A checksum of [`Self::original`].
+    #[must_use]
+    pub fn checksum(&self) -> u32 {
+        let text = self.record.reveal();
+        checksum(text.strip_prefix(MARKER).or(text.strip_prefix('{')).unwrap_or(text))
+    }
+}
+
+fn checksum(after_brace: &str) -> u32 {
+    crc32fast::hash(after_brace.as_bytes())
+}
+
+impl Access {
+    /// The MQTT users, access rules and bans, whether they are local or copies.
+    pub fn logins(&self) -> impl Iterator<Item = (&Arc<str>, &AccessRecord)> {
+        let logins = self.iter().filter(|((kind, name), _)| table_of(name) == Some(*kind));
+        logins.map(|((_, name), record)| (name, record))
+    }
+
+    /// The MQTT user, access rules or ban with this record name.
+    #[must_use]
+    pub fn login(&self, name: &str) -> Option<&AccessRecord> {
+        self.get(table_of(name)?, name)
+    }
+
+    /// The region that manages a record, which is therefore read-only here.
+    #[must_use]
+    pub fn copied_from(&self, record: &AccessRecord) -> Option<Arc<str>> {
+        record.is_copy().then(|| LoginSource::find(self)).flatten().map(|source| source.region)
+    }
+
+    /// The names of the local records that hide one of the source, and their number.
+    pub fn conflicts(&self) -> (impl Iterator<Item = &str>, usize) {
+        let names = self.below(AccessKind::User, HIDDEN, "").map(|(name, _)| name);
+        (names, self.count(AccessKind::User, HIDDEN).unwrap_or(0))
+    }
+
+    /// The names and checksums of the source's records, as far as this cluster knows them. A record
+    /// that nothing hides any more has a wrong checksum, so that the source sends it again.
+    pub fn copied_checksums(&self) -> impl Iterator<Item = (Arc<str>, u32)> {
+        let copies = self.logins().filter(|(_, record)| record.is_copy());
+        let hidden = self.below(AccessKind::User, HIDDEN, "").filter_map(|(name, record)| {
+            let checksum: u32 = record.record.reveal().parse().ok()?;
+            match self.login(name) {
+                Some(found) => (!found.is_copy()).then(|| (name.into(), checksum)),
+                None => Some((name.into(), !checksum)),
+            }
+        });
+        copies.map(|(name, record)| (name.clone(), record.checksum())).chain(hidden)
+    }
+
+    pub(crate) fn copy(
+        &mut self,
+        index: u64,
+        source: &LoginSource,
+        logins: &[LoginChange],
+        changes: &mut Changes,
+    ) -> RegionReply {
+        let known = LoginSource::find(self).filter(|it| it.region == source.region);
+        if let Some(known) = known.clone().filter(|it| !it.admits(source)) {
+            return RegionReply::Refused(known);
+        }
+        let compared_ms = known.map_or(0, |it| it.compared_ms).max(source.compared_ms);
+        let source = LoginSource { compared_ms, ..source.clone() }.to_record();
+        self.write(index, (AccessKind::User, SOURCE), Some(source), changes);
+        let fitting = logins.iter().map(|login| self.copy_one(index, login, changes));
+        RegionReply::Copied { omitted: fitting.filter(|fits| !fits).count() as u32 }
+    }
+
+    /// Returns false if the record is new, and the tables are full.
+    fn copy_one(&mut self, index: u64, login: &LoginChange, changes: &mut Changes) -> bool {
+        let LoginChange { name, record } = login;
+        let Some(kind) = table_of(name) else { return true };
+        let rest = record.as_ref().and_then(|it| it.reveal().strip_prefix('{'));
+        let (present, hidden) = (self.get(kind, name), format!("{HIDDEN}{name}"));
+        let hidden = (AccessKind::User, hidden.as_str());
+        match (present.map(AccessRecord::is_copy), rest) {
+            (Some(false), _) => {
+                self.write(index, hidden, rest.map(|it| checksum(it).to_string()), changes);
+                return true;
+            }
+            (None, Some(_)) if self.iter().len() >= RECORDS_MAX => return false,
+            (Some(true), None) => {
+                if let Some(marker) = name.strip_prefix(USER).map(|it| [DELETED_USER, it].concat())
+                {
+                    self.write(index, (AccessKind::User, &marker), Some("{}".into()), changes);
+                }
+            }
+            _ => {}
+        }
+        self.write(index, hidden, None, changes);
+        self.write(index, (kind, name), rest.map(|rest| format!("{MARKER}{rest}")), changes);
+        true
+    }
+
+    /// Stores or deletes a record, unless that would change nothing.
+    fn write(
+        &mut self,
+        index: u64,
+        (kind, name): (AccessKind, &str),
+        text: Option<String>,
+        changes: &mut Changes,
+    ) {
+        if self.get(kind, name).map(|it| it.record.reveal()) == text.as_deref() {
+            return;
+        }
+        let (name, expected) = (name.into(), None);
+        let command = match text.map(SecretText::new) {
+            Some(record) => AccessCommand::Put { kind, name, record, create_only: false, expected },
+            None => AccessCommand::Delete { kind, name, expected },
+        };
+        changes.events.extend(command.event());
+        self.apply(index, &command);
+    }
+}

@@ -1,0 +1,203 @@
+use std::sync::Arc;
+
+use super::RegionCommand;
+use crate::command::{AccessCommand, Batch, SessionCommand, SessionReply, Will, WillAction};
+use crate::region::logins::{LoginChange, LoginSource};
+use crate::region::{Arrival, RegionClaim, RegionReply};
+use crate::{AccessKind, Changes, Command, Event, Opaque, Reply, SecretText, State};
+
+const TRUCK: &str = "truck-1";
+
+fn apply(state: &mut State, command: Command) -> (Reply, Vec<Event>) {
+    let mut changes = Changes::default();
+    let mut replies = state.apply(state.applied() + 1, &Batch::new(vec![command]), &mut changes);
+    (replies.remove(0), changes.events)
+}
+
+fn connect(state: &mut State, stamp: u64, arrival: Arrival) -> SessionReply {
+    let will =
+        Will { topic: "s".into(), delay_s: 0, message: Opaque::new(vec![1]), ended_ms: None };
+    let claim = SessionCommand::Claim {
+        client_id: TRUCK.into(),
+        node: 1,
+        clean_start: arrival == Arrival::Clean,
+        principal: "user:truck".into(),
+        expiry_s: 60,
+        persistent: true,
+        will: Some(will),
+        at_ms: 0,
+    };
+    match apply(state, Command::Region(RegionCommand::Connect { claim, stamp, arrival })).0 {
+        Reply::Session(reply) => reply,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn epoch(state: &State) -> u64 {
+    state.sessions().get(TRUCK).unwrap().owner.epoch
+}
+
+fn disconnect(state: &mut State, expiry_s: u32) {
+    let (client_id, epoch, will) = (TRUCK.into(), epoch(state), WillAction::Publish);
+    let detached = SessionCommand::Detached { client_id, epoch, at_ms: 0, expiry_s, will };
+    apply(state, Command::Session(detached));
+}
+
+fn claim(stamp: u64, clean_stamp: u64) -> RegionClaim {
+    RegionClaim { client_id: TRUCK.into(), principal: "user:truck".into(), stamp, clean_stamp }
+}
+
+fn receive(state: &mut State, claims: Vec<RegionClaim>) -> (RegionReply, Vec<Event>) {
+    match apply(state, Command::Region(RegionCommand::Claims { region: "eu".into(), claims })) {
+        (Reply::Region(reply), events) => (reply, events),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn later_claim_closes_the_connection_once_and_discards_its_will() {
+    let mut state = State::default();
+    connect(&mut state, 100, Arrival::Resuming);
+    let (_, events) = receive(&mut state, vec![claim(101, 0)]);
+    let [Event::Departed { departure, .. }] = &*events else { panic!("{events:?}") };
+    assert!(!departure.ends_session && state.sessions().will(TRUCK, epoch(&state)).is_none());
+    assert_eq!(receive(&mut state, vec![claim(101, 0)]).1, []);
+    assert!(matches!(connect(&mut state, 100, Arrival::Again), SessionReply::Stale { .. }));
+}
+
+#[test]
+fn earlier_claim_changes_nothing_and_is_answered_with_the_later_one() {
+    let mut state = State::default();
+    connect(&mut state, 100, Arrival::Clean);
+    let later = RegionReply::Claims { later: vec![claim(100, 100)], collision: None };
+    assert_eq!(receive(&mut state, vec![claim(99, 99)]), (later, vec![]));
+    assert!(state.sessions().will(TRUCK, epoch(&state)).is_some());
+}
+
+#[test]
+fn clean_start_ends_only_a_session_without_a_later_connection() {
+    for (clean_stamp, is_kept) in [(50, true), (150, false)] {
+        let mut state = State::default();
+        connect(&mut state, 100, Arrival::Resuming);
+        receive(&mut state, vec![claim(200, clean_stamp)]);
+        let reply = connect(&mut state, 300, Arrival::Resuming);
+        let SessionReply::Claimed { session_present, .. } = reply else { panic!("{reply:?}") };
+        assert_eq!((session_present, state.sessions().departure(TRUCK)), (is_kept, None));
+    }
+}
+
+#[test]
+fn client_with_another_principal_stays_and_is_reported() {
+    let mut state = State::default();
+    connect(&mut state, 100, Arrival::Resuming);
+    let other = RegionClaim { principal: "user:other".into(), ..claim(200, 200) };
+    let reply = RegionReply::Claims { later: vec![], collision: Some(TRUCK.into()) };
+    assert_eq!(receive(&mut state, vec![other]), (reply, vec![]));
+}
+
+#[test]
+fn stamps_exceed_those_of_a_region_whose_clock_is_ahead_and_never_decrease() {
+    let mut state = State::default();
+    receive(&mut state, vec![claim(9_000, 0)]);
+    assert_eq!([100, 9_500].map(|it| state.sessions().next_stamp(it)), [9_001, 9_500]);
+    for (stamp, arrival, expected) in
+        [(9_001, Arrival::Clean, 9_001), (5, Arrival::Resuming, 9_002), (7, Arrival::Again, 9_002)]
+    {
+        connect(&mut state, stamp, arrival);
+        assert_eq!(state.sessions().stamp(TRUCK).unwrap().claim, claim(expected, 9_001));
+    }
+}
+
+#[test]
+fn stamp_ends_with_the_session_and_its_last_will() {
+    let mut state = State::default();
+    connect(&mut state, 100, Arrival::Clean);
+    let epoch = epoch(&state);
+    disconnect(&mut state, 0);
+    assert_eq!(state.sessions().stamps().count(), 1, "its will is not published yet");
+    let mut departed = state.clone();
+    receive(&mut departed, vec![claim(200, 0)]);
+    apply(
+        &mut state,
+        Command::Session(SessionCommand::WillDone { client_id: TRUCK.into(), epoch }),
+    );
+    for it in [state, departed] {
+        assert_eq!((it.sessions().stamps().count(), it.sessions().wills_of(TRUCK).count()), (0, 0));
+    }
+}
+
+#[test]
+fn claims_of_unknown_clients_leave_nothing_behind_but_the_highest_stamp() {
+    let mut state = State::default();
+    let of = |stamp: u64| RegionClaim { client_id: stamp.to_string().into(), ..claim(stamp, 0) };
+    let all = Vec::from_iter((1..=1_000).map(of));
+    assert_eq!(state.sessions().relevant_claims(all.clone()), [of(1_000)]);
+    receive(&mut state, all.clone());
+    assert_eq!(state.sessions().stamps().count(), 0);
+    assert_eq!(state.sessions().relevant_claims(all), []);
+}
+
+fn copy(state: &mut State, source: (&str, u128, u64), name: &str, text: Option<&str>) -> bool {
+    let (region, cluster_id, revision) = (Arc::from(source.0), source.1, source.2);
+    let source = LoginSource { region, cluster_id, revision, compared_ms: 0 };
+    let changes = vec![LoginChange { name: name.into(), record: text.map(SecretText::new) }];
+    let (reply, _) = apply(state, Command::Region(RegionCommand::Copy { source, changes }));
+    reply == Reply::Region(RegionReply::Copied { omitted: 0 })
+}
+
+const US: (&str, u128, u64) = ("us", 7, 10);
+const RECORD: &str = r#"{"v":"1"}"#;
+
+#[test]
+fn copy_is_read_only_until_its_source_is_forgotten() {
+    let mut state = State::default();
+    copy(&mut state, US, "mqtt/ann", Some(RECORD));
+    let record = state.access().login("mqtt/ann").unwrap().clone();
+    assert_eq!(record.original().reveal(), RECORD);
+    assert_eq!(state.access().copied_from(&record).as_deref(), Some("us"));
+    apply(&mut state, Command::Access(LoginSource::forget()));
+    assert_eq!((state.access().copied_from(&record), state.access().copies()), (None, 1));
+}
+
+#[test]
+fn rebuilt_or_older_source_deletes_nothing_but_another_region_may_replace_it() {
+    let mut state = State::default();
+    copy(&mut state, US, "mqtt/ann", Some(RECORD));
+    assert!(!copy(&mut state, ("us", 8, 99), "mqtt/ann", None));
+    assert!(!copy(&mut state, ("us", 7, 9), "mqtt/ann", None));
+    assert!(state.access().login("mqtt/ann").is_some());
+    assert!(copy(&mut state, ("asia", 9, 1), "mqtt/ann", None));
+    assert!(state.access().login("mqtt/ann").is_none());
+    assert!(state.access().get(AccessKind::User, "mqtt_deleted/ann").is_some());
+}
+
+#[test]
+fn source_changes_neither_local_records_nor_other_secrets() {
+    let mut state = State::default();
+    for name in ["mqtt/ann", "dashboard/admin"] {
+        let (kind, record) = (AccessKind::User, SecretText::new("{local}"));
+        let (create_only, expected) = (true, None);
+        let put = AccessCommand::Put { kind, name: name.into(), record, create_only, expected };
+        apply(&mut state, Command::Access(put));
+        for text in [None, Some(RECORD)] {
+            copy(&mut state, US, name, text);
+            assert_eq!(state.access().get(kind, name).unwrap().record.reveal(), "{local}");
+        }
+    }
+    let (names, count) = state.access().conflicts();
+    assert_eq!((Vec::from_iter(names), count), (vec!["mqtt/ann"], 1));
+}
+
+#[test]
+fn snapshot_keeps_stamps_departures_and_copies() {
+    let mut state = State::default();
+    connect(&mut state, 100, Arrival::Clean);
+    receive(&mut state, vec![claim(200, 0)]);
+    copy(&mut state, US, "mqtt/ann", Some(RECORD));
+    let mut decoder = crate::SnapshotDecoder::new(u64::MAX);
+    state.snapshot().encode_chunks().for_each(|chunk| decoder.push(&chunk).unwrap());
+    let restored = decoder.finish().unwrap();
+    assert_eq!((restored.digest(), restored.access().copies()), (state.digest(), 1));
+    assert_eq!(restored.sessions().stamp(TRUCK), state.sessions().stamp(TRUCK));
+    assert_eq!(restored.sessions().next_stamp(0), 201);
+}
