@@ -144,6 +144,24 @@ fn the_commands_of_the_link_guide_work() -> anyhow::Result<()> {
 }
 
 #[test]
+fn the_commands_of_the_region_guide_work() -> anyhow::Result<()> {
+    let clusters = "
+export SPANMQ_DASHBOARD__DEFAULT_PASSWORD=my-first-password
+export SPANMQ_USER=admin SPANMQ_PASSWORD=my-first-password SPANMQ_API=http://127.0.0.1:18083
+start() {
+  spanmq start --dev --cluster-name $1 --data-dir $1 --listen-mqtt $2 --listen-mqtts $3 \\
+    --listen-api $4 --listen-cluster $5 > $1.log 2>&1 &
+  spanmq cluster status --api http://$4 --wait healthy --timeout 30s
+}
+start us-east 127.0.0.1:1883 127.0.0.1:8883 127.0.0.1:18083 127.0.0.1:5371
+start eu-west 127.0.0.1:1893 127.0.0.1:8893 127.0.0.1:18093 127.0.0.1:5381
+";
+    let printed = run("docs/regions.md", clusters)?;
+    assert!(printed.contains("region    active"), "{printed}");
+    Ok(())
+}
+
+#[test]
 fn the_commands_of_the_cellular_guide_work() -> anyhow::Result<()> {
     let printed = run("docs/cellular.md", "")?;
     let order =
