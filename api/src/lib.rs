@@ -19,6 +19,7 @@ mod auth;
 pub mod bans;
 mod body;
 mod config;
+mod copies;
 mod error;
 mod faults;
 mod handlers;

@@ -223,6 +223,8 @@ pub struct ClusterRules {
     pub revision: Revision,
     /// The rules in `acl.conf` syntax.
     pub text: Arc<str>,
+    /// Whether the rules were copied from another region.
+    pub is_copy: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -244,7 +246,7 @@ impl ClusterRules {
     pub fn find(state: &State) -> Option<Self> {
         let record = state.access().get(AccessKind::Acl, Self::NAME)?;
         let text = Self::from_record(record.record.reveal()).unwrap_or_default();
-        Some(Self { revision: record.revision, text: text.into() })
+        Some(Self { revision: record.revision, text: text.into(), is_copy: record.is_copy() })
     }
 
     pub(crate) fn from_record(record: &str) -> Option<String> {

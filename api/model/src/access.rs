@@ -212,6 +212,9 @@ pub struct MqttUser {
     pub user_id: String,
     /// Whether the user is exempt from the ACL.
     pub is_superuser: bool,
+    /// The cluster from which the user is copied. A copy is read-only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied_from: Option<String>,
 }
 
 /// Query parameters that filter the list of MQTT users.
@@ -292,6 +295,9 @@ pub struct AccessRules {
     /// Revision of the cluster-wide rules that this node applies. Absent if the cluster has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_revision: Option<u64>,
+    /// The cluster from which the cluster-wide rules are copied. A copy is read-only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied_from: Option<String>,
     /// The rule files in evaluation order. The first matching rule decides.
     pub files: Vec<RuleFile>,
     /// The rules per user and client. Absent if this node does not apply them.

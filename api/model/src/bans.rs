@@ -41,6 +41,9 @@ pub struct BanView {
     pub at: String,
     /// Expiry time in RFC 3339, or `infinity`.
     pub until: String,
+    /// The cluster from which the ban is copied. A copy is read-only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied_from: Option<String>,
 }
 
 /// Query parameters that filter the list of bans.

@@ -162,6 +162,9 @@ pub struct Client {
     /// messages. Absent otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub congestion: Option<String>,
+    /// Present if the client has left for another region, and has not returned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub departed: Option<crate::Departed>,
     /// The client's most recent denied actions, newest first. Included only when a single client ID
     /// is requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -102,6 +102,9 @@ pub struct LinkBody {
     /// Whether the remote's administrators may continue a trace in this cluster. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_trace: Option<bool>,
+    /// Lets devices change between this cluster and the remote. Only for cluster links.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<crate::RegionSettings>,
     /// Whether the link compresses its traffic: `auto` (default), `always` or `off`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<String>,
@@ -165,6 +168,9 @@ pub struct LinkView {
     /// With `retained = sync`: the running comparison of retained messages, or else the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_sync: Option<RetainedSyncView>,
+    /// With `region`: its state. Absent while the link is disabled or no leader responds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region_status: Option<crate::RegionStatus>,
     /// Warnings about unsafe or questionable settings, and about problems that the nodes observe.
     pub warnings: Vec<LinkWarning>,
     /// Number of routes learnt from the remote. The link's metrics show the same number.

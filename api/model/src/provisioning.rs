@@ -72,6 +72,9 @@ pub struct OwnedRules {
     /// Likely mistakes, if `?warnings=true` asks for them. Ignored in a request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The cluster from which the rules are copied. A copy is read-only. Ignored in a request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied_from: Option<String>,
 }
 
 /// The rules for all clients. EMQX's documentation shows both forms.
@@ -160,7 +163,7 @@ pub struct ImportedUsers {
     /// How many of them replaced an existing user.
     #[serde(rename = "override")]
     pub replaced: usize,
-    /// Always 0, because existing users are replaced.
+    /// The number of users that were left unchanged, because they are copies from another cluster.
     pub skipped: usize,
     /// Always 0, because one invalid user fails the whole request.
     pub failed: usize,

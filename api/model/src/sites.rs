@@ -72,6 +72,9 @@ pub struct NewClusterInvitation {
     pub sync_retained: Option<bool>,
     /// Whether both halves have `allow_trace`. Default: false.
     pub allow_trace: Option<bool>,
+    /// The `region` settings of both halves. With `replace`, an absent key is copied from the link,
+    /// if that exists.
+    pub region: Option<crate::RegionSettings>,
     /// This cluster's addresses, separated by commas. Default: one listener of each member.
     pub server: Option<String>,
     /// How the other cluster verifies this one's certificate. Default: `listener`.

@@ -8,6 +8,7 @@ use spanmq_state::{Access, AccessKind, AccessRecord, Command, Reply, State, port
 
 use crate::bans as stored;
 use crate::body::Body;
+use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::logins::Caller;
 use crate::paging::Paging;
@@ -32,15 +33,21 @@ pub(crate) fn endpoints(table: &mut Table) {
             .fails(&[409, 503]),
         add,
     );
-    table.delete("/banned", op("bans", "Lifts all bans.").empty(204).fails(&[503]), clear);
+    table.delete(
+        "/banned",
+        op("bans", "Lifts all bans, except those that are copied from another cluster.")
+            .empty(204)
+            .fails(&[503]),
+        clear,
+    );
     table.delete(
         "/banned/{as}/{who:.+}",
-        op("bans", "Lifts one ban.").empty(204).fails(&[400, 404, 503]),
+        op("bans", "Lifts one ban.").empty(204).fails(&[400, 404, 409, 503]),
         lift,
     );
 }
 
-fn view(ban: Ban) -> BanView {
+fn view(ban: Ban, copied_from: Option<String>) -> BanView {
     let until = ban.until_s.map_or_else(|| "infinity".to_owned(), rfc3339_s);
     BanView {
         kind: ban.kind.to_string(),
@@ -49,7 +56,16 @@ fn view(ban: Ban) -> BanView {
         reason: ban.reason,
         at: rfc3339_s(ban.at_s),
         until,
+        copied_from,
     }
+}
+
+/// Refuses a change of an active ban that is a copy. An expired copy counts as absent.
+fn check_is_local(state: &State, name: &str, now_s: u64) -> ApiResult<()> {
+    let active = stored::find(state, name).filter(|(ban, _)| ban.holds(now_s));
+    active.map_or(Ok(()), |(ban, _)| {
+        copies::check_is_local(state, name, &format!("The ban of {} {:?}", ban.kind, ban.who))
+    })
 }
 
 fn is_wanted(query: &BansQuery, kind: BanKind, who: &str) -> bool {
@@ -104,9 +120,10 @@ async fn list(
     let total = (query.0 == BansQuery::default()).then(|| shared.node.active_bans(now_s));
     let page = web::block(move || {
         let rows = matching(&access, &query, &after)
-            .filter_map(|stored| Ban::from_record(stored.record.reveal()))
-            .filter(|ban| ban.holds(now_s));
-        paging.with_total(rows, total, |last| vec![last.name()]).map(view)
+            .filter_map(|stored| Some((Ban::from_record(stored.record.reveal())?, stored)))
+            .filter(|(ban, _)| ban.holds(now_s));
+        let page = paging.with_total(rows, total, |(last, _)| vec![last.name()]);
+        page.map(|(ban, stored)| view(ban, copies::source_of(&access, stored)))
     });
     Ok(HttpResponse::Ok()
         .json(page.await.map_err(|_| ApiError::internal("The bans cannot be read"))?))
@@ -133,11 +150,14 @@ async fn add(
         )
     };
     let command = shared.node.get(|state| {
+        check_is_local(state, &ban.name(), now_s)?;
         let command = stored::add(state, &ban, now_s).ok_or_else(exists)?;
         check_can_add(state, ban.kind).map(|()| command)
     })?;
     match apply(&shared, vec![command], Some(ban.name())).await?.first() {
-        Some(Reply::Access(AccessReply::Done { .. })) => Ok(HttpResponse::Ok().json(view(ban))),
+        Some(Reply::Access(AccessReply::Done { .. })) => {
+            Ok(HttpResponse::Ok().json(view(ban, None)))
+        }
         _ => Err(exists()),
     }
 }
@@ -195,6 +215,7 @@ async fn lift(
     {
         return Err(ApiError::not_found(format!("Ban not found: {kind} {who}")));
     }
+    shared.node.get(|state| check_is_local(state, &name, now_ms() / 1_000))?;
     apply(&shared, vec![stored::delete(&name, None)], Some(name)).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -203,6 +224,7 @@ async fn clear(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
     let delete = |state: &State| {
         let names = state.access().below(AccessKind::User, Ban::RECORD_PREFIX, "");
         names
+            .filter(|(_, record)| state.access().copied_from(record).is_none())
             .map(|(who, _)| stored::delete(&format!("{}{who}", Ban::RECORD_PREFIX), None))
             .collect()
     };

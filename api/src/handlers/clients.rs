@@ -4,8 +4,8 @@ use std::collections::HashSet;
 
 use actix_web::{HttpRequest, HttpResponse, web};
 use spanmq_api_model::{
-    Client, ClientsQuery, GroupMembers, KickQuery, Page, PageMeta, PageQuery, Route, RouteGroup,
-    RoutesQuery, Subscription, SubscriptionsQuery,
+    Client, ClientsQuery, Departed, GroupMembers, KickQuery, Page, PageMeta, PageQuery, Route,
+    RouteGroup, RoutesQuery, Subscription, SubscriptionsQuery,
 };
 use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::{MemberCount, NodeId, RouteEntry, State};
@@ -13,7 +13,7 @@ use spanmq_state::{MemberCount, NodeId, RouteEntry, State};
 use crate::error::{ApiError, ApiResult};
 use crate::paging::{self, Paging};
 use crate::ports::Node;
-use crate::question::clients::{ClientFilter, MoreConditions, SubscriptionFilter};
+use crate::question::clients::{ClientFilter, MoreConditions, SubscriptionFilter, departed};
 use crate::question::numbers::Numbers;
 use crate::question::{Question, Reply, ask_all, gather};
 use crate::route_table::{RouteTable, Selection};
@@ -257,8 +257,17 @@ pub(super) fn absent(shared: &Shared, client_id: &str, unreachable: &[String]) -
         Some(owner) => ApiError::unavailable(format!(
             "The client belongs to node {owner}, which does not answer"
         )),
-        None => ApiError::not_found(format!("Client not found: {client_id}")),
+        None => ApiError::not_found(match departure(shared, client_id) {
+            Some(Departed { region, at }) => {
+                format!("Client not found: {client_id}; it has left for region {region} at {at}")
+            }
+            None => format!("Client not found: {client_id}"),
+        }),
     }
+}
+
+fn departure(shared: &Shared, client_id: &str) -> Option<Departed> {
+    shared.node.linking().departure(client_id).as_ref().map(departed)
 }
 
 fn owner(shared: &Shared, client_id: &str) -> Option<String> {

@@ -106,7 +106,8 @@ async fn gather(node: &dyn Node) -> Topics {
     let alarms: Vec<Value> = active_alarms(node).await.into_iter().map(row).collect();
     let names: Vec<String> = links.iter().map(|(name, ..)| name.clone()).collect();
     let states = question::links::link_states(node, &names).await;
-    let links: Vec<Value> = links.into_iter().zip(states).map(link).collect();
+    let links: Vec<Value> =
+        links.into_iter().zip(states.into_iter().map(|it| it.nodes)).map(link).collect();
     [("cluster", cluster), ("links", json!(links)), ("alarms", json!(alarms))]
         .map(|(topic, value)| (topic, value.to_string()))
         .into()

@@ -3,12 +3,13 @@
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
-use spanmq_api_model::{Client, ClientSort, DeniedAction, NewSubscription, Subscription};
+use spanmq_api_model::{Client, ClientSort, DeniedAction, Departed, NewSubscription, Subscription};
 use spanmq_mqtt::query::{
     self, ClientInfo, ClientQuery, Congestion, Ranking, SubscriptionInfo, SubscriptionQuery,
 };
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{ProtocolVersion, QoS, RetainHandling, SubscriptionOptions, WindowLimit};
+use spanmq_state::region::Departure;
 
 use crate::ports::Node;
 use crate::time::rfc3339_ms;
@@ -123,7 +124,12 @@ pub(super) async fn local_clients(node: &dyn Node, filter: &ClientFilter) -> Vec
     found.into_iter().map(|info| client(node, info)).collect()
 }
 
+pub(crate) fn departed(departure: &Departure) -> Departed {
+    Departed { region: departure.region.to_string(), at: rfc3339_ms(departure.stamp) }
+}
+
 fn client(node: &dyn Node, info: ClientInfo) -> Client {
+    let departure = || node.get(|it| it.sessions().departure(&info.client_id).map(departed));
     Client {
         clientid: info.client_id.to_string(),
         username: info.username.map(|name| name.to_string()),
@@ -160,6 +166,7 @@ fn client(node: &dyn Node, info: ClientInfo) -> Client {
             Congestion::Slow => "slow".to_owned(),
             Congestion::Full => "full".to_owned(),
         }),
+        departed: (!info.connected).then(departure).flatten(),
         denied: info.denied.into_iter().map(denied).collect(),
     }
 }

@@ -1,6 +1,7 @@
 //! Reports the state and metrics of links on this node, and collects them from all nodes.
 
-use spanmq_api_model::LinkEvent;
+use serde::{Deserialize, Serialize};
+use spanmq_api_model::{LinkEvent, RegionStatus};
 use spanmq_link_protocol::config::{LinkConfig, ParseContext, Reveal, parse_stored};
 use spanmq_link_protocol::forward::ConnectionState;
 use spanmq_link_protocol::reason::{AdviceContext, Reason, ReasonWord};
@@ -15,21 +16,42 @@ use super::{Question, Reply, ask_all, ask_some};
 use crate::ports::Node;
 use crate::time::rfc3339;
 
+/// One member's answer about the state of a link. Older members omit and ignore `region_status`.
+#[derive(Serialize, Deserialize)]
+struct Reported {
+    #[serde(flatten)]
+    report: NodeReport,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    region_status: Option<RegionStatus>,
+}
+
+/// The state of a link in the whole cluster.
+#[derive(Default)]
+pub(crate) struct LinkStates {
+    pub(crate) nodes: Vec<NodeLinkState>,
+    /// Only the leader reports this.
+    pub(crate) region: Option<RegionStatus>,
+}
+
 /// The state of each of `links` on every member, in the order of `links`.
-pub(crate) async fn link_states(node: &dyn Node, links: &[String]) -> Vec<Vec<NodeLinkState>> {
+pub(crate) async fn link_states(node: &dyn Node, links: &[String]) -> Vec<LinkStates> {
     let replies = ask_all(node, &Question::LinkStates(links.to_vec())).await;
     let of_link = |position: usize| {
+        let mut region = None;
         let state = |(name, reply): &(String, Option<Reply>)| {
             let report = match reply {
                 Some(Reply::LinkStates(reports)) => reports.get(position).map(|report| {
                     let report = report.as_deref().and_then(|text| serde_json::from_str(text).ok());
-                    report.unwrap_or_else(starting)
+                    report.map_or_else(starting, |Reported { report, region_status }| {
+                        region = region.take().or(region_status);
+                        report
+                    })
                 }),
                 _ => None,
             };
             NodeLinkState { node: name.clone(), report }
         };
-        replies.iter().map(state).collect()
+        LinkStates { nodes: replies.iter().map(state).collect(), region }
     };
     (0..links.len()).map(of_link).collect()
 }
@@ -98,9 +120,15 @@ pub(super) fn local_states(node: &dyn Node, links: &[String]) -> Reply {
     let report = |link: &String| {
         let mut report = report(node, &linking, link)?;
         report.warnings.extend(node.link_file_warning(link));
-        serde_json::to_string(&report).ok()
+        let region_status = region_status(&linking, link);
+        serde_json::to_string(&Reported { report, region_status }).ok()
     };
     Reply::LinkStates(links.iter().map(report).collect())
+}
+
+/// The leader's report on a link with `region`, which has the same JSON form as its REST type.
+fn region_status(linking: &Linking, link: &str) -> Option<RegionStatus> {
+    serde_json::from_value(serde_json::to_value(linking.region_status(link)?).ok()?).ok()
 }
 
 pub(super) fn local_metrics(node: &dyn Node, link: &str) -> Reply {

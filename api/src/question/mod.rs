@@ -384,6 +384,8 @@ pub(crate) fn rules(node: &dyn Node) -> AccessRules {
         node: node.name().to_string(),
         no_match: view.no_match.to_owned(),
         cluster_revision: view.cluster_revision,
+        copied_from: node
+            .get(|state| crate::copies::source_by_name(state, crate::records::ClusterRules::NAME)),
         files: view.files.iter().map(file).collect(),
         built_in_database: view.database,
         warnings: view.warnings,

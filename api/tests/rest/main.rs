@@ -16,5 +16,6 @@ mod messages;
 mod operations;
 mod parameters;
 mod refusals;
+mod regions;
 mod rig;
 mod rig_ports;

@@ -18,6 +18,7 @@ impl Terms {
             from_site: self.to_site.clone(),
             sync_retained: self.sync_retained,
             allow_trace: self.allow_trace,
+            region: self.region.clone(),
             ..Self::default()
         }
     }
@@ -50,6 +51,7 @@ impl Invitation {
             self.terms.to_site = serde_json::from_value(topics).unwrap_or_default();
             (self.terms.sync_retained, self.terms.allow_trace) =
                 (link.syncs_retained, link.allow_trace);
+            self.terms.region = link.region;
         }
         let used = ClusterCommand::PutSetting { key: key.into(), value: Some(issued.into()) };
         Ok((self.accept(state, None)?, Command::Cluster(used)))

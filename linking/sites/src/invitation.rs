@@ -72,8 +72,11 @@ impl Invitation {
         if invitation.reveal().len() > TOKEN_BYTES_MAX {
             return Err(BadTerms::TooLong);
         }
-        let any_site = Identity { name: "site".to_owned(), id: 0 };
-        invitation.link(&any_site, "hub", None).map_err(BadTerms::Link)?;
+        // The names matter only to `region`, whose `logins_from` refers to them.
+        let (site, hub) =
+            if invitation.terms.region.is_set() { (site, &*hub.name) } else { ("site", "hub") };
+        let site = Identity { name: site.to_owned(), id: 0 };
+        invitation.link(&site, hub, None).map_err(BadTerms::Link)?;
         Ok(invitation)
     }
 

@@ -10,6 +10,8 @@ mod edit;
 mod invitation;
 mod invitee;
 mod password;
+#[cfg(test)]
+mod region_tests;
 mod renewal;
 mod self_signed;
 mod site;

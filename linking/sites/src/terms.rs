@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use spanmq_access::Grant;
+use spanmq_link_protocol::config::Region;
 use spanmq_link_protocol::topics::{self, site_control, site_demand, site_report};
 use spanmq_topic::{TopicFilter, union};
 
@@ -47,6 +48,14 @@ pub struct Terms {
     /// Whether the invitation is for a cluster link.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_cluster: bool,
+    /// The `region` settings of both halves of a cluster link. A release without regions ignores
+    /// them, and creates a plain link.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub region: Region,
+}
+
+fn is_unset(region: &Region) -> bool {
+    !region.is_set()
 }
 
 /// Why an invitation could not be issued.
@@ -168,7 +177,10 @@ impl Terms {
         if let Some(name) = &self.server_name {
             settings["ssl"]["server_name_indication"] = json!(name);
         }
-        if !self.is_cluster {
+        if self.is_cluster {
+            let Region { clients, logins_from } = &self.region;
+            settings["region"] = json!({ "clients": clients, "logins_from": logins_from });
+        } else {
             settings["protocol"] = json!("mqtt");
             // Only MQTT 5.0 lets the hub send the site the reason for a refusal.
             settings["mqtt"] = json!({ "version": "5.0", "on_demand": self.on_demand, "state_topic": self.state_topic() });

@@ -16,12 +16,13 @@ use spanmq_sites::{Invitee, SelfSigned, Site};
 use spanmq_state::backup::Coverage;
 use spanmq_state::command::{AccessCommand, AccessReply};
 use spanmq_state::joining::Tokens;
-use spanmq_state::{AccessKind, Command, Reply, SecretText, State};
+use spanmq_state::{AccessKind, AccessRecord, Command, Reply, SecretText, State};
 use utoipa::ToSchema;
 
 use super::backup_messages::{self, BackupMessage, MessagesPage, MessagesRequest};
 use super::{blocking, check_can_provision, login};
 use crate::body::Body;
+use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::handlers::nodes;
 use crate::records::{ClusterRules, DashboardUser, StoredKey};
@@ -94,6 +95,7 @@ pub(crate) struct Restore {
     /// Version of the backup format: 1.
     version: u32,
     /// At most 500 records. Existing records are replaced, and replaced users are logged out.
+    /// Copies are skipped while this cluster copies the logins of another.
     /// Join tokens are merged: a token stays valid only if neither side has revoked it.
     #[serde(default)]
     records: Vec<BackupRecord>,
@@ -271,6 +273,9 @@ fn record_commands(state: &State, records: Vec<BackupRecord>) -> ApiResult<Vec<C
             continue;
         }
         let kind = validated_kind(&record).ok_or_else(invalid)?;
+        if is_left_to_source(state, &record) {
+            continue;
+        }
         if kind == AccessKind::Acl && record.name != ClusterRules::NAME {
             check_can_provision(state, 0)?;
         }
@@ -289,6 +294,14 @@ fn record_commands(state: &State, records: Vec<BackupRecord>) -> ApiResult<Vec<C
         }));
     }
     Ok(commands)
+}
+
+/// Whether a record would replace a copy, or bring back one that its source may have deleted. A
+/// cluster without a source restores copies with their marker, so that a later source updates them.
+fn is_left_to_source(state: &State, record: &BackupRecord) -> bool {
+    let saved = AccessRecord { record: SecretText::new(&*record.secret_record), revision: 0 };
+    state.access().copied_from(&saved).is_some()
+        || copies::source_by_name(state, &record.name).is_some()
 }
 
 fn has_shared_filter(record: &BackupRecord) -> Option<bool> {

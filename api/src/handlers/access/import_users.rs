@@ -14,6 +14,7 @@ use spanmq_state::{AccessKind, Command};
 use super::mqtt_users::{USER_ID_BYTES_MAX, check_id, check_password};
 use super::{blocking, check_can_provision};
 use crate::body::{self, Body};
+use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::question::{Question, ask_all};
 use crate::records::{mqtt_name, put_command};
@@ -24,7 +25,8 @@ use crate::table::{Table, op};
 const PASSWORDS_MAX: usize = 1_000;
 
 pub(super) fn endpoints(table: &mut Table) {
-    let summary = "Adds or replaces MQTT users. In place of JSON, the body may be multipart/form-data \
+    let summary = "Adds or replaces MQTT users, and skips those that are copied from another cluster. \
+                   In place of JSON, the body may be multipart/form-data \
                    with a CSV or JSON file in the field `filename`.";
     table.post(
         "/authentication/{id}/import_users",
@@ -47,11 +49,16 @@ async fn import(
     let text = read(&request, payload).await?;
     check_id(&id)?;
     let is_json = text.trim_start().starts_with(['[', '{']);
-    let users = match query.kind.as_deref() {
+    let mut users = match query.kind.as_deref() {
         None | Some("hash") => with_hashes(&shared, text, is_json).await?,
         Some("plain") => with_passwords(&shared, text, is_json).await?,
         Some(_) => return Err(ApiError::bad_request("type: use hash or plain")),
     };
+    let total = users.len();
+    users.retain(|user| {
+        let name = mqtt_name(&user.user_id);
+        shared.node.get(|state| copies::source_by_name(state, &name)).is_none()
+    });
     let replaced = shared.node.get(|state| {
         let stored = |user: &User| state.access().get(AccessKind::User, &mqtt_name(&user.user_id));
         let replaced = users.iter().filter_map(stored).count();
@@ -64,12 +71,11 @@ async fn import(
         shared.node.propose(users.iter().map(put).map(Command::Access).collect()).await?;
         ask_all(&*shared.node, &Question::CatchUp).await;
     }
-    let total = users.len();
     Ok(HttpResponse::Ok().json(ImportedUsers {
         total,
-        success: total,
+        success: users.len(),
         replaced,
-        skipped: 0,
+        skipped: total - users.len(),
         failed: 0,
     }))
 }

@@ -7,6 +7,7 @@ use spanmq_api_model::{ChangeMqttUser, MqttUser, MqttUsersQuery, NewMqttUser, Pa
 use spanmq_state::{AccessKind, AccessRecord, Revision, State, deleted_users};
 
 use crate::body::Body;
+use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::paging::Paging;
 use crate::records::{mqtt_name, mqtt_user_count, mqtt_users};
@@ -51,7 +52,7 @@ pub(super) fn endpoints(table: &mut Table) {
     );
     table.delete(
         USER,
-        op("mqtt users", "Removes an MQTT user.").empty(204).fails(&[404, 503]),
+        op("mqtt users", "Removes an MQTT user.").empty(204).fails(&[404, 409, 503]),
         remove,
     );
 }
@@ -63,8 +64,13 @@ pub(super) fn check_id(id: &str) -> ApiResult<()> {
     }
 }
 
-fn view(user: &User) -> MqttUser {
-    MqttUser { user_id: user.user_id.clone(), is_superuser: user.is_superuser }
+fn view(user: &User, copied_from: Option<String>) -> MqttUser {
+    MqttUser { user_id: user.user_id.clone(), is_superuser: user.is_superuser, copied_from }
+}
+
+fn check_is_local(shared: &Shared, user_id: &str) -> ApiResult<()> {
+    let (name, what) = (mqtt_name(user_id), format!("User {user_id:?}"));
+    shared.node.get(|state| copies::check_is_local(state, &name, &what))
 }
 
 fn get(shared: &Shared, user_id: &str) -> ApiResult<(User, Revision)> {
@@ -86,8 +92,10 @@ async fn list(
     let list = move || {
         let part = query.like_user_id.as_deref().unwrap_or_default();
         // Only the users on the page are decoded.
-        let read =
-            |it: &AccessRecord| User::from_record(it.record.reveal()).ok().map(|it| view(&it));
+        let read = |it: &AccessRecord| {
+            let user = User::from_record(it.record.reveal()).ok()?;
+            Some(view(&user, copies::source_of(state.access(), it)))
+        };
         let rows = mqtt_users(&state, paging.cursor.as_deref()).filter(|(id, record)| {
             let has_flag = |flag| User::is_superuser_in(record.record.reveal()) == Some(flag);
             id.contains(part) && query.is_superuser.is_none_or(has_flag)
@@ -114,11 +122,12 @@ async fn add(
         return Err(ApiError::bad_request("user_id: use 1 to 1024 bytes"));
     }
     check_password(password.reveal())?;
+    check_is_local(&shared, &user_id)?;
     let password = shared.passwords.hash_for_mqtt(password.reveal()).await?;
     let user = User { user_id, password, is_superuser, namespace: None };
     let name = mqtt_name(&user.user_id);
     super::create(&*shared.node, AccessKind::User, name, user.to_record()).await?;
-    Ok(HttpResponse::Created().json(view(&user)))
+    Ok(HttpResponse::Created().json(view(&user, None)))
 }
 
 /// Validates an MQTT user's password by length only. Its strength is not checked, because devices
@@ -135,7 +144,8 @@ async fn one(
     path: web::Path<(String, String)>,
 ) -> ApiResult<HttpResponse> {
     check_id(&path.0)?;
-    Ok(HttpResponse::Ok().json(view(&get(&shared, &path.1)?.0)))
+    let source = shared.node.get(|state| copies::source_by_name(state, &mqtt_name(&path.1)));
+    Ok(HttpResponse::Ok().json(view(&get(&shared, &path.1)?.0, source)))
 }
 
 async fn change(
@@ -145,6 +155,7 @@ async fn change(
 ) -> ApiResult<HttpResponse> {
     check_id(&path.0)?;
     let (mut user, revision) = get(&shared, &path.1)?;
+    check_is_local(&shared, &path.1)?;
     if let Some(password) = &body.0.password {
         check_password(password.reveal())?;
         user.password = shared.passwords.hash_for_mqtt(password.reveal()).await?;
@@ -152,7 +163,7 @@ async fn change(
     user.is_superuser = body.0.is_superuser.unwrap_or(user.is_superuser);
     let (name, record) = (mqtt_name(&user.user_id), user.to_record());
     super::put(&*shared.node, AccessKind::User, name, record, Some(revision)).await?;
-    Ok(HttpResponse::Ok().json(view(&user)))
+    Ok(HttpResponse::Ok().json(view(&user, None)))
 }
 
 async fn remove(
@@ -161,6 +172,7 @@ async fn remove(
 ) -> ApiResult<HttpResponse> {
     check_id(&path.0)?;
     get(&shared, &path.1)?;
+    check_is_local(&shared, &path.1)?;
     super::propose_all(&*shared.node, deleted_users::delete(&path.1)).await?;
     Ok(HttpResponse::NoContent().finish())
 }

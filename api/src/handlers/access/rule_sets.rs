@@ -10,10 +10,11 @@ use spanmq_api_model::{
     UserRulesQuery,
 };
 use spanmq_state::command::{AccessReply, RULE_SETS_LEVEL};
-use spanmq_state::{AccessKind, Reply, State};
+use spanmq_state::{Access, AccessKind, AccessRecord, Reply, State};
 
 use super::{blocking, check_can_provision};
 use crate::body::{self, Body, Rows};
+use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::paging::Paging;
 use crate::question::{Question, ask_all};
@@ -62,7 +63,7 @@ pub(super) fn endpoints(table: &mut Table) {
 
 fn named_endpoints(table: &mut Table, scope: Scope, many: &'static str, one: &'static str) {
     let adding = writing("Adds the rules of several names. Fails if one of them has rules.");
-    table.post(many, adding.body_list::<OwnedRules>().fails(&[409]), move |shared, Rows(sets)| {
+    table.post(many, adding.body_list::<OwnedRules>(), move |shared, Rows(sets)| {
         add(shared, scope, sets)
     });
     table.get(
@@ -87,12 +88,12 @@ fn reading(summary: &'static str) -> Op {
 }
 
 fn writing(summary: &'static str) -> Op {
-    op(TAG, summary).empty(204).fails(&[503])
+    op(TAG, summary).empty(204).fails(&[409, 503])
 }
 
 /// A stored set in its REST form, with the defaults filled in.
-fn view(scope: Scope, name: &str, record: &str) -> OwnedRules {
-    let mut rules = stored::rules(record).unwrap_or_default();
+fn view(scope: Scope, name: &str, access: &Access, set: &AccessRecord) -> OwnedRules {
+    let mut rules = stored::rules(set.record.reveal()).unwrap_or_default();
     for rule in &mut rules {
         rule.qos.get_or_insert_with(|| vec![0, 1, 2]);
         rule.retain.get_or_insert_with(|| BoolOrWord::Word("all".to_owned()));
@@ -103,7 +104,16 @@ fn view(scope: Scope, name: &str, record: &str) -> OwnedRules {
         clientid: named(Scope::Clients),
         rules,
         warnings: Vec::new(),
+        copied_from: copies::source_of(access, set),
     }
+}
+
+fn check_is_local(state: &State, record: &str) -> ApiResult<()> {
+    let what = match RuleOwner::parse(record).and_then(RuleOwner::name) {
+        Some(name) => format!("The rule set of {name:?}"),
+        None => "The rule set for all clients".to_owned(),
+    };
+    copies::check_is_local(state, record, &what)
 }
 
 fn not_found(name: &str) -> ApiError {
@@ -125,7 +135,7 @@ async fn list(
         let rows = rows.filter(|(name, _)| like.as_ref().is_none_or(|part| name.contains(part)));
         let total = access.count(AccessKind::Acl, &prefix).filter(|_| like.is_none());
         let page = paging.with_total(rows, total, |(name, _)| vec![(*name).to_owned()]);
-        Ok(page.map(|(name, stored)| view(scope, name, stored.record.reveal())))
+        Ok(page.map(|(name, stored)| view(scope, name, &access, stored)))
     });
     Ok(HttpResponse::Ok().json(page.await?))
 }
@@ -137,12 +147,15 @@ async fn show(
     query: Query<OwnedRulesQuery>,
 ) -> ApiResult<HttpResponse> {
     let key = scope.owner(&name).to_string();
-    let record = match shared.node.get(|state| state.access().get(AccessKind::Acl, &key).cloned()) {
-        Some(stored) => stored.record,
+    let found = shared.node.get(|state| {
+        let stored = state.access().get(AccessKind::Acl, &key)?;
+        Some((view(scope, &name, state.access(), stored), stored.record.clone()))
+    });
+    let (mut set, record) = match found {
+        Some(found) => found,
         None if scope == Scope::All => return Ok(HttpResponse::Ok().json(OwnedRules::default())),
         None => return Err(not_found(&name)),
     };
-    let mut set = view(scope, &name, record.reveal());
     if query.warnings == Some(true) {
         let warnings = blocking(move || {
             let owner = scope.owner(&name);
@@ -215,6 +228,7 @@ fn check_can_store(state: &State, sets: &[Checked], create_only: bool) -> ApiRes
     let existing = Vec::from_iter(
         sets.iter().filter(|set| state.access().get(AccessKind::Acl, &set.name).is_some()),
     );
+    existing.iter().try_for_each(|set| check_is_local(state, &set.name))?;
     match existing.first() {
         Some(set) if create_only => Err(exists(&set.name, "Nothing was changed")),
         _ => check_can_provision(state, sets.len() - existing.len()),
@@ -231,7 +245,9 @@ fn exists(record: &str, result: &str) -> ApiError {
 }
 
 async fn remove(shared: Data<Shared>, scope: Scope, name: String) -> ApiResult<HttpResponse> {
-    match super::delete(&*shared.node, AccessKind::Acl, scope.owner(&name).to_string()).await {
+    let record = scope.owner(&name).to_string();
+    shared.node.get(|state| check_is_local(state, &record))?;
+    match super::delete(&*shared.node, AccessKind::Acl, record).await {
         Err(ApiError { status: 404, .. }) if scope == Scope::All => {}
         Err(ApiError { status: 404, .. }) => return Err(not_found(&name)),
         deleted => deleted?,

@@ -12,6 +12,7 @@ use spanmq_state::{AccessKind, Revision, SecretText};
 
 use super::propose;
 use crate::body::{Body, if_match};
+use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::question::{Question, gather};
 use crate::records::ClusterRules;
@@ -40,14 +41,14 @@ pub(super) fn endpoints(table: &mut Table) {
         )
         .body::<ChangeRules>()
         .list::<AccessRules>(200)
-        .fails(&[412, 503]),
+        .fails(&[409, 412, 503]),
         replace,
     );
     table.delete(
         PATH,
         op("access", "Removes the cluster's rules. The nodes' rule files stay in force.")
             .empty(204)
-            .fails(&[400, 404, 412, 503]),
+            .fails(&[400, 404, 409, 412, 503]),
         remove,
     );
 }
@@ -77,11 +78,17 @@ fn revision(shared: &Shared) -> Option<Revision> {
     found.map(|rules| rules.revision)
 }
 
+fn check_is_local(shared: &Shared) -> ApiResult<()> {
+    let what = "The list of cluster-wide rules";
+    shared.node.get(|state| copies::check_is_local(state, ClusterRules::NAME, what))
+}
+
 async fn replace(
     shared: web::Data<Shared>,
     request: HttpRequest,
     Body(change): Body<ChangeRules>,
 ) -> ApiResult<HttpResponse> {
+    check_is_local(&shared)?;
     let acl = Acl::parse(ClusterRules::FILE, &change.text)
         .map_err(|error| ApiError::bad_request(format!("Field text: {error}")))?;
     if acl.has_shared_filter() {
@@ -103,6 +110,7 @@ async fn replace(
 }
 
 async fn remove(shared: web::Data<Shared>, request: HttpRequest) -> ApiResult<HttpResponse> {
+    check_is_local(&shared)?;
     let (kind, name) = (AccessKind::Acl, ClusterRules::NAME.into());
     let command = AccessCommand::Delete { kind, name, expected: if_match(&request)? };
     propose(&*shared.node, command).await.map_err(|refusal| match refusal.status {

@@ -17,7 +17,7 @@ use spanmq_topic::{Subscription, TopicFilter, matches};
 
 use super::read;
 use crate::error::{ApiError, ApiResult};
-use crate::question::links::link_states;
+use crate::question::links::{LinkStates, link_states};
 use crate::route_table::RouteTable;
 use crate::shared::Shared;
 
@@ -34,7 +34,9 @@ pub(super) async fn explain(
     let links = read::all(&shared);
     let names: Vec<_> = links.iter().map(|link| link.name.to_string()).collect();
     let mut parsed = Vec::new();
-    for (link, nodes) in links.iter().zip(link_states(&*shared.node, &names).await) {
+    for (link, LinkStates { nodes, .. }) in
+        links.iter().zip(link_states(&*shared.node, &names).await)
+    {
         parsed.push((link.clone(), read::parsed(&shared, link)?, nodes));
     }
     let node = shared.node.clone();

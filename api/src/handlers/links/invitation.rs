@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{
-    AcceptInvitation, IssuedClusterInvitation, NewClusterInvitation, NewInvitation, SiteTrust,
+    AcceptInvitation, IssuedClusterInvitation, NewClusterInvitation, NewInvitation, RegionSettings,
+    SiteTrust,
 };
-use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::config::{LinkConfig, Region};
 use spanmq_link_protocol::reason::Reason;
 use spanmq_sites::{Invitation, Invitee, Site};
 use spanmq_state::State;
 
+use super::read;
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::handlers::sites::invite::issue;
@@ -38,6 +40,7 @@ pub(super) async fn invite(
     if !new.replace && shared.node.get(|state| state.links().get(&name).is_some()) {
         return conflict(format!("Link {name} exists; --replace lets the invitation take it over"));
     }
+    let region = region(&shared, &name, new.region.unwrap_or_default())?;
     let invitation = NewInvitation {
         name,
         to_site: topics_back.or_else(|| topics.clone()),
@@ -51,12 +54,26 @@ pub(super) async fn invite(
         replace: new.replace,
         ..NewInvitation::default()
     };
-    let (invitation, record) = issue(&shared, Invitee::Cluster, invitation).await?;
+    let (invitation, record) = issue(&shared, Invitee::Cluster, invitation, region).await?;
     let issued = IssuedClusterInvitation {
         token: invitation.reveal(),
         expires_at: rfc3339_ms(record.expires_ms),
     };
     Ok(HttpResponse::Created().insert_header(("cache-control", "no-store")).json(issued))
+}
+
+/// The `region` settings of an invitation. An absent key keeps its value from the link `name`, or else
+/// from the previous invitation.
+fn region(shared: &Shared, name: &str, given: RegionSettings) -> ApiResult<Region> {
+    let former = match read::get(shared, name) {
+        Some(link) => Some(read::parsed(shared, &link)?.region),
+        None => shared.node.get(|it| Some(Site::of(it, Invitee::Cluster, name)?.terms.region)),
+    };
+    let Region { clients, logins_from } = former.unwrap_or_default();
+    Ok(Region {
+        clients: given.clients.unwrap_or(clients),
+        logins_from: given.logins_from.or(logins_from).filter(|name| !name.is_empty()),
+    })
 }
 
 /// Invites the cluster that has issued `invitation`, and has it create its half. `link` is this
@@ -94,7 +111,7 @@ pub(super) async fn answer(
     linking.send_counterpart(link.clone(), None).await.map_err(refused)?;
     let is_new =
         Site::of(&shared.node.get(State::clone), Invitee::Cluster, &invitation.hub).is_none();
-    let (counterpart, record) = issue(shared, Invitee::Cluster, counterpart).await?;
+    let (counterpart, record) = issue(shared, Invitee::Cluster, counterpart, terms.region).await?;
     let sent = linking.send_counterpart(link.clone(), Some(counterpart.reveal())).await;
     if sent.is_err() && is_new {
         crate::handlers::access::propose(&*shared.node, record.delete()).await?;

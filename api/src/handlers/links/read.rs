@@ -7,12 +7,13 @@ use actix_web::{HttpResponse, web};
 use serde_json::{Value, json};
 use spanmq_api_model::{LinkListOptions, LinkOptions};
 use spanmq_link_protocol::config::{self, LinkConfig, ParseContext, Reveal, parse_stored};
-use spanmq_link_protocol::status::{Dialect, MetricsReport, NodeLinkState, ReasonReport, roll_up};
+use spanmq_link_protocol::status::{Dialect, MetricsReport, ReasonReport, roll_up};
 use spanmq_state::Link;
 
 use super::{dialect, is_local};
 use crate::error::{ApiError, ApiResult};
 use crate::question;
+use crate::question::links::LinkStates;
 use crate::shared::Shared;
 
 pub(super) const NOT_FOUND: &str = "Cluster link not found";
@@ -31,7 +32,7 @@ pub(crate) async fn list(
     let objects: ApiResult<Vec<Value>> = links
         .iter()
         .zip(states)
-        .map(|(link, nodes)| object(&shared, link, nodes, dialect))
+        .map(|(link, states)| object(&shared, link, states, dialect))
         .collect();
     let mut objects = objects?;
     if short == Some(true) {
@@ -128,7 +129,7 @@ pub(super) async fn shown(shared: &Shared, link: &Link, dialect: Dialect) -> Api
 fn object(
     shared: &Shared,
     link: &Link,
-    nodes: Vec<NodeLinkState>,
+    LinkStates { nodes, region }: LinkStates,
     dialect: Dialect,
 ) -> ApiResult<Value> {
     let parsed = parsed(shared, link)?;
@@ -148,6 +149,7 @@ fn object(
         "since": seen.since,
         "session": seen.session,
         "retained_sync": seen.retained_sync,
+        "region_status": region,
         "warnings": all_warnings(&parsed, &seen.warnings),
         "routes": learnt,
     });

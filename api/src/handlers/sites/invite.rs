@@ -4,10 +4,12 @@
 use actix_web::{HttpResponse, web};
 use rustls::pki_types::CertificateDer;
 use spanmq_api_model::{IssuedInvitation, NewInvitation, SiteTrust};
-use spanmq_link_protocol::config::Servers;
+use spanmq_link_protocol::config::{Region, Servers};
 use spanmq_sites::{Identity, Invitation, Invitee, SelfSigned, Site, Terms};
 use spanmq_state::State;
-use spanmq_state::command::{BANS_LEVEL, CONTROL_LEVEL, SITES_LEVEL, STATE_TOPIC_LEVEL};
+use spanmq_state::command::{
+    BANS_LEVEL, CONTROL_LEVEL, REGIONS_LEVEL, SITES_LEVEL, STATE_TOPIC_LEVEL,
+};
 use spanmq_tls::Source;
 
 use super::SITES_MAX;
@@ -26,7 +28,7 @@ pub(super) async fn invite(
     shared: web::Data<Shared>,
     body: Body<NewInvitation>,
 ) -> ApiResult<HttpResponse> {
-    let (invitation, site) = issue(&shared, Invitee::Site, body.0).await?;
+    let (invitation, site) = issue(&shared, Invitee::Site, body.0, Region::default()).await?;
     let site = super::view(site, None, None, &shared.node.get(State::clone));
     let issued = IssuedInvitation { token: invitation.reveal(), site };
     Ok(HttpResponse::Created().insert_header(("cache-control", "no-store")).json(issued))
@@ -37,6 +39,7 @@ pub(crate) async fn issue(
     shared: &Shared,
     invitee: Invitee,
     new: NewInvitation,
+    region: Region,
 ) -> ApiResult<(Invitation, Site)> {
     let state = shared.node.get(State::clone);
     let valid_s = new.valid_s.unwrap_or(DAY_S);
@@ -46,7 +49,7 @@ pub(crate) async fn issue(
     let previous = Site::of(&state, invitee, &new.name);
     check_can_invite(&state, invitee, &new, previous.is_some())?;
     let terms = terms(shared, &state, new.clone(), previous.as_ref()).await?;
-    let terms = Terms { is_cluster: invitee == Invitee::Cluster, ..terms };
+    let terms = Terms { is_cluster: invitee == Invitee::Cluster, region, ..terms };
     check_supported(&state, &terms)?;
     let now_ms = spanmq_mqtt::unix_ms();
     // Date the new invitation after the site's previous one, even if that was issued by a node
@@ -67,6 +70,11 @@ pub(crate) async fn issue(
 
 /// Refuses terms that a member would ignore.
 fn check_supported(state: &State, terms: &Terms) -> ApiResult<()> {
+    if let Some(old) = state.cluster().member_below(REGIONS_LEVEL).filter(|_| terms.region.is_set())
+    {
+        let message = format!("Node {old} does not support region; upgrade it first");
+        return Err(ApiError::new(409, "CONFLICT", message));
+    }
     let is_new = terms.is_cluster || terms.allow_trace || terms.max_age_s.is_some();
     match state.cluster().member_below(CONTROL_LEVEL).filter(|_| is_new) {
         Some(old) => {

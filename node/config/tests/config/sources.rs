@@ -309,3 +309,17 @@ fn unquoted_numeric_password_keeps_its_spelling() {
         assert_eq!(link.password.as_ref().unwrap().reveal(), password);
     }
 }
+
+#[test]
+fn link_in_the_file_has_region_settings_which_need_an_inbound_login() {
+    let file = |inbound: &str| {
+        let region = r#"region { clients = ["truck-", ""], logins_from = us-east }"#;
+        let link = format!("name = us-east, server = localhost, topics = [], {region}, {inbound}");
+        Files::with_config(&format!("cluster.links = [{{ {link} }}]")).load(&[], Flags::default())
+    };
+    let loaded = file("inbound.username = clink").unwrap();
+    let link = loaded.config.cluster.links.configs().next().unwrap();
+    assert!(link.copies_logins() && link.region.clients == ["", "truck-"]);
+    let errors = file("enable = true").unwrap_err();
+    assert!(errors[0].contains("region") && errors[0].contains("inbound.username"), "{errors:?}");
+}
