@@ -14,6 +14,7 @@ use spanmq_topic::Subscription;
 
 use super::access::AccessPort;
 use super::chain::external_principal;
+use super::link_access::is_link_request;
 use super::rules::{InForce, Source};
 use super::services::{Failure, Priority, Service};
 
@@ -40,7 +41,24 @@ fn convert(action: ports::Action) -> Action {
     }
 }
 
+/// The rules that apply to one request.
+struct Applicable<'a> {
+    leading: &'a [Source],
+    acl: &'a Acl,
+    skips_copies: bool,
+}
+
 impl InForce {
+    /// The requests of links are decided as if no rule had been copied from another region.
+    #[inline]
+    fn applicable(&self, client: &Subject<'_>, topic: &str) -> Applicable<'_> {
+        let skips_copies = self.has_copies() && is_link_request(&self.link_logins, client, topic);
+        match &self.without_copy {
+            Some((leading, acl)) if skips_copies => Applicable { leading, acl, skips_copies },
+            _ => Applicable { leading: &self.leading, acl: &self.acl, skips_copies },
+        }
+    }
+
     /// Returns the decision, or as `Err` the next HTTP service to ask. The first `ignored` services
     /// have already answered `ignore`.
     #[inline]
@@ -57,7 +75,8 @@ impl InForce {
         {
             return Ok(decision);
         }
-        for source in &self.leading {
+        let Applicable { leading, acl, skips_copies } = self.applicable(&subject, topic);
+        for source in leading {
             match source {
                 Source::Rules(acl) => match acl.check_subject(&subject, action, topic) {
                     decision if decision.is_final() => return Ok(decision),
@@ -65,7 +84,8 @@ impl InForce {
                 },
                 Source::Database if self.database.len() == 0 => {}
                 Source::Database => {
-                    if let Some(decision) = self.by_database(&subject, action, topic) {
+                    if let Some(decision) = self.by_database(&subject, action, topic, skips_copies)
+                    {
                         return Ok(decision);
                     }
                 }
@@ -76,7 +96,7 @@ impl InForce {
                 Source::Http(service) => ignored = ignored.checked_sub(1).ok_or(service)?,
             }
         }
-        Ok(self.acl.check_subject(&subject, action, topic))
+        Ok(acl.check_subject(&subject, action, topic))
     }
 
     /// The decision of the rules per user and client. A malformed topic matches none of them.
@@ -85,14 +105,16 @@ impl InForce {
         client: &Subject<'_>,
         action: Action,
         topic: &str,
+        skips_copies: bool,
     ) -> Option<Decision<&str>> {
         match action {
             Action::Publish { .. } => {
                 spanmq_topic::check_name(topic).ok()?;
-                self.database.check(client, action, topic)
+                self.database.check(client, action, topic, skips_copies)
             }
             Action::Subscribe { .. } => {
-                self.database.check(client, action, Subscription::parse(topic).ok()?.filter())
+                let subscription = Subscription::parse(topic).ok()?;
+                self.database.check(client, action, subscription.filter(), skips_copies)
             }
         }
     }
@@ -100,15 +122,16 @@ impl InForce {
     /// The first decision of a source that is not an HTTP service.
     fn decide_locally<'a>(
         &'a self,
+        Applicable { leading, acl, skips_copies }: Applicable<'a>,
         by_rules: impl Fn(&'a Acl) -> Decision<&'a str>,
-        by_database: impl Fn() -> Option<Decision<&'a str>>,
+        by_database: impl Fn(bool) -> Option<Decision<&'a str>>,
     ) -> Decision<&'a str> {
-        let leading = self.leading.iter().find_map(|source| match source {
+        let leading = leading.iter().find_map(|source| match source {
             Source::Rules(acl) => Some(by_rules(acl)).filter(Decision::is_final),
-            Source::Database if self.database.len() > 0 => by_database(),
+            Source::Database if self.database.len() > 0 => by_database(skips_copies),
             Source::Database | Source::Http(_) => None,
         });
-        leading.unwrap_or_else(|| by_rules(&self.acl))
+        leading.unwrap_or_else(|| by_rules(acl))
     }
 
     /// Authorizes an action without asking HTTP services.
@@ -119,15 +142,19 @@ impl InForce {
         topic: &str,
     ) -> Decision<&str> {
         self.decide_locally(
+            self.applicable(client, topic),
             |acl| acl.check_subject(client, action, topic),
-            || self.by_database(client, action, topic),
+            |skips_copies| self.by_database(client, action, topic, skips_copies),
         )
     }
 
     fn check_delivery(&self, client: &Subject<'_>, qos: u8, topic: &str) -> Decision<&str> {
         self.decide_locally(
+            self.applicable(client, topic),
             |acl| acl.check_delivery(client, qos, topic),
-            || self.database.check(client, Action::Subscribe { qos }, topic),
+            |skips_copies| {
+                self.database.check(client, Action::Subscribe { qos }, topic, skips_copies)
+            },
         )
     }
 

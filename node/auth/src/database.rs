@@ -35,6 +35,8 @@ pub(crate) struct Database {
     clients: CowMap<Arc<Entry>>,
     users: CowMap<Arc<Entry>>,
     all: Option<Arc<Entry>>,
+    /// The number of sets that were copied from another region.
+    copies: usize,
 }
 
 /// The owners whose rule sets have changed.
@@ -70,6 +72,10 @@ impl Database {
         self.clients.len() + self.users.len() + usize::from(self.all.is_some())
     }
 
+    pub(crate) fn has_copies(&self) -> bool {
+        self.copies > 0
+    }
+
     fn get(&self, owner: RuleOwner<'_>) -> Option<&Arc<Entry>> {
         match owner {
             RuleOwner::Client(id) => self.clients.get(id),
@@ -84,6 +90,8 @@ impl Database {
         {
             return false;
         }
+        self.copies -= usize::from(self.get(owner).is_some_and(|entry| entry.stored.is_copy()));
+        self.copies += usize::from(stored.as_ref().is_some_and(AccessRecord::is_copy));
         let entry = stored.map(|stored| Arc::new(Entry { stored, compiled: OnceLock::new() }));
         match (owner, entry) {
             (RuleOwner::Client(id), Some(entry)) => self.clients.insert(id.into(), entry),
@@ -124,11 +132,13 @@ impl Database {
         client: &Subject<'_>,
         action: Action,
         topic: &str,
+        skips_copies: bool,
     ) -> Option<Decision<&str>> {
         if client.is_superuser {
             return None;
         }
         self.sets_of(client)
+            .filter(|(_, entry)| !(skips_copies && entry.stored.is_copy()))
             .find_map(|(owner, entry)| entry.rules(owner).check(client, action, topic))
     }
 
@@ -171,7 +181,7 @@ mod tests {
             zone: "default",
             is_superuser: false,
         };
-        database.check(&ann, Action::Subscribe { qos: 0 }, "t")
+        database.check(&ann, Action::Subscribe { qos: 0 }, "t", false)
     }
 
     #[test]

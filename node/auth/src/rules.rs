@@ -13,9 +13,10 @@ use spanmq_api::{ClusterRules, RuleDatabase};
 use spanmq_config::{AclSourceType, Config, ConnectionCache, DenyAction};
 use spanmq_mqtt::mountpoint;
 use spanmq_raft::RaftNode;
-use spanmq_state::AccessKind;
+use spanmq_state::{AccessKind, Revision, State};
 
 use super::database::Database;
+use super::link_access::LinkLogin;
 use super::services::{Service, Settings, Stats};
 use super::views;
 
@@ -67,6 +68,8 @@ struct Parts {
     dev: bool,
     /// The `max_rules` of the built-in database, or `None` if that is turned off.
     max_rules: Option<u32>,
+    /// The revision of the links from which the logins in force were read.
+    links_revision: Revision,
 }
 
 #[derive(Clone)]
@@ -79,12 +82,21 @@ pub(crate) struct InForce {
     pub(crate) generation: u64,
     /// The cluster's rules and the rule files combined, with `no_match` as the fallback.
     pub(crate) acl: Arc<Acl>,
+    /// If the cluster's rules are a copy: `leading` and `acl` as they would be without them.
+    pub(crate) without_copy: Option<(Vec<Source>, Arc<Acl>)>,
+    pub(crate) link_logins: Arc<[LinkLogin]>,
     pub(crate) cache: ConnectionCache,
     includes_mountpoint: bool,
     view: RulesView,
 }
 
 impl InForce {
+    /// Whether the cluster's rules or any rule set were copied from another region.
+    #[inline]
+    pub(crate) fn has_copies(&self) -> bool {
+        self.without_copy.is_some() || self.database.has_copies()
+    }
+
     /// Returns the topic to match against the rules: without the principal's mountpoint, unless
     /// `include_mountpoint` is set.
     pub(crate) fn seen<'a>(&self, principal: &str, topic: &'a str) -> &'a str {
@@ -110,6 +122,7 @@ impl Rules {
             includes_mountpoint: false,
             dev: config.dev,
             max_rules: None,
+            links_revision: 0,
         };
         let rules = Self {
             in_force: ArcSwap::from_pointee(parts.combined(None)),
@@ -171,6 +184,30 @@ impl Rules {
         let combined = parts.combined(Some(&self.in_force.load_full()));
         self.put_in_force(Arc::new(combined));
         true
+    }
+
+    /// Reads the logins of the links again. Returns whether that may change a decision.
+    pub(crate) fn follow_links(&self, raft: &RaftNode) -> bool {
+        let mut parts = self.parts.lock();
+        let revision = links_revision(&raft.state());
+        if std::mem::replace(&mut parts.links_revision, revision) == revision {
+            return false;
+        }
+        let state = State::clone(&raft.state());
+        self.set_link_logins(LinkLogin::all(&state))
+    }
+
+    /// The caller holds the lock of `parts`.
+    fn set_link_logins(&self, logins: Vec<LinkLogin>) -> bool {
+        let mut next = InForce::clone(&self.in_force.load());
+        if *next.link_logins == logins {
+            return false;
+        }
+        let has_copies = next.has_copies();
+        next.link_logins = logins.into();
+        next.generation += u64::from(has_copies);
+        self.put_in_force(Arc::new(next));
+        has_copies
     }
 
     /// Reloads the named rule sets from the replicated state, or all if `names` is `None`. Returns
@@ -248,6 +285,10 @@ impl Rules {
     }
 }
 
+fn links_revision(state: &State) -> Revision {
+    state.links().list().map(|link| link.revision).fold(state.links().revision(), Revision::max)
+}
+
 fn dev_rules() -> Acl {
     // The fallback is never used: a test checks that the built-in `--dev` rules parse.
     Acl::parse("--dev", DEV_RULES).unwrap_or_else(|_| Acl::without_rules(Permission::Allow))
@@ -260,10 +301,24 @@ fn deny_all() -> Acl {
 }
 
 impl Parts {
-    /// Combines all rule sources into the rules in force. With `--dev` and no configured rules,
-    /// everything is allowed except the reserved topics (D-5); local links may still use `$LINK/`.
+    /// Combines all rule sources into the rules in force.
     fn combined(&self, former: Option<&InForce>) -> InForce {
-        let first = self.of_cluster.as_ref().map(|(_, acl)| Source::Rules(Arc::new(acl.clone())));
+        let is_copy = self.of_cluster.as_ref().is_some_and(|(rules, _)| rules.is_copy);
+        let local = is_copy.then(|| self.combined_with(None, former));
+        InForce {
+            without_copy: local.map(|it| (it.leading, it.acl)),
+            ..self.combined_with(self.of_cluster.as_ref(), former)
+        }
+    }
+
+    /// Combines the node's rule sources with `of_cluster`. With `--dev` and no configured rules,
+    /// everything is allowed except the reserved topics (D-5); local links may still use `$LINK/`.
+    fn combined_with(
+        &self,
+        of_cluster: Option<&(ClusterRules, Acl)>,
+        former: Option<&InForce>,
+    ) -> InForce {
+        let first = of_cluster.map(|(_, acl)| Source::Rules(Arc::new(acl.clone())));
         let mut sources: Vec<Source> = first.into_iter().chain(self.sources.clone()).collect();
         let is_dev = self.dev && sources.is_empty();
         let (database, unreachable) = self.place_database(&mut sources);
@@ -288,7 +343,7 @@ impl Parts {
             }
             None => (Acl::without_rules(no_match), None),
         };
-        let of_cluster = self.of_cluster.as_ref().map(|(rules, _)| rules);
+        let of_cluster = of_cluster.map(|(rules, _)| rules);
         let first = of_cluster.map(|rules| RuleFileView {
             file: ClusterRules::FILE.to_owned(),
             text: rules.text.clone(),
@@ -306,6 +361,8 @@ impl Parts {
             database: former.map(|it| it.database.clone()).unwrap_or_default(),
             generation: former.map_or(0, |it| it.generation + 1),
             acl: Arc::new(acl),
+            without_copy: None,
+            link_logins: former.map(|it| it.link_logins.clone()).unwrap_or_default(),
             cache: self.cache.clone(),
             view,
         }
@@ -370,6 +427,9 @@ fn read_sources(
     }
     Ok((sources, files))
 }
+
+#[cfg(test)]
+mod copy_tests;
 
 #[cfg(test)]
 mod tests {

@@ -17,10 +17,13 @@ use super::{deleted_users, sites};
 
 /// Delay before the read barrier is retried while the cluster has no quorum.
 const BARRIER_RETRY: Duration = Duration::from_millis(500);
+/// How often a node with copied rules checks whether the links have changed. No event reports that.
+const LINKS_PERIOD: Duration = Duration::from_secs(1);
 
 impl Access {
     /// Reads the cluster's access rules and bans once. Call it before the first client connects.
     pub fn catch_up(&self, raft: &RaftNode) {
+        self.rules.follow_links(raft);
         self.rules.follow(ClusterRules::find(&raft.state()));
         self.rules.update_database(raft, None);
         self.bans.update(raft, None);
@@ -92,10 +95,12 @@ async fn rules(raft: RaftNode, access: Arc<Access>, broker: BrokerHandle) {
             recheck(&broker, std::mem::take(&mut affected)).await;
             access.enforced.send_replace(applied);
         }
+        let has_copies = access.rules.in_force.load().has_copies();
         tokio::select! {
             next = events.next() => first = Some(next),
             () = access.enforce.notified() => is_current = true,
             () = &mut catching_up, if !is_current => is_current = true,
+            () = tokio::time::sleep(LINKS_PERIOD), if has_copies => {}
         }
     }
 }
@@ -107,6 +112,9 @@ fn update(
     broker: &BrokerHandle,
     names: Option<Vec<Arc<str>>>,
 ) -> Vec<Arc<str>> {
+    if access.rules.follow_links(raft) {
+        broker.rights_changed();
+    }
     let is_set = |name: &Arc<str>| RuleOwner::parse(name).is_some();
     if names.as_ref().is_some_and(|names| names.iter().all(is_set)) {
         return access.rules.update_database(raft, names);
