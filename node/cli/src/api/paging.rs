@@ -84,7 +84,8 @@ pub(crate) fn list(
     list_rows(remote, request, paging, header, |item| vec![row(item)])
 }
 
-/// Like [`list`], for items that take several rows of the table.
+/// Like [`list`], for items that take several rows of the table. If any item is a copy from another
+/// cluster, the table gets a column with its source.
 ///
 /// # Errors
 /// As [`fetch`].
@@ -102,7 +103,13 @@ pub(crate) fn list_rows(
     if remote.output != Format::Table {
         return Ok(out::document(&page, remote.output));
     }
-    let printed = table(header, items(&page["data"]).iter().flat_map(rows));
+    let has_copies = items(&page["data"]).iter().any(|item| item.get("copied_from").is_some());
+    let header = Vec::from_iter(header.iter().copied().chain(has_copies.then_some("COPIED FROM")));
+    let marked = |item: &Value| {
+        let source = Vec::from_iter(has_copies.then(|| cell(&item["copied_from"])));
+        rows(item).into_iter().map(move |row| [row, source.clone()].concat())
+    };
+    let printed = table(&header, items(&page["data"]).iter().flat_map(marked));
     if page["meta"]["hasnext"] == true {
         out::notice(
             "there are more rows; use --limit N or --all to see them, or narrow the list with a \

@@ -223,7 +223,10 @@ fn print_rules(nodes: &Value, format: Format) -> Exit {
         for (position, file) in items(&rules["files"]).iter().enumerate() {
             text += &database_line(rules, position);
             let from = match file["file"].as_str() {
-                Some("cluster") => "rules of the cluster".to_owned(),
+                Some("cluster") => match rules.get("copied_from") {
+                    Some(source) => format!("rules of the cluster, copied from {}", cell(source)),
+                    None => "rules of the cluster".to_owned(),
+                },
                 _ => cell(&file["file"]),
             };
             text += &format!("  {from}\n");

@@ -138,7 +138,11 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     let question = format!("Replace existing items ({replaced} of {})?", steps.len());
     confirm(replaced == 0 || args.yes, &question, "nothing was changed")?;
     let mut progress = Progress::new();
-    restore_links(&client, document, &present, &mut progress)?;
+    // Restore the links that copy logins after the records. Otherwise a copy could take the place
+    // of a local record, and a source could send an incomplete set.
+    let (late, early): (Vec<_>, Vec<_>) =
+        items(&document["links"]).iter().partition(|it| it["region"]["logins_from"].is_string());
+    restore_links(&client, &early, document, &present, &mut progress)?;
     restore_description(&client, document, &present)?;
     let mut done = 0;
     for records in batches_by_size(others.iter().copied()) {
@@ -146,6 +150,7 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
         done += records.len();
         progress.update(|| format!("{done} of {} users, keys and rules", others.len()));
     }
+    restore_links(&client, &late, document, &present, &mut progress)?;
     let refused = restore_messages(&client, &backup, &mut progress)?;
     restore_web_users(&client, &target, web)?;
     drop(progress);
@@ -254,13 +259,27 @@ fn plan(wanted: &Value, present: &Value) -> Vec<(&'static str, String)> {
         (action(link, found), format!("link {}", cell(&link["name"])))
     });
     let existing = records_by_key(present);
+    let is_source = |link: &Value| link["region"]["logins_from"] == link["name"];
+    let has_source = items(&present["links"]).iter().any(is_source);
     let records = items(&wanted["records"]).iter().map(|record| {
-        (
-            action(record, existing.get(&key(record)).copied()),
-            format!("{} {}", cell(&record["kind"]), cell(&record["name"])),
-        )
+        let found = existing.get(&key(record)).copied();
+        let action = match action(record, found) {
+            "create" | "replace"
+                if has_source && found.into_iter().chain([record]).any(is_copy) =>
+            {
+                "skip copy"
+            }
+            action => action,
+        };
+        (action, format!("{} {}", cell(&record["kind"]), cell(&record["name"])))
     });
     links.chain(records).collect()
+}
+
+/// Whether a record was copied from another cluster.
+fn is_copy(record: &Value) -> bool {
+    let text = record["secret_record"].as_str().unwrap_or_default();
+    serde_json::from_str::<Value>(text).is_ok_and(|record| record["copy"] == true)
 }
 
 fn key(record: &Value) -> [Option<&str>; 2] {
@@ -288,11 +307,12 @@ fn action(wanted: &Value, found: Option<&Value>) -> &'static str {
 
 fn restore_links(
     client: &Client,
+    links: &[&Value],
     document: &Value,
     present: &Value,
     progress: &mut Progress,
 ) -> Result<(), Failure> {
-    for link in items(&document["links"]) {
+    for &link in links {
         let name = link["name"].as_str().unwrap_or_default();
         let found =
             items(&present["links"]).iter().find(|existing| existing["name"] == link["name"]);
@@ -372,6 +392,19 @@ mod tests {
         let actions: Vec<_> = steps.iter().map(|(action, _)| *action).collect();
         assert_eq!(actions, ["unchanged", "create", "replace"]);
         assert_eq!(steps[2].1, "api_key k");
+    }
+
+    #[test]
+    fn restore_plan_skips_copies_only_in_a_cluster_that_has_a_source() {
+        let user = |name: &str, text: &str| json!({ "name": name, "secret_record": text });
+        let copy = r#"{"copy":true}"#;
+        let wanted = json!({ "records": [user("a", "{}"), user("b", copy), user("c", "{}")] });
+        let mut present = json!({ "records": [user("a", copy)] });
+        let actions =
+            |present: &Value| Vec::from_iter(plan(&wanted, present).iter().map(|it| it.0));
+        assert_eq!(actions(&present), ["replace", "create", "create"]);
+        present["links"] = json!([{ "name": "us", "region": { "logins_from": "us" } }]);
+        assert_eq!(actions(&present), ["skip copy", "skip copy", "create"]);
     }
 
     #[test]

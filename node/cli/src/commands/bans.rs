@@ -100,7 +100,7 @@ struct RmArgs {
     target: Target,
 }
 
-/// Lifts all bans.
+/// Lifts all bans, except those that are copied from another cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -128,8 +128,13 @@ pub(crate) fn run_bans(BansArgs { command, remote }: &BansArgs) -> Result<Exit, 
         }
         BansCommand::Clear(ClearArgs { yes }) => {
             confirm(*yes, "Lift all bans?", "nothing was changed")?;
-            Client::new(remote)?.delete("/banned")?;
-            out::notice("all bans are lifted");
+            let client = Client::new(remote)?;
+            client.delete("/banned")?;
+            let left = client.get_query("/banned", &[("limit", Some("1"))]).unwrap_or_default();
+            out::notice(match left["data"][0].get("copied_from").map(cell) {
+                Some(source) => format!("all local bans are lifted; lift the others at {source}"),
+                None => "all bans are lifted".to_owned(),
+            });
             Ok(Exit::Ok)
         }
     }

@@ -177,8 +177,12 @@ fn run_top(args: &TopArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     list(remote, ("/clients", &query), paging, &header, |client| cells(client, &names))
 }
 
-fn state_of(client: &Value) -> &'static str {
-    if client["connected"] == true { "connected" } else { "disconnected" }
+fn state_of(client: &Value) -> String {
+    match client.get("departed") {
+        _ if client["connected"] == true => "connected".to_owned(),
+        Some(departed) => format!("left for region {}", cell(&departed["region"])),
+        None => "disconnected".to_owned(),
+    }
 }
 
 fn address(client: &Value) -> String {
@@ -216,10 +220,11 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         Some(seconds) => format!("{seconds} s after disconnecting"),
         None => "never".to_owned(),
     };
+    let left_at = client.get("departed").map(|it| format!(" at {}", cell(&it["at"])));
     fields([
         ("client", cell(&client["clientid"])),
         ("user", cell(&client["username"])),
-        ("state", state_of(&client).to_owned()),
+        ("state", state_of(&client) + &left_at.unwrap_or_default()),
         ("node", node),
         ("address", address(&client)),
         ("listener", cell(&client["listener"])),

@@ -6,6 +6,7 @@ pub(crate) mod both;
 pub(crate) mod budget;
 mod file;
 pub(crate) mod plan;
+mod region;
 mod rotate;
 pub(crate) mod run;
 pub(crate) mod settings;
@@ -54,7 +55,7 @@ pub(crate) enum LinkCommand {
     Buffer(BufferArgs),
     Stuck(stuck::StuckArgs),
     Apply(ApplyArgs),
-    Invite(InviteArgs),
+    Invite(Box<InviteArgs>),
     Accept(AcceptArgs),
     Sites(SitesArgs),
     EditSite(sites::EditSiteArgs),
@@ -184,6 +185,8 @@ pub(crate) struct Settings {
     pub budget: budget::BudgetArgs,
     #[command(flatten)]
     pub sink: sink::SinkArgs,
+    #[command(flatten)]
+    pub region: region::RegionArgs,
 }
 
 /// One `--inbound` condition that the remote's connections must meet.
@@ -211,6 +214,7 @@ fn inbound(text: &str) -> Result<Inbound, String> {
 Examples:
   spanmq link add eu-west --server n1.eu.example,n2.eu.example,n3.eu.example --topic 'global/#'
   spanmq link add eu-west -f eu-west.json
+  spanmq link add eu-west -f eu-west.json --inbound username=clink --region-clients truck-
   spanmq link add cloud --protocol mqtt --server broker.example --topic 'cmd/#' --send 'data/#'
   spanmq link add hook --protocol http --server https://example.com/mqtt --send 'data/#'
   spanmq link add lake --protocol kafka --server k1,k2 --kafka-topic readings --send 'data/#'
@@ -278,6 +282,8 @@ Examples:
   spanmq link edit eu-west --topic 'global/#' --topic 'fwd/#'
   spanmq link edit eu-west --certfile /etc/spanmq/us-east.pem --keyfile /etc/spanmq/us-east.key
   spanmq link edit eu-west --inbound username=clink
+  spanmq link edit eu-west --region-clients truck- --logins-from us-east   the same on both sides
+  spanmq link edit eu-west --no-logins-from
   echo '{\"username\": null, \"password\": null}' | spanmq link edit eu-west -f -")]
 pub(crate) struct EditArgs {
     /// Name of the link

@@ -90,6 +90,9 @@ pub(super) fn show(owner: RuleOwner<'_>, remote: &RemoteArgs) -> Result<Exit, Fa
         Format::Table => table(&HEADER, rows(&set)),
         format => out::document(&set, format),
     };
+    if let Some(source) = set.get("copied_from").filter(|_| remote.output == Format::Table) {
+        out::notice(format!("these rules are copied from {}; change them there", cell(source)));
+    }
     items(&set["warnings"]).iter().for_each(|warning| out::warning(None, cell(warning)));
     Ok(printed)
 }

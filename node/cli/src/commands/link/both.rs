@@ -86,15 +86,30 @@ fn halves(args: &AddArgs) -> Result<[Map<String, Value>; 2], Failure> {
     if files.into_iter().flatten().filter(|path| path.as_os_str() == "-").count() > 1 {
         return Err(Failure::new(Exit::Usage, "only one flag can read standard input; use a file"));
     }
-    let forward = settings(&args.settings)?;
+    let mut forward = settings(&args.settings)?;
     if forward.get("protocol").is_some_and(|protocol| protocol != "link") {
         return Err(Failure::new(
             Exit::Usage,
             "only a cluster link has a counterpart; leave out --both",
         ));
     }
-    let back = back(args, &forward)?;
+    let mut back = back(args, &forward)?;
+    share_region(&mut forward, &mut back);
     Ok([forward, back])
+}
+
+/// Gives the counterpart the same `region`, unless it has its own. `region` needs an `inbound` rule,
+/// which defaults to the user name of the other half.
+fn share_region(forward: &mut Map<String, Value>, back: &mut Map<String, Value>) {
+    let Some(region) = forward.get("region") else { return };
+    back.entry("region").or_insert_with(|| region.clone());
+    let bind = |half: &mut Map<String, Value>, other: &Map<String, Value>| {
+        if let Some(username) = other.get("username") {
+            half.entry("inbound").or_insert_with(|| json!({ "username": username }));
+        }
+    };
+    bind(forward, back);
+    bind(back, forward);
 }
 
 /// The counterpart's settings. Without `--file-back`, topics and retained mode default to those of
@@ -232,5 +247,20 @@ fn undo(first: &Side, made: &Value, failure: Failure) -> Failure {
                 first.context
             ))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_halves_get_the_region_and_each_others_login() {
+        let region = json!({ "clients": ["truck-"] });
+        let halves = [json!({ "username": "us", "region": region }), json!({ "username": "eu" })];
+        let [mut forward, mut back] = halves.map(|it| it.as_object().cloned().unwrap());
+        share_region(&mut forward, &mut back);
+        assert_eq!(back["region"], region);
+        assert_eq!([&forward["inbound"]["username"], &back["inbound"]["username"]], ["eu", "us"]);
     }
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use spanmq_link_protocol::config::{LinkConfig, REDACTED, Reveal};
 
 /// Optional fields of a link. Removing one of them also counts as a change.
-const OPTIONAL: [&str; 14] = [
+const OPTIONAL: [&str; 15] = [
     "classes",
     "cap",
     "dead_letter_topic",
@@ -22,6 +22,7 @@ const OPTIONAL: [&str; 14] = [
     "transit",
     "allow_trace",
     "compression",
+    "region",
 ];
 /// The link field that the node increments itself, and that comparisons therefore ignore.
 const COUNTER: &str = "ps_actor_incarnation";

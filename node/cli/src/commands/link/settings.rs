@@ -24,6 +24,7 @@ pub(crate) fn from_file(given: &Settings) -> Result<Map<String, Value>, Failure>
 pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure> {
     let mut link = given.budget.settings();
     link.extend(of_sink(given)?);
+    link.extend(given.region.settings().map(|region| ("region".to_owned(), region)));
     let mut set = |field: &str, value: Value| link.insert(field.to_owned(), value);
     for (field, value) in [
         ("server", &given.server),

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use spanmq_api_model::LinkSummary;
 
-use super::{budget, sink};
+use super::{budget, region, sink};
 use crate::Exit;
 use crate::api::remote::RemoteArgs;
 use crate::terminal::advice::for_link;
@@ -128,6 +128,7 @@ fn optional_lines(link: &Value) -> String {
             ["state", "received", "repaired"].map(|field| cell(&sync[field]));
         lines += &format!("  sync      {state}, received: {received}, repaired: {repaired}\n");
     }
+    lines += &region::lines(link);
     if let Some(session) = link.get("session") {
         let [version, node, count] =
             ["version", "node", "subscriptions"].map(|field| cell(&session[field]));

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use spanmq_link_protocol::line::size;
 use spanmq_sites::{Invitation, Terms};
 
+use super::region::{RegionArgs, selected};
 use super::settings::read;
 use super::show::shown;
 use crate::Exit;
@@ -32,7 +33,8 @@ Examples:
   spanmq link invite plant-17 --topic 'plants/17/#' --server hub.example:8883
   spanmq link invite plant-18 --prefix plants/18/ --from-site 'data/#' --to-site 'orders/#'
   spanmq link invite plant-17 --replace   issues a new token with the same settings
-  spanmq link invite eu-west --cluster --topic 'fleet/#' --server us.example:8883")]
+  spanmq link invite eu-west --cluster --topic 'fleet/#' --server us.example:8883
+  spanmq link invite eu-west --cluster --topic 'fleet/#' --region-clients truck- --logins-from us-east")]
 pub(crate) struct InviteArgs {
     /// Name of the site, or the cluster.name of the other cluster
     name: String,
@@ -76,6 +78,8 @@ pub(crate) struct InviteArgs {
     /// Revoke the site's previous token and disconnect it; its queue and other settings are kept
     #[arg(long)]
     replace: bool,
+    #[command(flatten)]
+    region: RegionArgs,
 }
 
 /// The terms of a site that can change after its invitation.
@@ -201,6 +205,13 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
     if let Some(on_demand) = args.on_demand {
         body["on_demand"] = json!(on_demand);
     }
+    if let Some(region) = args.region.settings() {
+        if !args.cluster {
+            let what = "--region-clients and --logins-from are for cluster links; add --cluster";
+            return Err(Failure::new(Exit::Usage, what));
+        }
+        body["region"] = region;
+    }
     args.terms.add_limits(&mut body);
     let TermsArgs { to_site, from_site, .. } = &args.terms;
     if args.cluster {
@@ -218,6 +229,10 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
     if remote.output != Format::Table {
         return Ok(out::document(&issued, remote.output));
     }
+    print_token(args, &issued, path)
+}
+
+fn print_token(args: &InviteArgs, issued: &Value, path: &str) -> Result<Exit, Failure> {
     let token = issued["token"].as_str().unwrap_or_default();
     let terms = Invitation::parse(token).map_err(|_| Failure::unexpected(path))?.terms;
     out::notice(format!("{} will connect to {} ({})", args.name, terms.server, security(&terms)));
@@ -231,7 +246,7 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
         );
     }
     let (place, record) =
-        if args.cluster { (&*args.name, &issued) } else { ("the site", &issued["site"]) };
+        if args.cluster { (&*args.name, issued) } else { ("the site", &issued["site"]) };
     out::notice(format!(
         "run `spanmq link accept TOKEN` at {place} before {}; the token cannot be shown again",
         cell(&record["expires_at"])
@@ -284,6 +299,8 @@ fn describe(Invitation { hub, site, terms, .. }: &Invitation, format: Format) ->
         ("sends", &terms.from_site.join(" ")),
         ("on demand", &if terms.on_demand { "yes".to_owned() } else { String::new() }),
         ("traces", &if terms.allow_trace { "allowed".to_owned() } else { String::new() }),
+        ("region clients", &selected(terms.region.clients.iter().map(String::as_str))),
+        ("logins from", &terms.region.logins_from.clone().unwrap_or_default()),
         ("state", &terms.state_topic),
         ("hub prefix", &terms.prefix),
     ];
