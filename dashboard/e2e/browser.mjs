@@ -40,8 +40,8 @@ export async function openPage(browser, base, { lang = "en", theme = "light", wi
     void dialog.accept();
   });
   // Error responses that the test expects; the browser logs a console error for each. A server may not have the
-  // endpoint for session homes.
-  const expected = [{ path: "/cluster/homes", status: "404" }];
+  // endpoint for session homes, and the page of an absent client asks where it has gone.
+  const expected = ["/cluster/homes", "/api/v5/clients/"].map((path) => ({ path, status: "404" }));
   page.expectRefusal = (path, status) => expected.push({ path, status: String(status) });
   page.on("console", (message) => {
     if (message.type() !== "error") return;

@@ -17,8 +17,8 @@ function packet(type, ...parts) {
   return Buffer.concat([Buffer.from([type, ...length]), body]);
 }
 
-/** @param {{address: string, clientId: string, username?: string, password?: string, acknowledges?: boolean}} options */
-export async function mqtt({ address, clientId, username, password, acknowledges = true }) {
+/** @param {{address: string, clientId: string, username?: string, password?: string, acknowledges?: boolean, persistent?: boolean}} options */
+export async function mqtt({ address, clientId, username, password, acknowledges = true, persistent = false }) {
   const [host, port] = address.split(/:(?=\d+$)/);
   const socket = net.connect({ host, port: Number(port) });
   const waiting = new Map();
@@ -70,7 +70,7 @@ export async function mqtt({ address, clientId, username, password, acknowledges
       };
       waiting.set(key, { resolve: settle(resolve), reject: settle(reject) });
     });
-  const flags = 2 | (username ? 0x80 : 0) | (password ? 0x40 : 0);
+  const flags = (persistent ? 0 : 2) | (username ? 0x80 : 0) | (password ? 0x40 : 0);
   const connected = answer("connack");
   socket.write(
     packet(0x10, text("MQTT"), Buffer.from([4, flags, 0, 60]), text(clientId), ...(username ? [text(username)] : []), ...(password ? [text(password)] : [])),

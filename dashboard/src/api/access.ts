@@ -1,6 +1,7 @@
 /** REST calls and types for access control: single sign-on, users, API keys, rules and the audit log. */
 import { call, Refusal, unreachableOf } from "./client";
 import type { Call, PageQuery } from "./endpoints";
+import type { Copyable } from "./regions";
 import type { LoginAnswer, Page } from "./types";
 
 export interface User {
@@ -22,12 +23,13 @@ export interface ApiKey {
   scopes?: string[];
 }
 
-export interface MqttUser {
+export interface MqttUser extends Copyable {
   user_id: string;
   is_superuser: boolean;
 }
 
-export interface NodeRules {
+/** `copied_from` refers to the cluster's rules. */
+export interface NodeRules extends Copyable {
   node: string;
   no_match: string;
   cluster_revision?: number;
@@ -44,7 +46,7 @@ export interface Rule {
   retain: boolean | string;
 }
 
-export interface RuleSet {
+export interface RuleSet extends Copyable {
   rules: Rule[];
   warnings?: string[];
 }

@@ -1,5 +1,6 @@
 /** The general REST calls of the dashboard (docs/openapi.json). Link names are percent-encoded. */
-import { call } from "./client";
+import { call, Refusal } from "./client";
+import { departureIn } from "./regions";
 import type {
   About,
   Alarm,
@@ -82,6 +83,11 @@ export const api = {
   explain: (topic: string, o: Call = {}) => call<Explain>("/cluster/links/explain", { ...o, query: { topic } }),
 
   clients: (query: PageQuery, o: Call = {}) => call<Page<Client>>("/clients", { ...o, query }),
+  departure: (id: string, o: Call = {}) =>
+    call<Client>(`/clients/${encodeURIComponent(id)}`, o).then(
+      (client) => client.departed,
+      (error: unknown) => (error instanceof Refusal ? departureIn(error.message, id) : undefined),
+    ),
   kickClient: (id: string) => call<void>(`/clients/${encodeURIComponent(id)}`, { method: "DELETE" }),
   subscriptions: (query: PageQuery, o: Call = {}) => call<Page<Subscription>>("/subscriptions", { ...o, query }),
   routes: (query: PageQuery, o: Call = {}) => call<Page<Route>>("/routes", { ...o, query }),

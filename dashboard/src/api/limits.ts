@@ -1,9 +1,10 @@
 /** REST calls and types for bans, listeners, join tokens and the cluster secret. */
 import { call } from "./client";
 import type { Call, PageQuery } from "./endpoints";
+import type { Copyable } from "./regions";
 import type { Page } from "./types";
 
-export interface Ban {
+export interface Ban extends Copyable {
   as: string;
   who: string;
   by: string;

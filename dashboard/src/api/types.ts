@@ -2,6 +2,7 @@
  * The parts of REST responses that the dashboard reads (docs/openapi.json). Fields that some server versions omit are
  * optional, and are shown as "–" when missing.
  */
+import type { Departure, Region, RegionStatus } from "./regions";
 
 export interface Reason {
   code: string;
@@ -81,6 +82,8 @@ export interface Link {
   mqtt?: Record<string, unknown>;
   session?: LinkSession;
   retained_sync?: RetainedSync;
+  region?: Region;
+  region_status?: RegionStatus;
   ssl?: SslJson;
   pool_size?: number;
   retry_interval?: string | number;
@@ -377,6 +380,7 @@ export interface Client {
   mqueue_dropped?: number;
   reconnects?: number;
   is_link?: boolean;
+  departed?: Departure;
   congestion?: "slow" | "full";
   denied?: { action: string; topic: string; reason: string; count: number; at: string }[];
 }

@@ -4,6 +4,7 @@ import { enBudget } from "./en-budget";
 import { enInside } from "./en-inside";
 import { enSink } from "./en-sink";
 import { enLimits } from "./en-limits";
+import { enRegion } from "./en-region";
 import { enSites } from "./en-sites";
 import { enTrace } from "./en-trace";
 
@@ -11,6 +12,7 @@ export const en = {
   ...enAdmin,
   ...enBudget,
   ...enInside,
+  ...enRegion,
   ...enSink,
   ...enLimits,
   ...enSites,

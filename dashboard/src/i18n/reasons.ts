@@ -6,11 +6,13 @@
 import type { Alarm, Link, Reason } from "../api/types";
 import { pasteOf } from "../model/counterpart";
 import { fill, lang, type Lang } from "./index";
+import { REGION_REASONS } from "./reasons-region";
 import { SINK_REASONS } from "./reasons-sink";
 
 type Entry = { en: readonly [string, string?]; zh: readonly [string, string?] };
 
 export const REASONS: Record<string, Entry> = {
+  ...REGION_REASONS,
   ...SINK_REASONS,
   name_not_found: {
     en: ["The host name of the remote cluster cannot be resolved.", "Check the host in the server address and the DNS configuration of this node."],

@@ -49,6 +49,7 @@ export const CAUSES: Record<string, string> = {
   ssl_closed: "TLS 连接中断，未收到 DISCONNECT",
   keepalive_timeout: "客户端静默的时间超过了心跳间隔或空闲超时的允许范围",
   takenover: "相同客户端 ID 的另一个连接接管了会话",
+  changed_region: "客户端已连接到另一个区域",
   taken_over_clean: "相同客户端 ID 的另一个连接以新会话取代了它",
   kicked: "被管理员断开",
   banned: "客户端已被封禁",

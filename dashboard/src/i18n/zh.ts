@@ -5,6 +5,7 @@ import { zhBudget } from "./zh-budget";
 import { zhInside } from "./zh-inside";
 import { zhSink } from "./zh-sink";
 import { zhLimits } from "./zh-limits";
+import { zhRegion } from "./zh-region";
 import { zhSites } from "./zh-sites";
 import { zhTrace } from "./zh-trace";
 
@@ -12,6 +13,7 @@ export const zh: Record<keyof typeof en, string> = {
   ...zhAdmin,
   ...zhBudget,
   ...zhInside,
+  ...zhRegion,
   ...zhSink,
   ...zhLimits,
   ...zhSites,

@@ -31,6 +31,7 @@ export function counterpart(link: Link, localCluster: string, server = ADDRESS_P
     clientid: link.inbound?.["clientid_prefix"] ?? link.name,
     topics: [],
     inbound: { clientid_prefix: link.clientid ?? localCluster },
+    ...(link.region ? { region: link.region } : {}),
     ...(link.ssl?.enable ? { ssl: { enable: true, verify: "verify_peer" } } : {}),
   };
 }

@@ -5,6 +5,7 @@
 import type { Link } from "../api/types";
 import type { Key } from "../i18n";
 import { budgetJson, budgetOf, type BudgetForm } from "./link-budget";
+import { regionJson, regionOf, type RegionForm } from "./link-region";
 import { isSink, sinkJson, sinkOf } from "./link-sink";
 import type { Complaint } from "./refusal";
 import {
@@ -63,6 +64,7 @@ export interface LinkForm extends BudgetForm {
   overflow: string;
   tcp: { nodelay: Choice; keepalive: Choice; sndbuf: Size; recbuf: Size };
   inbound: { clientidPrefix: string; username: string; certCn: string };
+  region: RegionForm;
 }
 
 /** The server returns this in place of a stored secret, and keeps the secret if it is sent back. */
@@ -94,6 +96,7 @@ export function emptyForm(): LinkForm {
     overflow: "drop_oldest",
     tcp: { nodelay: "", keepalive: "", sndbuf: NO_SIZE, recbuf: NO_SIZE },
     inbound: { clientidPrefix: "", username: "", certCn: "" },
+    region: regionOf(undefined),
   };
 }
 
@@ -177,6 +180,7 @@ export function toForm(link: Link): LinkForm {
       username: text(inbound["username"]),
       certCn: text(inbound["cert_cn"]),
     },
+    region: regionOf(link.region),
   };
 }
 
@@ -190,6 +194,7 @@ const READ_ONLY = [
   "since",
   "session",
   "retained_sync",
+  "region_status",
   "warnings",
   "revision",
   "paused",
@@ -259,6 +264,7 @@ export function toJson(form: LinkForm, stored?: Link): Json {
   put(inbound, "username", form.inbound.username.trim());
   put(inbound, "cert_cn", form.inbound.certCn.trim());
   dropIfEmpty(body, "inbound");
+  put(body, "region", form.protocol === "link" ? regionJson(form.region, stored?.region) : undefined);
   putSink(body, form);
   return body;
 }

@@ -3,7 +3,7 @@ import type { Key } from "../i18n";
 import { emptyForm, type LinkForm } from "./link-form";
 import { isSink, sinkFields } from "./link-sink";
 
-export type SectionName = "crossing" | "mqtt" | "sink" | "budget" | "inbound" | "advanced";
+export type SectionName = "crossing" | "mqtt" | "sink" | "budget" | "inbound" | "region" | "advanced";
 
 export interface Section {
   name: SectionName;
@@ -22,6 +22,7 @@ const CROSSING: Section = {
 };
 const MQTT: Section = { name: "mqtt", title: "form.mqtt", fields: /^mqtt\./, values: () => null };
 const INBOUND: Section = { name: "inbound", title: "form.inbound", fields: /^inbound\./, values: (form) => form.inbound };
+const REGION: Section = { name: "region", title: "region.title", fields: /^region(\.(clients|logins_from))?$/, values: (form) => form.region };
 const BUDGET: Section = { name: "budget", title: "budget.title", fields: /^(cap\.|classes\.\d+\.\w+$)/, values: (form) => [form.cap, form.classes] };
 const ADVANCED: Section = {
   name: "advanced",
@@ -36,7 +37,7 @@ function sinkSection(protocol: string): Section {
 }
 
 export function sectionsOf(protocol: string): Section[] {
-  const own = isSink(protocol) ? [sinkSection(protocol)] : [CROSSING, protocol === "mqtt" ? MQTT : INBOUND];
+  const own = isSink(protocol) ? [sinkSection(protocol)] : protocol === "mqtt" ? [CROSSING, MQTT] : [CROSSING, INBOUND, REGION];
   return [...own, BUDGET, ADVANCED];
 }
 

@@ -47,6 +47,14 @@ const WORDS: Record<string, Key> = {
   "Name length must be less than 255": "refusal.name_long",
 };
 
+/** Translation keys for the error reasons of the `region` block. Other fields use some of these reasons too. */
+const REGION_WORDS: Record<string, Key> = {
+  requires_inbound: "refusal.region.inbound",
+  requires_tls: "refusal.region.tls",
+  conflicting_settings: "refusal.region.conflict",
+  invalid_clients: "refusal.region.clients",
+};
+
 const TOPIC_CAUSES: Record<string, Key> = {
   empty_topic: "refusal.topic.empty_topic",
   topic_too_long: "refusal.topic.topic_too_long",
@@ -79,7 +87,7 @@ function aboutReason(field: string, violation: Json): Complaint[] {
   const reason = violation["reason"];
   const other = (detail: string): Complaint[] => [{ field, key: "refusal.other", params: { detail } }];
   if (typeof reason === "string") {
-    const known = WORDS[reason];
+    const known = WORDS[reason] ?? (field.startsWith("region") ? REGION_WORDS[reason] : undefined);
     if (known) {
       const name = known === "refusal.name_empty" || known === "refusal.name_long";
       return [{ field: name && field === "" ? "name" : field, key: known, params: {} }];

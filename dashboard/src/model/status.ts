@@ -12,6 +12,7 @@ const TONES: Record<string, Tone> = {
   running: "good",
   connected: "good",
   online: "good",
+  active: "good",
   connecting: "busy",
   handshaking: "busy",
   bootstrapping: "busy",
@@ -19,6 +20,7 @@ const TONES: Record<string, Tone> = {
   disconnected: "bad",
   rejected: "bad",
   stalled: "bad",
+  interrupted: "bad",
   inconsistent: "warn",
   stale: "warn",
   waiting: "warn",
@@ -38,6 +40,7 @@ const REASON_TONES: Record<string, Tone> = {
   paused: "warn",
   node_unreachable: "warn",
   backlog_not_shrinking: "warn",
+  logins_stale: "warn",
   // The remote has no matching link yet, which is a normal step during setup and not a fault.
   unknown_cluster: "warn",
 };

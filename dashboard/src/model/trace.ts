@@ -14,7 +14,7 @@ const ARRIVED = new Set(["delivered", "acknowledged", "sent", "retained"]);
 
 export function toneOf({ event, cause }: TraceEvent): Tone {
   if (LOST.has(event)) return "bad";
-  if (event === "will_dropped") return cause === "normal" ? "off" : "warn";
+  if (event === "will_dropped") return cause === "normal" || cause === "changed_region" ? "off" : "warn";
   if (cause === "remote_unmatched") return "warn";
   // A message that waits has a cause, such as an offline client or a paused link.
   if (UNWANTED.has(event) || (cause && ["queued", "buffered", "link_changed"].includes(event))) return "warn";

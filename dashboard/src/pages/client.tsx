@@ -1,5 +1,6 @@
 /** The detail page of a client: connection, session, subscriptions, denied actions and queue. */
 import { api } from "../api/endpoints";
+import type { Departure } from "../api/regions";
 import type { Client } from "../api/types";
 import { queuePath } from "../api/waiting";
 import { t, word } from "../i18n";
@@ -55,7 +56,8 @@ export function ClientDetail({ id, queue }: { id: string; queue: boolean }) {
       </PageHead>
       <Failure error={polled.error} retry={polled.refresh} />
       {polled.loading ? <Skeleton /> : null}
-      {polled.value && !client ? [<MissingNodes nodes={polled.value.meta.unreachable} />, <Empty title={t("client.gone")} />] : null}
+      {polled.value && !client ? [<MissingNodes nodes={polled.value.meta.unreachable} />, <Gone id={id} />] : null}
+      {client?.departed ? <Departed to={client.departed} /> : null}
       {client ? (
         <nav class="tabs" aria-label={t("client.tabs")}>
           <a href={clientHref(id)} aria-current={queue ? undefined : "page"}>
@@ -69,6 +71,24 @@ export function ClientDetail({ id, queue }: { id: string; queue: boolean }) {
       {client && queue ? <Waiting path={queuePath(id)} /> : null}
       {client && !queue ? [<Summary client={client} />, <Subscriptions id={id} count={client.subscriptions_cnt ?? 0} />, <Denied client={client} />] : null}
     </>
+  );
+}
+
+function Gone({ id }: { id: string }) {
+  const { value } = usePoll((signal) => api.departure(id, { signal }), 10_000, [id]);
+  return (
+    <>
+      {value ? <Departed to={value} /> : null}
+      <Empty title={t("client.gone")} />
+    </>
+  );
+}
+
+function Departed({ to }: { to: Departure }) {
+  return (
+    <Notice tone="off">
+      {t("client.departed", { region: to.region })} <span class="soft"><When at={to.at} /></span>
+    </Notice>
   );
 }
 

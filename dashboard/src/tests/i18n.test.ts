@@ -6,6 +6,7 @@ import { fill, lang } from "../i18n";
 import { ALARMS, BECAUSE, REASONS, sayAlarm, describeIn } from "../i18n/reasons";
 import { RULE_WARNINGS, sayRuleWarning } from "../i18n/rule-warnings";
 import { zh } from "../i18n/zh";
+import { causes } from "../model/alarms";
 
 const names = (text: string) => [...new Set([...text.matchAll(/\{(\w+)\}/g)].map((match) => match[1] ?? ""))];
 
@@ -97,6 +98,15 @@ test("a backlog alarm is translated and keeps its figures", () => {
   const said = sayAlarm({ name: "cluster_link_backlog:eu", message: "The backlog of the link does not shrink. (the line carries 2.5 kB/s)" });
   lang.value = "en";
   expect(said).toMatch(/^该连接积压.*2\.5 kB\/s/);
+});
+
+test("an alarm about stale logins is translated and names its link", () => {
+  const alarm = { name: "cluster_link_logins_stale:eu", message: `${REASONS["logins_stale"]?.en[0]} (no comparison has been completed)` };
+  lang.value = "zh";
+  const said = sayAlarm(alarm);
+  lang.value = "en";
+  expect(said).toMatch(/^复制的登录信息/);
+  expect(causes([alarm])[0]?.links).toEqual(["eu"]);
 });
 
 test("a full-queue alarm lists the affected sessions in Chinese", () => {

@@ -133,6 +133,21 @@ test("settings for the remote use this cluster's name and omit credentials", () 
   expect(JSON.stringify(other)).not.toMatch(/password|username|\*\*\*/);
 });
 
+test("editing a link keeps its region block, and omits the region's status", () => {
+  const region = { clients: ["", " van ", "truck-"], logins_from: "us-east" };
+  const link = { ...stored, region, region_status: { state: "active", lag_ms: 0, pending: 0, overflows: 0 } };
+  expect(withEnable(link, false)["region"]).toEqual(region);
+  expect(withEnable(link, false)).not.toHaveProperty("region_status");
+  expect(toJson({ ...toForm(link), protocol: "mqtt" }, link)).not.toHaveProperty("region");
+  expect(counterpart(link, "us-east")["region"]).toEqual(region);
+});
+
+test("an empty line among the region's prefixes does not select all clients", () => {
+  const json = (prefixes: string[]) => toJson({ ...emptyForm(), region: { prefixes, allClients: false, loginsFrom: " " } })["region"];
+  expect(json([" truck- ", "", " "])).toEqual({ clients: ["truck-"] });
+  expect(json([""])).toBeUndefined();
+});
+
 test("advice is split into prose and JSON at the first brace", () => {
   expect(pasteOf('Add an inbound rule to the link: {"inbound":{}}')).toEqual({ text: "Add an inbound rule to the link:", paste: '{"inbound":{}}' });
   expect(pasteOf("Renew it.")).toEqual({ text: "Renew it.", paste: "" });

@@ -9,6 +9,7 @@ import { Button } from "../../ui/controls";
 import { FormDialog, optionsOf } from "../../ui/form";
 import { usePages, type Column } from "../../ui/virtual";
 import { ListPage, useListSearch } from "../list-page";
+import { CopiedMark } from "./copied";
 
 const KINDS = ["clientid", "username", "peerhost", "clientid_re", "username_re", "peerhost_net"];
 /** In seconds. */
@@ -46,12 +47,14 @@ export function BanButton({ clientId = "", done }: { clientId?: string; done: ()
 export function Bans() {
   const search = useListSearch();
   const rows = usePages(({ limit, cursor }, signal) => limits.bans({ limit, cursor, like_who: search.settled }, { signal }), search.settled);
+  const actions = (ban: Ban) =>
+    ban.copied_from ? <CopiedMark source={ban.copied_from} /> : <DeleteButton name={ban.who} question="bans.delete" remove={() => limits.deleteBan(ban)} done={rows.refresh} />;
   const columns: Column<Ban>[] = [
     { name: "id", title: t("bans.who"), cell: (ban) => <Cut mono text={ban.who} /> },
     { name: "kind", title: t("bans.as"), cell: (ban) => <Cut text={word("ban", ban.as)} /> },
     { name: "reason", title: t("bans.reason"), cell: (ban) => <Cut text={ban.reason ? `${ban.reason} (${ban.by})` : ban.by} /> },
     { name: "until", title: t("expires"), cell: (ban) => (ban.until === "infinity" ? t("never") : <When at={ban.until} />) },
-    { name: "actions", title: t("links.actions"), cell: (ban) => <DeleteButton name={ban.who} question="bans.delete" remove={() => limits.deleteBan(ban)} done={rows.refresh} /> },
+    { name: "actions", title: t("links.actions"), cell: actions },
   ];
   return (
     <ListPage

@@ -9,6 +9,7 @@ import { Button, Tag } from "../../ui/controls";
 import { FormDialog, optionsOf } from "../../ui/form";
 import { usePages, type Column } from "../../ui/virtual";
 import { ListPage, useListSearch } from "../list-page";
+import { CopiedMark } from "./copied";
 import { RuleSetDialog } from "./rule-set";
 
 export function MqttUsers() {
@@ -21,8 +22,14 @@ export function MqttUsers() {
       <Button small kind="quiet" label={`${t("rule_set.open")} ${user.user_id}`} onClick={() => setRuled(user)}>
         {t("rule_set.open")}
       </Button>
-      <EditButton name={user.user_id} onClick={() => setOpen(user)} />
-      <DeleteButton name={user.user_id} question="mqtt_users.delete" remove={access.deleteMqttUser} done={rows.refresh} />
+      {user.copied_from ? (
+        <CopiedMark source={user.copied_from} />
+      ) : (
+        <>
+          <EditButton name={user.user_id} onClick={() => setOpen(user)} />
+          <DeleteButton name={user.user_id} question="mqtt_users.delete" remove={access.deleteMqttUser} done={rows.refresh} />
+        </>
+      )}
     </>
   );
   const columns: Column<MqttUser>[] = [

@@ -10,6 +10,7 @@ import { Button, Tag } from "../../ui/controls";
 import { Dialog } from "../../ui/dialog";
 import { Form, optionsOf } from "../../ui/form";
 import { Table } from "../../ui/table";
+import { CopiedRules } from "./copied";
 
 export const scopes = () => [
   { value: "users", text: t("form.username") },
@@ -29,7 +30,7 @@ function conditions(rule: Rule): string {
 export function RuleSetDialog({ owner, superuser, onClose }: { owner: Owner; superuser?: boolean; onClose: () => void }) {
   const source = usePoll((signal) => access.ruleSet(owner, { signal }), 10_000, [owner.scope, owner.name]);
   const [error, setError] = useState<unknown>();
-  const rules = source.value?.rules ?? [];
+  const [rules, copiedFrom] = [source.value?.rules ?? [], source.value?.copied_from];
   const save = async (next: Rule[]) => {
     setError(undefined);
     try {
@@ -55,11 +56,10 @@ export function RuleSetDialog({ owner, superuser, onClose }: { owner: Owner; sup
       </div>
     );
   };
-  const any = { value: "all", text: t("rule_set.any") };
   return (
     <Dialog title={ownerText(owner)} onClose={onClose} wide sticky>
       <div class="rule-set">
-        <p class="soft">{t("rule_set.lead")}</p>
+        {copiedFrom ? <CopiedRules source={copiedFrom} /> : <p class="soft">{t("rule_set.lead")}</p>}
         {superuser ? <Notice tone="warn">{t("cause.superuser")}</Notice> : null}
         {source.value?.warnings?.map((text) => <Notice tone="warn">{sayRuleWarning(text)}</Notice>)}
         <Failure error={error} />
@@ -72,24 +72,31 @@ export function RuleSetDialog({ owner, superuser, onClose }: { owner: Owner; sup
             [t("rule_set.permission"), (rule) => [`${rules.indexOf(rule) + 1}. `, <Tag tone={rule.permission === "allow" ? "good" : "bad"}>{word("verdict", rule.permission)}</Tag>]],
             [t("action"), (rule) => word("action", rule.action)],
             [t("form.topic"), (rule) => [<code>{rule.topic}</code>, <p class="hint">{conditions(rule)}</p>]],
-            [t("links.actions"), actions],
+            ...(copiedFrom ? [] : [[t("links.actions"), actions] as const]),
           ]}
         />
-        <Form
-          writes
-          submit={t("rule_set.add")}
-          fields={[
-            { name: "filter", label: "form.topic", required: true },
-            { name: "permission", label: "rule_set.permission", options: optionsOf("verdict", ["allow", "deny"]) },
-            { name: "action", label: "action", options: optionsOf("action", ["all", "publish", "subscribe"]) },
-            { name: "qos", label: "qos", options: [any, ...["0", "1", "2", "0, 1", "0, 2", "1, 2"].map((value) => ({ value, text: value }))] },
-            { name: "retain", label: "console.retain", options: [any, ...optionsOf("yes", ["false", "true"])] },
-          ]}
-          onSubmit={({ filter, permission, action, qos, retain }) =>
-            save([...rules, { permission, action, topic: filter, qos: qos === "all" ? [0, 1, 2] : qos.split(",").map(Number), retain: retain === "all" ? retain : retain === "true" }])
-          }
-        />
+        {copiedFrom ? null : <AddRule add={(rule) => save([...rules, rule])} />}
       </div>
     </Dialog>
+  );
+}
+
+function AddRule({ add }: { add: (rule: Rule) => Promise<void> }) {
+  const any = { value: "all", text: t("rule_set.any") };
+  return (
+    <Form
+      writes
+      submit={t("rule_set.add")}
+      fields={[
+        { name: "filter", label: "form.topic", required: true },
+        { name: "permission", label: "rule_set.permission", options: optionsOf("verdict", ["allow", "deny"]) },
+        { name: "action", label: "action", options: optionsOf("action", ["all", "publish", "subscribe"]) },
+        { name: "qos", label: "qos", options: [any, ...["0", "1", "2", "0, 1", "0, 2", "1, 2"].map((value) => ({ value, text: value }))] },
+        { name: "retain", label: "console.retain", options: [any, ...optionsOf("yes", ["false", "true"])] },
+      ]}
+      onSubmit={({ filter, permission, action, qos, retain }) =>
+        add({ permission, action, topic: filter, qos: qos === "all" ? [0, 1, 2] : qos.split(",").map(Number), retain: retain === "all" ? retain : retain === "true" })
+      }
+    />
   );
 }

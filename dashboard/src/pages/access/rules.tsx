@@ -12,6 +12,7 @@ import { Card, Failure, Notice, PageHead } from "../../ui/blocks";
 import { Button, Skeleton } from "../../ui/controls";
 import { Form, optionsOf } from "../../ui/form";
 import { useLeaving } from "../../ui/leaving";
+import { CopiedRules } from "./copied";
 import { ownerText, RuleSetDialog, scopes } from "./rule-set";
 
 /** The file name under which the API lists the cluster's rules. */
@@ -22,7 +23,8 @@ const textOf = (node: NodeRules | undefined, file: string | undefined) => node?.
 /** The cluster's rules, taken from the node with the highest revision. */
 function stored(nodes: NodeRules[]) {
   const revision = Math.max(0, ...nodes.map((node) => node.cluster_revision ?? 0));
-  return { revision, text: textOf(nodes.find((node) => node.cluster_revision === revision), CLUSTER) };
+  const latest = nodes.find((node) => node.cluster_revision === revision);
+  return { revision, text: textOf(latest, CLUSTER), copiedFrom: latest?.copied_from };
 }
 
 export function Rules() {
@@ -110,11 +112,21 @@ function Editor({ nodes, onSaved }: { nodes: NodeRules[]; onSaved: () => void })
     setRound(round + 1);
     onSaved();
   };
+  const warnings = [...new Set(nodes.flatMap((node) => node.warnings ?? []))].map((text) => <Notice tone="warn">{sayRuleWarning(text)}</Notice>);
+  if (current.copiedFrom) {
+    return (
+      <Card title={t("rules.cluster")} class="rules">
+        <CopiedRules source={current.copiedFrom} />
+        {warnings}
+        <pre class="payload" tabIndex={0}>
+          {current.text}
+        </pre>
+      </Card>
+    );
+  }
   return (
     <Card title={t("rules.cluster")} class="rules">
-      {[...new Set(nodes.flatMap((node) => node.warnings ?? []))].map((text) => (
-        <Notice tone="warn">{sayRuleWarning(text)}</Notice>
-      ))}
+      {warnings}
       <Form
         key={round}
         writes

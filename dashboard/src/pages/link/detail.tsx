@@ -1,5 +1,5 @@
 /** The detail page of a link (U-6): status, statistics and settings. */
-import { useMemo, useState } from "preact/hooks";
+import { useEffect, useMemo, useState } from "preact/hooks";
 import { Refusal } from "../../api/client";
 import { api } from "../../api/endpoints";
 import type { Link, LinkEvent } from "../../api/types";
@@ -24,6 +24,7 @@ import { Events } from "./events";
 import { NodeStatusTable } from "./nodes";
 import { Notices } from "./notices";
 import { OverTime } from "./over-time";
+import { RegionFacts } from "./region";
 import { RouteBrowser } from "./routes";
 import { Settings } from "./settings";
 import { Statistics } from "./statistics";
@@ -34,7 +35,10 @@ import { toForm, toJson } from "../../model/link-form";
 const EVERY_MS = 3000;
 
 export function LinkDetail({ name, tab }: { name: string; tab: LinkTab }) {
-  const link = usePoll((signal) => api.link(name, { signal }), EVERY_MS, ["link", name], ["links"]);
+  // No event announces a new lag or number of copies, so a link with regions is polled at the full rate.
+  const [hasRegion, setHasRegion] = useState(false);
+  const link = usePoll((signal) => api.link(name, { signal }), EVERY_MS, ["link", name], hasRegion ? [] : ["links"]);
+  useEffect(() => setHasRegion(link.value?.region !== undefined), [link.value]);
   const [busy, setBusy] = useState(false);
   const act = async (action: () => Promise<boolean>) => {
     setBusy(true);
@@ -125,6 +129,7 @@ function LinkOverview({ link, onChanged }: { link: Link; onChanged: () => void }
         <DirectionsPicture link={link} local={local} traffic={traffic} />
       </Card>
       <CrossingFacts link={link} />
+      <RegionFacts link={link} />
       <Failure error={metrics.error} retry={metrics.refresh} />
       <Budget link={link} metrics={report?.metrics} />
       <Statistics link={link} report={report} refresh={metrics.refresh} />

@@ -16,6 +16,7 @@ import { Advanced, InboundFields } from "./advanced";
 import { BudgetFields } from "./budget";
 import { CrossingFields, MqttFields, Protocol } from "./crossing";
 import type { PartProps } from "./part";
+import { RegionFields } from "./region";
 import { SinkFields } from "./sink";
 
 export interface FormProps {
@@ -153,6 +154,7 @@ const CONTENTS: Record<SectionName, FunctionComponent<PartProps>> = {
   sink: (props) => <SinkFields {...props} required={false} />,
   budget: BudgetFields,
   inbound: InboundFields,
+  region: RegionFields,
   advanced: Advanced,
 };
 
