@@ -99,6 +99,38 @@ fn demo_keys_inject_faults_and_quitting_cleans_up() -> anyhow::Result<()> {
 }
 
 #[test]
+fn demo_moves_its_trucks_to_the_other_cluster_and_back_without_a_will() -> anyhow::Result<()> {
+    let mut demo = Demo::start(&[], &[])?;
+    demo.terminal.wait_for("the first message has crossed", STEP_TIMEOUT)?;
+    for (old, new) in [("us-east", "eu-west"), ("eu-west", "us-east")] {
+        demo.terminal.press("m")?;
+        for truck in ["truck-0", "truck-1", "truck-2"] {
+            demo.terminal.wait_for(&format!("{truck} has logged in at {new}"), STEP_TIMEOUT)?;
+            let closed = format!("{old} has closed the old connection of {truck}");
+            demo.terminal.wait_for(&closed, STEP_TIMEOUT)?;
+        }
+        demo.terminal.wait_for(&format!("trucks in {new} →"), STEP_TIMEOUT)?;
+        demo.terminal.wait_until("both clusters see all trucks", STEP_TIMEOUT, |screen| {
+            screen.matches("trucks online 3,").count() == 2
+        })?;
+    }
+    // A will is at most 2 s late, because it waits that long for the other region. A trace takes
+    // as long.
+    demo.terminal.press("f")?;
+    demo.terminal.wait_until("the trace has ended", STEP_TIMEOUT, |screen| {
+        screen.contains("received from truck-1") || screen.contains("no trace")
+    })?;
+    let screen = demo.terminal.text();
+    assert_eq!(screen.matches("trucks online 3, wills 0").count(), 2, "{screen}");
+    demo.terminal.wait_until("all messages have arrived", STEP_TIMEOUT, |screen| {
+        screen.contains("under way      0     lost 0")
+    })?;
+    demo.terminal.press("q")?;
+    assert!(demo.terminal.wait_exit(STEP_TIMEOUT)?.success(), "{}", demo.terminal.text());
+    demo.is_clean()
+}
+
+#[test]
 fn demo_survives_a_port_conflict_on_node_restart_and_exits_cleanly() -> anyhow::Result<()> {
     let mut demo = Demo::start(&[], &[])?;
     demo.terminal.wait_for("the first message has crossed", STEP_TIMEOUT)?;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use rumqttc::v5::mqttbytes::v5::{
     ConnAck, Connect, ConnectProperties, ConnectReturnCode, Disconnect, DisconnectReasonCode,
-    Login, Packet, PingReq,
+    LastWill, Login, Packet, PingReq,
 };
 use rumqttc::v5::mqttbytes::{Error as PacketError, QoS};
 use rustls::{ClientConnection, StreamOwned};
@@ -192,15 +192,21 @@ impl Connection {
             clean_start: true,
             properties: Some(ConnectProperties::new()),
         };
-        Self::begin(stream, place, connect, login, args.connect_timeout)
+        Self::begin(stream, place, connect, None, login, args.connect_timeout)
     }
 
-    /// Connects anonymously to a broker on loopback, with a persistent session that expires after
-    /// `expiry` seconds.
+    /// Connects to a broker on loopback, with a persistent session that expires after `expiry`
+    /// seconds.
     ///
     /// # Errors
     /// As `Connection::open`.
-    pub fn resume(port: u16, client_id: &str, expiry: u32) -> Result<Self, Failure> {
+    pub fn resume(
+        port: u16,
+        client_id: &str,
+        expiry: u32,
+        will: Option<LastWill>,
+        login: Option<Login>,
+    ) -> Result<Self, Failure> {
         let place = format!("127.0.0.1:{port}");
         let unreachable = |error: io::Error| lost(&place, error);
         let socket = TcpStream::connect(("127.0.0.1", port)).map_err(unreachable)?;
@@ -214,7 +220,7 @@ impl Connection {
             clean_start: false,
             properties: Some(lasting),
         };
-        Self::begin(Stream::Plain(socket), place, connect, None, CLOSE_LIMIT)
+        Self::begin(Stream::Plain(socket), place, connect, will, login, CLOSE_LIMIT)
     }
 
     /// Sends CONNECT and waits for CONNACK.
@@ -222,6 +228,7 @@ impl Connection {
         stream: Stream,
         place: String,
         connect: Connect,
+        will: Option<LastWill>,
         login: Option<Login>,
         limit: Duration,
     ) -> Result<Self, Failure> {
@@ -240,7 +247,7 @@ impl Connection {
             client_id: connect.client_id.clone(),
             username: login.as_ref().map(|login| login.username.clone()),
         };
-        connection.send(&Packet::Connect(connect, None, login))?;
+        connection.send(&Packet::Connect(connect, will, login))?;
         match connection.receive(Some(Instant::now() + limit))? {
             Some(Packet::ConnAck(ack)) => connection.accepted(ack),
             Some(_) => Err(connection.broken("the first packet is not a CONNACK")),

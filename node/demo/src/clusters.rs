@@ -6,14 +6,17 @@ use std::fs;
 use anyhow::Context;
 use serde_json::json;
 
-use crate::layout::{Layout, NAMES, NODES, NodeIndex};
+use crate::layout::{Layout, NAMES, NODES, NodeIndex, TRUCK_USER};
 use crate::node::{Addresses, DemoNode};
 use crate::proxies::Proxies;
 use crate::rest::Rest;
 use crate::wait::Waiter;
 
 /// The topic filters that are forwarded over the link, in both directions.
-const TOPICS: [&str; 1] = ["fleet/#"];
+const TOPICS: [&str; 2] = ["fleet/#", "status/#"];
+/// The MQTT user of both links. Each cluster has it from a file.
+const LINK_USER: &str = "link";
+const USERS_PATH: &str = "/authentication/password_based:built_in_database/users";
 /// The access rules of both clusters: link clients may use `$LINK/#`, and all clients may use all
 /// other topics.
 const ACL: &str = "\
@@ -24,6 +27,28 @@ const ACL: &str = "\
 /// The API path that lists the routes that a us-east node has learnt from eu-west.
 fn routes_path() -> String {
     format!("/cluster/links/link/{}/routes", NAMES[1])
+}
+
+/// Creates the trucks' user in us-east, from where the link copies it to eu-west.
+fn add_truck_user(layout: &Layout, waiter: &Waiter) -> anyhow::Result<()> {
+    let rest = Rest::new(layout, NodeIndex { cluster: 0, node: 0 });
+    let user = json!({ "user_id": TRUCK_USER, "password": layout.password });
+    waiter.retry("the trucks' user could not be created", || {
+        // An earlier attempt may have created the user without getting its response.
+        let exists = |error| rest.get(&format!("{USERS_PATH}/{TRUCK_USER}")).or(Err(error));
+        rest.post(USERS_PATH, &user).or_else(exists).map(drop)
+    })
+}
+
+/// Waits until the trucks can log in at `cluster`.
+pub(crate) fn wait_for_truck_user(
+    layout: &Layout,
+    cluster: usize,
+    waiter: &Waiter,
+) -> anyhow::Result<()> {
+    let rest = Rest::new(layout, NodeIndex { cluster, node: 0 });
+    let what = format!("their login has not reached {}", NAMES[cluster]);
+    waiter.until(&what, || Ok(rest.get(&format!("{USERS_PATH}/{TRUCK_USER}")).ok().map(drop)))
 }
 
 /// Both clusters; dropping them ends the processes and removes the folder.
@@ -45,8 +70,11 @@ impl Clusters {
         let folder = dir.path();
         fs::write(folder.join("keys"), format!("demo:{password}\n"))?;
         fs::write(folder.join("acl.conf"), ACL)?;
+        fs::write(folder.join("users.csv"), format!("user_id,password\n{LINK_USER},{password}\n"))?;
+        // The default password hash is slow by design, and would delay the start.
         let config = format!(
             "authorization {{ sources = [{{type = file, path = \"acl.conf\"}}], no_match = deny }}\n\
+             authentication = [{{bootstrap_file = \"users.csv\", password_hash_algorithm.name = sha256}}]\n\
              api_key.bootstrap_file = \"keys\"\n\
              dashboard.default_password = \"{password}\"\n"
         );
@@ -88,7 +116,8 @@ impl Clusters {
         }
     }
 
-    /// Links the clusters both ways, through proxies that can cut the connections.
+    /// Links the clusters both ways, through proxies that can cut the connections, and creates the
+    /// trucks' user meanwhile.
     ///
     /// A cluster refuses a remote's link until it has its own link to that remote, and a refused
     /// link retries only seconds later. The first message needs the routes that eu-west's link
@@ -97,6 +126,7 @@ impl Clusters {
     /// request to return.
     pub(crate) fn link(&self, layout: &Layout) -> anyhow::Result<()> {
         std::thread::scope(|scope| {
+            let user = scope.spawn(|| add_truck_user(layout, &self.waiter));
             let there = scope.spawn(|| self.half_link(layout, 0));
             for node in 0..NODES {
                 let rest = Rest::new(layout, NodeIndex { cluster: 0, node });
@@ -106,7 +136,11 @@ impl Clusters {
                 })?;
             }
             self.half_link(layout, 1)?;
-            there.join().map_err(|_| anyhow::anyhow!("the thread that creates a link panicked"))?
+            [there, user].into_iter().try_for_each(|thread| {
+                thread
+                    .join()
+                    .map_err(|_| anyhow::anyhow!("a thread of the link's setup panicked"))?
+            })
         })
     }
 
@@ -120,10 +154,13 @@ impl Clusters {
             "name": NAMES[remote],
             "server": servers.join(","),
             "clientid": format!("clink-{}-", NAMES[local]),
+            "username": LINK_USER,
+            "password": layout.password,
             "topics": TOPICS,
             "pool_size": 2,
             "allow_trace": true,
-            "inbound": { "clientid_prefix": format!("clink-{}-", NAMES[remote]) },
+            "inbound": { "clientid_prefix": format!("clink-{}-", NAMES[remote]), "username": LINK_USER },
+            "region": { "clients": ["truck-"], "logins_from": NAMES[0] },
         });
         let rest = Rest::new(layout, NodeIndex { cluster: local, node: 0 });
         // Use PUT, because it is idempotent and the request may be retried.

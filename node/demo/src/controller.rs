@@ -9,12 +9,12 @@ use std::time::Duration;
 use anyhow::Context;
 use parking_lot::Mutex;
 
-use crate::clusters::Clusters;
+use crate::clusters::{Clusters, wait_for_truck_user};
 use crate::layout::{Layout, NodeIndex};
 use crate::ledger::Ledger;
 use crate::model::{Event, News, Order};
 use crate::trace::trace;
-use crate::traffic::{CLIENTS, Traffic};
+use crate::traffic::{FILTERS, Traffic};
 use crate::wait::Waiter;
 
 /// How long the demo waits for in-flight messages after publishing has stopped, when it must
@@ -94,13 +94,14 @@ impl Running {
         self.report(News::Step("linking them"));
         #[cfg(feature = "testing")]
         fail::fail_point!("demo::link");
-        let mut traffic = Traffic::listen(&layout.mqtt[1], self.ledger.clone())?;
+        let mut traffic =
+            Traffic::listen(layout.clone(), self.ledger.clone(), self.sender.clone())?;
         clusters.link(&layout)?;
         self.waiter.until("the services have not subscribed", || {
             Ok(traffic.is_subscribed().then_some(()))
         })?;
-        clusters.wait_for_routes(&layout, usize::from(CLIENTS))?;
-        traffic.publish(&layout.mqtt[0], self.rate)?;
+        clusters.wait_for_routes(&layout, FILTERS)?;
+        traffic.publish(self.rate)?;
         // `--seconds` counts from `Ready`, and a verdict needs at least one message.
         self.waiter
             .until("no truck has connected", || Ok(traffic.has_published().then_some(())))?;
@@ -120,7 +121,9 @@ impl Running {
                     clusters.thin(is_thin);
                     self.report(News::Thin(is_thin));
                 }
-                Order::Trace => self.trace(layout.clone()),
+                Order::Trace => self.trace(layout.clone(), traffic.cluster()),
+                Order::PrepareMove(cluster) => self.prepare_move(layout.clone(), cluster),
+                Order::Move(cluster) => traffic.move_trucks(cluster),
                 Order::Finish { thorough } => {
                     clusters.thin(false);
                     if thorough {
@@ -137,11 +140,25 @@ impl Running {
     }
 
     /// Traces on a thread of its own, so that other orders do not wait.
-    fn trace(&self, layout: Layout) {
+    fn trace(&self, layout: Layout, cluster: usize) {
         let sender = self.sender.clone();
         std::thread::spawn(move || {
-            let lines = trace(&layout).unwrap_or_else(|error| vec![format!("no trace: {error:#}")]);
+            let lines = trace(&layout, cluster)
+                .unwrap_or_else(|error| vec![format!("no trace: {error:#}")]);
             let _ = sender.send(Event::News(News::Traced(lines)));
+        });
+    }
+
+    /// Waits for the trucks' login on a thread of its own: a cut link delays the copy until another
+    /// order heals it.
+    fn prepare_move(&self, layout: Layout, cluster: usize) {
+        let (sender, waiter) = (self.sender.clone(), self.waiter.clone());
+        std::thread::spawn(move || {
+            let news = match wait_for_truck_user(&layout, cluster, &waiter) {
+                Ok(()) => News::MayMove(cluster),
+                Err(error) => News::MoveFailed(format!("{error:#}")),
+            };
+            let _ = sender.send(Event::News(news));
         });
     }
 

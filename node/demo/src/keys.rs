@@ -73,6 +73,7 @@ fn events(mut typed: &[u8]) -> Vec<Event> {
             (b'c', _) => Key::Cut,
             (b't', _) => Key::Thin,
             (b'h', _) => Key::Heal,
+            (b'm', _) => Key::Move,
             (b'f', _) => Key::Trace,
             (b'd', _) => Key::Dashboard,
             (b'q' | ESCAPE, _) => Key::Quit,

@@ -2,6 +2,10 @@
 
 pub(crate) const NAMES: [&str; 2] = ["us-east", "eu-west"];
 pub(crate) const NODES: usize = 3;
+/// The number of publishers (trucks), which is also the number of subscribers (services).
+pub(crate) const CLIENTS: u8 = 3;
+/// The MQTT user of all trucks. It is created only in the first cluster.
+pub(crate) const TRUCK_USER: &str = "trucks";
 
 /// Identifies a node by the index of its cluster and its index in that cluster, both from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
@@ -16,7 +20,8 @@ pub(crate) struct NodeIndex {
 pub(crate) struct Layout {
     pub(crate) mqtt: [[u16; NODES]; 2],
     pub(crate) api: [[u16; NODES]; 2],
-    /// The password of the user `admin`, which is also the secret of the API key `demo`.
+    /// The password of the user `admin`, which is also the secret of the API key `demo` and the
+    /// password of the MQTT users.
     pub(crate) password: String,
 }
 

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// An acknowledged message that has not arrived after this time is overdue, if a later one from its
-/// device has. Otherwise the whole stream is late, as on a busy machine.
+/// An acknowledged message that has not arrived after this time is overdue, if a later one of its
+/// stream has. Otherwise the whole stream is late, as on a busy machine.
 const OVERDUE: Duration = Duration::from_secs(10);
 
-/// Identifies a message by its device and its sequence number.
+/// Identifies a message by its stream and its sequence number. A truck has one stream for each
+/// cluster.
 pub(crate) type Key = (u8, u64);
 
 /// A set of sequence numbers. To save memory, the gapless run from 0 is stored as just its end.
@@ -71,19 +72,19 @@ impl Ledger {
 
     /// Records the broker's acknowledgement. From then on, the message must not be lost.
     pub(crate) fn acknowledged(&mut self, now: Instant, key: Key) {
-        let (device, number) = key;
-        if !self.acknowledged.entry(device).or_default().insert(number) {
+        let (stream, number) = key;
+        if !self.acknowledged.entry(stream).or_default().insert(number) {
             return;
         }
         self.numbers.acknowledged += 1;
-        if !self.arrived.get(&device).is_some_and(|seen| seen.contains(number)) {
+        if !self.arrived.get(&stream).is_some_and(|seen| seen.contains(number)) {
             self.waiting.insert(key, now);
         }
     }
 
     pub(crate) fn arrived(&mut self, key: Key, latency: Duration) {
-        let (device, number) = key;
-        if !self.arrived.entry(device).or_default().insert(number) {
+        let (stream, number) = key;
+        if !self.arrived.entry(stream).or_default().insert(number) {
             self.numbers.duplicated += 1;
             return;
         }
@@ -93,9 +94,9 @@ impl Ledger {
     }
 
     pub(crate) fn numbers(&self, now: Instant) -> Numbers {
-        let late = |((device, number), since): &(&Key, &Instant)| {
+        let late = |((stream, number), since): &(&Key, &Instant)| {
             now.saturating_duration_since(**since) > OVERDUE
-                && self.arrived.get(device).is_some_and(|seen| seen.has_later_than(*number))
+                && self.arrived.get(stream).is_some_and(|seen| seen.has_later_than(*number))
         };
         Numbers {
             waiting: self.waiting.len() as u64,

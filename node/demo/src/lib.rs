@@ -9,6 +9,7 @@ mod chaos;
 mod checks;
 mod clusters;
 mod controller;
+mod fleet;
 mod keys;
 mod layout;
 mod ledger;

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use crate::fleet::{Fleet, Report};
 use crate::layout::{Layout, NAMES, NODES, NodeIndex};
 use crate::ledger::Numbers;
 use crate::proxies::THIN_KB_PER_S;
@@ -28,6 +29,7 @@ pub(crate) enum Event {
     /// The current message counters and the newly measured latencies. Sent several times per
     /// second.
     Counted(Numbers, Vec<Duration>),
+    Fleet(Report),
     Key(Key),
     /// A request to quit: Ctrl-C, SIGTERM or a closed terminal.
     Signal,
@@ -45,6 +47,7 @@ pub(crate) enum Key {
     Cut,
     Thin,
     Heal,
+    Move,
     Trace,
     Dashboard,
     Quit,
@@ -99,6 +102,7 @@ pub(crate) struct Model {
     pub(crate) is_cut: bool,
     pub(crate) is_thin: bool,
     pub(crate) selected: NodeIndex,
+    pub(crate) fleet: Fleet,
     pub(crate) numbers: Numbers,
     /// The rates of published and delivered messages, one sample per second.
     pub(crate) rates: VecDeque<(u64, u64)>,
@@ -126,6 +130,7 @@ impl Model {
             is_cut: false,
             is_thin: false,
             selected: NodeIndex { cluster: 1, node: 0 },
+            fleet: Fleet::default(),
             numbers: Numbers::default(),
             rates: VecDeque::new(),
             lines: VecDeque::new(),
@@ -145,6 +150,9 @@ impl Model {
             Event::News(news) => return self.handle_news(now, news),
             Event::Seen(cluster, view) => self.views[cluster] = view,
             Event::Counted(numbers, latencies) => self.count(now, numbers, latencies),
+            Event::Fleet(report) => {
+                self.fleet.handle(report).into_iter().for_each(|line| self.log(now, line));
+            }
             Event::Key(Key::Quit) | Event::Signal => return Some(self.leave(false)),
             Event::Key(key) if self.phase == Phase::Running => return self.press(now, key),
             Event::Key(_) => {}
@@ -185,6 +193,7 @@ impl Model {
             Key::Thin => Order::Thin(!self.is_thin),
             Key::Heal if self.is_thin && !self.is_cut => Order::Thin(false),
             Key::Heal => Order::Cut(false),
+            Key::Move => Order::PrepareMove(1 - self.fleet.cluster),
             Key::Trace => Order::Trace,
             Key::Quit => return None,
         };
@@ -201,6 +210,12 @@ impl Model {
             Order::Restart(place) => {
                 *self.state_mut(place) = NodeState::Returning;
                 self.log(now, format!("restarting {place}"));
+            }
+            Order::PrepareMove(_) if self.fleet.is_move_pending => return None,
+            Order::PrepareMove(cluster) => {
+                self.fleet.is_move_pending = true;
+                let name = NAMES[cluster];
+                self.log(now, format!("moving the trucks to {name}; they send no DISCONNECT"));
             }
             Order::Trace if self.is_tracing => return None,
             Order::Trace => {
@@ -266,17 +281,19 @@ impl Model {
             }
             News::Thin(is_thin) => {
                 self.is_thin = is_thin;
-                let thin = format!(
-                    "the link is limited to {THIN_KB_PER_S} kB/s; the backlog goes to disk"
-                );
-                self.log(
-                    now,
-                    if is_thin { thin } else { "the link is at full speed again".to_owned() },
-                );
+                self.log(now, thin_line(is_thin));
             }
             News::Traced(lines) => {
                 self.is_tracing = false;
                 lines.into_iter().for_each(|line| self.log(now, line));
+            }
+            News::MayMove(cluster) => {
+                (self.fleet.cluster, self.fleet.is_move_pending) = (cluster, false);
+                return Some(Command::Order(Order::Move(cluster)));
+            }
+            News::MoveFailed(why) => {
+                self.fleet.is_move_pending = false;
+                self.log(now, format!("the trucks stay: {why}"));
             }
             News::Finished => return Some(Command::End),
             News::Failed(why) => {
@@ -349,11 +366,19 @@ impl Model {
                 format!("{some} acknowledged messages were still queued because of a fault or load")
             }
         };
+        let delivered = self.fleet.delivered();
         let text = format!(
-            "{published} published, {acknowledged} acknowledged, {crossed} crossed, {duplicated} \
-             duplicates: {words}"
+            "{published} published, {acknowledged} acknowledged, {crossed} {delivered}, \
+             {duplicated} duplicates: {words}"
         );
         (waiting == 0 || !self.thorough, text)
+    }
+}
+
+fn thin_line(is_thin: bool) -> String {
+    match is_thin {
+        true => format!("the link is limited to {THIN_KB_PER_S} kB/s; the backlog goes to disk"),
+        false => "the link is at full speed again".to_owned(),
     }
 }
 
@@ -370,6 +395,10 @@ pub(crate) enum Order {
     Cut(bool),
     /// Limits the bandwidth of the link (true), or removes the limit.
     Thin(bool),
+    /// Waits until the trucks can log in at the cluster with this index.
+    PrepareMove(usize),
+    /// Moves the trucks to the cluster with this index.
+    Move(usize),
     /// Traces one message.
     Trace,
     /// Stops the traffic. With `thorough`, repairs all faults first and waits for every message.
@@ -393,6 +422,10 @@ pub(crate) enum News {
     RestartFailed(NodeIndex, String),
     Cut(bool),
     Thin(bool),
+    /// The trucks can log in at the cluster with this index.
+    MayMove(usize),
+    /// The trucks cannot move, with the reason.
+    MoveFailed(String),
     /// The steps of a traced message, or why there are none.
     Traced(Vec<String>),
     /// The traffic has ended.

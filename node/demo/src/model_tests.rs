@@ -137,3 +137,17 @@ fn pressing_the_throttle_key_again_or_the_heal_key_removes_the_bandwidth_limit()
         assert_eq!(model.handle(t0, Event::Key(key)), order(false));
     }
 }
+
+#[test]
+fn move_key_waits_for_the_login_and_alternates_between_the_clusters() {
+    let t0 = Instant::now();
+    let mut model = running(t0);
+    let prepare = |cluster| Some(Command::Order(Order::PrepareMove(cluster)));
+    assert_eq!(model.handle(t0, Event::Key(Key::Move)), prepare(1));
+    assert_eq!(model.handle(t0, Event::Key(Key::Move)), None);
+    assert_eq!(model.handle(t0, Event::News(News::MoveFailed("no login".into()))), None);
+    assert_eq!(model.handle(t0, Event::Key(Key::Move)), prepare(1));
+    let moved = model.handle(t0, Event::News(News::MayMove(1)));
+    assert_eq!(moved, Some(Command::Order(Order::Move(1))));
+    assert_eq!(model.handle(t0, Event::Key(Key::Move)), prepare(0));
+}

@@ -73,7 +73,10 @@ fn draw_title(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Instant) {
 
 fn draw_cluster(frame: &mut Frame<'_>, area: Rect, model: &Model, cluster: usize) {
     let nodes = (0..NODES).map(|node| node_line(model, NodeIndex { cluster, node }));
-    let block = framed(format!(" {} ", NAMES[cluster]));
+    let (are_online, status) = model.fleet.status(cluster);
+    let color = if are_online { Color::Green } else { Color::Yellow };
+    let block =
+        framed(format!(" {} ", NAMES[cluster])).title_bottom(format!(" {status} ").fg(color));
     frame.render_widget(Paragraph::new(nodes.collect::<Vec<_>>()).block(block), area);
 }
 
@@ -135,7 +138,8 @@ fn draw_links(frame: &mut Frame<'_>, area: Rect, model: &Model) {
 }
 
 fn draw_messages(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Instant) {
-    let block = framed(format!(" trucks in {} → services in {} ", NAMES[0], NAMES[1]));
+    let trucks = NAMES[model.fleet.cluster];
+    let block = framed(format!(" trucks in {trucks} → services in {} ", NAMES[1]));
     let inner = block.inner(area);
     frame.render_widget(block, area);
     let [published, crossed, latency, counters] =
@@ -144,7 +148,7 @@ fn draw_messages(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Instant)
     let rates = model.rates.iter().map(|(published, _)| *published).collect();
     draw_rate(frame, published, "published", numbers.published, rates, Color::Blue);
     let rates = model.rates.iter().map(|(_, crossed)| *crossed).collect();
-    draw_rate(frame, crossed, "crossed", numbers.crossed, rates, Color::Green);
+    draw_rate(frame, crossed, model.fleet.delivered(), numbers.crossed, rates, Color::Green);
     let ms = |time: Duration| format!("{:.2} ms", time.as_secs_f64() * 1e3);
     let times = model
         .percentiles()
@@ -194,25 +198,25 @@ fn draw_lines(frame: &mut Frame<'_>, area: Rect, model: &Model) {
 }
 
 fn draw_keys(frame: &mut Frame<'_>, area: Rect, model: &Model) {
-    let mut keys = Vec::new();
-    for (key, what) in [
+    let help = |(key, what)| [format!(" {key} ").reversed(), format!("{what} ").into()];
+    let keys = [
         ("↑↓ tab", "node"),
         ("k", "kill"),
         ("r", "restart"),
         ("c", "cut"),
         ("t", "thin"),
         ("h", "heal"),
+        ("m", "move"),
         ("f", "trace"),
-        ("d", "web"),
         ("q", "quit"),
-    ] {
-        keys.extend([format!(" {key} ").reversed(), format!("{what} ").into()]);
-    }
+    ];
+    let keys = Line::from_iter(keys.into_iter().flat_map(help));
     let login = model.layout.as_ref().map_or(String::new(), |layout| {
         let port = layout.api[model.selected.cluster][model.selected.node];
         format!(" http://127.0.0.1:{port}   user admin   password {}", layout.password)
     });
-    frame.render_widget(Paragraph::new(vec![keys.into(), login.dim().into()]), area);
+    let web = Line::from_iter(help(("d", "web")).into_iter().chain([login.dim()]));
+    frame.render_widget(Paragraph::new(vec![keys, web]), area);
 }
 
 #[cfg(test)]
@@ -265,6 +269,8 @@ mod tests {
             "duplicated 3",
             "kill -9 n3 of eu-west",
             "1:15",
+            "trucks online 0, wills 0",
+            "move",
             "quit",
             "http://127.0.0.1:10 ",
             "password p",

@@ -11,9 +11,9 @@ use crate::rest::Rest;
 pub(crate) const TRUCK: &str = "truck-1";
 const SECONDS: u64 = 2;
 
-/// Runs a trace until it ends, and returns the steps of one message.
-pub(crate) fn trace(layout: &Layout) -> anyhow::Result<Vec<String>> {
-    let rest = Rest::new(layout, NodeIndex { cluster: 0, node: 0 });
+/// Runs a trace in the trucks' cluster until it ends, and returns the steps of one position.
+pub(crate) fn trace(layout: &Layout, cluster: usize) -> anyhow::Result<Vec<String>> {
+    let rest = Rest::new(layout, NodeIndex { cluster, node: 0 });
     let started = rest.post("/traces", &json!({ "clientid": TRUCK, "duration_s": SECONDS }))?;
     let id = started["trace"]["id"].as_str().context("the trace has no ID")?;
     std::thread::sleep(Duration::from_secs(SECONDS));
@@ -22,7 +22,8 @@ pub(crate) fn trace(layout: &Layout) -> anyhow::Result<Vec<String>> {
     // Take a message from the middle: the first may precede the remote's trace, and the last may still
     // be on its way.
     let published = events.iter().filter(|it| it["event"] == "received" && it["link"].is_null());
-    let published = Vec::from_iter(published);
+    let is_position = |it: &&Value| it["topic"].as_str().is_some_and(|it| it.starts_with("fleet/"));
+    let published = Vec::from_iter(published.filter(is_position));
     let chosen = published.get(published.len() / 2).context("the truck has published nothing")?;
     let steps = events.iter().filter(|it| it["message_id"] == chosen["message_id"]);
     Ok(steps.map(line).collect())
