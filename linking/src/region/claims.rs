@@ -93,10 +93,12 @@ async fn connect(context: &LinkContext) {
     }
 }
 
-/// Waits for `limit`, or until route replication loses the connection that it has had `since`.
+/// Waits for `limit`, until route replication loses the connection that it has had `since`, or until a
+/// note shows that the remote has been upgraded.
 async fn wait_while_online(context: &LinkContext, since: SystemTime, limit: Duration) {
     let began = Instant::now();
-    while began.elapsed() < limit && online_since(context) == Ok(since) {
+    let is_due = || context.state.region.with(|it| it.partner == Partner::Connecting) == Some(true);
+    while began.elapsed() < limit && online_since(context) == Ok(since) && !is_due() {
         sleep(TICK).await;
     }
 }

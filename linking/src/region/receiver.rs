@@ -5,7 +5,7 @@ use std::sync::Arc;
 use spanmq_link_protocol::config::Region;
 use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_reason_code::ReasonCode;
-use spanmq_region::{Answer, Frames, Note, Received};
+use spanmq_region::{Answer, Frames, Note, Partner, Received};
 use spanmq_state::command::{REGIONS_LEVEL, RegionCommand};
 use spanmq_state::region::RegionClaim;
 use spanmq_state::region::logins::LoginSource;
@@ -52,6 +52,12 @@ impl Receiver {
         match note {
             Note::Hello(_) if !ports.cluster.has_quorum() => None,
             Note::Hello(theirs) => {
+                // A remote that sends notes has been upgraded, even if no connection has ended.
+                link.region.with(|running| {
+                    if running.partner == Partner::Unsupported {
+                        running.partner = Partner::Connecting;
+                    }
+                });
                 self.theirs = theirs;
                 Some(Answer::Hello(ours.clone()))
             }
