@@ -26,6 +26,8 @@ pub struct Setup {
     pub config: String,
     /// Additional files that the configuration refers to, as (name, content).
     pub files: Vec<(String, String)>,
+    /// See [`NodeOptions::program`].
+    pub program: Option<PathBuf>,
 }
 
 impl Setup {
@@ -68,7 +70,8 @@ impl Setup {
             self.config
         );
         let config = Some(config.replace("DIR", &dir.display().to_string()));
-        let template = NodeOptions { config, flags: self.flags.clone(), ..NodeOptions::default() };
+        let (flags, program) = (self.flags.clone(), self.program.clone());
+        let template = NodeOptions { config, flags, program, ..NodeOptions::default() };
         Cluster::start_with(name, size, &template)
     }
 }

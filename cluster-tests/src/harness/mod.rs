@@ -16,6 +16,7 @@ mod shared;
 mod terminal;
 pub mod tools;
 mod typed;
+pub mod users;
 
 pub use cluster::Cluster;
 pub use command::{Env, command, on_node, on_node_with, run_command};

@@ -67,6 +67,8 @@ pub struct NodeOptions {
     /// The cluster port address for the first start; `None` picks a free port. Set it when peers
     /// must know the address before the node has joined.
     pub listen_cluster: Option<std::net::SocketAddr>,
+    /// The program to run in place of [`binary`], such as that of a release.
+    pub program: Option<PathBuf>,
 }
 
 impl NodeOptions {
@@ -149,7 +151,8 @@ impl Node {
         let mqtt = known.and_then(|it| it.mqtt.get("tcp:default").copied());
         let api = known.map(|it| it.api);
         let [cluster, mqtt, api] = [cluster, mqtt, api].map(|it| self.known_or_reserved(it));
-        let mut command = Command::new(binary_of(self.runs)?.canonicalize()?);
+        let program = self.options.program.clone().map_or_else(|| binary_of(self.runs), Ok)?;
+        let mut command = Command::new(program.canonicalize()?);
         command
             .current_dir(&self.dir)
             .arg("start")

@@ -7,7 +7,7 @@ use cluster_tests::harness::{Cluster, NodeOptions, WAIT_TIMEOUT, command, eventu
 use serde_json::json;
 
 /// Starts a cluster with the defaults of production: no anonymous clients, and no files.
-fn production(name: &str, size: usize) -> Result<Cluster> {
+pub(crate) fn production(name: &str, size: usize) -> Result<Cluster> {
     let secret = command(&["cluster", "secret"], &[], b"", 0)?.0;
     let port = "127.0.0.1:0".to_owned();
     let flags = vec!["--listen-mqtts".into(), port, "--join-token".into(), secret];
@@ -16,16 +16,16 @@ fn production(name: &str, size: usize) -> Result<Cluster> {
 }
 
 /// Runs `spanmq link WORDS`, and returns its output and its notices.
-fn link(at: &Cluster, words: &str, code: i32) -> Result<(String, String)> {
+pub(crate) fn link(at: &Cluster, words: &str, code: i32) -> Result<(String, String)> {
     on_node(&at.nodes[0], &Vec::from_iter(["link"].into_iter().chain(words.split(' '))), code)
 }
 
 /// Retries, because a node announces its listeners shortly after it becomes ready.
-fn invite(at: &Cluster, words: &str) -> Result<String> {
+pub(crate) fn invite(at: &Cluster, words: &str) -> Result<String> {
     eventually(WAIT_TIMEOUT, || Ok(link(at, &format!("invite {words}"), 0)?.0))
 }
 
-fn accept(at: &Cluster, token: &str) -> Result<()> {
+pub(crate) fn accept(at: &Cluster, token: &str) -> Result<()> {
     eventually(WAIT_TIMEOUT, || link(at, &format!("accept {token}"), 0)).map(drop)
 }
 
@@ -66,7 +66,8 @@ fn one_command_on_each_side_links_two_clusters_with_tls_and_logins() -> Result<(
 }
 
 #[test]
-fn invited_link_survives_restarts_and_loses_its_login_when_the_remote_removes_it() -> Result<()> {
+pub(crate) fn invited_link_survives_restarts_and_loses_its_login_when_the_remote_removes_it()
+-> Result<()> {
     let (mut us, eu) = (production("us", 1)?, production("eu", 1)?);
     let token = invite(&us, "eu --cluster --topic t/#")?;
     accept(&eu, &token)?;
@@ -142,7 +143,7 @@ fn both_invited_clusters_replace_their_keys_and_logins_at_the_same_time() -> Res
 }
 
 #[test]
-fn invited_cluster_does_not_trust_another_clusters_certificate() -> Result<()> {
+pub(crate) fn invited_cluster_does_not_trust_another_clusters_certificate() -> Result<()> {
     let (us, eu, impostor) = (production("us", 1)?, production("eu", 1)?, production("us", 1)?);
     let address = impostor.nodes[0].addresses().mqtt["ssl:default"];
     let token = invite(&us, &format!("eu --cluster --topic t/# --server {address}"))?;

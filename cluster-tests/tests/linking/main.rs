@@ -12,6 +12,7 @@ mod outage;
 mod peers;
 mod persistent;
 mod probe;
+mod regions;
 mod remote_half;
 mod restart;
 mod sites;

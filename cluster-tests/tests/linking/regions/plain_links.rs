@@ -1,0 +1,165 @@
+//! A remote without the same `region` settings gets a plain link, and a link without them costs nothing.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use cluster_tests::client::Client;
+use cluster_tests::harness::links::{Setup, change_link, create_link, link_becomes};
+use cluster_tests::harness::users;
+use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, eventually};
+use cluster_tests::simulator::{Profile, Upstream};
+use serde_json::{Value, json};
+use spanmq_link_protocol::ids::is_region;
+
+use super::pair::{APP, Pair, half, setup};
+use super::{
+    BAD_LOGIN, SESSION_TAKEN_OVER, both_keys, connack, connack_becomes, connect, has_warning,
+    login, warns,
+};
+
+/// The last release that does not know regions.
+const RELEASE: &str = "0.4.0";
+
+/// Checks that the pair behaves as without `region`: no login is copied, a client ID can be connected
+/// to both clusters, and messages and wills cross.
+fn is_plain(pair: &Pair) -> Result<()> {
+    pair.import_in_both(&[APP, "truck-1"])?;
+    users::import(&pair.us.nodes[0].rest(), &["local"])?;
+    let device = login("truck-1").will("fleet/1/status", b"offline", 1, true);
+    let (mut first, mut second) = (connect(&pair.us, &device)?, connect(&pair.eu, &device)?);
+    pair.messages_cross()?;
+    first.expect_idle()?;
+    let mut watcher = connect(&pair.eu, &login(APP))?;
+    watcher.subscribe("fleet/1/status", 1)?;
+    drop(first);
+    assert_eq!(watcher.payload()?, b"offline");
+    assert_eq!(connack(&pair.eu, &login("local"))?, BAD_LOGIN);
+    second.expect_idle()
+}
+
+/// Checks that logins are copied, and that a client has one connection.
+fn has_regions(pair: &Pair) -> Result<()> {
+    pair.settle()?;
+    connack_becomes(&pair.eu, &login("local"), 0)?;
+    let mut old = connect(&pair.us, &login("truck-1"))?;
+    pair.settle()?;
+    let _new = connect(&pair.eu, &login("truck-1"))?;
+    assert_eq!(old.read_until_closed()?, Some(SESSION_TAKEN_OVER));
+    Ok(())
+}
+
+/// The number of connections to `cluster` that carry the notes of regions.
+fn note_connections(cluster: &Cluster) -> Result<usize> {
+    let page = cluster.nodes[0].rest().get("/clients?conn_state=connected")?.expect(200)?;
+    let clients = page["data"].as_array().context("no list")?;
+    Ok(clients.iter().filter(|it| it["clientid"].as_str().is_some_and(is_region)).count())
+}
+
+fn note_connections_become(pair: &Pair, wanted: [usize; 2]) -> Result<()> {
+    eventually(WAIT_TIMEOUT, || {
+        let counts = [note_connections(&pair.us)?, note_connections(&pair.eu)?];
+        ensure!(counts == wanted, "us and eu have {counts:?} connections for notes");
+        Ok(())
+    })
+}
+
+#[test]
+fn only_a_link_with_region_settings_opens_further_connections() -> Result<()> {
+    let setup = setup()?;
+    let pair = Pair::link(setup.start("us", 1)?, setup.start("eu", 1)?, [&Value::Null; 2])?;
+    is_plain(&pair)?;
+    for (at, link) in pair.halves() {
+        assert_eq!(note_connections(at)?, 0);
+        assert!(link_becomes(at, link, |_| true)?["region_status"].is_null());
+    }
+    for (region, connections) in [(both_keys(), [1, 2]), (json!({}), [0, 0])] {
+        for (at, link) in pair.halves() {
+            change_link(at, link, &json!({ "region": region }))?;
+        }
+        note_connections_become(&pair, connections)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn mismatched_halves_are_a_plain_link_with_a_warning_until_they_agree() -> Result<()> {
+    let (setup, other) = (setup()?, json!({ "clients": ["truck-", "van-"], "logins_from": "eu" }));
+    let pair = Pair::link(setup.start("us", 1)?, setup.start("eu", 1)?, [&both_keys(), &other])?;
+    for (at, link) in pair.halves() {
+        assert_eq!(warns(at, link, "region_mismatch")?["region_status"]["state"], "mismatch");
+    }
+    is_plain(&pair)?;
+    change_link(&pair.eu, "us", &json!({ "region": {} }))?;
+    link_becomes(&pair.us, "eu", |it| it["warnings"].to_string().contains("no region settings"))?;
+    pair.messages_cross()?;
+
+    change_link(&pair.eu, "us", &json!({ "region": both_keys() }))?;
+    has_regions(&pair)?;
+    link_becomes(&pair.us, "eu", |link| !has_warning(link, "region_mismatch")).map(drop)
+}
+
+#[test]
+fn emqx_gets_a_plain_link_with_a_warning_and_no_notes() -> Result<()> {
+    let us = Setup::default().start("us", 1)?;
+    let port = us.nodes[0].mqtt_port();
+    let mut truck = Client::simple(port, "truck-1")?;
+    for profile in [Profile::P1, Profile::P6] {
+        let (name, filter) = (profile.name(), format!("fleet/{}", profile.name()));
+        let remote = Upstream::start(name, profile)?;
+        let mut link = half("us", name, &remote.address().to_string(), &both_keys());
+        link["retained"] = "off".into();
+        eventually(WAIT_TIMEOUT, || create_link(&us, &link))?;
+        assert_eq!(
+            warns(&us, name, "region_unsupported")?["region_status"]["state"],
+            "unsupported"
+        );
+
+        let mut watcher = Client::simple(port, "watcher")?;
+        watcher.subscribe("wills", 1)?;
+        drop(connect(&us, &login("truck-2").will("wills", b"offline", 1, false))?);
+        assert_eq!(watcher.payload()?, b"offline");
+        truck.subscribe(&filter, 1)?;
+        eventually(WAIT_TIMEOUT, || {
+            let seen = remote.seen();
+            ensure!(seen.routes.iter().any(|route| route.0 == filter), "{seen:?}");
+            Ok(())
+        })?;
+        assert_eq!(remote.seen().errors, [""; 0], "{name}");
+        us.nodes[0].rest().delete(&format!("/cluster/links/link/{name}"))?.expect(204)?;
+    }
+    Ok(())
+}
+
+/// The program of [`RELEASE`], unless it would have to be built first.
+#[expect(clippy::print_stderr, reason = "skipped checks must be visible in the test output")]
+fn released_program() -> Result<Option<PathBuf>> {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/released");
+    let output = Command::new("bash").args([script, RELEASE]).output()?;
+    match output.status.code() {
+        Some(0) => return Ok(Some(String::from_utf8(output.stdout)?.trim().into())),
+        Some(3) => {
+            eprintln!("NOT TESTED: {RELEASE}; `bash .ci/released {RELEASE} --build` builds it")
+        }
+        _ => bail!("{script}: {}", String::from_utf8_lossy(&output.stderr)),
+    }
+    Ok(None)
+}
+
+#[test]
+fn older_release_gets_a_plain_link_with_a_warning_until_it_is_upgraded() -> Result<()> {
+    let Some(program) = released_program()? else { return Ok(()) };
+    let eu = Setup { program: Some(program), ..setup()? }.start("eu", 1)?;
+    let mut pair = Pair::link(setup()?.start("us", 1)?, eu, [&both_keys(), &Value::Null])?;
+    let link = warns(&pair.us, "eu", "region_unsupported")?;
+    assert_eq!(link["region_status"]["state"], "unsupported");
+    is_plain(&pair)?;
+
+    let node = &mut pair.eu.nodes[0];
+    node.stop()?;
+    node.options.program = None;
+    node.start()?;
+    // Retry, because the cluster refuses `region` until it has raised its feature level.
+    eventually(WAIT_TIMEOUT, || change_link(&pair.eu, "us", &json!({ "region": both_keys() })))?;
+    has_regions(&pair)
+}

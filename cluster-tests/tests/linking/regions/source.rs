@@ -1,0 +1,79 @@
+//! A source of logins that has lost its state must not wipe the copies.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use cluster_tests::harness::links::{change_link, link_becomes};
+use cluster_tests::harness::users::{self, USERS};
+use cluster_tests::harness::{WAIT_TIMEOUT, eventually};
+use serde_json::json;
+
+use super::pair::Pair;
+use super::{BAD_LOGIN, both_keys, connack, connack_becomes, has_warning, login, warns};
+
+const REFUSED: &str = "login_source_refused";
+
+/// Checks that both clusters report the refusal, and that `eu` has the user `old` but not `new`.
+fn copies_are_kept(pair: &Pair) -> Result<()> {
+    pair.halves().into_iter().try_for_each(|(at, link)| warns(at, link, REFUSED).map(drop))?;
+    let codes = [connack(&pair.eu, &login("old"))?, connack(&pair.eu, &login("new"))?];
+    ensure!(codes == [0, BAD_LOGIN], "the old and the new user got {codes:02x?}");
+    Ok(())
+}
+
+/// Removes `logins_from` in `eu` and sets it again, and checks that the copies then follow the source.
+fn reset_accepts_the_source(pair: &Pair) -> Result<()> {
+    change_link(&pair.eu, "us", &json!({ "region": { "clients": ["truck-"] } }))?;
+    eventually(WAIT_TIMEOUT, || {
+        let user = pair.eu.nodes[0].rest().get(&format!("{USERS}/old"))?.expect(200)?;
+        ensure!(user["copied_from"].is_null(), "{user}");
+        Ok(())
+    })?;
+    change_link(&pair.eu, "us", &json!({ "region": both_keys() }))?;
+    connack_becomes(&pair.eu, &login("new"), 0)?;
+    connack_becomes(&pair.eu, &login("old"), BAD_LOGIN)?;
+    pair.halves()
+        .into_iter()
+        .try_for_each(|(at, link)| link_becomes(at, link, |it| !has_warning(it, REFUSED)).map(drop))
+}
+
+#[test]
+fn rebuilt_source_is_refused_until_logins_from_is_set_again() -> Result<()> {
+    let mut pair = Pair::start(&both_keys())?;
+    users::import(&pair.us.nodes[0].rest(), &["old"])?;
+    connack_becomes(&pair.eu, &login("old"), 0)?;
+    pair.rebuild_us(&both_keys())?;
+    users::import(&pair.us.nodes[0].rest(), &["new"])?;
+    copies_are_kept(&pair)?;
+    reset_accepts_the_source(&pair)
+}
+
+fn copy_folder(from: &Path, to: &Path) -> Result<()> {
+    let status = Command::new("cp").arg("-a").args([from, to]).status()?;
+    ensure!(status.success(), "cp -a {} {}: {status}", from.display(), to.display());
+    Ok(())
+}
+
+#[test]
+fn source_that_returns_with_an_older_data_folder_is_refused() -> Result<()> {
+    let mut pair = Pair::start(&both_keys())?;
+    let node = &mut pair.us.nodes[0];
+    let (folder, backup) = (node.data_dir(), node.data_dir().with_extension("backup"));
+    node.kill();
+    copy_folder(&folder, &backup)?;
+    node.start()?;
+    // Write many more log entries than the restored node will before it connects.
+    (0..200).try_for_each(|it| users::import(&node.rest(), &[format!("filler-{it}")]))?;
+    users::import(&node.rest(), &["old"])?;
+    connack_becomes(&pair.eu, &login("old"), 0)?;
+
+    let node = &mut pair.us.nodes[0];
+    node.kill();
+    std::fs::remove_dir_all(&folder)?;
+    std::fs::rename(&backup, &folder)?;
+    node.start()?;
+    users::import(&node.rest(), &["new"])?;
+    copies_are_kept(&pair)?;
+    reset_accepts_the_source(&pair)
+}
