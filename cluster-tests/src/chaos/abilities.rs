@@ -45,6 +45,9 @@ fn adapt_to_binary(plan: &mut Plan, dir: &Path) -> anyhow::Result<()> {
     }
     if !get("/prometheus/stats")?.text.contains("spanmq_stepped_aside") {
         plan.skip_faults("the binary is older than 0.5.0", Fault::degrades);
+        if plan.has(Feature::Region) {
+            plan.skip_feature("the binary is older than 0.5.0", Feature::Region);
+        }
     }
     if get("/authorization/sources/built_in_database/rules/clients")?.status == 404 {
         let why = "the binary is older than 0.4.0";

@@ -35,6 +35,9 @@ pub enum Kind {
 pub enum Op {
     Connect,
     Disconnect,
+    /// A device leaves its connection `s` open, and changes region. This succeeds when the node closes
+    /// that connection, and fails if the device does so first.
+    Abandon,
     Subscribe,
     Unsubscribe,
     Publish,

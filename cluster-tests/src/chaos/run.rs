@@ -13,12 +13,13 @@ use super::arena::Arena;
 use super::check;
 use super::grid::Grid;
 use super::history::{self, Kind, Op};
-use super::plan::{Fault, Feature, Plan, Workload};
+use super::plan::{Fault, Feature, MOVER, Plan, Workload};
 use super::report::Done;
 use super::slowness::slowness;
 use super::wait::{crossed, drained, reconnected, subscribed, while_progressing};
 use super::workload::{Worker, read_kafka, trace_shows_a_delivery, workers};
 use super::{abilities, nemesis, observer, report};
+use crate::harness::users::USERS;
 use crate::harness::within;
 
 /// Timeout for each wait for the clusters to recover from a fault. The recovery times that P12
@@ -122,6 +123,9 @@ fn phases(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()>
     if arena.plan.has(Feature::Traces) {
         arena.recorder.recovered("a trace", &trace_shows_a_delivery(arena));
     }
+    if arena.plan.has(Feature::Region) {
+        arena.recorder.recovered("the region section of the link", &regions_active(arena));
+    }
     let after = Duration::from_millis(arena.plan.after_ms);
     thread::sleep(after.saturating_sub(heal.elapsed()));
     arena.recorder.phase("drain");
@@ -154,6 +158,9 @@ fn prepare(arena: &Arena) -> anyhow::Result<()> {
     if plan.workloads.contains(&Workload::Link) && plan.remote_nodes > 0 {
         crossed(arena, 0, || observer::links_run(arena))?;
     }
+    if plan.has(Feature::Region) {
+        regions_active(arena)?;
+    }
     for sink in plan.sinks() {
         within(RECOVERY_LIMIT, || {
             ensure!(observer::link_runs(arena, ("a", sink)), "the link {sink} does not run");
@@ -167,6 +174,20 @@ fn prepare(arena: &Arena) -> anyhow::Result<()> {
         thread::sleep(Duration::from_secs(seconds).saturating_sub(begun.elapsed()));
     }
     Ok(())
+}
+
+/// Waits until each region has answered the other, and every node of `b` has the copied user.
+fn regions_active(arena: &Arena) -> anyhow::Result<()> {
+    within(RECOVERY_LIMIT, || {
+        for link in arena.plan.link.halves() {
+            let status = observer::link_report(arena, *link, "")?["region_status"].take();
+            ensure!(status["state"] == "active" && status["pending"] == 0, "{}: {status}", link.0);
+        }
+        arena.grid.in_cluster("b").into_iter().try_for_each(|place| {
+            let rest = arena.grid.direct(place, RECOVERY_LIMIT);
+            rest.get(&format!("{USERS}/{MOVER}"))?.expect(200).map(drop)
+        })
+    })
 }
 
 fn links_drained(arena: &Arena) -> anyhow::Result<()> {

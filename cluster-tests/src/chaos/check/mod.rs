@@ -16,6 +16,7 @@ mod order;
 mod queues;
 mod raft;
 mod recovery;
+mod regions;
 mod retained;
 mod routes;
 mod sessions;
@@ -137,6 +138,8 @@ fn check_nodes(history: &[Event], plan: &Plan, found: &mut Vec<Violation>) -> Ve
         found.extend(queues::check(history, plan));
         found.extend(classes::check(history, plan));
         found.extend(state::check(history, plan));
+        found.extend(regions::check(history, plan));
+        gaps.extend(regions::coverage(history, plan));
         found.extend(bandwidth::check(history));
         gaps.extend(coverage::check(history, plan));
     }
@@ -156,10 +159,11 @@ fn check_nodes(history: &[Event], plan: &Plan, found: &mut Vec<Violation>) -> Ve
     gaps
 }
 
-/// Whether the most recently recorded retained values are true.
+/// Whether the most recently recorded retained values are true, and each device had one connection then.
 #[must_use]
 pub fn state_holds(history: &[Event], plan: &Plan) -> bool {
     state::check(history, plan).iter().all(|violation| violation.exemption.is_some())
+        && regions::check(history, plan).iter().all(|violation| violation.promise == Promise::Calm)
 }
 
 /// Whether the most recently recorded route tables match the live subscriptions.

@@ -9,12 +9,12 @@ use spanmq_test_checks::state::{Truth, Value, View, false_complete};
 use super::windows::{Window, windows};
 use super::{Exemption, Violation};
 use crate::chaos::history::{Ending, Event, Op, Outcome, operations};
-use crate::chaos::plan::{Fault, Feature, LinkFault, Plan};
+use crate::chaos::plan::{Fault, Feature, LinkFault, MOVER, Plan};
 
 pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
     let (views, faults) = (views(history, plan), windows(history));
     let (is_complete, mut found) = (is_sync_complete(history), Vec::new());
-    for (topic, (at_us, truth)) in truths(history) {
+    for (topic, (at_us, truth)) in truths(history, plan) {
         // The views of cluster `a` come first, so a remote is blamed only if `a` is right.
         let wrong = |view: &View| {
             let violation = view.check(topic, truth, at_us)?;
@@ -46,16 +46,22 @@ fn is_switched_off(event: &Event) -> bool {
 }
 
 /// What each topic must hold, and since when.
-fn truths(history: &[Event]) -> BTreeMap<&str, (u64, Truth)> {
+fn truths<'a>(history: &'a [Event], plan: &Plan) -> BTreeMap<&'a str, (u64, Truth)> {
+    // A status follows a move only through retained sync, which orders it by the clusters' clocks.
+    let follows_moves = plan.has(Feature::RetainedSync) && !plan.sets_clocks();
     let gone = history.iter().filter(|it| is_switched_off(it));
     let gone: BTreeMap<_, _> = gone.map(|it| (&it.proc, (it.t_us, Truth::Offline))).collect();
     let mut truths = BTreeMap::new();
     for write in
         operations(history).iter().filter(|it| it.outcome == Outcome::Ok).map(|it| it.invoke)
     {
-        if write.op == Op::Write && write.proc.starts_with("devices-") && write.flag("retain") {
+        let is_mover = follows_moves && write.proc.starts_with(MOVER);
+        let is_checked = is_mover || write.proc.starts_with("devices-");
+        if write.op == Op::Write && is_checked && write.flag("retain") {
             let offline = gone.get(&write.proc).filter(|_| write.key.ends_with("/status"));
-            let written = (write.t_us, Truth::AtLeast(write.number("s")));
+            // A device's own messages have no order across a move, so any status means online.
+            let written =
+                (write.t_us, Truth::AtLeast(if is_mover { 0 } else { write.number("s") }));
             truths.insert(write.key.as_str(), *offline.unwrap_or(&written));
         }
     }

@@ -52,6 +52,19 @@ fn state_of(more: &[Event], here: &Value, there: &Value, plan: &Plan) -> Vec<Sym
 }
 
 #[test]
+fn status_of_a_device_that_changes_region_must_be_true_with_retained_sync() {
+    let (topic, syncing) = ("y/dev/mover-0/status", plan(&[Feature::RetainedSync]));
+    let found = |value: Value, plan: &Plan| {
+        let mut history = sent(Op::Write, "mover-0", topic, 2);
+        history.push(observed(99, Op::Retained, json!({topic: value})));
+        symptoms(state::check(&history, plan))
+    };
+    assert_eq!(found(json!({"s": 1}), &syncing), []);
+    assert_eq!(found(json!({"will": 1}), &syncing), [StaleWill]);
+    assert_eq!(found(json!({"will": 1}), &plan(&[])), []);
+}
+
+#[test]
 fn state_must_be_the_newest_value_in_every_store() {
     let (old, new, will) = (&json!({"s": 1}), &json!({"s": 2}), &json!({"will": 1}));
     let retaining = Plan { link: LinkKind::Mqtt, ..Plan::default() };

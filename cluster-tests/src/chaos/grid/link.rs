@@ -7,7 +7,10 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use super::{Grid, Hop};
-use crate::chaos::plan::{CAP_BYTES_PER_S, Class, DEVICE_FILTER, Feature, LinkKind, Plan};
+use crate::chaos::plan::{
+    CAP_BYTES_PER_S, Class, DEVICE_FILTER, Feature, LinkKind, MOVER, Plan, Workload,
+};
+use crate::harness::users::{self, PASSWORD};
 use crate::harness::{Rest, RestResponse, within};
 
 /// Timeout for creating a link. A new cluster refuses MQTT links and sites until it knows the
@@ -31,6 +34,11 @@ pub(in crate::chaos) struct Link {
 impl Link {
     /// Creates the plan's link in each cluster that needs one, and returns the first of them.
     pub(in crate::chaos) fn start(grid: &Grid, plan: &Plan) -> anyhow::Result<Self> {
+        if plan.has(Feature::Region) {
+            for (cluster, names) in [("a", &["link-b", MOVER][..]), ("b", &["link-a"])] {
+                within(CREATE_LIMIT, || users::import(&first_node(grid, cluster)?, names))?;
+            }
+        }
         let mut links = Vec::new();
         // Accepting an invitation creates both halves.
         let count = if plan.has(Feature::Invited) { 1 } else { 2 };
@@ -122,6 +130,17 @@ fn server(grid: &Grid, cluster: &str) -> String {
     proxies.map(|address| address.to_string()).collect::<Vec<_>>().join(",")
 }
 
+/// The half of a cluster link at `from`. With `region`, each half needs a login.
+fn cluster_link(plan: &Plan, from: &str, to: &str) -> Value {
+    let (clientid, topics) = (format!("clink-{from}-"), plan.filters_of(from).1);
+    let mut link = json!({"name": to, "clientid": clientid, "topics": topics, "pool_size": 2});
+    if plan.has(Feature::Region) {
+        (link["username"], link["password"]) = (format!("link-{from}").into(), PASSWORD.into());
+        link["inbound"] = json!({"username": format!("link-{to}")});
+    }
+    link
+}
+
 /// The request that creates the link at `from`. If that needs an invitation, this issues it at `to`.
 fn creation(
     grid: &Grid,
@@ -135,6 +154,10 @@ fn creation(
         body["server"] = server(grid, to).into();
         if plan.has(Feature::Traces) && plan.link != LinkKind::Mqtt {
             body["allow_trace"] = true.into();
+        }
+        if plan.has(Feature::Region) {
+            let clients = [Workload::Devices.prefix(), MOVER];
+            body["region"] = json!({"clients": clients, "logins_from": "a"});
         }
         if plan.link == LinkKind::OnDemand {
             body["on_demand"] = true.into();
@@ -154,12 +177,7 @@ fn creation(
             let token = invite("/cluster/invitations", invitation)?;
             (ACCEPT, json!({"token": token, "server": server(grid, from)}))
         }
-        LinkKind::Cluster => {
-            let link = json!({
-                "name": to, "clientid": format!("clink-{from}-"), "topics": topics, "pool_size": 2,
-            });
-            (LINKS, complete(link))
-        }
+        LinkKind::Cluster => (LINKS, complete(cluster_link(plan, from, to))),
         LinkKind::Mqtt => {
             let link = json!({
                 "name": to, "protocol": "mqtt", "topics": topics, "send": send,

@@ -68,6 +68,11 @@ impl Plan {
             draw.administration();
             draw.surroundings();
         }
+        // Drawn last, so that a seed has the same settings and faults as before this feature existed.
+        let percent = if draw.plan.has(Feature::RetainedSync) { 80 } else { 35 };
+        if draw.chance(percent) {
+            draw.plan.features.insert(Feature::Region);
+        }
         draw.plan.normalize();
         draw.plan
     }

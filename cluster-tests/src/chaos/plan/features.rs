@@ -44,6 +44,9 @@ pub enum Feature {
     RetainedSync,
     /// The cluster link is created from an invitation.
     Invited,
+    /// The cluster link has a `region` section that selects all devices and copies the logins of `a`.
+    /// Further devices move between the clusters.
+    Region,
     /// Traces run all the time, and continue in cluster `b` if the kind of link can do that.
     Traces,
     /// Cluster `a` also has a link to an HTTP receiver.
@@ -168,6 +171,7 @@ impl Plan {
         match feature {
             Defaults | Http | Kafka | SlowReaders | Traces => true,
             Invited => self.remote_nodes > 0 && self.link == LinkKind::Cluster,
+            Region => self.remote_nodes > 0 && self.link == LinkKind::Cluster && has_devices,
             SmallDisk | SmallMemory | SmallQueues => is_tuned && self.durability != "memory",
             RateLimits | Mountpoint => is_tuned && has_devices,
             Classes | Cap => is_tuned && sends,

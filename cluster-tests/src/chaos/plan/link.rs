@@ -10,6 +10,8 @@ pub const LINKED_FILTER: &str = "x/#";
 pub const ONE_WAY_FILTER: &str = "y/#";
 /// The devices' topics.
 pub const DEVICE_FILTER: &str = "y/dev/#";
+/// The user of the devices that change region, and the prefix of their client IDs.
+pub const MOVER: &str = "mover";
 
 /// The kind of link between the clusters. Only cluster `a` gets node faults, so `Mqtt` tests the
 /// dialing end of an MQTT link and `Site` the accepting end.

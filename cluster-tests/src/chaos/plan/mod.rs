@@ -22,7 +22,7 @@ pub use features::{
     CAP_BYTES_PER_S, Feature, SMALL_BUFFER_BYTES, SMALL_DISK_BYTES, SMALL_MEMORY_BYTES,
 };
 pub(super) use link::Class;
-pub use link::{DEVICE_FILTER, LINKED_FILTER, LinkKind, ONE_WAY_FILTER};
+pub use link::{DEVICE_FILTER, LINKED_FILTER, LinkKind, MOVER, ONE_WAY_FILTER};
 pub(super) use menu::label;
 pub use menu::{
     BANDWIDTH, Departure, DiskFault, Fault, LinkFault, Lost, RemoteFault, Shape, Target,

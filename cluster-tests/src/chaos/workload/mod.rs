@@ -3,6 +3,7 @@
 mod bulk;
 mod config;
 mod device;
+mod mover;
 mod payload;
 mod peer;
 mod publisher;
@@ -39,6 +40,7 @@ pub(crate) enum Worker {
     Routes(usize),
     Config(usize),
     Device(usize),
+    Mover(usize),
     Http,
     Traces,
 }
@@ -58,6 +60,7 @@ impl Worker {
             Self::Routes(number) => routes::run(arena, number),
             Self::Config(number) => config::run(arena, number),
             Self::Device(number) => device::run(arena, number),
+            Self::Mover(number) => mover::run(arena, number),
             Self::Http => sinks::receive_http(arena),
             Self::Traces => traces::run(arena),
         }
@@ -189,6 +192,9 @@ fn watcher(arena: &Arena, name: &str, cluster: &str, filter: &str) -> Box<Subscr
 
 fn devices(arena: &Arena, all: &mut Vec<Worker>) {
     all.extend((0..device::count(&arena.plan)).map(Worker::Device));
+    if arena.plan.has(Feature::Region) {
+        all.extend((0..mover::COUNT).map(Worker::Mover));
+    }
     for cluster in ["a", "b"].into_iter().filter(|it| !arena.grid.in_cluster(it).is_empty()) {
         let name = format!("watcher-{cluster}");
         all.push(Worker::Subscriber(watcher(arena, &name, cluster, DEVICE_FILTER)));
