@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{Gap, Promise, Symptom, Violation};
 use crate::chaos::history::{Ending, Event, Kind, Op, operations};
-use crate::chaos::plan::{Fault, Feature, LinkFault, MOVER, Plan};
+use crate::chaos::plan::{Feature, MOVER, Plan};
 
 pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
     // The devices disconnect after the stores were read.
@@ -19,12 +19,9 @@ pub(super) fn check(history: &[Event], plan: &Plan) -> Vec<Violation> {
             devices.entry(&event.proc).or_default().push(event);
         }
     }
-    // Clocks order the connections during a cut, and without its link a cluster stamps none.
-    let is_ordered =
-        !plan.sets_clocks() && !plan.injects(&Fault::Link { what: LinkFault::Recreated });
     let mut found = second_connections(history);
     for events in devices.values() {
-        found.extend(displaced(events).filter(|_| is_ordered));
+        found.extend(displaced(events).filter(|_| plan.orders_moves()));
         found.extend(disconnected(events));
     }
     found

@@ -47,8 +47,8 @@ fn is_switched_off(event: &Event) -> bool {
 
 /// What each topic must hold, and since when.
 fn truths<'a>(history: &'a [Event], plan: &Plan) -> BTreeMap<&'a str, (u64, Truth)> {
-    // A status follows a move only through retained sync, which orders it by the clusters' clocks.
-    let follows_moves = plan.has(Feature::RetainedSync) && !plan.sets_clocks();
+    // A status follows a move only through retained sync.
+    let follows_moves = plan.has(Feature::RetainedSync) && plan.orders_moves();
     let gone = history.iter().filter(|it| is_switched_off(it));
     let gone: BTreeMap<_, _> = gone.map(|it| (&it.proc, (it.t_us, Truth::Offline))).collect();
     let mut truths = BTreeMap::new();

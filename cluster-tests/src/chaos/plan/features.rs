@@ -114,6 +114,13 @@ impl Plan {
         !others.into_iter().any(|feature| self.has(feature))
     }
 
+    /// Whether a device's later connection always counts as the later one in both clusters. During a
+    /// cut, their clocks decide that. While its link is deleted, a cluster has no `region` settings.
+    #[must_use]
+    pub fn orders_moves(&self) -> bool {
+        !self.sets_clocks() && !self.injects(&Fault::Link { what: LinkFault::Recreated })
+    }
+
     /// Whether cluster `b` stores the retained messages that it gets from `a`.
     #[must_use]
     pub fn remote_retains(&self) -> bool {
