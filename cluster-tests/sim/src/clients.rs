@@ -9,6 +9,7 @@ mod publisher;
 mod rivals;
 mod sensors;
 mod subscriber;
+pub(crate) mod truck;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use tokio::task::spawn_local;
 use self::connection::Client;
 use crate::history::{History, Role, WILL_FILTER};
 use crate::plan::{Buffer, Cluster, Plan};
+use crate::trucks::{TRUCKS, Trucks};
 
 /// The cluster and QoS of each publisher, and whether it has a persistent session.
 pub(crate) const PUBLISHERS: [(Cluster, u8, bool); 6] = [
@@ -60,6 +62,7 @@ pub(crate) struct Clients {
     pub(crate) are_draining: Cell<bool>,
     /// The filters below [`ROUTE_FILTER`] that have a subscriber.
     pub(crate) routes: RefCell<BTreeSet<String>>,
+    pub(crate) trucks: RefCell<Trucks>,
 }
 
 impl Clients {
@@ -93,8 +96,9 @@ impl Clients {
                 );
             }
             if cluster != Cluster::C {
-                let (name, filters) =
-                    (format!("watcher-{}", cluster.name()), [DEVICE_FILTER, WILL_FILTER]);
+                let name = format!("watcher-{}", cluster.name());
+                let mut filters = vec![DEVICE_FILTER, WILL_FILTER];
+                filters.extend((!plan.regions().is_empty()).then_some(truck::FILTER));
                 subscribe(&name, cluster, &filters, 1, add(&name, cluster, Role::Watcher));
             }
         }
@@ -108,6 +112,14 @@ impl Clients {
                 spawn_local(publisher::run(client, index, qos));
             }
         }
+        self.start_devices(&plan);
+        std::future::pending().await
+    }
+
+    fn start_devices(self: &Rc<Self>, plan: &Plan) {
+        let client = |name: &str, cluster, is_persistent| {
+            Client::new(name, (plan, cluster), is_persistent, self.clone())
+        };
         for index in 0..DEVICES {
             spawn_local(device::run(
                 client(&format!("device-{index}"), Cluster::A, index != 2),
@@ -120,6 +132,10 @@ impl Clients {
         if plan.link.is_some_and(|link| matches!(link.buffer, Buffer::Small(_))) {
             spawn_local(bystander::run(client("bystander", Cluster::A, true)));
         }
-        std::future::pending().await
+        for index in (0..TRUCKS).filter(|_| !plan.regions().is_empty()) {
+            let name = format!("{}{index}", truck::PREFIX);
+            let of_region = |region| (region, client(&name, region, index % 2 == 0));
+            spawn_local(truck::run(plan.regions().into_iter().map(of_region).collect(), index));
+        }
     }
 }

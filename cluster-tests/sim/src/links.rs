@@ -8,7 +8,7 @@ use spanmq_sites::{Identity, Invitation, Site, Terms};
 use spanmq_state::command::{LinkCommand, RECOVERY_LEVEL};
 use spanmq_state::{Command, State};
 
-use crate::clients::{DEVICE_FILTER, LIVE_FIRST, ROUTE_FILTER, TO_B, URGENT, topic};
+use crate::clients::{DEVICE_FILTER, LIVE_FIRST, ROUTE_FILTER, TO_B, URGENT, topic, truck};
 use crate::machines;
 use crate::plan::{Buffer, Cluster, Link, LinkKind};
 use crate::world::World;
@@ -53,6 +53,18 @@ fn with_options(mut settings: Value, link: Link) -> Value {
     settings
 }
 
+/// Makes the link `from` one cluster `to` another a link between regions.
+fn add_region(settings: &mut Value, (from, to): (Cluster, Cluster), link: Link) {
+    let logins_from = link.logins_from.map(Cluster::name);
+    settings["region"] = json!({"clients": [truck::PREFIX], "logins_from": logins_from});
+    settings["username"] = format!("link-{}", from.name()).into();
+    settings["inbound"] = json!({"username": format!("link-{}", to.name())});
+    settings["topics"].as_array_mut().into_iter().for_each(|it| it.push(truck::FILTER.into()));
+    if link.syncs_retained {
+        settings["retained"] = "sync".into();
+    }
+}
+
 impl World {
     pub(crate) fn create_links(&mut self) -> anyhow::Result<()> {
         let Some(link) = self.plan.link else { return Ok(()) };
@@ -66,7 +78,7 @@ impl World {
         };
         let (a, b, c) = (Cluster::A, Cluster::B, Cluster::C);
         match link.kind {
-            LinkKind::None => {}
+            LinkKind::None | LinkKind::Regions => {}
             LinkKind::Emqx => self.create(a, b, with_options(half(a, &to_a(link)), link))?,
             LinkKind::Cluster => {
                 self.create(a, b, with_options(half(a, &to_a(link)), link))?;
@@ -84,6 +96,10 @@ impl World {
             self.create(b, c, half(b, &[]))?;
             self.create(c, b, half(c, &["t/#"]))?;
         }
+        if self.plan.regions().contains(&c) {
+            self.create(a, c, half(a, &[]))?;
+            self.create(c, a, half(c, &[]))?;
+        }
         Ok(())
     }
 
@@ -98,7 +114,11 @@ impl World {
     }
 
     /// Commits commands through any node of a cluster.
-    fn commit(&mut self, cluster: Cluster, commands: Vec<Command>) -> anyhow::Result<()> {
+    pub(crate) fn commit(
+        &mut self,
+        cluster: Cluster,
+        commands: Vec<Command>,
+    ) -> anyhow::Result<()> {
         let mut nodes = self.plan.nodes(cluster).cycle();
         self.run_until("a link cannot be changed", |world| {
             let (node, commands) = (nodes.next().unwrap_or_default(), commands.clone());
@@ -108,6 +128,9 @@ impl World {
 
     fn create(&mut self, from: Cluster, to: Cluster, mut settings: Value) -> anyhow::Result<()> {
         (settings["name"], settings["server"]) = (to.name().into(), self.server(to).into());
+        if let Some(link) = self.plan.link.filter(|link| link.logins_from.is_some()) {
+            add_region(&mut settings, (from, to), link);
+        }
         let parsed = parse_create(&settings, ParseContext { local_cluster: from.name() });
         let link = parsed.map_err(|errors| anyhow!("{settings}: {errors:?}"))?;
         self.commit(from, vec![Command::Link(LinkCommand::Create(link_spec(&link)))])
@@ -165,7 +188,9 @@ impl World {
         for machine in self.plan.nodes(Cluster::A) {
             let clients = self.clients.clone();
             drop(self.nodes[machine].ask(async move |node| {
-                for link in node.links(false) {
+                for link in
+                    node.links(false).into_iter().filter(|it| *it.link == *Cluster::B.name())
+                {
                     let status: Value = serde_json::from_str(&link.status).unwrap_or_default();
                     if status["status"] == "connected" && status["reason"].is_null() {
                         clients.history.borrow_mut().running(format!("of n{machine}"));

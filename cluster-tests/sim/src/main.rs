@@ -7,6 +7,7 @@
 //! | `machines`, `files`, `line`, `node` | a node and the machine under it |
 //! | `links`, `emqx` | the links, and a remote that behaves like EMQX |
 //! | `clients`, `history`, `log`, `verdict` | the load, its record, and the guarantees that it must meet |
+//! | `regions`, `trucks` | the logins and the devices of regions |
 //! | `world`, `faults`, `run` | plays one plan |
 //! | `process` | gives each seed a process of its own |
 
@@ -22,7 +23,9 @@ mod machines;
 mod node;
 mod plan;
 mod process;
+mod regions;
 mod run;
+mod trucks;
 mod verdict;
 mod world;
 
@@ -43,7 +46,7 @@ use self::run::Seeds;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The planted bugs that the simulated faults can reach.
-const MUTANTS: [&str; 19] = [
+const MUTANTS: [&str; 22] = [
     "ack-before-copies",
     "old-server-answers",
     "lost-tail-counts",
@@ -63,6 +66,9 @@ const MUTANTS: [&str; 19] = [
     "undated-value-wins",
     "shared-will-dropped",
     "failover-sets-no-mark",
+    "departure-ignored",
+    "will-not-asked",
+    "will-not-backdated",
 ];
 
 /// Runs the real code of linked clusters under deterministic simulation. A seed draws the faults, and gives

@@ -20,6 +20,7 @@ pub(crate) type Machine = usize;
 const ROUNDS: usize = 5;
 
 /// Cluster `a` has the devices and most faults. It is linked with `b`, and `b` may be linked with `c`.
+/// Regions are all linked with each other.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cluster {
     #[default]
@@ -63,11 +64,14 @@ impl Plan {
         let durability = pick(random, &["local", "local", "local+fsync"]);
         // A second generator, so that each seed keeps the rest of its plan.
         let paging = &mut SmallRng::seed_from_u64(!seed);
-        let link = Link::draw(random, kind).map(|link| link.draw_paging(paging));
-        let sizes = link.map_or([nodes, 0, 0], |link| match link.kind {
+        let link = Link::draw(random, kind).map(|it| it.draw_paging(paging).draw_regions(paging));
+        let mut sizes = link.map_or([nodes, 0, 0], |link| match link.kind {
             LinkKind::Emqx => [nodes, 1, 0],
             _ => [nodes, pick(random, &[1, 1, 3]), random.random_ratio(1, 5).into()],
         });
+        if link.is_some_and(|link| link.logins_from.is_some()) && paging.random_ratio(1, 4) {
+            sizes[Cluster::C as usize] = 1;
+        }
         let remote_error_ms = pick(random, &[0, 0, 0, -600_000, 600_000]);
         let error_ms = |machine| {
             random.random_range(-300..300) + if machine < nodes { 0 } else { remote_error_ms }
@@ -110,6 +114,18 @@ impl Plan {
 
     pub(crate) fn is(&self, kind: LinkKind) -> bool {
         self.link.is_some_and(|link| link.kind == kind)
+    }
+
+    /// The clusters between which trucks move.
+    pub(crate) fn regions(&self) -> Vec<Cluster> {
+        let has_regions = self.link.is_some_and(|link| link.logins_from.is_some());
+        Cluster::ALL.into_iter().filter(|it| has_regions && !self.nodes(*it).is_empty()).collect()
+    }
+
+    /// Whether all clocks stay within a second of each other.
+    pub(crate) fn has_close_clocks(&self) -> bool {
+        self.clock_errors_ms.iter().all(|it| it.abs() < 500)
+            && !self.has(|it| matches!(it, Fault::ClockStep(..) | Fault::BootBehind(_)))
     }
 
     pub(crate) fn has(&self, is_it: impl Fn(Fault) -> bool) -> bool {

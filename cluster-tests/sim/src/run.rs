@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clients::{PUBLISHERS, device};
 use crate::history::micros;
-use crate::plan::{Cluster, LinkKind, Plan};
+use crate::plan::{Cluster, Link, LinkKind, Plan};
 use crate::world::World;
 use crate::{log, machines};
 
@@ -57,7 +57,8 @@ pub(crate) fn play(
     machines::install();
     log::start(file);
     let plan = Plan::of_seed(plan, link);
-    let link = plan.link.map_or(LinkKind::None, |it| it.kind).name();
+    let kind = |it: Link| it.logins_from.map_or(it.kind, |_| LinkKind::Regions);
+    let link = plan.link.map_or(LinkKind::None, kind).name();
     let mut outcome = Outcome { seed, link, ..Outcome::default() };
     tracing::info!("seed {seed}: {plan}");
     let played = World::start(seed, plan, folder).and_then(|mut world| {
@@ -88,9 +89,13 @@ fn warm_up(world: &mut World) -> anyhow::Result<()> {
         let is_copied = |it: &mut World| Ok(it.nodes[0].peek(has_it) == Some(true));
         world.run_until("the retained value of EMQX is not copied", is_copied)?;
     }
+    world.until_regions_answer()?;
     world.clients.history.borrow_mut().linked_us = micros(world.sim.elapsed());
     world.clients.have_devices.set(true);
-    world.run_for(CALM_TIME)
+    match world.plan.regions().is_empty() {
+        true => world.run_for(CALM_TIME),
+        false => world.play_healthy_regions(),
+    }
 }
 
 fn play_plan(world: &mut World, outcome: &mut Outcome) -> anyhow::Result<()> {

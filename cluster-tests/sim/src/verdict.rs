@@ -1,5 +1,7 @@
 //! Applies the guarantees to the history of a run, and to the state of its nodes.
 
+mod trucks;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -69,7 +71,8 @@ impl World {
             let lost = receivers.flat_map(|it| [judge.lost(it), judge.lost_wills(it)]).flatten();
             first(lost.chain(judge.wrong_state(stores)))
         });
-        found.or_else(|| self.backlog()).or_else(|| self.wrong_routes())
+        let found = found.or_else(|| self.backlog()).or_else(|| self.wrong_routes());
+        found.or_else(|| self.wrong_trucks()).or_else(|| self.wrong_logins())
     }
 
     /// Describes a guarantee that was broken during the run.
@@ -82,7 +85,7 @@ impl World {
                     .chain(judge.reordered(it))
             };
             let found = judge.history.receivers.iter().flat_map(of).chain(judge.false_running());
-            judge.history.problems.first().cloned().or_else(|| first(found))
+            judge.history.problems.first().cloned().or_else(|| first(found).or(self.false_will()))
         })
     }
 
@@ -92,14 +95,14 @@ impl World {
             .plan
             .nodes(Cluster::A)
             .chain(self.plan.nodes(Cluster::B).filter(|_| remote_retains));
-        let view = |machine: usize| {
-            let stored = self.nodes[machine].peek(SimulatedNode::retained).unwrap_or_default();
-            let values =
-                stored.into_iter().map(|(topic, it)| (topic, Payload::decode(&it).value()));
-            let is_local = self.plan.cluster_of(machine) == Cluster::A;
-            View { name: name(machine), is_local, is_store: true, values: values.collect() }
-        };
-        nodes.map(view).collect()
+        nodes.map(|machine| self.store(machine)).collect()
+    }
+
+    fn store(&self, machine: Machine) -> View {
+        let stored = self.nodes[machine].peek(SimulatedNode::retained).unwrap_or_default();
+        let values = stored.into_iter().map(|(topic, it)| (topic, Payload::decode(&it).value()));
+        let is_local = self.plan.cluster_of(machine) == Cluster::A;
+        View { name: name(machine), is_local, is_store: true, values: values.collect() }
     }
 
     /// Describes a link buffer that is not empty, or a record of one in the replicated state.

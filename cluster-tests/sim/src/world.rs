@@ -81,6 +81,7 @@ impl World {
         }
         if self.sim.elapsed().subsec_millis() == 0 {
             self.sample_links();
+            self.change_a_login();
         }
         if self.sim.elapsed().subsec_millis().is_multiple_of(LEASE_SAMPLE_MS) {
             self.sample_leases();

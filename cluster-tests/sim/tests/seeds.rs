@@ -24,7 +24,7 @@ fn same_seed_gives_the_same_run_and_another_seed_does_not() {
     }
     let first = play(12);
     assert!(first["epochs"].as_u64() > Some(0), "no home has failed over or moved: {first}");
-    assert_eq!(first["link"], "cluster");
+    assert!(["cluster", "regions"].contains(&first["link"].as_str().unwrap()), "{first}");
     assert_eq!(first, play(12));
     assert_ne!(first["trace"], play(8)["trace"]);
 }

@@ -81,6 +81,7 @@ impl Subscriber {
         let is_repeat = qos == 2 && !self.unreleased.insert(id) && self.client.has_copies;
         if !is_repeat {
             self.client.all.history.borrow_mut().received(self.receiver, topic, payload);
+            self.client.all.trucks.borrow_mut().received(topic, payload);
         }
     }
 }

@@ -13,6 +13,8 @@ pub(crate) enum LinkKind {
     None,
     /// A cluster link between SpanMQ clusters
     Cluster,
+    /// Cluster links with `region` settings, and trucks that move between the clusters
+    Regions,
     /// A cluster link to a stand-in for EMQX
     Emqx,
     /// An MQTT link from a to b
@@ -53,6 +55,8 @@ pub(crate) struct Link {
     pub(crate) pool_size: u32,
     /// The release that EMQX imitates.
     pub(crate) profile: Profile,
+    /// If the clusters are regions: the one whose logins the others copy.
+    pub(crate) logins_from: Option<super::Cluster>,
 }
 
 impl Link {
@@ -71,6 +75,7 @@ impl Link {
             buffer: if random.random_ratio(1, 5) { Buffer::Small(overflow) } else { Buffer::Large },
             pool_size: pick(random, &[1, 2]),
             profile: pick(random, &Profile::ALL),
+            logins_from: None,
         };
         (link.kind != LinkKind::None).then_some(link)
     }
@@ -79,6 +84,17 @@ impl Link {
     pub(super) fn draw_paging(mut self, random: &mut SmallRng) -> Self {
         if self.buffer == Buffer::Large && random.random_ratio(1, 2) {
             self.buffer = Buffer::Paged;
+        }
+        self
+    }
+
+    /// Makes regions of two in three pairs of clusters with a cluster link. Most of those sync.
+    pub(super) fn draw_regions(mut self, random: &mut SmallRng) -> Self {
+        let is_drawn = self.kind == LinkKind::Cluster && random.random_ratio(2, 3);
+        if is_drawn || self.kind == LinkKind::Regions {
+            self.kind = LinkKind::Cluster;
+            self.logins_from = Some(pick(random, &[super::Cluster::A, super::Cluster::B]));
+            self.syncs_retained |= random.random_ratio(2, 3);
         }
         self
     }
