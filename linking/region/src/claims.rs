@@ -8,10 +8,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use spanmq_link_protocol::config::Region;
-use spanmq_state::Sessions;
 use spanmq_state::region::RegionClaim;
+use spanmq_state::{AHEAD_MAX_MS, Millis, Sessions};
 
 use crate::unsent::Unsent;
+
+/// Removes the claims of a wrong clock. Their stamps would raise all later ones for good.
+pub fn drop_implausible(claims: &mut Vec<RegionClaim>, now_ms: Millis) {
+    claims.retain(|it| it.stamp.max(it.clean_stamp) <= now_ms.saturating_add(AHEAD_MAX_MS));
+}
 
 /// `W` stands for a will that waits. Dropping it releases the will without a confirmation.
 #[derive(Debug)]
@@ -122,6 +127,14 @@ mod tests {
         claims.connected(now, &claim("a", 5, 5));
         claims.connected(now, &claim("a", 9, 0));
         assert_eq!(claims.next_note(), [claim("a", 9, 5)]);
+    }
+
+    #[test]
+    fn claims_that_are_more_than_a_day_ahead_are_dropped() {
+        let plausible = claim("a", 5 + AHEAD_MAX_MS, 0);
+        let mut all = vec![plausible.clone(), claim("b", u64::MAX, 0), claim("c", 1, u64::MAX)];
+        drop_implausible(&mut all, 5);
+        assert_eq!(all, [plausible]);
     }
 
     #[test]

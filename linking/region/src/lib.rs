@@ -10,7 +10,7 @@ mod note;
 mod report;
 mod unsent;
 
-pub use claims::Claims;
+pub use claims::{Claims, drop_implausible};
 pub use frames::{Frames, Received, is_frame, read_answer, split};
 pub use note::{Answer, Note, OFFER};
 pub use report::{CopyReport, Partner, RegionReport, RegionState};

@@ -54,24 +54,37 @@ impl Filter {
         LoginChange { name: name.clone(), record: record.map(|it| it.original()) }
     }
 
+    /// Turns the changes that this cluster does not allow into deletions, which affect only copies.
+    pub fn restrict(&self, changes: &mut [LoginChange]) {
+        changes.iter_mut().filter(|it| !self.allows(&it.name)).for_each(|it| it.record = None);
+    }
+
     /// Begins a comparison at the source. It reads all logins.
     #[must_use]
     pub fn search(&self, access: &Access, salt: u64) -> Search {
         let ours = access.logins().map(|(name, record)| (name.clone(), record.checksum()));
-        Search::new(salt, self.entries(ours), &Remembered::default())
+        Search::new(
+            salt,
+            entries(ours.filter(|(name, _)| self.allows(name))),
+            &Remembered::default(),
+        )
     }
 
     /// Answers the source's query about the copies. It reads all logins.
     #[must_use]
     pub fn answer(&self, access: &Access, query: &str) -> Option<Vec<u8>> {
-        Some(Query::parse(query)?.answer(self.entries(access.copied_checksums())))
+        // A copy that a link has since made its login must differ, so that `restrict` deletes it.
+        let checksums = access.copied_checksums().map(|(name, checksum)| {
+            let checksum = if self.allows(&name) { checksum } else { !checksum };
+            (name, checksum)
+        });
+        Some(Query::parse(query)?.answer(entries(checksums)))
     }
+}
 
-    fn entries(&self, checksums: impl Iterator<Item = (Arc<str>, u32)>) -> Vec<Entry> {
-        let version = |checksum| Version { content: Content::Checksum(checksum), written_ms: 0 };
-        let allowed = checksums.filter(|(name, _)| self.allows(name));
-        allowed.map(|(name, checksum)| (name, version(checksum))).collect()
-    }
+fn entries(checksums: impl Iterator<Item = (Arc<str>, u32)>) -> Vec<Entry> {
+    let version = |checksum| Version { content: Content::Checksum(checksum), written_ms: 0 };
+    checksums.map(|(name, checksum)| (name, version(checksum))).collect()
 }
 
 /// The names that differ, the most urgent last: a user must not appear before its rules and bans.
@@ -109,15 +122,20 @@ mod tests {
 
     /// Compares and repairs. Returns the names that differed, and the bytes that found them.
     fn sync(source: &State, copy: &mut State) -> (Vec<Arc<str>>, usize) {
+        sync_with(source, copy, &Filter::default())
+    }
+
+    fn sync_with(source: &State, copy: &mut State, of_copy: &Filter) -> (Vec<Arc<str>>, usize) {
         let (filter, mut bytes) = (Filter::default(), 0);
         let mut search = filter.search(source.access(), 7);
         while let Some(query) = search.query(QUERY_LIMITS) {
-            let answer = filter.answer(copy.access(), &query).unwrap();
+            let answer = of_copy.answer(copy.access(), &query).unwrap();
             bytes += query.len() + answer.len();
             search.answered(&answer).unwrap();
         }
         let names = differences(search);
-        let changes = names.iter().map(|name| filter.change(source.access(), name)).collect();
+        let mut changes = Vec::from_iter(names.iter().map(|it| filter.change(source.access(), it)));
+        of_copy.restrict(&mut changes);
         let source =
             LoginSource { region: "us".into(), cluster_id: 1, revision: 1, compared_ms: 1 };
         apply(copy, vec![Command::Region(RegionCommand::Copy { source, changes })]);
@@ -145,6 +163,15 @@ mod tests {
         assert_eq!(sync(&source, &mut copy).0, ["mqtt/ann".into()]);
         assert!(copy.access().login("mqtt/ann").unwrap().is_copy());
         assert!(copy.access().login("mqtt/bob").is_some() && copy.access().conflicts().1 == 0);
+    }
+
+    #[test]
+    fn copy_is_deleted_once_a_link_uses_its_name() {
+        let (mut source, mut copy) = (State::default(), State::default());
+        apply(&mut source, vec![put("mqtt/from-asia", r#"{"v":1}"#)]);
+        sync(&source, &mut copy);
+        sync_with(&source, &mut copy, &Filter { link_users: ["from-asia".to_owned()].into() });
+        assert_eq!(copy.access().logins().count(), 0);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use futures_util::StreamExt as _;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_queue::lane_of;
-use spanmq_region::{Answer, Claims, Note, Partner};
+use spanmq_region::{Answer, Claims, Note, Partner, drop_implausible};
 use spanmq_state::command::RegionCommand;
 use spanmq_state::region::RegionClaim;
 use spanmq_state::{Command, Event};
@@ -174,6 +174,7 @@ async fn apply(
 ) -> Result<(), Reason> {
     let LinkContext { common, link, state, .. } = context;
     later.retain(|it| link.region.selects(&it.client_id));
+    drop_implausible(&mut later, common.ports.cluster.date_ms());
     if !later.is_empty() {
         let claims = RegionCommand::Claims { region: link.name.as_str().into(), claims: later };
         let stored = common.ports.learnt.propose(vec![Command::Region(claims)]).await;

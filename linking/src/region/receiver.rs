@@ -5,7 +5,7 @@ use std::sync::Arc;
 use spanmq_link_protocol::config::Region;
 use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_reason_code::ReasonCode;
-use spanmq_region::{Answer, Frames, Note, Partner, Received};
+use spanmq_region::{Answer, Frames, Note, Partner, Received, drop_implausible};
 use spanmq_state::command::{REGIONS_LEVEL, RegionCommand};
 use spanmq_state::region::RegionClaim;
 use spanmq_state::region::logins::LoginSource;
@@ -62,7 +62,8 @@ impl Receiver {
                 Some(Answer::Hello(ours.clone()))
             }
             _ if !note.is_allowed(&region, ours, &self.theirs) => Some(Answer::Hello(ours.clone())),
-            Note::Claims(claims) => {
+            Note::Claims(mut claims) => {
+                drop_implausible(&mut claims, ports.cluster.date_ms());
                 let answer = answer_claims(ports, region, claims).await?;
                 if let Answer::Claims { collision: Some(client_id), .. } = &answer {
                     link.warnings.lock().add(claims::collision_of(client_id));
@@ -70,8 +71,7 @@ impl Receiver {
                 Some(answer)
             }
             Note::Logins { cluster_id, revision, mut changes, is_compared } => {
-                let filter = logins::filter(&shared.registry);
-                changes.retain(|it| filter.allows(&it.name));
+                logins::filter(&shared.registry).restrict(&mut changes);
                 let compared_ms = if is_compared { ports.cluster.date_ms() } else { 0 };
                 let source = LoginSource { region, cluster_id, revision, compared_ms };
                 let answer = propose(ports, RegionCommand::Copy { source, changes }).await?;

@@ -10,6 +10,8 @@ use super::BoxFuture;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WillFate {
     Publish,
+    /// Its client has connected to this cluster again, and that connection waits for it.
+    Returned,
     /// Its client has connected to another region since.
     Drop,
     /// Its client may have connected to another region, so a retained will gets an early date.

@@ -75,18 +75,21 @@ fn is_outdated_will(
 
 /// The date of a retained will whose client may be in another region. A node can notice the end of a
 /// connection long after that move, so the will gets the earliest date that still follows the `stored`
-/// value, unless the client has written that in another region.
+/// value, unless the client has written that in another region. `None` if the will keeps its date.
 fn roaming_will_date(
     will: &Stamp,
     stored: Option<&Stamp>,
     connected_ms: Millis,
     is_confirmed: bool,
-) -> Millis {
+) -> Option<Millis> {
+    #[cfg(feature = "mutants")]
+    fail::fail_point!("mutant::will-not-backdated", |_| None);
     let is_from_elsewhere = |it: &Stamp| !it.came_over(None) && it.has_client_id_of(will);
     let stored = stored.filter(|it| is_confirmed || !is_from_elsewhere(it));
     let after_stored_ms = stored.map_or(0, |it| it.at_ms.saturating_add(1));
     let present_ms = if is_confirmed { will.at_ms.saturating_sub(REGION_SKEW_MS) } else { 0 };
-    connected_ms.max(after_stored_ms).max(present_ms).min(will.at_ms)
+    let ms = connected_ms.max(after_stored_ms).max(present_ms).min(will.at_ms);
+    (after_stored_ms <= will.at_ms).then_some(ms)
 }
 
 impl WorkerCx {
@@ -174,7 +177,7 @@ impl WorkerCx {
         if let WillFate::Backdate { connected_ms, is_confirmed } = fate {
             let (stamp, _) = self.stamp_of(&will, epoch);
             let ms = roaming_will_date(&stamp, stored.as_ref(), connected_ms, is_confirmed);
-            set_date(&mut will, Date::backdated(ms));
+            ms.into_iter().for_each(|ms| set_date(&mut will, Date::backdated(ms)));
         }
         let (stamp, timing) = self.stamp_of(&will, epoch);
         if let Some(stored) = stored {
@@ -234,18 +237,18 @@ mod tests {
     fn unconfirmed_will_follows_the_stored_value_but_not_its_clients_write_in_another_region() {
         let will = stamp(90_000, None, "truck");
         let date = |stored| roaming_will_date(&will, Some(&stored), 1_000, false);
-        assert_eq!(roaming_will_date(&will, None, 1_000, false), 1_000);
-        assert_eq!(date(stamp(1_020, None, "truck")), 1_021);
-        assert_eq!(date(stamp(50_000, Some("eu"), "operator")), 50_001);
-        assert_eq!(date(stamp(50_000, Some("eu"), "truck")), 1_000);
-        assert_eq!(date(stamp(95_000, None, "operator")), 90_000);
+        assert_eq!(roaming_will_date(&will, None, 1_000, false), Some(1_000));
+        assert_eq!(date(stamp(1_020, None, "truck")), Some(1_021));
+        assert_eq!(date(stamp(50_000, Some("eu"), "operator")), Some(50_001));
+        assert_eq!(date(stamp(50_000, Some("eu"), "truck")), Some(1_000));
+        assert_eq!(date(stamp(95_000, Some("eu"), "operator")), None, "its clock is ahead");
     }
 
     #[test]
     fn confirmed_will_is_dated_shortly_before_the_end_of_its_connection() {
         let will = stamp(90_000, None, "truck");
         let date = |stored| roaming_will_date(&will, Some(&stored), 1_000, true);
-        assert_eq!(date(stamp(1_020, None, "truck")), 90_000 - REGION_SKEW_MS);
-        assert_eq!(date(stamp(89_000, Some("eu"), "truck")), 89_001);
+        assert_eq!(date(stamp(1_020, None, "truck")), Some(90_000 - REGION_SKEW_MS));
+        assert_eq!(date(stamp(89_000, Some("eu"), "truck")), Some(89_001));
     }
 }

@@ -103,7 +103,9 @@ fn words(code: &str) -> String {
         "mqtts_requires_ssl_enable" => "an address with TLS needs ssl.enable = true",
         "duplicated_cluster_links" => "several links have the same name",
         "duplicated_server_and_clientid" => "these links have the same server and clientid",
-        "several_login_sources" => "all links must have the same region.logins_from",
+        "several_login_sources" => {
+            "a cluster copies logins from one link; change the former one first"
+        }
         "invalid_topics" => "invalid topic filters",
         "redundant_topics" => "other filters already cover these",
         "topic_invalid_#" => "# must be the last level",

@@ -2,7 +2,7 @@
 
 use super::{LinkConfig, ValidationError};
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Validates the complete list of links before it is saved. Render the errors with
 /// `PathBase::List`, because they concern the list and not one link.
@@ -21,9 +21,9 @@ pub fn check_list(links: &[LinkConfig]) -> Vec<ValidationError> {
             errors.push(list_error("duplicated_server_and_clientid", "links", &names));
         }
     }
-    // A cluster has one source of logins, and passes on no copies.
-    let sources = links.iter().filter_map(|link| link.region.logins_from.clone());
-    let sources = Vec::from_iter(BTreeSet::from_iter(sources));
+    // Two sources would delete each other's copies.
+    let sources = links.iter().filter(|link| link.copies_logins()).map(|link| link.name.clone());
+    let sources = Vec::from_iter(sources);
     if sources.len() > 1 {
         errors.push(list_error("several_login_sources", "logins_from", &sources));
     }

@@ -6,7 +6,9 @@ use spanmq_session::Message;
 use spanmq_state::Epoch;
 use spanmq_state::command::WillAction;
 
-use crate::ports::{Client, Done, OrphanedWill, Outcome, Outcomes, UNCLAIMED, WillCheck, WillFate};
+use crate::ports::{
+    BUSY, Client, Done, OrphanedWill, Outcome, Outcomes, UNCLAIMED, WillCheck, WillFate,
+};
 use crate::worker::dating::{Date, DueWill};
 use crate::worker::events::{self, markers};
 use crate::worker::mail::{HomeKey, Mail, SlotKey};
@@ -51,6 +53,10 @@ impl Worker {
     ) {
         let will = DueWill { message: will, epoch, ended: ended_ms.map(Date::backdated) };
         self.with_fate(will, move |worker, will, fate| {
+            if fate == WillFate::Returned {
+                // The client's new node publishes the will, ahead of its messages.
+                return done.answer(Outcomes::All(Outcome::Refused(BUSY)));
+            }
             let Some(will) = worker.cx.dated_will(will, fate) else {
                 return done.answer(Outcomes::All(Outcome::NoSubscribers));
             };

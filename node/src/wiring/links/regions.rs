@@ -50,8 +50,7 @@ fn fate(raft: &RaftNode, client_id: &str, epoch: Epoch, is_confirmed: bool) -> W
     let (now_ms, state) = (raft.date_ms(), raft.state());
     let Some(will) = state.sessions().will(client_id, epoch) else { return WillFate::Drop };
     if state.sessions().get(client_id).is_some_and(|it| it.owner.epoch > epoch) {
-        // The client is back here, and its messages follow.
-        return WillFate::Publish;
+        return WillFate::Returned;
     }
     // A connection that was registered again has stored its will anew, but has kept its stamp.
     let stamp = state.sessions().stamp(client_id).map(|it| it.claim.stamp).filter(|it| *it > 0);
@@ -75,6 +74,10 @@ impl Regions for RegionPort {
         if !self.selects(client_id) {
             return WillCheck::Done(WillFate::Publish);
         }
+        #[cfg(feature = "mutants")]
+        fail::fail_point!("mutant::will-not-asked", |_| {
+            WillCheck::Done(fate(&self.raft, client_id, epoch, false))
+        });
         let now = || fate(&self.raft, client_id, epoch, false);
         let is_open = |fate| matches!(fate, WillFate::Backdate { .. });
         let claim = self.raft.state().sessions().region_claim(client_id);

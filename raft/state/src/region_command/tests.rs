@@ -14,10 +14,10 @@ fn apply(state: &mut State, command: Command) -> (Reply, Vec<Event>) {
     (replies.remove(0), changes.events)
 }
 
-fn connect(state: &mut State, stamp: u64, arrival: Arrival) -> SessionReply {
+fn session_claim(arrival: Arrival) -> SessionCommand {
     let will =
         Will { topic: "s".into(), delay_s: 0, message: Opaque::new(vec![1]), ended_ms: None };
-    let claim = SessionCommand::Claim {
+    SessionCommand::Claim {
         client_id: TRUCK.into(),
         node: 1,
         clean_start: arrival == Arrival::Clean,
@@ -26,7 +26,11 @@ fn connect(state: &mut State, stamp: u64, arrival: Arrival) -> SessionReply {
         persistent: true,
         will: Some(will),
         at_ms: 0,
-    };
+    }
+}
+
+fn connect(state: &mut State, stamp: u64, arrival: Arrival) -> SessionReply {
+    let claim = session_claim(arrival);
     match apply(state, Command::Region(RegionCommand::Connect { claim, stamp, arrival })).0 {
         Reply::Session(reply) => reply,
         other => panic!("{other:?}"),
@@ -83,6 +87,19 @@ fn clean_start_ends_only_a_session_without_a_later_connection() {
         let reply = connect(&mut state, 300, Arrival::Resuming);
         let SessionReply::Claimed { session_present, .. } = reply else { panic!("{reply:?}") };
         assert_eq!((session_present, state.sessions().departure(TRUCK)), (is_kept, None));
+    }
+}
+
+#[test]
+fn session_from_before_the_selection_ends_only_if_it_was_offline_at_the_clean_start() {
+    for was_offline in [false, true] {
+        let mut state = State::default();
+        apply(&mut state, Command::Session(session_claim(Arrival::Resuming)));
+        if was_offline {
+            disconnect(&mut state, 60);
+        }
+        receive(&mut state, vec![claim(200, 200)]);
+        assert_eq!(state.sessions().departure(TRUCK).unwrap().ends_session, was_offline);
     }
 }
 

@@ -124,7 +124,11 @@ impl Sessions {
             if ours.principal != theirs.principal {
                 collision.get_or_insert(ours.client_id);
             } else if is_later(theirs.stamp) {
-                let (stamp, ends_session) = (theirs.stamp, is_later(theirs.clean_stamp));
+                // A connection without a stamp may have begun after the clean start, unless it had ended.
+                let ended_ms = self.get(&ours.client_id).and_then(|it| it.detached_at_ms);
+                let is_older = ours.stamp > 0 || ended_ms.is_some_and(|it| it < theirs.clean_stamp);
+                let (stamp, ends_session) =
+                    (theirs.stamp, is_older && is_later(theirs.clean_stamp));
                 let departure = Departure { region: region.clone(), stamp, ends_session };
                 self.depart(ours, departure, changes);
             } else if ours.stamp > 0 {
