@@ -262,6 +262,17 @@ impl BanList {
         address: Option<IpAddr>,
         now_s: u64,
     ) -> Option<&str> {
+        self.find_where((client_id, username, address), now_s, |_| true)
+    }
+
+    /// Like [`Self::find`], among the bans for whose names `applies` holds.
+    #[must_use]
+    pub fn find_where(
+        &self,
+        (client_id, username, address): (&str, Option<&str>, Option<IpAddr>),
+        now_s: u64,
+        applies: impl Fn(&str) -> bool,
+    ) -> Option<&str> {
         if self.is_empty() {
             return None;
         }
@@ -281,7 +292,8 @@ impl BanList {
             Matcher::Network(net) => address.is_some_and(|address| net.contains(&address)),
         });
         let mut all = exact.chain(matching.map(|(name, (_, until_s))| (name, until_s)));
-        all.find(|(_, until_s)| now_s < **until_s).map(|(name, _)| name.as_str())
+        all.find(|(name, until_s)| now_s < **until_s && applies(name))
+            .map(|(name, _)| name.as_str())
     }
 }
 

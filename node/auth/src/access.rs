@@ -19,7 +19,7 @@ use spanmq_state::command::BANS_LEVEL;
 use tokio::sync::{Notify, watch};
 
 use super::auth_result::AuthResult;
-use super::bans::Bans;
+use super::bans::{Bans, Who};
 use super::chain::{self, ChainStats, External};
 use super::logins::{Claim, Logins};
 use super::passwords::{Busy, Check, Passwords};
@@ -289,8 +289,10 @@ impl AccessPort {
     }
 
     fn admit(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
-        let Credentials { client_id, username, peer, .. } = &credentials;
-        if let Some(ban) = self.access.bans.find(client_id, username.as_deref(), *peer) {
+        let Credentials { client_id, username, cert_cn, peer, .. } = &credentials;
+        let (username, cert_cn) = (username.as_deref(), cert_cn.as_deref());
+        let who = Who { client_id, username, cert_cn, peer: *peer };
+        if let Some(ban) = self.access.bans.find(&self.raft, who) {
             let banned = Authenticated::DeniedBecause(ReasonCode::BANNED, ban_reason(&ban));
             return Box::pin(std::future::ready(banned));
         }
@@ -327,7 +329,7 @@ impl Authenticate for AccessPort {
     }
 
     fn is_banned(&self, client: &Client) -> bool {
-        self.access.bans.find(&client.client_id, client.username.as_deref(), client.peer).is_some()
+        self.access.bans.find(&self.raft, Who::of(client)).is_some()
     }
 
     fn uses_services(&self) -> bool {

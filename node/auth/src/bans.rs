@@ -10,11 +10,14 @@ use parking_lot::{Mutex, RwLock};
 use spanmq_access::{Ban, BanKind, BanList, Flap, Flapping};
 use spanmq_api::bans as stored;
 use spanmq_config::FlappingDetect;
+use spanmq_link_protocol::ids::belongs_to_link;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::Client;
 use spanmq_raft::{RaftNode, StateNotification};
 use spanmq_state::{Event, State};
 use tokio::sync::Notify;
+
+use super::link_access::is_own_ban;
 
 /// Pause after each scan for banned connections, so that further bans are batched.
 const SWEEP_PAUSE: Duration = Duration::from_millis(100);
@@ -40,6 +43,30 @@ fn now_s() -> u64 {
     spanmq_clock::wall_ms() / 1_000
 }
 
+/// What bans are matched against.
+#[derive(Clone, Copy)]
+pub(crate) struct Who<'a> {
+    pub(crate) client_id: &'a str,
+    pub(crate) username: Option<&'a str>,
+    pub(crate) cert_cn: Option<&'a str>,
+    pub(crate) peer: Option<SocketAddr>,
+}
+
+impl<'a> Who<'a> {
+    pub(crate) fn of(client: &'a Client) -> Self {
+        let (username, cert_cn) = (client.username.as_deref(), client.cert_cn.as_deref());
+        Self { client_id: &client.client_id, username, cert_cn, peer: client.peer }
+    }
+
+    /// A copied ban spares the link of its source, which must carry its deletion.
+    fn find_in<'l>(self, list: &'l BanList, raft: &RaftNode) -> Option<&'l str> {
+        let Self { client_id, username, cert_cn, peer } = self;
+        list.find_where((client_id, username, peer.map(|it| it.ip())), now_s(), |ban| {
+            !(belongs_to_link(client_id) && is_own_ban(&raft.state(), ban, (username, cert_cn)))
+        })
+    }
+}
+
 impl Bans {
     pub(crate) fn new(settings: &FlappingDetect) -> Self {
         let window_ms = u64::try_from(settings.window_time.as_millis()).unwrap_or(u64::MAX);
@@ -51,15 +78,9 @@ impl Bans {
     }
 
     /// Returns the stored name of an active ban that matches this client.
-    pub(crate) fn find(
-        &self,
-        client_id: &str,
-        username: Option<&str>,
-        peer: Option<SocketAddr>,
-    ) -> Option<String> {
+    pub(crate) fn find(&self, raft: &RaftNode, who: Who<'_>) -> Option<String> {
         let list = self.list.read();
-        let list = Some(&*list).filter(|list| !list.is_empty())?;
-        list.find(client_id, username, peer.map(|peer| peer.ip()), now_s()).map(str::to_owned)
+        who.find_in(Some(&*list).filter(|list| !list.is_empty())?, raft).map(str::to_owned)
     }
 
     pub(crate) fn active(&self, now_s: u64) -> usize {
@@ -114,7 +135,7 @@ impl Bans {
     }
 
     /// Closes the connections that match new bans, until the node stops.
-    pub(crate) async fn sweep(self: Arc<Self>, broker: BrokerHandle) {
+    pub(crate) async fn sweep(self: Arc<Self>, raft: RaftNode, broker: BrokerHandle) {
         loop {
             self.has_changed.notified().await;
             let metrics = broker.metrics();
@@ -122,13 +143,9 @@ impl Bans {
                 .bans
                 .add(i64::try_from(self.list.read().len()).unwrap_or(0) - metrics.bans.get());
             metrics.flapping_detected.add(self.flapping_detected.swap(0, Ordering::Relaxed));
-            let (new, now_s) = (std::mem::take(&mut *self.new.lock()), now_s());
+            let (new, raft) = (std::mem::take(&mut *self.new.lock()), raft.clone());
             if !new.is_empty() {
-                let is_banned = move |client: &Client| {
-                    let address = client.peer.map(|peer| peer.ip());
-                    new.find(&client.client_id, client.username.as_deref(), address, now_s)
-                        .is_some()
-                };
+                let is_banned = move |it: &Client| Who::of(it).find_in(&new, &raft).is_some();
                 broker.close_banned(Arc::new(is_banned)).await;
             }
             tokio::time::sleep(SWEEP_PAUSE).await;

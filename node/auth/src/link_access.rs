@@ -1,4 +1,4 @@
-//! Recognises the requests of links, which the rules copied from another region must not decide.
+//! Recognises the requests of links, which the rules and bans of another region must not decide.
 //! Otherwise a source could open this cluster's links, or lock out the one that carries its correction.
 
 use spanmq_access::Subject;
@@ -28,10 +28,23 @@ impl LinkLogin {
         (username.is_some() || cert_cn.is_some()).then_some(Self { username, cert_cn })
     }
 
-    fn is_of(&self, client: &Subject<'_>) -> bool {
-        self.username.as_deref().is_none_or(|name| client.username == Some(name))
-            && self.cert_cn.as_deref().is_none_or(|name| client.cert_common_name == Some(name))
+    fn is_of(&self, username: Option<&str>, cert_cn: Option<&str>) -> bool {
+        self.username.as_deref().is_none_or(|name| username == Some(name))
+            && self.cert_cn.as_deref().is_none_or(|name| cert_cn == Some(name))
     }
+}
+
+/// Whether `ban` is a copy, and the client has the login of the link over which that has come.
+pub(crate) fn is_own_ban(
+    state: &State,
+    ban: &str,
+    (username, cert_cn): (Option<&str>, Option<&str>),
+) -> bool {
+    let login = || {
+        let source = state.access().copied_from(state.access().login(ban)?)?;
+        LinkLogin::of(state.links().get(&source)?, &state.cluster().identity()?.name)
+    };
+    login().is_some_and(|it| it.is_of(username, cert_cn))
 }
 
 /// Whether the topic is below `$LINK`, or the client has the login and the client ID of a link. The
@@ -43,5 +56,5 @@ pub(crate) fn is_link_request(logins: &[LinkLogin], client: &Subject<'_>, topic:
             || Subscription::parse(topic).is_ok_and(|it| is_link_topic(it.filter())))
         || client.client_id.contains(':')
             && belongs_to_link(client.client_id)
-            && logins.iter().any(|login| login.is_of(client))
+            && logins.iter().any(|login| login.is_of(client.username, client.cert_common_name))
 }

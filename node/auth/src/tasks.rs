@@ -52,8 +52,9 @@ impl Access {
         supervisor.spawn("bans", move || bans.clone().follow(node.clone()));
         let (bans, node) = (self.bans.clone(), raft.clone());
         supervisor.spawn("expiry of bans", move || bans.clone().expire(node.clone()));
-        let (bans, clients) = (self.bans.clone(), broker.clone());
-        supervisor.spawn("banned connections", move || bans.clone().sweep(clients.clone()));
+        let (bans, node, clients) = (self.bans.clone(), raft.clone(), broker.clone());
+        let sweep = move || bans.clone().sweep(node.clone(), clients.clone());
+        supervisor.spawn("banned connections", sweep);
         let (node, users) = (raft.clone(), self.clone());
         supervisor
             .spawn("deleted users", move || deleted_users::clean_up(node.clone(), users.clone()));
