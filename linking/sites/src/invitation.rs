@@ -2,6 +2,7 @@
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use serde::{Deserialize, Serialize};
+use spanmq_link_protocol::config::explain_errors;
 use spanmq_state::SecretText;
 
 use crate::{BadTerms, Identity, Terms, digest};
@@ -76,7 +77,7 @@ impl Invitation {
         let (site, hub) =
             if invitation.terms.region.is_set() { (site, &*hub.name) } else { ("site", "hub") };
         let site = Identity { name: site.to_owned(), id: 0 };
-        invitation.link(&site, hub, None).map_err(BadTerms::Link)?;
+        invitation.link(&site, hub, None).map_err(|it| BadTerms::Link(explain_errors(&it)))?;
         Ok(invitation)
     }
 

@@ -72,7 +72,7 @@ impl Receiver {
             }
             Note::Logins { cluster_id, revision, mut changes, is_compared } => {
                 logins::filter(&shared.registry).restrict(&mut changes);
-                let compared_ms = if is_compared { ports.cluster.date_ms() } else { 0 };
+                let compared_ms = if is_compared { spanmq_clock::expiry_clock_ms() } else { 0 };
                 let source = LoginSource { region, cluster_id, revision, compared_ms };
                 let answer = propose(ports, RegionCommand::Copy { source, changes }).await?;
                 match &answer {

@@ -45,7 +45,7 @@ fn copies(common: &Common, state: &LinkState) -> Option<(CopyReport, Option<Logi
     if !link.copies_logins() || !common.ports.leader.leading() {
         return None;
     }
-    let now_ms = common.ports.cluster.date_ms();
+    let now_ms = spanmq_clock::expiry_clock_ms();
     Some(common.ports.cluster.get(|state| {
         let source = LoginSource::find(state.access()).filter(|it| *it.region == link.name);
         let compared_ms = source.as_ref().map(|it| it.compared_ms).filter(|ms| *ms > 0);
@@ -83,6 +83,12 @@ pub(crate) fn warnings(common: &Common, state: &LinkState) -> Vec<Reason> {
         [running.logins_problem.clone().filter(is_new), of_partner]
     });
     let mut all = Vec::from_iter(of_sending.into_iter().flatten().flatten());
+    let is_unknown =
+        |name: &&String| **name != *common.local_cluster && common.registry.get(name).is_none();
+    all.extend(link.region.logins_from.as_ref().filter(is_unknown).map(|name| {
+        let detail = format!("logins_from is {name}, which is neither this cluster nor a link");
+        Reason::with_detail(ReasonWord::RegionMismatch, &detail)
+    }));
     all.extend(stale_logins(common, state));
     if let Some((report, source)) = copies(common, state) {
         all.extend(source.filter(LoginSource::is_rewound).map(|_| logins::refusal(true)));

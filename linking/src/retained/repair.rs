@@ -158,7 +158,11 @@ impl Repairs {
                         revision.map(|revision| RetainedRef { topic: topic.clone(), revision }),
                     );
                 }
-                match repair(&context.link, self.remote_retains, &topic, here, there) {
+                let decision = repair(&context.link, self.remote_retains, &topic, here, there);
+                let ours_at = here.map(|it| (it.value.written_ms, it.provenance));
+                let theirs_at = there.map(|it| it.written_ms);
+                tracing::debug!(%topic, ?ours_at, ?theirs_at, ?decision, "compared a retained value");
+                match decision {
                     Some(Repair::Take) => {
                         taken.push(adopted(context, &topic, theirs, before.stamp(&topic)))
                     }
