@@ -145,6 +145,10 @@ impl Partition {
             }
             return false;
         }
+        let regions = worker.shared.ports.link_out.regions();
+        if message.origin.link().is_some() && regions.selects(&message.from) {
+            self.cx.replayer.doubt_link(worker.now, &message.topic, stamp.0);
+        }
         self.deliver_to_all(worker, matches, message, ticket);
         true
     }

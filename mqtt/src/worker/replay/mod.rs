@@ -72,6 +72,11 @@ impl Replayer {
         self.recent.admit(now, message, stamp, || self.source.stamp(&message.topic))
     }
 
+    /// See [`RecentValues::doubt_link`].
+    pub(super) fn doubt_link(&mut self, now: Instant, topic: &TopicName, stamp: Stamp) {
+        self.recent.doubt_link(now, topic, stamp, self.source.stamp(topic));
+    }
+
     /// Notes that a session comes from another worker or node. Live messages that are older than
     /// this moment are compared with the store afterwards.
     pub(super) fn note_arrival(&mut self) {

@@ -148,6 +148,20 @@ impl RecentValues {
         true
     }
 
+    /// Schedules a correction if the store has a later value that the same client has sent over the same
+    /// link. [`Self::admit`] trusts the link's order, which the spool of a failed node can break.
+    pub(super) fn doubt_link(
+        &mut self,
+        now: Instant,
+        topic: &TopicName,
+        stamp: Stamp,
+        stored: Option<Stamp>,
+    ) {
+        if stored.is_some_and(|it| it.is_same_client(&stamp) && it.at_ms > stamp.at_ms) {
+            self.doubt(now, topic.clone(), without_connection(stamp), None);
+        }
+    }
+
     pub(super) fn note_arrival(&mut self, now_ms: Millis) {
         self.arrived_ms = now_ms;
     }

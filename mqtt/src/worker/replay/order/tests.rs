@@ -192,3 +192,14 @@ fn fresh_will_from_before_a_sessions_arrival_is_corrected_once_the_store_has_the
         assert_eq!(count, expected);
     }
 }
+
+#[test]
+fn late_copy_of_a_value_from_a_link_is_corrected_by_its_clients_later_one() {
+    let [old, new] = values([1_000, 2_000]);
+    let over_link = |it: &Message| Stamp::new(it.timestamp_ms, Some("eu"), "truck", &it.payload);
+    for (late, expected) in [(&old, 1), (&new, 0)] {
+        let mut recent = RecentValues::default();
+        recent.doubt_link(NOW, &late.topic, over_link(late), Some(over_link(&new)));
+        assert_eq!(corrections(&mut recent, over_link(&new)), expected);
+    }
+}
