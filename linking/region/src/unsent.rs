@@ -8,6 +8,8 @@ use crate::note::NOTE_BYTES;
 
 /// Maximum number of new changes that wait. Further ones are left to a scan of the replicated state.
 pub(crate) const WAITING_MAX: usize = 100_000;
+/// More changes than this take several round trips.
+const LONG: usize = 1_000;
 
 /// A queue with one entry per name. New changes overtake what a scan has found.
 #[derive(Debug)]
@@ -53,6 +55,17 @@ impl<T: Clone> Unsent<T> {
     /// Whether a scan must begin now. It waits until the rest of the last one is sent.
     pub fn take_scan(&mut self) -> bool {
         self.scanned.0.is_empty() && std::mem::take(&mut self.needs_scan)
+    }
+
+    /// Whether so many new changes wait that they should be left to a scan, which later ones overtake.
+    #[must_use]
+    pub fn is_long(&self) -> bool {
+        self.order.len() > LONG
+    }
+
+    /// Forgets the new changes, because a scan that begins now finds them.
+    pub fn leave_to_scan(&mut self) {
+        (self.order, self.values) = Default::default();
     }
 
     /// Queues what a scan has found, the most urgent last.
@@ -147,5 +160,8 @@ mod tests {
         unsent.push(now, &"one more".into(), |_| 0);
         assert_eq!((unsent.count(), unsent.overflows), (WAITING_MAX, 1));
         assert_eq!([unsent.take_scan(), unsent.take_scan()], [true, false]);
+        assert!(unsent.is_long());
+        unsent.leave_to_scan();
+        assert_eq!((unsent.count(), unsent.is_long()), (0, false));
     }
 }

@@ -119,7 +119,7 @@ impl Sender<'_> {
         let (mut compared_at, mut is_repairing) = (None::<Instant>, false);
         while self.context.is_runner() {
             let is_due = compared_at.is_none_or(|at| at.elapsed() >= COMPARE_INTERVAL);
-            if !is_repairing && (self.with(Unsent::take_scan) || is_due) {
+            if !is_repairing && (self.with(|it| it.take_scan() || it.is_long()) || is_due) {
                 self.compare().await?;
                 is_repairing = true;
             } else if is_repairing && !self.with(|it| it.has_scanned()) {
@@ -146,6 +146,7 @@ impl Sender<'_> {
         self.omitted = 0;
         self.send(Vec::new(), false).await?;
         self.send_changes().await?;
+        self.with(Unsent::leave_to_scan);
         let (access, filter) =
             (common.ports.cluster.get(|state| state.access().clone()), filter(&common.registry));
         let searching = spawn_blocking(move || filter.search(&access, rand::random()));

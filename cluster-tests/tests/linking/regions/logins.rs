@@ -202,3 +202,18 @@ fn copied_rules_that_end_with_deny_all_do_not_lock_the_link_out() -> Result<()> 
     assert_eq!(old.read_until_closed()?, Some(SESSION_TAKEN_OVER));
     Ok(())
 }
+
+#[test]
+fn copied_ban_that_matches_the_link_of_its_source_can_be_lifted() -> Result<()> {
+    let pair = Pair::start(&both_keys())?;
+    pair.import_in_both(&[APP])?;
+    let (source, pattern) = (pair.us.nodes[0].rest(), "link-us|app");
+    source.post("/banned", &json!({ "as": "username_re", "who": pattern }))?.expect(200)?;
+    connack_becomes(&pair.eu, &login(APP), BANNED)?;
+    // The link's login is spared only together with the client ID of a link.
+    assert_eq!(connack(&pair.eu, &login("link-us"))?, BANNED);
+    pair.cut()?;
+    source.delete("/banned/username_re/link-us%7Capp")?.expect(204)?;
+    pair.heal()?;
+    connack_becomes(&pair.eu, &login(APP), 0)
+}

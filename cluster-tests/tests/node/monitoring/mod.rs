@@ -41,6 +41,7 @@ fn exported() -> anyhow::Result<Exposition> {
     let link = json!({
         "name": "eu", "server": "127.0.0.1:1", "clientid": "c", "topics": ["t/#"],
         "classes": [{ "name": "alarms", "topics": ["t/alarm"] }], "cap": { "volume": "1GB/month" },
+        "region": { "logins_from": "eu" }, "inbound": { "username": "eu" },
     });
     eventually(Duration::from_secs(20), || rest.post("/cluster/links", &link)?.expect(201))?;
     let server = format!("127.0.0.1:{}", cluster.nodes[0].mqtt_port());
@@ -57,6 +58,7 @@ fn exported() -> anyhow::Result<Exposition> {
         anyhow::ensure!(answer.status == 200, "{}", answer.text);
         let found = Exposition::parse(&answer.text)?;
         anyhow::ensure!(found.families.contains_key("spanmq_cluster_link_class_queuing"));
+        anyhow::ensure!(found.families.contains_key("spanmq_cluster_link_region_login_copies"));
         anyhow::ensure!(found.families.contains_key("spanmq_site_volume_used_bytes"));
         Ok(found)
     })?;

@@ -44,3 +44,53 @@ pub(super) fn check(fields: &mut Fields<'_, '_>, link: &LinkConfig, own: &str) {
     };
     fields.fail("region", ValidationError::advised(reason, advice));
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use crate::config::{LinkConfig, ParseContext, check_list, parse_create};
+
+    /// Parses a link from `us` to `eu` with these changes, or explains why it is refused.
+    fn parse(changes: &Value) -> Result<LinkConfig, String> {
+        let mut link = json!({
+            "name": "eu", "server": "eu.example:8883", "topics": ["fleet/#"],
+            "ssl": { "enable": true }, "inbound": { "username": "eu" },
+            "region": { "clients": ["truck-"], "logins_from": "eu" },
+        });
+        changes.as_object().unwrap().iter().for_each(|(key, value)| link[key] = value.clone());
+        let parsed = parse_create(&link, ParseContext { local_cluster: "us" });
+        parsed.map_err(|errors| errors.iter().map(|it| it.explain()).collect())
+    }
+
+    #[test]
+    fn region_is_refused_with_settings_that_make_it_wrong_or_unsafe() {
+        for (changes, advice) in [
+            (json!({ "transit": true }), "Remove local_prefix"),
+            (json!({ "local_prefix": "eu/" }), "Remove local_prefix"),
+            (json!({ "inbound": {} }), "Set inbound.username"),
+            (json!({ "ssl": {} }), "Set ssl.enable"),
+            (json!({ "ssl": {}, "region": { "logins_from": "us" } }), "Set ssl.enable"),
+            (json!({ "region": { "clients": ["truck-*"] } }), "without a wildcard"),
+        ] {
+            let refusal = parse(&changes).unwrap_err();
+            assert!(refusal.contains(advice), "{changes}: {refusal}");
+        }
+    }
+
+    #[test]
+    fn tls_is_needed_only_for_logins_that_leave_the_machine() {
+        parse(&json!({ "ssl": {}, "server": "127.0.0.1:1883" })).unwrap();
+        parse(&json!({ "ssl": {}, "region": { "clients": [""] } })).unwrap();
+    }
+
+    #[test]
+    fn only_one_link_of_a_cluster_may_copy_logins() {
+        let asia = |source: &str| {
+            let region = json!({ "logins_from": source });
+            parse(&json!({ "name": "asia", "server": "asia.example", "region": region })).unwrap()
+        };
+        let errors = |source| check_list(&[parse(&json!({})).unwrap(), asia(source)]).len();
+        assert_eq!([errors("eu"), errors("asia")], [0, 1]);
+    }
+}
