@@ -72,10 +72,6 @@ pub(super) fn prepare(
         }
         _ => newer,
     };
-    // A device has written the newer value in another region, so no link repeats it from here. The remote
-    // corrects its own subscribers, if it sees the retain flag.
-    let has_left = |it: &Stamp| !it.came_over(None) && link.region.selects(record.from.as_str());
-    let overtaker = overtaker.filter(|_| is_will || !newer.as_ref().is_some_and(has_left));
     let is_outdated = overtaker.is_some();
     let will = stamp.by(Writer { is_will, ..Writer::default() });
     if record.retain && is_will && overtaker.is_some_and(|it| !will.is_will_beside(&it)) {

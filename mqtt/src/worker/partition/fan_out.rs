@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use spanmq_session::{MatchedOptions, Message};
+use spanmq_state::CONCURRENT_MS;
 use spanmq_topic::Subscription;
 use spanmq_trace::Cause;
 
@@ -109,6 +110,12 @@ impl Partition {
         if message.retain {
             return self.deliver_retained(worker, matches, message, ticket);
         }
+        // A link clears the retain flag of a value that has waited and may be outdated.
+        let has_waited =
+            || message.timestamp_ms.saturating_add(CONCURRENT_MS) < worker.dating.now_ms();
+        if message.origin.link().is_some() && has_waited() {
+            self.doubt_if_roaming(worker, message);
+        }
         self.deliver_to_all(worker, matches, message, ticket);
         true
     }
@@ -145,12 +152,21 @@ impl Partition {
             }
             return false;
         }
-        let regions = worker.shared.ports.link_out.regions();
-        if message.origin.link().is_some() && regions.selects(&message.from) {
-            self.cx.replayer.doubt_link(worker.now, &message.topic, stamp.0);
+        if message.origin.link().is_some() {
+            self.doubt_if_roaming(worker, message);
         }
         self.deliver_to_all(worker, matches, message, ticket);
         true
+    }
+
+    /// Compares a message from a link with the store, if its client may change region. The link cannot
+    /// repeat a newer value that the client has written here or in a third region.
+    #[inline(never)]
+    fn doubt_if_roaming(&mut self, worker: &mut WorkerCx, message: &Message) {
+        if worker.shared.ports.link_out.regions().selects(&message.from) {
+            let (stamp, _) = worker.stamp_of(message, 0);
+            self.cx.replayer.doubt_link(worker.now, &message.topic, stamp);
+        }
     }
 
     /// Delivers a `$SYS` value to the subscribers whose client is connected to `node`, or to all.

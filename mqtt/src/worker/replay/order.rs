@@ -148,8 +148,8 @@ impl RecentValues {
         true
     }
 
-    /// Schedules a correction if the store has a later value that the same client has sent over the same
-    /// link. [`Self::admit`] trusts the link's order, which the spool of a failed node can break.
+    /// Schedules a correction if the store has a later value than a message from a link. Normally the
+    /// link's sender repeats its newest value instead.
     pub(super) fn doubt_link(
         &mut self,
         now: Instant,
@@ -157,7 +157,7 @@ impl RecentValues {
         stamp: Stamp,
         stored: Option<Stamp>,
     ) {
-        if stored.is_some_and(|it| it.is_same_client(&stamp) && it.at_ms > stamp.at_ms) {
+        if stored.is_some_and(|it| it.at_ms > stamp.at_ms) {
             self.doubt(now, topic.clone(), without_connection(stamp), None);
         }
     }
