@@ -160,10 +160,10 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
                 let rejected = state.warnings.lock().rejected_within(REJECTED_SHOWN).cloned();
                 let name = || AlarmKind::LinkRejected.name_for(&link);
                 wanted.extend(rejected.map(|reason| (name(), reason.to_string())));
-                let stale = region::status::stale_logins(&common, &state);
-                let name = || AlarmKind::LoginsStale.name_for(&link);
-                wanted.extend(stale.map(|reason| (name(), reason.to_string())));
             }
+            // The copies of a disabled link grow old too.
+            let stale = region::status::stale_logins(&common, &state);
+            wanted.extend(stale.map(|it| (AlarmKind::LoginsStale.name_for(&link), it.to_string())));
             // The volume cap is cluster-wide, so only the leader raises its alarm.
             if let Some(volume) =
                 state.used_up_volume().filter(|_| enabled && ports.leader.leading())

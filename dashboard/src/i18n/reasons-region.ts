@@ -5,8 +5,8 @@ export const REGION_REASONS = {
     zh: ["远程不支持区域功能，因此这是一个普通连接。", "请将远程的所有节点升级到 SpanMQ 0.5.0 或更高版本，或从连接中移除 region。"],
   },
   region_mismatch: {
-    en: ["The two halves of the link have different region settings, so these have no effect.", "Give both halves of the link the same region.clients and region.logins_from."],
-    zh: ["连接两端的区域设置不一致，因此这些设置不会生效。", "请为连接的两端设置相同的 region.clients 和 region.logins_from。"],
+    en: ["The two halves of the link have different region settings, and a key that differs has no effect.", "Give both halves of the link the same region.clients and region.logins_from."],
+    zh: ["连接两端的区域设置不一致，不一致的配置项不会生效。", "请为连接的两端设置相同的 region.clients 和 region.logins_from。"],
   },
   region_interrupted: {
     en: ["Changes of logins, or the connections of selected clients, are not reaching the other region.", "The link tries again. Check its status in both clusters, and that both have a quorum."],

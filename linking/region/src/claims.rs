@@ -92,6 +92,13 @@ impl<W> Claims<W> {
     pub fn scan(sessions: &Sessions, region: &Region) -> Vec<RegionClaim> {
         let present = sessions.stamps().filter(|it| it.departure.is_none()).map(|it| &it.claim);
         let mut all = Vec::from_iter(present.filter(|it| region.selects(&it.client_id)).cloned());
+        // A connection from before its client was selected displaces only another of that kind.
+        let listed = sessions.page(None, sessions.count() as usize).into_iter();
+        let unstamped = listed.filter(|(id, it)| {
+            it.detached_at_ms.is_none() && region.selects(id) && sessions.stamp(id).is_none()
+        });
+        let unstamped = unstamped.filter_map(|(id, _)| sessions.region_claim(id));
+        all.extend(unstamped.map(|claim| RegionClaim { stamp: 1, ..claim }));
         all.sort_unstable_by(|a, b| (a.stamp, &a.client_id).cmp(&(b.stamp, &b.client_id)));
         all
     }

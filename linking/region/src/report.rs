@@ -33,7 +33,7 @@ pub enum RegionState {
 pub struct RegionReport {
     pub state: RegionState,
     /// How long the oldest claim or login has waited for the other region. If none waits, how long
-    /// the last one took.
+    /// the last one took, for 10 s.
     pub lag_ms: u64,
     /// The number of claims and logins that wait.
     pub pending: u64,

@@ -10,6 +10,8 @@ use crate::note::NOTE_BYTES;
 pub(crate) const WAITING_MAX: usize = 100_000;
 /// More changes than this take several round trips.
 const LONG: usize = 1_000;
+/// How long the lag of the last note is reported while nothing waits.
+const LAG_SHOWN: Duration = Duration::from_secs(10);
 
 /// A queue with one entry per name. New changes overtake what a scan has found.
 #[derive(Debug)]
@@ -21,7 +23,8 @@ pub struct Unsent<T> {
     /// The contents of the unanswered note, and since when the oldest of them has waited.
     in_flight: (Vec<T>, Option<Instant>),
     needs_scan: bool,
-    last_lag: Duration,
+    /// How long the last note has taken, and when it was confirmed.
+    last_lag: Option<(Duration, Instant)>,
     /// The number of changes that did not fit.
     pub overflows: u64,
 }
@@ -92,7 +95,7 @@ impl<T: Clone> Unsent<T> {
     /// Notes that the other region has stored the last note.
     pub fn confirm(&mut self, now: Instant) {
         if let (_, Some(since)) = std::mem::take(&mut self.in_flight) {
-            self.last_lag = now.saturating_duration_since(since);
+            self.last_lag = Some((now.saturating_duration_since(since), now));
         }
         if self.scanned.0.is_empty() {
             self.scanned = Default::default();
@@ -110,11 +113,12 @@ impl<T: Clone> Unsent<T> {
         self.order.len() + self.scanned.0.len() + self.in_flight.0.len()
     }
 
-    /// How long the oldest change has waited, or else how long the last one took.
+    /// How long the oldest change has waited, or else how long the last one took if that is recent.
     #[must_use]
     pub fn lag(&self, now: Instant) -> Duration {
         let since = self.oldest().into_iter().chain(self.in_flight.1).min();
-        since.map_or(self.last_lag, |since| now.saturating_duration_since(since))
+        let last = self.last_lag.filter(|(_, at)| now < *at + LAG_SHOWN).map(|(lag, _)| lag);
+        since.map(|since| now.saturating_duration_since(since)).or(last).unwrap_or_default()
     }
 
     fn oldest(&self) -> Option<Instant> {
@@ -148,7 +152,8 @@ mod tests {
             unsent.confirm(start + 6 * SECOND);
             assert_eq!(unsent.next_note(two_per_note), expected);
         }
-        assert_eq!((unsent.count(), unsent.lag(start + 99 * SECOND)), (0, 6 * SECOND));
+        assert_eq!((unsent.count(), unsent.lag(start + 9 * SECOND)), (0, 6 * SECOND));
+        assert_eq!(unsent.lag(start + 99 * SECOND), Duration::ZERO);
     }
 
     #[test]

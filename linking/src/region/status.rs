@@ -62,7 +62,14 @@ fn copies(common: &Common, state: &LinkState) -> Option<(CopyReport, Option<Logi
 
 /// On the leader: why the logins that this link copies may be outdated.
 pub(crate) fn stale_logins(common: &Common, state: &LinkState) -> Option<Reason> {
-    let age = state.region.with(|running| running.started.elapsed())?;
+    let link = state.entry.read().config.clone();
+    let source = link.region.logins_from.as_ref().filter(|_| common.ports.leader.leading())?;
+    if **source != *common.local_cluster && common.registry.get(source).is_none() {
+        let detail = format!("logins_from is {source}, which is neither this cluster nor a link");
+        return Some(Reason::with_detail(ReasonWord::LoginsStale, &detail));
+    }
+    let age = state.region.with(|running| running.started.elapsed());
+    let age = age.or((!link.enable).then_some(START_GRACE))?;
     let (report, _) = copies(common, state)?;
     let detail = match report.compared_ago_ms.map(Duration::from_millis) {
         _ if state.used_up_volume().is_some() => "the link's volume is used up",
@@ -83,12 +90,6 @@ pub(crate) fn warnings(common: &Common, state: &LinkState) -> Vec<Reason> {
         [running.logins_problem.clone().filter(is_new), of_partner]
     });
     let mut all = Vec::from_iter(of_sending.into_iter().flatten().flatten());
-    let is_unknown =
-        |name: &&String| **name != *common.local_cluster && common.registry.get(name).is_none();
-    all.extend(link.region.logins_from.as_ref().filter(is_unknown).map(|name| {
-        let detail = format!("logins_from is {name}, which is neither this cluster nor a link");
-        Reason::with_detail(ReasonWord::RegionMismatch, &detail)
-    }));
     all.extend(stale_logins(common, state));
     if let Some((report, source)) = copies(common, state) {
         all.extend(source.filter(LoginSource::is_rewound).map(|_| logins::refusal(true)));

@@ -15,7 +15,7 @@ use spanmq_link_protocol::ids::is_region;
 use super::pair::{APP, Pair, half, setup};
 use super::{
     BAD_LOGIN, SESSION_TAKEN_OVER, both_keys, connack, connack_becomes, connect, has_warning,
-    login, warns,
+    login, shows, warns,
 };
 
 /// The last release that does not know regions.
@@ -80,6 +80,33 @@ fn only_a_link_with_region_settings_opens_further_connections() -> Result<()> {
         note_connections_become(&pair, connections)?;
     }
     Ok(())
+}
+
+#[test]
+fn double_connection_from_before_the_settings_ends_without_a_false_will() -> Result<()> {
+    let setup = setup()?;
+    let pair = Pair::link(setup.start("us", 1)?, setup.start("eu", 1)?, [&Value::Null; 2])?;
+    pair.import_in_both(&[APP, "truck-1"])?;
+    let device = login("truck-1").will("fleet/1/status", b"offline", 1, true);
+    let mut both = [connect(&pair.us, &device)?, connect(&pair.eu, &device)?];
+    let mut watcher = connect(&pair.eu, &login(APP))?;
+    watcher.subscribe("fleet/1/status", 1)?;
+    for (at, link) in pair.halves() {
+        let change = json!({ "region": { "clients": ["truck-"] } });
+        eventually(WAIT_TIMEOUT, || change_link(at, link, &change))?;
+    }
+    let is_closed = |it: &mut Client| it.expect_idle().is_err();
+    eventually(WAIT_TIMEOUT, || both.iter_mut().any(is_closed).then_some(()).context("both open"))?;
+    pair.messages_cross()?;
+    watcher.expect_idle()
+}
+
+#[test]
+fn misspelt_source_of_logins_raises_the_alarm() -> Result<()> {
+    let (setup, region) = (setup()?, json!({ "logins_from": "su" }));
+    let pair = Pair::link(setup.start("us", 1)?, setup.start("eu", 1)?, [&region; 2])?;
+    warns(&pair.eu, "us", "logins_stale")?;
+    shows(&pair.eu, "/alarms", 200, "logins_from is su, which is neither this cluster nor a link")
 }
 
 #[test]

@@ -106,7 +106,7 @@ words! {
     RetainedSyncLimited = "retained_sync_limited", "The remote does not mark live messages as retained, so retained messages are updated only by the periodic comparison.";
     RetainedNotSynced = "retained_not_synced", "Retained messages in this cluster match the link's topics, but the link does not sync retained messages.";
     RegionUnsupported = "region_unsupported", "The remote does not support regions, so this is a plain link.";
-    RegionMismatch = "region_mismatch", "The two halves of the link have different region settings, so these have no effect.";
+    RegionMismatch = "region_mismatch", "The two halves of the link have different region settings, and a key that differs has no effect.";
     RegionInterrupted = "region_interrupted", "Changes of logins, or the connections of selected clients, are not reaching the other region.";
     LoginsStale = "logins_stale", "The copied logins have not been compared with their source lately, and may be outdated.";
     LoginSourceRefused = "login_source_refused", "The source of the logins has been rebuilt or restored, so the copies are kept as they are.";
