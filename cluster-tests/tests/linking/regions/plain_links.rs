@@ -86,10 +86,10 @@ fn only_a_link_with_region_settings_opens_further_connections() -> Result<()> {
 fn double_connection_from_before_the_settings_ends_without_a_false_will() -> Result<()> {
     let setup = setup()?;
     let pair = Pair::link(setup.start("us", 1)?, setup.start("eu", 1)?, [&Value::Null; 2])?;
-    pair.import_in_both(&[APP, "truck-1"])?;
+    pair.import_in_both(&[APP, "truck-1", "watcher"])?;
     let device = login("truck-1").will("fleet/1/status", b"offline", 1, true);
     let mut both = [connect(&pair.us, &device)?, connect(&pair.eu, &device)?];
-    let mut watcher = connect(&pair.eu, &login(APP))?;
+    let mut watcher = connect(&pair.eu, &login("watcher"))?;
     watcher.subscribe("fleet/1/status", 1)?;
     for (at, link) in pair.halves() {
         let change = json!({ "region": { "clients": ["truck-"] } });
