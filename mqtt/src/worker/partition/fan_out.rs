@@ -114,7 +114,7 @@ impl Partition {
         let has_waited =
             || message.timestamp_ms.saturating_add(CONCURRENT_MS) < worker.dating.now_ms();
         if message.origin.link().is_some() && has_waited() {
-            self.doubt_if_roaming(worker, message);
+            self.doubt_if_roaming(worker, matches, message);
         }
         self.deliver_to_all(worker, matches, message, ticket);
         true
@@ -153,7 +153,7 @@ impl Partition {
             return false;
         }
         if message.origin.link().is_some() {
-            self.doubt_if_roaming(worker, message);
+            self.doubt_if_roaming(worker, matches, message);
         }
         self.deliver_to_all(worker, matches, message, ticket);
         true
@@ -162,10 +162,19 @@ impl Partition {
     /// Compares a message from a link with the store, if its client may change region. The link cannot
     /// repeat a newer value that the client has written here or in a third region.
     #[inline(never)]
-    fn doubt_if_roaming(&mut self, worker: &mut WorkerCx, message: &Message) {
-        if worker.shared.ports.link_out.regions().selects(&message.from) {
-            let (stamp, _) = worker.stamp_of(message, 0);
-            self.cx.replayer.doubt_link(worker.now, &message.topic, stamp);
+    fn doubt_if_roaming(&mut self, worker: &mut WorkerCx, matches: &Matches, message: &Message) {
+        if !worker.shared.ports.link_out.regions().selects(&message.from) {
+            return;
+        }
+        let (stamp, _) = worker.stamp_of(message, 0);
+        self.cx.replayer.doubt_link(worker.now, &message.topic, stamp);
+        // An earlier correction is no longer the last value, so it must not prevent the next one. For a
+        // retained message, its delivery sees to that.
+        for (index, _) in matches.iter().filter(|_| !message.retain) {
+            let cx = self.at_index(worker, *index);
+            if let Some(corrections) = cx.and_then(|cx| cx.slot.corrections.as_mut()) {
+                corrections.take(&message.topic);
+            }
         }
     }
 
