@@ -334,8 +334,8 @@ export const REASONS: Record<string, Entry> = {
     zh: ["中心已撤销或更换该邀请。", "请在中心的“站点”页面生成新令牌，然后在本站点接受。"],
   },
   invitation_of_other_cluster: {
-    en: ["The invitation was not issued by the cluster at this address.", "Check the hub's address. If the hub was rebuilt, restore its backup or invite this site again."],
-    zh: ["该邀请不是由此地址上的集群签发的。", "请检查地址。若中心已重建，请恢复其备份或重新邀请本站点。"],
+    en: ["The cluster at this address does not know the invitation.", "Check the hub's address. If the hub was rebuilt, restore its backup. If that is done, the hub has revoked this site and must invite it again."],
+    zh: ["此地址上的集群无法识别该邀请。", "请检查地址。若中心已重建，请恢复其备份；若已恢复，则本站点已被撤销，需要重新邀请。"],
   },
   topic_has_comma: {
     en: ["A topic filter contains a comma, and counts as one filter.", "If several filters were meant, enter each on its own."],

@@ -231,7 +231,8 @@ fn sites_lose_no_message_through_a_restore_a_new_certificate_a_new_key_and_new_l
     assert_eq!(trusted.matches("BEGIN").count(), 1, "the site has dropped the old certificate");
     link(&hub.cluster, "revoke a --yes", 0, "revoked")?;
     // The token is from before the hub was rebuilt.
-    has_reason(&a, "invitation_of_other_cluster")
+    has_reason(&a, "invitation_of_other_cluster")?;
+    link(&a, "show hub", 0, "the hub has revoked this site").map(drop)
 }
 
 #[test]

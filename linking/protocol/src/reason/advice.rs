@@ -72,7 +72,7 @@ impl Reason {
             W::DeliveryTimeout => "Check whether a disk of this cluster is slow, and whether all its nodes are reachable.".to_owned(),
             W::NodeUnreachable => "Check that this node is running and that its cluster port is reachable.".to_owned(),
             W::InvitationExpired | W::InvitationUsed | W::InvitationRevoked => "Run `spanmq link invite NAME --replace` at the hub and accept the new token.".to_owned(),
-            W::InvitationOfOtherCluster => "Check the hub's address. If the hub was rebuilt, restore its backup or invite this site again.".to_owned(),
+            W::InvitationOfOtherCluster => "Check the hub's address. If the hub was rebuilt, restore its backup. If that is done, the hub has revoked this site and must invite it again.".to_owned(),
             W::Disabled => "Enable the link.".to_owned(),
             W::Paused => "Resume the link.".to_owned(),
             W::ConnectionLost if self.detail.as_deref() == Some(CLOSED_EARLY) => format!("This often means that only one side uses TLS. Check whether the listener at {server} uses TLS, and set the link's ssl.enable to match. Otherwise, check the remote's log."),

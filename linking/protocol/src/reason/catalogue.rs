@@ -129,7 +129,7 @@ words! {
     InvitationExpired = "invitation_expired", "The invitation expired before this site accepted it.";
     InvitationUsed = "invitation_used", "The invitation was accepted by another site, or by this one before it lost its data.";
     InvitationRevoked = "invitation_revoked", "The hub has revoked or replaced the invitation.";
-    InvitationOfOtherCluster = "invitation_of_other_cluster", "The invitation was not issued by the cluster at this address.";
+    InvitationOfOtherCluster = "invitation_of_other_cluster", "The cluster at this address does not know the invitation.";
     Disabled = "disabled", "The link is disabled here.";
     Paused = "paused", "The link is paused here: messages are buffered, not sent.";
     Starting = "starting", "The link is starting.";
