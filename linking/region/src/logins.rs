@@ -101,6 +101,15 @@ pub fn differences(search: Search) -> Vec<Arc<str>> {
     names
 }
 
+/// Whether the change of this record locks a client out: a ban is set, or a user is deleted.
+#[must_use]
+pub fn is_revocation(access: &Access, name: &str) -> bool {
+    match access.login(name) {
+        Some(_) => name.starts_with("ban/"),
+        None => name.starts_with("mqtt/"),
+    }
+}
+
 /// The size of a change in a note.
 #[must_use]
 pub fn bytes_of(access: &Access, name: &str) -> usize {

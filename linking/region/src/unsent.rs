@@ -13,9 +13,11 @@ const LONG: usize = 1_000;
 /// How long the lag of the last note is reported while nothing waits.
 const LAG_SHOWN: Duration = Duration::from_secs(10);
 
-/// A queue with one entry per name. New changes overtake what a scan has found.
+/// A queue with one entry per name. New changes overtake what a scan has found, and urgent ones
+/// overtake both.
 #[derive(Debug)]
 pub struct Unsent<T> {
+    urgent: VecDeque<(T, Instant)>,
     order: VecDeque<(Arc<str>, Instant)>,
     values: HashMap<Arc<str>, T>,
     /// The rest of the last scan, which is sent from the end, and the time of that scan.
@@ -31,8 +33,17 @@ pub struct Unsent<T> {
 
 impl<T> Default for Unsent<T> {
     fn default() -> Self {
-        let (order, values, scanned, in_flight, last_lag) = Default::default();
-        Self { order, values, scanned, in_flight, needs_scan: false, last_lag, overflows: 0 }
+        let (urgent, order, values, scanned, in_flight, last_lag) = Default::default();
+        Self {
+            urgent,
+            order,
+            values,
+            scanned,
+            in_flight,
+            needs_scan: false,
+            last_lag,
+            overflows: 0,
+        }
     }
 }
 
@@ -48,6 +59,15 @@ impl<T: Clone> Unsent<T> {
             self.order.push_back((name.clone(), now));
         }
         self.values.insert(name.clone(), merge(former));
+    }
+
+    /// Adds a change ahead of the ordinary ones, unless it is part of a bulk itself. One that waits
+    /// under the same name is sent too.
+    pub fn push_urgent(&mut self, now: Instant, name: &Arc<str>, value: T) {
+        match self.urgent.len() < LONG {
+            true => self.urgent.push_back((value, now)),
+            false => self.push(now, name, |_| value),
+        }
     }
 
     /// Notes that changes may have been missed.
@@ -81,7 +101,9 @@ impl<T: Clone> Unsent<T> {
         if self.in_flight.0.is_empty() {
             self.in_flight.1 = self.oldest();
             let new = std::iter::from_fn(|| self.values.remove(&self.order.pop_front()?.0));
-            let (mut all, mut bytes) = (new.chain(std::iter::from_fn(|| self.scanned.0.pop())), 0);
+            let urgent = std::iter::from_fn(|| Some(self.urgent.pop_front()?.0));
+            let scanned = std::iter::from_fn(|| self.scanned.0.pop());
+            let (mut all, mut bytes) = (urgent.chain(new).chain(scanned), 0);
             while bytes < NOTE_BYTES
                 && let Some(value) = all.next()
             {
@@ -110,7 +132,7 @@ impl<T: Clone> Unsent<T> {
 
     #[must_use]
     pub fn count(&self) -> usize {
-        self.order.len() + self.scanned.0.len() + self.in_flight.0.len()
+        self.urgent.len() + self.order.len() + self.scanned.0.len() + self.in_flight.0.len()
     }
 
     /// Whether every change so far is confirmed.
@@ -129,7 +151,8 @@ impl<T: Clone> Unsent<T> {
 
     fn oldest(&self) -> Option<Instant> {
         let scanned_at = self.scanned.1.filter(|_| self.has_scanned());
-        self.order.front().map(|(_, at)| *at).into_iter().chain(scanned_at).min()
+        let fronts = [self.urgent.front().map(|it| it.1), self.order.front().map(|it| it.1)];
+        fronts.into_iter().flatten().chain(scanned_at).min()
     }
 }
 
@@ -160,6 +183,19 @@ mod tests {
         }
         assert_eq!((unsent.count(), unsent.lag(start + 9 * SECOND)), (0, 6 * SECOND));
         assert_eq!(unsent.lag(start + 99 * SECOND), Duration::ZERO);
+    }
+
+    #[test]
+    fn urgent_change_overtakes_a_bulk_and_is_not_left_to_a_scan() {
+        let (now, mut unsent) = (Instant::now(), Unsent::default());
+        (1..=2 * LONG).for_each(|it| unsent.push(now, &it.to_string().into(), |_| it));
+        unsent.push_urgent(now, &"ban".into(), 0);
+        assert_eq!(unsent.next_note(two_per_note), [0, 1]);
+        unsent.confirm(now);
+        unsent.push_urgent(now, &"deleted".into(), 7);
+        unsent.leave_to_scan();
+        assert!(!unsent.is_settled());
+        assert_eq!(unsent.next_note(two_per_note), [7]);
     }
 
     #[test]

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt as _;
 use spanmq_host::spawn_blocking;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_region::logins::{COMPARE_INTERVAL, Filter, QUERY_LIMITS, bytes_of, differences};
+use spanmq_region::logins::{
+    COMPARE_INTERVAL, Filter, QUERY_LIMITS, bytes_of, differences, is_revocation,
+};
 use spanmq_region::{Answer, Note, Partner, Unsent};
 use spanmq_state::command::{AccessCommand, AccessReply};
 use spanmq_state::region::logins::{LoginChange, LoginSource};
@@ -68,13 +70,21 @@ async fn collect(context: &LinkContext) {
     let (mut events, region) = (context.common.ports.cluster.events(wants), &context.state.region);
     while let Some(batch) = events.next().await {
         let (now, is_leader) = (Instant::now(), context.is_runner());
+        let change = |event| match event {
+            Event::User { name } | Event::Ban { name } | Event::Rules { name } => {
+                let cluster = &context.common.ports.cluster;
+                Some((cluster.get(|state| is_revocation(state.access(), &name)), name))
+            }
+            _ => None,
+        };
+        let batch = batch.filter(|_| is_leader);
+        let changes = batch.map(|it| Vec::from_iter(it.into_iter().filter_map(change)));
         region.with(|running| {
-            let Some(batch) = batch.filter(|_| is_leader) else {
-                return running.logins.request_scan();
-            };
-            for event in batch {
-                if let Event::User { name } | Event::Ban { name } | Event::Rules { name } = event {
-                    running.logins.push(now, &name, |_| name.clone());
+            let Some(changes) = changes else { return running.logins.request_scan() };
+            for (is_urgent, name) in changes {
+                match is_urgent {
+                    true => running.logins.push_urgent(now, &name, name.clone()),
+                    false => running.logins.push(now, &name, |_| name.clone()),
                 }
             }
         });
