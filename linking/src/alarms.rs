@@ -28,6 +28,8 @@ const POOL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long route replication may be down without an alarm (O-3).
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How often an active alarm takes a new cause at most. Each change is a write to the Raft log.
+const CAUSE_PERIOD: Duration = Duration::from_secs(15);
 /// How long the alarm about a rejected incoming message stays after the last one.
 const REJECTED_SHOWN: Duration = Duration::from_secs(300);
 
@@ -144,7 +146,7 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // Alarms from before a restart are still active in the replicated state. The first iteration
     // loads them, so that they are cleared if they no longer apply.
-    let mut active: Option<Wanted> = None;
+    let (mut active, mut causes_due) = (None::<Wanted>, started);
     loop {
         ticks.tick().await;
         sites.refresh(&common, &hub);
@@ -174,6 +176,11 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
         }
         region::logins::update_source(&common).await;
         let known = active.take().unwrap_or_else(|| ports.leader.active_alarms());
+        let takes_causes = Instant::now() >= causes_due;
+        if takes_causes {
+            causes_due = Instant::now() + CAUSE_PERIOD;
+        }
+        keep_texts(&known, &mut wanted, takes_causes);
         let commands = changes(&known, &wanted, *node);
         active = Some(match commands.is_empty() {
             true => known,
@@ -200,9 +207,21 @@ fn log_stale_logins(known: &Wanted, wanted: &Wanted) {
     }
 }
 
+/// Leaves active alarms their texts, whose figures and details change often. With `takes_causes`, the
+/// alarm of a link that is down gets its new text if the first sentence, which names the cause, differs.
+fn keep_texts(known: &Wanted, wanted: &mut Wanted, takes_causes: bool) {
+    for (name, why) in wanted {
+        let Some(former) = known.get(name) else { continue };
+        let has_new_cause = former.split('.').next() != why.split('.').next();
+        if !(takes_causes && has_new_cause && reason(name) == RESOURCE_DOWN) {
+            why.clone_from(former);
+        }
+    }
+}
+
 fn changes(known: &Wanted, wanted: &Wanted, node: u64) -> Vec<Command> {
     let at_ms = wall_ms();
-    let raised = wanted.iter().filter(|(name, _)| !known.contains_key(*name));
+    let raised = wanted.iter().filter(|(name, why)| known.get(*name) != Some(why));
     let raised = raised.map(|(name, why)| AlarmCommand::Activate {
         name: name.as_str().into(),
         node,
@@ -285,6 +304,22 @@ mod tests {
         assert_eq!(alarms(&status, Duration::from_secs(6)), ["cluster_link:eu"]);
         status.connection(1, ConnectionState::Connected, None, 0);
         assert!(alarms(&status, Duration::from_secs(60)).is_empty());
+    }
+
+    #[test]
+    fn alarm_of_a_link_that_stays_down_follows_its_cause_but_not_the_details() {
+        let alarm = |word, detail| {
+            let why = Reason::with_detail(word, detail).to_string();
+            Wanted::from([(AlarmKind::LinkDown.name_for("eu"), why)])
+        };
+        let known = alarm(ReasonWord::ConnectionRefused, "10.0.0.1");
+        let proposed = |mut wanted, takes_causes| {
+            keep_texts(&known, &mut wanted, takes_causes);
+            changes(&known, &wanted, 1).len()
+        };
+        assert_eq!(proposed(alarm(ReasonWord::ConnectionRefused, "10.0.0.2"), true), 0);
+        assert_eq!(proposed(alarm(ReasonWord::LoginRefused, "0x86"), false), 0);
+        assert_eq!(proposed(alarm(ReasonWord::LoginRefused, "0x86"), true), 1);
     }
 
     #[test]
