@@ -204,7 +204,7 @@ fn failed_tls_handshake_sends_an_alert_and_logs_the_reason() -> anyhow::Result<(
     let own = (params.self_signed(&key)?, key);
     for (address, own, alert, reason) in [
         (tls, None, "CertificateRequired", "shows no certificate"),
-        (tls, Some(own), "UnknownCA", "no authority in cacertfile"),
+        (tls, Some(own), "UnknownCA", "CA:FALSE is no authority"),
         // Signed by another CA that has the same name as the trusted one.
         (tls, Some(stranger.issue("sensor-7")?), "DecryptError", "but not the key"),
         (tls, Some(expired), "CertificateExpired", "has expired"),

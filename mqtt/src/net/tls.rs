@@ -191,7 +191,8 @@ pub(crate) fn why(error: &io::Error) -> Option<String> {
         }
         Error::InvalidCertificate(Bad::Revoked) => "the certificate of the client is revoked",
         Error::InvalidCertificate(Bad::UnknownIssuer) => {
-            "no authority in cacertfile has signed the certificate of the client"
+            "no authority in cacertfile has signed the certificate of the client; one with CA:FALSE \
+             is no authority"
         }
         Error::InvalidCertificate(Bad::BadSignature) => {
             "the authority that signed the certificate of the client has the name, but not the key, of one in cacertfile"
