@@ -69,7 +69,12 @@ where
     let ended = exchange(&io).await;
     // Check for a TLS failure first: the other side's alert may arrive together with its close.
     let failure = io.filter().state.borrow_mut().failure.take();
-    let Some(error) = failure else { return ended.map(|()| io) };
+    let Some(error) = failure else {
+        // A client may send data and close right behind its last handshake message. The data is then
+        // in the read buffer, although `exchange` has seen only the close.
+        let is_complete = !io.filter().state.borrow().connection.is_handshaking();
+        return if is_complete { Ok(io) } else { ended.map(|()| io) };
+    };
     // Send the TLS alert and close. Ignore errors, because the other side may have disconnected.
     let _ = io.flush(true).await;
     let _ = io.shutdown().await;

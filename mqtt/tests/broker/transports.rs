@@ -167,6 +167,33 @@ fn mqtt_works_over_tls_with_the_username_from_the_certificate() {
 }
 
 #[test]
+fn message_sent_together_with_the_end_of_the_tls_handshake_and_a_close_arrives() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let tls = authority.write(dir.path());
+    let broker =
+        TestBroker::with(|config| config.listeners = vec![listener("tls", Transport::Tls(tls))]);
+    let mut subscriber = Client::over(authority.dial(broker.address_of("tls"), None), V5);
+    subscriber.handshake(&client::clean("subscriber")).unwrap();
+    subscriber.try_subscribe("t", 0).unwrap();
+
+    let (mut device, mut socket) = authority.dial(broker.address_of("tls"), None).into_parts();
+    device.write_tls(&mut socket).unwrap();
+    while device.is_handshaking() {
+        assert_ne!(device.read_tls(&mut socket).unwrap(), 0);
+        device.process_new_packets().unwrap();
+    }
+    let packets = [client::clean("device").encode(), framed(0x30, b"\x00\x01t\x00early")];
+    device.writer().write_all(&packets.concat()).unwrap();
+    device.send_close_notify();
+    let mut records = Vec::new();
+    while device.wants_write() {
+        device.write_tls(&mut records).unwrap();
+    }
+    socket.write_all(&records).unwrap();
+    assert_eq!(subscriber.read_publish().unwrap().payload, b"early");
+}
+
+#[test]
 fn plaintext_or_stalled_client_on_a_tls_port_is_closed() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
     let tls = authority.write(dir.path());
