@@ -161,7 +161,8 @@ impl Pipe for TapPipe {
     fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.partial.extend_from_slice(bytes);
         let mut rest = self.partial.as_slice();
-        while let Some(frame) = codec::cut(rest, u32::MAX).map_err(io::Error::other)?
+        while let Some(frame) =
+            codec::cut(Version::V311, rest, u32::MAX).map_err(io::Error::other)?
             && let Some((packet, after)) = rest.split_at_checked(frame.total)
         {
             let body = packet.get(frame.header..).unwrap_or_default();

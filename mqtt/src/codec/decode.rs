@@ -38,9 +38,9 @@ impl Frame {
 ///
 /// # Errors
 /// [`BadPacket::TooLarge`] as soon as the header is read, without waiting for the body (L1).
-pub(crate) fn cut(bytes: &[u8], limit: u32) -> Result<Option<Frame>, BadPacket> {
+pub(crate) fn cut(version: Version, bytes: &[u8], limit: u32) -> Result<Option<Frame>, BadPacket> {
     let Some((&first, rest)) = bytes.split_first() else { return Ok(None) };
-    let Some((remaining, len)) = varint(rest)? else { return Ok(None) };
+    let Some((remaining, len)) = varint(version, rest)? else { return Ok(None) };
     let total = 1 + len + remaining as usize;
     if total > limit as usize {
         let announced = u32::try_from(total).unwrap_or(u32::MAX);
@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     fn packet(version: Version, bytes: &[u8]) -> Result<Packet, BadPacket> {
-        let frame = cut(bytes, 1 << 20)?.unwrap();
+        let frame = cut(version, bytes, 1 << 20)?.unwrap();
         decode(version, frame, bytes)
     }
 
@@ -305,9 +305,9 @@ mod tests {
     #[test]
     fn oversized_packet_is_refused_before_its_body_arrives() {
         let header = [0x30, 0x80, 0x80, 0x80, 0x01];
-        assert!(matches!(cut(&header, 1 << 20), Err(BadPacket::TooLarge { .. })));
-        assert_eq!(cut(&[0x30], 1 << 20), Ok(None));
-        assert_eq!(cut(&[0x30, 0x85], 1 << 20), Ok(None));
+        assert!(matches!(cut(Version::V5, &header, 1 << 20), Err(BadPacket::TooLarge { .. })));
+        assert_eq!(cut(Version::V5, &[0x30], 1 << 20), Ok(None));
+        assert_eq!(cut(Version::V5, &[0x30, 0x85], 1 << 20), Ok(None));
     }
 
     #[test]

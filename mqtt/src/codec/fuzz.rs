@@ -33,7 +33,7 @@ pub fn mqtt_v5_packet(data: &[u8]) {
 }
 
 fn packets(version: Version, mut data: &[u8]) {
-    while let Ok(Some(frame)) = cut(data, LIMIT) {
+    while let Ok(Some(frame)) = cut(version, data, LIMIT) {
         let Some((bytes, rest)) = data.split_at_checked(frame.total) else { return };
         if one(version, frame, bytes).is_none() {
             return;
@@ -76,7 +76,7 @@ fn one(version: Version, frame: Frame, bytes: &[u8]) -> Option<()> {
         },
         _ => by_the_library(version, bytes).expect("the library writes what it read"),
     };
-    let frame = cut(&again, LIMIT).ok().flatten().expect("what we wrote is a frame");
+    let frame = cut(version, &again, LIMIT).ok().flatten().expect("what we wrote is a frame");
     let read = decode(version, frame, &again);
     assert_eq!(read.as_ref(), Ok(&packet), "from {bytes:02x?} by {again:02x?}");
     Some(())
@@ -115,7 +115,7 @@ fn publish_again(version: Version, read: &PublishIn<'_>) {
     let mut again = Vec::new();
     out.write_head(version, &mut again);
     again.extend_from_slice(out.payload);
-    let frame = cut(&again, LIMIT).ok().flatten().expect("what we wrote is a frame");
+    let frame = cut(version, &again, LIMIT).ok().flatten().expect("what we wrote is a frame");
     assert_eq!(frame.total, again.len());
     let body = again.get(frame.header..).unwrap_or_default();
     let twice = parse_publish(version, frame.first, body).expect("what was read is well formed");

@@ -78,7 +78,8 @@ pub(crate) fn parse_after<'a>(
     if qos == 3 {
         return Err(BadPacket::Malformed("QoS 3"));
     }
-    if dup && qos == 0 {
+    // Unlike the later versions [MQTT-3.3.1-2], MQTT 3.1 does not forbid this.
+    if dup && qos == 0 && version != Version::V31 {
         return Err(BadPacket::Malformed("DUP with QoS 0"));
     }
     let mut reader = Reader::new(body);

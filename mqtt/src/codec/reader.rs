@@ -2,6 +2,7 @@
 
 use spanmq_topic::any_byte;
 
+use super::Version;
 use super::bad::BadPacket;
 
 /// A cursor over the body of one packet.
@@ -54,7 +55,7 @@ impl<'a> Reader<'a> {
 
     /// A variable byte integer in its shortest form [MQTT-1.5.5-1].
     pub(crate) fn varint(&mut self) -> Result<u32, BadPacket> {
-        match varint(self.rest)? {
+        match varint(Version::V5, self.rest)? {
             Some((value, len)) => {
                 self.take(len)?;
                 Ok(value)
@@ -92,13 +93,14 @@ impl<'a> Reader<'a> {
 /// Reads a variable byte integer; `None` while its last byte has not arrived.
 ///
 /// # Errors
-/// [`BadPacket::Malformed`] for a fifth byte or for a form longer than needed.
-pub(crate) fn varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, BadPacket> {
+/// [`BadPacket::Malformed`] for a fifth byte, or for a form longer than needed, which only MQTT 5
+/// forbids [MQTT-1.5.5-1].
+pub(crate) fn varint(version: Version, bytes: &[u8]) -> Result<Option<(u32, usize)>, BadPacket> {
     let mut value = 0u32;
     for (index, &byte) in bytes.iter().take(4).enumerate() {
         value |= u32::from(byte & 0x7f) << (7 * index);
         if byte & 0x80 == 0 {
-            if byte == 0 && index > 0 {
+            if byte == 0 && index > 0 && version.is_v5() {
                 return Err(BadPacket::Malformed("a length is not in its shortest form"));
             }
             return Ok(Some((value, index + 1)));
@@ -116,10 +118,10 @@ mod tests {
 
     #[test]
     fn varint_accepts_four_bytes_and_refuses_five() {
-        assert_eq!(varint(&[0xff, 0xff, 0xff, 0x7f]), Ok(Some((268_435_455, 4))));
-        assert_eq!(varint(&[0xff, 0xff, 0xff]), Ok(None));
-        assert!(varint(&[0xff, 0xff, 0xff, 0xff]).is_err());
-        assert!(varint(&[0x80, 0x00]).is_err());
+        assert_eq!(varint(Version::V5, &[0xff, 0xff, 0xff, 0x7f]), Ok(Some((268_435_455, 4))));
+        assert_eq!(varint(Version::V5, &[0xff, 0xff, 0xff]), Ok(None));
+        assert!(varint(Version::V5, &[0xff, 0xff, 0xff, 0xff]).is_err());
+        assert!(varint(Version::V5, &[0x80, 0x00]).is_err());
     }
 
     #[test]

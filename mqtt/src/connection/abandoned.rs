@@ -5,7 +5,7 @@ use ntex_bytes::BytesMut;
 use ntex_io::{Io, Sealed};
 
 use super::accept_queue::Presence;
-use crate::codec;
+use crate::codec::{self, Version};
 use crate::config::{ListenerConfig, Transport};
 use crate::net::proxy;
 
@@ -33,7 +33,7 @@ fn has_only_connect(socket: &TcpStream, listener: &ListenerConfig) -> bool {
     if listener.proxy_timeout.is_some() && proxy::take_header(&mut input).is_err() {
         return true;
     }
-    let first = codec::cut(&input, u32::MAX).ok().flatten();
+    let first = codec::cut(Version::V311, &input, u32::MAX).ok().flatten();
     length < PEEK_BYTES && first.is_none_or(|connect| input.len() <= connect.total)
 }
 

@@ -217,10 +217,14 @@ fn take_connect(
     limit: u32,
 ) -> Result<Option<Box<Connect>>, Refused> {
     let silent = |bad| Refused { version: None, bad: Some(bad) };
-    if buf.first().is_some_and(|first| *first != kind::CONNECT << 4) {
+    // An MQTT 3.1 client may set any flags but QoS 3, which is how a TLS handshake begins.
+    if buf.first().is_some_and(|first| first >> 4 != kind::CONNECT || first >> 1 & 3 == 3) {
         return Err(silent(BadPacket::Protocol(wrong_protocol::instead_of_connect(buf))));
     }
-    let Some(frame) = codec::cut(buf, limit).map_err(silent)? else { return Ok(None) };
+    // The version is not known yet, so the rules of MQTT 5 for the header are applied below.
+    let Some(frame) = codec::cut(Version::V311, buf, limit).map_err(silent)? else {
+        return Ok(None);
+    };
     if !frame.is_complete(buf.len()) {
         return Ok(None);
     }
@@ -237,7 +241,11 @@ fn take_connect(
         bad: Some(bad),
     })?;
     let version = protocol_header.version;
+    if frame.first != kind::CONNECT << 4 && version != Version::V31 {
+        return Err(silent(BadPacket::Malformed("reserved flags of the fixed header")));
+    }
     let refused = |bad| Refused { version: Some(version), bad: Some(bad) };
+    codec::cut(version, bytes, limit).map_err(refused)?;
     let packet = codec::decode(version, frame, bytes).map_err(refused)?;
     buf.advance_to(frame.total);
     match packet {

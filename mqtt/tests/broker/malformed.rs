@@ -23,7 +23,6 @@ fn rows_of_both() -> Vec<Row> {
     vec![
         ("reserved type 0", raw(&[0x00, 0]), MALFORMED),
         ("a length of five bytes", raw(&[0x30, 0xff, 0xff, 0xff, 0xff, 0x01]), MALFORMED),
-        ("a length with a needless byte", raw(&[0xc0, 0x80, 0x00]), MALFORMED),
         ("CONNACK from a client", raw(&[0x20, 2, 0, 0]), PROTOCOL),
         ("SUBACK from a client", raw(&[0x90, 3, 0, 1, 0]), PROTOCOL),
         ("UNSUBACK from a client", raw(&[0xb0, 2, 0, 1]), PROTOCOL),
@@ -112,6 +111,7 @@ fn rows_of_v5() -> Vec<Row> {
         ("DISCONNECT creating an expiry", raw(&[0xe0, 7, 0, 5, 0x11, 0, 0, 0, 9]), PROTOCOL),
         ("AUTH without a method", raw(&[0xf0, 2, 0x18, 0]), PROTOCOL),
         ("AUTH with flags", raw(&[0xf1, 0]), MALFORMED),
+        ("a length with a needless byte", raw(&[0xc0, 0x80, 0x00]), MALFORMED),
     ]
 }
 

@@ -1,10 +1,11 @@
 //! MQTT 3.1, and bridges of other brokers, which add 0x80 to their protocol level.
 
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 use spanmq_mqtt::config::DenyAction;
 use spanmq_test_client::Version::{V5, V311};
-use spanmq_test_client::{Client, Connect};
+use spanmq_test_client::{Client, Connect, Packet};
 
 use crate::support;
 use crate::support::{TestBroker, client};
@@ -181,4 +182,39 @@ fn bridge_is_admitted_even_if_it_may_not_publish_its_connection_state() {
             watcher.expect_idle().unwrap();
         }
     }
+}
+
+/// A small packet with a Remaining Length of two bytes.
+fn padded(packet: &[u8]) -> Vec<u8> {
+    [&[packet[0], packet[1] | 0x80, 0], &packet[2..]].concat()
+}
+
+// [MQTT-1.5.5-1]
+#[test]
+fn padded_remaining_length_is_refused_only_in_mqtt_5() {
+    let broker = TestBroker::start();
+    let mut device = client::dial(broker.address(), V311);
+    device.send(&padded(&client::clean("device").v311().encode())).unwrap();
+    device.send(&padded(b"\x82\x06\x00\x01\x00\x01t\x00")).unwrap();
+    device.answer(|it| matches!(it, Packet::SubAck { .. })).unwrap();
+    device.send(&padded(b"\x30\x04\x00\x01tx")).unwrap();
+    assert_eq!(device.payload().unwrap(), b"x");
+
+    let mut new = client::dial(broker.address(), V5);
+    new.send(&padded(&client::clean("new").encode())).unwrap();
+    let answers = new.expect_close(Duration::from_secs(30)).unwrap();
+    assert!(matches!(answers[..], [Packet::ConnAck { code: 0x81, .. }]), "{answers:?}");
+}
+
+#[test]
+fn mqtt_3_1_client_may_set_qos_on_connect_and_dup_at_qos_0() {
+    let broker = TestBroker::start();
+    let mut subscriber = client::v3(broker.address(), "subscriber");
+    subscriber.try_subscribe("t", 0).unwrap();
+    let mut connect = Connect { protocol: Some(MQTT_3_1), ..client::clean("old").v311() }.encode();
+    connect[0] |= 0x02;
+    let mut device = client::dial(broker.address(), V311);
+    device.send(&connect).unwrap();
+    device.publish_raw(0x08, "t", 0, b"x").unwrap();
+    assert_eq!(subscriber.read_publish().unwrap().payload, b"x");
 }

@@ -64,7 +64,7 @@ impl Worker {
             (conn.version(), conn.listener.config.packet_bytes_max, buf.len());
         let (mut publishes, mut last) = (0, LastProperties::default());
         let step = loop {
-            let frame = match codec::cut(buf, limit) {
+            let frame = match codec::cut(version, buf, limit) {
                 Ok(Some(frame)) if frame.is_complete(buf.len()) => frame,
                 Ok(_) => break Step::Read,
                 Err(bad) => break self.close(key, Close::bad_packet(bad)),

@@ -6,7 +6,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
-use crate::codec::{self, Frame, kind};
+use crate::codec::{self, Frame, Version, kind};
 
 /// When this many bytes of output wait for the store, further messages stay in the session's queue.
 const BYTES_MAX: usize = 256 << 10;
@@ -133,7 +133,7 @@ impl Gate {
 /// The whole packets at the start of `bytes`.
 pub(crate) fn packets(mut bytes: &[u8]) -> impl Iterator<Item = (Frame, &[u8])> {
     std::iter::from_fn(move || {
-        let frame = codec::cut(bytes, u32::MAX).ok()??;
+        let frame = codec::cut(Version::V311, bytes, u32::MAX).ok()??;
         Some((frame, bytes.split_off(..frame.total)?))
     })
 }
