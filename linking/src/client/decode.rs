@@ -388,4 +388,36 @@ mod tests {
         packets.bytes.extend_from_slice(b"HTTP/1.1 400");
         assert_eq!(packets.next().unwrap_err().word, ReasonWord::NotMqtt);
     }
+
+    #[test]
+    fn connack_with_packet_size_0_or_a_nul_in_its_reason_string_connects() {
+        let mut packets = Packets::new(Variant::V5, "remote".into(), 100);
+        packets.extend(b"\x20\x11\x00\x00\x0e\x27\0\0\0\0\x1f\x00\x03ok\0\x21\x00\x05");
+        let Ok(Some(Packet::ConnAck(remote, _))) = packets.next() else { panic!("no CONNACK") };
+        assert_eq!((remote.maximum_packet_size, remote.receive_maximum), (None, Some(5)));
+    }
+
+    #[test]
+    fn message_with_padded_lengths_or_a_nul_in_a_property_keeps_its_valid_properties() {
+        let list: [&[u8]; 6] = [
+            b"\x0b\x81\x00",
+            b"\x03\x00\x02a\0",
+            b"\x09\x00\x01\0",
+            b"\x26\x00\x01k\x00\x01\0",
+            b"\x26\x00\x01k\x00\x01v",
+            b"\x02\0\0\0\x09",
+        ];
+        let list = list.concat();
+        let body = [&b"\x00\x01t\x00\x07"[..], &[list.len() as u8 | 0x80, 0], &list, b"x"].concat();
+        let mut packets = after_connack(Variant::V5);
+        packets.extend(&[&[0x32, body.len() as u8][..], &body].concat());
+        let Ok(Some(Packet::Publish(Ok(record), _))) = packets.next() else { panic!("no message") };
+        let expected = MessageProperties {
+            message_expiry_interval_s: Some(9),
+            correlation_data: Some(Bytes::from_static(b"\0")),
+            user_properties: vec![("k".into(), "v".into())],
+            ..MessageProperties::default()
+        };
+        assert_eq!((&record.properties, &record.payload[..]), (&expected, &b"x"[..]));
+    }
 }
