@@ -17,8 +17,11 @@ const SETTLE: Duration = Duration::from_millis(100);
 
 impl Leadership {
     /// Transfers leadership to another voter: stops the heartbeats, and asks the target to start an
-    /// election once the followers' leader lease has expired.
+    /// election once the followers' leader lease has expired. A transfer to this node does nothing.
     pub(crate) async fn transfer(&self, to: Option<NodeId>) -> Result<(), RequestError> {
+        if to == Some(self.consensus.me()) {
+            return Ok(());
+        }
         let target = {
             let metrics = self.consensus.metrics();
             let matched = metrics.replication.clone().unwrap_or_default();

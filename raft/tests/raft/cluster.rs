@@ -360,6 +360,7 @@ async fn leadership_is_transferred_on_request() {
     nodes[1].transfer_leader(Some(target)).await.unwrap();
     holds("the other leads", || nodes[0].status().leader == Some(target)).await;
     put(&nodes[0], "a", "1").await;
+    nodes[0].transfer_leader(Some(target)).await.expect("a transfer to the leader does nothing");
 }
 
 #[tokio::test]
