@@ -133,6 +133,9 @@ fn links_from_the_config_file_cannot_be_changed_through_rest() -> anyhow::Result
         let text = refusal["message"].as_str().unwrap_or_default();
         assert!(text.contains("cluster.links_source"), "{refusal}");
     }
+    for action in ["resume", "pause", "resume"] {
+        node.rest().post(&format!("/cluster/links/link/east/{action}"), &json!({}))?.expect(200)?;
+    }
     node.stop()?;
     node.write_config(&link("127.0.0.1:10"))?;
     node.start()?;

@@ -333,7 +333,8 @@ pub(super) async fn propose(
     operation: &str,
     command: LinkCommand,
 ) -> ApiResult<Revision> {
-    if shared.config.links_from_file {
+    // A pause is no setting, so the file cannot express it.
+    if shared.config.links_from_file && !matches!(command, LinkCommand::SetPaused { .. }) {
         let message = format!(
             "{operation} link failed: `cluster.links_source` is `file`. Change `cluster.links` in the \
              configuration file of all nodes and start them again."
