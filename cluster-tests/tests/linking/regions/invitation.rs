@@ -35,6 +35,8 @@ fn invitation_sets_up_both_regions_and_the_commands_show_a_move() -> Result<()> 
     let _new = connect(&eu, &device)?;
     assert_eq!(old.read_until_closed()?, Some(SESSION_TAKEN_OVER));
     prints(&us, &["clients", "show", "truck-1"], "left for region eu")?;
+    let (_, refusal) = on_node(&us.nodes[0], &["clients", "kick", "truck-1", "--yes"], 1)?;
+    assert!(refusal.contains("kick it there. Its session here is deleted"), "{refusal}");
 
     on_node(&eu.nodes[0], &["users", "rm", "truck-1", "--yes"], 1)?;
     link(&eu, "edit us --no-logins-from", 0)?;

@@ -267,8 +267,18 @@ fn run_kick(args: &KickArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         format!("Disconnect {:?} and delete its session and queued messages?", args.client);
     confirm(args.keep_session || args.yes, &question, "not disconnected")?;
     let purge = if args.keep_session { "false" } else { "true" };
-    let path = format!("/clients/{}?purge={purge}", segment(&args.client));
-    Client::new(remote)?.delete(&path)?;
+    let (api, path) = (Client::new(remote)?, format!("/clients/{}", segment(&args.client)));
+    // Read it first, because the kick deletes the session. A failure shows in the kick too.
+    let departed = api.get(&path).ok().and_then(|client| client.get("departed").cloned());
+    api.delete(&format!("{path}?purge={purge}"))?;
+    if let Some(departed) = departed {
+        let (client, region) = (&args.client, cell(&departed["region"]));
+        let session = if args.keep_session { "kept" } else { "deleted" };
+        let what = format!(
+            "{client:?} has left for region {region}, and may still be connected; kick it there. Its session here is {session}"
+        );
+        return Err(Failure::new(Exit::Failed, what));
+    }
     out::notice(format!("{:?} is disconnected", args.client));
     Ok(Exit::Ok)
 }
