@@ -26,15 +26,28 @@ const OF_CLIENTS: [&str; 2] = ["built_in_database/clients/", "ban/clientid/"];
 #[derive(Debug, Clone, Default)]
 pub struct Filter {
     link_users: BTreeSet<String>,
+    /// Those with which a remote logs in here.
+    inbound_users: BTreeSet<String>,
 }
 
 impl Filter {
     pub fn new<'a>(links: impl IntoIterator<Item = &'a LinkConfig>) -> Self {
-        let users = links.into_iter().flat_map(|link| {
+        let mut filter = Self::default();
+        for link in links {
             let own = link.username.as_ref().filter(|_| link.is_cluster_link());
-            link.inbound.username.iter().chain(own)
-        });
-        Self { link_users: users.cloned().collect() }
+            filter.link_users.extend(link.inbound.username.iter().chain(own).cloned());
+            filter.inbound_users.extend(link.inbound.username.clone());
+        }
+        filter
+    }
+
+    /// The commands that make local users of the copies with which remotes log in. They must precede
+    /// the source's changes, which would delete those copies and lock the links out.
+    pub fn adopt(&self, access: &Access) -> impl Iterator<Item = Command> {
+        self.inbound_users
+            .iter()
+            .filter_map(move |user| access.adopt_user(user))
+            .map(Command::Access)
     }
 
     /// Whether the access record with this name is copied.
@@ -142,6 +155,8 @@ mod tests {
 
     fn sync_with(source: &State, copy: &mut State, of_copy: &Filter) -> (Vec<Arc<str>>, usize) {
         let (filter, mut bytes) = (Filter::default(), 0);
+        let adoptions = of_copy.adopt(copy.access()).collect();
+        apply(copy, adoptions);
         let mut search = filter.search(source.access(), 7);
         while let Some(query) = search.query(QUERY_LIMITS) {
             let answer = of_copy.answer(copy.access(), &query).unwrap();
@@ -188,7 +203,7 @@ mod tests {
         let revision = former.applied();
         apply(&mut former, vec![put("mqtt/later", r#"{"v":1}"#)]);
         apply(&mut successor, vec![put("mqtt/changed", r#"{"v":2}"#)]);
-        let filter = Filter { link_users: ["from-eu".to_owned()].into() };
+        let filter = Filter { link_users: ["from-eu".to_owned()].into(), ..Filter::default() };
         sync_with(&successor, &mut former, &filter);
         let commands = filter.hand_over(former.access(), revision).collect();
         apply(&mut former, commands);
@@ -226,12 +241,18 @@ mod tests {
     }
 
     #[test]
-    fn copy_is_deleted_once_a_link_uses_its_name() {
+    fn copy_becomes_local_if_a_remote_logs_in_with_it_and_is_deleted_if_this_cluster_does() {
         let (mut source, mut copy) = (State::default(), State::default());
-        apply(&mut source, vec![put("mqtt/from-asia", r#"{"v":1}"#)]);
+        apply(&mut source, ["mqtt/from-us", "mqtt/to-us"].map(|it| put(it, r#"{"v":1}"#)).into());
         sync(&source, &mut copy);
-        sync_with(&source, &mut copy, &Filter { link_users: ["from-asia".to_owned()].into() });
-        assert_eq!(copy.access().logins().count(), 0);
+        let link = serde_json::json!({
+            "name": "us", "server": "localhost:1883", "topics": ["#"],
+            "username": "to-us", "inbound": { "username": "from-us" },
+        });
+        let link = parse_stored(&link, ParseContext { local_cluster: "eu" }).unwrap();
+        sync_with(&source, &mut copy, &Filter::new([&link]));
+        let left = copy.access().logins().map(|(name, it)| (&**name, it.record.reveal()));
+        assert_eq!(Vec::from_iter(left), [("mqtt/from-us", r#"{"v":1}"#)]);
     }
 
     #[test]

@@ -29,6 +29,8 @@ pub enum Note {
         changes: Vec<LoginChange>,
         /// Whether this note completes a comparison.
         is_compared: bool,
+        /// See [`LoginSource::origins`].
+        origins: Vec<u128>,
     },
     /// A digest query about the receiver's copies.
     Query(String),
@@ -75,15 +77,14 @@ impl From<RegionReply> for Answer {
 
 impl Note {
     /// Whether a cluster with the settings `ours` acts on this note from `sender`, which has announced
-    /// the settings `theirs`. Each key works alone, if both halves of the link agree on it.
+    /// the settings `theirs`. Each key works alone, as far as both halves of the link agree on it.
     #[must_use]
     pub fn is_allowed(&self, sender: &str, ours: &Region, theirs: &Region) -> bool {
         match self {
             Self::Hello(_) => false,
             Self::Dropped => true,
             Self::Claims(claims) => {
-                ours.clients == theirs.clients
-                    && claims.iter().all(|it| ours.selects(&it.client_id))
+                claims.iter().all(|it| ours.selects(&it.client_id) && theirs.selects(&it.client_id))
             }
             Self::Logins { .. } | Self::Query(_) | Self::TakeOver { .. } => {
                 [ours, theirs].iter().all(|it| it.logins_from.as_deref() == Some(sender))
@@ -137,8 +138,14 @@ mod tests {
             (Note::Hello(region("t", None)), b"\0\x01\x01t\0"),
             (claims("t1"), b"\x01\x01\x02t1\x01u\x07\0"),
             (
-                Note::Logins { cluster_id: 5, revision: 9, changes: vec![], is_compared: true },
-                b"\x02\x05\x09\0\x01",
+                Note::Logins {
+                    cluster_id: 5,
+                    revision: 9,
+                    changes: vec![],
+                    is_compared: true,
+                    origins: vec![7],
+                },
+                b"\x02\x05\x09\0\x01\x01\x07",
             ),
         ];
         for (note, bytes) in golden {
@@ -150,8 +157,10 @@ mod tests {
     fn claims_are_allowed_only_for_clients_that_both_halves_select() {
         let (trucks, all) = (region("truck-", None), region("", Some("us")));
         assert!(claims("truck-1").is_allowed("us", &trucks, &region("truck-", Some("us"))));
-        assert!(!claims("truck-1").is_allowed("us", &trucks, &all));
-        assert!(!claims("admin").is_allowed("us", &trucks, &trucks));
+        for (ours, theirs) in [(&trucks, &all), (&all, &trucks)] {
+            assert!(claims("truck-1").is_allowed("us", ours, theirs));
+            assert!(!claims("admin").is_allowed("us", ours, theirs));
+        }
         for link in ["asia:routesync:2bd61c44", "asia:msg:2bd61c44:1", "spanmq-site:plant"] {
             assert!(!claims(link).is_allowed("us", &all, &all), "{link}");
         }

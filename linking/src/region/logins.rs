@@ -12,7 +12,7 @@ use spanmq_region::logins::{
 };
 use spanmq_region::{Answer, Note, Partner, Unsent};
 use spanmq_state::command::{AccessCommand, AccessReply};
-use spanmq_state::region::logins::{LoginChange, LoginSource};
+use spanmq_state::region::logins::{LoginChange, LoginSource, SourceLink};
 use spanmq_state::{Command, Event, Reply, Revision, State};
 use tokio::time::sleep;
 
@@ -34,25 +34,23 @@ pub(super) fn cluster_id(state: &State) -> u128 {
     state.cluster().identity().map_or(0, |it| it.cluster_id)
 }
 
-/// On the leader, forgets the source of the copies once no link names it, so that they can be edited.
-/// Restored copies become read-only once their link exists.
+/// On the leader, makes the copies read-only while a link names their source, and accepts a refused
+/// source once its link has no `logins_from`.
 pub(crate) async fn update_source(common: &Common) {
     let commands = |state: &State| {
-        let (access, known) = (state.access(), LoginSource::find(state.access()));
-        let source = known.clone().or_else(|| LoginSource::restored(access))?;
-        let forget = || Vec::from_iter(LoginSource::forget(access));
-        let Some(stored) = state.links().get(&source.region) else {
-            return known.map(|_| forget());
-        };
-        let entry = common.registry.get(&source.region)?.entry.read().clone();
-        match entry.config.copies_logins() {
-            _ if entry.revision != stored.revision => None,
-            true => known.is_none().then(|| vec![source.activate()]),
-            false => Some(forget()),
-        }
+        LoginSource::follow_links(state.access(), |name| {
+            let Some(stored) = state.links().get(name) else { return Some(SourceLink::Ended) };
+            let entry = common.registry.get(name)?.entry.read().clone();
+            (entry.revision == stored.revision).then(|| match entry.config.region.logins_from {
+                None => SourceLink::Unset,
+                Some(_) if entry.config.copies_logins() => SourceLink::Copying,
+                Some(_) => SourceLink::Ended,
+            })
+        })
     };
     if common.ports.leader.leading()
-        && let Some(commands) = common.ports.cluster.get(commands)
+        && let commands = common.ports.cluster.get(commands)
+        && !commands.is_empty()
     {
         // Ignore a failure: the caller tries again in a second.
         let _ =
@@ -260,7 +258,9 @@ impl Sender<'_> {
         if !changes.is_empty() {
             self.advance_checkpoint().await?;
         }
-        let note = Note::Logins { cluster_id, revision: self.checkpoint, changes, is_compared };
+        let origins = common.ports.cluster.get(|it| LoginSource::origins(it.access()));
+        let note =
+            Note::Logins { cluster_id, revision: self.checkpoint, changes, is_compared, origins };
         match self.connection.send(&note).await? {
             Answer::Copied(omitted) => self.omitted = self.omitted.saturating_add(omitted),
             Answer::Refused(known) => return Err(self.refused(&known, cluster_id).await),
@@ -292,8 +292,8 @@ impl Sender<'_> {
                 return ReasonWord::ClusterBusy.into();
             }
             // The other region cannot tell this from a deposed leader's note, and must warn too.
-            let (revision, changes) = (Revision::MAX, Vec::new());
-            let note = Note::Logins { cluster_id, revision, changes, is_compared: false };
+            let (revision, changes, origins) = (Revision::MAX, Vec::new(), Vec::new());
+            let note = Note::Logins { cluster_id, revision, changes, is_compared: false, origins };
             if let Err(reason) = self.connection.send(&note).await {
                 return reason;
             }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_link_protocol::config::Region;
-use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_reason_code::ReasonCode;
 use spanmq_region::{Answer, Frames, Note, Partner, Received, drop_implausible};
 use spanmq_state::command::{REGIONS_LEVEL, RegionCommand};
@@ -76,18 +75,20 @@ impl Receiver {
                 }
                 Some(answer)
             }
-            Note::Logins { cluster_id, revision, mut changes, is_compared } => {
-                logins::filter(&shared.registry).restrict(&mut changes);
+            Note::Logins { cluster_id, revision, mut changes, is_compared, origins } => {
+                let filter = logins::filter(&shared.registry);
+                filter.restrict(&mut changes);
                 let compared_ms = if is_compared { spanmq_clock::expiry_clock_ms() } else { 0 };
                 let source = LoginSource { region, cluster_id, revision, compared_ms };
-                let answer = propose(ports, RegionCommand::Copy { source, changes }).await?;
-                match &answer {
-                    Answer::Refused(known) if known.cluster_id != cluster_id => {
-                        link.warnings.lock().add(logins::refusal(false));
+                let mut commands = ports.cluster.get(|state| {
+                    let mut commands = Vec::from_iter(filter.adopt(state.access()));
+                    if source.is_successor(state.access(), logins::cluster_id(state), &origins) {
+                        commands.extend(LoginSource::forget(state.access()).map(Command::Access));
                     }
-                    _ => link.warnings.lock().clear(ReasonWord::LoginSourceRefused),
-                }
-                Some(answer)
+                    commands
+                });
+                commands.push(Command::Region(RegionCommand::Copy { source, changes }));
+                propose(ports, commands).await
             }
             // This node has applied the last note, because it has answered it.
             Note::Query(query) => {
@@ -157,11 +158,12 @@ async fn answer_claims(ports: &Ports, region: Arc<str>, all: Vec<RegionClaim>) -
     if claims.is_empty() {
         return Some(Answer::Claims { later: Vec::new(), collision: None });
     }
-    propose(ports, RegionCommand::Claims { region, claims }).await
+    propose(ports, vec![Command::Region(RegionCommand::Claims { region, claims })]).await
 }
 
-async fn propose(ports: &Ports, command: RegionCommand) -> Option<Answer> {
-    match ports.learnt.propose(vec![Command::Region(command)]).await.ok()?.pop()? {
+/// Answers with the reply to the last command.
+async fn propose(ports: &Ports, commands: Vec<Command>) -> Option<Answer> {
+    match ports.learnt.propose(commands).await.ok()?.pop()? {
         Reply::Region(reply) => Some(reply.into()),
         _ => None,
     }

@@ -265,7 +265,7 @@ async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<Htt
 /// The commands that restore records into `state`.
 fn record_commands(state: &State, records: Vec<BackupRecord>) -> ApiResult<Vec<Command>> {
     let mut commands = Vec::with_capacity(records.len());
-    let mut restores_copies = LoginSource::restored(state.access()).is_some();
+    let mut restores_copies = LoginSource::dormant(state.access()).is_some();
     for (index, record) in records.into_iter().enumerate() {
         let invalid = || {
             ApiError::bad_request(format!("records[{index}]: not a valid user, API key or rule"))

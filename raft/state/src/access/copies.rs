@@ -122,6 +122,15 @@ impl Access {
         commands
     }
 
+    /// The command that makes the copy of an MQTT user a local user; `None` if there is no such copy.
+    #[must_use]
+    pub fn adopt_user(&self, user: &str) -> Option<AccessCommand> {
+        let (kind, name) = (AccessKind::User, Arc::<str>::from([USER, user].concat()));
+        let copy = self.get(kind, &name).filter(|it| it.is_copy())?;
+        let (record, expected) = (copy.original(), Some(copy.revision));
+        Some(AccessCommand::Put { kind, name, record, create_only: false, expected })
+    }
+
     pub(crate) fn copy(
         &mut self,
         index: u64,

@@ -28,6 +28,17 @@ pub struct LoginSource {
     pub compared_ms: Millis,
 }
 
+/// What the link with a source's name says about logins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SourceLink {
+    /// Its `logins_from` names its remote.
+    Copying,
+    /// It has no `logins_from`.
+    Unset,
+    /// It does not exist, or names another source.
+    Ended,
+}
+
 /// The source's record of one name; `None` if it has none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginChange {
@@ -39,8 +50,7 @@ impl LoginSource {
     /// Whether logins from `next` may replace those from this source.
     #[must_use]
     pub fn admits(&self, next: &Self) -> bool {
-        self.region != next.region
-            || self.cluster_id == next.cluster_id && self.revision <= next.revision
+        self.cluster_id == next.cluster_id && self.revision <= next.revision
     }
 
     /// Whether the source has returned with an older state, so that nothing is copied any more.

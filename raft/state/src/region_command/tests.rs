@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use super::RegionCommand;
 use crate::command::{AccessCommand, Batch, SessionCommand, SessionReply, Will, WillAction};
-use crate::region::logins::{LoginChange, LoginSource};
+use crate::region::logins::{LoginChange, LoginSource, SourceLink};
 use crate::region::{Arrival, RegionClaim, RegionReply};
 use crate::{AccessKind, Changes, Command, Event, Opaque, Reply, SecretText, State};
 
@@ -183,15 +183,80 @@ fn copy_is_read_only_until_its_source_is_forgotten() {
 }
 
 #[test]
-fn rebuilt_or_older_source_deletes_nothing_but_another_region_may_replace_it() {
+fn rebuilt_renamed_or_older_source_deletes_nothing() {
     let mut state = State::default();
     copy(&mut state, US, "mqtt/ann", Some(RECORD));
     assert!(!copy(&mut state, ("us", 8, 99), "mqtt/ann", None));
     assert!(!copy(&mut state, ("us", 7, 9), "mqtt/ann", None));
+    assert!(!copy(&mut state, ("asia", 9, 1), "mqtt/ann", None));
     assert!(state.access().login("mqtt/ann").is_some());
-    assert!(copy(&mut state, ("asia", 9, 1), "mqtt/ann", None));
+    assert!(copy(&mut state, US, "mqtt/ann", None));
     assert!(state.access().login("mqtt/ann").is_none());
     assert!(state.access().get(AccessKind::User, "mqtt_deleted/ann").is_some());
+}
+
+/// Lets the leader see the link `name` as `link`, and no other link.
+fn follow(state: &mut State, name: &str, link: SourceLink) {
+    let link_of = |it: &str| Some(if it == name { link } else { SourceLink::Ended });
+    for command in LoginSource::follow_links(state.access(), link_of) {
+        apply(state, Command::Access(command));
+    }
+    assert_eq!(LoginSource::follow_links(state.access(), link_of), []);
+}
+
+#[test]
+fn new_source_is_refused_however_the_old_link_has_ended() {
+    for (end, name) in
+        [SourceLink::Ended, SourceLink::Unset].into_iter().flat_map(|it| [(it, "us"), (it, "us-2")])
+    {
+        let mut state = State::default();
+        copy(&mut state, US, "mqtt/ann", Some(RECORD));
+        follow(&mut state, "us", end);
+        assert_eq!(LoginSource::find(state.access()), None, "the copies can be changed");
+        assert!(copy(&mut state.clone(), US, "mqtt/ann", None), "the old source may return");
+        // Neither deleting the new link nor creating it as a plain one accepts its remote.
+        for link in [SourceLink::Ended, SourceLink::Unset] {
+            follow(&mut state, name, link);
+        }
+        for _ in 0..2 {
+            follow(&mut state, name, SourceLink::Copying);
+            assert!(!copy(&mut state, (name, 8, 99), "mqtt/ann", None));
+            follow(&mut state, name, SourceLink::Ended);
+            follow(&mut state, name, SourceLink::Unset);
+        }
+        assert_eq!(state.access().copies(), 1);
+    }
+}
+
+#[test]
+fn removing_logins_from_after_a_refusal_accepts_only_the_refused_cluster() {
+    for refused in [("us", 8, 1), ("us-2", 8, 1), ("us", 7, u64::MAX)] {
+        let (mut state, (name, cluster_id, _)) = (State::default(), refused);
+        copy(&mut state, US, "mqtt/ann", Some(RECORD));
+        copy(&mut state, refused, "mqtt/bob", None);
+        assert!(!copy(&mut state, (name, cluster_id, 1), "mqtt/ann", None));
+        follow(&mut state, name, SourceLink::Unset);
+        follow(&mut state, name, SourceLink::Copying);
+        assert!(!copy(&mut state, (name, 99, 1), "mqtt/ann", None));
+        assert!(copy(&mut state, (name, cluster_id, 1), "mqtt/ann", None));
+        assert_eq!(LoginSource::refused(state.access()), None);
+    }
+}
+
+#[test]
+fn successor_has_copied_from_the_pinned_source_or_from_this_cluster() {
+    const OWN_ID: u128 = 5;
+    let mut state = State::default();
+    copy(&mut state, US, "mqtt/ann", Some(RECORD));
+    let succeeds = |state: &State, region: &str, origins: &[u128]| {
+        let next =
+            LoginSource { region: region.into(), cluster_id: 9, revision: 1, compared_ms: 0 };
+        next.is_successor(state.access(), OWN_ID, origins)
+    };
+    assert!(succeeds(&state, "asia", &[7]));
+    assert!(!succeeds(&state, "asia", &[]) && !succeeds(&state, "us", &[7, OWN_ID]));
+    apply(&mut state, Command::Access(AccessCommand::set_shared("us", 1)));
+    assert!(succeeds(&state, "us", &[OWN_ID]) && !succeeds(&state, "us", &[]));
 }
 
 #[test]
@@ -241,14 +306,14 @@ fn replaced_source_is_remembered_only_after_a_complete_comparison() {
     for compared_ms in [0, 1] {
         let source = LoginSource { region: "us".into(), cluster_id: 7, revision: 10, compared_ms };
         let command = RegionCommand::Copy { source: source.clone(), changes: Vec::new() };
-        let mut forgotten = State::default();
-        apply(&mut forgotten, Command::Region(command));
-        let mut replaced = forgotten.clone();
-        forget_source(&mut forgotten);
-        copy(&mut replaced, ("asia", 9, 1), "mqtt/ann", None);
-        let former = [forgotten, replaced].map(|it| LoginSource::former(it.access(), "us"));
+        let mut state = State::default();
+        apply(&mut state, Command::Region(command));
+        let origins = LoginSource::origins(state.access());
+        assert_eq!(origins, Vec::from_iter((compared_ms > 0).then_some(7)));
+        follow(&mut state, "us", SourceLink::Ended);
+        assert_eq!(LoginSource::origins(state.access()), origins);
         let expected = (compared_ms > 0).then_some(source);
-        assert_eq!(former, [expected.clone(), expected]);
+        assert_eq!(LoginSource::former(state.access(), "us"), expected);
     }
 }
 
