@@ -162,6 +162,10 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
                 let rejected = state.warnings.lock().rejected_within(REJECTED_SHOWN).cloned();
                 let name = || AlarmKind::LinkRejected.name_for(&link);
                 wanted.extend(rejected.map(|reason| (name(), reason.to_string())));
+                let is_down = wanted.contains_key(&AlarmKind::LinkReplication.name_for(&link))
+                    || state.used_up_volume().is_some();
+                let broken = region::status::alarm(&common, &state, is_down);
+                wanted.extend(broken.map(|it| (AlarmKind::Region.name_for(&link), it.to_string())));
             }
             // The copies of a disabled link grow old too.
             let stale = region::status::stale_logins(&common, &state);
@@ -187,7 +191,7 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
             // Without a quorum the proposal fails, and the next iteration retries it.
             false => match ports.learnt.propose(commands).await {
                 Ok(_) => {
-                    log_stale_logins(&known, &wanted);
+                    log_region_alarms(&known, &wanted);
                     wanted
                 }
                 Err(_) => known,
@@ -197,12 +201,13 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
 }
 
 /// The causes of the other alarms are logged where they occur.
-fn log_stale_logins(known: &Wanted, wanted: &Wanted) {
-    let is_stale = |name: &str| name.starts_with(AlarmKind::LoginsStale.name());
-    for (alarm, why) in wanted.iter().filter(|it| is_stale(it.0) && !known.contains_key(it.0)) {
+fn log_region_alarms(known: &Wanted, wanted: &Wanted) {
+    let kinds = [AlarmKind::LoginsStale, AlarmKind::Region];
+    let is_logged = |name: &str| kinds.iter().any(|kind| name.starts_with(kind.name()));
+    for (alarm, why) in wanted.iter().filter(|it| is_logged(it.0) && !known.contains_key(it.0)) {
         tracing::warn!(alarm, "{why}");
     }
-    for alarm in known.keys().filter(|it| is_stale(it) && !wanted.contains_key(*it)) {
+    for alarm in known.keys().filter(|it| is_logged(it) && !wanted.contains_key(*it)) {
         tracing::info!(alarm, "alarm cleared");
     }
 }
@@ -244,6 +249,7 @@ fn reason(name: &str) -> &'static str {
         (AlarmKind::LinkVolume, "volume_used_up"),
         (AlarmKind::LinkRejected, "inbound_unusable"),
         (AlarmKind::LoginsStale, "logins_stale"),
+        (AlarmKind::Region, "region"),
         (AlarmKind::SiteAbsent, "site_absent"),
     ];
     let found = reasons.into_iter().find(|(kind, _)| name.starts_with(kind.name()));

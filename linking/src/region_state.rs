@@ -6,7 +6,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use spanmq_link_protocol::reason::Reason;
 use spanmq_queue::FifoMap;
-use spanmq_region::{Claims, Partner, Unsent};
+use spanmq_region::{Claims, Partner, RegionAlarm, Unsent, UnsyncedStatus};
 use spanmq_state::region::Departure;
 use tokio::sync::{Notify, oneshot};
 
@@ -33,15 +33,29 @@ pub(crate) struct Running {
     pub(crate) logins: Unsent<Arc<str>>,
     /// Why the other region does not store them.
     pub(crate) logins_problem: Option<Reason>,
+    pub(crate) alarm: RegionAlarm,
+    pub(crate) unsynced: UnsyncedStatus,
     /// By the hash of the client ID. `None` if the client has returned.
     pub(crate) departures: FifoMap<u64, Option<Departure>, DEPARTURES_MAX>,
 }
 
 impl Running {
     pub(crate) fn new(started: Instant) -> Self {
-        let (partner, claims, logins, logins_problem, departures) = Default::default();
+        let (partner, claims, logins, logins_problem, alarm, unsynced, departures) =
+            Default::default();
         let (id, failing_since) = (rand::random(), None);
-        Self { id, started, partner, failing_since, claims, logins, logins_problem, departures }
+        Self {
+            id,
+            started,
+            partner,
+            failing_since,
+            claims,
+            logins,
+            logins_problem,
+            alarm,
+            unsynced,
+            departures,
+        }
     }
 }
 

@@ -26,11 +26,14 @@ pub struct Claims<W> {
     wills: HashMap<Arc<str>, Vec<(u64, W)>>,
     notes: u64,
     is_leader: bool,
+    /// The prefixes that the other half of the link has named last.
+    their_clients: Vec<String>,
 }
 
 impl<W> Default for Claims<W> {
     fn default() -> Self {
-        Self { unsent: Unsent::default(), wills: HashMap::new(), notes: 0, is_leader: false }
+        let (unsent, wills, their_clients) = Default::default();
+        Self { unsent, wills, notes: 0, is_leader: false, their_clients }
     }
 }
 
@@ -46,6 +49,15 @@ impl<W> Claims<W> {
     pub fn missed(&mut self) {
         if self.is_leader {
             self.unsent.request_scan();
+        }
+    }
+
+    /// Notes the other half's settings. The claims that it did not select were left out, so new
+    /// prefixes need a scan.
+    pub fn set_partner(&mut self, theirs: &Region) {
+        if self.their_clients != theirs.clients {
+            self.their_clients.clone_from(&theirs.clients);
+            self.missed();
         }
     }
 
@@ -155,6 +167,16 @@ mod tests {
         }
         claims.missed();
         assert!(claims.unsent.take_scan());
+    }
+
+    #[test]
+    fn scan_follows_a_change_of_the_other_halfs_prefixes() {
+        let mut claims = Claims::<()>::default();
+        claims.set_leader(true);
+        for (prefix, expected) in [("truck-", true), ("truck-", false), ("", true)] {
+            claims.set_partner(&Region { clients: vec![prefix.into()], logins_from: None });
+            assert_eq!(claims.unsent.take_scan(), expected);
+        }
     }
 
     #[test]

@@ -13,5 +13,5 @@ mod unsent;
 pub use claims::{Claims, drop_implausible};
 pub use frames::{Frames, Received, is_frame, read_answer, split};
 pub use note::{Answer, Note, OFFER};
-pub use report::{CopyReport, Partner, RegionReport, RegionState};
+pub use report::{CopyReport, Partner, RegionAlarm, RegionReport, RegionState, UnsyncedStatus};
 pub use unsent::Unsent;

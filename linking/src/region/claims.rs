@@ -13,6 +13,7 @@ use spanmq_state::{Command, Event};
 use tokio::time::sleep;
 
 use super::connection::{NoteConnection, online_since, unexpected};
+use super::status::is_retained;
 use super::{RETRY_PAUSE, TICK};
 use crate::context::LinkContext;
 use crate::region_state::Running;
@@ -45,6 +46,12 @@ async fn collect(context: &LinkContext) {
                             running.departures.insert(key, None);
                         }
                         running.claims.connected(now, &claim);
+                        let will_topic = common.ports.cluster.get(|it| {
+                            Some(it.sessions().get(&claim.client_id)?.will.as_ref()?.topic.clone())
+                        });
+                        if let Some(topic) = will_topic {
+                            running.unsynced.note(link, &topic, |it| is_retained(common, it));
+                        }
                     }
                     Event::Departed { client_id, departure, .. }
                         if *departure.region == link.name =>
@@ -111,12 +118,12 @@ fn set_partner(context: &LinkContext, partner: Partner) {
     let ours = &context.link.region;
     let warning = partner.warning(ours);
     let has_changed = context.state.region.with(|running| {
-        let is_answering = matches!(partner, Partner::Answering(_));
         let is_failing = matches!(partner, Partner::Unreachable(_));
         running.failing_since =
             is_failing.then(|| running.failing_since.unwrap_or_else(Instant::now));
-        if !is_answering || partner.ignores_claims(ours) {
-            running.claims.release_wills();
+        match &partner {
+            Partner::Answering(theirs) => running.claims.set_partner(theirs),
+            _ => running.claims.release_wills(),
         }
         std::mem::replace(&mut running.partner, partner).state(ours) != running.partner.state(ours)
     });
@@ -131,24 +138,25 @@ async fn exchange(
     let (ours, mut drops_due) = (&context.link.region, Instant::now());
     loop {
         let (theirs, began) = (connection.hello().await?, Instant::now());
-        let (is_agreed, are_equal) = (theirs.clients == ours.clients, theirs == *ours);
-        set_partner(context, Partner::Answering(theirs));
-        while began.elapsed() < if are_equal { HELLO_INTERVALS.0 } else { HELLO_INTERVALS.1 } {
-            if is_agreed && Instant::now() >= drops_due {
+        set_partner(context, Partner::Answering(theirs.clone()));
+        while began.elapsed() < if theirs == *ours { HELLO_INTERVALS.0 } else { HELLO_INTERVALS.1 }
+        {
+            if Instant::now() >= drops_due {
                 report_drops(context, connection, reported_drops).await?;
                 drops_due = Instant::now() + DROPS_INTERVAL;
             }
-            let note = if is_agreed { next_note(context).await } else { Vec::new() };
+            let note = next_note(context).await;
             if note.is_empty() {
                 connection.idle(&context.state.region.has_claims).await?;
                 continue;
             }
-            match connection.send(&Note::Claims(note.clone())).await? {
+            let selected = note.iter().filter(|it| theirs.selects(&it.client_id));
+            match connection.send(&Note::Claims(selected.cloned().collect())).await? {
                 Answer::Claims { later, collision } => {
                     collision.iter().for_each(|it| context.warn(collision_of(it)));
                     apply(context, &note, later).await?;
                 }
-                Answer::Hello(theirs) if theirs.clients != ours.clients => break,
+                Answer::Hello(changed) if changed.clients != theirs.clients => break,
                 other => return Err(unexpected(&other)),
             }
         }

@@ -33,7 +33,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Whether the other region knows a later connection than that of a will.
 #[derive(Debug)]
 pub enum WillAnswer {
-    /// The link is a plain one, so there is nothing to ask.
+    /// The link is a plain one for this client, so there is nothing to ask.
     NotNeeded,
     Unreachable,
     /// Yields once the answer is in the session directory. It fails if there will be none.
@@ -84,9 +84,8 @@ impl Linking {
     #[must_use]
     pub fn ask_about_will(&self, link: &str, claim: &RegionClaim) -> WillAnswer {
         let Some(state) = self.registry.get(link) else { return WillAnswer::Unreachable };
-        let config = state.entry.read().config.clone();
         let answer = state.region.with(|running| match running.partner {
-            _ if running.partner.ignores_claims(&config.region) => WillAnswer::NotNeeded,
+            _ if running.partner.ignores(&claim.client_id) => WillAnswer::NotNeeded,
             Partner::Unreachable(_) => WillAnswer::Unreachable,
             _ => {
                 let (sender, receiver) = oneshot::channel();

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_region::logins::STALE_AFTER;
 use spanmq_region::{CopyReport, RegionReport, RegionState};
@@ -25,7 +26,7 @@ impl Linking {
     pub fn region_status(&self, link: &str) -> Option<RegionReport> {
         let state = self.registry.get(link).filter(|_| self.common.ports.leader.leading())?;
         let (config, now) = (state.entry.read().config.clone(), Instant::now());
-        let logins = copies(&self.common, &state).map(|(report, _)| report);
+        let logins = copies(&self.common, &state);
         let has_quorum = self.common.ports.cluster.has_quorum();
         state.region.with(|running| {
             let claims = &running.claims.unsent;
@@ -43,8 +44,8 @@ impl Linking {
     }
 }
 
-/// On the leader of a cluster that copies the logins of this link's remote: what it has, and from where.
-fn copies(common: &Common, state: &LinkState) -> Option<(CopyReport, Option<LoginSource>)> {
+/// On the leader of a cluster that copies the logins of this link's remote: what it has.
+fn copies(common: &Common, state: &LinkState) -> Option<CopyReport> {
     let link = state.entry.read().config.clone();
     if !link.copies_logins() || !common.ports.leader.leading() {
         return None;
@@ -52,15 +53,14 @@ fn copies(common: &Common, state: &LinkState) -> Option<(CopyReport, Option<Logi
     let now_ms = spanmq_clock::expiry_clock_ms();
     Some(common.ports.cluster.get(|state| {
         let source = LoginSource::find(state.access()).filter(|it| *it.region == link.name);
-        let compared_ms = source.as_ref().map(|it| it.compared_ms).filter(|ms| *ms > 0);
+        let compared_ms = source.map(|it| it.compared_ms).filter(|ms| *ms > 0);
         let (names, conflicts) = state.access().conflicts();
-        let report = CopyReport {
+        CopyReport {
             copies: state.access().copies() as u64,
             compared_ago_ms: compared_ms.map(|ms| now_ms.saturating_sub(ms)),
             conflicts: conflicts as u64,
             conflict_names: names.take(CONFLICTS_NAMED).map(CopyReport::describe).collect(),
-        };
-        (report, source)
+        }
     }))
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn stale_logins(common: &Common, state: &LinkState) -> Option<Reason>
     }
     let age = state.region.with(|running| running.started.elapsed());
     let age = age.or((!link.enable).then_some(START_GRACE))?;
-    let (report, _) = copies(common, state)?;
+    let report = copies(common, state)?;
     let detail = match report.compared_ago_ms.map(Duration::from_millis) {
         _ if state.used_up_volume().is_some() => "the link's volume is used up",
         _ if age < START_GRACE => return None,
@@ -83,6 +83,37 @@ pub(crate) fn stale_logins(common: &Common, state: &LinkState) -> Option<Reason>
         _ => return None,
     };
     Some(Reason::with_detail(ReasonWord::LoginsStale, detail))
+}
+
+/// On the leader: why this cluster refuses the link's remote as the source of its logins.
+fn refusal(common: &Common, link: &LinkConfig) -> Option<Reason> {
+    (link.copies_logins() && common.ports.leader.leading()).then_some(())?;
+    common.ports.cluster.get(|state| {
+        let refused = LoginSource::refused(state.access()).filter(|it| *it.region == link.name)?;
+        Some(logins::refusal(LoginSource::pinned(state.access())?.cluster_id == refused.cluster_id))
+    })
+}
+
+pub(super) fn is_retained(common: &Common, topic: &str) -> bool {
+    common.ports.cluster.get(|state| state.retained().get(topic).is_some())
+}
+
+/// On the leader: a status topic of a selected client that this link does not sync.
+fn unsynced_status(common: &Common, state: &LinkState) -> Option<Reason> {
+    common.ports.leader.leading().then_some(())?;
+    state.region.with(|running| running.unsynced.warning(|it| is_retained(common, it)))?
+}
+
+/// The cause of the alarm that regions do not work. Call it regularly.
+pub(crate) fn alarm(common: &Common, state: &LinkState, is_down: bool) -> Option<Reason> {
+    let link = state.entry.read().config.clone();
+    let mut problems = Vec::from_iter(refusal(common, &link));
+    problems.extend(unsynced_status(common, state));
+    state.region.with(|running| {
+        problems.extend(running.partner.warning(&link.region));
+        problems.extend(running.logins_problem.clone());
+        running.alarm.check(Instant::now(), problems, is_down)
+    })?
 }
 
 pub(crate) fn warnings(common: &Common, state: &LinkState) -> Vec<Reason> {
@@ -95,8 +126,9 @@ pub(crate) fn warnings(common: &Common, state: &LinkState) -> Vec<Reason> {
     });
     let mut all = Vec::from_iter(of_sending.into_iter().flatten().flatten());
     all.extend(stale_logins(common, state));
-    if let Some((report, source)) = copies(common, state) {
-        all.extend(source.filter(LoginSource::is_rewound).map(|_| logins::refusal(true)));
+    all.extend(refusal(common, &link));
+    all.extend(unsynced_status(common, state));
+    if let Some(report) = copies(common, state) {
         let more = report.conflicts.saturating_sub(1);
         all.extend(report.conflict_names.first().map(|name| {
             let detail = if more == 0 { name.clone() } else { format!("{name} and {more} more") };

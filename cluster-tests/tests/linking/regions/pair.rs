@@ -8,7 +8,7 @@ use cluster_tests::harness::users::{self, PASSWORD};
 use cluster_tests::harness::{Cluster, Fault, FaultProxy, WAIT_TIMEOUT, command, eventually};
 use serde_json::{Value, json};
 
-use super::{active, connect, login};
+use super::{active, both_keys, connect, login};
 
 /// The user of the clients that are no devices. Each cluster imports it where a test needs it.
 pub(super) const APP: &str = "app";
@@ -140,6 +140,16 @@ impl Pair {
         self.to_us.link(&self.eu, "us", region)?;
         self.to_eu.0[0].set_target(self.eu.nodes[0].addresses().mqtt["tcp:default"]);
         Ok(())
+    }
+
+    /// Deletes the half of `eu`, calls `meanwhile`, and creates it again with both keys.
+    pub(super) fn relink_eu(
+        &mut self,
+        meanwhile: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<()> {
+        self.eu.nodes[0].rest().delete("/cluster/links/link/us")?.expect(204)?;
+        meanwhile(self)?;
+        self.to_us.link(&self.eu, "us", &both_keys())
     }
 
     /// Makes a backup of `eu`, kills it, calls `meanwhile`, and restores the backup into a new cluster.

@@ -120,7 +120,7 @@ fn disabled_link_that_has_copied_no_logins_raises_the_alarm() -> Result<()> {
 
 #[test]
 fn mismatched_halves_are_a_plain_link_with_a_warning_until_they_agree() -> Result<()> {
-    let (setup, other) = (setup()?, json!({ "clients": ["truck-", "van-"], "logins_from": "eu" }));
+    let (setup, other) = (setup()?, json!({ "clients": ["van-"], "logins_from": "eu" }));
     let pair = Pair::link(setup.start("us", 1)?, setup.start("eu", 1)?, [&both_keys(), &other])?;
     for (at, link) in pair.halves() {
         assert_eq!(warns(at, link, "region_mismatch")?["region_status"]["state"], "mismatch");
@@ -129,6 +129,13 @@ fn mismatched_halves_are_a_plain_link_with_a_warning_until_they_agree() -> Resul
     change_link(&pair.eu, "us", &json!({ "region": {} }))?;
     link_becomes(&pair.us, "eu", |it| it["warnings"].to_string().contains("no region settings"))?;
     pair.messages_cross()?;
+
+    // A prefix that both halves have works, although one of them has another.
+    let mut old = connect(&pair.us, &login("truck-1"))?;
+    change_link(&pair.eu, "us", &json!({ "region": { "clients": ["truck-", "van-"] } }))?;
+    let new = connect(&pair.eu, &login("truck-1"))?;
+    assert_eq!(old.read_until_closed()?, Some(SESSION_TAKEN_OVER));
+    drop(new);
 
     change_link(&pair.eu, "us", &json!({ "region": both_keys() }))?;
     has_regions(&pair)?;

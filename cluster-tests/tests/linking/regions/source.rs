@@ -19,19 +19,28 @@ const REFUSED: &str = "login_source_refused";
 /// Checks that both clusters report the refusal, and that `eu` has the user `old` but not `new`.
 fn copies_are_kept(pair: &Pair) -> Result<()> {
     pair.halves().into_iter().try_for_each(|(at, link)| warns(at, link, REFUSED).map(drop))?;
+    for (at, link) in pair.halves() {
+        shows(at, "/alarms", 200, &format!("cluster_link_region:{link}"))?;
+    }
     let codes = [connack(&pair.eu, &login("old"))?, connack(&pair.eu, &login("new"))?];
     ensure!(codes == [0, BAD_LOGIN], "the old and the new user got {codes:02x?}");
     Ok(())
 }
 
-/// Removes `logins_from` in `eu` and sets it again, and checks that the copies then follow the source.
-fn reset_accepts_the_source(pair: &Pair) -> Result<()> {
-    change_link(&pair.eu, "us", &json!({ "region": { "clients": ["truck-"] } }))?;
+/// Waits until `user` is not marked as a copy.
+fn is_editable(at: &Cluster, user: &str) -> Result<()> {
     eventually(WAIT_TIMEOUT, || {
-        let user = pair.eu.nodes[0].rest().get(&format!("{USERS}/old"))?.expect(200)?;
+        let user = at.nodes[0].rest().get(&format!("{USERS}/{user}"))?.expect(200)?;
         ensure!(user["copied_from"].is_null(), "{user}");
         Ok(())
-    })?;
+    })
+}
+
+/// Removes `logins_from` in `eu` and sets it again, and checks that the copies then follow the source.
+fn reset_accepts_the_source(pair: &Pair) -> Result<()> {
+    shows(&pair.eu, &format!("{USERS}/old"), 200, r#""copied_from":"us""#)?;
+    change_link(&pair.eu, "us", &json!({ "region": { "clients": ["truck-"] } }))?;
+    is_editable(&pair.eu, "old")?;
     change_link(&pair.eu, "us", &json!({ "region": both_keys() }))?;
     connack_becomes(&pair.eu, &login("new"), 0)?;
     connack_becomes(&pair.eu, &login("old"), BAD_LOGIN)?;
@@ -41,11 +50,14 @@ fn reset_accepts_the_source(pair: &Pair) -> Result<()> {
 }
 
 #[test]
-fn rebuilt_source_is_refused_until_logins_from_is_set_again() -> Result<()> {
+fn rebuilt_source_is_refused_also_over_a_new_link_until_logins_from_is_set_again() -> Result<()> {
     let mut pair = Pair::start(&both_keys())?;
     users::import(&pair.us.nodes[0].rest(), &["old"])?;
     connack_becomes(&pair.eu, &login("old"), 0)?;
-    pair.rebuild_us(&both_keys())?;
+    pair.relink_eu(|pair| {
+        is_editable(&pair.eu, "old")?;
+        pair.rebuild_us(&both_keys())
+    })?;
     users::import(&pair.us.nodes[0].rest(), &["new"])?;
     copies_are_kept(&pair)?;
     reset_accepts_the_source(&pair)
@@ -198,4 +210,19 @@ fn replaced_source_returns_and_follows_the_changes_and_deletions_of_its_successo
     let logins = warns(&pair.us, "eu", "login_conflict")?["region_status"]["logins"].take();
     ensure!(logins["conflict_names"] == json!(["user never-shared"]), "{logins}");
     Ok(())
+}
+
+#[test]
+fn rebuilt_source_that_has_copied_from_its_successor_may_become_the_source_again() -> Result<()> {
+    let mut pair = Pair::start(&both_keys())?;
+    users::import(&pair.us.nodes[0].rest(), &["old"])?;
+    connack_becomes(&pair.eu, &login("old"), 0)?;
+    change_link(&pair.eu, "us", &from_eu())?;
+    pair.rebuild_us(&from_eu()["region"])?;
+    link_becomes(&pair.us, "eu", |it| it["region_status"]["logins"]["compared_ago_ms"].is_u64())?;
+    for (at, link) in pair.halves() {
+        change_link(at, link, &json!({ "region": both_keys() }))?;
+    }
+    users::import(&pair.us.nodes[0].rest(), &["new"])?;
+    ["new", "old"].into_iter().try_for_each(|name| connack_becomes(&pair.eu, &login(name), 0))
 }

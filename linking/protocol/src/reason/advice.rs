@@ -77,7 +77,7 @@ impl Reason {
             W::Paused => "Resume the link.".to_owned(),
             W::ConnectionLost if self.detail.as_deref() == Some(CLOSED_EARLY) => format!("This often means that only one side uses TLS. Check whether the listener at {server} uses TLS, and set the link's ssl.enable to match. Otherwise, check the remote's log."),
             W::ConnectionLost | W::KeepAliveTimeout | W::ServerBusy | W::HandshakeTimeout | W::BatchTimeout | W::UnackedTooLong | W::SessionEnded | W::SyncOverflow | W::Starting => String::new(),
-            word @ (W::RegionUnsupported | W::RegionMismatch | W::RegionInterrupted | W::LoginsStale | W::LoginSourceRefused | W::LoginConflict | W::ClientIdCollision) => about_regions(word).to_owned(),
+            word @ (W::RegionUnsupported | W::RegionMismatch | W::RegionInterrupted | W::LoginsStale | W::LoginSourceRefused | W::LoginConflict | W::ClientIdCollision | W::StatusNotSynced) => about_regions(word).to_owned(),
             word => about_any_broker(word, clientid),
         }
     }
@@ -102,6 +102,9 @@ fn about_regions(word: W) -> &'static str {
         }
         W::LoginConflict => {
             "Delete the local ones to use those of the source, which appear within a minute. To keep one that the source lacks, save it again."
+        }
+        W::StatusNotSynced => {
+            "Set retained = sync on both halves of the link, and include the status topics in their topics."
         }
         W::ClientIdCollision => {
             "Give each device its own client ID and the same login in both regions, or narrow region.clients."

@@ -106,12 +106,13 @@ words! {
     RetainedSyncLimited = "retained_sync_limited", "The remote does not mark live messages as retained, so retained messages are updated only by the periodic comparison.";
     RetainedNotSynced = "retained_not_synced", "Retained messages in this cluster match the link's topics, but the link does not sync retained messages.";
     RegionUnsupported = "region_unsupported", "The remote does not support regions, so this is a plain link.";
-    RegionMismatch = "region_mismatch", "The two halves of the link have different region settings, and a key that differs has no effect.";
+    RegionMismatch = "region_mismatch", "The two halves of the link have different region settings, and only what both have takes effect.";
     RegionInterrupted = "region_interrupted", "Changes of logins, or the connections of selected clients, are not reaching the other region.";
     LoginsStale = "logins_stale", "The copied logins have not been compared with their source lately, and may be outdated.";
-    LoginSourceRefused = "login_source_refused", "The source of the logins has been rebuilt or restored, so the copies are kept as they are.";
+    LoginSourceRefused = "login_source_refused", "The source of the logins is new, or has been rebuilt, restored or recovered, so the copies are kept as they are.";
     LoginConflict = "login_conflict", "Local users, rules or bans hide those of the source, or were written while this cluster was a source that could not share them.";
     ClientIdCollision = "clientid_collision", "A selected client ID has different logins in the two regions, so both connections stay open.";
+    StatusNotSynced = "status_not_synced", "A selected client's will has a retained topic that the link does not sync, so a region that the client leaves keeps its old status.";
     NotHttp = "not_http", "The remote port does not speak HTTP/1.1, or does not match the URL's scheme (http or https).";
     RequestTimeout = "request_timeout", "The receiver did not answer a request in time. Messages stay queued.";
     HttpUnavailable = "http_unavailable", "The receiver is temporarily unavailable. Messages stay queued.";

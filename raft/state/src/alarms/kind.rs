@@ -201,6 +201,13 @@ alarm_kinds! {
         remedy: "`spanmq link show LINK` gives the cause of the last one, and `inbound.rejected` \
             counts them. Fix its publisher, or raise `mqtt.max_packet_size`.",
     }
+    Region = "cluster_link_region" per "LINK" {
+        meaning: "The link's `region` settings have not worked for a minute although the link \
+            runs, for example because its halves differ. If the source of the logins is \
+            refused, both clusters raise it at once.",
+        remedy: "`spanmq link show LINK` gives the cause and the fix. Until then, a device may \
+            have two connections or a wrong status, or changes of logins are not copied.",
+    }
     LoginsStale = "cluster_link_logins_stale" per "LINK" {
         meaning: "The logins that this cluster copies have not been compared with their source for \
             150 s. The copies keep working, but later deletions and bans are missing.",

@@ -167,6 +167,9 @@ pub(crate) fn run_recover(args: &RecoverArgs, format: Format) -> Result<Exit, Fa
     out::notice(format!(
         "{name} is the only member now; start it, and let the others join with empty data folders"
     ));
+    out::notice(
+        "the cluster has a new ID; regions that copy its logins refuse it until you accept it there",
+    );
     Ok(exit)
 }
 
