@@ -363,6 +363,7 @@ impl Connected for ForwardActor {
             (false, false) => RemoteKind::Other,
         };
         let receive_maximum = remote.receive_maximum;
+        self.follow_replication(ctx);
         self.step(Event::Connected { receive_maximum, kind, round_trip }, ctx);
     }
 

@@ -6,16 +6,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use spanmq_link_protocol::forward::Verdict;
+use spanmq_link_protocol::forward::{ActorState, Verdict};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
 
 /// The state that a link's actors share about the remote's half.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteHalf {
-    /// Counts the results of the replication actor's handshakes.
+    /// Counts the incarnations of the replication actor, and the results of its handshakes.
     results: AtomicU64,
     is_refused: AtomicBool,
+    is_incarnation_new: AtomicBool,
     /// Whether the last check of a forwarding connection was refused. The replication actor may not know that.
     has_refused_check: AtomicBool,
     /// When a check was sent to which the remote replied that it lacks this node's routes.
@@ -34,15 +35,28 @@ impl RemoteHalf {
             Phase::Bootstrapping | Phase::Online => false,
             Phase::Rejected | Phase::Disconnected => reason.is_some_and(is_about_half),
         };
+        // An actor that is rejected for another reason will not present its incarnation soon.
+        if !is_refused && phase != Phase::Disconnected {
+            self.is_incarnation_new.store(false, Ordering::Relaxed);
+        }
         self.has_refused_check.store(false, Ordering::Relaxed);
         self.is_refused.store(is_refused, Ordering::Relaxed);
         self.results.fetch_add(1, Ordering::Release);
         true
     }
 
-    /// A number that changes with each result of the replication actor, and whether it is refused.
-    pub(crate) fn replication(&self) -> (u64, bool) {
-        (self.results.load(Ordering::Acquire), self.is_refused.load(Ordering::Relaxed))
+    /// Notes that the replication actor has taken a new incarnation.
+    pub(crate) fn note_incarnation(&self) {
+        self.is_incarnation_new.store(true, Ordering::Relaxed);
+        self.results.fetch_add(1, Ordering::Release);
+    }
+
+    /// A number that changes with each result or incarnation of the replication actor, and its state.
+    pub(crate) fn replication(&self) -> (u64, ActorState) {
+        let results = self.results.load(Ordering::Acquire);
+        let is_refused = self.is_refused.load(Ordering::Relaxed);
+        let is_incarnation_new = self.is_incarnation_new.load(Ordering::Relaxed);
+        (results, ActorState { is_refused, is_incarnation_new })
     }
 
     pub(crate) fn note_check(&self, verdict: &Verdict) {

@@ -73,7 +73,7 @@ impl Replicator {
             heartbeat_interval: common.heartbeat_interval,
             pending_keys_max: spanmq_link_protocol::replication::PENDING_KEYS_MAX,
         };
-        let incarnation = common.incarnations.next(&link.name);
+        let incarnation = next_incarnation(&context);
         let entropy = Box::new(rand::random::<u64>);
         Self {
             machine: Replication::new(settings, incarnation, entropy, Instant::now()),
@@ -121,8 +121,7 @@ impl Replicator {
                 self.give_snapshot(ctx);
             }
             Command::RenewIncarnation => {
-                let next = self.context.common.incarnations.next(&self.context.link.name);
-                self.step(Event::Incarnation(next), ctx);
+                self.step(Event::Incarnation(next_incarnation(&self.context)), ctx);
             }
             Command::Close => self.wire.close(),
             Command::Report { phase, reason, loud } => self.report(phase, reason, loud),
@@ -243,6 +242,12 @@ impl Replicator {
             );
         }
     }
+}
+
+fn next_incarnation(context: &LinkContext) -> u64 {
+    context.unless_retired(|| context.state.remote_half.note_incarnation());
+    context.state.wake();
+    context.common.incarnations.next(&context.link.name)
 }
 
 fn events<T: 'static>(

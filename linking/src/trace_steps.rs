@@ -41,7 +41,9 @@ impl Waiting {
             () if !entry.running() => Some(Cause::LinkDisabled),
             () if entry.paused => Some(Cause::Paused),
             () if state.used_up_volume().is_some() => Some(Cause::VolumeUsedUp),
-            () if half.replication().1 || half.has_refused_check() => Some(Cause::RemoteDisabled),
+            () if half.replication().1.is_refused || half.has_refused_check() => {
+                Some(Cause::RemoteDisabled)
+            }
             () if !state.status.can_send() => Some(Cause::LinkDown),
             () => None,
         };

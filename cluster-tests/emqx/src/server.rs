@@ -28,6 +28,8 @@ pub struct Seen {
     pub clients: Vec<(String, bool)>,
     /// The (actor, incarnation, target cluster) of each handshake, in order.
     pub handshakes: Vec<(String, u64, String)>,
+    /// How often a check of the half has deleted an actor's routes, by presenting a new incarnation.
+    pub wipes_by_checks: u32,
     /// The current routes of all actors, as (filter, route ID).
     pub routes: BTreeSet<(String, String)>,
     pub heartbeats: u32,
@@ -165,6 +167,9 @@ impl Server {
                     bail!("no Response-Topic")
                 };
                 let with = [find(CORRELATION_DATA).context("no Correlation-Data")?.clone()];
+                let stored = self.actors.get(&init.actor).filter(|_| self.refusal.is_none());
+                let is_newer = stored.is_some_and(|it| it.incarnation < init.incarnation);
+                self.seen.wipes_by_checks += u32::from(is_newer && topic.contains(":check:"));
                 let payload = ActorInitAck::new(&init.actor, self.handshake(&init)?).encode();
                 self.seen.handshakes.push((init.actor, init.incarnation, init.target_cluster));
                 self.last_id = self.last_id % u16::MAX + 1;

@@ -60,6 +60,20 @@ fn backlog_waits_for_an_emqx_half_that_is_disabled_or_still_starting() -> Result
 }
 
 #[test]
+fn restarted_link_presents_its_incarnation_to_emqx_before_any_check() -> Result<()> {
+    let (us, remote) = (Setup::default().start("us", 1)?, Upstream::start("eu", Profile::P6)?);
+    let server = remote.address().to_string();
+    create_link(&us, &json!({ "name": "eu", "server": server, "topics": ["t/#"] }))?;
+    for _ in 0..8 {
+        link_becomes(&us, "eu", |it| it["status"] == "running")?;
+        change_link(&us, "eu", &json!({ "enable": false }))?;
+        change_link(&us, "eu", &json!({ "enable": true }))?;
+    }
+    assert_eq!(remote.seen().wipes_by_checks, 0);
+    Ok(())
+}
+
+#[test]
 fn backlog_waits_for_a_spanmq_half_that_is_disabled_or_missing() -> Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["t/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;

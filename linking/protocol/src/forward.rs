@@ -112,6 +112,16 @@ impl Item {
     }
 }
 
+/// What the forwarding connections need to know about the link's replication actor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ActorState {
+    /// The remote refuses the actor, because its half is disabled or missing. The actor then does the
+    /// retries.
+    pub is_refused: bool,
+    /// The actor has yet to present its incarnation to the remote.
+    pub is_incarnation_new: bool,
+}
+
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
     Tick,
@@ -123,11 +133,8 @@ pub enum Event {
     },
     /// The result of [`Command::Check`].
     Checked(Verdict),
-    /// The link's replication actor has learnt whether the remote refuses the link, because its half
-    /// is disabled or missing.
-    Replication {
-        is_refused: bool,
-    },
+    /// The link's replication actor has a new result or incarnation.
+    Replication(ActorState),
     /// The link waits until no message is in flight, to add connections.
     Draining,
     /// The connection attempt failed, or the connection was lost.

@@ -75,9 +75,9 @@ impl ForwardActor {
 
     /// Tells the state machine if the replication actor has a new result.
     pub(super) fn follow_replication(&mut self, ctx: &mut Context<Self>) {
-        let (results, is_refused) = self.outlet.context.state.remote_half.replication();
+        let (results, actor) = self.outlet.context.state.remote_half.replication();
         if std::mem::replace(&mut self.replication_results, results) != results {
-            self.step(Event::Replication { is_refused }, ctx);
+            self.step(Event::Replication(actor), ctx);
         }
     }
 }

@@ -22,6 +22,9 @@ const BATCH_MAX: (u64, usize) = (4_096, 4 << 20);
 /// How long the connection must outlive an unmatched message. A stopping EMQX node closes its
 /// listeners last, and behind a load balancer another node may answer the check.
 pub(super) const STOP_GRACE: Duration = Duration::from_secs(5);
+/// How long a check waits for the replication actor to present a new incarnation. It covers the
+/// actor's next attempt.
+pub(super) const INCARNATION_WAIT: Duration = Duration::from_secs(10);
 /// How long unmatched messages count as delivered after the remote has not permitted a check.
 const DENIED_FOR: Duration = Duration::from_secs(60);
 
@@ -92,6 +95,8 @@ pub(super) struct Confirmation {
     checked_at: Option<Instant>,
     pause: Duration,
     denied_until: Option<Instant>,
+    /// No check starts before this time.
+    held_until: Option<Instant>,
     is_hurried: bool,
 }
 
@@ -109,6 +114,7 @@ impl Confirmation {
             checked_at: None,
             pause: PAUSES.0,
             denied_until: None,
+            held_until: None,
             is_hurried: false,
         }
     }
@@ -165,6 +171,13 @@ impl Confirmation {
         }
     }
 
+    /// Holds checks back while the remote does not know the replication actor's incarnation. EMQX
+    /// deletes the node's routes at the first handshake with it, and only the actor sends them again.
+    pub(super) fn follow_incarnation(&mut self, now: Instant, is_new: bool) {
+        let until = self.held_until.unwrap_or(now + INCARNATION_WAIT);
+        self.held_until = (is_new && self.kind == RemoteKind::Other).then_some(until);
+    }
+
     /// Skips all delays for the present unmatched messages, because other work waits for them.
     pub(super) fn hurry(&mut self) {
         self.is_hurried = !self.unmatched.is_empty();
@@ -183,7 +196,7 @@ impl Confirmation {
     /// closed gate could open between two of their answers.
     pub(super) fn check_at(&self, now: Instant, is_idle: bool) -> Option<Instant> {
         let after_pause = self.checked_at.map(|at| at + self.pause);
-        match self.gate {
+        let due = match self.gate {
             _ if self.running.is_some() => None,
             Gate::Closed | Gate::Paused => is_idle.then(|| after_pause.unwrap_or(now)),
             Gate::Open => {
@@ -196,7 +209,8 @@ impl Confirmation {
                         .max(after_pause.filter(|_| !is_urgent).unwrap_or(oldest.at)),
                 )
             }
-        }
+        };
+        due.map(|at| at.max(self.held_until.unwrap_or(at)))
     }
 
     /// Starts a check, and returns its kind.

@@ -8,8 +8,8 @@ use spanmq_reason_code::ReasonCode;
 use super::confirmation::Confirmation;
 use super::window::Window;
 use super::{
-    Check, Command, ConnectionState, Event, ForwardCounters, ForwardSettings, RETRY_BASE, Verdict,
-    WATCHDOG_MIN,
+    ActorState, Check, Command, ConnectionState, Event, ForwardCounters, ForwardSettings,
+    RETRY_BASE, Verdict, WATCHDOG_MIN,
 };
 use crate::Entropy;
 use crate::line::Progress;
@@ -46,8 +46,7 @@ pub struct Forwarder {
     /// A busy remote refuses a message by closing the connection. Only one is then sent until it takes
     /// that, because later ones would overtake it if the remote recovered between them.
     is_probing: bool,
-    /// Whether the remote refuses the link's replication actor. That actor then does the retries.
-    is_refused: bool,
+    actor: ActorState,
     /// Whether the remote has closed a connection because its access rules forbid the handshake.
     skips_handshake: bool,
     shown: (ConnectionState, Option<Reason>),
@@ -107,7 +106,7 @@ impl Forwarder {
             is_full: false,
             is_silent: false,
             is_probing: false,
-            is_refused: false,
+            actor: ActorState::default(),
             skips_handshake: false,
             shown: (ConnectionState::Connecting, Some(ReasonWord::Starting.into())),
             counters: ForwardCounters::default(),
@@ -182,7 +181,7 @@ impl Forwarder {
                 self.state = State::Connected(Box::new(open));
             }
             (Event::Checked(verdict), _) => self.checked(now, verdict, &mut out),
-            (Event::Replication { is_refused }, _) => self.replication(is_refused, &mut out),
+            (Event::Replication(actor), _) => self.replication(actor, &mut out),
             (Event::Draining, _) => {
                 if let State::Connected(open) = &mut self.state {
                     open.confirmation.hurry();
@@ -253,13 +252,14 @@ impl Forwarder {
         if open.confirmation.release_at().is_some_and(|at| now >= at) {
             settle(out, |answers| open.confirmation.release(now, answers));
         }
+        open.confirmation.follow_incarnation(now, self.actor.is_incarnation_new);
         let check_at = open.confirmation.check_at(now, self.flights.is_empty());
-        open.check_at = check_at.filter(|_| !self.is_refused);
+        open.check_at = check_at.filter(|_| !self.actor.is_refused);
         if open.check_at.take_if(|at| now >= *at).is_some() {
             open.asked = Some((now, now));
             out.push(Command::Check(open.confirmation.start_check(now)));
         }
-        if self.is_refused {
+        if self.actor.is_refused {
             self.show_connected(out);
         }
     }
@@ -277,10 +277,10 @@ impl Forwarder {
         self.show_connected(out);
     }
 
-    fn replication(&mut self, is_refused: bool, out: &mut Vec<Command>) {
-        self.is_refused = is_refused;
+    fn replication(&mut self, actor: ActorState, out: &mut Vec<Command>) {
+        self.actor = actor;
         let State::Connected(open) = &mut self.state else { return };
-        if is_refused {
+        if actor.is_refused {
             open.confirmation.cancel_check();
             settle(out, |answers| open.confirmation.close(answers));
         } else {

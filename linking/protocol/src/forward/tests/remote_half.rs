@@ -1,16 +1,22 @@
 //! W-37: a remote half that is disabled, missing or starting loses no message.
 
 use super::*;
-use crate::forward::confirmation::STOP_GRACE;
+use crate::forward::ActorState;
+use crate::forward::confirmation::{INCARNATION_WAIT, STOP_GRACE};
 
 const SECOND_CONNECTION: Command = Command::Check(Check::SecondConnection);
 
 impl Rig {
     /// A forwarder that has just got its CONNACK, and the commands that followed.
     fn opening(kind: RemoteKind) -> (Rig, Vec<Command>) {
+        Rig::opening_beside(ActorState::default(), kind)
+    }
+
+    fn opening_beside(actor: ActorState, kind: RemoteKind) -> (Rig, Vec<Command>) {
         let settings = ForwardSettings { max_inflight: Some(8), retry_interval: SECOND };
         let now = Instant::now();
         let mut rig = Rig { forwarder: Forwarder::new(settings, Box::new(|| 0), now), now };
+        rig.feed(Event::Replication(actor));
         rig.feed(Event::Tick);
         let commands = rig.feed(connected(32, kind));
         (rig, commands)
@@ -154,10 +160,26 @@ fn remote_that_disconnects_at_a_forbidden_handshake_is_checked_on_a_second_conne
 #[test]
 fn refused_replication_actor_holds_the_connection_without_checks_until_it_is_accepted() {
     let mut rig = Rig::with_unmatched();
-    let commands = rig.feed(Event::Replication { is_refused: true });
+    let commands =
+        rig.feed(Event::Replication(ActorState { is_refused: true, ..ActorState::default() }));
     assert_eq!(answers(commands), all(1..=2, &Answer::Unanswered));
     assert_eq!((rig.forwarder.room(), rig.forwarder.next_deadline()), (None, None));
-    assert_eq!(rig.feed(Event::Replication { is_refused: false }), [SECOND_CONNECTION]);
+    assert_eq!(rig.feed(Event::Replication(ActorState::default())), [SECOND_CONNECTION]);
+}
+
+#[test]
+fn check_of_emqx_waits_for_the_actor_to_present_a_new_incarnation_but_not_forever() {
+    let starting = ActorState { is_incarnation_new: true, ..ActorState::default() };
+    let handshake = [Command::Check(Check::Handshake)];
+    let (mut rig, commands) = Rig::opening_beside(starting, RemoteKind::Other);
+    assert_eq!((commands, rig.after(SECOND)), (vec![], vec![]));
+    assert_eq!(rig.feed(Event::Replication(ActorState::default())), handshake);
+
+    let (mut rig, _) = Rig::opening_beside(starting, RemoteKind::Other);
+    assert_eq!(rig.after(INCARNATION_WAIT), handshake);
+
+    let (_, commands) = Rig::opening_beside(starting, RemoteKind::Spanmq);
+    assert_eq!(commands, [Command::Check(Check::Ping)]);
 }
 
 #[test]
