@@ -13,6 +13,10 @@ const LOADED_SHARE: u64 = 32;
 const READ_SHARE: u64 = 32;
 /// The unsent output of all connections may take one part in this many of the node's memory.
 const SOCKETS_SHARE: u64 = 4;
+/// The sockets that have room for a burst may take one part in this many of the node's memory.
+const BURSTS_SHARE: u64 = 16;
+/// The unsent bytes that the kernel may take for such a socket: Linux's default maximum.
+pub(crate) const BURST_BYTES: u32 = 4 << 20;
 /// The size of one read above the high-water mark. A read always has at least one message.
 const READ_BYTES_WHILE_HIGH: u64 = 4 << 10;
 
@@ -31,6 +35,8 @@ struct State {
     sockets: Arc<Budget>,
     /// The part of `sockets` that is in the kernel.
     kernel: Arc<Budget>,
+    /// The room that sockets have reserved for bursts. What they use of it counts in `sockets` too.
+    bursts: Arc<Budget>,
 }
 
 impl MemoryGauge {
@@ -39,6 +45,7 @@ impl MemoryGauge {
         self.0.offline.bytes_max.store(bytes / OFFLINE_SHARE, Relaxed);
         self.0.loaded.bytes_max.store(bytes / LOADED_SHARE, Relaxed);
         self.0.sockets.bytes_max.store(bytes / SOCKETS_SHARE, Relaxed);
+        self.0.bursts.bytes_max.store(bytes / BURSTS_SHARE, Relaxed);
     }
 
     /// Records one memory check, and counts it if usage is above the high-water mark.
@@ -82,6 +89,16 @@ impl MemoryGauge {
     /// Whether unsent output exceeds its share of the memory.
     pub(crate) fn are_sockets_full(&self) -> bool {
         self.0.sockets.is_spent()
+    }
+
+    /// Reserves [`BURST_BYTES`] for one socket, if the memory allows that.
+    pub(crate) fn reserve_burst(&self) -> Option<Charge> {
+        if self.are_sockets_full() || self.is_near() {
+            return None;
+        }
+        let mut charge = Charge::new(&self.0.bursts);
+        charge.set(BURST_BYTES.into());
+        (!self.0.bursts.is_spent()).then_some(charge)
     }
 
     pub(crate) fn is_near(&self) -> bool {
@@ -191,6 +208,18 @@ impl Drop for Charge {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn room_for_bursts_is_limited_by_its_share_and_by_scarce_memory() {
+        let gauge = MemoryGauge::default();
+        gauge.set_limit(u64::from(BURST_BYTES) * BURSTS_SHARE);
+        let first = gauge.reserve_burst();
+        assert!(first.is_some() && gauge.reserve_burst().is_none());
+        drop(first);
+        assert!(gauge.reserve_burst().is_some());
+        gauge.set_margins(true, false);
+        assert!(gauge.reserve_burst().is_none());
+    }
 
     #[test]
     fn budget_recovers_when_a_charge_shrinks_or_is_dropped() {

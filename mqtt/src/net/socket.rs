@@ -128,6 +128,7 @@ pub(crate) struct SocketState {
     /// For how many scans that number has not changed, although the kernel has more.
     frozen_scans: Cell<u8>,
     unsent: RefCell<Unsent>,
+    burst: Cell<Option<Box<unsent::Burst>>>,
     on_drained: Cell<Option<Box<dyn FnOnce()>>>,
     pub(super) bypass: Bypass,
     /// The socket was closed because the client's certificate is revoked.
@@ -201,6 +202,7 @@ impl SocketState {
             acknowledged,
             frozen_scans,
             unsent,
+            burst: Cell::new(None),
             on_drained,
             bypass,
             is_revoked: Cell::new(false),

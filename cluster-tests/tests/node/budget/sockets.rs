@@ -100,6 +100,26 @@ fn large_message_is_not_copied_for_all_stalled_persistent_subscribers() -> Resul
 }
 
 #[test]
+fn subscriber_that_pauses_gets_a_whole_burst_of_qos0_that_exceeds_its_queue() -> Result<()> {
+    let cluster = start("limits.memory_bytes = 256MB")?;
+    let node = &cluster.nodes[0];
+    let mut subscriber = Client::simple(node.mqtt_port(), "historian")?;
+    subscriber.subscribe("readings", 0)?;
+    let mut meter = Client::simple(node.mqtt_port(), "meter")?;
+    let reading = |number: u32| format!("{number:0200}").into_bytes();
+    for number in 0..10_000 {
+        meter.publish("readings", &reading(number), 0)?;
+        if number % 100 == 99 {
+            meter.publish("nobody", b"wait for the node", 1)?;
+        }
+    }
+    for number in 0..10_000 {
+        ensure!(subscriber.payload()? == reading(number), "reading {number} is missing");
+    }
+    Ok(())
+}
+
+#[test]
 fn sndbuf_sets_the_send_buffer_of_client_sockets() -> Result<()> {
     let cluster = start("listeners.tcp.default.tcp_options.sndbuf = 12KB")?;
     let node = &cluster.nodes[0];

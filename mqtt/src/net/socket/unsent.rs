@@ -1,14 +1,24 @@
-//! Counts a connection's unsent output towards the node's memory (decision 74).
+//! Counts a connection's unsent output towards the node's memory, and gives it room for a burst
+//! (decision 74).
 
 use std::time::Duration;
 
 use super::{SocketState, Stream};
-use crate::memory::MemoryGauge;
+use crate::memory::{BURST_BYTES, Charge, MemoryGauge};
 
 /// Fewer unacknowledged bytes than this are not worth a system call to count them.
 const UNCOUNTED_BYTES: u64 = 8 * 1024;
 /// A connection with less unsent output than this is never closed for the sake of memory.
 const SHED_BYTES_MIN: u64 = 32 * 1024;
+/// With this much output in its write buffer, a connection asks for room for a burst.
+const BURST_FROM_BYTES: usize = 128 * 1024;
+
+/// The room that a socket has for a burst, until its client has caught up.
+pub(super) struct Burst {
+    _reserved: Charge,
+    /// The socket's limit on unsent bytes without that room.
+    usual_bytes_max: u32,
+}
 
 impl SocketState {
     /// Charges the output that the client has not received to the node's memory: what is `buffered`,
@@ -23,6 +33,33 @@ impl SocketState {
             self.frozen_scans.set(0);
         }
         self.unsent.borrow_mut().set(gauge, buffered as u64, kernel);
+        self.burst.set(match self.burst.take() {
+            None if buffered >= BURST_FROM_BYTES => self.begin_burst(gauge),
+            Some(burst) if buffered == 0 && kernel == 0 || gauge.are_sockets_full() => {
+                self.limit_unsent(burst.usual_bytes_max);
+                None
+            }
+            unchanged => unchanged,
+        });
+    }
+
+    fn begin_burst(&self, gauge: &MemoryGauge) -> Option<Box<Burst>> {
+        let _reserved = gauge.reserve_burst()?;
+        Some(Box::new(Burst { _reserved, usual_bytes_max: self.limit_unsent(BURST_BYTES)? }))
+    }
+
+    /// Sets how many unsent bytes the kernel takes, and returns the former limit if there is one.
+    #[cfg(target_os = "linux")]
+    fn limit_unsent(&self, bytes: u32) -> Option<u32> {
+        let Stream::Tcp(stream) = &*self.stream.borrow() else { return None };
+        let socket = socket2::SockRef::from(stream);
+        let former = socket.tcp_notsent_lowat().ok()?;
+        socket.set_tcp_notsent_lowat(bytes).ok().map(|()| former)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn limit_unsent(&self, _: u32) -> Option<u32> {
+        None
     }
 
     /// Counts a scan, and returns how many have passed since the client last acknowledged output.

@@ -46,8 +46,10 @@ pub(crate) fn pump(cx: &mut SlotCx<'_>) {
         let number = conn.number;
         conn.socket.when_drained(move || later.run(move |cx| unstall(cx, number)));
     }
-    if is_stalled {
-        conn.stalled_since.get_or_insert(now);
+    if is_stalled && conn.stalled_since.is_none() {
+        conn.stalled_since = Some(now);
+        let memory = &cx.worker.shared.config.connections.memory_is_high;
+        conn.socket.count_unsent(conn.output.buffered_bytes(), memory);
     }
     let gate = &conn.output.gate;
     let overtakes = gate.passing() == Passing::Qos0;
