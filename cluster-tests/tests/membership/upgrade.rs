@@ -1,10 +1,12 @@
 //! Opens a small data folder written by 0.1.0, with a Raft log and snapshot, a session journal and
 //! a link buffer. `compat/check_data.py`, which needs Python, checks every release thoroughly.
+//! Also checks that a release leaves an upgraded folder alone.
 
 use std::process::Command;
 
 use cluster_tests::client::Client;
 use cluster_tests::harness::links::metrics_become;
+use cluster_tests::harness::{WAIT_TIMEOUT, eventually, tools};
 
 use crate::node;
 
@@ -30,4 +32,30 @@ fn node_starts_from_a_data_folder_written_by_the_first_release() -> anyhow::Resu
     assert_eq!(client.payload()?, b"retained");
     let waiting = |metrics: &serde_json::Value| metrics["forwarding"]["queuing"] == WAITING;
     metrics_become(&node, "b", waiting).map(drop)
+}
+
+#[test]
+fn last_release_refuses_an_upgraded_data_folder_before_it_opens_any_store() -> anyhow::Result<()> {
+    let Some(release) = tools::released("0.4.0")? else { return Ok(()) };
+    let dir = tempfile::tempdir()?;
+    let mut node = node(dir.path(), 1, "a", &["--dev"])?;
+    node.options.program = Some(release.clone());
+    node.start()?;
+    node.stop()?;
+    let identity = node.data_dir().join("raft/identity");
+    let length = identity.metadata()?.len();
+    node.options.program = None;
+    node.start()?;
+    eventually(WAIT_TIMEOUT, || {
+        anyhow::ensure!(identity.metadata()?.len() > length, "the level is not recorded");
+        Ok(())
+    })?;
+    node.stop()?;
+
+    node.options.program = Some(release);
+    node.spawn()?;
+    let (_, log) = node.wait_exit(WAIT_TIMEOUT)?;
+    anyhow::ensure!(log.contains("identity was written by a newer version"), "{log}");
+    node.options.program = None;
+    node.start()
 }

@@ -1,9 +1,9 @@
 //! The node's identity file in the data directory, and the lock that restricts the directory to one
 //! process.
 //!
-//! The identity is created with the directory. Afterwards only two parts change: the cluster, on
-//! bootstrap or join, and the count of starts. Flags that contradict the identity are refused, and
-//! flags that repeat it are harmless (J2, J4, J6; C2, C4).
+//! The identity is created with the directory. Afterwards only three parts change: the cluster, on
+//! bootstrap or join, its feature level, and the count of starts. Flags that contradict the identity
+//! are refused, and flags that repeat it are harmless (J2, J4, J6; C2, C4).
 
 use std::{
     fs::{File, OpenOptions, TryLockError},
@@ -15,8 +15,13 @@ use std::{
 use serde::{Deserialize, Serialize};
 use spanmq_membership::ClusterIdentity;
 use spanmq_segment::SegmentError;
+use spanmq_state::command::FEATURES;
 
-use crate::{codec, types::NodeId};
+use crate::{codec, log::marks, types::NodeId};
+
+/// The lowest feature level that the identity file records. Programs of lower levels refuse a file
+/// that has one.
+pub(super) const RECORDED_LEVEL_MIN: u32 = 11;
 
 /// The content of the identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +33,10 @@ pub(crate) struct NodeIdentity {
     pub(crate) cluster: Option<ClusterIdentity>,
     /// Incremented at every start of the node.
     pub(crate) incarnation: u64,
+    /// The cluster's feature level, which follows the other fields in the file. It stops an older
+    /// program before that opens, and so damages, files of a format that it does not know.
+    #[serde(skip)]
+    pub(crate) level: Option<u32>,
 }
 
 /// Why a data directory cannot be used.
@@ -148,6 +157,7 @@ impl DataDir {
                 node_name: node_name.to_owned(),
                 cluster: None,
                 incarnation: 0,
+                level: None,
             },
         };
         let identity = NodeIdentity { incarnation: identity.incarnation + 1, ..identity };
@@ -157,7 +167,10 @@ impl DataDir {
 
     /// Stores the identity durably.
     pub(crate) fn write(&self, identity: &NodeIdentity) -> Result<(), IdentityError> {
-        Ok(crate::log::marks::replace(&self.file(), identity)?)
+        Ok(match identity.level {
+            Some(level) => marks::replace(&self.file(), &(identity, level)),
+            None => marks::replace(&self.file(), identity),
+        }?)
     }
 
     /// Reads the identity file. Returns `None` if it does not exist.
@@ -177,7 +190,7 @@ impl DataDir {
         let decoded = bytes
             .split_first_chunk::<4>()
             .filter(|(crc, body)| u32::from_le_bytes(**crc) == crc32fast::hash(body))
-            .map(|(_, body)| codec::decode(body));
+            .map(|(_, body)| decode(body));
         match decoded {
             Some(Ok(identity)) => Ok(Some(identity)),
             None | Some(Err(codec::CodecError::Empty)) => Err(IdentityError::Damaged(self.file())),
@@ -188,6 +201,15 @@ impl DataDir {
 
     fn file(&self) -> PathBuf {
         self.join("identity")
+    }
+}
+
+fn decode(body: &[u8]) -> Result<NodeIdentity, codec::CodecError> {
+    match codec::decode::<(NodeIdentity, u32)>(body) {
+        Ok((identity, level)) if (RECORDED_LEVEL_MIN..=FEATURES).contains(&level) => {
+            Ok(NodeIdentity { level: Some(level), ..identity })
+        }
+        _ => codec::decode(body),
     }
 }
 
@@ -258,6 +280,17 @@ mod tests {
             std::fs::write(dir.file(), [checksum.as_slice(), body].concat()).unwrap();
             assert!(matches!(dir.identify("n1@a", "east"), Err(IdentityError::Newer(_))));
         }
+    }
+
+    #[test]
+    fn recorded_feature_level_is_kept_and_a_higher_one_is_refused() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::lock(temp.path()).unwrap();
+        let first = dir.identify("n1@a", "east").unwrap();
+        dir.write(&NodeIdentity { level: Some(FEATURES), ..first.clone() }).unwrap();
+        assert_eq!(dir.identify("n1@a", "east").unwrap().level, Some(FEATURES));
+        dir.write(&NodeIdentity { level: Some(FEATURES + 1), ..first }).unwrap();
+        assert!(matches!(dir.identify("n1@a", "east"), Err(IdentityError::Newer(_))));
     }
 
     #[test]

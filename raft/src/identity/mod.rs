@@ -95,6 +95,12 @@ impl Identity {
         self.change_stage(Stage::with_log)
     }
 
+    /// Records the cluster's feature level, so that no older program opens the data directory.
+    pub(crate) fn record_level(&self, level: u32) -> Result<(), IdentityError> {
+        let level = Some(level).filter(|it| *it >= dir::RECORDED_LEVEL_MIN);
+        self.update(|identity| identity.level = identity.level.max(level))
+    }
+
     pub(crate) fn incarnation(&self) -> u64 {
         self.current.lock().incarnation
     }
@@ -145,7 +151,7 @@ impl Identity {
     }
 
     /// Changes the identity, durably. It blocks for the sync, which is acceptable because only a
-    /// node that starts, joins or leaves changes its identity.
+    /// node that starts, joins, leaves or is upgraded changes its identity.
     fn update(&self, change: impl FnOnce(&mut NodeIdentity)) -> Result<(), IdentityError> {
         let _turn = self.writing.lock();
         let mut changed = self.current.lock().clone();

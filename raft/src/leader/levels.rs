@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use spanmq_state::{Batch, Cluster, Command, Event, command::ClusterCommand};
+use spanmq_state::command::{ClusterCommand, FEATURES};
+use spanmq_state::{Batch, Cluster, Command, Event};
 
 use super::Leadership;
 use crate::identity::Identity;
@@ -15,13 +16,16 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 impl Leadership {
     /// Task that, on the leader, raises the cluster's feature level to the highest that all members
-    /// support.
+    /// support. Every member records the level in its identity.
     pub(crate) async fn raise_level(&self, identity: &Identity) {
         // React to a member's announcement at once. A new cluster would otherwise serve its first
         // second at level 0, where retained messages get no timestamps to order them across links.
         let mut changes = self.consensus.replica().events(|event| *event == Event::Cluster);
         loop {
             let _ = tokio::time::timeout(PAUSE, changes.next()).await;
+            if let Err(error) = identity.record_level(self.consensus.level().min(FEATURES)) {
+                tracing::debug!(%error, "the feature level cannot be recorded; retrying later");
+            }
             if !self.consensus.is_leader() {
                 continue;
             }
