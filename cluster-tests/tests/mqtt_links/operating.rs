@@ -72,3 +72,11 @@ fn two_sites_with_the_same_client_id_cause_a_conflict_warning() -> Result<()> {
     create_link(&second, &body(port(&hub), json!({})))?;
     warns(&first, "clientid_conflict").map(drop)
 }
+
+#[test]
+fn link_whose_connect_gets_no_answer_suggests_the_older_protocol_version() -> Result<()> {
+    let (silent, site) = (std::net::TcpListener::bind("127.0.0.1:0")?, single("site")?);
+    create_link(&site, &body(silent.local_addr()?.port(), json!({})))?;
+    let is_named = |link: &Value| link["reason"].to_string().contains("mqtt.version = 3.1.1");
+    link_becomes(&site, HUB, is_named).map(drop)
+}

@@ -263,6 +263,15 @@ impl Attempt<'_> {
                 "the remote requested a certificate and closed the connection before CONNACK",
             ),
             ReasonWord::ConnectionLost => Reason::with_detail(reason.word, CLOSED_EARLY),
+            // Trying the next version instead would downgrade the link to a remote that is only slow.
+            ReasonWord::ConnectTimeout if variants.len() > 1 && variant == Variant::V5 => {
+                let detail = format!(
+                    "{} accepts the connection, but sends no CONNACK. Some brokers without MQTT 5 \
+                     do that; for those, set mqtt.version = 3.1.1",
+                    self.address
+                );
+                Reason::with_detail(reason.word, &detail)
+            }
             _ => reason,
         }
     }
