@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Properties, QoS};
-use spanmq_topic::Subscription;
+use spanmq_topic::{Charset, Subscription};
 
 /// Rules for all clients of a node. They are advertised to 5.0 clients in CONNACK.
 #[derive(Debug, Clone, PartialEq)]
@@ -20,6 +20,9 @@ pub struct ClientRules {
     pub shared: bool,
     /// Maximum length of a client ID in bytes. Default: 65,535.
     pub client_id_bytes_max: usize,
+    /// The characters allowed in client IDs, topic names and message properties. Default: all that
+    /// MQTT allows.
+    pub charset: Charset,
     /// A client is disconnected after this many keep-alive periods of silence [MQTT-3.1.2-22].
     /// Default: 1.5.
     pub keep_alive_factor: f64,
@@ -56,6 +59,7 @@ impl Default for ClientRules {
             wildcards: true,
             shared: true,
             client_id_bytes_max: usize::from(u16::MAX),
+            charset: Charset::Standard,
             keep_alive_factor: 1.5,
             session_expiry_v3_s: 2 * 60 * 60,
             echo_v3: true,
@@ -68,7 +72,7 @@ impl Default for ClientRules {
 
 impl ClientRules {
     pub(crate) fn check_client_id(&self, id: &str) -> Result<(), ReasonCode> {
-        if id.len() > self.client_id_bytes_max {
+        if id.len() > self.client_id_bytes_max || self.charset.check(id).is_err() {
             Err(ReasonCode::CLIENT_IDENTIFIER_NOT_VALID)
         } else {
             Ok(())

@@ -11,7 +11,7 @@ use spanmq_clock::Instant;
 use spanmq_mqtt::ports::{Done, Outcome, Outcomes};
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
-use spanmq_topic::TopicName;
+use spanmq_topic::{Charset, TopicName};
 
 use crate::body::{Body, Rows};
 use crate::error::{ApiError, ApiResult};
@@ -134,6 +134,8 @@ fn message(
 ) -> Result<Arc<Message>, String> {
     let topic = TopicName::new(body.topic.as_str())
         .map_err(|error| format!("topic: {:?} is not a topic name: {error}", body.topic))?;
+    let charset = shared.node.broker().charset();
+    charset.check(&topic).map_err(|bad| format!("topic: {bad}"))?;
     if body.topic.starts_with('$') {
         return Err("topic: topics that begin with $ are reserved for the broker".to_owned());
     }
@@ -150,7 +152,7 @@ fn message(
         payload: payload.into(),
         qos,
         retain: body.retain,
-        properties: properties(body.properties.unwrap_or_default())?.into(),
+        properties: properties(body.properties.unwrap_or_default(), charset)?.into(),
         from: body.clientid.unwrap_or_else(|| format!("rest@{}", shared.node.name())).into(),
         publisher: Publisher {
             username: Some(caller.name.as_str().into()),
@@ -164,18 +166,16 @@ fn message(
     }))
 }
 
-fn properties(properties: PublishProperties) -> Result<Properties, String> {
-    if let Some(topic) = &properties.response_topic {
-        spanmq_topic::check_name(topic)
-            .map_err(|error| format!("properties.response_topic: {error}"))?;
-    }
+fn properties(properties: PublishProperties, charset: Charset) -> Result<Properties, String> {
     let user = properties.user_properties.unwrap_or_default();
-    Ok(Properties {
+    let properties = Properties {
         payload_is_utf8: properties.payload_format_indicator.map(|format| format == 1),
         message_expiry: properties.message_expiry_interval,
         content_type: properties.content_type.map(Into::into),
         response_topic: properties.response_topic.map(Into::into),
         correlation_data: properties.correlation_data.map(|data| data.into_bytes().into()),
         user: user.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
-    })
+    };
+    properties.check(charset).map_err(|(name, bad)| format!("properties.{name}: {bad}"))?;
+    Ok(properties)
 }

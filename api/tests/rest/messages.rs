@@ -67,6 +67,12 @@ fn invalid_publish_is_refused_with_an_error_that_names_the_field() {
         (json!({ "topic": "t", "payload_encoding": "hex" }), "payload_encoding"),
         (json!({ "topic": "t", "extra": 1 }), "extra"),
         (json!({ "topic": "t", "properties": { "response_topic": "#" } }), "response_topic"),
+        (json!({ "topic": "t", "properties": { "content_type": "a\0" } }), "content_type"),
+        (json!({ "topic": "t", "properties": { "user_properties": { "k": "\0" } } }), "user_"),
+        (
+            json!({ "topic": "t", "properties": { "correlation_data": "x".repeat(65_536) } }),
+            "65535",
+        ),
         (json!({ "topic": "t", "properties": { "x": 1 } }), "properties"),
     ];
     for (body, field) in table {

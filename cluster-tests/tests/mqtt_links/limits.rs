@@ -105,3 +105,32 @@ fn link_resumes_a_remote_session_in_which_another_client_left_qos_2_flows_unfini
     publish(port(&site), "up/y", "3")?;
     expect_messages(&mut there, &["up/y=3"])
 }
+
+#[test]
+fn strict_mode_keeps_control_characters_of_links_rest_and_backups_from_subscribers() -> Result<()> {
+    let login = "dashboard.default_password = \"correct horse\"";
+    let hub = Setup::default().config(login).start(HUB, 1)?;
+    let site =
+        Setup::default().config(&format!("{login}\nmqtt.strict_mode = true")).start("site", 1)?;
+    let admin =
+        |at: &Cluster| eventually(SETTLE, || at.nodes[0].rest().login("admin", "correct horse"));
+    let (there, here) = (admin(&hub)?, admin(&site)?);
+    here.post("/publish", &json!({ "topic": "down/imei\r\n", "payload": "1" }))?.expect(400)?;
+
+    link(&site, port(&hub), json!({}))?;
+    let mut live = listener(port(&site), "down/#")?;
+    subscribed(&site, 1)?;
+    publish(port(&hub), "down/imei\r\n", "1")?;
+    publish(port(&hub), "down/good", "1")?;
+    expect_messages(&mut live, &["down/good=1"])?;
+    warns(&site, "inbound_unusable")?;
+
+    for topic in ["old/a\r\n", "old/b"] {
+        client(port(&hub))?.publish_retained(topic, b"1", 1)?;
+    }
+    let retained = there.post("/backup/retained", &json!({}))?.expect(200)?["retained"].clone();
+    here.post("/backup/import", &json!({ "version": 1, "retained": retained }))?.expect(204)?;
+    let mut late = listener(port(&site), "old/#")?;
+    expect_messages(&mut late, &["old/b=1"])?;
+    late.expect_silence()
+}

@@ -43,9 +43,10 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Whether a retry would give the same result: held, no subscribers, expired, too large (0x95),
-    /// over a quota (0x97), unreadable (0x99), [`REJECTED`] or [`NOT_RETAINED`]. Other refusals are
-    /// temporary, as from a node that has no lease, is stopping or is [`BUSY`].
+    /// Whether a retry would give the same result: held, no subscribers, expired, an invalid topic
+    /// (0x90), too large (0x95), over a quota (0x97), unreadable (0x99), [`REJECTED`] or
+    /// [`NOT_RETAINED`]. Other refusals are temporary, as from a node that has no lease, is stopping or
+    /// is [`BUSY`].
     #[must_use]
     #[inline]
     pub fn is_final(self) -> bool {
@@ -54,6 +55,7 @@ impl Outcome {
             Self::Refused(code) => matches!(
                 code,
                 EXPIRED
+                    | ReasonCode::TOPIC_NAME_INVALID
                     | ReasonCode::PACKET_TOO_LARGE
                     | ReasonCode::QUOTA_EXCEEDED
                     | ReasonCode::PAYLOAD_FORMAT_INVALID

@@ -6,6 +6,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod algebra;
+mod charset;
 mod filter;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -23,6 +24,7 @@ mod union;
 mod word;
 
 pub use algebra::{intersect, is_subset, matches};
+pub use charset::{BadText, Charset, check_binary, is_discouraged};
 pub use filter::{BadFilter, TopicFilter, check_filter};
 pub use incremental_map::SteadyMap;
 pub use limits::{OverLimit, TEXT_BYTES_MAX, TopicLimits, check_limits};

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
 use spanmq_queue::IdFlag;
-use spanmq_topic::TopicName;
+use spanmq_topic::{BadText, Charset, TopicName, check_binary};
 
 /// Fixed overhead in bytes added to each message's size, so that empty messages count too.
 const FIXED_WEIGHT: usize = 192;
@@ -56,6 +56,17 @@ impl Message {
             + self.payload.len()
             + self.properties.wire_len()
             + self.from.len()
+    }
+
+    /// Removes the properties that subscribers could not read.
+    ///
+    /// # Errors
+    /// They could not read the topic, so the message must not be sent.
+    #[inline]
+    pub fn conform(&mut self, charset: Charset) -> Result<(), BadText> {
+        self.properties.remove_invalid(charset);
+        // A `TopicName` always meets the standard.
+        if charset == Charset::Strict { charset.check(&self.topic) } else { Ok(()) }
     }
 
     /// When the message expires, if it has an expiry interval (MQTT 5.0 §3.3.2.3.3).
@@ -236,6 +247,19 @@ impl Properties {
             + self.correlation_data.as_ref().map_or(0, |data| 3 + data.len())
             + self.user.iter().map(pair).sum::<usize>()
     }
+
+    /// Checks that the properties can be sent to subscribers.
+    ///
+    /// # Errors
+    /// As [`Charset::check_properties`].
+    pub fn check(&self, charset: Charset) -> Result<(), (&'static str, BadText)> {
+        charset.check_properties(
+            self.content_type.as_deref(),
+            self.response_topic.as_deref(),
+            self.correlation_data.as_deref(),
+            self.user.iter().map(|(name, value)| (&**name, &**value)),
+        )
+    }
 }
 
 /// [`Properties`] on the heap, which clones share. They need no allocation when empty, as in most
@@ -258,6 +282,18 @@ impl BoxedProperties {
     #[must_use]
     pub fn wire_len(&self) -> usize {
         self.0.as_deref().map_or(0, Properties::wire_len)
+    }
+
+    /// Removes the properties that fail [`Properties::check`]. This is for a message that can no longer
+    /// be refused, because another broker or an earlier version has accepted it.
+    #[inline]
+    pub fn remove_invalid(&mut self, charset: Charset) {
+        if self.0.as_ref().is_some_and(|it| it.check(charset).is_err()) {
+            self.content_type.take_if(|it| charset.check(it).is_err());
+            self.response_topic.take_if(|it| charset.check_topic(it).is_err());
+            self.correlation_data.take_if(|it| check_binary(it).is_err());
+            self.user.retain(|(name, value)| charset.check(name).and(charset.check(value)).is_ok());
+        }
     }
 }
 

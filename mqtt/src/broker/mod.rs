@@ -29,6 +29,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::RwLock;
 use spanmq_session::Message;
+use spanmq_topic::Charset;
 
 use self::lifecycle::Running;
 use self::listeners::Listeners;
@@ -155,6 +156,12 @@ impl BrokerHandle {
     /// The home that has the client's session.
     fn home_of(&self, client_id: &str) -> Option<Arc<Home>> {
         self.served().into_iter().find(|it| it.clients.place(client_id).is_some())
+    }
+
+    /// The characters that the messages for [`Self::publish`] may contain. Its callers check that.
+    #[must_use]
+    pub fn charset(&self) -> Charset {
+        self.shared().config.rules.charset
     }
 
     /// Publishes messages from links, REST, bridges and wills of dead nodes. They are routed to

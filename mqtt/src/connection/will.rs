@@ -47,6 +47,13 @@ async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Res
         .map_err(|_| ReasonCode::TOPIC_NAME_INVALID)?;
     let topic = TopicName::new(&*mounted(client.mountpoint(), &will.topic))
         .map_err(|_| ReasonCode::TOPIC_NAME_INVALID)?;
+    let charset = shared.config.rules.charset;
+    charset.check_topic(&topic).map_err(|bad| {
+        Refusal::new(ReasonCode::TOPIC_NAME_INVALID, format!("the topic of the will: {bad}"))
+    })?;
+    will.properties.check(charset).map_err(|(name, bad)| {
+        Refusal::new(ReasonCode::MALFORMED_PACKET, format!("{name} of the will: {bad}"))
+    })?;
     shared.config.rules.check_message(will.qos, will.retain)?;
     let action = Action::Publish { qos: will.qos, retain: will.retain };
     let authorize = &shared.ports.authorize;

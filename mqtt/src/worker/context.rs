@@ -195,7 +195,10 @@ impl HomeCx {
             gated: PeerBatches::default(),
             unloading: VecDeque::new(),
             groups: Groups::new(shared.balancers.clone()),
-            replayer: Replayer::new(worker.shared.ports.retained.clone()),
+            replayer: Replayer::new(
+                worker.shared.ports.retained.clone(),
+                worker.shared.config.rules.charset,
+            ),
             qos2_history: Qos2History::default(),
             v3_refused: Vec::new(),
             shared,

@@ -7,6 +7,7 @@ use spanmq_mqtt::rules::ClientRules;
 use spanmq_session::{Overflow, QoS};
 use spanmq_test_client::Version::{V5, V311};
 use spanmq_test_client::{ConnAck, Connect, Property, Received, SubAck, binary};
+use spanmq_topic::Charset;
 
 use crate::support::{TestBroker, client, eventually};
 
@@ -358,4 +359,35 @@ fn qos_2_publish_resent_after_one_session_refused_it_reaches_the_others_only_onc
     publisher.publish_raw(4, "t", 2, b"another").unwrap();
     assert_eq!(here.read_publish().unwrap().payload, b"another");
     assert_eq!(full.read_publish().unwrap().payload, b"another");
+}
+
+#[test]
+fn control_characters_are_forwarded_by_default() {
+    let broker = TestBroker::start();
+    let mut client = client::v5(broker.address(), "imei\r\n");
+    client.try_subscribe("#", 0).unwrap();
+    let note = [Property::User("note".into(), "two\nlines".into())];
+    client.publish_raw_with(0, "imei\r\n", 0, &note, b"x").unwrap();
+    assert_eq!(client.read_publish().unwrap().properties, note);
+}
+
+#[test]
+fn strict_charset_refuses_control_characters_in_ids_wills_and_publishes() {
+    let broker = broker(|rules| rules.charset = Charset::Strict);
+    let note = [Property::User("note".into(), "two\nlines".into())];
+    assert_eq!(connack(&broker, &client::clean("imei\r\n")).code, 0x85);
+    assert_eq!(connack(&broker, &client::clean("w").will("t\n", b"", 0, false)).code, 0x90);
+    let mut with_note = client::clean("w").will("t", b"", 0, false);
+    with_note.will.as_mut().unwrap().properties.extend(note.clone());
+    assert_eq!(connack(&broker, &with_note).code, 0x81);
+
+    let mut subscriber = client::v5(broker.address(), "subscriber");
+    subscriber.try_subscribe("#", 0).unwrap();
+    for (topic, properties, code) in [("t\r\n", &[][..], 0x90), ("t", &note[..], 0x81)] {
+        let mut device = client::v5(broker.address(), "device");
+        device.publish_raw_with(0, topic, 0, properties, b"bad").unwrap();
+        assert_eq!(device.read_until_closed().unwrap(), Some(code));
+    }
+    subscriber.publish_raw(0, "温度", 0, b"good\n").unwrap();
+    assert_eq!(subscriber.read_publish().unwrap().payload, b"good\n");
 }

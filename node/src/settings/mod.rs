@@ -27,6 +27,7 @@ use spanmq_mqtt::rules::{ClientRules, RetainerRules};
 use spanmq_port::{ClusterSecret, Credentials, DialMap, GivenFiles, JoinToken};
 use spanmq_raft::{FatalHook, PortSecurity, RaftOptions, StartMode};
 use spanmq_session::{Limits, Overflow, QoS, SharedStrategy};
+use spanmq_topic::Charset;
 
 /// File descriptors reserved for files, peers and the API (L4).
 const DESCRIPTORS_RESERVED: u64 = 256;
@@ -168,6 +169,7 @@ fn rules(config: &Config) -> ClientRules {
         wildcards: mqtt.wildcard_subscription,
         shared: mqtt.shared_subscription,
         client_id_bytes_max: mqtt.max_clientid_len_bytes as usize,
+        charset: if mqtt.strict_mode { Charset::Strict } else { Charset::Standard },
         keep_alive_factor: mqtt.keepalive_multiplier,
         session_expiry_v3_s: seconds(mqtt.session_expiry_interval),
         echo_v3: !mqtt.ignore_loop_deliver,

@@ -399,11 +399,11 @@ impl LocalInterest for LinkingPorts {
 
 impl LocalPublish for LinkingPorts {
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes) {
-        // A record with an invalid topic would get "no subscribers", but topics were checked.
-        let now = (spanmq_clock::expiry_clock_ms(), Instant::now());
+        let (now, charset) =
+            ((spanmq_clock::expiry_clock_ms(), Instant::now()), self.broker.charset());
         let messages: Vec<_> = records
             .into_iter()
-            .map(|record| records::to_message(link.clone(), record, now).map(Arc::new))
+            .map(|record| records::to_message(link.clone(), record, now, charset).map(Arc::new))
             .collect();
         let is_message: Vec<bool> = messages.iter().map(Option::is_some).collect();
         let done = Done::new(move |outcomes: Option<Outcomes>| {
@@ -412,7 +412,7 @@ impl LocalPublish for LinkingPorts {
             let mut places = 0..;
             let each = |is_message| match is_message {
                 true => outcomes.get(places.next().unwrap_or_default()),
-                false => Outcome::NoSubscribers,
+                false => Outcome::Refused(ReasonCode::TOPIC_NAME_INVALID),
             };
             done(is_message.into_iter().map(each).collect());
         });

@@ -19,7 +19,7 @@ use std::time::Duration;
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use spanmq_clock::Instant;
-use spanmq_topic::TopicName;
+use spanmq_topic::{Charset, TopicName};
 
 use super::{CodecError, append, body, decode_first, decode_last, encode_with};
 use crate::{
@@ -183,7 +183,8 @@ impl<'a> MessageWriter<'a> {
 
 /// Decodes a message. `since_encoded` is the time known to have passed since it was encoded: zero
 /// for the network, the age of the file after a restart. The payload is copied, so that a small
-/// message never pins a large buffer.
+/// message never pins a large buffer. Properties that MQTT forbids are left out, because versions up
+/// to 0.4.0 have stored them.
 ///
 /// # Errors
 /// [`CodecError`] unless `bytes` is exactly one valid record.
@@ -193,7 +194,9 @@ pub fn decode_message(
     since_encoded: Duration,
 ) -> Result<Message, CodecError> {
     let (head, tail) = decode_first::<Head<'_>>(body(bytes)?)?;
-    assemble(&head, read_topic(head.topic)?, read_tail(tail, now, since_encoded)?)
+    let (topic, mut tail) = (read_topic(head.topic)?, read_tail(tail, now, since_encoded)?);
+    tail.properties.remove_invalid(Charset::Standard);
+    assemble(&head, topic, tail)
 }
 
 /// Decodes several records that were encoded just now, so that no time is added to their ages.

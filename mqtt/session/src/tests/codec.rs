@@ -226,6 +226,21 @@ fn truncated_or_padded_records_and_unknown_versions_fail_to_decode() {
     assert!(matches!(decode_op(&[]), Err(CodecError::Empty)));
 }
 
+// [MQTT-1.5.4-2] [MQTT-3.3.2-14]
+#[test]
+fn stored_message_is_read_without_the_properties_that_mqtt_forbids() {
+    let now = Instant::now();
+    let (mut stored, mut expected, mut bytes) = (rich(now), rich(now), Vec::new());
+    stored.properties.content_type = Some("c\0".into());
+    stored.properties.response_topic = Some("r/#".into());
+    stored.properties.correlation_data = Some(vec![1; 65_536].into());
+    stored.properties.user.push(("serial".into(), "A17\0".into()));
+    encode_message(&stored, now, &mut bytes).unwrap();
+    let kept = &mut *expected.properties;
+    (kept.content_type, kept.response_topic, kept.correlation_data) = (None, None, None);
+    assert_eq!(decode_message(&bytes, now, Duration::ZERO).unwrap(), expected);
+}
+
 #[test]
 fn decoder_rejects_a_huge_declared_length_without_allocating() {
     // Version, 16 bytes of id, then a topic that claims 2^63 bytes.

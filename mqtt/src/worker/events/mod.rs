@@ -12,7 +12,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{CloseCause, Message, Publisher, QoS};
-use spanmq_topic::TopicName;
+use spanmq_topic::{TopicName, is_discouraged};
 
 use super::context::WorkerCx;
 use super::mail::{HomeKey, SlotKey};
@@ -152,15 +152,16 @@ fn subscribed_topic(
 const ID_CHARS_MAX: usize = 1_024;
 
 /// Builds an event's topic. Wildcards are legal in client IDs but not in topic names, so they are
-/// percent-encoded.
+/// percent-encoded. So are control characters, on which a subscriber may close its connection.
 pub(crate) fn topic(node: &str, client_id: &str, event: &str) -> Option<TopicName> {
     let mut topic = String::with_capacity(128);
     topic.extend(["$SYS/brokers/", node, "/clients/"]);
     for letter in client_id.chars().take(ID_CHARS_MAX) {
-        match letter {
-            '+' => topic.push_str("%2B"),
-            '#' => topic.push_str("%23"),
-            _ => topic.push(letter),
+        if matches!(letter, '+' | '#') || is_discouraged(letter) {
+            topic
+                .extend(letter.encode_utf8(&mut [0; 4]).bytes().map(|byte| format!("%{byte:02X}")));
+        } else {
+            topic.push(letter);
         }
     }
     topic.extend(["/", event]);
@@ -238,4 +239,15 @@ pub(crate) fn for_links(
     let lane = lane_of(&from);
     let message = Message { qos: QoS::AtLeastOnce, retain: false, from, publisher, ..message };
     Some(LinkForward { message: Arc::new(message), links: links.into(), lane })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcards_and_control_characters_of_a_client_id_are_encoded_in_the_topic() {
+        let topic = topic("n1", "é+#\u{85}\r\n", "connected").unwrap();
+        assert_eq!(topic.as_str(), "$SYS/brokers/n1/clients/é%2B%23%C2%85%0D%0A/connected");
+    }
 }

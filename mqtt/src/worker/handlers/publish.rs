@@ -8,12 +8,12 @@ use bytes::Bytes;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Begun, FlowId, InboundDecision, Message, Origin, QoS};
 use spanmq_state::Epoch;
-use spanmq_topic::{TopicFilter, TopicName, check_limits};
+use spanmq_topic::{Charset, TopicFilter, TopicName, check_limits};
 use spanmq_trace::{Cause, Kind};
 
 use super::trace::Unrouted;
 use super::{answers, control, denials, trace};
-use crate::codec::{self, Frame, PublishIn, Version, kind};
+use crate::codec::{self, Frame, PublishIn, PublishProperties, Version, kind};
 use crate::config::DenyAction;
 use crate::mountpoint::mounted;
 use crate::ports::{Action, UNCLAIMED};
@@ -50,6 +50,9 @@ pub(in crate::worker) fn on_publish<'a>(
     fail::fail_point!("connection::publish");
     let qos = QoS::from_u8(packet.qos).unwrap_or_default();
     let topic = topic_of(cx, packet)?;
+    if cx.worker.shared.config.rules.charset == Charset::Strict {
+        check_strictly(&topic, &packet.properties)?;
+    }
     let offered = check_offers(&cx.worker.shared.config.rules, &topic, qos, packet.retain);
     if offered.is_err() && !is_notice(&topic) {
         return offered.map(|()| None);
@@ -287,6 +290,23 @@ fn deny_publish(
 /// bridge state notifications.
 fn is_reserved(topic: &str) -> bool {
     (topic == "$SYS" || topic.starts_with("$SYS/")) && !is_notice(topic)
+}
+
+/// Applies `mqtt.strict_mode`. The codec has made the checks of [`Charset::Standard`].
+#[inline(never)]
+fn check_strictly(topic: &str, it: &PublishProperties<'_>) -> Result<(), Close> {
+    Charset::Strict
+        .check_topic(topic)
+        .map_err(|_| Close::topic("the topic has a character that mqtt.strict_mode forbids"))?;
+    let why = "a property has a character that mqtt.strict_mode forbids";
+    Charset::Strict
+        .check_properties(
+            it.content_type,
+            it.response_topic,
+            it.correlation_data,
+            it.user_properties(),
+        )
+        .map_err(|_| Close::code(ReasonCode::MALFORMED_PACKET, why))
 }
 
 /// Checks a publish's QoS and retain flag against what CONNACK announced as supported. `$LINK/`

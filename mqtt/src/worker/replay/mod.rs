@@ -15,7 +15,7 @@ use std::sync::Arc;
 use spanmq_clock::Instant;
 use spanmq_session::{Message, Session};
 use spanmq_state::{Millis, Stamp, Timing};
-use spanmq_topic::TopicName;
+use spanmq_topic::{Charset, TopicName};
 
 use self::corrections::Quota;
 use self::order::RecentValues;
@@ -31,6 +31,7 @@ pub(super) use pending::{Actions, DiskRead, Next, Replays, deletion, read};
 /// The state that the replays of one worker share.
 pub(super) struct Replayer {
     source: Arc<dyn RetainedSource>,
+    charset: Charset,
     recent: RecentValues,
     young: YoungSubscriptions,
     corrections: Quota,
@@ -38,9 +39,9 @@ pub(super) struct Replayer {
 }
 
 impl Replayer {
-    pub(super) fn new(source: Arc<dyn RetainedSource>) -> Self {
+    pub(super) fn new(source: Arc<dyn RetainedSource>, charset: Charset) -> Self {
         let (recent, young, corrections) = Default::default();
-        Self { source, recent, young, corrections, subscribes: 0 }
+        Self { source, charset, recent, young, corrections, subscribes: 0 }
     }
 
     /// Allocates the sequence number of a SUBSCRIBE, which identifies its replays.
@@ -141,6 +142,6 @@ impl Replayer {
     /// Bundles the time, session and retained-message state that a session's [`Replays`] read.
     pub(super) fn context<'a>(&'a self, now: Instant, session: &'a Session) -> Context<'a> {
         let (recent, source) = (&self.recent, &*self.source);
-        Context { now, date_ms: Default::default(), session, recent, source }
+        Context { now, date_ms: Default::default(), session, recent, source, charset: self.charset }
     }
 }

@@ -14,7 +14,7 @@ use spanmq_hash::{HashMap, HashSet};
 use spanmq_session::codec::decode_message;
 use spanmq_session::{MatchedOptions, Message, Session, SubscriptionOptions};
 use spanmq_state::Payload;
-use spanmq_topic::{Subscription, TopicFilter, TopicName};
+use spanmq_topic::{Charset, Subscription, TopicFilter, TopicName};
 
 pub(crate) use self::missed::deletion;
 use super::order::{Ahead, RecentValues, STORING_MAX, Since, Verdict};
@@ -50,6 +50,7 @@ pub(crate) struct Context<'a> {
     pub(super) session: &'a Session,
     pub(super) recent: &'a RecentValues,
     pub(super) source: &'a dyn RetainedSource,
+    pub(super) charset: Charset,
 }
 
 impl Context<'_> {
@@ -362,8 +363,12 @@ impl Replays {
         terms: Terms,
         may_wait: bool,
     ) -> Actions {
-        let Context { now, session, recent, .. } = *context;
-        let Some(message) = read(retained, now) else { return Actions::default() };
+        let Context { now, session, recent, charset, .. } = *context;
+        let Some(mut message) = read(retained, now) else { return Actions::default() };
+        // The value may come from a backup, or from the time before `mqtt.strict_mode`.
+        if charset == Charset::Strict && message.conform(charset).is_err() {
+            return Actions::default();
+        }
         let gets_live = !(terms.no_local && message.from == *session.client_id());
         let is_sent = || self.ahead.get(&message.topic).is_some_and(|(it, _)| it.covers(&message));
         let verdict = match terms.is_missed {

@@ -7,7 +7,7 @@ use spanmq_link_protocol::message::{
     MessageProperties, MessageRecord, Publisher as LinkPublisher, Qos, Sender,
 };
 use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
-use spanmq_topic::TopicName;
+use spanmq_topic::{Charset, TopicName};
 
 /// Converts a broker message into a link record (W-54).
 pub(crate) fn to_record(message: &Message) -> MessageRecord {
@@ -70,18 +70,21 @@ pub(crate) fn expire_at(record: &mut MessageRecord, at_ms: u64) {
 }
 
 /// Converts a record received over `link` into a broker message. Returns `None` if its topic is
-/// invalid. Expiry counts from the publisher's timestamp, measured against our clock (W-43).
+/// invalid. An invalid property is left out.
+///
+/// Expiry counts from the publisher's timestamp, measured against our clock (W-43).
 /// `now_ms` and `now` are the time of receipt, in Unix milliseconds and as an instant.
 pub(crate) fn to_message(
     link: Arc<str>,
     record: MessageRecord,
     (now_ms, now): (u64, Instant),
+    charset: Charset,
 ) -> Option<Message> {
     let topic = TopicName::new(record.topic).ok()?;
     let timestamp_ms = u64::try_from(record.timestamp_ms).unwrap_or(0);
     let age = std::time::Duration::from_millis(now_ms.saturating_sub(timestamp_ms));
     let properties = record.properties;
-    Some(Message {
+    let mut message = Message {
         id: MessageId(record.id),
         topic,
         payload: record.payload,
@@ -120,7 +123,9 @@ pub(crate) fn to_message(
         received: now.checked_sub(age).unwrap_or(now),
         origin: Origin::Link(link),
         repeated: false,
-    })
+    };
+    message.conform(charset).ok()?;
+    Some(message)
 }
 
 /// Builds this cluster's response to a remote's link control request. The response is published
@@ -155,6 +160,25 @@ pub(crate) fn answer(
 mod tests {
     use super::*;
 
+    fn received(record: MessageRecord, charset: Charset) -> Option<Message> {
+        let now = (spanmq_clock::expiry_clock_ms(), Instant::now());
+        to_message("eu-west".into(), record, now, charset)
+    }
+
+    // [MQTT-3.3.2-14]
+    #[test]
+    fn message_from_a_link_loses_only_its_invalid_properties() {
+        let mut record = to_record(&answer("t", "c".into(), "p".into(), "n1@h").unwrap());
+        record.properties.response_topic = Some(String::new());
+        record.properties.user_properties =
+            ["a\0", "b\n", "c"].map(|it| ("k".into(), it.into())).into();
+        for (charset, kept) in [(Charset::Standard, &["b\n", "c"][..]), (Charset::Strict, &["c"])] {
+            let properties = received(record.clone(), charset).unwrap().properties;
+            assert!(properties.response_topic.is_none() && properties.correlation_data.is_some());
+            assert_eq!(Vec::from_iter(properties.user.iter().map(|it| &*it.1)), kept);
+        }
+    }
+
     #[test]
     fn expiry_of_a_backdated_will_counts_from_its_publication() {
         let mut will = answer("t/1", "c".into(), "p".into(), "n1@h").unwrap();
@@ -169,9 +193,7 @@ mod tests {
         message.properties.user = vec![("k".into(), "1".into()), ("k".into(), "2".into())];
         message.properties.message_expiry = Some(60);
         let record = to_record(&message);
-        let back =
-            to_message("eu-west".into(), record, (spanmq_clock::expiry_clock_ms(), Instant::now()))
-                .unwrap();
+        let back = received(record, Charset::Standard).unwrap();
         assert_eq!(back.origin, Origin::Link("eu-west".into()));
         let expected = Message { origin: back.origin.clone(), received: back.received, ..message };
         assert_eq!(back, expected);
