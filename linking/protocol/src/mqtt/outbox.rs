@@ -184,6 +184,9 @@ impl Outbox {
             return self.streams.settle(place, SendResult::Expired);
         }
         record.retain &= self.keeps_retain && remote.retain_available;
+        if !remote.can_encode(&record) {
+            return self.streams.settle(place, SendResult::Code(SendResult::UNSENDABLE));
+        }
         if !remote.fits_packet_size(&record) {
             return self.streams.settle(place, SendResult::Code(ReasonCode::PACKET_TOO_LARGE));
         }

@@ -101,6 +101,8 @@ pub enum SendResult {
 }
 
 impl SendResult {
+    /// Not sent, because MQTT does not allow its topic or a property. This is no MQTT reason code.
+    pub(super) const UNSENDABLE: ReasonCode = ReasonCode::new(0xFB);
     /// The remote has twice read messages and acknowledged none. This is no MQTT reason code.
     pub(super) const UNANSWERED: ReasonCode = ReasonCode::new(0xFC);
     /// Sent at QoS 0, because the remote never acknowledges this topic. This is no MQTT reason code.
@@ -117,6 +119,10 @@ impl SendResult {
             Self::Unconfirmed => Answer::Unanswered,
             Self::Expired => Answer::Expired,
             Self::Ignored => Answer::Refused(unacknowledged()),
+            Self::Code(Self::UNSENDABLE) => {
+                let detail = "MQTT does not allow its topic or one of its properties";
+                Answer::Dropped(Reason::with_detail(ReasonWord::MessageUnsendable, detail))
+            }
             Self::Code(Self::UNANSWERED) => Answer::Unavailable(unacknowledged(), None),
             Self::Code(Self::DEMOTED) => Answer::Dropped(unacknowledged()),
             Self::Code(Self::HUNG_UP) => {

@@ -1,6 +1,7 @@
 //! Tests that a message or filter which the remote refuses never blocks the others.
 
 use super::*;
+use crate::send::Answer;
 
 fn on(topic: &str, number: u8) -> MessageRecord {
     MessageRecord { topic: topic.into(), ..record(number) }
@@ -112,4 +113,24 @@ fn link_subscribes_to_its_configured_filter_if_the_remote_refuses_a_narrower_one
     );
     rig.want([""; 0]);
     assert_eq!(rig.subscribed, Filters::new());
+}
+
+#[test]
+fn message_that_mqtt_cannot_express_is_dropped_alone() {
+    let mut records = vec![on(&"t".repeat(65_536), 0), record(1), record(2), record(3), record(4)];
+    records[1].properties.response_topic = Some(String::new());
+    records[2].properties.user_properties.push(("serial".into(), "A17\0".into()));
+    records[3].properties.correlation_data = Some(vec![0; 65_536].into());
+    // MQTT 3.1.1 has no properties, so they do no harm there.
+    for (variant, dropped) in [(Variant::V5, 4), (Variant::Bridge, 1)] {
+        let mut rig = Rig::new(|remote| remote.variant = variant);
+        let sent = rig.offer_records(records.clone());
+        assert!(sent.iter().map(|(_, number)| usize::from(*number)).eq(dropped..5), "{sent:?}");
+        for result in &rig.results()[..dropped] {
+            let answer = result.unwrap().answer(false);
+            assert!(
+                matches!(answer, Answer::Dropped(it) if it.word == ReasonWord::MessageUnsendable)
+            );
+        }
+    }
 }
