@@ -49,8 +49,8 @@ export const SINK_REASONS = {
     zh: ["接收方拒绝了一条消息。", "请查看接收方的日志；如果所有消息都被拒绝，请检查 URL 的协议和客户端证书。设置死信主题可保留这类消息。"],
   },
   message_unsendable: {
-    en: ["A message cannot be rendered with the link's templates.", "Change the template or the publisher."],
-    zh: ["有消息不适用于该连接的模板。", "请修改模板或发布者；设置死信主题可保留这类消息。"],
+    en: ["A message cannot be put into the format that the link sends.", "Change the publisher, or the link's template or prefixes."],
+    zh: ["有消息无法转换为该连接发送的格式。", "请修改发布者，或该连接的模板或前缀；HTTP 和 Kafka 连接可设置死信主题来保留这类消息。"],
   },
   dead_letter_refused: {
     en: ["A dead letter was lost, because a subscriber of the dead-letter topic could not accept it.", "Read the dead letters sooner, or raise the limits of their subscriber."],

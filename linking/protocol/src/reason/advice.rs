@@ -176,7 +176,7 @@ fn about_sinks(word: W) -> &'static str {
             "Check the receiver's log. If it refuses all messages, check whether the URL must begin with https://, and whether it needs a client certificate. Set dead_letter_topic to keep such messages together with the receiver's response."
         }
         W::MessageUnsendable => {
-            "The status message names the cause. Change the template or the published messages. Set dead_letter_topic to keep such messages."
+            "The status message names the cause. Change the published messages, or the link's template or prefixes. On an HTTP or Kafka link, set dead_letter_topic to keep such messages."
         }
         W::DeadLetterRefused => {
             "Consume the dead-letter topic faster, or raise the queue and packet size limits of its subscriber."
