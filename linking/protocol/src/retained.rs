@@ -108,6 +108,8 @@ pub struct Local<'a> {
     pub provenance: Provenance,
     /// Whether the remote still has the value that was copied from it before ours was written.
     pub is_remote_unchanged: bool,
+    /// The CRC32 of our payload, if it has expired. `value` is then a deletion.
+    pub expired_crc: Option<u32>,
 }
 
 /// Decides how to reconcile our retained value of `topic` with the remote's. Nothing is sent to a
@@ -125,6 +127,9 @@ pub fn repair(
         return None;
     }
     let rank = |value: Value<'_>| (value.written_ms, crc32fast::hash(value.payload));
+    // The remote may keep a value for longer than we do. Only a date could show that its copy is older.
+    let is_longer_lived = theirs.zip(ours.and_then(|it| it.expired_crc));
+    let is_longer_lived = is_longer_lived.is_some_and(|(it, crc)| rank(it) == (None, crc));
     let is_older = ours.is_some_and(|it| it.is_remote_unchanged);
     #[cfg(feature = "mutants")]
     let is_older = is_older && fail::eval("mutant::undated-value-wins", |_| ()).is_none();
@@ -134,6 +139,7 @@ pub fn repair(
     });
     let ours = ours.map(|ours| (rank(ours.value), ours.provenance));
     conflict::resolve(link, remote_retains, topic, ours, theirs.map(rank))
+        .filter(|it| !(is_longer_lived && *it == Repair::Give))
 }
 
 /// The topics whose retained messages are compared with the remote's in the next comparison.
@@ -222,7 +228,7 @@ mod tests {
     use crate::mqtt::tests::link;
 
     fn local(value: Value<'_>, is_remote_unchanged: bool) -> Local<'_> {
-        Local { value, provenance: Provenance::Here, is_remote_unchanged }
+        Local { value, provenance: Provenance::Here, is_remote_unchanged, expired_crc: None }
     }
 
     #[test]
@@ -236,6 +242,22 @@ mod tests {
                 assert_eq!(repair(link, true, "t", ours(true), theirs), if_unchanged);
                 assert_eq!(repair(link, true, "t", ours(false), theirs), Some(Repair::Take));
             }
+        }
+    }
+
+    #[test]
+    fn expiry_deletes_an_older_value_at_the_remote_but_not_its_own_copy() {
+        let link = link(json!({ "retained": "sync", "send": ["up"] }));
+        let deletion = local(Value { payload: b"", written_ms: Some(5) }, false);
+        let ours = Some(Local { expired_crc: Some(crc32fast::hash(b"off")), ..deletion });
+        for (payload, written_ms, expected) in [
+            (&b"on"[..], None, Some(Repair::Give)),
+            (b"off", Some(4), Some(Repair::Give)),
+            (b"off", Some(5), None),
+            (b"off", None, None),
+        ] {
+            let theirs = Value { payload, written_ms };
+            assert_eq!(repair(&link, true, "up", ours, Some(theirs)), expected, "{theirs:?}");
         }
     }
 

@@ -14,13 +14,21 @@ pub(super) fn matching<'a>(
     filter: &'a str,
     now_ms: u64,
 ) -> impl Iterator<Item = (TopicName, RetainedMessage)> + 'a {
+    all_matching(retained, filter).filter(move |(_, stored)| !stored.has_expired(now_ms, shift_ms))
+}
+
+/// Like [`matching`], with the expired messages that are not removed yet.
+fn all_matching<'a>(
+    retained: &'a Retained,
+    filter: &'a str,
+) -> impl Iterator<Item = (TopicName, RetainedMessage)> + 'a {
     let mut cursor = Some(0);
     let pages = std::iter::from_fn(move || {
         let (page, next) = retained.page(filter, cursor?, 1);
         cursor = next;
         Some(page)
     });
-    pages.flatten().filter(move |(_, stored)| stored.ends_ms(shift_ms).is_none_or(|at| at > now_ms))
+    pages.flatten()
 }
 
 /// The values and deletions that match `filter`, as digests cover them. The time that this takes
@@ -35,14 +43,18 @@ pub fn digest_entries(
     name: impl Fn(&str) -> Option<Arc<str>>,
     decode: impl Fn(&RetainedMessage) -> Option<(Bytes, u64)>,
 ) -> Vec<Entry> {
-    let values = matching(retained, filter, now_ms)
-        .filter_map(|(topic, stored)| Some((name(&topic)?, version(&stored, &decode))));
+    let values = all_matching(retained, filter).filter_map(|(topic, stored)| {
+        let (name, has_expired) = (name(&topic)?, stored.has_expired(now_ms, shift_ms));
+        Some((name, if has_expired { deletion(stored.stamp) } else { version(&stored, &decode) }))
+    });
     let prefix = filter.split(['+', '#']).next().unwrap_or_default().trim_end_matches('/');
     let deleted = retained.deleted(prefix).filter(|(topic, _)| matches(topic, filter));
-    let deleted = deleted.filter_map(|(topic, stamp)| {
-        Some((name(topic)?, Version { content: Content::Deleted, written_ms: written_ms(stamp) }))
-    });
+    let deleted = deleted.filter_map(|(topic, stamp)| Some((name(topic)?, deletion(stamp))));
     values.chain(deleted).collect()
+}
+
+fn deletion(stamp: Stamp) -> Version {
+    Version { content: Content::Deleted, written_ms: written_ms(stamp) }
 }
 
 /// The date of a write as other clusters must see it, without reading its message.

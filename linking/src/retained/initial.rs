@@ -80,7 +80,8 @@ fn portion(context: &LinkContext, topics: &mut VecDeque<Arc<str>>, until: u64) -
     {
         let stored = retained.get(&topic).filter(|stored| stored.revision <= until);
         let value = stored.and_then(|_| ours(context, &retained, &topic));
-        if let Some(mut value) = value.filter(|it| it.provenance == Provenance::Here) {
+        let unexpired = value.filter(|it| !it.record.payload.is_empty());
+        if let Some(mut value) = unexpired.filter(|it| it.provenance == Provenance::Here) {
             bytes += value.record.payload.len();
             value.record.qos = Qos::AtLeastOnce;
             // A stored trail describes an earlier journey, which may have passed the hub.

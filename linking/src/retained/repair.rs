@@ -25,7 +25,7 @@ use crate::store::Outbound;
 /// Number of topics to process before yielding to the thread's other tasks.
 const PORTION: usize = 128;
 
-/// A topic's retained message in this cluster, or its deletion, with the time of the write.
+/// A topic's retained message in this cluster, or its deletion or expiry, with the time of the write.
 pub(super) struct Ours {
     pub(super) record: MessageRecord,
     came_over: Option<Arc<str>>,
@@ -216,6 +216,8 @@ impl Ours {
             value: Value { payload: &self.record.payload, written_ms },
             provenance: self.provenance,
             is_remote_unchanged: theirs.is_some_and(is_copied),
+            expired_crc: (self.record.payload.is_empty() && !self.stamp.is_deletion())
+                .then(|| self.stamp.payload_crc()),
         }
     }
 }
@@ -240,11 +242,10 @@ async fn note_matches(context: &LinkContext, messages: Vec<RetainedRef>) {
 pub(super) fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>) -> Option<Ours> {
     let (stamp, name) = (retained.stamp(topic)?, context.link.name.as_str());
     let (mut record, came_over) = match retained.get(topic) {
-        Some(stored) if stored.ends_ms(shift_ms).is_some_and(|at| at <= expiry_clock_ms()) => {
-            return None;
+        Some(stored) if !stored.has_expired(expiry_clock_ms(), shift_ms) => {
+            context.common.ports.cluster.decode(stored)?
         }
-        Some(stored) => context.common.ports.cluster.decode(stored)?,
-        None => (deletion(&context.link, topic, stamp.writer.is_will), None),
+        _ => (deletion(&context.link, topic, stamp.writer.is_will), None),
     };
     if stamp.at_ms > 0 {
         let reported_ms = Trail::of(&record).and_then(|trail| trail.written_ms);

@@ -253,14 +253,15 @@ impl RetainedSource for RaftPort {
         cursor: usize,
         limit: usize,
     ) -> Option<RetainedPage> {
-        match client_id.ends_with(spanmq_link_protocol::retained::READER_SUFFIX) {
-            true => Some(super::links::policy::dated_page(
+        match client_id.strip_suffix(spanmq_link_protocol::retained::READER_SUFFIX) {
+            Some(link_id) => Some(super::links::policy::dated_page(
                 &*self.raft.try_state()?,
+                link_id,
                 filter,
                 cursor,
                 is_page_full(limit),
             )),
-            false => self.page(filter, cursor, limit),
+            None => self.page(filter, cursor, limit),
         }
     }
 

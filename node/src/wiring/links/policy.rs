@@ -128,16 +128,33 @@ pub(crate) fn date_property(message: &Message) -> Option<UserProperty> {
     properties.pop().filter(|_| !has_trail).map(|(_, value)| (crossing::VIA, value))
 }
 
-/// Returns a page of retained messages for another cluster's retained sync, each with its write
-/// time. The first page also lists deletions, as empty messages.
+/// Returns a page of retained messages for the retained sync of the link with the client ID `link_id`,
+/// each with its write time. Deletions and expired messages appear as empty messages.
+///
+/// An expired message that the link itself has published is left out. This cluster may keep messages
+/// for less time than their origin, which must not lose them for that.
 pub(crate) fn dated_page(
     state: &State,
+    link_id: &str,
     filter: &TopicFilter,
     cursor: usize,
     is_full: impl Fn(usize) -> bool,
 ) -> RetainedPage {
+    let (now_ms, of_link) = (spanmq_clock::expiry_clock_ms(), Stamp::new(0, None, link_id, &[]));
+    let deletion = |topic: Arc<str>, stamp: Stamp| {
+        if !stamp.is_deletion() && stamp.is_same_client(&of_link) {
+            return None;
+        }
+        let empty = records::answer(&topic, Default::default(), Default::default(), "")?;
+        let empty = Message { retain: true, properties: Properties::default().into(), ..empty };
+        Some(Retained { topic, message: dated(empty, stamp)?.into(), expiry_at_ms: None })
+    };
     let (page, next) = state.retained().page_until(filter, cursor, is_full);
-    let written = page.into_iter().map(|(topic, stored)| {
+    let written = page.into_iter().filter_map(|(topic, stored)| {
+        // A message without a stamp has no date for its deletion, and the worker skips it.
+        if stored.stamp.at_ms > 0 && stored.has_expired(now_ms, spanmq_clock::shift_ms) {
+            return deletion(topic.into(), stored.stamp);
+        }
         let expiry_at_ms = stored.ends_ms(spanmq_clock::shift_ms);
         let message = stored.message.map(move |bytes| {
             let message = decode_message(&bytes, Instant::now(), Duration::ZERO).ok();
@@ -145,17 +162,12 @@ pub(crate) fn dated_page(
             // undecodable and skips.
             message.and_then(|message| dated(message, stored.stamp)).unwrap_or_default()
         });
-        Retained { topic: topic.into(), message, expiry_at_ms }
+        Some(Retained { topic: topic.into(), message, expiry_at_ms })
     });
     let prefix = filter.split(['+', '#']).next().unwrap_or_default().trim_end_matches('/');
     let deleted = state.retained().deleted(prefix).take_while(|_| cursor == 0);
-    let deleted =
-        deleted.filter(|(topic, _)| filter.matches(topic)).filter_map(|(topic, stamp)| {
-            let empty = records::answer(topic, Default::default(), Default::default(), "")?;
-            let empty = Message { retain: true, properties: Properties::default().into(), ..empty };
-            let message = dated(empty, stamp)?.into();
-            Some(Retained { topic: topic.clone(), message, expiry_at_ms: None })
-        });
+    let deleted = deleted.filter(|(topic, _)| filter.matches(topic));
+    let deleted = deleted.filter_map(|(topic, stamp)| deletion(topic.clone(), stamp));
     (deleted.chain(written).collect(), next)
 }
 

@@ -55,15 +55,10 @@ impl RetainedSync {
         let trail = Trail::find(&message.properties.user, &message.topic, &message.payload);
         let state = self.raft.state();
         let at_hub = match state.retained().get(&message.topic) {
-            Some(stored)
-                if stored
-                    .ends_ms(spanmq_clock::shift_ms)
-                    .is_none_or(|at| at > expiry_clock_ms()) =>
-            {
+            Some(stored) if !stored.has_expired(expiry_clock_ms(), spanmq_clock::shift_ms) => {
                 AtHub::Value
             }
-            Some(_) => AtHub::Nothing,
-            None => {
+            _ => {
                 let deleted = state.retained().stamp(&message.topic);
                 deleted.map_or(AtHub::Nothing, |stamp| AtHub::Deleted(stamp.at_ms))
             }

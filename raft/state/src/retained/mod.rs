@@ -21,8 +21,8 @@ use crate::types::{Millis, Opaque, Revision};
 use command::{RetainedCommand, RetainedRef, RetainedReply};
 pub use listing::RetainedSearch;
 pub use order::{AHEAD_MAX_MS, CONCURRENT_MS, GATHER_LEVEL, Timing};
-use stamps::Tombstones;
 pub use stamps::{COPIED_LEVEL, Stamp, Writer};
+use stamps::{EXPIRED_LEVEL, Tombstones};
 
 /// The retained message of one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +45,11 @@ impl RetainedMessage {
     pub fn ends_ms(&self, shift: fn(Millis) -> Millis) -> Option<Millis> {
         let written_ms = Some(self.stamp.at_ms).filter(|it| *it > 0);
         self.expiry_at_ms.map(|at| at.saturating_add(shift(written_ms.unwrap_or(at).min(at))))
+    }
+
+    /// Whether the message has expired. It then counts as a deletion with its own date.
+    pub fn has_expired(&self, now_ms: Millis, shift: fn(Millis) -> Millis) -> bool {
+        self.ends_ms(shift).is_some_and(|at| at <= now_ms)
     }
 
     pub(crate) fn new(
@@ -180,7 +185,7 @@ impl Retained {
         let due = self.shards.iter().flat_map(|shard| {
             let passed = shard.deadlines.iter().take_while(|(at, _)| *at <= now_ms);
             let passed = passed.filter_map(|(_, topic)| Some((topic, shard.names.get(topic)?)));
-            let ended = passed.filter(|(_, it)| it.ends_ms(shift).is_some_and(|at| at <= now_ms));
+            let ended = passed.filter(|(_, it)| it.has_expired(now_ms, shift));
             ended.map(|(topic, message)| (topic, message.revision))
         });
         let named = |(topic, revision): (&Arc<str>, Revision)| RetainedRef {
@@ -190,7 +195,7 @@ impl Retained {
         due.take(limit).map(named).collect()
     }
 
-    /// The tombstones (recent deletions) of the topics that start with `prefix`.
+    /// The tombstones (recent deletions and expiries) of the topics that start with `prefix`.
     pub fn deleted<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Arc<str>, Stamp)> {
         let from = self.tombstones.by_topic.range(Arc::<str>::from(prefix)..);
         from.take_while(move |(topic, _)| topic.starts_with(prefix))
@@ -295,7 +300,12 @@ impl Retained {
                 self.write_in_order((limits, level), write, timing, changes)
             }
             RetainedCommand::Expire { messages } => {
-                self.change_each(index, messages, |all, topic, _| drop(all.remove(topic)))
+                self.change_each(index, messages, |all, topic, stamp| {
+                    all.remove(topic);
+                    if level >= EXPIRED_LEVEL && stamp != Stamp::default() {
+                        all.put_stamp(topic, stamp);
+                    }
+                })
             }
             RetainedCommand::Matched { link, messages } => {
                 self.change_each(index, messages, |all, topic, it| {

@@ -10,9 +10,11 @@ use crate::types::{Epoch, Millis};
 
 /// From this level on, a retained write remembers the value that a link had copied before it.
 pub const COPIED_LEVEL: u32 = 11;
+/// From this level on, an expired message leaves its stamp behind as a tombstone.
+pub(super) const EXPIRED_LEVEL: u32 = 11;
 
-/// Memory budget for tombstones; beyond it the oldest are evicted. The value affects the replicated
-/// state, so it must be equal on all nodes.
+/// Memory budget for each kind of tombstone; beyond it the oldest are evicted. The value affects the
+/// replicated state, so it must be equal on all nodes.
 const TOMBSTONE_BYTES_MAX: usize = 4 << 20;
 /// Overhead charged for each tombstone, in addition to the length of its topic.
 const TOMBSTONE_BYTES: usize = 128;
@@ -57,6 +59,12 @@ impl Stamp {
     #[must_use]
     pub fn payload_crc(&self) -> u32 {
         self.payload
+    }
+
+    /// Whether the write was a deletion. The tombstone of an expired message is none.
+    #[must_use]
+    pub fn is_deletion(&self) -> bool {
+        self.payload == 0
     }
 
     /// Records the time of a retained write, with checksums of its link, client ID and payload.
@@ -137,24 +145,37 @@ impl Stamp {
     }
 }
 
-/// The time and origin of the most recent deletions of retained messages, by topic.
+/// The stamps of the most recent deletions and expired messages, by topic.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Tombstones {
     pub(super) by_topic: BTreeMap<Arc<str>, Stamp>,
-    by_age: BTreeSet<(Millis, Arc<str>)>,
-    bytes: usize,
+    /// Each kind has its own budget, so that neither evicts the other.
+    deleted: Budget,
+    expired: Budget,
     pub(super) digest: u64,
 }
 
+/// The tombstones of one kind, oldest first, and their size.
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Budget {
+    by_age: BTreeSet<(Millis, Arc<str>)>,
+    bytes: usize,
+}
+
 impl Tombstones {
+    fn budget(&mut self, stamp: &Stamp) -> &mut Budget {
+        if stamp.is_deletion() { &mut self.deleted } else { &mut self.expired }
+    }
+
     pub(super) fn insert(&mut self, topic: &Arc<str>, stamp: Stamp) {
         self.remove(topic);
         self.by_topic.insert(topic.clone(), stamp);
-        self.by_age.insert((stamp.at_ms, topic.clone()));
-        self.bytes += TOMBSTONE_BYTES + topic.len();
         self.digest = self.digest.wrapping_add(stamp.hash(topic));
-        while self.bytes > TOMBSTONE_BYTES_MAX
-            && let Some((_, oldest)) = self.by_age.pop_first()
+        let budget = self.budget(&stamp);
+        budget.by_age.insert((stamp.at_ms, topic.clone()));
+        budget.bytes += TOMBSTONE_BYTES + topic.len();
+        while self.budget(&stamp).bytes > TOMBSTONE_BYTES_MAX
+            && let Some((_, oldest)) = self.budget(&stamp).by_age.pop_first()
         {
             self.remove(&oldest);
         }
@@ -162,8 +183,9 @@ impl Tombstones {
 
     pub(super) fn remove(&mut self, topic: &Arc<str>) {
         if let Some(stamp) = self.by_topic.remove(topic) {
-            self.by_age.remove(&(stamp.at_ms, topic.clone()));
-            self.bytes -= TOMBSTONE_BYTES + topic.len();
+            let budget = self.budget(&stamp);
+            budget.by_age.remove(&(stamp.at_ms, topic.clone()));
+            budget.bytes -= TOMBSTONE_BYTES + topic.len();
             self.digest = self.digest.wrapping_sub(stamp.hash(topic));
         }
     }

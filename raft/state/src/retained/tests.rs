@@ -130,6 +130,37 @@ fn oldest_tombstones_are_evicted_at_the_memory_limit() {
     assert!(r.stamp(&topic(1)).is_none() && r.stamp(&topic(100)).is_some());
 }
 
+/// Writes a message with this date, and removes it as expired at this feature level.
+fn expire(retained: &mut Retained, topic: &str, at_ms: Millis, level: u32) {
+    let messages = vec![RetainedRef { topic: topic.into(), revision: 1 }];
+    for command in [write(topic, "off", "valve", at_ms), RetainedCommand::Expire { messages }] {
+        let reply =
+            retained.apply(1, (&Limits::default(), level), &command, &mut Changes::default());
+        assert!(matches!(reply, RetainedReply::Done { .. }), "{reply:?}");
+    }
+}
+
+#[test]
+fn expired_message_keeps_older_writes_out_once_all_members_support_it() {
+    for (level, at_ms, is_stored) in [(11, 99, false), (11, 101, true), (10, 99, true)] {
+        let mut r = Retained::default();
+        expire(&mut r, "t", 100, level);
+        assert_eq!((r.count(), r.bytes()), (0, 0));
+        apply(&mut r, 2, write("t", "on", "controller", at_ms));
+        assert_eq!(r.get("t").is_some(), is_stored, "level {level}, date {at_ms}");
+    }
+}
+
+#[test]
+fn deletions_and_expired_messages_do_not_evict_each_other() {
+    let (mut r, topic) = (Retained::default(), |n: u64| format!("{n:060000}"));
+    apply(&mut r, 1, write("deleted", "", "c", 1));
+    (101..=200).for_each(|n| expire(&mut r, &topic(n), n, EXPIRED_LEVEL));
+    assert!(r.stamp("deleted").is_some() && r.stamp(&topic(101)).is_none());
+    (201..=300).for_each(|n| _ = apply(&mut r, n, write(&topic(n), "", "c", n)));
+    assert!(r.stamp("deleted").is_none() && r.stamp(&topic(200)).is_some());
+}
+
 fn put(payload: &str, epoch: u64, at_ms: Millis) -> RetainedCommand {
     RetainedCommand::Put {
         topic: "t".into(),
