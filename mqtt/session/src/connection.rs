@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use crate::aliases::AliasesOut;
 use crate::{
-    AliasUse, AliasesIn, Limits, Message, ProtocolVersion, QoS, SessionExpiry, SubscriptionIds,
+    AliasUse, AliasesIn, Limits, Message, ProtocolVersion, QoS, RegionRank, SessionExpiry,
+    SubscriptionIds,
 };
 
 /// The most bytes by which a Message Expiry Interval enlarges a packet, with the longer length fields.
@@ -20,6 +21,7 @@ pub(crate) struct Connection {
     pub(crate) receive_max: u16,
     pub(crate) packet_size_max: usize,
     pub(crate) max_age_s: Option<u32>,
+    pub(crate) region: RegionRank,
     pub(crate) aliases_out: AliasesOut,
     pub(crate) aliases_in: AliasesIn,
     /// Whether earlier packets may be waiting for the journal. A QoS 0 message then gets no topic
@@ -43,6 +45,7 @@ impl Connection {
             packet_size_max: packet_size_max
                 .saturating_sub(terms.max_age_s.map_or(0, |_| EXPIRY_BYTES)),
             max_age_s: terms.max_age_s,
+            region: terms.region,
             aliases_out: AliasesOut::new(terms.topic_alias_max.min(aliases)),
             aliases_in: AliasesIn::new(aliases),
             is_held: false,
@@ -67,6 +70,8 @@ pub struct ConnectTerms {
     /// The age at which messages for this client expire, unless they are sent as retained. The client
     /// gets the rest as their expiry interval, which is 0 in a late retransmission.
     pub max_age_s: Option<u32>,
+    /// Selects the packet IDs of QoS 2 messages to a client that may change region.
+    pub region: RegionRank,
     /// The session expiry, already capped to the configured maximum.
     pub expiry: SessionExpiry,
 }
@@ -82,6 +87,7 @@ impl ConnectTerms {
             topic_alias_max: 0,
             send_max: None,
             max_age_s: None,
+            region: RegionRank::ONLY,
             expiry,
         }
     }

@@ -115,10 +115,34 @@ impl Limits {
     /// A session that is rebuilt without its journal does not know which IDs its client still holds,
     /// and the client would discard a new message with such an ID as a duplicate. Successive
     /// primaries therefore use different blocks: 255 of them, unless `in_flight_max` is above 128.
-    pub(crate) fn qos2_packet_ids(&self) -> RangeInclusive<u16> {
-        let size = self.in_flight_max.saturating_mul(2).max(256);
-        let block = (self.packet_id_block % u64::from(u16::MAX / size)) as u16;
-        block * size + 1..=(block + 1) * size
+    /// Another region does not know those IDs either, so each takes its blocks from its own share.
+    pub(crate) fn qos2_packet_ids(&self, region: RegionRank) -> RangeInclusive<u16> {
+        let share = u16::MAX / u16::from(region.count);
+        let size = self.in_flight_max.saturating_mul(2).max(256).min(share);
+        let block = (self.packet_id_block % u64::from(share / size)) as u16;
+        let before = u16::from(region.rank) * share + block * size;
+        before + 1..=before + size
+    }
+}
+
+/// This cluster's position among the regions that a client may connect to, by the order of their names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RegionRank {
+    rank: u8,
+    count: u8,
+}
+
+impl RegionRank {
+    /// The rank for a client that does not change region.
+    pub const ONLY: Self = Self { rank: 0, count: 1 };
+
+    /// The rank of the region `own` beside the `others`.
+    #[must_use]
+    pub fn among<'a>(own: &str, others: impl Iterator<Item = &'a str>) -> Self {
+        others.take(usize::from(u8::MAX - 1)).fold(Self::ONLY, |it, other| Self {
+            rank: it.rank + u8::from(other < own),
+            count: it.count + 1,
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use crate::inbox::Queued;
-use crate::{Limits, QoS};
+use crate::{Limits, QoS, RegionRank};
 
 const ALL_IDS: RangeInclusive<u16> = 1..=u16::MAX;
 
@@ -105,8 +105,8 @@ impl Window {
     }
 
     /// Adds a message as sent, and returns its newly allocated packet ID [MQTT-2.2.1-4].
-    pub(crate) fn launch(&mut self, queued: Queued, limits: &Limits) -> u16 {
-        let block = (queued.entry.qos == QoS::ExactlyOnce).then(|| limits.qos2_packet_ids());
+    pub(crate) fn launch(&mut self, queued: Queued, limits: &Limits, region: RegionRank) -> u16 {
+        let block = (queued.entry.qos == QoS::ExactlyOnce).then(|| limits.qos2_packet_ids(region));
         // Only the window of a link can be larger than a block.
         let packet_id = self.take_id(block.filter(|it| self.len() < it.len()).unwrap_or(ALL_IDS));
         self.add(packet_id, queued);

@@ -300,7 +300,8 @@ async fn enter(
     let (shared, client_id) = (&home.shared, &client.client_id);
     let will = admit_will(shared, client, connect.will.as_ref()).await?;
     let max_age_s = client.grant.as_ref().and_then(|grant| grant.max_age_s());
-    let terms = ConnectTerms { max_age_s, ..terms(connect, shared) };
+    let region = shared.ports.link_out.regions().rank(client_id);
+    let terms = ConnectTerms { max_age_s, region, ..terms(connect, shared) };
     let claim = home.clients.claim(client_id.clone()).await;
     low_memory::check_at_home(home, client).await?;
     let (claimed, mut held) =

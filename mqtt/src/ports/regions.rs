@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use spanmq_session::RegionRank;
 use spanmq_state::{Epoch, Millis, Stamp};
 
 use super::BoxFuture;
@@ -35,6 +36,11 @@ pub trait Regions: Send + Sync + 'static {
     /// Whether a link's `region.clients` selects this client.
     fn selects(&self, _client_id: &str) -> bool {
         false
+    }
+
+    /// This cluster's position among the regions whose links select this client.
+    fn rank(&self, _client_id: &str) -> RegionRank {
+        RegionRank::ONLY
     }
 
     /// Whether retained sync has copied this value from another region, without the ID of its author.

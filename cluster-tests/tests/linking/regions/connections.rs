@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::pair::{APP, Pair};
 use super::{BAD_LOGIN, SESSION_TAKEN_OVER, connack, connect, login, shows, warns};
-use crate::trace::Trace;
+use crate::trace::{EXPIRY, Trace};
 
 const TRUCK: &str = "truck";
 /// The flags of a PUBLISH at QoS 2, and the packet types of its acknowledgements.
@@ -116,6 +116,18 @@ fn reused_packet_id_is_a_new_message(pair: &Pair, client_id: &str, is_cut: bool)
     pair.heal()
 }
 
+/// A device that still holds the ID of one region's QoS 2 message would discard the other's as a duplicate.
+fn regions_send_with_different_packet_ids(pair: &Pair) -> Result<()> {
+    let first_id = |at| -> Result<u16> {
+        let (mut device, _) = arrive(pair, at, &truck("commanded").persistent())?;
+        device.subscribe("commands", 2)?;
+        connect(at, &truck("dispatcher"))?.publish("commands", b"open", 2)?;
+        Ok(device.read_publish()?.id)
+    };
+    assert_ne!(first_id(&pair.us)?, first_id(&pair.eu)?);
+    Ok(())
+}
+
 fn colliding_ids_stay_connected(pair: &Pair) -> Result<()> {
     let (mut first, _) = arrive(pair, &pair.us, &truck("truck-twin"))?;
     let (mut second, _) = arrive(pair, &pair.eu, &Connect::new("truck-twin").login(APP, PASSWORD))?;
@@ -156,10 +168,11 @@ fn clients_alone_keeps_one_connection_and_copies_no_logins() -> Result<()> {
 }
 
 #[test]
-fn qos_2_packet_id_that_was_released_in_another_region_can_be_reused() -> Result<()> {
+fn qos_2_packet_ids_do_not_collide_after_a_change_of_region() -> Result<()> {
     // The empty prefix selects all clients, but never the link's own.
     let pair = Pair::start(&json!({ "clients": [""] }))?;
     pair.import_in_both(&[APP, TRUCK])?;
+    regions_send_with_different_packet_ids(&pair).context("to the device")?;
     reused_packet_id_is_a_new_message(&pair, "linked", false).context("with a healthy link")?;
     reused_packet_id_is_a_new_message(&pair, "cut", true).context("during a cut")
 }
@@ -192,4 +205,39 @@ fn status_that_a_full_buffer_has_dropped_reaches_the_other_region() -> Result<()
         ensure!(reader.payload()? == b"parked", "the other region has the old status");
         Ok(())
     })
+}
+
+/// Connects as the retained sync of a link with this client ID, and subscribes to `topic`.
+fn sync_reader(at: &Cluster, link_id: &str, topic: &str) -> Result<Client> {
+    let mut reader =
+        connect(at, &Connect::new(&format!("{link_id}:retained")).login(APP, PASSWORD))?;
+    reader.subscribe(topic, 1)?;
+    Ok(reader)
+}
+
+/// Waits until `topic` has this retained payload. An empty one is a deletion.
+fn value_becomes(at: &Cluster, topic: &str, payload: &[u8]) -> Result<()> {
+    eventually(WAIT_TIMEOUT, || {
+        let found = sync_reader(at, "other", topic)?.payload()?;
+        ensure!(found == payload, "{} has {:?}", at.name, String::from_utf8_lossy(&found));
+        Ok(())
+    })
+}
+
+#[test]
+fn status_that_expires_during_a_cut_deletes_the_older_one_in_both_regions() -> Result<()> {
+    const STATUS: &str = "fleet/status";
+    let pair = Pair::start(&json!({ "clients": ["truck-"] }))?;
+    pair.import_in_both(&[APP, TRUCK])?;
+    connect(&pair.eu, &truck("truck-1"))?.publish_retained(STATUS, b"online", 1)?;
+    value_becomes(&pair.us, STATUS, b"online")?;
+    pair.cut()?;
+    let mut device = connect(&pair.us, &truck("truck-1"))?;
+    let id = device.send_publish(STATUS, b"offline", 1, true, &[Property::Four(EXPIRY, 1)])?;
+    device.finish_publish(id, 1)?;
+    value_becomes(&pair.us, STATUS, b"")?;
+    // A link is not told that its own message has expired here.
+    sync_reader(&pair.us, "truck-1", STATUS)?.expect_silence()?;
+    pair.heal()?;
+    [&pair.eu, &pair.us].into_iter().try_for_each(|at| value_becomes(at, STATUS, b""))
 }

@@ -13,7 +13,7 @@ use crate::window::Released;
 use crate::{
     AckOutcome, AliasUse, Delivered, DropReason, InboxEntry, JournalOp, Limits, MatchedOptions,
     Message, MessageId, Outgoing, OutgoingPublish, Overflow, PubrecOutcome, QoS, Redispatch,
-    WindowLimit, packet_size,
+    RegionRank, WindowLimit, packet_size,
 };
 
 /// Maximum number of message IDs that a session keeps for deduplication. Duplicates of messages
@@ -201,8 +201,8 @@ impl Session {
             let mut packet = publish(connection, now, &entry, message);
             if entry.qos.is_acknowledged() {
                 connection.is_held = self.meta.expiry.is_persistent();
-                let message = packet.message.clone();
-                packet.packet_id = Some(self.launch(Queued { entry, message }, ops));
+                let (message, region) = (packet.message.clone(), connection.region);
+                packet.packet_id = Some(self.launch(Queued { entry, message }, region, ops));
             }
             out.push(Outgoing::Publish(packet));
             return len;
@@ -211,9 +211,9 @@ impl Session {
     }
 
     /// Moves a message into the in-flight window and returns its packet ID.
-    fn launch(&mut self, queued: Queued, ops: &mut Vec<JournalOp>) -> u16 {
+    fn launch(&mut self, queued: Queued, region: RegionRank, ops: &mut Vec<JournalOp>) -> u16 {
         let seq = queued.entry.seq;
-        let packet_id = self.window.launch(queued, &self.limits);
+        let packet_id = self.window.launch(queued, &self.limits, region);
         self.log(ops, || JournalOp::InFlight { seq, packet_id });
         packet_id
     }

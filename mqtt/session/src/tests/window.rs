@@ -1,6 +1,6 @@
 use super::rig::{QOS0, QOS1, QOS2, Rig, message, v5};
 use crate::window::distance;
-use crate::{ConnectTerms, Limits, Message, SessionExpiry, WindowLimit};
+use crate::{ConnectTerms, Limits, Message, RegionRank, SessionExpiry, WindowLimit};
 
 #[test]
 fn distance_between_packet_ids_skips_id_0_at_wraparound() {
@@ -36,7 +36,8 @@ fn qos_2_packet_ids_stay_in_their_block_and_skip_open_flows() {
 fn successive_blocks_of_packet_ids_do_not_overlap_and_hold_the_window() {
     for in_flight_max in [1, 100, 129, 16_383] {
         let block = |packet_id_block| {
-            Limits { in_flight_max, packet_id_block, ..Limits::default() }.qos2_packet_ids()
+            Limits { in_flight_max, packet_id_block, ..Limits::default() }
+                .qos2_packet_ids(RegionRank::ONLY)
         };
         for (one, next) in (0..600).map(|number| (block(number), block(number + 1))) {
             assert!(one.end() < next.start() || next.end() < one.start(), "{one:?}, {next:?}");
@@ -44,7 +45,26 @@ fn successive_blocks_of_packet_ids_do_not_overlap_and_hold_the_window() {
         }
     }
     let all = Limits { in_flight_max: u16::MAX, packet_id_block: 7, ..Limits::default() };
-    assert_eq!(all.qos2_packet_ids(), 1..=u16::MAX);
+    assert_eq!(all.qos2_packet_ids(RegionRank::ONLY), 1..=u16::MAX);
+}
+
+#[test]
+fn regions_share_no_qos_2_packet_id_whatever_their_epochs_and_windows() {
+    let names = ["ap", "eu", "us"];
+    let [ap, eu, us] = names.map(|own| {
+        let region = RegionRank::among(own, names.into_iter().filter(|it| *it != own));
+        let (mut first, mut last) = (u16::MAX, 0);
+        for in_flight_max in [1, 129, 16_383, u16::MAX] {
+            for packet_id_block in 0..300 {
+                let limits = Limits { in_flight_max, packet_id_block, ..Limits::default() };
+                let ids = limits.qos2_packet_ids(region);
+                assert!(ids.len() > in_flight_max.min(16_383).into());
+                (first, last) = (first.min(*ids.start()), last.max(*ids.end()));
+            }
+        }
+        first..=last
+    });
+    assert_eq!([ap, eu, us], [1..=21_845, 21_846..=43_690, 43_691..=u16::MAX]);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use spanmq_link_protocol::config::LinkConfig;
 use spanmq_linking::{LinkEntry, Linking, WillAnswer};
 use spanmq_mqtt::ports::{Regions, WillCheck, WillFate};
 use spanmq_raft::RaftNode;
+use spanmq_session::RegionRank;
 use spanmq_state::command::REGIONS_LEVEL;
 use spanmq_state::{Epoch, Millis, Stamp};
 
@@ -22,6 +23,8 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) struct RegionPort {
     raft: RaftNode,
+    /// The name of this cluster.
+    name: String,
     linking: LinkingSlot,
     /// The links with `region.clients`. A disabled one counts as cut.
     links: ArcSwap<Vec<Arc<LinkConfig>>>,
@@ -33,7 +36,8 @@ pub(crate) struct RegionPort {
 impl RegionPort {
     pub(crate) fn new(raft: &RaftNode, linking: LinkingSlot) -> Self {
         let (links, has_links) = Default::default();
-        Self { raft: raft.clone(), linking, links, has_links, started: Instant::now() }
+        let name = raft.status().cluster_name;
+        Self { raft: raft.clone(), name, linking, links, has_links, started: Instant::now() }
     }
 
     pub(crate) fn follow_links(&self, links: &[LinkEntry]) {
@@ -63,6 +67,15 @@ impl Regions for RegionPort {
         self.has_links.load(Ordering::Acquire)
             && self.links.load().iter().any(|it| it.region.selects(client_id))
             && self.raft.level() >= REGIONS_LEVEL
+    }
+
+    fn rank(&self, client_id: &str) -> RegionRank {
+        if !self.has_links.load(Ordering::Acquire) {
+            return RegionRank::ONLY;
+        }
+        let links = self.links.load();
+        let others = links.iter().filter(|it| it.region.selects(client_id));
+        RegionRank::among(&self.name, others.map(|it| it.name.as_str()))
     }
 
     fn is_synced(&self, value: &Stamp) -> bool {
