@@ -8,6 +8,7 @@
 
 mod compile;
 mod error;
+mod inquiry;
 mod json;
 mod lexer;
 mod lint;
@@ -22,6 +23,7 @@ use spanmq_topic::{Subscription, matches};
 
 use crate::client::{Action, ClientInfo, Subject};
 pub use error::{AclError, Place};
+pub use inquiry::Inquiry;
 pub use json::BadClientAcl;
 use rule::Rule;
 pub use set::{BadRule, RuleOwner, RuleSet};

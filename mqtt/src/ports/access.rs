@@ -192,6 +192,18 @@ pub trait Authorize: Send + Sync + 'static {
         !self.allows(client, action, topic)
     }
 
+    /// Whether the rules allow a subscription of a recovered session, of whose client only the ID and
+    /// the principal are known. `None` if that depends on other details, or on an external service.
+    fn allows_recovered(&self, _client: &Client, _qos: QoS, _filter: &str) -> Option<bool> {
+        None
+    }
+
+    /// Resolves when the rules in this node's replicated state are in force. Call it after a read
+    /// barrier.
+    fn catch_up(&self) -> BoxFuture<()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// How many authorization results a connection may cache. `None` without an external service.
     fn rulings_max(&self) -> Option<usize> {
         None

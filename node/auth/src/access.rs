@@ -211,6 +211,11 @@ impl AccessPort {
         })
     }
 
+    /// See [`Logins::names_of`].
+    pub(crate) fn names_of<'a>(&self, principal: &'a str) -> (Option<&'a str>, Option<&'a str>) {
+        self.access.logins.load().names_of(mountpoint::split(principal).0)
+    }
+
     fn log_in(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
         let logins = self.access.logins.load();
         match logins.external.is_empty() {

@@ -7,7 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_access::http::{HttpDecision, Response};
-use spanmq_access::{Acl, Action, ClientInfo, Decision, Subject, Values, is_reserved};
+use spanmq_access::{
+    Acl, Action, ClientInfo, Decision, Inquiry, Permission, Subject, Values, is_reserved,
+};
+use spanmq_link_protocol::ids::belongs_to_link;
 use spanmq_mqtt::ports::{self, Authorize, BoxFuture, Client, Refused, Ruling};
 use spanmq_session::{Message, QoS};
 use spanmq_topic::Subscription;
@@ -158,6 +161,25 @@ impl InForce {
         )
     }
 
+    /// The permission for a subscription, unless it depends on a detail that [`Inquiry`] ignores.
+    fn inquire(&self, client: Subject<'_>, qos: u8, topic: &str) -> Option<Permission> {
+        // Whether copied rules apply to a link depends on its login.
+        if self.has_copies() && belongs_to_link(client.client_id) {
+            return None;
+        }
+        let Applicable { leading, acl, skips_copies } = self.applicable(&client, topic);
+        let subscription = Subscription::parse(topic).ok()?;
+        let mut inquiry = Inquiry::new(client, qos, subscription.filter());
+        for source in leading {
+            match source {
+                Source::Rules(acl) => inquiry.add_acl(acl),
+                Source::Database => self.database.inquire(&mut inquiry, skips_copies),
+                Source::Http(_) => inquiry.add_unknown(),
+            }
+        }
+        inquiry.finish(acl)
+    }
+
     async fn refusal(&self, client: &Client, action: Action, topic: &str) -> Option<Refused> {
         let values = Values {
             client_id: &client.client_id,
@@ -255,6 +277,27 @@ impl Authorize for AccessPort {
         !is_unknown && self.is_allowed(client, action, topic) == Some(false)
             // A session that was restored from disk does not say whether it is a superuser's.
             && !(client.peer.is_none() && self.is_superuser(&client.principal))
+    }
+
+    fn allows_recovered(&self, client: &Client, qos: QoS, filter: &str) -> Option<bool> {
+        // The ACL that such a login has granted comes first, and is lost.
+        if external_principal(&client.principal).is_some() {
+            return None;
+        }
+        let rules = self.access.rules.in_force.load();
+        let filter = rules.seen(&client.principal, filter);
+        let (username, cert_common_name) = self.names_of(&client.principal);
+        let known = Subject { username, cert_common_name, ..subject(client) };
+        match rules.inquire(known, qos as u8, filter) {
+            Some(Permission::Allow) => Some(true),
+            _ if self.checks_on_delivery(client) && !is_reserved(filter) => Some(true),
+            _ if self.is_superuser(&client.principal) => Some(true),
+            permission => permission.map(|_| false),
+        }
+    }
+
+    fn catch_up(&self) -> BoxFuture<()> {
+        Box::pin(self.access.enforce_rule_sets(&self.raft))
     }
 
     fn why_not(&self, client: &Client, action: ports::Action, topic: &str) -> String {

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
-use spanmq_access::{Action, Decision, RuleOwner, RuleSet, Subject};
+use spanmq_access::{Action, Decision, Inquiry, RuleOwner, RuleSet, Subject};
 use spanmq_state::{Access, AccessKind, AccessRecord, CowMap};
 
 /// A stored rule set. It is compiled at its first use, so sets of absent clients cost little.
@@ -140,6 +140,24 @@ impl Database {
         self.sets_of(client)
             .filter(|(_, entry)| !(skips_copies && entry.stored.is_copy()))
             .find_map(|(owner, entry)| entry.rules(owner).check(client, action, topic))
+    }
+
+    /// Adds the client's sets to an inquiry. If its username is unknown, any user's set may apply.
+    pub(crate) fn inquire(&self, inquiry: &mut Inquiry<'_>, skips_copies: bool) {
+        let add = |inquiry: &mut Inquiry<'_>, owner: RuleOwner<'_>| {
+            if let Some(entry) = self.get(owner).filter(|it| !(skips_copies && it.stored.is_copy()))
+            {
+                inquiry.add_set(entry.rules(owner));
+            }
+        };
+        let client = inquiry.client();
+        add(inquiry, RuleOwner::Client(client.client_id));
+        match client.username {
+            Some(name) => add(inquiry, RuleOwner::User(name)),
+            None if self.users.len() > 0 => inquiry.add_unknown(),
+            None => {}
+        }
+        add(inquiry, RuleOwner::All);
     }
 
     /// Whether one of the client's rules depends on the listener or certificate of its connection.

@@ -7,7 +7,9 @@ use spanmq_access::{
     UserIdType, UserStore, import_csv, import_json, import_mosquitto,
 };
 use spanmq_api::ports::AuthenticatorInfo;
-use spanmq_config::{Authenticator, BootstrapType, Config, HashAlgorithm, HashName};
+use spanmq_config::{
+    Authenticator, BootstrapType, Config, HashAlgorithm, HashName, PeerCertAsUsername,
+};
 use spanmq_mqtt::ports::{Authenticated, Credentials};
 use spanmq_reason_code::ReasonCode;
 
@@ -26,6 +28,8 @@ pub(crate) struct Logins {
     /// password only if it also supplies the username.
     names_need_proof: bool,
     allow_anonymous: bool,
+    /// Whether the common name of a client's certificate is its username.
+    cn_is_username: bool,
     /// The algorithm of the last built-in entry, which the replicated users belong to.
     algorithm: HashAlgorithm,
     /// The slow hashes in `files`.
@@ -88,6 +92,7 @@ impl Logins {
     pub(crate) fn load(config: &Config, stats: &ChainStats) -> anyhow::Result<Self> {
         let mut logins = Self {
             allow_anonymous: config.allow_anonymous || config.dev,
+            cn_is_username: config.mqtt.peer_cert_as_username == PeerCertAsUsername::Cn,
             view: views::authenticators(config),
             ..Self::default()
         };
@@ -174,6 +179,14 @@ impl Logins {
             None => Claim::Decided(Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD)),
             decoy => Claim::Password { user: None, decoy },
         }
+    }
+
+    /// The username and the common name of a client, as far as its principal proves them.
+    pub(crate) fn names_of<'a>(&self, principal: &'a str) -> (Option<&'a str>, Option<&'a str>) {
+        let is_client_id = |id: &str| self.files.iter().any(|it| it.store.find(id, None).is_some());
+        let user = principal.strip_prefix("user:").filter(|id| !is_client_id(id));
+        let common_name = principal.strip_prefix("cert:");
+        (user.or(common_name.filter(|_| self.cn_is_username)), common_name)
     }
 
     /// Whether the user is a superuser according to the user files; `None` if no file lists it.

@@ -185,6 +185,23 @@ impl TopicPattern {
         }
     }
 
+    /// The filter that comes closest to `topic`, if the client lacks the value of a placeholder. A level
+    /// with such a placeholder is taken from `topic`. `None` if no value is lacking, or none would fit.
+    pub(super) fn guess(&self, client: &Subject<'_>, topic: &str) -> Option<String> {
+        const LACKING: &str = "\0";
+        let texts = self.pieces.iter().map(|piece| match piece {
+            Piece::Text(text) => text.as_str(),
+            Piece::Value(it) => it.value(client).filter(|it| !it.is_empty()).unwrap_or(LACKING),
+        });
+        let filter = Some(texts.collect::<String>()).filter(|it| it.contains(LACKING))?;
+        let mut wanted = topic.split('/');
+        let levels = filter.split('/').map(|level| {
+            let wanted = wanted.next().filter(|it| !matches!(*it, "+" | "#"));
+            if level.contains(LACKING) { wanted } else { Some(level) }
+        });
+        Some(levels.collect::<Option<Vec<_>>>()?.join("/"))
+    }
+
     /// Substitutes the client's values for the placeholders. Returns `None` if a value is missing,
     /// empty, or contains `/`, `+` or `#`, which could widen the rule (A6).
     fn fill(&self, client: &Subject<'_>) -> Option<Cow<'_, str>> {

@@ -64,7 +64,7 @@ impl ClientMatcher {
         }
     }
 
-    fn is(&self, client: &Subject<'_>) -> bool {
+    pub(super) fn is(&self, client: &Subject<'_>) -> bool {
         match self {
             Self::All => true,
             Self::Nobody => false,
@@ -97,7 +97,7 @@ pub(super) struct ActionMatcher {
 }
 
 impl ActionMatcher {
-    fn is(&self, action: Action) -> bool {
+    pub(super) fn is(&self, action: Action) -> bool {
         let with = |qos: u8| self.qos.get(usize::from(qos)).copied().unwrap_or(false);
         match action {
             Action::Publish { qos, retain } => {
@@ -157,7 +157,7 @@ impl Rule {
             && self.who.is(client)
     }
 
-    fn matches_topic(
+    pub(super) fn matches_topic(
         &self,
         client: &Subject<'_>,
         action: Action,

@@ -106,6 +106,10 @@ impl RuleSet {
         self.0.iter().find(|rule| rule.applies(client, action, topic, reserved)).map(Rule::decision)
     }
 
+    pub(super) fn rules(&self) -> &[Rule] {
+        &self.0
+    }
+
     /// Whether a rule depends on the listener or the certificate of a connection.
     pub fn needs_connection(&self) -> bool {
         self.0.iter().any(Rule::needs_connection)
