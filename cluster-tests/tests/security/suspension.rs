@@ -124,6 +124,44 @@ fn offline_session_queues_nothing_while_denied_also_after_a_crash() -> Result<()
 }
 
 #[test]
+fn rule_changes_reach_the_offline_sessions_of_a_node_that_was_down() -> Result<()> {
+    let rules = r##"{allow, {ipaddr, "127.0.0.1"}, subscribe, ["near/#"]}.
+        {deny, all, subscribe, ["near/#"]}. {allow, all}."##;
+    let setup = Setup { files: vec![("acl.conf".into(), rules.into())], ..Setup::default() };
+    let mut cluster = setup.start("three", 3)?;
+    cluster.wait_for_copies()?;
+    let leader = cluster.leader()?;
+    let (home, rest) = ((leader + 1) % 3, cluster.nodes[leader].rest());
+    let connect = |port, id: &str| Client::connect(port, &Connect::new(id).persistent());
+    for (id, filter) in [("denied", "t/#"), ("allowed", "t/#"), ("near", "near/#")] {
+        let (mut client, _) = connect(cluster.nodes[home].mqtt_port(), id)?;
+        client.subscribe(filter, 1)?;
+        client.disconnect()?;
+    }
+    let path = |id: &str| format!("/authorization/sources/built_in_database/rules/clients/{id}");
+    let denial = json!({ "rules": [{ "permission": "deny", "action": "all", "topic": "t/#" }] });
+    rest.put(&path("allowed"), &denial)?.expect(204)?;
+    // The node stores the suspension before it answers a later SUBSCRIBE.
+    Client::simple(cluster.nodes[home].mqtt_port(), "later")?.subscribe("later", 1)?;
+    cluster.nodes[home].kill();
+    // One request does not wait for the other, so that both precede the failover.
+    std::thread::scope(|scope| {
+        let deletion = scope.spawn(|| rest.delete(&path("allowed"))?.expect(204));
+        rest.put(&path("denied"), &denial)?.expect(204)?;
+        deletion.join().expect("the request does not panic")
+    })?;
+    cluster.nodes[home].start()?;
+    let node = &cluster.nodes[leader];
+    eventually(SETTLE, || {
+        for (id, is_suspended) in [("denied", true), ("allowed", false), ("near", false)] {
+            let (shown, _) = on_node(node, &["clients", "show", id], 0)?;
+            ensure!(shown.contains("/#") && shown.contains("suspended") == is_suspended, "{shown}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn reload_that_changes_no_rule_checks_no_subscription() -> Result<()> {
     let cluster = Setup::default().start("one", 1)?;
     cluster.nodes[0].signal(Signal::SIGHUP)?;
@@ -131,6 +169,32 @@ fn reload_that_changes_no_rule_checks_no_subscription() -> Result<()> {
         ensure!(logs(&cluster).contains("no rule has changed"));
         Ok(())
     })
+}
+
+#[test]
+fn resumed_subscription_gets_its_retained_values_after_a_crash_and_only_once() -> Result<()> {
+    let (mut cluster, connect) =
+        (Setup::default().start("one", 1)?, Connect::new("app").persistent());
+    let (mut app, _) = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
+    app.subscribe("t/#", 1)?;
+    app.disconnect()?;
+    deny(&cluster, true)?;
+    let mut device = Client::simple(cluster.nodes[0].mqtt_port(), "device")?;
+    device.publish_retained("t/state", b"state", 1)?;
+    deny(&cluster, false)?;
+    for expected in [vec![b"state"], vec![]] {
+        // The node commits this write after its earlier changes of the directory.
+        let mut device = Client::simple(cluster.nodes[0].mqtt_port(), "device")?;
+        device.publish_retained("other", b"other", 1)?;
+        cluster.nodes[0].kill();
+        cluster.nodes[0].start()?;
+        let (mut app, _) = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
+        assert_eq!(app.payloads_until_silence()?, expected);
+        // The journal has the acknowledgements when it has this later subscription.
+        app.subscribe("later", 1)?;
+        app.disconnect()?;
+    }
+    Ok(())
 }
 
 #[test]

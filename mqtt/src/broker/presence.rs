@@ -130,15 +130,17 @@ impl HomeHandle {
         self.epochs(|slot| slot.recovered && slot.conn.is_none()).await
     }
 
-    /// Proposes the subscription changes of recovered sessions that their former primary could not
-    /// store in the directory. This node's copy of the directory must be up to date.
+    /// Applies the rule changes that recovered sessions have missed, and proposes the subscription
+    /// changes that their former primary could not store in the directory. Call it after a read barrier.
     pub async fn repair_recovered_subscriptions(&self) {
+        self.home().shared.ports.authorize.catch_up().await;
         self.home()
             .visit(|worker, key| {
                 worker.homes.slot(key)?.recovered.then(|| {
                     worker.handle(key, |cx| {
                         suspension::restore(cx);
                         directory::compare_subscriptions(cx);
+                        suspension::recheck_recovered(cx);
                     })
                 })
             })

@@ -17,6 +17,7 @@ use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{FlowId, MessageId, Publisher, Session, SubscriptionOptions, Will};
 use spanmq_topic::{Subscription, TopicName};
+pub(super) use suspended::Mark;
 use suspended::Suspended;
 
 use super::dating::{ConnDates, Date};

@@ -253,7 +253,7 @@ impl DirectoryFollower {
 
     /// Drops recovered sessions that ended while the home was not served. Only an up-to-date
     /// directory can decide that: the clock may have been changed since, and a lagging state may not
-    /// know a session yet. Then repairs the directory's subscriptions of the others.
+    /// know a session yet. Then repairs the subscriptions of the others.
     async fn reconcile_recovered(&self) {
         let waiting = self.handle.recovered_sessions().await;
         if waiting.is_empty() {

@@ -57,8 +57,8 @@ pub(crate) fn continue_timers(cx: &mut SlotCx<'_>) {
         }
     }
     cx.journal();
-    super::suspension::restore(cx);
     replays::resume(cx);
+    super::suspension::restore(cx);
 }
 
 /// How long a new primary waits before it publishes a will. `None` if the leader publishes it.

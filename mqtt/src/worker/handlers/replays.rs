@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use spanmq_clock::Instant;
 use spanmq_session::{MatchedOptions, Message};
+use spanmq_state::command::SubscriptionChange;
 
-use super::queueing;
+use super::{directory, queueing};
 use crate::worker::context::SlotCx;
 use crate::worker::replay::{Actions, DiskRead, Next};
 use crate::worker::timers::Due;
@@ -30,6 +31,33 @@ pub(crate) fn feed(cx: &mut SlotCx<'_>) {
         }
     }
     cx.slot.replays.take_if(|replays| replays.is_empty());
+    settle_owed(cx);
+}
+
+/// Removes the marks of resumed subscriptions, once the journal has their retained messages.
+fn settle_owed(cx: &mut SlotCx<'_>) {
+    if cx.slot.replayed().next().is_none() {
+        return;
+    }
+    cx.journal();
+    let (stored, later) = (cx.home.store.when_all_stored(), cx.later());
+    tokio::task::spawn_local(async move {
+        if stored.await == Ok(true) {
+            later.run(remove_owed_marks);
+        }
+    });
+}
+
+fn remove_owed_marks(cx: &mut SlotCx<'_>) {
+    let mut changes = Vec::new();
+    for filter in Vec::from_iter(cx.slot.replayed().cloned()) {
+        cx.slot.end_suspension(&filter);
+        let stored = cx.slot.session.subscription(&filter).map(|it| cx.slot.stored(&filter, *it));
+        changes.extend(stored.map(SubscriptionChange::Put));
+    }
+    if cx.slot.session.is_persistent() {
+        directory::store_subscriptions(cx, changes);
+    }
 }
 
 /// Pauses the replays on disconnect. A persistent session first queues as many of the retained
@@ -50,6 +78,7 @@ pub(crate) fn resume(cx: &mut SlotCx<'_>) {
     {
         cx.worker.timers.add(cx.worker.now, cx.key, Due::Replay);
     }
+    settle_owed(cx);
 }
 
 /// During a replay, sends the retained messages that the session must get before the newly

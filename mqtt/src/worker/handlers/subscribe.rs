@@ -167,16 +167,26 @@ pub(super) fn activate(
     let is_new = cx.slot.end_suspension(filter) || is_new;
     let wants_retained = wants_retained && cx.worker.shared.config.rules.retainer.keeps;
     if wants_retained {
-        let context = cx.home.replayer.context(cx.worker.now, &cx.slot.session);
-        let local = cx.worker.shared.sys_retained(cx.slot.node.as_ref(), filter.filter());
-        let replays = cx.slot.replays.get_or_insert_default();
-        replays.add(&context, pending.number, (filter.filter(), options), is_new, local);
+        queue_replay(cx, pending.number, (filter, options), is_new);
     }
     let subscriber = (cx.slot.subscriber(cx.key), cx.slot.conn.is_some());
     pending.batch = pending.batch.max(cx.home.add_route(subscriber, filter, options));
     if wants_retained {
         pending.batch = pending.batch.max(await_retained_writes(cx));
     }
+}
+
+/// Queues the retained messages of a subscription, as part of the SUBSCRIBE with this `number`.
+pub(super) fn queue_replay(
+    cx: &mut SlotCx<'_>,
+    number: u64,
+    (filter, options): (&Subscription, SubscriptionOptions),
+    is_new: bool,
+) {
+    let context = cx.home.replayer.context(cx.worker.now, &cx.slot.session);
+    let local = cx.worker.shared.sys_retained(cx.slot.node.as_ref(), filter.filter());
+    let replays = cx.slot.replays.get_or_insert_default();
+    replays.add(&context, number, (filter.filter(), options), is_new, local);
 }
 
 /// Sends the SUBACK once the links that cover its filters have announced them to their remotes.

@@ -1,7 +1,8 @@
 //! Suspends the subscriptions that the access rules deny, and resumes them once they are allowed (A7).
 //!
 //! A suspended subscription stays in its session, but has no route. The directory marks it, so that
-//! links do not announce it and the session's next primary keeps it suspended.
+//! links do not announce it and the session's next primary keeps it suspended. It also marks a resumed
+//! one until that has got its retained messages, because a replay exists only in memory.
 
 use smallvec::SmallVec;
 use spanmq_reason_code::ReasonCode;
@@ -15,6 +16,7 @@ use super::{directory, subscribe, unsubscribe};
 use crate::ports::{Action, from_stored};
 use crate::worker::context::SlotCx;
 use crate::worker::route_waits::{PendingSuback, Requester};
+use crate::worker::slot::Mark;
 use crate::worker::trace;
 
 type Subscriptions = Vec<(Subscription, SubscriptionOptions)>;
@@ -39,6 +41,33 @@ pub(crate) fn recheck_session(cx: &mut SlotCx<'_>) -> Option<Resumed> {
         };
         list.push((filter.clone(), *options));
     }
+    deny(cx, denied);
+    undecided.into_iter().for_each(|it| ask_service(cx, it));
+    resume(cx, allowed)
+}
+
+/// Applies the present rules to a recovered session, which may have missed changes of them. A
+/// subscription stays as it is if its permission depends on details that a crash has lost.
+pub(crate) fn recheck_recovered(cx: &mut SlotCx<'_>) {
+    let (authorize, slot) = (&cx.worker.shared.ports.authorize, &*cx.slot);
+    if slot.client.peer.is_some() {
+        recheck_session(cx);
+        return;
+    }
+    let (mut denied, mut allowed) = (Vec::new(), Vec::new());
+    for (filter, options) in slot.session.subscriptions() {
+        let is_allowed = authorize.allows_recovered(&slot.client, options.qos, filter.filter());
+        match (slot.is_suspended(filter), is_allowed) {
+            (false, Some(false)) => denied.push((filter.clone(), *options)),
+            (true, Some(true)) => allowed.push((filter.clone(), *options)),
+            _ => {}
+        }
+    }
+    deny(cx, denied);
+    resume(cx, allowed);
+}
+
+fn deny(cx: &mut SlotCx<'_>, denied: Subscriptions) {
     suspend(cx, &denied);
     if cx.slot.session.is_persistent() && !cx.home.shared.ports.directory.knows_suspensions() {
         remove(cx, denied);
@@ -46,11 +75,9 @@ pub(crate) fn recheck_session(cx: &mut SlotCx<'_>) -> Option<Resumed> {
         denied.iter().for_each(|(filter, options)| log(cx, filter, Some(*options)));
         store(cx, &denied);
     }
-    undecided.into_iter().for_each(|it| ask_service(cx, it));
-    resume(cx, allowed)
 }
 
-/// Suspends what the directory lists as suspended, in a session that was recovered from a journal.
+/// Applies the directory's marks to a session that was recovered from a journal.
 pub(crate) fn restore(cx: &mut SlotCx<'_>) {
     let known = cx.home.shared.ports.directory.session_here(&cx.slot.client.client_id);
     let stored = known.iter().flat_map(|it| &it.subscriptions).filter(|it| it.is_suspended());
@@ -59,16 +86,30 @@ pub(crate) fn restore(cx: &mut SlotCx<'_>) {
     };
     let active = Vec::from_iter(stored.filter_map(from_stored).filter(is_active));
     suspend(cx, &active);
+    let owed = known.iter().flat_map(|it| &it.subscriptions).filter(|it| it.is_owed_retained());
+    owed.filter_map(from_stored).for_each(|(filter, _)| restore_replay(cx, &filter));
     // After a planned move the client's details are known, and the rules may have changed meanwhile.
     if !active.is_empty() && cx.slot.client.peer.is_some() {
         recheck_session(cx);
     }
 }
 
+/// Queues the replay that a resumed subscription is owed. It starts when the client returns.
+fn restore_replay(cx: &mut SlotCx<'_>, filter: &Subscription) {
+    let options = cx.slot.session.subscription(filter).copied();
+    let Some(options) = options.filter(|_| cx.slot.mark(filter).is_none()) else { return };
+    cx.slot.set_mark(filter, Mark::OwedRetained);
+    // A hand-over brings the replay along, with its position.
+    if !cx.slot.replays.as_ref().is_some_and(|it| it.has(filter.filter())) {
+        let number = cx.home.replayer.next_subscribe();
+        subscribe::queue_replay(cx, number, (filter, options), true);
+    }
+}
+
 fn suspend(cx: &mut SlotCx<'_>, subscriptions: &Subscriptions) {
     for (filter, _) in subscriptions {
         cx.home.remove_route(cx.slot.subscriber(cx.key), filter);
-        cx.slot.suspended.get_or_insert_default().0.insert(filter.clone());
+        cx.slot.set_mark(filter, Mark::Suspended);
     }
     if let Some(replays) = cx.slot.replays.as_deref_mut().filter(|_| !subscriptions.is_empty()) {
         replays.revoke(&Vec::from_iter(subscriptions.iter().map(|(filter, _)| filter.clone())));
@@ -113,6 +154,9 @@ fn resume(cx: &mut SlotCx<'_>, subscriptions: Subscriptions) -> Option<Resumed> 
         let wants_retained = matches!(filter, Subscription::Plain(_))
             && options.retain_handling != RetainHandling::Skip;
         subscribe::activate(cx, (filter, *options), (wants_retained, true), &mut pending);
+        if wants_retained && cx.slot.replays.is_some() && cx.slot.session.is_persistent() {
+            cx.slot.set_mark(filter, Mark::OwedRetained);
+        }
     }
     if cx.slot.conn.is_none() {
         // Do not release these replays: they start when the client returns. Otherwise each

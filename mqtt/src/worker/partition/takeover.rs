@@ -23,7 +23,7 @@ use spanmq_state::Epoch;
 use super::Partition;
 use crate::ports::Client;
 use crate::worker::context::WorkerCx;
-use crate::worker::handlers::directory;
+use crate::worker::handlers::{directory, suspension};
 use crate::worker::mail::SlotKey;
 use crate::worker::slot::{Buffer, Detached, Residence, Slot, Subscriptions};
 use crate::worker::timers::Due;
@@ -124,7 +124,11 @@ impl Partition {
         }
 
         self.settle_in(worker, key, &messages, Some((buffer, seen)));
-        self.at(worker, key).iter_mut().for_each(directory::compare_subscriptions);
+        if let Some(cx) = &mut self.at(worker, key) {
+            directory::compare_subscriptions(cx);
+            // The rules may have changed while no worker had the session.
+            suspension::recheck_session(cx);
+        }
         Some(key)
     }
 }

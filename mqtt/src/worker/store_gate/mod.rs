@@ -267,6 +267,16 @@ impl StoreGate {
         stored
     }
 
+    /// Like [`Self::when_stored`], but also waits for the records that the store is writing already.
+    pub(crate) fn when_all_stored(&mut self) -> oneshot::Receiver<bool> {
+        if !self.records.is_empty() || self.last_sent() <= self.answered {
+            return self.when_stored();
+        }
+        let (waiter, stored) = oneshot::channel();
+        self.waiters.push((self.last_sent(), waiter));
+        stored
+    }
+
     fn send_this_tick(&mut self) {
         self.awaited = true;
         self.flusher.arm();

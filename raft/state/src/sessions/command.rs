@@ -42,8 +42,8 @@ pub const DEFERRED_WILL_S: u32 = 30;
 pub struct Subscription {
     /// The filter as the client sent it, including any `$share/…` prefix.
     pub filter: Arc<str>,
-    /// The options byte of MQTT 5.0 §3.8.3.1. Its highest bit, which is reserved there, marks a suspended
-    /// subscription.
+    /// The options byte of MQTT 5.0 §3.8.3.1. Its two highest bits, which are reserved there, mark a
+    /// suspended subscription, and a resumed one that has not got its retained messages yet.
     pub options: u8,
     /// Subscription identifier.
     pub id: Option<u32>,
@@ -51,6 +51,7 @@ pub struct Subscription {
 
 impl Subscription {
     const SUSPENDED: u8 = 0x80;
+    const OWED_RETAINED: u8 = 0x40;
 
     /// Whether the access rules deny the subscription at present, so that it must draw no messages.
     #[must_use]
@@ -63,6 +64,19 @@ impl Subscription {
     pub fn suspended(self, is_suspended: bool) -> Self {
         let flag = if is_suspended { Self::SUSPENDED } else { 0 };
         Self { options: self.options & !Self::SUSPENDED | flag, ..self }
+    }
+
+    /// Whether the subscription has resumed, and has not got its retained messages yet.
+    #[must_use]
+    pub fn is_owed_retained(&self) -> bool {
+        self.options & Self::OWED_RETAINED != 0
+    }
+
+    /// This subscription, marked as owed its retained messages or not.
+    #[must_use]
+    pub fn owed_retained(self, is_owed: bool) -> Self {
+        let flag = if is_owed { Self::OWED_RETAINED } else { 0 };
+        Self { options: self.options & !Self::OWED_RETAINED | flag, ..self }
     }
 }
 

@@ -91,6 +91,16 @@ impl Replays {
         self.postponed.iter().map(|(topic, terms)| start(topic, terms)).chain(queued).collect()
     }
 
+    /// Whether all retained messages have been given to the session.
+    pub(crate) fn is_done(&self) -> bool {
+        self.queue.is_empty() && self.postponed.is_empty()
+    }
+
+    /// Whether a replay of this filter is queued.
+    pub(crate) fn has(&self, filter: &TopicFilter) -> bool {
+        self.queue.iter().any(|it| it.filter == *filter)
+    }
+
     /// Adds a replay that the previous primary has saved. It waits for [`Self::resume`].
     pub(crate) fn restore(&mut self, context: &Context<'_>, saved: SavedReplay) {
         let SavedReplay { qos, ids, no_local, cursor, restarts_left, .. } = saved;
