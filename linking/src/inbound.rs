@@ -77,6 +77,7 @@ pub type OnReplies = Box<dyn FnOnce(Vec<ControlReply>) + Send>;
 /// State shared by all inbound link connections.
 pub(crate) struct Shared {
     pub(crate) local_cluster: Arc<str>,
+    pub(crate) node_id: u64,
     pub(crate) registry: Arc<Registry>,
     pub(crate) ports: Ports,
     pub(crate) heartbeats: Arc<Heartbeats>,

@@ -55,6 +55,7 @@ mod shutdown;
 mod sink;
 mod sources;
 mod spec;
+mod stand_ins;
 mod status;
 mod status_warnings;
 mod store;
@@ -213,6 +214,8 @@ impl Linking {
         supervisor.spawn("alarms of links", move || {
             alarms::run(parts.0.clone(), parts.1.clone(), absent_after)
         });
+        let own = common.clone();
+        supervisor.spawn("stand-ins of links", move || stand_ins::run(own.clone()));
         order::start(&common, config.lost_after, &supervisor);
         trace::start(&common, &supervisor);
         let reconciler = start_actors(common.clone())?;
@@ -225,6 +228,7 @@ impl Linking {
             hub,
             upstream: Upstream::new(
                 config.cluster.clone(),
+                config.node_id,
                 registry.clone(),
                 ports,
                 heartbeats.clone(),

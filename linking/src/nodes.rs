@@ -39,6 +39,8 @@ pub(crate) enum Kind {
     Unchecked = 13,
     /// Has the runner of a link compare all retained messages with the remote.
     Compare = 14,
+    /// Asks whether the node reaches the remote of a cluster link, and so could stand in for the leader.
+    Reaches = 15,
 }
 
 pub(crate) fn request<'p>(

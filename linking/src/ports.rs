@@ -172,8 +172,8 @@ pub trait Cluster: Send + Sync + 'static {
     fn has_quorum(&self) -> bool;
 
     /// The node that runs a link's retained sync and, for an MQTT link, holds its connection: the
-    /// owner of an MQTT link, or else the Raft leader. `None` without a quorum or an owner. It is
-    /// this node only while this node holds its lease.
+    /// owner of an MQTT link, or else the Raft leader or its stand-in. `None` without a quorum or an
+    /// owner. It is this node only while this node holds its lease.
     fn runner(&self, link: &LinkConfig) -> Option<NodeId>;
 
     /// Waits until every other node has lost its lease or knows the link owners that this node

@@ -12,7 +12,7 @@ use crate::hub::ReportedState;
 use crate::mqtt_link::{runner_requests, site};
 use crate::nodes::{self, Kind, json};
 use crate::order::{Front, values};
-use crate::{InboundClient, Linking, Pacer};
+use crate::{InboundClient, Linking, Pacer, stand_ins};
 
 /// Timeout for asking another node for the reports that sites sent it about their buffers.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
@@ -49,6 +49,7 @@ impl Linking {
                     state.doubts.lock().suspect_all();
                     Some(json(&true))
                 }
+                Kind::Reaches => Some(json(&stand_ins::reaches(&self.common, &state))),
                 Kind::Front => {
                     let class = parts.next()?;
                     Some(json(&Front::here(&self.common, &state, str::from_utf8(&class).ok()?)))

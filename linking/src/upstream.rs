@@ -64,6 +64,7 @@ struct Inbound {
 impl Upstream {
     pub(crate) fn new(
         local_cluster: Arc<str>,
+        node_id: u64,
         registry: Arc<Registry>,
         ports: Ports,
         heartbeats: Arc<Heartbeats>,
@@ -73,8 +74,15 @@ impl Upstream {
         // A low packet size limit for clients must not lower the decompression limit below 1 MiB.
         let message_bytes_max = packet_bytes_max.max(1 << 20).into();
         let log_limit = LogLimit::default();
-        let shared =
-            Shared { local_cluster, registry, ports, heartbeats, message_bytes_max, log_limit };
+        let shared = Shared {
+            local_cluster,
+            node_id,
+            registry,
+            ports,
+            heartbeats,
+            message_bytes_max,
+            log_limit,
+        };
         let shared = Arc::new(shared);
         Self { connections: Mutex::default(), shared, runtime }
     }

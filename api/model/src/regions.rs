@@ -17,7 +17,7 @@ pub struct RegionSettings {
     pub logins_from: Option<String>,
 }
 
-/// The state of a link's `region` settings, as the cluster's leader sees it.
+/// The state of a link's `region` settings, as the cluster's leader or its stand-in sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RegionStatus {
     /// `connecting`, `active`, `mismatch`, `unsupported` or `interrupted`. A warning of the link

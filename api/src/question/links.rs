@@ -29,7 +29,7 @@ struct Reported {
 #[derive(Default)]
 pub(crate) struct LinkStates {
     pub(crate) nodes: Vec<NodeLinkState>,
-    /// Only the leader reports this.
+    /// Only the link's runner reports this.
     pub(crate) region: Option<RegionStatus>,
 }
 
@@ -126,7 +126,7 @@ pub(super) fn local_states(node: &dyn Node, links: &[String]) -> Reply {
     Reply::LinkStates(links.iter().map(report).collect())
 }
 
-/// The leader's report on a link with `region`, which has the same JSON form as its REST type.
+/// The runner's report on a link with `region`, which has the same JSON form as its REST type.
 fn region_status(linking: &Linking, link: &str) -> Option<RegionStatus> {
     serde_json::from_value(serde_json::to_value(linking.region_status(link)?).ok()?).ok()
 }

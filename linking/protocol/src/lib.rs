@@ -51,6 +51,7 @@ mod retry;
 pub mod send;
 pub mod sink;
 pub mod skew;
+pub mod stand_in;
 pub mod status;
 pub mod subscribers;
 pub mod template;

@@ -1,6 +1,6 @@
 //! The claims that one node sends to one region, and the wills that wait for their answers.
 //!
-//! The leader sends the claim of each new connection. Any node sends that of a will before it
+//! The link's runner sends the claim of each new connection. Any node sends that of a will before it
 //! publishes it, because the answer names the client's later connection if there is one.
 
 use std::collections::HashMap;
@@ -25,7 +25,9 @@ pub struct Claims<W> {
     /// Each will has the number of notes that had been sent when it began to wait.
     wills: HashMap<Arc<str>, Vec<(u64, W)>>,
     notes: u64,
-    is_leader: bool,
+    is_runner: bool,
+    /// Whether the remote did not support regions when it was last reached.
+    is_unsupported: bool,
     /// The prefixes that the other half of the link has named last.
     their_clients: Vec<String>,
 }
@@ -33,21 +35,21 @@ pub struct Claims<W> {
 impl<W> Default for Claims<W> {
     fn default() -> Self {
         let (unsent, wills, their_clients) = Default::default();
-        Self { unsent, wills, notes: 0, is_leader: false, their_clients }
+        Self { unsent, wills, notes: 0, is_runner: false, is_unsupported: false, their_clients }
     }
 }
 
 impl<W> Claims<W> {
-    /// A new leader sends all claims, because it does not know how far the last one has got.
-    pub fn set_leader(&mut self, is_leader: bool) {
-        if !std::mem::replace(&mut self.is_leader, is_leader) && is_leader {
-            self.unsent.request_scan();
+    /// A new runner sends all claims, because it does not know how far the last one has got.
+    pub fn set_runner(&mut self, is_runner: bool) {
+        if !std::mem::replace(&mut self.is_runner, is_runner) && is_runner {
+            self.missed();
         }
     }
 
     /// Notes that events of the directory were lost.
     pub fn missed(&mut self) {
-        if self.is_leader {
+        if self.is_runner && !self.is_unsupported {
             self.unsent.request_scan();
         }
     }
@@ -55,16 +57,30 @@ impl<W> Claims<W> {
     /// Notes the other half's settings. The claims that it did not select were left out, so new
     /// prefixes need a scan.
     pub fn set_partner(&mut self, theirs: &Region) {
+        self.is_unsupported = false;
         if self.their_clients != theirs.clients {
             self.their_clients.clone_from(&theirs.clients);
             self.missed();
         }
     }
 
+    /// Queues no claims until the remote answers, which then leads to a scan.
+    pub fn set_unsupported(&mut self) {
+        self.is_unsupported = true;
+        self.their_clients.clear();
+        self.unsent.clear();
+        self.release_wills();
+    }
+
+    #[must_use]
+    pub fn is_unsupported(&self) -> bool {
+        self.is_unsupported
+    }
+
     /// A client has connected to this cluster. Its CONNECT waits for its wills, so they are released.
     pub fn connected(&mut self, now: Instant, claim: &RegionClaim) {
         self.wills.remove(&claim.client_id);
-        if self.is_leader {
+        if self.is_runner && !self.is_unsupported {
             self.push(now, claim);
         }
     }
@@ -139,10 +155,10 @@ mod tests {
     }
 
     #[test]
-    fn leader_sends_only_the_latest_claim_of_a_client_with_its_latest_clean_start() {
+    fn runner_sends_only_the_latest_claim_of_a_client_with_its_latest_clean_start() {
         let (now, mut claims) = (Instant::now(), Claims::<()>::default());
         claims.connected(now, &claim("before", 1, 0));
-        claims.set_leader(true);
+        claims.set_runner(true);
         claims.connected(now, &claim("a", 5, 5));
         claims.connected(now, &claim("a", 9, 0));
         assert_eq!(claims.next_note(), [claim("a", 9, 5)]);
@@ -157,12 +173,12 @@ mod tests {
     }
 
     #[test]
-    fn scan_follows_a_change_of_leader_or_lost_events() {
+    fn scan_follows_a_change_of_runner_or_lost_events() {
         let mut claims = Claims::<()>::default();
         claims.missed();
         assert!(!claims.unsent.take_scan());
         for expected in [true, false] {
-            claims.set_leader(true);
+            claims.set_runner(true);
             assert_eq!(claims.unsent.take_scan(), expected);
         }
         claims.missed();
@@ -172,11 +188,26 @@ mod tests {
     #[test]
     fn scan_follows_a_change_of_the_other_halfs_prefixes() {
         let mut claims = Claims::<()>::default();
-        claims.set_leader(true);
+        claims.set_runner(true);
         for (prefix, expected) in [("truck-", true), ("truck-", false), ("", true)] {
             claims.set_partner(&Region { clients: vec![prefix.into()], logins_from: None });
             assert_eq!(claims.unsent.take_scan(), expected);
         }
+    }
+
+    #[test]
+    fn nothing_waits_for_a_remote_without_regions_and_a_scan_follows_its_upgrade() {
+        let (now, mut claims) = (Instant::now(), Claims::<()>::default());
+        let theirs = Region { clients: vec![String::new()], logins_from: None };
+        claims.set_runner(true);
+        claims.set_partner(&theirs);
+        claims.connected(now, &claim("before", 1, 0));
+        claims.set_unsupported();
+        claims.connected(now, &claim("after", 2, 0));
+        claims.missed();
+        assert!(claims.unsent.is_settled());
+        claims.set_partner(&theirs);
+        assert!(claims.unsent.take_scan());
     }
 
     #[test]

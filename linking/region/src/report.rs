@@ -35,7 +35,7 @@ pub enum RegionState {
     Interrupted,
 }
 
-/// `region_status` in the status of a link, as the leader sees it.
+/// `region_status` in the status of a link, as its runner sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RegionReport {
     pub state: RegionState,

@@ -91,6 +91,11 @@ impl<T: Clone> Unsent<T> {
         (self.order, self.values) = Default::default();
     }
 
+    /// Forgets all that waits, because the other region does not take it.
+    pub fn clear(&mut self) {
+        *self = Self { overflows: self.overflows, ..Self::default() };
+    }
+
     /// Queues what a scan has found, the most urgent last.
     pub fn set_scanned(&mut self, now: Instant, found: Vec<T>) {
         self.scanned = (found, Some(now));

@@ -34,9 +34,9 @@ async fn collect(context: &LinkContext) {
     let wants = |it: &Event| matches!(it, Event::Stamped(_) | Event::Departed { .. });
     let mut events = common.ports.cluster.events(wants);
     while let Some(batch) = events.next().await {
-        let (now, is_leader) = (Instant::now(), context.is_runner());
+        let (now, is_runner) = (Instant::now(), context.is_runner());
         state.region.with(|running| {
-            running.claims.set_leader(is_leader);
+            running.claims.set_runner(is_runner);
             let Some(batch) = batch else { return running.claims.missed() };
             for event in batch {
                 match event {
@@ -123,6 +123,7 @@ fn set_partner(context: &LinkContext, partner: Partner) {
             is_failing.then(|| running.failing_since.unwrap_or_else(Instant::now));
         match &partner {
             Partner::Answering(theirs) => running.claims.set_partner(theirs),
+            Partner::Unsupported => running.claims.set_unsupported(),
             _ => running.claims.release_wills(),
         }
         std::mem::replace(&mut running.partner, partner).state(ours) != running.partner.state(ours)
@@ -189,9 +190,9 @@ pub(super) fn collision_of(client_id: &str) -> Reason {
 }
 
 async fn next_note(context: &LinkContext) -> Vec<RegionClaim> {
-    let (region, is_leader) = (&context.state.region, context.is_runner());
+    let (region, is_runner) = (&context.state.region, context.is_runner());
     let needs_scan = region.with(|running| {
-        running.claims.set_leader(is_leader);
+        running.claims.set_runner(is_runner);
         running.claims.unsent.take_scan()
     });
     if needs_scan == Some(true) && !context.link.region.clients.is_empty() {

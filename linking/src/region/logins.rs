@@ -1,5 +1,5 @@
 //! Sends the source's logins to the other region: each change at once, and what a comparison finds
-//! on connecting and every minute. Only the leader does.
+//! on connecting and every minute. Only the link's runner does.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -37,7 +37,18 @@ pub(super) fn cluster_id(state: &State) -> u128 {
 /// On the leader, makes the copies read-only while a link names their source, and accepts a refused
 /// source once its link has no `logins_from`.
 pub(crate) async fn update_source(common: &Common) {
-    let commands = |state: &State| {
+    if common.ports.leader.leading()
+        && let commands = source_updates(common)
+        && !commands.is_empty()
+    {
+        // Ignore a failure: the caller tries again in a second.
+        let _ =
+            common.ports.learnt.propose(commands.into_iter().map(Command::Access).collect()).await;
+    }
+}
+
+fn source_updates(common: &Common) -> Vec<AccessCommand> {
+    common.ports.cluster.get(|state| {
         LoginSource::follow_links(state.access(), |name| {
             let Some(stored) = state.links().get(name) else { return Some(SourceLink::Ended) };
             let entry = common.registry.get(name)?.entry.read().clone();
@@ -47,15 +58,7 @@ pub(crate) async fn update_source(common: &Common) {
                 Some(_) => SourceLink::Ended,
             })
         })
-    };
-    if common.ports.leader.leading()
-        && let commands = common.ports.cluster.get(commands)
-        && !commands.is_empty()
-    {
-        // Ignore a failure: the caller tries again in a second.
-        let _ =
-            common.ports.learnt.propose(commands.into_iter().map(Command::Access).collect()).await;
-    }
+    })
 }
 
 pub(super) async fn run(context: &LinkContext) {
@@ -67,7 +70,7 @@ async fn collect(context: &LinkContext) {
         |it: &Event| matches!(it, Event::User { .. } | Event::Ban { .. } | Event::Rules { .. });
     let (mut events, region) = (context.common.ports.cluster.events(wants), &context.state.region);
     while let Some(batch) = events.next().await {
-        let (now, is_leader) = (Instant::now(), context.is_runner());
+        let (now, is_runner) = (Instant::now(), context.is_runner());
         let change = |event| match event {
             Event::User { name } | Event::Ban { name } | Event::Rules { name } => {
                 let cluster = &context.common.ports.cluster;
@@ -75,9 +78,10 @@ async fn collect(context: &LinkContext) {
             }
             _ => None,
         };
-        let batch = batch.filter(|_| is_leader);
+        let batch = batch.filter(|_| is_runner);
         let changes = batch.map(|it| Vec::from_iter(it.into_iter().filter_map(change)));
         region.with(|running| {
+            let changes = changes.filter(|_| !is_unwanted(context, running));
             let Some(changes) = changes else { return running.logins.request_scan() };
             for (is_urgent, name) in changes {
                 match is_urgent {
@@ -90,6 +94,14 @@ async fn collect(context: &LinkContext) {
     }
 }
 
+/// Whether the remote is known not to take this cluster's logins. Once it does, a comparison finds them.
+fn is_unwanted(context: &LinkContext, running: &Running) -> bool {
+    match &running.partner {
+        Partner::Answering(theirs) => theirs.logins_from != context.link.region.logins_from,
+        _ => running.claims.is_unsupported(),
+    }
+}
+
 async fn connect(context: &LinkContext) {
     let (region, ours) = (&context.state.region, &context.link.region);
     let is_agreed = |it: &mut Running| match &it.partner {
@@ -98,8 +110,11 @@ async fn connect(context: &LinkContext) {
     };
     loop {
         sleep(TICK).await;
-        if !context.is_runner() {
-            region.with(|it| (it.logins, it.logins_problem) = (Unsent::default(), None));
+        if !context.is_runner() || region.with(|it| is_unwanted(context, it)) == Some(true) {
+            region.with(|it| {
+                it.logins.clear();
+                it.logins_problem = None;
+            });
             continue;
         }
         if region.with(is_agreed) != Some(true) {
@@ -144,7 +159,7 @@ impl Sender<'_> {
         self.context.state.region.with(|running| visit(&mut running.logins)).unwrap_or_default()
     }
 
-    /// Returns when this node is no longer the leader.
+    /// Returns when this node is no longer the runner.
     async fn run(mut self) -> Result<(), Reason> {
         self.connection.hello().await?;
         let (mut compared_at, mut is_repairing) = (None::<Instant>, false);
@@ -188,7 +203,7 @@ impl Sender<'_> {
     /// Queues the names that differ. New changes are sent between its steps.
     async fn compare(&mut self) -> Result<(), Reason> {
         let LinkContext { common, link, .. } = self.context;
-        // A new leader may not have applied all that its predecessor has sent.
+        // A new runner may not have applied all that its predecessor has sent.
         if !common.ports.cluster.read_barrier().await {
             return Err(common.why_not_stored().into());
         }
@@ -221,6 +236,10 @@ impl Sender<'_> {
     async fn take_over(&self) -> Result<(), Reason> {
         let LinkContext { common, link, .. } = self.context;
         update_source(common).await;
+        // A stand-in leaves that to the leader, and tries again.
+        if !common.ports.leader.leading() && !source_updates(common).is_empty() {
+            return Err(ReasonWord::ClusterBusy.into());
+        }
         let former = common.ports.cluster.get(|it| LoginSource::former(it.access(), &link.name));
         let (cluster_id, revision) = former.map_or((0, 0), |it| (it.cluster_id, it.revision));
         loop {
@@ -269,7 +288,7 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Fails if another leader has advanced it, because then this node may have read outdated records.
+    /// Fails if another runner has advanced it, because then this node may have read outdated records.
     async fn advance_checkpoint(&mut self) -> Result<(), Reason> {
         let LinkContext { common, link, .. } = self.context;
         let command = Command::Access(AccessCommand::next_checkpoint(&link.name, self.checkpoint));
@@ -291,7 +310,7 @@ impl Sender<'_> {
             {
                 return ReasonWord::ClusterBusy.into();
             }
-            // The other region cannot tell this from a deposed leader's note, and must warn too.
+            // The other region cannot tell this from a former runner's note, and must warn too.
             let (revision, changes, origins) = (Revision::MAX, Vec::new(), Vec::new());
             let note = Note::Logins { cluster_id, revision, changes, is_compared: false, origins };
             if let Err(reason) = self.connection.send(&note).await {

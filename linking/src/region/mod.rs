@@ -1,5 +1,5 @@
 //! Lets devices change region (decision 81). Each node sends claims over one connection (`claims`),
-//! and the leader of the source sends logins over another (`logins`). `receiver` answers both.
+//! and the source's runner sends logins over another (`logins`). `receiver` answers both.
 
 mod claims;
 mod connection;
@@ -25,7 +25,7 @@ use crate::client::Login;
 use crate::context::LinkContext;
 use crate::region_state::Running;
 
-/// The interval at which an idle task checks whether this node is the leader, and the link online.
+/// The interval at which an idle task checks whether this node is the runner, and the link online.
 const TICK: Duration = Duration::from_millis(250);
 /// The pause after a failed connection.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

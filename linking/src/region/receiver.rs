@@ -97,7 +97,7 @@ impl Receiver {
                 let answering = spanmq_host::spawn_blocking(move || filter.answer(&access, &query));
                 Some(Answer::Digests(answering.await.ok()?.unwrap_or_default()))
             }
-            Note::Dropped => compare_retained(ports, link).await.map(|()| Answer::Comparing),
+            Note::Dropped => compare_retained(shared, link).await.map(|()| Answer::Comparing),
             Note::TakeOver { cluster_id, revision } => {
                 hand_over(shared, &region, cluster_id, revision).await.map(Answer::TakenOver)
             }
@@ -106,18 +106,18 @@ impl Receiver {
 }
 
 /// Has the link's retained messages compared with the remote's, if it syncs them.
-async fn compare_retained(ports: &Ports, link: &LinkState) -> Option<()> {
+async fn compare_retained(shared: &Shared, link: &LinkState) -> Option<()> {
     let config = link.entry.read().config.clone();
     if !config.syncs_retained {
         return Some(());
     }
-    // The leader compares for a cluster link.
-    if ports.leader.leading() {
+    let runner = shared.ports.cluster.runner(&config)?;
+    if runner == shared.node_id {
         link.doubts.lock().suspect_all();
         return Some(());
     }
     let request = nodes::request(Kind::Compare, config.name.as_str(), []);
-    let answer = ports.cluster.ask(ports.cluster.runner(&config)?, request, ASK_LIMIT).await?;
+    let answer = shared.ports.cluster.ask(runner, request, ASK_LIMIT).await?;
     nodes::parse::<bool>(&answer).map(drop)
 }
 

@@ -21,13 +21,17 @@ const INTERRUPTION_GRACE: Duration = Duration::from_secs(5);
 const CONFLICTS_NAMED: usize = 10;
 
 impl Linking {
-    /// The state of a link's `region` settings, if this node is the leader.
+    /// The state of a link's `region` settings, if this node is its runner. While there is none, the
+    /// leader reports.
     #[must_use]
     pub fn region_status(&self, link: &str) -> Option<RegionReport> {
-        let state = self.registry.get(link).filter(|_| self.common.ports.leader.leading())?;
+        let state = self.registry.get(link)?;
         let (config, now) = (state.entry.read().config.clone(), Instant::now());
+        let Common { ports, node_id, .. } = &self.common;
+        let runner = ports.cluster.runner(&config);
+        runner.map_or_else(|| ports.leader.leading(), |it| it == *node_id).then_some(())?;
         let logins = copies(&self.common, &state);
-        let has_quorum = self.common.ports.cluster.has_quorum();
+        let has_quorum = ports.cluster.has_quorum();
         state.region.with(|running| {
             let claims = &running.claims.unsent;
             RegionReport {
@@ -44,10 +48,10 @@ impl Linking {
     }
 }
 
-/// On the leader of a cluster that copies the logins of this link's remote: what it has.
+/// What this cluster has, if it copies the logins of this link's remote.
 fn copies(common: &Common, state: &LinkState) -> Option<CopyReport> {
     let link = state.entry.read().config.clone();
-    if !link.copies_logins() || !common.ports.leader.leading() {
+    if !link.copies_logins() {
         return None;
     }
     let now_ms = spanmq_clock::expiry_clock_ms();
@@ -128,7 +132,9 @@ pub(crate) fn warnings(common: &Common, state: &LinkState) -> Vec<Reason> {
     all.extend(stale_logins(common, state));
     all.extend(refusal(common, &link));
     all.extend(unsynced_status(common, state));
-    if let Some(report) = copies(common, state) {
+    if common.ports.leader.leading()
+        && let Some(report) = copies(common, state)
+    {
         let more = report.conflicts.saturating_sub(1);
         all.extend(report.conflict_names.first().map(|name| {
             let detail = if more == 0 { name.clone() } else { format!("{name} and {more} more") };

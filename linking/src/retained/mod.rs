@@ -1,6 +1,7 @@
 //! Retained sync (`retained = sync`). The runner (the owner of an MQTT link, or else the Raft
-//! leader) compares retained messages with the remote when the link comes up, after both sides
-//! write to a topic, and every `links.resync_interval`. Other links run `unsynced` instead.
+//! leader or its stand-in) compares retained messages with the remote when the link comes up, after
+//! both sides write to a topic, and every `links.resync_interval`. Other links run `unsynced`
+//! instead.
 
 mod compare;
 mod digests;

@@ -58,6 +58,7 @@ pub const SETTINGS: &[(&str, Coverage)] = &[
     ("node.*.failures", OF_MEMBERS),
     ("node.*.zone", OF_FILES),
     ("links.owner/*", OF_MEMBERS),
+    ("links.stand_in/*", OF_MEMBERS),
     ("links.leaving/*", OF_MEMBERS),
     ("links.volume/*", OF_MEMBERS),
     ("links.backlog/*", OF_MEMBERS),

@@ -54,24 +54,23 @@ pub(super) fn write(text: &mut Text, node: &dyn Node) {
     }
 }
 
-/// Only the leader exports these, and only for a link with `region`.
+/// Only the link's runner exports these, and only for a link with `region`.
 fn region(text: &mut Text, linking: &Linking, link: &str) {
     let Some(status) = linking.region_status(link) else { return };
     let mut add = |kind, name: &str, help: &str, value: f64| {
         text.add(kind, &format!("cluster_link_region_{name}"), help, &[("link", link)], value);
     };
-    let help = "Wait of the oldest change for the other region, or else of the last one; only on the leader.";
+    let help = "Wait of the oldest change for the other region, or else of the last one; only on the leader or its stand-in.";
     add(Kind::Gauge, "lag_seconds", help, status.lag_ms as f64 / 1e3);
-    let help =
-        "Changes of connections and logins that wait for the other region; only on the leader.";
+    let help = "Changes of connections and logins that wait for the other region; only on the leader or its stand-in.";
     add(Kind::Gauge, "pending", help, status.pending as f64);
     let help =
         "Changes for the other region that did not fit into a queue, and were left to a scan.";
     add(Kind::Counter, "overflows_total", help, status.overflows as f64);
     let Some(logins) = status.logins else { return };
-    let help = "Users, rules and bans copied from the remote; only on the leader.";
+    let help = "Users, rules and bans copied from the remote; only on the leader or its stand-in.";
     add(Kind::Gauge, "login_copies", help, logins.copies as f64);
-    let help = "Local users, rules and bans that hide one of the remote; only on the leader.";
+    let help = "Local users, rules and bans that hide one of the remote; only on the leader or its stand-in.";
     add(Kind::Gauge, "login_conflicts", help, logins.conflicts as f64);
     let help = "Time since the copied logins were compared with the remote's; +Inf before the first comparison.";
     let age_s = logins.compared_ago_ms.map_or(f64::INFINITY, |ms| ms as f64 / 1e3);

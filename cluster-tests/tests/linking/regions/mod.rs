@@ -8,6 +8,7 @@ mod pair;
 mod plain_links;
 mod scale;
 mod source;
+mod stand_in;
 
 use anyhow::{Result, bail, ensure};
 use cluster_tests::client::{Client, Connect, Packet};

@@ -162,6 +162,8 @@ fn emqx_gets_a_plain_link_with_a_warning_and_no_notes() -> Result<()> {
         watcher.subscribe("wills", 1)?;
         drop(connect(&us, &login("truck-2").will("wills", b"offline", 1, false))?);
         assert_eq!(watcher.payload()?, b"offline");
+        let is_idle = |it: &Value| it["pending"] == 0 && it["lag_ms"] == 0;
+        link_becomes(&us, name, |it| is_idle(&it["region_status"]))?;
         truck.subscribe(&filter, 1)?;
         eventually(WAIT_TIMEOUT, || {
             let seen = remote.seen();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::message::MessageRecord;
+use spanmq_link_protocol::stand_in::STAND_INS;
 use spanmq_linking::Linking;
 use spanmq_linking::ports::{BoxFuture, Cluster};
 use spanmq_raft::{RaftNode, StateNotification};
@@ -99,13 +100,15 @@ impl Cluster for ClusterPort {
         let (me, has_lease) = (self.raft.id(), self.raft.lease_held());
         // A partitioned leader still considers itself the leader.
         let leader = self.leader.borrow().filter(|leader| *leader != me || has_lease);
-        match link.mqtt.as_ref().map(|_| self.raft.state()) {
-            Some(state) if state.cluster().features() >= BALANCE_LEVEL => {
-                let owner = owners::owner(&state, &link.name);
-                owner.filter(|owner| has_lease || (*owner != me && leader.is_some()))
-            }
-            _ => leader,
-        }
+        let state = self.raft.state();
+        let chosen = if link.mqtt.is_some() && state.cluster().features() >= BALANCE_LEVEL {
+            owners::owner(&state, &link.name)
+        } else {
+            let stand_in = state.cluster().setting(&format!("{STAND_INS}{}", link.name));
+            let Some(stand_in) = stand_in else { return leader };
+            stand_in.value.parse().ok()
+        };
+        chosen.filter(|node| has_lease || (*node != me && leader.is_some()))
     }
 
     fn fence(&self) -> Option<BoxFuture<bool>> {
