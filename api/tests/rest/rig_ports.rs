@@ -85,6 +85,10 @@ impl Propose for BrokerPort {
     fn has_session(&self, _: &str) -> bool {
         true
     }
+
+    fn principal_of(&self, _: &str) -> Option<Arc<str>> {
+        None
+    }
 }
 
 impl Routes for BrokerPort {

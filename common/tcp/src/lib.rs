@@ -4,6 +4,7 @@
 //! leave on a slow line. Only acknowledged bytes show real progress (decision 28).
 
 use std::os::fd::AsFd;
+use std::time::Duration;
 
 /// Byte counts of one connection since it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -27,6 +28,27 @@ pub fn counters(socket: &impl AsFd) -> Option<Counters> {
     }
 }
 
+/// How long a connection has carried no data in each direction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct IdleTimes {
+    /// If nothing was sent yet, this is the connection's age, including its time in the listen backlog.
+    pub sending: Duration,
+    /// Counts from the arrival of the last data, whether or not the application has read it.
+    pub receiving: Duration,
+}
+
+/// Reads the socket's idle times. They are zero on systems other than Linux.
+#[must_use]
+pub fn idle_times(socket: &impl AsFd) -> IdleTimes {
+    #[cfg(target_os = "linux")]
+    return linux::idle_times(socket).unwrap_or_default();
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _ = socket;
+        IdleTimes::default()
+    }
+}
+
 /// Whether the other end has closed or reset the connection, even if its last bytes are still unread.
 /// Always false on systems other than Linux.
 #[must_use]
@@ -45,7 +67,7 @@ mod linux {
     use nix::sys::socket::{getsockopt, sockopt::GetStruct};
     use nix::{getsockopt_impl, libc};
 
-    use super::{AsFd, Counters};
+    use super::{AsFd, Counters, Duration, IdleTimes};
 
     /// `struct tcp_info` up to `tcpi_bytes_acked` and `tcpi_bytes_received`, which Linux 4.1 added.
     type Head = [u64; 17];
@@ -58,6 +80,16 @@ mod linux {
     pub(super) fn counters(socket: &impl AsFd) -> Option<Counters> {
         let [.., acknowledged, received] = getsockopt(socket, TcpInfo).ok()?;
         Some(Counters { acknowledged, received })
+    }
+
+    pub(super) fn idle_times(socket: &impl AsFd) -> Option<IdleTimes> {
+        // `tcpi_last_data_sent` and `tcpi_last_data_recv` are the second halves of these words.
+        let [_, _, _, _, _, sent, received, ..] = getsockopt(socket, TcpInfo).ok()?;
+        let [sending, receiving] = [sent, received].map(|word| {
+            let [.., a, b, c, d] = word.to_ne_bytes();
+            Duration::from_millis(u32::from_ne_bytes([a, b, c, d]).into())
+        });
+        Some(IdleTimes { sending, receiving })
     }
 
     pub(super) fn is_closed_by_peer(socket: &impl AsFd) -> bool {

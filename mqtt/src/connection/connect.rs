@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use ntex_io::{Io, Sealed};
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{ConnectTerms, Will};
-use spanmq_state::Epoch;
+use spanmq_session::{ConnectTerms, SessionExpiry, Will};
 use spanmq_state::command::Subscription;
+use spanmq_state::{Epoch, Millis};
 use tokio::time::timeout;
 
 use super::abandoned::{gone, is_abandoned};
 use super::fetch::{Fetched, await_redeliveries, obtain};
 use super::former_events::former_events;
+use super::late::{may_skip_claim, waited};
 use super::login::identify;
 use super::low_memory;
 use super::placement::{Found, RETRY_PAUSE, find_home};
@@ -24,6 +25,7 @@ use crate::admission::Place;
 use crate::codec::{ConnAck, Connect, Encoder};
 use crate::net::listener::Permit;
 use crate::net::transport::Opened;
+use crate::net::waiting::Late;
 use crate::ports::{Client, Pipe, UNCLAIMED};
 use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
@@ -64,6 +66,8 @@ struct AttachParts {
     will: Option<Will>,
     /// The date of the will, if the client gave up before its CONNACK.
     will_date: Option<Date>,
+    /// The date of a late connection, which leaves its client's session alone.
+    late_ms: Option<Millis>,
     epoch: Epoch,
     fetched: Fetched,
     subscriptions: Vec<Subscription>,
@@ -105,6 +109,7 @@ impl Admitted {
         worker.cx.begin();
         // Keep the IDs of the messages that the session got in a recent move, to skip duplicates.
         let former = worker.homes.get(home.key).and_then(|it| it.key_of(&client.client_id));
+        let former = former.filter(|_| parts.late_ms.is_none());
         let seen = former.and_then(|key| worker.homes.slot_mut(key)?.seen.take());
         // There must be no `await` between detaching the session and reattaching it.
         let (session, moved) =
@@ -120,6 +125,7 @@ impl Admitted {
             conn,
             connack: parts.connack,
             moved,
+            late_ms: parts.late_ms,
         };
         let Worker { cx, homes, .. } = &mut *worker;
         let partition = homes.get_mut(home.key).expect("a stopping home admits nobody");
@@ -131,7 +137,9 @@ impl Admitted {
         if let Some(slot) = worker.homes.slot_mut(key) {
             (slot.seen, slot.will_date) = (seen.or(slot.seen.take()), parts.will_date);
         }
-        yield_to_claim(&mut worker, (key, &client.client_id), parts.epoch);
+        if parts.late_ms.is_none() {
+            yield_to_claim(&mut worker, (key, &client.client_id), parts.epoch);
+        }
         drop(worker);
         close_if_missed((cell, home), client, is_relayed, is_dismissed, (key, number));
         if came_from_elsewhere {
@@ -298,16 +306,22 @@ async fn enter(
     assigned: &Option<String>,
 ) -> Result<Destination, Refusal> {
     let (shared, client_id) = (&home.shared, &client.client_id);
-    let will = admit_will(shared, client, connect.will.as_ref()).await?;
+    let mut will = admit_will(shared, client, connect.will.as_ref()).await?;
     let max_age_s = client.grant.as_ref().and_then(|grant| grant.max_age_s());
     let region = shared.ports.link_out.regions().rank(client_id);
-    let terms = ConnectTerms { max_age_s, region, ..terms(connect, shared) };
+    let mut terms = ConnectTerms { max_age_s, region, ..terms(connect, shared) };
     let claim = home.clients.claim(client_id.clone()).await;
     low_memory::check_at_home(home, client).await?;
-    let (claimed, mut held) =
+    let Entry { claimed, mut held, late } =
         claim_here((worker, home), opened, client, connect, (&terms, &will)).await?;
+    if let Some((_, Late { keeps_will })) = late {
+        (terms.expiry, will) = (SessionExpiry::AtClose, will.filter(|_| keeps_will));
+    }
     let epoch = claimed.epoch;
     let obtaining = async {
+        if late.is_some() {
+            return Ok(((Fetched::Nothing, claimed, claim), false));
+        }
         read_rest(home, client_id, epoch).await;
         let obtained = obtain(worker, home, client, claimed, claim).await?;
         former_wills(worker, home, client, obtained.1.epoch).await;
@@ -334,6 +348,7 @@ async fn enter(
         terms,
         will,
         will_date: None,
+        late_ms: late.map(|(since_ms, _)| since_ms),
         epoch: claimed.epoch,
         fetched,
         subscriptions: if claimed.session_present { claimed.subscriptions } else { Vec::new() },
@@ -352,15 +367,23 @@ async fn enter(
     Ok(Destination::Here(Box::new(Admitted { home: home.clone(), attach, _claim: claim })))
 }
 
-/// Claims the session for this home. The held will keeps the home from moving while the directory may
-/// have a will without a connection.
+/// The result of [`claim_here`].
+struct Entry<'a> {
+    claimed: Claimed,
+    /// Keeps the home from moving while the directory may have a will without a connection.
+    held: Option<HeldWill<'a>>,
+    /// Set for a late connection, with its date.
+    late: Option<(Millis, Late)>,
+}
+
+/// Claims the session for this home, unless the connection is late.
 async fn claim_here<'a>(
     (worker, home): (&WorkerCell, &'a Home),
     opened: &Opened,
     client: &Client,
     connect: &Connect,
     (terms, will): (&ConnectTerms, &Option<Will>),
-) -> Result<(Claimed, Option<HeldWill<'a>>), Refusal> {
+) -> Result<Entry<'a>, Refusal> {
     let skipped = skip_claim(home, &client.client_id, terms, will.as_ref());
     let place = if skipped.is_none() { await_place(home, opened).await } else { None };
     // Check again for a shutdown or drain, which may have begun while waiting.
@@ -368,10 +391,17 @@ async fn claim_here<'a>(
     if is_abandoned(&opened.io) {
         return Err(ReasonCode::SERVER_UNAVAILABLE.into());
     }
-    if let Some(skipped) = skipped {
-        return Ok((skipped, None));
+    let waited = waited(&home.shared, opened, client, connect);
+    let late = waited.and_then(|it| Some((it.since_ms, it.late?)));
+    if late.is_some() && may_skip_claim(home, client).await? {
+        place.into_iter().for_each(|it| it.end(true));
+        return Ok(Entry { claimed: Claimed::NOTHING, held: None, late });
+    }
+    if let Some(claimed) = skipped {
+        return Ok(Entry { claimed, held: None, late: None });
     }
     let mut held = will.as_ref().map(|_| home.wills.hold(client.client_id.clone()));
+    let connect = (connect, waited.map(|it| it.since_ms));
     let claimed = claim_session(worker, home, client, connect, terms, will.as_ref()).await;
     place.into_iter().for_each(|it| it.end(claimed.is_ok()));
     if claimed.as_ref().is_err_and(|code| *code != ReasonCode::SERVER_UNAVAILABLE) {
@@ -382,7 +412,7 @@ async fn claim_here<'a>(
         abandon(home, &client.client_id, claimed.epoch).await;
         return Err(ReasonCode::SERVER_UNAVAILABLE.into());
     }
-    Ok((claimed, held))
+    Ok(Entry { claimed, held, late: None })
 }
 
 /// Waits for a place among the claims in progress. `None` if the client gives up or the home stops.

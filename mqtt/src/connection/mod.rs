@@ -6,6 +6,7 @@ mod accept_queue;
 pub(crate) mod connect;
 mod fetch;
 mod former_events;
+mod late;
 mod login;
 mod low_memory;
 mod placement;
@@ -301,6 +302,7 @@ async fn admit(
     connect: Box<Connect>,
     known: Known,
 ) -> Option<Served> {
+    opened.timeline.connect_read = spanmq_clock::Instant::now();
     let (encoder, client_id) = (Encoder::of(&connect), connect.client_id.clone());
     let (version, keep_alive_s) = (encoder.version, granted_keep_alive(&connect, &opened));
     if shared.ports.authenticate.uses_services() {

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::abandoned::abandoned;
 use super::refusal::Refusal;
-use super::relay;
+use super::{late, relay};
 use crate::admission::{HomeWaits, Poller};
 use crate::codec::Connect;
 use crate::net::relay_handshake::RelayHandshake;
@@ -54,15 +54,20 @@ pub(super) async fn find_home(
         return Ok(Found::Local(home));
     }
     let mut poller = None::<Poller>;
+    let waited = || late::waited(&shared, opened, client, connect);
+    let is_late = || waited().is_some_and(|it| it.late.is_some());
     let waiting = async {
         loop {
             if let Placement::Remote(home) = placement {
-                let handshake = RelayHandshake::new(client, connect, &opened.listener.config);
+                let mut handshake = RelayHandshake::new(client, connect, &opened.listener.config);
+                handshake.waited = waited();
+                let was_late = handshake.waited.is_some_and(|it| it.late.is_some());
                 let handshake = handshake.encode().ok_or(ReasonCode::PACKET_TOO_LARGE)?;
-                // Stop waiting for the wire if the home's only copy turns out to be unreachable.
-                let is_moved = async {
+                // Stop waiting for the wire if the home's only copy turns out to be unreachable, or
+                // if the handshake lacks that the client has left.
+                let is_outdated = async {
                     tokio::time::sleep(RECHECK_PAUSE).await;
-                    while place() == placement {
+                    while place() == placement && is_late() == was_late {
                         tokio::time::sleep(RECHECK_PAUSE).await;
                     }
                 };
@@ -71,7 +76,7 @@ pub(super) async fn find_home(
                     pipe = relay::offer(&shared, home, handshake) => if let Some(pipe) = pipe {
                         return Ok(Found::Remote(pipe));
                     },
-                    () = is_moved => {}
+                    () = is_outdated => {}
                 }
             } else if placement == Placement::Refuse {
                 return Err(unavailable());

@@ -252,7 +252,8 @@ impl RelayedConnection {
         }
         let listener = shared.remote_listeners.find(&handshake, &shared.limits());
         let opened = Opened::over(pipe, listener, handshake.client.peer?, shared.metrics.clone());
-        let opened = Opened { via: Some(via), ..opened };
+        let mut opened = Opened { via: Some(via), ..opened };
+        opened.timeline.reported = handshake.waited;
         Some((opened, Box::new(handshake.connect), Arc::new(handshake.client)))
     }
 }

@@ -17,5 +17,6 @@ pub(crate) mod subject;
 pub(crate) mod tls;
 pub(crate) mod trace;
 pub(crate) mod transport;
+pub(crate) mod waiting;
 pub(crate) mod wrong_protocol;
 mod ws;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use spanmq_session::Limits;
 
 use super::listener::ListenerState;
+use super::waiting::Waited;
 use crate::codec::Connect;
 use crate::config::{ListenerConfig, Transport};
 use crate::ports::Client;
@@ -30,6 +31,9 @@ pub(crate) struct RelayHandshake {
     idle_timeout: Duration,
     #[serde(skip)]
     additions: Additions,
+    /// Appended after the additions if it is set. Releases up to 0.4.0 ignore it.
+    #[serde(skip)]
+    pub(crate) waited: Option<Waited>,
 }
 
 /// Optional fields, appended to the handshake unless they have their default values. Releases up to
@@ -54,6 +58,7 @@ impl RelayHandshake {
             keep_alive_max_s: listener.keep_alive_max_s,
             idle_timeout: listener.idle_timeout,
             additions: Additions::of(listener),
+            waited: None,
         }
     }
 
@@ -62,8 +67,11 @@ impl RelayHandshake {
         let mut out = vec![VERSION];
         let config = bincode::config::standard();
         bincode::serde::encode_into_std_write(self, &mut out, config).ok()?;
-        if self.additions != Additions::default() {
+        if self.additions != Additions::default() || self.waited.is_some() {
             bincode::serde::encode_into_std_write(&self.additions, &mut out, config).ok()?;
+        }
+        if let Some(waited) = &self.waited {
+            bincode::serde::encode_into_std_write(waited, &mut out, config).ok()?;
         }
         (out.len() <= BYTES_MAX).then(|| out.into())
     }
@@ -72,10 +80,14 @@ impl RelayHandshake {
         let (&version, rest) = bytes.split_first()?;
         let config = bincode::config::standard().with_limit::<BYTES_MAX>();
         let read = (version == VERSION).then(|| {
-            let (mut handshake, length): (Self, _) =
+            let (mut handshake, mut length): (Self, _) =
                 bincode::serde::decode_from_slice(rest, config)?;
             if let Some(more @ [_, ..]) = rest.get(length..) {
-                handshake.additions = bincode::serde::decode_from_slice(more, config)?.0;
+                let (additions, added) = bincode::serde::decode_from_slice(more, config)?;
+                (handshake.additions, length) = (additions, length + added);
+            }
+            if let Some(more @ [_, ..]) = rest.get(length..) {
+                handshake.waited = Some(bincode::serde::decode_from_slice(more, config)?.0);
             }
             Ok::<_, bincode::error::DecodeError>(handshake)
         });
@@ -145,6 +157,7 @@ impl RemoteListeners {
 mod tests {
     use super::*;
     use crate::codec::{Password, Will};
+    use crate::net::waiting::Late;
     use spanmq_session::{Properties, ProtocolVersion, QoS};
 
     #[test]
@@ -206,5 +219,10 @@ mod tests {
         assert!(read.matches_listener(&read.listener()) && read.matches_listener(&listener));
         assert!(RelayHandshake::decode(&bytes[..bytes.len() - 1]).is_none());
         assert!(RelayHandshake::decode(&[&[1], &bytes[1..]].concat()).is_none());
+
+        let waited = Some(Waited { since_ms: 7, late: Some(Late { keeps_will: true }) });
+        let longer = RelayHandshake { waited, ..read }.encode().unwrap();
+        assert!(longer.starts_with(&bytes));
+        assert_eq!(RelayHandshake::decode(&longer).unwrap().waited, waited);
     }
 }

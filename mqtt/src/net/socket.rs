@@ -246,6 +246,14 @@ impl SocketState {
         }
     }
 
+    /// Asks the kernel about the TCP socket. `None` for a relayed connection.
+    pub(crate) fn inspect<T>(&self, ask: impl FnOnce(&TcpStream) -> T) -> Option<T> {
+        match &*self.stream.borrow() {
+            Stream::Tcp(stream) => Some(ask(stream)),
+            Stream::Relayed(_) => None,
+        }
+    }
+
     /// Reads until the connection ends.
     fn poll_reading(&self, context: &IoContext, cx: &mut Context<'_>) -> Poll<()> {
         loop {

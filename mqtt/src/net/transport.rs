@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use ntex_io::{Filter, Io, Layer, Sealed};
 use rustls::ServerConnection;
+use spanmq_clock::Instant;
 use spanmq_tls::TlsFilter;
 use spanmq_trace::Cause;
 use tokio::time::timeout;
@@ -17,6 +18,7 @@ use super::plain::PlainSocket;
 use super::socket::SocketState;
 use super::subject::{Subject, subject};
 use super::tls;
+use super::waiting::Timeline;
 use super::{proxy, socket, ws};
 use crate::config::{TlsConfig, Transport};
 use crate::metrics::Metrics;
@@ -36,6 +38,7 @@ pub(crate) struct Opened {
     pub(crate) subject: Option<Subject>,
     /// The name of the relaying node, if the connection is relayed.
     pub(crate) via: Option<Arc<str>>,
+    pub(crate) timeline: Timeline,
 }
 
 impl Opened {
@@ -48,7 +51,8 @@ impl Opened {
     ) -> Self {
         let (io, socket) = socket::open_relayed(pipe, listener.io_config.clone(), metrics);
         let (plain, permit, subject, via) = Default::default();
-        Self { io: io.seal(), socket, plain, listener, permit, peer, subject, via }
+        let timeline = Timeline::new(Instant::now());
+        Self { io: io.seal(), socket, plain, listener, permit, peer, subject, via, timeline }
     }
 }
 
@@ -67,6 +71,7 @@ pub(crate) struct Stage {
 /// TLS or HTTP errors; they end the connection and are logged by the caller.
 pub(crate) async fn open(accepted: Accepted, stage: &Cell<Stage>) -> io::Result<Opened> {
     let Accepted { stream, mut peer, listener, mut permit } = accepted;
+    let timeline = Timeline::new(Instant::now());
     let (lingering, metrics) = permit.lingering();
     let (io, socket) =
         socket::open(stream, listener.io_config.clone(), lingering, metrics.clone())?;
@@ -96,7 +101,8 @@ pub(crate) async fn open(accepted: Accepted, stage: &Cell<Stage>) -> io::Result<
             (ws::accept(io, config).await?.seal(), subject)
         }
     };
-    Ok(Opened { io, socket, plain, listener, permit: Some(permit), peer, subject, via: None })
+    let permit = Some(permit);
+    Ok(Opened { io, socket, plain, listener, permit, peer, subject, via: None, timeline })
 }
 
 async fn tls_handshake<F: Filter>(

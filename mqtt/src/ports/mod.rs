@@ -125,6 +125,9 @@ pub trait Propose: Send + Sync + 'static {
 
     /// Whether this node's applied state of the session directory contains the client.
     fn has_session(&self, client_id: &str) -> bool;
+
+    /// The identity that owns the client ID in that state.
+    fn principal_of(&self, client_id: &str) -> Option<Arc<str>>;
 }
 
 impl Fence {

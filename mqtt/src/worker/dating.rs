@@ -54,6 +54,8 @@ pub(crate) struct ConnDates {
     opened: Instant,
     /// The date of the connection's start or last retained write. Its dates never decrease.
     last_ms: Millis,
+    /// Whether all its input has waited since its start.
+    pub(super) is_late: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -116,7 +118,12 @@ impl Dating {
     }
 
     pub(super) fn open(&self, now: Instant) -> ConnDates {
-        ConnDates { opened: now, last_ms: self.now_ms }
+        ConnDates { opened: now, last_ms: self.now_ms, is_late: false }
+    }
+
+    /// Like [`Self::open`], for a connection that began at `since_ms` and was closed while it waited.
+    pub(super) fn open_late(&self, now: Instant, since_ms: Millis) -> ConnDates {
+        ConnDates { opened: now, last_ms: since_ms.min(self.now_ms), is_late: true }
     }
 
     /// The date of a retained write that was read now. Backdated ones are a millisecond apart, because
@@ -159,6 +166,9 @@ impl Dating {
     }
 
     fn date(&self, conn: &ConnDates, is_affected: impl Fn(&Lapse) -> bool) -> Date {
+        if conn.is_late {
+            return Date::backdated(conn.last_ms);
+        }
         let lapse = self.lapse.filter(|it| conn.opened < it.ended && is_affected(it));
         match lapse {
             Some(it) => Date::backdated(it.date_ms.max(self.last_ms(conn, it.date_ms))),
@@ -229,6 +239,16 @@ mod tests {
         let (rig, mut conn) = Rig::after_hang();
         let dates = Vec::from_iter((0..6_000).map(|_| rig.0.of_write(at(7_000), &mut conn).ms));
         assert_eq!((&dates[..3], dates.last()), (&[1_200, 1_201, 1_202][..], Some(&7_000)));
+    }
+
+    #[test]
+    fn writes_and_will_of_a_late_connection_follow_its_start() {
+        let (mut rig, _) = Rig::after_hang();
+        let mut late = rig.0.open_late(at(7_000), 3_000);
+        assert_eq!(rig.0.of_write(at(7_000), &mut late), Date::backdated(3_001));
+        rig.run(7_200, 20_000, None);
+        assert_eq!(rig.0.of_write(at(20_000), &mut late), Date::backdated(3_002));
+        assert_eq!(rig.0.of_will(at(20_000), &late, at(20_000), false), Date::backdated(3_002));
     }
 
     #[test]

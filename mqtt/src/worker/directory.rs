@@ -29,6 +29,16 @@ pub(crate) struct Claimed {
     pub(crate) subscriptions: Vec<Subscription>,
 }
 
+impl Claimed {
+    /// What a connection has without a claim.
+    pub(crate) const NOTHING: Self = Self {
+        epoch: UNCLAIMED,
+        previous: None,
+        session_present: false,
+        subscriptions: Vec::new(),
+    };
+}
+
 /// A single-node cluster skips the claim, and its disk write, for a new non-persistent session without
 /// a will, unless its client may change region. The presence sync registers such sessions when a second
 /// node joins.
@@ -50,11 +60,27 @@ pub(crate) fn skip_claim(
         && is_alone()
         && !home.shared.ports.link_out.regions().selects(client_id)
         && !propose.has_session(client_id);
-    let (previous, subscriptions) = (None, Vec::new());
-    skips.then_some(Claimed { epoch: UNCLAIMED, previous, session_present: false, subscriptions })
+    skips.then_some(Claimed::NOTHING)
 }
 
-/// Claims the session for a home, batched with the other claims of the worker's tick.
+/// Waits until this node has applied all that its cluster has committed, as it would for a claim.
+///
+/// # Errors
+/// The CONNACK code if there is no quorum, or this home has moved.
+pub(crate) async fn catch_up(home: &Home, client_id: &Arc<str>) -> Result<(), ReasonCode> {
+    if !home.shared.ports.propose.is_alone() {
+        // No claim has this epoch, so the command changes nothing.
+        let command = SessionCommand::Abandon { client_id: client_id.clone(), epoch: UNCLAIMED };
+        let reply = propose_one(home, command).await;
+        if !home.fence.is_raised() {
+            session_reply(reply)?;
+        }
+    }
+    if home.fence.is_raised() { Err(ReasonCode::SERVER_MOVED) } else { Ok(()) }
+}
+
+/// Claims the session for a home, batched with the other claims of the worker's tick. A CONNECT
+/// that has waited comes with the date of its connection.
 ///
 /// # Errors
 /// The CONNACK code, if another principal owns the session, the will is too large for the Raft log,
@@ -63,7 +89,7 @@ pub(crate) async fn claim_session(
     worker: &WorkerCell,
     home: &Home,
     client: &Client,
-    connect: &Connect,
+    (connect, since_ms): (&Connect, Option<Millis>),
     terms: &ConnectTerms,
     will: Option<&Will>,
 ) -> Result<Claimed, ReasonCode> {
@@ -75,9 +101,11 @@ pub(crate) async fn claim_session(
     }
     let clean_start = connect.clean_start || has_expired(home, client_id).await;
     let arrival = if connect.clean_start { Arrival::Clean } else { Arrival::Resuming };
+    let age_ms = |since_ms| home.shared.ports.retained.clock().now_ms.saturating_sub(since_ms);
+    let stamp = |it: &dyn Regions| it.next_stamp().saturating_sub(since_ms.map_or(0, age_ms));
     let attempt = || {
         let claim = claim(home, client, clean_start, terms.expiry, will);
-        let command = stamped(home, client, claim, arrival, |it| it.next_stamp());
+        let command = stamped(home, client, claim, arrival, stamp);
         propose_claim(worker, home, command, will)
     };
     let claimed = attempt().await;

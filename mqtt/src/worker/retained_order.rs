@@ -94,6 +94,14 @@ fn roaming_will_date(
     (after_stored_ms <= will.at_ms).then_some(ms)
 }
 
+impl Slot {
+    /// Whether the slot only publishes the input of a late connection (see `connection::late`). It is
+    /// then not the session of its client ID.
+    pub(crate) fn is_late(&self) -> bool {
+        self.conn.as_ref().is_some_and(|it| it.dates.is_late)
+    }
+}
+
 impl WorkerCx {
     /// Brings `self.dating` up to `self.now`, and returns the current date.
     pub(super) fn read_clock(&mut self) -> Millis {

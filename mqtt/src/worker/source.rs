@@ -15,15 +15,18 @@ pub(crate) struct Source {
     pub(crate) is_gated: bool,
     /// Whether the message has several destinations outside of its own home.
     pub(crate) is_fanned_out: bool,
+    /// Whether a late connection has retained the message. Its client cannot send it again.
+    pub(crate) is_late: bool,
 }
 
 impl Source {
     /// A message that no client of this worker has published.
     pub(crate) fn new(home: impl Into<Option<HomeKey>>, lane: u64) -> Self {
-        Self { lane, home: home.into(), publisher: None, is_gated: false, is_fanned_out: false }
+        let (is_gated, is_fanned_out, is_late) = (false, false, false);
+        Self { lane, home: home.into(), publisher: None, is_gated, is_fanned_out, is_late }
     }
 
     pub(super) fn client(key: SlotKey, lane: u64, is_gated: bool) -> Self {
-        Self { lane, home: Some(key.home), publisher: Some(key), is_gated, is_fanned_out: false }
+        Self { publisher: Some(key), is_gated, ..Self::new(key.home, lane) }
     }
 }

@@ -8,6 +8,7 @@ mod full;
 mod gateways;
 mod handle;
 mod homes;
+mod late_connects;
 mod limits;
 mod links;
 mod maintenance;

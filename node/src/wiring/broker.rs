@@ -190,6 +190,10 @@ impl Propose for RaftPort {
     fn has_session(&self, client_id: &str) -> bool {
         self.raft.state().sessions().get(client_id).is_some()
     }
+
+    fn principal_of(&self, client_id: &str) -> Option<Arc<str>> {
+        Some(self.raft.state().sessions().get(client_id)?.principal.clone())
+    }
 }
 
 impl Routes for RaftPort {

@@ -102,6 +102,10 @@ impl Worker {
         will: DueWill,
         then: impl FnOnce(&mut Self, DueWill, WillFate) + Send + 'static,
     ) {
+        // The directory lacks the will of a late connection, whose date orders it in all regions.
+        if will.epoch == UNCLAIMED {
+            return then(self, will, WillFate::Publish);
+        }
         let regions = self.cx.shared.ports.link_out.regions();
         let pending = match regions.check_will(&will.message.from, will.epoch) {
             WillCheck::Done(fate) => return then(self, will, fate),

@@ -97,8 +97,11 @@ pub(in crate::worker) fn on_publish<'a>(
         repeated,
         topic,
     });
-    let source = Source::client(cx.key, conn.lane, noted && cx.home.store.is_enabled());
-    let epoch = if packet.retain { date_write(cx, &mut message) } else { UNCLAIMED };
+    let mut source = Source::client(cx.key, conn.lane, noted && cx.home.store.is_enabled());
+    let mut epoch = UNCLAIMED;
+    if packet.retain {
+        (epoch, source.is_late) = (date_write(cx, &mut message), cx.slot.is_late());
+    }
     let owner = flow.map(|flow| Owner::Flow { key: cx.key, flow });
     Ok(Some(Accepted { message, epoch, source, owner }))
 }

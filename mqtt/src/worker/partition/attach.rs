@@ -6,8 +6,8 @@ use std::sync::Arc;
 use spanmq_session::{
     ConnectTerms, JournalOp, Limits, Message, MessageId, Session, SessionExport, SessionMeta, Will,
 };
-use spanmq_state::Epoch;
 use spanmq_state::command::Subscription as StoredSubscription;
+use spanmq_state::{Epoch, Millis};
 
 use super::Partition;
 use crate::codec::ConnAck;
@@ -32,6 +32,8 @@ pub(crate) struct Attach {
     pub(crate) conn: ConnStart,
     pub(crate) connack: ConnAck,
     pub(crate) moved: Option<Moved>,
+    /// The date of a late connection.
+    pub(crate) late_ms: Option<Millis>,
 }
 
 /// For a session that comes from another worker: the slot that buffered messages during the move, and
@@ -42,8 +44,9 @@ impl Partition {
     /// Attaches the connection to its session and sends CONNACK.
     pub(crate) fn attach(&mut self, worker: &mut WorkerCx, attach: Attach) -> SlotKey {
         worker.read_clock();
-        let Attach { client, terms, will, epoch, session, subscriptions, conn, connack, moved } =
+        let Attach { client, terms, will, epoch, session, subscriptions, conn, connack, .. } =
             attach;
+        let (moved, late_ms) = (attach.moved, attach.late_ms);
         let client_id = client.client_id.clone();
         let (export, kept) = session.map(|it| (Some(it.export), it.kept)).unwrap_or_default();
         let messages = export.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
@@ -55,16 +58,20 @@ impl Partition {
         // Discard the journal operations of `connect`, because the whole session is journaled
         // below.
         worker.scratch.ops.clear();
+        let dates = match late_ms {
+            Some(since_ms) => worker.dating.open_late(worker.now, since_ms),
+            None => worker.dating.open(worker.now),
+        };
         let conn = Conn {
             inflow: connack.offer.as_ref().map(|_| Box::default()),
             pacing: (conn.is_bridge || connack.offer.is_some()).then(Box::default),
-            ..Conn::new(conn, worker.now, worker.dating.open(worker.now))
+            ..Conn::new(conn, worker.now, dates)
         };
         let mut slot = Slot::new(session, client);
         slot.node = Some(conn.via.as_ref().unwrap_or(&worker.shared.ports.identity.name).clone());
         (slot.conn, slot.will) = (Some(conn), will.map(Box::new));
         slot.restore(kept);
-        let key = self.insert(slot);
+        let key = if slot.is_late() { self.insert_unlisted(slot) } else { self.insert(slot) };
 
         worker.shared.reconnects.lock().connected(worker.now, &client_id);
 

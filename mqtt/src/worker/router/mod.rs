@@ -118,7 +118,11 @@ impl Router {
         {
             return Err(BUSY);
         }
-        if message.retain && message.id.is_backdated() && worker.is_too_late(message) {
+        if message.retain
+            && message.id.is_backdated()
+            && !source.is_late
+            && worker.is_too_late(message)
+        {
             trace::message(message, Kind::NotSent, Some(Cause::Superseded));
             return Err(NO_MAJORITY);
         }

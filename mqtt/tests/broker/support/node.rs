@@ -231,6 +231,10 @@ impl Propose for ProposeHere {
     fn has_session(&self, client_id: &str) -> bool {
         self.0.has_session(client_id)
     }
+
+    fn principal_of(&self, client_id: &str) -> Option<Arc<str>> {
+        Some(self.0.inner.lock().0.sessions().get(client_id)?.principal.clone())
+    }
 }
 
 pub(super) struct RoutesHere(pub(super) Arc<OneNode>);
