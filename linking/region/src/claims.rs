@@ -119,7 +119,8 @@ impl<W> Claims<W> {
     #[must_use]
     pub fn scan(sessions: &Sessions, region: &Region) -> Vec<RegionClaim> {
         let present = sessions.stamps().filter(|it| it.departure.is_none()).map(|it| &it.claim);
-        let mut all = Vec::from_iter(present.filter(|it| region.selects(&it.client_id)).cloned());
+        let present = present.filter(|it| region.selects(&it.client_id));
+        let mut all = Vec::from_iter(present.filter_map(|it| sessions.region_claim(&it.client_id)));
         // A connection from before its client was selected displaces only another of that kind.
         let listed = sessions.page(None, sessions.count() as usize).into_iter();
         let unstamped = listed.filter(|(id, it)| {
@@ -140,6 +141,7 @@ impl<W> Claims<W> {
             RegionClaim {
                 stamp: former.stamp.max(claim.stamp),
                 clean_stamp: former.clean_stamp.max(claim.clean_stamp),
+                has_ended: former.has_ended && claim.has_ended,
                 ..former
             }
         });
@@ -151,7 +153,13 @@ mod tests {
     use super::*;
 
     fn claim(client_id: &str, stamp: u64, clean_stamp: u64) -> RegionClaim {
-        RegionClaim { client_id: client_id.into(), principal: "u".into(), stamp, clean_stamp }
+        RegionClaim {
+            client_id: client_id.into(),
+            principal: "u".into(),
+            stamp,
+            clean_stamp,
+            has_ended: false,
+        }
     }
 
     #[test]

@@ -128,7 +128,13 @@ mod tests {
 
     fn claims(client_id: &str) -> Note {
         let (client_id, principal) = (client_id.into(), "u".into());
-        Note::Claims(vec![RegionClaim { client_id, principal, stamp: 7, clean_stamp: 0 }])
+        Note::Claims(vec![RegionClaim {
+            client_id,
+            principal,
+            stamp: 7,
+            clean_stamp: 0,
+            has_ended: true,
+        }])
     }
 
     #[test]
@@ -136,7 +142,7 @@ mod tests {
         let golden: [(Note, &[u8]); 4] = [
             (Note::Dropped, b"\x05"),
             (Note::Hello(region("t", None)), b"\0\x01\x01t\0"),
-            (claims("t1"), b"\x01\x01\x02t1\x01u\x07\0"),
+            (claims("t1"), b"\x01\x01\x02t1\x01u\x07\0\x01"),
             (
                 Note::Logins {
                     cluster_id: 5,

@@ -20,6 +20,8 @@ pub struct RegionClaim {
     pub stamp: Millis,
     /// The stamp of the last connection that asked for a clean start, or 0.
     pub clean_stamp: Millis,
+    /// Whether the sender's directory shows that the connection is over. Never set in a stored stamp.
+    pub has_ended: bool,
 }
 
 /// Why a selected client's session is claimed.

@@ -48,7 +48,13 @@ fn disconnect(state: &mut State, expiry_s: u32) {
 }
 
 fn claim(stamp: u64, clean_stamp: u64) -> RegionClaim {
-    RegionClaim { client_id: TRUCK.into(), principal: "user:truck".into(), stamp, clean_stamp }
+    RegionClaim {
+        client_id: TRUCK.into(),
+        principal: "user:truck".into(),
+        stamp,
+        clean_stamp,
+        has_ended: false,
+    }
 }
 
 fn receive(state: &mut State, claims: Vec<RegionClaim>) -> (RegionReply, Vec<Event>) {
@@ -101,6 +107,28 @@ fn session_from_before_the_selection_ends_only_if_it_was_offline_at_the_clean_st
         receive(&mut state, vec![claim(200, 200)]);
         assert_eq!(state.sessions().departure(TRUCK).unwrap().ends_session, was_offline);
     }
+}
+
+#[test]
+fn ended_connection_displaces_neither_a_connection_without_a_stamp_nor_its_will() {
+    let mut other = State::default();
+    connect(&mut other, 200, Arrival::Clean);
+    disconnect(&mut other, 60);
+    let (RegionReply::Claims { later, .. }, _) = receive(&mut other, vec![claim(1, 0)]) else {
+        panic!("no claims")
+    };
+    assert_eq!(later, [RegionClaim { has_ended: true, ..claim(200, 200) }]);
+
+    let mut state = State::default();
+    apply(&mut state, Command::Session(session_claim(Arrival::Resuming)));
+    assert_eq!(receive(&mut state, later.clone()).1, []);
+    disconnect(&mut state, 0);
+    receive(&mut state, later.clone());
+    assert_eq!(state.sessions().wills_of(TRUCK).count(), 1);
+
+    connect(&mut state, 100, Arrival::Resuming);
+    receive(&mut state, later);
+    assert!(state.sessions().departure(TRUCK).is_some(), "an earlier stamp still loses");
 }
 
 #[test]

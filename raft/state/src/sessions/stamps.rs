@@ -33,12 +33,14 @@ impl Sessions {
     /// The claim for a client that has a session or an unpublished will here.
     #[must_use]
     pub fn region_claim(&self, client_id: &Arc<str>) -> Option<RegionClaim> {
+        let has_ended = self.get(client_id).is_none_or(|it| it.detached_at_ms.is_some());
         if let Some(stamp) = self.stamp(client_id) {
-            return Some(stamp.claim.clone());
+            return Some(RegionClaim { has_ended, ..stamp.claim.clone() });
         }
         let of_will = || Some(&self.wills_of(client_id).last()?.1.principal);
         let principal = self.get(client_id).map(|it| &it.principal).or_else(of_will)?.clone();
-        Some(RegionClaim { client_id: client_id.clone(), principal, stamp: 0, clean_stamp: 0 })
+        let client_id = client_id.clone();
+        Some(RegionClaim { client_id, principal, stamp: 0, clean_stamp: 0, has_ended })
     }
 
     /// The unpublished will of the connection `epoch`, whether or not that has ended.
@@ -103,7 +105,13 @@ impl Sessions {
             Arrival::Clean => stamp,
             Arrival::Resuming | Arrival::Again => former.map_or(0, |(_, clean)| clean),
         };
-        let claim = RegionClaim { client_id: client_id.clone(), principal, stamp, clean_stamp };
+        let claim = RegionClaim {
+            client_id: client_id.clone(),
+            principal,
+            stamp,
+            clean_stamp,
+            has_ended: false,
+        };
         changes.events.push(Event::Stamped(claim.clone()));
         self.shards.of_mut(&client_id).put_stamp(ConnectionStamp { claim, departure: None });
         reply
@@ -124,11 +132,15 @@ impl Sessions {
             if ours.principal != theirs.principal {
                 collision.get_or_insert(ours.client_id);
             } else if is_later(theirs.stamp) {
-                // A connection without a stamp may have begun after the clean start, unless it had ended.
+                // A connection without a stamp may have begun after theirs, unless it had ended by then.
                 let ended_ms = self.get(&ours.client_id).and_then(|it| it.detached_at_ms);
-                let is_older = ours.stamp > 0 || ended_ms.is_some_and(|it| it < theirs.clean_stamp);
+                let precedes = |stamp| ours.stamp > 0 || ended_ms.is_some_and(|it| it < stamp);
+                // Their stamp may be left from an earlier selection.
+                if theirs.has_ended && !precedes(theirs.stamp) {
+                    continue;
+                }
                 let (stamp, ends_session) =
-                    (theirs.stamp, is_older && is_later(theirs.clean_stamp));
+                    (theirs.stamp, precedes(theirs.clean_stamp) && is_later(theirs.clean_stamp));
                 let departure = Departure { region: region.clone(), stamp, ends_session };
                 self.depart(ours, departure, changes);
             } else if ours.stamp > 0 {
@@ -159,6 +171,7 @@ impl Sessions {
         let Some(owner) = shard.sessions.get(&client_id).map(|it| it.owner) else {
             return shard.remove_stamp(&client_id);
         };
+        let claim = RegionClaim { has_ended: false, ..claim };
         shard.put_stamp(ConnectionStamp { claim, departure: Some(departure.clone()) });
         changes.events.push(Event::Departed { client_id, owner, departure });
     }
