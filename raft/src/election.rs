@@ -4,9 +4,14 @@
 //! longer than that, no election ends. A candidate therefore *holds* the elections of all voters, has
 //! them store their votes for its next term in advance, and only then stands for that term.
 //!
+//! A leader sends no heartbeat while it waits for its disk. Replacing it helps only if the successor's
+//! disk is quick, so a voter that hears of such a wait probes its own.
+//!
 //! *Invariant:* only openraft counts votes. A vote in advance is an ordinary one, which the election
 //! asks for again, and then gets without a write.
 
+use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +19,7 @@ use openraft::raft::VoteResponse;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use spanmq_port::RequestError;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -65,6 +71,8 @@ pub(crate) struct Elections {
     turn: Arc<tokio::sync::Mutex<()>>,
     /// Present while this node holds the elections.
     rank: Mutex<Option<Rank>>,
+    /// Notified when the leader says that it waits for its disk.
+    slow_leader: Notify,
 }
 
 impl Elections {
@@ -82,6 +90,7 @@ impl Elections {
             patience: Duration::from_millis(consensus.raft().config().election_timeout_min) * 3 / 4,
             turn: Arc::default(),
             rank: Mutex::default(),
+            slow_leader: Notify::new(),
         }
     }
 
@@ -127,6 +136,27 @@ impl Elections {
             Ok(Some(answer)) if answer.vote_granted => HoldAnswer::Granted,
             Err(RequestError::Failed { code: kinds::STORING, .. }) => HoldAnswer::Storing,
             _ => HoldAnswer::Held,
+        }
+    }
+
+    /// Notes that the leader `from` waits for its disk. It may not know yet that it has a successor.
+    pub(crate) fn note_slow_leader(&self, from: NodeId) {
+        if self.consensus.leader().is_none_or(|it| it == from) {
+            self.slow_leader.notify_one();
+        }
+    }
+
+    /// Task that starts no election against a slow leader while this node's disk is slow too. Its
+    /// own log cannot tell, because it gets an entry only after the leader's sync.
+    pub(crate) async fn wait_for_slow_leaders(&self, probe: &Path) {
+        loop {
+            self.slow_leader.notified().await;
+            let file = probe.to_owned();
+            // An error is no slowness, and real writes report it.
+            let mut probed = pin!(spanmq_host::blocking(move || spanmq_segment::probe_disk(&file)));
+            while timeout(self.options.heartbeat, &mut probed).await.is_err() {
+                self.consensus.postpone_election(self.options.election);
+            }
         }
     }
 

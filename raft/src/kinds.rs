@@ -15,6 +15,8 @@ pub(crate) const DATED_LEASE: u16 = 6;
 pub(crate) const STEPPED_LEASE: u16 = 7;
 /// A candidate's request to start no election. Releases up to 0.4.0 reject it as unknown.
 pub(crate) const HOLD: u16 = 8;
+/// The leader's notice that it waits for its disk. Releases up to 0.4.0 reject it as unknown.
+pub(crate) const WRITING: u16 = 9;
 
 /// Request kinds on query connections.
 pub(crate) const SNAPSHOT_PART: u16 = 1;
@@ -47,7 +49,7 @@ pub(crate) const STOPPING: u16 = 5;
 pub(crate) const OUT_OF_PLACE: u16 = 6;
 /// The requesting node was removed from the cluster.
 pub(crate) const REMOVED: u16 = 7;
-/// The leader's disk is full.
+/// The leader's disk is full, or a member's has no room for a snapshot.
 pub(crate) const DISK_FULL: u16 = 8;
 /// The member has not answered a vote request in time, because it waits for its disk.
 pub(crate) const STORING: u16 = 9;

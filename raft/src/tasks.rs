@@ -38,6 +38,10 @@ pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) -> Proposer {
     });
     tasks.spawn("elections", async |core| resume_elections(&core.consensus, &core.voting).await);
     tasks.spawn("slow elections", async |core| core.elections.finish_slow_ones().await);
+    tasks.spawn("slow writes", async |core| core.leadership.announce_slow_writes().await);
+    tasks.spawn("slow leaders", async |core| {
+        core.elections.wait_for_slow_leaders(&core.identity.dir().join("probe")).await;
+    });
     tasks.spawn("catching up", async |core| {
         catch_up(&core.consensus, &core.announcer, &core.voting).await;
     });

@@ -241,6 +241,32 @@ fn nodes_stay_ready_and_report_overload_if_most_are_slow() -> anyhow::Result<()>
 }
 
 #[test]
+fn leader_stays_if_all_syncs_outlast_the_election_timeout() -> anyhow::Result<()> {
+    let cluster = Cluster::start("slow-storage", 3)?;
+    let (leader, at) = (&cluster.nodes[cluster.leader()?], (cluster.leader()? + 1) % 3);
+    let view = || cluster.nodes[at].rest().get("/cluster")?.expect(200);
+    let mut sensor = Client::simple(leader.mqtt_port(), "sensor")?;
+    let before = view()?;
+    cluster.nodes.iter().try_for_each(|it| it.fail_point("disk::sync", "sleep(1500)"))?;
+    // The write can time out, and is committed nevertheless.
+    sensor.publish_retained("written", b"x", 1)?;
+    eventually(WAIT_TIMEOUT, || {
+        ensure!(view()?["applied"] != before["applied"]);
+        Ok(())
+    })?;
+    assert_eq!(view()?["term"], before["term"]);
+    Ok(())
+}
+
+#[test]
+fn leader_whose_disk_alone_hangs_is_replaced() -> anyhow::Result<()> {
+    let cluster = Cluster::start("hung-leader", 3)?;
+    let hung = cluster.leader()?;
+    cluster.nodes[hung].fail_point("disk::sync", "pause")?;
+    eventually(WAIT_TIMEOUT, || write(&cluster.nodes[(hung + 1) % 3]))
+}
+
+#[test]
 fn follower_whose_syncs_outlast_a_heartbeat_keeps_up_with_many_entries() -> anyhow::Result<()> {
     let cluster = Cluster::start("keeps-up", 3)?;
     offline_session(&cluster.nodes[2], "s")?;

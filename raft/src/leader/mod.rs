@@ -4,6 +4,7 @@
 mod group_commit;
 mod levels;
 mod sequencer;
+mod slow_writes;
 mod transfer;
 mod write_queue;
 

@@ -41,6 +41,7 @@ pub(crate) struct LogStore {
     snapshot: Option<watch::Receiver<Option<Snapshot>>>,
     /// The last log ID of a purge that is deferred until a snapshot on disk covers it.
     deferred_purge: Arc<Mutex<Option<LogId>>>,
+    write_began: Arc<Notify>,
     grown: Arc<Notify>,
     /// Bytes appended since `grown` was last notified.
     unreported_bytes: usize,
@@ -61,6 +62,7 @@ impl LogStore {
             thread: Arc::new(Mutex::new(thread)),
             snapshot: None,
             deferred_purge: Arc::default(),
+            write_began: Arc::default(),
             grown: Arc::default(),
             unreported_bytes: 0,
         }
@@ -107,6 +109,11 @@ impl LogStore {
     /// Times the writes to the log's files, with their syncs.
     pub(crate) fn writes(&self) -> &spanmq_clock::Stopwatch {
         &self.jobs.stopwatch
+    }
+
+    /// Waits until Raft has begun to wait for a write since the last wait ended.
+    pub(crate) async fn write_began(&self) {
+        self.write_began.notified().await;
     }
 
     /// The stored vote.
@@ -196,6 +203,7 @@ impl LogStore {
     async fn run(&self, job: impl FnOnce(Done) -> Job) -> io::Result<()> {
         let (done, answer) = oneshot::channel();
         self.send(job(done))?;
+        self.write_began.notify_one();
         answer.await.unwrap_or_else(|_| Err(stopped()))
     }
 

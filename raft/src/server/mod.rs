@@ -159,6 +159,10 @@ impl RequestHandler for RaftRequests {
             kinds::HOLD => {
                 Ok(codec::encode(&server.elections.answer_hold(body_of(&body)?).await).into())
             }
+            kinds::WRITING => {
+                server.elections.note_slow_leader(from.node_id.0);
+                Ok(Bytes::new())
+            }
             kinds::REPORT => {
                 server.voting.receive(from.node_id.0, body_of(&body)?);
                 Ok(codec::encode(&server.voting.report_for(from.node_id.0)).into())
