@@ -67,7 +67,7 @@ impl SnapshotDir {
         Ok(())
     }
 
-    pub(super) fn free_bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         free_bytes(&self.0)
     }
 

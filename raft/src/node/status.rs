@@ -1,5 +1,6 @@
 //! A node's status report on itself and its cluster, based on local knowledge.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft::ServerState;
@@ -57,10 +58,11 @@ pub struct Status {
     /// Whether a membership change is in progress. Until it ends, a quorum may need more voters.
     pub changing: bool,
     /// Whether all due promotions to voter are complete, no membership change is in progress, and
-    /// no restored voter is catching up. Until then the cluster tolerates fewer failures than its
-    /// size suggests.
+    /// no voter is restored or waits for a snapshot. Until then the cluster tolerates fewer failures
+    /// than its size suggests.
     pub settled: bool,
-    /// How many more voters may fail now. `None` if the quorum is already lost.
+    /// How many more voters may fail now. One that waits for a snapshot cannot replace another.
+    /// `None` if no majority is reachable.
     pub failures_left: Option<usize>,
     /// How many voter failures a cluster with this number of voters tolerates.
     pub failures_tolerated: usize,
@@ -179,6 +181,11 @@ impl RaftNode {
         self.0.core.leases.without_lease()
     }
 
+    /// Members whose disk has no room for the snapshot that they need. Empty except on the leader.
+    pub fn members_without_room(&self) -> BTreeSet<NodeId> {
+        self.0.core.port.without_room()
+    }
+
     /// The members that vote. During a change of voters, these are the old and the new ones.
     pub fn voters(&self) -> Vec<NodeId> {
         self.0.core.consensus.metrics().membership_config.membership().voter_ids().collect()
@@ -206,6 +213,14 @@ impl RaftNode {
             reachable: core.port.is_reachable(*id),
         });
         let election_advice = self.election_advice(&metrics);
+        let mut behind = core.voting.members_behind();
+        // Only voters exchange reports, so what a former one knows is outdated.
+        let is_voter = voters.contains(&core.consensus.me());
+        behind.retain(|it| is_voter && voters.contains(it) && core.port.is_reachable(*it));
+        let left = |ignored: &BTreeSet<NodeId>| {
+            let counts = |it: &NodeId| core.port.is_reachable(*it) && !ignored.contains(it);
+            failures_left(membership.get_joint_config(), counts, committed)
+        };
         Status {
             node_id: core.consensus.me(),
             cluster_name: core.options.cluster_name.clone(),
@@ -218,13 +233,10 @@ impl RaftNode {
             changing,
             settled: !changing
                 && election_advice.is_none()
+                && behind.is_empty()
                 && (voters.len() >= core.options.voters_max
                     || membership.non_write_voter_ids().count() == 0),
-            failures_left: failures_left(
-                membership.get_joint_config(),
-                |voter| core.port.is_reachable(*voter),
-                committed,
-            ),
+            failures_left: left(&BTreeSet::new()).map(|_| left(&behind).unwrap_or(0)),
             failures_tolerated: failures_tolerated(voters.len()),
             two_voters: voters.len() == 2,
             election_advice,

@@ -9,7 +9,7 @@ mod pace;
 mod registry;
 mod snapshots;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -44,6 +44,7 @@ pub(crate) struct ClusterPort {
     advertised: Mutex<String>,
     handlers: Handlers,
     slow_voter: Arc<Notify>,
+    without_room: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
 impl ClusterPort {
@@ -61,6 +62,7 @@ impl ClusterPort {
             listener: Mutex::new(None),
             handlers: Handlers::default(),
             slow_voter: Arc::default(),
+            without_room: Arc::default(),
             options,
             identity,
             context,
@@ -140,12 +142,19 @@ impl ClusterPort {
         &self.slow_voter
     }
 
+    /// The connected members that have refused this leader's snapshot for lack of disk space.
+    pub(crate) fn without_room(&self) -> BTreeSet<NodeId> {
+        let refusing = self.without_room.lock().clone();
+        refusing.into_iter().filter(|it| self.is_reachable(*it)).collect()
+    }
+
     /// The factory of openraft's clients for the other members.
     pub(crate) fn networks(&self, voting: &Arc<Voting>) -> Networks {
         Networks {
             pool: self.pool.clone(),
             voting: voting.clone(),
             slow_voter: self.slow_voter.clone(),
+            without_room: self.without_room.clone(),
             heartbeat: self.options.heartbeat,
         }
     }

@@ -5,7 +5,7 @@
 //! transit in the old term. So while one is crossing a slow network, heartbeats use the other
 //! connection.
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use openraft::{
@@ -17,8 +17,9 @@ use openraft::{
         VoteResponse,
     },
 };
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
-use spanmq_port::{NodeId as PortNodeId, PeerPool, RequestError};
+use spanmq_port::{NodeId as PortNodeId, Peer, PeerPool, RequestError};
 use tokio::sync::Notify;
 
 use super::{AppendAnswer, Candidacy, pace::Pace, snapshots};
@@ -30,6 +31,8 @@ use crate::{
 
 /// Pause before a peer that is not connected is tried again; the port dials meanwhile.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
+/// Pause before a snapshot is sent again to a member that could not store it.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(3);
 
 type RpcError = RPCError<TypeConfig>;
 
@@ -39,6 +42,7 @@ pub(crate) struct Networks {
     pub(super) pool: PeerPool,
     pub(super) voting: Arc<Voting>,
     pub(super) slow_voter: Arc<Notify>,
+    pub(super) without_room: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Pause between two heartbeats.
     pub(super) heartbeat: Duration,
 }
@@ -52,6 +56,8 @@ impl RaftNetworkFactory<TypeConfig> for Networks {
             pool: self.pool.clone(),
             voting: self.voting.clone(),
             slow_voter: self.slow_voter.clone(),
+            without_room: self.without_room.clone(),
+            was_refused: false,
             target,
             heartbeat: self.heartbeat,
             pace: Pace::new(),
@@ -64,9 +70,21 @@ pub(crate) struct Network {
     pool: PeerPool,
     voting: Arc<Voting>,
     slow_voter: Arc<Notify>,
+    without_room: Arc<Mutex<BTreeSet<NodeId>>>,
+    /// Whether the member has refused a snapshot from this client.
+    was_refused: bool,
     target: NodeId,
     heartbeat: Duration,
     pace: Pace,
+}
+
+/// openraft keeps a snapshot's client until the member has it, or this node no longer leads.
+impl Drop for Network {
+    fn drop(&mut self) {
+        if self.was_refused {
+            self.without_room.lock().remove(&self.target);
+        }
+    }
 }
 
 impl Network {
@@ -103,6 +121,27 @@ impl Network {
         let answer: AppendAnswer = self.ask(kinds::APPEND, request, timeout).await?;
         let impossible = || NetworkError::from_string("a conflict at the start of the log").into();
         answer.result(request.prev_log_id, request.last_log_id()).ok_or_else(impossible)
+    }
+
+    /// Sends a snapshot. A refusal returns only after a pause, because openraft tries again at once.
+    async fn send_snapshot(
+        &mut self,
+        peer: &Peer,
+        vote: Vote,
+        snapshot: &Snapshot,
+    ) -> Result<Vote, snapshots::SendError> {
+        let sent = snapshots::send(peer, vote, snapshot).await;
+        if let Err(error) = &sent
+            && let Some(code @ (kinds::REFUSED | kinds::DISK_FULL)) = error.code()
+        {
+            if !std::mem::replace(&mut self.was_refused, true) {
+                let reason = spanmq_text::with_causes(error);
+                tracing::warn!(node = self.target, %reason, "a member cannot catch up");
+            }
+            self.without_room.lock().extend((code == kinds::DISK_FULL).then_some(self.target));
+            tokio::time::sleep(REFUSAL_PAUSE).await;
+        }
+        sent
     }
 
     /// Fails if this node is restored and may not stand for election.
@@ -226,7 +265,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         };
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            sent = snapshots::send(&peer, vote, &snapshot) => match sent {
+            sent = self.send_snapshot(&peer, vote, &snapshot) => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => Err(StreamingError::Network(NetworkError::new(&error))),
             },

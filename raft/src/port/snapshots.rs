@@ -3,7 +3,7 @@
 //! The file is sent in parts with their offsets. The receiver verifies the whole file (every
 //! chunk's checksum, and that it decodes) before it passes the snapshot to Raft (C3).
 
-use std::{os::unix::fs::FileExt, path::PathBuf, time::Duration};
+use std::{io, os::unix::fs::FileExt, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -45,6 +45,16 @@ pub(crate) enum SendError {
     Request(#[from] RequestError),
     #[error("the member's answer cannot be read")]
     BadResponse(#[from] codec::CodecError),
+}
+
+impl SendError {
+    /// The member's error code, if it has answered with one.
+    pub(crate) fn code(&self) -> Option<u16> {
+        match self {
+            Self::Request(RequestError::Failed { code, .. }) => Some(*code),
+            _ => None,
+        }
+    }
 }
 
 /// Sends `snapshot` and has it installed; returns the receiver's vote.
@@ -97,6 +107,16 @@ struct Receiving {
     total: u64,
 }
 
+impl Receiving {
+    /// Syncs and checks the complete file. Blocks.
+    fn verify(&self) -> io::Result<Snapshot> {
+        self.file.sync_all()?;
+        let meta = machine::verify(&self.path).map_err(io::Error::other)?;
+        let snapshot = SnapshotFile::open(&self.path).map_err(io::Error::other)?;
+        Ok(Snapshot { meta, snapshot })
+    }
+}
+
 impl SnapshotReceiver {
     pub(crate) fn new(dir: SnapshotDir) -> Self {
         Self { dir, current: Mutex::new(None) }
@@ -111,7 +131,8 @@ impl SnapshotReceiver {
         let mut current = self.current.lock().await;
         if part.offset == 0 {
             // Offset 0 starts a new transfer, from any sender, and discards the previous one.
-            *current = Some(self.begin(from, &part).map_err(|error| refused(&error.to_string()))?);
+            discard(&mut current);
+            *current = Some(self.begin(from, &part)?);
         }
         let receiving = current
             .as_mut()
@@ -128,14 +149,23 @@ impl SnapshotReceiver {
         let file = receiving.file.try_clone();
         let write = move || file?.write_all_at(&part.data, part.offset);
         let written = spanmq_host::spawn_blocking(write).await.unwrap_or_else(|it| Err(it.into()));
-        written.map_err(|error| refused(&error.to_string()))?;
+        if let Err(error) = written {
+            discard(&mut current);
+            return Err(not_stored(&error));
+        }
         receiving.received = end;
         Ok(())
     }
 
-    fn begin(&self, from: NodeId, part: &Part) -> Result<Receiving, machine::SnapshotError> {
+    fn begin(&self, from: NodeId, part: &Part) -> Result<Receiving, RequestError> {
+        let free = self.dir.free_bytes();
+        if part.total > free {
+            let text = format!("the snapshot has {} bytes, and only {free} are free", part.total);
+            return Err(not_stored(&io::Error::new(io::ErrorKind::StorageFull, text)));
+        }
         let path = self.dir.temporary(&format!("receive-{from}"));
-        let file = machine::create_private(&path)?;
+        let file =
+            machine::create_private(&path).map_err(|it| not_stored(&io::Error::other(it)))?;
         let (snapshot, total) = (part.snapshot.clone(), part.total);
         Ok(Receiving { from, snapshot, path, file, received: 0, total })
     }
@@ -155,23 +185,40 @@ impl SnapshotReceiver {
                 && known.received == install.total
                 && known.total == install.total
         });
-        let Some(receiving) = current.take().filter(|_| whole) else { return Err(out_of_place()) };
+        let Some(receiving) = current.take_if(|_| whole) else { return Err(out_of_place()) };
         let checked = spanmq_host::spawn_blocking(move || {
-            receiving.file.sync_all()?;
-            let meta = machine::verify(&receiving.path).map_err(std::io::Error::other)?;
-            let file = SnapshotFile::open(&receiving.path).map_err(std::io::Error::other)?;
-            Ok::<_, std::io::Error>(Snapshot { meta, snapshot: file })
+            receiving.verify().inspect_err(|_| discard(&mut Some(receiving)))
         });
         let snapshot = checked
             .await
             .map_err(|panic| refused(&panic.to_string()))?
-            .map_err(|error| refused(&error.to_string()))?;
+            .map_err(|error| not_stored(&error))?;
         tracing::info!(from, meta = %snapshot.meta, "snapshot received");
         let answer = raft
             .install_full_snapshot(install.vote, snapshot)
             .await
             .map_err(|error| RequestError::failed(kinds::STOPPING, error.to_string()))?;
         Ok(codec::encode(&answer.vote).into())
+    }
+}
+
+/// Ends a transfer, and frees the space of its file.
+fn discard(transfer: &mut Option<Receiving>) {
+    if let Some(receiving) = transfer.take() {
+        // The next start removes the file if this fails.
+        let _ = std::fs::remove_file(receiving.path);
+    }
+}
+
+/// Logs why this node cannot store a snapshot, and returns the answer for the leader.
+fn not_stored(error: &io::Error) -> RequestError {
+    let reason = spanmq_text::with_causes(error);
+    tracing::error!(%reason, "cannot store the leader's snapshot, so this node cannot catch up");
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            RequestError::failed(kinds::DISK_FULL, reason)
+        }
+        _ => refused(&reason),
     }
 }
 

@@ -55,6 +55,8 @@ struct Peers {
     logs: BTreeMap<NodeId, LogSummary>,
     /// Those that last reported that they are restored.
     restored: BTreeSet<NodeId>,
+    /// Those whose log ended before the start of this node's when they last reported.
+    behind: BTreeSet<NodeId>,
 }
 
 impl Voting {
@@ -96,6 +98,11 @@ impl Voting {
         restored
     }
 
+    /// The other voters that this node could bring up to date only with a snapshot.
+    pub(crate) fn members_behind(&self) -> BTreeSet<NodeId> {
+        self.peers.lock().behind.clone()
+    }
+
     pub(crate) fn report_for(&self, peer: NodeId) -> Report {
         Report {
             log: self.own_log(),
@@ -107,7 +114,11 @@ impl Voting {
 
     /// Processes a report from `peer`. If it proves a restore, that is on disk when this returns.
     pub(crate) fn receive(&self, peer: NodeId, report: Report) {
+        // Compare now, because a busy log is purged beyond a report that is a second old.
+        let is_behind = report.log.last.index < position(self.log.purged()).index;
         let mut peers = self.peers.lock();
+        peers.behind.remove(&peer);
+        peers.behind.extend(is_behind.then_some(peer));
         peers.remember(peer, report.applied);
         peers.logs.insert(peer, report.log);
         let was_restored = peers.restored.remove(&peer);
