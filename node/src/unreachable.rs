@@ -1,5 +1,5 @@
-//! Alarms about unreachable members and missing session copies. The leader raises and clears them,
-//! because an unreachable node cannot.
+//! Alarms about members that are unreachable or cannot catch up, and about missing session copies.
+//! The leader raises and clears them, because such a member cannot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,6 +29,12 @@ const UNREACHABLE: Cause = Cause {
     reason: "unreachable",
     message: "the member does not answer on its cluster port: start it again, fix its network, or \
               remove it from the cluster",
+};
+const NO_ROOM: Cause = Cause {
+    kind: AlarmKind::DiskFull,
+    reason: "no_room_for_snapshot",
+    message: "the member's disk has no room for the snapshot that it needs to catch up: free some \
+              space there; its log says how much",
 };
 const COPIES_MISSING: Cause = Cause {
     kind: AlarmKind::SessionCopiesMissing,
@@ -63,11 +69,14 @@ impl Unreachable {
     }
 }
 
-/// Starts the tasks that raise and clear the alarms about unreachable members and missing session
-/// copies, until the node stops.
+/// Starts the tasks that raise and clear these alarms, until the node stops.
 pub(crate) fn watch(raft: &RaftNode, homes: &Arc<Homes>, supervisor: &Supervisor) {
     let node = raft.clone();
     supervisor.spawn("members away", move || monitor(node.clone(), UNREACHABLE, silent));
+    let node = raft.clone();
+    supervisor.spawn("members without room", move || {
+        monitor(node.clone(), NO_ROOM, RaftNode::members_without_room)
+    });
     let node = raft.clone();
     supervisor.spawn("alarms of former members", move || clear_former(node.clone()));
     let (node, homes) = (raft.clone(), homes.clone());
@@ -107,7 +116,11 @@ async fn monitor(raft: RaftNode, cause: Cause, affected: impl Fn(&RaftNode) -> B
 async fn clear_former(raft: RaftNode) {
     loop {
         next_tick(PERIOD).await;
-        let commands = if raft.is_leader() { ends_for_former(&raft.state()) } else { Vec::new() };
+        if !raft.is_leader() {
+            continue;
+        }
+        let admitted: Vec<_> = raft.status().members.iter().map(|it| it.id).collect();
+        let commands = ends_for_former(&raft.state(), &admitted);
         if !commands.is_empty() {
             // Ignore a failure: the next check proposes them again.
             let _ = raft.propose(commands).await;
@@ -115,8 +128,11 @@ async fn clear_former(raft: RaftNode) {
     }
 }
 
-fn ends_for_former(state: &State) -> Vec<Command> {
-    let is_former = |it: &&Alarm| it.node != 0 && state.cluster().member(it.node).is_none();
+/// A joining node is `admitted` to Raft before the replicated state has a record of it.
+fn ends_for_former(state: &State, admitted: &[NodeId]) -> Vec<Command> {
+    let is_former = |it: &&Alarm| {
+        it.node != 0 && !admitted.contains(&it.node) && state.cluster().member(it.node).is_none()
+    };
     let end = |it: &Alarm| {
         let (name, at_ms) = (it.name.clone(), spanmq_clock::wall_ms());
         Command::Alarm(AlarmCommand::Deactivate { name, node: it.node, at_ms })
@@ -169,6 +185,18 @@ fn deactivate(node: NodeId, cause: Cause) -> Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn alarm_of_a_joining_node_ends_only_when_that_is_removed() {
+        let mut state = State::default();
+        state.apply(
+            1,
+            &spanmq_state::Batch::new(vec![activate(4, UNREACHABLE)]),
+            &mut spanmq_state::Changes::default(),
+        );
+        assert!(ends_for_former(&state, &[1, 4]).is_empty());
+        assert_eq!(ends_for_former(&state, &[1]).len(), 1);
+    }
 
     #[test]
     fn alarm_is_raised_after_ten_seconds_unreachable_and_cleared_on_return() {

@@ -6,7 +6,7 @@ use spanmq_state::command::AlarmCommand;
 use spanmq_state::{Alarm, Command, State};
 
 use crate::error::{ApiError, ApiResult};
-use crate::ports::Node;
+use crate::ports::{MemberView, Node};
 use crate::question::{Question, gather};
 use crate::shared::Shared;
 use crate::table::{Table, op};
@@ -50,8 +50,10 @@ pub(super) async fn alarms(
     if query.activated.unwrap_or(true) {
         return HttpResponse::Ok().json(active_alarms(&*shared.node).await);
     }
-    let mut rows: Vec<AlarmView> =
-        shared.node.get(|state| state.alarms().history().map(|alarm| view(state, alarm)).collect());
+    let members = shared.node.cluster().members;
+    let mut rows: Vec<AlarmView> = shared
+        .node
+        .get(|state| state.alarms().history().map(|it| view(state, &members, it)).collect());
     // The alarm history is stored oldest first; list it newest first.
     rows.reverse();
     HttpResponse::Ok().json(rows)
@@ -60,8 +62,9 @@ pub(super) async fn alarms(
 /// The active alarms: those in the replicated state, plus the local alarms of each node that
 /// responds.
 pub(crate) async fn active_alarms(node: &dyn Node) -> Vec<AlarmView> {
+    let members = node.cluster().members;
     let mut rows: Vec<_> =
-        node.get(|state| state.alarms().standing().map(|alarm| view(state, alarm)).collect());
+        node.get(|state| state.alarms().standing().map(|it| view(state, &members, it)).collect());
     let (own, _) = gather::<Vec<AlarmView>>(node, &Question::LocalAlarms, None).await;
     for alarm in own.into_iter().flat_map(|(_, rows)| rows) {
         if !rows.iter().any(|it| it.node == alarm.node && it.name == alarm.name) {
@@ -71,12 +74,14 @@ pub(crate) async fn active_alarms(node: &dyn Node) -> Vec<AlarmView> {
     rows
 }
 
-fn view(state: &State, alarm: &Alarm) -> AlarmView {
+/// Only `members` has the name of a node that is still joining.
+fn view(state: &State, members: &[MemberView], alarm: &Alarm) -> AlarmView {
     let end = alarm.deactivated_ms.unwrap_or_else(now_ms);
     let node = match state.cluster().member(alarm.node) {
         Some(member) => member.name.to_string(),
         None if alarm.node == 0 => String::new(),
-        None => alarm.node.to_string(),
+        None => (members.iter().find(|it| it.id == alarm.node))
+            .map_or_else(|| alarm.node.to_string(), |it| it.name.to_string()),
     };
     AlarmView {
         node,

@@ -99,6 +99,10 @@ fn node_removed_before_it_receives_the_raft_log_exits() -> anyhow::Result<()> {
         anyhow::ensure!(second.log().contains("this node was let in"), "not admitted yet");
         Ok(())
     })?;
+    eventually(SETTLE, || {
+        anyhow::ensure!(leader.rest().nodes_with_alarm("member_unreachable")? == [name(2)]);
+        Ok(())
+    })?;
     on_node(leader, &["cluster", "remove", &name(2), "--yes"], 0)?;
     refused(&mut second, "was removed from this cluster")
 }

@@ -167,7 +167,7 @@ impl SmallDisk {
         Ok(fs::write(self.path().join("filler"), vec![1; usize::try_from(free - bytes)?])?)
     }
 
-    fn free(&self) -> anyhow::Result<()> {
+    pub(crate) fn free(&self) -> anyhow::Result<()> {
         Ok(fs::remove_file(self.0.path().join("filler"))?)
     }
 }

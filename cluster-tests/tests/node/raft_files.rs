@@ -112,6 +112,44 @@ fn small_disk_refuses_more_retained_data_but_takes_deletions() -> Result<()> {
     retain(&node, 100, 10, PICTURE)
 }
 
+#[test]
+fn member_without_room_for_a_snapshot_is_named_and_is_no_spare_voter() -> Result<()> {
+    let Some(disk) = SmallDisk::new(64)? else { return Ok(()) };
+    let config = Some("raft.snapshot_after = 10".into());
+    let cluster = Cluster::start_with("room", 2, &NodeOptions { config, ..Default::default() })?;
+    let (first, name) = (&cluster.nodes[0], "n3@127.0.0.1");
+    let flags = ["--dev", "--join", &first.addresses().cluster.to_string()].map(String::from);
+    let options = NodeOptions { name: name.into(), flags: flags.into(), ..first.options.clone() };
+    let mut small = Node::new(&disk.path().join("n3"), options)?;
+    let tolerate = |failures: u64| {
+        cluster.nodes.iter().try_for_each(|node| {
+            let view = node.rest().get("/cluster")?.expect(200)?;
+            ensure!(view["failures_tolerated"] == failures, "{view}");
+            ensure!(view["quorum"] == true && view["settled"] == (failures > 0), "{view}");
+            Ok(())
+        })
+    };
+    small.start()?;
+    eventually(SETTLE, || tolerate(1))?;
+    small.kill();
+    retain(first, 200, 200, 25_000)?;
+    disk.leave_free(3 * MB)?;
+    let began = Instant::now();
+    small.spawn()?;
+    eventually(SETTLE, || {
+        ensure!(first.rest().nodes_with_alarm("disk_full")? == [name]);
+        tolerate(0)
+    })?;
+    let attempts = small.log().matches("cannot store the leader's snapshot").count() as u64;
+    ensure!((1..=began.elapsed().as_secs()).contains(&attempts), "{attempts} attempts");
+    disk.free()?;
+    small.wait_ready()?;
+    eventually(SETTLE, || {
+        ensure!(first.rest().nodes_with_alarm("disk_full")?.is_empty());
+        tolerate(1)
+    })
+}
+
 fn applied(node: &Node) -> Result<u64> {
     node.rest().get("/debug/state")?.expect(200)?["applied"].as_u64().context("no index")
 }
