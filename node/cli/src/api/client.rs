@@ -222,8 +222,8 @@ impl Client {
             out::warning(
                 None,
                 format!(
-                    "this node cannot reach a majority of its cluster; its data is from {} s ago \
-                     (revision {})",
+                    "this node cannot reach a majority of its cluster, or the leader's disk is full or \
+                     slow; its data is from {} s ago (revision {})",
                     printable(age),
                     printable(revision)
                 ),

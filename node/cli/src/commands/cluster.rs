@@ -176,7 +176,7 @@ fn show(cluster: &Value, format: Format) -> Exit {
         table.add_row(first.into_iter().chain(fields).chain(counts));
     }
     let health = match (cluster["quorum"] == true, cluster["failures_tolerated"].as_u64()) {
-        (false, _) => "no majority is reachable: changes are blocked, traffic continues".to_owned(),
+        (false, _) => format!("{}: changes are blocked, traffic continues", why_blocked(cluster)),
         (true, Some(1)) => "tolerates 1 more failure".to_owned(),
         (true, more) => format!("tolerates {} more failures", more.unwrap_or(0)),
     };
@@ -192,6 +192,17 @@ fn show(cluster: &Value, format: Format) -> Exit {
         sites::lines(&cluster["sites"]),
         cluster["alarms"].as_array().into_iter().flatten().map(alarm_line).collect::<String>()
     ))
+}
+
+/// Why a node has no quorum. Members that are connected can still fail to elect a leader.
+fn why_blocked(cluster: &Value) -> &'static str {
+    let voters =
+        cluster["nodes"].as_array().into_iter().flatten().filter(|it| it["role"] != "learner");
+    let running = voters.clone().filter(|it| it["node_status"] == "running");
+    match cluster["leader"].is_null() && running.count() * 2 > voters.count() {
+        true => "a majority is reachable, but has not elected a leader",
+        false => "no majority is reachable",
+    }
 }
 
 fn alarm_line(alarm: &Value) -> String {
@@ -220,4 +231,19 @@ fn run_transfer(args: &TransferLeaderArgs, remote: &RemoteArgs) -> Result<Exit, 
         "the leadership transfer takes a few seconds; `{status}` shows the leader"
     ));
     Ok(Exit::Ok)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connected_voters_without_a_leader_are_not_called_unreachable() {
+        let why = |states: [&str; 3]| {
+            let nodes = states.map(|it| json!({ "role": "follower", "node_status": it }));
+            why_blocked(&json!({ "nodes": nodes }))
+        };
+        assert!(why(["running", "running", "stopped"]).contains("has not elected"));
+        assert_eq!(why(["running", "stopped", "stopped"]), "no majority is reachable");
+    }
 }
