@@ -254,8 +254,8 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程拒绝了消息。", "请检查远程的访问规则、配额和报文大小限制。若远程不支持保留消息，请关闭“发送保留标志”。"],
   },
   publish_unacknowledged: {
-    en: ["The remote has received a message but does not acknowledge it.", "Check the remote's access rules and limits for this topic. Some brokers silently drop a refused message instead of acknowledging it."],
-    zh: ["远程已收到一条消息，但始终未确认。", "请检查远程对该主题的访问规则和限制：有些 Broker 会直接丢弃被拒绝的消息而不作应答。"],
+    en: ["The remote has received a message but does not acknowledge it.", "Check that the remote is healthy and, if it is a cluster, has its quorum. Then check its access rules and limits for this topic. Some brokers silently drop a refused message instead of acknowledging it."],
+    zh: ["远程已收到一条消息，但始终未确认。", "请先确认远程运行正常（若为集群，多数节点须可用），再检查其对该主题的访问规则和限制：有些 Broker 会直接丢弃被拒绝的消息而不作应答。"],
   },
   remote_echoes: {
     en: ["The remote accepts the bridge bit, but sends the link's own messages back. The link drops these copies.", "Set mqtt.version = 5.0 if the remote supports it, or change the link's `topics` or `send` filters so that no topic matches both."],

@@ -121,7 +121,7 @@ fn about_any_broker(word: W, clientid: &str) -> String {
         W::WebsocketRefused => "Check mqtt.websocket_path and ssl.enable, and that the link's server setting points to a WebSocket listener.".to_owned(),
         W::LoopRisk => "Change the link's `topics` or `send` filters so that no topic matches both.".to_owned(),
         W::PublishRefused => "Check that the remote's access rules allow the topics in `send`, and check its quotas and message size limit. If it does not support retained messages, set mqtt.retain = false.".to_owned(),
-        W::PublishUnacknowledged => "Check the remote's access rules and limits for this topic. Some brokers silently drop a refused message instead of acknowledging it.".to_owned(),
+        W::PublishUnacknowledged => "Check that the remote is healthy and, if it is a cluster, has its quorum. Then check its access rules and limits for this topic. Some brokers silently drop a refused message instead of acknowledging it.".to_owned(),
         W::RemoteEchoes => "Set mqtt.version = 5.0 if the remote supports it, or change the link's `topics` or `send` filters so that no topic matches both.".to_owned(),
         W::InboundUnusable => "Raise mqtt.max_packet_size in this cluster, or fix the client that publishes the message at the remote.".to_owned(),
         W::SubscriptionDenied => "Allow the subscription in the remote's access rules, or narrow the link's `topics` filters. If the remote limits the number of subscriptions, lower mqtt.max_subscriptions.".to_owned(),
