@@ -20,7 +20,8 @@ pub struct RegionClaim {
     pub stamp: Millis,
     /// The stamp of the last connection that asked for a clean start, or 0.
     pub clean_stamp: Millis,
-    /// Whether the sender's directory shows that the connection is over. Never set in a stored stamp.
+    /// Whether the sender's directory shows that the connection is over. In a stored stamp, it is set
+    /// only once the client has neither a session nor a will.
     pub has_ended: bool,
 }
 

@@ -1,3 +1,5 @@
+mod ended;
+
 use std::sync::Arc;
 
 use super::RegionCommand;
@@ -150,24 +152,6 @@ fn stamps_exceed_those_of_a_region_whose_clock_is_ahead_and_never_decrease() {
     {
         connect(&mut state, stamp, arrival);
         assert_eq!(state.sessions().stamp(TRUCK).unwrap().claim, claim(expected, 9_001));
-    }
-}
-
-#[test]
-fn stamp_ends_with_the_session_and_its_last_will() {
-    let mut state = State::default();
-    connect(&mut state, 100, Arrival::Clean);
-    let epoch = epoch(&state);
-    disconnect(&mut state, 0);
-    assert_eq!(state.sessions().stamps().count(), 1, "its will is not published yet");
-    let mut departed = state.clone();
-    receive(&mut departed, vec![claim(200, 0)]);
-    apply(
-        &mut state,
-        Command::Session(SessionCommand::WillDone { client_id: TRUCK.into(), epoch }),
-    );
-    for it in [state, departed] {
-        assert_eq!((it.sessions().stamps().count(), it.sessions().wills_of(TRUCK).count()), (0, 0));
     }
 }
 

@@ -159,7 +159,7 @@ impl Sessions {
             SessionCommand::WillDone { client_id, epoch } => {
                 let shard = self.shards.of_mut(client_id);
                 let done = shard.take_will(client_id, *epoch).is_some();
-                self.drop_unused_stamp(client_id);
+                self.retire_stamp(client_id);
                 if done { SessionReply::Done } else { SessionReply::Unknown }
             }
             SessionCommand::OrphanDrained { client_id, epoch } => self.drained(client_id, *epoch),
@@ -332,7 +332,7 @@ impl Sessions {
         }
         let Some(session) = shard.remove(client_id) else { return };
         self.count -= 1;
-        self.drop_unused_stamp(client_id);
+        self.retire_stamp(client_id);
         for subscription in &session.subscriptions {
             changes.events.push(Event::PersistentSubscribed {
                 client_id: client_id.clone(),

@@ -12,6 +12,9 @@ use crate::sessions::session::{PendingWill, Session, subscription_hash, will_has
 use crate::types::NodeId;
 use crate::types::{Epoch, Millis};
 
+/// The number of stamps that a shard keeps of clients that have neither a session nor a will.
+pub(crate) const ENDED_STAMPS_MAX: usize = 1_024;
+
 /// A shard of the directory. All changes must use its methods, which keep the digest and the
 /// indexes consistent.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -20,6 +23,8 @@ pub(crate) struct SessionShard {
     pub(crate) wills: BTreeMap<(Arc<str>, Epoch), PendingWill>,
     /// The stamps of the clients that a region selects.
     pub(crate) stamps: CowMap<ConnectionStamp>,
+    /// An index of the stamps that have outlived their sessions, the earliest first.
+    ended_stamps: BTreeSet<(Millis, Arc<str>)>,
     /// The last epoch issued to any client ID in this shard. The counter is per shard, so a client
     /// ID never gets the same epoch twice, even after its session has ended.
     pub(crate) last_epoch: Epoch,
@@ -172,7 +177,15 @@ impl SessionShard {
     pub(crate) fn put_stamp(&mut self, stamp: ConnectionStamp) {
         self.remove_stamp(&stamp.claim.client_id);
         self.digest = self.digest.wrapping_add(stamp_hash(&stamp));
+        if stamp.claim.has_ended {
+            self.ended_stamps.insert((stamp.claim.stamp, stamp.claim.client_id.clone()));
+        }
         self.stamps.insert(stamp.claim.client_id.clone(), stamp);
+        if self.ended_stamps.len() > ENDED_STAMPS_MAX
+            && let Some((_, earliest)) = self.ended_stamps.pop_first()
+        {
+            self.remove_stamp(&earliest);
+        }
     }
 
     pub(crate) fn remove_stamp(&mut self, client_id: &str) {
@@ -181,6 +194,7 @@ impl SessionShard {
             && let Some(stamp) = self.stamps.remove(client_id)
         {
             self.digest = self.digest.wrapping_sub(stamp_hash(&stamp));
+            self.ended_stamps.remove(&(stamp.claim.stamp, stamp.claim.client_id));
         }
     }
 

@@ -1,8 +1,9 @@
 //! Orders the connections of a selected client across regions. The latest one wins, and the others
 //! lose their wills.
 //!
-//! A stamp lasts only as long as its client has a session or an unpublished will here. Of the other
-//! regions' stamps only the highest is kept, so clients that never come here leave nothing behind.
+//! A stamp outlives its client's session and wills, because another region may not have its claim yet.
+//! Only a fixed number of those are kept, the latest ones. Of the other regions' stamps only the highest
+//! is kept, so clients that never come here leave nothing behind.
 
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ impl Sessions {
         self.shards.iter().flat_map(|shard| shard.stamps.iter().map(|(_, stamp)| stamp))
     }
 
-    /// The claim for a client that has a session or an unpublished will here.
+    /// The claim for a client that has a stamp, a session or an unpublished will here.
     #[must_use]
     pub fn region_claim(&self, client_id: &Arc<str>) -> Option<RegionClaim> {
         let has_ended = self.get(client_id).is_none_or(|it| it.detached_at_ms.is_some());
@@ -91,7 +92,10 @@ impl Sessions {
             // The home may not have ended the session yet.
             *clean_start |= departure.ends_session;
         }
-        let former = self.stamp(&client_id).map(|it| (it.claim.stamp, it.claim.clean_stamp));
+        // Once a session has ended, another identity may use its client ID.
+        let former = self.stamp(&client_id).map(|it| &it.claim);
+        let former = former.filter(|it| !it.has_ended || it.principal == principal);
+        let former = former.map(|it| (it.stamp, it.clean_stamp));
         let reply = self.claim(&command, true, changes);
         if !matches!(reply, SessionReply::Claimed { .. }) {
             return reply;
@@ -130,7 +134,10 @@ impl Sessions {
             let Some(ours) = self.region_claim(&theirs.client_id) else { continue };
             let is_later = |stamp| stamp > 0 && (stamp, &**region) > (ours.stamp, own);
             if ours.principal != theirs.principal {
-                collision.get_or_insert(ours.client_id);
+                let is_gone = self.stamp(&ours.client_id).is_some_and(|it| it.claim.has_ended);
+                if !is_gone && !theirs.has_ended {
+                    collision.get_or_insert(ours.client_id);
+                }
             } else if is_later(theirs.stamp) {
                 // A connection without a stamp may have begun after theirs, unless it had ended by then.
                 let ended_ms = self.get(&ours.client_id).and_then(|it| it.detached_at_ms);
@@ -176,13 +183,18 @@ impl Sessions {
         changes.events.push(Event::Departed { client_id, owner, departure });
     }
 
-    /// Removes the stamp of a client that has neither a session nor an unpublished will.
-    pub(crate) fn drop_unused_stamp(&mut self, client_id: &Arc<str>) {
-        if self.stamp(client_id).is_some()
-            && self.get(client_id).is_none()
-            && self.wills_of(client_id).next().is_none()
-        {
-            self.shards.of_mut(client_id).remove_stamp(client_id);
+    /// Marks the stamp of a client that has neither a session nor an unpublished will. It is removed if
+    /// the client has left for another region, which has the later claim.
+    pub(crate) fn retire_stamp(&mut self, client_id: &Arc<str>) {
+        let Some(stamp) = self.stamp(client_id) else { return };
+        if self.get(client_id).is_some() || self.wills_of(client_id).next().is_some() {
+            return;
+        }
+        let (mut stamp, shard) = (stamp.clone(), self.shards.of_mut(client_id));
+        stamp.claim.has_ended = true;
+        match stamp.departure {
+            Some(_) => shard.remove_stamp(client_id),
+            None => shard.put_stamp(stamp),
         }
     }
 }
