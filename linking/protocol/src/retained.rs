@@ -108,7 +108,7 @@ pub struct Local<'a> {
     pub provenance: Provenance,
     /// Whether the remote still has the value that was copied from it before ours was written.
     pub is_remote_unchanged: bool,
-    /// The CRC32 of our payload, if it has expired. `value` is then a deletion.
+    /// The CRC32 of our payload, if it is a will that has expired. `value` is then a deletion.
     pub expired_crc: Option<u32>,
 }
 
@@ -127,9 +127,6 @@ pub fn repair(
         return None;
     }
     let rank = |value: Value<'_>| (value.written_ms, crc32fast::hash(value.payload));
-    // The remote may keep a value for longer than we do. Only a date could show that its copy is older.
-    let is_longer_lived = theirs.zip(ours.and_then(|it| it.expired_crc));
-    let is_longer_lived = is_longer_lived.is_some_and(|(it, crc)| rank(it) == (None, crc));
     let is_older = ours.is_some_and(|it| it.is_remote_unchanged);
     #[cfg(feature = "mutants")]
     let is_older = is_older && fail::eval("mutant::undated-value-wins", |_| ()).is_none();
@@ -137,9 +134,12 @@ pub fn repair(
         written_ms: it.written_ms.or(is_older.then_some(conflict::UNCHANGED_MS)),
         ..it
     });
+    // An expiry spares the remote's longer-lived copy, and a value that is not known to be older.
+    let is_spared = theirs.zip(ours.and_then(|it| it.expired_crc));
+    let is_spared = is_spared.is_some_and(|(it, crc)| it.written_ms.is_none() || rank(it).1 == crc);
     let ours = ours.map(|ours| (rank(ours.value), ours.provenance));
     conflict::resolve(link, remote_retains, topic, ours, theirs.map(rank))
-        .filter(|it| !(is_longer_lived && *it == Repair::Give))
+        .filter(|it| !(is_spared && *it == Repair::Give))
 }
 
 /// The topics whose retained messages are compared with the remote's in the next comparison.
@@ -246,13 +246,15 @@ mod tests {
     }
 
     #[test]
-    fn expiry_deletes_an_older_value_at_the_remote_but_not_its_own_copy() {
+    fn expired_will_deletes_only_another_value_that_is_known_to_be_older() {
         let link = link(json!({ "retained": "sync", "send": ["up"] }));
         let deletion = local(Value { payload: b"", written_ms: Some(5) }, false);
         let ours = Some(Local { expired_crc: Some(crc32fast::hash(b"off")), ..deletion });
         for (payload, written_ms, expected) in [
-            (&b"on"[..], None, Some(Repair::Give)),
-            (b"off", Some(4), Some(Repair::Give)),
+            (&b"on"[..], Some(4), Some(Repair::Give)),
+            (b"on", Some(6), None),
+            (b"on", None, None),
+            (b"off", Some(4), None),
             (b"off", Some(5), None),
             (b"off", None, None),
         ] {

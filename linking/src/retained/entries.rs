@@ -44,8 +44,11 @@ pub fn digest_entries(
     decode: impl Fn(&RetainedMessage) -> Option<(Bytes, u64)>,
 ) -> Vec<Entry> {
     let values = all_matching(retained, filter).filter_map(|(topic, stored)| {
-        let (name, has_expired) = (name(&topic)?, stored.has_expired(now_ms, shift_ms));
-        Some((name, if has_expired { deletion(stored.stamp) } else { version(&stored, &decode) }))
+        let name = name(&topic)?;
+        match stored.has_expired(now_ms, shift_ms) {
+            true => stored.stamp.deletes_at_expiry().then(|| (name, deletion(stored.stamp))),
+            false => Some((name, version(&stored, &decode))),
+        }
     });
     let prefix = filter.split(['+', '#']).next().unwrap_or_default().trim_end_matches('/');
     let deleted = retained.deleted(prefix).filter(|(topic, _)| matches(topic, filter));

@@ -245,6 +245,7 @@ pub(super) fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>)
         Some(stored) if !stored.has_expired(expiry_clock_ms(), shift_ms) => {
             context.common.ports.cluster.decode(stored)?
         }
+        Some(_) if !stamp.deletes_at_expiry() => return None,
         _ => (deletion(&context.link, topic, stamp.writer.is_will), None),
     };
     if stamp.at_ms > 0 {

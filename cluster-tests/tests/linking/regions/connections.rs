@@ -225,16 +225,16 @@ fn value_becomes(at: &Cluster, topic: &str, payload: &[u8]) -> Result<()> {
 }
 
 #[test]
-fn status_that_expires_during_a_cut_deletes_the_older_one_in_both_regions() -> Result<()> {
+fn will_that_expires_during_a_cut_deletes_the_older_status_in_both_regions() -> Result<()> {
     const STATUS: &str = "fleet/status";
     let pair = Pair::start(&json!({ "clients": ["truck-"] }))?;
     pair.import_in_both(&[APP, TRUCK])?;
     connect(&pair.eu, &truck("truck-1"))?.publish_retained(STATUS, b"online", 1)?;
     value_becomes(&pair.us, STATUS, b"online")?;
     pair.cut()?;
-    let mut device = connect(&pair.us, &truck("truck-1"))?;
-    let id = device.send_publish(STATUS, b"offline", 1, true, &[Property::Four(EXPIRY, 1)])?;
-    device.finish_publish(id, 1)?;
+    let mut device = truck("truck-1").will(STATUS, b"offline", 1, true);
+    device.will.iter_mut().for_each(|will| will.properties.push(Property::Four(EXPIRY, 1)));
+    drop(connect(&pair.us, &device)?);
     value_becomes(&pair.us, STATUS, b"")?;
     // A link is not told that its own message has expired here.
     sync_reader(&pair.us, "truck-1", STATUS)?.expect_silence()?;

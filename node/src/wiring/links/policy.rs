@@ -129,9 +129,9 @@ pub(crate) fn date_property(message: &Message) -> Option<UserProperty> {
 }
 
 /// Returns a page of retained messages for the retained sync of the link with the client ID `link_id`,
-/// each with its write time. Deletions and expired messages appear as empty messages.
+/// each with its write time. Deletions and expired wills appear as empty messages.
 ///
-/// An expired message that the link itself has published is left out. This cluster may keep messages
+/// An expired will that the link itself has published is left out. This cluster may keep messages
 /// for less time than their origin, which must not lose them for that.
 pub(crate) fn dated_page(
     state: &State,
@@ -151,8 +151,8 @@ pub(crate) fn dated_page(
     };
     let (page, next) = state.retained().page_until(filter, cursor, is_full);
     let written = page.into_iter().filter_map(|(topic, stored)| {
-        // A message without a stamp has no date for its deletion, and the worker skips it.
-        if stored.stamp.at_ms > 0 && stored.has_expired(now_ms, spanmq_clock::shift_ms) {
+        // The worker skips other expired messages.
+        if stored.stamp.deletes_at_expiry() && stored.has_expired(now_ms, spanmq_clock::shift_ms) {
             return deletion(topic.into(), stored.stamp);
         }
         let expiry_at_ms = stored.ends_ms(spanmq_clock::shift_ms);

@@ -58,6 +58,7 @@ impl RetainedSync {
             Some(stored) if !stored.has_expired(expiry_clock_ms(), spanmq_clock::shift_ms) => {
                 AtHub::Value
             }
+            Some(stored) if !stored.stamp.deletes_at_expiry() => AtHub::Nothing,
             _ => {
                 let deleted = state.retained().stamp(&message.topic);
                 deleted.map_or(AtHub::Nothing, |stamp| AtHub::Deleted(stamp.at_ms))

@@ -47,7 +47,7 @@ impl RetainedMessage {
         self.expiry_at_ms.map(|at| at.saturating_add(shift(written_ms.unwrap_or(at).min(at))))
     }
 
-    /// Whether the message has expired. It then counts as a deletion with its own date.
+    /// Whether the message has expired, although it may not be removed yet.
     pub fn has_expired(&self, now_ms: Millis, shift: fn(Millis) -> Millis) -> bool {
         self.ends_ms(shift).is_some_and(|at| at <= now_ms)
     }
@@ -195,7 +195,7 @@ impl Retained {
         due.take(limit).map(named).collect()
     }
 
-    /// The tombstones (recent deletions and expiries) of the topics that start with `prefix`.
+    /// The tombstones (recent deletions and expired wills) of the topics that start with `prefix`.
     pub fn deleted<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Arc<str>, Stamp)> {
         let from = self.tombstones.by_topic.range(Arc::<str>::from(prefix)..);
         from.take_while(move |(topic, _)| topic.starts_with(prefix))
@@ -302,7 +302,7 @@ impl Retained {
             RetainedCommand::Expire { messages } => {
                 self.change_each(index, messages, |all, topic, stamp| {
                     all.remove(topic);
-                    if level >= EXPIRED_LEVEL && stamp != Stamp::default() {
+                    if level >= EXPIRED_LEVEL && stamp.deletes_at_expiry() {
                         all.put_stamp(topic, stamp);
                     }
                 })

@@ -10,7 +10,7 @@ use crate::types::{Epoch, Millis};
 
 /// From this level on, a retained write remembers the value that a link had copied before it.
 pub const COPIED_LEVEL: u32 = 11;
-/// From this level on, an expired message leaves its stamp behind as a tombstone.
+/// From this level on, an expired will leaves its stamp behind as a tombstone.
 pub(super) const EXPIRED_LEVEL: u32 = 11;
 
 /// Memory budget for each kind of tombstone; beyond it the oldest are evicted. The value affects the
@@ -65,6 +65,13 @@ impl Stamp {
     #[must_use]
     pub fn is_deletion(&self) -> bool {
         self.payload == 0
+    }
+
+    /// Whether the message counts as a deletion with this date once it has expired. Only the will of
+    /// one of this cluster's clients does (decision 48).
+    #[must_use]
+    pub fn deletes_at_expiry(&self) -> bool {
+        self.writer.is_will && self.came_over(None) && self.at_ms > 0
     }
 
     /// Records the time of a retained write, with checksums of its link, client ID and payload.
@@ -145,7 +152,7 @@ impl Stamp {
     }
 }
 
-/// The stamps of the most recent deletions and expired messages, by topic.
+/// The stamps of the most recent deletions and expired wills, by topic.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Tombstones {
     pub(super) by_topic: BTreeMap<Arc<str>, Stamp>,

@@ -130,10 +130,22 @@ fn oldest_tombstones_are_evicted_at_the_memory_limit() {
     assert!(r.stamp(&topic(1)).is_none() && r.stamp(&topic(100)).is_some());
 }
 
-/// Writes a message with this date, and removes it as expired at this feature level.
+/// Writes a will with this date, and removes it as expired at this feature level.
 fn expire(retained: &mut Retained, topic: &str, at_ms: Millis, level: u32) {
+    expire_from(retained, topic, (Stamp::new(at_ms, None, "valve", b"off"), true), level);
+}
+
+fn expire_from(retained: &mut Retained, topic: &str, (stamp, is_will): (Stamp, bool), level: u32) {
     let messages = vec![RetainedRef { topic: topic.into(), revision: 1 }];
-    for command in [write(topic, "off", "valve", at_ms), RetainedCommand::Expire { messages }] {
+    let put = RetainedCommand::Put {
+        topic: topic.into(),
+        message: Some(Opaque::new(b"off".to_vec())),
+        expiry_at_ms: None,
+        stamp,
+        writer: Writer { is_will, ..Writer::default() },
+        timing: Timing::Prompt,
+    };
+    for command in [put, RetainedCommand::Expire { messages }] {
         let reply =
             retained.apply(1, (&Limits::default(), level), &command, &mut Changes::default());
         assert!(matches!(reply, RetainedReply::Done { .. }), "{reply:?}");
@@ -141,7 +153,16 @@ fn expire(retained: &mut Retained, topic: &str, at_ms: Millis, level: u32) {
 }
 
 #[test]
-fn expired_message_keeps_older_writes_out_once_all_members_support_it() {
+fn expired_value_or_copy_of_a_will_leaves_no_tombstone() {
+    for (link, is_will) in [(None, false), (Some("eu"), true)] {
+        let (mut r, stamp) = (Retained::default(), Stamp::new(100, link, "valve", b"off"));
+        expire_from(&mut r, "t", (stamp, is_will), EXPIRED_LEVEL);
+        assert_eq!(r.stamp("t"), None);
+    }
+}
+
+#[test]
+fn expired_will_keeps_older_writes_out_once_all_members_support_it() {
     for (level, at_ms, is_stored) in [(11, 99, false), (11, 101, true), (10, 99, true)] {
         let mut r = Retained::default();
         expire(&mut r, "t", 100, level);
@@ -152,7 +173,7 @@ fn expired_message_keeps_older_writes_out_once_all_members_support_it() {
 }
 
 #[test]
-fn deletions_and_expired_messages_do_not_evict_each_other() {
+fn deletions_and_expired_wills_do_not_evict_each_other() {
     let (mut r, topic) = (Retained::default(), |n: u64| format!("{n:060000}"));
     apply(&mut r, 1, write("deleted", "", "c", 1));
     (101..=200).for_each(|n| expire(&mut r, &topic(n), n, EXPIRED_LEVEL));
