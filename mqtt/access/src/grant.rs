@@ -78,6 +78,12 @@ impl Grant {
         Some(Self { source: self.source.clone(), acl, has_expired: true })
     }
 
+    /// Whether this is a result of [`Self::without_rights`].
+    #[must_use]
+    pub fn has_expired(&self) -> bool {
+        self.has_expired
+    }
+
     /// Lets messages for the client expire at this age.
     #[must_use]
     pub fn with_max_age(mut self, seconds: Option<u32>) -> Self {

@@ -189,3 +189,31 @@ fn client_with_expired_jwt_stays_connected_without_rights_if_so_configured() -> 
     assert_eq!(client.subscribe_with(&[("t", 0)], &[])?, [0x87]);
     Ok(())
 }
+
+#[test]
+fn session_with_an_expired_jwt_keeps_its_subscription_through_a_restart() -> Result<()> {
+    let config = format!(
+        "authentication = [{{ mechanism = jwt, algorithm = hmac-based, secret = {SECRET:?}
+           disconnect_after_expire = false, deny_after_expire = true }}]"
+    );
+    let mut cluster = start(1, &config)?;
+    let node = &mut cluster.nodes[0];
+    let login = |name: &str, valid_s: u64| {
+        let claims = json!({ "exp": std::time::UNIX_EPOCH.elapsed()?.as_secs() + valid_s });
+        anyhow::Ok(user(name, &hs256(&claims)).persistent())
+    };
+    let mut client = eventually(WAIT_TIMEOUT, || {
+        let mut client = connect(node, &login("ann", 3)?)?;
+        ensure!(client.subscribe_with(&[("t", 1)], &[])? == [1], "expired already");
+        Ok(client)
+    })?;
+    eventually(WAIT_TIMEOUT, || {
+        ensure!(client.publish("other", b"", 1)? == 0x87, "it may still publish");
+        Ok(())
+    })?;
+    node.stop()?;
+    node.start()?;
+    assert_eq!(connect(node, &login("bob", 3_600)?)?.publish("t", b"kept", 1)?, 0);
+    assert_eq!(connect(node, &login("ann", 3_600)?)?.payload()?, b"kept");
+    Ok(())
+}

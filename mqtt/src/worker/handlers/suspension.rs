@@ -50,6 +50,10 @@ pub(crate) fn recheck_session(cx: &mut SlotCx<'_>) -> Option<Resumed> {
 /// subscription stays as it is if its permission depends on details that a crash has lost.
 pub(crate) fn recheck_recovered(cx: &mut SlotCx<'_>) {
     let (authorize, slot) = (&cx.worker.shared.ports.authorize, &*cx.slot);
+    // An expired token denies everything. Its subscriptions are checked at the next login.
+    if slot.client.grant.as_ref().is_some_and(|it| it.has_expired()) {
+        return;
+    }
     if slot.client.peer.is_some() {
         recheck_session(cx);
         return;
