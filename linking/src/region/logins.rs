@@ -274,7 +274,8 @@ impl Sender<'_> {
             (cluster_id(state), state.applied(), Vec::<LoginChange>::from_iter(changes))
         });
         self.read_at = read_at;
-        if !changes.is_empty() {
+        // A copy without a checkpoint would count as incomplete, even if nothing has ever differed.
+        if !changes.is_empty() || is_compared && self.checkpoint == 0 {
             self.advance_checkpoint().await?;
         }
         let origins = common.ports.cluster.get(|it| LoginSource::origins(it.access()));
