@@ -33,9 +33,10 @@ impl SocketState {
             self.frozen_scans.set(0);
         }
         self.unsent.borrow_mut().set(gauge, buffered as u64, kernel);
+        let has_caught_up = |it: &Burst| buffered == 0 && kernel <= u64::from(it.usual_bytes_max);
         self.burst.set(match self.burst.take() {
             None if buffered >= BURST_FROM_BYTES => self.begin_burst(gauge),
-            Some(burst) if buffered == 0 && kernel == 0 || gauge.are_sockets_full() => {
+            Some(burst) if has_caught_up(&burst) || gauge.are_sockets_full() => {
                 self.limit_unsent(burst.usual_bytes_max);
                 None
             }
