@@ -458,7 +458,10 @@ fn verdict_of(delivered: Outcome) -> ControlReply {
     }
     ControlReply::Ack(match delivered.for_publisher() {
         Outcome::Held => delivered_code(true),
-        Outcome::NoSubscribers => delivered_code(false),
+        // The remote would retry an invalid topic, and hold back other messages meanwhile.
+        Outcome::NoSubscribers | Outcome::Refused(ReasonCode::TOPIC_NAME_INVALID) => {
+            delivered_code(false)
+        }
         Outcome::Refused(code) => code,
     })
 }
@@ -466,6 +469,12 @@ fn verdict_of(delivered: Outcome) -> ControlReply {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn message_with_an_invalid_topic_is_dropped_without_a_refusal() {
+        let verdict = verdict_of(Outcome::Refused(ReasonCode::TOPIC_NAME_INVALID));
+        assert_eq!(verdict, ControlReply::Ack(ReasonCode::NO_MATCHING_SUBSCRIBERS));
+    }
 
     #[test]
     fn multi_message_publish_gets_one_ack_with_per_message_codes_if_results_differ() {

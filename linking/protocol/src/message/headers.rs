@@ -2,6 +2,7 @@
 
 use crate::term::{Atom, Encoder, Term};
 use bytes::Bytes;
+use spanmq_topic::{Charset, check_binary};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -26,6 +27,17 @@ pub struct MessageProperties {
     pub correlation_data: Option<Bytes>,
     /// In the publisher's order; keys may repeat.
     pub user_properties: Vec<(String, String)>,
+}
+
+impl MessageProperties {
+    /// Removes the properties that MQTT cannot express. An earlier version may have buffered one.
+    pub(crate) fn remove_invalid(&mut self) {
+        let is_invalid = |text: &str| Charset::Standard.check(text).is_err();
+        self.content_type.take_if(|it| is_invalid(it));
+        self.response_topic.take_if(|it| Charset::Standard.check_topic(it).is_err());
+        self.correlation_data.take_if(|it| check_binary(it).is_err());
+        self.user_properties.retain(|(name, value)| !is_invalid(name) && !is_invalid(value));
+    }
 }
 
 pub(super) fn publisher(headers: &Term<'_>) -> Publisher {

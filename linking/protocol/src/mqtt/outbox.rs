@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use spanmq_reason_code::ReasonCode;
+use spanmq_topic::Charset;
 
 use super::streams::{MessageRef, Offered, SendResult, Streams, estimated_bytes};
 use super::subscriptions::FIRST_ID;
@@ -184,7 +185,9 @@ impl Outbox {
             return self.streams.settle(place, SendResult::Expired);
         }
         record.retain &= self.keeps_retain && remote.retain_available;
-        if !remote.can_encode(&record) {
+        record.properties.remove_invalid();
+        // A prefix can make the topic too long.
+        if Charset::Standard.check_topic(&record.topic).is_err() {
             return self.streams.settle(place, SendResult::Code(SendResult::UNSENDABLE));
         }
         if !remote.fits_packet_size(&record) {

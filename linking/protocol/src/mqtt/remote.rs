@@ -1,7 +1,6 @@
 //! The capabilities that a remote announces in its CONNACK, and their consequences for the link.
 
 use serde::{Deserialize, Serialize};
-use spanmq_topic::Charset;
 
 use super::Variant;
 use crate::config::{MqttOptions, TopicList};
@@ -100,22 +99,6 @@ impl Remote {
             retain_available: self.retain_available,
             session_expiry_s: (self.variant == Variant::V5).then_some(expiry_s),
         }
-    }
-
-    /// Whether the remote's version of MQTT can express the message. An earlier version may have
-    /// buffered an invalid property, and a prefix or the trail can make a string too long.
-    pub(super) fn can_encode(&self, record: &MessageRecord) -> bool {
-        let all = &record.properties;
-        let properties = || {
-            Charset::Standard.check_properties(
-                all.content_type.as_deref(),
-                all.response_topic.as_deref(),
-                all.correlation_data.as_deref(),
-                all.user_properties.iter().map(|(name, value)| (&**name, &**value)),
-            )
-        };
-        Charset::Standard.check_topic(&record.topic).is_ok()
-            && (self.variant != Variant::V5 || properties().is_ok())
     }
 
     /// Whether the message, as a QoS 1 PUBLISH, fits the remote's maximum packet size (MQTT 5.0

@@ -101,7 +101,7 @@ pub enum SendResult {
 }
 
 impl SendResult {
-    /// Not sent, because MQTT does not allow its topic or a property. This is no MQTT reason code.
+    /// Not sent, because MQTT does not allow its topic. This is no MQTT reason code.
     pub(super) const UNSENDABLE: ReasonCode = ReasonCode::new(0xFB);
     /// The remote has twice read messages and acknowledged none. This is no MQTT reason code.
     pub(super) const UNANSWERED: ReasonCode = ReasonCode::new(0xFC);
@@ -120,7 +120,7 @@ impl SendResult {
             Self::Expired => Answer::Expired,
             Self::Ignored => Answer::Refused(unacknowledged()),
             Self::Code(Self::UNSENDABLE) => {
-                let detail = "MQTT does not allow its topic or one of its properties";
+                let detail = "MQTT does not allow its topic";
                 Answer::Dropped(Reason::with_detail(ReasonWord::MessageUnsendable, detail))
             }
             Self::Code(Self::UNANSWERED) => Answer::Unavailable(unacknowledged(), None),

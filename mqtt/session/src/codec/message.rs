@@ -194,9 +194,7 @@ pub fn decode_message(
     since_encoded: Duration,
 ) -> Result<Message, CodecError> {
     let (head, tail) = decode_first::<Head<'_>>(body(bytes)?)?;
-    let (topic, mut tail) = (read_topic(head.topic)?, read_tail(tail, now, since_encoded)?);
-    tail.properties.remove_invalid(Charset::Standard);
-    assemble(&head, topic, tail)
+    assemble(&head, read_topic(head.topic)?, read_tail(tail, now, since_encoded)?)
 }
 
 /// Decodes several records that were encoded just now, so that no time is added to their ages.
@@ -251,14 +249,16 @@ fn read_tail(bytes: &[u8], now: Instant, since: Duration) -> Result<TailFields, 
     };
     let mut properties = tail.properties.into_owned();
     let age = Duration::from_millis(tail.age_ms).saturating_add(since);
-    Ok(TailFields {
+    let mut fields = TailFields {
         from: tail.from.into(),
         publisher: Publisher { username: tail.username.map(Arc::from), peer: tail.peer, version },
         timestamp_ms: tail.timestamp_ms,
         received: received(now, age, &mut properties),
         properties: properties.into(),
         origin: tail.link.map_or(Origin::Local, |remote| Origin::Link(remote.into())),
-    })
+    };
+    fields.properties.remove_invalid(Charset::Standard);
+    Ok(fields)
 }
 
 #[inline]

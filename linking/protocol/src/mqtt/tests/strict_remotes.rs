@@ -116,21 +116,27 @@ fn link_subscribes_to_its_configured_filter_if_the_remote_refuses_a_narrower_one
 }
 
 #[test]
-fn message_that_mqtt_cannot_express_is_dropped_alone() {
+fn only_a_message_whose_topic_mqtt_cannot_express_is_dropped() {
     let mut records = vec![on(&"t".repeat(65_536), 0), record(1), record(2), record(3), record(4)];
     records[1].properties.response_topic = Some(String::new());
     records[2].properties.user_properties.push(("serial".into(), "A17\0".into()));
     records[3].properties.correlation_data = Some(vec![0; 65_536].into());
-    // MQTT 3.1.1 has no properties, so they do no harm there.
-    for (variant, dropped) in [(Variant::V5, 4), (Variant::Bridge, 1)] {
-        let mut rig = Rig::new(|remote| remote.variant = variant);
-        let sent = rig.offer_records(records.clone());
-        assert!(sent.iter().map(|(_, number)| usize::from(*number)).eq(dropped..5), "{sent:?}");
-        for result in &rig.results()[..dropped] {
-            let answer = result.unwrap().answer(false);
-            assert!(
-                matches!(answer, Answer::Dropped(it) if it.word == ReasonWord::MessageUnsendable)
-            );
-        }
-    }
+    let mut rig = Rig::new(|_| {});
+    let sent = rig.offer_records(records);
+    assert!(sent.iter().map(|(_, number)| *number).eq(1..5), "{sent:?}");
+    let answer = rig.results()[0].unwrap().answer(false);
+    assert!(matches!(answer, Answer::Dropped(it) if it.word == ReasonWord::MessageUnsendable));
+}
+
+#[test]
+fn properties_that_mqtt_cannot_express_are_removed() {
+    let mut properties = record(0).properties;
+    properties.user_properties.push(("unit".into(), "K".into()));
+    let valid = properties.clone();
+    properties.response_topic = Some("a/#".into());
+    properties.content_type = Some("text\0".into());
+    properties.correlation_data = Some(vec![0; 65_536].into());
+    properties.user_properties.push(("serial".into(), "A17\0".into()));
+    properties.remove_invalid();
+    assert_eq!(properties, valid);
 }
