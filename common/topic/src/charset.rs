@@ -23,7 +23,7 @@ pub enum BadText {
     TooLong,
     #[error("it must not contain U+0000; remove that")]
     Nul,
-    #[error("mqtt.strict_mode forbids control characters and non-characters; remove them")]
+    #[error("mqtt.refuse_control_characters is set; remove such characters and non-characters")]
     Discouraged,
     #[error(transparent)]
     Topic(#[from] BadTopic),

@@ -169,7 +169,7 @@ fn rules(config: &Config) -> ClientRules {
         wildcards: mqtt.wildcard_subscription,
         shared: mqtt.shared_subscription,
         client_id_bytes_max: mqtt.max_clientid_len_bytes as usize,
-        charset: if mqtt.strict_mode { Charset::Strict } else { Charset::Standard },
+        charset: if mqtt.refuse_control_characters { Charset::Strict } else { Charset::Standard },
         keep_alive_factor: mqtt.keepalive_multiplier,
         session_expiry_v3_s: seconds(mqtt.session_expiry_interval),
         echo_v3: !mqtt.ignore_loop_deliver,

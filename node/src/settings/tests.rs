@@ -13,7 +13,7 @@ mqtt {
   shared_subscription = false, max_clientid_len = 100, keepalive_multiplier = 2.5
   session_expiry_interval = 3h, ignore_loop_deliver = true, message_expiry_interval = 10m
   response_information = "r/", max_awaiting_rel = 7, await_rel_timeout = 9s
-  peer_cert_as_username = dn, idle_timeout = 6s, strict_mode = true
+  peer_cert_as_username = dn, idle_timeout = 6s, refuse_control_characters = true
 }
 retainer { enable = false, msg_expiry_interval = 8s, stop_publish_clear_msg = true }
 limits { accept_rate = 11, session_overflow = drop_oldest }

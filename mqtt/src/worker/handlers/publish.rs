@@ -295,13 +295,13 @@ fn is_reserved(topic: &str) -> bool {
     (topic == "$SYS" || topic.starts_with("$SYS/")) && !is_notice(topic)
 }
 
-/// Applies `mqtt.strict_mode`. The codec has made the checks of [`Charset::Standard`].
+/// Applies `mqtt.refuse_control_characters`. The codec has made the checks of [`Charset::Standard`].
 #[inline(never)]
 fn check_strictly(topic: &str, it: &PublishProperties<'_>) -> Result<(), Close> {
-    Charset::Strict
-        .check_topic(topic)
-        .map_err(|_| Close::topic("the topic has a character that mqtt.strict_mode forbids"))?;
-    let why = "a property has a character that mqtt.strict_mode forbids";
+    Charset::Strict.check_topic(topic).map_err(|_| {
+        Close::topic("the topic has a character that mqtt.refuse_control_characters forbids")
+    })?;
+    let why = "a property has a character that mqtt.refuse_control_characters forbids";
     Charset::Strict
         .check_properties(
             it.content_type,

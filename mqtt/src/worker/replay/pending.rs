@@ -365,7 +365,7 @@ impl Replays {
     ) -> Actions {
         let Context { now, session, recent, charset, .. } = *context;
         let Some(mut message) = read(retained, now) else { return Actions::default() };
-        // The value may come from a backup, or from the time before `mqtt.strict_mode`.
+        // The value may come from a backup, or from the time before `mqtt.refuse_control_characters`.
         if charset == Charset::Strict && message.conform(charset).is_err() {
             return Actions::default();
         }

@@ -113,6 +113,10 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ("dashboard.mfa_settings", Absent("the web UI has no multi-factor authentication")),
     ("dashboard.*", Ignored("the web UI needs no such setting")),
     // MQTT.
+    (
+        "mqtt.strict_mode",
+        Ignored("packets are always checked; see also `mqtt.refuse_control_characters`"),
+    ),
     ("mqtt.retry_interval", Ignored("messages are resent only on reconnect, as MQTT requires")),
     ("mqtt.keepalive_backoff", Absent("write `mqtt.keepalive_multiplier`, with twice this value")),
     ("mqtt.keepalive_check_interval", Ignored("this is not configurable")),

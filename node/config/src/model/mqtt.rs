@@ -112,7 +112,7 @@ settings! {
         /// Keep control characters and Unicode non-characters out of client IDs, topic names and
         /// message properties; a client that sends one is disconnected. Turn it on if subscribers
         /// use libmosquitto, which closes its connection on such a message.
-        "strict_mode" => strict_mode: bool = false,
+        "refuse_control_characters" => refuse_control_characters: bool = false,
         /// Response Information for MQTT 5 clients that request it; empty sends none. Set it to
         /// give clients a prefix for their response topics.
         "response_information" => response_information: String = String::new(),
