@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use spanmq_link_protocol::replication::Phase;
 use spanmq_link_protocol::stand_in::{STAND_INS, StandIn};
 use spanmq_region::Partner;
 use spanmq_state::command::REGIONS_LEVEL;
@@ -77,8 +76,7 @@ async fn survey(common: &Common, state: &LinkState) -> Option<(String, BTreeSet<
 
 /// Whether this node could do the work of the link's runner now.
 pub(crate) fn reaches(common: &Common, state: &LinkState) -> bool {
-    let routes = state.status.view().replication.pop_first();
-    routes.is_some_and(|(_, (timed, _))| timed.state == Phase::Online)
+    state.status.is_online()
         && state.region.with(|it| matches!(it.partner, Partner::Unreachable(_))) != Some(true)
         && common.ports.cluster.has_lease()
 }

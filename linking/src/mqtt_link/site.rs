@@ -36,8 +36,9 @@ pub(crate) struct Share {
     backlog: SiteBacklog,
     dropped: u64,
     is_disk_full: bool,
-    /// Not for the report: retained sync asks for it with the backlog.
+    /// Not for the report: retained sync asks for these two with the backlog.
     owes_repeat: bool,
+    is_cut_off: bool,
 }
 
 impl Share {
@@ -55,6 +56,7 @@ impl Share {
             dropped: dropped + state.status.given_up(),
             is_disk_full: registry.is_disk_full.load(Ordering::Relaxed),
             owes_repeat: state.owes_repeat(),
+            is_cut_off: !state.status.is_online(),
         }
     }
 
@@ -64,6 +66,7 @@ impl Share {
             dropped: self.dropped + other.dropped,
             is_disk_full: self.is_disk_full || other.is_disk_full,
             owes_repeat: self.owes_repeat || other.owes_repeat,
+            is_cut_off: self.is_cut_off || other.is_cut_off,
         }
     }
 }

@@ -312,6 +312,8 @@ struct Unsent {
     messages: u64,
     #[serde(default)]
     owes_repeat: bool,
+    #[serde(default)]
+    is_cut_off: bool,
 }
 
 /// Whether a comparison must wait for the backlog of another node, or for a repeat of any node.
@@ -319,7 +321,11 @@ async fn is_postponed(context: &LinkContext, backlogs: &mut OtherBacklogs) -> bo
     let LinkContext { common, link, state, .. } = context;
     let answers: Vec<Option<Unsent>> =
         nodes::ask_others(common, Kind::Backlog, &link.name, PERIOD * 2).await;
-    let has_backlog = Vec::from_iter(answers.iter().map(|it| Some(it.as_ref()?.messages > 0)));
+    // The backlog of a node that does not reach the remote may wait for long, so it counts as silent.
+    let is_stuck = |it: &Unsent| it.messages > 0 && it.is_cut_off && link.is_cluster_link();
+    let has_backlog =
+        |it: &Option<Unsent>| Some(it.as_ref().filter(|it| !is_stuck(it))?.messages > 0);
+    let has_backlog = Vec::from_iter(answers.iter().map(has_backlog));
     let is_owed = || state.owes_repeat() || answers.iter().flatten().any(|it| it.owes_repeat);
     backlogs.postpone(Instant::now(), &has_backlog) || backlogs.postpone_for_repeats(is_owed())
 }

@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 use cluster_tests::client::Client;
-use cluster_tests::harness::links::{create_link, link_becomes};
+use cluster_tests::harness::links::{create_link, link_becomes, routes_learnt};
 use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, eventually, users};
 use serde_json::json;
-use spanmq_link_protocol::ids::{NodeHash, routesync};
+use spanmq_link_protocol::ids::{NodeHash, forwarder, routesync};
 
 use super::pair::{APP, half, setup};
 use super::{SESSION_TAKEN_OVER, active, both_keys, connack_becomes, connect, login};
@@ -22,14 +22,20 @@ fn follower_sends_logins_and_claims_and_syncs_for_a_leader_that_is_cut_off() -> 
     let (us, eu) = (setup()?.start("us", 3)?, setup()?.start("eu", 1)?);
     users::import(&us.nodes[0].rest(), &["link-eu", APP, "truck-1", "copied"])?;
     users::import(&eu.nodes[0].rest(), &["link-us", APP, "truck-1"])?;
-    // A node that cannot replicate its routes neither sends notes nor compares.
     let leader = &us.nodes[us.leader()?];
-    let who = routesync("clink-us-", &NodeHash::of(&leader.options.name));
-    eu.nodes[0].rest().post("/banned", &json!({ "as": "clientid", "who": who }))?.expect(200)?;
+    let hash = NodeHash::of(&leader.options.name);
+    for who in [routesync("clink-us-", &hash), forwarder("clink-us-", &hash, 1)] {
+        eu.nodes[0]
+            .rest()
+            .post("/banned", &json!({ "as": "clientid", "who": who }))?
+            .expect(200)?;
+    }
     connect(&eu, &login(APP))?.publish_retained("fleet/status", b"online", 1)?;
 
     link(&us, &eu)?;
     link(&eu, &us)?;
+    routes_learnt(leader, "eu", 1)?;
+    Client::connect(leader.mqtt_port(), &login(APP))?.0.publish("fleet/waiting", b"", 1)?;
     connack_becomes(&eu, &login("copied"), 0)?;
     link_becomes(&us, "eu", |it| it["region_status"]["state"] == "active")?;
     link_becomes(&us, "eu", |it| it["retained_sync"]["state"] == "complete")?;
