@@ -86,7 +86,7 @@ impl Propose for BrokerPort {
         true
     }
 
-    fn principal_of(&self, _: &str) -> Option<Arc<str>> {
+    fn owner_of(&self, _: &str) -> Option<(Arc<str>, spanmq_state::Epoch)> {
         None
     }
 }

@@ -149,7 +149,8 @@ impl HomeHandle {
 
     async fn epochs(&self, wanted: fn(&Slot) -> bool) -> Vec<(Arc<str>, Epoch)> {
         let epoch = move |worker: &mut Worker, key| {
-            let slot = worker.homes.slot(key).filter(|slot| !slot.is_late() && wanted(slot))?;
+            let slot =
+                worker.homes.slot(key).filter(|slot| !slot.is_sessionless() && wanted(slot))?;
             Some((slot.client.client_id.clone(), slot.session.meta().epoch))
         };
         self.home().visit(epoch).await

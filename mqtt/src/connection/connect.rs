@@ -25,7 +25,7 @@ use crate::admission::Place;
 use crate::codec::{ConnAck, Connect, Encoder};
 use crate::net::listener::Permit;
 use crate::net::transport::Opened;
-use crate::net::waiting::Late;
+use crate::net::waiting::Waited;
 use crate::ports::{Client, Pipe, UNCLAIMED};
 use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
@@ -66,8 +66,10 @@ struct AttachParts {
     will: Option<Will>,
     /// The date of the will, if the client gave up before its CONNACK.
     will_date: Option<Date>,
-    /// The date of a late connection, which leaves its client's session alone.
+    /// The date of a late connection.
     late_ms: Option<Millis>,
+    /// Whether that connection leaves its client's session alone.
+    is_sessionless: bool,
     epoch: Epoch,
     fetched: Fetched,
     subscriptions: Vec<Subscription>,
@@ -109,7 +111,7 @@ impl Admitted {
         worker.cx.begin();
         // Keep the IDs of the messages that the session got in a recent move, to skip duplicates.
         let former = worker.homes.get(home.key).and_then(|it| it.key_of(&client.client_id));
-        let former = former.filter(|_| parts.late_ms.is_none());
+        let former = former.filter(|_| !parts.is_sessionless);
         let seen = former.and_then(|key| worker.homes.slot_mut(key)?.seen.take());
         // There must be no `await` between detaching the session and reattaching it.
         let (session, moved) =
@@ -126,6 +128,7 @@ impl Admitted {
             connack: parts.connack,
             moved,
             late_ms: parts.late_ms,
+            is_sessionless: parts.is_sessionless,
         };
         let Worker { cx, homes, .. } = &mut *worker;
         let partition = homes.get_mut(home.key).expect("a stopping home admits nobody");
@@ -137,7 +140,7 @@ impl Admitted {
         if let Some(slot) = worker.homes.slot_mut(key) {
             (slot.seen, slot.will_date) = (seen.or(slot.seen.take()), parts.will_date);
         }
-        if parts.late_ms.is_none() {
+        if !parts.is_sessionless {
             yield_to_claim(&mut worker, (key, &client.client_id), parts.epoch);
         }
         drop(worker);
@@ -312,14 +315,14 @@ async fn enter(
     let mut terms = ConnectTerms { max_age_s, region, ..terms(connect, shared) };
     let claim = home.clients.claim(client_id.clone()).await;
     low_memory::check_at_home(home, client).await?;
-    let Entry { claimed, mut held, late } =
+    let Entry { claimed, mut held, sessionless } =
         claim_here((worker, home), opened, client, connect, (&terms, &will)).await?;
-    if let Some((_, Late { keeps_will })) = late {
-        (terms.expiry, will) = (SessionExpiry::AtClose, will.filter(|_| keeps_will));
+    if let Some(Waited { late: Some(late), .. }) = sessionless {
+        (terms.expiry, will) = (SessionExpiry::AtClose, will.filter(|_| late.keeps_will));
     }
     let epoch = claimed.epoch;
     let obtaining = async {
-        if late.is_some() {
+        if sessionless.is_some() {
             return Ok(((Fetched::Nothing, claimed, claim), false));
         }
         read_rest(home, client_id, epoch).await;
@@ -343,12 +346,15 @@ async fn enter(
     let keep_alive_s = granted_keep_alive(connect, opened);
     let connack = connack(connect, &terms, shared, opened, assigned.clone(), keep_alive_s)
         .with_session(claimed.session_present);
+    // Ask again, because the hang may have come during the claim.
+    let waited = sessionless.or_else(|| waited((worker, shared), opened, client, connect));
     let attach = AttachParts {
         client: client.clone(),
         terms,
         will,
         will_date: None,
-        late_ms: late.map(|(since_ms, _)| since_ms),
+        late_ms: waited.and_then(|it| it.late.and(Some(it.since_ms))),
+        is_sessionless: sessionless.is_some(),
         epoch: claimed.epoch,
         fetched,
         subscriptions: if claimed.session_present { claimed.subscriptions } else { Vec::new() },
@@ -372,11 +378,11 @@ struct Entry<'a> {
     claimed: Claimed,
     /// Keeps the home from moving while the directory may have a will without a connection.
     held: Option<HeldWill<'a>>,
-    /// Set for a late connection, with its date.
-    late: Option<(Millis, Late)>,
+    /// Set for a late connection that has made no claim.
+    sessionless: Option<Waited>,
 }
 
-/// Claims the session for this home, unless the connection is late.
+/// Claims the session for this home, unless a late connection must leave it alone.
 async fn claim_here<'a>(
     (worker, home): (&WorkerCell, &'a Home),
     opened: &Opened,
@@ -391,17 +397,16 @@ async fn claim_here<'a>(
     if is_abandoned(&opened.io) {
         return Err(ReasonCode::SERVER_UNAVAILABLE.into());
     }
-    let waited = waited(&home.shared, opened, client, connect);
-    let late = waited.and_then(|it| Some((it.since_ms, it.late?)));
-    if late.is_some() && may_skip_claim(home, client).await? {
+    let waited = waited((worker, &home.shared), opened, client, connect);
+    if may_skip_claim(home, client, (connect, terms), waited).await? {
         place.into_iter().for_each(|it| it.end(true));
-        return Ok(Entry { claimed: Claimed::NOTHING, held: None, late });
+        return Ok(Entry { claimed: Claimed::NOTHING, held: None, sessionless: waited });
     }
     if let Some(claimed) = skipped {
-        return Ok(Entry { claimed, held: None, late: None });
+        return Ok(Entry { claimed, held: None, sessionless: None });
     }
     let mut held = will.as_ref().map(|_| home.wills.hold(client.client_id.clone()));
-    let connect = (connect, waited.map(|it| it.since_ms));
+    let connect = (connect, waited.map(|it| it.stamp));
     let claimed = claim_session(worker, home, client, connect, terms, will.as_ref()).await;
     place.into_iter().for_each(|it| it.end(claimed.is_ok()));
     if claimed.as_ref().is_err_and(|code| *code != ReasonCode::SERVER_UNAVAILABLE) {
@@ -412,7 +417,7 @@ async fn claim_here<'a>(
         abandon(home, &client.client_id, claimed.epoch).await;
         return Err(ReasonCode::SERVER_UNAVAILABLE.into());
     }
-    Ok(Entry { claimed, held, late: None })
+    Ok(Entry { claimed, held, sessionless: None })
 }
 
 /// Waits for a place among the claims in progress. `None` if the client gives up or the home stops.

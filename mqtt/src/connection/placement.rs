@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
 use tokio::time::timeout;
 
@@ -13,6 +14,7 @@ use crate::admission::{HomeWaits, Poller};
 use crate::codec::Connect;
 use crate::net::relay_handshake::RelayHandshake;
 use crate::net::transport::Opened;
+use crate::net::waiting::WAIT_MIN;
 use crate::ports::{Client, Pipe, Placement};
 use crate::worker::WorkerCell;
 use crate::worker::home::Home;
@@ -54,7 +56,7 @@ pub(super) async fn find_home(
         return Ok(Found::Local(home));
     }
     let mut poller = None::<Poller>;
-    let waited = || late::waited(&shared, opened, client, connect);
+    let waited = || late::waited((worker, &shared), opened, client, connect);
     let is_late = || waited().is_some_and(|it| it.late.is_some());
     let waiting = async {
         loop {
@@ -66,9 +68,17 @@ pub(super) async fn find_home(
                 // Stop waiting for the wire if the home's only copy turns out to be unreachable, or
                 // if the handshake lacks that the client has left.
                 let is_outdated = async {
-                    tokio::time::sleep(RECHECK_PAUSE).await;
-                    while place() == placement && is_late() == was_late {
+                    let regions = shared.ports.link_out.regions();
+                    let stamp = regions.selects(&client.client_id).then(|| regions.next_stamp());
+                    let offered = Instant::now();
+                    loop {
                         tokio::time::sleep(RECHECK_PAUSE).await;
+                        if Instant::now() - offered >= WAIT_MIN {
+                            opened.timeline.unanswered.get_or_init(|| stamp.unwrap_or_default());
+                        }
+                        if place() != placement || is_late() != was_late {
+                            break;
+                        }
                     }
                 };
                 tokio::select! {

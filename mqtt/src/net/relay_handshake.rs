@@ -220,7 +220,8 @@ mod tests {
         assert!(RelayHandshake::decode(&bytes[..bytes.len() - 1]).is_none());
         assert!(RelayHandshake::decode(&[&[1], &bytes[1..]].concat()).is_none());
 
-        let waited = Some(Waited { since_ms: 7, late: Some(Late { keeps_will: true }) });
+        let late = Some(Late { keeps_will: true, may_have_qos_2: false });
+        let waited = Some(Waited { since_ms: 7, stamp: 8, late });
         let longer = RelayHandshake { waited, ..read }.encode().unwrap();
         assert!(longer.starts_with(&bytes));
         assert_eq!(RelayHandshake::decode(&longer).unwrap().waited, waited);

@@ -1,5 +1,6 @@
 //! Measures how long a CONNECT has waited, in the kernel and in this node. Pure.
 
+use std::cell::OnceCell;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -8,35 +9,41 @@ use spanmq_state::Millis;
 use spanmq_tcp::IdleTimes;
 
 /// A CONNECT that is handled sooner than this counts as its client's newest.
-const WAIT_MIN: Duration = Duration::from_secs(1);
+pub(crate) const WAIT_MIN: Duration = Duration::from_secs(1);
 
-/// A CONNECT that has waited so long that its client may have connected again.
+/// A CONNECT that has waited through a hang, so that its client may have connected again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Waited {
     /// When its connection began, by the cluster clock.
     pub(crate) since_ms: Millis,
+    /// Its region stamp, which exceeds those that were known before the hang.
+    pub(crate) stamp: Millis,
     /// Set if its client has closed the connection.
     pub(crate) late: Option<Late>,
 }
 
-/// A connection that is served without its session (see `connection::late`).
+/// What the input of a late connection needs (see `connection::late`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Late {
+    /// Whether it keeps its will even without a session.
     pub(crate) keeps_will: bool,
+    pub(crate) may_have_qos_2: bool,
 }
 
 /// How far a connection had come at which time.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(crate) struct Timeline {
     accepted: Instant,
     pub(crate) connect_read: Instant,
     /// What the relaying node has found.
     pub(crate) reported: Option<Waited>,
+    /// Set once its home's node has left a relay request unanswered, to the region stamp of that request.
+    pub(crate) unanswered: OnceCell<Millis>,
 }
 
 impl Timeline {
     pub(crate) fn new(accepted: Instant) -> Self {
-        Self { accepted, connect_read: accepted, reported: None }
+        Self { accepted, connect_read: accepted, reported: None, unanswered: OnceCell::new() }
     }
 
     /// The longest time for which the CONNECT can have waited, or `None` unless this node has certainly

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use spanmq_session::Message;
 use spanmq_session::codec::{BurstRest, BurstWriter, encode_message};
 use spanmq_state::view::ViewReader;
-use spanmq_state::{Command, NodeId, Reply};
+use spanmq_state::{Command, Epoch, Millis, NodeId, Reply};
 use spanmq_topic::TopicName;
 use tokio::io::ReadBuf;
 
@@ -126,8 +126,13 @@ pub trait Propose: Send + Sync + 'static {
     /// Whether this node's applied state of the session directory contains the client.
     fn has_session(&self, client_id: &str) -> bool;
 
-    /// The identity that owns the client ID in that state.
-    fn principal_of(&self, client_id: &str) -> Option<Arc<str>>;
+    /// The identity that owns the client ID in that state, and its session's epoch.
+    fn owner_of(&self, client_id: &str) -> Option<(Arc<str>, Epoch)>;
+
+    /// When the client's open connection has set its will in that state, by the expiry clock.
+    fn will_set_ms(&self, _client_id: &str) -> Option<Millis> {
+        None
+    }
 }
 
 impl Fence {

@@ -56,11 +56,15 @@ pub(crate) struct ConnDates {
     last_ms: Millis,
     /// Whether all its input has waited since its start.
     pub(super) is_late: bool,
+    /// Whether it is late and has made no claim.
+    pub(super) is_sessionless: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Lapse {
     date_ms: Millis,
+    /// The next region stamp just before it.
+    stamp: Millis,
     began: Instant,
     ended: Instant,
 }
@@ -70,6 +74,8 @@ struct Lapse {
 pub(super) struct Dating {
     read_at: Option<Instant>,
     now_ms: Millis,
+    /// The next region stamp, as of the last housekeeping.
+    pub(super) stamp: Millis,
     lapse: Option<Lapse>,
     is_enabled: bool,
     /// Moves a date by the steps of the clock since then, as a link does before it sends a message.
@@ -78,7 +84,7 @@ pub(super) struct Dating {
 
 impl Dating {
     pub(super) fn new(corrected_ms: fn(Millis) -> Millis) -> Self {
-        Self { read_at: None, now_ms: 0, lapse: None, is_enabled: false, corrected_ms }
+        Self { read_at: None, now_ms: 0, stamp: 0, lapse: None, is_enabled: false, corrected_ms }
     }
 
     /// Reads the clock, unless that was already done at `now`.
@@ -94,7 +100,8 @@ impl Dating {
         {
             let date_ms = now_ms.min(last_ms + READING_INTERVAL_MS);
             let earlier = self.lapse.filter(|it| before <= it.ended + SETTLE);
-            let lapse = earlier.unwrap_or(Lapse { date_ms, began: before, ended: now });
+            let lapse =
+                earlier.unwrap_or(Lapse { date_ms, stamp: self.stamp, began: before, ended: now });
             self.lapse = Some(Lapse { ended: now, ..lapse });
         }
         (self.now_ms, self.is_enabled) = (now_ms, is_shared);
@@ -117,13 +124,19 @@ impl Dating {
         }
     }
 
+    /// The region stamp from before the lapse, if a wait of `age` up to `now` has spent a [`HANG`] in one.
+    pub(super) fn stamp_before_lapse(&self, now: Instant, age: Duration) -> Option<Millis> {
+        let spans = |it: &Lapse| age.min(now - it.began) >= (now - it.ended) + HANG;
+        self.lapse.filter(spans).map(|it| it.stamp)
+    }
+
     pub(super) fn open(&self, now: Instant) -> ConnDates {
-        ConnDates { opened: now, last_ms: self.now_ms, is_late: false }
+        ConnDates { opened: now, last_ms: self.now_ms, is_late: false, is_sessionless: false }
     }
 
     /// Like [`Self::open`], for a connection that began at `since_ms` and was closed while it waited.
     pub(super) fn open_late(&self, now: Instant, since_ms: Millis) -> ConnDates {
-        ConnDates { opened: now, last_ms: since_ms.min(self.now_ms), is_late: true }
+        ConnDates { last_ms: since_ms.min(self.now_ms), is_late: true, ..self.open(now) }
     }
 
     /// The date of a retained write that was read now. Backdated ones are a millisecond apart, because
@@ -239,6 +252,22 @@ mod tests {
         let (rig, mut conn) = Rig::after_hang();
         let dates = Vec::from_iter((0..6_000).map(|_| rig.0.of_write(at(7_000), &mut conn).ms));
         assert_eq!((&dates[..3], dates.last()), (&[1_200, 1_201, 1_202][..], Some(&7_000)));
+    }
+
+    #[test]
+    fn only_a_wait_through_a_lapse_gets_the_stamp_from_before_it() {
+        let stamp = |rig: &Rig, from: Millis, to| {
+            rig.0.stamp_before_lapse(at(to), Duration::from_millis(to - from))
+        };
+        let mut rig = Rig(Dating::new(identity));
+        rig.run(0, 5_000, None);
+        assert_eq!(stamp(&rig, 0, 5_000), None);
+        rig.0.stamp = 60_001;
+        rig.run(9_000, 9_000, None);
+        rig.0.stamp = 70_001;
+        rig.run(9_200, 12_000, None);
+        let stamps = [0, 8_000, 8_500, 10_000].map(|from| stamp(&rig, from, 12_000));
+        assert_eq!(stamps, [Some(60_001), Some(60_001), None, None]);
     }
 
     #[test]

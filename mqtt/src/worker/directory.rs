@@ -80,7 +80,7 @@ pub(crate) async fn catch_up(home: &Home, client_id: &Arc<str>) -> Result<(), Re
 }
 
 /// Claims the session for a home, batched with the other claims of the worker's tick. A CONNECT
-/// that has waited comes with the date of its connection.
+/// that has waited through a hang comes with its region stamp.
 ///
 /// # Errors
 /// The CONNACK code, if another principal owns the session, the will is too large for the Raft log,
@@ -89,7 +89,7 @@ pub(crate) async fn claim_session(
     worker: &WorkerCell,
     home: &Home,
     client: &Client,
-    (connect, since_ms): (&Connect, Option<Millis>),
+    (connect, stamp): (&Connect, Option<Millis>),
     terms: &ConnectTerms,
     will: Option<&Will>,
 ) -> Result<Claimed, ReasonCode> {
@@ -101,8 +101,7 @@ pub(crate) async fn claim_session(
     }
     let clean_start = connect.clean_start || has_expired(home, client_id).await;
     let arrival = if connect.clean_start { Arrival::Clean } else { Arrival::Resuming };
-    let age_ms = |since_ms| home.shared.ports.retained.clock().now_ms.saturating_sub(since_ms);
-    let stamp = |it: &dyn Regions| it.next_stamp().saturating_sub(since_ms.map_or(0, age_ms));
+    let stamp = |it: &dyn Regions| stamp.unwrap_or_else(|| it.next_stamp());
     let attempt = || {
         let claim = claim(home, client, clean_start, terms.expiry, will);
         let command = stamped(home, client, claim, arrival, stamp);

@@ -97,6 +97,11 @@ fn roaming_will_date(
 impl Slot {
     /// Whether the slot only publishes the input of a late connection (see `connection::late`). It is
     /// then not the session of its client ID.
+    pub(crate) fn is_sessionless(&self) -> bool {
+        self.conn.as_ref().is_some_and(|it| it.dates.is_sessionless)
+    }
+
+    /// Whether its connection is late, with or without a session.
     pub(crate) fn is_late(&self) -> bool {
         self.conn.as_ref().is_some_and(|it| it.dates.is_late)
     }
@@ -114,6 +119,13 @@ impl WorkerCx {
         self.now = Instant::now();
         self.read_clock();
         self.dating.of_input(self.now)
+    }
+
+    /// The region stamp from before the lapse through which a CONNECT of this `age` has waited, if any.
+    pub(crate) fn stamp_before_lapse(&mut self, age: Duration) -> Option<Millis> {
+        self.now = Instant::now();
+        self.read_clock();
+        self.dating.stamp_before_lapse(self.now, age)
     }
 
     /// Dates a retained message that was just read from a session's connection. Returns the session's

@@ -17,6 +17,7 @@ use spanmq_state::{Command, Epoch, GATHER_LEVEL, Millis, NodeId, Reply, Revision
 use spanmq_topic::{TopicFilter, TopicName};
 
 use super::retained_writes::LastSubscribe;
+use crate::sessions::will_dates;
 
 /// Gives the broker access to the Raft node.
 pub(crate) struct RaftPort {
@@ -191,8 +192,13 @@ impl Propose for RaftPort {
         self.raft.state().sessions().get(client_id).is_some()
     }
 
-    fn principal_of(&self, client_id: &str) -> Option<Arc<str>> {
-        Some(self.raft.state().sessions().get(client_id)?.principal.clone())
+    fn owner_of(&self, client_id: &str) -> Option<(Arc<str>, Epoch)> {
+        self.raft.state().sessions().get(client_id).map(|it| (it.principal.clone(), it.owner.epoch))
+    }
+
+    fn will_set_ms(&self, client_id: &str) -> Option<Millis> {
+        let will = self.raft.state().sessions().get(client_id)?.will.clone()?;
+        will_dates::set_at(&will, spanmq_mqtt::expiry_clock_ms())
     }
 }
 

@@ -102,7 +102,7 @@ impl Worker {
         will: DueWill,
         then: impl FnOnce(&mut Self, DueWill, WillFate) + Send + 'static,
     ) {
-        // The directory lacks the will of a late connection, whose date orders it in all regions.
+        // The directory lacks the will of a sessionless connection, whose date orders it in all regions.
         if will.epoch == UNCLAIMED {
             return then(self, will, WillFate::Publish);
         }

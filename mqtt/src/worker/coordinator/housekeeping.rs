@@ -26,6 +26,7 @@ impl Worker {
         self.homes.discount_pause(missed);
         self.recheck_lease(now);
         self.cx.read_clock();
+        self.cx.dating.stamp = self.cx.shared.ports.link_out.regions().next_stamp();
         self.router.end_holding(&self.cx);
         let homes = self.homes.running();
         // After a lapse, the store may still have to catch up.

@@ -22,7 +22,7 @@ use crate::worker::{Close, CloseReason, Step, Worker, proposals};
 impl Worker {
     /// Closes a session's connection. A persistent session remains.
     pub(crate) fn close(&mut self, key: SlotKey, close: Close) -> Step {
-        let is_late = self.homes.slot(key).is_some_and(|slot| slot.is_late());
+        let is_sessionless = self.homes.slot(key).is_some_and(|slot| slot.is_sessionless());
         let conn = self.homes.slot_mut(key).and_then(|slot| slot.conn.take());
         let end = |conn| self.handle(key, |cx| closing::end_connection(cx, conn, close));
         let Some(ended) = conn.and_then(end) else { return Step::End };
@@ -42,8 +42,8 @@ impl Worker {
             let (command, waiter) = (Command::Session(command), CommandWaiter::WillDate(key.home));
             proposals::propose(&mut self.cx, &mut self.homes, key.home, command, waiter);
         }
-        let is_announced =
-            !is_late && self.announce_disconnected(key.home, &client, connected_at_ms, close);
+        let is_announced = !is_sessionless
+            && self.announce_disconnected(key.home, &client, connected_at_ms, close);
         if !moves {
             let has_left = matches!(
                 close.reason,

@@ -24,7 +24,7 @@ pub(crate) fn on_packet(
         Packet::PubRec(ack) => on_pubrec(cx, ack),
         Packet::PubRel(ack) => on_pubrel(cx, ack),
         Packet::PubComp(ack) => on_pubcomp(cx, ack),
-        Packet::Subscribe(_) if cx.slot.is_late() => Ok(()),
+        Packet::Subscribe(_) if cx.slot.is_sessionless() => Ok(()),
         Packet::Subscribe(subscribe) => subscribe::on_subscribe(cx, &subscribe),
         Packet::Unsubscribe { id, filters } => unsubscribe::on_unsubscribe(cx, id, &filters),
         Packet::PingReq => {
@@ -32,7 +32,7 @@ pub(crate) fn on_packet(
             Ok(())
         }
         Packet::Disconnect { code, session_expiry_secs } => {
-            on_disconnect(cx, code, session_expiry_secs.filter(|_| !cx.slot.is_late()))
+            on_disconnect(cx, code, session_expiry_secs.filter(|_| !cx.slot.is_sessionless()))
         }
         // [MQTT-3.1.0-2]
         Packet::Connect(_) => Err(Close::protocol("a second CONNECT")),

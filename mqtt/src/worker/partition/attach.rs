@@ -34,6 +34,8 @@ pub(crate) struct Attach {
     pub(crate) moved: Option<Moved>,
     /// The date of a late connection.
     pub(crate) late_ms: Option<Millis>,
+    /// Whether that connection has made no claim.
+    pub(crate) is_sessionless: bool,
 }
 
 /// For a session that comes from another worker: the slot that buffered messages during the move, and
@@ -58,10 +60,11 @@ impl Partition {
         // Discard the journal operations of `connect`, because the whole session is journaled
         // below.
         worker.scratch.ops.clear();
-        let dates = match late_ms {
+        let mut dates = match late_ms {
             Some(since_ms) => worker.dating.open_late(worker.now, since_ms),
             None => worker.dating.open(worker.now),
         };
+        dates.is_sessionless = attach.is_sessionless;
         let conn = Conn {
             inflow: connack.offer.as_ref().map(|_| Box::default()),
             pacing: (conn.is_bridge || connack.offer.is_some()).then(Box::default),
@@ -71,7 +74,8 @@ impl Partition {
         slot.node = Some(conn.via.as_ref().unwrap_or(&worker.shared.ports.identity.name).clone());
         (slot.conn, slot.will) = (Some(conn), will.map(Box::new));
         slot.restore(kept);
-        let key = if slot.is_late() { self.insert_unlisted(slot) } else { self.insert(slot) };
+        let key =
+            if slot.is_sessionless() { self.insert_unlisted(slot) } else { self.insert(slot) };
 
         worker.shared.reconnects.lock().connected(worker.now, &client_id);
 

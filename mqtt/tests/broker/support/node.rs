@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use spanmq_mqtt::ports::{
-    BoxFuture, Directory, KnownSession, OrphanedWill, Propose, ProposeError, Retained,
-    RetainedPage, RetainedSource, Routes, RoutesReader, Targets,
+    BoxFuture, ClockReading, Directory, KnownSession, OrphanedWill, Propose, ProposeError,
+    Retained, RetainedPage, RetainedSource, Routes, RoutesReader, Targets,
 };
 use spanmq_session::Message;
 use spanmq_session::codec::encode_message;
@@ -24,6 +24,8 @@ pub struct OneNode {
     /// Whether the cluster has a quorum. If false, all proposals fail.
     pub quorum: std::sync::atomic::AtomicBool,
     pub lease: Arc<std::sync::atomic::AtomicBool>,
+    /// If set, the clock reports a lost lease, which the workers treat like a hang.
+    pub lapse: std::sync::atomic::AtomicBool,
     /// Whether the broker sees this node as the only member of the cluster.
     pub alone: std::sync::atomic::AtomicBool,
     /// If set, the next retained lookup fails once, as if the state were being updated.
@@ -58,6 +60,7 @@ impl OneNode {
             readers,
             quorum,
             lease,
+            lapse: false.into(),
             alone,
             changing,
             disk: Default::default(),
@@ -85,6 +88,10 @@ impl OneNode {
 
     pub fn has_session(&self, client_id: &str) -> bool {
         self.inner.lock().0.sessions().get(client_id).is_some()
+    }
+
+    pub fn node_of(&self, client_id: &str) -> Option<NodeId> {
+        Some(self.inner.lock().0.sessions().get(client_id)?.owner.node)
     }
 
     pub(super) fn wills_of(
@@ -232,8 +239,9 @@ impl Propose for ProposeHere {
         self.0.has_session(client_id)
     }
 
-    fn principal_of(&self, client_id: &str) -> Option<Arc<str>> {
-        Some(self.0.inner.lock().0.sessions().get(client_id)?.principal.clone())
+    fn owner_of(&self, client_id: &str) -> Option<(Arc<str>, spanmq_state::Epoch)> {
+        let state = &self.0.inner.lock().0;
+        state.sessions().get(client_id).map(|it| (it.principal.clone(), it.owner.epoch))
     }
 }
 
@@ -260,6 +268,12 @@ impl RoutesReader for Leased {
 pub(super) struct RetainedHere(pub(super) Arc<OneNode>);
 
 impl RetainedSource for RetainedHere {
+    fn clock(&self) -> ClockReading {
+        let now_ms = spanmq_mqtt::expiry_clock_ms();
+        let has_lapse = self.0.lapse.load(std::sync::atomic::Ordering::SeqCst);
+        ClockReading { now_ms, lost_lease_ms: has_lapse.then_some(now_ms), is_shared: true }
+    }
+
     fn read_in_background(&self, job: Box<dyn FnOnce() + Send>) {
         self.0.disk.get().unwrap().send(job).unwrap();
     }

@@ -84,6 +84,9 @@ impl Regions for RegionPort {
 
     fn next_stamp(&self) -> Millis {
         let now_ms = self.raft.date_ms();
+        if !self.has_links.load(Ordering::Acquire) {
+            return now_ms;
+        }
         self.raft.state().sessions().next_stamp(now_ms)
     }
 
