@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use spanmq_port::RequestError;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::consensus::Consensus;
 use crate::leader::stopping;
@@ -33,6 +33,8 @@ use crate::{codec, kinds};
 
 /// How long a candidate holds the elections at most. Its own disk may hang meanwhile.
 const HOLD_MAX: Duration = Duration::from_secs(20);
+/// How long a voter whose probe was quick ignores a slow leader's notices. It covers an election timeout.
+const QUICK_FOR: Duration = Duration::from_secs(3);
 
 /// Of two candidates that hold the elections, the lower one gives way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -73,6 +75,7 @@ pub(crate) struct Elections {
     rank: Mutex<Option<Rank>>,
     /// Notified when the leader says that it waits for its disk.
     slow_leader: Notify,
+    slow_leader_at: Mutex<Option<Instant>>,
 }
 
 impl Elections {
@@ -91,6 +94,7 @@ impl Elections {
             turn: Arc::default(),
             rank: Mutex::default(),
             slow_leader: Notify::new(),
+            slow_leader_at: Mutex::default(),
         }
     }
 
@@ -142,6 +146,7 @@ impl Elections {
     /// Notes that the leader `from` waits for its disk. It may not know yet that it has a successor.
     pub(crate) fn note_slow_leader(&self, from: NodeId) {
         if self.consensus.leader().is_none_or(|it| it == from) {
+            *self.slow_leader_at.lock() = Some(Instant::now());
             self.slow_leader.notify_one();
         }
     }
@@ -149,13 +154,20 @@ impl Elections {
     /// Task that starts no election against a slow leader while this node's disk is slow too. Its
     /// own log cannot tell, because it gets an entry only after the leader's sync.
     pub(crate) async fn wait_for_slow_leaders(&self, probe: &Path) {
+        let election = self.options.election;
+        let is_alive = || self.slow_leader_at.lock().is_some_and(|at| at.elapsed() < election * 2);
         loop {
             self.slow_leader.notified().await;
-            let file = probe.to_owned();
+            let (file, began) = (probe.to_owned(), Instant::now());
             // An error is no slowness, and real writes report it.
             let mut probed = pin!(spanmq_host::blocking(move || spanmq_segment::probe_disk(&file)));
             while timeout(self.options.heartbeat, &mut probed).await.is_err() {
-                self.consensus.postpone_election(self.options.election);
+                if is_alive() {
+                    self.consensus.postpone_election(election);
+                }
+            }
+            if began.elapsed() < election / 2 {
+                sleep(QUICK_FOR).await;
             }
         }
     }
