@@ -19,6 +19,7 @@ use crate::budget::BufferUse;
 use crate::context::Common;
 use crate::hub::{self, Hub};
 use crate::region;
+use crate::registry::LinkState;
 use crate::status::StatusView;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -135,6 +136,35 @@ impl AbsentSites {
     }
 }
 
+/// Adds all alarms that should be active for one link on this node to `wanted`.
+fn of_state(common: &Common, state: &LinkState, wanted: &mut Wanted) {
+    let (enabled, link) = {
+        let entry = state.entry.read();
+        (entry.config.enable, entry.config.name.clone())
+    };
+    if enabled {
+        of_link(&link, &state.status.view(), SystemTime::now(), wanted);
+        of_buffer(&link, state.buffer_use(), wanted);
+        let rejected = state.warnings.lock().rejected_within(REJECTED_SHOWN).cloned();
+        let name = || AlarmKind::LinkRejected.name_for(&link);
+        wanted.extend(rejected.map(|reason| (name(), reason.to_string())));
+        let is_down = wanted.contains_key(&AlarmKind::LinkReplication.name_for(&link))
+            || state.used_up_volume().is_some();
+        let broken = region::status::alarm(common, state, is_down);
+        wanted.extend(broken.map(|it| (AlarmKind::Region.name_for(&link), it.to_string())));
+    }
+    // The copies of a disabled link grow old too.
+    let stale = region::status::stale_logins(common, state);
+    wanted.extend(stale.map(|it| (AlarmKind::LoginsStale.name_for(&link), it.to_string())));
+    // The volume cap is cluster-wide, so only the leader raises its alarm.
+    if let Some(volume) =
+        state.used_up_volume().filter(|_| enabled && common.ports.leader.leading())
+    {
+        let why = crate::cap::used_up(&volume).to_string();
+        wanted.insert(AlarmKind::LinkVolume.name_for(&link), why);
+    }
+}
+
 /// Raises and clears alarms once a second, until the node stops. A disconnected site counts as
 /// absent after `site_absent_after`, or never if that is zero.
 pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Duration) {
@@ -151,33 +181,7 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
         ticks.tick().await;
         sites.refresh(&common, &hub);
         let mut wanted = sites.alarms.clone();
-        for state in registry.all() {
-            let (enabled, link) = {
-                let entry = state.entry.read();
-                (entry.config.enable, entry.config.name.clone())
-            };
-            if enabled {
-                of_link(&link, &state.status.view(), SystemTime::now(), &mut wanted);
-                of_buffer(&link, state.buffer_use(), &mut wanted);
-                let rejected = state.warnings.lock().rejected_within(REJECTED_SHOWN).cloned();
-                let name = || AlarmKind::LinkRejected.name_for(&link);
-                wanted.extend(rejected.map(|reason| (name(), reason.to_string())));
-                let is_down = wanted.contains_key(&AlarmKind::LinkReplication.name_for(&link))
-                    || state.used_up_volume().is_some();
-                let broken = region::status::alarm(&common, &state, is_down);
-                wanted.extend(broken.map(|it| (AlarmKind::Region.name_for(&link), it.to_string())));
-            }
-            // The copies of a disabled link grow old too.
-            let stale = region::status::stale_logins(&common, &state);
-            wanted.extend(stale.map(|it| (AlarmKind::LoginsStale.name_for(&link), it.to_string())));
-            // The volume cap is cluster-wide, so only the leader raises its alarm.
-            if let Some(volume) =
-                state.used_up_volume().filter(|_| enabled && ports.leader.leading())
-            {
-                let why = crate::cap::used_up(&volume).to_string();
-                wanted.insert(AlarmKind::LinkVolume.name_for(&link), why);
-            }
-        }
+        registry.all().iter().for_each(|state| of_state(&common, state, &mut wanted));
         region::logins::update_source(&common).await;
         let known = active.take().unwrap_or_else(|| ports.leader.active_alarms());
         let takes_causes = Instant::now() >= causes_due;

@@ -83,30 +83,37 @@ struct AttachParts {
     silence_max: Duration,
 }
 
+impl AttachParts {
+    /// Splits an admitted connection into its input, and what its worker needs of it.
+    fn connection(&self, opened: Opened, number: u64) -> (Io<Sealed>, ConnStart) {
+        let Opened { io, socket, plain, mut permit, listener, via, .. } = opened;
+        permit.iter_mut().for_each(Permit::authenticated);
+        let conn = ConnStart {
+            number,
+            lane: lane_of(&self.client.client_id),
+            output: Output::new(io.get_ref(), plain),
+            socket,
+            encoder: self.encoder,
+            is_bridge: self.is_bridge,
+            listener,
+            via,
+            publisher: self.client.publisher(),
+            mountpoint: self.client.mountpoint().into(),
+            keep_alive_s: self.keep_alive_s,
+            silence_max: self.silence_max,
+            permit,
+        };
+        (io, conn)
+    }
+}
+
 impl Admitted {
     /// Attaches the connection to its session. Returns the stream, slot key and connection number.
     pub(crate) fn attach(self, cell: &WorkerCell, opened: Opened) -> (Io<Sealed>, SlotKey, u64) {
         let (home, shared) = (&self.home, &self.home.shared);
-        let Opened { io, socket, plain, mut permit, listener, via, .. } = opened;
-        permit.iter_mut().for_each(Permit::authenticated);
-        let (parts, is_relayed, number) = (self.attach, via.is_some(), shared.next_connection());
-        let (client, lane) = (parts.client.clone(), lane_of(&parts.client.client_id));
-        let is_dismissed = listener.is_dismissed();
-        let conn = ConnStart {
-            number,
-            lane,
-            output: Output::new(io.get_ref(), plain),
-            socket,
-            encoder: parts.encoder,
-            is_bridge: parts.is_bridge,
-            listener,
-            via,
-            publisher: client.publisher(),
-            mountpoint: client.mountpoint().into(),
-            keep_alive_s: parts.keep_alive_s,
-            silence_max: parts.silence_max,
-            permit,
-        };
+        let (is_relayed, is_dismissed) = (opened.via.is_some(), opened.listener.is_dismissed());
+        let (parts, number) = (self.attach, shared.next_connection());
+        let (client, (io, conn)) = (parts.client.clone(), parts.connection(opened, number));
         let mut worker = cell.borrow_mut();
         worker.cx.begin();
         // Keep the IDs of the messages that the session got in a recent move, to skip duplicates.
@@ -325,14 +332,7 @@ async fn enter(
         if sessionless.is_some() {
             return Ok(((Fetched::Nothing, claimed, claim), false));
         }
-        read_rest(home, client_id, epoch).await;
-        let obtained = obtain(worker, home, client, claimed, claim).await?;
-        former_wills(worker, home, client, obtained.1.epoch).await;
-        let is_event_wanted = former_events(worker, home, client, epoch).await;
-        if matches!(obtained.0, Fetched::Here) && obtained.1.session_present {
-            await_redeliveries(worker, home, client_id).await;
-        }
-        Ok::<_, Refusal>((obtained, is_event_wanted))
+        obtain_session((worker, home), client, claimed, claim).await
     };
     let ((fetched, claimed, claim), is_event_wanted) = tokio::select! {
         biased;
@@ -371,6 +371,25 @@ async fn enter(
         ),
     };
     Ok(Destination::Here(Box::new(Admitted { home: home.clone(), attach, _claim: claim })))
+}
+
+/// Gets the claimed session, after the wills and events of the client's former connections. Also returns
+/// whether the `connected` event is wanted.
+async fn obtain_session(
+    (worker, home): (&WorkerCell, &Arc<Home>),
+    client: &Arc<Client>,
+    claimed: Claimed,
+    claim: Claim,
+) -> Result<((Fetched, Claimed, Claim), bool), Refusal> {
+    let (client_id, epoch) = (&client.client_id, claimed.epoch);
+    read_rest(home, client_id, epoch).await;
+    let obtained = obtain(worker, home, client, claimed, claim).await?;
+    former_wills(worker, home, client, obtained.1.epoch).await;
+    let is_event_wanted = former_events(worker, home, client, epoch).await;
+    if matches!(obtained.0, Fetched::Here) && obtained.1.session_present {
+        await_redeliveries(worker, home, client_id).await;
+    }
+    Ok((obtained, is_event_wanted))
 }
 
 /// The result of [`claim_here`].
@@ -462,19 +481,4 @@ impl ConnAck {
 /// Generates an unguessable client ID, or reuses the one that the relaying node assigned.
 fn assign_client_id(known: Option<&str>) -> String {
     known.map_or_else(|| format!("auto-{:032x}", rand::random::<u128>()), str::to_owned)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    // [MQTT-3.1.2-22]
-    #[test]
-    fn keep_alive_timeout_is_factor_times_keep_alive_and_at_least_2_s() {
-        let idle = Duration::from_secs(1_000);
-        assert_eq!(silence_max(60, 1.5, idle), Duration::from_secs(90));
-        assert_eq!(silence_max(60, 2.0, idle), Duration::from_secs(120));
-        assert_eq!(silence_max(1, 1.5, idle), Duration::from_secs(2));
-        assert_eq!(silence_max(0, 1.5, idle), idle);
-    }
 }

@@ -18,6 +18,7 @@ use crate::net::waiting::WAIT_MIN;
 use crate::ports::{Client, Pipe, Placement};
 use crate::worker::WorkerCell;
 use crate::worker::home::Home;
+use crate::worker::shared::Shared;
 
 /// How long a client waits for its home to have a primary.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(9);
@@ -67,20 +68,8 @@ pub(super) async fn find_home(
                 let handshake = handshake.encode().ok_or(ReasonCode::PACKET_TOO_LARGE)?;
                 // Stop waiting for the wire if the home's only copy turns out to be unreachable, or
                 // if the handshake lacks that the client has left.
-                let is_outdated = async {
-                    let regions = shared.ports.link_out.regions();
-                    let stamp = regions.selects(&client.client_id).then(|| regions.next_stamp());
-                    let offered = Instant::now();
-                    loop {
-                        tokio::time::sleep(RECHECK_PAUSE).await;
-                        if Instant::now() - offered >= WAIT_MIN {
-                            opened.timeline.unanswered.get_or_init(|| stamp.unwrap_or_default());
-                        }
-                        if place() != placement || is_late() != was_late {
-                            break;
-                        }
-                    }
-                };
+                let has_changed = || place() != placement || is_late() != was_late;
+                let is_outdated = wait_beside_offer(&shared, opened, client, has_changed);
                 tokio::select! {
                     biased;
                     pipe = relay::offer(&shared, home, handshake) => if let Some(pipe) = pipe {
@@ -106,6 +95,27 @@ pub(super) async fn find_home(
     let found = found.ok_or_else(unavailable)?;
     poller.into_iter().for_each(Poller::wake_all);
     found
+}
+
+/// Returns once the terms of a relay's offer have changed. Notes it if the offer stays unanswered for long.
+async fn wait_beside_offer(
+    shared: &Shared,
+    opened: &Opened,
+    client: &Client,
+    has_changed: impl Fn() -> bool,
+) {
+    let regions = shared.ports.link_out.regions();
+    let stamp = regions.selects(&client.client_id).then(|| regions.next_stamp());
+    let offered = Instant::now();
+    loop {
+        tokio::time::sleep(RECHECK_PAUSE).await;
+        if Instant::now() - offered >= WAIT_MIN {
+            opened.timeline.unanswered.get_or_init(|| stamp.unwrap_or_default());
+        }
+        if has_changed() {
+            break;
+        }
+    }
 }
 
 fn unavailable() -> Refusal {

@@ -80,3 +80,18 @@ pub(super) fn connack(
         offer: link_offer(connect, shared),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // [MQTT-3.1.2-22]
+    #[test]
+    fn keep_alive_timeout_is_factor_times_keep_alive_and_at_least_2_s() {
+        let idle = Duration::from_secs(1_000);
+        assert_eq!(silence_max(60, 1.5, idle), Duration::from_secs(90));
+        assert_eq!(silence_max(60, 2.0, idle), Duration::from_secs(120));
+        assert_eq!(silence_max(1, 1.5, idle), Duration::from_secs(2));
+        assert_eq!(silence_max(0, 1.5, idle), idle);
+    }
+}

@@ -160,9 +160,8 @@ mod tests {
     use crate::net::waiting::Late;
     use spanmq_session::{Properties, ProtocolVersion, QoS};
 
-    #[test]
-    fn relay_handshake_round_trips_without_the_password() {
-        let client = Arc::new(Client {
+    fn client() -> Arc<Client> {
+        Arc::new(Client {
             client_id: "c".into(),
             username: Some("u".into()),
             cert_cn: None,
@@ -175,7 +174,12 @@ mod tests {
             cert_subject: None,
             listener_port: 0,
             grant: None,
-        });
+        })
+    }
+
+    #[test]
+    fn relay_handshake_round_trips_without_the_password() {
+        let client = client();
         let will = Will {
             topic: "w".into(),
             payload: "gone".into(),

@@ -154,7 +154,7 @@ impl Database {
         add(inquiry, RuleOwner::Client(client.client_id));
         match client.username {
             Some(name) => add(inquiry, RuleOwner::User(name)),
-            None if self.users.len() > 0 => inquiry.add_unknown(),
+            None if !self.users.is_empty() => inquiry.add_unknown(),
             None => {}
         }
         add(inquiry, RuleOwner::All);

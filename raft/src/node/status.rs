@@ -213,10 +213,7 @@ impl RaftNode {
             reachable: core.port.is_reachable(*id),
         });
         let election_advice = self.election_advice(&metrics);
-        let mut behind = core.voting.members_behind();
-        // Only voters exchange reports, so what a former one knows is outdated.
-        let is_voter = voters.contains(&core.consensus.me());
-        behind.retain(|it| is_voter && voters.contains(it) && core.port.is_reachable(*it));
+        let behind = self.voters_behind(&voters);
         let left = |ignored: &BTreeSet<NodeId>| {
             let counts = |it: &NodeId| core.port.is_reachable(*it) && !ignored.contains(it);
             failures_left(membership.get_joint_config(), counts, committed)
@@ -254,6 +251,16 @@ impl RaftNode {
             lease_held: core.leases.held().is_held(LeaseTime::now()),
             disk_full: core.consensus.log().disk_full(),
         }
+    }
+
+    /// The reachable voters that need a snapshot.
+    fn voters_behind(&self, voters: &[NodeId]) -> BTreeSet<NodeId> {
+        let core = &self.0.core;
+        let mut behind = core.voting.members_behind();
+        // Only voters exchange reports, so what a former one knows is outdated.
+        let is_voter = voters.contains(&core.consensus.me());
+        behind.retain(|it| is_voter && voters.contains(it) && core.port.is_reachable(*it));
+        behind
     }
 
     fn election_advice(&self, metrics: &crate::types::Metrics) -> Option<String> {

@@ -50,9 +50,7 @@ pub(in crate::worker) fn on_publish<'a>(
     fail::fail_point!("connection::publish");
     let qos = QoS::from_u8(packet.qos).unwrap_or_default();
     let topic = topic_of(cx, packet)?;
-    if cx.worker.shared.config.rules.charset == Charset::Strict {
-        check_strictly(&topic, &packet.properties)?;
-    }
+    check_charset(cx.worker.shared.config.rules.charset, &topic, &packet.properties)?;
     let offered = check_offers(&cx.worker.shared.config.rules, &topic, qos, packet.retain);
     if offered.is_err() && !is_notice(&topic) {
         return offered.map(|()| None);
@@ -296,6 +294,11 @@ fn is_reserved(topic: &str) -> bool {
 }
 
 /// Applies `mqtt.refuse_control_characters`. The codec has made the checks of [`Charset::Standard`].
+#[inline(always)]
+fn check_charset(charset: Charset, topic: &str, it: &PublishProperties<'_>) -> Result<(), Close> {
+    if charset == Charset::Strict { check_strictly(topic, it) } else { Ok(()) }
+}
+
 #[inline(never)]
 fn check_strictly(topic: &str, it: &PublishProperties<'_>) -> Result<(), Close> {
     Charset::Strict.check_topic(topic).map_err(|_| {
