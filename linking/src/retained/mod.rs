@@ -91,6 +91,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
             context.common.resync_interval.is_some_and(|every| compared_at.elapsed() >= every);
         if compared_since.replace(since) != Some(since) {
             sync.reconnected();
+            backlogs = OtherBacklogs::default();
         } else if (is_due || sync.retry_at.is_some_and(|at| at <= Instant::now()))
             && !sync.is_full()
         {
@@ -322,6 +323,7 @@ async fn is_postponed(context: &LinkContext, backlogs: &mut OtherBacklogs) -> bo
     let answers: Vec<Option<Unsent>> =
         nodes::ask_others(common, Kind::Backlog, &link.name, PERIOD * 2).await;
     // The backlog of a node that does not reach the remote may wait for long, so it counts as silent.
+    // A comparison over a cluster link sends nothing that could overtake it.
     let is_stuck = |it: &Unsent| it.messages > 0 && it.is_cut_off && link.is_cluster_link();
     let has_backlog =
         |it: &Option<Unsent>| Some(it.as_ref().filter(|it| !is_stuck(it))?.messages > 0);
