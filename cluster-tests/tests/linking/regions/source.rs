@@ -73,9 +73,15 @@ fn copy_folder(from: &Path, to: &Path) -> Result<()> {
 /// link is cut, it then gets the user `new`, and many more log entries than it has lost.
 fn with_older_source() -> Result<Pair> {
     let mut pair = Pair::start(&both_keys())?;
+    link_becomes(&pair.eu, "us", |it| it["region_status"]["logins"]["compared_ago_ms"].is_u64())?;
+    let rest = pair.us.nodes[0].rest();
+    users::import(&rest, &["early", "deleted"])?;
+    connack_becomes(&pair.eu, &login("deleted"), 0)?;
+    pair.settle()?;
+    // The source stores that `eu` has confirmed `early` before it sends the next change.
+    rest.delete(&format!("{USERS}/deleted"))?.expect(204)?;
+    connack_becomes(&pair.eu, &login("deleted"), BAD_LOGIN)?;
     let node = &mut pair.us.nodes[0];
-    users::import(&node.rest(), &["early"])?;
-    connack_becomes(&pair.eu, &login("early"), 0)?;
     let (folder, backup) = (node.data_dir(), node.data_dir().with_extension("backup"));
     node.kill();
     copy_folder(&folder, &backup)?;
