@@ -141,7 +141,8 @@ impl Class {
         let current = self.logs.last().filter(is_in_use).filter(|log| !log.is_recovered());
         let current = current.map(|log| log.id);
         let is_finished = |log: &mut Log| {
-            log.is_empty() && log.dropped_in_flight.is_empty() && Some(log.id) != current
+            let is_needed = !log.dropped_in_flight.is_empty() || log.keeps_outdated();
+            log.is_empty() && !is_needed && Some(log.id) != current
         };
         self.logs.extract_if(.., is_finished).filter_map(Log::delete).collect()
     }

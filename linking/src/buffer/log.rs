@@ -6,6 +6,7 @@ mod compaction;
 mod copies;
 mod eviction;
 mod lines;
+mod outdated;
 mod replay;
 mod tail;
 
@@ -21,6 +22,7 @@ use spanmq_segment::{SegmentError, Spool};
 
 use self::copies::Copies;
 use self::eviction::Eviction;
+use self::outdated::Outdated;
 use self::tail::Tail;
 use super::copied::Finished;
 use super::latest::Latest;
@@ -79,6 +81,7 @@ pub(super) struct Log {
     records: VecDeque<(u64, u64)>,
     /// The records that became obsolete since the send position was saved, and their total size.
     settled: (Vec<u64>, usize),
+    outdated: Outdated,
     /// Whether compaction has written records that may not be synced yet.
     has_moved: bool,
     copies: Copies,
@@ -145,6 +148,7 @@ impl Log {
             deferred: vec![VecDeque::new(); connections.max(1)],
             records: VecDeque::new(),
             settled: Default::default(),
+            outdated: Outdated::default(),
             has_moved: false,
             copies: Copies::default(),
             origin: None,
@@ -440,9 +444,9 @@ impl Log {
         self.has_unstored = self.has_unstored && self.store_wills(copies.as_deref_mut()).is_err();
         self.load_front();
         self.compact(0, copies);
-        let held = self.usage(Tier::Disk);
+        let is_unused = self.usage(Tier::Disk).messages == 0 && !self.keeps_outdated();
         let Some(spool) = &mut self.spool else { return };
-        if held.messages == 0
+        if is_unused
             && self.marked_at.elapsed() >= SHRINK_AFTER
             && spool.bytes_on_disk() >= SHRINK_FROM_BYTES
         {
@@ -468,9 +472,14 @@ impl Log {
         self.queue.get(sequence).is_some_and(|entry| entry.record == Some(record))
     }
 
+    /// The lowest record number that a restart needs.
+    fn oldest_record(&mut self) -> u64 {
+        self.oldest_queued_record().min(self.outdated.oldest_record().unwrap_or(u64::MAX))
+    }
+
     /// The lowest record number of a message that is still queued, or the end of the log if there
     /// is none.
-    fn oldest_record(&mut self) -> u64 {
+    fn oldest_queued_record(&mut self) -> u64 {
         while self.records.front().is_some_and(|first| !self.is_current(*first)) {
             self.records.pop_front();
         }

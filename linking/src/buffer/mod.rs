@@ -399,7 +399,10 @@ impl LinkBuffer {
                 .iter_mut()
                 .for_each(|class| class.drop_expired(&self.link, max_age, now_ms));
         }
-        self.logs_mut().for_each(Log::checkpoint);
+        for log in self.classes.iter_mut().flat_map(|class| &mut class.logs) {
+            log.settle_outdated(Instant::now(), |topic| self.sent_values.owes_repeat_of(topic));
+            log.checkpoint();
+        }
         self.logs_mut().for_each(|log| log.forget_interrupted(Instant::now()));
         let (classes, queued) =
             (&self.classes, self.logs().map(|it| it.queue.total().messages).sum());

@@ -117,7 +117,7 @@ impl LinkBuffer {
             _ if is_latest() => Arrival::Possible,
             _ => Arrival::None,
         };
-        self.sent_values.removed(now, seq, arrival);
+        let outdated = self.sent_values.removed(now, seq, arrival);
         let is_given_up = matches!(fate, Fate::GivenUp(_));
         let message = is_given_up.then(|| self.message(seq)).flatten();
         let Some((class, log)) = find(&mut self.classes, seq) else { return };
@@ -137,8 +137,14 @@ impl LinkBuffer {
             };
             *counter = counter.saturating_sub(1);
         }
-        let (size, header) =
-            class.logs[log].remove(seq).map_or((0, 0), |it| (it.size, it.head.len()));
+        let removed = class.logs[log].remove(seq);
+        if let Some(topic) = outdated
+            && let Some(record) =
+                removed.as_ref().and_then(|it| it.record.filter(|_| it.head.is_retained))
+        {
+            class.logs[log].keep_outdated(record, topic, now);
+        }
+        let (size, header) = removed.map_or((0, 0), |it| (it.size, it.head.len()));
         let counters = &mut settled.counters;
         match fate {
             Fate::Expired => return class.counted.dropped_expired += 1,

@@ -1,6 +1,7 @@
 mod browse;
 mod eviction;
 mod files;
+mod outdated;
 mod tail;
 
 use std::time::Duration;

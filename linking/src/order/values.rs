@@ -59,6 +59,10 @@ pub(crate) async fn finish(common: &Common) {
 /// Has another node make the checks that are left, because a restart forgets them. Call it once the links
 /// have stopped: until the end, a message or a repeat can follow a newer value to the remote.
 pub(crate) async fn hand_over(common: &Common) {
+    if nodes::others(common).is_empty() {
+        // The buffers keep the outdated values that still await a repeat.
+        return;
+    }
     join_all(common.registry.all().iter().map(|state| hand_over_link(common, state))).await;
 }
 
@@ -95,7 +99,7 @@ async fn hand_over_link(common: &Common, state: &LinkState) {
             topics += portion.iter().filter(|it| !it.has_passed_a_check()).count();
         }
     }
-    if topics > 0 && !nodes::others(common).is_empty() {
+    if topics > 0 {
         let link = &link.name;
         tracing::warn!(
             link,

@@ -35,7 +35,7 @@ impl Log {
     }
 
     fn records_to_move(&mut self, mut left: usize) -> Vec<(u64, Bytes)> {
-        let (oldest, live) = (self.oldest_record(), self.usage(Tier::Disk));
+        let (oldest, live) = (self.oldest_queued_record(), self.usage(Tier::Disk));
         let allowed = 2 * (live.bytes + live.messages * RECORD_BYTES) + SLACK_BYTES;
         let has_gaps = self.records.len() > self.queue.usage(Tier::Disk).messages;
         if !(has_gaps
