@@ -35,6 +35,8 @@ pub(crate) async fn run(common: Common) {
             let (mut machine, old) =
                 (former.remove(&link).unwrap_or_default(), recorded.remove(&link));
             let new = machine.decide(Instant::now(), common.node_id, old, &reaching);
+            #[cfg(feature = "mutants")]
+            let new = fail::eval("mutant::no-stand-in", |_| None).unwrap_or(new);
             if new != old {
                 record(&common, &link, new).await;
             }

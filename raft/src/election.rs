@@ -145,6 +145,8 @@ impl Elections {
 
     /// Notes that the leader `from` waits for its disk. It may not know yet that it has a successor.
     pub(crate) fn note_slow_leader(&self, from: NodeId) {
+        #[cfg(feature = "mutants")]
+        fail::fail_point!("mutant::slow-leader-deposed", |_| ());
         if self.consensus.leader().is_none_or(|it| it == from) {
             *self.slow_leader_at.lock() = Some(Instant::now());
             self.slow_leader.notify_one();

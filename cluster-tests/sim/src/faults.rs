@@ -32,15 +32,20 @@ impl World {
         let start = self.sim.elapsed();
         for (at, begins, fault) in events {
             self.run_to(start + at)?;
-            let verb = if begins { "begins" } else { "ends" };
-            tracing::info!("==== {:.3} s: {fault:?} {verb}", self.sim.elapsed().as_secs_f64());
-            if let (Fault::Stop(node), false) = (fault, begins) {
-                self.run_until("a node does not stop", |it| Ok(!it.nodes[node].is_stopping()))?;
-            }
-            self.clients.history.borrow_mut().fault(fault, begins, self.sim.elapsed());
-            if begins { self.begin(fault)? } else { self.end(fault)? }
+            self.switch(fault, begins)?;
         }
         if loses_data { self.until_healthy() } else { self.run_for(round.pause) }
+    }
+
+    /// Begins or ends a fault, and records that.
+    pub(crate) fn switch(&mut self, fault: Fault, begins: bool) -> anyhow::Result<()> {
+        let verb = if begins { "begins" } else { "ends" };
+        tracing::info!("==== {:.3} s: {fault:?} {verb}", self.sim.elapsed().as_secs_f64());
+        if let (Fault::Stop(node), false) = (fault, begins) {
+            self.run_until("a node does not stop", |it| Ok(!it.nodes[node].is_stopping()))?;
+        }
+        self.clients.history.borrow_mut().fault(fault, begins, self.sim.elapsed());
+        if begins { self.begin(fault) } else { self.end(fault) }
     }
 
     fn back_up(&self) -> anyhow::Result<()> {
@@ -66,6 +71,7 @@ impl World {
             Fault::LowDisk(node) => machines::set_disk(node, Disk::Low),
             Fault::FullDisk(node) => machines::set_disk(node, Disk::Full),
             Fault::SlowDisk(node) => machines::set_disk(node, Disk::Slow),
+            Fault::SlowStorage => self.set_disks(Disk::SteadilySlow),
             Fault::Drain(node) => drop(self.nodes[node].ask(async |it| {
                 it.broker.drain(None, DRAINED_PER_SECOND, Duration::ZERO).await;
             })),
@@ -81,6 +87,9 @@ impl World {
             }
             Fault::CutLine(outage, true) => self.lines().for_each(|(a, b)| self.cut(a, b, outage)),
             Fault::CutLine(outage, false) => self.lines().for_each(|(a, b)| self.cut(b, a, outage)),
+            Fault::CutFromRemote(node, outage) => {
+                self.plan.machines(Cluster::B).for_each(|it| self.cut(node, it, outage))
+            }
             Fault::Overload => self.overload(true),
             Fault::SlowLine => self.slow_lines(true),
             Fault::DisableHalf => self.enable_remote_half(false)?,
@@ -107,6 +116,10 @@ impl World {
             Fault::Replace(node) => self.replace(node)?,
             Fault::BootBehind(node) => machines::set_clock(node, BOOTS_BEHIND_MS),
             Fault::CutLine(..) => self.lines().for_each(|(a, b)| self.repair(a, b)),
+            Fault::CutFromRemote(node, _) => {
+                self.plan.machines(Cluster::B).for_each(|it| self.repair(node, it))
+            }
+            Fault::SlowStorage => self.set_disks(Disk::Healthy),
             Fault::Overload => self.overload(false),
             Fault::SlowLine => self.slow_lines(false),
             Fault::DisableHalf => self.enable_remote_half(true)?,
@@ -123,6 +136,10 @@ impl World {
     fn lines(&self) -> impl Iterator<Item = (Machine, Machine)> + use<> {
         let remote = self.plan.machines(Cluster::B);
         self.plan.machines(Cluster::A).flat_map(move |a| remote.clone().map(move |b| (a, b)))
+    }
+
+    fn set_disks(&self, disk: Disk) {
+        self.plan.nodes(Cluster::A).for_each(|node| machines::set_disk(node, disk));
     }
 
     fn slow_lines(&self, is_slow: bool) {

@@ -35,6 +35,7 @@ pub(crate) enum Disk {
     Low,
     Full,
     Slow,
+    SteadilySlow,
 }
 
 #[derive(Clone, Copy)]
@@ -106,7 +107,7 @@ fn disk(machine: Machine) -> Disk {
 pub(crate) fn disk_space(machine: Machine) -> DiskSpace {
     DiskSpace::new(Some(RESERVE_BYTES), move || {
         let free = match disk(machine) {
-            Disk::Healthy | Disk::Slow => DISK_BYTES,
+            Disk::Healthy | Disk::Slow | Disk::SteadilySlow => DISK_BYTES,
             Disk::Low => RESERVE_BYTES * 3 / 4,
             Disk::Full => 0,
         };
@@ -120,6 +121,7 @@ impl Simulator for Machines {
     fn blocking_time(&self) -> Duration {
         let millis = match current().map(|machine| MACHINES.lock()[machine]) {
             Some(State { disk: Disk::Slow, .. }) => 20..1_500,
+            Some(State { disk: Disk::SteadilySlow, .. }) => 1_000..1_300,
             Some(State { is_starved: true, .. }) => 0..400,
             _ => 0..3,
         };

@@ -8,7 +8,7 @@
 //! | `links`, `emqx` | the links, and a remote that behaves like EMQX |
 //! | `clients`, `history`, `log`, `verdict` | the load, its record, and the guarantees that it must meet |
 //! | `regions`, `trucks` | the logins and the devices of regions |
-//! | `world`, `faults`, `run` | plays one plan |
+//! | `world`, `faults`, `lone_faults`, `run` | plays one plan |
 //! | `process` | gives each seed a process of its own |
 
 mod clients;
@@ -19,6 +19,7 @@ mod history;
 mod line;
 mod links;
 mod log;
+mod lone_faults;
 mod machines;
 mod node;
 mod plan;
@@ -46,7 +47,7 @@ use self::run::Seeds;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The planted bugs that the simulated faults can reach.
-const MUTANTS: [&str; 22] = [
+const MUTANTS: [&str; 25] = [
     "ack-before-copies",
     "old-server-answers",
     "lost-tail-counts",
@@ -69,6 +70,9 @@ const MUTANTS: [&str; 22] = [
     "departure-ignored",
     "will-not-asked",
     "will-not-backdated",
+    "no-stand-in",
+    "slow-leader-deposed",
+    "outdated-settled-early",
 ];
 
 /// Runs the real code of linked clusters under deterministic simulation. A seed draws the faults, and gives

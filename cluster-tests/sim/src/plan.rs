@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng};
 
-pub(crate) use self::faults::{Damage, Fault, Outage, Round, Timed};
+pub(crate) use self::faults::{Damage, Fault, LoneFault, Outage, Round, Timed};
 pub(crate) use self::link::{Buffer, Link, LinkKind};
 
 /// The index of a machine, from 0.
@@ -51,6 +51,7 @@ pub(crate) struct Plan {
     pub(crate) is_impatient: bool,
     /// How far the wall clock of each machine is ahead at the start.
     pub(crate) clock_errors_ms: Vec<i64>,
+    pub(crate) lone_fault: Option<LoneFault>,
     pub(crate) rounds: Vec<Round>,
 }
 
@@ -63,13 +64,13 @@ impl Plan {
         let mut rounds = Vec::from_iter((0..ROUNDS).map(|_| Round::draw(random, nodes, copies)));
         let durability = pick(random, &["local", "local", "local+fsync"]);
         // A second generator, so that each seed keeps the rest of its plan.
-        let paging = &mut SmallRng::seed_from_u64(!seed);
-        let link = Link::draw(random, kind).map(|it| it.draw_paging(paging).draw_regions(paging));
+        let second = &mut SmallRng::seed_from_u64(!seed);
+        let link = Link::draw(random, kind).map(|it| it.draw_paging(second).draw_regions(second));
         let mut sizes = link.map_or([nodes, 0, 0], |link| match link.kind {
             LinkKind::Emqx => [nodes, 1, 0],
             _ => [nodes, pick(random, &[1, 1, 3]), random.random_ratio(1, 5).into()],
         });
-        if link.is_some_and(|link| link.logins_from.is_some()) && paging.random_ratio(1, 4) {
+        if link.is_some_and(|link| link.logins_from.is_some()) && second.random_ratio(1, 4) {
             sizes[Cluster::C as usize] = 1;
         }
         let remote_error_ms = pick(random, &[0, 0, 0, -600_000, 600_000]);
@@ -80,6 +81,7 @@ impl Plan {
             clock_errors_ms: (0..sizes.iter().sum()).map(error_ms).collect(),
             has_small_queues: random.random_ratio(1, 8),
             is_impatient: random.random_ratio(1, 5),
+            lone_fault: None,
             rounds: Vec::new(),
             sizes,
             copies,
@@ -88,7 +90,8 @@ impl Plan {
             link,
         };
         rounds.iter_mut().for_each(|round| round.add_surroundings(random, &plan));
-        plan.rounds = rounds;
+        rounds.iter_mut().for_each(|round| round.add_partial_faults(second, &plan));
+        (plan.lone_fault, plan.rounds) = (LoneFault::draw(second, &plan), rounds);
         plan
     }
 
@@ -149,6 +152,7 @@ impl fmt::Display for Plan {
         let options = [(self.has_small_queues, "small queues"), (self.is_impatient, "impatient")];
         options.iter().filter(|it| it.0).try_for_each(|it| write!(f, ", {}", it.1))?;
         self.link.iter().try_for_each(|link| write!(f, "\n  {link:?}"))?;
+        self.lone_fault.iter().try_for_each(|it| write!(f, "\n  alone: {it:?}"))?;
         for (number, round) in (1..).zip(&self.rounds) {
             for Timed { fault, after, lasts } in &round.faults {
                 write!(f, "\n  round {number}: {fault:?} after {after:?}, for {lasts:?}")?;

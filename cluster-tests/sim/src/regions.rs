@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use serde_json::json;
 use spanmq::SimulatedNode;
 use spanmq_state::command::AccessCommand;
@@ -56,6 +56,19 @@ impl World {
         self.run_for(HEALTHY_TIME)?;
         self.clients.trucks.borrow_mut().is_healthy = false;
         Ok(())
+    }
+
+    /// Changes logins, and waits until all regions have them.
+    pub(crate) fn copy_logins_within(&mut self, limit: Duration) -> anyhow::Result<()> {
+        let Some(source) = self.plan.link.and_then(|link| link.logins_from) else { return Ok(()) };
+        self.commit(source, (0..USERS).map(|_| change_of_login()).collect())?;
+        let until = self.sim.elapsed() + limit;
+        // The nodes of the source apply the change at slightly different times.
+        self.run_for(COPY_LIMIT)?;
+        self.run_until("logins are not copied", |it| match it.wrong_logins() {
+            Some(problem) if it.sim.elapsed() > until => bail!("after {limit:?}, {problem}"),
+            problem => Ok(problem.is_none()),
+        })
     }
 
     /// Proposes a change through a random node of the source, while the faults last.

@@ -100,6 +100,7 @@ fn warm_up(world: &mut World) -> anyhow::Result<()> {
 
 fn play_plan(world: &mut World, outcome: &mut Outcome) -> anyhow::Result<()> {
     let (clients, plan) = (world.clients.clone(), world.plan.clone());
+    plan.lone_fault.into_iter().try_for_each(|fault| world.play_alone(fault))?;
     plan.rounds.iter().try_for_each(|round| world.play(round))?;
     clients.are_draining.set(true);
     world.until_healthy()?;

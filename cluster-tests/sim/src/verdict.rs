@@ -478,8 +478,7 @@ impl Judge<'_> {
     fn false_running(&self) -> Option<Violation> {
         // A node cannot see that its connections have ended once a line has dropped some of their packets.
         let faults = self.history.faults.iter();
-        let cut_us =
-            faults.clone().find(|(it, _)| matches!(it, Fault::CutLine(..))).map(|it| it.1.start);
+        let cut_us = faults.clone().find(|(it, _)| it.cuts_line()).map(|it| it.1.start);
         let outages = faults.filter(|(it, time)| {
             *it == Fault::KillAll(Cluster::B) && cut_us.is_none_or(|at| time.end < at)
         });

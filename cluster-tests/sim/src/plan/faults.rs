@@ -43,6 +43,8 @@ pub(crate) enum Fault {
     /// Writes to journals and spools fail.
     FullDisk(Machine),
     SlowDisk(Machine),
+    /// All machines of `a` share a storage whose syncs outlast the election timeout.
+    SlowStorage,
     /// All machines of `a` are starved: their blocking work and each packet between them are late.
     Overload,
     Drain(Machine),
@@ -58,12 +60,32 @@ pub(crate) enum Fault {
     BootBehind(Machine),
     /// The path between `a` and `b` is broken. With one way, `true` drops what `a` sends.
     CutLine(Outage, bool),
+    /// One machine of `a` does not reach `b`.
+    CutFromRemote(Machine, Outage),
     /// The path between `a` and `b` has a long delay and little bandwidth.
     SlowLine,
     /// `b` disables its half of a cluster link.
     DisableHalf,
     /// EMQX refuses the messages of one publisher.
     Busy,
+}
+
+/// A fault that comes before the rounds. Since nothing else fails, more is promised while it lasts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LoneFault {
+    SlowStorage,
+    /// Only between regions.
+    LeaderCutFromRemote,
+}
+
+impl LoneFault {
+    pub(super) fn draw(random: &mut SmallRng, plan: &Plan) -> Option<Self> {
+        match random.random_range(0..12) {
+            0 => Some(Self::SlowStorage),
+            1..3 if !plan.regions().is_empty() => Some(Self::LeaderCutFromRemote),
+            _ => None,
+        }
+    }
 }
 
 /// What happens to the packets on a broken path.
@@ -112,7 +134,11 @@ impl Fault {
     /// Whether a link's connection can lose a packet. It then hangs until a timeout, which can be longer than
     /// the default `cluster.lost_after`.
     pub(crate) fn may_hang(self) -> bool {
-        matches!(self, Self::CutLine(outage, _) if outage != Outage::Delayed)
+        matches!(self, Self::CutLine(outage, _) | Self::CutFromRemote(_, outage) if outage != Outage::Delayed)
+    }
+
+    pub(crate) fn cuts_line(self) -> bool {
+        matches!(self, Self::CutLine(..) | Self::CutFromRemote(..))
     }
 
     /// Whether it breaks a path between the members of a cluster.
@@ -121,7 +147,7 @@ impl Fault {
     }
 
     pub(crate) fn is_of_link(self) -> bool {
-        matches!(self, Self::CutLine(..) | Self::SlowLine | Self::DisableHalf | Self::Busy)
+        self.cuts_line() || matches!(self, Self::SlowLine | Self::DisableHalf | Self::Busy)
     }
 
     fn draw(random: &mut SmallRng, nodes: usize) -> Self {
@@ -215,5 +241,18 @@ impl Round {
             let (after, lasts) = (up_to(random, 1_500), up_to(random, 12_000));
             self.faults.push(Timed { fault: Fault::Overload, after, lasts });
         }
+    }
+
+    /// Adds faults that leave the members of `a` in touch with each other.
+    pub(super) fn add_partial_faults(&mut self, random: &mut SmallRng, plan: &Plan) {
+        let node = random.random_range(plan.nodes(Cluster::A));
+        let outage = pick(random, &[Outage::Dropped, Outage::Delayed, Outage::DroppedOneWay]);
+        let fault = match random.random_range(0..24) {
+            _ if self.faults.iter().any(|it| it.fault.loses_data()) => return,
+            0 => Fault::SlowStorage,
+            1..3 if plan.link.is_some() => Fault::CutFromRemote(node, outage),
+            _ => return,
+        };
+        self.faults.push(Timed { fault, after: up_to(random, 1_500), lasts: up_to(random, 9_000) });
     }
 }
