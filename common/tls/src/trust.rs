@@ -236,7 +236,7 @@ impl ClientCertVerifier for ClientTrust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12(message, certificate, signature, &self.algorithms)
+        verify_tls12(message, certificate, signature, &self.algorithms).map_err(of_own_key)
     }
 
     fn verify_tls13_signature(
@@ -245,11 +245,26 @@ impl ClientCertVerifier for ClientTrust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13(message, certificate, signature, &self.algorithms)
+        verify_tls13(message, certificate, signature, &self.algorithms).map_err(of_own_key)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("its own key is an RSA key of less than 2048 bits, or does not belong to its certificate")]
+struct BadOwnKey;
+
+/// Tells a client's bad handshake signature from a bad signature of its CA. rustls has one error for
+/// both.
+fn of_own_key(error: Error) -> Error {
+    match error {
+        Error::InvalidCertificate(CertificateError::BadSignature) => {
+            CertificateError::Other(OtherError(Arc::new(BadOwnKey))).into()
+        }
+        other => other,
     }
 }
 

@@ -118,11 +118,13 @@ impl Acceptor {
             server.session_storage = previous.config.session_storage.clone();
         } else if config.clients == ClientCertificates::Ignored {
             // Session tickets let any number of clients resume, whereas the rustls cache holds 256
-            // sessions. Listeners with client certificates issue none, as resumption skips the
-            // validity check.
+            // sessions. Listeners with client certificates issue none, as a ticket could outlast
+            // the certificate.
             server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(TlsError::Settings)?;
         } else if revocation.is_some() {
             server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        } else {
+            server.session_storage = spanmq_tls::sessions_until_expiry();
         }
         Ok(Self { config: Arc::new(server), certificate, policy, revocation })
     }
@@ -195,7 +197,7 @@ pub(crate) fn why(error: &io::Error) -> Option<String> {
              is no authority"
         }
         Error::InvalidCertificate(Bad::BadSignature) => {
-            "the authority that signed the certificate of the client has the name, but not the key, of one in cacertfile"
+            "the authority that signed the certificate of the client has the name, but not the key, of one in cacertfile, or an RSA key of less than 2048 bits"
         }
         Error::AlertReceived(
             AlertDescription::UnknownCA

@@ -52,7 +52,8 @@ pub(crate) fn config(
             builder.with_client_cert_verifier(Arc::new(client_trust(options, &provider)?))
         }
     };
-    let tls = builder.with_cert_resolver(certificate);
+    let mut tls = builder.with_cert_resolver(certificate);
+    tls.session_storage = spanmq_tls::sessions_until_expiry();
     let handshake_timeout = options.handshake_timeout;
     Ok(Some(HttpsConfig { bind: bind.0, tls: Arc::new(tls), handshake_timeout }))
 }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, Error, ServerConfig, ServerConnection};
-use rustls::{SupportedProtocolVersion, version};
+use rustls::{HandshakeKind, SupportedProtocolVersion, version};
 use spanmq_tls::{ClientTrust, Identity, ServerTrust, Source, certificates, explain};
 
 const VERSION_1: &str = include_str!("../data/version-1.pem");
@@ -76,6 +76,13 @@ fn handshake(
     };
     let own = Arc::new(SingleCertAndKey::from(server.clone()));
     let mut other = ServerConnection::new(Arc::new(builder.with_cert_resolver(own))).unwrap();
+    exchange(&mut one, &mut other)
+}
+
+fn exchange(
+    one: &mut ClientConnection,
+    other: &mut ServerConnection,
+) -> (Result<(), Error>, Result<(), Error>) {
     let (mut of_client, mut of_server) = (Ok(()), Ok(()));
     for _ in 0..4 {
         let mut bytes = Vec::new();
@@ -202,5 +209,65 @@ fn pinned_certificate_that_is_no_ca_cannot_sign_another() {
                 assert_eq!([as_client.is_ok(), as_server.is_ok()], [expected; 2], "{is_ca:?}");
             }
         }
+    }
+}
+
+#[test]
+fn unusable_client_key_is_not_blamed_on_the_ca() {
+    let [server, client] = [(); 2].map(|()| Pair::self_signed(&["localhost"], |_| {}));
+    let shown = CertifiedKey::new(client.der(), server.own.key.clone());
+    for version in BOTH {
+        let trust = ClientTrust::new(client.der(), true, &spanmq_tls::provider()).unwrap();
+        let (_, result) =
+            handshake(trusting(server.der()), &server.own, Some((&shown, trust)), version);
+        assert!(explain(&result.unwrap_err()).starts_with("its own key"));
+    }
+}
+
+/// Lets a full handshake accept a certificate that has expired since.
+#[derive(Debug)]
+struct Year2000;
+
+impl rustls::time_provider::TimeProvider for Year2000 {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(std::time::Duration::from_hours(30 * 366 * 24)))
+    }
+}
+
+fn second_handshake(client: &Pair, version: &'static SupportedProtocolVersion) -> HandshakeKind {
+    let (provider, server) = (spanmq_tls::provider(), Pair::self_signed(&["localhost"], |_| {}));
+    let trust = ClientTrust::new(client.der(), true, &provider).unwrap();
+    let mut of_server = ServerConfig::builder_with_details(provider.clone(), Arc::new(Year2000))
+        .with_protocol_versions(&[version])
+        .unwrap()
+        .with_client_cert_verifier(Arc::new(trust))
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(server.own.clone())));
+    of_server.session_storage = spanmq_tls::sessions_until_expiry();
+    let of_client = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[version])
+        .unwrap()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(trusting(server.der())))
+        .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(client.own.clone())));
+    let (of_client, of_server) = (Arc::new(of_client), Arc::new(of_server));
+    let [_, second] = [(); 2].map(|()| {
+        let name = ServerName::try_from("localhost").unwrap();
+        let mut one = ClientConnection::new(of_client.clone(), name).unwrap();
+        let mut other = ServerConnection::new(of_server.clone()).unwrap();
+        assert_eq!(exchange(&mut one, &mut other), (Ok(()), Ok(())));
+        other.handshake_kind().unwrap()
+    });
+    second
+}
+
+#[test]
+fn session_is_resumed_only_until_the_client_certificate_expires() {
+    let valid = Pair::self_signed(&["device"], |_| {});
+    let expired = Pair::self_signed(&["device"], |params| {
+        params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    });
+    for version in BOTH {
+        assert_eq!(second_handshake(&valid, version), HandshakeKind::Resumed);
+        assert_eq!(second_handshake(&expired, version), HandshakeKind::Full);
     }
 }
