@@ -40,9 +40,13 @@ impl Authority {
     }
 
     fn issue(&self, name: &str) -> anyhow::Result<(rcgen::Certificate, KeyPair)> {
+        self.issue_to("Works", name)
+    }
+
+    fn issue_to(&self, company: &str, name: &str) -> anyhow::Result<(rcgen::Certificate, KeyPair)> {
         let mut params = CertificateParams::new(vec!["localhost".into()])?;
         params.distinguished_name = rcgen::DistinguishedName::new();
-        params.distinguished_name.push(DnType::OrganizationName, "Works");
+        params.distinguished_name.push(DnType::OrganizationName, company);
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate()?;
         Ok((params.signed_by(&key, &self.issuer)?, key))
@@ -155,6 +159,21 @@ fn certificate_cn_or_dn_can_serve_as_the_username() -> anyhow::Result<()> {
         let mut other = authority.dial(address, "sensor-8")?;
         assert_eq!(connect(&mut other, &Connect::new("d"))?, 0);
         assert_eq!(subscribe(&mut other)?, 0x87);
+    }
+    Ok(())
+}
+
+#[test]
+fn other_subject_with_the_same_common_name_cannot_take_a_session_a6() -> anyhow::Result<()> {
+    let (authority, dir) = (Authority::new()?, tempfile::tempdir()?);
+    let cluster = authority.node(dir.path(), "dn", "nobody")?;
+    let address = cluster.nodes[0].addresses().mqtt["ssl:certified"];
+    let mut open = Vec::new();
+    for (company, code) in [("Acme", 0), ("Bolt", 0x87), ("Acme", 0)] {
+        let own = authority.issue_to(company, "gateway")?;
+        let mut stream = authority.dial_with(address, Some(own))?;
+        assert_eq!(connect(&mut stream, &Connect::new("gateway"))?, code, "{company}");
+        open.push(stream);
     }
     Ok(())
 }

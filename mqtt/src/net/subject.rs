@@ -7,6 +7,7 @@ use ntex_io::{Filter, Io, Layer};
 use rustls::ServerConnection;
 use spanmq_tls::TlsFilter;
 use x509_parser::asn1_rs::{Any, Tag, ToDer as _};
+use x509_parser::objects::oid_registry;
 use x509_parser::prelude::{
     AttributeTypeAndValue, FromDer as _, RelativeDistinguishedName, X509Certificate, X509Name,
 };
@@ -47,6 +48,8 @@ const NAMES: &[(&str, &str, Option<&str>)] = &[
 pub(crate) struct Subject {
     /// The last common name, which is the most specific one.
     pub(crate) common_name: Option<Arc<str>>,
+    /// The common name as versions up to 0.4.0 read it. They skipped some string types.
+    pub(crate) former_common_name: Option<Arc<str>>,
     /// The full distinguished name.
     pub(crate) distinguished_name: Arc<str>,
 }
@@ -64,14 +67,49 @@ fn subject_of(der: &[u8], format: SubjectFormat) -> Option<Subject> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let name = certificate.subject();
     let usable = |text: &&str| !text.is_empty() && !text.contains('\0');
-    let common_name = name.iter_common_name().filter_map(|part| part.as_str().ok()).last();
+    let common_name = name.iter_common_name().last().and_then(decoded);
+    let former = name.iter_common_name().filter_map(|part| part.as_str().ok()).last();
     Some(Subject {
-        common_name: common_name.filter(usable).map(Arc::from),
+        common_name: common_name.as_deref().filter(usable).map(Arc::from),
+        former_common_name: former.filter(usable).map(Arc::from),
         distinguished_name: match format {
-            SubjectFormat::Spanmq => name.to_string().into(),
+            SubjectFormat::Spanmq => in_order(name).into(),
             SubjectFormat::Mosquitto | SubjectFormat::Emqx => rfc2253(name, format).into(),
         },
     })
+}
+
+/// The text of an attribute, in any string type of RFC 5280. `None` if it is malformed.
+fn decoded(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let value = attribute.attr_value();
+    match value.tag() {
+        Tag::TeletexString => String::from_utf8(text(value)).ok(),
+        Tag::BmpString => String::from_utf16be(value.data).ok(),
+        Tag::UniversalString => {
+            let letter = |bytes: &[u8]| char::from_u32(u32::from_be_bytes(bytes.try_into().ok()?));
+            value.data.chunks(4).map(letter).collect()
+        }
+        _ => attribute.as_str().ok().map(str::to_owned),
+    }
+}
+
+/// The format `spanmq`. x509-parser prints the same error text for all names that it cannot decode,
+/// such as those with Latin-1 letters in a `TeletexString`, so these are converted first.
+fn in_order(name: &X509Name<'_>) -> String {
+    let printed = |name: &X509Name<'_>| name.to_string_with_registry(oid_registry()).ok();
+    let converted = || {
+        let texts: Vec<_> = name.iter_attributes().map(decoded).collect::<Option<_>>()?;
+        let mut texts = texts.iter();
+        let parts = name.iter().map(|part| {
+            let attributes = part.iter().zip(&mut texts).map(|(attribute, text)| {
+                let value = Any::from_tag_and_data(Tag::Utf8String, text.as_bytes());
+                AttributeTypeAndValue::new(attribute.attr_type().clone(), value)
+            });
+            RelativeDistinguishedName::new(attributes.collect())
+        });
+        printed(&X509Name::new(parts.collect(), &[]))
+    };
+    printed(name).or_else(converted).unwrap_or_else(|| rfc2253(name, SubjectFormat::Mosquitto))
 }
 
 fn rfc2253(name: &X509Name<'_>, format: SubjectFormat) -> String {
@@ -162,6 +200,45 @@ mod tests {
             &*written(SubjectFormat::Emqx),
             r"1.2.3=x,SERIALNUMBER=\#7,O=M\C3\BCller\, Inc.\ "
         );
+    }
+
+    /// The DER of a certificate with the subject `CN=Users, CN=` and `last`.
+    fn below_users(last: rcgen::DnValue) -> Vec<u8> {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "Users");
+        params.distinguished_name.push(rcgen::DnType::CommonName, last);
+        params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().der().to_vec()
+    }
+
+    #[test]
+    fn last_common_name_counts_in_every_string_type() {
+        for (last, former) in [
+            (rcgen::DnValue::Utf8String("truck_7".into()), "truck_7"),
+            (rcgen::DnValue::TeletexString("truck_7".try_into().unwrap()), "Users"),
+            (rcgen::DnValue::BmpString("truck_7".try_into().unwrap()), "Users"),
+            (rcgen::DnValue::UniversalString("truck_7".try_into().unwrap()), "Users"),
+        ] {
+            let subject = subject_of(&below_users(last), SubjectFormat::Mosquitto).unwrap();
+            assert_eq!(subject.common_name.as_deref(), Some("truck_7"));
+            assert_eq!(subject.former_common_name.as_deref(), Some(former));
+        }
+    }
+
+    #[test]
+    fn latin_1_is_decoded_and_a_malformed_name_is_not_replaced_by_an_earlier_one() {
+        let with_umlaut = |last| {
+            let mut der = below_users(last);
+            let at = der.windows(6).rposition(|it| it == b"Muller").unwrap();
+            der[at + 1] = 0xFC;
+            subject_of(&der, SubjectFormat::Spanmq).unwrap()
+        };
+        let subject = with_umlaut(rcgen::DnValue::TeletexString("Muller".try_into().unwrap()));
+        assert_eq!(subject.common_name.as_deref(), Some("Müller"));
+        assert_eq!(&*subject.distinguished_name, "CN=Users, CN=Müller");
+        let malformed = with_umlaut(rcgen::DnValue::Utf8String("Muller".into()));
+        assert_eq!(malformed.common_name, None);
+        assert_eq!(&*malformed.distinguished_name, r"CN=M\FCller,CN=Users");
     }
 
     #[test]

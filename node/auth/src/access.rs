@@ -195,6 +195,9 @@ impl Access {
     }
 }
 
+/// The feature level from which a certificate's whole subject can own a session.
+const SUBJECT_OWNER_LEVEL: u32 = 11;
+
 impl AccessPort {
     pub fn new(access: Arc<Access>, raft: RaftNode) -> Self {
         Self { access, raft }
@@ -251,10 +254,30 @@ impl AccessPort {
         }
     }
 
+    /// See [`Logins::former_owner`].
+    fn with_former_owner(
+        &self,
+        credentials: &Credentials,
+        mut answer: Authenticated,
+    ) -> Authenticated {
+        if credentials.cert_subject.is_some()
+            && let Authenticated::Allowed { principal, .. } = &mut answer
+        {
+            let (state, logins) = (self.raft.state(), self.access.logins.load());
+            let stored = state.sessions().get(&credentials.client_id);
+            let stored = stored.map(|it| mountpoint::split(&it.principal).0);
+            let is_mixed = state.cluster().member_below(SUBJECT_OWNER_LEVEL).is_some();
+            if let Some(owner) = logins.former_owner(credentials, principal, stored, is_mixed) {
+                *principal = owner;
+            }
+        }
+        answer
+    }
+
     fn by_built_in_users(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
         let decided = |answer| -> BoxFuture<Authenticated> { Box::pin(std::future::ready(answer)) };
         let (user, decoy) = match self.access.claim(&self.raft, &credentials) {
-            Claim::Decided(answer) => return decided(answer),
+            Claim::Decided(answer) => return decided(self.with_former_owner(&credentials, answer)),
             Claim::Password { user, decoy } => (user, decoy),
         };
         let password = credentials.password.clone().unwrap_or_default();
@@ -345,7 +368,7 @@ impl Authenticate for AccessPort {
     fn username(&self, principal: &str) -> Option<Arc<str>> {
         let (principal, _) = mountpoint::split(principal);
         let principal = chain::external_principal(principal).unwrap_or(principal);
-        let name = principal.strip_prefix("user:").or_else(|| principal.strip_prefix("cert:"));
+        let name = ["user:", "cert:", "dn:"].into_iter().find_map(|it| principal.strip_prefix(it));
         name.map(Into::into)
     }
 }

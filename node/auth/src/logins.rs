@@ -1,6 +1,8 @@
 //! Built-in users, from files and from the replicated state, and their position in the
 //! authentication chain.
 
+mod certificates;
+
 use anyhow::Context as _;
 use spanmq_access::{
     DigestName, HashScheme, ImportKind, MacName, PasswordHash, SaltPosition, SlowHashes, User,
@@ -28,8 +30,8 @@ pub(crate) struct Logins {
     /// password only if it also supplies the username.
     names_need_proof: bool,
     allow_anonymous: bool,
-    /// Whether the common name of a client's certificate is its username.
-    cn_is_username: bool,
+    /// The part of a client's certificate that is its username.
+    username_from: Option<PeerCertAsUsername>,
     /// The algorithm of the last built-in entry, which the replicated users belong to.
     algorithm: HashAlgorithm,
     /// The slow hashes in `files`.
@@ -92,7 +94,7 @@ impl Logins {
     pub(crate) fn load(config: &Config, stats: &ChainStats) -> anyhow::Result<Self> {
         let mut logins = Self {
             allow_anonymous: config.allow_anonymous || config.dev,
-            cn_is_username: config.mqtt.peer_cert_as_username == PeerCertAsUsername::Cn,
+            username_from: Some(config.mqtt.peer_cert_as_username),
             view: views::authenticators(config),
             ..Self::default()
         };
@@ -139,16 +141,10 @@ impl Logins {
         replicated: impl FnOnce(&str) -> Option<User>,
         has_replicated: impl FnOnce() -> bool,
     ) -> Claim {
-        if let (Some(name), None) = (&credentials.cert_cn, &credentials.password)
-            && (credentials.username_is_proved || !self.names_need_proof)
+        if credentials.password.is_none()
+            && let Some(answer) = self.by_certificate(credentials)
         {
-            // Refuse a username that the certificate does not prove, because ACL rules match on
-            // usernames.
-            let other = credentials.username.as_ref().is_some_and(|username| username != name);
-            return Claim::Decided(match other && !credentials.username_is_proved {
-                true => Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
-                false => allowed(format!("cert:{name}"), false),
-            });
+            return Claim::Decided(answer);
         }
         let username = credentials.username.as_deref();
         if credentials.password.is_none() {
@@ -174,6 +170,13 @@ impl Logins {
         if self.files.is_empty() && self.external.is_empty() && self.allow_anonymous {
             return Claim::Decided(self.without_login());
         }
+        // Some devices cannot leave out the password. This comes last, because a user may have an
+        // empty one.
+        if credentials.password.as_ref().is_some_and(|it| it.is_empty())
+            && let Some(answer @ Authenticated::Allowed { .. }) = self.by_certificate(credentials)
+        {
+            return Claim::Decided(answer);
+        }
         let decoy = self.files.iter().find_map(|users| users.decoy.clone());
         match decoy.or_else(|| has_replicated().then(of_cluster)) {
             None => Claim::Decided(Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD)),
@@ -186,7 +189,12 @@ impl Logins {
         let is_client_id = |id: &str| self.files.iter().any(|it| it.store.find(id, None).is_some());
         let user = principal.strip_prefix("user:").filter(|id| !is_client_id(id));
         let common_name = principal.strip_prefix("cert:");
-        (user.or(common_name.filter(|_| self.cn_is_username)), common_name)
+        let of_certificate = match self.username_from {
+            Some(PeerCertAsUsername::Cn) => common_name,
+            Some(PeerCertAsUsername::Dn) => principal.strip_prefix("dn:"),
+            _ => None,
+        };
+        (user.or(of_certificate), common_name)
     }
 
     /// Whether the user is a superuser according to the user files; `None` if no file lists it.
@@ -329,6 +337,7 @@ mod tests {
             username_is_proved: false,
             password: Some("secret".into()),
             cert_cn: None,
+            former_cert_cn: None,
             cert_subject: None,
             peer: None,
             listener: "tcp:default".into(),
