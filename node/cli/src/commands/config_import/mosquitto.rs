@@ -333,7 +333,7 @@ fn tls(draft: &mut Draft, options: &Options) -> Value {
         if is_mutual && is_on(options, key) {
             draft.set("mqtt.peer_cert_as_username", field);
             draft.set("mqtt.cert_subject_format", "mosquitto");
-            draft.note(Level::Differs, key, "applies to all listeners that verify clients, and a password that such a client sends is checked; check the names with `spanmq clients`");
+            draft.note(Level::Differs, key, "applies to all listeners that verify clients, a password that such a client sends is checked, and of several common names the last counts, not the first; check the names with `spanmq clients`");
         }
     }
     json!({
