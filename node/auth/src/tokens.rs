@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
 use spanmq_access::Values;
+use spanmq_access::http::BadResponse;
 use spanmq_access::jwt::{BadToken, ClaimRules, Claims, Expiry, KeySet, Token};
 use spanmq_clock::Instant;
 use spanmq_config::{Authenticator, TokenField};
@@ -131,6 +132,9 @@ impl Tokens {
             && priority() == Priority::Normal
         {
             if let Err(failure) = self.fetch_for(jwks, &token).await {
+                if withdraws_all_keys(&failure) {
+                    return AuthResult::Unknown(format!("{error}: {failure}"));
+                }
                 return AuthResult::failed(
                     &format!("unknown key, and no JWKS from {}", jwks.service.origin),
                     &failure,
@@ -180,14 +184,27 @@ impl Tokens {
         if last.as_ref().is_none_or(|fetch| fetch.began.elapsed() >= pause(fetch))
             && let Err(error) = self.fetch(&jwks.service, &mut last).await
         {
-            tracing::warn!(service = jwks.service.origin, %error, "cannot fetch the JWKS; keeping the last keys");
+            let service = &jwks.service.origin;
+            if withdraws_all_keys(&error) {
+                tracing::warn!(service, %error, "cannot use the JWKS; refusing its tokens");
+            } else {
+                tracing::warn!(service, %error, "cannot fetch the JWKS; keeping the last keys");
+            }
         }
     }
 
     async fn fetch(&self, service: &Arc<Service>, last: &mut Option<Fetch>) -> Result<(), Failure> {
         let began = Instant::now();
         let keys = service.call(&Values::default(), Priority::Normal, KeySet::from_response).await;
+        if keys.as_ref().is_err_and(withdraws_all_keys) {
+            self.keys.store(Arc::default());
+        }
         let result = keys.map(|keys| self.keys.store(Arc::new(keys)));
         last.insert(Fetch { began, ended: Instant::now(), result }).result.clone()
     }
+}
+
+/// Whether the endpoint has answered with a set that lacks all earlier keys, so they must stop working.
+fn withdraws_all_keys(failure: &Failure) -> bool {
+    matches!(failure, Failure::Response(BadResponse::NoUsableKey))
 }

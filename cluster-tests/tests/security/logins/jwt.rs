@@ -94,6 +94,27 @@ fn jwt_login_accepts_only_valid_tokens_across_jwks_rotation_and_outage() -> Resu
 }
 
 #[test]
+fn jwks_without_a_usable_key_raises_the_alarm_and_withdraws_the_last_keys() -> Result<()> {
+    let curve = Arc::new(Mutex::new("Ed25519"));
+    let served = curve.clone();
+    let server = Server::start(move |_, out| {
+        let (curve, x) = (*served.lock().unwrap(), BASE64.encode(key(1).public_key()));
+        respond(out, 200, json!({ "keys": [{ "kty": "OKP", "crv": curve, "kid": "1", "x": x }] }))
+    })?;
+    let Server { url, settings, .. } = &server;
+    let config = format!("mechanism = jwt, use_jwks = true, endpoint = {url:?}, {settings}");
+    let cluster = start(1, &format!("authentication {{ {config} }}"))?;
+    let (node, claims) = (&cluster.nodes[0], json!({}));
+    connect(node, &signed_by(1, &claims))?;
+    *curve.lock().unwrap() = "Ed448";
+    refused(node, &signed_by(2, &claims), 0x86, "the JWKS has no signing key")?;
+    assert_eq!(connack(node, &signed_by(1, &claims))?, 0x86);
+    reports(node, "/alarms", "auth_service_failing")?;
+    *curve.lock().unwrap() = "Ed25519";
+    eventually(WAIT_TIMEOUT, || connect(node, &signed_by(1, &claims))).map(drop)
+}
+
+#[test]
 fn jwt_acl_and_expiry_apply_to_a_relayed_client_after_a_restart() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (rules, secret) = (dir.path().join("acl.conf"), dir.path().join("secret"));

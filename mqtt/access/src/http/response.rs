@@ -43,6 +43,8 @@ pub enum BadResponse {
     Expiry,
     #[error("the response is not a JSON Web Key Set")]
     NotKeySet,
+    #[error("the JWKS has no signing key with RSA of 2048 to 8192 bits, P-256, P-384 or Ed25519")]
+    NoUsableKey,
     #[error(transparent)]
     Acl(#[from] BadClientAcl),
 }

@@ -108,10 +108,11 @@ impl KeySet {
     /// # Errors
     /// [`BadResponse`].
     pub fn from_response(response: &Response) -> Result<Self, BadResponse> {
-        match response.object() {
-            Err(BadResponse::NotJson) => Err(BadResponse::NotKeySet),
-            json => Self::from_jwks(&json?).ok_or(BadResponse::NotKeySet),
-        }
+        let keys = match response.object() {
+            Err(BadResponse::NotJson) => return Err(BadResponse::NotKeySet),
+            json => Self::from_jwks(&json?).ok_or(BadResponse::NotKeySet)?,
+        };
+        if keys.0.is_empty() { Err(BadResponse::NoUsableKey) } else { Ok(keys) }
     }
 
     fn from_jwks(json: &Value) -> Option<Self> {
