@@ -46,7 +46,7 @@ pub(crate) struct LsArgs {
     /// Only topics that this filter matches
     #[arg(value_name = "FILTER")]
     pub filter: Option<String>,
-    /// Only messages that SpanMQ 0.1.0 received over this link and stored
+    /// Only messages that were received over this link
     #[arg(long, value_name = "NAME")]
     pub link: Option<String>,
     #[command(flatten)]
@@ -77,8 +77,8 @@ pub(crate) struct RmArgs {
     /// Topic of the message
     #[arg(required_unless_present = "link", conflicts_with = "link")]
     pub topic: Option<String>,
-    /// Delete all messages that SpanMQ 0.1.0 received over this link and stored; newer values from
-    /// the remote do not update them
+    /// Delete all messages that were received over this link; a link that still syncs them restores
+    /// them
     #[arg(long, value_name = "NAME")]
     pub link: Option<String>,
     /// Do not ask for confirmation

@@ -157,7 +157,7 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     if met { Ok(printed) } else { Err(Failure::new(Exit::ConditionNotMet, what())) }
 }
 
-/// Warns about retained messages that version 0.1.0 stored from this link. They are never updated.
+/// Warns about retained messages from a link that does not sync them. They are never updated.
 fn warn_of_stale_retained(client: &Client, link: &str) {
     let query = [("link", Some(link)), ("limit", Some("10"))];
     let Ok(found) = client.get_query("/retainer/messages", &query) else { return };
