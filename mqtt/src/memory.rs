@@ -26,6 +26,8 @@ pub struct MemoryGauge(Arc<State>);
 
 #[derive(Debug, Default)]
 struct State {
+    /// Zero until it is set.
+    limit: AtomicU64,
     is_near: AtomicBool,
     is_high: AtomicBool,
     is_critical: AtomicBool,
@@ -42,10 +44,17 @@ struct State {
 impl MemoryGauge {
     /// Sets the memory that the node may use. Until then, the budgets have no limit.
     pub fn set_limit(&self, bytes: u64) {
+        self.0.limit.store(bytes, Relaxed);
         self.0.offline.bytes_max.store(bytes / OFFLINE_SHARE, Relaxed);
         self.0.loaded.bytes_max.store(bytes / LOADED_SHARE, Relaxed);
         self.0.sockets.bytes_max.store(bytes / SOCKETS_SHARE, Relaxed);
         self.0.bursts.bytes_max.store(bytes / BURSTS_SHARE, Relaxed);
+    }
+
+    /// The memory that the node may use now, if that is known.
+    #[must_use]
+    pub fn limit(&self) -> Option<u64> {
+        Some(self.0.limit.load(Relaxed)).filter(|bytes| (1..u64::MAX).contains(bytes))
     }
 
     /// Records one memory check, and counts it if usage is above the high-water mark.

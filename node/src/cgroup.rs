@@ -37,7 +37,21 @@ pub(crate) struct Memory {
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors. `root` is `/`,
 /// except in tests.
+pub(crate) fn limit(root: &Path) -> Option<u64> {
+    tightest(root).map(|(limit, ..)| limit)
+}
+
+/// Returns that limit with the usage of its cgroup, which costs the kernel more to report.
 pub(crate) fn memory(root: &Path) -> Option<Memory> {
+    let (limit, group, layout) = tightest(root)?;
+    let stat = text(&group, "memory.stat");
+    let cached = stat.lines().find_map(|line| number(line.strip_prefix(layout.cached)?));
+    let usage = number(&text(&group, layout.usage)).unwrap_or(0);
+    Some(Memory { limit, used: usage.saturating_sub(cached.unwrap_or(0)) })
+}
+
+/// The lowest limit, with the folder and layout of its cgroup.
+fn tightest(root: &Path) -> Option<(u64, PathBuf, &'static Layout)> {
     let groups = std::fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     // Lines are ID:CONTROLLERS:PATH. In a container PATH may not exist under the cgroup mount,
     // whose root is then the container's own group, so the ancestors of PATH are read too.
@@ -47,27 +61,25 @@ pub(crate) fn memory(root: &Path) -> Option<Memory> {
             lines.find(|(controllers, _)| controllers.split(',').any(|it| it == controller));
         PathBuf::from(found.map_or("", |(_, path)| path.trim_start_matches('/')))
     };
-    let of_version = |(layout, path): (Layout, PathBuf)| -> Vec<Memory> {
-        path.ancestors()
-            .filter_map(|group| read(&root.join(layout.mount).join(group), &layout))
-            .collect()
+    let of_version = |(layout, path): (&'static Layout, PathBuf)| -> Vec<_> {
+        let limited = |group: PathBuf| {
+            let limit = number(&text(&group, layout.limit)).filter(|it| *it < UNLIMITED_FROM)?;
+            Some((limit, group, layout))
+        };
+        path.ancestors().filter_map(|group| limited(root.join(layout.mount).join(group))).collect()
     };
-    [(V1, path_of("memory")), (V2, path_of(""))]
+    [(&V1, path_of("memory")), (&V2, path_of(""))]
         .into_iter()
         .flat_map(of_version)
-        .min_by_key(|it| it.limit)
+        .min_by_key(|(limit, ..)| *limit)
 }
 
-fn read(group: &Path, layout: &Layout) -> Option<Memory> {
-    let text = |file: &str| std::fs::read_to_string(group.join(file)).unwrap_or_default();
-    let number = |text: &str| text.trim().parse::<u64>().ok();
-    let limit = number(&text(layout.limit)).filter(|limit| *limit < UNLIMITED_FROM)?;
-    let cached =
-        text("memory.stat").lines().find_map(|line| number(line.strip_prefix(layout.cached)?));
-    Some(Memory {
-        limit,
-        used: number(&text(layout.usage)).unwrap_or(0).saturating_sub(cached.unwrap_or(0)),
-    })
+fn text(group: &Path, file: &str) -> String {
+    std::fs::read_to_string(group.join(file)).unwrap_or_default()
+}
+
+fn number(text: &str) -> Option<u64> {
+    text.trim().parse().ok()
 }
 
 #[cfg(test)]

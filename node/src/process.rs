@@ -31,7 +31,7 @@ pub(crate) fn reserve_descriptors() {
 /// Returns the container's memory limit or the machine's total memory in bytes, whichever is lower.
 /// `None` if neither can be read.
 pub(crate) fn machine_memory() -> Option<u64> {
-    let container = cgroup::memory(Path::new("/")).map(|memory| memory.limit);
+    let container = cgroup::limit(Path::new("/"));
     container.into_iter().chain(kibibytes("/proc/meminfo", "MemTotal:")).min()
 }
 

@@ -90,7 +90,6 @@ impl Services {
                 linking: linking.clone(),
                 space: homes.space().clone(),
                 data_dir: config.node.data_dir.clone(),
-                memory_limit: crate::watch::memory_limit(config),
             }),
             raft,
             linking,

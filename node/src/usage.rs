@@ -23,8 +23,6 @@ pub(crate) struct UsageMeter {
     pub(crate) linking: Arc<Linking>,
     pub(crate) space: DiskSpace,
     pub(crate) data_dir: PathBuf,
-    /// `u64::MAX` if the limit is unknown.
-    pub(crate) memory_limit: u64,
 }
 
 impl UsageMeter {
@@ -48,7 +46,7 @@ impl UsageMeter {
         let used_bytes = needed_memory().map_or_else(|| sum(&parts), |it| it + in_kernel);
         MemoryUsage {
             used_bytes,
-            limit_bytes: (self.memory_limit < u64::MAX).then_some(self.memory_limit),
+            limit_bytes: self.broker.memory_limit(),
             high: self.broker.is_memory_high(),
             parts: largest_first(fit(parts, used_bytes)),
         }

@@ -53,18 +53,44 @@ pub(crate) fn memory_limit(config: &Config) -> u64 {
     config.limits.memory.finite().map(|size| size.0).or_else(machine_memory).unwrap_or(u64::MAX)
 }
 
+/// The memory limit, which changes when a running container is resized.
+struct Limit {
+    bytes: u64,
+    last_reading: u64,
+}
+
+impl Limit {
+    fn new(bytes: u64) -> Self {
+        Self { bytes, last_reading: bytes }
+    }
+
+    /// Notes a reading, and returns whether the limit has changed. A higher one counts only when it is
+    /// read twice: a failure to open the cgroup's file yields the machine's memory.
+    fn follow(&mut self, reading: Option<u64>) -> bool {
+        let Some(reading) = reading else { return false };
+        let bytes = reading.min(std::mem::replace(&mut self.last_reading, reading));
+        std::mem::replace(&mut self.bytes, bytes) != bytes
+    }
+}
+
 /// Monitors memory usage. Above the threshold, publishes and clients without queued messages are
 /// refused until usage is low again.
 pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
-    let total = memory_limit(config);
-    let mark = total / 100 * u64::from(config.limits.memory_high_percent);
-    gauge.set_limit(total);
+    let is_configured = config.limits.memory.finite().is_some();
+    let high_percent = u64::from(config.limits.memory_high_percent);
+    gauge.set_limit(memory_limit(config));
     let purge_delay_ms = mimalloc::option_get(mi_option_purge_delay);
     actix_rt::spawn(restarting("memory", move || {
         let gauge = gauge.clone();
         async move {
+            let mut limit = Limit::new(gauge.limit().unwrap_or(u64::MAX));
             loop {
                 actix_rt::time::sleep(MEMORY_PERIOD).await;
+                if !is_configured && limit.follow(machine_memory()) {
+                    tracing::info!(bytes = limit.bytes, "the memory limit has changed");
+                    gauge.set_limit(limit.bytes);
+                }
+                let (total, mark) = (limit.bytes, limit.bytes / 100 * high_percent);
                 let was_high = gauge.is_high();
                 // Near the threshold, force the allocator to return freed memory to the system. It
                 // keeps that for seconds, and for as long as it is idle.
@@ -92,4 +118,25 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
             }
         }
     }));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lower_limit_applies_at_once_and_a_higher_one_when_read_twice() {
+        let mut limit = Limit::new(512);
+        for (reading, is_changed, bytes) in [
+            (Some(512), false, 512),
+            (Some(96), true, 96),
+            (None, false, 96),
+            (Some(8_000), false, 96),
+            (Some(96), false, 96),
+            (Some(256), false, 96),
+            (Some(256), true, 256),
+        ] {
+            assert_eq!((limit.follow(reading), limit.bytes), (is_changed, bytes), "{reading:?}");
+        }
+    }
 }

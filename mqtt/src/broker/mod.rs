@@ -253,6 +253,12 @@ impl BrokerHandle {
         }
     }
 
+    /// The bytes of memory that the node may use now, if that is known.
+    #[must_use]
+    pub fn memory_limit(&self) -> Option<u64> {
+        self.shared().config.connections.memory_is_high.limit()
+    }
+
     /// Whether memory usage is above the high watermark (L10).
     #[must_use]
     pub fn is_memory_high(&self) -> bool {
