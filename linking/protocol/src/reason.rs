@@ -14,6 +14,9 @@ use std::fmt;
 /// The detail of a [`ReasonWord::ConnectionLost`] if the connection closed before CONNACK.
 pub const CLOSED_EARLY: &str = "closed before CONNACK";
 
+/// Part of the detail of a [`ReasonWord::ConnectTimeout`] if only the CONNACK is missing.
+pub const NO_CONNACK: &str = "accepts the connection, but sends no CONNACK";
+
 /// Maximum length of a detail text from the remote, in characters (K7).
 pub const REMOTE_TEXT_CHARS_MAX: usize = 256;
 

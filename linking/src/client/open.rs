@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustls::ClientConnection;
 use spanmq_link_protocol::config::ServerAddress;
 use spanmq_link_protocol::mqtt::{Remote, Variant};
-use spanmq_link_protocol::reason::{CLOSED_EARLY, Reason, ReasonWord};
+use spanmq_link_protocol::reason::{CLOSED_EARLY, NO_CONNACK, Reason, ReasonWord};
 use spanmq_link_protocol::skew::RemoteTime;
 use tokio::time::timeout;
 
@@ -263,13 +263,12 @@ impl Attempt<'_> {
                 "the remote requested a certificate and closed the connection before CONNACK",
             ),
             ReasonWord::ConnectionLost => Reason::with_detail(reason.word, CLOSED_EARLY),
-            // Trying the next version instead would downgrade the link to a remote that is only slow.
-            ReasonWord::ConnectTimeout if variants.len() > 1 && variant == Variant::V5 => {
-                let detail = format!(
-                    "{} accepts the connection, but sends no CONNACK. Some brokers without MQTT 5 \
-                     do that; for those, set mqtt.version = 3.1.1",
-                    self.address
-                );
+            ReasonWord::ConnectTimeout => {
+                let mut detail = format!("{} {NO_CONNACK}", self.address);
+                // Trying the next version instead would downgrade the link to a remote that is only slow.
+                if variants.len() > 1 && variant == Variant::V5 {
+                    detail += ". Some brokers without MQTT 5 do that; for those, set mqtt.version = 3.1.1";
+                }
                 Reason::with_detail(reason.word, &detail)
             }
             _ => reason,

@@ -1,7 +1,7 @@
 //! The advice shown to users with each reason for a link problem, including configuration lines
 //! that they can paste.
 
-use super::{CLOSED_EARLY, Reason, ReasonWord as W};
+use super::{CLOSED_EARLY, NO_CONNACK, Reason, ReasonWord as W};
 use serde_json::json;
 
 /// The link's settings that advice texts refer to.
@@ -29,6 +29,7 @@ impl Reason {
         match self.word {
             W::NameNotFound => format!("Check the host in server = \"{server}\" and the DNS configuration of this node."),
             W::ConnectionRefused => format!("Check that {remote_cluster} is running and listens on {server}, and that the port is correct."),
+            W::ConnectTimeout if self.detail.as_deref().is_some_and(|it| it.contains(NO_CONNACK)) => format!("Check that {server} is an MQTT listener, and check the remote's load and log. If it is a proxy, check the broker behind it."),
             W::ConnectTimeout | W::Unreachable => format!("Check routes and firewalls between this node and {server}."),
             W::TlsUntrusted => "Set ssl.cacertfile to the certificate of the CA that signed the remote's certificate.".to_owned(),
             W::TlsNameMismatch => "Set ssl.server_name_indication to a name in the remote's certificate, or use that name in the link's server setting.".to_owned(),

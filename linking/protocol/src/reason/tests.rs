@@ -67,6 +67,15 @@ fn every_link_failure_reason_that_needs_user_action_has_advice() {
 }
 
 #[test]
+fn missing_connack_is_not_blamed_on_a_firewall() {
+    let advice =
+        |detail| Reason::with_detail(ReasonWord::ConnectTimeout, detail).advice(&context());
+    let silent = format!("h:1 {NO_CONNACK}");
+    assert!(advice("h:1: no answer within 5s").contains("firewalls"));
+    assert!(advice(&silent).contains("MQTT listener") && !advice(&silent).contains("firewalls"));
+}
+
+#[test]
 fn acl_denied_advice_contains_the_documented_acl_rule() {
     assert_eq!(
         acl_rule("clink-us-east"),
