@@ -8,6 +8,7 @@ use serde_json::json;
 use spanmq_api_model::{NodeStatus, Readiness, ReadyQuery, StatusQuery};
 
 use crate::logins::Caller;
+use crate::ports::ClusterView;
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -63,7 +64,11 @@ async fn ready(
         let cluster = shared.node.cluster();
         let word = |good: bool, bad: &str| if good { "ok".to_owned() } else { bad.to_owned() };
         let mut checks = BTreeMap::new();
-        checks.insert("quorum".to_owned(), word(cluster.quorum, "no majority is reachable"));
+        let blocked = match lacks_only_a_leader(&cluster) {
+            true => "a majority is reachable, but has not elected a leader",
+            false => "no majority is reachable",
+        };
+        checks.insert("quorum".to_owned(), word(cluster.quorum, blocked));
         checks.insert("leader".to_owned(), word(cluster.leader.is_some(), "no leader is known"));
         let serving = ready.as_ref().err().map_or_else(|| "ok".to_owned(), Clone::clone);
         checks.insert("serving".to_owned(), serving);
@@ -86,14 +91,21 @@ fn health_check(shared: &Shared, request: &HttpRequest) -> Result<(), String> {
 /// balancers should avoid it.
 fn accepts_clients(shared: &Shared) -> Result<(), String> {
     let without_quorum = shared.freshness.outage(&*shared.node);
-    match without_quorum < ELECTION_GRACE {
-        true => Ok(()),
-        false => Err(format!(
-            "no majority of the cluster is reachable for {} s: new clients are refused, connected ones \
-             are served",
-            without_quorum.as_secs()
-        )),
+    if without_quorum < ELECTION_GRACE {
+        return Ok(());
     }
+    let why = match lacks_only_a_leader(&shared.node.cluster()) {
+        true => "a majority of the cluster is reachable, but has had no leader",
+        false => "no majority of the cluster is reachable",
+    };
+    let seconds = without_quorum.as_secs();
+    Err(format!("{why} for {seconds} s: new clients are refused, connected ones are served"))
+}
+
+/// Whether most voters are connected, but have not elected a leader.
+fn lacks_only_a_leader(cluster: &ClusterView) -> bool {
+    let voters = cluster.members.iter().filter(|it| it.role != "learner");
+    cluster.leader.is_none() && voters.clone().filter(|it| it.running).count() * 2 > voters.count()
 }
 
 /// Readiness in the form that scripts and load balancers expect of EMQX. It needs no credentials, so

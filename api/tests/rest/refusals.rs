@@ -308,7 +308,11 @@ fn without_quorum_writes_are_503_and_reads_are_marked_stale() {
     rig.anonymous().get("/readyz").expect(503);
     let verbose = rig.anonymous().get("/readyz?verbose").expect(503).json();
     assert_eq!(verbose["ready"], false);
-    assert_ne!(verbose["checks"]["quorum"], "ok");
+    // The rig's members keep running.
+    assert_eq!(
+        verbose["checks"]["quorum"],
+        "a majority is reachable, but has not elected a leader"
+    );
 }
 
 #[test]

@@ -195,7 +195,7 @@ fn show(cluster: &Value, format: Format) -> Exit {
 }
 
 /// Why a node has no quorum. Members that are connected can still fail to elect a leader.
-fn why_blocked(cluster: &Value) -> &'static str {
+pub(super) fn why_blocked(cluster: &Value) -> &'static str {
     let voters =
         cluster["nodes"].as_array().into_iter().flatten().filter(|it| it["role"] != "learner");
     let running = voters.clone().filter(|it| it["node_status"] == "running");

@@ -6,6 +6,7 @@ use spanmq_api_model::AlarmView;
 
 use super::checks::{CheckResult, Finding, query};
 use crate::api::remote::RemoteArgs;
+use crate::commands::cluster::why_blocked;
 use crate::terminal::out::printable;
 
 const CHECK: &str = "alarm";
@@ -13,13 +14,19 @@ const CHECK: &str = "alarm";
 const ROWS_MAX: usize = 20;
 
 fn quorum(remote: &RemoteArgs) -> Finding {
-    let lost = "no majority of the members is reachable, so changes are blocked; \
-                `spanmq cluster status` shows which are missing";
     let (result, text) = match query(remote, |client| client.get("/cluster")) {
         Ok(cluster) if cluster["quorum"] == true => {
             (CheckResult::Ok, "a majority of the members is reachable".to_owned())
         }
-        Ok(_) => (CheckResult::Fail, lost.to_owned()),
+        Ok(mut cluster) => {
+            let why = query(remote, |client| client.get("/nodes")).map(|nodes| {
+                cluster["nodes"] = nodes;
+                why_blocked(&cluster)
+            });
+            let why = why.unwrap_or("the cluster has no majority or no leader");
+            let advice = "`spanmq cluster status` shows the members";
+            (CheckResult::Fail, format!("{why}, so changes are blocked; {advice}"))
+        }
         Err(why) => (CheckResult::Skipped, why),
     };
     Finding::new("quorum", result, text)
