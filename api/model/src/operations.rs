@@ -167,6 +167,9 @@ pub struct ClusterInfo {
     /// member, and what to do if no leader is elected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub election_advice: Option<String>,
+    /// Whether links can be changed only in the configuration file (`cluster.links_source = file`).
+    #[serde(default)]
+    pub links_from_file: bool,
     /// Addresses that a remote can use as the `server` of a link to this cluster.
     #[serde(default)]
     pub mqtt_addresses: MqttAddresses,

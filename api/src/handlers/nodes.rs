@@ -164,6 +164,7 @@ fn info(shared: &Shared) -> ClusterInfo {
         failures_tolerated: view.failures_tolerated,
         settled: view.settled,
         election_advice: view.election_advice,
+        links_from_file: shared.config.links_from_file,
         mqtt_addresses: shared.node.get(crate::addresses::of_members),
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cluster_tests::client::{Client, Connect, Packet, Property, Version};
-use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually, on_node};
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 
@@ -137,9 +137,15 @@ fn links_from_the_config_file_cannot_be_changed_through_rest() -> anyhow::Result
         node.rest().post(&format!("/cluster/links/link/east/{action}"), &json!({}))?.expect(200)?;
     }
     node.stop()?;
-    node.write_config(&link("127.0.0.1:10"))?;
+    node.write_config(&link("127.0.0.1:10").replace("east,", "east, enable = false,"))?;
     node.start()?;
     assert_eq!(server(node)?, "127.0.0.1:10");
+    let shown = eventually(SETTLE, || {
+        let (shown, _) = on_node(node, &["link", "show", "east"], 0)?;
+        anyhow::ensure!(shown.contains("advice: Enable the link"), "{shown}");
+        Ok(shown)
+    })?;
+    assert!(!shown.contains("spanmq link enable"), "{shown}");
     Ok(())
 }
 

@@ -1,10 +1,13 @@
 //! Prints links.
 
+use std::cell::LazyCell;
+
 use serde_json::Value;
 use spanmq_api_model::LinkSummary;
 
 use super::{budget, region, sink};
 use crate::Exit;
+use crate::api::client::Client;
 use crate::api::remote::RemoteArgs;
 use crate::terminal::advice::for_link;
 use crate::terminal::out;
@@ -60,9 +63,17 @@ pub(crate) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
         return out::document(link, remote.output);
     }
     let name = link["name"].as_str().unwrap_or_default();
+    let is_from_file = LazyCell::new(|| {
+        let cluster = Client::new(remote).and_then(|client| client.get("/cluster"));
+        cluster.is_ok_and(|it| it["links_from_file"] == true)
+    });
     let remedy = |reason: &Value| {
         let text = |field: &str| reason[field].as_str().unwrap_or_default();
         let words = for_link(name, text("code"), text("advice"))?;
+        // A pause is no setting, so only `link resume` works for a link from the file.
+        if text("code") != "paused" && *is_from_file {
+            return None;
+        }
         Some(remote.command(&words.iter().map(String::as_str).collect::<Vec<_>>()))
     };
     let mut lines = format!(
