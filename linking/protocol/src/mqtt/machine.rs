@@ -6,7 +6,7 @@ use std::time::Instant;
 use spanmq_topic::TopicFilter;
 
 use super::outbox::Outbox;
-use super::state_topic::{Announcement, STATE_ID};
+use super::state_topic::{Announcement, HangUps, STATE_ID};
 use super::subscriptions::Subscriptions;
 use super::{Allowance, Command, Event, Filters, Offer, Receipt, Remote, SessionReport, Variant};
 use crate::Entropy;
@@ -26,6 +26,7 @@ pub struct Session {
     /// Why the last connection or attempt ended.
     reason: Reason,
     retry: Retry,
+    hang_ups: Option<HangUps>,
     subscriptions: Subscriptions,
     outbox: Outbox,
 }
@@ -59,6 +60,7 @@ impl Session {
             state: State::Down { retry_at: now },
             reason: ReasonWord::Starting.into(),
             retry: Retry::new(RETRY_BASE),
+            hang_ups: None,
             link,
             options,
             entropy,
@@ -131,12 +133,16 @@ impl Session {
         if let State::Up(connection) = &mut self.state {
             self.subscriptions.pump(now, &mut out);
             if !connection.is_ready && self.subscriptions.is_in_sync() {
-                let announce = |topic| Announcement::new(now, topic, self.options.retain);
+                let announce = |topic| {
+                    Announcement::new(now, topic, self.options.retain, &connection.remote)
+                        .after(now, self.hang_ups.as_ref())
+                };
                 connection.announcement = self.link.state_topic().map(announce);
                 connection.is_ready = true;
             }
-            let is_announcing =
-                connection.announcement.as_mut().is_some_and(|it| it.pump(now, &mut out));
+            let pump = |it: &mut Announcement| it.pump(now, self.outbox.is_idle(), &mut out);
+            let is_announcing = connection.announcement.as_mut().is_some_and(pump);
+            connection.announcement.take_if(|it| it.is_done());
             let is_stable = connection.has_answered && self.subscriptions.waiting_since().is_none();
             // Send queued messages only once the link has subscribed at the remote. Otherwise the
             // replies that they trigger there would be lost.
@@ -172,6 +178,7 @@ impl Session {
                 self.subscriptions.answered(now, id, &codes, out)
             }
             (Event::PubAck { id: STATE_ID, code }, State::Up(connection)) => {
+                self.hang_ups = None;
                 connection.announcement.take_if(|_| !code.is_failure());
                 connection.announcement.iter_mut().for_each(|it| it.refused(now, code));
             }
@@ -212,7 +219,14 @@ impl Session {
     fn disconnect(&mut self, now: Instant, reason: Reason, out: &mut Vec<Command>) {
         out.push(Command::Close);
         let was_subscribing = self.subscriptions.lost(now, reason.word);
-        self.outbox.lost(now, reason.word.is_hang_up() && !was_subscribing);
+        let hung_up = reason.word.is_hang_up() && !was_subscribing;
+        self.outbox.lost(now, hung_up);
+        if let State::Up(Connection { announcement: Some(announcement), .. }) = &self.state
+            && hung_up
+            && announcement.awaits_answer()
+        {
+            self.hang_ups = Some(HangUps::add(self.hang_ups.take(), reason.clone()));
+        }
         self.reason = self.retry.judge_takeover(now, reason);
         match self.reason.word {
             // Replace these two reasons with a generic one, because their advice to the operator is

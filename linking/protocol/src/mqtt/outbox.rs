@@ -127,6 +127,11 @@ impl Outbox {
         self.conn = ConnectionState::default();
     }
 
+    /// Whether no message awaits its PUBACK.
+    pub(super) fn is_idle(&self) -> bool {
+        self.conn.flights.is_empty()
+    }
+
     pub(super) fn line(&mut self, send_capacity: usize, departed: usize) {
         self.conn.send_capacity = send_capacity;
         let departing = &mut self.conn.departing;

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use spanmq_reason_code::ReasonCode;
 
-use super::Command;
+use super::{Command, Remote};
+use crate::backoff::PAUSE_MAX;
 use crate::forward::ClassTag;
 use crate::message::{MessageRecord, Qos, Sender};
 use crate::reason::{Reason, ReasonWord};
@@ -21,6 +22,25 @@ pub(super) const STATE_ID: NonZeroU16 = NonZeroU16::MAX;
 /// How long other messages wait for a remote that does not accept this one.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
+/// How long the message is left out after the second hang-up. Each further one doubles that.
+const FIRST_PAUSE: Duration = Duration::from_secs(30);
+
+/// The connections in a row that the remote has ended instead of answering the message.
+pub(super) struct HangUps {
+    count: u32,
+    last: Reason,
+}
+
+impl HangUps {
+    pub(super) fn add(earlier: Option<Self>, last: Reason) -> Self {
+        Self { count: earlier.map_or(0, |it| it.count).saturating_add(1), last }
+    }
+
+    fn pause(&self) -> Option<Duration> {
+        let doublings = self.count.checked_sub(2)?;
+        Some(PAUSE_MAX.min(FIRST_PAUSE * 2_u32.pow(doublings.min(8))))
+    }
+}
 
 /// The message that the link is up, until the remote has accepted it.
 pub(super) struct Announcement {
@@ -29,15 +49,17 @@ pub(super) struct Announcement {
     /// When the link stops waiting; `None` afterwards.
     deadline: Option<Instant>,
     refusal: Option<ReasonCode>,
+    /// Until when it is left out, and how the last connection has ended at it.
+    postponed: Option<(Instant, Reason)>,
 }
 
 impl Announcement {
-    pub(super) fn new(now: Instant, topic: String, retain: bool) -> Self {
+    pub(super) fn new(now: Instant, topic: String, retain: bool, remote: &Remote) -> Self {
         let record = Box::new(MessageRecord {
             id: [0; 16],
-            qos: Qos::AtLeastOnce,
+            qos: if remote.maximum_qos == 0 { Qos::AtMostOnce } else { Qos::AtLeastOnce },
             from: Sender::Client("".into()),
-            retain,
+            retain: retain && remote.retain_available,
             dup: false,
             topic: topic.into(),
             payload: STATE_UP.into(),
@@ -45,17 +67,40 @@ impl Announcement {
             publisher: Default::default(),
             properties: Default::default(),
         });
-        Self { record, send_at: Some(now), deadline: Some(now + WAIT_MAX), refusal: None }
+        let deadline = Some(now + WAIT_MAX);
+        Self { record, send_at: Some(now), deadline, refusal: None, postponed: None }
     }
 
-    /// Sends the message if it is due. Returns whether other messages must wait.
-    pub(super) fn pump(&mut self, now: Instant, out: &mut Vec<Command>) -> bool {
+    /// Lets the link run without the message for a while, if that has ended its last connections.
+    pub(super) fn after(self, now: Instant, hang_ups: Option<&HangUps>) -> Self {
+        let postponed = hang_ups.and_then(|it| Some((now + it.pause()?, it.last.clone())));
+        Self { postponed, ..self }
+    }
+
+    /// Sends the message if it is due, and no other is in flight (`is_idle`). Returns whether other
+    /// messages must wait.
+    pub(super) fn pump(&mut self, now: Instant, is_idle: bool, out: &mut Vec<Command>) -> bool {
+        match &self.postponed {
+            Some((until, _)) if now < *until || !is_idle => return now >= *until,
+            Some(_) => (self.postponed, self.deadline) = (None, Some(now + WAIT_MAX)),
+            None => {}
+        }
         self.deadline.take_if(|deadline| now >= *deadline);
         if self.deadline.is_some() && self.send_at.take_if(|at| now >= *at).is_some() {
             let (record, class) = (self.record.clone(), ClassTag::default());
-            out.push(Command::Publish { id: Some(STATE_ID), record, class, is_tracked: false });
+            let id = (record.qos != Qos::AtMostOnce).then_some(STATE_ID);
+            out.push(Command::Publish { id, record, class, is_tracked: false });
         }
-        self.deadline.is_some()
+        self.deadline.is_some() && !self.is_done()
+    }
+
+    /// Whether it was sent at QoS 0, which gets no answer.
+    pub(super) fn is_done(&self) -> bool {
+        self.record.qos == Qos::AtMostOnce && self.send_at.is_none()
+    }
+
+    pub(super) fn awaits_answer(&self) -> bool {
+        self.send_at.is_none() && self.deadline.is_some()
     }
 
     pub(super) fn refused(&mut self, now: Instant, code: ReasonCode) {
@@ -65,10 +110,17 @@ impl Announcement {
 
     /// The warning for the link's status, once the link has stopped waiting.
     pub(super) fn warning(&self) -> Option<Reason> {
-        let answer =
-            self.refusal.map_or_else(|| "no answer".to_owned(), |code| format!("{code:#04x}"));
+        let answer = match (&self.postponed, self.refusal) {
+            (Some((_, Reason { detail: Some(detail), .. })), _) => {
+                format!("disconnected, {detail}")
+            }
+            (Some(_), _) => "disconnected".to_owned(),
+            _ if self.deadline.is_some() => return None,
+            (None, Some(code)) => format!("{code:#04x}"),
+            (None, None) => "no answer".to_owned(),
+        };
         let detail = format!("{}: {answer}", self.record.topic);
-        self.deadline.is_none().then(|| Reason::with_detail(ReasonWord::StateTopicRefused, &detail))
+        Some(Reason::with_detail(ReasonWord::StateTopicRefused, &detail))
     }
 }
 
@@ -80,10 +132,15 @@ mod tests {
     /// number of attempts.
     fn answered_with(code: Option<ReasonCode>) -> (usize, usize) {
         let (start, mut out) = (Instant::now(), Vec::new());
-        let mut announcement = Announcement::new(start, "state".into(), true);
+        let mut announcement = Announcement::new(
+            start,
+            "state".into(),
+            true,
+            &Remote::unlimited(crate::mqtt::Variant::V5, true),
+        );
         let waits = |second: &u64| {
             let now = start + Duration::from_secs(*second);
-            let waits = announcement.pump(now, &mut out);
+            let waits = announcement.pump(now, true, &mut out);
             assert_eq!(announcement.warning().is_none(), waits);
             code.into_iter().for_each(|code| announcement.refused(now, code));
             waits

@@ -1,3 +1,4 @@
+mod state_topic;
 mod strict_remotes;
 
 use std::time::{Duration, Instant};
