@@ -25,7 +25,7 @@ pub(super) const STOP_GRACE: Duration = Duration::from_secs(5);
 /// How long a check waits for the replication actor to present a new incarnation. It covers the
 /// actor's next attempt.
 pub(super) const INCARNATION_WAIT: Duration = Duration::from_secs(10);
-/// How long unmatched messages count as delivered after the remote has not permitted a check.
+/// How long unmatched messages count as confirmed after the remote has not permitted a check.
 const DENIED_FOR: Duration = Duration::from_secs(60);
 
 /// How a remote treats messages while its half of the link does not work.
@@ -150,11 +150,11 @@ impl Confirmation {
         if self.gate == Gate::Closed {
             return Some(Answer::Unanswered);
         }
-        if self.denied_until.is_some_and(|until| now < until) {
-            return Some(Answer::Delivered);
-        }
         self.unmatched.push_back(Unmatched { seq, at: now });
         (self.counted, self.unchecked_bytes) = (self.counted + 1, self.unchecked_bytes + bytes);
+        if self.denied_until.is_some_and(|until| now < until) {
+            (self.confirmed, self.unchecked_bytes) = (self.counted, 0);
+        }
         None
     }
 
@@ -246,8 +246,9 @@ impl Confirmation {
                 self.retry();
                 (self.gate, self.confirmed) = (Gate::Open, self.confirmed.max(covered));
                 if *verdict != Verdict::Works && check == Check::SecondConnection {
+                    // They still wait for `STOP_GRACE`: a drained node gets no new connection either.
                     self.denied_until = Some(now + DENIED_FOR);
-                    self.answer_all(&Answer::Delivered, answers);
+                    (self.confirmed, self.unchecked_bytes) = (self.counted, 0);
                 }
             }
         }

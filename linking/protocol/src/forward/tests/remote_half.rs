@@ -145,8 +145,20 @@ fn remote_that_forbids_the_check_does_not_block_the_link() {
     rig.after(SECOND);
     let commands = rig.feed(Event::Checked(Verdict::Denied(denied.clone())));
     assert!(commands.contains(&Command::Unconfirmed(denied)));
-    assert_eq!(answers(commands), all(1..=2, &Answer::Delivered));
-    assert_eq!(rig.send(3, 0x10), [(3, Answer::Delivered)]);
+    assert_eq!((answers(commands), rig.send(3, 0x10)), (vec![], vec![]));
+    let commands = rig.after(2 * STOP_GRACE);
+    assert!(!commands.contains(&SECOND_CONNECTION));
+    assert_eq!(answers(commands), all(1..=3, &Answer::Delivered));
+}
+
+#[test]
+fn node_that_is_drained_at_its_load_balancer_and_stops_loses_no_unmatched_message() {
+    let mut rig = Rig::with_unmatched();
+    rig.after(SECOND);
+    assert_eq!(rig.verdict(Verdict::Denied(ReasonWord::ConnectionLost.into())), []);
+    assert_eq!((rig.send(3, 0x10), rig.after(2 * SECOND)), (vec![], vec![]));
+    let lost = rig.feed(Event::Lost(ReasonWord::ConnectionLost.into()));
+    assert_eq!(answers(lost), all(1..=3, &Answer::Unanswered));
 }
 
 #[test]
