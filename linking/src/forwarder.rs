@@ -369,6 +369,10 @@ impl Connected for ForwardActor {
 
     fn on_lost(&mut self, reason: Reason, ctx: &mut Context<Self>) {
         self.count_departed();
+        // All messages share one topic, so the remote would deny the next connection's too.
+        if reason.word == ReasonWord::AclDenied {
+            self.wire.refused(&reason);
+        }
         self.step(Event::Lost(reason), ctx);
     }
 

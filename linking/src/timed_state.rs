@@ -1,10 +1,14 @@
 //! The state of a link's actor or connection, with its reason and start time.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use spanmq_link_protocol::forward::ConnectionState;
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::replication::Phase;
+
+/// A connection that ends sooner than this has not ended an outage. A remote can accept each login, and
+/// disconnect at the first message.
+const RECOVERED_AFTER: Duration = Duration::from_secs(3);
 
 /// A state, with its reason and the time at which it was entered.
 #[derive(Debug, Clone)]
@@ -44,13 +48,33 @@ pub(crate) fn follow<S: PartialEq + Copy + Up>(
     reason: Option<Reason>,
 ) -> (TimedState<S>, bool) {
     let now = SystemTime::now();
-    let before = old.as_ref().filter(|old| !old.state.is_up()).map(|old| old.down_since);
-    let down_since = before.unwrap_or(now);
+    let has_recovered = |old: &&TimedState<S>| {
+        let is_brief = now.duration_since(old.since).is_ok_and(|it| it < RECOVERED_AFTER);
+        old.state.is_up() && !is_brief
+    };
+    let down_since = old.as_ref().filter(|it| !has_recovered(it)).map_or(now, |it| it.down_since);
     match old {
         Some(old) if old.state == state => {
             let changed = old.reason.as_ref().map(|r| r.word) != reason.as_ref().map(|r| r.word);
             (TimedState { state, reason, since: old.since, down_since }, changed)
         }
         _ => (TimedState { state, reason, since: now, down_since }, true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn brief_connection_does_not_end_an_outage() {
+        let began = SystemTime::now() - Duration::from_secs(3_600);
+        let continues_after = |up_for| {
+            let since = SystemTime::now() - up_for;
+            let old = TimedState { state: Phase::Online, reason: None, since, down_since: began };
+            follow(Some(old), Phase::Disconnected, None).0.down_since == began
+        };
+        assert!(continues_after(Duration::ZERO));
+        assert!(!continues_after(RECOVERED_AFTER));
     }
 }
