@@ -245,6 +245,47 @@ fn inflight_messages_go_to_another_node_when_the_last_local_group_member_leaves(
     check_redelivery(&[0, 1], true)
 }
 
+/// Three persistent members on the first node go offline, and get more messages than fit in memory.
+/// Checks that a new member on the last node receives them all, and that no copies stay behind.
+fn check_backlog_of_offline_members(nodes: usize, restarts: bool) -> anyhow::Result<()> {
+    let config = Some("mqtt.max_mqueue_len = 10\n".to_owned());
+    let options = NodeOptions { config, ..NodeOptions::default() };
+    let mut cluster = Cluster::start_with("stranded", nodes, &options)?;
+    let absent = ["a", "b", "c"].map(|name| Connect::new(name).persistent());
+    for connect in &absent {
+        Client::connect(cluster.nodes[0].mqtt_port(), connect)?.0.subscribe(FILTER, 1)?;
+    }
+    publish(&mut Client::simple(cluster.nodes[0].mqtt_port(), "pub")?, numbered(45))?;
+    if restarts {
+        cluster.nodes[0].stop()?;
+        cluster.nodes[0].start()?;
+    }
+    let (mut online, mut received) = (members(&cluster, &[nodes - 1])?, Vec::new());
+    cluster_tests::harness::eventually(cluster_tests::harness::WAIT_TIMEOUT, || {
+        received.extend(got(&mut online)?.concat());
+        anyhow::ensure!(received.len() >= 45, "{received:?}");
+        Ok(())
+    })?;
+    let mut all = Vec::from_iter(numbered(45));
+    all.sort();
+    received.sort();
+    assert_eq!(received, all, "each once");
+    for connect in &absent {
+        Client::connect(cluster.nodes[0].mqtt_port(), connect)?.0.expect_silence()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn backlog_of_offline_members_goes_to_a_new_member_after_a_restart() -> anyhow::Result<()> {
+    check_backlog_of_offline_members(1, true)
+}
+
+#[test]
+fn backlog_of_offline_members_goes_to_a_new_member_on_another_node() -> anyhow::Result<()> {
+    check_backlog_of_offline_members(2, false)
+}
+
 #[test]
 fn member_that_reconnects_during_a_redelivery_does_not_get_its_messages_too() -> anyhow::Result<()>
 {

@@ -145,7 +145,7 @@ impl Running {
         let (home, key) = (&self.home, self.home.key);
         let pause = || tokio::time::sleep(Duration::from_millis(2));
         let has_redeliveries = move |worker: &mut Worker| {
-            worker.homes.get_mut(key).into_iter().for_each(Partition::journal_redeliveries);
+            worker.homes.get_mut(key).into_iter().for_each(Partition::finish_redeliveries);
             worker.flush();
             worker.homes.get(key).is_some_and(Partition::has_redeliveries)
         };

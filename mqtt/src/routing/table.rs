@@ -195,6 +195,20 @@ impl Table {
         members.iter().any(|member| member.slot != slot && member.online)
     }
 
+    /// Whether a group has a connected member on this worker.
+    pub(crate) fn has_online_member(&self, shared: &SharedFilter) -> bool {
+        self.shared.get(shared).is_some_and(|group| group.members.iter().any(|it| it.online))
+    }
+
+    /// Each group, with the slots of its offline members.
+    pub(crate) fn offline_members(
+        &self,
+    ) -> impl Iterator<Item = (&Arc<SharedFilter>, impl Iterator<Item = u32>)> {
+        self.shared.values().map(|group| {
+            (&group.filter, group.members.iter().filter(|it| !it.online).map(|it| it.slot))
+        })
+    }
+
     /// The sessions that subscribe to exactly this filter.
     pub(crate) fn subscribers(&self, filter: &Subscription) -> Vec<u32> {
         match filter {

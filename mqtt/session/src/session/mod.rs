@@ -11,6 +11,7 @@ mod inbound;
 mod memory;
 mod outbound;
 mod overtaking;
+mod passing;
 mod replay;
 mod spill;
 

@@ -40,6 +40,10 @@ impl Worker {
             self.guarded(key, |worker| worker.on_due(key, due, now));
         }
         for home in homes {
+            if self.cx.timers.passes.is_multiple_of(SCAN_EVERY) {
+                self.homes.get_mut(home).into_iter().for_each(|it| it.find_stranded(&mut self.cx));
+            }
+            self.catch_panic(|it| it.router.pass_stranded(&mut it.cx, &mut it.homes, home));
             self.homes.get_mut(home).into_iter().for_each(|it| it.check_store(&mut self.cx));
         }
         self.homes.end_old_charges(&mut self.cx);

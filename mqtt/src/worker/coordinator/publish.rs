@@ -178,6 +178,10 @@ impl Worker {
             Owner::Redelivery { home, index } => {
                 homes.get_mut(home).into_iter().for_each(|it| it.on_redelivered(cx, index, outcome))
             }
+            Owner::Stranded { home, index } => homes
+                .get_mut(home)
+                .into_iter()
+                .for_each(|it| it.on_stranded_passed(cx, index, outcome)),
             Owner::Leftover { home } => {
                 homes.get_mut(home).into_iter().for_each(|it| it.on_leftover_routed(cx, outcome))
             }

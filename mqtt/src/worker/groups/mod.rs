@@ -7,6 +7,7 @@ mod dispatches;
 mod leftovers;
 mod local;
 mod redeliveries;
+mod stranded;
 
 use std::sync::Arc;
 
@@ -17,11 +18,13 @@ use self::backlog::Backlog;
 use self::chooser::WorkerChooser;
 use self::leftovers::Leftovers;
 use self::redeliveries::Redeliveries;
+use self::stranded::Stranded;
 use crate::routing::balancers::GroupBalancers;
 
 pub(super) use chooser::HomeChooser;
 pub(super) use dispatches::{Attempt, Dispatch, Dispatches, Next};
 pub(super) use local::{Preferred, preferred};
+pub(super) use stranded::{LISTED_MAX, Nearest};
 
 /// A partition's state for shared subscriptions. Each field is a stage that a message can pass
 /// through, in that order, after [`HomeChooser`] and [`Dispatches`] have sent it to this home.
@@ -36,6 +39,8 @@ pub(super) struct Groups {
     pub(super) overflow: Vec<(Arc<Message>, Arc<SharedFilter>, Option<u32>)>,
     /// Passes a message to another member if its recipient disconnects without acknowledging it.
     pub(super) redeliveries: Redeliveries,
+    /// Passes the queue of an offline member to online ones.
+    pub(super) stranded: Stranded,
     /// Reroutes the undelivered messages of a group member whose session has ended.
     pub(super) leftovers: Leftovers,
 }
@@ -47,6 +52,7 @@ impl Groups {
             backlog: Backlog::default(),
             overflow: Vec::new(),
             redeliveries: Redeliveries::default(),
+            stranded: Stranded::default(),
             leftovers: Leftovers::default(),
         }
     }

@@ -9,6 +9,7 @@ mod lease_wait;
 mod local_homes;
 mod redelivery;
 pub(super) mod retained_sync;
+mod stranded;
 mod to_homes;
 
 use std::sync::Arc;

@@ -114,17 +114,21 @@ impl Router {
 impl Partition {
     /// Whether messages of this session are on their way to other members.
     pub(crate) fn is_redelivering(&self, key: SlotKey) -> bool {
-        self.cx.groups.redeliveries.has_pending(key)
+        self.cx.groups.redeliveries.has_pending(key) || self.cx.groups.stranded.has_pending(key)
     }
 
-    /// Schedules the journal records of completed redeliveries for the end of the tick.
-    pub(crate) fn journal_redeliveries(&mut self) {
+    /// Schedules the journal records of completed redeliveries for the end of the tick, and starts
+    /// no further ones for stranded messages.
+    pub(crate) fn finish_redeliveries(&mut self) {
+        self.cx.groups.stranded.pause(spanmq_clock::Instant::now());
         self.cx.store.flush_unawaited();
     }
 
     /// Whether any redelivery or leftover has no outcome yet.
     pub(crate) fn has_redeliveries(&self) -> bool {
-        !self.cx.groups.redeliveries.is_empty() || !self.cx.groups.leftovers.is_empty()
+        !self.cx.groups.redeliveries.is_empty()
+            || !self.cx.groups.leftovers.is_empty()
+            || self.cx.groups.stranded.has_any_pending()
     }
 
     /// Handles the outcome of passing a shared-group message to another member. If that failed, the
