@@ -78,6 +78,11 @@ impl Grant {
         Some(Self { source: self.source.clone(), acl, has_expired: true })
     }
 
+    /// The grant as it was at the login, if this is a result of [`Self::without_rights`].
+    pub fn before_expiry(&self) -> Option<Self> {
+        self.has_expired.then(|| self.source.clone().try_into().ok())?
+    }
+
     /// Whether this is a result of [`Self::without_rights`].
     #[must_use]
     pub fn has_expired(&self) -> bool {
@@ -154,6 +159,7 @@ mod tests {
         let grant = Grant::new(&Value::Null, &Value::Null, Some(5)).unwrap().ending_rights_only();
         let expired = grant.without_rights(5).unwrap();
         assert_eq!(expired.without_rights(6), None);
+        assert_eq!((grant.before_expiry(), expired.before_expiry()), (None, Some(grant)));
         let copy: Grant = serde_json::from_value(serde_json::json!(expired)).unwrap();
         assert_eq!(copy.without_rights(6), Some(expired));
     }

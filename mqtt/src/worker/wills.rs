@@ -177,6 +177,10 @@ impl Wills {
 
 /// Whether the client is no longer authorized to publish its will (A6). Reports that if so.
 pub(super) fn is_denied(worker: &WorkerCx, client: &Client, will: &Message) -> bool {
+    // The will was set while the token was valid, so the token's ACL counts, but not its expiry.
+    let unexpired = client.grant.as_ref().and_then(|it| it.before_expiry());
+    let unexpired = unexpired.map(|it| Client { grant: Some(it.into()), ..client.clone() });
+    let client = unexpired.as_ref().unwrap_or(client);
     let action = Action::Publish { qos: will.qos, retain: will.retain };
     let is_denied = worker.shared.ports.authorize.denies(client, action, &will.topic);
     if is_denied {

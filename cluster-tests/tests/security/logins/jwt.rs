@@ -199,7 +199,8 @@ fn client_with_expired_jwt_stays_connected_without_rights_if_so_configured() -> 
     let cluster = start(1, &config)?;
     let mut client = eventually(WAIT_TIMEOUT, || {
         let claims = json!({ "exp": std::time::UNIX_EPOCH.elapsed()?.as_secs() + 3 });
-        let mut client = connect(&cluster.nodes[0], &user("ann", &hs256(&claims)))?;
+        let login = user("ann", &hs256(&claims)).will("status", b"offline", 1, false);
+        let mut client = connect(&cluster.nodes[0], &login)?;
         ensure!(client.publish("t", b"", 1)? < 0x80, "expired already");
         Ok(client)
     })?;
@@ -208,6 +209,11 @@ fn client_with_expired_jwt_stays_connected_without_rights_if_so_configured() -> 
         Ok(())
     })?;
     assert_eq!(client.subscribe_with(&[("t", 0)], &[])?, [0x87]);
+    let claims = json!({ "exp": std::time::UNIX_EPOCH.elapsed()?.as_secs() + 3_600 });
+    let mut watcher = connect(&cluster.nodes[0], &user("bob", &hs256(&claims)))?;
+    watcher.subscribe("status", 1)?;
+    drop(client);
+    assert_eq!(watcher.payload()?, b"offline", "the will outlives the token");
     Ok(())
 }
 
