@@ -8,6 +8,7 @@
 
 mod compile;
 mod error;
+mod expression;
 mod inquiry;
 mod json;
 mod lexer;

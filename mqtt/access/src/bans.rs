@@ -88,7 +88,13 @@ fn network(text: &str) -> Result<IpNet, BadBan> {
 fn pattern(text: &str) -> Result<Regex, BadBan> {
     let built = RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build();
     built.map_err(|error| {
-        BadBan::Pattern(error.to_string().lines().last().unwrap_or_default().to_owned())
+        BadBan::Pattern(match error {
+            regex::Error::CompiledTooBig(_) => {
+                r"too large; \w covers all of Unicode, so write [A-Za-z0-9_] instead, or repeat less"
+                    .to_owned()
+            }
+            _ => error.to_string().lines().last().unwrap_or_default().to_owned(),
+        })
     })
 }
 
@@ -362,6 +368,8 @@ mod tests {
         assert_eq!(ban("client_id", "a"), Err(BadBan::Kind));
         assert!(matches!(ban("clientid_re", "(a"), Err(BadBan::Pattern(_))));
         assert!(matches!(ban("clientid_re", "(a{999}){999}"), Err(BadBan::Pattern(_))));
+        assert!(ban("clientid_re", r"^\w{20}$").unwrap_err().to_string().contains("[A-Za-z0-9_]"));
+        assert!(ban("clientid_re", "^[A-Za-z0-9_]{20}$").is_ok());
         assert!(matches!(ban("username", ""), Err(BadBan::Length { .. })));
     }
 }

@@ -3,16 +3,13 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use regex::RegexBuilder;
 
 use super::Permission;
 use super::error::AclError;
+use super::expression::Expression;
 use super::pattern::{BadPattern, TopicPattern};
 use super::rule::{ActionMatcher, ClientMatcher, Rule, Text, Topics};
 use super::term::{Kind, Term};
-
-/// Maximum memory of one compiled regular expression.
-pub(super) const REGEX_BYTES_MAX: usize = 1 << 20;
 
 const WHO: &str = "a client condition (Who): all, {username, X}, {clientid, X}, {ipaddr, \"CIDR\"}, {ipaddrs, [\"CIDR\"]}, \
     {client_attr, \"Name\", X}, {zone, X}, {listener, X}, anonymous, {'and', [Who]} or {'or', [Who]}";
@@ -115,7 +112,8 @@ fn compile_text(term: &Term) -> Result<Text, AclError> {
         return Err(term.unexpected(EXPECTED));
     }
     let text = pattern.text("a regular expression in double quotes")?;
-    match RegexBuilder::new(text).size_limit(REGEX_BYTES_MAX).build() {
+    // Not the compact form: any client could make the node compile all rules of a file at once.
+    match Expression::new(text) {
         Ok(regex) => Ok(Text::Like(regex)),
         Err(source) => {
             let (at, pattern) = (pattern.at.clone(), text.chars().take(200).collect());

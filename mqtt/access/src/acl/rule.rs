@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use regex::Regex;
 use spanmq_topic::{is_subset, matches};
 
+use super::expression::Expression;
 use super::pattern::TopicPattern;
 use super::{Cause, Decision, Permission};
 use crate::client::{Action, Subject};
@@ -43,7 +43,7 @@ pub(super) enum ClientMatcher {
 pub(super) enum Text {
     Equal(String),
     /// A regular expression, which may match anywhere in the value (unanchored).
-    Like(Regex),
+    Like(Expression),
 }
 
 impl Text {

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use regex::RegexBuilder;
 use serde_json::Value;
 
-use super::compile::{REGEX_BYTES_MAX, parse_net};
+use super::compile::parse_net;
+use super::expression::Expression;
 use super::json::unconditional_rule;
 use super::rule::{ActionMatcher, ClientMatcher, Rule, Text, Topics};
 use super::{Decision, Permission, is_reserved, lint};
@@ -152,7 +152,7 @@ fn rule(file: &Arc<str>, number: u32, json: &Value) -> Result<Rule, &'static str
 }
 
 fn condition(field: &str, text: &str) -> Option<ClientMatcher> {
-    let like = || RegexBuilder::new(text).size_limit(REGEX_BYTES_MAX).build().ok().map(Text::Like);
+    let like = || Expression::compact(text).ok().map(Text::Like);
     Some(match field {
         "clientid_re" => ClientMatcher::ClientId(like()?),
         "username_re" => ClientMatcher::Username(like()?),
@@ -204,6 +204,12 @@ mod tests {
             };
             assert!(applies(matching) && !applies(other), "{field}");
         }
+    }
+
+    #[test]
+    fn expression_of_a_set_is_kept_in_its_compact_form() {
+        let kept = condition("clientid_re", r"^truck-\w{12}$").unwrap();
+        assert!(matches!(kept, ClientMatcher::ClientId(Text::Like(Expression::Compact { .. }))));
     }
 
     #[test]
