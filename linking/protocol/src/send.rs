@@ -10,6 +10,7 @@
 //! - A message that waits for a retry holds back only later messages of its own publisher.
 //! - Once the remote is known to refuse single messages, no run of them holds back a later one for
 //!   longer than it takes to send them.
+//! - A run of failing publishers does not hold back a healthy one that writes after them.
 //! - While everything fails, the number of attempts per second is bounded, whatever the backlog.
 
 mod backoff;

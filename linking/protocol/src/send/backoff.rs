@@ -27,6 +27,10 @@ impl Failure {
     pub(super) fn of(word: ReasonWord, asked: Option<Duration>) -> Self {
         Self { is_lasting: is_lasting(word), is_refusal: false, asked }
     }
+
+    pub(super) fn asked_pause(self) -> Duration {
+        self.asked.unwrap_or_default().min(ASKED_PAUSE_MAX)
+    }
 }
 
 /// A series of failures.
@@ -64,7 +68,7 @@ impl Backoff {
         if failure.is_lasting {
             pause = pause.max(LASTING_PAUSE_MAX.min(now.saturating_duration_since(self.since) / 4));
         }
-        jittered(pause, random).max(failure.asked.unwrap_or_default().min(ASKED_PAUSE_MAX))
+        jittered(pause, random).max(failure.asked_pause())
     }
 }
 

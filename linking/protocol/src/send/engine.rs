@@ -1,25 +1,26 @@
 //! The state of the send engine, and its decision which messages a connection may send.
 
 mod answers;
+mod hold;
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::backoff::{Backoff, Failure};
+use self::hold::Trouble;
+use super::backoff::Backoff;
 use super::wait::{Key, REFUSED_MAX, Wait, Waits};
 use super::{Admission, Candidate, Changes, Hashes, Protocol, Stuck, WHOLE_PUBLISHER_FOR};
 use crate::Entropy;
 use crate::reason::Reason;
 
-/// After this many different failures without any success, the link holds its backlog: it makes one
-/// new attempt and one retry per pause.
-const HOLD_AFTER: u32 = 8;
-/// The longest pause of a link that holds its backlog, unless the failure needs an operator.
-const HOLD_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Maximum number of waits. At this limit, a further failure pauses its whole connection.
+const WAITS_MAX: usize = 100_000;
 /// A success older than this says nothing about the remote's present settings.
 const SUCCESS_COUNTS_FOR: Duration = Duration::from_secs(60);
 /// Replaces [`REFUSED_MAX`] while the last success counts, because a wrong setting is then less likely.
 const REFUSED_AFTER_SUCCESS_MAX: usize = 1_024;
+/// Replaces [`REFUSED_MAX`] while other publishers are skipped, so that each sample costs little.
+const REFUSED_WHILE_SKIPPING_MAX: usize = 2;
 /// Maximum number of messages parked in one turn, so that the buffer is not locked for long.
 const PARKED_PER_TURN: usize = 4_096;
 
@@ -76,30 +77,6 @@ struct Attempts {
     has_failed: bool,
     /// The number of the first send that was refused, and of the last send when that became known.
     refused: Option<(u64, u64)>,
-}
-
-/// Failures since the last success.
-#[derive(Debug)]
-struct Trouble {
-    since: Instant,
-    reason: Reason,
-    failure: Failure,
-    /// Counts new waits and failures of connections, but not the retries of a wait.
-    count: u32,
-    /// While the backlog is held: the times of the next new attempt and of the next retry.
-    new_at: Instant,
-    retry_at: Instant,
-}
-
-impl Trouble {
-    fn holds(&self) -> bool {
-        self.count >= HOLD_AFTER
-    }
-
-    fn next_attempt(&self, now: Instant, random: u64) -> Instant {
-        let backoff = Backoff { since: self.since, failures: self.count - HOLD_AFTER };
-        now + backoff.pause(now, self.failure, HOLD_PAUSE_MAX, random)
-    }
 }
 
 /// One look into the buffer by one connection.
@@ -189,16 +166,17 @@ impl Engine {
             }
             let key = self.narrow(key, |seq| hashes(seq).target, &mut out);
             self.waits.by_key.entry(key).and_modify(|it| it.start_round(&mut out));
-            if let Some(trouble) = self.trouble.as_mut().filter(|it| it.holds()) {
+            if let Some(trouble) = self.trouble.as_mut().filter(|it| it.holds_retries()) {
                 trouble.retry_at = trouble.next_attempt(now, (self.entropy)());
             }
         }
+        self.sample(now, &mut out);
         out
     }
 
     fn next_round(&self) -> Option<(Instant, Key)> {
         let (at, key) = self.waits.next_round()?;
-        let held = self.trouble.as_ref().filter(|it| it.holds());
+        let held = self.trouble.as_ref().filter(|it| it.holds_retries());
         Some((held.map_or(at, |it| it.retry_at.max(at)), key))
     }
 
@@ -238,7 +216,8 @@ impl Engine {
 
     /// When a connection must take another turn, even if nothing else happens.
     pub fn next_turn(&self, turn: &Turn) -> Option<Instant> {
-        turn.retry_at.into_iter().chain(self.next_round().map(|(at, _)| at)).min()
+        let round_at = self.next_round().map(|(at, _)| at);
+        [turn.retry_at, round_at, self.next_sample()].into_iter().flatten().min()
     }
 
     /// Decides about the next message in a connection's line. A message that may be sent is in flight
@@ -247,7 +226,7 @@ impl Engine {
         &mut self,
         turn: &mut Turn,
         Candidate { seq, lane, is_qos0 }: Candidate,
-        hashes: impl FnOnce() -> Hashes,
+        hashes: impl Fn() -> Hashes,
     ) -> Admission {
         let is_confirmed = self.protocol.confirms(is_qos0);
         if turn.left == 0 && (is_confirmed || turn.is_strict) {
@@ -279,8 +258,7 @@ impl Engine {
             (turn.left, turn.is_strict) = (1, true);
         }
         if wait.is_none() && is_confirmed && !self.may_attempt(turn) {
-            self.connections[turn.connection].holds += 1;
-            return Admission::Stop;
+            return self.hold(turn, (lane, seq), || known.unwrap_or_else(&hashes));
         }
         if let Some(wait) = wait.and_then(|key| self.waits.by_key.get_mut(&key)) {
             wait.released.remove(&seq);
@@ -315,6 +293,7 @@ impl Engine {
             if wait.wants_more(if is_new_topic { usize::MAX } else { refused_max }) {
                 self.waits.schedule(key, Some(turn.now));
             }
+            self.waits.note_message(key, seq);
         }
         Admission::Park
     }
@@ -329,6 +308,7 @@ impl Engine {
     fn refused_max(&self, now: Instant) -> usize {
         match self.success {
             _ if self.is_selective(now) => usize::MAX,
+            _ if self.waits.untried() > 0 => REFUSED_WHILE_SKIPPING_MAX,
             Some((_, at)) if now < at + SUCCESS_COUNTS_FOR => REFUSED_AFTER_SUCCESS_MAX,
             _ => REFUSED_MAX,
         }
@@ -346,20 +326,10 @@ impl Engine {
         }
     }
 
-    /// Whether the turn may send a message that no wait has released.
-    fn may_attempt(&mut self, turn: &mut Turn) -> bool {
-        let probe = self.probe(turn.connection);
-        let Some(trouble) = self.trouble.as_mut().filter(|it| it.holds() && !turn.has_attempt)
-        else {
-            return true;
-        };
-        if turn.now < trouble.new_at {
-            turn.retry_at = Some(trouble.new_at);
-            return false;
-        }
-        trouble.new_at = trouble.next_attempt(turn.now, (self.entropy)());
-        (turn.has_attempt, turn.is_strict, turn.left) = (true, true, turn.left.min(probe));
-        true
+    /// The key of the wait that a message belongs to, or would begin.
+    fn key_for(&self, lane: u64, target: impl Fn() -> u64) -> Key {
+        let key = self.waits.key_in(lane, &target);
+        key.unwrap_or_else(|| Key { lane, target: (self.protocol != Protocol::Mqtt).then(target) })
     }
 
     /// Whether the remote has accepted a message that it must have read after a refused one: a later
@@ -381,7 +351,7 @@ impl Engine {
         self.retries_asked += 1;
         self.connections.iter_mut().for_each(|it| it.down = None);
         if let Some(trouble) = &mut self.trouble {
-            (trouble.new_at, trouble.retry_at) = (now, now);
+            trouble.end_pauses(now);
         }
         let keys: Vec<_> = self.waits.by_key.keys().copied().collect();
         keys.into_iter().for_each(|key| self.waits.schedule(key, Some(now)));

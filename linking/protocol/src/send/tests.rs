@@ -1,5 +1,6 @@
 //! Runs each rule of the send engine against each protocol.
 
+mod crowds;
 mod world;
 
 use std::time::Duration;

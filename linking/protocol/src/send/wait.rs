@@ -3,6 +3,8 @@
 //! A wait works in rounds. A round sends the oldest message. If that succeeds, each success releases
 //! two more, until none is parked. If it is refused, a few later messages are tried directly after it,
 //! so that they overtake it only if the remote is repaired in that very moment. These are its probes.
+//!
+//! An untried wait has not failed. It keeps the messages that a held link has skipped, and has no rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -54,6 +56,8 @@ pub(super) struct Wait {
     /// makes the best probe, because a receiver often refuses whole topics.
     topics: BTreeMap<u64, Option<u64>>,
     round_at: Option<Instant>,
+    /// The position in [`Waits::untried`].
+    untried: Option<u64>,
 }
 
 impl Wait {
@@ -72,6 +76,7 @@ impl Wait {
             holds_at_refusal: 0,
             topics: BTreeMap::new(),
             round_at: None,
+            untried: None,
         }
     }
 
@@ -200,6 +205,10 @@ pub(super) struct Waits {
     rounds: BTreeSet<(Instant, Key)>,
     /// The waits that may have refused messages.
     pub(super) refusing: BTreeSet<Key>,
+    /// The untried waits, by the sequence number of their last message.
+    untried: BTreeMap<u64, Key>,
+    /// The wait of the message that was skipped last, while it is untried.
+    pub(super) latest: Option<Key>,
 }
 
 impl Waits {
@@ -212,7 +221,9 @@ impl Waits {
 
     /// Sets or cancels the next round of a wait.
     pub(super) fn schedule(&mut self, key: Key, at: Option<Instant>) {
-        let Some(wait) = self.by_key.get_mut(&key) else { return };
+        let Some(wait) = self.by_key.get_mut(&key).filter(|it| it.untried.is_none()) else {
+            return;
+        };
         if let Some(before) = std::mem::replace(&mut wait.round_at, at) {
             self.rounds.remove(&(before, key));
         }
@@ -231,9 +242,53 @@ impl Waits {
     }
 
     pub(super) fn remove(&mut self, key: Key) -> Option<Wait> {
+        self.mark_tried(key);
         self.schedule(key, None);
         self.refusing.remove(&key);
         self.by_key.remove(&key)
+    }
+
+    /// The number of untried waits.
+    pub(super) fn untried(&self) -> usize {
+        self.untried.len()
+    }
+
+    pub(super) fn untried_from_end(&self, back: usize) -> Option<Key> {
+        self.untried.values().nth_back(back).copied()
+    }
+
+    pub(super) fn add_untried(&mut self, key: Key, wait: Wait) {
+        self.untried.insert(wait.began_at, key);
+        self.by_key.insert(key, Wait { is_failing: false, untried: Some(wait.began_at), ..wait });
+    }
+
+    /// Notes a message that was parked in a wait, if that is untried.
+    pub(super) fn note_message(&mut self, key: Key, seq: u64) {
+        if !self.untried.is_empty()
+            && let Some(position) = self.by_key.get_mut(&key).and_then(|it| it.untried.as_mut())
+        {
+            self.untried.remove(&std::mem::replace(position, seq));
+            self.untried.insert(seq, key);
+            self.latest = Some(key);
+        }
+    }
+
+    pub(super) fn mark_tried(&mut self, key: Key) {
+        if let Some(position) = self.by_key.get_mut(&key).and_then(|it| it.untried.take()) {
+            self.untried.remove(&position);
+            self.latest.take_if(|it| *it == key);
+        }
+    }
+
+    /// Ends all untried waits, and returns their messages to the line.
+    pub(super) fn requeue_untried(&mut self, out: &mut Changes) {
+        self.latest = None;
+        let keys = std::mem::take(&mut self.untried).into_values();
+        let mut skipped: Vec<_> =
+            keys.filter_map(|key| self.by_key.remove(&key)).flat_map(|it| it.parked).collect();
+        // The line is sorted, so this order makes each insertion cheap.
+        skipped.sort_unstable();
+        out.requeued.extend(skipped);
     }
 
     /// Ends the current round of a wait.

@@ -2,14 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Attempts, Engine, Flight, Trouble};
+use super::{Attempts, Engine, Flight, WAITS_MAX};
 use crate::reason::Reason;
 use crate::send::backoff::{Backoff, Failure};
 use crate::send::wait::{Key, REFUSED_MAX, Wait};
 use crate::send::{Answer, Changes, Fate, Hashes, Protocol};
 
-/// Maximum number of waits. At this limit, a further failure pauses its whole connection.
-const WAITS_MAX: usize = 100_000;
 /// Each wait lengthens the pause of all by this much, which limits their retries to 50 a second.
 const PAUSE_PER_WAIT: Duration = Duration::from_millis(20);
 /// If everything has failed for this long, the next success retries all waiting messages at once.
@@ -181,19 +179,7 @@ impl Engine {
         let mut backoff = connection.down.map_or(Backoff::new(step.now), |(backoff, _)| backoff);
         let at = backoff.failed(step.now, failure, (self.entropy)());
         (connection.down, connection.failed_after) = (Some((backoff, at)), self.sends);
-        self.note_trouble(step.now, failure, reason);
-    }
-
-    fn note_trouble(&mut self, now: Instant, failure: Failure, reason: Reason) {
-        let (since, count, retry_at) =
-            self.trouble.as_ref().map_or((now, 0, now), |it| (it.since, it.count, it.retry_at));
-        let is_usual = failure.is_refusal && self.is_selective(now);
-        let count = count.saturating_add((!is_usual).into());
-        let mut trouble = Trouble { since, reason, failure, count, new_at: now, retry_at };
-        if trouble.holds() {
-            trouble.new_at = trouble.next_attempt(now, (self.entropy)());
-        }
-        self.trouble = Some(trouble);
+        self.note_trouble(step.now, (failure, reason), false);
     }
 
     /// Records a failure in the message's wait, which it begins if necessary, and schedules the next
@@ -206,9 +192,10 @@ impl Engine {
         reason: Reason,
     ) -> Option<&mut Wait> {
         let key = self.key_of(step, flight);
-        let count = self.waits.by_key.len();
+        self.waits.mark_tried(key);
+        let count = self.waits.by_key.len() - self.waits.untried();
         match (self.waits.by_key.get(&key), &mut self.trouble) {
-            (None, _) if count >= WAITS_MAX => {
+            (None, _) if self.waits.by_key.len() >= WAITS_MAX => {
                 self.pause(step, flight, failure, reason);
                 step.out.requeued.push(flight.seq);
                 return None;
@@ -218,7 +205,7 @@ impl Engine {
             }
             // The same answer again says nothing new. Another one may be the only sign of an outage.
             (Some(wait), None) if wait.reason == reason => {}
-            _ => self.note_trouble(step.now, failure, reason.clone()),
+            _ => self.note_trouble(step.now, (failure, reason.clone()), true),
         }
         let connection = &mut self.connections[step.connection];
         connection.down.take_if(|_| flight.number > connection.failed_after);
@@ -243,11 +230,7 @@ impl Engine {
     }
 
     fn key_of(&self, step: &Step<'_>, flight: Flight) -> Key {
-        let target = || (step.hashes)(flight.seq).target;
-        self.waits.key_in(flight.lane, target).unwrap_or_else(|| Key {
-            lane: flight.lane,
-            target: (self.protocol != Protocol::Mqtt).then(target),
-        })
+        self.key_for(flight.lane, || (step.hashes)(flight.seq).target)
     }
 
     fn refused(&mut self, step: &mut Step<'_>, flight: Flight, reason: Reason) {
@@ -275,13 +258,21 @@ impl Engine {
 
     /// After a success, retries the refused messages. If it ends an outage, retries everything.
     fn recover(&mut self, step: &mut Step<'_>) {
-        let is_outage = |it: &Trouble| it.holds() && it.since < step.now;
         let ended = self.trouble.take();
         step.out.wakes |= ended.is_some();
         let refusing = std::mem::take(&mut self.waits.refusing);
-        if ended.is_some_and(|it| is_outage(&it) || step.now >= it.since + OUTAGE_FROM) {
-            self.connections.iter_mut().for_each(|it| it.down = None);
-            self.waits.by_key.values_mut().for_each(|it| it.reopen(usize::MAX, &mut step.out));
+        if let Some(ended) = ended {
+            self.waits.requeue_untried(&mut step.out);
+            let is_long = step.now >= ended.since + OUTAGE_FROM;
+            if is_long || ended.holds_retries() && ended.since < step.now {
+                self.connections.iter_mut().for_each(|it| it.down = None);
+                // A short run of failures among many older waits says nothing about those.
+                let is_outage = is_long || ended.holds_backlog();
+                let waits = self.waits.by_key.values_mut();
+                for wait in waits.filter(|it| is_outage || it.backoff.since >= ended.since) {
+                    wait.reopen(usize::MAX, &mut step.out);
+                }
+            }
         }
         for key in refusing {
             if let Some(wait) = self.waits.by_key.get_mut(&key).filter(|it| !it.refused.is_empty())

@@ -45,6 +45,8 @@ impl Queued for Message {
 pub(super) enum Says {
     Yes,
     Later,
+    /// Like `Later`, but no sign of overload: HTTP 404, or an unspecified error.
+    Unknown,
     Never,
     Busy,
     /// The connection breaks before the remote has read the message.
@@ -225,6 +227,7 @@ fn puback(says: Says) -> Answer {
     match says {
         Says::Yes => of(0),
         Says::Later | Says::Busy => of(0x97),
+        Says::Unknown => of(0x80),
         Says::Never => of(0x87),
         Says::Nothing => Answer::Unanswered,
     }
@@ -235,7 +238,8 @@ fn verdict(says: Says, protocol: Protocol) -> Verdict {
     let word = if is_kafka { ReasonWord::KafkaUnavailable } else { ReasonWord::HttpUnavailable };
     match says {
         Says::Yes => Verdict::Delivered,
-        Says::Later if is_kafka => Verdict::Unavailable(Reason::new(word)),
+        Says::Later | Says::Unknown if is_kafka => Verdict::Unavailable(Reason::new(word)),
+        Says::Unknown => Verdict::Failed(ReasonWord::HttpWrongTarget.into(), None),
         Says::Later => Verdict::Failed(word.into(), None),
         Says::Never => Verdict::Refused(Refusal::new(ReasonWord::MessageRefused, "")),
         Says::Busy => Verdict::Failed(word.into(), Some(Duration::ZERO)),
