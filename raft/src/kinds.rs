@@ -17,6 +17,9 @@ pub(crate) const STEPPED_LEASE: u16 = 7;
 pub(crate) const HOLD: u16 = 8;
 /// The leader's notice that it waits for its disk. Releases up to 0.4.0 reject it as unknown.
 pub(crate) const WRITING: u16 = 9;
+/// Asks how long ago the append that ends with a given entry arrived. Releases up to 0.4.0 reject it
+/// as unknown.
+pub(crate) const ARRIVAL: u16 = 10;
 
 /// Request kinds on query connections.
 pub(crate) const SNAPSHOT_PART: u16 = 1;

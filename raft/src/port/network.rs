@@ -5,7 +5,12 @@
 //! transit in the old term. So while one is crossing a slow network, heartbeats use the other
 //! connection.
 
-use std::{collections::BTreeSet, future::Future, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    future::Future,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use openraft::{
@@ -25,7 +30,7 @@ use tokio::sync::Notify;
 use super::{AppendAnswer, Candidacy, pace::Pace, snapshots};
 use crate::{
     codec, kinds,
-    types::{NodeId, NodeInfo, Snapshot, SnapshotFile, TypeConfig, Vote},
+    types::{LogId, NodeId, NodeInfo, Snapshot, SnapshotFile, TypeConfig, Vote},
     voting::{Report, Voting},
 };
 
@@ -33,6 +38,8 @@ use crate::{
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
 /// Pause before a snapshot is sent again to a member that could not store it.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(3);
+/// A member that takes this long to store an append is reported in the log.
+const SLOW_STORE: Duration = Duration::from_secs(1);
 
 type RpcError = RPCError<TypeConfig>;
 
@@ -58,6 +65,7 @@ impl RaftNetworkFactory<TypeConfig> for Networks {
             slow_voter: self.slow_voter.clone(),
             without_room: self.without_room.clone(),
             was_refused: false,
+            was_slow: false,
             target,
             heartbeat: self.heartbeat,
             pace: Pace::new(),
@@ -73,6 +81,8 @@ pub(crate) struct Network {
     without_room: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Whether the member has refused a snapshot from this client.
     was_refused: bool,
+    /// Whether this client has logged that the member stores slowly.
+    was_slow: bool,
     target: NodeId,
     heartbeat: Duration,
     pace: Pace,
@@ -121,6 +131,38 @@ impl Network {
         let answer: AppendAnswer = self.ask(kinds::APPEND, request, timeout).await?;
         let impossible = || NetworkError::from_string("a conflict at the start of the log").into();
         answer.result(request.prev_log_id, request.last_log_id()).ok_or_else(impossible)
+    }
+
+    /// Asks whether the member has stored the unanswered append that ends with `last`, and when that
+    /// arrived. This is safe: a member confirms a log position only once it is synced.
+    async fn probe(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        last: LogId,
+        limit: Duration,
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
+        let probe = AppendEntriesRequest::<TypeConfig> {
+            vote: request.vote,
+            prev_log_id: Some(last),
+            leader_commit: request.leader_commit,
+            entries: Vec::new(),
+        };
+        let asked_at = Instant::now();
+        let (result, held) = tokio::join!(
+            self.append(&probe, limit),
+            self.ask::<_, Option<Duration>>(kinds::ARRIVAL, &last, limit)
+        );
+        if let Ok(Some(held)) = held {
+            self.pace.arrived(asked_at, held, limit);
+            if result.is_err() && held >= SLOW_STORE && !std::mem::replace(&mut self.was_slow, true)
+            {
+                tracing::warn!(
+                    node = self.target,
+                    "a member is slow to store the log; check its disk"
+                );
+            }
+        }
+        result
     }
 
     /// Sends a snapshot. A refusal returns only after a pause, because openraft tries again at once.
@@ -205,15 +247,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             unanswered.filter(|last| request.entries.iter().any(|entry| entry.log_id == *last));
         if let Some(last) = unanswered {
             self.heartbeat_past_append(request.vote);
-            // Probe whether the unanswered append arrived. This is safe: a member confirms a log
-            // position only once it is synced.
-            let probe = AppendEntriesRequest::<TypeConfig> {
-                vote: request.vote,
-                prev_log_id: Some(last),
-                leader_commit: request.leader_commit,
-                entries: Vec::new(),
-            };
-            let result = self.append(&probe, limit).await?;
+            let result = self.probe(&request, last, limit).await?;
             self.pace.settled();
             if !matches!(result, Err(AppendError::Conflict { .. })) {
                 return Ok(result);
@@ -221,7 +255,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         }
         request.entries.truncate(self.pace.take(request.entries.iter().map(codec::encoded_bytes)));
         if let Some(last) = request.last_log_id() {
-            self.pace.sent(request.entries.len(), last);
+            self.pace.sent(Instant::now(), request.entries.len(), last);
         }
         let result = self.append(&request, limit).await?;
         self.pace.answered();

@@ -6,11 +6,12 @@ mod join_level;
 
 use std::{
     sync::{Arc, Weak},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use spanmq_membership::JoinRequest;
 use spanmq_port::{
@@ -25,7 +26,7 @@ use crate::machine::SnapshotDir;
 use crate::options::RaftOptions;
 use crate::port::{AppendAnswer, Candidacy, ClusterPort, SnapshotReceiver};
 use crate::requests::{LeaderClient, LeaderError, LeaderRequest, LeaderService};
-use crate::types::TypeConfig;
+use crate::types::{LogId, TypeConfig};
 use crate::voting::{Report, Voting};
 use crate::{codec, kinds};
 
@@ -42,6 +43,8 @@ pub(crate) struct Server {
     service: Arc<LeaderService>,
     client: Arc<LeaderClient>,
     snapshots: SnapshotReceiver,
+    /// The last entry of the latest append, and when that was passed to Raft.
+    arrival: Mutex<Option<(LogId, Instant)>>,
 }
 
 impl Server {
@@ -67,6 +70,7 @@ impl Server {
             service: service.clone(),
             client: client.clone(),
             snapshots: SnapshotReceiver::new(snapshot_dir),
+            arrival: Mutex::default(),
         }
     }
 
@@ -142,7 +146,15 @@ impl RequestHandler for RaftRequests {
                     server.append(first).await?;
                 }
                 server.consensus.space().admit(|| body.len()).await;
+                if let Some(last) = request.entries.last() {
+                    *server.arrival.lock() = Some((last.log_id, Instant::now()));
+                }
                 Ok(codec::encode(&server.append(request).await?).into())
+            }
+            kinds::ARRIVAL => {
+                let asked: LogId = body_of(&body)?;
+                let arrival = server.arrival.lock().filter(|(last, _)| *last == asked);
+                Ok(codec::encode(&arrival.map(|(_, at)| at.elapsed())).into())
             }
             kinds::VOTE => {
                 let request: Candidacy = body_of(&body)?;
