@@ -9,11 +9,11 @@ const MARKS_MAX: usize = 128;
 
 /// The commit indexes that this node has heard of and not applied, each with the time it first did.
 #[derive(Debug, Default)]
-pub(super) struct Lag(VecDeque<(u64, Instant)>);
+pub(crate) struct Lag(VecDeque<(u64, Instant)>);
 
 impl Lag {
     /// Notes that the leader has committed the entry at `index`. `next` is the next one to apply here.
-    pub(super) fn note_commit(&mut self, now: Instant, index: u64, next: u64) {
+    pub(crate) fn note_commit(&mut self, now: Instant, index: u64, next: u64) {
         self.forget_applied(next);
         let is_new =
             self.0.back().is_none_or(|(last, at)| index > *last && now - *at >= RESOLUTION);
@@ -23,7 +23,7 @@ impl Lag {
     }
 
     /// How long the oldest committed entry has waited.
-    pub(super) fn age(&mut self, now: Instant, next: u64) -> Duration {
+    pub(crate) fn age(&mut self, now: Instant, next: u64) -> Duration {
         self.forget_applied(next);
         self.0.front().map_or(Duration::ZERO, |(_, at)| now - *at)
     }

@@ -25,7 +25,7 @@ use crate::log::LogStore;
 use crate::machine::{PayloadStore, Raft, Replica, StateRef};
 use crate::types::{Metrics, NodeId, NodeInfo};
 
-use lag::Lag;
+pub(crate) use lag::Lag;
 pub(crate) use metrics::MetricsWatch;
 use space::Space;
 pub(crate) use topology::{Topology, member_set, membership};

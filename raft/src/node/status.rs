@@ -58,10 +58,10 @@ pub struct Status {
     /// Whether a membership change is in progress. Until it ends, a quorum may need more voters.
     pub changing: bool,
     /// Whether all due promotions to voter are complete, no membership change is in progress, and
-    /// no voter is restored or waits for a snapshot. Until then the cluster tolerates fewer failures
+    /// no voter is restored or far behind. Until then the cluster tolerates fewer failures
     /// than its size suggests.
     pub settled: bool,
-    /// How many more voters may fail now. One that waits for a snapshot cannot replace another.
+    /// How many more voters may fail now. One that is far behind cannot replace another.
     /// `None` if no majority is reachable.
     pub failures_left: Option<usize>,
     /// How many voter failures a cluster with this number of voters tolerates.
@@ -253,7 +253,7 @@ impl RaftNode {
         }
     }
 
-    /// The reachable voters that need a snapshot.
+    /// The reachable voters that need a snapshot, or are seconds behind.
     fn voters_behind(&self, voters: &[NodeId]) -> BTreeSet<NodeId> {
         let core = &self.0.core;
         let mut behind = core.voting.members_behind();

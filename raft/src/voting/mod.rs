@@ -5,11 +5,13 @@
 //! their logs grow (`member::reports`). So no vote is granted or counted before both sides have
 //! heard what the other remembers of them.
 
+mod backlog;
 mod files;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
+    time::Instant,
 };
 
 use parking_lot::Mutex;
@@ -22,6 +24,7 @@ use crate::identity::Identity;
 use crate::log::LogStore;
 use crate::machine::Replica;
 use crate::types::{LogId, Metrics, NodeId};
+use backlog::Backlog;
 use files::Files;
 
 /// What a member tells another about both of them. Part of the wire format.
@@ -55,8 +58,7 @@ struct Peers {
     logs: BTreeMap<NodeId, LogSummary>,
     /// Those that last reported that they are restored.
     restored: BTreeSet<NodeId>,
-    /// Those whose log ended before the start of this node's when they last reported.
-    behind: BTreeSet<NodeId>,
+    backlogs: BTreeMap<NodeId, Backlog>,
 }
 
 impl Voting {
@@ -98,9 +100,12 @@ impl Voting {
         restored
     }
 
-    /// The other voters that this node could bring up to date only with a snapshot.
+    /// The other voters that this node could bring up to date only with a snapshot, or that have
+    /// lacked a committed entry for seconds.
     pub(crate) fn members_behind(&self) -> BTreeSet<NodeId> {
-        self.peers.lock().behind.clone()
+        let (mut peers, now) = (self.peers.lock(), Instant::now());
+        let backlogs = peers.backlogs.iter_mut();
+        backlogs.filter_map(|(id, it)| it.is_far_behind(now).then_some(*id)).collect()
     }
 
     pub(crate) fn report_for(&self, peer: NodeId) -> Report {
@@ -114,11 +119,11 @@ impl Voting {
 
     /// Processes a report from `peer`. If it proves a restore, that is on disk when this returns.
     pub(crate) fn receive(&self, peer: NodeId, report: Report) {
-        // Compare now, because a busy log is purged beyond a report that is a second old.
-        let is_behind = report.log.last.index < position(self.log.purged()).index;
+        let purged = position(self.log.purged()).index;
+        let applied = position(self.replica.last_applied()).index;
         let mut peers = self.peers.lock();
-        peers.behind.remove(&peer);
-        peers.behind.extend(is_behind.then_some(peer));
+        let backlog = peers.backlogs.entry(peer).or_default();
+        backlog.note(Instant::now(), report.log.last.index, purged, applied);
         peers.remember(peer, report.applied);
         peers.logs.insert(peer, report.log);
         let was_restored = peers.restored.remove(&peer);
