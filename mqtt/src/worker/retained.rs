@@ -105,12 +105,25 @@ pub(super) fn outcome(
             metrics.retained_refused.inc();
             Outcome::Refused(NOT_RETAINED)
         }
-        Err(Some(ProposeError::DiskFull)) => {
-            metrics.retained_refused.inc();
-            Outcome::Refused(BUSY)
-        }
+        // Not counted in `retained_refused`, whose alarm is about the retainer's limits.
+        Err(Some(ProposeError::DiskFull)) => Outcome::Refused(BUSY),
         // Refuse with a generic error, because it is unknown whether the write was committed.
         Ok(_) | Err(Some(ProposeError::Open)) => Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR),
         Err(_) => Outcome::Refused(NO_MAJORITY),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_at_the_leader_is_not_counted_as_a_retainer_limit() {
+        let metrics = Metrics::default();
+        for (error, count) in [(ProposeError::DiskFull, 0), (ProposeError::TooLarge, 1)] {
+            let outcome = outcome(&metrics, MessageId::default(), true, Err(Some(&error)));
+            assert!(matches!(outcome, Outcome::Refused(_)));
+            assert_eq!(metrics.retained_refused.get(), count);
+        }
     }
 }
