@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rustls::pki_types::CertificateDer;
 use spanmq_link_protocol::control::{Control, Renewal};
 use spanmq_link_protocol::topics::site_control;
 use spanmq_sites::{Invitee, SelfSigned, Site, renewed_link};
 use spanmq_state::command::LinkCommand;
 use spanmq_state::{Command, State};
+use spanmq_tls::Source;
 
 use crate::client::{Login, dial};
 use crate::context::Common;
@@ -78,9 +80,18 @@ pub(crate) async fn send(common: Common, connection_of: impl Fn(&str) -> Option<
 pub(crate) fn take_up(common: &Common) {
     for state in common.registry.all() {
         let Some(renewal) = state.renewal.lock().take() else { continue };
-        let (common, link) = (common.clone(), state.entry.read().config.name.clone());
+        let (common, config) = (common.clone(), state.entry.read().config.clone());
         actix::spawn(async move {
-            if let Err(error) = apply(&common, &link, &renewal).await {
+            let (link, setting) = (config.name.as_str(), config.ssl.cacertfile.clone());
+            let read = move || spanmq_tls::certificates(Source::of(&setting?)).ok();
+            let installed =
+                spanmq_host::spawn_blocking(read).await.ok().flatten().unwrap_or_default();
+            let mut result = apply(&common, link, &renewal, &installed).await;
+            if let (Err(error), Some(login)) = (&result, renewal.login_only()) {
+                tracing::warn!(link, error, "the link keeps its trusted certificates");
+                result = apply(&common, link, &login, &installed).await;
+            }
+            if let Err(error) = result {
                 tracing::warn!(
                     link,
                     error,
@@ -91,9 +102,17 @@ pub(crate) fn take_up(common: &Common) {
     }
 }
 
-/// Stores the link with a new login, which restarts it.
-async fn apply(common: &Common, name: &str, renewal: &Renewal) -> Result<(), String> {
-    let renewed = common.ports.cluster.get(|it| renewed_link(it, name, renewal, rand::random()))?;
+/// Stores the link with a new login, which restarts it. `installed` are its present CA certificates.
+async fn apply(
+    common: &Common,
+    name: &str,
+    renewal: &Renewal,
+    installed: &[CertificateDer<'static>],
+) -> Result<(), String> {
+    let renewed = common
+        .ports
+        .cluster
+        .get(|it| renewed_link(it, name, renewal, installed, rand::random()))?;
     let Some((link, revision)) = renewed else { return Ok(()) };
     let (link, has_new_trust) = (Arc::new(link), renewal.authorities.is_some());
     if has_new_trust {

@@ -172,8 +172,9 @@ pub(crate) fn configuration_warnings(config: &Config) -> Vec<(KeyPath, String)> 
 /// Names the invited sites and clusters that trusted one of the listeners' chains `before` a reload, and
 /// trust none of those `after` it.
 pub(crate) fn distrusting(state: &State, before: &[Chain], after: &[Chain]) -> Option<String> {
-    let mut known = HashMap::new();
-    let sites = Site::all(state).take_while(|_| before != after).filter(|site| {
+    let (mut known, now_ms) = (HashMap::new(), spanmq_mqtt::unix_ms());
+    let sites = Site::all(state).take_while(|_| before != after);
+    let sites = sites.filter(|site| !site.has_lapsed(now_ms)).filter(|site| {
         let terms = site.present_terms();
         *known.entry(terms.authorities.clone()).or_insert_with(|| {
             let trusts = |chain: &Chain| {

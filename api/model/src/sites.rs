@@ -96,7 +96,7 @@ pub struct NewRotation {
     pub names: Vec<String>,
     /// Replaces the key of the cluster's self-signed certificate, for all that have pinned it.
     pub new_key: bool,
-    /// PEM text of the CA certificates to trust, for all that have not pinned that certificate.
+    /// PEM text of the CA certificates to trust, for those named, or else for all that trust a CA of their invitation.
     pub cacert: Option<String>,
 }
 

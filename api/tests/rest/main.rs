@@ -19,3 +19,4 @@ mod refusals;
 mod regions;
 mod rig;
 mod rig_ports;
+mod rotation;

@@ -42,6 +42,8 @@ pub struct TestNode {
     pub hash_delay: Mutex<Duration>,
     /// How many more questions of other nodes this one answers.
     pub answers_left: Mutex<u32>,
+    /// Commands of other writers. One is applied just before each proposal of this node.
+    pub rivals: Mutex<Vec<Command>>,
     _data: tempfile::TempDir,
 }
 
@@ -116,6 +118,7 @@ impl Node for TestNode {
 
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Applied, CommitError>> {
         let links = commands.iter().any(|command| matches!(command, Command::Link(_)));
+        _ = self.rivals.lock().pop().map(|rival| self.replicated.apply(vec![rival]));
         let applied = self.replicated.apply(commands);
         if links {
             self.others().for_each(|node| node.follow_links());
@@ -381,6 +384,7 @@ fn make_node(
     let linking = Arc::new(Linking::start(&config, ports, runtime.clone()).unwrap());
     Arc::new(TestNode {
         answers_left: Mutex::new(u32::MAX),
+        rivals: Mutex::default(),
         id,
         broker: start_broker(id, replicated, &data.path().join("sessions")),
         replicated: replicated.clone(),

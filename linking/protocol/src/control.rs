@@ -76,6 +76,19 @@ pub struct Renewal {
     pub trust: String,
     /// Those certificates in base64, unless the receiver has them.
     pub authorities: Option<Vec<String>>,
+    /// The ID of the receiver's present certificates, if it must replace its key even though it refuses
+    /// the new ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_trust: Option<String>,
+}
+
+impl Renewal {
+    /// What is left to do for a receiver that refuses the certificates.
+    #[must_use]
+    pub fn login_only(&self) -> Option<Self> {
+        let trust = self.kept_trust.clone()?;
+        Some(Self { key: self.key.clone(), trust, authorities: None, kept_trust: None })
+    }
 }
 
 impl HubEdit {

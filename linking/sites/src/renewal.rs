@@ -1,6 +1,8 @@
 //! Renews the login of an invited site or cluster, and with it the certificates that it trusts (decision
 //! 69). The site's new key names that trust, so the hub learns at the next login that both have arrived.
 
+use std::collections::BTreeSet;
+
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use serde_json::json;
 use spanmq_link_protocol::config::LinkConfig;
@@ -13,7 +15,7 @@ use crate::{SelfSigned, Site, Terms, digest};
 
 /// Separates the ID of the trust from the random part of a key.
 const SEPARATOR: char = '~';
-/// How many sites an invitation looks at. A change of the listener's CA concerns all of them.
+/// How many sites an invitation looks at, among those that a rotation for all has reached.
 const SAMPLE_MAX: usize = 200;
 
 fn trust_id(authorities: &[String]) -> String {
@@ -46,7 +48,48 @@ impl Site {
         let key = self.login.key_digest.clone().filter(|_| self.needs_renewal(own))?;
         let wanted = self.wanted_authorities(own);
         let trust = trust_id(&wanted);
-        Some(Renewal { key, trust, authorities: self.lacks_trust(own).then_some(wanted) })
+        let authorities = self.lacks_trust(own).then_some(wanted);
+        let kept_trust = (self.login.is_due && authorities.is_some()).then(|| self.known_trust());
+        Some(Renewal { key, trust, authorities, kept_trust })
+    }
+
+    /// The certificates for a token that replaces this invitation. A site that has not followed a change
+    /// of CA may have refused it, so its present trust stays valid.
+    pub fn replacing_authorities(&self, own: Option<&SelfSigned>) -> Vec<String> {
+        let (mut all, mut present) =
+            (self.wanted_authorities(own), self.present_terms().authorities);
+        if self.terms.is_pinned() {
+            return all;
+        }
+        // A list of certificates cannot include the system's roots.
+        if present.is_empty() {
+            return present;
+        }
+        present.retain(|it| !all.contains(it));
+        all.extend(present);
+        all
+    }
+
+    /// This new record, as a part of the running change of CA, if there is one. `replaced` is the record
+    /// whose [`Self::replacing_authorities`] its token has.
+    #[must_use]
+    pub fn in_rotation(mut self, state: &State, replaced: Option<&Self>) -> Self {
+        if self.terms.is_pinned() {
+            return self;
+        }
+        let Some(replaced) = replaced else {
+            let mut others = Self::with_common_trust(state).take(SAMPLE_MAX);
+            self.login.has_common_trust =
+                others.any(|it| it.terms.authorities == self.terms.authorities);
+            return self;
+        };
+        self.login.has_common_trust = replaced.login.has_common_trust;
+        if self.terms.authorities != replaced.terms.authorities {
+            self.login.trust = Some(self.known_trust());
+            self.login.former_authorities =
+                std::mem::replace(&mut self.terms.authorities, replaced.terms.authorities.clone());
+        }
+        self
     }
 
     /// This site, which is to get a new login.
@@ -114,18 +157,16 @@ impl Terms {
     /// Adds the CAs that a rotation has sent to other sites beside these, because the listener will
     /// change to one of them.
     pub fn join_rotation(&mut self, state: &State) {
-        let is_wider = |site: &Site| {
-            let theirs = &site.terms.authorities;
-            site.login.has_common_trust && self.authorities.iter().all(|it| theirs.contains(it))
-        };
-        if let Some(site) = Site::all(state).take(SAMPLE_MAX).find(is_wider) {
+        let is_wider =
+            |site: &Site| self.authorities.iter().all(|it| site.terms.authorities.contains(it));
+        if let Some(site) = Site::with_common_trust(state).take(SAMPLE_MAX).find(is_wider) {
             self.authorities = site.terms.authorities;
         }
     }
 }
 
 /// The stored link `name` after a renewal, and the revision that it replaces. `None` if the renewal is
-/// not for the link's present key.
+/// not for the link's present key. `installed` are the certificates in DER of the link's `cacertfile`.
 ///
 /// # Errors
 /// The reason why the link cannot take the renewal.
@@ -133,6 +174,7 @@ pub fn renewed_link(
     state: &State,
     name: &str,
     renewal: &Renewal,
+    installed: &[impl AsRef<[u8]>],
     random: [u8; 18],
 ) -> Result<Option<(LinkConfig, Revision)>, String> {
     let Some((own, link, revision)) = stored_link(state, name) else { return Ok(None) };
@@ -145,10 +187,13 @@ pub fn renewed_link(
     let key = format!("{}{SEPARATOR}{}", renewal.trust, BASE64_URL_SAFE_NO_PAD.encode(random));
     let mut patch = json!({ "password": old.renewed(&key) });
     if let Some(authorities) = &renewal.authorities {
-        if link.ssl.cacertfile.as_ref().is_some_and(|it| !it.contains("-----BEGIN")) {
+        let mut file = Terms::default();
+        file.trust(installed);
+        if link.ssl.cacertfile.as_ref().is_none_or(|it| it.contains("-----BEGIN")) {
+            patch["ssl"] = json!({ "cacertfile": pem(authorities) });
+        } else if BTreeSet::from_iter(&file.authorities) != BTreeSet::from_iter(authorities) {
             return Err("the link's cacertfile is a file, which only you can change".to_owned());
         }
-        patch["ssl"] = json!({ "cacertfile": pem(authorities) });
     }
     Ok(Some((patched(&link, &patch, &own)?, revision)))
 }

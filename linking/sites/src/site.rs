@@ -176,6 +176,20 @@ impl Site {
         Invitee::ALL.into_iter().flat_map(of_kind)
     }
 
+    /// The sites and clusters that have [`Login::has_common_trust`]. It parses no other records.
+    pub(crate) fn with_common_trust(state: &State) -> impl Iterator<Item = Self> {
+        let of_kind =
+            move |kind: Invitee| state.access().below(AccessKind::User, kind.record_prefix(), "");
+        let records = Invitee::ALL.into_iter().flat_map(of_kind).map(|(_, record)| record);
+        let records = records.filter(|it| it.record.reveal().contains("has_common_trust"));
+        records.filter_map(Self::read).filter(|it| it.login.has_common_trust)
+    }
+
+    /// Whether the invitation has expired without being accepted.
+    pub fn has_lapsed(&self, now_ms: u64) -> bool {
+        self.accepted_ms.is_none() && now_ms >= self.expires_ms
+    }
+
     /// The name of this record in the replicated table of users.
     pub fn record_name(&self) -> String {
         record_name(self.terms.invitee(), &self.name)

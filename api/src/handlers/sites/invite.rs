@@ -59,6 +59,7 @@ pub(crate) async fn issue(
     let invitation = Invitation::issue(&hub, &new.name, terms, issued_ms, rand::random())
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
     let site = Site::new(&invitation, now_ms + valid_s * 1_000, previous.as_ref());
+    let site = site.in_rotation(&state, previous.as_ref().filter(|_| keeps_trust(&new)));
     // While a clone of the state exists, a write copies all access records.
     drop(state);
     crate::handlers::access::propose(&*shared.node, site.put()).await?;
@@ -125,6 +126,11 @@ fn check_can_invite(
     Ok(())
 }
 
+/// Whether a request that replaces an invitation leaves its trust as it is.
+fn keeps_trust(new: &NewInvitation) -> bool {
+    new.trust.is_none() && new.cacert.is_none()
+}
+
 async fn terms(
     shared: &Shared,
     state: &State,
@@ -134,7 +140,7 @@ async fn terms(
     if new.trust.is_some() && new.cacert.is_some() {
         return Err(ApiError::bad_request("trust, cacert: give only one of them"));
     }
-    let keeps_trust = previous.is_some() && new.trust.is_none() && new.cacert.is_none();
+    let keeps_trust = previous.is_some() && keeps_trust(&new);
     let old = previous.map(|site| site.terms.clone()).unwrap_or_default();
     let plaintext =
         if keeps_trust { old.plaintext } else { new.trust == Some(SiteTrust::Plaintext) };
@@ -160,13 +166,15 @@ async fn terms(
         _ if keeps_trust => {
             let own = SelfSigned::find(state);
             terms.authorities =
-                previous.map(|it| it.wanted_authorities(own.as_ref())).unwrap_or_default();
+                previous.map(|it| it.replacing_authorities(own.as_ref())).unwrap_or_default();
             terms.server_name = old.server_name;
         }
-        (Some(pem), _) => terms.trust(
-            &spanmq_tls::certificates(Source::Text(&pem))
-                .map_err(|error| ApiError::bad_request(format!("cacert: {}", error.problem)))?,
-        ),
+        (Some(pem), _) => {
+            let roots = spanmq_tls::certificates(Source::Text(&pem))
+                .map_err(|error| ApiError::bad_request(format!("cacert: {}", error.problem)))?;
+            terms.trust(&roots);
+            terms.join_rotation(state);
+        }
         (None, None | Some(SiteTrust::Listener)) => {
             trust_listener(shared, state, &mut terms).await?
         }

@@ -1,9 +1,13 @@
 //! `/rotation`: gives invited sites and clusters new logins and new trust over their links (decision 69).
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use actix_web::{HttpResponse, web};
+use rustls::pki_types::CertificateDer;
 use spanmq_api_model::{FinishRotation, NewRotation, PendingRotation, RotationView};
 use spanmq_sites::{SelfSigned, Site, Terms, some_names};
-use spanmq_state::command::{AccessReply, ROTATION_LEVEL};
+use spanmq_state::command::{AccessCommand, AccessReply, ROTATION_LEVEL};
 use spanmq_state::{Command, Reply, State, portions};
 use spanmq_tls::Source;
 
@@ -15,6 +19,8 @@ use crate::table::{Table, op};
 
 /// Maximum size of the CA certificates for one site, in base64. It is that of a token.
 const AUTHORITIES_BYTES_MAX: usize = 16 << 10;
+/// How often a rotation tries to store a record that others keep changing.
+const ATTEMPTS_MAX: usize = 5;
 
 pub(super) fn endpoints(table: &mut Table) {
     table.get(
@@ -48,7 +54,7 @@ fn conflict(message: impl Into<String>) -> ApiError {
 /// The invitations that are accepted, or still can be.
 fn invited(state: &State) -> impl Iterator<Item = Site> {
     let now_ms = spanmq_mqtt::unix_ms();
-    Site::all(state).filter(move |it| it.accepted_ms.is_some() || now_ms < it.expires_ms)
+    Site::all(state).filter(move |it| !it.has_lapsed(now_ms))
 }
 
 async fn show(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
@@ -76,22 +82,47 @@ async fn begin(shared: web::Data<Shared>, Body(new): Body<NewRotation>) -> ApiRe
     if let Some(node) = state.cluster().member_below(ROTATION_LEVEL) {
         return Err(conflict(format!("Node {node} does not support rotations; upgrade it first")));
     }
-    let commands = blocking(move || match new.new_key {
-        true => Ok(vec![new_key(&state, &new)?]),
-        false => {
-            Ok(Vec::from_iter(renewed(&state, &new)?.iter().map(|it| Command::Access(it.put()))))
-        }
-    });
-    for portion in portions(commands.await?) {
-        let is_done = |it: &Reply| matches!(it, Reply::Access(AccessReply::Done { .. }));
-        if !shared.node.propose(portion).await?.replies.iter().all(is_done) {
-            return Err(conflict("A site or the certificate was changed meanwhile; try again"));
-        }
+    if new.new_key {
+        propose(&*shared.node, blocking(move || new_key(&state, &new)).await?).await?;
+    } else {
+        let change = blocking(move || Change::checked(&state, new)).await?;
+        store(&shared, Arc::new(change)).await?;
     }
     show(shared).await
 }
 
-fn new_key(state: &State, new: &NewRotation) -> ApiResult<Command> {
+/// Stores the change in each record. That is one compare-and-set per record, so it reads again those that
+/// were written meanwhile, for example by a site that logs in.
+async fn store(shared: &Shared, change: Arc<Change>) -> ApiResult<()> {
+    let (mut done, mut failed) = (BTreeSet::new(), Vec::new());
+    for _ in 0..ATTEMPTS_MAX {
+        let (state, change) = (shared.node.get(State::clone), change.clone());
+        let mut sites = blocking(move || Ok(change.records(&state))).await?;
+        sites.retain(|it| !done.contains(&it.record_name()));
+        let (commands, mut replies) =
+            (Vec::from_iter(sites.iter().map(|it| Command::Access(it.put()))), Vec::new());
+        for portion in portions(commands) {
+            replies.extend(shared.node.propose(portion).await?.replies);
+        }
+        failed.clear();
+        for (site, reply) in sites.into_iter().zip(replies) {
+            match reply {
+                Reply::Access(AccessReply::Done { .. }) => _ = done.insert(site.record_name()),
+                _ => failed.push(site.name),
+            }
+        }
+        if failed.is_empty() {
+            return Ok(());
+        }
+        shared.node.barrier().await?;
+    }
+    Err(conflict(format!(
+        "The rotation has begun for all but these, which keep being changed: {}. Repeat it",
+        some_names(failed.iter().map(String::as_str))
+    )))
+}
+
+fn new_key(state: &State, new: &NewRotation) -> ApiResult<AccessCommand> {
     if !new.names.is_empty() || new.cacert.is_some() {
         return Err(ApiError::bad_request("new_key: it cannot be combined with names or cacert"));
     }
@@ -103,37 +134,65 @@ fn new_key(state: &State, new: &NewRotation) -> ApiResult<Command> {
         ));
     }
     let newer = SelfSigned::generate().map_err(|error| ApiError::internal(error.to_string()))?;
-    Ok(Command::Access(own.followed_by(newer).put(SelfSigned::revision(state))))
+    Ok(own.followed_by(newer).put(SelfSigned::revision(state)))
 }
 
-/// The records of the chosen sites and clusters, each marked for its renewal.
-fn renewed(state: &State, NewRotation { names, cacert, .. }: &NewRotation) -> ApiResult<Vec<Site>> {
-    let mut unknown = std::collections::BTreeSet::from_iter(names.iter().map(String::as_str));
-    let wanted = unknown.clone();
-    let sites = invited(state).filter(|it| names.is_empty() || wanted.contains(it.name.as_str()));
-    let mut sites = Vec::from_iter(sites.inspect(|it| _ = unknown.remove(it.name.as_str())));
-    if !unknown.is_empty() {
-        return Err(ApiError::not_found(format!(
-            "Not invited: {}",
-            some_names(unknown.into_iter())
-        )));
+/// New logins or new CAs for invited sites and clusters.
+struct Change {
+    /// Empty for all.
+    names: BTreeSet<String>,
+    /// `None` for new logins.
+    authorities: Option<Vec<CertificateDer<'static>>>,
+}
+
+impl Change {
+    fn checked(state: &State, NewRotation { names, cacert, .. }: NewRotation) -> ApiResult<Self> {
+        let names = BTreeSet::from_iter(names);
+        let named = Vec::from_iter(invited(state).filter(|it| names.contains(&it.name)));
+        let mut unknown = BTreeSet::from_iter(names.iter().map(String::as_str));
+        named.iter().for_each(|it| _ = unknown.remove(it.name.as_str()));
+        if !unknown.is_empty() {
+            let names = some_names(unknown.into_iter());
+            return Err(ApiError::not_found(format!("Not invited: {names}")));
+        }
+        let Some(pem) = cacert else { return Ok(Self { names, authorities: None }) };
+        let certificates = spanmq_tls::certificates(Source::Text(&pem))
+            .map_err(|error| ApiError::bad_request(format!("cacert: {}", error.problem)))?;
+        if certificates.iter().map(|it| it.len() * 4 / 3).sum::<usize>() > AUTHORITIES_BYTES_MAX {
+            return Err(ApiError::bad_request(
+                "cacert: too large; give only the CAs of this cluster",
+            ));
+        }
+        let change = Self { names, authorities: Some(certificates) };
+        let concerns = |site: &Site| change.concerns(site);
+        if !named.iter().all(concerns) || !Site::all(state).any(|it| concerns(&it)) {
+            return Err(conflict(
+                "Those that pin the self-signed certificate or have no TLS need no CA; leave them \
+                 out. Those that trust their system's roots get one only if you name them",
+            ));
+        }
+        Ok(change)
     }
-    let Some(pem) = cacert else {
-        return Ok(sites.into_iter().map(Site::rotating_login).collect());
-    };
-    let certificates = spanmq_tls::certificates(Source::Text(pem))
-        .map_err(|error| ApiError::bad_request(format!("cacert: {}", error.problem)))?;
-    if certificates.iter().map(|it| it.len() * 4 / 3).sum::<usize>() > AUTHORITIES_BYTES_MAX {
-        return Err(ApiError::bad_request("cacert: too large; give only the CAs of this cluster"));
+
+    /// New CAs also go into expired invitations, whose trust passes to the tokens that replace them.
+    fn concerns(&self, Site { name, terms, accepted_ms, .. }: &Site) -> bool {
+        let is_named = self.names.contains(name);
+        let fits = match self.authorities {
+            None => accepted_ms.is_some(),
+            Some(_) if terms.plaintext || terms.is_pinned() => false,
+            Some(_) => is_named || !terms.authorities.is_empty(),
+        };
+        fits && (is_named || self.names.is_empty())
     }
-    let count = sites.len();
-    sites.retain(|it| !it.terms.plaintext && !it.terms.is_pinned());
-    if sites.is_empty() || !names.is_empty() && sites.len() < count {
-        return Err(conflict(
-            "Those that pin the self-signed certificate or have no TLS need no CA; leave them out",
-        ));
+
+    /// The records that this concerns, each marked for its renewal.
+    fn records(&self, state: &State) -> Vec<Site> {
+        let changed = |site: Site| match &self.authorities {
+            Some(certificates) => site.rotating_trust(certificates, self.names.is_empty()),
+            None => site.rotating_login(),
+        };
+        Site::all(state).filter(|it| self.concerns(it)).map(changed).collect()
     }
-    Ok(sites.into_iter().map(|it| it.rotating_trust(&certificates, names.is_empty())).collect())
 }
 
 async fn finish(shared: web::Data<Shared>, body: Body<FinishRotation>) -> ApiResult<HttpResponse> {

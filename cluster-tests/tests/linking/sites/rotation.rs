@@ -268,6 +268,11 @@ fn site_follows_a_change_of_the_root_ca_and_takes_no_ca_that_would_lock_it_out()
     eventually(LIMIT, || {
         site.nodes[0].log().contains("the link keeps its login").then_some(()).context("no warning")
     })?;
+    // The site still takes a new login.
+    let first = password(&site)?;
+    link(&hub.cluster, "rotate a", 0, "trust")?;
+    eventually(LIMIT, || (password(&site)? != first).then_some(()).context("the old login"))?;
+    reconnect(&hub.cluster, &["a"])?;
     pending(&hub.cluster, &["a"])?;
 
     ensure!(hub.cluster.nodes[0].reload()?);
@@ -278,6 +283,20 @@ fn site_follows_a_change_of_the_root_ca_and_takes_no_ca_that_would_lock_it_out()
     assert!(hub.cluster.nodes[0].log().contains("invited sites do not trust the new certificate"));
     link(&hub.cluster, "rotate nobody", 3, "nobody")?;
     link(&hub.cluster, "rotate --new-key", 1, "no self-signed certificate")
+}
+
+#[test]
+fn site_with_a_ca_file_follows_once_the_file_has_the_wanted_roots() -> Result<()> {
+    let (mut hub, site, dir) = (hub(1)?, site()?, tempfile::tempdir()?);
+    accept(&site, &hub.invite("a --topic t")?)?;
+    let (file, old) = (dir.path().join("roots.pem"), std::fs::read_to_string(hub.ca_file())?);
+    hub.replace_root()?;
+    let both = old + &std::fs::read_to_string(hub.ca_file())?;
+    std::fs::write(&file, &both)?;
+    link(&site, &format!("edit hub --cacertfile {}", file.display()), 0, "")?;
+    hub.cluster.nodes[0].rest().post("/rotation", &json!({ "cacert": both }))?.expect(200)?;
+    pending(&hub.cluster, &[])?;
+    site.nodes[0].rest().get("/cluster/links/link/hub")?.expect_text(200, "roots.pem")
 }
 
 /// Runs `spanmq backup` or `spanmq restore` on a file.

@@ -31,7 +31,7 @@ pub(crate) struct RotateArgs {
     /// Replace the key of this cluster's self-signed certificate
     #[arg(long, group = "step")]
     new_key: bool,
-    /// PEM file with all CA certificates to trust from now on, for those that pin no self-signed one
+    /// PEM file with all CA certificates to trust from now on, for those named or invited with a CA
     #[arg(long, value_name = "FILE", group = "step")]
     ca: Option<PathBuf>,
     /// Only list those that have not followed yet
@@ -73,7 +73,8 @@ pub(crate) fn run_rotate(args: &RotateArgs, remote: &RemoteArgs) -> Result<Exit,
         (count, _) => {
             let command = remote.command(&["link", "rotate", "--status"]);
             format!(
-                "{count} will follow once they are connected and run 0.5.0 or later; see `{command}`"
+                "{count} will follow once they are connected and run 0.5.0 or later; see `{command}`. \
+                 One that refuses the new certificates stays listed, and its log says why"
             )
         }
     });
