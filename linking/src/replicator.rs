@@ -128,6 +128,16 @@ impl Replicator {
         }
     }
 
+    /// New subscriptions miss messages until their routes arrive, so this connection does not wait for
+    /// the usual timeouts.
+    fn replace_if_cut_off(&mut self, ctx: &mut Context<Self>) {
+        if self.wire.connection.as_ref().is_some_and(|it| it.is_cut_off()) {
+            self.wire.close_and_move_on();
+            let detail = "TCP acknowledges nothing, while the link's other connections work";
+            client::lose(self, ctx, Reason::with_detail(ReasonWord::ConnectionLost, detail));
+        }
+    }
+
     fn give_snapshot(&mut self, ctx: &mut Context<Self>) {
         if self.snapshot_wanted && self.interest.iter().all(Option::is_some) {
             self.snapshot_wanted = false;
@@ -154,6 +164,9 @@ impl Replicator {
     fn report(&mut self, phase: Phase, reason: Option<Reason>, loud: bool) {
         match (phase, &reason) {
             (Phase::Rejected, Some(reason)) => self.wire.refused(reason),
+            (Phase::Disconnected, Some(Reason { word: ReasonWord::BatchTimeout, .. })) => {
+                self.wire.close_and_move_on();
+            }
             // Whatever the remote had against the forwarding connections is probably fixed too.
             (Phase::Online, _) => self.context.state.status.server().retry_now(),
             _ => {}
@@ -284,6 +297,7 @@ impl Actor for Replicator {
         self.follow(ctx);
         ctx.run_interval(Duration::from_secs(1), |actor, ctx| {
             client::check(actor, ctx);
+            actor.replace_if_cut_off(ctx);
             if let Some(at) = actor.context.state.remote_half.take_forgotten() {
                 actor.step(Event::Forgotten(at), ctx);
             }

@@ -12,9 +12,11 @@ mod budget;
 mod drain;
 mod liveness;
 mod short_queue;
+mod stall;
 
 pub use backlog::{Backlog, BacklogFinding, BacklogSample, Sending, size, time};
 pub use budget::{Line, LineReport};
 pub use drain::Drain;
 pub use liveness::{KeepAlive, Liveness, Progress, Traffic, Verdict};
 pub use short_queue::ShortQueue;
+pub use stall::{Probes, Stall};

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use spanmq_compress::{Compressor, Effort};
 use spanmq_link_protocol::config::Compression;
 use spanmq_link_protocol::forward::ClassTag;
-use spanmq_link_protocol::line::{Liveness, Progress, Traffic};
+use spanmq_link_protocol::line::{Liveness, Progress, Stall, Traffic};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Alias, Aliases, Remote, UNSENT_BYTES_MAX, Variant};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
@@ -46,6 +46,7 @@ pub(crate) struct Connection {
     /// Counts the calls of [`Self::note_activity`].
     activity: Cell<u64>,
     liveness: RefCell<Liveness>,
+    stall: RefCell<Stall>,
     /// The socket's byte counts as last reported to the state that the link's connections share.
     traffic: Cell<Traffic>,
     /// Batches of written QoS 0 messages that TCP has not acknowledged yet. Each has its number of
@@ -103,6 +104,7 @@ impl Connection {
             activity: Cell::new(0),
             liveness: Liveness::new(Instant::now(), ping_period, silence_max, is_behind_buffer)
                 .into(),
+            stall: RefCell::default(),
             traffic: Cell::default(),
             tracked: RefCell::default(),
         }
@@ -148,6 +150,9 @@ impl Connection {
         match packet {
             None => return Ok(None),
             Some(Packet::Pong) => {
+                if let Some(pinged_at) = self.liveness.borrow().unanswered_since() {
+                    self.server.probes.lock().answered(Instant::now(), pinged_at);
+                }
                 self.liveness.borrow_mut().answered();
                 self.with_budget(|budget| budget.queue.answered(Instant::now()));
             }
@@ -176,11 +181,21 @@ impl Connection {
         }
         if verdict.is_queueing {
             self.server.line.lock().moved(now);
+            self.server.probes.lock().queueing(now);
         }
-        if verdict.wants_ping {
+        let is_probed = self.server.probes.lock().wants_ping(self.liveness.borrow().pinged_at());
+        if verdict.wants_ping || is_probed {
             self.ping();
         }
         Ok(verdict.progress)
+    }
+
+    /// Whether this connection has lost its path, while others of the link work. Only for a connection
+    /// that carries little data. Call about once a second.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let (traffic, round_trip) = (self.measure(), *self.server.round_trip.lock());
+        let probes = &mut self.server.probes.lock();
+        self.stall.borrow_mut().is_cut_off(Instant::now(), traffic, round_trip, probes)
     }
 
     /// Reads the socket's byte counts and reports the change to the link's shared `Line` state.

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use spanmq_link_protocol::line::{KeepAlive, Line, LineReport};
+use spanmq_link_protocol::line::{KeepAlive, Line, LineReport, Probes};
 use spanmq_link_protocol::skew::RemoteTime;
 
 use super::breaker::Breaker;
@@ -20,6 +20,7 @@ pub(crate) struct Server {
     pub(super) keep_alive: Mutex<KeepAlive>,
     pub(super) tls: Sessions,
     pub(crate) line: Mutex<Line>,
+    pub(super) probes: Mutex<Probes>,
     /// The duration of the last TCP handshake.
     pub(super) round_trip: Mutex<Duration>,
     /// Whether a proxy on the path seems to acknowledge bytes long before the remote receives them.

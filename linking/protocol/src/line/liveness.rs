@@ -126,6 +126,16 @@ impl Liveness {
         self.answered = self.unanswered.pop_front().or(self.answered);
     }
 
+    /// When the last ping was sent, or else when the connection was opened.
+    pub fn pinged_at(&self) -> Instant {
+        self.pinged.at
+    }
+
+    /// When the oldest unanswered ping was sent.
+    pub fn unanswered_since(&self) -> Option<Instant> {
+        self.unanswered.front().map(|ping| ping.at)
+    }
+
     /// The number of pings answered so far, and the number sent.
     pub fn pings(&self) -> (u64, u64) {
         (self.pings - self.unanswered.len() as u64, self.pings)
