@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::stand_in::PathFailures;
 use spanmq_queue::FifoMap;
 use spanmq_region::{Claims, Partner, RegionAlarm, Unsent, UnsyncedStatus};
 use spanmq_state::region::Departure;
@@ -33,6 +34,7 @@ pub(crate) struct Running {
     pub(crate) logins: Unsent<Arc<str>>,
     /// Why the other region does not store them.
     pub(crate) logins_problem: Option<Reason>,
+    pub(crate) path_failures: PathFailures,
     pub(crate) alarm: RegionAlarm,
     pub(crate) unsynced: UnsyncedStatus,
     /// By the hash of the client ID. `None` if the client has returned.
@@ -52,6 +54,7 @@ impl Running {
             claims,
             logins,
             logins_problem,
+            path_failures: PathFailures::default(),
             alarm,
             unsynced,
             departures,

@@ -78,9 +78,10 @@ async fn survey(common: &Common, state: &LinkState) -> Option<(String, BTreeSet<
 
 /// Whether this node could do the work of the link's runner now.
 pub(crate) fn reaches(common: &Common, state: &LinkState) -> bool {
-    state.status.is_online()
-        && state.region.with(|it| matches!(it.partner, Partner::Unreachable(_))) != Some(true)
-        && common.ports.cluster.has_lease()
+    let is_failing = state.region.with(|it| {
+        matches!(it.partner, Partner::Unreachable(_)) || it.path_failures.is_failing(Instant::now())
+    });
+    state.status.is_online() && is_failing != Some(true) && common.ports.cluster.has_lease()
 }
 
 /// After a failure, a later round decides again.

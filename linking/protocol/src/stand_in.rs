@@ -5,7 +5,9 @@
 //! runners may overlap briefly.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
+
+use crate::reason::ReasonWord;
 
 /// Key prefix of the settings that hold each link's stand-in; the link's name follows it.
 pub const STAND_INS: &str = "links.stand_in/";
@@ -14,6 +16,40 @@ pub const STAND_INS: &str = "links.stand_in/";
 const REPLACE_AFTER: Duration = Duration::from_secs(5);
 /// How long the leader must reach the remote before it relieves a working stand-in.
 const RETURN_AFTER: Duration = Duration::from_secs(60);
+/// How long a node counts as not reaching the remote after it has failed to send logins. Only the runner
+/// sends them, so a replaced node cannot tell whether its path has been repaired.
+const AVOID_FOR: Duration = Duration::from_secs(600);
+
+/// One node's failures to send logins while its route replication works, as on a path that loses only
+/// large packets.
+#[derive(Debug, Default)]
+pub struct PathFailures {
+    /// Identifies the route connection during which the last attempt failed.
+    online_since: Option<SystemTime>,
+    avoided_until: Option<Instant>,
+}
+
+impl PathFailures {
+    /// Records a failed attempt. An outage also ends route replication, so only a second failure during
+    /// one route connection counts. A refusal never does, because every node would get it.
+    pub fn failed(&mut self, now: Instant, online_since: SystemTime, word: ReasonWord) {
+        use ReasonWord::{ConnectTimeout, ConnectionLost, KeepAliveTimeout, UnackedTooLong};
+        if matches!(word, ConnectTimeout | ConnectionLost | KeepAliveTimeout | UnackedTooLong)
+            && self.online_since.replace(online_since) == Some(online_since)
+        {
+            self.avoided_until = Some(now + AVOID_FOR);
+        }
+    }
+
+    pub fn succeeded(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Whether another node should be the runner.
+    pub fn is_failing(&self, now: Instant) -> bool {
+        self.avoided_until.is_some_and(|until| now < until)
+    }
+}
 
 /// The leader's state for one link.
 #[derive(Debug, Default)]
@@ -70,6 +106,29 @@ mod tests {
     fn stand_in_serves_until_the_leader_has_reached_the_remote_for_a_minute() {
         let phases = [(10, &[3][..]), (90, &[2, 3]), (100, &[1, 2, 3])];
         assert_eq!(changes(&phases), [(5, Some(3)), (160, None)]);
+    }
+
+    #[test]
+    fn node_that_repeatedly_fails_to_send_logins_is_avoided_for_a_while() {
+        let (mut failures, now) = (PathFailures::default(), Instant::now());
+        for is_failing in [false, true] {
+            failures.failed(now, SystemTime::UNIX_EPOCH, ReasonWord::UnackedTooLong);
+            assert_eq!(failures.is_failing(now), is_failing);
+        }
+        assert!(!failures.is_failing(now + AVOID_FOR));
+        failures.succeeded();
+        assert!(!failures.is_failing(now));
+    }
+
+    #[test]
+    fn outages_and_refusals_are_not_blamed_on_the_path_of_a_node() {
+        let (mut failures, now) = (PathFailures::default(), Instant::now());
+        for second in 0..3 {
+            let since = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
+            failures.failed(now, since, ReasonWord::UnackedTooLong);
+            failures.failed(now, since, ReasonWord::ServerBusy);
+            assert!(!failures.is_failing(now));
+        }
     }
 
     #[test]

@@ -129,6 +129,7 @@ async fn connect(context: &LinkContext) {
             failed => failed.map(drop),
         };
         let Err(reason) = sent else { continue };
+        region.with(|it| it.path_failures.failed(Instant::now(), since, reason.word));
         let (problem, pause) = match reason.word {
             ReasonWord::LoginSourceRefused | ReasonWord::RegionMismatch => (reason, REFUSED_PAUSE),
             _ => (interrupted(&reason.to_string()), RETRY_PAUSE),
@@ -175,7 +176,10 @@ impl Sender<'_> {
                 (compared_at, is_repairing) = (Some(Instant::now()), false);
                 let full = format!("{} records do not fit into the remote's tables", self.omitted);
                 let problem = (self.omitted > 0).then(|| interrupted(&full));
-                self.context.state.region.with(|it| it.logins_problem = problem);
+                self.context.state.region.with(|it| {
+                    it.logins_problem = problem;
+                    it.path_failures.succeeded();
+                });
             } else if self.send_changes().await? {
                 self.record_progress().await?;
             } else {

@@ -108,13 +108,21 @@ fn unsynced_status(common: &Common, state: &LinkState) -> Option<Reason> {
     state.region.with(|running| running.unsynced.warning(|it| is_retained(common, it)))?
 }
 
+/// Whether this node's link is down and another node is its runner. That node then reports whether
+/// logins and claims reach the other region, and this one only that its link is down.
+fn is_covered(common: &Common, state: &LinkState, link: &LinkConfig) -> bool {
+    !state.status.is_online()
+        && common.ports.cluster.runner(link).is_some_and(|it| it != common.node_id)
+}
+
 /// The cause of the alarm that regions do not work. Call it regularly.
 pub(crate) fn alarm(common: &Common, state: &LinkState, is_down: bool) -> Option<Reason> {
     let link = state.entry.read().config.clone();
     let mut problems = Vec::from_iter(refusal(common, &link));
     problems.extend(unsynced_status(common, state));
+    let is_covered = is_covered(common, state, &link);
     state.region.with(|running| {
-        problems.extend(running.partner.warning(&link.region));
+        problems.extend(running.partner.warning(&link.region).filter(|_| !is_covered));
         problems.extend(running.logins_problem.clone());
         running.alarm.check(Instant::now(), problems, is_down)
     })?
@@ -122,9 +130,10 @@ pub(crate) fn alarm(common: &Common, state: &LinkState, is_down: bool) -> Option
 
 pub(crate) fn warnings(common: &Common, state: &LinkState) -> Vec<Reason> {
     let link = state.entry.read().config.clone();
+    let is_covered = is_covered(common, state, &link);
     let of_sending = state.region.with(|running| {
         let is_brief = running.failing_since.is_some_and(|at| at.elapsed() < INTERRUPTION_GRACE);
-        let of_partner = running.partner.warning(&link.region).filter(|_| !is_brief);
+        let of_partner = running.partner.warning(&link.region).filter(|_| !is_brief && !is_covered);
         let is_new = |it: &Reason| of_partner.as_ref().is_none_or(|known| known.word != it.word);
         [running.logins_problem.clone().filter(is_new), of_partner]
     });
