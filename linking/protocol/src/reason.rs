@@ -17,6 +17,9 @@ pub const CLOSED_EARLY: &str = "closed before CONNACK";
 /// Part of the detail of a [`ReasonWord::ConnectTimeout`] if only the CONNACK is missing.
 pub const NO_CONNACK: &str = "accepts the connection, but sends no CONNACK";
 
+/// The end of the detail of a failure to reach the remote, if another node has made the attempt.
+pub const OWNS_LINK: &str = "which owns this link";
+
 /// Maximum length of a detail text from the remote, in characters (K7).
 pub const REMOTE_TEXT_CHARS_MAX: usize = 256;
 

@@ -10,7 +10,7 @@ use spanmq_link_protocol::config::PRIORITIES;
 use spanmq_link_protocol::forward::{ClassTag, Item};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Offer, Offered, Receipt, SendResult};
-use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::reason::{OWNS_LINK, Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_reason_code::ReasonCode;
@@ -227,8 +227,33 @@ async fn phase_at(context: &LinkContext, runner: u64) -> Option<(Phase, Option<R
     let answer =
         ask(context, runner, request(Kind::Phase, &context.link.name, []), ASK_LIMIT).await?;
     let (phase, reason): ReportedPhase = parse(&answer)?;
-    Some((
-        phase,
-        reason.and_then(|(word, detail)| Some(Reason { word: ReasonWord::parse(&word)?, detail })),
-    ))
+    let reason =
+        reason.and_then(|(word, detail)| Some(Reason { word: ReasonWord::parse(&word)?, detail }));
+    let cluster = &context.common.ports.cluster;
+    let owner = cluster.get(|state| state.cluster().member(runner).map(|it| it.name.to_string()));
+    Some((phase, reason.map(|it| with_owner(it, owner.as_deref()))))
+}
+
+/// Names the link's owner in a failure to reach the remote, because only that node's path matters.
+fn with_owner(mut reason: Reason, owner: Option<&str>) -> Reason {
+    if let (ReasonWord::ConnectTimeout | ReasonWord::Unreachable, Some(owner)) =
+        (reason.word, owner)
+    {
+        let cause = reason.detail.map(|it| it + "; ").unwrap_or_default();
+        reason.detail = Some(format!("{cause}tried from {owner}, {OWNS_LINK}"));
+    }
+    reason
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_failure_of_the_path_names_the_owner() {
+        let detail =
+            |word| with_owner(Reason::with_detail(word, "h:1"), Some("n2")).detail.unwrap();
+        assert_eq!(detail(ReasonWord::ConnectTimeout), "h:1; tried from n2, which owns this link");
+        assert_eq!(detail(ReasonWord::LoginRefused), "h:1");
+    }
 }

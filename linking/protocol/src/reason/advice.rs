@@ -1,7 +1,7 @@
 //! The advice shown to users with each reason for a link problem, including configuration lines
 //! that they can paste.
 
-use super::{CLOSED_EARLY, NO_CONNACK, Reason, ReasonWord as W};
+use super::{CLOSED_EARLY, NO_CONNACK, OWNS_LINK, Reason, ReasonWord as W};
 use serde_json::json;
 
 /// The link's settings that advice texts refer to.
@@ -23,6 +23,11 @@ pub struct AdviceContext<'a> {
 }
 
 impl Reason {
+    /// Whether the detail ends with the reason code Topic Filter Invalid.
+    fn is_invalid_filter(&self) -> bool {
+        self.detail.as_deref().is_some_and(|it| it.ends_with(" 0x8f") || it.ends_with(" 0x8F"))
+    }
+
     /// Advice for the user on how to fix the problem; empty if no action is needed.
     pub fn advice(&self, context: &AdviceContext<'_>) -> String {
         let AdviceContext { local_cluster, remote_cluster, clientid, server, .. } = *context;
@@ -30,6 +35,7 @@ impl Reason {
             W::NameNotFound => format!("Check the host in server = \"{server}\" and the DNS configuration of this node."),
             W::ConnectionRefused => format!("Check that {remote_cluster} is running and listens on {server}, and that the port is correct."),
             W::ConnectTimeout if self.detail.as_deref().is_some_and(|it| it.contains(NO_CONNACK)) => format!("Check that {server} is an MQTT listener, and check the remote's load and log. If it is a proxy, check the broker behind it."),
+            W::ConnectTimeout | W::Unreachable if self.detail.as_deref().is_some_and(|it| it.ends_with(OWNS_LINK)) => format!("Check routes and firewalls between the node in the status message and {server}. If other nodes reach the remote, drain that node to move the link."),
             W::ConnectTimeout | W::Unreachable => format!("Check routes and firewalls between this node and {server}."),
             W::TlsUntrusted => "Set ssl.cacertfile to the certificate of the CA that signed the remote's certificate.".to_owned(),
             W::TlsNameMismatch => "Set ssl.server_name_indication to a name in the remote's certificate, or use that name in the link's server setting.".to_owned(),
@@ -47,6 +53,8 @@ impl Reason {
             W::PeerNotMqtt5 => "Set the link's server to a listener that supports MQTT 5.".to_owned(),
             W::ConnectRefused | W::BatchRefused | W::Refused => "Check the details in the status message, and the remote's log.".to_owned(),
             W::AclDenied => format!("If you have just changed this link's user or certificate, wait: the remote accepts the new one after the old one has been inactive for 30 seconds. Otherwise, check whether the remote's link to this cluster has an `inbound` rule; that rule must match this link's user, certificate or client IDs. If it has none, add this line to the remote's acl.conf, above any rule that denies: {}", acl_rule(clientid)),
+            W::RespSubscriptionDenied if self.is_invalid_filter() => format!("The remote finds the topic filter invalid. Raise its limit on topic levels (mqtt.max_topic_levels) or topic length, so that it accepts $LINK/cluster/resp/{local_cluster}/NODE."),
+            W::SubscriptionDenied if self.is_invalid_filter() => "The remote finds the topic filter invalid. Check its limits on topic levels and topic length, and which characters it allows; or change the link's `topics` or remote_prefix. Some brokers also answer so if their access rules deny the filter.".to_owned(),
             W::RespSubscriptionDenied => format!("Add this line to the remote's acl.conf, above any rule that denies: {}", acl_rule(clientid)),
             W::UnknownCluster => format!("Create a link named \"{local_cluster}\" at {remote_cluster}; for example with this body: {}", counterpart_link(context)),
             W::BadRemoteClusterName => "The link's name must equal the remote's cluster.name. Use that name for the link, or set server to the address of the intended cluster.".to_owned(),
@@ -77,7 +85,8 @@ impl Reason {
             W::Disabled => "Enable the link.".to_owned(),
             W::Paused => "Resume the link.".to_owned(),
             W::ConnectionLost if self.detail.as_deref() == Some(CLOSED_EARLY) => format!("This often means that only one side uses TLS. Check whether the listener at {server} uses TLS, and set the link's ssl.enable to match. Otherwise, check the remote's log."),
-            W::ConnectionLost | W::KeepAliveTimeout | W::ServerBusy | W::HandshakeTimeout | W::BatchTimeout | W::UnackedTooLong | W::SessionEnded | W::SyncOverflow | W::Starting => String::new(),
+            W::HandshakeTimeout => "If this lasts, check in the remote's log that its cluster linking runs, and that its listener has no mountpoint. In EMQX, the link's server setting must be a single address.".to_owned(),
+            W::ConnectionLost | W::KeepAliveTimeout | W::ServerBusy | W::BatchTimeout | W::UnackedTooLong | W::SessionEnded | W::SyncOverflow | W::Starting => String::new(),
             word @ (W::RegionUnsupported | W::RegionMismatch | W::RegionInterrupted | W::LoginsStale | W::LoginSourceRefused | W::LoginConflict | W::ClientIdCollision | W::StatusNotSynced) => about_regions(word).to_owned(),
             word => about_any_broker(word, clientid),
         }

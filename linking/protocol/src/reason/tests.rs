@@ -46,7 +46,6 @@ fn heals_by_itself(word: ReasonWord) -> bool {
             | W::ConnectionLost
             | W::KeepAliveTimeout
             | W::ServerBusy
-            | W::HandshakeTimeout
             | W::BatchTimeout
             | W::UnackedTooLong
             | W::SessionEnded
@@ -109,4 +108,21 @@ fn handshake_refusal_codes_map_to_link_failure_reasons() {
     let odd = Reason::from_refusal("too\nodd");
     assert_eq!(odd.word, ReasonWord::Refused);
     assert_eq!(odd.to_string(), "The remote refuses the link handshake. (too\\u{a}odd)");
+}
+
+#[test]
+fn invalid_topic_filter_is_blamed_on_the_limits_of_the_remote() {
+    let advice = |word, detail| Reason::with_detail(word, detail).advice(&context());
+    let of_cluster_link = advice(ReasonWord::RespSubscriptionDenied, "SUBACK 0x8f");
+    assert!(of_cluster_link.contains("topic levels") && !of_cluster_link.contains("acl.conf"));
+    assert!(
+        advice(ReasonWord::SubscriptionDenied, "a/b: reason code 0x8F").contains("topic levels")
+    );
+    assert!(advice(ReasonWord::RespSubscriptionDenied, "SUBACK 0x87").contains("acl.conf"));
+}
+
+#[test]
+fn failed_attempt_of_the_owner_is_not_blamed_on_this_node() {
+    let reason = Reason::with_detail(ReasonWord::ConnectTimeout, &format!("n2, {OWNS_LINK}"));
+    assert!(!reason.advice(&context()).contains("this node"));
 }

@@ -137,7 +137,10 @@ fn optional_lines(link: &Value) -> String {
     if let Some(sync) = link.get("retained_sync") {
         let [state, received, repaired] =
             ["state", "received", "repaired"].map(|field| cell(&sync[field]));
-        lines += &format!("  sync      {state}, received: {received}, repaired: {repaired}\n");
+        // A comparison does not show whether the remote has this cluster's latest values.
+        let scope = if state == "complete" { " (in the last comparison)" } else { "" };
+        lines +=
+            &format!("  sync      {state}, received: {received}, repaired: {repaired}{scope}\n");
     }
     lines += &region::lines(link);
     if let Some(session) = link.get("session") {
