@@ -45,6 +45,9 @@ pub struct SegmentLog {
 }
 
 impl SegmentLog {
+    /// The buffer of a larger batch is freed after its write.
+    const KEPT_BUFFER_BYTES: u64 = 2 << 20;
+
     /// Opens the log in `dir`, creating both if needed.
     ///
     /// # Errors
@@ -186,8 +189,12 @@ impl SegmentLog {
             end = HEADER_BYTES;
         }
         let from = self.next();
-        self.encode(from, payloads);
-        self.write(end)?;
+        self.encode(from, payloads, bytes);
+        let written = self.write(end);
+        if bytes > Self::KEPT_BUFFER_BYTES {
+            self.buffer = Vec::new();
+        }
+        written?;
         let mut index = self.index.lock();
         let newest = index.newest_mut();
         newest.end = end + bytes;
@@ -371,8 +378,9 @@ impl SegmentLog {
         Ok(bytes)
     }
 
-    fn encode<P: AsRef<[u8]>>(&mut self, from: u64, payloads: &[P]) {
+    fn encode<P: AsRef<[u8]>>(&mut self, from: u64, payloads: &[P], bytes: u64) {
         self.buffer.clear();
+        self.buffer.reserve(bytes as usize);
         for (sequence, payload) in (from..).zip(payloads) {
             let unsynced = u32::try_from(sequence - self.synced).unwrap_or(u32::MAX);
             record::encode(sequence, unsynced, payload.as_ref(), &mut self.buffer);

@@ -6,6 +6,7 @@
 //! space, both queues are still sent in overall arrival order.
 
 pub(crate) mod browse;
+mod restore;
 mod spilled;
 
 use std::collections::VecDeque;
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
 use spanmq_topic::SharedFilter;
 
-use self::spilled::Spilled;
+pub(crate) use self::spilled::Spilled;
 use crate::{Limits, Message, MessageId, QoS, SubscriptionIds};
 
 /// Maximum capacity, in entries, that an inbox queue keeps allocated while it is empty.
@@ -170,30 +171,6 @@ impl Inbox {
             && bytes <= limits.spill_bytes_max.saturating_add(limits.inbox_bytes_max)
     }
 
-    /// Rebuilds an inbox. Messages that `find` returns go into memory while they fit. The rest are
-    /// spilled, even beyond the spill limits, which apply only to new messages. If spilling is
-    /// disabled, all messages found go into memory.
-    pub(crate) fn restore(
-        entries: impl IntoIterator<Item = InboxEntry>,
-        limits: &Limits,
-        mut find: impl FnMut(MessageId) -> Option<Arc<Message>>,
-    ) -> Self {
-        let mut inbox = Self::default();
-        for entry in entries {
-            let acked = entry.qos.is_acknowledged();
-            let len = if acked { inbox.acked.len() } else { inbox.qos0.len() };
-            let in_memory = limits.spill_messages_max == 0
-                || inbox.fits(len, u64::from(entry.size), limits)
-                    && (!acked || inbox.spilled.is_empty());
-            match in_memory.then(|| find(entry.message)).flatten() {
-                Some(message) => inbox.put(Queued { entry, message }),
-                None if acked => inbox.put_spilled(entry),
-                None => {}
-            }
-        }
-        inbox
-    }
-
     fn put(&mut self, queued: Queued) {
         self.bytes += queued.size();
         let acked = queued.entry.qos.is_acknowledged();
@@ -226,11 +203,13 @@ impl Inbox {
 
     /// Spills the QoS 1 and 2 messages that are in memory. Requires [`Self::can_unload`].
     pub(crate) fn unload(&mut self, cap_s: Option<u32>) {
-        self.spilled.prepend(std::mem::take(&mut self.acked).into_iter().map(|queued| {
+        let mut older = Spilled::default();
+        for queued in std::mem::take(&mut self.acked) {
             self.bytes -= queued.size();
             let expiry = queued.expiry(cap_s);
-            (queued.entry, expiry)
-        }));
+            older.push_back(queued.entry, expiry);
+        }
+        self.spilled.prepend(older);
     }
 
     /// Pops the next message in arrival order, or only QoS 0 if `window_has_room` is false.

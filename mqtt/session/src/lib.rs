@@ -21,6 +21,7 @@ mod inbox;
 mod journal;
 mod limits;
 mod message;
+mod op_list;
 pub mod packet_size;
 mod session;
 mod shared;
@@ -43,6 +44,7 @@ pub use message::{
     BoxedProperties, Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS,
     prefetch,
 };
+pub use op_list::OpList;
 pub use session::{ImportError, QueuePart, ReplayError, Session, in_flight_messages};
 pub use shared::{Redispatch, Share, SharedBalancer, SharedPicker, SharedStrategy};
 pub use subscriptions::{

@@ -81,6 +81,19 @@ impl Deliveries {
         self.iter().map(Delivery::record).chain(self.sent.iter().map(|(_, record)| *record))
     }
 
+    /// Removes all deliveries, and returns their messages. A well-used allocation stays, because a
+    /// snapshot usually brings the same deliveries back.
+    pub(super) fn clear(&mut self) -> Vec<MessageId> {
+        let mut messages = Vec::with_capacity(self.sorted.len());
+        messages.extend(self.iter().filter_map(Delivery::message));
+        let Self { mut sorted, .. } = std::mem::take(self);
+        if messages.len() > KEPT_CAPACITY.max(sorted.capacity() / 2) {
+            sorted.clear();
+            self.sorted = sorted;
+        }
+        messages
+    }
+
     /// Forgets that a delivery is in flight, if it is.
     fn land(&mut self, delivery: Delivery) -> Delivery {
         if delivery.is(SENT)

@@ -65,7 +65,11 @@ pub(super) struct OldReferences {
 
 impl OldReferences {
     pub(super) fn extend(&mut self, more: Self) {
-        self.bodies.extend(more.bodies);
+        if self.bodies.is_empty() {
+            self.bodies = more.bodies;
+        } else {
+            self.bodies.extend(more.bodies);
+        }
         self.begun.extend(more.begun);
     }
 }
@@ -246,18 +250,16 @@ impl Index {
     /// record `sequence` on. Returns the session's old message references, to be passed to
     /// [`Index::settle`] once the new records are indexed.
     pub(super) fn reset(&mut self, client_id: &Arc<str>, sequence: u64) -> OldReferences {
-        let new = Journal { first: sequence, ..Journal::default() };
-        let before = self.sessions.insert(client_id.clone(), new).unwrap_or_default();
+        let journal = self.sessions.entry(client_id.clone()).or_default();
+        let mut before = std::mem::take(journal);
+        let bodies = before.deliveries.clear();
+        (journal.first, journal.deliveries) = (sequence, before.deliveries);
         if self.firsts.get(&before.first) == Some(client_id) {
             self.firsts.remove(&before.first);
         }
         self.firsts.insert(sequence, client_id.clone());
         let begun = before.inbound.into_values().filter_map(|inbound| inbound.begun);
-        let bodies = before.deliveries.iter().filter_map(Delivery::message);
-        OldReferences {
-            begun: begun.map(|id| (client_id.clone(), id)).collect(),
-            bodies: bodies.collect(),
-        }
+        OldReferences { begun: begun.map(|id| (client_id.clone(), id)).collect(), bodies }
     }
 
     /// Releases the message references of a session's old journal records, once the full copy of

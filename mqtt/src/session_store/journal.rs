@@ -10,7 +10,7 @@ use std::time::Duration;
 use spanmq_clock::Instant;
 use spanmq_host::{Simulator, block_in_place};
 use spanmq_segment::{DiskSpace, SegmentError, SegmentLog, SegmentReader};
-use spanmq_session::MessageId;
+use spanmq_session::{JournalOp, MessageId, OpList};
 
 use super::budget::LiveData;
 use super::home::HomeJournal;
@@ -132,8 +132,9 @@ impl Journal {
                         if self.index.has_open() || round.begins_qos2 {
                             written &= self.append_part(&mut round);
                         }
-                        let taken = took(self.index.taken_by(client_id));
-                        round.replace(client_id, ops.iter().cloned().chain(taken).collect());
+                        let mut ops = ops.clone();
+                        ops.extend(took(self.index.taken_by(client_id)));
+                        round.replace(client_id, ops);
                     }
                     Change::Forget { client_id } => round.forget(client_id),
                     Change::LinkBatch(batch) => round.link_batch(batch),
@@ -203,6 +204,9 @@ impl Journal {
         self.space.wrote(payloads.bytes_on_disk());
         if payloads.is_small() {
             self.spare = payloads;
+        } else {
+            // Free a large buffer before the index grows.
+            drop(payloads);
         }
         match appended {
             Ok(first) => {
@@ -293,7 +297,6 @@ impl Journal {
 
     fn update_index(&mut self, first: u64, entries: Vec<(usize, IndexUpdate<'_>)>) {
         let mut before = OldReferences::default();
-        let mut is_rewrite = false;
         for (place, entry) in entries {
             let sequence = first + place as u64;
             match entry {
@@ -306,23 +309,24 @@ impl Journal {
                 }
                 IndexUpdate::Received => self.home.index.received.lock().rewritten(sequence),
                 IndexUpdate::Ops { client_id, ops } => {
-                    if !is_rewrite {
-                        self.home.index.received.lock().note(sequence, client_id, &ops);
-                    }
-                    if self.index.ops(client_id, &ops, sequence) {
-                        self.to_compact.push(client_id.clone());
-                    }
+                    self.home.index.received.lock().note(sequence, client_id, ops);
+                    self.index_ops(client_id, ops, sequence);
+                }
+                IndexUpdate::Part { client_id, ops } => {
+                    self.index_ops(client_id, &ops.unpacked(), sequence);
                 }
                 IndexUpdate::Forget { client_id } => self.index.forget(client_id),
                 IndexUpdate::Reset { client_id } => {
-                    is_rewrite = true;
                     before.extend(self.index.reset(client_id, sequence));
                 }
-                IndexUpdate::Settle => {
-                    is_rewrite = false;
-                    self.index.settle(std::mem::take(&mut before));
-                }
+                IndexUpdate::Settle => self.index.settle(std::mem::take(&mut before)),
             }
+        }
+    }
+
+    fn index_ops(&mut self, client_id: &Arc<str>, ops: &[JournalOp], sequence: u64) {
+        if self.index.ops(client_id, ops, sequence) {
+            self.to_compact.push(client_id.clone());
         }
     }
 
@@ -404,7 +408,7 @@ impl Journal {
     /// Compacts a session: appends the minimal ops that describe its current state.
     fn rewrite_session(&mut self, client_id: &Arc<str>) -> bool {
         let (now, now_ms) = (Instant::now(), expiry_clock_ms());
-        let mut ops = Vec::new();
+        let mut ops = OpList::default();
         // Skip purged records. The index may still list them if it was built while this node was a
         // mirror.
         let first = self.log.first();
@@ -414,7 +418,7 @@ impl Journal {
                 record::decode(&bytes, now, now_ms)
             {
                 self.index.retain_needed(client_id, sequence, &mut read);
-                ops.append(&mut read);
+                ops.extend(read);
             }
         }
         let mut round = Round::new();

@@ -249,7 +249,7 @@ fn a_session_that_fills_several_records_is_read_back_whole() {
     entries.extend((0..WAITING).map(|seq| {
         JournalOp::Enqueued(spanmq_session::InboxEntry { seq: seq as u64, ..entry.clone() })
     }));
-    client.records.replace("c".into(), ops.into_iter().chain(entries).collect());
+    client.records.replace("c".into(), ops.into_iter().chain(entries));
     client.write(&mut journal);
     assert!(journal.rewrite_session(&"c".into()));
     assert!(journal.index.records_of("c").len() > 1);

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use spanmq_session::{JournalOp, Session, SessionExpiry, SessionMeta};
+use spanmq_session::{JournalOp, OpList, Session, SessionExpiry, SessionMeta};
 
 use crate::ports::{KnownSession, from_stored};
 
@@ -34,8 +34,8 @@ impl KnownSession {
     }
 
     /// Whether the directory has a newer epoch of the session than these journal ops.
-    pub(super) fn is_newer(&self, ops: &[JournalOp]) -> bool {
-        let epoch = ops.iter().find_map(|op| match op {
+    pub(super) fn is_newer(&self, ops: &OpList) -> bool {
+        let epoch = ops.iter().find_map(|op| match &*op {
             JournalOp::Meta(meta) => Some(meta.epoch),
             _ => None,
         });
@@ -45,10 +45,10 @@ impl KnownSession {
     /// Returns the journal operations that rebuild the session: its metadata and subscriptions from
     /// the directory, and its message queue from the `earlier` journal operations. The queued
     /// messages must be kept, because they were acknowledged to their publishers.
-    pub(super) fn ops(self, earlier: Vec<JournalOp>) -> Vec<JournalOp> {
+    pub(super) fn ops(self, earlier: OpList) -> OpList {
         let subscriptions = self.subscriptions.iter().filter_map(from_stored);
         let subscribed = |(filter, options)| JournalOp::Subscribed { filter, options };
-        let queue_ops = earlier.into_iter().filter(|op| {
+        let queue_ops = earlier.into_ops().filter(|op| {
             !matches!(
                 op,
                 JournalOp::Meta(_) | JournalOp::Subscribed { .. } | JournalOp::Unsubscribed(_)

@@ -45,7 +45,7 @@ impl OldQueues {
     #[must_use]
     pub fn entries(&self, name: &str) -> Vec<InboxEntry> {
         let ops = self.found.sessions.get(name).map(|it| it.ops.clone()).unwrap_or_default();
-        let entries = reduce(ops, Default::default()).into_iter().filter_map(|op| match op {
+        let entries = reduce(ops, Default::default()).into_ops().filter_map(|op| match op {
             JournalOp::Enqueued(entry) if entry.qos.is_acknowledged() => Some(entry),
             _ => None,
         });

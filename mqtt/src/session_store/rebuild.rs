@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use spanmq_clock::Instant;
 use spanmq_segment::SegmentReader;
-use spanmq_session::{JournalOp, Limits, Message, MessageId, Session, in_flight_messages};
+use spanmq_session::{JournalOp, Limits, Message, MessageId, OpList, Session, in_flight_messages};
 
 use super::handover::{Messages, Volatile};
 use super::index::Index;
@@ -109,7 +109,7 @@ impl<'a> Rebuild<'a> {
         }
         let is_settled = self.load(index, &mut ops) && is_written;
         let find = |id| self.loaded.get(&id).cloned().flatten();
-        match Session::replay(client_id.clone(), self.limits.clone(), ops, find) {
+        match Session::replay(client_id.clone(), self.limits.clone(), ops.into_ops(), find) {
             // Keep an expired session too: its worker ends it, and tells the directory.
             Ok(mut session) if session.is_persistent() && (is_settled || self.is_last) => {
                 // Number new inbox entries after all earlier ones, because the journal still has
@@ -126,25 +126,26 @@ impl<'a> Rebuild<'a> {
     }
 
     /// Loads the messages that the session needs in memory. Returns false if any is unreadable.
-    fn load(&mut self, index: &Index, ops: &mut Vec<JournalOp>) -> bool {
+    fn load(&mut self, index: &Index, ops: &mut OpList) -> bool {
         let load = |id| load_body(self.log, index, id);
         if self.can_spill() {
             // Share a message between the sessions that have it in flight, as the earlier run did.
             let is_lost = |id: &_| self.loaded.entry(*id).or_insert_with(|| load(*id)).is_none();
-            return in_flight_messages(ops).into_iter().filter(is_lost).count() == 0;
+            return in_flight_messages(ops.iter()).into_iter().filter(is_lost).count() == 0;
         }
         // If queued messages may not stay on disk, load them all, sharing each between sessions.
         // Drop the unreadable ones, so that the rest can still be delivered.
         let mut lost = Vec::new();
-        for op in &*ops {
-            if let JournalOp::Enqueued(entry) = op
+        for op in ops.iter() {
+            if let JournalOp::Enqueued(entry) = &*op
                 && self.loaded.entry(entry.message).or_insert_with(|| load(entry.message)).is_none()
             {
                 lost.push(JournalOp::Dropped { seq: entry.seq });
             }
         }
-        ops.extend_from_slice(&lost);
-        lost.is_empty()
+        let is_complete = lost.is_empty();
+        ops.extend(lost);
+        is_complete
     }
 }
 

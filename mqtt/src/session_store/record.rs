@@ -90,13 +90,14 @@ pub(super) fn ops(
     encode_ops(ops, out).inspect_err(|_| out.truncate(start))
 }
 
-/// Like [`ops`], but appends part of a snapshot that replaces the session's earlier ops.
+/// Like [`ops`], but appends part of a snapshot that replaces the session's earlier ops. The
+/// record is the last one if `part` is, and all `ops` fit.
 ///
 /// # Errors
 /// As [`ops`].
 pub(super) fn whole(
     client_id: &str,
-    is_first: bool,
+    part: Part,
     ops: &[JournalOp],
     out: &mut Vec<u8>,
 ) -> Result<usize, CodecError> {
@@ -104,8 +105,8 @@ pub(super) fn whole(
     out.extend([VERSION, WHOLE, 0]);
     put_client(client_id, out);
     let count = encode_ops(ops, out).inspect_err(|_| out.truncate(start))?;
-    if let Some(part) = out.get_mut(start + 2) {
-        *part = u8::from(is_first) | u8::from(count == ops.len()) << 1;
+    if let Some(flags) = out.get_mut(start + 2) {
+        *flags = u8::from(part.is_first) | u8::from(part.is_last && count == ops.len()) << 1;
     }
     Ok(count)
 }

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use spanmq_segment::DiskSpace;
-use spanmq_session::{JournalOp, Message, MessageId};
+use spanmq_session::{JournalOp, Message, MessageId, OpList};
 
 use super::links::LinkBatch;
 use super::owed::Owed;
@@ -39,7 +39,7 @@ pub(super) enum Change {
     /// The next `count` ops in `Records::ops` belong to this session.
     Ops { client_id: Arc<str>, count: usize },
     /// Replaces all journal ops of a session.
-    Replace { client_id: Arc<str>, ops: Vec<JournalOp> },
+    Replace { client_id: Arc<str>, ops: OpList },
     /// The session has ended.
     Forget { client_id: Arc<str> },
     /// A batch of messages was appended to a link buffer.
@@ -142,8 +142,12 @@ impl Records {
     }
 
     /// Replaces the whole stored state of a session.
-    pub(crate) fn replace(&mut self, client_id: Arc<str>, ops: Vec<JournalOp>) {
-        self.changes.push(Change::Replace { client_id, ops });
+    pub(crate) fn replace(
+        &mut self,
+        client_id: Arc<str>,
+        ops: impl IntoIterator<Item = JournalOp>,
+    ) {
+        self.changes.push(Change::Replace { client_id, ops: ops.into_iter().collect() });
     }
 
     pub(crate) fn link_batch(&mut self, batch: LinkBatch) {

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use spanmq_clock::Instant;
 use spanmq_hash::HashMap;
 use spanmq_segment::SegmentReader;
-use spanmq_session::JournalOp;
+use spanmq_session::{JournalOp, OpList};
 
 use super::error::StoreError;
 use super::index::Index;
@@ -23,7 +23,7 @@ const OPS_MAX: usize = 32;
 /// The ops of one session, as read from the journal.
 #[derive(Default, Clone)]
 pub(super) struct FoundSession {
-    pub(super) ops: Vec<JournalOp>,
+    pub(super) ops: OpList,
     /// The next free inbox sequence number, above those of both queued and acknowledged messages.
     pub(super) next: u64,
     /// Number of ops that were left after the last compaction.
@@ -34,14 +34,10 @@ impl FoundSession {
     fn extend(&mut self, ops: Vec<JournalOp>) {
         let last = ops.iter().filter_map(JournalOp::seq).max();
         self.next = self.next.max(last.map_or(0, |last| last + 1));
-        if self.ops.capacity() - self.ops.len() < ops.len() {
-            // Grow by a quarter, because doubling would leave up to half of the memory unused.
-            self.ops.reserve_exact(ops.len() + self.ops.len() / 4);
-        }
         self.ops.extend(ops);
         if self.ops.len() > OPS_MAX.max(2 * self.kept) {
             // Pass no received QoS 2 message IDs to `reduce`: the journal index tracks those.
-            if self.ops.iter().any(|op| matches!(op, JournalOp::Meta(_))) {
+            if self.ops.iter().any(|op| matches!(*op, JournalOp::Meta(_))) {
                 self.ops = reduce(std::mem::take(&mut self.ops), Default::default());
                 self.ops.shrink_to_fit();
             }
@@ -55,7 +51,7 @@ struct Unfinished {
     client_id: Arc<str>,
     /// The journal record number that the snapshot's next part must have.
     next: u64,
-    parts: Vec<(u64, Vec<JournalOp>)>,
+    parts: Vec<(u64, OpList)>,
 }
 
 /// How a session's journal state has changed since the session was last rebuilt in memory from it.
@@ -204,7 +200,7 @@ impl Recovery {
             // The first part of this snapshot was lost to damage, so ignore the rest.
             (false, None) => return,
         };
-        parts.push((sequence, ops));
+        parts.push((sequence, OpList::from_iter(ops)));
         if !part.is_last {
             self.unfinished = Some(Unfinished { client_id, next: sequence + 1, parts });
             return;
@@ -214,6 +210,7 @@ impl Recovery {
         self.remove(&client_id);
         let session = self.sessions.entry(client_id.clone()).or_default();
         for (sequence, ops) in parts {
+            let ops = Vec::from_iter(ops.into_ops());
             self.index.ops(&client_id, &ops, sequence);
             session.extend(ops);
         }
@@ -237,7 +234,7 @@ mod tests {
         for (sequence, record) in (0..).zip(records) {
             recovery.take(&shared, sequence, 0, record);
         }
-        recovery.sessions.remove("a").unwrap_or_default().ops
+        recovery.sessions.remove("a").unwrap_or_default().ops.into_ops().collect()
     }
 
     fn ops(epoch: u64) -> Read {

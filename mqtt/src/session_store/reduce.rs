@@ -1,8 +1,9 @@
 //! Compacts the journal ops of a session to the shortest equivalent list.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 
-use spanmq_session::{JournalOp, MessageId};
+use spanmq_session::{InboxEntry, JournalOp, MessageId, OpList};
 
 /// Removes the ops that later ops have undone. Also drops ops that depend on missing ones, which a
 /// full disk refused, so that the result can always be replayed.
@@ -11,20 +12,18 @@ use spanmq_session::{JournalOp, MessageId};
 /// even after delivery, because the publisher may retransmit them.
 ///
 /// Returns an empty list if the session's metadata is missing.
-pub(super) fn reduce(ops: Vec<JournalOp>, taken: HashSet<MessageId>) -> Vec<JournalOp> {
-    let Some(meta) = ops.iter().rev().find(|op| matches!(op, JournalOp::Meta(_))).cloned() else {
-        return Vec::new();
-    };
+pub(super) fn reduce(ops: OpList, taken: HashSet<MessageId>) -> OpList {
     let outcome = finished(&ops);
-    let mut reduced = vec![meta];
-    let mut waiting = spanmq_hash::HashSet::with_capacity_and_hasher(ops.len(), <_>::default());
+    let Some(meta) = outcome.meta else { return OpList::default() };
+    let mut reduced = OpList::from_iter([meta]);
+    let mut waiting = spanmq_hash::HashSet::default();
     let mut packet_ids = HashSet::new();
-    for op in ops {
+    for op in ops.into_ops() {
         let keep = match &op {
             JournalOp::Enqueued(entry) => {
                 !outcome.ended.contains(&entry.seq)
                     && !outcome.released.contains(&entry.seq)
-                    && waiting.insert(entry.seq)
+                    && (!outcome.recurring.contains(&entry.seq) || waiting.insert(entry.seq))
             }
             JournalOp::InFlight { seq, packet_id } => {
                 waiting.remove(seq) && *packet_id != 0 && packet_ids.insert(*packet_id)
@@ -55,6 +54,9 @@ pub(super) fn took(taken: HashSet<MessageId>) -> impl Iterator<Item = JournalOp>
 /// The final state of deliveries, subscriptions and inbound QoS 2 flows after all ops.
 #[derive(Default)]
 struct Finished {
+    meta: Option<JournalOp>,
+    /// The entries that were sent, or may have been enqueued twice. The others need no tracking.
+    recurring: spanmq_hash::HashSet<u64>,
     ended: spanmq_hash::HashSet<u64>,
     released: spanmq_hash::HashSet<u64>,
     subscriptions: Vec<JournalOp>,
@@ -71,9 +73,9 @@ impl Finished {
 }
 
 /// The last `Subscribed` op of each topic filter, omitting filters that were later unsubscribed.
-fn subscriptions(ops: &[JournalOp]) -> Vec<JournalOp> {
+fn subscriptions(ops: &[Cow<'_, JournalOp>]) -> Vec<JournalOp> {
     let mut seen = spanmq_hash::HashSet::default();
-    let last = ops.iter().rev().filter(|op| match op {
+    let last = ops.iter().rev().map(|op| &**op).filter(|op| match op {
         JournalOp::Subscribed { filter, .. } => seen.insert(filter),
         JournalOp::Unsubscribed(filter) => {
             seen.insert(filter);
@@ -86,11 +88,16 @@ fn subscriptions(ops: &[JournalOp]) -> Vec<JournalOp> {
     last
 }
 
-fn finished(ops: &[JournalOp]) -> Finished {
-    let mut found = Finished { subscriptions: subscriptions(ops), ..Finished::default() };
-
-    for op in ops {
-        match op {
+fn finished(ops: &OpList) -> Finished {
+    let (mut found, mut changes, mut highest) = (Finished::default(), Vec::new(), None);
+    for op in ops.iter() {
+        match &*op {
+            JournalOp::Meta(_) => found.meta = Some(op.into_owned()),
+            JournalOp::Subscribed { .. } | JournalOp::Unsubscribed(_) => changes.push(op),
+            JournalOp::Enqueued(entry) if Some(entry.seq) > highest => highest = Some(entry.seq),
+            JournalOp::Enqueued(InboxEntry { seq, .. }) | JournalOp::InFlight { seq, .. } => {
+                found.recurring.insert(*seq);
+            }
             JournalOp::Acked { seq, .. } | JournalOp::Dropped { seq } => {
                 found.ended.insert(*seq);
             }
@@ -99,11 +106,11 @@ fn finished(ops: &[JournalOp]) -> Finished {
             }
             JournalOp::Qos2Begun { packet_id, .. } => {
                 found.end_routing(*packet_id);
-                found.begun.push(op.clone());
+                found.begun.push(op.into_owned());
             }
             JournalOp::Qos2Received { packet_id } => {
                 found.end_routing(*packet_id);
-                found.received.push(op.clone());
+                found.received.push(op.into_owned());
             }
             JournalOp::Qos2Done { packet_id } => {
                 found.end_routing(*packet_id);
@@ -111,24 +118,23 @@ fn finished(ops: &[JournalOp]) -> Finished {
                     !matches!(kept, JournalOp::Qos2Received { packet_id: of } if of == packet_id)
                 });
             }
-            JournalOp::Meta(_)
-            | JournalOp::Subscribed { .. }
-            | JournalOp::Unsubscribed(_)
-            | JournalOp::Enqueued(_)
-            | JournalOp::InFlight { .. }
-            | JournalOp::Took { .. } => {}
+            JournalOp::Took { .. } => {}
         }
     }
-    found
+    Finished { subscriptions: subscriptions(&changes), ..found }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use spanmq_session::{InboxEntry, QoS, SessionExpiry, SessionMeta, SubscriptionIds};
+    use spanmq_session::{QoS, SessionExpiry, SessionMeta, SubscriptionIds};
 
     fn reduce(ops: Vec<JournalOp>) -> Vec<JournalOp> {
-        super::reduce(ops, HashSet::new())
+        reduce_with(ops, HashSet::new())
+    }
+
+    fn reduce_with(ops: Vec<JournalOp>, taken: HashSet<MessageId>) -> Vec<JournalOp> {
+        super::reduce(ops.into_iter().collect(), taken).into_ops().collect()
     }
 
     fn meta() -> JournalOp {
@@ -177,9 +183,9 @@ mod tests {
         let flight = JournalOp::InFlight { seq: 1, packet_id: 1 };
         let ops = vec![meta(), enqueued(1), flight, JournalOp::Acked { seq: 1, packet_id: 1 }];
         let taken = HashSet::from([MessageId([1; 16])]);
-        let once = super::reduce(ops, taken.clone());
+        let once = reduce_with(ops, taken.clone());
         assert_eq!(once, [meta(), took]);
-        assert_eq!(super::reduce(once.clone(), taken), once);
+        assert_eq!(reduce_with(once.clone(), taken), once);
         assert_eq!(reduce(once), [meta()]);
     }
 
@@ -190,6 +196,13 @@ mod tests {
         let received = JournalOp::Qos2Received { packet_id: 3 };
         assert_eq!(reduce(vec![meta(), begun.clone(), received.clone()]), [meta(), received]);
         assert_eq!(reduce(vec![meta(), begun, JournalOp::Qos2Done { packet_id: 3 }]), [meta()]);
+    }
+
+    #[test]
+    fn compaction_keeps_one_of_two_equal_entries_and_tracks_no_others() {
+        let ops = vec![meta(), enqueued(1), enqueued(3), enqueued(1), enqueued(4)];
+        assert_eq!(Vec::from_iter(finished(&ops.iter().cloned().collect()).recurring), [1]);
+        assert_eq!(reduce(ops), [meta(), enqueued(1), enqueued(3), enqueued(4)]);
     }
 
     #[test]

@@ -1,12 +1,11 @@
 //! A *round*: the records of one `write(2)`, and the index updates to apply once they are written.
 
-use std::borrow::Cow;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use spanmq_clock::Instant;
 use spanmq_session::codec::{CodecError, MessageWriter};
-use spanmq_session::{JournalOp, Message, MessageId, prefetch};
+use spanmq_session::{JournalOp, Message, MessageId, OpList, prefetch};
 
 use super::links::LinkBatch;
 use super::received::Key;
@@ -15,6 +14,8 @@ use crate::clock::expiry_clock_ms;
 
 /// The largest buffer for records that a journal keeps between rounds.
 const KEPT_BYTES_MAX: usize = 256 << 10;
+/// The room to reserve for each op of a snapshot. It covers an ordinary queue entry.
+const OP_BYTES: usize = 32;
 
 /// The index update for one record. Borrows from the batches being written.
 pub(super) enum IndexUpdate<'a> {
@@ -24,7 +25,12 @@ pub(super) enum IndexUpdate<'a> {
     },
     Ops {
         client_id: &'a Arc<str>,
-        ops: Cow<'a, [JournalOp]>,
+        ops: &'a [JournalOp],
+    },
+    /// The ops of one record between `Reset` and `Settle`.
+    Part {
+        client_id: &'a Arc<str>,
+        ops: OpList,
     },
     Forget {
         client_id: &'a Arc<str>,
@@ -164,33 +170,49 @@ impl<'a> Round<'a> {
             let (these, others) = ops.split_at_checked(count).unwrap_or((ops, &[]));
             ops = others;
             match encoded {
-                Ok(_) => self.end(IndexUpdate::Ops { client_id, ops: Cow::Borrowed(these) }),
+                Ok(_) => self.end(IndexUpdate::Ops { client_id, ops: these }),
                 Err(error) => too_large(client_id, &error),
             }
         }
     }
 
-    pub(super) fn replace(&mut self, client_id: &'a Arc<str>, ops: Vec<JournalOp>) {
+    pub(super) fn replace(&mut self, client_id: &'a Arc<str>, ops: OpList) {
         if ops.is_empty() {
             return self.forget(client_id);
         }
+        self.payloads.bytes.reserve(ops.len() * OP_BYTES);
         self.entries.push((self.place(), IndexUpdate::Reset { client_id }));
-        let (mut part, mut ops) = (Part { is_first: true, is_last: false }, ops.into_iter());
-        while !part.is_last {
-            match record::whole(client_id, part.is_first, ops.as_slice(), &mut self.payloads.bytes)
-            {
+        let (first, mut parts) = (self.place(), ops.into_parts().peekable());
+        while let Some(ops) = parts.next() {
+            self.snapshot_part(client_id, ops, first, parts.peek().is_none());
+        }
+        self.entries.push((self.place(), IndexUpdate::Settle));
+    }
+
+    /// Adds ops to the snapshot that begins at position `first`. They usually fit into one record.
+    fn snapshot_part(&mut self, client_id: &'a Arc<str>, ops: OpList, first: usize, is_last: bool) {
+        let unpacked = ops.unpacked();
+        let mut rest = &*unpacked;
+        loop {
+            let part = Part { is_first: self.place() == first, is_last };
+            match record::whole(client_id, part, rest, &mut self.payloads.bytes) {
+                Ok(count) if count == ops.len() => break,
                 Ok(count) => {
-                    part = Part { is_first: false, is_last: count == ops.len() };
-                    let these = Cow::Owned(ops.by_ref().take(count).collect());
-                    self.end(IndexUpdate::Ops { client_id, ops: these });
+                    let ops = rest.iter().take(count).cloned().collect();
+                    self.end(IndexUpdate::Part { client_id, ops });
+                    if count == rest.len() {
+                        return;
+                    }
+                    rest = rest.get(count..).unwrap_or_default();
                 }
                 Err(error) => {
                     too_large(client_id, &error);
-                    ops.next();
+                    rest = rest.get(1..).unwrap_or_default();
                 }
             }
         }
-        self.entries.push((self.place(), IndexUpdate::Settle));
+        drop(unpacked);
+        self.end(IndexUpdate::Part { client_id, ops });
     }
 
     /// Adds an encoded record that the index does not track.

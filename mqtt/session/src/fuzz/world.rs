@@ -283,10 +283,12 @@ impl World {
     fn take_over(&mut self) {
         let epoch = self.session.meta().epoch + 1;
         let export = encode_export(&self.session.export(), self.now).expect("within limits");
-        let export = decode_export(&export, self.now).expect("as encoded");
+        decode_export(&export, self.now).expect("as encoded");
         self.collect_drops();
         let limits = Arc::clone(&self.limits);
-        self.session = Session::import(export, epoch, limits).expect("a newer epoch");
+        let empty = Session::new("client".into(), self.session.meta().clone(), Arc::clone(&limits));
+        let previous = std::mem::replace(&mut self.session, empty);
+        self.session = Session::import(previous, epoch, limits).expect("a newer epoch");
         self.journal = self.session.snapshot();
         self.publisher.server_restarted();
         self.receiver.cut();

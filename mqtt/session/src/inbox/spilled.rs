@@ -14,7 +14,7 @@ use crate::{MessageId, QoS, SubscriptionIds};
 const NEVER: u32 = u32::MAX;
 
 #[derive(Debug, Default)]
-pub(super) struct Spilled {
+pub(crate) struct Spilled {
     entries: VecDeque<Entry>,
     /// The terms of the entries from each sequence number on, until the next one.
     runs: VecDeque<(u64, Terms)>,
@@ -55,7 +55,7 @@ impl Spilled {
         self.bytes
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = InboxEntry> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = InboxEntry> {
         self.entries.iter().map(|entry| self.expand(entry))
     }
 
@@ -87,7 +87,7 @@ impl Spilled {
     }
 
     /// Appends an entry, whose sequence number must be the highest.
-    pub(super) fn push_back(&mut self, entry: InboxEntry, expiry: Option<Instant>) {
+    pub(crate) fn push_back(&mut self, entry: InboxEntry, expiry: Option<Instant>) {
         let seconds = |at: Instant| u32::try_from(at.since_boot_ms() / 1_000 + 1).ok();
         self.push(entry, expiry.and_then(seconds).unwrap_or(NEVER));
     }
@@ -104,17 +104,41 @@ impl Spilled {
     }
 
     /// Inserts entries that are older than all present ones.
-    pub(super) fn prepend(&mut self, older: impl Iterator<Item = (InboxEntry, Option<Instant>)>) {
-        let newer = std::mem::take(self);
-        older.for_each(|(entry, expiry)| self.push_back(entry, expiry));
-        newer.entries.iter().for_each(|entry| self.push(newer.expand(entry), entry.expiry_s));
+    pub(super) fn prepend(&mut self, older: Self) {
+        if older.is_empty() {
+            return;
+        }
+        let (Some(front), Some(run)) = (self.entries.front(), self.runs.front_mut()) else {
+            *self = older;
+            return;
+        };
+        // The first run may have begun with entries that have left, and are now coming back.
+        run.0 = front.seq;
+        if older.runs.back().is_some_and(|(_, terms)| *terms == run.1) {
+            self.runs.pop_front();
+        }
+        older.runs.into_iter().rev().for_each(|run| self.runs.push_front(run));
+        self.entries.reserve_exact(older.entries.len());
+        older.entries.into_iter().rev().for_each(|entry| self.entries.push_front(entry));
+        self.first_expiry_s = self.first_expiry_s.min(older.first_expiry_s);
+        self.bytes += older.bytes;
     }
 
-    pub(super) fn pop_front(&mut self) -> Option<InboxEntry> {
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.entries.shrink_to_fit();
+        self.runs.shrink_to_fit();
+    }
+
+    /// Removes the oldest entry if its sequence number is below `seq`.
+    pub(crate) fn pop_before(&mut self, seq: u64) -> Option<InboxEntry> {
+        if self.entries.front()?.seq < seq { self.pop_front() } else { None }
+    }
+
+    pub(crate) fn pop_front(&mut self) -> Option<InboxEntry> {
         self.remove_at(0)
     }
 
-    pub(super) fn remove(&mut self, seq: u64) -> Option<InboxEntry> {
+    pub(crate) fn remove(&mut self, seq: u64) -> Option<InboxEntry> {
         self.remove_at(self.entries.binary_search_by_key(&seq, |entry| entry.seq).ok()?)
     }
 
@@ -130,8 +154,7 @@ impl Spilled {
             self.runs.pop_front();
         }
         if self.entries.len() <= self.entries.capacity() / 4 {
-            self.entries.shrink_to_fit();
-            self.runs.shrink_to_fit();
+            self.shrink_to_fit();
         }
         Some(entry)
     }
@@ -139,6 +162,11 @@ impl Spilled {
     /// Removes the entries that are known to have expired, and calls `expired` for each.
     pub(super) fn expire(&mut self, now: Instant, mut expired: impl FnMut(&InboxEntry)) {
         let now_s = now.since_boot_ms() / 1_000;
+        if now_s < u64::from(self.first_expiry_s) {
+            return;
+        }
+        // That was only a lower bound. Check it, because the removal copies the queue.
+        self.first_expiry_s = self.entries.iter().map(|it| it.expiry_s).min().unwrap_or(NEVER);
         if now_s < u64::from(self.first_expiry_s) {
             return;
         }
@@ -167,6 +195,24 @@ mod tests {
     fn entry(seq: u64, qos: QoS) -> InboxEntry {
         let (message, ids) = (MessageId([seq as u8; 16]), SubscriptionIds::One(7));
         InboxEntry { seq, message, size: 10, qos, retain: false, ids, shared: None }
+    }
+
+    #[test]
+    fn entries_that_return_to_the_front_keep_their_terms_and_copy_nothing() {
+        let qos = |seq: u64| [QoS::AtLeastOnce, QoS::ExactlyOnce][seq as usize / 3 % 2];
+        let all = Vec::from_iter((0..100).map(|seq| entry(seq, qos(seq))));
+        let mut spilled = Spilled::default();
+        all.iter().for_each(|entry| spilled.push_back(entry.clone(), None));
+        let address = |spilled: &Spilled| spilled.entries.back().map(std::ptr::from_ref);
+        let (before, runs) = (address(&spilled), spilled.runs.len());
+        for count in 0..8 {
+            let mut older = Spilled::default();
+            (0..count).for_each(|_| older.push_back(spilled.pop_front().unwrap(), None));
+            spilled.prepend(older);
+            assert_eq!(Vec::from_iter(spilled.iter()), all);
+            assert_eq!((address(&spilled), spilled.runs.len()), (before, runs));
+            assert_eq!(spilled.bytes(), 1_000);
+        }
     }
 
     #[test]

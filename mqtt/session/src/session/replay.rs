@@ -1,10 +1,11 @@
 //! Rebuilds a session from its journal or from an export.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::borrow::Borrow;
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use super::Session;
-use crate::inbox::{Inbox, Queued};
+use crate::inbox::{Inbox, Queued, Spilled};
 use crate::window::Released;
 use crate::{
     DropReason, InboxEntry, JournalOp, Limits, Message, MessageId, SessionExport, SessionMeta,
@@ -39,6 +40,9 @@ pub enum ReplayError {
 /// A session being rebuilt from journal operations, before its message bodies are attached.
 struct Replay {
     session: Session,
+    /// The waiting QoS 1 and 2 entries that were enqueued in order, which are usually all.
+    in_order: Spilled,
+    /// The other waiting entries.
     waiting: BTreeMap<u64, InboxEntry>,
     flying: VecDeque<(u16, InboxEntry)>,
 }
@@ -92,45 +96,54 @@ impl Session {
     /// Returns the shortest journal that rebuilds this session. It replaces all earlier operations.
     #[must_use]
     pub fn snapshot(&self) -> Vec<JournalOp> {
-        let mut ops = vec![JournalOp::Meta(self.meta.clone())];
+        self.snapshot_ops().collect()
+    }
+
+    /// The operations of [`Self::snapshot`], without a copy of the queue.
+    pub fn snapshot_ops(&self) -> impl Iterator<Item = JournalOp> {
         let subscriptions = self.subscriptions.sorted().into_iter();
-        ops.extend(
-            subscriptions.map(|(filter, options)| JournalOp::Subscribed { filter, options }),
-        );
         let released = self.window.released().iter();
-        ops.extend(
-            released.map(|&Released { packet_id, seq }| JournalOp::Released { seq, packet_id }),
-        );
-        for flight in self.window.unacked() {
+        let flying = self.window.unacked().iter().flat_map(|flight| {
             let (entry, packet_id) = (flight.queued.entry.clone(), flight.packet_id);
             let seq = entry.seq;
-            ops.extend([JournalOp::Enqueued(entry), JournalOp::InFlight { seq, packet_id }]);
-        }
-        ops.extend(self.inbox.acked_entries().map(JournalOp::Enqueued));
+            [JournalOp::Enqueued(entry), JournalOp::InFlight { seq, packet_id }]
+        });
         let mut held: Vec<_> = self.inbound.held_ids().collect();
         held.sort_unstable();
-        let held = held.into_iter();
-        ops.extend(held.map(|packet_id| JournalOp::Qos2Received { packet_id }));
         let mut named: Vec<_> = self.inbound.named().collect();
         named.sort_unstable();
-        let named = named.into_iter();
-        ops.extend(named.map(|(packet_id, message)| JournalOp::Qos2Begun { packet_id, message }));
-        ops.extend(self.taken.iter().copied().map(|message| JournalOp::Took { message }));
-        ops
+        let (held, named) = (held.into_iter(), named.into_iter());
+        std::iter::once(JournalOp::Meta(self.meta.clone()))
+            .chain(subscriptions.map(|(filter, options)| JournalOp::Subscribed { filter, options }))
+            .chain(
+                released.map(|&Released { packet_id, seq }| JournalOp::Released { seq, packet_id }),
+            )
+            .chain(flying)
+            .chain(self.inbox.acked_entries().map(JournalOp::Enqueued))
+            .chain(held.map(|packet_id| JournalOp::Qos2Received { packet_id }))
+            .chain(named.map(|(packet_id, message)| JournalOp::Qos2Begun { packet_id, message }))
+            .chain(self.taken.iter().copied().map(|message| JournalOp::Took { message }))
     }
 }
 
 /// The IDs of the messages that are in flight after `ops`. A replay needs these to be loaded.
 #[must_use]
-pub fn in_flight_messages(ops: &[JournalOp]) -> Vec<MessageId> {
-    if !ops.iter().any(|op| matches!(op, JournalOp::InFlight { .. })) {
+pub fn in_flight_messages<Op: Borrow<JournalOp>>(
+    ops: impl IntoIterator<Item = Op> + Clone,
+) -> Vec<MessageId> {
+    let sent = ops.clone().into_iter().filter_map(|op| match op.borrow() {
+        JournalOp::InFlight { seq, .. } => Some(*seq),
+        _ => None,
+    });
+    let sent: HashSet<u64> = sent.collect();
+    if sent.is_empty() {
         return Vec::new();
     }
     let mut entries = HashMap::new();
     let mut flying = BTreeMap::new();
     for op in ops {
-        match op {
-            JournalOp::Enqueued(entry) => {
+        match op.borrow() {
+            JournalOp::Enqueued(entry) if sent.contains(&entry.seq) => {
                 entries.insert(entry.seq, entry.message);
             }
             JournalOp::InFlight { seq, packet_id } => {
@@ -148,7 +161,8 @@ pub fn in_flight_messages(ops: &[JournalOp]) -> Vec<MessageId> {
 impl Replay {
     fn new(client_id: Arc<str>, limits: Arc<Limits>, meta: SessionMeta) -> Self {
         let session = Session::new(client_id, meta, limits);
-        Self { session, waiting: BTreeMap::new(), flying: VecDeque::new() }
+        let (in_order, waiting, flying) = Default::default();
+        Self { session, in_order, waiting, flying }
     }
 
     fn apply(&mut self, op: JournalOp) -> Result<(), ReplayError> {
@@ -164,9 +178,7 @@ impl Replay {
             JournalOp::InFlight { seq, packet_id } => self.launch(seq, packet_id)?,
             JournalOp::Released { seq, packet_id } => self.release(seq, packet_id)?,
             JournalOp::Acked { packet_id, .. } => self.end_flow(packet_id),
-            JournalOp::Dropped { seq } => {
-                self.waiting.remove(&seq);
-            }
+            JournalOp::Dropped { seq } => drop(self.take_waiting(seq)),
             JournalOp::Qos2Received { packet_id } => {
                 self.session.inbound.forget_unanswered(packet_id);
                 self.session.inbound.add_held(packet_id);
@@ -187,16 +199,23 @@ impl Replay {
 
     fn enqueue(&mut self, entry: InboxEntry) -> Result<(), ReplayError> {
         let seq = entry.seq;
+        let is_newest = (self.session.next_seq..u64::MAX).contains(&seq);
         self.saw(seq);
-        match self.waiting.insert(seq, entry) {
-            None => Ok(()),
-            Some(_) => Err(ReplayError::EnqueuedTwice { seq }),
+        if is_newest && entry.qos.is_acknowledged() {
+            self.in_order.push_back(entry, None);
+        } else if self.in_order.remove(seq).or(self.waiting.insert(seq, entry)).is_some() {
+            return Err(ReplayError::EnqueuedTwice { seq });
         }
+        Ok(())
+    }
+
+    fn take_waiting(&mut self, seq: u64) -> Option<InboxEntry> {
+        self.in_order.remove(seq).or_else(|| self.waiting.remove(&seq))
     }
 
     fn launch(&mut self, seq: u64, packet_id: u16) -> Result<(), ReplayError> {
         self.check_id(packet_id)?;
-        let entry = self.waiting.remove(&seq).ok_or(ReplayError::NotWaiting { seq })?;
+        let entry = self.take_waiting(seq).ok_or(ReplayError::NotWaiting { seq })?;
         self.flying.push_back((packet_id, entry));
         Ok(())
     }
@@ -241,7 +260,7 @@ impl Replay {
     }
 
     fn finish(self, mut find: impl FnMut(MessageId) -> Option<Arc<Message>>) -> Session {
-        let Self { mut session, waiting, flying } = self;
+        let Self { mut session, mut in_order, mut waiting, flying } = self;
         for (packet_id, entry) in flying {
             match find(entry.message) {
                 Some(message) => session.window.add(packet_id, Queued { entry, message }),
@@ -249,7 +268,9 @@ impl Replay {
             }
         }
         session.window.forget_free_run();
-        session.inbox = Inbox::restore(waiting.into_values(), &session.limits, find);
+        let last = waiting.last_key_value().map_or(0, |(seq, _)| *seq);
+        waiting.extend(std::iter::from_fn(|| in_order.pop_before(last)).map(|it| (it.seq, it)));
+        session.inbox = Inbox::restore(waiting.into_values(), in_order, &session.limits, find);
         session
     }
 }
@@ -292,23 +313,28 @@ impl Session {
         SessionExport { client_id: Arc::clone(&self.client_id), ops, messages }
     }
 
-    /// Rebuilds a session that its previous owner exported, under a newer epoch. The session is
+    /// Rebuilds the session of a previous owner from its [`Self::export`], under the same or a newer
+    /// epoch. Its spilled entries are moved, so the cost does not grow with a backlog. The session is
     /// disconnected and starts a new journal, so write [`Self::snapshot`] to that journal first.
     ///
     /// # Errors
-    /// [`ImportError`]: `epoch` is not newer, or the export is damaged.
+    /// [`ImportError`]: `epoch` is older, or the export is damaged.
     pub fn import(
-        export: SessionExport,
+        mut previous: Self,
         epoch: u64,
         limits: Arc<Limits>,
     ) -> Result<Self, ImportError> {
+        let current = previous.meta.epoch;
+        if epoch < current {
+            return Err(ImportError::Fenced { current, given: epoch });
+        }
+        let spilled = previous.inbox.take_spilled();
+        let export = previous.export();
         let messages = export.by_id();
         let find = |id| messages.get(&id).cloned();
         let mut session = Self::replay(export.client_id, limits, export.ops, find)?;
-        let current = session.meta.epoch;
-        if epoch <= current {
-            return Err(ImportError::Fenced { current, given: epoch });
-        }
+        session.inbox.append_spilled(spilled);
+        session.number_from(previous.next_seq);
         session.meta.epoch = epoch;
         Ok(session)
     }

@@ -1,14 +1,10 @@
 use std::sync::Arc;
 
 use super::rig::{QOS0, QOS1, QOS2, Rig, v5};
-use crate::{
-    Delivered, DropReason, ImportError, JournalOp, Limits, ReplayError, Session, SessionExpiry,
-    SessionExport,
-    codec::{decode_export, encode_export},
-};
+use crate::{Delivered, DropReason, ImportError, Limits, Session, SessionExpiry};
 
-fn import(export: SessionExport, epoch: u64) -> Result<Session, ImportError> {
-    Session::import(export, epoch, Arc::new(Limits::default()))
+fn import(previous: Session, epoch: u64) -> Result<Session, ImportError> {
+    Session::import(previous, epoch, Arc::new(Limits::default()))
 }
 
 // [MQTT-3.1.2-5]
@@ -23,9 +19,7 @@ fn session_hand_over_preserves_all_messages_in_order() {
     for (number, qos) in [(3, QOS1), (4, QOS0), (5, QOS2)] {
         rig.deliver(number, qos);
     }
-    let bytes = encode_export(&rig.session.export(), rig.now).unwrap();
-    let export = decode_export(&bytes, rig.now).unwrap();
-    let session = import(export, 2).unwrap();
+    let session = import(rig.session, 2).unwrap();
     assert_eq!((session.meta().epoch, &**session.client_id()), (2, "client"));
     let mut taken = Rig { now: rig.now, session, ops: Vec::new() };
     taken.connect(&v5(SessionExpiry::Never));
@@ -44,30 +38,26 @@ fn session_frozen_for_a_hand_over_neither_accepts_nor_sends_messages() {
 }
 
 #[test]
-fn handed_over_session_can_be_imported_only_with_a_newer_epoch() {
-    let mut rig = Rig::persistent();
-    let export = rig.session.export();
-    let refused = import(export.clone(), 1).unwrap_err();
-    assert_eq!(refused, ImportError::Fenced { current: 1, given: 1 });
-    assert!(import(export, 2).is_ok());
+fn handed_over_session_cannot_be_imported_with_an_older_epoch() {
+    let refused = import(Rig::persistent().session, 0).unwrap_err();
+    assert_eq!(refused, ImportError::Fenced { current: 1, given: 0 });
+    assert!(import(Rig::persistent().session, 1).is_ok());
 }
 
 #[test]
-fn hand_over_data_lists_messages_that_are_only_on_disk_without_including_them() {
-    let limits = Limits { inbox_messages_max: 2, ..Limits::default() };
-    let mut rig = Rig::new(limits, &v5(SessionExpiry::Never));
-    (0..5).for_each(|number| {
-        rig.deliver(number, QOS1);
-    });
-    let export = rig.session.export();
-    assert_eq!(export.messages.len(), 2);
-    let session = import(export, 2).unwrap();
-    assert_eq!((session.inbox_messages(), session.spilled_messages()), (2, 3));
-}
-
-#[test]
-fn import_rejects_a_handed_over_session_that_lacks_its_metadata() {
-    let mut export = Rig::persistent().session.export();
-    export.ops.retain(|op| !matches!(op, JournalOp::Meta(_)));
-    assert_eq!(import(export, 2).unwrap_err(), ImportError::Damaged(ReplayError::NoMeta));
+fn spilled_messages_follow_the_others_after_a_hand_over() {
+    for in_memory in [1, 2] {
+        let limits = |inbox_messages_max| Limits { inbox_messages_max, ..Limits::default() };
+        let mut rig = Rig::new(limits(2), &v5(SessionExpiry::Never));
+        for (number, qos) in [(0, QOS1), (1, QOS2), (2, QOS1), (3, QOS1), (4, QOS2)] {
+            rig.deliver(number, qos);
+        }
+        let before = rig.session.snapshot();
+        rig.session = Session::import(rig.session, 1, Arc::new(limits(in_memory))).unwrap();
+        assert_eq!(rig.session.snapshot(), before);
+        assert_eq!(rig.session.inbox_messages(), in_memory as usize);
+        rig.deliver(5, QOS1);
+        let numbers = rig.session.snapshot_ops().filter_map(|op| op.seq());
+        assert_eq!(Vec::from_iter(numbers), [0, 1, 2, 3, 4, 5]);
+    }
 }

@@ -3,9 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use spanmq_session::{
-    ConnectTerms, JournalOp, Limits, Message, MessageId, Session, SessionExport, SessionMeta, Will,
-};
+use spanmq_session::{ConnectTerms, Message, MessageId, Session, SessionMeta, Will};
 use spanmq_state::command::Subscription as StoredSubscription;
 use spanmq_state::{Epoch, Millis};
 
@@ -50,9 +48,9 @@ impl Partition {
             attach;
         let (moved, late_ms) = (attach.moved, attach.late_ms);
         let client_id = client.client_id.clone();
-        let (export, kept) = session.map(|it| (Some(it.export), it.kept)).unwrap_or_default();
-        let messages = export.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
-        let mut session = self.session_for(&client, &terms, epoch, export, &subscriptions);
+        let (previous, kept) = session.map(|it| (Some(it.session), it.kept)).unwrap_or_default();
+        let messages = Vec::from_iter(previous.iter().flat_map(Session::messages));
+        let mut session = self.session_for(&client, &terms, epoch, previous, &subscriptions);
         if spanmq_trace::is_on() {
             session.list_dropped();
         }
@@ -162,11 +160,11 @@ impl Partition {
         client: &Client,
         terms: &ConnectTerms,
         epoch: Epoch,
-        session: Option<SessionExport>,
+        previous: Option<Session>,
         subscriptions: &[StoredSubscription],
     ) -> Session {
         let limits = self.cx.limits.clone();
-        if let Some(session) = session.and_then(|export| self.import(export, epoch)) {
+        if let Some(session) = previous.and_then(|it| self.import(it, epoch)) {
             return session;
         }
         let meta = SessionMeta {
@@ -187,26 +185,9 @@ impl Partition {
         session
     }
 
-    pub(super) fn import(&self, export: SessionExport, epoch: Epoch) -> Option<Session> {
-        let limits = self.cx.limits.clone();
-        if let Some(JournalOp::Meta(meta)) = export.ops.first()
-            && meta.epoch == epoch
-        {
-            // The session was already imported under this epoch, so only rebuild it.
-            return rebuild(&export, limits);
-        }
-        Session::import(export, epoch, limits)
+    pub(super) fn import(&self, previous: Session, epoch: Epoch) -> Option<Session> {
+        Session::import(previous, epoch, self.cx.limits.clone())
             .inspect_err(|error| tracing::error!(%error, "a session could not be resumed"))
             .ok()
     }
-}
-
-/// Rebuilds a session from its exported state (subscriptions and messages), without changing its
-/// epoch.
-fn rebuild(export: &SessionExport, limits: Arc<Limits>) -> Option<Session> {
-    let messages = export.by_id();
-    let find = |id| messages.get(&id).cloned();
-    Session::replay(export.client_id.clone(), limits, export.ops.clone(), find)
-        .inspect_err(|error| tracing::error!(%error, "a session could not be rebuilt"))
-        .ok()
 }

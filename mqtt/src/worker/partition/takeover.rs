@@ -110,9 +110,9 @@ impl Partition {
         export: Option<Box<Detached>>,
         seen: HashSet<MessageId>,
     ) -> Option<SlotKey> {
-        let (export, kept) = export.map(|it| (Some(it.export), it.kept)).unwrap_or_default();
-        let messages = export.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
-        let session = self.import(export?, epoch)?;
+        let Detached { session, kept } = *export?;
+        let messages = Vec::from_iter(session.messages());
+        let session = self.import(session, epoch)?;
         let mut slot = Slot::new(session, client);
         slot.ends_at = slot.session.meta().expiry.ends_at(worker.now);
         let ends_at = slot.ends_at;

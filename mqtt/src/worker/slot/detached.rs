@@ -1,13 +1,13 @@
 //! What a session takes from one slot to the next.
 
-use spanmq_session::SessionExport;
+use spanmq_session::Session;
 
 use super::Slot;
 use crate::worker::replay::{Corrections, Replays};
 
 /// A session on its way to the slot of its next connection.
 pub(crate) struct Detached {
-    pub(in crate::worker) export: SessionExport,
+    pub(in crate::worker) session: Session,
     pub(in crate::worker) kept: Kept,
 }
 
@@ -22,11 +22,8 @@ pub(crate) struct Kept {
 
 impl Slot {
     pub(in crate::worker) fn detach(self) -> Detached {
-        let Self { mut session, replays, corrections, dropped, suspended, .. } = self;
-        Detached {
-            export: session.export(),
-            kept: Kept { replays, corrections, dropped, suspended },
-        }
+        let Self { session, replays, corrections, dropped, suspended, .. } = self;
+        Detached { session, kept: Kept { replays, corrections, dropped, suspended } }
     }
 
     pub(in crate::worker) fn restore(

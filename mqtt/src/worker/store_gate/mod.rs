@@ -165,7 +165,7 @@ impl StoreGate {
         for message in messages.iter().filter(|message| message.qos.is_acknowledged()) {
             self.records.queued_body(message);
         }
-        self.records.replace(slot.client.client_id.clone(), slot.session.snapshot());
+        self.records.replace(slot.client.client_id.clone(), slot.session.snapshot_ops());
         self.send_this_tick();
     }
 
