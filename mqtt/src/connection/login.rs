@@ -69,7 +69,6 @@ async fn authenticate(
         password: connect.password.as_ref().map(|password| password.0.clone()),
         username_is_proved: config.username_from != UsernameSource::Connect,
         cert_cn: cert_cn.clone(),
-        former_cert_cn: subject.and_then(|subject| subject.former_common_name.clone()),
         cert_subject: cert_subject.clone(),
         peer: Some(opened.peer),
         listener: config.name.clone(),

@@ -48,8 +48,6 @@ const NAMES: &[(&str, &str, Option<&str>)] = &[
 pub(crate) struct Subject {
     /// The last common name, which is the most specific one.
     pub(crate) common_name: Option<Arc<str>>,
-    /// The common name as versions up to 0.4.0 read it. They skipped some string types.
-    pub(crate) former_common_name: Option<Arc<str>>,
     /// The full distinguished name.
     pub(crate) distinguished_name: Arc<str>,
 }
@@ -68,10 +66,8 @@ fn subject_of(der: &[u8], format: SubjectFormat) -> Option<Subject> {
     let name = certificate.subject();
     let usable = |text: &&str| !text.is_empty() && !text.contains('\0');
     let common_name = name.iter_common_name().last().and_then(decoded);
-    let former = name.iter_common_name().filter_map(|part| part.as_str().ok()).last();
     Some(Subject {
         common_name: common_name.as_deref().filter(usable).map(Arc::from),
-        former_common_name: former.filter(usable).map(Arc::from),
         distinguished_name: match format {
             SubjectFormat::Spanmq => in_order(name).into(),
             SubjectFormat::Mosquitto | SubjectFormat::Emqx => rfc2253(name, format).into(),
@@ -213,15 +209,14 @@ mod tests {
 
     #[test]
     fn last_common_name_counts_in_every_string_type() {
-        for (last, former) in [
-            (rcgen::DnValue::Utf8String("truck_7".into()), "truck_7"),
-            (rcgen::DnValue::TeletexString("truck_7".try_into().unwrap()), "Users"),
-            (rcgen::DnValue::BmpString("truck_7".try_into().unwrap()), "Users"),
-            (rcgen::DnValue::UniversalString("truck_7".try_into().unwrap()), "Users"),
+        for last in [
+            rcgen::DnValue::Utf8String("truck_7".into()),
+            rcgen::DnValue::TeletexString("truck_7".try_into().unwrap()),
+            rcgen::DnValue::BmpString("truck_7".try_into().unwrap()),
+            rcgen::DnValue::UniversalString("truck_7".try_into().unwrap()),
         ] {
             let subject = subject_of(&below_users(last), SubjectFormat::Mosquitto).unwrap();
             assert_eq!(subject.common_name.as_deref(), Some("truck_7"));
-            assert_eq!(subject.former_common_name.as_deref(), Some(former));
         }
     }
 

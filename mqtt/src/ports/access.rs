@@ -25,8 +25,6 @@ pub struct Credentials {
     pub password: Option<Bytes>,
     /// Common name of a verified client certificate.
     pub cert_cn: Option<Arc<str>>,
-    /// That name as versions up to 0.4.0 read it, under which they stored the client's session.
-    pub former_cert_cn: Option<Arc<str>>,
     /// Subject of the verified client certificate.
     pub cert_subject: Option<Arc<str>>,
     /// The client's network address.

@@ -337,7 +337,6 @@ mod tests {
             username_is_proved: false,
             password: Some("secret".into()),
             cert_cn: None,
-            former_cert_cn: None,
             cert_subject: None,
             peer: None,
             listener: "tcp:default".into(),

@@ -6,7 +6,7 @@ use spanmq_config::PeerCertAsUsername;
 use spanmq_mqtt::ports::{Authenticated, Credentials};
 use spanmq_reason_code::ReasonCode;
 
-use super::{ANONYMOUS, Logins, allowed};
+use super::{Logins, allowed};
 
 impl Logins {
     /// The result for a client without a password. `None` if its certificate does not decide.
@@ -32,8 +32,8 @@ impl Logins {
             return Some(allowed(format!("cert:{name}"), false));
         }
         // Refuse a username that the certificate does not prove, because ACL rules match on
-        // usernames. A client whose common name 0.4.0 could not read may still be anonymous.
-        credentials.former_cert_cn.as_ref().map(|_| Authenticated::Denied(REFUSED))
+        // usernames.
+        Some(Authenticated::Denied(REFUSED))
     }
 
     /// The identity under which a client that has logged in as `login` claims its session, if that
@@ -43,7 +43,6 @@ impl Logins {
     /// version or another `peer_cert_as_username` has given it. While the cluster `is_mixed`, new
     /// sessions get the earlier version's owner too, or its nodes would refuse the client.
     pub(crate) fn former_owner(
-        &self,
         credentials: &Credentials,
         login: &str,
         stored: Option<&str>,
@@ -53,14 +52,8 @@ impl Logins {
             return None;
         }
         let named = |kind, name: Option<&str>| name.map(|name| format!("{kind}:{name}"));
-        let was_anonymous = self.allow_anonymous && !self.names_need_proof;
-        let former = named("cert", credentials.former_cert_cn.as_deref())
-            .or_else(|| was_anonymous.then(|| ANONYMOUS.to_owned()));
-        let own = [
-            former.clone(),
-            named("cert", credentials.cert_cn.as_deref()),
-            named("dn", credentials.cert_subject.as_deref()),
-        ];
+        let former = named("cert", credentials.cert_cn.as_deref());
+        let own = [former.clone(), named("dn", credentials.cert_subject.as_deref())];
         let kept = own.into_iter().flatten().find(|it| stored == Some(it.as_str()));
         kept.or(former.filter(|_| is_mixed)).map(Arc::from)
     }
@@ -84,7 +77,6 @@ mod tests {
             username_is_proved: true,
             password: None,
             cert_cn: common_name.map(Into::into),
-            former_cert_cn: common_name.map(Into::into),
             cert_subject: Some(subject.into()),
             peer: None,
             listener: "ssl:default".into(),
@@ -130,13 +122,11 @@ mod tests {
 
     #[test]
     fn certificate_keeps_the_owner_that_an_earlier_version_gave_its_session() {
-        let logins = logins(PeerCertAsUsername::Dn);
-        let device = Credentials { former_cert_cn: Some("Users".into()), ..device("S", Some("g")) };
+        let device = device("S", Some("g"));
         for (login, stored, is_mixed, owner) in [
             ("dn:S", None, false, None),
-            ("dn:S", None, true, Some("cert:Users")),
+            ("dn:S", None, true, Some("cert:g")),
             ("dn:S", Some("dn:S"), true, None),
-            ("dn:S", Some("cert:Users"), false, Some("cert:Users")),
             ("dn:S", Some("cert:g"), false, Some("cert:g")),
             ("cert:g", Some("dn:S"), false, Some("dn:S")),
             ("dn:S", Some("dn:other"), false, None),
@@ -144,7 +134,7 @@ mod tests {
             ("dn:S", Some("anonymous"), false, None),
             ("user:ann", Some("cert:g"), true, None),
         ] {
-            let found = logins.former_owner(&device, login, stored, is_mixed);
+            let found = Logins::former_owner(&device, login, stored, is_mixed);
             assert_eq!(found.as_deref(), owner, "{login} {stored:?} {is_mixed}");
         }
     }
