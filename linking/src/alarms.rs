@@ -21,6 +21,7 @@ use crate::hub::{self, Hub};
 use crate::region;
 use crate::registry::LinkState;
 use crate::status::StatusView;
+use crate::timed_state::is_recovering;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long one of a link's message-forwarding connections may be down without an alarm. A normal
@@ -75,6 +76,27 @@ fn of_link(link: &str, view: &StatusView, now: SystemTime, wanted: &mut Wanted) 
     });
     if let Some(timed) = replication.or(view.fault.as_ref()) {
         wanted.insert(AlarmKind::LinkReplication.name_for(link), text(&timed.reason));
+    }
+}
+
+/// Keeps the `known` alarms of a link whose connections have only just come up, so that they do not flap.
+fn keep_until_recovered(
+    link: &str,
+    (view, now): (&StatusView, SystemTime),
+    known: &Wanted,
+    wanted: &mut Wanted,
+) {
+    let kinds = [
+        (AlarmKind::LinkDown, view.connections.values().any(|(it, ..)| is_recovering(it, now))),
+        (
+            AlarmKind::LinkReplication,
+            view.replication.values().any(|(it, _)| is_recovering(it, now)),
+        ),
+    ];
+    for (kind, _) in kinds.into_iter().filter(|(_, is_kept)| *is_kept) {
+        if let Some((name, why)) = known.get_key_value(&kind.name_for(link)) {
+            wanted.entry(name.clone()).or_insert_with(|| why.clone());
+        }
     }
 }
 
@@ -137,13 +159,15 @@ impl AbsentSites {
 }
 
 /// Adds all alarms that should be active for one link on this node to `wanted`.
-fn of_state(common: &Common, state: &LinkState, wanted: &mut Wanted) {
+fn of_state(common: &Common, state: &LinkState, known: &Wanted, wanted: &mut Wanted) {
     let (enabled, link) = {
         let entry = state.entry.read();
         (entry.config.enable, entry.config.name.clone())
     };
     if enabled {
-        of_link(&link, &state.status.view(), SystemTime::now(), wanted);
+        let (view, now) = (state.status.view(), SystemTime::now());
+        of_link(&link, &view, now, wanted);
+        keep_until_recovered(&link, (&view, now), known, wanted);
         of_buffer(&link, state.buffer_use(), wanted);
         let rejected = state.warnings.lock().rejected_within(REJECTED_SHOWN).cloned();
         let name = || AlarmKind::LinkRejected.name_for(&link);
@@ -181,9 +205,9 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
         ticks.tick().await;
         sites.refresh(&common, &hub);
         let mut wanted = sites.alarms.clone();
-        registry.all().iter().for_each(|state| of_state(&common, state, &mut wanted));
-        region::logins::update_source(&common).await;
         let known = active.take().unwrap_or_else(|| ports.leader.active_alarms());
+        registry.all().iter().for_each(|state| of_state(&common, state, &known, &mut wanted));
+        region::logins::update_source(&common).await;
         let takes_causes = Instant::now() >= causes_due;
         if takes_causes {
             causes_due = Instant::now() + CAUSE_PERIOD;

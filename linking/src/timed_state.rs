@@ -40,6 +40,11 @@ impl Up for ConnectionState {
     }
 }
 
+/// Whether it is up, but for too short a time to have ended an outage.
+pub(crate) fn is_recovering<S: Up>(timed: &TimedState<S>, now: SystemTime) -> bool {
+    timed.state.is_up() && now.duration_since(timed.since).is_ok_and(|it| it < RECOVERED_AFTER)
+}
+
 /// Returns the updated state, and whether the state or the code of its reason (ignoring the detail
 /// text) changed. An unchanged state keeps its start time.
 pub(crate) fn follow<S: PartialEq + Copy + Up>(
@@ -48,10 +53,7 @@ pub(crate) fn follow<S: PartialEq + Copy + Up>(
     reason: Option<Reason>,
 ) -> (TimedState<S>, bool) {
     let now = SystemTime::now();
-    let has_recovered = |old: &&TimedState<S>| {
-        let is_brief = now.duration_since(old.since).is_ok_and(|it| it < RECOVERED_AFTER);
-        old.state.is_up() && !is_brief
-    };
+    let has_recovered = |old: &&TimedState<S>| old.state.is_up() && !is_recovering(old, now);
     let down_since = old.as_ref().filter(|it| !has_recovered(it)).map_or(now, |it| it.down_since);
     match old {
         Some(old) if old.state == state => {

@@ -135,7 +135,7 @@ impl Session {
             if !connection.is_ready && self.subscriptions.is_in_sync() {
                 let announce = |topic| {
                     Announcement::new(now, topic, self.options.retain, &connection.remote)
-                        .after(now, self.hang_ups.as_ref())
+                        .after(self.hang_ups.as_ref())
                 };
                 connection.announcement = self.link.state_topic().map(announce);
                 connection.is_ready = true;
@@ -225,7 +225,7 @@ impl Session {
             && hung_up
             && announcement.awaits_answer()
         {
-            self.hang_ups = Some(HangUps::add(self.hang_ups.take(), reason.clone()));
+            self.hang_ups = Some(HangUps::add(self.hang_ups.take(), now, reason.clone()));
         }
         self.reason = self.retry.judge_takeover(now, reason);
         match self.reason.word {

@@ -28,12 +28,13 @@ const FIRST_PAUSE: Duration = Duration::from_secs(30);
 /// The connections in a row that the remote has ended instead of answering the message.
 pub(super) struct HangUps {
     count: u32,
+    at: Instant,
     last: Reason,
 }
 
 impl HangUps {
-    pub(super) fn add(earlier: Option<Self>, last: Reason) -> Self {
-        Self { count: earlier.map_or(0, |it| it.count).saturating_add(1), last }
+    pub(super) fn add(earlier: Option<Self>, at: Instant, last: Reason) -> Self {
+        Self { count: earlier.map_or(0, |it| it.count).saturating_add(1), at, last }
     }
 
     fn pause(&self) -> Option<Duration> {
@@ -72,8 +73,8 @@ impl Announcement {
     }
 
     /// Lets the link run without the message for a while, if that has ended its last connections.
-    pub(super) fn after(self, now: Instant, hang_ups: Option<&HangUps>) -> Self {
-        let postponed = hang_ups.and_then(|it| Some((now + it.pause()?, it.last.clone())));
+    pub(super) fn after(self, hang_ups: Option<&HangUps>) -> Self {
+        let postponed = hang_ups.and_then(|it| Some((it.at + it.pause()?, it.last.clone())));
         Self { postponed, ..self }
     }
 

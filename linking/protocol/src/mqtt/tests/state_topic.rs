@@ -46,7 +46,8 @@ fn link_runs_without_a_state_message_at_which_the_remote_disconnects() {
     assert!(reconnect(&mut rig), "one disconnect can be chance");
     for pause_s in [30, 60] {
         assert!(!reconnect(&mut rig) && is_warned(&rig));
-        assert_eq!(state_message(rig.wait(pause_s - 1)), None);
+        assert!(!reconnect(&mut rig), "another disconnect does not restart the pause");
+        assert_eq!(state_message(rig.wait(pause_s - 5)), None);
         assert!(state_message(rig.wait(1)).is_some());
     }
     rig.step(Event::PubAck { id: STATE_ID, code: 0.into() });
