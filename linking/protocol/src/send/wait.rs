@@ -286,8 +286,8 @@ impl Waits {
         let keys = std::mem::take(&mut self.untried).into_values();
         let mut skipped: Vec<_> =
             keys.filter_map(|key| self.by_key.remove(&key)).flat_map(|it| it.parked).collect();
-        // The line is sorted, so this order makes each insertion cheap.
-        skipped.sort_unstable();
+        // The line is sorted, so this order puts each insertion at its front.
+        skipped.sort_unstable_by(|a, b| b.cmp(a));
         out.requeued.extend(skipped);
     }
 
@@ -302,7 +302,9 @@ impl Waits {
     pub(super) fn review(&mut self, now: Instant, key: Key) {
         let Some(wait) = self.by_key.get(&key) else { return };
         let is_empty = wait.parked.is_empty() && wait.refused.is_empty();
-        if is_empty && (!wait.is_failing || wait.is_idle()) {
+        // A sample is sent only if its wait still exists when its connection reaches it.
+        let awaits_sample = wait.backoff.failures == 0 && !wait.released.is_empty();
+        if is_empty && !awaits_sample && (!wait.is_failing || wait.is_idle()) {
             self.remove(key);
         } else if wait.is_idle() {
             self.schedule_unless_due(key, now);

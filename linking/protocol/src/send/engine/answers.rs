@@ -202,6 +202,7 @@ impl Engine {
             }
             (Some(_), Some(trouble)) => {
                 (trouble.reason, trouble.failure) = (reason.clone(), failure);
+                trouble.pause_until(step.now + failure.asked_pause());
             }
             // The same answer again says nothing new. Another one may be the only sign of an outage.
             (Some(wait), None) if wait.reason == reason => {}

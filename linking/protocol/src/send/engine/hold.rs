@@ -72,6 +72,11 @@ impl Trouble {
         self.after(now, Failure { is_lasting, ..self.failure }, random)
     }
 
+    /// Makes no new attempt before `at`, as the remote has asked.
+    pub(super) fn pause_until(&mut self, at: Instant) {
+        (self.new_at, self.latest_at) = (self.new_at.max(at), self.latest_at.max(at));
+    }
+
     pub(super) fn end_pauses(&mut self, now: Instant) {
         (self.new_at, self.retry_at, self.latest_at) = (now, now, now);
     }
