@@ -259,7 +259,8 @@ impl RaftNode {
         let mut behind = core.voting.members_behind();
         // Only voters exchange reports, so what a former one knows is outdated.
         let is_voter = voters.contains(&core.consensus.me());
-        behind.retain(|it| is_voter && voters.contains(it) && core.port.is_reachable(*it));
+        let is_up = |id: NodeId| id == core.consensus.me() || core.port.is_reachable(id);
+        behind.retain(|it| is_voter && voters.contains(it) && is_up(*it));
         behind
     }
 

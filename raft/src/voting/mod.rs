@@ -100,8 +100,8 @@ impl Voting {
         restored
     }
 
-    /// The other voters that this node could bring up to date only with a snapshot, or that have
-    /// lacked a committed entry for seconds.
+    /// The voters that this node could bring up to date only with a snapshot, or that have lacked a
+    /// committed entry for seconds. That can be this node itself.
     pub(crate) fn members_behind(&self) -> BTreeSet<NodeId> {
         let (mut peers, now) = (self.peers.lock(), Instant::now());
         let backlogs = peers.backlogs.iter_mut();
@@ -121,7 +121,10 @@ impl Voting {
     pub(crate) fn receive(&self, peer: NodeId, report: Report) {
         let purged = position(self.log.purged()).index;
         let applied = position(self.replica.last_applied()).index;
+        let own_last = self.own_log().last.index;
         let mut peers = self.peers.lock();
+        let own = peers.backlogs.entry(self.identity.id()).or_default();
+        own.note(Instant::now(), own_last, 0, report.applied.index);
         let backlog = peers.backlogs.entry(peer).or_default();
         backlog.note(Instant::now(), report.log.last.index, purged, applied);
         peers.remember(peer, report.applied);
