@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use spanmq_link_protocol::stand_in::{STAND_INS, StandIn};
+use spanmq_link_protocol::stand_in::{Reach, STAND_INS, StandIn, candidates};
 use spanmq_region::Partner;
 use spanmq_state::command::REGIONS_LEVEL;
 use spanmq_state::{NodeId, State};
@@ -62,26 +62,31 @@ async fn survey(common: &Common, state: &LinkState) -> Option<(String, BTreeSet<
     if !(link.enable && link.is_cluster_link() && (link.syncs_retained || link.region.is_set())) {
         return None;
     }
-    let mut reaching = BTreeSet::from_iter(reaches(common, state).then_some(common.node_id));
-    if reaching.is_empty() || cluster.runner(&link) != Some(common.node_id) {
+    let own = reaches(common, state);
+    let mut answers = vec![(common.node_id, own)];
+    if own != Reach::Yes || cluster.runner(&link) != Some(common.node_id) {
         let request = nodes::request(Kind::Reaches, &link.name, []);
         let ask = async |node| {
             let answer = cluster.ask(node, request.clone(), PERIOD).await?;
-            nodes::parse::<bool>(&answer)?.then_some(node)
+            Some((node, nodes::parse::<Reach>(&answer)?))
         };
-        reaching.extend(
+        answers.extend(
             join_all(nodes::others(common).into_iter().map(ask)).await.into_iter().flatten(),
         );
     }
-    Some((link.name.clone(), reaching))
+    Some((link.name.clone(), candidates(&answers)))
 }
 
 /// Whether this node could do the work of the link's runner now.
-pub(crate) fn reaches(common: &Common, state: &LinkState) -> bool {
-    let is_failing = state.region.with(|it| {
-        matches!(it.partner, Partner::Unreachable(_)) || it.path_failures.is_failing(Instant::now())
+pub(crate) fn reaches(common: &Common, state: &LinkState) -> Reach {
+    if !state.status.is_online() || !common.ports.cluster.has_lease() {
+        return Reach::No;
+    }
+    let of_region = state.region.with(|it| match it.partner {
+        Partner::Unreachable(_) => Some(Reach::No),
+        _ => it.path_failures.is_failing(Instant::now()).then_some(Reach::Avoided),
     });
-    state.status.is_online() && is_failing != Some(true) && common.ports.cluster.has_lease()
+    of_region.flatten().unwrap_or(Reach::Yes)
 }
 
 /// After a failure, a later round decides again.

@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
 
+use serde::{Deserialize, Serialize};
+
 use crate::reason::ReasonWord;
 
 /// Key prefix of the settings that hold each link's stand-in; the link's name follows it.
@@ -16,9 +18,24 @@ pub const STAND_INS: &str = "links.stand_in/";
 const REPLACE_AFTER: Duration = Duration::from_secs(5);
 /// How long the leader must reach the remote before it relieves a working stand-in.
 const RETURN_AFTER: Duration = Duration::from_secs(60);
-/// How long a node counts as not reaching the remote after it has failed to send logins. Only the runner
-/// sends them, so a replaced node cannot tell whether its path has been repaired.
+/// How long other nodes are preferred to one that has failed to send logins. Only the runner sends them,
+/// so a replaced node cannot tell whether its path has been repaired.
 const AVOID_FOR: Duration = Duration::from_secs(600);
+
+/// Whether a node could do the work of a link's runner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reach {
+    No,
+    /// It is connected, but has recently failed to send logins.
+    Avoided,
+    Yes,
+}
+
+/// The nodes that may be the runner. Avoided ones count only if no other reaches the remote.
+pub fn candidates(nodes: &[(u64, Reach)]) -> BTreeSet<u64> {
+    let best = if nodes.iter().any(|it| it.1 == Reach::Yes) { Reach::Yes } else { Reach::Avoided };
+    nodes.iter().filter(|it| it.1 == best).map(|it| it.0).collect()
+}
 
 /// One node's failures to send logins while its route replication works, as on a path that loses only
 /// large packets.
@@ -30,11 +47,19 @@ pub struct PathFailures {
 }
 
 impl PathFailures {
-    /// Records a failed attempt. An outage also ends route replication, so only a second failure during
-    /// one route connection counts. A refusal never does, because every node would get it.
-    pub fn failed(&mut self, now: Instant, online_since: SystemTime, word: ReasonWord) {
-        use ReasonWord::{ConnectTimeout, ConnectionLost, KeepAliveTimeout, UnackedTooLong};
-        if matches!(word, ConnectTimeout | ConnectionLost | KeepAliveTimeout | UnackedTooLong)
+    /// Records a failed attempt. An outage of the whole line ends at most one attempt whose hello was
+    /// answered, so only a second such failure during one route connection counts. A refusal never does,
+    /// because every node would get it.
+    pub fn failed(
+        &mut self,
+        now: Instant,
+        online_since: SystemTime,
+        word: ReasonWord,
+        is_hello_answered: bool,
+    ) {
+        use ReasonWord::{ConnectionLost, KeepAliveTimeout, UnackedTooLong};
+        if is_hello_answered
+            && matches!(word, ConnectionLost | KeepAliveTimeout | UnackedTooLong)
             && self.online_since.replace(online_since) == Some(online_since)
         {
             self.avoided_until = Some(now + AVOID_FOR);
@@ -112,7 +137,7 @@ mod tests {
     fn node_that_repeatedly_fails_to_send_logins_is_avoided_for_a_while() {
         let (mut failures, now) = (PathFailures::default(), Instant::now());
         for is_failing in [false, true] {
-            failures.failed(now, SystemTime::UNIX_EPOCH, ReasonWord::UnackedTooLong);
+            failures.failed(now, SystemTime::UNIX_EPOCH, ReasonWord::UnackedTooLong, true);
             assert_eq!(failures.is_failing(now), is_failing);
         }
         assert!(!failures.is_failing(now + AVOID_FOR));
@@ -125,10 +150,28 @@ mod tests {
         let (mut failures, now) = (PathFailures::default(), Instant::now());
         for second in 0..3 {
             let since = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
-            failures.failed(now, since, ReasonWord::UnackedTooLong);
-            failures.failed(now, since, ReasonWord::ServerBusy);
+            failures.failed(now, since, ReasonWord::UnackedTooLong, true);
+            failures.failed(now, since, ReasonWord::ServerBusy, true);
             assert!(!failures.is_failing(now));
         }
+    }
+
+    #[test]
+    fn outage_that_the_route_connection_survives_is_not_blamed_on_the_node() {
+        let (mut failures, now) = (PathFailures::default(), Instant::now());
+        failures.failed(now, SystemTime::UNIX_EPOCH, ReasonWord::UnackedTooLong, true);
+        for word in [ReasonWord::ConnectTimeout, ReasonWord::UnackedTooLong] {
+            failures.failed(now, SystemTime::UNIX_EPOCH, word, false);
+            assert!(!failures.is_failing(now));
+        }
+    }
+
+    #[test]
+    fn avoided_nodes_are_candidates_only_if_no_other_reaches_the_remote() {
+        use Reach::{Avoided, No, Yes};
+        assert_eq!(candidates(&[(1, No), (2, Avoided), (3, Yes)]), [3].into());
+        assert_eq!(candidates(&[(1, No), (2, Avoided), (3, Avoided)]), [2, 3].into());
+        assert!(candidates(&[(1, No)]).is_empty());
     }
 
     #[test]

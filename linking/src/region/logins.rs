@@ -122,14 +122,19 @@ async fn connect(context: &LinkContext) {
             continue;
         }
         let Ok(since) = online_since(context) else { continue };
-        let sent = match NoteConnection::open(context, 2, since).await {
-            Ok(Some(connection)) => {
-                Sender { context, connection, checkpoint: 0, read_at: 0, omitted: 0 }.run().await
-            }
-            failed => failed.map(drop),
+        let mut is_hello_answered = false;
+        let attempt = async {
+            let Some(connection) = NoteConnection::open(context, 2, since).await? else {
+                return Ok(());
+            };
+            connection.hello().await?;
+            is_hello_answered = true;
+            Sender { context, connection, checkpoint: 0, read_at: 0, omitted: 0 }.run().await
         };
-        let Err(reason) = sent else { continue };
-        region.with(|it| it.path_failures.failed(Instant::now(), since, reason.word));
+        let Err(reason) = attempt.await else { continue };
+        region.with(|it| {
+            it.path_failures.failed(Instant::now(), since, reason.word, is_hello_answered)
+        });
         let (problem, pause) = match reason.word {
             ReasonWord::LoginSourceRefused | ReasonWord::RegionMismatch => (reason, REFUSED_PAUSE),
             _ => (interrupted(&reason.to_string()), RETRY_PAUSE),
@@ -162,7 +167,6 @@ impl Sender<'_> {
 
     /// Returns when this node is no longer the runner.
     async fn run(mut self) -> Result<(), Reason> {
-        self.connection.hello().await?;
         let (mut compared_at, mut is_repairing) = (None::<Instant>, false);
         while self.context.is_runner() {
             let is_due = compared_at.is_none_or(|at| at.elapsed() >= COMPARE_INTERVAL);
