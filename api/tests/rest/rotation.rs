@@ -40,6 +40,12 @@ impl Hub {
         self.0.replicated.look(|state| Site::find(state, name)).unwrap()
     }
 
+    fn expire(&self, name: &str) {
+        let mut site = self.site(name);
+        site.expires_ms = 0;
+        self.0.replicated.apply(vec![Command::Access(site.put())]).unwrap();
+    }
+
     /// A write of the site's record that succeeds whenever it is applied.
     fn rival(&self, name: &str) -> Command {
         let mut put = self.site(name).put();
@@ -84,15 +90,34 @@ fn rotation_retries_a_site_that_was_written_meanwhile_and_names_it_when_it_gives
 fn tokens_that_are_issued_during_a_change_of_ca_have_both_roots() {
     let (hub, [old, _, both]) = (Hub::start(), roots());
     hub.invite("expired", json!({ "cacert": old }));
-    let mut expired = hub.site("expired");
-    expired.expires_ms = 0;
-    hub.0.replicated.apply(vec![Command::Access(expired.put())]).unwrap();
+    hub.expire("expired");
     hub.rotate(&both);
     assert_eq!(hub.replace("expired"), trust(&both));
     // Each new record passes the rotation on, even if it is the only one left.
     assert_eq!(hub.invite("second", json!({ "cacert": old })), trust(&both));
     hub.0.replicated.apply(vec![Command::Access(hub.site("expired").delete())]).unwrap();
     assert_eq!(hub.invite("third", json!({ "cacert": old })), trust(&both));
+}
+
+#[test]
+fn expired_invitation_does_not_bring_a_retired_root_into_new_tokens() {
+    let (hub, [old, new, both]) = (Hub::start(), roots());
+    for name in ["a", "expired"] {
+        hub.invite(name, json!({ "cacert": old }));
+    }
+    hub.expire("expired");
+    hub.rotate(&both);
+    hub.0.admin().post("/rotation", &json!({ "cacert": new, "names": ["a"] })).expect(200);
+    assert_eq!(hub.invite("b", json!({ "cacert": new })), trust(&new));
+}
+
+#[test]
+fn replacement_that_names_its_ca_gets_no_other_root() {
+    let (hub, [old, new, both]) = (Hub::start(), roots());
+    hub.invite("a", json!({ "cacert": old }));
+    hub.rotate(&both);
+    assert_eq!(hub.invite("a", json!({ "replace": true, "cacert": new })), trust(&new));
+    assert_eq!(hub.site("a").terms.authorities, trust(&new));
 }
 
 #[test]

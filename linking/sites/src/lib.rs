@@ -13,6 +13,8 @@ mod password;
 #[cfg(test)]
 mod region_tests;
 mod renewal;
+#[cfg(test)]
+mod renewal_tests;
 mod self_signed;
 mod site;
 mod terms;

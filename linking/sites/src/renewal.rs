@@ -78,7 +78,7 @@ impl Site {
             return self;
         }
         let Some(replaced) = replaced else {
-            let mut others = Self::with_common_trust(state).take(SAMPLE_MAX);
+            let mut others = Self::with_common_trust(state, self.issued_ms).take(SAMPLE_MAX);
             self.login.has_common_trust =
                 others.any(|it| it.terms.authorities == self.terms.authorities);
             return self;
@@ -156,10 +156,13 @@ impl Site {
 impl Terms {
     /// Adds the CAs that a rotation has sent to other sites beside these, because the listener will
     /// change to one of them.
-    pub fn join_rotation(&mut self, state: &State) {
+    pub fn join_rotation(&mut self, state: &State, now_ms: u64) {
+        if self.authorities.is_empty() || self.is_pinned() {
+            return;
+        }
         let is_wider =
             |site: &Site| self.authorities.iter().all(|it| site.terms.authorities.contains(it));
-        if let Some(site) = Site::with_common_trust(state).take(SAMPLE_MAX).find(is_wider) {
+        if let Some(site) = Site::with_common_trust(state, now_ms).take(SAMPLE_MAX).find(is_wider) {
             self.authorities = site.terms.authorities;
         }
     }
@@ -191,6 +194,8 @@ pub fn renewed_link(
         file.trust(installed);
         if link.ssl.cacertfile.as_ref().is_none_or(|it| it.contains("-----BEGIN")) {
             patch["ssl"] = json!({ "cacertfile": pem(authorities) });
+        } else if state.cluster().members().len() > 1 {
+            return Err("the link's cacertfile is a file, which may differ between the nodes; set it to the PEM text instead".to_owned());
         } else if BTreeSet::from_iter(&file.authorities) != BTreeSet::from_iter(authorities) {
             return Err("the link's cacertfile is a file, which only you can change".to_owned());
         }

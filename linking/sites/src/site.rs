@@ -176,13 +176,16 @@ impl Site {
         Invitee::ALL.into_iter().flat_map(of_kind)
     }
 
-    /// The sites and clusters that have [`Login::has_common_trust`]. It parses no other records.
-    pub(crate) fn with_common_trust(state: &State) -> impl Iterator<Item = Self> {
+    /// The sites and clusters that have [`Login::has_common_trust`]. It parses no other records. It skips
+    /// lapsed invitations, which a rotation by name leaves with a retired root.
+    pub(crate) fn with_common_trust(state: &State, now_ms: u64) -> impl Iterator<Item = Self> {
         let of_kind =
             move |kind: Invitee| state.access().below(AccessKind::User, kind.record_prefix(), "");
         let records = Invitee::ALL.into_iter().flat_map(of_kind).map(|(_, record)| record);
         let records = records.filter(|it| it.record.reveal().contains("has_common_trust"));
-        records.filter_map(Self::read).filter(|it| it.login.has_common_trust)
+        records
+            .filter_map(Self::read)
+            .filter(move |it| it.login.has_common_trust && !it.has_lapsed(now_ms))
     }
 
     /// Whether the invitation has expired without being accepted.

@@ -173,12 +173,15 @@ async fn terms(
             let roots = spanmq_tls::certificates(Source::Text(&pem))
                 .map_err(|error| ApiError::bad_request(format!("cacert: {}", error.problem)))?;
             terms.trust(&roots);
-            terms.join_rotation(state);
         }
         (None, None | Some(SiteTrust::Listener)) => {
             trust_listener(shared, state, &mut terms).await?
         }
         (None, Some(SiteTrust::System | SiteTrust::Plaintext)) => {}
+    }
+    // The trust that a replacement names is exact, so that it can drop a leaked root at once.
+    if previous.is_none() {
+        terms.join_rotation(state, spanmq_mqtt::unix_ms());
     }
     Ok(terms)
 }
@@ -209,10 +212,7 @@ async fn trust_listener(shared: &Shared, state: &State, terms: &mut Terms) -> Ap
             terms.authorities = own.authorities();
             terms.server_name = Some(spanmq_tls::CLUSTER_NAME.to_owned());
         }
-        None => {
-            terms.trust(&roots?);
-            terms.join_rotation(state);
-        }
+        None => terms.trust(&roots?),
     }
     Ok(())
 }
