@@ -3,6 +3,7 @@
 
 use anyhow::Context;
 use cluster_tests::client::{Client, Connect, Property};
+use cluster_tests::harness::links::Setup;
 use cluster_tests::harness::{Cluster, NodeOptions};
 
 const FILTER: &str = "$share/g/job/#";
@@ -284,6 +285,57 @@ fn backlog_of_offline_members_goes_to_a_new_member_after_a_restart() -> anyhow::
 #[test]
 fn backlog_of_offline_members_goes_to_a_new_member_on_another_node() -> anyhow::Result<()> {
     check_backlog_of_offline_members(2, false)
+}
+
+/// A member on the last node may not read the older part of an offline member's backlog. When the
+/// newest message reaches it, all others have been offered to it, and must still be queued.
+fn check_backlog_with_a_denied_member(nodes: usize) -> anyhow::Result<()> {
+    let rules = r#"{deny, {user, "guest"}, subscribe, ["job/0", "job/1"]}. {allow, all}."#;
+    let setup = Setup::default().config("authorization.check_on_delivery = true");
+    let cluster = setup.file("acl.conf", rules).start("denied-member", nodes)?;
+    let (first, last) = (cluster.nodes[0].mqtt_port(), cluster.nodes[nodes - 1].mqtt_port());
+    let absent = Connect::new("absent").persistent();
+    Client::connect(first, &absent)?.0.subscribe(FILTER, 1)?;
+    publish(&mut Client::simple(first, "pub")?, numbered(3))?;
+    let mut guest = Client::connect(last, &Connect::new("guest").user("guest"))?.0;
+    guest.subscribe(FILTER, 1)?;
+    assert_eq!(guest.received()?.topic, "job/2");
+    let mut returned = Client::connect(first, &absent)?.0;
+    assert_eq!([returned.received()?.topic, returned.received()?.topic], ["job/0", "job/1"]);
+    Ok(())
+}
+
+#[test]
+fn backlog_stays_if_the_online_member_may_not_read_it() -> anyhow::Result<()> {
+    check_backlog_with_a_denied_member(1)?;
+    check_backlog_with_a_denied_member(2)
+}
+
+#[test]
+fn backlog_leaves_a_member_on_another_node_room_for_new_messages() -> anyhow::Result<()> {
+    let setup = Setup::default().config("mqtt.max_mqueue_len = 10\nmqtt.max_inflight = 1");
+    let cluster = setup.start("spare-room", 2)?;
+    let (first, last) = (cluster.nodes[0].mqtt_port(), cluster.nodes[1].mqtt_port());
+    Client::connect(first, &Connect::new("absent").persistent())?.0.subscribe(FILTER, 1)?;
+    let mut publisher = Client::simple(first, "pub")?;
+    publish(&mut publisher, numbered(14))?;
+    let mut online = Client::simple(last, "online")?;
+    online.subscribe(FILTER, 1)?;
+    // The member stalls after its first message, so the rest of that portion meets its queue.
+    let stalled = online.received()?;
+    publish(&mut publisher, std::iter::once("job/new".to_owned()))?;
+    online.ack(4, stalled.id)?;
+    let mut received = vec![stalled.topic];
+    for _ in 0..14 {
+        let next = online.received()?;
+        online.ack(4, next.id)?;
+        received.push(next.topic);
+    }
+    assert_ne!(received[14], "job/new", "it must not wait behind the whole backlog");
+    received.sort();
+    received.dedup();
+    assert_eq!(received.len(), 15, "each once: {received:?}");
+    Ok(())
 }
 
 #[test]

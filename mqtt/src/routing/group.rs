@@ -104,6 +104,11 @@ impl Group {
         untried
     }
 
+    /// Whether a member is connected. The preferred members are all online, or all offline.
+    pub(super) fn has_online_member(&self) -> bool {
+        self.preferred.first().is_some_and(|at| self.members[*at].online)
+    }
+
     /// Picks the member that gets the message; `None` if the slots of all are in `tried`.
     pub(super) fn pick(&mut self, message: &Message, tried: &[u64]) -> Option<&Member> {
         let candidates = match tried {
@@ -159,9 +164,11 @@ mod tests {
         let picks = |group: &mut Group| [(); 6].map(|()| pick(group, &[]).unwrap());
         let mut group = group(SharedStrategy::RoundRobin, [true, false, true]);
         assert_eq!(picks(&mut group), [0, 2, 0, 2, 0, 2]);
+        assert!(group.has_online_member());
         group.members.iter_mut().for_each(|member| member.online = false);
         group.changed();
         assert_eq!(picks(&mut group), [0, 1, 2, 0, 1, 2]);
+        assert!(!group.has_online_member());
     }
 
     #[test]

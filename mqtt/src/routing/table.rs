@@ -197,7 +197,7 @@ impl Table {
 
     /// Whether a group has a connected member on this worker.
     pub(crate) fn has_online_member(&self, shared: &SharedFilter) -> bool {
-        self.shared.get(shared).is_some_and(|group| group.members.iter().any(|it| it.online))
+        self.shared.get(shared).is_some_and(Group::has_online_member)
     }
 
     /// Each group, with the slots of its offline members.

@@ -24,7 +24,7 @@ use crate::routing::balancers::GroupBalancers;
 pub(super) use chooser::HomeChooser;
 pub(super) use dispatches::{Attempt, Dispatch, Dispatches, Next};
 pub(super) use local::{Preferred, preferred};
-pub(super) use stranded::{LISTED_MAX, Nearest};
+pub(super) use stranded::{LISTED_MAX, Nearest, TRIES_MAX, marked, unmarked};
 
 /// A partition's state for shared subscriptions. Each field is a stage that a message can pass
 /// through, in that order, after [`HomeChooser`] and [`Dispatches`] have sent it to this home.

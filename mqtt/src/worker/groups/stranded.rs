@@ -4,12 +4,16 @@
 //! A message stays in its queue until another member holds it, so a refusal loses nothing. Each
 //! queue is scanned in portions, and a portion follows only when the last one has its outcomes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_clock::Instant;
 use spanmq_hash::HashMap;
 use spanmq_session::{InboxEntry, QoS, WaitingEntry};
+use spanmq_state::subgroup;
+use spanmq_topic::SharedFilter;
 
+use crate::routing::group::whole_group;
 use crate::worker::mail::SlotKey;
 
 /// Number of queue entries that are inspected for one portion.
@@ -26,9 +30,30 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How long nothing is passed after a home has begun to stop or move. The move may be abandoned.
 const SETTLE_PAUSE: Duration = Duration::from_secs(30);
 
-/// Where a group's nearest online members are. A message goes only there. If a full member leaves
-/// it to an offline neighbour, it has still come closer, so it cannot circle.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// How long a queue with nothing to move is left alone, unless its nearest members change.
+const REST: Duration = Duration::from_secs(30);
+/// Maximum number of such queues that are being scanned again.
+const RECHECKS_MAX: usize = 4;
+/// Maximum number of members on one worker that a message is offered to.
+pub(crate) const TRIES_MAX: usize = 16;
+/// Takes the place of a subgroup's node in [`marked`]. No node can have this name.
+const MARK: &str = "\0stranded";
+
+/// Addresses the copy of a stranded message, which only a member with spare room may take. The address
+/// is a subgroup without members, so a node that does not know the mark answers "no subscribers".
+pub(crate) fn marked(filter: &SharedFilter) -> Arc<SharedFilter> {
+    let group = subgroup::name(&filter.group, MARK);
+    Arc::new(SharedFilter { group, filter: filter.filter.clone() })
+}
+
+/// The group, if `filter` is [`marked`].
+pub(crate) fn unmarked(filter: &SharedFilter) -> Option<Arc<SharedFilter>> {
+    subgroup::node_of(&filter.group).filter(|node| *node == MARK)?;
+    whole_group(filter).map(Arc::new)
+}
+
+/// Where a group's nearest online members are. A message goes only there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Nearest {
     ThisWorker,
     OtherWorker,
@@ -38,10 +63,18 @@ pub(crate) enum Nearest {
 impl Nearest {
     /// Whether the entry may go there. In-flight QoS 2 belongs to its client [MQTT-4.8.2-4]. Queued
     /// QoS 2 must change sessions in one journal write, or a crash could duplicate it.
+    /// QoS 0 stays in its home, because another node does not report whether a member took it.
     pub(crate) fn may_take(self, waiting: &WaitingEntry) -> bool {
-        waiting.entry.qos != QoS::ExactlyOnce || self == Self::ThisWorker && !waiting.is_in_flight
+        match waiting.entry.qos {
+            QoS::AtMostOnce => self != Self::OtherHome,
+            QoS::AtLeastOnce => true,
+            QoS::ExactlyOnce => self == Self::ThisWorker && !waiting.is_in_flight,
+        }
     }
 }
+
+/// A digest of where the nearest online members of a session's groups are.
+type Reach = u64;
 
 /// The progress through one offline member's queue.
 struct Scan {
@@ -52,9 +85,27 @@ struct Scan {
     is_loading: bool,
     /// Number of its messages that await their outcome.
     open: usize,
+    reach: Reach,
+    /// Whether a message was selected since the start of the queue.
+    has_selected: bool,
+    /// Whether the queue had nothing to move before, and has had nothing since.
+    is_recheck: bool,
 }
 
 impl Scan {
+    fn new(due: Instant, reach: Reach, is_recheck: bool) -> Self {
+        Self {
+            after: None,
+            portion: PORTION_FIRST,
+            due,
+            is_loading: false,
+            open: 0,
+            reach,
+            has_selected: false,
+            is_recheck,
+        }
+    }
+
     fn is_busy(&self) -> bool {
         self.is_loading || self.open > 0
     }
@@ -63,31 +114,50 @@ impl Scan {
 #[derive(Default)]
 pub(crate) struct Stranded {
     scans: HashMap<SlotKey, Scan>,
+    /// The queues that had nothing to move, with the end of their rest. They take no turns.
+    resting: HashMap<SlotKey, (Instant, Reach)>,
     open: slab::Slab<(SlotKey, InboxEntry)>,
     paused_until: Option<Instant>,
 }
 
 impl Stranded {
-    /// Sets the members whose queues are scanned.
-    pub(crate) fn set_members(&mut self, now: Instant, mut keys: Vec<SlotKey>) {
-        keys.sort_unstable();
-        self.scans.retain(|key, scan| scan.is_busy() || keys.binary_search(key).is_ok());
-        for key in keys {
-            let first =
-                Scan { after: None, portion: PORTION_FIRST, due: now, is_loading: false, open: 0 };
-            self.scans.entry(key).or_insert(first);
+    /// Sets the members whose queues are scanned. Each is listed once for each group that is online.
+    pub(crate) fn set_members(&mut self, now: Instant, mut members: Vec<(SlotKey, Nearest)>) {
+        members.sort_unstable();
+        let is_listed = |key: &SlotKey| members.binary_search_by_key(key, |it| it.0).is_ok();
+        self.scans.retain(|key, scan| scan.is_busy() || is_listed(key));
+        self.resting.retain(|key, _| is_listed(key));
+        let mut rested = Vec::new();
+        for groups in members.chunk_by(|one, next| one.0 == next.0) {
+            let add =
+                |sum: Reach, it: &(SlotKey, Nearest)| sum.rotate_left(2) ^ (it.1 as Reach + 1);
+            let (key, reach) = (groups[0].0, groups.iter().fold(0, add));
+            if let Some(&(until, _)) = self.resting.get(&key).filter(|it| it.1 == reach) {
+                rested.extend((until <= now).then_some((until, key, reach)));
+            } else {
+                self.resting.remove(&key);
+                self.scans.entry(key).or_insert_with(|| Scan::new(now, reach, false));
+            }
+        }
+        let rechecks = self.scans.values().filter(|it| it.is_recheck).count();
+        for (_, key, reach) in smallest(rested, RECHECKS_MAX.saturating_sub(rechecks)) {
+            self.resting.remove(&key);
+            self.scans.insert(key, Scan::new(now, reach, true));
         }
     }
 
     /// The members whose next portion is due, longest wait first, each with its position.
     pub(crate) fn due(&self, now: Instant) -> Vec<(SlotKey, Option<u64>)> {
         let idle = self.scans.iter().filter(|(_, scan)| !scan.is_busy() && scan.due <= now);
-        let mut idle = Vec::from_iter(idle.map(|(key, scan)| (scan.due, *key, scan.after)));
-        idle.sort_unstable();
-        idle.truncate(
-            QUEUES_MAX.saturating_sub(self.scans.values().filter(|it| it.is_busy()).count()),
-        );
-        idle.into_iter().map(|(_, key, after)| (key, after)).collect()
+        let idle = Vec::from_iter(idle.map(|(key, scan)| (scan.due, *key, scan.after)));
+        let busy = self.scans.values().filter(|it| it.is_busy()).count();
+        let first = smallest(idle, QUEUES_MAX.saturating_sub(busy));
+        first.into_iter().map(|(_, key, after)| (key, after)).collect()
+    }
+
+    /// Postpones the scan of a member whose queue may not change at present.
+    pub(crate) fn postpone(&mut self, now: Instant, key: SlotKey) {
+        self.scans.get_mut(&key).into_iter().for_each(|scan| scan.due = now + PAUSE);
     }
 
     /// Selects a member's next portion from the entries that follow its position.
@@ -100,6 +170,8 @@ impl Stranded {
     ) -> Vec<WaitingEntry> {
         let (mut portion, mut bytes) = (Vec::new(), 0);
         let Some(scan) = self.scans.get_mut(&key) else { return portion };
+        let (is_last, had_selected) = (listed.len() < LISTED_MAX, scan.has_selected);
+        scan.has_selected &= !listed.is_empty();
         (scan.after, scan.due) = (None, if listed.is_empty() { now + PAUSE } else { now });
         for waiting in listed {
             scan.after = Some(waiting.entry.seq);
@@ -111,6 +183,12 @@ impl Stranded {
                 scan.portion = (scan.portion * 4).min(PORTION_MAX);
                 break;
             }
+        }
+        if !portion.is_empty() {
+            (scan.has_selected, scan.is_recheck) = (true, false);
+        } else if is_last && !had_selected && !scan.is_busy() {
+            self.resting.insert(key, (now + REST, scan.reach));
+            self.scans.remove(&key);
         }
         portion
     }
@@ -158,6 +236,16 @@ impl Stranded {
     }
 }
 
+/// The `count` smallest items in order, in linear time.
+fn smallest<T: Ord>(mut items: Vec<T>, count: usize) -> Vec<T> {
+    if count < items.len() {
+        items.select_nth_unstable(count);
+        items.truncate(count);
+    }
+    items.sort_unstable();
+    items
+}
+
 #[cfg(test)]
 mod tests {
     use spanmq_session::{MessageId, SubscriptionIds};
@@ -171,21 +259,48 @@ mod tests {
     }
 
     #[test]
-    fn qos2_moves_only_within_a_worker_and_only_before_it_is_sent() {
+    fn qos0_stays_in_its_home_and_qos2_moves_only_unsent_within_a_worker() {
         let all = [Nearest::ThisWorker, Nearest::OtherWorker, Nearest::OtherHome];
         let takers = |qos, is_in_flight| {
             all.map(|it| it.may_take(&WaitingEntry { is_in_flight, ..waiting(0, qos) }))
         };
+        assert_eq!(takers(QoS::AtMostOnce, false), [true, true, false]);
         assert_eq!(takers(QoS::AtLeastOnce, true), [true; 3]);
         assert_eq!(takers(QoS::ExactlyOnce, false), [true, false, false]);
         assert_eq!(takers(QoS::ExactlyOnce, true), [false; 3]);
     }
 
     #[test]
+    fn only_a_marked_address_counts_as_stranded() {
+        let (_, filter) = crate::worker::groups::sample();
+        let local = SharedFilter { group: subgroup::name("g", "stranded"), ..(*filter).clone() };
+        assert_eq!(unmarked(&marked(&filter)), Some(filter.clone()));
+        assert_eq!((unmarked(&filter), unmarked(&local)), (None, None));
+    }
+
+    #[test]
+    fn queues_with_nothing_to_move_rest_until_their_group_comes_nearer() {
+        let (now, mut stranded) = (Instant::now(), Stranded::default());
+        let key = |index| SlotKey { index, ..SlotKey::default() };
+        let mut members = Vec::from_iter((0..100).map(|it| (key(it), Nearest::OtherHome)));
+        stranded.set_members(now, members.clone());
+        assert_eq!(stranded.due(now).len(), QUEUES_MAX);
+        for (key, _) in &members {
+            stranded.select(now, *key, vec![waiting(0, QoS::ExactlyOnce)], |_| false);
+        }
+        members[99].1 = Nearest::ThisWorker;
+        stranded.set_members(now + PAUSE, members.clone());
+        assert_eq!(stranded.due(now + PAUSE), [(key(99), None)]);
+        stranded.set_members(now + REST, members.clone());
+        stranded.set_members(now + REST, members);
+        assert_eq!(stranded.due(now + REST).len(), 1 + RECHECKS_MAX);
+    }
+
+    #[test]
     fn next_portion_waits_for_outcomes_and_shrinks_after_a_refusal() {
         let (now, key, mut stranded) = (Instant::now(), SlotKey::default(), Stranded::default());
         let from = |first| Vec::from_iter((first..500).map(|seq| waiting(seq, QoS::AtLeastOnce)));
-        stranded.set_members(now, vec![key]);
+        stranded.set_members(now, vec![(key, Nearest::ThisWorker)]);
         let portion = stranded.select(now, key, from(0), |it| it.entry.seq >= 100);
         assert_eq!(portion.len(), PORTION_FIRST);
         let index = stranded.begin(key, portion[0].entry.clone());

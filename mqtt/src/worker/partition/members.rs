@@ -15,6 +15,7 @@ use super::{Partition, Partitions};
 use crate::ports::{BUSY, Outcome, members_of};
 use crate::routing::group::whole_group;
 use crate::worker::context::WorkerCx;
+use crate::worker::groups::unmarked;
 use crate::worker::handlers::delivery;
 use crate::worker::mail::SlotKey;
 use crate::worker::ticket::Matched;
@@ -50,6 +51,9 @@ impl Partition {
                 );
                 Matched::Asked
             }
+            None if let Some(group) = unmarked(filter) => {
+                self.deliver_stranded(worker, message, (&group, 0), ticket)
+            }
             // The subgroup's members have disconnected, and nobody chooses again for QoS 0.
             None => match whole_group(filter).filter(|_| !message.qos.is_acknowledged()) {
                 Some(whole) => self.route_group(worker, message, &Arc::new(whole), ticket),
@@ -75,7 +79,9 @@ impl Partition {
             return Matched::Asked;
         }
         if offered == Offered::NoMembers {
-            return Matched::Nobody;
+            return unmarked(filter).map_or(Matched::Nobody, |group| {
+                self.deliver_stranded(worker, message, (&group, passed), ticket)
+            });
         }
         if !message.qos.is_acknowledged() && !self.has_all_members(worker, message, filter) {
             worker.tickets.hold(ticket);

@@ -14,13 +14,13 @@ use super::to_homes::RouteCx;
 use crate::ports::{HomeId, Outcome, members_of};
 use crate::worker::context::{HomeCx, WorkerCx};
 use crate::worker::disk_space::rerouted;
-use crate::worker::groups::{Dispatch, LISTED_MAX, Nearest};
+use crate::worker::groups::{LISTED_MAX, Nearest, TRIES_MAX, marked};
 use crate::worker::handlers::{delivery, memory};
 use crate::worker::lane_of;
 use crate::worker::mail::{HomeKey, Mail, SlotKey};
 use crate::worker::partition::{Partition, Partitions};
 use crate::worker::source::Source;
-use crate::worker::ticket::Owner;
+use crate::worker::ticket::{Matched, Owner};
 
 impl Router {
     /// Passes the next portions of a home's stranded messages.
@@ -78,23 +78,23 @@ impl Router {
         let (message, own) = (rerouted(message), partition.cx.id);
         let index = partition.cx.groups.stranded.begin(key, entry.clone());
         let ticket = worker.tickets.open(Owner::Stranded { home, index });
-        if nearest == Nearest::OtherWorker {
-            partition.pass_on(worker, &message, (filter, 0), Some(ticket));
+        let met = if nearest == Nearest::OtherWorker {
+            partition.pass_stranded_on(worker, &message, (filter, 0), Some(ticket))
         } else {
             let targets = worker.scratch.targets.get_or_insert_default();
             worker.routes.targets(&message.topic, targets);
             let members = members_of(targets, filter);
             let idle = members.iter().filter(|it| !is_online_elsewhere(it, own));
             let tried = Vec::from_iter(idle.map(|it| it.0).chain([own]));
-            if let Some(to) = self.groups.chooser.choose(None, &message, filter, (members, &tried))
-            {
-                let source = Source::new(home, lane_of(&message.from));
-                let dispatch = Dispatch::new(&message, filter, source, ticket, tried);
-                let cx = &mut RouteCx { worker, homes, local: &mut self.local };
-                self.groups.dispatch(cx, dispatch, to);
-            }
-        }
-        if let Some((_, outcome)) = worker.tickets.release(ticket, Outcome::NoSubscribers)
+            // One attempt only: a dispatch would fall back to offline or unreachable members.
+            let to = self.groups.chooser.choose(None, &message, filter, (members, &tried));
+            to.map_or(Matched::Nobody, |to| {
+                let (source, address) = (Source::new(home, lane_of(&message.from)), marked(filter));
+                let mut cx = RouteCx { worker, homes, local: &mut self.local };
+                cx.send_to_home((to, Some((&address, true))), &message, &source, Some(ticket))
+            })
+        };
+        if let Some((_, outcome)) = worker.tickets.release(ticket, met.outcome())
             && let Some(partition) = homes.get_mut(home)
         {
             partition.on_stranded_passed(worker, index, outcome);
@@ -111,8 +111,10 @@ impl Partition {
             let mut waiting = offline
                 .filter(|key| self.slots.get(*key).is_some_and(|it| it.has_queue()))
                 .peekable();
-            if waiting.peek().is_some() && nearest(worker, &self.cx, filter).is_some() {
-                keys.extend(waiting);
+            if waiting.peek().is_some()
+                && let Some(to) = nearest(worker, &self.cx, filter)
+            {
+                keys.extend(waiting.map(|key| (key, to)));
             }
         }
         self.cx.groups.stranded.set_members(worker.now, keys);
@@ -138,11 +140,14 @@ impl Partition {
         key: SlotKey,
         after: Option<u64>,
     ) -> Vec<WaitingEntry> {
-        let slot = self.slots.get(key).filter(|_| self.may_pass(worker, key));
-        let listed = slot.map(|it| it.session.waiting(QueuePart::All, after, LISTED_MAX));
+        let Some(slot) = self.slots.get(key).filter(|_| self.may_pass(worker, key)) else {
+            self.cx.groups.stranded.postpone(worker.now, key);
+            return Vec::new();
+        };
+        let listed = slot.session.waiting(QueuePart::All, after, LISTED_MAX);
         let (now, mut stranded) = (worker.now, std::mem::take(&mut self.cx.groups.stranded));
         let mut last: Option<(Arc<SharedFilter>, Option<Nearest>)> = None;
-        let portion = stranded.select(now, key, listed.unwrap_or_default(), |waiting| {
+        let portion = stranded.select(now, key, listed, |waiting| {
             let Some(filter) = &waiting.entry.shared else { return false };
             last.take_if(|it| it.0 != *filter);
             let (_, to) =
@@ -161,23 +166,73 @@ impl Partition {
         entry: &InboxEntry,
         (message, filter): (&Arc<Message>, &Arc<SharedFilter>),
     ) {
+        if self.offer_stranded(worker, message, filter, None) {
+            self.remove_passed(worker, key, entry);
+        } else {
+            self.cx.groups.stranded.on_refused(worker.now, key);
+        }
+    }
+
+    /// Offers the copy of a stranded message to the members on this worker, and then on those that are
+    /// not in the bit mask `passed`. It never waits, and is no drop: its original is still queued.
+    #[cold]
+    pub(crate) fn deliver_stranded(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        (filter, passed): (&Arc<SharedFilter>, u64),
+        ticket: Option<u32>,
+    ) -> Matched {
+        if self.offer_stranded(worker, message, filter, ticket) {
+            return Matched::Taken;
+        }
+        self.pass_stranded_on(worker, message, (filter, passed), ticket)
+    }
+
+    fn pass_stranded_on(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        (filter, passed): (&Arc<SharedFilter>, u64),
+        ticket: Option<u32>,
+    ) -> Matched {
+        let passed = passed | 1 << worker.id;
+        let to = self.cx.groups.chooser.choose_other(&self.cx.view, message, filter, passed);
+        let Some(to) = to else { return Matched::Nobody };
+        worker.deliver_to((to, self.cx.key), message, Some((marked(filter), passed)), ticket);
+        Matched::Asked
+    }
+
+    /// Gives the message to an online member on this worker that may read it and has spare room.
+    fn offer_stranded(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+    ) -> bool {
         let mut tried = Vec::new();
-        while let Some((index, options)) = self.cx.table.pick(filter, message, &tried)
+        while tried.len() < TRIES_MAX
+            && let Some((index, options)) = self.cx.table.pick(filter, message, &tried)
             && let Some(mut cx) = self.slots.key_of(index).and_then(|it| self.at(worker, it))
             && cx.slot.conn.is_some()
         {
             // Leave room for new messages, and do not move a queue from disk to disk.
-            let session = &cx.slot.session;
+            let (session, rules) = (&cx.slot.session, &cx.worker.shared.ports.authorize);
             if session.is_half_empty()
                 && session.inbox_room() > 0
                 && session.spilled_messages() == 0
-                && delivery::offer(&mut cx, message, &options, None) != Some(DropReason::QueueFull)
+                && !cx.slot.unsaved
+                && !cx.slot.residence.is_expected()
+                && rules.may_receive(&cx.slot.client, options.qos, &message.topic)
+                && delivery::offer(&mut cx, message, &options, ticket)
+                    != Some(DropReason::QueueFull)
             {
-                return self.remove_passed(worker, key, entry);
+                return true;
             }
             tried.push(u64::from(index));
         }
-        self.cx.groups.stranded.on_refused(worker.now, key);
+        false
     }
 
     /// Handles the outcome of a copy that went to another worker or home.
