@@ -42,6 +42,8 @@ pub(crate) const ROUTE_FILTER: &str = "r/#";
 /// The filters of the messages that cross from `a` to `b`.
 pub(crate) const TO_B: [&str; 3] = ["t/a/#", DEVICE_FILTER, WILL_FILTER];
 const GROUP_MEMBERS: usize = 2;
+/// The member that stays away at the end, so that the other must get its queue.
+const LEAVING_MEMBER: &str = "member-1";
 const DEVICES: usize = 3;
 
 pub(crate) fn topic(publisher: u8) -> String {

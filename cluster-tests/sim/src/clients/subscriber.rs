@@ -43,6 +43,9 @@ async fn come_and_go(mut subscriber: Subscriber) {
         if all.are_publishing.get() && !all.are_draining.get() && rand::random() {
             sleep(up_to(OFFLINE_MAX_MS)).await;
         }
+        if name == super::LEAVING_MEMBER && all.are_draining.get() {
+            return;
+        }
     }
 }
 
