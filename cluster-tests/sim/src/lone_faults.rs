@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use spanmq_state::Command;
+use spanmq_state::command::ClusterCommand;
 
 use crate::plan::{Cluster, Fault, LoneFault, Machine, Outage};
 use crate::world::World;
@@ -10,11 +12,16 @@ use crate::world::World;
 const SLOW_TIME: Duration = Duration::from_secs(12);
 /// Within this time, a node must notice that the remote is silent, and another one must stand in.
 const STAND_IN_LIMIT: Duration = Duration::from_secs(90);
+/// The number and size of the changes in a burst, and how long a follower with a slow disk may need for them.
+const BURST: (usize, usize) = (200, 40 << 10);
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(40);
 
 impl World {
     pub(crate) fn play_alone(&mut self, lone: LoneFault) -> anyhow::Result<()> {
         let before = self.leader().context("the healthy cluster has no leader")?;
+        let follower = (before.0 + 1) % self.plan.nodes(Cluster::A).len();
         let fault = match lone {
+            LoneFault::SlowFollower => Fault::SlowDisk(follower),
             LoneFault::SlowStorage => Fault::SlowStorage,
             LoneFault::LeaderCutFromRemote => Fault::CutFromRemote(before.0, Outage::Delayed),
         };
@@ -24,10 +31,28 @@ impl World {
                 self.run_for(SLOW_TIME)?;
                 ensure!(self.leader() == Some(before), "slow storage has deposed the leader");
             }
+            LoneFault::SlowFollower => self.replicate_burst(before.0, follower)?,
             LoneFault::LeaderCutFromRemote => self.copy_logins_within(STAND_IN_LIMIT)?,
         }
         self.switch(fault, false)?;
         self.until_healthy()
+    }
+
+    fn replicate_burst(&mut self, leader: Machine, follower: Machine) -> anyhow::Result<()> {
+        let written = self.ask(leader, async |node| {
+            let values = (0..BURST.0).map(|_| Some("x".repeat(BURST.1).into())).chain([None]);
+            for value in values {
+                let put = ClusterCommand::PutSetting { key: "cluster.description".into(), value };
+                node.raft.propose(vec![Command::Cluster(put)]).await.ok()?;
+            }
+            Some(node.raft.last_applied_index())
+        });
+        let index = written?.flatten().context("a slow follower has made a change fail")?;
+        let until = self.sim.elapsed() + CATCH_UP_LIMIT;
+        self.run_until("a slow follower does not catch up", |it| {
+            ensure!(it.sim.elapsed() < until, "a slow follower is behind after {CATCH_UP_LIMIT:?}");
+            Ok(it.nodes[follower].peek(|node| node.raft.last_applied_index()) >= Some(index))
+        })
     }
 
     /// The leader of `a`, and its term.

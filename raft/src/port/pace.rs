@@ -73,6 +73,8 @@ impl Pace {
     /// that was sent at `asked_at`. Both have the same latency, so the rest of the time between them
     /// was spent on transmission. That may take half of a request's time `limit`.
     pub(crate) fn arrived(&mut self, asked_at: Instant, held: Duration, limit: Duration) {
+        #[cfg(feature = "mutants")]
+        fail::fail_point!("mutant::slow-disk-shrinks-requests", |_| ());
         if let Some(request) = &mut self.unanswered
             && (asked_at - request.sent_at).saturating_sub(held) <= limit / 2
         {

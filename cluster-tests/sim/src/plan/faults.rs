@@ -74,6 +74,8 @@ pub(crate) enum Fault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LoneFault {
     SlowStorage,
+    /// A follower's disk is slow during a burst of changes.
+    SlowFollower,
     /// Only between regions.
     LeaderCutFromRemote,
 }
@@ -83,6 +85,7 @@ impl LoneFault {
         match random.random_range(0..12) {
             0 => Some(Self::SlowStorage),
             1..3 if !plan.regions().is_empty() => Some(Self::LeaderCutFromRemote),
+            3 => Some(Self::SlowFollower),
             _ => None,
         }
     }
