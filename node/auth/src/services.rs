@@ -5,6 +5,7 @@
 
 mod exchange;
 mod pool;
+mod queue;
 mod settings;
 
 use std::io::ErrorKind;
@@ -24,12 +25,16 @@ use tokio::runtime::Runtime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use pool::Pool;
+use queue::{Queue, Turn};
 pub(crate) use settings::{Settings, origin};
 
 /// Maximum number of queued requests per kind of service. Further requests are refused as busy.
 const WAITING_MAX: i64 = 16_384;
 /// How long a request waits for a free connection. The whole CONNECT has a timeout of 10 s.
 const WAIT_LIMIT: Duration = Duration::from_millis(9_500);
+/// A request counts as busy if its client leaves after waiting this long. A client that leaves
+/// sooner is no sign of a slow service.
+const LONG_WAIT: Duration = Duration::from_secs(1);
 /// After this many requests in a row without a response, one request at a time probes the service.
 const UNANSWERED_MAX: u32 = 3;
 
@@ -83,6 +88,28 @@ impl Drop for QueuedRequest<'_> {
     }
 }
 
+/// Guard that counts a request as busy if it is cancelled after a long wait. Without it, clients
+/// that give up before [`WAIT_LIMIT`] would hide an overloaded service from the alarm.
+struct Cancellation<'a> {
+    stats: &'a Stats,
+    /// `None` once the wait has ended.
+    waiting_since: Option<Instant>,
+}
+
+impl Cancellation<'_> {
+    fn disarm(mut self) {
+        self.waiting_since = None;
+    }
+}
+
+impl Drop for Cancellation<'_> {
+    fn drop(&mut self) {
+        if self.waiting_since.is_some_and(|since| since.elapsed() >= LONG_WAIT) {
+            self.stats.busy.inc();
+        }
+    }
+}
+
 impl Stats {
     pub(crate) fn view(&self, kind: &'static str) -> AuthServiceView {
         AuthServiceView {
@@ -110,7 +137,7 @@ pub(crate) struct Service {
     /// Normal requests acquire `queue` and then `connections`, which have the same size. A
     /// pass-through request acquires only `connections`, so it waits for at most one response,
     /// however long the queue is.
-    queue: Arc<Semaphore>,
+    queue: Queue,
     connections: Arc<Semaphore>,
     unanswered: AtomicU32,
     probe: Arc<Semaphore>,
@@ -119,6 +146,7 @@ pub(crate) struct Service {
     stats: Arc<Stats>,
 }
 
+type Permits = (Option<Turn>, Option<OwnedSemaphorePermit>);
 type Parse<T> = fn(&Response) -> Result<T, BadResponse>;
 
 impl Service {
@@ -138,19 +166,16 @@ impl Service {
             self.stats.cached.inc();
             return Ok(parse(&response)?);
         }
-        let mut permits = if self.is_down() { Vec::new() } else { self.wait(priority).await? };
-        let is_probe = permits.is_empty() || self.is_down();
-        if is_probe {
-            let probe = self.probe.clone().try_acquire_owned();
-            permits
-                .push(probe.map_err(|_| Failure::Down).inspect_err(|_| self.stats.failed.inc())?);
-        }
+        let permits = if self.is_down() { None } else { Some(self.wait(priority).await?) };
+        let is_probe = permits.is_none() || self.is_down();
+        let probe = is_probe.then(|| self.probe.clone().try_acquire_owned()).transpose();
+        let probe = probe.map_err(|_| Failure::Down).inspect_err(|_| self.stats.failed.inc())?;
         let runtime = RUNTIME.as_ref().map_err(|error| Failure::Transport(error.to_string()))?;
         let service = self.clone();
         // Send in a separate task, so that the request completes even if the MQTT client
         // disconnects, and the HTTP connection stays reusable.
         let sending = runtime.spawn(async move {
-            let _permits = permits;
+            let _permits = (permits, probe);
             let result = service.send(&request, parse).await;
             if result.is_ok() { &service.stats.answered } else { &service.stats.failed }.inc();
             result
@@ -180,17 +205,19 @@ impl Service {
         Ok(QueuedRequest(&self.stats))
     }
 
-    async fn wait(&self, priority: Priority) -> Result<Vec<OwnedSemaphorePermit>, Failure> {
+    async fn wait(&self, priority: Priority) -> Result<Permits, Failure> {
         let _waiting = self.enqueue(priority)?;
+        let cancellation = Cancellation { stats: &self.stats, waiting_since: Some(Instant::now()) };
         let acquiring = async {
-            let mut permits = Vec::new();
-            if priority == Priority::Normal {
-                permits.extend(self.queue.clone().acquire_owned().await);
-            }
-            permits.extend(self.connections.clone().acquire_owned().await);
-            permits
+            let turn = match priority {
+                Priority::Normal => Some(self.queue.turn().await),
+                Priority::PassThrough => None,
+            };
+            (turn, self.connections.clone().acquire_owned().await.ok())
         };
-        tokio::time::timeout(WAIT_LIMIT, acquiring).await.map_err(|_| self.stats.busy())
+        let permits = tokio::time::timeout(WAIT_LIMIT, acquiring).await;
+        cancellation.disarm();
+        permits.map_err(|_| self.stats.busy())
     }
 
     async fn send<T>(&self, request: &Request, parse: Parse<T>) -> Result<T, Failure> {
@@ -215,5 +242,21 @@ impl Service {
             }
         }
         Ok(parsed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_cancelled_after_a_long_wait_counts_as_busy() {
+        let stats = Stats::default();
+        let waited =
+            |time| Cancellation { stats: &stats, waiting_since: Some(Instant::now() - time) };
+        waited(LONG_WAIT).disarm();
+        assert_eq!(stats.busy.get(), 0);
+        drop(waited(LONG_WAIT));
+        assert_eq!(stats.busy.get(), 1);
     }
 }

@@ -13,7 +13,7 @@ pub(super) fn write(text: &mut Text, views: &[AuthServiceView]) {
         ];
         for (result, count) in results {
             let help = "Requests for HTTP authentication, authorization and JWKS: answered, failed, \
-                        refused by a full queue, or served from the node cache.";
+                        refused or abandoned in the queue, or served from the node cache.";
             let labels = [("kind", view.kind), ("result", result)];
             text.add(Kind::Counter, "auth_requests_total", help, &labels, count as f64);
         }

@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsConnector;
 
 use super::pool::Pool;
+use super::queue::Queue;
 use super::{Service, Stats};
 
 pub(crate) struct Settings<'a> {
@@ -91,7 +92,7 @@ impl<'a> Settings<'a> {
             template: RequestTemplate::new(self.stage, method, &target, &headers, &body.0)?,
             pool: self.pool(origin)?,
             origin: origin.to_owned(),
-            queue: Arc::new(Semaphore::new(self.pool_size as usize)),
+            queue: Queue::new(self.pool_size as usize),
             connections: Arc::new(Semaphore::new(self.pool_size as usize)),
             unanswered: 0.into(),
             probe: Arc::new(Semaphore::new(1)),
