@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use spanmq_access::{Acl, Ban, RuleOwner, User};
 use spanmq_sites::{Invitee, SelfSigned, Site};
-use spanmq_state::backup::Coverage;
 use spanmq_state::command::{AccessCommand, AccessReply};
 use spanmq_state::joining::Tokens;
 use spanmq_state::region::logins::LoginSource;
 use spanmq_state::{AccessKind, AccessRecord, Command, Reply, SecretText, State};
 use utoipa::ToSchema;
 
+use super::backup_body::{BackupRecord, Chunks};
 use super::backup_messages::{self, BackupMessage, MessagesPage, MessagesRequest};
 use super::{blocking, check_can_provision, login};
 use crate::body::Body;
@@ -42,19 +42,6 @@ const MQTT: &str = "mqtt/";
 const DASHBOARD: &str = "dashboard/";
 /// The kind and name of the record that holds the join tokens.
 const JOIN_TOKENS: (&str, &str) = ("cluster", "join_tokens");
-
-/// A user, an API key, access rules or the records of join tokens, in stored form.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct BackupRecord {
-    /// `user`, `api_key`, `acl` or `cluster`.
-    kind: String,
-    /// The record's name in its table: `mqtt/…`, `dashboard/…`, `site/…`, `ban/…`, the API key,
-    /// `rules`, `built_in_database/…`, `join_tokens`, `login_source` or `former_login_sources`.
-    name: String,
-    /// The stored record, including the hash of its secret. It never appears in the audit log.
-    secret_record: String,
-}
 
 /// A certificate or key file that a link refers to, as read on the responding node.
 #[derive(Debug, Serialize, ToSchema)]
@@ -85,6 +72,7 @@ pub(crate) struct Backup {
     /// The files that links refer to by path. Inline certificates are part of `links`.
     certificates: Vec<LinkCertificate>,
     /// Users, bans, API keys, access rules and the records of join tokens.
+    // `Chunks` appends to this field, so it must be the last one.
     records: Vec<BackupRecord>,
 }
 
@@ -143,7 +131,8 @@ async fn export(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
     let state = shared.node.get(State::clone);
     let links =
         state.links().list().map(|link| stored_link(link)).collect::<ApiResult<Vec<_>>>()?;
-    let records = blocking(move || Ok(stored_records(&state))).await?;
+    let access = state.access().clone();
+    let records = blocking(move || Ok(cluster_records(&state))).await?;
     let named: Vec<_> = links.iter().flat_map(named_files).collect();
     // Read the files on the blocking pool, so that a slow disk does not stall an HTTP worker.
     let own = shared.config.own_secrets.clone();
@@ -152,7 +141,10 @@ async fn export(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
     let cluster = shared.node.cluster_name().to_string();
     let description = nodes::description(&shared);
     let backup = Backup { version: VERSION, cluster, description, links, certificates, records };
-    Ok(HttpResponse::Ok().insert_header(("cache-control", "no-store")).json(backup))
+    let body = Chunks::new(&backup, access)?.into_body().await?;
+    let mut response = HttpResponse::Ok();
+    response.content_type("application/json").insert_header(("cache-control", "no-store"));
+    Ok(response.body(body))
 }
 
 fn stored_link(link: &spanmq_state::Link) -> ApiResult<Value> {
@@ -163,23 +155,8 @@ fn stored_link(link: &spanmq_state::Link) -> ApiResult<Value> {
     Ok(config)
 }
 
-fn stored_records(state: &State) -> Vec<BackupRecord> {
-    let covered = state
-        .access()
-        .iter()
-        .filter(|((kind, name), _)| Coverage::of_record(*kind, name) == Some(Coverage::Record));
-    let records = covered.map(|((kind, name), record)| {
-        let kind = match kind {
-            AccessKind::User => "user",
-            AccessKind::ApiKey => "api_key",
-            AccessKind::Acl => "acl",
-        };
-        BackupRecord {
-            kind: kind.to_owned(),
-            name: name.to_string(),
-            secret_record: record.record.reveal().to_owned(),
-        }
-    });
+/// The records of kind `cluster`, which precede the access records.
+fn cluster_records(state: &State) -> Vec<BackupRecord> {
     let tokens = Some(Tokens::of(state)).filter(|tokens| *tokens != Tokens::default());
     let of_cluster = |(kind, name): (&str, &str), content: Value| BackupRecord {
         kind: kind.to_owned(),
@@ -188,7 +165,7 @@ fn stored_records(state: &State) -> Vec<BackupRecord> {
     };
     let tokens = tokens.map(|tokens| of_cluster(JOIN_TOKENS, json!(tokens)));
     let sources = copies::saved_sources(state).map(|(key, content)| of_cluster(key, content));
-    tokens.into_iter().chain(sources).chain(records).collect()
+    tokens.into_iter().chain(sources).collect()
 }
 
 /// The certificate and key files that a link refers to by path.
@@ -380,7 +357,7 @@ fn validated_kind(record: &BackupRecord) -> Option<AccessKind> {
 #[cfg(test)]
 mod tests {
     use spanmq_access::{ApiKey, ApiSecretHash, BanKind, HashScheme, Role};
-    use spanmq_state::backup::{RECORDS, SETTINGS};
+    use spanmq_state::backup::{Coverage, RECORDS, SETTINGS};
     use spanmq_state::joining::TokenRecord;
     use spanmq_state::{Batch, Changes};
 
@@ -454,8 +431,11 @@ mod tests {
             });
         }
         let saved = state_after(commands);
-        let restored =
-            state_after(record_commands(&State::default(), stored_records(&saved)).unwrap());
+        let start = json!({ "records": cluster_records(&saved) });
+        let text = Vec::from_iter(Chunks::new(&start, saved.access().clone()).unwrap().flatten());
+        let records = serde_json::from_slice::<Value>(&text).unwrap()["records"].take();
+        let records = serde_json::from_value(records).unwrap();
+        let restored = state_after(record_commands(&State::default(), records).unwrap());
         assert_eq!((restored.access(), restored.cluster()), (saved.access(), saved.cluster()));
     }
 

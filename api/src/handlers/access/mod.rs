@@ -1,6 +1,7 @@
 //! Web UI users and their logins, API keys, MQTT users, access rules and backups.
 
 mod backup;
+mod backup_body;
 mod backup_messages;
 mod check;
 mod cold_start;

@@ -65,6 +65,14 @@ impl Access {
         self.records.iter()
     }
 
+    /// The rest of [`iter`](Self::iter) after the record with the key `last`, or all of it.
+    pub fn iter_after(
+        &self,
+        last: Option<(AccessKind, Arc<str>)>,
+    ) -> impl Iterator<Item = (&(AccessKind, Arc<str>), &AccessRecord)> {
+        self.records.range((last.map_or(Unbounded, Excluded), Unbounded))
+    }
+
     /// The records whose name starts with `prefix` and sorts after `after`. Names are returned
     /// without the prefix.
     pub fn below<'a>(
