@@ -70,7 +70,10 @@ impl Connection {
             Compression::Always => Some(Effort::Unlimited),
             Compression::Off => None,
         };
-        let mut aliases = Aliases::new(if effort.is_some() { offers.topic_alias_max } else { 0 });
+        let mut aliases = Aliases::new(
+            if effort.is_some() { offers.topic_alias_max } else { 0 },
+            !login.server.misses_aliases.load(Ordering::Relaxed),
+        );
         if let Some(effort) = effort.filter(|_| offers.compresses)
             && let Some(compressor) = Compressor::new(effort, packet_bytes_max, Instant::now())
         {
@@ -141,12 +144,8 @@ impl Connection {
     }
 
     fn next(&self) -> Result<Option<Packet>, Reason> {
-        let packet = self.packets.borrow_mut().next().map_err(|reason| match reason.word {
-            ReasonWord::NotMqtt if self.is_link_protocol => {
-                Reason { word: ReasonWord::ProtocolError, ..reason }
-            }
-            _ => reason,
-        })?;
+        let packet = self.packets.borrow_mut().next();
+        let packet = packet.map_err(|reason| self.ended(reason))?;
         match packet {
             None => return Ok(None),
             Some(Packet::Pong) => {
@@ -156,8 +155,8 @@ impl Connection {
                 self.liveness.borrow_mut().answered();
                 self.with_budget(|budget| budget.queue.answered(Instant::now()));
             }
-            Some(Packet::PubAck { code, .. }) if code.is_failure() => {
-                self.aliases.borrow_mut().forget()
+            Some(Packet::PubAck { id, code, .. }) => {
+                self.aliases.borrow_mut().acknowledged(id, code);
             }
             Some(_) => {}
         }
@@ -166,6 +165,20 @@ impl Connection {
         self.taken_bytes.set(self.taken_bytes.get() + bytes);
         self.server.meter.received_uncompressed.fetch_add(bytes, Ordering::Relaxed);
         Ok(packet)
+    }
+
+    /// Handles a DISCONNECT or a malformed packet, and returns the reason to report.
+    fn ended(&self, reason: Reason) -> Reason {
+        let code = self.packets.borrow().disconnect_code;
+        if code.is_some_and(|code| self.aliases.borrow().suspects_missed_alias(code)) {
+            self.server.misses_aliases.store(true, Ordering::Relaxed);
+        }
+        match reason.word {
+            ReasonWord::NotMqtt if self.is_link_protocol => {
+                Reason { word: ReasonWord::ProtocolError, ..reason }
+            }
+            _ => reason,
+        }
     }
 
     /// Sends a ping if one is due, and returns any transfer progress. Call at least once a second.
@@ -291,12 +304,12 @@ impl Connection {
 
     /// Sends a message as an ordinary PUBLISH, for a link with `protocol = mqtt`.
     pub(crate) fn publish(&self, id: Option<NonZeroU16>, record: &MessageRecord) {
-        let alias = self.aliases.borrow_mut().of(&record.topic);
+        let alias = self.aliases.borrow_mut().of(&record.topic, id);
         let mut packet = encode::publish(self.variant, id, record, alias);
         if matches!(alias, Alias::Set(_))
             && packet.as_ref().is_ok_and(|it| it.len() > self.packet_bytes_max)
         {
-            self.aliases.borrow_mut().forget();
+            self.aliases.borrow_mut().withdraw(&record.topic, id);
             packet = encode::publish(self.variant, id, record, Alias::None);
         }
         self.send(packet);

@@ -114,6 +114,8 @@ pub(super) struct Packets {
     /// they may not have arrived yet.
     skipping: usize,
     has_connack: bool,
+    /// The reason code of the remote's DISCONNECT, once that has been read.
+    pub(super) disconnect_code: Option<ReasonCode>,
     /// If compression is on: the decompressor, and the input that it has not consumed yet.
     inflow: Option<(Decompressor, BytesMut)>,
 }
@@ -145,6 +147,7 @@ impl Packets {
             bytes_max,
             skipping: 0,
             has_connack: false,
+            disconnect_code: None,
             inflow: None,
         }
     }
@@ -224,7 +227,10 @@ impl Packets {
             5 => with_id(body).map(|(id, _)| Packet::Leftover(Some(acknowledgement(0x62, id)))),
             7 => Some(Packet::Leftover(None)),
             13 => Some(Packet::Pong),
-            14 => return Err(disconnect_reason(whole, body)),
+            14 => {
+                self.disconnect_code = body.first().copied().map(ReasonCode::new);
+                return Err(disconnect_reason(whole, body));
+            }
             _ => None,
         };
         let packet = packet

@@ -25,6 +25,8 @@ pub(crate) struct Server {
     pub(super) round_trip: Mutex<Duration>,
     /// Whether a proxy on the path seems to acknowledge bytes long before the remote receives them.
     pub(super) is_behind_buffer: AtomicBool,
+    /// Whether the remote seems to have dropped a QoS 0 message before it recorded its topic alias.
+    pub(super) misses_aliases: AtomicBool,
     /// Whether the last connection led to a hub that understands a site's initial values.
     pub(crate) takes_initial_values: AtomicBool,
     pub(crate) nodes: Mutex<Nodes>,
