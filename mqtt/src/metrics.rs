@@ -140,7 +140,7 @@ metrics! {
     closed_unread: Counter,
     /// Connections closed because a new connection took over their session.
     closed_taken_over: Counter,
-    /// Throttled connections that were taken over before all their input was read.
+    /// Paused connections that were taken over before all their input was read.
     takeovers_with_input: Counter,
     /// Shared-group messages that a reconnecting member took back, and that may arrive twice.
     redeliveries_cancelled: Counter,

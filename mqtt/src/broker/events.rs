@@ -16,7 +16,7 @@ use crate::worker::event_order::EVENT_WAIT_MAX;
 use crate::worker::events::{DISCONNECTED, for_links, message, topic};
 use crate::worker::shared::Shared;
 use crate::worker::source::Source;
-use crate::worker::throttle::read_rest;
+use crate::worker::throttle::read_rest_within;
 use crate::worker::{Worker, lane_of};
 
 /// A connection that was lost when its node failed, as recorded in the session directory.
@@ -38,9 +38,8 @@ impl HomeHandle {
         let finished = async {
             // Wait for a CONNECT in progress, which may be the connection to close.
             let claim = home.clients.claim(client_id.clone()).await;
-            // Leave time to close a throttled connection that keeps sending.
-            let _ =
-                tokio::time::timeout(EVENT_WAIT_MAX / 2, read_rest(home, client_id, epoch)).await;
+            // Leave time to close a connection whose input does not end.
+            read_rest_within(home, client_id, epoch, EVENT_WAIT_MAX / 2).await;
             let close = move |worker: &mut Worker, key| {
                 if worker.homes.slot(key).is_some_and(|it| it.conn.is_some()) {
                     worker.forget_older(key, epoch);

@@ -1,5 +1,7 @@
 //! Pauses reading from a client that has too many uncommitted Raft commands or exceeds a rate
 //! limit. Its packets stay in the socket, so nothing is lost and other clients are not affected.
+//!
+//! Also reads the rest of a connection that is replaced while it is paused for any reason.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +12,10 @@ use tokio::sync::oneshot;
 
 use super::home::Home;
 use super::mail::SlotKey;
+use super::output::gate::packets;
 use super::slot::{Conn, Slot};
 use super::{Worker, WorkerCell};
+use crate::codec::kind;
 
 /// Bytes added to the size of each Raft command when it counts against the limit on a connection's
 /// uncommitted commands.
@@ -63,21 +67,52 @@ impl Proposed {
 }
 
 impl Slot {
-    /// Lets a throttled connection continue regardless of its rates, if its epoch is less than `before`.
-    /// Returns whether it may have unread input. `was_throttled` is the previous answer.
-    fn release_input(&mut self, before: Epoch, was_throttled: bool) -> bool {
-        let conn = self.conn.as_mut().filter(|_| self.session.meta().epoch < before);
+    /// The session's connection, if its epoch is less than `before`.
+    fn conn_before(&mut self, before: Epoch) -> Option<&mut Conn> {
+        self.conn.as_mut().filter(|_| self.session.meta().epoch < before)
+    }
+
+    /// Lets a paused connection continue regardless of its rates, if its epoch is less than `before`.
+    /// Returns whether it may have unread input. `was_paused` is the previous answer.
+    fn release_input(&mut self, before: Epoch, was_paused: bool) -> bool {
+        let Some(conn) = self.conn_before(before) else { return false };
+        let (is_paused, now) = (conn.is_paused(), Instant::now());
         // A connection that has used up its rate may not have reached its next PUBLISH yet.
-        let is_throttled = |it: &Conn| it.resume.is_some() || it.ready_at(Instant::now()).is_some();
-        let Some(conn) = conn.filter(|it| was_throttled || is_throttled(it)) else { return false };
+        if !was_paused && !is_paused && conn.ready_at(now).is_none() {
+            return false;
+        }
         conn.limiter.iter_mut().for_each(|it| it.exempt(REST_BYTES_MAX));
-        conn.pacing = None;
-        let is_paused = conn.resume.take().is_some() || conn.is_backpressured;
-        is_paused || Instant::now() - conn.last_seen < REST_SILENCE
+        (conn.pacing, conn.resume) = (None, None);
+        is_paused || now - conn.last_seen < REST_SILENCE
+    }
+}
+
+impl Worker {
+    /// Handles a DISCONNECT in the read buffer of a connection older than `before`, and drops the
+    /// packets that precede it.
+    fn skip_to_disconnect(&mut self, key: SlotKey, before: Epoch) -> Option<()> {
+        // A compressed link's buffer may start mid-packet, so do not scan it.
+        let conn =
+            self.homes.slot_mut(key)?.conn_before(before).filter(|it| it.inflow.is_none())?;
+        let number = conn.number;
+        let disconnect = conn.output.io.with_read_dst(|unread| {
+            let found = packets(unread).find(|(frame, _)| frame.kind() == kind::DISCONNECT);
+            found.map(|(_, packet)| packet.to_vec())
+        })?;
+        let _ = self.on_bytes(key, number, &disconnect);
+        Some(())
     }
 }
 
 impl Conn {
+    /// Whether the next packet stays unread until a throttle ends, earlier packets are acknowledged or
+    /// an authorization service answers.
+    pub(super) fn is_paused(&self) -> bool {
+        self.resume.is_some()
+            || self.is_backpressured
+            || self.lookups.as_ref().is_some_and(|it| it.is_waiting())
+    }
+
     /// The time at which the rate limits allow the next PUBLISH, or `None` if they already do.
     pub(super) fn ready_at(&self, now: Instant) -> Option<Instant> {
         self.limiter.as_ref()?.ready_at(now)
@@ -110,22 +145,34 @@ pub(crate) async fn pause(cell: &WorkerCell, key: SlotKey, number: u64) -> Optio
     cell.borrow_mut().homes.conn(key, number).map(|conn| conn.resume = None)
 }
 
-/// Before the connection `epoch` replaces an older one, waits until the input that a throttle has held
+/// Before the connection `epoch` replaces an older one, waits until the input that a pause has held
 /// back is handled. It may end with a DISCONNECT that cancels the will. The caller must hold the lock on
 /// the client ID.
 pub(crate) async fn read_rest(home: &Home, client_id: &Arc<str>, epoch: Epoch) {
-    let (began, mut was_throttled) = (Instant::now(), false);
+    read_rest_within(home, client_id, epoch, REST_TIME_MAX).await;
+}
+
+/// As [`read_rest`]. Of the input that remains after `limit`, only a DISCONNECT is handled.
+pub(crate) async fn read_rest_within(
+    home: &Home,
+    client_id: &Arc<str>,
+    epoch: Epoch,
+    limit: Duration,
+) {
+    let (began, mut was_paused) = (Instant::now(), false);
     loop {
         let release = move |worker: &mut Worker, key| {
-            worker.homes.slot_mut(key).is_some_and(|it| it.release_input(epoch, was_throttled))
+            worker.homes.slot_mut(key).is_some_and(|it| it.release_input(epoch, was_paused))
         };
         if home.ask_session(client_id, release).await != Some(true) {
             return;
         }
-        if Instant::now() - began >= REST_TIME_MAX {
-            return home.shared.metrics.takeovers_with_input.inc();
+        if Instant::now() - began >= limit {
+            break;
         }
-        was_throttled = true;
+        was_paused = true;
         tokio::time::sleep(REST_POLL).await;
     }
+    home.shared.metrics.takeovers_with_input.inc();
+    home.ask_session(client_id, move |worker, key| worker.skip_to_disconnect(key, epoch)).await;
 }

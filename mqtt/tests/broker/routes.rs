@@ -47,6 +47,24 @@ fn pipelined_subscribes_are_throttled_and_all_acknowledged() {
 }
 
 #[test]
+fn disconnect_behind_delayed_subscribes_is_handled_before_a_takeover() {
+    let broker = TestBroker::start();
+    let mut old = client::v5(broker.address(), "a");
+    assert_eq!(old.try_subscribe("earlier", 0).unwrap(), 0);
+    let _stalled =
+        broker.node.stall(Step::Visible, || old.send_subscribe(1, &[("1", 0)], &[]).unwrap());
+    for id in 2..=1_024 {
+        old.send_subscribe(id, &[(&id.to_string(), 0)], &[]).unwrap();
+    }
+    // One more SUBSCRIBE, and DISCONNECT.
+    old.send(b"\x82\x07\x10\0\0\0\x01t\0\xe0\0").unwrap();
+    let metrics = broker.handle.metrics();
+    eventually("throttling", || metrics.subscribes_delayed.get() > 0);
+    let _new = client::v5(broker.address(), "a");
+    assert_eq!(metrics.closed_taken_over.get(), 0);
+}
+
+#[test]
 fn refused_subscription_is_removed_from_the_directory() {
     let broker = TestBroker::start();
     let mut keeper = Client::connect(broker.address().port(), &client::resume("a", 600)).unwrap().0;

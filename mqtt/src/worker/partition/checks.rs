@@ -148,8 +148,7 @@ impl Conn {
 
     fn silence(&self, now: Instant) -> Duration {
         // A client does not count as idle while the broker has paused reading from it.
-        let is_paused = self.is_backpressured || self.resume.is_some();
-        if is_paused || self.lookups.as_ref().is_some_and(|it| it.is_waiting()) {
+        if self.is_paused() {
             return Duration::ZERO;
         }
         now.saturating_duration_since(self.last_seen)
