@@ -316,7 +316,7 @@ async fn enter(
     assigned: &Option<String>,
 ) -> Result<Destination, Refusal> {
     let (shared, client_id) = (&home.shared, &client.client_id);
-    let mut will = admit_will(shared, client, connect.will.as_ref()).await?;
+    let mut will = admit_will(shared, &opened.io, client, connect.will.as_ref()).await?;
     let max_age_s = client.grant.as_ref().and_then(|grant| grant.max_age_s());
     let region = shared.ports.link_out.regions().rank(client_id);
     let mut terms = ConnectTerms { max_age_s, region, ..terms(connect, shared) };

@@ -1,10 +1,12 @@
 //! Validates and authorizes the will of a CONNECT.
 
+use ntex_io::{Io, Sealed};
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::Will;
 use spanmq_topic::{TopicName, check_limits};
 use spanmq_trace::{Cause, Kind, Step};
 
+use super::abandoned::abandoned;
 use super::refusal::Refusal;
 use crate::codec;
 use crate::mountpoint::mounted;
@@ -18,11 +20,19 @@ use crate::worker::trace;
 /// state, or if `authorization.denied_will` is `drop`.
 pub(super) async fn admit_will(
     shared: &Shared,
+    io: &Io<Sealed>,
     client: &Client,
     will: Option<&codec::Will>,
 ) -> Result<Option<Will>, Refusal> {
     let Some(will) = will else { return Ok(None) };
-    match check_will(shared, client, will).await {
+    let checked = tokio::select! {
+        biased;
+        checked = check_will(shared, client, will) => checked,
+        // Withdraw the request to an authorization service as soon as the client gives up. Otherwise
+        // a slow service would work only for clients that have left.
+        () = abandoned(io) => return Err(ReasonCode::SERVER_UNAVAILABLE.into()),
+    };
+    match checked {
         Err(Refusal { code, why, .. })
             if is_notice(&will.topic)
                 || code == ReasonCode::NOT_AUTHORIZED && shared.config.drops_denied_wills =>

@@ -7,8 +7,10 @@ use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
 
 use super::mail::SlotKey;
+use super::output::gate::packets;
 use super::slot::Slot;
 use super::{WorkerCell, pings};
+use crate::codec::kind;
 use crate::ports::{Action, Authorize, Ruling};
 
 impl Slot {
@@ -40,11 +42,22 @@ impl Slot {
             Some(_) => Err(ReasonCode::NOT_AUTHORIZED),
         }
     }
+
+    /// Cancels the lookups of the packet at the start of `unread` and returns its length, if it is a
+    /// SUBSCRIBE whose session ends with the connection.
+    fn cancel_transient_subscribe(&mut self, number: u64, unread: &[u8]) -> Option<usize> {
+        let is_transient = !self.session.is_persistent();
+        // A compressed link's buffer does not start with the waiting packet.
+        let conn = self.conn_numbered(number).filter(|it| is_transient && it.inflow.is_none())?;
+        let (frame, _) = packets(unread).next().filter(|(it, _)| it.kind() == kind::SUBSCRIBE)?;
+        conn.lookups.as_mut()?.open.clear();
+        Some(frame.total)
+    }
 }
 
 /// Fetches, one at a time, the authorization results that the connection's next packet needs.
 /// Returns `None` if the worker has closed the connection. If the client closes its socket, its
-/// remaining packets are still handled.
+/// remaining packets are still handled, except a SUBSCRIBE that can have no effect.
 pub(crate) async fn look_up(
     cell: &WorkerCell,
     io: &Io<Sealed>,
@@ -53,9 +66,27 @@ pub(crate) async fn look_up(
 ) -> Option<()> {
     tokio::select! {
         biased;
+        Some(()) = skip_subscribe_on_close(cell, io, key, number) => Some(()),
         ruled = ask(cell, key, number) => ruled,
         ended = answer_pings(cell, io, key, number) => ended,
     }
+}
+
+/// Waits until the socket is closed, and drops the waiting packet if it is a SUBSCRIBE that can no
+/// longer have an effect. Its requests would keep a slow service from the clients that still wait.
+async fn skip_subscribe_on_close(
+    cell: &WorkerCell,
+    io: &Io<Sealed>,
+    key: SlotKey,
+    number: u64,
+) -> Option<()> {
+    io.on_disconnect().await;
+    io.with_read_dst(|unread| {
+        let mut worker = cell.borrow_mut();
+        let bytes = worker.homes.slot_mut(key)?.cancel_transient_subscribe(number, unread)?;
+        unread.advance_to(bytes);
+        Some(())
+    })
 }
 
 /// Answers PINGREQs while a packet waits for the external authorization service. Returns only when

@@ -1,22 +1,28 @@
 //! Authorization through an external HTTP service.
 
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Packet, Property};
-use cluster_tests::harness::{Cluster, WAIT_TIMEOUT};
+use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, eventually, within};
 use serde_json::json;
 
 use super::server::{Server, respond};
 use super::{connack, connect, refused, reload, start, user};
 
 /// Starts a cluster whose authorization sources are a rule file, an HTTP service, and a second file
-/// that ends with `{allow, all}`. Also returns a client subscribed to `#`.
+/// that ends with `{allow, all}`. Also returns a client subscribed to `#`. The service never answers
+/// for the topic `hang`.
 fn setup(size: usize) -> Result<(Server, Cluster, Client)> {
     let server = Server::start(|body, out| {
         // Delay the response, so that the client can send more packets or disconnect meanwhile.
         std::thread::sleep(Duration::from_millis(20));
+        while body["topic"] == "hang" {
+            std::thread::park();
+        }
         let first = body["topic"].as_str().and_then(|topic| topic.split('/').next());
         respond(
             out,
@@ -114,6 +120,52 @@ fn publishes_awaiting_authorization_arrive_in_order_after_a_disconnect() -> Resu
         assert!(watch.payload()? == payload(number), "{number}");
     }
     watch.expect_silence()
+}
+
+/// Waits until the service has got `count` requests that it will not answer.
+fn await_hanging(server: &Server, count: usize) -> Result<()> {
+    eventually(WAIT_TIMEOUT, || {
+        ensure!(server.count(r#""hang""#) == count, "the request has not arrived");
+        Ok(())
+    })
+}
+
+#[test]
+fn disconnect_behind_an_unanswered_lookup_cancels_the_will_at_takeover() -> Result<()> {
+    let (server, cluster, mut watch) = setup(1)?;
+    let (node, login) = (&cluster.nodes[0], user("ann", ""));
+    let mut old = connect(node, &login.clone().will("ok/will", b"gone", 0, false))?;
+    // PUBLISH and DISCONNECT.
+    old.send(b"\x30\x07\0\x04hang\0\xe0\0")?;
+    await_hanging(&server, 1)?;
+    connect(node, &login)?.publish("ok/a", b"back", 1)?;
+    assert_eq!(watch.payload()?, b"back");
+    assert!(node.metric("spanmq_takeovers_with_input_total")? >= 1.0);
+    Ok(())
+}
+
+#[test]
+fn lookups_for_a_will_or_subscribe_end_when_the_client_leaves() -> Result<()> {
+    let (server, cluster, mut watch) = setup(1)?;
+    let node = &cluster.nodes[0];
+    let mut socket = TcpStream::connect(("127.0.0.1", node.mqtt_port()))?;
+    // A CONNECT with a will.
+    socket.write_all(b"\x10\x1a\0\x04MQTT\x04\x86\0\0\0\x01c\0\x04hang\0\0\0\x03bob")?;
+    await_hanging(&server, 1)?;
+    drop(socket);
+    // Any CONNECT ends after 10 s, so wait less.
+    within(Duration::from_secs(9), || {
+        ensure!(node.metric(r#"spanmq_connects_total{result="left"}"#)? >= 1.0, "it still waits");
+        Ok(())
+    })?;
+
+    let mut ann = connect(node, &user("ann", "").will("ok/will", b"gone", 0, false))?;
+    ann.send_packet(0x82, b"\0\x01\0\0\x04hang\0")?;
+    await_hanging(&server, 2)?;
+    ann.send_publish("ok/a", b"last", 0, false, &[])?;
+    drop(ann);
+    assert_eq!([watch.payload()?, watch.payload()?], [b"last", b"gone"]);
+    Ok(())
 }
 
 // A3: authorization fails closed while the HTTP service is down.
