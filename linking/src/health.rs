@@ -147,6 +147,7 @@ fn backlog(
     let is_sending =
         || state.status.view().connections.values().any(|(.., inflight)| *inflight > 0);
     line.is_moving |= config.sink.is_some() && is_sending();
+    let buffer = state.buffer.read().clone();
     let sample = BacklogSample {
         sending: match (is_paused, is_up) {
             (true, _) => Sending::Paused,
@@ -155,6 +156,7 @@ fn backlog(
             (false, false) => Sending::Down,
         },
         is_held,
+        is_unreadable: buffer.is_some_and(|it| it.try_lock().is_some_and(|it| it.is_unreadable())),
         messages: stats.messages,
         bytes: stats.bytes,
         oldest_age: Duration::from_millis(age_ms),

@@ -41,6 +41,8 @@ const RESERVE: usize = 2 << 20;
 const RESERVE_FILE: &str = "reserve";
 const FULL: &str = "the disk is full: new clients and messages that must be kept are refused until \
                     space is freed";
+const UNREADABLE: &str = "the disk fails reads: messages that are queued for sessions are kept, and \
+                          wait until it works again; check the disk, or drain this node";
 
 /// The result of one disk check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +64,8 @@ impl DiskStatus {
 pub(crate) struct Disk {
     /// The Unix time in milliseconds since which the disk has been full, if it is.
     full_since: Arc<Mutex<Option<u64>>>,
+    /// The same for read errors in a session journal.
+    unreadable_since: Arc<Mutex<Option<u64>>>,
     warning: Arc<Mutex<Vec<String>>>,
 }
 
@@ -82,6 +86,11 @@ impl Disk {
         }
     }
 
+    fn note_reads(&self, are_failing: bool, now_ms: u64) {
+        let mut since = self.unreadable_since.lock();
+        *since = are_failing.then(|| since.unwrap_or(now_ms));
+    }
+
     /// Checks, for the readiness probe, that the disk is not full.
     ///
     /// # Errors
@@ -91,13 +100,14 @@ impl Disk {
     }
 
     pub(crate) fn alarms(&self) -> Vec<LocalAlarm> {
-        let since = *self.full_since.lock();
-        let alarm = |since_ms| LocalAlarm {
+        let full = self.full_since.lock().map(|since_ms| (FULL, since_ms));
+        let unreadable = self.unreadable_since.lock().map(|since_ms| (UNREADABLE, since_ms));
+        let alarm = |(message, since_ms): (&str, u64)| LocalAlarm {
             name: AlarmKind::DiskFull.name(),
-            message: FULL.into(),
+            message: message.into(),
             since_ms,
         };
-        since.map(alarm).into_iter().collect()
+        full.or(unreadable).map(alarm).into_iter().collect()
     }
 
     /// The details of the early warning; empty while the disk has enough space.
@@ -153,6 +163,7 @@ impl Monitor {
             let free = usage.await.ok().flatten().map(|usage| usage.free);
             let is_writable = !self.raft.is_disk_full() && self.broker.keeps();
             self.disk.note(DiskStatus { free, is_writable }, spanmq_clock::wall_ms());
+            self.disk.note_reads(self.broker.has_unreadable_journal(), spanmq_clock::wall_ms());
             self.linking.set_disk_full(self.disk.ready().is_err());
             set(&metrics.retained_disk_bytes, self.raft.payloads().stored_bytes());
             set(&metrics.disk_free_bytes, free.unwrap_or(0));
@@ -323,6 +334,15 @@ mod tests {
         assert_eq!(disk.alarms().iter().map(|alarm| alarm.since_ms).collect::<Vec<_>>(), [2]);
         disk.note(DiskStatus { free: None, is_writable: true }, 4);
         assert!(disk.ready().is_ok() && disk.alarms().is_empty());
+    }
+
+    #[test]
+    fn read_errors_raise_the_alarm_but_leave_the_node_ready() {
+        let disk = Disk::default();
+        (1..3).for_each(|now_ms| disk.note_reads(true, now_ms));
+        assert!(disk.ready().is_ok() && disk.alarms()[0].since_ms == 1);
+        disk.note_reads(false, 3);
+        assert!(disk.alarms().is_empty());
     }
 
     #[test]

@@ -23,7 +23,7 @@ use super::{LinkBuffer, Place};
 const FETCHED_BYTES_MAX: usize = 256 * 1024;
 /// The pause while a rate or another node's backlog holds messages back.
 const PACED_PAUSE: Duration = Duration::from_millis(5);
-/// The pause while a connection waits for others to make room in a log's window.
+/// The pause while a connection waits for others to make room in a log's window, or after a read error.
 const WINDOW_PAUSE: Duration = Duration::from_millis(100);
 /// The others do not wait for a connection that has not fetched for this long.
 const ABSENT_AFTER: Duration = Duration::from_secs(5);
@@ -81,7 +81,10 @@ struct Fetch {
     now_ms: u64,
     turn: Turn,
     items: Vec<Item>,
-    unreadable: Vec<u64>,
+    /// The messages whose records are damaged or gone.
+    lost: Vec<u64>,
+    /// Whether a message was left in the buffer because of a read error.
+    has_read_error: bool,
     bytes: usize,
     /// Whether a queued message was left in the buffer because of the count limit, the byte limit,
     /// the link's `replay_rate` setting or another node's backlog.
@@ -99,6 +102,19 @@ impl Fetch {
     fn is_held(&mut self, priority: u8, is_behind_mark: bool, is_backlog: bool) -> bool {
         self.held_priority = self.held_priority.max(is_behind_mark.then_some(priority));
         is_behind_mark || is_backlog && self.held_priority > Some(priority)
+    }
+
+    /// When to fetch the messages that were left in the buffer.
+    fn retry_at(&self) -> Option<Instant> {
+        // Lost messages have used up the limits, and no answer for them will cause the next fetch.
+        let pause = if self.has_tail && self.has_loaded || !self.lost.is_empty() {
+            Duration::ZERO
+        } else if self.is_waiting {
+            PACED_PAUSE
+        } else {
+            (self.has_tail || self.has_read_error).then_some(WINDOW_PAUSE)?
+        };
+        Some(self.now + pause)
     }
 
     /// Converts a wall-clock time to an instant. A time in the past becomes the present.
@@ -185,7 +201,8 @@ impl LinkBuffer {
             now_ms: expiry_clock_ms(),
             turn: self.engine.begin(now, connection, limits.window),
             items: Vec::new(),
-            unreadable: Vec::new(),
+            lost: Vec::new(),
+            has_read_error: false,
             bytes: 0,
             is_waiting: false,
             held_priority: None,
@@ -207,24 +224,25 @@ impl LinkBuffer {
                 self.classes[class].turn = self.turn;
             }
         }
-        if !fetch.unreadable.is_empty() {
-            self.drop_unreadable(&fetch);
+        if !fetch.lost.is_empty() {
+            self.drop_lost(&fetch);
         }
-        let paced = fetch.is_waiting.then(|| now + PACED_PAUSE);
-        let reread =
-            fetch.has_tail.then(|| if fetch.has_loaded { now } else { now + WINDOW_PAUSE });
-        let retry_at =
-            self.engine.next_turn(&fetch.turn).into_iter().chain(paced).chain(reread).min();
+        let retry_at = self.engine.next_turn(&fetch.turn).into_iter().chain(fetch.retry_at()).min();
         let wakes = has_grown || released.wakes || fetch.has_loaded;
         Fetched { items: fetch.items, retry_at, wakes, is_draining: false }
     }
 
-    fn drop_unreadable(&mut self, fetch: &Fetch) {
-        let answers = fetch.unreadable.iter().map(|seq| (*seq, Answer::Expired)).collect();
+    fn drop_lost(&mut self, fetch: &Fetch) {
+        let answers = fetch.lost.iter().map(|seq| (*seq, Answer::Expired)).collect();
         let changes =
             self.engine.answered(fetch.now, fetch.connection, answers, |_| Hashes::default());
         self.put_back(&changes);
-        fetch.unreadable.iter().for_each(|seq| self.discard(*seq));
+        fetch.lost.iter().for_each(|seq| self.discard(*seq));
+    }
+
+    /// Whether a read for sending has failed lately.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        self.logs().any(Log::is_unreadable)
     }
 
     /// Whether there are messages, and each waits for a marked backlog.
@@ -310,7 +328,15 @@ impl LinkBuffer {
                 fetch.is_waiting = true;
                 return is_held;
             }
-            let target = || target_of(log, entry, self.target.as_ref());
+            // An earlier run may have sent this message, and successors that the log has lost.
+            let is_inherited = entry.record.is_some_and(|it| it < log.inherited);
+            // Read before the engine admits the message, because that cannot be undone.
+            let Ok(payload) = log.read_to_send(seq) else {
+                is_paced.then(|| self.pace.refund());
+                fetch.has_read_error = true;
+                return false;
+            };
+            let target = || target_of(payload.clone(), self.target.as_ref());
             let admission = self.engine.admit(&mut fetch.turn, candidate(seq, head, log), target);
             let Admission::Send { has_failed } = admission else {
                 is_paced.then(|| self.pace.refund());
@@ -321,12 +347,9 @@ impl LinkBuffer {
                 log.park(seq);
                 continue;
             };
-            // An earlier run may have sent this message, and successors that the log has lost.
-            let is_inherited = entry.record.is_some_and(|it| it < log.inherited);
-            let payload = log.payload(entry);
             log.queue.mark_sent(fetch.connection);
             let Some(payload) = payload else {
-                fetch.unreadable.push(seq);
+                fetch.lost.push(seq);
                 continue;
             };
             let is_from_outage = head.at_ms <= self.reordered_ms.max(self.adopted_ms);
@@ -360,14 +383,14 @@ pub(super) fn entry(classes: &[Class], sequence: u64) -> Option<(&Log, &Buffered
     Some((log, log.queue.get(sequence)?))
 }
 
-fn target_of(log: &Log, entry: &Buffered, target: Option<&Target>) -> Hashes {
-    target.and_then(|target| Some(target(log.payload(entry)?))).unwrap_or_default()
+fn target_of(payload: Option<Bytes>, target: Option<&Target>) -> Hashes {
+    target.zip(payload).map(|(target, payload)| target(payload)).unwrap_or_default()
 }
 
 /// Maps the sequence number of a message to its [`Target`].
 pub(super) fn targets(classes: &[Class], target: Option<&Target>) -> impl Fn(u64) -> Hashes {
     move |seq| {
-        entry(classes, seq)
-            .map_or_else(Hashes::default, |(log, entry)| target_of(log, entry, target))
+        let found = target.and_then(|_| entry(classes, seq));
+        target_of(found.and_then(|(log, entry)| log.payload(entry)), target)
     }
 }

@@ -7,6 +7,7 @@ mod copies;
 mod eviction;
 mod lines;
 mod outdated;
+mod reading;
 mod replay;
 mod tail;
 
@@ -66,8 +67,8 @@ pub(super) struct Log {
     /// The position and the rank of the newest message.
     position: u64,
     rank: u32,
-    /// Whether the last read of the tail has failed.
-    is_unreadable: bool,
+    /// When a read for sending last failed.
+    read_failed_at: Option<Instant>,
     /// Counts the messages in the tail that were lost to damage.
     pub(super) lost: u64,
     latest: Option<Latest>,
@@ -141,7 +142,7 @@ impl Log {
             window: Window::default(),
             position: 0,
             rank: 0,
-            is_unreadable: false,
+            read_failed_at: None,
             lost: 0,
             is_sealed: false,
             next: (u64::from(id) << ID_SHIFT) + 1,
@@ -281,22 +282,6 @@ impl Log {
         };
         self.copy(first, records, positions.is_some(), copies);
         Ok(first)
-    }
-
-    /// Reads an entry's record from the memory cache or from disk.
-    pub(super) fn read(&self, entry: &Buffered) -> Result<Option<Bytes>, SegmentError> {
-        match (&entry.bytes, self.spool.as_ref().zip(entry.record)) {
-            (None, Some((spool, record))) => Ok(spool.read(record)?.map(Bytes::from)),
-            (bytes, _) => Ok(bytes.clone()),
-        }
-    }
-
-    /// The message of an entry, without its header. Logs an error if it cannot be read.
-    pub(super) fn payload(&self, entry: &Buffered) -> Option<Bytes> {
-        let record = self.read(entry).inspect_err(|error| {
-            tracing::error!(error = error as &dyn std::error::Error, "link buffer cannot be read");
-        });
-        Some(entry.head.payload(record.ok()??))
     }
 
     /// Adds a new message.

@@ -329,6 +329,12 @@ impl BrokerHandle {
         !self.served().iter().any(|it| it.store.is_failing())
     }
 
+    /// Whether queued messages wait because a session journal cannot be read.
+    #[must_use]
+    pub fn has_unreadable_journal(&self) -> bool {
+        self.served().iter().any(|it| it.store.is_unreadable())
+    }
+
     /// Stops accepting, and sends DISCONNECT 0x8B to every client. Sessions stay in the store and the
     /// directory. Waits at most `deadline` for each step.
     pub async fn stop(&self, deadline: Duration) {

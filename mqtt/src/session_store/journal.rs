@@ -2,6 +2,7 @@
 
 pub(super) mod cleaning;
 mod link_batches;
+pub(super) mod loads;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -12,16 +13,16 @@ use spanmq_host::{Simulator, block_in_place};
 use spanmq_segment::{DiskSpace, SegmentError, SegmentLog, SegmentReader};
 use spanmq_session::{JournalOp, MessageId, OpList};
 
+use self::loads::DeferredLoads;
+use super::StoreBatch;
 use super::budget::LiveData;
 use super::home::HomeJournal;
 use super::index::{Index, OldReferences};
 use super::owed::Owed;
-use super::rebuild::load_body;
 use super::record::{self, Read};
 use super::records::Change;
 use super::reduce::{reduce, took};
 use super::round::{IndexUpdate, Payloads, Round};
-use super::{Loaded, StoreBatch};
 use crate::clock::expiry_clock_ms;
 
 /// How long a failing write waits for a mirror to take over, and the pause between its attempts.
@@ -39,6 +40,8 @@ pub(super) const UNUSED_ID: &str = "\0";
 pub(super) struct Flags {
     /// The last write has failed.
     pub(super) failing: AtomicBool,
+    /// Queued messages wait because the files cannot be read.
+    pub(super) unreadable: AtomicBool,
     /// A stop has been requested, so further requests are dropped.
     pub(super) stopped: AtomicBool,
 }
@@ -74,6 +77,7 @@ pub(super) struct Journal {
     to_compact: Vec<Arc<str>>,
     /// The buffers of the last write, for the next one.
     spare: Payloads,
+    deferred: DeferredLoads,
 }
 
 impl Journal {
@@ -99,6 +103,7 @@ impl Journal {
             new_bodies,
             to_compact,
             spare: Payloads::default(),
+            deferred: DeferredLoads::default(),
         }
     }
 
@@ -383,12 +388,6 @@ impl Journal {
         }
         *self.home.files.lock() = Some(self.log);
         self.index
-    }
-
-    /// Loads messages from the journal by ID.
-    pub(super) fn load(&self, ids: &[MessageId]) -> Loaded {
-        let reader = self.log.reader();
-        ids.iter().map(|id| (*id, load_body(&reader, &self.index, *id))).collect()
     }
 
     /// The record numbers of messages, and a reader for these records.

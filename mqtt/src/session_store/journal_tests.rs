@@ -54,7 +54,8 @@ pub(super) fn open_as(dir: &Path, home: Arc<HomeJournal>, sessions: &mut Vec<Ses
         home.give_files(HomeJournal::open_files(dir).unwrap());
     }
     let (log, mut found) = home.read_all().unwrap();
-    apply(Rebuild::new(&log.reader(), &limits(), &EmptyDirectory).finish(&mut found), sessions);
+    let updates = Rebuild::new(&log.reader(), &limits(), &EmptyDirectory).finish(&mut found);
+    apply(updates.unwrap(), sessions);
     Journal::new(log, found.index, false, home)
 }
 
@@ -75,13 +76,13 @@ pub(super) fn apply(updates: Vec<(Arc<str>, Update)>, sessions: &mut Vec<Session
 }
 
 /// A test session that writes its changes to the journal as the broker does.
-struct Client {
+pub(super) struct Client {
     session: Session,
     records: Records,
 }
 
 impl Client {
-    fn new(id: &str) -> Self {
+    pub(super) fn new(id: &str) -> Self {
         let expiry = SessionExpiry::After(600);
         let meta = SessionMeta { epoch: 1, owner: None, expiry, offline_since_ms: None };
         let session = Session::new(id.into(), meta, limits());
@@ -97,7 +98,7 @@ impl Client {
         self.records.ops(self.session.client_id(), &mut ops);
     }
 
-    fn deliver(&mut self, id: u8) {
+    pub(super) fn deliver(&mut self, id: u8) {
         self.deliver_message(message(id));
     }
 
@@ -109,7 +110,7 @@ impl Client {
         });
     }
 
-    fn write(&mut self, journal: &mut Journal) {
+    pub(super) fn write(&mut self, journal: &mut Journal) {
         let records = std::mem::take(&mut self.records);
         assert!(journal.write(&[StoreBatch { worker: 0, batch: 1, records }]));
     }

@@ -40,6 +40,7 @@ use spanmq_session::{Limits, Message, MessageId};
 use tokio::sync::oneshot;
 
 use self::journal::Journal;
+use self::journal::loads::Load;
 use self::queue::{Queue, Request};
 use self::rebuild::{Rebuild, read_body};
 pub(crate) use self::writer::StoreTask;
@@ -87,6 +88,11 @@ impl StoreHandle {
         self.0.flags.failing.load(Ordering::Relaxed)
     }
 
+    /// Whether queued messages wait because the journal cannot be read.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        self.0.flags.unreadable.load(Ordering::Relaxed)
+    }
+
     /// Whether the journal records that the session of `client_id` received this QoS 2 message.
     pub(crate) fn has_received(&self, message: MessageId, client_id: &str) -> bool {
         self.0.home.index.received.lock().contains(message, client_id)
@@ -120,18 +126,21 @@ impl StoreHandle {
         self.send(Request::Write(batch));
     }
 
+    /// Loads messages. After a read error, the answer waits until the files are readable again.
     pub(crate) fn load(&self, ids: Vec<MessageId>, answer: impl FnOnce(Loaded) + Send + 'static) {
-        self.send(Request::Load(Box::new(move |journal| answer(journal.load(&ids)))));
+        self.send(Request::Load(Load { ids, answer: Box::new(answer) }));
     }
 
     /// Like [`Self::load`], but reads the files on another thread, so that no write waits for it. A
     /// message that cleaning moves meanwhile is not found. Empty if the store has stopped.
     pub(crate) async fn peek(&self, ids: Vec<MessageId>) -> Vec<Option<Arc<Message>>> {
         let (reply, located) = oneshot::channel();
-        self.send(Request::Load(Box::new(move |journal| drop(reply.send(journal.locate(&ids))))));
+        self.send(Request::Inspect(Box::new(move |journal| {
+            drop(reply.send(journal.locate(&ids)))
+        })));
         let Ok((log, records)) = located.await else { return Vec::new() };
         spanmq_host::blocking(move || {
-            records.into_iter().map(|record| read_body(&log, record?)).collect()
+            records.into_iter().map(|record| read_body(&log, record?).ok()?).collect()
         })
         .await
     }
@@ -146,7 +155,7 @@ impl StoreHandle {
 
     pub(crate) async fn load_link_batches(&self, run: u64, after: u64) -> Vec<LinkBatch> {
         let (reply, loaded) = oneshot::channel();
-        self.send(Request::Load(Box::new(move |journal| {
+        self.send(Request::Inspect(Box::new(move |journal| {
             drop(reply.send(journal.load_link_batches(run, after)))
         })));
         loaded.await.unwrap_or_default()
@@ -177,7 +186,7 @@ pub(crate) struct Opened {
 /// cannot recover stale state from it.
 ///
 /// # Errors
-/// [`StoreError`] if the files are corrupt, or too large for `durability = memory`.
+/// [`StoreError`] if the files are corrupt or unreadable, or too large for `durability = memory`.
 pub(crate) fn open(
     config: &StoreConfig,
     has_mirrors: bool,
@@ -191,7 +200,7 @@ pub(crate) fn open(
     found.index.settle_remembered();
     let bytes = found.index.bodies.bytes() + home.index.links.lock().bytes();
     check_size(config, bytes)?;
-    let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found);
+    let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found)?;
     let is_written = has_mirrors || !in_memory;
     let volatile = found.handover_from.map(|from| read_handover(&log.reader(), from));
     if volatile.is_some() && is_written {

@@ -65,7 +65,7 @@ impl OldQueues {
             if bytes > BATCH_BYTES && !ops.is_empty() {
                 break;
             }
-            let message = load_body(&self.log, &self.found.index, entry.message)?;
+            let message = load_body(&self.log, &self.found.index, entry.message).ok()??;
             ops.push(JournalOp::Enqueued(entry.clone()));
             messages.push(Arc::new(Message { repeated: true, ..Arc::unwrap_or_clone(message) }));
         }

@@ -9,6 +9,7 @@ use spanmq_segment::DiskSpace;
 use tokio::sync::{Notify, oneshot};
 
 use super::home::HomeJournal;
+use super::journal::loads::Load;
 use super::journal::{Flags, Journal};
 use super::records::StoreBatch;
 
@@ -17,7 +18,8 @@ const RETRY: Duration = Duration::from_secs(1);
 
 pub(super) enum Request {
     Write(StoreBatch),
-    Load(Box<dyn FnOnce(&Journal) + Send>),
+    Load(Load),
+    Inspect(Box<dyn FnOnce(&Journal) + Send>),
     /// Ends the task. It drops the enclosed sender once it has closed the journal files, which wakes
     /// the caller.
     Stop(Option<oneshot::Sender<()>>),

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use spanmq_clock::Instant;
-use spanmq_segment::SegmentReader;
+use spanmq_segment::{SegmentError, SegmentReader};
 use spanmq_session::{JournalOp, Limits, Message, MessageId, OpList, Session, in_flight_messages};
 
 use super::handover::{Messages, Volatile};
@@ -40,6 +40,8 @@ pub(super) struct Rebuild<'a> {
     /// This is the final pass: no more records will be appended to the journal being read.
     is_last: bool,
     loaded: HashMap<MessageId, Option<Arc<Message>>>,
+    /// The first read error. A pass that is not the last leaves the session to the next one.
+    failure: Option<SegmentError>,
 }
 
 impl<'a> Rebuild<'a> {
@@ -48,18 +50,22 @@ impl<'a> Rebuild<'a> {
         limits: &'a Arc<Limits>,
         directory: &'a dyn Directory,
     ) -> Self {
-        Self { log, limits, directory, is_last: false, loaded: HashMap::new() }
+        Self { log, limits, directory, is_last: false, loaded: HashMap::new(), failure: None }
     }
 
     /// Runs the final recovery pass, which rebuilds or discards every remaining session instead of
     /// leaving it for a later pass.
-    pub(super) fn finish(mut self, recovery: &mut Recovery) -> Updates {
+    ///
+    /// # Errors
+    /// A read has failed, so the sessions would lack messages that the files have.
+    pub(super) fn finish(mut self, recovery: &mut Recovery) -> Result<Updates, SegmentError> {
         self.is_last = true;
         recovery.index.settle_remembered();
-        self.run(recovery)
+        let updates = self.run(recovery);
+        self.failure.map_or(Ok(updates), Err)
     }
 
-    pub(super) fn run(mut self, recovery: &mut Recovery) -> Updates {
+    pub(super) fn run(&mut self, recovery: &mut Recovery) -> Updates {
         let Recovery { index, sessions, changed, .. } = recovery;
         let due = changed.take().unwrap_or_else(|| {
             let all = sessions.keys().cloned().chain(self.directory.sessions_here());
@@ -127,8 +133,14 @@ impl<'a> Rebuild<'a> {
 
     /// Loads the messages that the session needs in memory. Returns false if any is unreadable.
     fn load(&mut self, index: &Index, ops: &mut OpList) -> bool {
-        let load = |id| load_body(self.log, index, id);
-        if self.can_spill() {
+        let can_spill = self.can_spill();
+        let mut load = |id| {
+            load_body(self.log, index, id).unwrap_or_else(|error| {
+                self.failure.get_or_insert(error);
+                None
+            })
+        };
+        if can_spill {
             // Share a message between the sessions that have it in flight, as the earlier run did.
             let is_lost = |id: &_| self.loaded.entry(*id).or_insert_with(|| load(*id)).is_none();
             return in_flight_messages(ops.iter()).into_iter().filter(is_lost).count() == 0;
@@ -149,19 +161,32 @@ impl<'a> Rebuild<'a> {
     }
 }
 
-/// Loads one message from the journal.
-pub(super) fn load_body(log: &SegmentReader, index: &Index, id: MessageId) -> Option<Arc<Message>> {
-    read_body(log, index.bodies.sequence_of(id)?)
+/// Loads one message from the journal, as [`read_body`] does.
+pub(super) fn load_body(
+    log: &SegmentReader,
+    index: &Index,
+    id: MessageId,
+) -> Result<Option<Arc<Message>>, SegmentError> {
+    index.bodies.sequence_of(id).map_or(Ok(None), |sequence| read_body(log, sequence))
 }
 
-/// Reads the message in one record of the journal.
-pub(super) fn read_body(log: &SegmentReader, sequence: u64) -> Option<Arc<Message>> {
-    let bytes = log
-        .read(sequence)
-        .inspect_err(|error| tracing::error!(%error, "a stored message cannot be read"))
-        .ok()??;
-    match record::decode(&bytes, Instant::now(), expiry_clock_ms()) {
-        Ok(Read::Body(message)) => Some(Arc::from(message)),
+/// Reads the message in one record of the journal. `None` if the record is gone or damaged.
+///
+/// # Errors
+/// The read has failed, and may work later.
+pub(super) fn read_body(
+    log: &SegmentReader,
+    sequence: u64,
+) -> Result<Option<Arc<Message>>, SegmentError> {
+    let bytes = match log.read(sequence) {
+        Err(error) if error.is_damage() => {
+            tracing::error!(%error, "a stored message cannot be read");
+            None
+        }
+        read => read?,
+    };
+    Ok(match bytes.as_ref().map(|bytes| record::decode(bytes, Instant::now(), expiry_clock_ms())) {
+        Some(Ok(Read::Body(message))) => Some(Arc::from(message)),
         _ => None,
-    }
+    })
 }

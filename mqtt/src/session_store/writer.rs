@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use spanmq_clock::Instant;
 use spanmq_host::{block_in_place, blocking};
 use spanmq_supervisor::Critical;
 use tokio::sync::oneshot;
@@ -12,6 +13,7 @@ use super::disk_thread::DiskThread;
 use super::index::Index;
 use super::journal::Journal;
 use super::journal::cleaning::PAUSE_WHILE_WATCHING;
+use super::journal::loads::RETRY_PAUSE;
 use super::queue::{Queue, Request};
 use super::records::{StoreBatch, Stored};
 use crate::mailbox::Recipient;
@@ -68,9 +70,9 @@ async fn run(
     workers: &[Recipient<Stored>],
 ) -> Index {
     let (mut requests, mut batches) = (Vec::new(), Vec::new());
-    let mut clean_after = Some(PAUSE_WHILE_WATCHING);
+    let mut wake_after = Some(PAUSE_WHILE_WATCHING);
     loop {
-        queue.take(&mut requests, clean_after).await;
+        queue.take(&mut requests, wake_after).await;
         let _timing = disk.writes().start();
         if let Some(simulator) = spanmq_host::simulator() {
             journal.await_simulated_disk(simulator).await;
@@ -78,11 +80,12 @@ async fn run(
         if requests.is_empty() && journal.is_failing() {
             block_in_place(|| journal.try_again());
         }
-        let (mut loads, mut stop) = (Vec::new(), None);
+        let (mut loads, mut inspections, mut stop) = (Vec::new(), Vec::new(), None);
         for request in requests.drain(..) {
             match request {
                 Request::Write(batch) => batches.push(batch),
                 Request::Load(load) => loads.push(load),
+                Request::Inspect(inspect) => inspections.push(inspect),
                 Request::Stop(free) => stop = Some(free),
             }
         }
@@ -90,12 +93,18 @@ async fn run(
             write(&mut journal, &batches, queue, workers);
         });
         batches.clear();
-        if !loads.is_empty() {
+        if !loads.is_empty() || !inspections.is_empty() || journal.has_deferred_loads() {
             // Read messages only after the writes, so that each read sees every record that was
             // submitted before it.
-            block_in_place(|| loads.into_iter().for_each(|load| load(&journal)));
+            block_in_place(|| {
+                journal.retry_loads(Instant::now());
+                loads.into_iter().for_each(|load| journal.begin_load(Instant::now(), load));
+                inspections.into_iter().for_each(|inspect| inspect(&journal));
+            });
+            queue.flags.unreadable.store(journal.has_deferred_loads(), Ordering::Relaxed);
         }
-        clean_after = journal.clean_in_time().await;
+        let retry_after = journal.has_deferred_loads().then_some(RETRY_PAUSE);
+        wake_after = journal.clean_in_time().await.into_iter().chain(retry_after).min();
         queue.flags.failing.store(journal.is_failing(), Ordering::Relaxed);
         if stop.is_some() {
             let handover = std::mem::take(&mut *queue.handover.lock());

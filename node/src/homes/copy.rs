@@ -143,7 +143,13 @@ impl JournalCopy {
                 let log = HomeJournal::open_files(&self.dir)?;
                 // Treat a missing epoch history, as after `spanmq repair`, as empty. This copy then
                 // counts as less up to date than every other copy.
-                let stored = std::fs::read(self.dir.join(HISTORY)).unwrap_or_default();
+                let file = self.dir.join(HISTORY);
+                let stored = match std::fs::read(&file) {
+                    Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
+                        return Err(SegmentError::Io { action: "read", file, source });
+                    }
+                    read => read.unwrap_or_default(),
+                };
                 files.history = serde_json::from_slice(&stored).unwrap_or_default();
                 self.status.lock().position = files.history.position(log.next());
                 log

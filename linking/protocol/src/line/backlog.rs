@@ -34,6 +34,8 @@ pub struct BacklogSample {
     pub sending: Sending,
     /// Whether all messages wait for the earlier ones of another node.
     pub is_held: bool,
+    /// Whether reads of the buffer's files fail.
+    pub is_unreadable: bool,
     pub messages: u64,
     pub bytes: u64,
     pub oldest_age: Duration,
@@ -111,6 +113,7 @@ fn explain(sample: &BacklogSample, is_stalled: bool) -> String {
         Sending::Down => "the link is down",
         Sending::Paused => "the link is paused",
         Sending::OutOfVolume => "the link has used up its data volume (cap.volume)",
+        Sending::Up if sample.is_unreadable => "this node's disk fails reads of the link's buffer",
         Sending::Up if sample.is_held => "they wait for the earlier messages of another node",
         Sending::Up if is_stalled => "the remote accepts no messages",
         Sending::Up if is_capped => "the link is sending at its rate limit (cap.rate)",
@@ -157,6 +160,7 @@ mod tests {
         let look = |second| {
             let mut sample = BacklogSample {
                 is_held: false,
+                is_unreadable: false,
                 sending: Sending::Up,
                 messages: 900,
                 bytes: 900_000,

@@ -184,7 +184,6 @@ impl Log {
             other => return self.fail_to_read(first, other.err()),
         };
         let is_traced = spanmq_trace::is_on();
-        self.is_unreadable = false;
         for (record, bytes) in (first..).zip(records) {
             if self.tail.remove(record, bytes.len())
                 && let Some(mut entry) = Buffered::read(record, bytes.into(), false)
@@ -203,10 +202,7 @@ impl Log {
 
     /// Drops the message in a damaged record. After any other error, a later read tries it again.
     fn fail_to_read(&mut self, record: u64, error: Option<SegmentError>) -> bool {
-        if let Some(error) = error.as_ref().filter(|_| !self.is_unreadable) {
-            tracing::error!(error = error as &dyn std::error::Error, "link buffer cannot be read");
-        }
-        self.is_unreadable = true;
+        error.iter().for_each(|error| self.note_read_error(error));
         let is_lost = error.is_none_or(|error| error.is_damage());
         if is_lost {
             self.tail.remove(record, 0);

@@ -90,3 +90,49 @@ fn clean_stop_keeps_qos_0_in_order_and_a_later_crash_does_not_repeat_it() {
     assert_eq!(all(&mut buffer), ["a", "b", "c", "d", "e"]);
     assert_eq!(all(&mut open(&dir, BufferConfig::default())), ["b", "e"]);
 }
+
+/// A buffer whose messages "first" and "second" are only on disk, its file and that file's content.
+fn uncached(dir: &Path) -> (LinkBuffer, std::path::PathBuf, Vec<u8>) {
+    let (dir, large) = (dir.join("b"), "x".repeat(100_000));
+    let config = BufferConfig {
+        memory_max_bytes: ByteSize::from_bytes(64 << 10),
+        replay_rate: ReplayRate::Infinity,
+        ..BufferConfig::default()
+    };
+    let mut buffer = open(&dir, config);
+    for name in ["first", "second"] {
+        buffer.append(vec![append(HEALTHY, &format!("{name}{large}"))], None);
+    }
+    let file = dir.join("00000000000000000000.seg");
+    let whole = std::fs::read(&file).unwrap();
+    (buffer, file, whole)
+}
+
+/// Fetches one message, and checks that there is none now, but that another fetch is scheduled.
+fn assert_fetch_is_repeated(buffer: &mut LinkBuffer) {
+    let limits = FetchLimits { window: 1, ..FetchLimits::of(10, usize::MAX) };
+    let fetched = buffer.fetch((buffer.generation, 0), limits, Instant::now());
+    assert!(fetched.items.is_empty() && fetched.retry_at.is_some() && buffer.is_unreadable());
+}
+
+#[test]
+fn read_error_keeps_the_messages_for_a_later_fetch() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut buffer, file, whole) = uncached(dir.path());
+    std::fs::write(&file, []).unwrap();
+    assert_fetch_is_repeated(&mut buffer);
+    std::fs::write(&file, whole).unwrap();
+    let sent = all(&mut buffer);
+    assert_eq!(Vec::from_iter(sent.iter().map(|it| it.trim_end_matches('x'))), ["first", "second"]);
+}
+
+#[test]
+fn damaged_message_is_dropped_and_does_not_stall_the_next() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut buffer, file, mut whole) = uncached(dir.path());
+    whole[50_000] ^= 1;
+    std::fs::write(&file, whole).unwrap();
+    assert_fetch_is_repeated(&mut buffer);
+    let sent = all(&mut buffer);
+    assert_eq!(Vec::from_iter(sent.iter().map(|it| it.trim_end_matches('x'))), ["second"]);
+}

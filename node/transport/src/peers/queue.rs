@@ -336,17 +336,30 @@ impl PeerQueue {
     }
 }
 
+/// The pause after a read error in a spool.
+const REOPEN_PAUSE: Duration = Duration::from_secs(2);
+
 /// Returns the spool that was opened at node startup, or reopens it if the queue has restarted.
 async fn open_spool(common: &Common, node: NodeId) -> Opened {
     if let Some(opened) = common.opened.lock().remove(&node) {
         return opened;
     }
     let (dir, fsync) = (spool_dir(&common.spools, node), common.fsync);
-    spanmq_host::blocking(move || {
-        PeerSpool::open(dir.clone(), fsync)
-            .unwrap_or_else(|error| PeerSpool::unread(dir, fsync, &error))
-    })
-    .await
+    loop {
+        let opened_dir = dir.clone();
+        match spanmq_host::blocking(move || PeerSpool::open(opened_dir, fsync)).await {
+            Ok(opened) => return opened,
+            Err(error) if error.is_damage() || error.is_no_space() => {
+                return PeerSpool::unread(dir, fsync, &error);
+            }
+            // An empty spool in its place would trim the messages that the files still have.
+            Err(error) => {
+                let error = &error as &dyn std::error::Error;
+                tracing::error!(error, "the spool of a peer cannot be read; its queue waits");
+            }
+        }
+        tokio::time::sleep(REOPEN_PAUSE).await;
+    }
 }
 
 async fn next_ack(session: &mut Option<WireSession>) -> Option<Bytes> {
