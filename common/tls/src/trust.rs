@@ -156,6 +156,10 @@ impl ServerCertVerifier for ServerTrust {
     }
 }
 
+/// The most that a handshake spends on the subjects of the trusted certificates. Clients limit a handshake
+/// message to 16 kB or more, and the protocol limits this list to 64 kB.
+const HINT_BYTES_MAX: usize = 15_000;
+
 type IsRevoked = dyn Fn(&[CertificateDer<'_>]) -> bool + Send + Sync;
 
 /// Verifies client certificates, on the server side.
@@ -205,7 +209,10 @@ impl ClientCertVerifier for ClientTrust {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.trusted.of_all.root_hint_subjects()
+        // An empty list means "any". With a part of it, some clients would send no certificate.
+        let all = self.trusted.of_all.root_hint_subjects();
+        let bytes: usize = all.iter().map(|it| 2 + it.as_ref().len()).sum();
+        if bytes <= HINT_BYTES_MAX { all } else { &[] }
     }
 
     fn verify_client_cert(

@@ -271,3 +271,24 @@ fn session_is_resumed_only_until_the_client_certificate_expires() {
         assert_eq!(second_handshake(&expired, version), HandshakeKind::Full);
     }
 }
+
+#[test]
+fn device_connects_although_the_trusted_subjects_exceed_a_handshake_message() {
+    let server = Pair::self_signed(&["localhost"], |_| {});
+    let device = |number| {
+        Pair::self_signed(&[], |it| {
+            it.is_ca = IsCa::ExplicitNoCa;
+            it.distinguished_name.push(rcgen::DnType::CommonName, format!("{number:0>1000}"));
+        })
+    };
+    let devices = Vec::from_iter((0..70).map(device));
+    for version in BOTH {
+        let all = devices.iter().flat_map(Pair::der).collect();
+        let trust = ClientTrust::new(all, true, &spanmq_tls::provider()).unwrap();
+        let client = Some((&devices[7].own, trust));
+        assert_eq!(
+            handshake(trusting(server.der()), &server.own, client, version),
+            (Ok(()), Ok(()))
+        );
+    }
+}
