@@ -263,11 +263,11 @@ impl AccessPort {
         if credentials.cert_subject.is_some()
             && let Authenticated::Allowed { principal, .. } = &mut answer
         {
-            let state = self.raft.state();
+            let (state, logins) = (self.raft.state(), self.access.logins.load());
             let stored = state.sessions().get(&credentials.client_id);
             let stored = stored.map(|it| mountpoint::split(&it.principal).0);
             let is_mixed = state.cluster().member_below(SUBJECT_OWNER_LEVEL).is_some();
-            if let Some(owner) = Logins::former_owner(credentials, principal, stored, is_mixed) {
+            if let Some(owner) = logins.former_owner(credentials, principal, stored, is_mixed) {
                 *principal = owner;
             }
         }

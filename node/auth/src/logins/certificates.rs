@@ -6,7 +6,7 @@ use spanmq_config::PeerCertAsUsername;
 use spanmq_mqtt::ports::{Authenticated, Credentials};
 use spanmq_reason_code::ReasonCode;
 
-use super::{Logins, allowed};
+use super::{ANONYMOUS, Logins, allowed};
 
 impl Logins {
     /// The result for a client without a password. `None` if its certificate does not decide.
@@ -41,8 +41,10 @@ impl Logins {
     ///
     /// A session cannot change its owner. So a certificate keeps the `stored` owner that an earlier
     /// version or another `peer_cert_as_username` has given it. While the cluster `is_mixed`, new
-    /// sessions get the earlier version's owner too, or its nodes would refuse the client.
+    /// sessions get the earlier version's owner too, or its nodes would refuse the client. Without a
+    /// common name, that was the anonymous user.
     pub(crate) fn former_owner(
+        &self,
         credentials: &Credentials,
         login: &str,
         stored: Option<&str>,
@@ -52,7 +54,8 @@ impl Logins {
             return None;
         }
         let named = |kind, name: Option<&str>| name.map(|name| format!("{kind}:{name}"));
-        let former = named("cert", credentials.cert_cn.as_deref());
+        let former = named("cert", credentials.cert_cn.as_deref())
+            .or_else(|| self.allow_anonymous.then(|| ANONYMOUS.to_owned()));
         let own = [former.clone(), named("dn", credentials.cert_subject.as_deref())];
         let kept = own.into_iter().flatten().find(|it| stored == Some(it.as_str()));
         kept.or(former.filter(|_| is_mixed)).map(Arc::from)
@@ -122,6 +125,9 @@ mod tests {
 
     #[test]
     fn certificate_keeps_the_owner_that_an_earlier_version_gave_its_session() {
+        let logins = Logins { allow_anonymous: true, ..logins(PeerCertAsUsername::Dn) };
+        let nameless = logins.former_owner(&device("S", None), "dn:S", Some(ANONYMOUS), false);
+        assert_eq!(nameless.as_deref(), Some(ANONYMOUS));
         let device = device("S", Some("g"));
         for (login, stored, is_mixed, owner) in [
             ("dn:S", None, false, None),
@@ -134,7 +140,7 @@ mod tests {
             ("dn:S", Some("anonymous"), false, None),
             ("user:ann", Some("cert:g"), true, None),
         ] {
-            let found = Logins::former_owner(&device, login, stored, is_mixed);
+            let found = logins.former_owner(&device, login, stored, is_mixed);
             assert_eq!(found.as_deref(), owner, "{login} {stored:?} {is_mixed}");
         }
     }
