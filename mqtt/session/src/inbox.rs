@@ -181,8 +181,14 @@ impl Inbox {
     /// Removes a queued or spilled entry. Must not be called while a load from the store is
     /// pending.
     pub(crate) fn remove(&mut self, seq: u64) {
-        if self.spilled.remove(seq).is_none() {
-            self.retain(|queued| queued.entry.seq != seq);
+        if self.spilled.remove(seq).is_some() {
+            return;
+        }
+        for queue in [&mut self.acked, &mut self.qos0] {
+            if let Ok(index) = queue.binary_search_by_key(&seq, |it| it.entry.seq) {
+                self.bytes -= crate::remove_at(queue, index).map_or(0, |it| it.size());
+                return;
+            }
         }
     }
 

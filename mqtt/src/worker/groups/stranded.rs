@@ -13,6 +13,7 @@ use spanmq_session::{InboxEntry, QoS, WaitingEntry};
 use spanmq_state::subgroup;
 use spanmq_topic::SharedFilter;
 
+use crate::ports::HomeId;
 use crate::routing::group::whole_group;
 use crate::worker::mail::SlotKey;
 
@@ -116,7 +117,10 @@ pub(crate) struct Stranded {
     scans: HashMap<SlotKey, Scan>,
     /// The queues that had nothing to move, with the end of their rest. They take no turns.
     resting: HashMap<SlotKey, (Instant, Reach)>,
-    open: slab::Slab<(SlotKey, InboxEntry)>,
+    /// The copies on their way, each with the other home that it has gone to.
+    open: slab::Slab<(SlotKey, InboxEntry, Option<HomeId>)>,
+    /// The homes that have declined their last copy, and until when others are preferred.
+    declining: HashMap<HomeId, Instant>,
     paused_until: Option<Instant>,
 }
 
@@ -201,12 +205,33 @@ impl Stranded {
     /// Records that a copy of an entry's message is on its way. Returns the index for [`Self::end`].
     pub(crate) fn begin(&mut self, key: SlotKey, entry: InboxEntry) -> u32 {
         self.scans.get_mut(&key).into_iter().for_each(|scan| scan.open += 1);
-        u32::try_from(self.open.insert((key, entry))).expect("fewer than 2^32 messages")
+        u32::try_from(self.open.insert((key, entry, None))).expect("fewer than 2^32 messages")
+    }
+
+    /// Notes that the copy `index` goes to another home.
+    pub(crate) fn goes_to(&mut self, index: u32, home: HomeId) {
+        self.open.get_mut(index as usize).into_iter().for_each(|it| it.2 = Some(home));
+    }
+
+    /// The homes that get a copy only if no other has an online member.
+    pub(crate) fn declining(&mut self, now: Instant) -> impl Iterator<Item = HomeId> {
+        self.declining.retain(|_, until| now < *until);
+        self.declining.keys().copied()
     }
 
     /// Ends the way of a copy that has its outcome.
-    pub(crate) fn end(&mut self, index: u32) -> Option<(SlotKey, InboxEntry)> {
-        let (key, entry) = self.open.try_remove(index as usize)?;
+    pub(crate) fn end(
+        &mut self,
+        now: Instant,
+        index: u32,
+        is_held: bool,
+    ) -> Option<(SlotKey, InboxEntry)> {
+        let (key, entry, home) = self.open.try_remove(index as usize)?;
+        match home {
+            Some(home) if is_held => _ = self.declining.remove(&home),
+            Some(home) => _ = self.declining.insert(home, now + REST),
+            None => {}
+        }
         self.scans.get_mut(&key).into_iter().for_each(|scan| scan.open -= 1);
         Some((key, entry))
     }
@@ -306,12 +331,27 @@ mod tests {
         let index = stranded.begin(key, portion[0].entry.clone());
         stranded.set_members(now, Vec::new());
         assert!(stranded.has_pending(key) && stranded.due(now).is_empty());
-        stranded.end(index).unwrap();
+        stranded.end(Instant::now(), index, false).unwrap();
         stranded.on_refused(now, key);
         assert!(stranded.due(now).is_empty());
         assert_eq!(stranded.due(now + PAUSE), [(key, Some(163))]);
         assert_eq!(stranded.select(now + PAUSE, key, from(164), |_| true).len(), 1);
         stranded.select(now + PAUSE, key, Vec::new(), |_| true);
         assert_eq!(stranded.due(now + PAUSE * 2), [(key, None)], "the scan starts again");
+    }
+
+    #[test]
+    fn home_that_has_declined_is_avoided_for_a_while_or_until_it_takes_a_copy() {
+        let (mut stranded, now) = (Stranded::default(), Instant::now());
+        let mut send = |home, is_held| {
+            let index = stranded.begin(SlotKey::default(), waiting(0, QoS::AtLeastOnce).entry);
+            stranded.goes_to(index, home);
+            stranded.end(now, index, is_held).unwrap();
+        };
+        [(1, false), (2, false), (2, true)]
+            .into_iter()
+            .for_each(|(home, is_held)| send(home, is_held));
+        assert_eq!(Vec::from_iter(stranded.declining(now)), [1]);
+        assert_eq!(stranded.declining(now + REST).count(), 0);
     }
 }

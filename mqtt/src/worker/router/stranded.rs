@@ -87,7 +87,13 @@ impl Router {
             let idle = members.iter().filter(|it| !is_online_elsewhere(it, own));
             let tried = Vec::from_iter(idle.map(|it| it.0).chain([own]));
             // One attempt only: a dispatch would fall back to offline or unreachable members.
-            let to = self.groups.chooser.choose(None, &message, filter, (members, &tried));
+            let stranded = &mut partition.cx.groups.stranded;
+            let avoided = Vec::from_iter(stranded.declining(worker.now).chain(tried.clone()));
+            let choose = |skipped: &Vec<_>| {
+                self.groups.chooser.choose(None, &message, filter, (members, skipped))
+            };
+            let to = [avoided, tried].iter().find_map(choose);
+            to.into_iter().for_each(|to| stranded.goes_to(index, to));
             to.map_or(Matched::Nobody, |to| {
                 let (source, address) = (Source::new(home, lane_of(&message.from)), marked(filter));
                 let mut cx = RouteCx { worker, homes, local: &mut self.local };
@@ -242,7 +248,7 @@ impl Partition {
         index: u32,
         outcome: Outcome,
     ) {
-        match self.cx.groups.stranded.end(index) {
+        match self.cx.groups.stranded.end(worker.now, index, outcome == Outcome::Held) {
             Some((key, entry)) if outcome == Outcome::Held => {
                 self.remove_passed(worker, key, &entry)
             }
