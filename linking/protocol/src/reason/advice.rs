@@ -37,15 +37,7 @@ impl Reason {
             W::ConnectTimeout if self.detail.as_deref().is_some_and(|it| it.contains(NO_CONNACK)) => format!("Check that {server} is an MQTT listener, and check the remote's load and log. If it is a proxy, check the broker behind it."),
             W::ConnectTimeout | W::Unreachable if self.detail.as_deref().is_some_and(|it| it.ends_with(OWNS_LINK)) => format!("Check routes and firewalls between the node in the status message and {server}. If other nodes reach the remote, drain that node to move the link."),
             W::ConnectTimeout | W::Unreachable => format!("Check routes and firewalls between this node and {server}."),
-            W::TlsUntrusted => "Set ssl.cacertfile to the certificate of the CA that signed the remote's certificate.".to_owned(),
-            W::TlsNameMismatch => "Set ssl.server_name_indication to a name in the remote's certificate, or use that name in the link's server setting.".to_owned(),
-            W::TlsVersion1 => "Reissue the remote's certificate with extensions: `openssl x509 -req … -extfile FILE`, where FILE contains subjectAltName=DNS:NAME-OF-THE-REMOTE. With ssl.verify = verify_none the link accepts the current certificate, but anyone on the network path could then impersonate the remote.".to_owned(),
-            W::TlsNoNames => "Reissue the remote's certificate with subjectAltName=DNS:NAME-OF-THE-REMOTE (openssl: -addext or -extfile). Or set ssl.server_name_indication = disable: the link then verifies the certificate's issuer, but not the host name.".to_owned(),
-            W::TlsExpired => "Renew the remote's certificate, and compare the clocks of both sides.".to_owned(),
-            W::TlsClientCertificate => "Set ssl.certfile and ssl.keyfile to a certificate that the remote trusts.".to_owned(),
-            W::NotTls => "Use the TLS port of the remote, or set ssl.enable = false.".to_owned(),
-            W::TlsFailed => "Check that both sides have a TLS version and a cipher in common. The status message names the TLS alert.".to_owned(),
-            W::LocalTlsFiles => "Check that the files in the link's ssl settings exist on every node and are readable.".to_owned(),
+            word @ (W::TlsUntrusted | W::TlsNameMismatch | W::TlsVersion1 | W::TlsNoNames | W::TlsExpired | W::TlsClientCertificate | W::NotTls | W::TlsFailed | W::LocalTlsFiles | W::VerifyNone) => about_tls(word).to_owned(),
             W::SecretUnreadable => "Check that each file://… path in the link's settings exists on every node and is readable.".to_owned(),
             W::LoginRefused => format!("Check the link's username and password. The remote must accept them for client IDs that begin with {clientid}."),
             W::ClientIdRefused => "Choose another clientid for the link.".to_owned(),
@@ -75,7 +67,6 @@ impl Reason {
             W::ProtocolError | W::RemoteProtocolError => "Check that the remote runs a compatible version, and check the logs of both sides.".to_owned(),
             W::PeerNotBound => format!("Add an inbound rule to the link: {}", inbound_rule(context)),
             W::IdentityMismatch => "Identify the client in the status message. If it is legitimate, allow it in the link's inbound rule.".to_owned(),
-            W::VerifyNone => "Set ssl.verify = verify_peer, and set ssl.cacertfile to the certificate of the remote's CA.".to_owned(),
             W::NoQuorum => "Restart or reconnect nodes of this cluster until a majority of its voting members is available.".to_owned(),
             W::ClusterBusy => "Check this cluster's alarms for a full disk, a slow node or overload.".to_owned(),
             W::DeliveryTimeout => "Check whether a disk of this cluster is slow, and whether all its nodes are reachable.".to_owned(),
@@ -90,6 +81,38 @@ impl Reason {
             word @ (W::RegionUnsupported | W::RegionMismatch | W::RegionInterrupted | W::LoginsStale | W::LoginSourceRefused | W::LoginConflict | W::ClientIdCollision | W::StatusNotSynced) => about_regions(word).to_owned(),
             word => about_any_broker(word, clientid),
         }
+    }
+}
+
+fn about_tls(word: W) -> &'static str {
+    match word {
+        W::TlsUntrusted => {
+            "Set ssl.cacertfile to the certificate of the CA that signed the remote's certificate."
+        }
+        W::TlsNameMismatch => {
+            "Set ssl.server_name_indication to a name in the remote's certificate, or use that name in the link's server setting."
+        }
+        W::TlsVersion1 => {
+            "Reissue the remote's certificate with extensions: `openssl x509 -req … -extfile FILE`, where FILE contains subjectAltName=DNS:NAME-OF-THE-REMOTE. With ssl.verify = verify_none the link accepts the current certificate, but anyone on the network path could then impersonate the remote."
+        }
+        W::TlsNoNames => {
+            "Reissue the remote's certificate with subjectAltName=DNS:NAME-OF-THE-REMOTE (openssl: -addext or -extfile). Or set ssl.server_name_indication = disable: the link then verifies the certificate's issuer, but not the host name."
+        }
+        W::TlsExpired => "Renew the remote's certificate, and compare the clocks of both sides.",
+        W::TlsClientCertificate => {
+            "Set ssl.certfile and ssl.keyfile to a certificate that the remote trusts."
+        }
+        W::NotTls => "Use the TLS port of the remote, or set ssl.enable = false.",
+        W::TlsFailed => {
+            "Check that both sides have a TLS version and a cipher in common. The status message names the TLS alert."
+        }
+        W::LocalTlsFiles => {
+            "Check that the files in the link's ssl settings exist on every node and are readable."
+        }
+        W::VerifyNone => {
+            "Set ssl.verify = verify_peer, and set ssl.cacertfile to the certificate of the remote's CA."
+        }
+        _ => "",
     }
 }
 

@@ -173,8 +173,8 @@ alarm_kinds! {
         remedy: "Report it, with the log lines around `panicked`. The node needs no restart.",
     }
     LinkDown = "cluster_link" per "LINK" {
-        meaning: "A connection of the link has been down for 5 s, an HTTP or Kafka receiver has \
-            been failing for that long, or the link's buffer is unusable.",
+        meaning: "A connection of the link has been down for 5 s, or never lasts 3 s, an HTTP \
+            or Kafka receiver has been failing for 5 s, or the link's buffer is unusable.",
         remedy: "`spanmq link show LINK` gives the cause and the fix. `spanmq link test LINK` \
             checks each step of connecting.",
     }
