@@ -64,7 +64,7 @@ pub enum Answer {
     Gone,
     /// The node is reachable, but has not begun to open its copies.
     Starting,
-    /// The node is busy, or is still reading its copy from disk.
+    /// The node is busy, has a long round trip, or is still reading its copy from disk.
     Slow,
 }
 
@@ -256,7 +256,9 @@ impl Watcher {
         let claim =
             |node| (node != home.server, facts.is_on_probation(node), facts.rank(home.id, node));
         let objects = |(node, answer): &(NodeId, Answer)| match *answer {
-            Answer::Slow => true,
+            // A node that has stepped aside may never answer in time. Only a reopened copy needs its
+            // answer, because any other has every confirmed record.
+            Answer::Slow => is_reopened || !facts.is_aside(*node),
             Answer::Starting if is_reopened && quiet < RESTART_TIMEOUT => true,
             Answer::Gone | Answer::Starting
                 if *node == home.server && self.waits_for_primary(now, home, facts) =>

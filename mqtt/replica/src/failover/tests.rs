@@ -80,6 +80,34 @@ fn reopened_copy_defers_to_an_intact_one_and_to_one_that_is_further_ahead() {
     assert_eq!([own(1, 0, 4), own(1, 8, 6), own(1, 8, 4)].map(takes_over), [false, false, true]);
 }
 
+/// Whether `own`, on node 2, takes the home of node 1 over after a minute without a primary.
+fn takes_over_beside(aside: Option<usize>, own: OwnCopy, answers: [(NodeId, Answer); 2]) -> bool {
+    let (mut all, home, start) = (members("---"), home(1, &[1, 2, 3]), Instant::now());
+    if let Some(node) = aside {
+        all[node - 1].is_aside = true;
+    }
+    let (mut watcher, facts) = (Watcher::default(), facts(2, &all, 3));
+    watcher.tick(start, &home, &own, &facts);
+    watcher.answered(start + Duration::from_secs(60), &home, &own, &answers, &facts).is_some()
+}
+
+#[test]
+fn slow_node_blocks_a_failover_only_until_it_steps_aside() {
+    let takes_over = |answers| {
+        [None, Some(1), Some(3)].map(|aside| takes_over_beside(aside, own(2, 0, 5), answers))
+    };
+    assert_eq!(takes_over([reply(own(3, 0, 5), true), (1, Answer::Slow)]), [false, true, false]);
+    assert_eq!(takes_over([(3, Answer::Slow), (1, Answer::Gone)]), [false, false, true]);
+}
+
+#[test]
+fn reopened_copy_waits_for_a_slow_node_that_has_stepped_aside() {
+    let takes_over = |primary| {
+        takes_over_beside(Some(1), own(2, 7, 5), [reply(own(3, 8, 4), true), (1, primary)])
+    };
+    assert_eq!([Answer::Slow, Answer::Gone].map(takes_over), [false, true]);
+}
+
 #[test]
 fn home_without_sessions_waits_for_its_primary() {
     let (all, home, start) = (first_is_down(), home(1, &[1, 2, 3]), Instant::now());
