@@ -15,6 +15,7 @@ const DRAINED_PER_SECOND: u32 = 100;
 const MINUTE_MS: i64 = 60_000;
 const BOOTS_BEHIND_MS: i64 = 180 * MINUTE_MS;
 const SLOW_LINE_LATENCY: Duration = Duration::from_millis(300);
+const DISTANT_LATENCY: Duration = Duration::from_millis(600);
 const OVERLOAD_LATENCY: Duration = Duration::from_millis(600);
 
 impl World {
@@ -68,6 +69,7 @@ impl World {
                 self.others(node).for_each(|it| self.cut(node, it, outage))
             }
             Fault::Cut(node, other, outage) => self.cut(node, other, outage),
+            Fault::Distant(node) => self.set_latency(node, DISTANT_LATENCY, DISTANT_LATENCY),
             Fault::LowDisk(node) => machines::set_disk(node, Disk::Low),
             Fault::FullDisk(node) => machines::set_disk(node, Disk::Full),
             Fault::SlowDisk(node) => machines::set_disk(node, Disk::Slow),
@@ -108,6 +110,7 @@ impl World {
             Fault::PowerOff(node) => self.power_on(node),
             Fault::Isolate(node, _) => self.others(node).for_each(|it| self.repair(node, it)),
             Fault::Cut(node, other, _) => self.repair(node, other),
+            Fault::Distant(node) => self.set_latency(node, Duration::ZERO, self.plan.latency_max),
             Fault::LowDisk(node) | Fault::FullDisk(node) | Fault::SlowDisk(node) => {
                 machines::set_disk(node, Disk::Healthy);
             }
@@ -146,6 +149,14 @@ impl World {
         line::set_slow(is_slow);
         let latency = if is_slow { SLOW_LINE_LATENCY } else { self.plan.latency_max };
         self.lines().for_each(|(a, b)| self.sim.set_link_latency(name(a), name(b), latency));
+    }
+
+    /// Sets the range of the latency between `node` and the other members.
+    fn set_latency(&self, node: Machine, min: Duration, max: Duration) {
+        for other in self.others(node) {
+            self.sim.set_link_latency(name(node), name(other), min);
+            self.sim.set_link_max_message_latency(name(node), name(other), max);
+        }
     }
 
     fn overload(&self, is_starved: bool) {

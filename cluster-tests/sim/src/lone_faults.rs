@@ -15,6 +15,8 @@ const STAND_IN_LIMIT: Duration = Duration::from_secs(90);
 /// The number and size of the changes in a burst, and how long a follower with a slow disk may need for them.
 const BURST: (usize, usize) = (200, 40 << 10);
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(40);
+/// Within this time, a distant node must step aside, and its homes must fail over.
+const FAILOVER_LIMIT: Duration = Duration::from_secs(25);
 
 impl World {
     pub(crate) fn play_alone(&mut self, lone: LoneFault) -> anyhow::Result<()> {
@@ -22,6 +24,7 @@ impl World {
         let follower = (before.0 + 1) % self.plan.nodes(Cluster::A).len();
         let fault = match lone {
             LoneFault::SlowFollower => Fault::SlowDisk(follower),
+            LoneFault::DistantFollower => Fault::Distant(follower),
             LoneFault::SlowStorage => Fault::SlowStorage,
             LoneFault::LeaderCutFromRemote => Fault::CutFromRemote(before.0, Outage::Delayed),
         };
@@ -32,6 +35,7 @@ impl World {
                 ensure!(self.leader() == Some(before), "slow storage has deposed the leader");
             }
             LoneFault::SlowFollower => self.replicate_burst(before.0, follower)?,
+            LoneFault::DistantFollower => self.until_failed_over(before.0, follower)?,
             LoneFault::LeaderCutFromRemote => self.copy_logins_within(STAND_IN_LIMIT)?,
         }
         self.switch(fault, false)?;
@@ -52,6 +56,22 @@ impl World {
         self.run_until("a slow follower does not catch up", |it| {
             ensure!(it.sim.elapsed() < until, "a slow follower is behind after {CATCH_UP_LIMIT:?}");
             Ok(it.nodes[follower].peek(|node| node.raft.last_applied_index()) >= Some(index))
+        })
+    }
+
+    /// Runs until `follower` is the primary of no persistent session, as `leader` sees it.
+    fn until_failed_over(&mut self, leader: Machine, follower: Machine) -> anyhow::Result<()> {
+        let id = self.nodes[follower].peek(|node| node.raft.id()).context("a follower is down")?;
+        let until = self.sim.elapsed() + FAILOVER_LIMIT;
+        self.run_until("a distant follower keeps its homes", |it| {
+            ensure!(it.sim.elapsed() < until, "a distant node has homes after {FAILOVER_LIMIT:?}");
+            let has_sessions = it.nodes[leader].peek(|node| {
+                let state = node.raft.state().clone();
+                let sessions = state.sessions().persistent_by_home();
+                let mut homes = state.cluster().homes();
+                homes.any(|home| home.server == id && sessions.get(&home.id) > Some(&0))
+            });
+            Ok(has_sessions == Some(false))
         })
     }
 

@@ -38,6 +38,8 @@ pub(crate) enum Fault {
     Stop(Machine),
     Isolate(Machine, Outage),
     Cut(Machine, Machine, Outage),
+    /// The round trip between a node and the other members is over a second, without loss.
+    Distant(Machine),
     /// Only the free space is gone, so the node protects its reserve.
     LowDisk(Machine),
     /// Writes to journals and spools fail.
@@ -76,6 +78,8 @@ pub(crate) enum LoneFault {
     SlowStorage,
     /// A follower's disk is slow during a burst of changes.
     SlowFollower,
+    /// Only with copies, and without a link: the checks of links take only a crash for a failover.
+    DistantFollower,
     /// Only between regions.
     LeaderCutFromRemote,
 }
@@ -86,6 +90,7 @@ impl LoneFault {
             0 => Some(Self::SlowStorage),
             1..3 if !plan.regions().is_empty() => Some(Self::LeaderCutFromRemote),
             3 => Some(Self::SlowFollower),
+            4..8 if plan.copies > 1 && plan.link.is_none() => Some(Self::DistantFollower),
             _ => None,
         }
     }
