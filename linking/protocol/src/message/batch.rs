@@ -1,6 +1,7 @@
 //! Splits route operations into batches, by entries and by bytes (W-6).
 
 use super::{RouteAction, RouteOp};
+use std::collections::VecDeque;
 
 /// Maximum number of entries in an outgoing route batch (W-6).
 pub const BATCH_ENTRIES_MAX: usize = 4000;
@@ -31,6 +32,11 @@ impl BatchLimits {
             bytes: packet.saturating_sub(PACKET_OVERHEAD_BYTES).max(BATCH_BYTES_MIN),
         }
     }
+
+    /// These limits, lowered to `bytes` or to the smallest batch size.
+    pub(crate) fn at_most(self, bytes: usize) -> BatchLimits {
+        BatchLimits { bytes: self.bytes.min(bytes.max(BATCH_BYTES_MIN)), ..self }
+    }
 }
 
 impl Default for BatchLimits {
@@ -42,39 +48,49 @@ impl Default for BatchLimits {
 /// Splits route operations into batches that fit the limits. An operation that exceeds them by
 /// itself is sent in its own batch, so that the remote's refusal reveals the problem.
 #[derive(Debug)]
-pub struct Batches<I: Iterator<Item = RouteOp>> {
-    ops: std::iter::Peekable<I>,
+pub struct Batches {
+    ops: VecDeque<RouteOp>,
     limits: BatchLimits,
     overhead: usize,
 }
 
-impl<I: Iterator<Item = RouteOp>> Batches<I> {
+impl Batches {
     pub fn new(
-        ops: impl IntoIterator<IntoIter = I>,
+        ops: impl IntoIterator<Item = RouteOp>,
         actor: &str,
         limits: BatchLimits,
-    ) -> Batches<I> {
+    ) -> Batches {
         // Apart from the actor name and the routes, an encoded batch takes less than 64 bytes.
         let overhead = actor.len().saturating_add(64);
-        Batches { ops: ops.into_iter().peekable(), limits, overhead }
+        Batches { ops: ops.into_iter().collect(), limits, overhead }
     }
 
     /// Whether no operations are left to send.
-    pub fn is_empty(&mut self) -> bool {
-        self.ops.peek().is_none()
+    pub fn is_empty(&self) -> bool {
+        self.ops.is_empty()
+    }
+
+    /// Changes the limits of the remaining batches.
+    pub(crate) fn set_limits(&mut self, limits: BatchLimits) {
+        self.limits = limits;
+    }
+
+    /// Makes the operations of `batch` the next ones again.
+    pub(crate) fn put_back(&mut self, batch: Vec<RouteOp>) {
+        batch.into_iter().rev().for_each(|op| self.ops.push_front(op));
     }
 }
 
-impl<I: Iterator<Item = RouteOp>> Iterator for Batches<I> {
+impl Iterator for Batches {
     type Item = Vec<RouteOp>;
 
     fn next(&mut self) -> Option<Vec<RouteOp>> {
-        let first = self.ops.next()?;
+        let first = self.ops.pop_front()?;
         let mut bytes = self.overhead.saturating_add(entry_bytes(&first));
         let mut batch = vec![first];
         while batch.len() < self.limits.entries {
             let bytes_left = self.limits.bytes.saturating_sub(bytes);
-            let Some(op) = self.ops.next_if(|op| entry_bytes(op) <= bytes_left) else { break };
+            let Some(op) = self.ops.pop_front_if(|op| entry_bytes(op) <= bytes_left) else { break };
             bytes = bytes.saturating_add(entry_bytes(&op));
             batch.push(op);
         }

@@ -5,24 +5,24 @@ use super::PacketToken;
 use crate::message::{BatchLimits, Batches, RouteAction, RouteKey, RouteOp};
 use std::time::Instant;
 
-type Adds = std::iter::Map<std::vec::IntoIter<RouteKey>, fn(RouteKey) -> RouteOp>;
-
 pub(super) struct Bootstrap {
     started: Instant,
     /// The batches still to send; `None` until the route snapshot has arrived.
-    batches: Option<Batches<Adds>>,
+    batches: Option<Batches>,
     outstanding: Option<Outstanding>,
+    /// The end of a pause for the remote's rate limit.
+    resume_at: Option<Instant>,
 }
 
 struct Outstanding {
     token: PacketToken,
     deadline: Instant,
-    entries: u64,
+    batch: Vec<RouteOp>,
 }
 
 impl Bootstrap {
     pub(super) fn new(now: Instant) -> Bootstrap {
-        Bootstrap { started: now, batches: None, outstanding: None }
+        Bootstrap { started: now, batches: None, outstanding: None, resume_at: None }
     }
 
     pub(super) fn started(&self) -> Instant {
@@ -32,22 +32,40 @@ impl Bootstrap {
     /// Splits the route snapshot into batches. A second snapshot is ignored.
     pub(super) fn begin(&mut self, routes: Vec<RouteKey>, actor: &str, limits: BatchLimits) {
         if self.batches.is_none() {
-            let add: fn(RouteKey) -> RouteOp = |key| RouteOp { action: RouteAction::Add, key };
+            let add = |key| RouteOp { action: RouteAction::Add, key };
             self.batches = Some(Batches::new(routes.into_iter().map(add), actor, limits));
         }
     }
 
-    /// The next batch of routes to send. `None` while the previous batch awaits its PUBACK, or if
-    /// no routes are left.
-    pub(super) fn next_batch(&mut self) -> Option<Vec<RouteOp>> {
-        if self.outstanding.is_some() {
+    /// The next batch of routes to send. `None` while the previous batch awaits its PUBACK, during
+    /// a pause, or if no routes are left.
+    pub(super) fn next_batch(&mut self, now: Instant, limits: BatchLimits) -> Option<Vec<RouteOp>> {
+        self.resume_at.take_if(|at| now >= *at);
+        if self.outstanding.is_some() || self.resume_at.is_some() {
             return None;
         }
-        self.batches.as_mut()?.next()
+        let batches = self.batches.as_mut()?;
+        batches.set_limits(limits);
+        batches.next()
     }
 
-    pub(super) fn sent(&mut self, token: PacketToken, deadline: Instant, entries: usize) {
-        self.outstanding = Some(Outstanding { token, deadline, entries: entries as u64 });
+    pub(super) fn pause(&mut self, until: Instant) {
+        self.resume_at = Some(until);
+    }
+
+    pub(super) fn resume_at(&self) -> Option<Instant> {
+        self.resume_at
+    }
+
+    /// Requeues the outstanding batch, which the remote has refused.
+    pub(super) fn unsent(&mut self) {
+        if let (Some(outstanding), Some(batches)) = (self.outstanding.take(), &mut self.batches) {
+            batches.put_back(outstanding.batch);
+        }
+    }
+
+    pub(super) fn sent(&mut self, token: PacketToken, deadline: Instant, batch: Vec<RouteOp>) {
+        self.outstanding = Some(Outstanding { token, deadline, batch });
     }
 
     pub(super) fn postpone(&mut self, deadline: Instant) {
@@ -60,14 +78,14 @@ impl Bootstrap {
 
     /// Records the PUBACK of the outstanding batch, and returns its number of routes.
     pub(super) fn acknowledged(&mut self) -> u64 {
-        self.outstanding.take().map_or(0, |outstanding| outstanding.entries)
+        self.outstanding.take().map_or(0, |outstanding| outstanding.batch.len() as u64)
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.outstanding.as_ref().map(|outstanding| outstanding.deadline)
     }
 
-    pub(super) fn is_done(&mut self) -> bool {
-        self.outstanding.is_none() && self.batches.as_mut().is_some_and(Batches::is_empty)
+    pub(super) fn is_done(&self) -> bool {
+        self.outstanding.is_none() && self.batches.as_ref().is_some_and(Batches::is_empty)
     }
 }

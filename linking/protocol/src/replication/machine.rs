@@ -2,6 +2,7 @@
 
 mod changes;
 mod hints;
+mod quota;
 
 use super::bootstrap::Bootstrap;
 use super::state::{Handshake, State, Sync};
@@ -37,6 +38,7 @@ pub struct Replication {
     state: State,
     retry: Retry,
     limits: BatchLimits,
+    quota: quota::Quota,
     syncer: Syncer,
     /// Whether this incarnation has taken its route snapshot. From then on, route changes are
     /// recorded so that they can be sent to the remote.
@@ -79,6 +81,7 @@ impl Replication {
             state: State::Disconnected { retry_at: now },
             retry: Retry::new(RETRY_BASE),
             limits: BatchLimits::default(),
+            quota: quota::Quota::default(),
             syncer: Syncer::default(),
             collecting: false,
             bootstrapped: false,
@@ -169,6 +172,7 @@ impl Replication {
                     return self.fail(now, ReasonWord::BatchTimeout.into(), out);
                 }
                 self.heartbeat_when_due(now, out);
+                self.continue_bootstrap(now, out);
             }
             State::Online(sync) => {
                 if sync.outstanding.is_some_and(|(_, deadline)| now >= deadline) {
@@ -199,6 +203,7 @@ impl Replication {
             return;
         }
         self.limits = BatchLimits::for_packet_size(packet_size);
+        self.quota = quota::Quota::default();
         (self.state, self.asked_at) =
             (State::Subscribing { deadline: now + self.answer_limit }, now);
         out.push(Command::Subscribe { topic: self.response_topic() });
@@ -268,6 +273,9 @@ impl Replication {
         code: ReasonCode,
         out: &mut Vec<Command>,
     ) {
+        if self.waits_for_quota(now, token, code) {
+            return;
+        }
         let refused = code.is_failure().then(|| {
             let detail = format!("PUBACK {code:#04x}");
             Reason::with_detail(ReasonWord::from_ack(code), &detail)
@@ -347,11 +355,11 @@ impl Replication {
 
     fn continue_bootstrap(&mut self, now: Instant, out: &mut Vec<Command>) {
         let State::Bootstrapping { work } = &mut self.state else { return };
-        if let Some(batch) = work.next_batch() {
+        if let Some(batch) = work.next_batch(now, self.quota.lower(self.limits)) {
             let token = self.token();
             let packet = self.route_packet(token, &batch);
             if let State::Bootstrapping { work } = &mut self.state {
-                work.sent(token, now + BATCH_ACK_LIMIT, batch.len());
+                work.sent(token, now + BATCH_ACK_LIMIT, batch);
             }
             (self.counters.batches, self.asked_at) = (self.counters.batches + 1, now);
             out.push(packet);
@@ -470,9 +478,10 @@ impl Replication {
         Command::Publish(Packet { token, topic, payload, answer })
     }
 
-    fn route_packet(&self, token: PacketToken, batch: &[RouteOp]) -> Command {
+    fn route_packet(&mut self, token: PacketToken, batch: &[RouteOp]) -> Command {
         let incarnation = self.incarnation.unwrap_or_default();
         let payload = encode_batch(&self.settings.actor, incarnation, batch.iter());
+        self.quota.sent(payload.len());
         self.packet(Some(token), payload, None)
     }
 }

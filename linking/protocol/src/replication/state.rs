@@ -68,6 +68,18 @@ impl State {
         }
     }
 
+    /// Sends no route batch before `until`.
+    pub(super) fn pause(&mut self, until: Instant) {
+        match self {
+            State::Bootstrapping { work } => work.pause(until),
+            State::Online(sync) => {
+                sync.not_before = Some(until);
+                sync.send_at = sync.send_at.map(|at| at.max(until));
+            }
+            _ => {}
+        }
+    }
+
     /// The earliest deadline of this state, including the heartbeat and resync timers if they
     /// apply.
     pub(super) fn deadline(
@@ -80,7 +92,9 @@ impl State {
             State::Disconnected { retry_at } => Some(*retry_at),
             State::Subscribing { deadline } => Some(*deadline),
             State::Handshaking(handshake) => Some(handshake.deadline),
-            State::Bootstrapping { work } => earliest([work.deadline(), Some(heartbeat_at)]),
+            State::Bootstrapping { work } => {
+                earliest([work.deadline(), work.resume_at(), Some(heartbeat_at)])
+            }
             State::Online(sync) => {
                 let ack = sync.outstanding.map(|(_, deadline)| deadline);
                 let resync = resync_at.filter(|_| sync.outstanding.is_none());

@@ -5,6 +5,7 @@ use crate::reason::ReasonWord;
 use crate::term::DecodeLimits;
 use std::time::Instant;
 
+mod rate_limits;
 mod remote_changed;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -404,7 +405,7 @@ fn unanswered_handshake_and_batch_time_out() {
 
 #[test]
 fn refused_route_batch_is_retried_after_500_ms_or_with_the_next_route_change() {
-    let refused = |token| Event::PubAck { token, code: 0x97.into() };
+    let refused = |token| Event::PubAck { token, code: 0x80.into() };
     let mut rig = Rig::new();
     rig.online();
     rig.feed(changed("a"));

@@ -18,6 +18,7 @@ impl Replication {
     pub(super) fn hurry(&mut self, now: Instant, out: &mut Vec<Command>) {
         if let State::Online(sync) = &mut self.state
             && sync.errors == 0
+            && sync.not_before.is_none_or(|at| now >= at)
         {
             sync.send_at = sync.send_at.map(|at| at.min(now));
             self.send_changes(now, out);
@@ -48,7 +49,8 @@ impl Replication {
             return;
         }
         sync.send_at = None;
-        let batch = self.syncer.next_batch(self.settings.actor.len(), self.limits).to_vec();
+        let limits = self.quota.lower(self.limits);
+        let batch = self.syncer.next_batch(self.settings.actor.len(), limits).to_vec();
         if batch.is_empty() {
             return;
         }
