@@ -53,11 +53,10 @@ fn text(text: &str) -> ByteString {
 }
 
 fn will(login: &Login) -> Option<v3::LastWill> {
-    let (topic, retain) = (text(login.will_topic.as_ref()?), login.link.mqtt.as_ref()?.retain);
     Some(v3::LastWill {
-        qos: QoS::AtLeastOnce,
-        retain,
-        topic,
+        qos: if login.will_flags.is_qos_1 { QoS::AtLeastOnce } else { QoS::AtMostOnce },
+        retain: login.will_flags.retain,
+        topic: text(login.will_topic.as_ref()?),
         message: Bytes::from_static(STATE_DOWN),
     })
 }

@@ -1,6 +1,6 @@
 //! Maps OS, TLS and MQTT errors to the reasons shown in a link's status.
 
-use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::reason::{CLOSED_EARLY, Reason, ReasonWord};
 use spanmq_reason_code::ReasonCode;
 use spanmq_tls::Flaw;
 use std::io;
@@ -59,6 +59,19 @@ fn tls_word(error: &rustls::Error) -> ReasonWord {
     }
 }
 
+/// The reason for a connection that was `lost` before CONNACK. The advice for [`CLOSED_EARLY`] is to
+/// check whether both sides use TLS, so that detail is for a listener that has sent a TLS alert, or
+/// is not known to match the link.
+pub(super) fn closed_early(lost: &Reason, tls_matches: bool) -> Reason {
+    let is_tls_alert = lost.detail.as_deref() == Some(CLOSED_EARLY);
+    if is_tls_alert || !tls_matches {
+        return Reason::with_detail(lost.word, CLOSED_EARLY);
+    }
+    let detail =
+        format!("{CLOSED_EARLY}; the remote may be starting, draining or full, see its log");
+    Reason::with_detail(lost.word, &detail)
+}
+
 // The CONNACK return codes of MQTT 3.1.1 (§3.2.2.3). A 5.0 CONNACK does not use these values.
 const V3_IDENTIFIER_REJECTED: ReasonCode = ReasonCode::new(2);
 const V3_SERVER_UNAVAILABLE: ReasonCode = ReasonCode::new(3);
@@ -90,6 +103,12 @@ pub(super) fn connack(code: ReasonCode, text: Option<&str>) -> Reason {
         _ => ReasonWord::ConnectRefused,
     };
     Reason::with_detail(word, &detail(code, text))
+}
+
+/// Whether [`connack`] has made `reason` of `code`, which must be one without a word of its own.
+pub(super) fn is_connack(reason: &Reason, code: ReasonCode) -> bool {
+    reason.word == ReasonWord::ConnectRefused
+        && reason.detail.as_ref().is_some_and(|it| it.starts_with(&detail(code, None)))
 }
 
 /// Maps a DISCONNECT from the remote to the reason shown in the link's status.
@@ -130,6 +149,17 @@ mod tests {
         assert_eq!(tls(&expired, true).word, ReasonWord::TlsExpired);
         let unknown = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
         assert_eq!(tls(&unknown, true).word, ReasonWord::TlsUntrusted);
+    }
+
+    #[test]
+    fn early_close_suggests_tls_only_if_the_listener_may_not_match() {
+        let suggests_tls = |detail, tls_matches| {
+            let lost = Reason::with_detail(ReasonWord::ConnectionLost, detail);
+            closed_early(&lost, tls_matches).detail.as_deref() == Some(CLOSED_EARLY)
+        };
+        assert!(suggests_tls("reset", false));
+        assert!(!suggests_tls("reset", true));
+        assert!(suggests_tls(CLOSED_EARLY, true), "the listener has changed to TLS");
     }
 
     // Link protocol rule W-4: DISCONNECT 0x8E means that another client uses the link's client ID.

@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::mqtt::Variant;
+use spanmq_link_protocol::reason::Reason;
 
 use super::server::Server;
+use super::will::WillFlags;
 
 /// Keep-alive of the link protocol (W-5).
 const LINK_KEEPALIVE_S: u16 = 60;
@@ -31,6 +33,7 @@ pub(crate) struct Login {
     pub(super) peer: Option<SocketAddr>,
     /// The topic of the will, if the connection has one.
     pub(super) will_topic: Option<String>,
+    pub(super) will_flags: WillFlags,
     deadline: Option<Instant>,
 }
 
@@ -55,6 +58,7 @@ impl Login {
             preferred: None,
             peer: None,
             will_topic: None,
+            will_flags: WillFlags { is_qos_1: true, retain: options.retain },
             deadline: None,
         }
     }
@@ -94,6 +98,12 @@ impl Login {
     /// Adds the will for `mqtt.state_topic`, if that is set. Only the link's own connection has it.
     pub(crate) fn with_state_will(self) -> Self {
         Self { will_topic: self.link.state_topic(), ..self }
+    }
+
+    /// The same login with a will that asks for less, if the remote has refused it for its will.
+    pub(super) fn with_simpler_will(&self, refusal: &Reason) -> Option<Self> {
+        let will_flags = self.will_topic.as_ref().and(self.will_flags.after(refusal))?;
+        Some(Self { will_flags, ..self.clone() })
     }
 
     pub(crate) fn without_bridge_bit(mut self) -> Self {

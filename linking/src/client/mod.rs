@@ -23,6 +23,7 @@ mod stream;
 mod tls;
 mod upgrade;
 mod websocket;
+mod will;
 mod wire;
 
 pub(crate) use connection::Connection;

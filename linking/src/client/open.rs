@@ -1,6 +1,7 @@
 //! Opens a connection: DNS, TCP, TLS, WebSocket, then CONNECT with the best MQTT version that the
 //! remote supports.
 
+use std::borrow::Cow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustls::ClientConnection;
 use spanmq_link_protocol::config::ServerAddress;
 use spanmq_link_protocol::mqtt::{Remote, Variant};
-use spanmq_link_protocol::reason::{CLOSED_EARLY, NO_CONNACK, Reason, ReasonWord};
+use spanmq_link_protocol::reason::{NO_CONNACK, Reason, ReasonWord};
 use spanmq_link_protocol::skew::RemoteTime;
 use tokio::time::timeout;
 
@@ -19,7 +20,7 @@ use super::decode::{Offers, Packet, Packets};
 use super::login::Login;
 use super::stages::{Failed, Stage, Steps};
 use super::stream::Stream;
-use super::{encode, secret, socket, tls, upgrade};
+use super::{encode, failure, secret, socket, tls, upgrade};
 
 /// How long each step of connecting (such as TLS or CONNECT) may go without receiving data. Every
 /// timeout in this file is extended by a few round-trip times.
@@ -56,7 +57,7 @@ pub(crate) async fn open(login: &Login) -> Result<Opened, Failed> {
     let mut furthest = Steps::new().failed(ReasonWord::NameNotFound.into());
     let addresses = login.link.server.round(login.preferred, rand::random());
     for (position, address) in addresses.take(login.peer.map_or(usize::MAX, |_| 1)) {
-        match (Attempt { login, address, position }).negotiate(&mut permit).await {
+        match (Attempt { login, address, position }).connect(&mut permit).await {
             Ok(opened) => return Ok(opened),
             Err(failed) if failed.done.len() >= furthest.done.len() => furthest = failed,
             Err(_) => {}
@@ -121,6 +122,20 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
+    /// Connects with the best will that the remote supports. It announces its limits only after it
+    /// has accepted one.
+    async fn connect(&self, permit: &mut Option<Permit<'_>>) -> Result<Opened, Failed> {
+        let mut login = Cow::Borrowed(self.login);
+        loop {
+            let attempt = Attempt { login: &login, address: self.address, position: self.position };
+            let failed = match attempt.negotiate(permit).await {
+                Ok(opened) => return Ok(opened),
+                Err(failed) => failed,
+            };
+            login = Cow::Owned(login.with_simpler_will(&failed.reason).ok_or(failed)?);
+        }
+    }
+
     /// Tries each MQTT protocol variant until one connects. Always starts with the most capable,
     /// since the remote may have been upgraded.
     async fn negotiate(&self, permit: &mut Option<Permit<'_>>) -> Result<Opened, Failed> {
@@ -197,6 +212,7 @@ impl Attempt<'_> {
         let answer = self.while_moving(&stream, connack(&stream, &mut packets)).await;
         let (remote, offers) = answer.map_err(|reason| self.explain(reason, variant, &asked))?;
         steps.finish();
+        server.tls.matches_listener.store(true, Ordering::Relaxed);
         server.nodes.lock().met(offers.node);
         let time = offers.time_ms.map(|ms| server.told_time(ms, began.elapsed()));
         server.takes_initial_values.store(offers.takes_initial_values, Ordering::Relaxed);
@@ -249,7 +265,7 @@ impl Attempt<'_> {
 
     /// Refines the reason for a connection that ended before CONNACK.
     fn explain(&self, reason: Reason, variant: Variant, asked: &AtomicBool) -> Reason {
-        let Login { link, variants, is_link_protocol, .. } = self.login;
+        let Login { link, server, variants, is_link_protocol, .. } = self.login;
         // Blame the client certificate if the server asked for one: a TLS 1.3 server checks it
         // after the client has finished the handshake, and many close without an alert. On an MQTT
         // link the MQTT version may be the cause instead, so do this only if no certificate is
@@ -262,7 +278,10 @@ impl Attempt<'_> {
                 ReasonWord::TlsClientCertificate,
                 "the remote requested a certificate and closed the connection before CONNACK",
             ),
-            ReasonWord::ConnectionLost => Reason::with_detail(reason.word, CLOSED_EARLY),
+            ReasonWord::ConnectionLost => {
+                let has_worked = server.tls.matches_listener.load(Ordering::Relaxed);
+                failure::closed_early(&reason, link.ssl.enable || has_worked)
+            }
             ReasonWord::ConnectTimeout => {
                 let mut detail = format!("{} {NO_CONNACK}", self.address);
                 // Trying the next version instead would downgrade the link to a remote that is only slow.

@@ -47,6 +47,8 @@ pub(super) struct Sessions {
     shared: Mutex<Option<Prepared>>,
     /// Whether the last handshake has failed because the remote's certificate is not trusted.
     pub(super) is_distrusting: AtomicBool,
+    /// Whether a CONNACK has shown that the link's `ssl.enable` matches the listener.
+    pub(super) matches_listener: AtomicBool,
 }
 
 impl Sessions {
