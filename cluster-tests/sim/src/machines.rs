@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -50,6 +50,8 @@ static MACHINES: Mutex<[State; MACHINES_MAX]> = Mutex::new(
     [State { runtime: None, disk: Disk::Healthy, is_starved: false, clocks: None }; MACHINES_MAX],
 );
 
+static HAS_READ_ERRORS: AtomicBool = AtomicBool::new(false);
+
 /// Makes the nodes of this process use the simulated machines.
 pub(crate) fn install() {
     spanmq_clock::simulate(|| current().and_then(|machine| MACHINES.lock()[machine].clocks));
@@ -94,6 +96,11 @@ pub(crate) fn current() -> Option<Machine> {
 
 pub(crate) fn set_disk(machine: Machine, disk: Disk) {
     MACHINES.lock()[machine].disk = disk;
+}
+
+/// Sets whether a disk that is low, full or slow also fails reads of journals and link buffers.
+pub(crate) fn set_read_errors(has_them: bool) {
+    HAS_READ_ERRORS.store(has_them, Ordering::Relaxed);
 }
 
 pub(crate) fn set_starved(machine: Machine, is_starved: bool) {
@@ -167,5 +174,13 @@ impl Faults for Machines {
         let is_raft = file.parent().is_some_and(|it| it.ends_with("raft/log"));
         (self.is_disk_full() && !is_raft)
             .then(|| WriteFault::Fail(io::ErrorKind::StorageFull.into()))
+    }
+
+    fn on_read(&self, file: &Path) -> Option<io::Error> {
+        // A node ends if it cannot read its Raft log, or a peer's spool at its start.
+        let is_retried = file.iter().any(|it| it == "sessions" || it == "homes" || it == "links");
+        let is_faulty = || matches!(current().map(disk), Some(Disk::Low | Disk::Full | Disk::Slow));
+        (HAS_READ_ERRORS.load(Ordering::Relaxed) && is_retried && is_faulty())
+            .then(|| io::Error::other("the simulated disk fails reads"))
     }
 }

@@ -49,6 +49,9 @@ pub(crate) struct Plan {
     pub(crate) has_small_queues: bool,
     /// Whether `cluster.lost_after` is shorter than the longest faults.
     pub(crate) is_impatient: bool,
+    /// Whether a disk that is low, full or slow also fails reads. This needs copies, because a node ends
+    /// if it cannot load a journal that has none.
+    pub(crate) has_read_errors: bool,
     /// How far the wall clock of each machine is ahead at the start.
     pub(crate) clock_errors_ms: Vec<i64>,
     pub(crate) lone_fault: Option<LoneFault>,
@@ -81,6 +84,7 @@ impl Plan {
             clock_errors_ms: (0..sizes.iter().sum()).map(error_ms).collect(),
             has_small_queues: random.random_ratio(1, 8),
             is_impatient: random.random_ratio(1, 5),
+            has_read_errors: false,
             lone_fault: None,
             rounds: Vec::new(),
             sizes,
@@ -92,6 +96,7 @@ impl Plan {
         rounds.iter_mut().for_each(|round| round.add_surroundings(random, &plan));
         rounds.iter_mut().for_each(|round| round.add_partial_faults(second, &plan));
         (plan.lone_fault, plan.rounds) = (LoneFault::draw(second, &plan), rounds);
+        plan.has_read_errors = copies > 1 && second.random_ratio(1, 3);
         plan
     }
 
@@ -149,7 +154,11 @@ impl fmt::Display for Plan {
         let Self { sizes, copies, durability, latency_max, clock_errors_ms, .. } = self;
         write!(f, "{sizes:?} machines, session.copies = {copies}, durability = {durability}")?;
         write!(f, ", latency up to {latency_max:?}, clocks ahead by {clock_errors_ms:?} ms")?;
-        let options = [(self.has_small_queues, "small queues"), (self.is_impatient, "impatient")];
+        let options = [
+            (self.has_small_queues, "small queues"),
+            (self.is_impatient, "impatient"),
+            (self.has_read_errors, "read errors"),
+        ];
         options.iter().filter(|it| it.0).try_for_each(|it| write!(f, ", {}", it.1))?;
         self.link.iter().try_for_each(|link| write!(f, "\n  {link:?}"))?;
         self.lone_fault.iter().try_for_each(|it| write!(f, "\n  alone: {it:?}"))?;

@@ -49,6 +49,7 @@ impl World {
             .tcp_capacity(1_024)
             .build();
         crate::node::write_rules(folder)?;
+        machines::set_read_errors(plan.has_read_errors);
         let all = Vec::from_iter(Cluster::ALL.into_iter().flat_map(|it| plan.nodes(it)));
         all.iter().for_each(|it| machines::set_clock(*it, plan.clock_errors_ms[*it]));
         let nodes = all.iter().map(|it| Node::add(&mut sim, *it, &plan, folder)).collect();
