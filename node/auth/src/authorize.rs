@@ -200,7 +200,7 @@ impl InForce {
                 Ok(decision) => break (decision.cause.to_string(), false),
                 Err(service) => service,
             };
-            match service.call(&values, Priority::Normal, Response::authorization).await {
+            match service.call(&values, Priority::Patient, Response::authorization).await {
                 Ok(HttpDecision::Allow(())) => return None,
                 Ok(HttpDecision::Ignore { .. }) => ignored += 1,
                 Ok(HttpDecision::Deny) => break (format!("{} denied it", service.origin), false),

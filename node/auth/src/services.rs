@@ -63,6 +63,8 @@ pub(crate) enum Failure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Priority {
     Normal,
+    /// The client may be connected, and then waits as long as it must. Newer requests cannot starve it.
+    Patient,
     /// A later authenticator in the chain knows the client, so this service is asked only because
     /// it comes first. The request skips the queue, and fails at once if the service is down.
     PassThrough,
@@ -210,7 +212,8 @@ impl Service {
         let cancellation = Cancellation { stats: &self.stats, waiting_since: Some(Instant::now()) };
         let acquiring = async {
             let turn = match priority {
-                Priority::Normal => Some(self.queue.turn().await),
+                Priority::Normal => Some(self.queue.turn(false).await),
+                Priority::Patient => Some(self.queue.turn(true).await),
                 Priority::PassThrough => None,
             };
             (turn, self.connections.clone().acquire_owned().await.ok())

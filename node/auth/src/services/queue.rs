@@ -2,7 +2,8 @@
 //!
 //! They are served oldest first. But once a request leaves unserved, because its client gave up or
 //! it waited too long, the oldest that remains would get its response too late as well. So the
-//! newest goes first until no request has left for a while.
+//! newest goes first until no request has left for a while. If the oldest is *patient*, it still gets every
+//! second turn, because connected clients that ask again and again would starve it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,9 +31,9 @@ impl Queue {
     }
 
     /// Waits until the request may run. Cancel safe.
-    pub(super) async fn turn(&self) -> Turn {
+    pub(super) async fn turn(&self, is_patient: bool) -> Turn {
         let (wake, woken) = oneshot::channel();
-        let (number, may_run) = self.0.lock().enter(wake);
+        let (number, may_run) = self.0.lock().enter(wake, is_patient);
         let turn = Turn { order: self.0.clone(), number };
         if !may_run {
             woken.await.ok();
@@ -55,23 +56,32 @@ impl Drop for Turn {
 struct Order<T> {
     free: usize,
     entered: u64,
-    waiting: BTreeMap<u64, T>,
+    /// Each with whether it is patient.
+    waiting: BTreeMap<u64, (T, bool)>,
     newest_first_until: Option<Instant>,
+    /// Whether the last turn went to the newest.
+    has_overtaken: bool,
 }
 
 impl<T> Order<T> {
     fn new(concurrency: usize) -> Self {
-        Self { free: concurrency, entered: 0, waiting: BTreeMap::new(), newest_first_until: None }
+        Self {
+            free: concurrency,
+            entered: 0,
+            waiting: BTreeMap::new(),
+            newest_first_until: None,
+            has_overtaken: false,
+        }
     }
 
     /// Returns the request's number, and whether it may run at once.
-    fn enter(&mut self, request: T) -> (u64, bool) {
+    fn enter(&mut self, request: T, is_patient: bool) -> (u64, bool) {
         self.entered += 1;
         let may_run = self.free > 0;
         if may_run {
             self.free -= 1;
         } else {
-            self.waiting.insert(self.entered, request);
+            self.waiting.insert(self.entered, (request, is_patient));
         }
         (self.entered, may_run)
     }
@@ -83,9 +93,12 @@ impl<T> Order<T> {
             return None;
         }
         let is_newest_first = self.newest_first_until.is_some_and(|until| now < until);
-        let next = if is_newest_first { self.waiting.pop_last() } else { self.waiting.pop_first() };
+        let is_owed = self.has_overtaken && self.waiting.first_key_value().is_some_and(|it| it.1.1);
+        self.has_overtaken = is_newest_first && !is_owed;
+        let next =
+            if self.has_overtaken { self.waiting.pop_last() } else { self.waiting.pop_first() };
         self.free += usize::from(next.is_none());
-        next.map(|(_, request)| request)
+        next.map(|(_, (request, _))| request)
     }
 }
 
@@ -101,7 +114,7 @@ mod tests {
         let at = |ms| Instant::BOOT + Duration::from_millis(ms);
         let mut order = Order::new(1);
         for number in 1..=6 {
-            assert_eq!(order.enter(number), (number, number == 1));
+            assert_eq!(order.enter(number, false), (number, number == 1));
         }
         assert_eq!(order.leave(at(0), 1), Some(2));
         assert_eq!(order.leave(at(0), 3), None, "a waiting request frees no connection");
@@ -109,7 +122,16 @@ mod tests {
         assert_eq!(order.leave(at(5_000), 6), Some(4));
         assert_eq!(order.leave(at(5_000), 4), Some(5));
         assert_eq!(order.leave(at(5_000), 5), None);
-        assert_eq!([order.enter(7), order.enter(8)], [(7, true), (8, false)]);
+        assert_eq!([7, 8].map(|it| order.enter(it, false)), [(7, true), (8, false)]);
+    }
+
+    #[test]
+    fn patient_requests_get_every_second_turn() {
+        let (mut order, now) = (Order::new(1), Instant::BOOT);
+        (1..=7).for_each(|number| _ = order.enter(number, true));
+        order.leave(now, 2);
+        let served = std::iter::successors(Some(1), |running| order.leave(now, *running));
+        assert_eq!(Vec::from_iter(served), [1, 7, 3, 6, 4, 5]);
     }
 
     #[test]
@@ -118,9 +140,9 @@ mod tests {
             request.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         }
         let queue = Queue::new(1);
-        let running = poll(&mut Box::pin(queue.turn()));
+        let running = poll(&mut Box::pin(queue.turn(false)));
         let [oldest, mut older, newest] = [(); 3].map(|()| {
-            let mut request = Box::pin(queue.turn());
+            let mut request = Box::pin(queue.turn(false));
             assert!(poll(&mut request).is_pending());
             request
         });
