@@ -336,6 +336,7 @@ impl Node for ApiPort {
 
     fn clear_authorization_cache(&self) {
         self.access.clear_authorization_cache();
+        self.broker.rights_changed();
     }
 
     fn enforce_rule_sets(&self) -> BoxFuture<()> {

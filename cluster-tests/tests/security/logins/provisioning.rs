@@ -1,5 +1,7 @@
 //! Rules per user and client, the import of users, and the tools that explain rules.
 
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -10,6 +12,7 @@ use cluster_tests::harness::{
 use serde_json::{Value, json};
 
 use super::import::Etc;
+use super::server::{Server, respond};
 use super::{connack, connect, start, user};
 
 pub(super) const RULES: &str = "/authorization/sources/built_in_database/rules";
@@ -202,4 +205,27 @@ fn config_check_warns_of_a_mistaken_rule_with_its_line() -> Result<()> {
     let (_, warned) = command(&["config", "check", &file], &[], b"", 0)?;
     assert!(warned.contains("acl.conf:2: this rule is never reached"), "{warned}");
     Ok(())
+}
+
+#[test]
+fn subscription_resumes_although_the_service_fails_when_its_rule_is_lifted() -> Result<()> {
+    let requests = AtomicU32::new(0);
+    let server = Server::start(move |_, out| {
+        let is_failing = (1..3).contains(&requests.fetch_add(1, Ordering::Relaxed));
+        respond(out, if is_failing { 503 } else { 200 }, json!({ "result": "allow" }))
+    })?;
+    let Server { url, settings, .. } = &server;
+    let sources =
+        format!(r#"{{ type = built_in_database }}, {{ type = http, url = "{url}", {settings} }}"#);
+    let cluster = start(1, &format!("authorization.sources = [{sources}]"))?;
+    let node = &cluster.nodes[0];
+    let mut truck = connect(node, &Connect::new("truck").user("ann"))?;
+    truck.subscribe("news", 1)?;
+    put(node, "users/ann", &[rule("deny", "news")])?;
+    assert!(active_filters(node, "truck")?.is_empty());
+    node.rest().delete(&format!("{RULES}/users/ann"))?.expect(204)?;
+    eventually(WAIT_TIMEOUT, || {
+        ensure!(active_filters(node, "truck")? == ["news"]);
+        Ok(())
+    })
 }

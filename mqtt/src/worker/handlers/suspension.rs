@@ -4,6 +4,8 @@
 //! links do not announce it and the session's next primary keeps it suspended. It also marks a resumed
 //! one until that has got its retained messages, because a replay exists only in memory.
 
+use std::time::Duration;
+
 use smallvec::SmallVec;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{RetainHandling, SubscriptionOptions};
@@ -20,6 +22,9 @@ use crate::worker::slot::Mark;
 use crate::worker::trace;
 
 type Subscriptions = Vec<(Subscription, SubscriptionOptions)>;
+
+/// The first and the longest pause before a failing authorization service is asked again.
+const ASK_AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
 /// Ends when the publishers of all nodes know the routes of resumed subscriptions.
 pub(crate) type Resumed = oneshot::Receiver<Vec<ReasonCode>>;
@@ -42,7 +47,7 @@ pub(crate) fn recheck_session(cx: &mut SlotCx<'_>) -> Option<Resumed> {
         list.push((filter.clone(), *options));
     }
     deny(cx, denied);
-    undecided.into_iter().for_each(|it| ask_service(cx, it));
+    undecided.into_iter().for_each(|it| ask_service(cx, it, ASK_AGAIN.0));
     resume(cx, allowed)
 }
 
@@ -172,20 +177,39 @@ fn resume(cx: &mut SlotCx<'_>, subscriptions: Subscriptions) -> Option<Resumed> 
     Some(resumed)
 }
 
-/// Resumes a subscription that no rule denies any more, if the authorization service allows it.
-fn ask_service(cx: &mut SlotCx<'_>, (filter, options): (Subscription, SubscriptionOptions)) {
+/// Resumes a subscription that no rule denies any more, if the authorization service allows it. If that
+/// fails, it is asked again after about `pause`.
+fn ask_service(
+    cx: &mut SlotCx<'_>,
+    (filter, options): (Subscription, SubscriptionOptions),
+    pause: Duration,
+) {
     let (authorize, client) = (cx.worker.shared.ports.authorize.clone(), cx.slot.client.clone());
     let action = Action::Subscribe { qos: options.qos };
     let (ruling, later) = (authorize.ask(&client, action, filter.filter()), cx.later());
+    // A new connection or a change of the client's rules asks by itself.
+    let occasion = |cx: &SlotCx<'_>| {
+        let revision = cx.worker.shared.ports.authorize.revision_for(&cx.slot.client);
+        (cx.slot.conn.as_ref().map(|it| it.number), revision)
+    };
+    let asked_at = occasion(cx);
     tokio::task::spawn_local(async move {
-        if ruling.await.refusal.is_some() {
-            return;
+        let has_failed = match ruling.await.refusal {
+            Some(refusal) if !refusal.is_failure => return,
+            refusal => refusal.is_some(),
+        };
+        if has_failed {
+            tokio::time::sleep(pause.mul_f32(rand::random_range(0.5..1.5))).await;
         }
         later.run(move |cx| {
             let is_due = cx.slot.is_suspended(&filter)
                 && cx.slot.session.subscription(&filter) == Some(&options)
                 && !authorize.denies(&cx.slot.client, action, filter.filter());
-            resume(cx, Vec::from_iter(is_due.then_some((filter, options))));
+            if is_due && !has_failed {
+                resume(cx, vec![(filter, options)]);
+            } else if is_due && occasion(cx) == asked_at {
+                ask_service(cx, (filter, options), ASK_AGAIN.1.min(pause * 2));
+            }
         });
     });
 }
