@@ -328,11 +328,15 @@ impl Connected for Replicator {
         &mut self.wire
     }
 
-    fn on_open(&mut self, OpenInfo { remote, round_trip, .. }: OpenInfo, ctx: &mut Context<Self>) {
+    fn on_open(&mut self, info: OpenInfo, ctx: &mut Context<Self>) {
+        let OpenInfo { remote, offers, round_trip, .. } = info;
         let topic = spanmq_link_protocol::topics::route(&self.context.common.local_cluster);
         client::send_control(self, ctx, topic, self.context.state.control.open());
         let maximum_packet_size = remote.maximum_packet_size;
         self.step(Event::Connected { maximum_packet_size, round_trip }, ctx);
+        if offers.reads_compact || offers.answers_pings {
+            self.step(Event::RemoteIsSpanmq, ctx);
+        }
     }
 
     fn on_progress(&mut self, progress: Progress, ctx: &mut Context<Self>) {

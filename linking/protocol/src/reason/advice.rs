@@ -58,7 +58,7 @@ impl Reason {
             W::LinkUnconfirmed => format!("Let the remote accept one more connection from each node, with a client ID that begins with {clientid} and the same access to $LINK/# as the others."),
             W::BufferFull => "Find out why the remote is slow or unreachable. For a larger buffer, raise buffer.disk_max_bytes or buffer.memory_max_bytes, and give the node the disk space or the memory for it.".to_owned(),
             W::BacklogNotShrinking => "The status message names the cause. Send less over this link, or remove the bottleneck; otherwise the buffer will fill up.".to_owned(),
-            W::BacklogStalled => "If the status message names another node, start that node or look at its status. Otherwise check the remote's load, disks and log, and any proxy between this node and the remote.".to_owned(),
+            W::BacklogStalled => "If the status message names another node, start that node or look at its status. If it names this node's disk, check that. Otherwise check the remote's load, disks and log, and any proxy between this node and the remote.".to_owned(),
             W::MessagesStuck => format!("Remove the cause at the remote. `spanmq link stuck {remote_cluster}` shows these messages and can discard them, and `spanmq link resume {remote_cluster}` retries them at once."),
             W::VolumeUsedUp => "Wait until the volume resets with the next period, or raise cap.volume.".to_owned(),
             W::SingleAddress => format!("List the addresses of all the remote's nodes in the link's server setting, separated by commas. If {server} is a load balancer, no action is needed."),

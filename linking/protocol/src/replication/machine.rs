@@ -122,6 +122,7 @@ impl Replication {
                 self.state.postpone(now, self.answer_limit);
             }
             Event::Progress(_) => {}
+            Event::RemoteIsSpanmq => self.quota.is_route_cap = true,
             Event::Awaited => self.hurry(now, &mut out),
             Event::SubAck { code } => self.subscribed(now, code, &mut out),
             Event::PubAck { token, code } => self.acknowledged(now, token, code, &mut out),

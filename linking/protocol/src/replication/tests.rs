@@ -405,9 +405,10 @@ fn unanswered_handshake_and_batch_time_out() {
 
 #[test]
 fn refused_route_batch_is_retried_after_500_ms_or_with_the_next_route_change() {
-    let refused = |token| Event::PubAck { token, code: 0x80.into() };
+    let refused = |token| Event::PubAck { token, code: 0x97.into() };
     let mut rig = Rig::new();
     rig.online();
+    rig.feed(Event::RemoteIsSpanmq);
     rig.feed(changed("a"));
     let commands = rig.after(Duration::from_millis(10));
     assert_eq!(rig.feed(refused(token(&commands))), []);

@@ -92,7 +92,9 @@ alarm_kinds! {
     DiskFull = "disk_full" {
         meaning: "The data folder has less than 1 MiB free, or writes fail. The node fails \
             `/readyz`, and refuses new clients and anything that it must store. The leader also raises \
-            it for a member that has no room for the snapshot that it needs to catch up.",
+            it for a member that has no room for the snapshot that it needs to catch up. It is also \
+            raised while reads of a session journal fail; the node then stays ready, and queued \
+            messages wait.",
         remedy: "Free some space. The node recovers without a restart.",
     }
     MemoryHigh = "memory_high" {

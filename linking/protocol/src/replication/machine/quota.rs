@@ -20,6 +20,8 @@ const ACCEPTED_TO_GROW: u32 = 16;
 /// What one connection has learnt about the remote's rate limit.
 #[derive(Default)]
 pub(super) struct Quota {
+    /// Whether 0x97 means a full route table. Smaller batches would leave out the deletes that make room.
+    pub(super) is_route_cap: bool,
     /// The lowered batch size.
     bytes: Option<usize>,
     last_batch_bytes: usize,
@@ -77,6 +79,7 @@ impl Replication {
     ) -> bool {
         let until = now + PAUSE;
         match &mut self.state {
+            _ if self.quota.is_route_cap => return false,
             _ if self.heartbeat == Some(token) => {
                 if !self.quota.heartbeat_answered(code) {
                     return false;
