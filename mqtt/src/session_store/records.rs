@@ -58,6 +58,10 @@ pub(crate) struct Unwritten {
 }
 
 impl Records {
+    pub(super) fn ends_a_session(&self) -> bool {
+        self.changes.iter().any(|it| matches!(it, Change::Forget { .. }))
+    }
+
     /// Lists the sessions and messages that are affected if writing these records fails.
     pub(super) fn unwritten(&self) -> Vec<Unwritten> {
         let mut ops = self.ops.as_slice();

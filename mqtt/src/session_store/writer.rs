@@ -70,9 +70,11 @@ async fn run(
     workers: &[Recipient<Stored>],
 ) -> Index {
     let (mut requests, mut batches) = (Vec::new(), Vec::new());
-    let mut wake_after = Some(PAUSE_WHILE_WATCHING);
+    let (mut wake_after, mut stop) = (Some(PAUSE_WHILE_WATCHING), None);
     loop {
-        queue.take(&mut requests, wake_after).await;
+        if requests.is_empty() {
+            queue.take(&mut requests, wake_after).await;
+        }
         let _timing = disk.writes().start();
         if let Some(simulator) = spanmq_host::simulator() {
             journal.await_simulated_disk(simulator).await;
@@ -80,8 +82,8 @@ async fn run(
         if requests.is_empty() && journal.is_failing() {
             block_in_place(|| journal.try_again());
         }
-        let (mut loads, mut inspections, mut stop) = (Vec::new(), Vec::new(), None);
-        for request in requests.drain(..) {
+        let (mut loads, mut inspections) = (Vec::new(), Vec::new());
+        for request in requests.drain(..round_len(&requests)) {
             match request {
                 Request::Write(batch) => batches.push(batch),
                 Request::Load(load) => loads.push(load),
@@ -106,7 +108,7 @@ async fn run(
         let retry_after = journal.has_deferred_loads().then_some(RETRY_PAUSE);
         wake_after = journal.clean_in_time().await.into_iter().chain(retry_after).min();
         queue.flags.failing.store(journal.is_failing(), Ordering::Relaxed);
-        if stop.is_some() {
+        if stop.is_some() && requests.is_empty() {
             let handover = std::mem::take(&mut *queue.handover.lock());
             return block_in_place(|| {
                 journal.write_handover(handover);
@@ -114,6 +116,17 @@ async fn run(
             });
         }
     }
+}
+
+/// How many requests the next round takes. A round writes before it loads, so it ends before the end of a
+/// session that follows a load: the load may be for that session's last messages.
+fn round_len(requests: &[Request]) -> usize {
+    let ends_session =
+        |it: &Request| matches!(it, Request::Write(batch) if batch.records.ends_a_session());
+    let Some(load) = requests.iter().position(|it| matches!(it, Request::Load(_))) else {
+        return requests.len();
+    };
+    requests[load..].iter().position(ends_session).map_or(requests.len(), |at| load + at)
 }
 
 fn is_small(batches: &[StoreBatch]) -> bool {
@@ -162,5 +175,24 @@ fn answer(
                 (!written).then(|| its.flat_map(|batch| batch.records.unwritten()).collect());
             reply(worker, Stored { batch: *batch, unwritten });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Records;
+    use super::super::journal::loads::Load;
+    use super::*;
+
+    #[test]
+    fn end_of_a_session_does_not_overtake_an_earlier_load() {
+        let load = || Request::Load(Load { ids: Vec::new(), answer: Box::new(drop) });
+        let write = |ended: &[&str]| {
+            let mut records = Records::default();
+            ended.iter().for_each(|it| records.forget((*it).into()));
+            Request::Write(StoreBatch { worker: 0, batch: 1, records })
+        };
+        assert_eq!(round_len(&[write(&["a"]), load(), write(&[]), load()]), 4);
+        assert_eq!(round_len(&[write(&[]), load(), write(&[]), write(&["a"]), load()]), 3);
     }
 }
