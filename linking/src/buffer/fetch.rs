@@ -98,6 +98,16 @@ struct Fetch {
 }
 
 impl Fetch {
+    fn is_full(&self, bytes_max: usize) -> bool {
+        self.items.len() >= self.limits.count || self.bytes >= bytes_max
+    }
+
+    /// Returns false, because the log has not been read to its end.
+    fn end_at_read_error(&mut self) -> bool {
+        self.has_read_error = true;
+        false
+    }
+
     /// Whether a message must wait for another node's backlog, in its own class or in a higher one.
     fn is_held(&mut self, priority: u8, is_behind_mark: bool, is_backlog: bool) -> bool {
         self.held_priority = self.held_priority.max(is_behind_mark.then_some(priority));
@@ -307,7 +317,7 @@ impl LinkBuffer {
     /// Like [`Self::fetch_from`], for the messages in the log's queue.
     fn fetch_queued(&mut self, (class, log): Place, held_from_ms: u64, fetch: &mut Fetch) -> bool {
         let (has_classes, now_ms) = (self.classes.len() > 1, fetch.now_ms);
-        let class = &mut self.classes[class];
+        let (class, rate) = (&mut self.classes[class], self.config.replay_rate);
         let (tag, max_age) = (class.tag(), class.max_age(&self.config.max_age));
         let bytes_max = fetch.limits.bytes[usize::from(tag.priority)].min(FETCHED_BYTES_MAX);
         let volume = if class.is_exempt() { usize::MAX } else { fetch.limits.volume };
@@ -320,11 +330,8 @@ impl LinkBuffer {
             let (head, order_ms) = (entry.head, log.order_ms(entry.head));
             let is_paced = head.is_late(now_ms) && !head.is_expired(max_age, now_ms);
             let is_held = fetch.is_held(tag.priority, order_ms >= held_from_ms, is_paced);
-            if is_held
-                || fetch.items.len() >= fetch.limits.count
-                || fetch.bytes >= bytes_max
-                || (is_paced && !self.pace.try_take_token(fetch.now, self.config.replay_rate))
-            {
+            let is_over = is_held || fetch.is_full(bytes_max);
+            if is_over || (is_paced && !self.pace.try_take_token(fetch.now, rate)) {
                 fetch.is_waiting = true;
                 return is_held;
             }
@@ -333,8 +340,7 @@ impl LinkBuffer {
             // Read before the engine admits the message, because that cannot be undone.
             let Ok(payload) = log.read_to_send(seq) else {
                 is_paced.then(|| self.pace.refund());
-                fetch.has_read_error = true;
-                return false;
+                return fetch.end_at_read_error();
             };
             let target = || target_of(payload.clone(), self.target.as_ref());
             let admission = self.engine.admit(&mut fetch.turn, candidate(seq, head, log), target);

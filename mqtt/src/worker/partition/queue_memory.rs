@@ -66,12 +66,14 @@ impl Partitions {
     }
 
     /// Ends the charges of sessions that have not read for [`CHARGED_FOR`]. A read that the store
-    /// has not answered stays charged, or a slow disk would collect reads without limit.
+    /// has not answered stays charged, or a slow disk would collect reads without limit. A disk that fails
+    /// reads is exempt, because its sessions would keep the budget from all others.
     pub(crate) fn end_old_charges(&mut self, worker: &mut WorkerCx) {
         let (now, reads) = (worker.now, &mut worker.reads.recent);
         while let Some((at, key)) = reads.pop_front_if(|(at, _)| *at + CHARGED_FOR <= now) {
+            let is_stuck = self.get(key.home).is_some_and(|it| it.cx.shared.store.is_unreadable());
             let Some(slot) = self.slot_mut(key) else { continue };
-            let is_loading = slot.session.is_loading();
+            let is_loading = slot.session.is_loading() && !is_stuck;
             match &mut slot.memory.loaded {
                 Some((_, since)) if *since == at && is_loading => {
                     *since = now;
