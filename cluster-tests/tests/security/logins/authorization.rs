@@ -20,8 +20,10 @@ fn setup(size: usize) -> Result<(Server, Cluster, Client)> {
     let server = Server::start(|body, out| {
         // Delay the response, so that the client can send more packets or disconnect meanwhile.
         std::thread::sleep(Duration::from_millis(20));
-        while body["topic"] == "hang" {
-            std::thread::park();
+        if body["topic"] == "hang" {
+            loop {
+                std::thread::park();
+            }
         }
         let first = body["topic"].as_str().and_then(|topic| topic.split('/').next());
         respond(
