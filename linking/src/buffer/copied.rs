@@ -137,6 +137,16 @@ impl LinkBuffer {
             None => finished.unwrap_or(BufferProgress::LOST),
         }
     }
+
+    /// Takes the settled records out of a log's `progress`, and leaves them for its next report.
+    pub(crate) fn withhold_settled(&mut self, log: Option<&str>, progress: &mut BufferProgress) {
+        let name = log.and_then(LogName::parse);
+        if !progress.settled.is_empty()
+            && let Some(log) = self.logs_mut().find(|log| log.name == name)
+        {
+            log.report_again(std::mem::take(&mut progress.settled));
+        }
+    }
 }
 
 #[cfg(test)]

@@ -33,6 +33,24 @@ impl Copies {
         unreported.extend(runs.take(UNREPORTED_MAX - unreported.len()));
     }
 
+    /// Notes the records that were settled before the log was opened, in ascending order. An earlier run may
+    /// not have reported them, and 0.4.0 reported none.
+    pub(super) fn inherit(&mut self, records: impl Iterator<Item = u64>) {
+        let mut runs = Vec::<Range<u64>>::new();
+        for record in records {
+            if let Some(run) = runs.last_mut().filter(|run| run.end == record) {
+                run.end += 1;
+            } else if runs.len() < UNREPORTED_MAX {
+                runs.push(record..record + 1);
+            } else {
+                break;
+            }
+        }
+        if !runs.is_empty() {
+            self.unreported = Some(runs);
+        }
+    }
+
     fn forget_stored(&mut self) {
         while self.pending.pop_front_if(|(pending, _)| pending.strong_count() == 0).is_some() {}
     }
@@ -84,6 +102,11 @@ impl Log {
         let mut settled = self.copies.unreported.replace(Vec::new()).unwrap_or_default();
         settled.retain(|run| run.start > oldest);
         (oldest, settled)
+    }
+
+    /// Makes the next report repeat the `settled` records that [`Self::report`] has just returned.
+    pub(in crate::buffer) fn report_again(&mut self, settled: Vec<Range<u64>>) {
+        self.copies.unreported = Some(settled);
     }
 
     /// Removes the messages among `records` that are not in flight and that `is_meant` accepts by their

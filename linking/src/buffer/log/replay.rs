@@ -116,6 +116,11 @@ impl Log {
         let mut replay = Replay { is_latest: self.is_latest(), ..Replay::default() };
         let mut spool = Spool::open(&self.dir, self.fsync, |replayed| replay.read(replayed))?;
         replay.tail.remove_all(&spool, &replay.settled)?;
+        // With `latest`, a message can have been replaced by one that has never reached the copies.
+        if !replay.is_latest {
+            replay.settled.remove_range(..replay.done);
+            self.copies.inherit(replay.settled.iter());
+        }
         self.inherited = spool.end();
         (self.copies.end, self.least_order_ms) = (self.inherited, replay.least_order_ms);
         // A crash has cut off announced messages, so new ones must not get their positions.
