@@ -334,7 +334,7 @@ impl Connected for Replicator {
         client::send_control(self, ctx, topic, self.context.state.control.open());
         let maximum_packet_size = remote.maximum_packet_size;
         self.step(Event::Connected { maximum_packet_size, round_trip }, ctx);
-        if offers.reads_compact || offers.answers_pings {
+        if offers.node.is_some() {
             self.step(Event::RemoteIsSpanmq, ctx);
         }
     }
