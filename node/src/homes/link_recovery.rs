@@ -310,6 +310,12 @@ impl Round<'_> {
             after = last.end;
         }
         all.sort_by_key(|run| run.start);
+        // A restarted node reports runs again, and the search for a record needs disjoint ones.
+        all.dedup_by(|next, run| {
+            let overlaps = next.start <= run.end;
+            run.end = if overlaps { run.end.max(next.end) } else { run.end };
+            overlaps
+        });
         all.into()
     }
 
