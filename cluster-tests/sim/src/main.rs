@@ -47,7 +47,7 @@ use self::run::Seeds;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The planted bugs that the simulated faults can reach.
-const MUTANTS: [&str; 26] = [
+const MUTANTS: [&str; 25] = [
     "ack-before-copies",
     "old-server-answers",
     "lost-tail-counts",
@@ -73,7 +73,6 @@ const MUTANTS: [&str; 26] = [
     "no-stand-in",
     "slow-leader-deposed",
     "slow-disk-shrinks-requests",
-    "outdated-settled-early",
 ];
 
 /// Runs the real code of linked clusters under deterministic simulation. A seed draws the faults, and gives

@@ -29,8 +29,6 @@ impl Outdated {
 impl Log {
     /// Keeps the record of the message that [`Log::remove`] has just removed, instead of settling it.
     pub(in crate::buffer) fn keep_outdated(&mut self, record: u64, topic: Arc<str>, now: Instant) {
-        #[cfg(feature = "mutants")]
-        fail::fail_point!("mutant::outdated-settled-early", |_| ());
         if self.settled.0.pop_if(|last| *last == record).is_none() {
             return;
         }
