@@ -10,7 +10,7 @@ export const SINK_REASONS = {
   },
   http_unavailable: {
     en: ["The receiver is temporarily unavailable. Messages stay queued.", "Check the receiver's log."],
-    zh: ["接收方暂时无法接收消息，消息正在等待。", "请查看接收方的日志。对于永远不会接收的消息，它应返回 400 或 422，而不是 500。"],
+    zh: ["接收方暂时无法接收消息，消息正在等待。", "请查看接收方的日志。对于永远不会接收的消息，它须返回 422，而不是 500。"],
   },
   http_denied: {
     en: ["The receiver refuses the credentials of the link. Messages stay queued.", "Check the login, the headers and the signing secret."],
@@ -26,7 +26,7 @@ export const SINK_REASONS = {
   },
   kafka_unavailable: {
     en: ["Kafka is unreachable or temporarily not accepting records. Messages stay queued.", "This node must reach every address in advertised.listeners."],
-    zh: ["无法连接 Kafka，或它暂时无法接收记录，消息正在等待。", "本节点必须能访问 advertised.listeners 中的每个地址，且 TLS 和用户名须与监听器一致。"],
+    zh: ["无法连接 Kafka，或它暂时无法接收记录，消息正在等待。", "本节点必须能访问 advertised.listeners 中的每个地址，且 TLS 和用户名须与监听器一致。若 Kafka 响应缓慢，请调大超时。"],
   },
   sasl_refused: {
     en: ["Kafka refuses the user name, the password or the SASL mechanism.", "Check the username, the password and the mechanism."],

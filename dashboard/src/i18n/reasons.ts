@@ -6,6 +6,7 @@
 import type { Alarm, Link, Reason } from "../api/types";
 import { pasteOf } from "../model/counterpart";
 import { fill, lang, type Lang } from "./index";
+import { detailAdvice } from "./reasons-detail";
 import { REGION_REASONS } from "./reasons-region";
 import { SINK_REASONS } from "./reasons-sink";
 
@@ -69,8 +70,8 @@ export const REASONS: Record<string, Entry> = {
     zh: ["无法读取该连接的证书或密钥文件。", "请确认这些文件在每个节点上都存在且可读。"],
   },
   secret_unreadable: {
-    en: ["The password file of the link cannot be read.", "Check that the file exists on every node and is readable."],
-    zh: ["无法读取该连接的密码文件。", "请确认 file:// 指向的文件在每个节点上都存在且可读。"],
+    en: ["A file with a secret of the link cannot be read.", "Check that each file://… path in the link's settings exists on every node and is readable."],
+    zh: ["无法读取存放该连接的密码或密钥的文件。", "请确认连接设置中每个 file:// 指向的文件在每个节点上都存在且可读。"],
   },
   login_refused: {
     en: ["The remote refuses the user name or password.", "Check user name and password of the link."],
@@ -94,8 +95,8 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程集群拒绝了 MQTT 连接。", "请查看详情和远程集群的日志。"],
   },
   acl_denied: {
-    en: ["The remote's access rules forbid the link's control topics.", "Add an allow rule to the remote's acl.conf:"],
-    zh: ["远程集群的访问规则禁止了集群连接的控制主题。", "请把这一行加到远程集群的 acl.conf 中，放在所有拒绝规则之前："],
+    en: ["The remote's access rules forbid the link's control topics.", "If you have just changed this link's user or certificate, wait 30 seconds. Otherwise, if the remote's link to this cluster has an inbound rule, that rule must match this link. If it has none, add an allow rule to the remote's acl.conf:"],
+    zh: ["远程集群的访问规则禁止了集群连接的控制主题。", "若刚更换了该连接的用户或证书，请稍候：旧身份停止活动 30 秒后，远程才会接受新身份。否则请查看远程指向本集群的连接是否有入站规则：该规则须与本连接的用户、证书或客户端 ID 匹配。若没有入站规则，请把这一行加到远程集群的 acl.conf 中，放在所有拒绝规则之前："],
   },
   resp_subscription_denied: {
     en: ["The remote refuses the subscription to the link's response topic.", "Add an allow rule to the remote's acl.conf:"],
@@ -128,8 +129,8 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程集群拒绝了连接握手。", "请查看详情和远程集群的日志。"],
   },
   handshake_timeout: {
-    en: ["The remote did not answer the link handshake within 5 seconds."],
-    zh: ["远程集群未在 5 秒内响应连接握手，正在自动重试。"],
+    en: ["The remote did not answer the link handshake within 5 seconds.", "If this lasts, check in the remote's log that its cluster linking runs, and that its listener has no mountpoint. In EMQX, the link's server setting must be a single address."],
+    zh: ["远程集群未在 5 秒内响应连接握手，正在自动重试。", "若持续如此，请在远程的日志中确认其集群连接功能正在运行，且监听器未设置挂载点（mountpoint）。在 EMQX 中，连接的服务器地址只能是单个地址。"],
   },
   protocol_error: {
     en: ["The remote sent data that violates the link protocol.", "Check that the remote is a compatible version."],
@@ -164,16 +165,16 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程集群长时间未确认转发的消息，正在自动重连。"],
   },
   buffer_full: {
-    en: ["The buffer of the link is full.", "Raise the buffer limit, or find out why the remote is slow or unreachable."],
-    zh: ["该连接的缓存已满。", "请提高缓存上限，或查明远程集群处理缓慢的原因。"],
+    en: ["The buffer of the link is full.", "Find out why the remote is slow or unreachable. For a larger buffer, raise its limit, and give the node the disk space or the memory for it."],
+    zh: ["该连接的缓存已满。", "请查明远程缓慢或不可达的原因。若需要更大的缓存，请提高缓存上限，并为节点提供相应的磁盘空间或内存。"],
   },
   backlog_not_shrinking: {
     en: ["The backlog of the link does not shrink.", "The status message names the cause. Send less over this link, or remove the bottleneck; otherwise the buffer will fill up."],
     zh: ["该连接积压的消息没有减少。", "原因见详情。请减少经该连接发送的消息，或消除瓶颈，否则缓存将被占满。"],
   },
   backlog_stalled: {
-    en: ["The link is connected, but its queued messages do not move.", "If the status message names another node, start that node or look at its status. Otherwise check the remote's load, disks and log, and any proxy between this node and the remote."],
-    zh: ["连接已建立，但等待中的消息没有发出。", "如果详情中提到另一个节点，请启动该节点或查看其状态；否则请检查远程的负载、磁盘和日志，以及途经的代理。"],
+    en: ["The link is connected, but its queued messages do not move.", "If the status message names another node, start that node or look at its status. If it names this node's disk, check that. Otherwise check the remote's load, disks and log, and any proxy between this node and the remote."],
+    zh: ["连接已建立，但等待中的消息没有发出。", "如果详情中提到另一个节点，请启动该节点或查看其状态；如果提到本节点的磁盘，请检查该磁盘；否则请检查远程的负载、磁盘和日志，以及途经的代理。"],
   },
   messages_stuck: {
     en: ["The remote does not accept some messages, so they wait. Other messages are sent.", "Remove the cause at the remote, or discard these messages."],
@@ -381,9 +382,9 @@ export const ALARMS: Record<string, string> = {
   sites_locked_out: "有站点或受邀集群固定的自签名证书不在本集群中：请恢复轮换之后的备份，或使用 --replace 重新邀请。名单见节点日志。",
   clock_skew: "该节点的系统时钟与领导者的相差超过 5 秒：请在所有成员上运行 NTP。",
   part_restarted: "节点的一个组件崩溃后已重新启动：请把日志中 panicked 之前的内容反馈给我们。",
-  disk_filling: "磁盘即将写满：只剩预留空间时，必须保存的消息会被拒绝。",
+  disk_filling: "磁盘即将写满：只剩预留空间时，必须保存的消息会被拒绝。请让积压最多的订阅者恢复消费、结束废弃的会话，或扩容磁盘。",
   disk_reserve_reached: "消息被拒绝：本节点或其镜像的磁盘只剩预留空间。告警 disk_filling 会列出最大的队列。",
-  disk_full: "磁盘已满：在腾出空间之前，新客户端和必须保存的消息会被拒绝。",
+  disk_full: "磁盘已满或读写失败：请腾出空间或检查磁盘。无法写入时，新客户端和必须保存的消息会被拒绝；无法读取时，排队的消息会等待；放不下快照的成员无法追上集群。",
   memory_high: "内存超过 limits.memory_high_percent：发布会被拒绝，没有排队消息的客户端也无法连接。",
 };
 
@@ -474,6 +475,7 @@ export function describeIn(
   const { text, paste } = pasteOf(reason.advice);
   const entry = REASONS[reason.code];
   const own = entry?.[language];
+  const template = detailAdvice(reason.code, reason.message)?.[language] ?? own?.[1] ?? "";
   const params = {
     server: link?.server ?? "",
     remote: link?.name ?? "",
@@ -481,7 +483,7 @@ export function describeIn(
     local,
   };
   if (!own || (language === "en" && reason.message)) {
-    const advice = text || (own?.[1] && !reason.advice ? fill(own[1], params) : "");
+    const advice = text || (reason.advice ? "" : fill(template, params));
     // The server appends the detail after the first sentence.
     const message = reason.message.replace(/\. \((.*)\)$/, " ($1).");
     return { sentence: message || own?.[0] || reason.code, advice, paste };
@@ -489,7 +491,7 @@ export function describeIn(
   const detail = entry && reason.message.startsWith(entry.en[0]) ? reason.message.slice(entry.en[0].length).trim() : "";
   return {
     sentence: detail ? `${own[0]}${detail}` : own[0],
-    advice: own[1] ? fill(own[1], params) : "",
+    advice: fill(template, params),
     paste,
   };
 }

@@ -2,7 +2,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { expect, test } from "vitest";
 import { en } from "../i18n/en";
-import { fill, lang } from "../i18n";
+import { fill, lang, type Lang } from "../i18n";
 import { ALARMS, BECAUSE, REASONS, sayAlarm, describeIn } from "../i18n/reasons";
 import { RULE_WARNINGS, sayRuleWarning } from "../i18n/rule-warnings";
 import { zh } from "../i18n/zh";
@@ -56,11 +56,35 @@ test("every reason has both languages, with advice in both or neither", () => {
   }
 });
 
-test("every reason code of the server is in the catalogue", () => {
+test("every reason of the server is in the catalogue with the same message", () => {
   const rust = readFileSync("../linking/protocol/src/reason/catalogue.rs", "utf8");
-  const words = [...rust.matchAll(/^\s+\w+ = "(\w+)", "/gm)].map((match) => match[1] ?? "");
+  const words = [...rust.matchAll(/^\s+\w+ = "(\w+)", "(.+)";$/gm)];
   expect(words.length).toBeGreaterThan(40);
-  expect(words.filter((word) => !(word in REASONS))).toEqual([]);
+  for (const [, code = "", message] of words) expect(REASONS[code]?.en[0], code).toBe(message);
+});
+
+test("advice follows the detail of a reason, as the server's does", () => {
+  const rust = readFileSync("../linking/protocol/src/reason.rs", "utf8");
+  const constant = (name: string) => new RegExp(`const ${name}: &str = "(.+)";`).exec(rust)?.[1];
+  const advice = (code: string, detail: string | undefined, language: Lang = "zh") =>
+    describeIn(language, { code, message: `${REASONS[code]?.en[0]} (${detail})` }, { name: "eu", server: "h:1" }, "us").advice;
+  const [silent, owner] = [`h:1 ${constant("NO_CONNACK")}`, `tried from n2, ${constant("OWNS_LINK")}`];
+  expect(advice("connect_timeout", "h:1")).toMatch(/本节点.*防火墙/);
+  expect(advice("connect_timeout", `${silent}; ${owner}`)).toContain("h:1 是 MQTT 监听器");
+  expect(advice("connect_timeout", silent, "en")).toContain("h:1 is an MQTT listener");
+  expect(advice("unreachable", owner)).toContain("详情中的节点");
+  expect(advice("connection_lost", constant("CLOSED_EARLY"))).toContain("TLS");
+  expect(advice("connection_lost", `${constant("CLOSED_EARLY")}; the remote may be starting`)).toBe("");
+  expect(advice("resp_subscription_denied", "reason code 0x8F")).toContain("$LINK/cluster/resp/us/NODE");
+  expect(advice("subscription_denied", "a/#: 0x8f")).toContain("过滤器无效");
+  expect(advice("subscription_denied", "a/#: 0x87")).toContain("放行");
+});
+
+test("every kind of link alarm names its link", () => {
+  const rust = readFileSync("../raft/state/src/alarms/kind.rs", "utf8");
+  const kinds = [...rust.matchAll(/ = "(\w+)" per "LINK"/g)].map((match) => match[1]);
+  expect(kinds.length).toBeGreaterThan(5);
+  for (const kind of kinds) expect(causes([{ name: `${kind}:eu` }])[0]?.links, kind).toEqual(["eu"]);
 });
 
 test("a reason in Chinese keeps its detail and the JSON to paste", () => {
