@@ -114,3 +114,6 @@ export function showRate(value: number): string {
   if (value < 100) return value.toFixed(1);
   return showCount(Math.round(value));
 }
+
+/** Joins values with slashes, so that a line never breaks between a number and its unit. */
+export const showSeveral = (values: readonly string[]): string => values.map((value) => value.replaceAll(" ", "\u00a0")).join(" / ");

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { parseDuration, parseSize, showBytes, showCount, showDuration, showMicros, showRate, splitDuration, splitSize } from "../model/units";
+import { parseDuration, parseSize, showBytes, showCount, showDuration, showMicros, showRate, splitDuration, splitSize, showSeveral } from "../model/units";
 
 test("durations are parsed in configuration syntax", () => {
   expect(parseDuration("15s")).toBe(15_000);
@@ -47,4 +47,8 @@ test("large numbers are abbreviated, and small ones are shown exactly", () => {
   expect(showDuration(850)).toBe("850 ms");
   expect(showMicros(850)).toBe("850 µs");
   expect(showMicros(3400)).toBe("3.4 ms");
+});
+
+test("several values can wrap only at their separators", () => {
+  expect(showSeveral(["6.4 KB", "2.9 KB"]).split(" ")).toEqual(["6.4\u00a0KB", "/", "2.9\u00a0KB"]);
 });

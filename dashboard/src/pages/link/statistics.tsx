@@ -4,7 +4,7 @@ import { api } from "../../api/endpoints";
 import type { Link, MetricsReport } from "../../api/types";
 import { t, type Key } from "../../i18n";
 import { chosen, slices } from "../../model/statistics";
-import { showBytes, showCount, showDuration, showMicros, showRate } from "../../model/units";
+import { showBytes, showCount, showDuration, showMicros, showRate, showSeveral } from "../../model/units";
 import { directions, partial } from "../../model/status";
 import { usePoll } from "../../state/poll";
 import { Card, Facts, noteOf } from "../../ui/blocks";
@@ -125,14 +125,14 @@ function others(metrics: ReturnType<typeof chosen>): [string, string][] {
   if (metrics?.inbound?.retained_synced) facts.push([t("others.retained_synced"), number(metrics.inbound.retained_synced)]);
   const line = metrics?.line;
   if (line?.sent) {
-    facts.push([t("others.line"), `${showBytes(line.sent)} / ${showBytes(line.received)}`]);
-    facts.push([t("others.uncompressed"), `${showBytes(line.sent_uncompressed)} / ${showBytes(line.received_uncompressed)}`]);
+    facts.push([t("others.line"), showSeveral([line.sent, line.received].map(showBytes))]);
+    facts.push([t("others.uncompressed"), showSeveral([line.sent_uncompressed, line.received_uncompressed].map(showBytes))]);
     facts.push([t("budget.ratio"), showRatio(line.compression_ratio)]);
   }
   const latency = metrics?.forwarding.latency_us;
   if (latency) {
     const measured = latency.count !== 0;
-    facts.push([t("others.latency"), measured ? [latency.p50, latency.p95, latency.p99].map(showMicros).join(" / ") : "–"]);
+    facts.push([t("others.latency"), measured ? showSeveral([latency.p50, latency.p95, latency.p99].map(showMicros)) : "–"]);
   }
   const buffer = metrics?.buffer;
   if (buffer) {
