@@ -61,6 +61,14 @@ pub(crate) enum HoldAnswer {
     Outranked,
 }
 
+/// What a candidate asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ballot {
+    /// Whether the voter would vote for it. A voter that hears its leader would not.
+    PreVote,
+    Vote,
+}
+
 /// This node's part in elections, as a voter and as a candidate.
 pub(crate) struct Elections {
     options: Arc<RaftOptions>,
@@ -102,6 +110,7 @@ impl Elections {
     /// fails with [`kinds::STORING`] if its disk takes too long.
     pub(crate) async fn vote(
         &self,
+        ballot: Ballot,
         request: Candidacy,
     ) -> Result<Option<VoteResponse<TypeConfig>>, RequestError> {
         if !self.voting.may_vote_for(request.last_log_id) {
@@ -118,7 +127,10 @@ impl Elections {
             }
             let voting = tokio::spawn(async move {
                 let _turn = turn;
-                raft.vote(request.into()).await
+                match ballot {
+                    Ballot::PreVote => raft.pre_vote(request.into()).await,
+                    Ballot::Vote => raft.vote(request.into()).await,
+                }
             });
             voting.await.map_err(stopping)?.map(Some).map_err(stopping)
         };
@@ -136,7 +148,7 @@ impl Elections {
             self.port.slow_voter().notify_one();
         }
         let Some(vote) = vote else { return HoldAnswer::Held };
-        match self.vote(Candidacy { vote, last_log_id: rank.last }).await {
+        match self.vote(Ballot::Vote, Candidacy { vote, last_log_id: rank.last }).await {
             Ok(Some(answer)) if answer.vote_granted => HoldAnswer::Granted,
             Err(RequestError::Failed { code: kinds::STORING, .. }) => HoldAnswer::Storing,
             _ => HoldAnswer::Held,

@@ -20,6 +20,9 @@ pub(crate) const WRITING: u16 = 9;
 /// Asks how long ago the append that ends with a given entry arrived. Releases up to 0.4.0 reject it
 /// as unknown.
 pub(crate) const ARRIVAL: u16 = 10;
+/// Like [`VOTE_WITH_REPORT`], but only asks whether the member would vote. Releases up to 0.4.0 reject
+/// it as unknown.
+pub(crate) const PRE_VOTE: u16 = 11;
 
 /// Request kinds on query connections.
 pub(crate) const SNAPSHOT_PART: u16 = 1;

@@ -210,6 +210,8 @@ impl RaftOptions {
             heartbeat_interval: heartbeat,
             election_timeout_max: longest,
             election_timeout_min: (longest * 3 / 5).max(heartbeat + 1),
+            // A follower that alone loses its leader must not depose it.
+            enable_pre_vote: Some(true),
             install_snapshot_timeout: 120_000,
             max_payload_entries: 256,
             replication_lag_threshold: lag.max(1_000),

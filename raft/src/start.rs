@@ -5,7 +5,7 @@ use std::sync::Arc;
 use spanmq_membership::{UnusableData, check_start};
 use spanmq_state::view::ViewReaderFactory;
 
-use crate::consensus::{Consensus, MetricsWatch};
+use crate::consensus::{Consensus, MetricsWatch, Silence};
 use crate::core::Core;
 use crate::fatal::FatalHook;
 use crate::identity::{DataDir, Identity, IdentityError, NodeIdentity};
@@ -73,12 +73,14 @@ pub(crate) async fn open(
     let enable_elect = !voting.is_restored();
     let config = openraft::Config { enable_elect, ..options.raft_config() }.validate();
     let config = config.map_err(|error| StartError::Raft(error.to_string()))?;
-    let raft = Raft::new(me, Arc::new(config), port.networks(&voting), log.clone(), state_machine)
+    let silence = Silence::default();
+    let networks = port.networks(&voting, &silence);
+    let raft = Raft::new(me, Arc::new(config), networks, log.clone(), state_machine)
         .await
         .map_err(|error| StartError::Raft(error.to_string()))?;
     port.known().follow(MetricsWatch::of(&raft));
     voting.follow(MetricsWatch::of(&raft));
-    let consensus = Arc::new(Consensus::start(me, raft, log, replica, payloads));
+    let consensus = Arc::new(Consensus::start(me, raft, log, replica, payloads, silence));
     Ok((Arc::new(Core::new(options, identity, consensus, voting, port, lease, snapshots)), views))
 }
 

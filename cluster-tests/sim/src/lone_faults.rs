@@ -17,6 +17,8 @@ const BURST: (usize, usize) = (200, 40 << 10);
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(40);
 /// Within this time, a distant node must step aside, and its homes must fail over.
 const FAILOVER_LIMIT: Duration = Duration::from_secs(25);
+/// How long a flapping line is down, and then up. Both exceed the election timeout.
+const FLAP_TIME: Duration = Duration::from_secs(2);
 
 impl World {
     pub(crate) fn play_alone(&mut self, lone: LoneFault) -> anyhow::Result<()> {
@@ -25,6 +27,7 @@ impl World {
         let fault = match lone {
             LoneFault::SlowFollower => Fault::SlowDisk(follower),
             LoneFault::DistantFollower => Fault::Distant(follower),
+            LoneFault::FlappingFollower => Fault::Isolate(follower, Outage::Delayed),
             LoneFault::SlowStorage => Fault::SlowStorage,
             LoneFault::LeaderCutFromRemote => Fault::CutFromRemote(before.0, Outage::Delayed),
         };
@@ -33,6 +36,14 @@ impl World {
             LoneFault::SlowStorage => {
                 self.run_for(SLOW_TIME)?;
                 ensure!(self.leader() == Some(before), "slow storage has deposed the leader");
+            }
+            LoneFault::FlappingFollower => {
+                for is_down in [false, true, false, true] {
+                    self.run_for(FLAP_TIME)?;
+                    ensure!(self.leader() == Some(before), "a follower has deposed the leader");
+                    self.switch(fault, is_down)?;
+                }
+                self.run_for(FLAP_TIME)?;
             }
             LoneFault::SlowFollower => self.replicate_burst(before.0, follower)?,
             LoneFault::DistantFollower => self.until_failed_over(before.0, follower)?,

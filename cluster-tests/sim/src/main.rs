@@ -73,6 +73,7 @@ const MUTANTS: [&str; 25] = [
     "no-stand-in",
     "slow-leader-deposed",
     "slow-disk-shrinks-requests",
+    "no-pre-vote",
 ];
 
 /// Runs the real code of linked clusters under deterministic simulation. A seed draws the faults, and gives

@@ -3,6 +3,7 @@
 
 mod lag;
 mod metrics;
+mod silence;
 mod space;
 mod topology;
 
@@ -27,6 +28,7 @@ use crate::types::{Metrics, NodeId, NodeInfo};
 
 pub(crate) use lag::Lag;
 pub(crate) use metrics::MetricsWatch;
+pub(crate) use silence::Silence;
 use space::Space;
 pub(crate) use topology::{Topology, member_set, membership};
 
@@ -42,6 +44,7 @@ pub(crate) struct Consensus {
     space: Space,
     raft: Raft,
     metrics: MetricsWatch,
+    silence: Silence,
     topology: watch::Receiver<Topology>,
     /// The highest feature level seen; see [`Self::level`].
     level: AtomicU32,
@@ -60,9 +63,10 @@ impl Consensus {
         log: LogStore,
         replica: Arc<Replica>,
         payloads: Arc<PayloadStore>,
+        silence: Silence,
     ) -> Self {
         let metrics = MetricsWatch::of(&raft);
-        let topology = Topology::follow(metrics.clone());
+        let topology = Topology::follow(metrics.clone(), silence.clone());
         Self {
             me,
             log,
@@ -71,6 +75,7 @@ impl Consensus {
             space: Space::default(),
             raft,
             metrics,
+            silence,
             topology,
             level: AtomicU32::new(0),
             lag: Mutex::default(),
@@ -164,15 +169,20 @@ impl Consensus {
         tokio::time::timeout(limit, metrics.until(holds)).await == Ok(true)
     }
 
-    pub(crate) fn leader(&self) -> Option<NodeId> {
-        self.metrics.borrow().current_leader
+    pub(crate) fn silence(&self) -> &Silence {
+        &self.silence
     }
 
-    /// Waits until a node other than `leader` is the leader.
-    pub(crate) async fn led_by_another(&self, leader: NodeId) {
+    /// The leader, unless this node has stopped hearing it.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.silence.leader(&self.metrics.borrow())
+    }
+
+    /// Waits until there is a leader, and it is not `leader`.
+    pub(crate) async fn led_by_another(&self, leader: Option<NodeId>) {
         // Take the leader from the Raft metrics, not from the watched `Topology`, which may lag and
         // still name an earlier leader.
-        let other = |_: &Topology| self.leader().is_some_and(|now| now != leader);
+        let other = |_: &Topology| self.leader().is_some_and(|now| Some(now) != leader);
         if self.topology.clone().wait_for(other).await.is_err() {
             std::future::pending().await
         }

@@ -5,7 +5,7 @@ use openraft::ServerState;
 use spanmq_membership::MemberSet;
 use tokio::sync::watch;
 
-use super::MetricsWatch;
+use super::{MetricsWatch, Silence};
 use crate::types::{LogId, Metrics, NodeId};
 
 /// The rarely changing part of the Raft metrics: leadership and membership.
@@ -18,9 +18,9 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    fn of(metrics: &Metrics) -> Self {
+    fn of(metrics: &Metrics, silence: &Silence) -> Self {
         Self {
-            leader: metrics.current_leader,
+            leader: silence.leader(metrics),
             leads_in: (metrics.state == ServerState::Leader).then_some(metrics.current_term),
             membership: membership(metrics),
         }
@@ -28,12 +28,20 @@ impl Topology {
 
     /// Derives a watch from `metrics` that is updated until Raft stops. It may lag behind the
     /// metrics, but is never ahead of them.
-    pub(crate) fn follow(mut metrics: MetricsWatch) -> watch::Receiver<Self> {
-        let mut known = Self::of(&metrics.borrow());
+    pub(crate) fn follow(mut metrics: MetricsWatch, silence: Silence) -> watch::Receiver<Self> {
+        let mut silent = silence.watch();
+        let mut known = Self::of(&metrics.borrow(), &silence);
         let (sender, receiver) = watch::channel(known);
         tokio::spawn(async move {
-            while metrics.until(|now| Self::of(now) != known).await {
-                known = Self::of(&metrics.borrow());
+            loop {
+                tokio::select! {
+                    biased;
+                    runs = metrics.until(|now| Self::of(now, &silence) != known) => if !runs {
+                        return;
+                    },
+                    Ok(()) = silent.changed() => {}
+                }
+                known = Self::of(&metrics.borrow(), &silence);
                 sender.send_replace(known);
             }
         });

@@ -249,6 +249,6 @@ impl Announcer {
             return false;
         }
         let limit = self.options.election * 2;
-        self.consensus.metrics_until(limit, |now| now.current_leader.is_some()).await
+        tokio::time::timeout(limit, self.consensus.led_by_another(None)).await.is_ok()
     }
 }

@@ -55,7 +55,7 @@ pub(crate) async fn notice_removal(
         tokio::time::sleep(Duration::from_secs(1)).await;
         let voters: Vec<_> = {
             let metrics = consensus.metrics();
-            if metrics.current_leader.is_some() {
+            if consensus.silence().leader(&metrics).is_some() {
                 continue;
             }
             metrics.membership_config.voter_ids().filter(|id| *id != consensus.me()).collect()

@@ -223,9 +223,9 @@ impl RaftNode {
             cluster_name: core.options.cluster_name.clone(),
             cluster_id: identity.cluster.map(|cluster| hex(cluster.id)),
             incarnation: identity.incarnation,
-            role: role(&metrics),
+            role: role(&metrics, core.consensus.silence()),
             term: metrics.current_term,
-            leader: metrics.current_leader,
+            leader: core.consensus.silence().leader(&metrics),
             members: members.collect(),
             changing,
             settled: !changing
@@ -274,9 +274,10 @@ impl RaftNode {
     }
 }
 
-fn role(metrics: &crate::types::Metrics) -> Role {
+fn role(metrics: &crate::types::Metrics, silence: &crate::consensus::Silence) -> Role {
     match metrics.state {
         ServerState::Leader => Role::Leader,
+        ServerState::Follower if silence.is_seeking(metrics) => Role::Candidate,
         ServerState::Follower => Role::Follower,
         ServerState::Candidate => Role::Candidate,
         ServerState::Learner => Role::Learner,

@@ -20,6 +20,7 @@ use spanmq_port::{
 };
 use tokio::sync::Notify;
 
+use crate::consensus::Silence;
 use crate::identity::{Identity, NodeIdentity};
 use crate::options::{PortSecurity, RaftOptions};
 use crate::types::{NodeId, NodeInfo};
@@ -149,10 +150,11 @@ impl ClusterPort {
     }
 
     /// The factory of openraft's clients for the other members.
-    pub(crate) fn networks(&self, voting: &Arc<Voting>) -> Networks {
+    pub(crate) fn networks(&self, voting: &Arc<Voting>, silence: &Silence) -> Networks {
         Networks {
             pool: self.pool.clone(),
             voting: voting.clone(),
+            silence: silence.clone(),
             slow_voter: self.slow_voter.clone(),
             without_room: self.without_room.clone(),
             heartbeat: self.options.heartbeat,

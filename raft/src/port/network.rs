@@ -29,7 +29,9 @@ use tokio::sync::Notify;
 
 use super::{AppendAnswer, Candidacy, pace::Pace, snapshots};
 use crate::{
-    codec, kinds,
+    codec,
+    consensus::Silence,
+    kinds,
     types::{LogId, NodeId, NodeInfo, Snapshot, SnapshotFile, TypeConfig, Vote},
     voting::{Report, Voting},
 };
@@ -48,6 +50,7 @@ type RpcError = RPCError<TypeConfig>;
 pub(crate) struct Networks {
     pub(super) pool: PeerPool,
     pub(super) voting: Arc<Voting>,
+    pub(super) silence: Silence,
     pub(super) slow_voter: Arc<Notify>,
     pub(super) without_room: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Pause between two heartbeats.
@@ -62,6 +65,7 @@ impl RaftNetworkFactory<TypeConfig> for Networks {
         Network {
             pool: self.pool.clone(),
             voting: self.voting.clone(),
+            silence: self.silence.clone(),
             slow_voter: self.slow_voter.clone(),
             without_room: self.without_room.clone(),
             was_refused: false,
@@ -77,6 +81,7 @@ impl RaftNetworkFactory<TypeConfig> for Networks {
 pub(crate) struct Network {
     pool: PeerPool,
     voting: Arc<Voting>,
+    silence: Silence,
     slow_voter: Arc<Notify>,
     without_room: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Whether the member has refused a snapshot from this client.
@@ -191,6 +196,15 @@ impl Network {
         self.voting.may_stand().then_some(()).ok_or_else(|| abstention("this node"))
     }
 
+    /// Reads an answer that has the member's report beside its vote.
+    fn read_vote(&self, answer: &[u8]) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let (vote, report): (Option<VoteResponse<TypeConfig>>, Report) = decode(answer)?;
+        self.voting.receive(self.target, report);
+        // Discard the vote if its report has just shown that this node is restored.
+        self.check_may_stand()?;
+        vote.ok_or_else(|| abstention("the member"))
+    }
+
     /// Sends a heartbeat on the connection for queries, so that it does not wait behind an
     /// unanswered append on the Raft connection. Skipped while the Raft connection is down: a
     /// leader that cannot replicate must not stop the member from electing another.
@@ -280,11 +294,36 @@ impl RaftNetworkV2<TypeConfig> for Network {
             }
             answer => answer.map_err(rpc_error)?,
         };
-        let (vote, report): (Option<VoteResponse<TypeConfig>>, Report) = decode(&answer)?;
-        self.voting.receive(self.target, report);
-        // Discard the vote if its report has just shown that this node is restored.
+        self.read_vote(&answer)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let term = request.vote.leader_id().term - 1;
+        let granted = VoteResponse::new(request.vote, None, true);
+        #[cfg(feature = "mutants")]
+        fail::fail_point!("mutant::no-pre-vote", |_| Ok(granted.clone()));
+        self.silence.begin(term);
         self.check_may_stand()?;
-        vote.ok_or_else(|| abstention("the member"))
+        let request = Candidacy { vote: request.vote, last_log_id: request.last_log_id };
+        let report = self.voting.report_for(self.target);
+        let answer = match self.send(kinds::PRE_VOTE, &(&request, report), option.hard_ttl()).await
+        {
+            // Only an election finds out how a released version, or a member with a slow disk, votes.
+            Err(
+                RequestError::UnknownKind { .. }
+                | RequestError::Failed { code: kinds::STORING, .. },
+            ) => return Ok(granted),
+            answer => self.read_vote(&answer.map_err(rpc_error)?)?,
+        };
+        if answer.vote.leader_id().term > term {
+            return Ok(answer);
+        }
+        // openraft would adopt the member's vote, which could be this node's second in the term.
+        Ok(VoteResponse::new(Vote::new(0, 0), answer.last_log_id, answer.vote_granted))
     }
 
     async fn full_snapshot(

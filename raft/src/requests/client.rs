@@ -85,7 +85,7 @@ impl LeaderClient {
                     answer = self.ask_remote(leader, &request, left) => answer,
                     // Stop waiting on a leader change: a paused or partitioned leader would hold
                     // the request until the timeout.
-                    () = self.consensus.led_by_another(leader) => Err(RequestError::Disconnected),
+                    () = self.consensus.led_by_another(Some(leader)) => Err(RequestError::Disconnected),
                 },
                 Some(leader) => self.ask_remote(leader, &request, left).await,
                 None => Err(RequestError::NotConnected { reason: "there is no leader".into() }),

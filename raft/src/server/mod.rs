@@ -19,7 +19,7 @@ use spanmq_port::{
 };
 
 use crate::consensus::Consensus;
-use crate::election::Elections;
+use crate::election::{Ballot, Elections};
 use crate::leader::stopping;
 use crate::lease::Leases;
 use crate::machine::SnapshotDir;
@@ -99,7 +99,24 @@ impl Server {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendAnswer, RequestError> {
-        self.consensus.raft().append_entries(request).await.map(Into::into).map_err(stopping)
+        let result = self.consensus.raft().append_entries(request).await.map_err(stopping)?;
+        let answer = AppendAnswer::from(result);
+        if !matches!(answer, AppendAnswer::HigherVote(_)) {
+            self.consensus.silence().end();
+        }
+        Ok(answer)
+    }
+
+    async fn vote_with_report(
+        &self,
+        ballot: Ballot,
+        from: &PeerId,
+        body: &[u8],
+    ) -> Result<Bytes, RequestError> {
+        let (request, report): (Candidacy, Report) = body_of(body)?;
+        self.voting.receive(from.node_id.0, report);
+        let vote = self.elections.vote(ballot, request).await?;
+        Ok(codec::encode(&(vote, self.voting.report_for(from.node_id.0))).into())
     }
 
     /// Forwards a member's address change to the leader. A removed member cannot rejoin this way:
@@ -159,15 +176,12 @@ impl RequestHandler for RaftRequests {
             kinds::VOTE => {
                 let request: Candidacy = body_of(&body)?;
                 server.voting.note_older_candidate(from.node_id.0, request.last_log_id);
-                let answer = server.elections.vote(request).await?.ok_or_else(restored)?;
+                let answer =
+                    server.elections.vote(Ballot::Vote, request).await?.ok_or_else(restored)?;
                 Ok(codec::encode(&answer).into())
             }
-            kinds::VOTE_WITH_REPORT => {
-                let (request, report): (Candidacy, Report) = body_of(&body)?;
-                server.voting.receive(from.node_id.0, report);
-                let vote = server.elections.vote(request).await?;
-                Ok(codec::encode(&(vote, server.voting.report_for(from.node_id.0))).into())
-            }
+            kinds::VOTE_WITH_REPORT => server.vote_with_report(Ballot::Vote, &from, &body).await,
+            kinds::PRE_VOTE => server.vote_with_report(Ballot::PreVote, &from, &body).await,
             kinds::HOLD => {
                 Ok(codec::encode(&server.elections.answer_hold(body_of(&body)?).await).into())
             }

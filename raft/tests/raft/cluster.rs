@@ -460,3 +460,19 @@ async fn concurrent_cluster_init_on_two_nodes_creates_at_most_one_cluster() {
     let id = nodes[0].status().cluster_id;
     assert!(id.is_some() && nodes.iter().all(|node| node.status().cluster_id == id));
 }
+
+#[tokio::test]
+async fn follower_without_a_majority_names_no_leader_and_keeps_its_term() {
+    let sites = sites();
+    let mut nodes = Vec::from(three(&sites).await);
+    let leader = eventually("a leader", async || leader_of(&nodes)).await;
+    let follower = nodes.remove((leader + 1) % 3);
+    nodes.sort_by_key(RaftNode::is_leader);
+    nodes[0].shutdown().await;
+    let term = follower.status().term;
+    nodes[1].shutdown().await;
+    let watched = follower.leader();
+    holds("it forgets the leader", || watched.borrow().is_none()).await;
+    let status = follower.status();
+    assert_eq!((status.leader, status.role, status.term), (None, Role::Candidate, term));
+}

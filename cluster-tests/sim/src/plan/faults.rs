@@ -80,6 +80,8 @@ pub(crate) enum LoneFault {
     SlowFollower,
     /// Only with copies, and without a link: the checks of links take only a crash for a failover.
     DistantFollower,
+    /// A follower's line drops out several times.
+    FlappingFollower,
     /// Only between regions.
     LeaderCutFromRemote,
 }
@@ -91,6 +93,7 @@ impl LoneFault {
             1..3 if !plan.regions().is_empty() => Some(Self::LeaderCutFromRemote),
             3 => Some(Self::SlowFollower),
             4..8 if plan.copies > 1 && plan.link.is_none() => Some(Self::DistantFollower),
+            8 => Some(Self::FlappingFollower),
             _ => None,
         }
     }
