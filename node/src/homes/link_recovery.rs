@@ -270,9 +270,8 @@ impl Round<'_> {
             }
         }
         let settled = progress.settled_in(buffer.run);
-        if let Some(end) = settled.iter().map(|run| run.end).max()
-            && self.copies.homes.raft.level() >= RECOVERY_LEVEL
-        {
+        if let Some(end) = settled.iter().map(|run| run.end).max() {
+            // The node reports them only once all members can store them.
             let list = LinkBatch { buffer: lists, end, bytes: json(&settled) };
             // Without the list, these messages are only sent again. So nothing waits for its copies.
             let _ = tokio::time::timeout(PAUSE, self.home.keep_link_batch(list)).await;
