@@ -17,7 +17,7 @@ mod publish;
 mod reader;
 
 pub(crate) use bad::BadPacket;
-pub(crate) use check::protocol_header;
+pub(crate) use check::{check, protocol_header};
 pub(crate) use decode::{Frame, cut, decode, plain_puback};
 pub(crate) use encode::{ConnAck, Disconnect, Encoder};
 pub(crate) use packet::*;

@@ -1,6 +1,6 @@
 //! Authorization by an external service. A packet that needs a lookup stays in the read buffer
 //! while its connection's task waits, so the client's packets keep their order and the worker is
-//! not blocked. Only PINGREQs are answered out of order.
+//! not blocked. Only PINGREQs and the acknowledgements of deliveries are handled out of order.
 
 use ntex_io::{Io, Sealed};
 use spanmq_clock::Instant;
@@ -9,7 +9,7 @@ use spanmq_reason_code::ReasonCode;
 use super::mail::SlotKey;
 use super::output::gate::packets;
 use super::slot::Slot;
-use super::{WorkerCell, pings};
+use super::{WorkerCell, early_acks, pings};
 use crate::codec::kind;
 use crate::ports::{Action, Authorize, Ruling};
 
@@ -68,7 +68,7 @@ pub(crate) async fn look_up(
         biased;
         Some(()) = skip_subscribe_on_close(cell, io, key, number) => Some(()),
         ruled = ask(cell, key, number) => ruled,
-        ended = answer_pings(cell, io, key, number) => ended,
+        ended = read_ahead(cell, io, key, number) => ended,
     }
 }
 
@@ -89,11 +89,13 @@ async fn skip_subscribe_on_close(
     })
 }
 
-/// Answers PINGREQs while a packet waits for the external authorization service. Returns only when
-/// the connection ends.
-async fn answer_pings(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) -> Option<()> {
+/// Handles PINGREQs and acknowledgements while a packet waits for the external authorization service.
+/// Returns only when the connection ends.
+async fn read_ahead(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) -> Option<()> {
     loop {
+        // The pause between two searches also limits how often the buffer is scanned for acknowledgements.
         pings::search(cell, io, key, number).await?;
+        early_acks::handle(cell, io, key, number)?;
     }
 }
 

@@ -33,6 +33,7 @@ mod denial_log;
 pub(crate) mod denied;
 pub(crate) mod directory;
 mod disk_space;
+mod early_acks;
 pub(crate) mod event_order;
 pub(crate) mod events;
 pub(crate) mod external_authorization;

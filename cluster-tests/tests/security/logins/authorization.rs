@@ -109,6 +109,45 @@ fn ping_is_answered_while_a_publish_awaits_http_authorization() -> Result<()> {
 }
 
 #[test]
+fn deliveries_continue_while_a_publish_awaits_http_authorization() -> Result<()> {
+    let gate = Arc::new(Barrier::new(2));
+    let waiting = gate.clone();
+    let server = Server::start(move |body, out| {
+        if body["topic"] == "up/slow" {
+            waiting.wait();
+        }
+        respond(out, 200, json!({ "result": "allow" }))
+    })?;
+    let Server { url, settings, .. } = &server;
+    let source = format!(r#"type = http, url = "{url}", body.topic = "${{topic}}", {settings}"#);
+    let cluster = start(2, &format!("authorization.sources = [{{ {source} }}]"))?;
+    let mut backend = connect(&cluster.nodes[0], &user("backend", ""))?;
+    backend.subscribe("up/#", 0)?;
+    // With a Receive Maximum of 1, each message needs the acknowledgement of the one before it.
+    let login = user("ann", "").persistent().property(Property::Two(0x21, 1));
+    // The second connection is relayed.
+    for node in &cluster.nodes {
+        let mut ann = connect(node, &login)?;
+        ann.subscribe("down", 2)?;
+        let id = ann.send_publish("up/slow", b"first", 1, false, &[])?;
+        for (number, qos) in [(0, 1), (1, 2), (2, 1)] {
+            backend.publish("down", &[number], qos)?;
+            assert_eq!(ann.payload()?, [number]);
+            ann.send_publish("up/reply", &[number], 0, false, &[])?;
+        }
+        backend.expect_silence()?;
+        gate.wait();
+        assert_eq!(ann.finish_publish(id, 1)?, 0);
+        for expected in [&b"first"[..], &[0], &[1], &[2]] {
+            assert_eq!(backend.payload()?, expected);
+        }
+        ann.expect_silence()?;
+        ann.disconnect()?;
+    }
+    Ok(())
+}
+
+#[test]
 fn publishes_awaiting_authorization_arrive_in_order_after_a_disconnect() -> Result<()> {
     let (_server, cluster, mut watch) = setup(1)?;
     let mut ann = connect(&cluster.nodes[0], &user("ann", "").will("ok/will", b"gone", 0, false))?;
