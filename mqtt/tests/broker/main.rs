@@ -3,6 +3,7 @@
 
 mod basics;
 mod bursts;
+mod denied_members;
 mod durable;
 mod full;
 mod gateways;

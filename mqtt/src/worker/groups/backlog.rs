@@ -47,10 +47,9 @@ impl Backlog {
         self.len == 0
     }
 
-    /// Whether the shared group already has a queue of waiting messages, which a new message must
-    /// join.
-    pub(crate) fn has_queue(&self, filter: &SharedFilter) -> bool {
-        self.groups.contains_key(filter)
+    /// The oldest waiting message of a shared group.
+    pub(crate) fn first(&self, filter: &SharedFilter) -> Option<&Arc<Message>> {
+        Some(&self.groups.get(filter)?.front()?.message)
     }
 
     /// The shared groups that have a queue of waiting messages.
