@@ -106,7 +106,7 @@ impl Elections {
         }
     }
 
-    /// Passes a vote request to Raft. Returns `None` if this node is restored and must abstain, and
+    /// Passes a vote request to Raft. Returns `None` if this node abstains, as a restored one must, and
     /// fails with [`kinds::STORING`] if its disk takes too long.
     pub(crate) async fn vote(
         &self,
@@ -135,7 +135,11 @@ impl Elections {
             voting.await.map_err(stopping)?.map(Some).map_err(stopping)
         };
         let storing = |_| RequestError::failed(kinds::STORING, "the member waits for its disk");
-        timeout(self.patience, voted).await.map_err(storing)?
+        match timeout(self.patience, voted).await {
+            // The candidate would take a slow answer for a grant, and depose this node.
+            Err(_) if ballot == Ballot::PreVote && self.consensus.is_leader() => Ok(None),
+            voted => voted.map_err(storing)?,
+        }
     }
 
     pub(crate) async fn answer_hold(&self, Hold { rank, vote }: Hold) -> HoldAnswer {

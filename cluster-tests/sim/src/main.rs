@@ -47,7 +47,7 @@ use self::run::Seeds;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The planted bugs that the simulated faults can reach.
-const MUTANTS: [&str; 25] = [
+const MUTANTS: [&str; 26] = [
     "ack-before-copies",
     "old-server-answers",
     "lost-tail-counts",

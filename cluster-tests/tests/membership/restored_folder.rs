@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_tests::harness::{Cluster, Node, eventually, on_node};
@@ -74,29 +75,22 @@ fn write_until_reported(cluster: &Cluster, witness: &Node) -> Result<()> {
     Ok(())
 }
 
-/// The stored vote of `node`, which changes with every election that it starts.
-fn vote_file(node: &Node) -> Result<Vec<u8>> {
-    Ok(std::fs::read(node.data_dir().join("raft/raft/vote"))?)
-}
-
-/// Waits until `candidate` has stood for election three more times, and checks that it has lost.
+/// Waits until both nodes say why they have no leader, and checks that this lasts several election timeouts.
 fn elections_fail(candidate: &Node, restored: &Node) -> Result<()> {
-    for _ in 0..3 {
-        let before = vote_file(candidate)?;
-        eventually(SETTLE, || {
-            ensure!(vote_file(candidate)? != before, "there was no further election");
-            Ok(())
-        })?;
-    }
-    for node in [candidate, restored] {
-        wait_for_log(node, ADVICE)?;
-        eventually(SETTLE, || {
+    let have_no_leader = || {
+        [candidate, restored].into_iter().try_for_each(|node| {
             let ready = node.rest().get("/readyz")?;
             ensure!(ready.status == 503 && ready.text.contains(ADVICE), "{}", ready.text);
             Ok(())
-        })?;
-    }
-    Ok(())
+        })
+    };
+    wait_for_log(candidate, ADVICE)?;
+    wait_for_log(restored, ADVICE)?;
+    eventually(SETTLE, have_no_leader)?;
+    (0..20).try_for_each(|_| {
+        std::thread::sleep(Duration::from_millis(100));
+        have_no_leader()
+    })
 }
 
 /// Commits a change on two members, restores one of them, and starts it with only the third.
