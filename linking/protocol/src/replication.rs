@@ -73,7 +73,7 @@ pub enum Event {
     Tick,
     /// CONNACK 0 arrived, `round_trip` after CONNECT.
     Connected { maximum_packet_size: Option<u32>, round_trip: Duration },
-    /// Follows [`Self::Connected`] if the remote is SpanMQ. Its 0x97 means a full route table, not a rate limit.
+    /// The connected remote is SpanMQ. Its 0x97 means a full route table, not a rate limit.
     RemoteIsSpanmq,
     /// The connection has sent or received data, which may extend a pending timeout.
     Progress(Progress),
