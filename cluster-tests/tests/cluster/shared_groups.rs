@@ -312,22 +312,6 @@ fn backlog_stays_if_the_online_member_may_not_read_it() -> anyhow::Result<()> {
 }
 
 #[test]
-fn message_goes_to_another_node_if_the_chosen_member_may_not_read_it() -> anyhow::Result<()> {
-    let rules = r#"{deny, {user, "guest"}, subscribe, ["job/0"]}. {allow, all}."#;
-    let setup = Setup::default().config("authorization.check_on_delivery = true");
-    let cluster = setup.file("acl.conf", rules).start("skipped-member", 2)?;
-    let (first, last) = (cluster.nodes[0].mqtt_port(), cluster.nodes[1].mqtt_port());
-    let mut guest = Client::connect(last, &Connect::new("guest").user("guest"))?.0;
-    guest.subscribe(FILTER, 1)?;
-    let mut reader = members(&cluster, &[0])?;
-    for (port, id) in [(first, "near"), (last, "far")] {
-        publish(&mut Client::simple(port, id)?, std::iter::repeat_n("job/0".to_owned(), 4))?;
-    }
-    assert_eq!(counts(&mut reader)?, [8]);
-    guest.expect_silence()
-}
-
-#[test]
 fn backlog_leaves_a_member_on_another_node_room_for_new_messages() -> anyhow::Result<()> {
     let setup = Setup::default().config("mqtt.max_mqueue_len = 10\nmqtt.max_inflight = 1");
     let cluster = setup.start("spare-room", 2)?;

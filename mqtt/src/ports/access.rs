@@ -216,11 +216,6 @@ pub trait Authorize: Send + Sync + 'static {
         Box::pin(std::future::ready(Ruling { refusal, ttl: Duration::ZERO }))
     }
 
-    /// Whether [`Self::may_receive`] can return false.
-    fn checks_deliveries(&self) -> bool {
-        false
-    }
-
     /// Whether a message on this topic may be delivered to a subscription with this QoS. For a
     /// topic filter, whether the rules allow every topic that it matches.
     fn may_receive(&self, _client: &Client, _qos: QoS, _topic: &str) -> bool {

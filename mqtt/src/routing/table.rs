@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use spanmq_hash::HashMap;
-use spanmq_session::{
-    MatchedOptions, Message, QoS, SharedPicker, SharedStrategy, SubscriptionOptions,
-};
+use spanmq_session::{MatchedOptions, Message, SharedPicker, SharedStrategy, SubscriptionOptions};
 use spanmq_state::subgroup;
 use spanmq_topic::{FilterTable, LastMatch, SharedFilter, Subscription, TopicFilter};
 
@@ -191,16 +189,10 @@ impl Table {
         Some(member.options.matched(false)?.for_shared(group.filter.clone()))
     }
 
-    /// Whether a group has a connected member on this worker whose slot is not in `skipped`.
-    pub(crate) fn has_other_member(&self, shared: &SharedFilter, skipped: &[u64]) -> bool {
+    /// Whether a group has a connected member on this worker other than `slot`.
+    pub(crate) fn has_other_member(&self, shared: &SharedFilter, slot: u32) -> bool {
         let members = self.shared.get(shared).map_or(&[][..], |group| &group.members);
-        members.iter().any(|member| member.online && !skipped.contains(&member.slot.into()))
-    }
-
-    /// The slots of a group's members, with their QoS. A subgroup stands for its whole group.
-    pub(crate) fn members(&self, filter: &SharedFilter) -> impl Iterator<Item = (u32, QoS)> {
-        let group = self.shared.get(filter).or_else(|| self.shared.get(&whole_group(filter)?));
-        group.into_iter().flat_map(|it| &it.members).map(|it| (it.slot, it.options.qos))
+        members.iter().any(|member| member.slot != slot && member.online)
     }
 
     /// Whether a group has a connected member on this worker.
@@ -268,7 +260,7 @@ impl Table {
     /// Picks the member of a group or subgroup that gets the message.
     pub(crate) fn pick(
         &mut self,
-        filter: &SharedFilter,
+        filter: &Arc<SharedFilter>,
         message: &Message,
         tried: &[u64],
     ) -> Option<(u32, MatchedOptions)> {

@@ -172,13 +172,6 @@ impl ViewReader {
         count(view.as_ref().and_then(|it| it.shared.get(filter)).map_or(&[], Vec::as_slice))
     }
 
-    /// A worker that has members of a group, connected or not, and is not in `passed`.
-    pub(crate) fn worker_besides(&self, filter: &SharedFilter, passed: WorkerSet) -> Option<u16> {
-        let view = self.handle.enter()?;
-        let mut workers = view.shared.get(filter)?.iter();
-        workers.find(|of| of.members > 0 && passed >> of.worker & 1 == 0).map(|of| of.worker)
-    }
-
     /// Whether a group has a connected member on any worker other than `worker`.
     pub(crate) fn has_online_besides(&self, filter: &SharedFilter, worker: u64) -> bool {
         self.handle.enter().is_some_and(|view| {

@@ -12,7 +12,7 @@ use super::Flusher;
 use super::dating::Dating;
 use super::groups::Groups;
 use super::home::Home;
-use super::mail::{Delivery, HomeKey, Mail, Passed, SlotKey, TicketAddress};
+use super::mail::{Delivery, HomeKey, Mail, SlotKey, TicketAddress};
 use super::outbox::Outbox;
 use super::pacing::Lagging;
 use super::peer_batch::PeerBatches;
@@ -126,22 +126,21 @@ impl WorkerCx {
     }
 
     /// Sends a message to a home's sessions on another worker. `group` is the shared group that it is
-    /// for, with the workers whose members have not accepted it.
+    /// for, with the bit mask of the workers whose members have not accepted it.
     pub(super) fn deliver_to(
         &mut self,
         (worker, home): (u16, HomeKey),
         message: &Arc<Message>,
-        group: Option<(Arc<SharedFilter>, Passed)>,
+        group: Option<(Arc<SharedFilter>, u64)>,
         ticket: Option<u32>,
     ) {
         self.tickets.hold(ticket);
         let pass = self.tickets.pass_of(ticket);
         let ticket = ticket.map(|ticket| TicketAddress { worker: self.id, ticket, pass });
-        let (group, passed) = group.unzip();
-        let Passed { workers: passed, full } = passed.unwrap_or_default();
+        let (group, passed) = group.map_or((None, 0), |(group, passed)| (Some(group), passed));
         self.outbox.deliver(
             worker,
-            Delivery { home, message: message.clone(), group, passed, full, ticket, rest: None },
+            Delivery { home, message: message.clone(), group, passed, ticket, rest: None },
         );
     }
 }

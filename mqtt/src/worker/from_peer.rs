@@ -91,8 +91,7 @@ impl<'a> Arrival<'a> {
         // slice would count against the size limit of the other worker's mailbox.
         let messages = BurstRest { count: rest.count, bytes: Bytes::copy_from_slice(&rest.bytes) };
         let (home, rest) = (self.home, Some(Box::new(DeliveryRest { messages, tickets })));
-        let delivery =
-            Delivery { home, message: first, group: None, passed: 0, full: None, ticket, rest };
+        let delivery = Delivery { home, message: first, group: None, passed: 0, ticket, rest };
         worker.outbox.deliver(to, delivery);
     }
 

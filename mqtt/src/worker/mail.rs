@@ -39,15 +39,6 @@ pub(crate) struct TicketAddress {
     pub(crate) pass: Option<PassId>,
 }
 
-/// The workers whose group members have not accepted a message.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Passed {
-    /// Their bit mask.
-    pub(crate) workers: u64,
-    /// One of them on which the members that may read the message were full.
-    pub(crate) full: Option<u16>,
-}
-
 /// A message for one home's sessions on another worker.
 #[derive(Debug)]
 pub(crate) struct Delivery {
@@ -55,9 +46,8 @@ pub(crate) struct Delivery {
     pub(crate) message: Arc<Message>,
     /// The shared group for which the worker was picked, or `None` for plain subscribers.
     pub(crate) group: Option<Arc<SharedFilter>>,
-    /// The fields of [`Passed`], which take less space apart.
+    /// Bit mask of the workers whose group members did not accept the message.
     pub(crate) passed: u64,
-    pub(crate) full: Option<u16>,
     /// The ticket that waits for the outcome. `None` for QoS 0.
     pub(crate) ticket: Option<TicketAddress>,
     /// The remaining messages, if this one starts a burst from a peer.
@@ -183,7 +173,6 @@ mod tests {
                 message,
                 group: None,
                 passed: 0,
-                full: None,
                 ticket: None,
                 rest: None,
             });

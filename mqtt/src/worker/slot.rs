@@ -1,7 +1,6 @@
 //! The sessions of one worker, and the connections of those whose clients are online.
 
 mod detached;
-mod others;
 mod portion;
 mod residence;
 mod suspended;

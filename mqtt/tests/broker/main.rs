@@ -3,7 +3,6 @@
 
 mod basics;
 mod bursts;
-mod denied_members;
 mod durable;
 mod full;
 mod gateways;

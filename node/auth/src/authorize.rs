@@ -343,10 +343,6 @@ impl Authorize for AccessPort {
         })
     }
 
-    fn checks_deliveries(&self) -> bool {
-        self.access.rules.checks_on_delivery()
-    }
-
     fn may_receive(&self, client: &Client, qos: QoS, topic: &str) -> bool {
         if !self.checks_on_delivery(client) {
             return true;

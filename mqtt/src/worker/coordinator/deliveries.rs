@@ -10,7 +10,7 @@ use crate::ports::{Done, Outcomes, PeerMessage};
 use crate::worker::Worker;
 use crate::worker::events::markers;
 use crate::worker::from_peer::{self, Arrival};
-use crate::worker::mail::{Delivery, HomeKey, Mail, Passed};
+use crate::worker::mail::{Delivery, HomeKey, Mail};
 use crate::worker::ticket::{HOME_LEFT, Matched, Owner};
 
 impl Worker {
@@ -34,8 +34,7 @@ impl Worker {
                 self.deliver_burst(home, &delivery.message, &rest.messages, owners);
                 continue;
             }
-            let Delivery { message, group, passed, full, ticket, .. } = delivery;
-            let passed = Passed { workers: passed, full };
+            let Delivery { message, group, passed, ticket, .. } = delivery;
             let ticket = ticket.map(|address| self.cx.tickets.open(Owner::Worker(address)));
             let met = self.homes.get_mut(home).map(|it| match &group {
                 None => Matched::of(it.deliver(&mut self.cx, &message, ticket)),

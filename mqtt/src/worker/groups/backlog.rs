@@ -47,9 +47,10 @@ impl Backlog {
         self.len == 0
     }
 
-    /// The oldest waiting message of a shared group.
-    pub(crate) fn first(&self, filter: &SharedFilter) -> Option<&Arc<Message>> {
-        Some(&self.groups.get(filter)?.front()?.message)
+    /// Whether the shared group already has a queue of waiting messages, which a new message must
+    /// join.
+    pub(crate) fn has_queue(&self, filter: &SharedFilter) -> bool {
+        self.groups.contains_key(filter)
     }
 
     /// The shared groups that have a queue of waiting messages.

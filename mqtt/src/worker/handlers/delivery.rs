@@ -45,20 +45,6 @@ pub(crate) fn offer(
     options: &MatchedOptions,
     ticket: Option<u32>,
 ) -> Option<DropReason> {
-    if !queueing::is_allowed(cx, message, options) {
-        return None;
-    }
-    offer_allowed(cx, message, options, ticket)
-}
-
-/// Like [`offer`], for a caller that has already checked the rules.
-#[inline(always)]
-pub(crate) fn offer_allowed(
-    cx: &mut SlotCx<'_>,
-    message: &Arc<Message>,
-    options: &MatchedOptions,
-    ticket: Option<u32>,
-) -> Option<DropReason> {
     if !queueing::is_due(cx, message, options, ticket) {
         return None;
     }

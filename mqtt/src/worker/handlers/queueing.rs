@@ -11,18 +11,8 @@ use crate::worker::context::SlotCx;
 use crate::worker::slot::Residence;
 use crate::worker::trace::{cause_of_refusal, not_sent, withheld};
 
-/// Whether the rules let the session get the message. Traces it as withheld if not.
-#[inline(always)]
-pub(super) fn is_allowed(cx: &SlotCx<'_>, message: &Message, options: &MatchedOptions) -> bool {
-    if !cx.worker.shared.ports.authorize.may_receive(&cx.slot.client, options.qos, &message.topic) {
-        withheld(message, &cx.slot.client);
-        return false;
-    }
-    true
-}
-
-/// Whether the session is to get the message now. It is not if it is still moving to this worker: the
-/// message is then buffered, or refused if the buffer is full.
+/// Whether the session is to get the message now. It is not if the rules forbid that, or if the session
+/// is still moving to this worker: the message is then buffered, or refused if the buffer is full.
 #[inline(always)]
 pub(super) fn is_due(
     cx: &mut SlotCx<'_>,
@@ -30,6 +20,10 @@ pub(super) fn is_due(
     options: &MatchedOptions,
     ticket: Option<u32>,
 ) -> bool {
+    if !cx.worker.shared.ports.authorize.may_receive(&cx.slot.client, options.qos, &message.topic) {
+        withheld(message, &cx.slot.client);
+        return false;
+    }
     let Residence::Expected(buffer) = &mut cx.slot.residence else { return true };
     match buffer.push(message, options, ticket) {
         true => cx.worker.tickets.hold(ticket),

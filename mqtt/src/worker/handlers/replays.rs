@@ -105,7 +105,6 @@ fn perform(cx: &mut SlotCx<'_>, actions: Actions) {
         cx.worker.timers.add(cx.worker.now, cx.key, Due::Replay);
     }
     if let Some((message, options)) = actions.deliver
-        && queueing::is_allowed(cx, &message, &options)
         && queueing::is_due(cx, &message, &options, None)
     {
         queueing::enqueue(cx, &message, &options, None);

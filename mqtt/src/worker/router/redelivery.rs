@@ -15,7 +15,7 @@ use crate::worker::disk_space::rerouted;
 use crate::worker::groups::Dispatch;
 use crate::worker::handlers::delivery;
 use crate::worker::lane_of;
-use crate::worker::mail::{HomeKey, Passed, SlotKey};
+use crate::worker::mail::{HomeKey, SlotKey};
 use crate::worker::partition::{Partition, Partitions};
 use crate::worker::source::Source;
 use crate::worker::ticket::{Matched, Owner};
@@ -49,8 +49,7 @@ impl Router {
         let index = partition.cx.groups.redeliveries.begin(key, back);
         let ticket = worker.tickets.open(Owner::Redelivery { home, index });
         let is_online_here = partition.cx.view.has_online_besides(&filter, worker.id.into());
-        let group = (&filter, Passed::default());
-        if !(is_online_here && partition.pass_on(worker, &message, group, Some(ticket))) {
+        if !(is_online_here && partition.pass_on(worker, &message, (&filter, 0), Some(ticket))) {
             let targets = worker.scratch.targets.get_or_insert_default();
             worker.routes.targets(&message.topic, targets);
             if let Some(to) = self.groups.chooser.choose(

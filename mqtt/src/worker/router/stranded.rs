@@ -17,7 +17,7 @@ use crate::worker::disk_space::rerouted;
 use crate::worker::groups::{LISTED_MAX, Nearest, TRIES_MAX, marked};
 use crate::worker::handlers::{delivery, memory};
 use crate::worker::lane_of;
-use crate::worker::mail::{HomeKey, Mail, Passed, SlotKey};
+use crate::worker::mail::{HomeKey, Mail, SlotKey};
 use crate::worker::partition::{Partition, Partitions};
 use crate::worker::source::Source;
 use crate::worker::ticket::{Matched, Owner};
@@ -205,7 +205,6 @@ impl Partition {
         let passed = passed | 1 << worker.id;
         let to = self.cx.groups.chooser.choose_other(&self.cx.view, message, filter, passed);
         let Some(to) = to else { return Matched::Nobody };
-        let passed = Passed { workers: passed, full: None };
         worker.deliver_to((to, self.cx.key), message, Some((marked(filter), passed)), ticket);
         Matched::Asked
     }
@@ -232,7 +231,7 @@ impl Partition {
                 && !cx.slot.unsaved
                 && !cx.slot.residence.is_expected()
                 && rules.may_receive(&cx.slot.client, options.qos, &message.topic)
-                && delivery::offer_allowed(&mut cx, message, &options, ticket)
+                && delivery::offer(&mut cx, message, &options, ticket)
                     != Some(DropReason::QueueFull)
             {
                 return true;

@@ -1,26 +1,17 @@
 //! The authorization rules of the test broker.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use spanmq_mqtt::ports::{Action, Authorize, Client};
-use spanmq_session::QoS;
 
 /// Denies `secret/…` (also as a filter), `$LINK/` to all but user `link`, and bridge state topics
 /// to all but user `bridge`. Also denies the topic `closed` after a call to `change`.
 #[derive(Default)]
-pub struct Rules {
-    revision: AtomicU64,
-    checks_deliveries: AtomicBool,
-}
+pub struct Rules(AtomicU64);
 
 impl Rules {
     pub fn change(&self) {
-        self.revision.fetch_add(1, Ordering::SeqCst);
-    }
-
-    /// Withholds `job/sealed` from everybody, and `job/private…` from client IDs that contain `guest`.
-    pub fn check_deliveries(&self) {
-        self.checks_deliveries.store(true, Ordering::SeqCst);
+        self.0.fetch_add(1, Ordering::SeqCst);
     }
 }
 
@@ -42,16 +33,6 @@ impl Authorize for Rules {
     }
 
     fn revision(&self) -> u64 {
-        self.revision.load(Ordering::SeqCst)
-    }
-
-    fn checks_deliveries(&self) -> bool {
-        self.checks_deliveries.load(Ordering::SeqCst)
-    }
-
-    fn may_receive(&self, client: &Client, _: QoS, topic: &str) -> bool {
-        let is_denied = topic == "job/sealed"
-            || topic.starts_with("job/private") && client.client_id.contains("guest");
-        !(self.checks_deliveries() && is_denied)
+        self.0.load(Ordering::SeqCst)
     }
 }
