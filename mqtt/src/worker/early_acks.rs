@@ -8,6 +8,10 @@ use super::output::gate::packets;
 use super::{Step, WorkerCell};
 use crate::codec::{self, Frame, Version, kind};
 
+/// How many other packets, and how many bytes of them, may wait. Beyond that, acknowledgements wait too:
+/// a client that replies to each delivery would otherwise publish faster than the service answers.
+const WAITING_MAX: (usize, usize) = (64, 64 << 10);
+
 /// Handles the acknowledgements in the read buffer. Returns `None` if the worker has closed the
 /// connection.
 pub(super) fn handle(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) -> Option<()> {
@@ -28,11 +32,12 @@ pub(super) fn handle(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u
 }
 
 /// Moves the acknowledgements in `unread` to its start, and returns their total length. They keep
-/// their order, and so do the other packets. Changes nothing and returns `None` if there are none, or
-/// if a packet will end the connection, because further messages would then be sent in vain.
+/// their order, and so do the other packets. Changes nothing and returns `None` if there are none, if
+/// too much waits, or if a packet is malformed or a last one, because messages would then be sent in vain.
 fn move_to_front(unread: &mut [u8], version: Version, limit: u32) -> Option<usize> {
     packets(unread).find(|(frame, _)| is_ack(*frame))?;
     let (mut acks, mut others, mut rest) = (Vec::new(), Vec::new(), &*unread);
+    let mut waiting = 0;
     while let Some(frame) = codec::cut(version, rest, limit).ok()?
         && let Some(packet) = rest.split_off(..frame.total)
     {
@@ -40,6 +45,10 @@ fn move_to_front(unread: &mut [u8], version: Version, limit: u32) -> Option<usiz
             return None;
         }
         if is_ack(frame) { &mut acks } else { &mut others }.extend_from_slice(packet);
+        waiting += usize::from(!is_ack(frame) && frame.kind() != kind::PINGREQ);
+        if waiting > WAITING_MAX.0 || others.len() > WAITING_MAX.1 {
+            return None;
+        }
     }
     let (front, back) = unread.split_at_mut(acks.len());
     front.copy_from_slice(&acks);
@@ -85,6 +94,12 @@ mod tests {
             moved(&[PUBLISH, PUBCOMP, PUBREL, PUBACK, SUBSCRIBE, PINGREQ, PUBREC, incomplete]),
             (Some(acks.len()), [&acks, PUBLISH, PUBREL, SUBSCRIBE, PINGREQ, incomplete].concat())
         );
+    }
+
+    #[test]
+    fn nothing_moves_once_many_publishes_wait() {
+        let with = |count| moved(&[PUBLISH, PUBACK, &PUBLISH.repeat(count)]).0;
+        assert_eq!([WAITING_MAX.0 - 1, WAITING_MAX.0].map(with), [Some(PUBACK.len()), None]);
     }
 
     #[test]
