@@ -39,6 +39,7 @@ mod nodes;
 mod order;
 mod outlet;
 mod pacing;
+mod paths;
 pub mod ports;
 mod probe;
 mod rates;

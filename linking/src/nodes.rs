@@ -41,6 +41,8 @@ pub(crate) enum Kind {
     Compare = 14,
     /// Asks whether the node reaches the remote of a cluster link, and so could stand in for the leader.
     Reaches = 15,
+    /// Has the node dial the remote of an MQTT link, to learn whether it could own that link.
+    Dial = 16,
 }
 
 pub(crate) fn request<'p>(

@@ -50,6 +50,7 @@ impl Linking {
                     Some(json(&true))
                 }
                 Kind::Reaches => Some(json(&stand_ins::reaches(&self.common, &state))),
+                Kind::Dial => Some(json(&self.dial(&state).await?)),
                 Kind::Front => {
                     let class = parts.next()?;
                     Some(json(&Front::here(&self.common, &state, str::from_utf8(&class).ok()?)))

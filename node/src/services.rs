@@ -71,7 +71,8 @@ impl Services {
         let linking = start_linking(config, &raft, &homes, runtime, supervisor)?;
         slot.get_or_init(|| linking.clone());
         let (aside, balance) = (homes.watch_aside(), config.session.balance);
-        let link_owners = LinkOwners::start(&raft, &broker, aside, balance, supervisor);
+        let link_owners =
+            LinkOwners::start(&raft, &broker, linking.clone(), aside, balance, supervisor);
         follow_links(&raft, &linking, links, link_owners.clone(), config, supervisor);
         let parts = (raft.clone(), broker.clone(), linking.clone());
         let port = Arc::new(ApiPort {

@@ -59,6 +59,12 @@ impl SimulatedNode {
         spanmq_api::link_values(&*self.services.port, with_metrics)
     }
 
+    /// Whether an MQTT link is connected from this node.
+    #[must_use]
+    pub fn holds_link(&self, link: &str) -> bool {
+        self.services.port.linking.session(link).is_some()
+    }
+
     /// The topics and payloads in this node's store of retained messages.
     #[must_use]
     pub fn retained(&self) -> Vec<(String, Bytes)> {

@@ -30,6 +30,10 @@ impl World {
             LoneFault::FlappingFollower => Fault::Isolate(follower, Outage::Delayed),
             LoneFault::SlowStorage => Fault::SlowStorage,
             LoneFault::LeaderCutFromRemote => Fault::CutFromRemote(before.0, Outage::Delayed),
+            LoneFault::OwnerCutFromRemote => {
+                let owner = self.link_holders().next().context("no node holds the link")?;
+                Fault::CutFromRemote(owner, Outage::Delayed)
+            }
         };
         self.switch(fault, true)?;
         match lone {
@@ -48,6 +52,7 @@ impl World {
             LoneFault::SlowFollower => self.replicate_burst(before.0, follower)?,
             LoneFault::DistantFollower => self.until_failed_over(before.0, follower)?,
             LoneFault::LeaderCutFromRemote => self.copy_logins_within(STAND_IN_LIMIT)?,
+            LoneFault::OwnerCutFromRemote => self.until_link_moved()?,
         }
         self.switch(fault, false)?;
         self.until_healthy()
@@ -84,6 +89,21 @@ impl World {
             });
             Ok(has_sessions == Some(false))
         })
+    }
+
+    /// Runs until another node than the present one holds the link's connection.
+    fn until_link_moved(&mut self) -> anyhow::Result<()> {
+        let owner = self.link_holders().next();
+        self.run_until("a link does not leave an owner that is cut from the remote", |it| {
+            ensure!(it.link_holders().count() <= 1, "two nodes hold the link");
+            Ok(it.link_holders().any(|node| Some(node) != owner))
+        })
+    }
+
+    /// The nodes of `a` that are connected to `b` by an MQTT link.
+    fn link_holders(&self) -> impl Iterator<Item = Machine> {
+        let holds = |node: &spanmq::SimulatedNode| node.holds_link(Cluster::B.name());
+        self.plan.nodes(Cluster::A).filter(move |it| self.nodes[*it].peek(holds) == Some(true))
     }
 
     /// The leader of `a`, and its term.

@@ -2,9 +2,11 @@
 //! which records the owners in the replicated state.
 //!
 //! A move reconnects the link. So a link stays where it is, unless its owner fails or leaves, or
-//! the nodes' link counts differ by more than one in a stable cluster. The decisions need not be
-//! unique: the new owner waits until the old one has let go, whoever recorded the move.
+//! the nodes' link counts differ by more than one in a stable cluster, or only other nodes reach
+//! its remote ([`paths`]). The decisions need not be unique: the new owner waits until the old one has
+//! let go, whoever recorded the move.
 
+pub mod paths;
 #[cfg(test)]
 mod tests;
 
@@ -46,6 +48,8 @@ pub struct View {
     pub links: BTreeSet<String>,
     /// The owners by link name, including those of links that no longer run.
     pub owners: BTreeMap<String, Owner>,
+    /// By link name, the nodes that are known not to reach its remote.
+    pub avoided: BTreeMap<String, BTreeSet<u64>>,
 }
 
 /// A link and the node to record as its owner. `None` deletes the record.
@@ -93,7 +97,8 @@ impl Placement {
         }
     }
 
-    /// Gives each link that lacks a usable owner to the node with the fewest links.
+    /// Gives each link that lacks a usable owner to the node with the fewest links. Avoided nodes come
+    /// last.
     fn place_orphans(&self, now: Instant, view: &View) -> Vec<Assignment> {
         let mut counts = view.counts(Health::Ready);
         if counts.is_empty() {
@@ -105,7 +110,8 @@ impl Placement {
         for link in &view.links {
             let owner = view.owners.get(link);
             if !owner.is_some_and(|it| counts.contains_key(&it.node) || may_return(&it.node))
-                && let Some((node, count)) = counts.iter_mut().min_by_key(|(_, count)| **count)
+                && let Some((node, count)) =
+                    counts.iter_mut().min_by_key(|(node, count)| (view.avoids(**node), **count))
             {
                 *count += 1;
                 changes.push((link.clone(), Some(*node)));
@@ -124,6 +130,11 @@ impl View {
         self.owners.iter().filter(|(link, _)| self.links.contains(*link))
     }
 
+    /// Whether a node fails to reach some remote. Other links often have the same remote or firewall.
+    fn avoids(&self, node: u64) -> bool {
+        self.avoided.values().any(|nodes| nodes.contains(&node))
+    }
+
     /// The number of links of each node that has this health.
     fn counts(&self, health: Health) -> BTreeMap<u64, usize> {
         let count = |node| (node, self.owned().filter(|(_, it)| it.node == node).count());
@@ -131,12 +142,15 @@ impl View {
     }
 
     /// Moves one link from a busiest node to the least busy one. It takes the link that moved last,
-    /// so that a restarted node gets its own links back and the others stay connected.
+    /// so that a restarted node gets its own links back and the others stay connected. A link that some
+    /// node does not reach stays where it works.
     fn balancing_move(&self) -> Option<Assignment> {
         let counts = self.counts(Health::Ready);
-        let (target, fewest) = counts.iter().min_by_key(|(_, count)| **count)?;
+        let targets = counts.iter().filter(|(node, _)| !self.avoids(**node));
+        let (target, fewest) = targets.min_by_key(|(_, count)| **count)?;
         let most = counts.values().max().filter(|most| **most > fewest + 1)?;
         let movable = self.owned().filter(|(_, it)| counts.get(&it.node) == Some(most));
+        let movable = movable.filter(|(link, _)| !self.avoided.contains_key(*link));
         let (link, _) = movable.max_by_key(|(_, it)| it.revision)?;
         Some((link.clone(), Some(*target)))
     }

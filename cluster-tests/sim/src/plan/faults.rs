@@ -84,6 +84,8 @@ pub(crate) enum LoneFault {
     FlappingFollower,
     /// Only between regions.
     LeaderCutFromRemote,
+    /// Only if `a` has an MQTT link, or is a site.
+    OwnerCutFromRemote,
 }
 
 impl LoneFault {
@@ -91,6 +93,9 @@ impl LoneFault {
         match random.random_range(0..12) {
             0 => Some(Self::SlowStorage),
             1..3 if !plan.regions().is_empty() => Some(Self::LeaderCutFromRemote),
+            1..3 if plan.is(LinkKind::Mqtt) || plan.is(LinkKind::OnDemand) => {
+                Some(Self::OwnerCutFromRemote)
+            }
             3 => Some(Self::SlowFollower),
             4..8 if plan.copies > 1 && plan.link.is_none() => Some(Self::DistantFollower),
             8 => Some(Self::FlappingFollower),

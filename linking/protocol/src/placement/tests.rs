@@ -17,7 +17,7 @@ impl Rig {
         let view = View {
             members: (1..=nodes).map(|node| (node, Health::Ready)).collect(),
             links: (0..links).map(|number| format!("link{number}")).collect(),
-            owners: BTreeMap::new(),
+            ..View::default()
         };
         let now = Instant::now();
         let mut rig = Self { placement: Placement::new(balance, now), view, now, revision: 0 };

@@ -1,18 +1,20 @@
 //! Keeps the owner of each MQTT link in the replicated state. Each node records whether it is
-//! leaving, and the leader records the decisions of [`Placement`].
+//! leaving, and the leader records the decisions of [`Placement`] and [`Paths`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use spanmq_link_protocol::placement::paths::Paths;
 use spanmq_link_protocol::placement::{Assignment, Health, Owner, Placement, View};
-use spanmq_linking::LinkEntry;
+use spanmq_linking::{LinkEntry, Linking};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::RaftNode;
 use spanmq_state::command::{BALANCE_LEVEL, ClusterCommand};
 use spanmq_state::{Command, NodeId, State, portions};
 use spanmq_supervisor::Supervisor;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::home_records::failures;
 
@@ -27,6 +29,13 @@ const LEAVE_LIMIT: Duration = Duration::from_secs(2);
 /// How long it then stays, so that the new owners learn that it has let go. Otherwise they would
 /// wait for the end of its lease.
 const LINGER: Duration = Duration::from_millis(300);
+/// The feature level from which all nodes dial a link's remote on request.
+const DIAL_LEVEL: u32 = 11;
+/// Maximum number of links whose paths are tested at once.
+const TESTS_MAX: usize = 16;
+
+/// The running tests of paths. Each yields its link, and whether each node has reached the remote.
+type Tests = JoinSet<(String, BTreeMap<NodeId, bool>)>;
 
 /// The recorded owner of an MQTT link. A single node need not wait for the record.
 pub(super) fn owner(state: &State, link: &str) -> Option<NodeId> {
@@ -48,6 +57,7 @@ struct Inputs {
 pub(crate) struct LinkOwners {
     raft: RaftNode,
     broker: BrokerHandle,
+    linking: Arc<Linking>,
     /// The members that have stepped aside.
     aside: watch::Receiver<BTreeSet<NodeId>>,
     balance: bool,
@@ -59,13 +69,14 @@ impl LinkOwners {
     pub(crate) fn start(
         raft: &RaftNode,
         broker: &BrokerHandle,
+        linking: Arc<Linking>,
         aside: watch::Receiver<BTreeSet<NodeId>>,
         balance: bool,
         supervisor: &Supervisor,
     ) -> Arc<Self> {
         let inputs = watch::Sender::new(Inputs::default());
-        let owners =
-            Arc::new(Self { raft: raft.clone(), broker: broker.clone(), aside, balance, inputs });
+        let (raft, broker) = (raft.clone(), broker.clone());
+        let owners = Arc::new(Self { raft, broker, linking, aside, balance, inputs });
         let running = owners.clone();
         supervisor.spawn("owners of links", move || running.clone().run());
         owners
@@ -95,7 +106,7 @@ impl LinkOwners {
 
     fn can_hand_over(&self) -> bool {
         let (me, links) = (self.raft.id(), self.inputs.borrow().links.clone());
-        let View { members, links, owners } = self.view(links);
+        let View { members, links, owners, .. } = self.view(links);
         self.raft.lease_held()
             && owners.iter().any(|(link, owner)| owner.node == me && links.contains(link))
             && members.iter().any(|(node, health)| *node != me && *health == Health::Ready)
@@ -103,6 +114,7 @@ impl LinkOwners {
 
     async fn run(self: Arc<Self>) {
         let (mut inputs, mut placement) = (self.inputs.subscribe(), None);
+        let (mut paths, mut tests) = (Paths::default(), Tests::new());
         loop {
             let Inputs { links, is_stopping } = inputs.borrow_and_update().clone();
             if links.is_empty() && owners(&self.raft.state()).is_empty() {
@@ -114,14 +126,48 @@ impl LinkOwners {
             if is_active {
                 self.announce(is_stopping || self.broker.is_draining()).await;
             }
+            let view = self.observe(&mut paths, links);
             if is_active && self.raft.is_leader() && self.raft.lease_held() {
                 let now = Instant::now();
                 let placement = placement.get_or_insert_with(|| Placement::new(self.balance, now));
-                self.record(placement.decide(now, &self.view(links))).await;
+                self.record(placement.decide(now, &view)).await;
+                self.test_paths(&mut paths, &mut tests, &view).await;
             } else {
-                placement = None;
+                (placement, tests) = (None, Tests::new());
             }
             let _ = tokio::time::timeout(PERIOD, inputs.changed()).await;
+        }
+    }
+
+    /// Shows `paths` the state of the links, and returns a view with the nodes that it avoids.
+    fn observe(&self, paths: &mut Paths, links: BTreeSet<String>) -> View {
+        if self.raft.state().cluster().features() < DIAL_LEVEL {
+            return self.view(links);
+        }
+        // Read the contacts first, so that a new owner's contact is not taken for the former one's.
+        let contacts = links.iter().map(|it| (it.clone(), self.linking.contact(it))).collect();
+        let view = self.view(links);
+        paths.observe(Instant::now(), &view, &contacts);
+        View { avoided: paths.avoided(), ..view }
+    }
+
+    /// Records the moves that finished tests call for, and starts the tests that are due.
+    async fn test_paths(&self, paths: &mut Paths, tests: &mut Tests, view: &View) {
+        while let Some(Ok((link, answers))) = tests.try_join_next() {
+            let current = self.view(view.links.clone());
+            if let Some(change) = paths.tested(Instant::now(), &current, &link, &answers) {
+                tracing::warn!(link, "only other nodes reach the link's remote, so the link moves");
+                self.record(vec![change]).await;
+            }
+        }
+        while tests.len() < TESTS_MAX
+            && let Some((link, nodes)) = paths.next_test(Instant::now(), view)
+        {
+            let linking = self.linking.clone();
+            tests.spawn(async move {
+                let answers = linking.test_paths(&link, nodes).await;
+                (link, answers)
+            });
         }
     }
 
@@ -168,7 +214,8 @@ impl LinkOwners {
                 _ => (node, Health::Ready),
             }
         };
-        View { members: members.into_iter().map(health).collect(), links, owners }
+        let members = members.into_iter().map(health).collect();
+        View { members, links, owners, avoided: BTreeMap::new() }
     }
 }
 
