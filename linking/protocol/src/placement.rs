@@ -66,7 +66,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Without `balance`, a link moves only when its owner fails or leaves.
+    /// Without `balance`, a link moves only when its owner fails, leaves or cannot connect.
     pub fn new(balance: bool, now: Instant) -> Self {
         let (unreachable_since, seen) = Default::default();
         Self { balance, unreachable_since, seen, next_move_at: now + STABLE_AFTER }
@@ -109,9 +109,11 @@ impl Placement {
         let mut changes = Vec::new();
         for link in &view.links {
             let owner = view.owners.get(link);
+            let fails = |node| view.avoided.get(link).is_some_and(|it| it.contains(&node));
             if !owner.is_some_and(|it| counts.contains_key(&it.node) || may_return(&it.node))
-                && let Some((node, count)) =
-                    counts.iter_mut().min_by_key(|(node, count)| (view.avoids(**node), **count))
+                && let Some((node, count)) = counts
+                    .iter_mut()
+                    .min_by_key(|(node, count)| (fails(**node), view.avoids(**node), **count))
             {
                 *count += 1;
                 changes.push((link.clone(), Some(*node)));
@@ -148,10 +150,10 @@ impl View {
         let counts = self.counts(Health::Ready);
         let targets = counts.iter().filter(|(node, _)| !self.avoids(**node));
         let (target, fewest) = targets.min_by_key(|(_, count)| **count)?;
-        let most = counts.values().max().filter(|most| **most > fewest + 1)?;
-        let movable = self.owned().filter(|(_, it)| counts.get(&it.node) == Some(most));
-        let movable = movable.filter(|(link, _)| !self.avoided.contains_key(*link));
-        let (link, _) = movable.max_by_key(|(_, it)| it.revision)?;
+        let movable = self.owned().filter(|(link, it)| {
+            counts.get(&it.node) > Some(&(fewest + 1)) && !self.avoided.contains_key(*link)
+        });
+        let (link, _) = movable.max_by_key(|(_, it)| (counts.get(&it.node), it.revision))?;
         Some((link.clone(), Some(*target)))
     }
 }

@@ -10,9 +10,11 @@ pub(super) fn tcp(error: &io::Error) -> Reason {
     let word = match error.kind() {
         io::ErrorKind::ConnectionRefused => ReasonWord::ConnectionRefused,
         io::ErrorKind::TimedOut => ReasonWord::ConnectTimeout,
-        io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable => {
-            ReasonWord::Unreachable
-        }
+        io::ErrorKind::HostUnreachable
+        | io::ErrorKind::NetworkUnreachable
+        | io::ErrorKind::NetworkDown
+        | io::ErrorKind::PermissionDenied
+        | io::ErrorKind::AddrNotAvailable => ReasonWord::Unreachable,
         _ => ReasonWord::ConnectionLost,
     };
     Reason::with_detail(word, &error.to_string())

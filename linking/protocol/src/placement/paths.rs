@@ -96,12 +96,13 @@ impl Paths {
         paths.map(|(link, it)| (link.clone(), it.avoided.clone())).collect()
     }
 
-    /// On the leader, begins the most overdue test. Returns its link and the nodes that should dial.
+    /// On the leader, begins the most overdue test, confirmations first. Returns its link and the nodes
+    /// that should dial.
     pub fn next_test(&mut self, now: Instant, view: &View) -> Option<(String, BTreeSet<u64>)> {
         let has_other = |path: &Path| view.nodes(Health::Ready).any(|node| node != path.owner);
         let paths = self.0.iter_mut().filter(|(_, it)| has_other(it));
         let due = paths.filter(|(_, it)| it.test_at().is_some_and(|at| at <= now));
-        let (link, path) = due.min_by_key(|(_, it)| it.test_at())?;
+        let (link, path) = due.min_by_key(|(_, it)| (!it.awaits_confirmation(), it.test_at()))?;
         let Some(outage) = &mut path.outage else {
             path.retest_at = now + PAUSE_MAX;
             return Some((link.clone(), path.avoided.clone()));
@@ -162,6 +163,10 @@ impl Path {
         };
         let outage = self.outage.take();
         self.outage = (contact == Contact::Missing).then(|| outage.unwrap_or_else(begin));
+    }
+
+    fn awaits_confirmation(&self) -> bool {
+        self.outage.as_ref().is_some_and(|it| !it.passed.is_empty())
     }
 
     fn test_at(&self) -> Option<Instant> {

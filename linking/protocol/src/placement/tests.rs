@@ -149,3 +149,23 @@ fn record_of_a_deleted_link_is_removed_after_a_delay() {
     assert_eq!(rig.run(PERIOD), ["link0"]);
     assert_eq!(rig.view.owners.len(), 1);
 }
+
+#[test]
+fn orphan_prefers_a_node_that_fails_only_for_other_links() {
+    let mut rig = Rig::new(true, 3, 3);
+    rig.view.avoided = [("link2".into(), [1].into()), ("link0".into(), [2].into())].into();
+    rig.view.members.remove(&3);
+    assert_eq!(rig.run(PERIOD), ["link2"]);
+    assert_eq!(rig.view.owners["link2"].node, 2);
+}
+
+#[test]
+fn links_that_must_stay_do_not_stop_the_balancing_of_others() {
+    let mut rig = Rig::new(true, 2, 9);
+    let on_first = rig.view.owners.iter().filter(|(_, it)| it.node == 1);
+    rig.view.avoided = on_first.map(|(link, _)| (link.clone(), [4].into())).collect();
+    [3, 4].into_iter().for_each(|node| rig.set(node, Health::Ready));
+    rig.run(MINUTE * 10);
+    let counts = rig.view.counts(Health::Ready);
+    assert_eq!(Vec::from_iter(counts.into_values()), [5, 2, 2, 0]);
+}

@@ -65,7 +65,7 @@ pub(crate) struct LinkOwners {
 }
 
 impl LinkOwners {
-    /// Without `balance`, a link moves only when its owner fails or leaves.
+    /// Without `balance`, a link moves only when its owner fails, leaves or cannot connect.
     pub(crate) fn start(
         raft: &RaftNode,
         broker: &BrokerHandle,
