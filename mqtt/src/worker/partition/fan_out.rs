@@ -199,6 +199,9 @@ impl Partition {
 
     /// Handles a retained write that this node has stored, and that a subscriber may lack.
     fn on_stored_write(&mut self, worker: &mut WorkerCx, write: &StoredWrite) {
+        if write.is_contested && self.workers_for(worker, &write.topic) & 1 << worker.id == 0 {
+            self.cx.replayer.forget(&write.topic);
+        }
         for young in self.cx.replayer.on_stored(worker.now, write) {
             let Some(slot) = self.slots.get_mut(young.key) else { continue };
             let subscription = Subscription::Plain(young.filter.clone());

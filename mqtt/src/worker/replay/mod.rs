@@ -94,6 +94,11 @@ impl Replayer {
         self.recent.note(now, message, stamp);
     }
 
+    /// See [`RecentValues::forget`].
+    pub(super) fn forget(&mut self, topic: &str) {
+        self.recent.forget(topic);
+    }
+
     /// Whether a session may add one more entry to its [`Corrections`].
     pub(super) fn may_remember_correction(&mut self, now: Instant) -> bool {
         self.corrections.take(now)

@@ -203,6 +203,14 @@ impl RecentValues {
         }
     }
 
+    /// Forgets a topic that has no subscriber on this worker. Its last delivery here says nothing about a
+    /// session that arrives later, which has got its values elsewhere.
+    pub(super) fn forget(&mut self, topic: &str) {
+        self.generations.iter_mut().for_each(|values| _ = values.remove(topic));
+        self.doubts.remove(topic);
+        self.successors.forget(topic);
+    }
+
     /// A subscriber has got `late` out of order. If the topic's newest value is not `stored` yet,
     /// schedules a comparison with the store, and returns true.
     pub(super) fn doubt_until_stored(
