@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use spanmq_mqtt::ports::StoredWrite;
 use spanmq_test_client::Version::V5;
 use spanmq_test_client::{Client, Property};
 
-use crate::support::{TestBroker, client};
+use crate::support::{TestBroker, block_on, client};
 
 #[test]
 fn a_client_that_reconnects_all_the_time_gets_each_message_once_and_in_order() {
@@ -63,6 +64,36 @@ fn a_client_that_reconnects_all_the_time_gets_each_message_once_and_in_order() {
         take(&mut client, &mut next);
     }
     assert_eq!(broker.handle.metrics().closed_panic.get(), 0);
+}
+
+#[test]
+fn session_gets_no_correction_for_a_value_that_it_got_on_another_worker() {
+    let broker = TestBroker::start();
+    let connect = || {
+        let mut client = client::dial(broker.address(), V5);
+        client.handshake(&client::resume("nomad", 600)).unwrap();
+        client
+    };
+    let writers = Vec::from_iter((0..8).map(|n| client::v5(broker.address(), &format!("w{n}"))));
+    let mut nomad = connect();
+    nomad.try_subscribe("t", 0).unwrap();
+    for (n, mut writer) in (0u8..).zip(writers) {
+        let id = writer.send_publish("t", &[n], 1, true, &[]).unwrap();
+        assert_eq!(writer.finish_publish(id, 1).unwrap(), 0);
+        assert_eq!(nomad.payload().unwrap(), [n]);
+        // Its SUBACK shows that the routes of the last move are visible.
+        nomad.try_subscribe(&format!("other/{n}"), 0).unwrap();
+        let (topic, at_ms, revision) = ("t".into(), 0, 0);
+        let write =
+            StoredWrite { topic, at_ms, revision, is_contested: true, needs_comparison: false };
+        block_on(broker.handle.retained_stored([write].into()));
+        // A worker sends its pending corrections when a session leaves it.
+        for _ in 0..3 {
+            nomad = connect();
+            nomad.expect_silence().unwrap();
+        }
+    }
+    assert_eq!(broker.handle.metrics().retained_corrections.get(), 0);
 }
 
 /// The Subscription Identifier of a message that matched one subscription (MQTT 5.0 §3.3.2.3.8).
