@@ -223,6 +223,13 @@ impl Table {
         }
     }
 
+    /// Whether any plain subscription matches `topic`.
+    pub(crate) fn has_plain_match(&self, topic: &str) -> bool {
+        let mut is_matched = false;
+        self.plain.for_each_match(topic, |entry| is_matched |= !entry.list.is_empty());
+        is_matched
+    }
+
     /// The sessions with a plain or shared subscription that matches `topic`, without duplicates.
     pub(crate) fn interested(&self, topic: &str) -> Vec<u32> {
         let mut slots = Vec::new();

@@ -199,8 +199,9 @@ impl Partition {
 
     /// Handles a retained write that this node has stored, and that a subscriber may lack.
     fn on_stored_write(&mut self, worker: &mut WorkerCx, write: &StoredWrite) {
-        if write.is_contested && self.workers_for(worker, &write.topic) & 1 << worker.id == 0 {
-            self.cx.replayer.forget(&write.topic);
+        let sessions_move = worker.shared.workers.len() > 1;
+        if write.is_contested && sessions_move && !self.cx.table.has_plain_match(&write.topic) {
+            self.cx.replayer.note_no_subscriber(&write.topic);
         }
         for young in self.cx.replayer.on_stored(worker.now, write) {
             let Some(slot) = self.slots.get_mut(young.key) else { continue };

@@ -94,9 +94,9 @@ impl Replayer {
         self.recent.note(now, message, stamp);
     }
 
-    /// See [`RecentValues::forget`].
-    pub(super) fn forget(&mut self, topic: &str) {
-        self.recent.forget(topic);
+    /// See [`RecentValues::note_no_subscriber`].
+    pub(super) fn note_no_subscriber(&mut self, topic: &str) {
+        self.recent.note_no_subscriber(topic);
     }
 
     /// Whether a session may add one more entry to its [`Corrections`].

@@ -46,6 +46,8 @@ struct Live {
     version: Version,
     stamp: Stamp,
     count: u64,
+    /// False once the topic is known to have lost the subscribers that got this message.
+    has_subscribers: bool,
 }
 
 /// The decision on whether to send a stored retained value.
@@ -188,14 +190,15 @@ impl RecentValues {
         }
         self.successors.forget(&message.topic);
         self.count += 1;
-        let live = Live { version: Version::of(message), stamp, count: self.count };
+        let (version, count) = (Version::of(message), self.count);
+        let live = Live { version, stamp, count, has_subscribers: true };
         self.generations[0].insert(message.topic.clone(), live);
     }
 
     /// Notes that the store has found two writes to `topic` out of order.
     pub(super) fn contested(&mut self, now: Instant, topic: &str) {
         let last = self.generations.iter().find_map(|values| values.get_key_value(topic));
-        if let Some((topic, live)) = last {
+        if let Some((topic, live)) = last.filter(|(_, it)| it.has_subscribers) {
             // An older message without the retain flag may have followed that value.
             let doubted = self.doubts.get(topic).map(|it| it.last);
             let last = doubted.filter(|it| it.at_ms < live.stamp.at_ms).unwrap_or(live.stamp);
@@ -203,10 +206,11 @@ impl RecentValues {
         }
     }
 
-    /// Forgets a topic that has no subscriber on this worker. Its last delivery here says nothing about a
-    /// session that arrives later, which has got its values elsewhere.
-    pub(super) fn forget(&mut self, topic: &str) {
-        self.generations.iter_mut().for_each(|values| _ = values.remove(topic));
+    /// Notes that a topic has no subscriber on this worker. Its last delivery here causes no correction,
+    /// because a session that arrives later has got its values elsewhere. It still outranks older messages.
+    pub(super) fn note_no_subscriber(&mut self, topic: &str) {
+        let entries = self.generations.iter_mut().filter_map(|values| values.get_mut(topic));
+        entries.for_each(|live| live.has_subscribers = false);
         self.doubts.remove(topic);
         self.successors.forget(topic);
     }

@@ -141,6 +141,25 @@ fn write_that_the_store_overrules_later_is_corrected() {
 }
 
 #[test]
+fn delivery_to_departed_subscribers_causes_no_correction() {
+    let ([old, new], mut recent) = (values([1_000, 5_000]), RecentValues::default());
+    assert!(admit(&mut recent, &old, "old", None));
+    recent.note_no_subscriber("t");
+    recent.contested(NOW, "t");
+    assert_eq!(corrections(&mut recent, stamp(&new, "new")), 0);
+}
+
+#[test]
+fn delivery_to_departed_subscribers_still_outranks_a_late_write() {
+    let ([old, new], mut recent) = (values([8_600, 8_900]), RecentValues::default());
+    let old = Message { id: old.id.backdated(), qos: QoS::AtLeastOnce, ..old };
+    assert!(admit(&mut recent, &new, "new", None));
+    recent.note_no_subscriber("t");
+    assert!(admit(&mut recent, &old, "old", None));
+    assert_eq!(corrections(&mut recent, stamp(&new, "new")), 1);
+}
+
+#[test]
 fn stored_retained_message_is_skipped_after_a_newer_live_delivery() {
     let ([old, new], mut recent) = (values([5_000, 5_000]), RecentValues::default());
     let since = recent.since(5_000);
