@@ -198,6 +198,15 @@ impl Duplicate<'_> {
             || publisher.is_some_and(|it| it.disconnects.iter().any(repeated))
     }
 
+    /// Whether the publisher's home was adopted while the message was unacknowledged. Without a
+    /// copy of its packet IDs, the new node takes the resent message for a new one (decision 6).
+    fn was_resent_after_adoption(&self) -> bool {
+        let operation = &self.message.operation;
+        let unacknowledged = operation.start_us()..=operation.end_us().min(self.again);
+        let publisher = self.overview.sessions.get(operation.invoke.proc.as_str());
+        publisher.is_some_and(|it| it.adoptions.iter().any(|at| unacknowledged.contains(at)))
+    }
+
     /// Whether the message is a retained value, and an older value or deletion of its topic arrived
     /// in between.
     fn corrects_older_value(&self) -> bool {
@@ -272,7 +281,9 @@ impl Duplicate<'_> {
             1 if moved || was_taken_over || overlaps(&overview.disks, first) => {
                 Some(Exemption::Qos1Resent)
             }
-            2 if !plan.has_copies(session.cluster) && (crashed || was_taken_over) => {
+            2 if !plan.has_copies(session.cluster)
+                && (crashed || was_taken_over || self.was_resent_after_adoption()) =>
+            {
                 Some(Exemption::DuplicateWithoutCopies)
             }
             _ if self.corrects_older_value() => Some(Exemption::NewestValueAgain),

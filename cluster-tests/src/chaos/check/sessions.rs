@@ -70,6 +70,8 @@ pub(crate) struct Session<'a> {
     pub(crate) forgotten: Vec<u64>,
     /// Times at which the session was taken over from a node that may have been unreachable.
     pub(crate) takeovers: Vec<u64>,
+    /// Those of the `takeovers` that follow an observed adoption.
+    pub(crate) adoptions: Vec<u64>,
     /// Time and node of each successful or unanswered CONNECT. The session is on one of these
     /// nodes, unless its home has moved.
     connects: Vec<(u64, &'a str)>,
@@ -245,9 +247,11 @@ impl<'a> Session<'a> {
         if self.persistent
             && self.cluster == adoption.cluster()
             && left.is_some_and(|at| *at <= adoption.t_us + DEPOSED_US)
-            && !self.takeovers.contains(&back)
         {
-            self.takeovers.push(back);
+            self.adoptions.push(back);
+            if !self.takeovers.contains(&back) {
+                self.takeovers.push(back);
+            }
         }
     }
 

@@ -103,6 +103,35 @@ fn qos_2_duplicate_after_a_takeover_is_exempt_only_without_copies() {
 }
 
 #[test]
+fn adoption_of_the_publisher_allows_a_qos_2_duplicate_only_of_its_unacknowledged_message() {
+    let breaks = |plan: &Plan, is_adopted: bool, acknowledged_at: u64| {
+        let connected = |at, present| {
+            let value = json!({"persistent": true, "present": present});
+            event(at, Kind::Ok, "pub", Op::Connect, "", value)
+        };
+        let mut history = subscribed();
+        history.extend([
+            connected(3, false),
+            event(4, Kind::Invoke, "pub", Op::Publish, "x/1", json!({"s": 1, "c": 1, "qos": 2})),
+            event(acknowledged_at, Kind::Ok, "pub", Op::Publish, "x/1", json!({"s": 1, "code": 0})),
+            received(5, 1, 2),
+            event(6, Kind::Nemesis, "nemesis", Op::Fault, "1", json!({})),
+            event(7, Kind::Info, "pub", Op::Disconnect, "", json!(null)),
+            connected(9, true).on("a/n2"),
+            received(10, 1, 2),
+        ]);
+        let adoption = event(8, Kind::State, "observer", Op::Adopted, "", json!({}));
+        history.extend(is_adopted.then_some(adoption));
+        history.sort_by_key(|event| event.t_us);
+        promises(&delivery::check(&history, plan).0)
+    };
+    assert_eq!(breaks(&without_copies(), true, 11), []);
+    assert_eq!(breaks(&without_copies(), true, 6), [Promise::P2]);
+    assert_eq!(breaks(&without_copies(), false, 11), [Promise::P2]);
+    assert_eq!(breaks(&Plan::default(), true, 11), [Promise::P2]);
+}
+
+#[test]
 fn retained_value_may_be_repeated_only_after_an_older_deletion_has_arrived() {
     let write = |at, number, clear| {
         let invoke = json!({"s": number, "c": 1, "qos": 1, "retain": true, "clear": clear});
