@@ -4,18 +4,19 @@ use std::collections::HashSet;
 
 use actix_web::{HttpRequest, HttpResponse, web};
 use spanmq_api_model::{
-    Client, ClientsQuery, Departed, GroupMembers, KickQuery, Page, PageMeta, PageQuery, Route,
-    RouteGroup, RoutesQuery, Subscription, SubscriptionsQuery,
+    Client, ClientsQuery, GroupMembers, KickQuery, Page, PageMeta, PageQuery, Route, RouteGroup,
+    RoutesQuery, Subscription, SubscriptionsQuery,
 };
 use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::{MemberCount, NodeId, RouteEntry, State};
 
+use super::owner::{ask_owner, kick_one};
 use crate::error::{ApiError, ApiResult};
 use crate::paging::{self, Paging};
 use crate::ports::Node;
-use crate::question::clients::{ClientFilter, MoreConditions, SubscriptionFilter, departed};
+use crate::question::clients::{ClientFilter, MoreConditions, SubscriptionFilter};
 use crate::question::numbers::Numbers;
-use crate::question::{Question, Reply, ask_all, gather};
+use crate::question::{Question, gather};
 use crate::route_table::{RouteTable, Selection};
 use crate::shared::Shared;
 use crate::table::{Table, op};
@@ -243,35 +244,12 @@ async fn find(shared: &Shared, client_id: &str) -> ApiResult<Client> {
         limit: 1,
         ..ClientFilter::default()
     });
-    let (rows, unreachable) = gather::<Vec<Client>>(&*shared.node, &question, None).await;
-    // During a takeover two nodes may report the client; the higher epoch wins.
-    let found = rows.into_iter().flat_map(|(_, rows)| rows).max_by_key(|client| client.epoch);
-    found.ok_or_else(|| absent(shared, client_id, &unreachable))
-}
-
-/// The error for a client that no node reported: 503 if the directory places it on an unreachable
-/// node, otherwise 404.
-pub(super) fn absent(shared: &Shared, client_id: &str, unreachable: &[String]) -> ApiError {
-    let owner = owner(shared, client_id);
-    match owner.filter(|owner| unreachable.contains(owner)) {
-        Some(owner) => ApiError::unavailable(format!(
-            "The client belongs to node {owner}, which does not answer"
-        )),
-        None => ApiError::not_found(match departure(shared, client_id) {
-            Some(Departed { region, at }) => {
-                format!("Client not found: {client_id}; it has left for region {region} at {at}")
-            }
-            None => format!("Client not found: {client_id}"),
-        }),
-    }
-}
-
-fn departure(shared: &Shared, client_id: &str) -> Option<Departed> {
-    shared.node.linking().departure(client_id).as_ref().map(departed)
-}
-
-fn owner(shared: &Shared, client_id: &str) -> Option<String> {
-    shared.node.get(|state| Some(node_name(state, state.sessions().get(client_id)?.owner.node)))
+    ask_owner(shared, client_id, async || {
+        let (rows, unreachable) = gather::<Vec<Client>>(&*shared.node, &question, None).await;
+        // During a takeover two nodes may report the client; the higher epoch wins.
+        (rows.into_iter().flat_map(|(_, rows)| rows).max_by_key(|client| client.epoch), unreachable)
+    })
+    .await
 }
 
 async fn client(
@@ -286,15 +264,8 @@ async fn kick(
     client_id: web::Path<String>,
     query: web::Query<KickQuery>,
 ) -> ApiResult<HttpResponse> {
-    let (client_id, purge) = (client_id.into_inner(), query.purge.unwrap_or(true));
-    let question = Question::Kick { client_id: client_id.clone(), purge };
-    let replies = ask_all(&*shared.node, &question).await;
-    if replies.iter().any(|(_, reply)| matches!(reply, Some(Reply::Done(true)))) {
-        return Ok(HttpResponse::NoContent().finish());
-    }
-    let unreachable =
-        replies.into_iter().filter(|(_, reply)| reply.is_none()).map(|(name, _)| name);
-    Err(absent(&shared, &client_id, &unreachable.collect::<Vec<_>>()))
+    kick_one(&shared, &client_id, query.purge.unwrap_or(true)).await?;
+    Ok(HttpResponse::NoContent().finish())
 }
 
 async fn subscriptions_of(

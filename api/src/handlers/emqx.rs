@@ -14,14 +14,14 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_state::{RetainedSearch, Smallest};
 use spanmq_topic::check_filter;
 
-use super::clients::absent;
 use super::metrics::replicated;
+use super::owner::{ask_owner, kick_all, moving};
 use super::retained;
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::paging::Paging;
 use crate::question::numbers::Numbers;
-use crate::question::{Question, ask_all, gather};
+use crate::question::{Question, gather};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -132,43 +132,31 @@ async fn kick(
         .map_err(|_| ApiError::bad_request("The body: use a list of client IDs"))?;
     let longest = ids.iter().map(String::len).max().unwrap_or(0);
     for ids in ids.chunks((KICKED_BYTES_MAX / (longest + 64)).max(1)) {
-        let replies = ask_all(&*shared.node, &Question::KickAll(ids.to_vec())).await;
-        let unreachable = Vec::from_iter(
-            replies.into_iter().filter(|(_, reply)| reply.is_none()).map(|(name, _)| name),
-        );
-        if let Some(error) = ids
-            .iter()
-            .filter(|_| !unreachable.is_empty())
-            .map(|id| absent(&shared, id, &unreachable))
-            .find(|it| it.status != 404)
-        {
-            return Err(error);
-        }
+        kick_all(&shared, ids).await?;
     }
     Ok(HttpResponse::NoContent().finish())
 }
 
 /// Sends `question` to all nodes, and returns the node that has the client together with its reason
 /// code. A failure code becomes an API error.
-async fn ask_owner(
+async fn ask_for_code(
     shared: &Shared,
     client_id: &str,
     question: Question,
 ) -> ApiResult<(String, ReasonCode)> {
-    let (rows, unreachable) = gather::<Option<ReasonCode>>(&*shared.node, &question, None).await;
-    let found = rows.into_iter().find_map(|(node, code)| Some((node, code?)));
-    match found.ok_or_else(|| absent(shared, client_id, &unreachable))? {
+    let ask = async || {
+        let (rows, unreachable) =
+            gather::<Option<ReasonCode>>(&*shared.node, &question, None).await;
+        (rows.into_iter().find_map(|(node, code)| Some((node, code?))), unreachable)
+    };
+    match ask_owner(shared, client_id, ask).await? {
         (node, code) if !code.is_failure() => Ok((node, code)),
         (_, ReasonCode::NOT_AUTHORIZED) => Err(ApiError::new(
             403,
             "FORBIDDEN",
             "The access rules deny this client that subscription",
         )),
-        (_, ReasonCode::UNSPECIFIED_ERROR | ReasonCode::SERVER_UNAVAILABLE) => {
-            Err(ApiError::unavailable(
-                "The session is moving, or the cluster has no majority; try again",
-            ))
-        }
+        (_, ReasonCode::UNSPECIFIED_ERROR | ReasonCode::SERVER_UNAVAILABLE) => Err(moving()),
         (_, code) => Err(ApiError::bad_request(format!(
             "topic: the filter is invalid or exceeds a limit (reason code {code:#04x})"
         ))),
@@ -189,7 +177,7 @@ async fn subscribe(
         ));
     }
     let (node, granted) =
-        ask_owner(&shared, &id, Question::Subscribe(id.to_string(), new.clone())).await?;
+        ask_for_code(&shared, &id, Question::Subscribe(id.to_string(), new.clone())).await?;
     let NewSubscription { topic, nl, rap, .. } = new;
     Ok(HttpResponse::Ok().json(Subscription {
         clientid: id.into_inner(),
@@ -208,7 +196,7 @@ async fn unsubscribe(
     id: web::Path<String>,
     Body(ended): Body<EndedSubscription>,
 ) -> ApiResult<HttpResponse> {
-    ask_owner(&shared, &id, Question::Unsubscribe(id.to_string(), ended.topic)).await?;
+    ask_for_code(&shared, &id, Question::Unsubscribe(id.to_string(), ended.topic)).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

@@ -20,6 +20,7 @@ pub(crate) mod messages;
 pub(crate) mod metrics;
 pub(crate) mod nodes;
 pub(crate) mod operations;
+mod owner;
 pub(crate) mod prometheus;
 pub(crate) mod retained;
 pub(crate) mod sites;

@@ -18,7 +18,7 @@ use spanmq_link_protocol::topics::LOGIN_PREFIX;
 use spanmq_session::QueuePart;
 use spanmq_sites::Site;
 
-use super::clients::absent;
+use super::owner::{DOES_NOT_ANSWER, ask_owner};
 use crate::error::{ApiError, ApiResult};
 use crate::paging::limit_of;
 use crate::question::waiting::source::{Excerpt, Source};
@@ -89,12 +89,14 @@ async fn ask_session<T: DeserializeOwned>(
     epoch: fn(&T) -> u64,
 ) -> ApiResult<(String, T)> {
     let question = Question::Waiting(ask);
-    let (replies, unreachable) = gather::<Option<T>>(&*shared.node, &question, None).await;
-    let found = replies.into_iter().filter_map(|(node, reply)| Some((node, reply?)));
-    // During a takeover two nodes may have the session; the higher epoch wins.
-    found.max_by_key(|(_, reply)| epoch(reply)).ok_or_else(|| {
-        let mut error = absent(shared, client_id, &unreachable);
-        if error.status == 503 {
+    let ask = async || {
+        let (replies, unreachable) = gather::<Option<T>>(&*shared.node, &question, None).await;
+        let found = replies.into_iter().filter_map(|(node, reply)| Some((node, reply?)));
+        // During a takeover two nodes may have the session; the higher epoch wins.
+        (found.max_by_key(|(_, reply)| epoch(reply)), unreachable)
+    };
+    ask_owner(shared, client_id, ask).await.map_err(|mut error| {
+        if error.message.ends_with(DOES_NOT_ANSWER) {
             error.message.push_str(", or is older than 0.5.0 and cannot list waiting messages");
         }
         error

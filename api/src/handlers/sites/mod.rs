@@ -19,7 +19,7 @@ use spanmq_state::State;
 use crate::error::{ApiError, ApiResult};
 use crate::paging::limit_of;
 use crate::question::clients::{ClientFilter, MoreConditions};
-use crate::question::{Question, ask_all, gather};
+use crate::question::{Question, gather};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::rfc3339_ms;
@@ -189,5 +189,5 @@ async fn revoke(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult
 /// response is sent. A node that misses this request learns of the change from the replicated
 /// state.
 async fn disconnect(shared: &Shared, site: &str, purge: bool) {
-    ask_all(&*shared.node, &Question::Kick { client_id: login_name(site), purge }).await;
+    _ = super::owner::kick_one(shared, &login_name(site), purge).await;
 }
