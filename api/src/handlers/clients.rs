@@ -10,7 +10,7 @@ use spanmq_api_model::{
 use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::{MemberCount, NodeId, RouteEntry, State};
 
-use super::owner::{ask_owner, kick_one};
+use super::owner::{ask_owner, kick_one, node_name};
 use crate::error::{ApiError, ApiResult};
 use crate::paging::{self, Paging};
 use crate::ports::Node;
@@ -408,11 +408,4 @@ fn route(state: &State, filter: &str, entry: &RouteEntry) -> Route {
 pub(crate) fn node_names(state: &State, homes: impl Iterator<Item = NodeId>) -> Vec<String> {
     let names: std::collections::BTreeSet<_> = homes.map(|home| node_name(state, home)).collect();
     names.into_iter().collect()
-}
-
-/// The name of the member that is now the primary of the home `node`, or the
-/// numeric ID if that member has left.
-pub(crate) fn node_name(state: &State, node: NodeId) -> String {
-    let member = state.cluster().member(state.cluster().primary_of(node));
-    member.map_or_else(|| node.to_string(), |member| member.name.to_string())
 }

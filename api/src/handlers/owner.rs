@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use spanmq_api_model::{Departed, HomeState};
 use spanmq_state::{NodeId, State};
 
-use super::clients::node_name;
 use crate::error::{ApiError, ApiResult};
 use crate::question::clients::departed;
 use crate::question::{Question, Reply, ask_all};
@@ -134,4 +133,11 @@ fn not_found(shared: &Shared, client_id: &str) -> ApiError {
         }
         None => format!("Client not found: {client_id}"),
     })
+}
+
+/// The name of the member that is now the primary of the home `node`, or the
+/// numeric ID if that member has left.
+pub(super) fn node_name(state: &State, node: NodeId) -> String {
+    let member = state.cluster().member(state.cluster().primary_of(node));
+    member.map_or_else(|| node.to_string(), |member| member.name.to_string())
 }
