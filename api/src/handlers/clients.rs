@@ -10,7 +10,8 @@ use spanmq_api_model::{
 use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::{MemberCount, NodeId, RouteEntry, State};
 
-use super::owner::{ask_owner, kick_one, node_name};
+use super::kick::kick_one;
+use super::owner::{ask_owner, node_name};
 use crate::error::{ApiError, ApiResult};
 use crate::paging::{self, Paging};
 use crate::ports::Node;

@@ -14,8 +14,9 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_state::{RetainedSearch, Smallest};
 use spanmq_topic::check_filter;
 
+use super::kick::kick_all;
 use super::metrics::replicated;
-use super::owner::{ask_owner, kick_all, moving};
+use super::owner::{ask_owner, moving};
 use super::retained;
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};

@@ -12,6 +12,7 @@ pub(crate) mod emqx;
 pub(crate) mod health;
 pub(crate) mod history;
 pub(crate) mod joining;
+mod kick;
 pub(crate) mod links;
 pub(crate) mod listeners;
 pub(crate) mod live;

@@ -9,11 +9,10 @@ use spanmq_state::{NodeId, State};
 
 use crate::error::{ApiError, ApiResult};
 use crate::question::clients::departed;
-use crate::question::{Question, Reply, ask_all};
 use crate::shared::Shared;
 
 /// How long a request waits for a session that no node has.
-const WAIT_MAX: Duration = Duration::from_secs(3);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(100);
 /// The end of the error message about an owner that does not respond.
 pub(super) const DOES_NOT_ANSWER: &str = "which does not answer";
@@ -32,7 +31,7 @@ pub(super) async fn ask_owner<T>(
             return Ok(answer);
         }
         require_reachable(shared, client_id, &unreachable)?;
-        // The directory can list a session that never began, or whose end was not committed.
+        // The directory can list a session whose CONNECT failed, or whose end was not committed.
         let home = shared.node.get(|state| home_of(state, client_id)).filter(|_| !is_served);
         let Some(home) = home else { return Err(not_found(shared, client_id)) };
         if pause(began).await.is_err() {
@@ -44,54 +43,14 @@ pub(super) async fn ask_owner<T>(
     }
 }
 
-/// Sends a kick to all nodes. Returns whether one had a session to end, and those that did not respond.
-async fn send_kick(shared: &Shared, kick: &Question) -> (bool, Vec<String>) {
-    let replies = ask_all(&*shared.node, kick).await;
-    let is_done = replies.iter().any(|(_, reply)| matches!(reply, Some(Reply::Done(true))));
-    let unreachable = replies.into_iter().filter(|(_, reply)| reply.is_none());
-    (is_done, unreachable.map(|(name, _)| name).collect())
-}
-
-/// Disconnects a client; `purge` also ends its session.
-pub(super) async fn kick_one(shared: &Shared, client_id: &str, purge: bool) -> ApiResult<()> {
-    let kick = Question::Kick { client_id: client_id.to_owned(), purge };
-    ask_owner(shared, client_id, async || {
-        let (is_done, unreachable) = send_kick(shared, &kick).await;
-        (is_done.then_some(()), unreachable)
-    })
-    .await
-}
-
-/// Ends the sessions of these clients. The nodes do not say which ones they had, so a persistent session
-/// counts as ended only if its home was served, in the same epoch, before and after the request.
-pub(super) async fn kick_all(shared: &Shared, ids: &[String]) -> ApiResult<()> {
-    let began = Instant::now();
-    let mut left =
-        shared.node.get(|state| Vec::from_iter(ids.iter().map(|id| (id, home_of(state, id)))));
-    loop {
-        let before = served_homes(shared).await;
-        let ready = left.iter().filter(|(_, home)| home.is_none_or(|it| before.contains_key(&it)));
-        let kick = Question::KickAll(ready.map(|(id, _)| (*id).clone()).collect());
-        let (_, unreachable) = send_kick(shared, &kick).await;
-        left.iter().try_for_each(|(id, _)| require_reachable(shared, id, &unreachable))?;
-        let after = served_homes(shared).await;
-        let has_stayed = |home| before.get(&home).is_some_and(|it| after.get(&home) == Some(it));
-        left.retain(|(_, home)| !home.is_none_or(has_stayed));
-        if left.is_empty() {
-            return Ok(());
-        }
-        pause(began).await?;
-    }
-}
-
 /// The home in which the directory lists a persistent session of the client.
-fn home_of(state: &State, client_id: &str) -> Option<NodeId> {
+pub(super) fn home_of(state: &State, client_id: &str) -> Option<NodeId> {
     let session = state.sessions().get(client_id).filter(|it| it.persistent)?;
     Some(state.cluster().home(session.owner.node)?.id)
 }
 
 /// The epoch of each home whose primary confirms that it serves it.
-async fn served_homes(shared: &Shared) -> HashMap<NodeId, u64> {
+pub(super) async fn served_homes(shared: &Shared) -> HashMap<NodeId, u64> {
     let homes = shared.node.homes().await.homes;
     let served = homes.iter().filter(|it| it.state != HomeState::Unavailable);
     let names: HashSet<&str> = served.map(|it| it.name.as_str()).collect();
@@ -102,7 +61,7 @@ async fn served_homes(shared: &Shared) -> HashMap<NodeId, u64> {
 }
 
 /// Waits for the next attempt, or fails if the wait that began at `since` has lasted too long.
-async fn pause(since: Instant) -> ApiResult<()> {
+pub(super) async fn pause(since: Instant) -> ApiResult<()> {
     if since.elapsed() >= WAIT_MAX {
         return Err(moving());
     }
@@ -115,7 +74,11 @@ pub(super) fn moving() -> ApiError {
 }
 
 /// Fails if the directory places the client on one of the `unreachable` nodes.
-fn require_reachable(shared: &Shared, client_id: &str, unreachable: &[String]) -> ApiResult<()> {
+pub(super) fn require_reachable(
+    shared: &Shared,
+    client_id: &str,
+    unreachable: &[String],
+) -> ApiResult<()> {
     let owner = |state: &State| Some(node_name(state, state.sessions().get(client_id)?.owner.node));
     match shared.node.get(owner).filter(|owner| unreachable.contains(owner)) {
         Some(owner) => Err(ApiError::unavailable(format!(

@@ -10,6 +10,7 @@ mod moves;
 mod one_copy;
 mod operations;
 mod overload;
+mod requests;
 mod restarts;
 mod slow_nodes;
 mod standby;

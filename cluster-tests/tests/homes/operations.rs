@@ -6,7 +6,7 @@ use anyhow::ensure;
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually, on_node};
 use cluster_tests::streams::{self, Load};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{
     collect, destroy, is_elsewhere, offline_session, publish, under_load, wait_for_home, with,
@@ -45,58 +45,6 @@ fn sessions_are_copied_gradually_to_new_nodes_while_clients_stay_online() -> any
     assert_eq!(client.publish("s", &[5], 2)?, 0);
     destroy(&mut cluster.nodes[0])?;
     collect(&cluster.nodes[1], "s", 0..6)
-}
-
-#[test]
-fn requests_about_a_client_find_its_session_while_its_home_moves() -> anyhow::Result<()> {
-    let cluster = Cluster::start("asked", 3)?;
-    let (primary, other) = (&cluster.nodes[0], &cluster.nodes[1]);
-    for name in ["kept", "kicked", "bulk"] {
-        offline_session(primary, name)?;
-    }
-    for node in &cluster.nodes[1..] {
-        node.fail_point("homes::serve", "1*sleep(1500)")?;
-    }
-    primary
-        .rest()
-        .post(&format!("/nodes/{}/drain", primary.options.name), &json!({}))?
-        .expect(200)?;
-    eventually(WAIT_TIMEOUT, || {
-        ensure!(primary.log().contains("no longer serves a home"), "the home has not left");
-        Ok(())
-    })?;
-    let requests = [
-        ("GET", "/clients/kept", Value::Null, 200),
-        ("GET", "/clients/kept/queue", Value::Null, 200),
-        ("POST", "/clients/kept/subscribe", json!({"topic": "more"}), 200),
-        ("DELETE", "/clients/kicked", Value::Null, 204),
-        ("POST", "/clients/kickout/bulk", json!(["bulk"]), 204),
-    ];
-    // On a busy machine the move can outlast a request, which then gets 503.
-    let status = |method, route, body| {
-        eventually(WAIT_TIMEOUT, || {
-            let response = match method {
-                "GET" => other.rest().get(route)?,
-                "POST" => other.rest().post(route, body)?,
-                _ => other.rest().delete(route)?,
-            };
-            ensure!(response.status != 503, "{}", response.text);
-            Ok(response.status)
-        })
-    };
-    std::thread::scope(|scope| {
-        for (method, route, body, expected) in &requests {
-            scope.spawn(move || {
-                assert_eq!(status(*method, route, body).ok(), Some(*expected), "{route}")
-            });
-        }
-    });
-    wait_for_home(other, "n1", is_elsewhere)?;
-    for name in ["kicked", "bulk"] {
-        let (_, is_present) = Client::connect(other.mqtt_port(), &Connect::new(name).persistent())?;
-        ensure!(!is_present, "{name} has kept its session");
-    }
-    Ok(())
 }
 
 #[test]

@@ -16,6 +16,7 @@ use spanmq_linking::ReportedState;
 use spanmq_sites::{LOGIN_PREFIX, SelfSigned, Site, login_name};
 use spanmq_state::State;
 
+use super::kick::{end_unserved, kick_one};
 use crate::error::{ApiError, ApiResult};
 use crate::paging::limit_of;
 use crate::question::clients::{ClientFilter, MoreConditions};
@@ -189,5 +190,8 @@ async fn revoke(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult
 /// response is sent. A node that misses this request learns of the change from the replicated
 /// state.
 async fn disconnect(shared: &Shared, site: &str, purge: bool) {
-    _ = super::owner::kick_one(shared, &login_name(site), purge).await;
+    let client_id = login_name(site);
+    if kick_one(shared, &client_id, purge).await.is_err() && purge {
+        _ = end_unserved(shared, &client_id).await;
+    }
 }

@@ -24,6 +24,26 @@ fn replacement_site_receives_queued_messages_with_a_new_token() -> Result<()> {
 }
 
 #[test]
+fn revoking_a_site_ends_its_session_although_no_node_serves_its_home() -> Result<()> {
+    let (hub, mut site) = (hub(3)?, site()?);
+    accept(&site, &hub.invite("a --to-site down/#")?)?;
+    let _wanted = subscriber(&site, "down/1")?;
+    routed(&hub, "down/1")?;
+    site.nodes[0].kill();
+    listed(&hub, "disconnected")?;
+    let nodes = &hub.cluster.nodes;
+    let session = || nodes[0].rest().get("/clients/spanmq-site:a");
+    let primary = session()?.expect(200)?["node"].as_str().context("no node")?.to_owned();
+    nodes.iter().try_for_each(|node| node.fail_point("homes::serve", "pause"))?;
+    nodes[0].rest().post(&format!("/nodes/{primary}/drain"), &json!({}))?.expect(200)?;
+    eventually(WAIT_TIMEOUT, || session()?.expect(503))?;
+
+    link(&hub.cluster, "revoke a --yes", 0, "")?;
+    session()?.expect(404)?;
+    nodes.iter().try_for_each(|node| node.fail_point("homes::serve", "off"))
+}
+
+#[test]
 fn narrower_invitation_revokes_the_site_subscriptions_at_the_hub() -> Result<()> {
     let (hub, site) = (hub(1)?, site()?);
     let wide = hub.invite("a --to-site kept --to-site dropped")?;
