@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect};
-use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually, on_node};
+use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use crate::{is_elsewhere, offline_session, wait_for_home};
@@ -135,6 +135,6 @@ fn kick_without_a_quorum_gets_503_and_its_repeat_ends_the_session_for_good() -> 
         ensure!([204, 404].contains(&status), "{route}: {status}");
     }
     // The next primary restores the sessions that the directory lists.
-    on_node(&cluster.nodes[0], &["cluster", "drain", "--timeout", "60s"], 0)?;
+    cluster.nodes[0].stop()?;
     ["kicked", "bulk"].into_iter().try_for_each(|name| expect_no_session(&cluster.nodes[1], name))
 }
