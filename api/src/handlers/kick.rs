@@ -1,6 +1,7 @@
 //! Disconnects clients and ends their sessions. A persistent session has ended only when the directory
 //! no longer lists it, because its home would otherwise restore it at its next start.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,29 +9,25 @@ use spanmq_mqtt::expiry_clock_ms;
 use spanmq_state::command::{SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch, State, portions};
 
-use super::owner::{WAIT_MAX, ask_owner, home_of, pause, require_reachable, served_homes};
+use super::owner::{Search, ask_owner, owner};
 use crate::error::ApiResult;
 use crate::question::{Question, Reply, ask_all};
 use crate::shared::Shared;
 
+/// How long the owners have to commit the ends of their sessions, before this node does.
+const END_WAIT: Duration = Duration::from_millis(500);
 /// Interval between checks whether the directory has dropped a session.
 const END_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Sends a kick to all nodes. Returns whether one had a session to end, and those that did not respond.
-async fn send_kick(shared: &Shared, kick: &Question) -> (bool, Vec<String>) {
-    let replies = ask_all(&*shared.node, kick).await;
-    let is_done = replies.iter().any(|(_, reply)| matches!(reply, Some(Reply::Done(true))));
-    let unreachable = replies.into_iter().filter(|(_, reply)| reply.is_none());
-    (is_done, unreachable.map(|(name, _)| name).collect())
-}
 
 /// Disconnects a client; `purge` also ends its session.
 pub(super) async fn kick_one(shared: &Shared, client_id: &str, purge: bool) -> ApiResult<()> {
     let kick = Question::Kick { client_id: client_id.to_owned(), purge };
     let mut listed = if purge { Listed::of(shared, [client_id]) } else { Listed::default() };
     let ask = async || {
-        let (is_done, unreachable) = send_kick(shared, &kick).await;
-        (is_done.then_some(()), unreachable)
+        let replies = ask_all(&*shared.node, &kick).await;
+        let is_done = replies.iter().any(|(_, reply)| matches!(reply, Some(Reply::Done(true))));
+        let unreachable = replies.into_iter().filter(|(_, reply)| reply.is_none());
+        (is_done.then_some(()), unreachable.map(|(name, _)| name).collect())
     };
     match ask_owner(shared, client_id, ask).await {
         Ok(()) => listed.confirm_end(shared).await,
@@ -39,26 +36,23 @@ pub(super) async fn kick_one(shared: &Shared, client_id: &str, purge: bool) -> A
     }
 }
 
-/// Ends the sessions of these clients. The nodes do not say which ones they had, so the request is
-/// repeated for each persistent session whose home was not served, in one epoch, before and after it.
+/// Ends the sessions of these clients, and skips unknown ones.
 pub(super) async fn kick_all(shared: &Shared, ids: &[String]) -> ApiResult<()> {
-    let (began, listed) = (Instant::now(), Listed::of(shared, ids.iter().map(String::as_str)));
-    let mut left =
-        shared.node.get(|state| Vec::from_iter(ids.iter().map(|id| (id, home_of(state, id)))));
-    loop {
-        let before = served_homes(shared).await;
-        let ready = left.iter().filter(|(_, home)| home.is_none_or(|it| before.contains_key(&it)));
-        let kick = Question::KickAll(ready.map(|(id, _)| (*id).clone()).collect());
-        let (_, unreachable) = send_kick(shared, &kick).await;
-        left.iter().try_for_each(|(id, _)| require_reachable(shared, id, &unreachable))?;
-        let after = served_homes(shared).await;
-        let has_stayed = |home| before.get(&home).is_some_and(|it| after.get(&home) == Some(it));
-        left.retain(|(_, home)| !home.is_none_or(has_stayed));
-        if left.is_empty() {
-            return listed.confirm_end(shared).await;
+    let listed = Listed::of(shared, ids.iter().map(String::as_str));
+    let mut search = Search::new(ids.to_vec());
+    while !search.missing.is_empty() {
+        let (kick, mut unreachable) = (Question::KickAll(search.missing.clone(), true), Vec::new());
+        for (node, reply) in ask_all(&*shared.node, &kick).await {
+            match reply.map(Reply::into_rows::<HashSet<String>>) {
+                Some(Some(ended)) => search.missing.retain(|id| !ended.contains(id)),
+                // A node of version 0.4.0 does not say which sessions it had.
+                Some(None) => search.missing.retain(|id| owner(shared, id).as_ref() != Some(&node)),
+                None => unreachable.push(node),
+            }
         }
-        pause(began).await?;
+        search.prepare_repeat(shared, &unreachable).await?;
     }
+    listed.confirm_end(shared).await
 }
 
 /// Ends a session that no node could be asked to end. Its home drops it when it is served again.
@@ -82,10 +76,10 @@ impl Listed {
         !self.0.is_empty()
     }
 
-    /// Waits for the owners to commit the ends, which also settle the wills. Commits those that stay out.
+    /// Waits for the owners to commit the ends, which also settle the wills. Then commits the missing ones.
     async fn confirm_end(mut self, shared: &Shared) -> ApiResult<()> {
         let began = Instant::now();
-        while self.refresh(shared) && began.elapsed() < WAIT_MAX {
+        while self.refresh(shared) && began.elapsed() < END_WAIT {
             tokio::time::sleep(END_CHECK_INTERVAL).await;
         }
         self.end(shared).await

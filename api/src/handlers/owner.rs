@@ -1,7 +1,7 @@
 //! Gets a request about a client to the node that has its session. While a home moves, no node has
 //! its sessions, so a request waits for those that the directory lists.
 
-use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use spanmq_api_model::{Departed, HomeState};
@@ -12,7 +12,7 @@ use crate::question::clients::departed;
 use crate::shared::Shared;
 
 /// How long a request waits for a session that no node has.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(3);
+const WAIT_MAX: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(100);
 /// The end of the error message about an owner that does not respond.
 pub(super) const DOES_NOT_ANSWER: &str = "which does not answer";
@@ -24,68 +24,75 @@ pub(super) async fn ask_owner<T>(
     client_id: &str,
     ask: impl AsyncFn() -> (Option<T>, Vec<String>),
 ) -> ApiResult<T> {
-    let (began, mut is_served) = (Instant::now(), false);
-    loop {
-        let (answer, unreachable) = ask().await;
-        if let Some(answer) = answer {
-            return Ok(answer);
+    let mut search = Search::new(vec![client_id.to_owned()]);
+    while !search.missing.is_empty() {
+        match ask().await {
+            (Some(answer), _) => return Ok(answer),
+            (None, unreachable) => search.prepare_repeat(shared, &unreachable).await?,
         }
-        require_reachable(shared, client_id, &unreachable)?;
-        // The directory can list a session whose CONNECT failed, or whose end was not committed.
-        let home = shared.node.get(|state| home_of(state, client_id)).filter(|_| !is_served);
-        let Some(home) = home else { return Err(not_found(shared, client_id)) };
-        if pause(began).await.is_err() {
-            is_served = served_homes(shared).await.contains_key(&home);
-            if !is_served {
-                return Err(moving());
+    }
+    Err(not_found(shared, client_id))
+}
+
+/// The attempts of one request to reach the sessions of some clients.
+pub(super) struct Search {
+    /// The clients to ask about in the next attempt.
+    pub(super) missing: Vec<String>,
+    began: Instant,
+    is_last_attempt: bool,
+}
+
+impl Search {
+    pub(super) fn new(missing: Vec<String>) -> Self {
+        Self { missing, began: Instant::now(), is_last_attempt: false }
+    }
+
+    /// Keeps the missing clients whose session may still turn up, and waits for the next attempt. Fails
+    /// if the cluster cannot tell whether one of them has a session.
+    pub(super) async fn prepare_repeat(
+        &mut self,
+        shared: &Shared,
+        unreachable: &[String],
+    ) -> ApiResult<()> {
+        for client_id in &self.missing {
+            if let Some(owner) = owner(shared, client_id).filter(|it| unreachable.contains(it)) {
+                let message = format!("The client belongs to node {owner}, {DOES_NOT_ANSWER}");
+                return Err(ApiError::unavailable(message));
             }
         }
+        // The directory can list a session whose CONNECT failed, or whose end was not committed.
+        self.missing.retain(|id| !self.is_last_attempt && home(shared, id).is_some());
+        if self.missing.is_empty() {
+            return Ok(());
+        }
+        if self.began.elapsed() < WAIT_MAX {
+            tokio::time::sleep(PAUSE).await;
+            return Ok(());
+        }
+        self.is_last_attempt = true;
+        let (quorum, mut homes) = tokio::join!(shared.node.barrier(), shared.node.homes());
+        homes.homes.retain(|it| it.state != HomeState::Unavailable);
+        let is_served = |name: Arc<str>| homes.homes.iter().any(|it| *it.name == *name);
+        let are_served = self.missing.iter().filter_map(|id| home(shared, id)).all(is_served);
+        if quorum.is_ok() && are_served { Ok(()) } else { Err(moving()) }
     }
 }
 
-/// The home in which the directory lists a persistent session of the client.
-pub(super) fn home_of(state: &State, client_id: &str) -> Option<NodeId> {
-    let session = state.sessions().get(client_id).filter(|it| it.persistent)?;
-    Some(state.cluster().home(session.owner.node)?.id)
+/// The name of the node on which the directory places the client.
+pub(super) fn owner(shared: &Shared, client_id: &str) -> Option<String> {
+    shared.node.get(|state| Some(node_name(state, state.sessions().get(client_id)?.owner.node)))
 }
 
-/// The epoch of each home whose primary confirms that it serves it.
-pub(super) async fn served_homes(shared: &Shared) -> HashMap<NodeId, u64> {
-    let homes = shared.node.homes().await.homes;
-    let served = homes.iter().filter(|it| it.state != HomeState::Unavailable);
-    let names: HashSet<&str> = served.map(|it| it.name.as_str()).collect();
+/// The name of the home in which the directory lists a persistent session of the client.
+fn home(shared: &Shared, client_id: &str) -> Option<Arc<str>> {
     shared.node.get(|state| {
-        let served = state.cluster().homes().filter(|it| names.contains(&*it.name));
-        served.map(|it| (it.id, it.epoch)).collect()
+        let session = state.sessions().get(client_id).filter(|it| it.persistent)?;
+        Some(state.cluster().home(session.owner.node)?.name.clone())
     })
-}
-
-/// Waits for the next attempt, or fails if the wait that began at `since` has lasted too long.
-pub(super) async fn pause(since: Instant) -> ApiResult<()> {
-    if since.elapsed() >= WAIT_MAX {
-        return Err(moving());
-    }
-    tokio::time::sleep(PAUSE).await;
-    Ok(())
 }
 
 pub(super) fn moving() -> ApiError {
     ApiError::unavailable("The session is moving, or the cluster has no majority; try again")
-}
-
-/// Fails if the directory places the client on one of the `unreachable` nodes.
-pub(super) fn require_reachable(
-    shared: &Shared,
-    client_id: &str,
-    unreachable: &[String],
-) -> ApiResult<()> {
-    let owner = |state: &State| Some(node_name(state, state.sessions().get(client_id)?.owner.node));
-    match shared.node.get(owner).filter(|owner| unreachable.contains(owner)) {
-        Some(owner) => Err(ApiError::unavailable(format!(
-            "The client belongs to node {owner}, {DOES_NOT_ANSWER}"
-        ))),
-        None => Ok(()),
-    }
 }
 
 fn not_found(shared: &Shared, client_id: &str) -> ApiError {

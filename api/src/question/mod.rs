@@ -79,8 +79,9 @@ pub(crate) enum Question {
     Subscribe(String, spanmq_api_model::NewSubscription),
     /// Unsubscribe a client from a filter.
     Unsubscribe(String, String),
-    /// Disconnect clients, and end their sessions.
-    KickAll(Vec<String>),
+    /// Disconnect clients, and end their sessions. With `true`, the reply lists those that the node had.
+    /// Nodes of version 0.4.0 ignore that, and reply `Done`.
+    KickAll(Vec<String>, bool),
     /// Catch up with the leader, then enforce the rule sets. Needs `RULE_SETS_LEVEL`.
     EnforceRuleSets,
     /// Check the access of a client that is connected to the node. Needs `RULE_SETS_LEVEL`.
@@ -274,7 +275,8 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::Unsubscribe(client_id, filter) => {
             Reply::rows(&node.broker().unsubscribe_client(client_id, filter.clone()).await)
         }
-        Question::KickAll(ids) => Reply::Done(kick_all(node, ids).await),
+        Question::KickAll(ids, true) => Reply::rows(&kick_all(node, ids).await),
+        Question::KickAll(ids, false) => Reply::Done(!kick_all(node, ids).await.is_empty()),
         Question::CatchUp => Reply::Done(node.barrier().await.is_ok()),
         Question::UpdateBans(name) => {
             let is_current = node.barrier().await.is_ok();
@@ -293,10 +295,11 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
     }
 }
 
-/// Ends the sessions of these clients. Returns whether any of them was here.
-async fn kick_all(node: &dyn Node, ids: &[String]) -> bool {
+/// Ends the sessions of these clients. Returns those that were here.
+async fn kick_all<'a>(node: &dyn Node, ids: &'a [String]) -> Vec<&'a String> {
     let broker = node.broker();
-    join_all(ids.iter().map(|id| broker.kick(id.as_str().into(), true))).await.contains(&true)
+    let were_here = join_all(ids.iter().map(|id| broker.kick(id.as_str().into(), true))).await;
+    ids.iter().zip(were_here).filter_map(|(id, was_here)| was_here.then_some(id)).collect()
 }
 
 /// Sends `question` to all running members in parallel. The reply is `None` for members that are

@@ -1,5 +1,7 @@
 //! REST requests about a client while its home moves, and kicks that the cluster cannot commit.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::{Cluster, Node, WAIT_TIMEOUT, eventually};
@@ -77,21 +79,44 @@ fn requests_about_a_client_find_its_session_while_its_home_moves() -> Result<()>
 }
 
 #[test]
-fn bulk_kick_ends_the_session_of_a_client_that_reconnects_during_a_move() -> Result<()> {
+fn bulk_kick_ends_the_sessions_of_clients_that_reconnect_during_a_move() -> Result<()> {
     let cluster = Cluster::start("rushed", 3)?;
     let other = &cluster.nodes[1];
-    offline_session(&cluster.nodes[0], "eager")?;
-    begin_move(&cluster, "1*sleep(1500)")?;
-    let connect = Connect::new("eager").persistent();
+    let names = Vec::from_iter((0..40).map(|n| format!("eager-{n}")));
+    names.iter().try_for_each(|name| offline_session(&cluster.nodes[0], name))?;
+    begin_move(&cluster, "1*sleep(1000)")?;
+    let is_kicked = AtomicBool::new(false);
     let kicked = std::thread::scope(|scope| {
-        scope.spawn(|| Client::connect(other.mqtt_port(), &connect));
-        final_status(other, "POST", "/clients/kickout/bulk", &json!(["eager"]))
+        for name in &names {
+            let (connect, is_kicked) = (Connect::new(name).persistent(), &is_kicked);
+            scope.spawn(move || {
+                while !is_kicked.load(Ordering::Relaxed) {
+                    drop(Client::connect(other.mqtt_port(), &connect));
+                }
+            });
+        }
+        let kicked = final_status(other, "POST", "/clients/kickout/bulk", &json!(names));
+        is_kicked.store(true, Ordering::Relaxed);
+        kicked
     })?;
     assert_eq!(kicked, 204);
-    // If its CONNECT came after the kick, the client has a new session.
-    let listed = other.rest().get("/clients/eager/subscriptions")?;
-    ensure!(listed.status == 404 || listed.text == "[]", "{}", listed.text);
+    // A client that has connected after the kick has a new session, without a subscription.
+    let left = other.rest().get("/subscriptions")?.expect(200)?;
+    assert_eq!(left["data"], json!([]));
     Ok(())
+}
+
+#[test]
+fn will_is_published_if_a_session_ends_before_its_client_returns_from_a_failover() -> Result<()> {
+    let mut cluster = Cluster::start("orphans", 3)?;
+    let mut reader = Client::simple(cluster.nodes[1].mqtt_port(), "reader")?;
+    reader.subscribe("will", 1)?;
+    let connect = Connect::new("device").persistent().will("will", b"gone", 1, false);
+    let _device = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
+    cluster.nodes[0].kill();
+    assert_eq!(final_status(&cluster.nodes[1], "DELETE", "/clients/device", &Value::Null)?, 204);
+    assert_eq!(eventually(WAIT_TIMEOUT, || reader.payload())?, b"gone");
+    reader.expect_silence()
 }
 
 #[test]
@@ -126,6 +151,7 @@ fn kick_without_a_quorum_gets_503_and_its_repeat_ends_the_session_for_good() -> 
     for (method, route, body) in &kicks {
         assert_eq!(status(&cluster.nodes[0], method, route, body)?, 503, "{route}");
     }
+    assert_eq!(status(&cluster.nodes[0], "GET", "/clients/kicked", &Value::Null)?, 503);
 
     cluster.nodes[1..].iter_mut().try_for_each(Node::spawn)?;
     cluster.nodes.iter_mut().try_for_each(Node::wait_ready)?;

@@ -222,16 +222,13 @@ impl BrokerHandle {
         self.served().iter().map(|it| it.routes.withheld_count()).sum()
     }
 
-    /// Disconnects a client (0x98); `purge` also ends its session. False if it is not on this node.
+    /// Disconnects a client (0x98); `purge` also ends its session. False if it is not on this node. Waits
+    /// for a CONNECT in progress, which would otherwise restore the session.
     pub async fn kick(&self, client_id: Arc<str>, purge: bool) -> bool {
-        let Some(home) = self.home_of(&client_id) else { return false };
-        let kick = move |worker: &mut Worker, key| {
-            worker.close(key, Close::kicked());
-            if purge {
-                worker.end_session(key, spanmq_trace::Cause::SessionDeleted);
-            }
-        };
-        home.ask_session(&client_id, kick).await.is_some()
+        let home = self.served().into_iter().find(|it| it.clients.is_in_use(&client_id));
+        let Some(home) = home else { return false };
+        let _claim = home.clients.claim(client_id.clone()).await;
+        home.ask_session(&client_id, move |worker, key| worker.kick(key, purge)).await == Some(true)
     }
 
     /// Disconnects the clients that match `is_banned`, in pages so that workers stay responsive.

@@ -71,10 +71,31 @@ impl Worker {
         keys.iter().for_each(|key| _ = self.close(*key, close));
     }
 
+    /// Disconnects a client; `purge` also ends its session. False if the home is leaving this node, so
+    /// that only its next primary can do that.
+    pub(crate) fn kick(&mut self, key: SlotKey, purge: bool) -> bool {
+        if self.homes.is_fenced(key.home) {
+            return false;
+        }
+        self.close(key, Close::kicked());
+        if purge {
+            self.end_session(key, Cause::SessionDeleted);
+            // The end must reach the directory before the client's next claim, which any worker may send.
+            self.cx.send_commands();
+        }
+        true
+    }
+
     /// Ends a session, for example on expiry, and removes it from the directory.
     pub(crate) fn end_session(&mut self, key: SlotKey, cause: Cause) {
         // A delayed will must be published when the session ends, at the latest [MQTT-3.1.2-8].
-        let will = self.publish_will(key);
+        // If the client was connected to a failed primary, only the directory has its will.
+        let is_left_behind =
+            self.homes.slot(key).is_some_and(|it| it.recovered && it.will.is_none());
+        let will = match is_left_behind && cause != Cause::ChangedRegion {
+            true => WillAction::Publish,
+            false => self.publish_will(key),
+        };
         self.handle(key, |cx| closing::report_end(cx, will));
         self.homes.get_mut(key.home).and_then(|it| it.forget(&mut self.cx, key, Some(cause)));
     }

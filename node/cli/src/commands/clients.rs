@@ -271,14 +271,14 @@ fn run_kick(args: &KickArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     // Read it first, because the kick deletes the session. A failure shows in the kick too.
     let departed = api.get(&path).ok().and_then(|client| client.get("departed").cloned());
     api.delete(&format!("{path}?purge={purge}"))?;
+    let session = if args.keep_session { "kept" } else { "deleted" };
     if let Some(departed) = departed {
         let (client, region) = (&args.client, cell(&departed["region"]));
-        let session = if args.keep_session { "kept" } else { "deleted" };
         let what = format!(
             "{client:?} has left for region {region}, and may still be connected; kick it there. Its session here is {session}"
         );
         return Err(Failure::new(Exit::Failed, what));
     }
-    out::notice(format!("{:?} is disconnected", args.client));
+    out::notice(format!("{:?} is disconnected, and its session is {session}", args.client));
     Ok(Exit::Ok)
 }
