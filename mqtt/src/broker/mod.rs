@@ -225,8 +225,8 @@ impl BrokerHandle {
     /// Disconnects a client (0x98); `purge` also ends its session. False if it is not on this node. Waits
     /// for a CONNECT in progress, which would otherwise restore the session.
     pub async fn kick(&self, client_id: Arc<str>, purge: bool) -> bool {
-        let home = self.served().into_iter().find(|it| it.clients.is_in_use(&client_id));
-        let Some(home) = home else { return false };
+        let connecting = || self.served().into_iter().find(|it| it.clients.is_in_use(&client_id));
+        let Some(home) = self.home_of(&client_id).or_else(connecting) else { return false };
         let _claim = home.clients.claim(client_id.clone()).await;
         home.ask_session(&client_id, move |worker, key| worker.kick(key, purge)).await == Some(true)
     }
