@@ -275,8 +275,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::Unsubscribe(client_id, filter) => {
             Reply::rows(&node.broker().unsubscribe_client(client_id, filter.clone()).await)
         }
-        Question::KickAll(ids, true) => Reply::rows(&kick_all(node, ids).await),
-        Question::KickAll(ids, false) => Reply::Done(!kick_all(node, ids).await.is_empty()),
+        Question::KickAll(ids, wants_ids) => kick_all(node, ids, *wants_ids).await,
         Question::CatchUp => Reply::Done(node.barrier().await.is_ok()),
         Question::UpdateBans(name) => {
             let is_current = node.barrier().await.is_ok();
@@ -295,11 +294,12 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
     }
 }
 
-/// Ends the sessions of these clients. Returns those that were here.
-async fn kick_all<'a>(node: &dyn Node, ids: &'a [String]) -> Vec<&'a String> {
+/// Ends the sessions of these clients. Replies with those that were here, or only whether any was.
+async fn kick_all(node: &dyn Node, ids: &[String], wants_ids: bool) -> Reply {
     let broker = node.broker();
     let were_here = join_all(ids.iter().map(|id| broker.kick(id.as_str().into(), true))).await;
-    ids.iter().zip(were_here).filter_map(|(id, was_here)| was_here.then_some(id)).collect()
+    let ended = Vec::from_iter(ids.iter().zip(were_here).filter_map(|(id, it)| it.then_some(id)));
+    if wants_ids { Reply::rows(&ended) } else { Reply::Done(!ended.is_empty()) }
 }
 
 /// Sends `question` to all running members in parallel. The reply is `None` for members that are
