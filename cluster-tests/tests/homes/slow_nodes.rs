@@ -56,7 +56,11 @@ fn follower_with_a_slow_disk_steps_aside_and_returns_on_probation() -> anyhow::R
     let (mut clean, mut bystander) =
         (Client::simple(slow.mqtt_port(), "clean")?, Client::simple(other.mqtt_port(), "stays")?);
     slow.fail_point("disk::sync", "sleep(1500)")?;
-    wait_for_alarm(healthy, "node_slow", "a sync of its disk takes")?;
+    wait_for_alarm(healthy, "node_slow", "n3@")?;
+    // Slow syncs also delay the Raft log, and the alarm names whichever symptom was worse.
+    let alarms = healthy.rest().get("/alarms")?.text;
+    let symptoms = ["a sync of its disk takes", "it applies the Raft log late by"];
+    ensure!(symptoms.iter().any(|it| alarms.contains(it)), "{alarms}");
     wait_until_aside(slow)?;
     clean.expect_close(WAIT_TIMEOUT)?;
     ensure!(Client::simple(slow.mqtt_port(), "new").is_err());
