@@ -73,6 +73,19 @@ fn is_outdated_will(
     will.is_superseded(timing, &stored) && !will.is_will_beside(&stored)
 }
 
+/// Withdraws the regions' confirmation if a link has replaced the will's topic while they were asked. The
+/// client may have moved just after their answer, and its new value can overtake that answer.
+pub(super) fn fate_after_asking(
+    mut fate: WillFate,
+    before: Option<Stamp>,
+    stored: Option<Stamp>,
+) -> WillFate {
+    if let WillFate::Backdate { is_confirmed, .. } = &mut fate {
+        *is_confirmed &= stored == before || stored.is_none_or(|it| it.came_over(None));
+    }
+    fate
+}
+
 /// The date of a retained will whose client may be in another region. A node can notice the end of a
 /// connection long after that move, so the will gets the earliest date that still follows the `stored`
 /// value, unless the client may have written that in another region. With `is_synced`, its author is
@@ -280,6 +293,15 @@ mod tests {
         assert_eq!(date(stamp(95_000, Some("eu"), "operator")), None, "its clock is ahead");
         let synced = stamp(50_000, Some("eu"), "$link/eu");
         assert_eq!(roaming_will_date(&will, (Some(&synced), true), 1_000, false), Some(1_000));
+    }
+
+    #[test]
+    fn only_a_new_value_from_a_link_withdraws_the_confirmation_of_a_will() {
+        let fate = |is_confirmed| WillFate::Backdate { connected_ms: 1_000, is_confirmed };
+        let (own, moved) = (stamp(1_020, None, "truck"), stamp(5_000, Some("eu"), "truck"));
+        assert_eq!(fate_after_asking(fate(true), Some(own), Some(moved)), fate(false));
+        assert_eq!(fate_after_asking(fate(true), Some(moved), Some(moved)), fate(true));
+        assert_eq!(fate_after_asking(fate(true), None, Some(own)), fate(true));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 use super::pair::{APP, Pair};
-use super::{BAD_LOGIN, SESSION_TAKEN_OVER, connack, connect, login, shows, warns};
+use super::{BAD_LOGIN, SESSION_TAKEN_OVER, both_keys, connack, connect, login, shows, warns};
 use crate::trace::{EXPIRY, Trace};
 
 const TRUCK: &str = "truck";
@@ -240,4 +240,32 @@ fn will_that_expires_during_a_cut_deletes_the_older_status_in_both_regions() -> 
     sync_reader(&pair.us, "truck-1", STATUS)?.expect_silence()?;
     pair.heal()?;
     [&pair.eu, &pair.us].into_iter().try_for_each(|at| value_becomes(at, STATUS, b""))
+}
+
+#[test]
+fn will_yields_to_a_status_that_overtakes_the_answer_of_the_new_region() -> Result<()> {
+    let (pair, topic) = (Pair::start(&both_keys())?, "fleet/1/status");
+    let (old, device) = (&pair.us.nodes[0], login("truck-1").will(topic, b"offline", 1, true));
+    users::import(&old.rest(), &["truck-1".to_owned(), APP.to_owned()])?;
+    shows(&pair.eu, &format!("{}/truck-1", users::USERS), 200, "truck-1")?;
+    let mut watcher = eventually(WAIT_TIMEOUT, || connect(&pair.us, &login(APP)))?;
+    watcher.subscribe(topic, 1)?;
+    routes_learnt(&pair.eu.nodes[0], "us", 2)?;
+
+    // `eu` answers that it does not know the device, and only then does the device connect there.
+    old.fail_point("regions::hold_will", "return")?;
+    drop(arrive(&pair, &pair.us, &device)?);
+    shows(&pair.us, "/clients?like_clientid=truck-1", 200, r#""data":[]"#)?;
+    pair.settle()?;
+    let (mut new, _) = arrive(&pair, &pair.eu, &device)?;
+    new.publish_retained(topic, b"online", 1)?;
+    assert_eq!(watcher.payload()?, b"online");
+    shows(&pair.us, "/mqtt/retainer/message/fleet%2F1%2Fstatus", 200, "status")?;
+
+    old.fail_point("regions::hold_will", "off")?;
+    eventually(WAIT_TIMEOUT, || {
+        ensure!(old.metric("spanmq_wills_superseded_total")? == 1.0, "the will was not dropped");
+        Ok(())
+    })?;
+    watcher.expect_silence()
 }

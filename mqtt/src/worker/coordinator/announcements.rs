@@ -12,6 +12,7 @@ use crate::ports::{
 use crate::worker::dating::{Date, DueWill};
 use crate::worker::events::{self, markers};
 use crate::worker::mail::{HomeKey, Mail, SlotKey};
+use crate::worker::retained_order::fate_after_asking;
 use crate::worker::source::Source;
 use crate::worker::ticket::Owner;
 use crate::worker::wills;
@@ -112,11 +113,17 @@ impl Worker {
             WillCheck::Pending(pending) => pending,
         };
         let mailbox = self.cx.mailbox().clone();
+        let before = self.cx.shared.ports.retained.stamp(&will.message.topic);
         tokio::task::spawn_local(async move {
             let fate = pending.await;
+            #[cfg(feature = "testing")]
+            while fail::eval("regions::hold_will", |_| ()).is_some() {
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
             mailbox.send(Mail::Task(Box::new(move |worker| {
                 worker.cx.begin();
-                then(worker, will, fate);
+                let stored = worker.cx.shared.ports.retained.stamp(&will.message.topic);
+                then(worker, will, fate_after_asking(fate, before, stored));
             })));
         });
     }
