@@ -73,15 +73,18 @@ fn is_outdated_will(
     will.is_superseded(timing, &stored) && !will.is_will_beside(&stored)
 }
 
-/// Withdraws the regions' confirmation if a link has replaced the will's topic while they were asked. The
-/// client may have moved just after their answer, and its new value can overtake that answer.
+/// Withdraws the regions' confirmation if a link has replaced the value from `before` they were asked with
+/// one written since. The client may have moved just after their answer, and its value can overtake that.
 pub(super) fn fate_after_asking(
     mut fate: WillFate,
-    before: Option<Stamp>,
+    (asked_ms, before): (Millis, Option<Stamp>),
     stored: Option<Stamp>,
 ) -> WillFate {
+    let is_recent = |it: Stamp| it.at_ms.saturating_add(REGION_SKEW_MS) >= asked_ms;
+    let may_have_moved =
+        stored != before && stored.is_some_and(|it| !it.came_over(None) && is_recent(it));
     if let WillFate::Backdate { is_confirmed, .. } = &mut fate {
-        *is_confirmed &= stored == before || stored.is_none_or(|it| it.came_over(None));
+        *is_confirmed &= !may_have_moved;
     }
     fate
 }
@@ -298,10 +301,12 @@ mod tests {
     #[test]
     fn only_a_new_value_from_a_link_withdraws_the_confirmation_of_a_will() {
         let fate = |is_confirmed| WillFate::Backdate { connected_ms: 1_000, is_confirmed };
-        let (own, moved) = (stamp(1_020, None, "truck"), stamp(5_000, Some("eu"), "truck"));
-        assert_eq!(fate_after_asking(fate(true), Some(own), Some(moved)), fate(false));
-        assert_eq!(fate_after_asking(fate(true), Some(moved), Some(moved)), fate(true));
-        assert_eq!(fate_after_asking(fate(true), None, Some(own)), fate(true));
+        let after = |before, stored| fate_after_asking(fate(true), (90_000, before), Some(stored));
+        let (own, moved) = (stamp(89_900, None, "truck"), stamp(89_950, Some("eu"), "truck"));
+        assert_eq!(after(Some(own), moved), fate(false));
+        assert_eq!(after(Some(moved), moved), fate(true));
+        assert_eq!(after(None, own), fate(true));
+        assert_eq!(after(None, stamp(50_000, Some("eu"), "$link/eu")), fate(true), "an old copy");
     }
 
     #[test]

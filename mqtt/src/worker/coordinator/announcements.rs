@@ -108,12 +108,15 @@ impl Worker {
             return then(self, will, WillFate::Publish);
         }
         let regions = self.cx.shared.ports.link_out.regions();
+        let is_ordered = will.message.retain && regions.selects(&will.message.from);
+        let retained = &self.cx.shared.ports.retained;
+        let before = is_ordered.then(|| retained.stamp(&will.message.topic)).flatten();
         let pending = match regions.check_will(&will.message.from, will.epoch) {
             WillCheck::Done(fate) => return then(self, will, fate),
             WillCheck::Pending(pending) => pending,
         };
         let mailbox = self.cx.mailbox().clone();
-        let before = self.cx.shared.ports.retained.stamp(&will.message.topic);
+        let asked_ms = self.cx.read_clock();
         tokio::task::spawn_local(async move {
             let fate = pending.await;
             #[cfg(feature = "testing")]
@@ -123,7 +126,7 @@ impl Worker {
             mailbox.send(Mail::Task(Box::new(move |worker| {
                 worker.cx.begin();
                 let stored = worker.cx.shared.ports.retained.stamp(&will.message.topic);
-                then(worker, will, fate_after_asking(fate, before, stored));
+                then(worker, will, fate_after_asking(fate, (asked_ms, before), stored));
             })));
         });
     }
