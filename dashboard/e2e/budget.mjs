@@ -43,6 +43,6 @@ export async function budget({ page, A, A_MQTT, B_MQTT, restA, shots }) {
   await page.getByLabel("Class", { exact: true }).selectOption("readings");
   await see(".curves .legend", /Network traffic [1-9][\d.]* K?B/);
   await shot(page, shots, "class-charts-en");
-  await page.goto(`${A}/`);
+  await page.goto("about:blank");
   await restA("DELETE", "/cluster/links/metered");
 }

@@ -49,6 +49,6 @@ export async function sinks({ page, A, A_MQTT, restA, shots }) {
   await toast("Updated");
   status = 200;
   await eventually(() => assert.deepEqual(requests.at(-1), { token: "Bearer t", body: '[{"data": 21.5}]' }));
-  await page.goto(`${A}/`);
+  await page.goto("about:blank");
   await restA("DELETE", "/cluster/links/hook");
 }
