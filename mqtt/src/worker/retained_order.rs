@@ -73,8 +73,8 @@ fn is_outdated_will(
     will.is_superseded(timing, &stored) && !will.is_will_beside(&stored)
 }
 
-/// Withdraws the regions' confirmation if a link has replaced the value from `before` they were asked with
-/// one written since. The client may have moved just after their answer, and its value can overtake that.
+/// Withdraws the regions' confirmation if a link has stored a recent value of the will's topic since they
+/// were asked. The client may have moved just after their answer, and its new value can overtake the answer.
 pub(super) fn fate_after_asking(
     mut fate: WillFate,
     (asked_ms, before): (Millis, Option<Stamp>),
