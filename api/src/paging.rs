@@ -27,7 +27,7 @@ pub(crate) struct Paging {
 impl Paging {
     pub(crate) fn of(query: &PageQuery) -> ApiResult<Self> {
         let cursor = query.cursor.clone().filter(|cursor| !cursor.is_empty());
-        // 0.2.0 accepted `page=0`, and any page number beside a cursor.
+        // `page=0` selects the first page, and a cursor takes precedence over a page number.
         let number = cursor.is_none().then(|| query.page.unwrap_or(1).max(1));
         Ok(Self { limit: limit_of(query.limit)?, number, cursor })
     }

@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use spanmq_access::{RuleOwner, RuleSet};
 use spanmq_api_model::{DatabaseRule, OwnedRules};
-use spanmq_state::command::SHARED_RULES_LEVEL;
-use spanmq_state::{AccessKind, Command, State};
+use spanmq_state::{AccessKind, Command};
 
 use crate::records::put_command;
 
@@ -81,8 +80,6 @@ pub struct Checked {
     record: String,
     /// Likely mistakes in the rules.
     pub warnings: Vec<String>,
-    /// Whether storing the set needs [`check_shared_filters`].
-    pub has_shared_filter: bool,
 }
 
 impl Checked {
@@ -107,9 +104,7 @@ impl Checked {
             return Err(format!("rules: the limit is {RECORD_BYTES_MAX} bytes; use wildcards"));
         }
         let compiled = RuleSet::compile(owner, &rules).map_err(|bad| bad.to_string())?;
-        let (warnings, has_shared_filter) =
-            (compiled.warnings(owner), compiled.has_shared_filter());
-        Ok(Self { name: owner.to_string(), record, warnings, has_shared_filter })
+        Ok(Self { name: owner.to_string(), record, warnings: compiled.warnings(owner) })
     }
 
     /// # Errors
@@ -138,20 +133,6 @@ impl Checked {
     pub fn put(self, create_only: bool) -> Command {
         Command::Access(put_command(AccessKind::Acl, self.name, self.record, create_only, None))
     }
-}
-
-/// Checks that the cluster may store a rule for `$share/…` or `$queue/…`. An older member cannot read
-/// it, and would deny everything in place of the rules around it.
-///
-/// # Errors
-/// A sentence that names such a member.
-pub fn check_shared_filters(state: &State) -> Result<(), String> {
-    state.cluster().member_below(SHARED_RULES_LEVEL).map_or(Ok(()), |old| {
-        Err(format!(
-            "{old} cannot read a rule for $share/… or $queue/…; upgrade it first, or leave out \
-             that rule, which grants nothing"
-        ))
-    })
 }
 
 fn read<T: DeserializeOwned>(record: &str) -> Option<Vec<T>> {

@@ -109,7 +109,7 @@ impl Node for ApiPort {
                  admitted"
                     .to_owned(),
             ),
-            false => self.homes.upgrade_problem().map_or_else(|| self.disk.ready(), Err),
+            false => self.disk.ready(),
         }
     }
 

@@ -84,15 +84,6 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
         commands.extend(specs.map(|spec| Command::Link(LinkCommand::Create(spec))));
     }
     if !commands.is_empty() {
-        let older = |level| {
-            raft.state()
-                .cluster()
-                .member_below(level)
-                .filter(|old| **old != *config.node.name.as_str())
-        };
-        if let Some(why) = config.cluster.links.configs().find_map(|link| link.too_new(older)) {
-            anyhow::bail!("`cluster.links`: {why}");
-        }
         let replies = raft
             .propose(commands)
             .await

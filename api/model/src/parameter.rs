@@ -7,7 +7,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
 /// Reads an optional parameter, and treats an empty value as absent. Forms send their unused fields
-/// that way, which worked in 0.2.0 for every parameter that it did not know.
+/// that way.
 pub(crate) fn unless_empty<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,

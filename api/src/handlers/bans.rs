@@ -3,7 +3,7 @@
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, web};
 use spanmq_access::{Ban, BanKind, PATTERN_BANS_MAX};
 use spanmq_api_model::{BanView, BansQuery, NewBan, PageQuery};
-use spanmq_state::command::{AccessReply, BANS_LEVEL};
+use spanmq_state::command::AccessReply;
 use spanmq_state::{Access, AccessKind, AccessRecord, Command, Reply, State, portions};
 
 use crate::bans as stored;
@@ -163,13 +163,6 @@ async fn add(
 }
 
 fn check_can_add(state: &State, kind: BanKind) -> ApiResult<()> {
-    if let Some(old) = state.cluster().member_below(BANS_LEVEL) {
-        return Err(ApiError::new(
-            409,
-            "CONFLICT",
-            format!("{old} would not enforce bans; upgrade it first"),
-        ));
-    }
     let count = |kind| state.access().below(AccessKind::User, &Ban::name_of(kind, ""), "").count();
     if BanKind::PATTERNS.contains(&kind)
         && BanKind::PATTERNS.into_iter().map(count).sum::<usize>() >= PATTERN_BANS_MAX

@@ -7,7 +7,6 @@ use spanmq_api_model::{
     Client, ClientsQuery, GroupMembers, KickQuery, Page, PageMeta, PageQuery, Route, RouteGroup,
     RoutesQuery, Subscription, SubscriptionsQuery,
 };
-use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::{MemberCount, NodeId, RouteEntry, State};
 
 use super::kick::kick_one;
@@ -132,20 +131,6 @@ fn client_filter(
     })
 }
 
-/// Refuses a query whose filter was added in a recent version (`is_new`) if a member still runs an
-/// older version, which would ignore that filter.
-fn check_members_support(shared: &Shared, is_new: bool) -> ApiResult<()> {
-    match is_new
-        .then(|| shared.node.get(|state| state.cluster().member_below(BANS_LEVEL)))
-        .flatten()
-    {
-        Some(old) => Err(ApiError::bad_request(format!(
-            "{old} does not support this filter; upgrade it first"
-        ))),
-        None => Ok(()),
-    }
-}
-
 /// Fills in the total number of rows for an unfiltered list that is requested by page number. The
 /// total is the sum of the metric `gauge` over all nodes.
 async fn count<T>(shared: &Shared, page: &mut Page<T>, gauge: &str) {
@@ -163,7 +148,6 @@ async fn clients(
 ) -> ApiResult<HttpResponse> {
     let (query, lists) = clients_query(&request)?;
     let (filter, node) = (client_filter(&query, lists)?, query.node.as_deref());
-    check_members_support(&shared, filter.more.is_some())?;
     let fetch = async |cursor: Option<String>, limit: usize| {
         let filter = ClientFilter { limit: limit + 1, ..filter.clone() };
         if query.congested_first == Some(true) && query.sort.is_none() {
@@ -301,7 +285,6 @@ async fn subscriptions(
 ) -> ApiResult<HttpResponse> {
     let SubscriptionsQuery { clientid, topic, match_topic, qos, share_group, links, node } =
         query.into_inner();
-    check_members_support(&shared, qos.is_some() || share_group.is_some())?;
     // Add a missing `$share/…` or `$queue/` prefix to the filter, because EMQX's API accepts the
     // filter without it when the group is given.
     let topic = match (topic, share_group.as_deref()) {

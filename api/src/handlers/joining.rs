@@ -4,7 +4,7 @@ use actix_web::{HttpResponse, web};
 use spanmq_api_model::{
     JoinTokenAnswer, JoinTokenInfo, JoinTokenRequest, ReplaceSecret, SecretState,
 };
-use spanmq_state::command::{AccessReply, BANS_LEVEL};
+use spanmq_state::command::AccessReply;
 use spanmq_state::joining::{Replacement, TokenRecord};
 use spanmq_state::{Command, Reply, State};
 
@@ -113,14 +113,10 @@ async fn apply(shared: &Shared, commands: Vec<Command>) -> ApiResult<Vec<Reply>>
     Ok(applied.replies)
 }
 
-/// The up-to-date replicated state. Fails if a member is too old to enforce token revocation.
+/// The up-to-date replicated state.
 async fn current(shared: &Shared) -> ApiResult<State> {
     shared.node.barrier().await?;
-    let state = shared.node.get(State::clone);
-    match state.cluster().member_below(BANS_LEVEL) {
-        Some(old) => Err(conflict(format!("{old} would still let nodes join; upgrade it first"))),
-        None => Ok(state),
-    }
+    Ok(shared.node.get(State::clone))
 }
 
 async fn list(shared: web::Data<Shared>) -> HttpResponse {
@@ -136,7 +132,7 @@ async fn revoke(shared: web::Data<Shared>, id: web::Path<String>) -> ApiResult<H
     let found = TokenRecord::all(&state).find(|token| !token.is_revoked && info(token).id == *id);
     let unknown = || {
         ApiError::not_found(
-            "Join token not found. To revoke one issued by an older version, revoke all tokens",
+            "Join token not found. To revoke one that is not listed, revoke all tokens",
         )
     };
     apply(&shared, vec![TokenRecord { is_revoked: true, ..found.ok_or_else(unknown)? }.put()])

@@ -9,7 +9,7 @@ use spanmq_mqtt::expiry_clock_ms;
 use spanmq_state::command::{SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch, State, portions};
 
-use super::owner::{Search, ask_owner, owner};
+use super::owner::{Search, ask_owner};
 use crate::error::ApiResult;
 use crate::question::{Question, Reply, ask_all};
 use crate::shared::Shared;
@@ -41,12 +41,10 @@ pub(super) async fn kick_all(shared: &Shared, ids: &[String]) -> ApiResult<()> {
     let listed = Listed::of(shared, ids.iter().map(String::as_str));
     let mut search = Search::new(ids.to_vec());
     while !search.missing.is_empty() {
-        let (kick, mut unreachable) = (Question::KickAll(search.missing.clone(), true), Vec::new());
+        let (kick, mut unreachable) = (Question::KickAll(search.missing.clone()), Vec::new());
         for (node, reply) in ask_all(&*shared.node, &kick).await {
-            match reply.map(Reply::into_rows::<HashSet<String>>) {
-                Some(Some(ended)) => search.missing.retain(|id| !ended.contains(id)),
-                // A node of version 0.4.0 does not say which sessions it had.
-                Some(None) => search.missing.retain(|id| owner(shared, id).as_ref() != Some(&node)),
+            match reply.and_then(Reply::into_rows::<HashSet<String>>) {
+                Some(ended) => search.missing.retain(|id| !ended.contains(id)),
                 None => unreachable.push(node),
             }
         }

@@ -6,7 +6,7 @@ use spanmq_api_model::{
     InitClusterAnswer, JoinCluster, NodeInfo, RebalanceRequest, TransferLeaderRequest,
 };
 use spanmq_state::Command;
-use spanmq_state::command::{ClusterCommand, PLANNED_MOVES_LEVEL};
+use spanmq_state::command::ClusterCommand;
 
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
@@ -71,10 +71,6 @@ async fn rebalance(
     Body(request): Body<RebalanceRequest>,
 ) -> ApiResult<HttpResponse> {
     shared.node.barrier().await?;
-    if let Some(old) = shared.node.get(|state| state.cluster().member_below(PLANNED_MOVES_LEVEL)) {
-        let message = format!("{old} runs an older release; upgrade all members first");
-        return Err(ApiError::new(409, "CONFLICT", message));
-    }
     let (mut plan, start) = shared.node.plan_rebalance().await;
     if let Some(start) = start.filter(|_| !request.dry_run) {
         shared.node.propose(vec![start]).await?;
@@ -266,13 +262,13 @@ fn row(member: &MemberView, facts: Option<&Facts>) -> NodeInfo {
         cluster_addr: member.cluster_addr.to_string(),
         api_addr: member.api_addr.to_string(),
         version,
-        commit: facts.and_then(|facts| facts.commit.clone()),
+        commit: facts.map(|facts| facts.commit.clone()),
         term: facts.map(|facts| facts.term),
         applied: facts.map(|facts| facts.applied),
         connections: facts.map(|facts| facts.connections),
         memory_used: facts.and_then(|facts| facts.memory_used),
         uptime: facts.map(|facts| facts.uptime_ms),
-        clock_offset_ms: facts.and_then(|facts| facts.clock_offset_ms),
-        expiry_clock_offset_ms: facts.and_then(|facts| facts.expiry_offset_ms),
+        clock_offset_ms: facts.map(|facts| facts.clock_offset_ms),
+        expiry_clock_offset_ms: facts.map(|facts| facts.expiry_offset_ms),
     }
 }

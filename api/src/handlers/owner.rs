@@ -14,8 +14,6 @@ use crate::shared::Shared;
 /// How long a request waits for a session that no node has.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(100);
-/// The end of the error message about an owner that does not respond.
-pub(super) const DOES_NOT_ANSWER: &str = "which does not answer";
 
 /// Repeats `ask` until it returns the answer of the session's owner. It also returns the names of the
 /// nodes that did not respond.
@@ -56,7 +54,7 @@ impl Search {
     ) -> ApiResult<()> {
         for client_id in &self.missing {
             if let Some(owner) = owner(shared, client_id).filter(|it| unreachable.contains(it)) {
-                let message = format!("The client belongs to node {owner}, {DOES_NOT_ANSWER}");
+                let message = format!("The client belongs to node {owner}, which does not answer");
                 return Err(ApiError::unavailable(message));
             }
         }
@@ -79,7 +77,7 @@ impl Search {
 }
 
 /// The name of the node on which the directory places the client.
-pub(super) fn owner(shared: &Shared, client_id: &str) -> Option<String> {
+fn owner(shared: &Shared, client_id: &str) -> Option<String> {
     shared.node.get(|state| Some(node_name(state, state.sessions().get(client_id)?.owner.node)))
 }
 

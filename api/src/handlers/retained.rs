@@ -78,11 +78,7 @@ pub(super) async fn read_payloads<T: Send + 'static>(
 
 /// Decodes a cursor into a shard, and the last topic that was listed of it.
 fn position(cursor: Option<&str>) -> ApiResult<(usize, String)> {
-    // Up to 0.4.0, a cursor named only a shard.
-    let [shard, after] = match paging::decode::<1>(cursor) {
-        Ok(older) => [older.unwrap_or_default().concat(), String::new()],
-        Err(_) => paging::decode::<2>(cursor)?.unwrap_or_default(),
-    };
+    let [shard, after] = paging::decode::<2>(cursor)?.unwrap_or_default();
     Ok((shard.parse().unwrap_or(0), after))
 }
 

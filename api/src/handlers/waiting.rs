@@ -18,7 +18,7 @@ use spanmq_link_protocol::topics::LOGIN_PREFIX;
 use spanmq_session::QueuePart;
 use spanmq_sites::Site;
 
-use super::owner::{DOES_NOT_ANSWER, ask_owner};
+use super::owner::ask_owner;
 use crate::error::{ApiError, ApiResult};
 use crate::paging::limit_of;
 use crate::question::waiting::source::{Excerpt, Source};
@@ -95,12 +95,7 @@ async fn ask_session<T: DeserializeOwned>(
         // During a takeover two nodes may have the session; the higher epoch wins.
         (found.max_by_key(|(_, reply)| epoch(reply)), unreachable)
     };
-    ask_owner(shared, client_id, ask).await.map_err(|mut error| {
-        if error.message.ends_with(DOES_NOT_ANSWER) {
-            error.message.push_str(", or is older than 0.5.0 and cannot list waiting messages");
-        }
-        error
-    })
+    ask_owner(shared, client_id, ask).await
 }
 
 /// The answers of the nodes about a link's buffer, and the nodes that gave none.

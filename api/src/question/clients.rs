@@ -24,11 +24,10 @@ pub(crate) struct ClientFilter {
     pub(crate) connected: Option<bool>,
     pub(crate) after: Option<String>,
     pub(crate) limit: usize,
-    /// `true` selects only the connections of links, `false` only other clients. Nodes of version
-    /// 0.1.0 ignore this and all later fields.
+    /// `true` selects only the connections of links, `false` only other clients.
     pub(crate) links: Option<bool>,
     pub(crate) congested: Option<bool>,
-    /// The counter to rank clients by. 0.2.0 nodes ignore this and all later fields.
+    /// The counter to rank clients by.
     pub(crate) sort: Option<ClientSort>,
     pub(crate) more: Option<MoreConditions>,
 }
@@ -75,10 +74,9 @@ pub(crate) struct SubscriptionFilter {
     pub(crate) matches: Option<String>,
     pub(crate) after: Option<(String, String)>,
     pub(crate) limit: usize,
-    /// `true` selects only the subscriptions of links, `false` only those of other clients. Nodes
-    /// of version 0.1.0 ignore this field.
+    /// `true` selects only the subscriptions of links, `false` only those of other clients.
     pub(crate) links: Option<bool>,
-    /// Only subscriptions with this QoS. 0.2.0 nodes ignore this and all later fields.
+    /// Only subscriptions with this QoS.
     pub(crate) qos: Option<u8>,
     pub(crate) group: Option<String>,
 }

@@ -16,12 +16,11 @@ use super::{Question, Reply, ask_all, ask_some};
 use crate::ports::Node;
 use crate::time::rfc3339;
 
-/// One member's answer about the state of a link. Older members omit and ignore `region_status`.
+/// One member's answer about the state of a link.
 #[derive(Serialize, Deserialize)]
 struct Reported {
     #[serde(flatten)]
     report: NodeReport,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     region_status: Option<RegionStatus>,
 }
 

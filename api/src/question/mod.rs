@@ -16,6 +16,7 @@ pub(crate) mod waiting;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::ports::{LocalAlarm, Node, RuleFileView};
@@ -27,6 +28,8 @@ use spanmq_api_model::{AccessRules, AlarmView, RuleFile};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Version of the wire format of questions and replies.
 const VERSION: u8 = 1;
+const QUESTION_BYTES_MAX: usize = 1 << 20;
+const REPLY_BYTES_MAX: usize = 16 << 20;
 
 /// A request to one node. Add new variants only at the end, because the variant index is part of
 /// the wire format.
@@ -79,30 +82,29 @@ pub(crate) enum Question {
     Subscribe(String, spanmq_api_model::NewSubscription),
     /// Unsubscribe a client from a filter.
     Unsubscribe(String, String),
-    /// Disconnect clients, and end their sessions. With `true`, the reply lists those that the node had.
-    /// Nodes of version 0.4.0 ignore that, and reply `Done`.
-    KickAll(Vec<String>, bool),
-    /// Catch up with the leader, then enforce the rule sets. Needs `RULE_SETS_LEVEL`.
+    /// Disconnect clients, and end their sessions. The reply lists those that the node had.
+    KickAll(Vec<String>),
+    /// Catch up with the leader, then enforce the rule sets.
     EnforceRuleSets,
-    /// Check the access of a client that is connected to the node. Needs `RULE_SETS_LEVEL`.
+    /// Check the access of a client that is connected to the node.
     CheckConnected(spanmq_api_model::AccessCheckQuery),
     /// List the stuck messages of a link.
     Stuck(String),
     /// Discard the oldest message of a stuck entry, or all its messages.
     DiscardStuck { link: String, id: u64, all: bool },
-    /// End a link's pauses after failures. Nodes before 0.4.0 do not reply.
+    /// End a link's pauses after failures.
     RetryLink(String),
     /// Get a trace's events, after the number that the reader has of each node.
     Trace(String, std::collections::BTreeMap<String, usize>),
-    /// Get what uses the node's memory and disk. Older nodes do not reply.
+    /// Get what uses the node's memory and disk.
     Usage,
-    /// Get the node's settings, recent warnings and link events. Nodes up to 0.4.0 do not reply.
+    /// Get the node's settings, recent warnings and link events.
     Diagnostics,
-    /// Forget the cached decisions of HTTP rule sources. Nodes before 0.5.0 do not reply.
+    /// Forget the cached decisions of HTTP rule sources.
     ClearAuthorizationCache,
-    /// Start, read or discard the sample of topics with this ID. Older nodes do not reply.
+    /// Start, read or discard the sample of topics with this ID.
     TopicSample(String, top::Action),
-    /// List or summarise the messages of a session or a link. Nodes up to 0.4.0 do not reply.
+    /// List or summarise the messages of a session or a link.
     Waiting(waiting::Ask),
 }
 
@@ -110,24 +112,21 @@ pub(crate) enum Question {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Facts {
     pub(crate) version: String,
-    /// The commit that the node was built from. Absent in replies from nodes older than 0.3.0.
-    #[serde(default)]
-    pub(crate) commit: Option<String>,
+    /// The commit that the node was built from.
+    pub(crate) commit: String,
     pub(crate) term: u64,
     pub(crate) applied: u64,
     pub(crate) connections: u64,
     pub(crate) memory_used: Option<u64>,
     pub(crate) uptime_ms: u64,
-    /// The node's wall clock. Absent in replies from older nodes.
-    #[serde(default)]
-    pub(crate) unix_ms: Option<u64>,
+    /// The node's wall clock.
+    unix_ms: u64,
     /// How far the node's expiry clock, used for sessions, wills and retained messages, is ahead of
     /// its wall clock.
-    #[serde(default)]
-    pub(crate) expiry_offset_ms: Option<i64>,
+    pub(crate) expiry_offset_ms: i64,
     /// How far the node's clock is ahead of the requesting node's. The requesting node computes it.
     #[serde(skip)]
-    pub(crate) clock_offset_ms: Option<i64>,
+    pub(crate) clock_offset_ms: i64,
 }
 
 impl Facts {
@@ -136,15 +135,15 @@ impl Facts {
         let broker = node.broker();
         Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            commit: Some(node.commit().to_owned()),
+            commit: node.commit().to_owned(),
             term: view.term,
             applied: view.applied,
             connections: u64::try_from(broker.metrics().clients.get()).unwrap_or(0),
             memory_used: node.resident_memory(),
             uptime_ms: u64::try_from(broker.uptime().as_millis()).unwrap_or(u64::MAX),
-            unix_ms: Some(now_ms()),
-            expiry_offset_ms: Some(spanmq_mqtt::ahead_of_wall_ms()),
-            clock_offset_ms: None,
+            unix_ms: now_ms(),
+            expiry_offset_ms: spanmq_mqtt::ahead_of_wall_ms(),
+            clock_offset_ms: 0,
         }
     }
 
@@ -152,11 +151,7 @@ impl Facts {
     /// and reply.
     fn with_clock_offset(mut self, asked_ms: u64, answered_ms: u64) -> Self {
         let middle = asked_ms / 2 + answered_ms / 2;
-        let offset = |theirs: u64| {
-            let (theirs, ours) = (i64::try_from(theirs).ok()?, i64::try_from(middle).ok()?);
-            Some(theirs - ours)
-        };
-        self.clock_offset_ms = self.unix_ms.and_then(offset);
+        self.clock_offset_ms = self.unix_ms.wrapping_sub(middle).cast_signed();
         self
     }
 }
@@ -195,7 +190,7 @@ impl Reply {
         Self::Rows(serde_json::to_string(rows).unwrap_or_else(|_| "[]".to_owned()))
     }
 
-    pub(crate) fn into_rows<T: serde::de::DeserializeOwned>(self) -> Option<T> {
+    pub(crate) fn into_rows<T: DeserializeOwned>(self) -> Option<T> {
         match self {
             Self::Rows(text) => serde_json::from_str(&text).ok(),
             _ => None,
@@ -206,18 +201,7 @@ impl Reply {
 /// Handles an encoded question from a peer. Returns `None` if it is malformed or has another
 /// version.
 pub async fn answer(node: &dyn Node, question: &[u8]) -> Option<Vec<u8>> {
-    pack(&local(node, &read(question)?).await)
-}
-
-/// Decodes a question. Newer versions may append optional fields: older nodes ignore the extra
-/// bytes, and the zero padding added here decodes as `None` for fields that older nodes do not
-/// send.
-fn read(question: &[u8]) -> Option<Question> {
-    let (version, body) = question.split_first().filter(|(_, body)| !body.is_empty())?;
-    let config = bincode::config::standard().with_limit::<{ 1 << 20 }>();
-    let (question, _) =
-        bincode::serde::decode_from_slice(&[body, &[0; 16]].concat(), config).ok()?;
-    (*version == VERSION).then_some(question)
+    pack(&local(node, &unpack::<_, QUESTION_BYTES_MAX>(question)?).await)
 }
 
 fn pack<T: Serialize>(value: &T) -> Option<Vec<u8>> {
@@ -226,11 +210,11 @@ fn pack<T: Serialize>(value: &T) -> Option<Vec<u8>> {
     Some(out)
 }
 
-fn unpack(bytes: &[u8]) -> Option<Reply> {
-    let (version, body) = bytes.split_first()?;
-    let config = bincode::config::standard().with_limit::<{ 16 << 20 }>();
-    let (reply, _) = bincode::serde::decode_from_slice(body, config).ok()?;
-    (*version == VERSION).then_some(reply)
+fn unpack<T: DeserializeOwned, const BYTES_MAX: usize>(bytes: &[u8]) -> Option<T> {
+    let body = bytes.strip_prefix(&[VERSION])?;
+    let config = bincode::config::standard().with_limit::<BYTES_MAX>();
+    let (value, _) = bincode::serde::decode_from_slice(body, config).ok()?;
+    Some(value)
 }
 
 async fn local(node: &dyn Node, question: &Question) -> Reply {
@@ -275,7 +259,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::Unsubscribe(client_id, filter) => {
             Reply::rows(&node.broker().unsubscribe_client(client_id, filter.clone()).await)
         }
-        Question::KickAll(ids, wants_ids) => kick_all(node, ids, *wants_ids).await,
+        Question::KickAll(ids) => kick_all(node, ids).await,
         Question::CatchUp => Reply::Done(node.barrier().await.is_ok()),
         Question::UpdateBans(name) => {
             let is_current = node.barrier().await.is_ok();
@@ -294,12 +278,12 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
     }
 }
 
-/// Ends the sessions of these clients. Replies with those that were here, or only whether any was.
-async fn kick_all(node: &dyn Node, ids: &[String], wants_ids: bool) -> Reply {
+/// Ends the sessions of these clients. Replies with those that were here.
+async fn kick_all(node: &dyn Node, ids: &[String]) -> Reply {
     let broker = node.broker();
     let were_here = join_all(ids.iter().map(|id| broker.kick(id.as_str().into(), true))).await;
     let ended = Vec::from_iter(ids.iter().zip(were_here).filter_map(|(id, it)| it.then_some(id)));
-    if wants_ids { Reply::rows(&ended) } else { Reply::Done(!ended.is_empty()) }
+    Reply::rows(&ended)
 }
 
 /// Sends `question` to all running members in parallel. The reply is `None` for members that are
@@ -337,7 +321,7 @@ async fn ask_timed(
                 Some(local(node, question).await)
             } else if member.running {
                 let asking = tokio::time::timeout(REPLY_TIMEOUT, node.ask(member.id, bytes));
-                asking.await.ok().flatten().and_then(|bytes| unpack(&bytes))
+                asking.await.ok().flatten().and_then(|bytes| unpack::<_, REPLY_BYTES_MAX>(&bytes))
             } else {
                 None
             };
@@ -349,7 +333,7 @@ async fn ask_timed(
 
 /// Sends `question` to all nodes, or only to the node `only`. Returns each node's name with its
 /// decoded reply, and the nodes that did not respond.
-pub(crate) async fn gather<T: serde::de::DeserializeOwned>(
+pub(crate) async fn gather<T: DeserializeOwned>(
     node: &dyn Node,
     question: &Question,
     only: Option<&str>,
@@ -400,13 +384,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_queries_are_wire_compatible_with_version_0_1_0() {
-        let released = [1, 3, 0, 0, 0, 0, 0, 0, 7];
+    fn question_is_refused_if_truncated_or_of_another_version() {
+        let read = unpack::<Question, QUESTION_BYTES_MAX>;
         let filter = ClientFilter { limit: 7, ..ClientFilter::default() };
-        assert!(matches!(read(&released), Some(Question::Clients(found)) if found == filter));
-        let ours = Question::Clients(ClientFilter { links: Some(false), ..filter });
-        assert!(pack(&ours).unwrap().starts_with(&released));
-        let found = read(&[1, 4, 0, 0, 0, 0, 7]);
-        assert!(matches!(found, Some(Question::Subscriptions(found)) if found.limit == 7));
+        let mut bytes = pack(&Question::Clients(filter.clone())).unwrap();
+        assert!(matches!(read(&bytes), Some(Question::Clients(found)) if found == filter));
+        assert!((0..bytes.len()).all(|length| read(&bytes[..length]).is_none()));
+        bytes[0] = VERSION + 1;
+        assert!(read(&bytes).is_none());
     }
 }

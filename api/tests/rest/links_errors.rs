@@ -245,15 +245,3 @@ fn enabled_link_with_unusable_certificates_is_refused() {
     change.as_object_mut().unwrap().remove("name");
     refused(&http.put(EU, &change), "ssl");
 }
-
-#[test]
-fn link_settings_that_a_node_of_an_older_version_would_ignore_are_refused() {
-    // The test cluster's members report feature level 0, so they count as running an old version.
-    let rig = Rig::start();
-    for (field, value) in
-        [("protocol", "mqtt"), ("local_prefix", "p/"), ("retained", "sync"), ("transit", "true")]
-    {
-        let refusal = rig.admin().post(LIST, &with(field, json!(value))).expect(409).json();
-        assert!(refusal["message"].to_string().contains("upgrade all nodes first"), "{refusal}");
-    }
-}

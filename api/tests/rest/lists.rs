@@ -2,22 +2,16 @@
 
 use serde_json::{Value, json};
 use spanmq_state::Command;
-use spanmq_state::command::{ClusterCommand, Member, RULE_SETS_LEVEL};
+use spanmq_state::command::ClusterCommand;
 
 use crate::client::{Http, connect_mqtt};
 use crate::rig::{CLUSTER, Rig};
 
-/// A founded cluster whose members support bans, sites and rule sets.
-fn upgraded(nodes: u64) -> Rig {
+/// A cluster that has an ID, which invitations need.
+fn founded(nodes: u64) -> Rig {
     let rig = Rig::with(nodes, |_| {});
-    let mut commands = vec![ClusterCommand::Found { cluster_id: 7, name: CLUSTER.into() }];
-    rig.replicated.look(|state| {
-        for member in state.cluster().members() {
-            let member = Member { features: RULE_SETS_LEVEL, ..Member::clone(member) };
-            commands.push(ClusterCommand::PutMember(member));
-        }
-    });
-    rig.replicated.apply(commands.into_iter().map(Command::Cluster).collect()).unwrap();
+    let found = ClusterCommand::Found { cluster_id: 7, name: CLUSTER.into() };
+    rig.replicated.apply(vec![Command::Cluster(found)]).unwrap();
     rig
 }
 
@@ -38,7 +32,7 @@ fn check(http: &Http, path: &str, field: &str, queries: &[(&str, &str, u64)]) {
 
 #[test]
 fn user_list_counts_only_matching_mqtt_users() {
-    let rig = upgraded(1);
+    let rig = founded(1);
     let (http, users) = (rig.admin(), "/authentication/password_based:built_in_database/users");
     for id in ["a", "b1", "b2", "b3", "c"] {
         let user = json!({ "user_id": id, "password": "p", "is_superuser": id == "b2" });
@@ -57,7 +51,7 @@ fn user_list_counts_only_matching_mqtt_users() {
 
 #[test]
 fn rule_set_lists_count_users_and_clients_separately() {
-    let rig = upgraded(1);
+    let rig = founded(1);
     let (http, rules) = (rig.admin(), "/authorization/sources/built_in_database/rules");
     let (users, clients) = (format!("{rules}/users"), format!("{rules}/clients"));
     let sets = |field: &str, names: &[&str]| -> Value {
@@ -71,7 +65,7 @@ fn rule_set_lists_count_users_and_clients_separately() {
 
 #[test]
 fn bans_are_filtered_by_kind_and_name() {
-    let rig = upgraded(1);
+    let rig = founded(1);
     let http = rig.admin();
     for (kind, who) in
         [("clientid", "a/1"), ("clientid", "a/10"), ("clientid_re", "^a"), ("username", "a/1")]
@@ -97,7 +91,7 @@ fn bans_are_filtered_by_kind_and_name() {
 
 #[test]
 fn site_list_is_paged_and_filtered() {
-    let rig = upgraded(2);
+    let rig = founded(2);
     let http = rig.admin();
     for name in ["a", "b1", "b2", "b3"] {
         let site =
@@ -119,7 +113,7 @@ fn site_list_is_paged_and_filtered() {
 
 #[test]
 fn clients_are_looked_up_by_ids_and_ranked_by_reconnects() {
-    let rig = upgraded(2);
+    let rig = founded(2);
     let connects = [(0, "a"), (0, "a"), (0, "b"), (0, "b"), (0, "b"), (1, "c"), (0, "d"), (0, "d")];
     let _clients = connects.map(|(node, id)| connect_mqtt(rig.mqtt(node), id, None));
     for (query, rows) in [

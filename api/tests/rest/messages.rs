@@ -131,7 +131,5 @@ fn retained_pages_obey_their_limit_and_list_each_topic_once() {
     }
     listed.sort();
     assert_eq!(listed, topics);
-    // This cursor of 0.4.0 names the first shard.
-    assert_eq!(page("limit=3&cursor=WyIwIl0"), page("limit=3"));
     http.get("/retainer/messages?cursor=e30").refused(400, "BAD_REQUEST");
 }

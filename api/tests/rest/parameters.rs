@@ -1,4 +1,4 @@
-//! Query parameters of lists, in the forms that 0.2.0 accepted.
+//! Empty and conflicting query parameters of lists.
 
 use crate::client::connect_mqtt;
 use crate::rig::Rig;

@@ -1,7 +1,7 @@
 //! The `region` settings of a link, and the read-only copies of another region's logins.
 
 use serde_json::{Value, json};
-use spanmq_state::command::{ClusterCommand, Member, REGIONS_LEVEL, RegionCommand};
+use spanmq_state::command::RegionCommand;
 use spanmq_state::region::logins::{LoginChange, LoginSource};
 use spanmq_state::{Command, State};
 
@@ -14,14 +14,6 @@ const USERS: &str = "/authentication/password_based:built_in_database/users";
 const SETS: &str = "/authorization/sources/built_in_database/rules";
 const RULES: &str = "/authorization/rules";
 
-fn current_release() -> Rig {
-    let rig = Rig::start();
-    let member = rig.replicated.look(|state| Member::clone(state.cluster().member(1).unwrap()));
-    let member = Member { features: REGIONS_LEVEL, ..member };
-    rig.replicated.apply(vec![Command::Cluster(ClusterCommand::PutMember(member))]).unwrap();
-    rig
-}
-
 fn set() -> Value {
     json!({ "rules": [{ "permission": "allow", "action": "all", "topic": "a" }] })
 }
@@ -33,7 +25,7 @@ fn add_user_and_ban(api: &Http, name: &str) {
 
 /// A cluster that has copied one record of each kind from `us`, and has a local user and ban.
 fn with_copies() -> Rig {
-    let source = current_release();
+    let source = Rig::start();
     let api = source.admin();
     add_user_and_ban(&api, "ann");
     api.put(&format!("{SETS}/users/ann"), &set()).expect(204);
@@ -41,7 +33,7 @@ fn with_copies() -> Rig {
     api.put(RULES, &json!({ "text": "{deny, all}." })).expect(200);
     let changes = logins(&source);
     let source = LoginSource { region: "us".into(), cluster_id: 1, revision: 1, compared_ms: 1 };
-    let rig = current_release();
+    let rig = Rig::start();
     rig.replicated.apply(vec![Command::Region(RegionCommand::Copy { source, changes })]).unwrap();
     add_user_and_ban(&rig.admin(), "bob");
     rig
@@ -63,7 +55,7 @@ fn copies(rig: &Rig) -> usize {
 
 #[test]
 fn link_shows_its_region_and_accepts_its_own_answer() {
-    let rig = current_release();
+    let rig = Rig::start();
     let (api, mut body) = (rig.admin(), link("eu"));
     body["region"] = json!({ "clients": ["truck-"], "logins_from": "eu" });
     let refusal = api.post("/cluster/links", &body).refused(400, "BAD_REQUEST").message();
@@ -163,7 +155,7 @@ fn backup(api: &Http) -> Vec<Value> {
 
 #[test]
 fn backup_restores_copies_as_copies_into_a_new_cluster() {
-    let (old, new) = (with_copies(), current_release());
+    let (old, new) = (with_copies(), Rig::start());
     restore(&with_admin(&new), backup(&with_admin(&old)));
     assert_eq!((logins(&new), copies(&new)), (logins(&old), 5));
     let source = new.replicated.look(|state| LoginSource::for_backup(state.access())).unwrap();
@@ -172,7 +164,7 @@ fn backup_restores_copies_as_copies_into_a_new_cluster() {
 
 #[test]
 fn backup_keeps_a_former_source() {
-    let (old, new) = (with_copies(), current_release());
+    let (old, new) = (with_copies(), Rig::start());
     forget_source(&old);
     restore(&with_admin(&new), backup(&with_admin(&old)));
     let former = new.replicated.look(|state| LoginSource::former(state.access(), "us")).unwrap();
@@ -189,7 +181,7 @@ fn restore_neither_replaces_copies_nor_brings_back_deleted_ones() {
     rig.replicated.apply(vec![Command::Region(RegionCommand::Copy { source, changes })]).unwrap();
     let before = logins(&rig);
     restore(&api, saved);
-    let other = current_release();
+    let other = Rig::start();
     other.admin().put(RULES, &json!({ "text": "{allow, all}." })).expect(200);
     restore(&api, backup(&with_admin(&other)));
     assert_eq!(logins(&rig), before);

@@ -443,7 +443,7 @@ fn member() -> Member {
         version: "0.1.0".into(),
         disk_id: 1,
         incarnation: 1,
-        features: 0,
+        features: spanmq_state::command::FEATURES,
     }
 }
 

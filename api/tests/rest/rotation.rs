@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use spanmq_sites::{Invitation, Site, Terms};
 use spanmq_state::Command;
-use spanmq_state::command::{AccessCommand, ClusterCommand, Member, ROTATION_LEVEL};
+use spanmq_state::command::{AccessCommand, ClusterCommand};
 
 use crate::rig::{CLUSTER, Rig};
 
@@ -12,11 +12,8 @@ struct Hub(Rig);
 impl Hub {
     fn start() -> Self {
         let rig = Rig::start();
-        let member = rig.replicated.look(|it| Member::clone(it.cluster().member(1).unwrap()));
-        let member = Member { features: ROTATION_LEVEL, ..member };
         let found = ClusterCommand::Found { cluster_id: 1, name: CLUSTER.into() };
-        let commands = [found, ClusterCommand::PutMember(member)].map(Command::Cluster);
-        rig.replicated.apply(commands.into()).unwrap();
+        rig.replicated.apply(vec![Command::Cluster(found)]).unwrap();
         Self(rig)
     }
 

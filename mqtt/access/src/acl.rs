@@ -163,11 +163,6 @@ impl Acl {
         self.rules.iter().find(|rule| lint::is_catch_all(rule)).map(lint::place)
     }
 
-    /// Whether a rule names `$share/…` or `$queue/…`, which releases before 0.5.0 cannot read.
-    pub fn has_shared_filter(&self) -> bool {
-        self.rules.iter().any(Rule::has_shared_filter)
-    }
-
     pub fn rule_count(&self) -> usize {
         self.rules.len()
     }

@@ -15,7 +15,6 @@ use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Client, Credent
 use spanmq_mqtt::query::is_link_id;
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
-use spanmq_state::command::BANS_LEVEL;
 use tokio::sync::{Notify, watch};
 
 use super::auth_result::AuthResult;
@@ -195,9 +194,6 @@ impl Access {
     }
 }
 
-/// The feature level from which a certificate's whole subject can own a session.
-const SUBJECT_OWNER_LEVEL: u32 = 11;
-
 impl AccessPort {
     pub fn new(access: Arc<Access>, raft: RaftNode) -> Self {
         Self { access, raft }
@@ -266,8 +262,7 @@ impl AccessPort {
             let (state, logins) = (self.raft.state(), self.access.logins.load());
             let stored = state.sessions().get(&credentials.client_id);
             let stored = stored.map(|it| mountpoint::split(&it.principal).0);
-            let is_mixed = state.cluster().member_below(SUBJECT_OWNER_LEVEL).is_some();
-            if let Some(owner) = logins.former_owner(credentials, principal, stored, is_mixed) {
+            if let Some(owner) = logins.former_owner(credentials, principal, stored) {
                 *principal = owner;
             }
         }
@@ -350,10 +345,6 @@ impl AccessPort {
 impl Authenticate for AccessPort {
     fn authenticate(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
         self.freeing_client_id(credentials.client_id.clone(), self.admit(credentials))
-    }
-
-    fn knows_mountpoints(&self) -> bool {
-        self.raft.state().cluster().member_below(BANS_LEVEL).is_none()
     }
 
     fn is_banned(&self, client: &Client) -> bool {

@@ -2,7 +2,7 @@
 //! does not hash them again. `spanmq_access::Verified` decides what a page contains.
 //!
 //! Each member keeps one query open at each peer, which answers when it has verified a password.
-//! A failed query costs only hashes, so a peer of an older version is simply asked again.
+//! A failed query costs only hashes, so the peer is simply asked again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use spanmq_cli::link_token::{VARIABLE, from_environment};
 use spanmq_linking::link_spec;
 use spanmq_raft::RaftNode;
 use spanmq_sites::Acceptance;
-use spanmq_state::command::{CROSSING_LEVEL, LinkCommand, LinkReply, Member};
+use spanmq_state::command::{LinkCommand, LinkReply};
 use spanmq_state::{Command, Reply};
 
 /// Derives the link from the invitation in the environment, if any. A conflict with the stored
@@ -18,11 +18,6 @@ pub(super) fn acceptance(raft: &RaftNode) -> anyhow::Result<Option<Acceptance>> 
         tracing::error!(
             "{VARIABLE} is ignored: accept a cluster's invitation with `spanmq link accept`"
         );
-        return Ok(None);
-    }
-    let is_old = |member: &Member| member.id != raft.id() && member.features < CROSSING_LEVEL;
-    if raft.state().cluster().members().any(|member| is_old(member)) {
-        tracing::error!("{VARIABLE} is ignored until all other nodes are upgraded");
         return Ok(None);
     }
     let accepted = invitation.accept(&raft.state(), None);

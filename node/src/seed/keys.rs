@@ -2,7 +2,7 @@
 //! one member lists it.
 //!
 //! Each node stores a *note* in the replicated state with the keys that its file listed when it
-//! started. The note is a record in the user table, which older releases ignore.
+//! started. The note is a record in the user table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,8 +56,8 @@ pub(super) fn plan(
         state.cluster().members().map(|member| &*member.name).collect();
     members.insert(node);
     let others = || notes.iter().filter(|(name, _)| **name != node && members.contains(*name));
-    // Revoke keys that no file lists only if every member has stored its key list, because one that
-    // has not may run an older release and still define them.
+    // Revoke keys that no file lists only if every member has stored its key list, because the file
+    // of one that has not may still list them. 0.1.0 stored keys without a list.
     let all_reported = members.iter().all(|name| *name == node || notes.contains_key(name));
     let before = notes.get(node);
 
@@ -69,7 +69,7 @@ pub(super) fn plan(
         let holder = others().find(|(_, theirs)| theirs.contains(&**name));
         // Tell keys from a file by their record format; keys created over REST do not parse here.
         let of_a_file = ApiKey::from_record(record.record.reveal()).is_ok();
-        // Always revoke keys that start with `#`: older releases stored comment lines as keys.
+        // Always revoke keys that start with `#`: 0.1.0 stored comment lines as keys.
         let is_comment = of_a_file && name.starts_with(COMMENT);
         if let (Some((holder, _)), false) = (holder, is_comment) {
             if was_ours {
@@ -142,7 +142,7 @@ mod tests {
                     api_addr: "".into(),
                     mqtt_addrs: vec![],
                     version: "1".into(),
-                    features: 0,
+                    features: spanmq_state::command::FEATURES,
                 };
                 cluster.apply(vec![Command::Cluster(ClusterCommand::PutMember(member))]);
             }
@@ -154,9 +154,8 @@ mod tests {
             self.0.apply(self.1, &Batch::new(commands), &mut Changes::default());
         }
 
-        /// Simulates the start of an older release, which stores no key list and treats comment
-        /// lines as keys.
-        fn start_former(&mut self, lines: &[(&str, &str)]) {
+        /// Stores keys as 0.1.0 did: without a key list, and with comment lines as keys.
+        fn store_unlisted(&mut self, lines: &[(&str, &str)]) {
             for (key, secret) in lines {
                 let mut line = parse_api_keys("k:s").unwrap().remove(0);
                 (line.key, line.secret) = ((*key).to_owned(), (*secret).into());
@@ -200,9 +199,9 @@ mod tests {
     }
 
     #[test]
-    fn stale_and_commented_out_keys_of_an_older_release_are_revoked() {
+    fn stored_keys_that_are_stale_or_commented_out_are_revoked() {
         let mut cluster = Cluster::of(&["n1"]);
-        cluster.start_former(&[("#ops", "a"), ("old", "b"), ("me", "c")]);
+        cluster.store_unlisted(&[("#ops", "a"), ("old", "b"), ("me", "c")]);
         assert_eq!(cluster.start("n1", "#ops:a\nme:c"), ["#ops", "old"]);
         assert_eq!(cluster.keys(), ["me"]);
     }
@@ -230,9 +229,9 @@ mod tests {
     }
 
     #[test]
-    fn api_key_is_not_revoked_while_a_member_on_an_older_release_may_define_it() {
+    fn unlisted_api_key_stays_until_every_member_has_stored_its_list() {
         let mut cluster = Cluster::of(&["n1", "n2"]);
-        cluster.start_former(&[("two", "a"), ("#old", "b")]);
+        cluster.store_unlisted(&[("two", "a"), ("#old", "b")]);
         assert_eq!(cluster.start("n1", "one:a"), ["#old"]);
         assert_eq!(cluster.keys(), ["one", "two"]);
         cluster.start("n2", "two:a");

@@ -3,10 +3,10 @@
 
 use anyhow::Context as _;
 use siphasher::sip::SipHasher13;
-use spanmq_api::rule_sets::{Checked, check_shared_filters, from_file};
+use spanmq_api::rule_sets::{Checked, from_file};
 use spanmq_config::Config;
 use spanmq_raft::RaftNode;
-use spanmq_state::command::{ClusterCommand, RULE_SETS_LEVEL};
+use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, portions};
 
 /// Maximum number of warnings about the file.
@@ -48,11 +48,10 @@ pub(crate) async fn seed(raft: &RaftNode, config: &Config) -> anyhow::Result<()>
         return Ok(());
     }
     let sets = parse(&name, &text)?;
-    let has_shared_filter = sets.iter().any(|set| set.has_shared_filter);
     let mut commands = Vec::from_iter(sets.into_iter().map(|set| set.put(true)));
     let (key, value) = (mark.as_str().into(), Some("true".into()));
     commands.push(Command::Cluster(ClusterCommand::PutSetting { key, value }));
-    while let Err(error) = store(raft, &mark, commands.clone(), has_shared_filter).await {
+    while let Err(error) = store(raft, &mark, commands.clone()).await {
         let error = format!("{error:#}");
         tracing::warn!(file = name, error, "cannot store the rules in the cluster yet; retrying");
         tokio::time::sleep(super::PAUSE).await;
@@ -60,20 +59,9 @@ pub(crate) async fn seed(raft: &RaftNode, config: &Config) -> anyhow::Result<()>
     Ok(())
 }
 
-async fn store(
-    raft: &RaftNode,
-    mark: &str,
-    commands: Vec<Command>,
-    has_shared_filter: bool,
-) -> anyhow::Result<()> {
+async fn store(raft: &RaftNode, mark: &str, commands: Vec<Command>) -> anyhow::Result<()> {
     // A node that has just joined may not have the mark yet.
     raft.read_barrier().await?;
-    if let Some(old) = raft.state().cluster().member_below(RULE_SETS_LEVEL) {
-        anyhow::bail!("{old} would not enforce them; upgrade it, or remove bootstrap_file");
-    }
-    if has_shared_filter {
-        check_shared_filters(&raft.state()).map_err(anyhow::Error::msg)?;
-    }
     for portion in portions(commands) {
         if raft.state().cluster().setting(mark).is_some() {
             break;

@@ -21,7 +21,7 @@ use utoipa::ToSchema;
 
 use super::backup_body::{BackupRecord, Chunks};
 use super::backup_messages::{self, BackupMessage, MessagesPage, MessagesRequest};
-use super::{blocking, check_can_provision, login};
+use super::{blocking, login};
 use crate::body::Body;
 use crate::copies;
 use crate::error::{ApiError, ApiResult};
@@ -263,15 +263,6 @@ fn record_commands(state: &State, records: Vec<BackupRecord>) -> ApiResult<Vec<C
         if !restores_copies && is_left_to_source(state, &record) {
             continue;
         }
-        if kind == AccessKind::Acl && record.name != ClusterRules::NAME {
-            check_can_provision(state, 0)?;
-        }
-        if let Err(why) = rule_sets::check_shared_filters(state)
-            && kind == AccessKind::Acl
-            && has_shared_filter(&record) == Some(true)
-        {
-            return Err(ApiError::bad_request(format!("records[{index}]: {why}")));
-        }
         commands.push(Command::Access(AccessCommand::Put {
             kind,
             record: SecretText::new(merged(state, kind, &record)),
@@ -289,14 +280,6 @@ fn is_left_to_source(state: &State, record: &BackupRecord) -> bool {
     let saved = AccessRecord { record: SecretText::new(&*record.secret_record), revision: 0 };
     state.access().copied_from(&saved).is_some()
         || copies::source_by_name(state, &record.name).is_some()
-}
-
-fn has_shared_filter(record: &BackupRecord) -> Option<bool> {
-    let text = &record.secret_record;
-    Some(match RuleOwner::parse(&record.name) {
-        Some(owner) => rule_sets::compile(owner, text)?.has_shared_filter(),
-        None => Acl::parse("", &ClusterRules::from_record(text)?).ok()?.has_shared_filter(),
-    })
 }
 
 /// The text to store for a record. A restore does not bring back a rotated key or login.

@@ -2,7 +2,6 @@
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{AccessCheckQuery, AccessDecision};
-use spanmq_state::command::RULE_SETS_LEVEL;
 
 use crate::error::ApiResult;
 use crate::question::{Question, access, gather};
@@ -28,7 +27,7 @@ async fn check(
     let owner = shared.node.get(|state| {
         let home = state.sessions().get(&query.clientid)?.owner.node;
         let member = state.cluster().member(state.cluster().primary_of(home))?;
-        (member.features >= RULE_SETS_LEVEL).then(|| member.name.clone())
+        Some(member.name.clone())
     });
     // A single node keeps some of its sessions out of the directory.
     let owner = owner.unwrap_or_else(|| shared.node.name());

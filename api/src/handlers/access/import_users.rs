@@ -10,7 +10,7 @@ use spanmq_api_model::{ImportUsersQuery, ImportedUsers, UserToImport};
 use spanmq_state::{AccessKind, Command};
 
 use super::mqtt_users::{USER_ID_BYTES_MAX, check_id, check_password};
-use super::{blocking, check_can_provision};
+use super::{blocking, check_room};
 use crate::body::{self, Body};
 use crate::copies;
 use crate::error::{ApiError, ApiResult};
@@ -60,7 +60,7 @@ async fn import(
     let replaced = shared.node.get(|state| {
         let stored = |user: &User| state.access().get(AccessKind::User, &mqtt_name(&user.user_id));
         let replaced = users.iter().filter_map(stored).count();
-        check_can_provision(state, users.len() - replaced).map(|()| replaced)
+        check_room(state, users.len() - replaced).map(|()| replaced)
     })?;
     let put = |user: &User| {
         put_command(AccessKind::User, mqtt_name(&user.user_id), user.to_record(), false, None)

@@ -21,7 +21,7 @@ pub(crate) use oidc::Oidc;
 
 use spanmq_access::Role;
 use spanmq_api_model::RoleName;
-use spanmq_state::command::{AccessCommand, AccessReply, RULE_SETS_LEVEL};
+use spanmq_state::command::{AccessCommand, AccessReply};
 use spanmq_state::{AccessKind, Command, Reply, Revision, State};
 
 use crate::error::{ApiError, ApiResult};
@@ -87,15 +87,8 @@ async fn propose_all(node: &dyn Node, commands: Vec<Command>) -> ApiResult<()> {
     }
 }
 
-/// Checks that all members support rule sets and imported users, and that `new` more records fit.
-fn check_can_provision(state: &State, new: usize) -> ApiResult<()> {
-    if let Some(old) = state.cluster().member_below(RULE_SETS_LEVEL) {
-        let message = format!(
-            "{old} does not support rules per user and client, or imported users; upgrade it first"
-        );
-        // Not 409, which provisioning scripts take to mean that the rules exist already.
-        return Err(ApiError::bad_request(message));
-    }
+/// Checks that `new` more records fit.
+fn check_room(state: &State, new: usize) -> ApiResult<()> {
     if new > 0 && state.access().iter().len() + new > RECORDS_MAX {
         return Err(ApiError::bad_request(format!(
             "The cluster holds at most {RECORDS_MAX} users, rule sets and bans; delete some"

@@ -9,10 +9,10 @@ use spanmq_api_model::{
     BoolOrWord, ClientRulesQuery, OwnedRules, OwnedRulesQuery, PageQuery, RulesForAll,
     UserRulesQuery,
 };
-use spanmq_state::command::{AccessReply, RULE_SETS_LEVEL};
+use spanmq_state::command::AccessReply;
 use spanmq_state::{Access, AccessKind, AccessRecord, Reply, State};
 
-use super::{blocking, check_can_provision};
+use super::{blocking, check_room};
 use crate::body::{self, Body, Rows};
 use crate::copies;
 use crate::error::{ApiError, ApiResult};
@@ -222,16 +222,13 @@ async fn store(
 }
 
 fn check_can_store(state: &State, sets: &[Checked], create_only: bool) -> ApiResult<()> {
-    if sets.iter().any(|set| set.has_shared_filter) {
-        stored::check_shared_filters(state).map_err(ApiError::bad_request)?;
-    }
     let existing = Vec::from_iter(
         sets.iter().filter(|set| state.access().get(AccessKind::Acl, &set.name).is_some()),
     );
     existing.iter().try_for_each(|set| check_is_local(state, &set.name))?;
     match existing.first() {
         Some(set) if create_only => Err(exists(&set.name, "Nothing was changed")),
-        _ => check_can_provision(state, sets.len() - existing.len()),
+        _ => check_room(state, sets.len() - existing.len()),
     }
 }
 
@@ -258,7 +255,5 @@ async fn remove(shared: Data<Shared>, scope: Scope, name: String) -> ApiResult<H
 
 /// Returns once every reachable node enforces the committed rule sets.
 pub(super) async fn enforce(shared: &Shared) {
-    let old = shared.node.get(|state| state.cluster().member_below(RULE_SETS_LEVEL));
-    let question = if old.is_some() { Question::CatchUp } else { Question::EnforceRuleSets };
-    ask_all(&*shared.node, &question).await;
+    ask_all(&*shared.node, &Question::EnforceRuleSets).await;
 }

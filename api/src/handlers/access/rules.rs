@@ -16,7 +16,6 @@ use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::question::{Question, gather};
 use crate::records::ClusterRules;
-use crate::rule_sets::check_shared_filters;
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -89,11 +88,8 @@ async fn replace(
     Body(change): Body<ChangeRules>,
 ) -> ApiResult<HttpResponse> {
     check_is_local(&shared)?;
-    let acl = Acl::parse(ClusterRules::FILE, &change.text)
+    Acl::parse(ClusterRules::FILE, &change.text)
         .map_err(|error| ApiError::bad_request(format!("Field text: {error}")))?;
-    if acl.has_shared_filter() {
-        shared.node.get(check_shared_filters).map_err(ApiError::bad_request)?;
-    }
     // Read the expected revision from `If-Match`. "0" means that the cluster must have no rules
     // yet.
     let expected = if_match(&request)?;

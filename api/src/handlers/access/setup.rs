@@ -264,8 +264,7 @@ async fn clear_cache(shared: Data<Shared>) -> ApiResult<HttpResponse> {
     // Without an HTTP source nothing is cached, and a stopped node has lost its cache.
     if has_source(&shared, HTTP) && silent.iter().any(|name| is_running(name)) {
         return Err(ApiError::unavailable(format!(
-            "The cache was not cleared on {names}; try again. A node before 0.5.0 clears it only at \
-             a reload"
+            "The cache was not cleared on {names}; try again"
         )));
     }
     let mut response = HttpResponse::NoContent();

@@ -261,17 +261,13 @@ pub(super) fn parse_new(shared: &Shared, body: &Value) -> ApiResult<LinkConfig> 
         .map_err(|errors| ApiError::bad_request(all_errors_text(&errors, PathBase::Create)))
 }
 
-/// Checks that every member supports the link's settings. For an enabled TLS link, also checks that
-/// its certificates and key are usable on every running node (C-10).
+/// For an enabled TLS link, checks that its certificates and key are usable on every running node
+/// (C-10).
 pub(super) async fn check_nodes(
     shared: &Shared,
     link: &LinkConfig,
     base: PathBase,
 ) -> ApiResult<()> {
-    if let Some(why) = link.too_new(|level| shared.node.get(|it| it.cluster().member_below(level)))
-    {
-        return Err(ApiError::new(409, "CONFLICT", why));
-    }
     if !(link.enable && link.ssl.enable) {
         return Ok(());
     }

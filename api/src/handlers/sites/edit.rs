@@ -7,7 +7,7 @@ use spanmq_link_protocol::topics::PREFIX;
 use spanmq_reason_code::ReasonCode;
 use spanmq_sites::{Site, Terms, login_name};
 use spanmq_state::State;
-use spanmq_state::command::{CONTROL_LEVEL, Subscription};
+use spanmq_state::command::Subscription;
 use spanmq_topic::{intersect, is_subset};
 
 use crate::body::Body;
@@ -26,10 +26,6 @@ pub(super) async fn edit(
     let state = shared.node.get(State::clone);
     let old = Site::find(&state, &name)
         .ok_or_else(|| ApiError::not_found(format!("Site not found: {name}")))?;
-    if let Some(node) = state.cluster().member_below(CONTROL_LEVEL) {
-        let message = format!("Node {node} cannot pass changes on to a site; upgrade it first");
-        return Err(ApiError::new(409, "CONFLICT", message));
-    }
     let former = old.terms.clone();
     let terms = Terms {
         to_site: change.to_site.unwrap_or(former.to_site),

@@ -7,9 +7,6 @@ use spanmq_api_model::{IssuedInvitation, NewInvitation, SiteTrust};
 use spanmq_link_protocol::config::{Region, Servers};
 use spanmq_sites::{Identity, Invitation, Invitee, SelfSigned, Site, Terms};
 use spanmq_state::State;
-use spanmq_state::command::{
-    BANS_LEVEL, CONTROL_LEVEL, REGIONS_LEVEL, SITES_LEVEL, STATE_TOPIC_LEVEL,
-};
 use spanmq_tls::Source;
 
 use super::SITES_MAX;
@@ -50,7 +47,6 @@ pub(crate) async fn issue(
     check_can_invite(&state, invitee, &new, previous.is_some())?;
     let terms = terms(shared, &state, new.clone(), previous.as_ref()).await?;
     let terms = Terms { is_cluster: invitee == Invitee::Cluster, region, ..terms };
-    check_supported(&state, &terms)?;
     let now_ms = spanmq_mqtt::unix_ms();
     // Date the new invitation after the site's previous one, even if that was issued by a node
     // whose clock is ahead.
@@ -69,48 +65,12 @@ pub(crate) async fn issue(
     Ok((invitation, site))
 }
 
-/// Refuses terms that a member would ignore.
-fn check_supported(state: &State, terms: &Terms) -> ApiResult<()> {
-    if let Some(old) = state.cluster().member_below(REGIONS_LEVEL).filter(|_| terms.region.is_set())
-    {
-        let message = format!("Node {old} does not support region; upgrade it first");
-        return Err(ApiError::new(409, "CONFLICT", message));
-    }
-    let is_new = terms.is_cluster || terms.allow_trace || terms.max_age_s.is_some();
-    match state.cluster().member_below(CONTROL_LEVEL).filter(|_| is_new) {
-        Some(old) => {
-            let what = "max_age, allow_trace or invitations for cluster links";
-            Err(ApiError::new(
-                409,
-                "CONFLICT",
-                format!("Node {old} does not support {what}; upgrade it first"),
-            ))
-        }
-        None => Ok(()),
-    }
-}
-
 fn check_can_invite(
     state: &State,
     invitee: Invitee,
     new: &NewInvitation,
     exists: bool,
 ) -> ApiResult<()> {
-    if let Some(old) = state.cluster().member_below(SITES_LEVEL) {
-        let message = format!("Node {old} cannot admit sites; upgrade it first");
-        return Err(ApiError::new(409, "CONFLICT", message));
-    }
-    if let Some(old) =
-        state.cluster().member_below(BANS_LEVEL).filter(|_| new.on_demand == Some(true))
-    {
-        let message = format!("Node {old} does not support on_demand sites; upgrade it first");
-        return Err(ApiError::new(409, "CONFLICT", message));
-    }
-    let has_state_topic = new.state_topic.as_ref().is_some_and(|topic| !topic.is_empty());
-    if let Some(old) = state.cluster().member_below(STATE_TOPIC_LEVEL).filter(|_| has_state_topic) {
-        let message = format!("Node {old} does not support state_topic; upgrade it first");
-        return Err(ApiError::new(409, "CONFLICT", message));
-    }
     if exists && !new.replace {
         let message = format!(
             "{} {} is already invited; --replace issues a new token and revokes the old one",

@@ -7,7 +7,7 @@ use actix_web::{HttpResponse, web};
 use rustls::pki_types::CertificateDer;
 use spanmq_api_model::{FinishRotation, NewRotation, PendingRotation, RotationView};
 use spanmq_sites::{SelfSigned, Site, Terms, some_names};
-use spanmq_state::command::{AccessCommand, AccessReply, ROTATION_LEVEL};
+use spanmq_state::command::{AccessCommand, AccessReply};
 use spanmq_state::{Command, Reply, State, portions};
 use spanmq_tls::Source;
 
@@ -79,9 +79,6 @@ async fn show(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
 async fn begin(shared: web::Data<Shared>, Body(new): Body<NewRotation>) -> ApiResult<HttpResponse> {
     shared.node.barrier().await?;
     let state = shared.node.get(State::clone);
-    if let Some(node) = state.cluster().member_below(ROTATION_LEVEL) {
-        return Err(conflict(format!("Node {node} does not support rotations; upgrade it first")));
-    }
     if new.new_key {
         propose(&*shared.node, blocking(move || new_key(&state, &new)).await?).await?;
     } else {

@@ -115,7 +115,7 @@ fn query<T: DeserializeOwned>(text: &'static str) -> web::Query<T> {
 #[derive(Default)]
 struct NodeFiles {
     answered: Map<String, Value>,
-    /// A question had no reply. Nodes of 0.4.0 and before do not know `Diagnostics`.
+    /// A question had no reply.
     has_gaps: bool,
 }
 

@@ -25,7 +25,7 @@ pub(super) fn remote(remote: &str, state: RemoteState) -> TraceRemote {
         ),
         RemoteState::Unsupported => {
             format!(
-                "{name} cannot continue a trace: that needs a cluster link or site with SpanMQ 0.4.0 or later"
+                "{name} cannot continue a trace: that needs a cluster link or site with SpanMQ 0.5.0 or later"
             )
         }
         RemoteState::Unreachable => {
@@ -38,12 +38,11 @@ pub(super) fn remote(remote: &str, state: RemoteState) -> TraceRemote {
 
 /// `cluster` and `node` are where the event was read, and `remotes` those of its trace.
 pub(super) fn event(
-    mut event: Event,
+    event: Event,
     cluster: &str,
     node: String,
     remotes: &BTreeMap<String, RemoteState>,
 ) -> TraceEvent {
-    update_cause(&mut event);
     // A remote's messages are followed into this cluster, but not into a third.
     let continues = |link: &String| match &event.remote {
         None => remotes.get(link) == Some(&RemoteState::Tracing),
@@ -77,16 +76,6 @@ pub(super) fn event(
         payload,
         payload_encoding: is_base64.map(|it| if it { "base64" } else { "plain" }.to_owned()),
     }
-}
-
-/// Nodes of 0.4.0 report two ends of a connection with the codes of unrelated drops.
-fn update_cause(event: &mut Event) {
-    let cause = match (event.kind, event.cause.as_deref().and_then(Cause::of_code)) {
-        (Kind::Disconnected, Some(Cause::Discarded)) => Cause::TakenOverClean,
-        (Kind::Disconnected, Some(Cause::Expired)) => Cause::LoginExpired,
-        _ => return,
-    };
-    (event.cause, event.detail) = (Some(cause.code().to_owned()), None);
 }
 
 /// The words of a step whose cause changes its meaning.
@@ -169,12 +158,9 @@ mod tests {
     }
 
     #[test]
-    fn takeover_on_a_node_of_an_earlier_version_blames_no_operator() {
-        assert_eq!(
-            said(Kind::Disconnected, "discarded"),
-            said(Kind::Disconnected, "taken_over_clean")
-        );
-        assert_eq!(said(Kind::Disconnected, "expired"), "c disconnected: its login has expired");
+    fn cause_is_put_into_words_unless_it_is_unknown() {
+        let expired = said(Kind::Disconnected, "login_expired");
+        assert_eq!(expired, "c disconnected: its login has expired");
         assert_eq!(said(Kind::Dropped, "discarded"), "dropped for c: an operator has discarded it");
         assert_eq!(said(Kind::Dropped, "newer"), "dropped for c: newer");
     }

@@ -127,10 +127,6 @@ impl Rule {
             || matches!(&self.topics, Topics::List(all) if all.iter().any(TopicPattern::needs_connection))
     }
 
-    pub(super) fn has_shared_filter(&self) -> bool {
-        matches!(&self.topics, Topics::List(all) if all.iter().any(TopicPattern::is_shared))
-    }
-
     /// Whether the rule can apply to a publish on a topic without a leading `$`.
     pub(super) fn is_for_messages(&self) -> bool {
         self.actions.publish

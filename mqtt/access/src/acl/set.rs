@@ -115,11 +115,6 @@ impl RuleSet {
         self.0.iter().any(Rule::needs_connection)
     }
 
-    /// Whether a rule names `$share/…` or `$queue/…`, which releases before 0.5.0 cannot read.
-    pub fn has_shared_filter(&self) -> bool {
-        self.0.iter().any(Rule::has_shared_filter)
-    }
-
     /// Describes likely mistakes in the rules and in the name of their owner.
     pub fn warnings(&self, owner: RuleOwner<'_>) -> Vec<String> {
         owner

@@ -39,16 +39,14 @@ impl Logins {
     /// The identity under which a client that has logged in as `login` claims its session, if that
     /// is another one.
     ///
-    /// A session cannot change its owner. So a certificate keeps the `stored` owner that an earlier
-    /// version or another `peer_cert_as_username` has given it. While the cluster `is_mixed`, new
-    /// sessions get the earlier version's owner too, or its nodes would refuse the client. Without a
-    /// common name, that was the anonymous user.
+    /// A session cannot change its owner. So a certificate keeps the `stored` owner that another
+    /// `peer_cert_as_username` has given it. Releases up to 0.4.0 stored the common name in any case,
+    /// or the anonymous user for a certificate without one.
     pub(crate) fn former_owner(
         &self,
         credentials: &Credentials,
         login: &str,
         stored: Option<&str>,
-        is_mixed: bool,
     ) -> Option<Arc<str>> {
         if !(login.starts_with("cert:") || login.starts_with("dn:")) || stored == Some(login) {
             return None;
@@ -56,9 +54,8 @@ impl Logins {
         let named = |kind, name: Option<&str>| name.map(|name| format!("{kind}:{name}"));
         let former = named("cert", credentials.cert_cn.as_deref())
             .or_else(|| self.allow_anonymous.then(|| ANONYMOUS.to_owned()));
-        let own = [former.clone(), named("dn", credentials.cert_subject.as_deref())];
-        let kept = own.into_iter().flatten().find(|it| stored == Some(it.as_str()));
-        kept.or(former.filter(|_| is_mixed)).map(Arc::from)
+        let own = [former, named("dn", credentials.cert_subject.as_deref())];
+        own.into_iter().flatten().find(|it| stored == Some(it.as_str())).map(Arc::from)
     }
 }
 
@@ -124,24 +121,23 @@ mod tests {
     }
 
     #[test]
-    fn certificate_keeps_the_owner_that_an_earlier_version_gave_its_session() {
+    fn certificate_keeps_the_stored_owner_of_its_session() {
         let logins = Logins { allow_anonymous: true, ..logins(PeerCertAsUsername::Dn) };
-        let nameless = logins.former_owner(&device("S", None), "dn:S", Some(ANONYMOUS), false);
+        let nameless = logins.former_owner(&device("S", None), "dn:S", Some(ANONYMOUS));
         assert_eq!(nameless.as_deref(), Some(ANONYMOUS));
         let device = device("S", Some("g"));
-        for (login, stored, is_mixed, owner) in [
-            ("dn:S", None, false, None),
-            ("dn:S", None, true, Some("cert:g")),
-            ("dn:S", Some("dn:S"), true, None),
-            ("dn:S", Some("cert:g"), false, Some("cert:g")),
-            ("cert:g", Some("dn:S"), false, Some("dn:S")),
-            ("dn:S", Some("dn:other"), false, None),
-            ("dn:S", Some("cert:other"), false, None),
-            ("dn:S", Some("anonymous"), false, None),
-            ("user:ann", Some("cert:g"), true, None),
+        for (login, stored, owner) in [
+            ("dn:S", None, None),
+            ("dn:S", Some("dn:S"), None),
+            ("dn:S", Some("cert:g"), Some("cert:g")),
+            ("cert:g", Some("dn:S"), Some("dn:S")),
+            ("dn:S", Some("dn:other"), None),
+            ("dn:S", Some("cert:other"), None),
+            ("dn:S", Some("anonymous"), None),
+            ("user:ann", Some("cert:g"), None),
         ] {
-            let found = logins.former_owner(&device, login, stored, is_mixed);
-            assert_eq!(found.as_deref(), owner, "{login} {stored:?} {is_mixed}");
+            let found = logins.former_owner(&device, login, stored);
+            assert_eq!(found.as_deref(), owner, "{login} {stored:?}");
         }
     }
 }
