@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use crate::emqx_keys::{Treatment, treatment};
 use crate::error::{ConfigError, Problem, Warning, closest};
 use crate::hocon::load_document;
-use crate::legacy::{Treatment, treatment};
 use crate::origin::{KeyPath, Node, Origin};
 use crate::overlay::{PutError, put};
 

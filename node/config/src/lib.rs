@@ -10,6 +10,7 @@ mod check;
 mod check_access;
 mod check_links;
 mod declare;
+mod emqx_keys;
 mod env;
 mod error;
 mod findings;
@@ -17,7 +18,6 @@ mod flags;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod hocon;
-mod legacy;
 mod load;
 mod model;
 mod origin;
@@ -31,10 +31,10 @@ mod units;
 mod variables;
 
 pub use check::{certificate_files, own_secrets};
+pub use emqx_keys::keys_of_emqx;
 pub use env::{RESERVED_ENVIRONMENT, is_for_spanmq};
 pub use error::{ConfigError, ConfigErrors, Problem, Warning};
 pub use flags::Flags;
-pub use legacy::keys_of_emqx;
 pub use load::{Inputs, Loaded, document, load, schema};
 pub use model::*;
 pub use origin::{KeyPath, Origin};

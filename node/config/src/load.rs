@@ -14,7 +14,7 @@ use crate::model::Config;
 use crate::origin::{KeyPath, Node, Origin};
 use crate::setting::{Effective, Reader, Setting};
 use crate::variables::Variables;
-use crate::{check, check_links, legacy};
+use crate::{check, check_links, emqx_keys};
 
 /// Keys whose value is a list of sections. As in EMQX, a single section may be written without the
 /// list's brackets.
@@ -56,7 +56,7 @@ pub fn document(
     read: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<Value, ConfigError> {
     let mut document = read_file(file, env, &read).map_err(first)?;
-    legacy::rename_enabled(&mut document.value);
+    emqx_keys::rename_enabled(&mut document.value);
     match document.errors.is_empty() {
         true => Ok(document.value.to_json()),
         false => Err(first(document.errors)),
@@ -84,15 +84,15 @@ pub fn load(
     }
     let schema = schema();
     let Findings { errors, warnings } = &mut findings;
-    legacy::explain_kinds(&mut tree, errors, warnings);
-    legacy::rename_enabled(&mut tree);
-    legacy::close_removed(&mut tree);
+    emqx_keys::explain_kinds(&mut tree, errors, warnings);
+    emqx_keys::rename_enabled(&mut tree);
+    emqx_keys::close_removed(&mut tree);
     crate::env::overlay(&mut tree, &inputs.env, &schema, errors, warnings);
     inputs.flags.overlay(&mut tree);
 
     let base = inputs.file.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
     let (mut config, mut effective, mut found) = evaluate(&tree, base, &variables, &read);
-    let unset = legacy::unset_unused(&mut tree, &found.errors, check::fetches_crls(&config));
+    let unset = emqx_keys::unset_unused(&mut tree, &found.errors, check::fetches_crls(&config));
     if !unset.is_empty() {
         (config, effective, found) = evaluate(&tree, base, &variables, &read);
     }
@@ -104,7 +104,7 @@ pub fn load(
         Warning::Ignored { origin, .. } | Warning::Advice { origin, .. } => order(origin),
         _ => order(&Origin::Env(Arc::from(""))),
     });
-    legacy::group(&mut errors, &mut warnings);
+    emqx_keys::group(&mut errors, &mut warnings);
     match errors.is_empty() {
         true => Ok(Loaded { config, warnings, effective }),
         false => Err(ConfigErrors { errors, warnings }),

@@ -112,7 +112,7 @@ impl<'a> Reader<'a> {
             if self.variables.is_referenced(&path) {
                 continue;
             }
-            if crate::legacy::explain(&path, child, &mut self.errors, &mut self.warnings) {
+            if crate::emqx_keys::explain(&path, child, &mut self.errors, &mut self.warnings) {
                 continue;
             }
             let nearest = closest(key, known.iter().copied()).map(|near| at.child(near));

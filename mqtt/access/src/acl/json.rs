@@ -38,7 +38,7 @@ impl Acl {
     }
 }
 
-/// Compiles the older format with `pub`, `sub` and `all` lists, which denies all unlisted topics.
+/// Compiles EMQX's format with `pub`, `sub` and `all` lists, which denies all unlisted topics.
 fn allow_lists(file: &Arc<str>, lists: &Map<String, Value>) -> Result<Vec<Rule>, BadClientAcl> {
     let rule = |line, permission, action, topics| {
         let actions = actions(action).ok_or(BadClientAcl::Format)?;

@@ -87,7 +87,7 @@ fn login_response_accepts_string_or_number_for_superuser_and_rejects_expiry_in_m
 }
 
 #[test]
-fn client_acl_leaves_unlisted_topics_undecided_but_denies_them_in_the_legacy_format() {
+fn client_acl_leaves_unlisted_topics_undecided_but_denies_them_in_the_list_format() {
     let client = ClientInfo {
         client_id: "c".into(),
         username: None,

@@ -1,4 +1,4 @@
-//! Settings that are present but switched off, in the forms that 0.2.0 accepted.
+//! Settings that are present but switched off, in the forms that EMQX files have.
 
 use spanmq_config::{Flags, Loaded};
 

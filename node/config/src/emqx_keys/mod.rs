@@ -1,7 +1,7 @@
 //! Handles EMQX keys that SpanMQ does not have: renamed keys, keys without effect, and keys of
 //! unsupported features.
 
-mod keys;
+mod table;
 mod unused;
 
 use std::collections::HashMap;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::error::{ConfigError, Problem, Warning, text};
 use crate::origin::{KeyPath, Node, NodeValue};
-use keys::KEYS;
+use table::KEYS;
 
 pub(crate) use unused::unset_unused;
 

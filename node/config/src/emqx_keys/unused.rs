@@ -1,5 +1,5 @@
-//! EMQX keys that 0.2.0 skipped and later versions read. 0.2.0 accepted any value that left their
-//! feature off, so an invalid value of this kind must not keep a node from starting.
+//! EMQX files switch features off in many ways, such as `flapping_detect = false`. An invalid value
+//! that leaves its feature off causes a warning, and does not keep a node from starting.
 
 use serde_json::Value;
 
