@@ -30,10 +30,8 @@ pub struct LoginAnswer {
     /// Always 0, because passwords do not expire in SpanMQ.
     pub password_expire_in_seconds: u64,
     /// Name of the logged-in user. It begins with `oidc:` after single sign-on.
-    #[serde(default)]
     pub username: String,
     /// Whether the user still has the generated password that was printed at the first start.
-    #[serde(default)]
     pub password_generated: bool,
 }
 

@@ -136,27 +136,20 @@ pub struct Client {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inflight_limited_by: Option<String>,
     /// Messages received from the client on its current connection.
-    #[serde(default)]
     pub recv_msg: u64,
     /// Messages sent to the client on its current connection.
-    #[serde(default)]
     pub send_msg: u64,
     /// Bytes received from the client on its current connection.
-    #[serde(default)]
     pub recv_oct: u64,
     /// Bytes of the messages sent to the client on its current connection.
-    #[serde(default)]
     pub send_oct: u64,
     /// Messages for the client that were dropped.
-    #[serde(default)]
     pub mqueue_dropped: u64,
     /// How often the client reconnected to this node in the last five to ten minutes.
-    #[serde(default)]
     pub reconnects: u64,
     /// The session's ownership epoch. A later owner of the client ID has a higher epoch.
     pub epoch: u64,
     /// Whether the client ID has the format that cluster links use.
-    #[serde(default)]
     pub is_link: bool,
     /// `slow`: the client is connected but its backlog grows. `full`: its queue is full and drops
     /// messages. Absent otherwise.

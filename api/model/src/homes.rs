@@ -10,15 +10,12 @@ pub struct HomesInfo {
     pub copies: usize,
     /// Whether a change of membership starts balancing: false if any node sets
     /// `session.balance = false`.
-    #[serde(default)]
     pub balance: bool,
     /// What balancing does now, or would do.
-    #[serde(default)]
     pub balancing: BalancingInfo,
     /// All homes, sorted by name.
     pub homes: Vec<HomeInfo>,
     /// The load of each member, sorted by name.
-    #[serde(default)]
     pub nodes: Vec<NodeLoad>,
 }
 
@@ -34,11 +31,9 @@ pub struct NodeLoad {
     /// The number of other homes of which it has a copy in sync.
     pub mirrors: usize,
     /// How often it has lost homes by failing. Half an hour of health resets the number.
-    #[serde(default)]
     pub failures: u32,
     /// Set while it is on probation: the seconds of uninterrupted health after which it gets homes
     /// again.
-    #[serde(default)]
     pub probation_s: Option<u64>,
 }
 
@@ -96,13 +91,10 @@ pub struct HomeInfo {
     /// The node that opened the home. A node may have opened several.
     pub home: String,
     /// The home's own name: that of the node for its first home, and then `NODE/2`, `NODE/3`, ….
-    #[serde(default)]
     pub name: String,
     /// The number of its persistent sessions.
-    #[serde(default)]
     pub sessions: u64,
     /// The node that the home is moving to. The `progress` of its copy is that of the move.
-    #[serde(default)]
     pub moving_to: Option<String>,
     /// The home's primary: the node that serves it, or served it last.
     pub server: String,

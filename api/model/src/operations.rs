@@ -133,7 +133,6 @@ pub struct NodeStatus {
     /// SpanMQ version of the node.
     pub version: String,
     /// Commit that the program was built from, or `unknown`.
-    #[serde(default)]
     pub commit: String,
 }
 
@@ -168,10 +167,8 @@ pub struct ClusterInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub election_advice: Option<String>,
     /// Whether links can be changed only in the configuration file (`cluster.links_source = file`).
-    #[serde(default)]
     pub links_from_file: bool,
     /// Addresses that a remote can use as the `server` of a link to this cluster.
-    #[serde(default)]
     pub mqtt_addresses: MqttAddresses,
 }
 
@@ -213,7 +210,7 @@ pub struct NodeInfo {
     pub api_addr: String,
     /// SpanMQ version of the node.
     pub version: String,
-    /// The commit that the node was built from. Absent if the node did not respond or report it.
+    /// The commit that the node was built from. Absent if the node did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
     /// The node's current Raft term. The node itself reports this field and the following ones, so
@@ -258,7 +255,6 @@ pub struct JoinTokenAnswer {
     /// The value for `spanmq start --join-token`. Anyone who has it can add a node to the cluster.
     pub token: String,
     /// The token's ID, used to revoke it.
-    #[serde(default)]
     pub id: String,
     /// Address of the responding node's cluster port, for `--join`.
     pub seed: String,
@@ -357,7 +353,6 @@ pub struct DrainState {
     /// Whether a drain has begun.
     pub draining: bool,
     /// Whether the node still serves clients while it waits for load balancers to notice the drain.
-    #[serde(default)]
     pub waiting: bool,
     /// Number of clients that are still connected.
     pub connections: u64,
@@ -367,10 +362,8 @@ pub struct DrainState {
     /// Whether the node is the Raft leader of a cluster with other members.
     pub leader: bool,
     /// Number of homes that the node still serves, or that would have too few copies without it.
-    #[serde(default)]
     pub homes: u64,
     /// Number of messages that wait for a link and have no copy on another node. Removing the node
     /// would lose them.
-    #[serde(default)]
     pub link_messages: u64,
 }

@@ -185,9 +185,7 @@ async fn congested_first(
     };
     let first = async { if in_first { part(true).await.0 } else { Vec::new() } };
     let (mut data, (mut rest, unreachable)) = tokio::join!(first, part(false));
-    // Keep only clients that really are congested: 0.1.0 nodes ignore the `congested` filter, and a
-    // client may have recovered since it was selected.
-    data.retain(|client| client.congestion.is_some());
+    // A client that has recovered between the two questions is in both lists.
     let listed: HashSet<&str> = data.iter().map(|client| client.clientid.as_str()).collect();
     rest.retain(|client| !listed.contains(client.clientid.as_str()));
     data.extend(rest);

@@ -134,7 +134,6 @@ pub(crate) struct Points {
     rows: Vec<(u64, Vec<f32>)>,
     /// The (time, value) points of further link and traffic class metrics, by series name. The
     /// value is zero at times that are not listed.
-    #[serde(default)]
     named: BTreeMap<String, Vec<(u64, f32)>>,
 }
 
