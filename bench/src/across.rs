@@ -65,8 +65,8 @@ pub(crate) fn workloads() -> impl Iterator<Item = &'static (&'static str, &'stat
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Options {
     /// A second spanmq binary to compare with; its clusters and links run in the same rounds.
-    #[arg(long = "baseline", alias = "older", value_name = "PATH")]
-    pub(crate) older: Option<String>,
+    #[arg(long, value_name = "PATH")]
+    pub(crate) baseline: Option<String>,
     /// Also runs link workloads between two clusters of three nodes each.
     #[arg(long)]
     pub(crate) three: bool,
@@ -108,7 +108,7 @@ pub(crate) fn setups(
 ) -> Vec<Setup> {
     let mosquitto = recipes.iter().find(|recipe| recipe.name == "mosquitto");
     if habits::contains(workload) {
-        return habits::setups(workload, binary, options.older.as_deref(), mosquitto);
+        return habits::setups(workload, binary, options.baseline.as_deref(), mosquitto);
     }
     let (mosquitto, binary) = (mosquitto.is_some(), binary.to_owned());
     match workload {
@@ -147,9 +147,9 @@ pub(crate) fn setups(
 }
 
 fn link_setups(workload: &str, binary: String, mosquitto: bool, options: &Options) -> Vec<Setup> {
-    let linked = |binary, nodes, is_older| Setup::Linked { binary, nodes, is_older };
+    let linked = |binary, nodes, is_baseline| Setup::Linked { binary, nodes, is_baseline };
     let mut setups = vec![linked(binary.clone(), 1, false)];
-    setups.extend(options.older.clone().map(|binary| linked(binary, 1, true)));
+    setups.extend(options.baseline.clone().map(|binary| linked(binary, 1, true)));
     if line_bytes::WORKLOADS.contains(&workload) {
         setups.push(Setup::Site { binary: binary.clone() });
     }
@@ -230,21 +230,21 @@ pub(crate) fn run(
 }
 
 fn cluster_setups(workload: &str, binary: String, options: &Options) -> Vec<Setup> {
-    let cluster = |binary, is_older| Setup::Cluster { binary, is_older };
+    let cluster = |binary, is_baseline| Setup::Cluster { binary, is_baseline };
     let has_rabbitmq =
         options.rabbitmq && devices::shape(workload).is_some_and(|it| !it.is_shared());
     let has_single = matches!(workload, "x0" | "x1" | "xmix0" | "xmix1" | "xlat0" | "xlat1");
     let others = [
         has_rabbitmq.then_some(Setup::RabbitMq),
-        options.older.clone().map(|binary| cluster(binary, true)),
+        options.baseline.clone().map(|binary| cluster(binary, true)),
         has_single.then(|| Setup::Single(Recipe::spanmq(&binary))),
     ];
     [cluster(binary, false)].into_iter().chain(others.into_iter().flatten()).collect()
 }
 
 fn sink_setups(binary: String, options: &Options) -> Vec<Setup> {
-    let older = options.older.clone().map(|binary| Setup::Sink { binary, is_older: true });
-    [Setup::Sink { binary, is_older: false }].into_iter().chain(older).collect()
+    let baseline = options.baseline.clone().map(|binary| Setup::Sink { binary, is_baseline: true });
+    [Setup::Sink { binary, is_baseline: false }].into_iter().chain(baseline).collect()
 }
 
 fn growing(
@@ -254,8 +254,8 @@ fn growing(
     length: Duration,
     options: &Options,
 ) -> anyhow::Result<Vec<Run>> {
-    let Setup::Cluster { binary, is_older } = setup else { return Ok(Vec::new()) };
-    let (is_baseline, options) = (*is_older, &options.growth);
+    let Setup::Cluster { binary, is_baseline } = setup else { return Ok(Vec::new()) };
+    let (is_baseline, options) = (*is_baseline, &options.growth);
     let steps = growth::Trial { binary, is_baseline, version, length, options }.run(workload)?;
     // The setup's own name says "three nodes", which does not hold here.
     let name = if is_baseline { "baseline" } else { "SpanMQ" };

@@ -114,11 +114,9 @@ impl Fleet {
     pub(crate) fn wait_for_copies(&self) -> anyhow::Result<()> {
         eventually(SETTLE, || {
             let all = self.get("/cluster/homes")?;
-            // Treat a response without `homes` as success, because version 0.1.0 answers with an
-            // error and has no session copies to wait for.
-            let mut homes = all["homes"].as_array().into_iter().flatten();
-            // Further homes may be on any node. Versions with one home per node report no `name`.
-            let is_first = |home: &Value| home["name"].is_null() || home["name"] == home["home"];
+            let mut homes = all["homes"].as_array().with_context(|| all.to_string())?.iter();
+            // Further homes may be on any node.
+            let is_first = |home: &Value| home["name"] == home["home"];
             let is_in_place = |home: &Value| !is_first(home) || home["server"] == home["home"];
             anyhow::ensure!(homes.all(|home| home["state"] == "ok" && is_in_place(home)), "{all}");
             Ok(())

@@ -17,17 +17,17 @@ pub(crate) enum Setup {
     /// One broker, which serves both publishers and subscribers.
     Single(Recipe),
     /// One node, whose workload starts and configures it.
-    Node { binary: String, is_older: bool },
+    Node { binary: String, is_baseline: bool },
     /// One node with a link to HTTP or Kafka.
-    Sink { binary: String, is_older: bool },
-    /// Two linked clusters of `nodes` nodes each. `is_older` marks the `--baseline` binary.
-    Linked { binary: String, nodes: usize, is_older: bool },
+    Sink { binary: String, is_baseline: bool },
+    /// Two linked clusters of `nodes` nodes each. `is_baseline` marks the `--baseline` binary.
+    Linked { binary: String, nodes: usize, is_baseline: bool },
     /// Two linked nodes with `compression = off`.
     Uncompressed { binary: String },
     /// A node that sends to another over an MQTT link, as a site does.
     Site { binary: String },
     /// One three-node cluster. If a publisher is on node `i`, its subscriber is on the next node.
-    Cluster { binary: String, is_older: bool },
+    Cluster { binary: String, is_baseline: bool },
     /// Three nodes of RabbitMQ, with quorum queues for persistent sessions.
     RabbitMq,
     /// Two mosquittos with a bridge for `#`, or for just the subscribed filter.
@@ -45,19 +45,22 @@ impl Setup {
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Single(recipe) => recipe.name.clone(),
-            Self::Node { is_older: false, .. } | Self::Sink { is_older: false, .. } => {
+            Self::Node { is_baseline: false, .. } | Self::Sink { is_baseline: false, .. } => {
                 "SpanMQ".to_owned()
             }
-            Self::Node { is_older: true, .. } | Self::Sink { is_older: true, .. } => {
+            Self::Node { is_baseline: true, .. } | Self::Sink { is_baseline: true, .. } => {
                 "SpanMQ, baseline".to_owned()
             }
             Self::Noisy { flood, .. } => flood.name().to_owned(),
-            Self::Linked { nodes, is_older, .. } => {
-                format!("{}SpanMQ link {nodes}+{nodes}", if *is_older { "older " } else { "" })
+            Self::Linked { nodes, is_baseline, .. } => {
+                format!(
+                    "SpanMQ link {nodes}+{nodes}{}",
+                    if *is_baseline { ", baseline" } else { "" }
+                )
             }
             Self::Uncompressed { .. } => "SpanMQ link, uncompressed".to_owned(),
             Self::Site { .. } => "SpanMQ MQTT link".to_owned(),
-            Self::Cluster { is_older: true, .. } => "three nodes, baseline".to_owned(),
+            Self::Cluster { is_baseline: true, .. } => "three nodes, baseline".to_owned(),
             Self::Cluster { .. } => "three nodes".to_owned(),
             Self::RabbitMq => "three nodes of RabbitMQ".to_owned(),
             Self::Bridge { everything: true } => "mosquitto bridge on #".to_owned(),

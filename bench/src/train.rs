@@ -27,7 +27,7 @@ pub(crate) fn run(binary: &str) -> anyhow::Result<()> {
     let (routes, cut) = (vec![100_000], Cut::Silent);
     let growth = growth::Options::parse_from(["defaults"]);
     let options = across::Options {
-        older: None,
+        baseline: None,
         three: false,
         rabbitmq: false,
         routes,

@@ -58,23 +58,23 @@ pub(crate) fn contains(workload: &str) -> bool {
 pub(crate) fn setups(
     workload: &str,
     binary: &str,
-    older: Option<&str>,
+    baseline: Option<&str>,
     mosquitto: Option<&Recipe>,
 ) -> Vec<Setup> {
-    let spanmq = |binary: &str, is_older| {
+    let spanmq = |binary: &str, is_baseline| {
         let binary = binary.to_owned();
         match workload {
-            "xreadings" | "xvisits" => Setup::Cluster { binary, is_older },
-            "retupdate" | "relogin" => Setup::Node { binary, is_older },
-            _ => Setup::Linked { binary, nodes: 3, is_older },
+            "xreadings" | "xvisits" => Setup::Cluster { binary, is_baseline },
+            "retupdate" | "relogin" => Setup::Node { binary, is_baseline },
+            _ => Setup::Linked { binary, nodes: 3, is_baseline },
         }
     };
     let other = match workload {
         "xreadings" | "xvisits" | "relogin" => mosquitto.cloned().map(Setup::Single),
-        "lsingle" => Some(Setup::Cluster { binary: binary.to_owned(), is_older: false }),
+        "lsingle" => Some(Setup::Cluster { binary: binary.to_owned(), is_baseline: false }),
         _ => None,
     };
-    [Some(spanmq(binary, false)), other, older.map(|it| spanmq(it, true))]
+    [Some(spanmq(binary, false)), other, baseline.map(|it| spanmq(it, true))]
         .into_iter()
         .flatten()
         .collect()

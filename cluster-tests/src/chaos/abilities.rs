@@ -21,44 +21,22 @@ pub(super) fn adapt(plan: &mut Plan, dir: &Path) -> anyhow::Result<()> {
         plan.skip_feature("kcat or confluent-kafka is not installed", Feature::Kafka);
     }
     plan.release_build = false;
-    if ["SPANMQ_BIN", "SPANMQ_BIN_BEFORE"].iter().any(|name| std::env::var_os(name).is_some()) {
+    if std::env::var_os("SPANMQ_BIN").is_some() {
         adapt_to_binary(plan, dir)?;
     }
     Ok(())
 }
 
-/// A binary that the environment names may be a release or older, so one node is started in `dir`
-/// to find out.
+/// A binary that the environment names may be a release build, so one node is started in `dir` to
+/// find out.
 fn adapt_to_binary(plan: &mut Plan, dir: &Path) -> anyhow::Result<()> {
     let probe = Plan { nodes: 1, remote_nodes: 0, release_build: true, ..Plan::default() };
     let grid = Grid::start(&probe, dir)?;
-    let get = |path| grid.direct(0, Duration::from_secs(45)).get(path);
-    if get("/debug/state")?.status == 404 {
+    if grid.direct(0, Duration::from_secs(45)).get("/debug/state")?.status == 404 {
         let why = "the binary is not a testing build";
         plan.release_build = true;
         plan.left_out.push(format!("the checks P5, P9 and P10: {why}"));
         plan.skip_faults(why, Fault::needs_testing_build);
-    }
-    if !get("/cluster/homes")?.json().is_ok_and(|homes| homes["balance"].is_boolean()) {
-        plan.small_homes = false;
-        plan.skip_faults("the binary does not balance homes", Fault::resizes);
-    }
-    if !get("/prometheus/stats")?.text.contains("spanmq_stepped_aside") {
-        plan.skip_faults("the binary is older than 0.5.0", Fault::degrades);
-        if plan.has(Feature::Region) {
-            plan.skip_feature("the binary is older than 0.5.0", Feature::Region);
-        }
-    }
-    if get("/authorization/sources/built_in_database/rules/clients")?.status == 404 {
-        let why = "the binary is older than 0.4.0";
-        plan.skip_faults(why, |it| {
-            matches!(it, Fault::Rules | Fault::Reload { .. } | Fault::SiteEdit)
-        });
-        for feature in [Feature::Invited, Feature::Traces] {
-            if plan.has(feature) {
-                plan.skip_feature(why, feature);
-            }
-        }
     }
     Ok(())
 }

@@ -149,7 +149,6 @@ fn creation(
     to: &str,
 ) -> anyhow::Result<(&'static str, Value)> {
     let (send, topics) = plan.filters_of(from);
-    // Released versions lack some fields, so those are only sent when they are on.
     let complete = |mut body: Value| {
         body["server"] = server(grid, to).into();
         if plan.has(Feature::Traces) && plan.link != LinkKind::Mqtt {

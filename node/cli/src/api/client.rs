@@ -264,11 +264,7 @@ fn refusal(status: u16, body: &Value) -> Failure {
         404 => Exit::NotFound,
         _ => Exit::Failed,
     };
-    let advice = match message.starts_with("No such endpoint") {
-        true => "; the node may be older than this command, so ask a newer one",
-        false => "",
-    };
-    let what = format!("{} (HTTP {status}){advice}", explain_errors(message));
+    let what = format!("{} (HTTP {status})", explain_errors(message));
     let failure = Failure::new(exit, what);
     Failure { is_transient: status == 503, status, ..failure }
 }
@@ -363,13 +359,6 @@ pub(crate) type Query<'a> = [(&'static str, Option<&'a str>)];
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn unknown_endpoint_suggests_a_newer_node() {
-        let what = |message: &str| refusal(404, &serde_json::json!({ "message": message })).what;
-        assert!(what("No such endpoint: /api/v5/topic_samples").ends_with("ask a newer one"));
-        assert!(what("Client not found: a").ends_with("(HTTP 404)"));
-    }
 
     #[test]
     fn only_loopback_addresses_count_as_local() {

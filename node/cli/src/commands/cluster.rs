@@ -112,8 +112,7 @@ pub(crate) fn run_cluster(args: &ClusterArgs) -> Result<Exit, Failure> {
 fn fetch_status(client: &Client) -> Result<Value, Failure> {
     let mut cluster = client.get("/cluster")?;
     cluster["nodes"] = client.get("/nodes")?;
-    // Ignore errors: nodes of version 0.1.0 have no `/cluster/homes` endpoint.
-    let mut homes = client.get("/cluster/homes").unwrap_or_else(|_| serde_json::json!({}));
+    let mut homes = client.get("/cluster/homes")?;
     cluster["load"] = homes["nodes"].take();
     for field in ["homes", "balance", "balancing"] {
         cluster[field] = homes[field].take();

@@ -87,7 +87,7 @@ pub(crate) fn run_topics(args: &TopicsArgs) -> Result<Exit, Failure> {
         out::warning(None, "the sample stopped early, because a node was not asked for 15 s");
     }
     for node in sample.unreachable.iter().map(|it| printable(it)) {
-        let why = "it does not answer, has restarted, or runs an older version";
+        let why = "it does not answer, or has restarted";
         out::warning(None, format!("the messages of {node} are missing: {why}"));
     }
     Ok(exit)

@@ -99,7 +99,7 @@ fn run(
     let unreachable = items(&totals["unreachable"]);
     for node in unreachable {
         let node = cell(node);
-        let why = "it does not answer, is older than 0.5.0, or has not opened the buffer";
+        let why = "it does not answer, or has not opened the buffer";
         out::warning(None, format!("the messages of node {node} are missing: {why}"));
     }
     Ok(match remote.output {

@@ -75,12 +75,12 @@ fn is_drained(state: &Value) -> bool {
 }
 
 /// The number of homes that the draining node still serves, or that would have too few copies
-/// without it. 0 for version 0.1.0, which does not report it.
+/// without it.
 fn homes(state: &Value) -> u64 {
     state["homes"].as_u64().unwrap_or(0)
 }
 
-/// The number of messages for links that only the draining node has. 0 for versions up to 0.3.0.
+/// The number of messages for links that only the draining node has.
 fn link_messages(state: &Value) -> u64 {
     state["link_messages"].as_u64().unwrap_or(0)
 }
@@ -137,11 +137,11 @@ pub(crate) fn run_drain(args: &DrainArgs, remote: &RemoteArgs) -> Result<Exit, F
         out::notice(format!("{node} accepts clients again"));
         return Ok(Exit::Ok);
     }
-    let mut body = json!({ "redirect_to": args.redirect_to, "per_second": args.per_second });
-    // Send `wait_health_check` only if it is set, because older nodes reject the field.
-    if let Some(wait) = args.wait_health_check {
-        body["wait_health_check"] = wait.as_secs().into();
-    }
+    let body = json!({
+        "redirect_to": args.redirect_to,
+        "per_second": args.per_second,
+        "wait_health_check": args.wait_health_check.map(|wait| wait.as_secs()),
+    });
     let (state, drained) = drain(&client, &node, &body, remote, is_drained)?;
     if remote.output != Format::Table {
         out::document(&state, remote.output);

@@ -11,8 +11,7 @@ fn read(homes: &Value) -> Vec<HomeInfo> {
 }
 
 /// Whether it is safe to restart the next node. A degraded home counts as settled if its existing
-/// copies are in sync: it cannot get more copies yet (as during an upgrade), so waiting would not
-/// help.
+/// copies are in sync: it cannot get more copies yet, so waiting would not help.
 pub(crate) fn are_settled(homes: &Value) -> bool {
     read(homes).iter().all(|home| match home.state {
         HomeState::Ok => true,

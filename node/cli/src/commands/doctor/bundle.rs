@@ -24,22 +24,13 @@ pub(super) fn run(file: Option<&Path>, remote: &RemoteArgs) -> Result<Exit, Fail
     let destination = Destination::create(path)?;
     // The longer timeout lets the node wait for members that do not answer.
     let client = Client::for_links(&Target::of(remote)?, remote)?;
-    let archive = client.download(PATH).map_err(|failure| match failure.status {
-        404 => Failure::new(
-            Exit::Failed,
-            "this node cannot build a bundle; ask one that is newer than 0.4.0",
-        ),
-        _ => failure,
-    })?;
+    let archive = client.download(PATH)?;
     let mut summary = summary(&archive).ok_or_else(|| Failure::unexpected(PATH))?;
     let is_stdout = destination.is_stdout();
     destination.write(&archive)?;
     for (field, what) in [
         ("unreachable", "does not answer; its part is missing"),
-        (
-            "incomplete",
-            "has answered only in part; nodes up to 0.4.0 send no settings and warnings",
-        ),
+        ("incomplete", "has answered only in part"),
     ] {
         for node in items(&summary[field]) {
             out::warning(None, format!("node {} {what}", cell(node)));

@@ -20,9 +20,10 @@ pub(super) fn findings(remote: &RemoteArgs) -> Vec<Finding> {
         Err(why) => return vec![skipped(why)],
     };
     let rows = data.iter().flat_map(|it| [memory(&it.node, &it.memory), disk(&it.node, &it.disk)]);
-    let missing = meta.unreachable.iter().map(|node| {
-        skipped(format!("{}: does not answer, or runs an older release", printable(node)))
-    });
+    let missing = meta
+        .unreachable
+        .iter()
+        .map(|node| skipped(format!("{}: does not answer", printable(node))));
     rows.chain(missing).collect()
 }
 

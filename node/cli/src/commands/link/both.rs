@@ -31,10 +31,8 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
         let client = Client::for_links(&contexts.target(context)?, remote).map_err(at)?;
         let answer = client.get("/cluster").map_err(at)?;
         let cluster = answer["name"].as_str().ok_or_else(|| Failure::unexpected("/cluster"))?;
-        // Default to no addresses, because nodes older than 0.3.0 do not report their MQTT
-        // addresses.
-        let addresses =
-            serde_json::from_value(answer["mqtt_addresses"].clone()).unwrap_or_default();
+        let addresses = serde_json::from_value(answer["mqtt_addresses"].clone())
+            .map_err(|_| Failure::unexpected("/cluster"))?;
         Ok(Side { context: context.clone(), client, cluster: cluster.to_owned(), addresses, link })
     };
     let [a, b] = args.both.as_slice() else {

@@ -152,7 +152,7 @@ pub(super) fn print_traffic(metrics: &Value) {
     }
 }
 
-/// The buffer's size, limit and memory, and when it is full. `None` for an older node.
+/// The buffer's size, limit and memory, and when it is full.
 fn buffer_line(buffer: &Value) -> Option<String> {
     let bytes = |field: &str| buffer[field].as_u64().map(size);
     let limit = bytes("limit_bytes").map(|it| format!(" of {it}")).unwrap_or_default();

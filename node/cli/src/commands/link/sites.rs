@@ -100,7 +100,7 @@ struct TermsArgs {
 }
 
 impl TermsArgs {
-    /// Sets the fields whose flags are given, because hubs of older releases reject them.
+    /// Sets the fields whose flags are given. The others keep their values.
     fn add_limits(&self, body: &mut Value) {
         if let Some(age) = self.max_age {
             // Round up, because 0 means never.
@@ -197,14 +197,9 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
         "cacert": args.hub_ca.as_deref().map(read).transpose()?,
         "valid_s": args.valid_for.as_secs(),
         "replace": args.replace,
+        "state_topic": args.state_topic,
+        "on_demand": args.on_demand,
     });
-    // Send these fields only if they are set, because hubs of older releases reject them.
-    if let Some(topic) = &args.state_topic {
-        body["state_topic"] = json!(topic);
-    }
-    if let Some(on_demand) = args.on_demand {
-        body["on_demand"] = json!(on_demand);
-    }
     if let Some(region) = args.region.settings() {
         if !args.cluster {
             let what = "--region-clients and --logins-from are for cluster links; add --cluster";
