@@ -9,8 +9,8 @@ use crate::acl::{Acl, BadClientAcl, Decision};
 use crate::client::{Action, Subject};
 
 /// The name of a hidden client attribute that holds the time at which the client loses its
-/// permissions. The time is stored as an attribute because a new field would break the serialized
-/// `Grant` for older nodes, whereas they ignore an unknown attribute.
+/// permissions. It is an attribute because journals store the serialized `Grant`, which has no
+/// field for it.
 const RIGHTS_END: &str = "\0rights_end_ms";
 /// The hidden client attribute that holds the maximum age of messages for the client.
 const MAX_AGE: &str = "\0max_age_s";

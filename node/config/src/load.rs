@@ -126,7 +126,7 @@ fn evaluate(
         .retain(|error| !crate::check_access::is_in_disabled_entry(&config, &error.problem));
     let mut findings = Findings { errors: reader.errors, warnings: reader.warnings };
     let mut effective = reader.effective;
-    crate::api_listeners::close(&mut config, &mut effective, tree, read, &mut findings);
+    crate::api_listeners::close(&mut config, &mut effective, tree, &mut findings);
     let origin = |key: &KeyPath| {
         tree.get(key.segments())
             .map_or_else(|| origin_of(&effective, key), |node| node.origin.clone())

@@ -31,7 +31,7 @@ pub(crate) fn certificate(config: &Config) -> anyhow::Result<Option<Arc<ServerCe
 /// Builds the HTTPS listener's settings. Returns `None` if there is no certificate or bind address.
 ///
 /// # Errors
-/// The configured TLS versions cannot be used.
+/// The configured TLS versions or CA certificates cannot be used.
 pub(crate) fn config(
     config: &Config,
     certificate: Option<Arc<ServerCertificate>>,
@@ -49,7 +49,9 @@ pub(crate) fn config(
     let builder = match options.verify {
         TlsVerify::VerifyNone => builder.with_no_client_auth(),
         TlsVerify::VerifyPeer => {
-            builder.with_client_cert_verifier(Arc::new(client_trust(options, &provider)?))
+            let trust = client_trust(options, &provider)
+                .context("dashboard.listeners.https.ssl_options.cacertfile")?;
+            builder.with_client_cert_verifier(Arc::new(trust))
         }
     };
     let mut tls = builder.with_cert_resolver(certificate);
@@ -58,19 +60,13 @@ pub(crate) fn config(
     Ok(Some(HttpsConfig { bind: bind.0, tls: Arc::new(tls), handshake_timeout }))
 }
 
-/// Versions up to 0.4.0 did not read the CA file, so an unusable one must not stop the start. No client
-/// certificate is trusted then.
 fn client_trust(
     options: &ServerTls,
     provider: &Arc<CryptoProvider>,
 ) -> anyhow::Result<ClientTrust> {
-    let trust = |all| Ok(ClientTrust::new(all, options.fail_if_no_peer_cert, provider)?);
-    let file = options.cacertfile.clone().unwrap_or_default();
-    let authorities = spanmq_tls::certificates(Source::File(&file)).map_err(anyhow::Error::from);
-    authorities.and_then(trust).or_else(|error| {
-        tracing::warn!(%error, "the API cannot use its cacertfile, and refuses all client certificates");
-        trust(vec![rcgen::generate_simple_self_signed([])?.cert.into()])
-    })
+    let file = options.cacertfile.as_deref().context("it is not set")?;
+    let authorities = spanmq_tls::certificates(Source::File(file))?;
+    Ok(ClientTrust::new(authorities, options.fail_if_no_peer_cert, provider)?)
 }
 
 fn version(version: &TlsVersion) -> &'static SupportedProtocolVersion {

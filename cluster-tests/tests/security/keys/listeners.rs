@@ -175,15 +175,15 @@ fn each_tls_key_of_the_api_has_an_effect_or_a_warning() -> Result<()> {
 }
 
 #[test]
-fn command_line_shows_its_client_certificate_and_an_unusable_ca_admits_nobody() -> Result<()> {
+fn command_line_shows_its_client_certificate_and_an_unusable_ca_is_an_error() -> Result<()> {
     let files = Files::new()?;
     let mutual = |ca: &str| {
         let options = format!(
             "{SERVER}, cacertfile = @{ca}, verify = verify_peer, fail_if_no_peer_cert = true"
         );
-        start(&files.config("https").replace("HERE", &files.with_paths(&options)))
+        files.config("https").replace("HERE", &files.with_paths(&options))
     };
-    let cluster = mutual("ours-ca")?;
+    let cluster = start(&mutual("ours-ca"))?;
     let api = format!("https://{}", address(&cluster.nodes[0], "https")?.context("no HTTPS")?);
     let [ca, own, key] = ["ours-ca", "ours", "key"].map(|name| files.path(name));
     let words = [
@@ -201,9 +201,10 @@ fn command_line_shows_its_client_certificate_and_an_unusable_ca_admits_nobody() 
     assert!(command(&words, &[], b"", 4)?.1.contains("--client-cert"));
     command(&[&words[..], &["--client-cert", &own, "--client-key", &key]].concat(), &[], b"", 0)?;
 
-    let cluster = mutual("key")?;
-    assert!(!files.serves(&cluster.nodes[0], "https", Some("ours"), Duration::ZERO)?);
-    assert!(cluster.nodes[0].log().contains("the API cannot use its cacertfile"));
+    let config = files.path("spanmq.conf");
+    std::fs::write(&config, mutual("key"))?;
+    let (_, errors) = command(&["config", "check", &config], &[], b"", 1)?;
+    assert!(errors.contains("ssl_options.cacertfile"), "{errors}");
     Ok(())
 }
 

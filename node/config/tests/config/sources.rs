@@ -238,10 +238,8 @@ fn file_with_two_hundred_substitutions_loads() {
 fn api_listener_is_disabled_by_bind_zero_or_by_https_without_bind() {
     let stock = "dashboard.listeners { http.bind = 18083\n https { ssl_options { certfile = c, keyfile = k } } }";
     let files = Files::default().and("/etc/spanmq/c", "x").and("/etc/spanmq/k", "x");
-    let load = |text: &str, addresses: &str| {
-        let files = files.clone().and(common::CONFIG, text);
-        files.and("/etc/spanmq/data/addresses.json", addresses).load(&[], Flags::default()).unwrap()
-    };
+    let load =
+        |text: &str| files.clone().and(common::CONFIG, text).load(&[], Flags::default()).unwrap();
     let https = |loaded: &spanmq_config::Loaded| {
         let enable = KeyPath::of("dashboard.listeners.https.enable");
         let shown = loaded.effective.iter().find(|value| value.key == enable).unwrap();
@@ -249,20 +247,12 @@ fn api_listener_is_disabled_by_bind_zero_or_by_https_without_bind() {
         assert_eq!(shown.value, https.enable);
         https.bind.filter(|_| https.enable).map(|bind| bind.0.port())
     };
-    for never in ["", r#"{"api_https": null}"#] {
-        let loaded = load(stock, never);
-        assert_eq!(https(&loaded), None);
-        assert!(loaded.warnings[0].to_string().contains("stays closed, as in EMQX"));
-    }
-    let before = load(stock, r#"{"api_https": "0.0.0.0:18084"}"#);
-    assert_eq!(https(&before), Some(18_084));
-    assert!(
-        before.warnings[0].to_string().contains("`dashboard.listeners.https.bind`: is not set")
-    );
-    let set = load(&format!("{stock}\ndashboard.listeners.https.bind = 9"), "");
+    let unset = load(stock);
+    assert_eq!(https(&unset), None);
+    assert!(unset.warnings[0].to_string().contains("stays closed, as in EMQX"));
+    let set = load(&format!("{stock}\ndashboard.listeners.https.bind = 9"));
     assert_eq!(https(&set), Some(9));
-    let zero =
-        load(&format!("{stock}\ndashboard.listeners {{ https.bind = 0, http.bind = 0 }}"), "");
+    let zero = load(&format!("{stock}\ndashboard.listeners {{ https.bind = 0, http.bind = 0 }}"));
     assert_eq!(https(&zero), None);
     assert!(!zero.config.dashboard.listeners.http.enable);
     let flags = Flags { listen_api: Some("127.0.0.1:0".into()), ..Flags::default() };
