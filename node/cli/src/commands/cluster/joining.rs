@@ -37,7 +37,7 @@ pub(crate) struct TokenArgs {
     /// Revoke the token with this ID instead; nodes that have joined with it stay members
     #[arg(long, value_name = "ID")]
     revoke: Option<String>,
-    /// Revoke all tokens instead, including unlisted ones created by older versions
+    /// Revoke all tokens instead, including unlisted ones
     #[arg(long)]
     revoke_all: bool,
 }
