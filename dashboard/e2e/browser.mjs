@@ -38,9 +38,9 @@ export async function openPage(browser, base, { lang = "en", theme = "light", wi
     if (dialog.type() !== "beforeunload") faults.push(`a native dialog: ${dialog.message()}`);
     void dialog.accept();
   });
-  // Error responses that the test expects; the browser logs a console error for each. A server may not have the
-  // endpoint for session homes, and the page of an absent client asks where it has gone.
-  const expected = ["/cluster/homes", "/api/v5/clients/"].map((path) => ({ path, status: "404" }));
+  // Error responses that the test expects; the browser logs a console error for each. The page of an absent client
+  // asks where it has gone.
+  const expected = [{ path: "/api/v5/clients/", status: "404" }];
   page.expectRefusal = (path, status) => expected.push({ path, status: String(status) });
   page.on("console", (message) => {
     if (message.type() !== "error") return;

@@ -126,14 +126,15 @@ async function sessionHomes({ page, A }) {
   await see("tr", /3 of 3n1@.*n2@.*n3@/);
   const copy = (node, more) => ({ node, zone: null, in_sync: true, progress: 1, problem: null, ...more });
   const copies = [copy("n2", { zone: "a" }), copy("n3", { in_sync: false, progress: 0.4 }), copy("n1", { in_sync: false, problem: "not reachable" })];
-  const homes = [{ home: "n1", server: "n2", state: "degraded", advice: "Start n1 again.", copies }];
-  for (const answer of [{ status: 404, json: {} }, { json: { copies: 3, homes: [] } }, { json: { copies: 3, homes, balancing: { state: "uneven", moves: [] } } }]) {
-    await page.route("**/cluster/homes", (route) => route.fulfill(answer));
+  const homes = [{ home: "n1", name: "n1", sessions: 7, moving_to: null, server: "n2", state: "degraded", advice: "Start n1 again.", copies }];
+  const rest = { copies: 3, balance: true, balancing: { state: "uneven", moves: [] }, nodes: [] };
+  for (const json of [{ ...rest, homes: [] }, { ...rest, homes }]) {
+    await page.route("**/cluster/homes", (route) => route.fulfill({ json }));
     await Promise.all([page.waitForResponse("**/cluster/homes"), page.goto(A)]);
     await see(".health");
-    if (!answer.json.homes?.length) assert.equal(await page.getByText("Session homes").or(page.getByRole("alert")).count(), 0);
+    if (json.homes.length === 0) assert.equal(await page.getByText("Session homes").or(page.getByRole("alert")).count(), 0);
   }
-  await see("tr", /n1–n2DegradedStart n1 again.1 of 3n2 \(zone a\).*40%.*not reachable/);
+  await see("tr", /n17n2DegradedStart n1 again.1 of 3n2 \(zone a\).*40%.*not reachable/);
   await see(".card", /spread unevenly.*spanmq cluster rebalance/);
   await checkAxe(page, "session homes");
   await button("中文").click();

@@ -1,7 +1,4 @@
-/**
- * The parts of REST responses that the dashboard reads (docs/openapi.json). Fields that some server versions omit are
- * optional, and are shown as "–" when missing.
- */
+/** The parts of REST responses that the dashboard reads (docs/openapi.json). */
 import type { Departure, Region, RegionStatus } from "./regions";
 
 export interface Reason {
@@ -320,7 +317,7 @@ export interface ClusterInfo {
   failures_tolerated?: number;
   settled?: boolean;
   /** One listener of each member, as HOST:PORT. */
-  mqtt_addresses?: { tcp: string[]; tls: string[] };
+  mqtt_addresses: { tcp: string[]; tls: string[] };
 }
 
 export interface NodeInfo {
@@ -329,11 +326,9 @@ export interface NodeInfo {
   node_status: string;
   role?: string;
   applied?: number;
-  lag?: number;
   connections?: number;
-  /** A number of bytes, or a string with a unit in EMQX's format. */
-  memory_used?: number | string;
-  memory_total?: number | string;
+  /** Bytes. */
+  memory_used?: number;
   /** Milliseconds. */
   uptime?: number;
   version?: string;
@@ -373,13 +368,13 @@ export interface Client {
   inflight_cnt?: number;
   inflight_max?: number;
   inflight_limited_by?: "max_inflight" | "receive_maximum" | "session_memory_bytes";
-  recv_msg?: number;
-  send_msg?: number;
-  recv_oct?: number;
-  send_oct?: number;
-  mqueue_dropped?: number;
-  reconnects?: number;
-  is_link?: boolean;
+  recv_msg: number;
+  send_msg: number;
+  recv_oct: number;
+  send_oct: number;
+  mqueue_dropped: number;
+  reconnects: number;
+  is_link: boolean;
   departed?: Departure;
   congestion?: "slow" | "full";
   denied?: { action: string; topic: string; reason: string; count: number; at: string }[];
@@ -418,10 +413,10 @@ export interface Page<T> {
 
 export interface LoginAnswer {
   token: string;
-  username?: string;
-  password_generated?: boolean;
-  role?: string;
-  version?: string;
+  username: string;
+  password_generated: boolean;
+  role: string;
+  version: string;
 }
 
 export interface History {
@@ -434,10 +429,9 @@ export interface History {
 /** The persistent sessions of the node named `home`. `server` is their current primary. */
 export interface Home {
   home: string;
-  /** Absent on nodes of released versions, as are `sessions` and `moving_to`. */
-  name?: string;
-  sessions?: number;
-  moving_to?: string | null;
+  name: string;
+  sessions: number;
+  moving_to: string | null;
   server: string | null;
   state: string;
   advice: string | null;
@@ -448,9 +442,9 @@ export interface Homes {
   /** The configured number of copies of each home. */
   copies: number;
   homes: Home[];
-  balance?: boolean;
-  balancing?: { state: "idle" | "uneven" | "waiting" | "moving"; moves: unknown[] };
-  nodes?: { node: string; homes: number; sessions: number; mirrors: number; failures?: number; probation_s?: number | null }[];
+  balance: boolean;
+  balancing: { state: "idle" | "uneven" | "waiting" | "moving"; moves: unknown[] };
+  nodes: { node: string; homes: number; sessions: number; mirrors: number; failures: number; probation_s: number | null }[];
 }
 
 export interface Retained {

@@ -47,7 +47,7 @@ export const enLimits = {
   "joining.token": "Join token, valid for 24 hours",
   "joining.revoke": "Nodes will no longer be able to join with the token {name}. Nodes that have already joined stay members.",
   "joining.revoke_all": "Revoke All",
-  "joining.revoke_all.text": "This revokes all join tokens, including unlisted ones issued by older versions.",
+  "joining.revoke_all.text": "This revokes all join tokens, including unlisted ones.",
   "joining.secret": "Cluster Secret",
   "joining.replace": "Replace Secret",
   "joining.replace.text": "The cluster switches to a new secret and CA without downtime. The old secret and all join tokens become invalid.",

@@ -79,7 +79,6 @@ export const en = {
   "leave.yes": "Discard changes",
   "offline": "Data may be out of date. Reconnecting…",
   "offline.short": "Cannot reach SpanMQ.",
-  "error.no_endpoint": "This server version does not support this.",
   "error.slow": "The request timed out. It may have gone through, so check before you try again.",
   "error.unexpected": "Unexpected error: {detail}",
   "error.exists": "This name is already taken.",

@@ -49,7 +49,7 @@ export const zhLimits: Record<keyof typeof enLimits, string> = {
   "joining.token": "加入令牌，24 小时内有效",
   "joining.revoke": "删除后令牌 {name} 不能再用于加入节点。已加入的节点不受影响。",
   "joining.revoke_all": "全部吊销",
-  "joining.revoke_all.text": "所有加入令牌都将失效，包括未列出的旧版本令牌。",
+  "joining.revoke_all.text": "所有加入令牌都将失效，包括未列出的令牌。",
   "joining.secret": "集群密钥",
   "joining.replace": "更换密钥",
   "joining.replace.text": "集群将在不停机的情况下改用新的密钥和 CA。旧密钥和所有加入令牌都将失效。",

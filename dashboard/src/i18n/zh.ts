@@ -80,7 +80,6 @@ export const zh: Record<keyof typeof en, string> = {
   "leave.yes": "放弃更改",
   "offline": "数据可能已过时，正在重新连接…",
   "offline.short": "无法连接 SpanMQ。",
-  "error.no_endpoint": "当前服务器版本尚不支持此功能。",
   "error.slow": "请求超时，操作可能已经生效，请先确认再重试。",
   "error.unexpected": "发生意外错误：{detail}",
   "error.exists": "该名称已存在。",

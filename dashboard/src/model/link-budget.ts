@@ -35,7 +35,7 @@ function filled(fields: object): Record<string, unknown> {
   return Object.fromEntries(trimmed.filter(([, value]) => value !== "" && value !== false));
 }
 
-/** The JSON of `classes` and `cap`. Each is undefined if unused, because older releases reject these fields. */
+/** The JSON of `classes` and `cap`. Each is undefined if unused. */
 export function budgetJson({ classes, cap }: BudgetForm) {
   const lines = (text: string) => text.split("\n").map((line) => line.trim()).filter(Boolean);
   const limits = filled(cap);

@@ -269,7 +269,7 @@ export function toJson(form: LinkForm, stored?: Link): Json {
   return body;
 }
 
-/** Writes prefixes and other forwarding options. Defaults are omitted, because older releases reject these fields. */
+/** Writes prefixes and other forwarding options. Defaults are omitted. */
 function putCrossing(body: Json, form: LinkForm): void {
   put(body, "local_prefix", form.localPrefix.trim());
   put(body, "remote_prefix", form.remotePrefix.trim());

@@ -108,9 +108,9 @@ function Summary({ client }: { client: Client }) {
               [t("clients.address"), addressOf(client)],
               [t("client.listener"), client.listener ?? "–"],
               [t("client.keepalive"), !client.connected ? "–" : keepalive ? `${keepalive} ${t("unit.s")}` : t("choice.false")],
-              [t("measure.messages"), t("client.in_out", { received: showCount(client.recv_msg ?? 0), sent: showCount(client.send_msg ?? 0) })],
-              [t("measure.bytes"), t("client.in_out", { received: showBytes(client.recv_oct ?? 0), sent: showBytes(client.send_oct ?? 0) })],
-              [t("measure.reconnects"), client.reconnects ?? "–"],
+              [t("measure.messages"), t("client.in_out", { received: showCount(client.recv_msg), sent: showCount(client.send_msg) })],
+              [t("measure.bytes"), t("client.in_out", { received: showBytes(client.recv_oct), sent: showBytes(client.send_oct) })],
+              [t("measure.reconnects"), client.reconnects],
             ]}
           />
         </Card>
@@ -122,7 +122,7 @@ function Summary({ client }: { client: Client }) {
               [t("client.queued"), client.spilled_cnt ? t("client.spilled", { count: queued(client), disk: client.spilled_cnt }) : queued(client)],
               [t("client.inflight"), client.inflight_cnt ?? "–"],
               [t("client.window"), client.inflight_max ?? "–"],
-              [t("measure.drops"), client.mqueue_dropped ?? "–"],
+              [t("measure.drops"), client.mqueue_dropped],
               [t("expires"), expiry === undefined ? t("never") : expiry === 0 ? t("client.expiry.now") : t("client.expiry.after", { time: showDuration(expiry * 1000) })],
             ]}
           />

@@ -15,10 +15,10 @@ import { ListPage, useListSearch, useParam, useTotal } from "./list-page";
 
 /** The sort orders, each with the value that its extra column shows. */
 const MEASURES = new Map<string, (client: Client) => string>([
-  ["messages", (client) => showCount((client.recv_msg ?? 0) + (client.send_msg ?? 0))],
-  ["bytes", (client) => showBytes((client.recv_oct ?? 0) + (client.send_oct ?? 0))],
-  ["drops", (client) => showCount(client.mqueue_dropped ?? 0)],
-  ["reconnects", (client) => showCount(client.reconnects ?? 0)],
+  ["messages", (client) => showCount(client.recv_msg + client.send_msg)],
+  ["bytes", (client) => showBytes(client.recv_oct + client.send_oct)],
+  ["drops", (client) => showCount(client.mqueue_dropped)],
+  ["reconnects", (client) => showCount(client.reconnects)],
 ]);
 
 export function Clients() {

@@ -36,7 +36,7 @@ export function Login() {
     setBusy(true);
     setWrong("");
     try {
-      startSession(await api.login(username, password), username);
+      startSession(await api.login(username, password));
       sso.value = { busy: false, problem: "" };
     } catch (error) {
       setWrong(whyNot(error));

@@ -125,12 +125,11 @@ function useTraffic(names: readonly string[]): Map<string, Traffic> {
   return polled.value ?? new Map();
 }
 
-const memory = (value: number | string | undefined) =>
-  value === undefined ? "–" : typeof value === "number" ? showBytes(value) : value;
+const memory = (value: number | undefined) => (value === undefined ? "–" : showBytes(value));
 
 function NodeTable({ nodes, stats }: { nodes: NodeInfo[]; stats: NodeNumbers[] }) {
   const applied = Math.max(...nodes.map((node) => node.applied ?? 0));
-  const lagOf = (node: NodeInfo) => node.lag ?? (node.applied === undefined ? undefined : Math.max(applied - node.applied, 0));
+  const lagOf = (node: NodeInfo) => (node.applied === undefined ? undefined : Math.max(applied - node.applied, 0));
   const hasMemory = nodes.some((node) => node.memory_used !== undefined);
   const hasUptime = nodes.some((node) => node.uptime !== undefined);
   return (

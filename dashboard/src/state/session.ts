@@ -50,8 +50,8 @@ export function followOtherTabs(): void {
   });
 }
 
-export function startSession(answer: LoginAnswer, typedName = ""): void {
-  const value = { username: answer.username ?? typedName, token: answer.token, role: answer.role ?? "administrator" };
+export function startSession(answer: LoginAnswer): void {
+  const value = { username: answer.username, token: answer.token, role: answer.role };
   passwordDialog.value = answer.password_generated ? "generated" : null;
   keep(value);
   session.value = value;

@@ -40,7 +40,6 @@ function notAccepted(text: string): string {
 export function sayError(error: unknown): string {
   if (error instanceof Unreachable) return t(error.slow ? "error.slow" : "offline.short");
   if (error instanceof Refusal) {
-    if (error.status === 404 && error.message.startsWith("No such endpoint")) return t("error.no_endpoint");
     if (error.message.startsWith("This is the last administrator")) return t("users.last");
     if (error.code === "NOT_ACCEPTED") return notAccepted(error.message);
     const known = CODES[error.code];

@@ -26,7 +26,7 @@ export function PasswordDialog() {
       ]}
       onSubmit={async ({ old, next }) => {
         await access.changePassword(name, old, next);
-        await api.login(name, next).then((answer) => startSession(answer, name), expireSession);
+        await api.login(name, next).then(startSession, expireSession);
         toast("good", t("password.changed"));
       }}
     />

@@ -1,6 +1,4 @@
 /** The load of each node, and the table of session homes with their primaries, copies and moves. Hidden if there are no homes. */
-import { useState } from "preact/hooks";
-import { Refusal } from "../../api/client";
 import { api } from "../../api/endpoints";
 import type { Home, Homes } from "../../api/types";
 import { t, word } from "../../i18n";
@@ -15,32 +13,22 @@ const TONES: Record<string, Tone> = { ok: "good", copying: "busy", degraded: "wa
 const BALANCING = { uneven: "homes.balancing.uneven", waiting: "homes.balancing.waiting", moving: "homes.balancing.moving" } as const;
 
 export function SessionHomes() {
-  const [absent, setAbsent] = useState(false);
-  const read = async (signal: AbortSignal) => {
-    try {
-      return absent ? undefined : await api.homes({ signal });
-    } catch (error) {
-      if (!(error instanceof Refusal && error.status === 404)) throw error;
-      setAbsent(true);
-      return undefined;
-    }
-  };
-  const polled = usePoll(read, 2000, ["homes"]);
+  const polled = usePoll((signal) => api.homes({ signal }), 2000, ["homes"]);
   if (!polled.value?.homes.length) return null;
   const { homes, copies, nodes, balance, balancing } = polled.value;
   return (
-    <Card title={t("homes.title")} note={t(balance === false ? "homes.balance_off" : "homes.note")} class="span2">
-      {balancing && balancing.state !== "idle" ? (
+    <Card title={t("homes.title")} note={t(balance ? "homes.note" : "homes.balance_off")} class="span2">
+      {balancing.state !== "idle" ? (
         <Notice tone={balancing.state === "uneven" ? "warn" : "busy"}>{t(BALANCING[balancing.state], { moves: balancing.moves.length })}</Notice>
       ) : null}
-      {nodes && nodes.length > 1 ? <Load nodes={nodes} /> : null}
+      {nodes.length > 1 ? <Load nodes={nodes} /> : null}
       <Table
         label={t("homes.title")}
         rows={homes}
         source={polled}
         columns={[
-          [t("homes.home"), (row) => (row.name?.includes("/") ? row.name : row.home)],
-          [t("homes.sessions"), (row) => (row.sessions === undefined ? "–" : showCount(row.sessions))],
+          [t("homes.home"), (row) => (row.name.includes("/") ? row.name : row.home)],
+          [t("homes.sessions"), (row) => showCount(row.sessions)],
           [t("homes.server"), (row) => [row.server || "–", row.moving_to ? <p class="hint">{t("homes.moving_to", { node: row.moving_to })}</p> : null]],
           [t("status"), (row) => [<Tag tone={TONES[row.state] ?? "warn"}>{word("home", row.state)}</Tag>, row.advice ? <p class="hint">{row.advice}</p> : null]],
           [t("homes.in_sync"), (row) => t("count.of", { shown: row.copies.filter((copy) => copy.in_sync).length, all: copies })],
@@ -51,14 +39,14 @@ export function SessionHomes() {
   );
 }
 
-function Load({ nodes }: { nodes: NonNullable<Homes["nodes"]> }) {
+function Load({ nodes }: { nodes: Homes["nodes"] }) {
   const most = Math.max(1, ...nodes.map((row) => row.sessions));
   return (
     <Table
       label={t("homes.load")}
       rows={nodes}
       columns={[
-        [t("node"), (row) => [row.node, row.probation_s ? <p class="hint">{t("homes.probation", { failures: row.failures ?? 0, seconds: row.probation_s })}</p> : null]],
+        [t("node"), (row) => [row.node, row.probation_s ? <p class="hint">{t("homes.probation", { failures: row.failures, seconds: row.probation_s })}</p> : null]],
         [t("homes.sessions"), (row) => [<meter value={row.sessions} max={most} aria-label={t("homes.sessions")} />, " ", showCount(row.sessions)]],
         [t("homes.served"), (row) => showCount(row.homes)],
         [t("homes.mirrors"), (row) => showCount(row.mirrors)],
