@@ -107,7 +107,7 @@ fn user_that_changes_its_mountpoint_gets_a_new_session() -> Result<()> {
     let (mut old, _) = Client::connect(first.mqtt_port(), &device)?;
     old.subscribe("#", 1)?;
     let port = second.addresses().mqtt["tcp:tenants"].port();
-    // Retry until the new cluster has raised its feature level.
+    // Retry until the second node knows the user.
     let (mut moved, is_resumed) = eventually(WAIT_TIMEOUT, || Client::connect(port, &device))?;
     assert!(!is_resumed);
     old.expect_close(WAIT_TIMEOUT)?;

@@ -13,8 +13,7 @@ use crate::chaos::plan::{
 use crate::harness::users::{self, PASSWORD};
 use crate::harness::{Rest, RestResponse, within};
 
-/// Timeout for creating a link. A new cluster refuses MQTT links and sites until it knows the
-/// feature level of all members.
+/// Timeout for creating a link, with its retries while a new cluster settles.
 pub(super) const CREATE_LIMIT: Duration = Duration::from_secs(60);
 const LINKS: &str = "/cluster/links";
 const ACCEPT: &str = "/cluster/invitation";
