@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Checks that a spanmq binary still has the interfaces of all released versions. Additions are allowed.
+"""Checks that a spanmq binary still has the interfaces of the latest release. Additions are allowed.
 
 Covers REST routes with their parameters, request fields and response fields (from the OpenAPI document of a running
 node), configuration keys (from `config schema`), commands and flags (from `--help`), and metric names and labels.
 
 Exit status: 0 if nothing is missing, 1 if something is missing or the binary fails, 2 for wrong arguments or if
-there are no recorded lists.
+compat/interfaces does not hold exactly one list.
 """
 
 import argparse
@@ -122,7 +122,7 @@ def query_node(binary: Path) -> tuple[Any, str]:
     folder = processes.temporary_folder("spanmq-interfaces-")
     (folder / "keys").write_text(f"{API_KEY}:administrator\n")
     (folder / "node.conf").write_text("api_key.bootstrap_file = keys\n")
-    command = [binary, "start", "--dev", "--init", "--config", "node.conf", "--data-dir", "data"]
+    command = [str(binary), "start", "--dev", "--init", "--config", "node.conf", "--data-dir", "data"]
     for flag in ("--listen-mqtt", "--listen-cluster", "--listen-api"):
         command += [flag, "127.0.0.1:0"]
     node = processes.spawn(command, folder, folder / "node.log")
@@ -166,28 +166,28 @@ def compare(current: dict[str, Section], recorded_list: Path) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", metavar="BIN", type=processes.executable, help="the spanmq binary to check")
-    parser.add_argument("--record", metavar="VERSION", help="write compat/interfaces/VERSION.json instead of checking")
+    parser.add_argument("--record", metavar="VERSION", help="replace the list with VERSION.json instead of checking")
     options = parser.parse_args()
 
     recorded_lists = sorted(LISTS.glob("*.json"))
-    new_list = LISTS / f"{options.record}.json" if options.record else None
-    if new_list and new_list.exists():
-        parser.error(f"{new_list} exists, and recorded files are never replaced")
-    if not new_list and not recorded_lists:
-        parser.error(f"no interface lists in {LISTS}")
+    if len(recorded_lists) != 1:
+        parser.error(f"{LISTS} must hold only the list of the latest release, but has {len(recorded_lists)} lists")
+    latest = recorded_lists[0]
+    if options.record == latest.stem:
+        parser.error(f"{latest} exists, and a release is recorded only once")
 
     processes.clean_up_on_signals()
     try:
         current = interfaces(options.binary)
     except RuntimeError as error:
         parser.exit(1, f"error: {error}\n")
-    if new_list:
-        LISTS.mkdir(exist_ok=True)
+    if options.record:
+        new_list = LISTS / f"{options.record}.json"
         new_list.write_text(json.dumps(current, indent=0, sort_keys=True))
-        print(f"wrote {new_list}")
+        latest.unlink()
+        print(f"replaced {latest.name} with {new_list}")
         return 0
-    results = [compare(current, recorded_list) for recorded_list in recorded_lists]
-    return 0 if all(results) else 1
+    return 0 if compare(current, latest) else 1
 
 
 if __name__ == "__main__":
