@@ -1,5 +1,7 @@
 """Checks of the self-signed certificate and the stored revocation lists, in the archives from 0.4.0 on."""
 
+from functools import partial
+
 from checks.common import ArchiveChecks
 from harness import tls
 from harness.client import Client
@@ -12,13 +14,13 @@ class CertificateChecks(ArchiveChecks):
         for node in self.members:
             port = self.nodes.ports.other(f"tls-{node}")
             # Retries a failed handshake; a fingerprint consists of hexadecimal digits only.
-            found = poll(lambda port=port: tls.server_fingerprint(port), str.isalnum)
+            found = poll(partial(tls.server_fingerprint, port), str.isalnum)
             self.report.equal(found, self.expected["certificate"], f"{node}: self-signed certificate")
 
     def check_revocation_lists(self) -> None:
         """Nothing serves the revocation list any more, so each node depends on its stored copy."""
         for node in self.members:
-            self.report.check(poll(lambda node=node: self._admits(node, "good")), f"{node}: valid client certificate")
+            self.report.check(poll(partial(self._admits, node, "good")), f"{node}: valid client certificate")
             self.report.check(not self._admits(node, "revoked"), f"{node}: revoked client certificate is refused")
 
     def _admits(self, node: str, name: str) -> bool:

@@ -6,6 +6,8 @@ of three members has been killed. This shows that migrated data can be read agai
 The checks of each later release extend these by overriding the public methods.
 """
 
+from functools import partial
+
 from checks import backups
 from checks.common import items_of, matches
 from checks.deliveries import DeliveryChecks
@@ -95,7 +97,7 @@ class Release02Checks(DeliveryChecks):
     def _start(self, *names: str) -> None:
         self.nodes.start(*names)
         for member in self.members:
-            poll(lambda member=member: self._sees_all_members(member))
+            poll(partial(self._sees_all_members, member))
 
     def _sees_all_members(self, node: str) -> bool:
         status, body = self.nodes.api(node, "/nodes")

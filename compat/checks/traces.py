@@ -9,7 +9,7 @@ from harness.waiting import poll
 class TraceChecks(ArchiveChecks):
     def is_trace_running(self) -> bool:
         """Whether the recorded trace, which lasts an hour, has enough time left for its check."""
-        return time.time() < self.expected["trace"]["until"] - 600
+        return time.time() < float(self.expected["trace"]["until"]) - 600
 
     def check_trace(self) -> None:
         trace = self.expected["trace"]["view"]

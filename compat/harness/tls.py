@@ -22,6 +22,7 @@ def server_fingerprint(port: int) -> str:
     """The SHA-256 of the certificate that a loopback port presents, or the error if the handshake fails."""
     try:
         with socket.create_connection(("127.0.0.1", port), TIMEOUT) as tcp, client_context().wrap_socket(tcp) as tls:
-            return hashlib.sha256(tls.getpeercert(binary_form=True)).hexdigest()
+            certificate = tls.getpeercert(binary_form=True)
+            return hashlib.sha256(certificate).hexdigest() if certificate else "no certificate"
     except OSError as error:
         return repr(error)

@@ -10,6 +10,7 @@ from recorder.recording import (
     LIFETIME,
     PORTS,
     UNUSED_PORT,
+    Record,
     Recording,
     pick,
     require,
@@ -108,7 +109,7 @@ def create_sites(recording: Recording) -> None:
 
     def invite(name: str, **settings: Any) -> str:
         body = {"name": name, "server": mqtt_addresses("a2", "a1"), "trust": "plaintext", "valid_s": INVITATION_SECONDS}
-        return recording.call("a1", "/sites", "POST", {**body, **settings})["token"]
+        return str(recording.call("a1", "/sites", "POST", {**body, **settings})["token"])
 
     token = invite(
         "plant-17", to_site=["orders/#", "setup/#"], from_site=["readings/#"], prefix="plants/17/", sync_retained=True
@@ -135,9 +136,16 @@ def create_sinks(recording: Recording) -> None:
     """Creates a subscriber at the end of each route and waits until the route carries messages."""
     recording.expected["sinks"] = []
     for name, route in ROUTES.items():
-        sink = {"id": f"sink-{name}", "what": route.description, "at": route.sink, "v": route.version, "messages": []}
+        client_id = f"sink-{name}"
+        sink: Record = {
+            "id": client_id,
+            "what": route.description,
+            "at": route.sink,
+            "v": route.version,
+            "messages": [],
+        }
         recording.expected["sinks"].append(sink)
-        _subscribe_and_probe(recording, route, sink["id"])
+        _subscribe_and_probe(recording, route, client_id)
 
 
 def _subscribe_and_probe(recording: Recording, route: Route, client_id: str) -> None:

@@ -56,6 +56,18 @@ def sample_properties(index: int) -> Properties:
     ]
 
 
+def read_acknowledgements(publisher: Client, pending: set[int], max_pending: int) -> None:
+    """Removes acknowledged packet identifiers from `pending` until at most `max_pending` remain."""
+    while len(pending) > max_pending:
+        header, body = publisher.read_packet()
+        is_acknowledgement = header in (packets.PUBACK, packets.PUBREC, packets.PUBCOMP)
+        require(is_acknowledgement and packets.reason_code(body) == 0, f"unexpected packet {header:#x} {body!r}")
+        if header == packets.PUBREC:
+            publisher.send_packet(packets.PUBREL, body[:2])
+        else:
+            pending.remove(packets.decode_u16(body))
+
+
 class Recording:
     """A recording in progress: the running nodes, one publisher per node, and the contents of `expected.json`."""
 
@@ -118,14 +130,15 @@ class Recording:
             require(code == 0, f"{node} refused a message on {topic} with {code:#x}")
         else:
             self._pipeline.add(publisher.send_publish(topic, payload, qos, properties, retain))
-            self._read_acknowledgements(publisher, PIPELINE_DEPTH - 1)
+            read_acknowledgements(publisher, self._pipeline, PIPELINE_DEPTH - 1)
 
     def start_pipelining(self) -> None:
         """Stops waiting for each acknowledgement. Only one node may be used until `finish_pipelining`."""
         self._pipeline = set()
 
     def finish_pipelining(self, node: str) -> None:
-        self._read_acknowledgements(self.publishers[node], 0)
+        if self._pipeline:
+            read_acknowledgements(self.publishers[node], self._pipeline, 0)
         self._pipeline = None
 
     def disconnect_publishers(self, *names: str) -> None:
@@ -140,13 +153,3 @@ class Recording:
     def kill(self, *names: str) -> None:
         self.disconnect_publishers(*names)
         self.nodes.kill(*names)
-
-    def _read_acknowledgements(self, publisher: Client, max_pending: int) -> None:
-        while len(self._pipeline) > max_pending:
-            header, body = publisher.read_packet()
-            is_acknowledgement = header in (packets.PUBACK, packets.PUBREC, packets.PUBCOMP)
-            require(is_acknowledgement and packets.reason_code(body) == 0, f"unexpected packet {header:#x} {body!r}")
-            if header == packets.PUBREC:
-                publisher.send_packet(packets.PUBREL, body[:2])
-            else:
-                self._pipeline.remove(packets.decode_u16(body))

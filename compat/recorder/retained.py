@@ -85,7 +85,7 @@ def record_retained_messages(recording: Recording) -> None:
             del retained[topic]
 
     retain("a1", "r/large", recording.unique_payload(900_000))
-    text_properties = [[packets.PAYLOAD_FORMAT, 1], [packets.RESPONSE_TOPIC, "reply/ü"]]
+    text_properties: Properties = [[packets.PAYLOAD_FORMAT, 1], [packets.RESPONSE_TOPIC, "reply/ü"]]
     retain("a2", "r/äöü/测试/🚚", "Käse 测试".encode(), 2, text_properties)
     retain("a1", "büro/1", bytes(range(256)))
     retain("a1", "r/expires", recording.unique_payload(9), 1, [[packets.MESSAGE_EXPIRY, LIFETIME]])

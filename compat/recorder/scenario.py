@@ -9,11 +9,14 @@ from harness.client import Client
 from harness.load import load_payload, load_qos
 from harness.rest import Response
 from recorder import cluster, links, retained
-from recorder.recording import DETACHED_PORT, REMOTES, Recording, wait_for
+from recorder.recording import DETACHED_PORT, REMOTES, Record, Recording, wait_for
 from recorder.sessions import SessionRecorder
 
 # The subscribers that receive the load: each one's home node and its entry in expected.json.
-LOAD_READERS = (("a3", {"id": "k-two", "v": 5, "qos": 2}), ("a1", {"id": "k-one", "v": 4, "qos": 1}))
+LOAD_READERS: list[tuple[str, Record]] = [
+    ("a3", {"id": "k-two", "v": 5, "qos": 2}),
+    ("a1", {"id": "k-one", "v": 4, "qos": 1}),
+]
 
 
 def run(recording: Recording) -> None:

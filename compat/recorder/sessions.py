@@ -3,6 +3,7 @@
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from harness import packets
 from harness.client import Client, Will
@@ -137,7 +138,7 @@ class SessionRecorder:
 
         The client of one delayed will reconnects during the check, which must cancel that will.
         """
-        wills = {"id": "will-reader", "due": [], "delayed": [], "returns": []}
+        wills: Record = {"id": "will-reader", "due": [], "delayed": [], "returns": []}
         self.expected["wills"] = wills
         self.recording.create_session("a2", wills["id"], [("will/#", 1)])
         for node in self.members:
@@ -218,7 +219,7 @@ class SessionRecorder:
         client.disconnect()
         record["filters"] = [entry for entry in record["filters"] if entry[0] != "f/0/+/#"]
 
-    def _resume_and_receive(self, node: str, client_id: str, count: int, **options: object) -> Client:
+    def _resume_and_receive(self, node: str, client_id: str, count: int, **options: Any) -> Client:
         client = self.nodes.connect(node, client_id, **options)
         received = len(client.receive_count(count))
         require(received == count, f"{client_id} received {received} messages instead of {count}")
@@ -261,11 +262,11 @@ class SessionRecorder:
 
     def _create_unreleased_publishes(self) -> None:
         """Per member, a publisher that has received PUBREC and has not sent PUBREL."""
-        reader = {"id": "z-reader", "messages": []}
+        reader: Record = {"id": "z-reader", "messages": []}
         self.expected.update(unreleased=[], unreleased_reader=reader)
         self.recording.create_session("a1", reader["id"], [("z/#", 2)])
         for node in self.members:
-            record = {"id": f"z-publisher-{node}", "topic": f"z/{node}", "pid": 77}
+            record: Record = {"id": f"z-publisher-{node}", "topic": f"z/{node}", "pid": 77}
             client = self.nodes.connect(node, record["id"])
             client.send_publish(record["topic"], b"once", 2, packet_id=record["pid"])
             client.expect_packet(packets.PUBREC)
