@@ -14,11 +14,13 @@ import shutil
 import sys
 import tarfile
 import traceback
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from checks import release_0_1
-from checks.common import Record
+from checks.backlogs import BacklogChecks
+from checks.common import ArchiveChecks, Record
+from checks.regions import RegionChecks
 from checks.release_0_2 import Release02Checks
 from checks.release_0_3 import Release03Checks
 from checks.release_0_4 import Release04Checks
@@ -39,17 +41,27 @@ class Archive:
     expected: Record
     ports: Ports
 
+    @property
+    def name(self) -> str:
+        return f"{self.path.name} without {self.expected['lost']}" if "lost" in self.expected else self.path.name
+
 
 def read_archive(path: Path) -> Archive:
     with tarfile.open(path) as tar:
         for member in tar:
-            if os.path.normpath(member.name) == "expected.json":
-                expected = json.load(tar.extractfile(member))
+            if os.path.normpath(member.name) == "expected.json" and (file := tar.extractfile(member)):
+                expected = json.load(file)
                 ports = expected.get("ports")
                 if not ports:
                     return Archive(path, expected, release_0_1.PORTS)
                 return Archive(path, expected, Ports(ports["base"], ports["nodes"], ports.get("others", ())))
     raise ValueError("it has no expected.json")
+
+
+def variants(archive: Archive) -> list[Archive]:
+    """The whole archive, and the archive without each member whose data the others have copies of."""
+    losses = archive.expected.get("may_be_lost", ())
+    return [archive, *(replace(archive, expected=archive.expected | {"lost": member}) for member in losses)]
 
 
 def unpack(archive: Path, folder: Path) -> None:
@@ -59,7 +71,11 @@ def unpack(archive: Path, folder: Path) -> None:
         tar.extractall(folder)
 
 
-def checks_for(expected: Record) -> type[Release02Checks | release_0_1.Release01Checks]:
+def checks_for(expected: Record) -> type[ArchiveChecks]:
+    if "ordered" in expected:
+        return BacklogChecks
+    if "region" in expected:
+        return RegionChecks
     if "trace" in expected:
         return Release04Checks
     if "bans" in expected:
@@ -69,7 +85,7 @@ def checks_for(expected: Record) -> type[Release02Checks | release_0_1.Release01
 
 def check_archive(archive: Archive, options: argparse.Namespace) -> bool:
     """Runs all checks of one archive and prints its summary. Returns whether they passed."""
-    report = Report(archive.path.name, options.verbose)
+    report = Report(archive.name, options.verbose)
     folder = processes.temporary_folder("spanmq-compat-", options.keep)
     checks = checks_for(archive.expected)
     try:
@@ -130,7 +146,7 @@ def main() -> int:
     archives = []
     for path in options.archives or sorted(DATA.glob("*.tar.gz")):
         try:
-            archives.append(read_archive(path))
+            archives += variants(read_archive(path))
         except (OSError, EOFError, ValueError, tarfile.TarError) as error:
             parser.error(f"cannot read {path}: {error}")
     if not archives:

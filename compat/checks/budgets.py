@@ -9,7 +9,7 @@ from harness.waiting import poll
 class BudgetChecks(ArchiveChecks):
     def is_recorded_month(self) -> bool:
         """Whether the recorded volumes still count, and will for the rest of this run."""
-        return time.time() < self.expected["volume"]["until"] - 3600
+        return time.time() < float(self.expected["volume"]["until"]) - 3600
 
     def check_backlogs(self) -> None:
         for link, counts in self.expected["backlogs"].items():
@@ -26,11 +26,7 @@ class BudgetChecks(ArchiveChecks):
 
     def raise_volume(self) -> None:
         """Lets the link whose volume is used up send its backlog."""
-        path = "/cluster/links/link/metered"
-        link = self.nodes.api(self.members[0], path).body
-        del link["name"]
-        link["cap"]["volume"] = "100MB/month"
-        response = self.nodes.api(self.members[0], path, "PUT", link)
+        response = self.edit_link("metered", "cap", volume="100MB/month")
         self.report.check(response.status == 200, "link metered: its volume can be raised", response)
 
     def _check_backlog(self, link: str, counts: dict[str, int]) -> None:

@@ -3,19 +3,22 @@
 import json
 import time
 import urllib.parse
-from collections.abc import Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from checks.report import Report
 from harness import packets
 from harness.client import Client
 from harness.nodes import Nodes
-from harness.packets import fingerprint_key
+from harness.packets import Message, fingerprint_key
 from harness.rest import Response
 from harness.waiting import concurrently, poll
 
 # An object from expected.json.
 Record = dict[str, Any]
+# Like `client.QUIET`, for messages that would have to cross a link or wait for a decision of the cluster.
+LONG_QUIET = 1.5
 
 
 def matches(expected: Any, found: Any) -> bool:
@@ -23,7 +26,7 @@ def matches(expected: Any, found: Any) -> bool:
     if isinstance(expected, list):
         return isinstance(found, list) and len(found) == len(expected) and all(map(matches, expected, found))
     if not isinstance(expected, dict):
-        return expected == found
+        return bool(expected == found)
     return isinstance(found, dict) and all(
         name in found and matches(value, found[name]) for name, value in expected.items()
     )
@@ -33,7 +36,8 @@ def items_of(response: Response) -> list[Record]:
     """The items of a REST list, paged or not. Empty if the request failed."""
     if response.status != 200:
         return []
-    return response.body["data"] if isinstance(response.body, dict) else response.body
+    items: list[Record] = response.body["data"] if isinstance(response.body, dict) else response.body
+    return items
 
 
 def login_options(login: Record) -> Record:
@@ -57,7 +61,7 @@ def repeat_qos2_publish(client: Client, topic: str, payload: bytes, packet_id: i
     return [first, client.read_packet()]
 
 
-class ArchiveChecks:
+class ArchiveChecks(ABC):
     """Base class of the checks: holds an unpacked archive's nodes, its `expected.json` and the report."""
 
     def __init__(self, nodes: Nodes, expected: Record, report: Report) -> None:
@@ -65,6 +69,14 @@ class ArchiveChecks:
         self.expected = expected
         self.report = report
         self.members: list[str] = expected["members"]
+
+    @abstractmethod
+    def run(self) -> None:
+        """Starts the nodes and runs all checks of the archive."""
+
+    def check_becomes(self, ask: Callable[[], object], expected: object, name: str) -> None:
+        """Waits until `ask` returns the expected value."""
+        self.report.equal(poll(ask, lambda found: found == expected), expected, name)
 
     def check_replicated_state(self, members: Sequence[str]) -> None:
         """Checks the state that Raft replicates, at each of the given members."""
@@ -101,7 +113,7 @@ class ArchiveChecks:
 
     def invitation_is_valid(self, invitation: Record, name: str) -> bool:
         """Whether the invitation is valid for at least another day. If not, reports its check as skipped."""
-        is_valid = time.time() < invitation["expires"] - 86400
+        is_valid: bool = time.time() < invitation["expires"] - 86400
         if not is_valid:
             self.report.skip(f"{name} has reached the end of its ten years")
         return is_valid
@@ -112,6 +124,55 @@ class ArchiveChecks:
 
     def wait_for_retained(self, node: str, prefix: str, values: dict[str, str]) -> dict[str, str]:
         return poll(lambda: self.nodes.retained_values(node, prefix), lambda found: found == values)
+
+    def disable_balancing(self) -> None:
+        """Applies to the nodes that start later. A home that moves would disconnect the clients of the checks."""
+        self.nodes.variables["SPANMQ_SESSION__BALANCE"] = "false"
+
+    def edit_link(self, link: str, section: str, **settings: str) -> Response:
+        """Changes settings in one section of a link of the cluster. Returns the last response."""
+        path = f"/cluster/links/link/{link}"
+        response = self.nodes.api(self.members[0], path)
+        if response.status != 200:
+            return response
+        del response.body["name"]
+        response.body[section] |= settings
+        return self.nodes.api(self.members[0], path, "PUT", response.body)
+
+    def login_code(self, node: str, client_id: str, username: str, password: str) -> int:
+        """The CONNACK code of MQTT 3.1.1 for a login with a clean session."""
+        client = self.nodes.connect(node, client_id, version=4, clean=True, username=username, password=password)
+        client.close()
+        return client.connack_code
+
+    def authorization(self, node: str, query: Record) -> str:
+        """The result of the authorization rules for a query, or the failed response."""
+        response = self.nodes.api(node, "/authorization/check?" + urllib.parse.urlencode(query))
+        return str(response.body["result"] if response.status == 200 else response)
+
+    def publish(self, node: str, topic: str, payload: str, *, retain: bool = False) -> None:
+        """Publishes one message. The topic names the publisher, so that threads can publish on different topics."""
+        client = self.nodes.connect(node, f"publisher-{node}-{topic}", clean=True)
+        code = client.connack_code or client.publish(topic, payload.encode(), retain=retain)
+        client.disconnect()
+        self.report.equal(code, 0, f"{node}: a message on {topic} is accepted")
+
+    def delete_session(self, node: str, client_id: str) -> None:
+        response = self.nodes.api(node, f"/clients/{client_id}", "DELETE")
+        self.report.check(response.status == 204, f"{client_id}: session can be deleted", response)
+
+    def check_queue_holds(self, node: str, client_id: str, wanted: set[tuple[str, str]], **login: str) -> None:
+        """Resumes a session, which must receive exactly the wanted `(topic, payload)` pairs."""
+
+        def content(message: Message) -> tuple[str, str]:
+            return message.topic, message.payload.decode()
+
+        client = self.nodes.connect(node, client_id, **login)
+        self.check_resumed(client, f"{node}: {client_id}")
+        if client.resumed:
+            client.receive_all(wanted, content, LONG_QUIET)
+        client.disconnect()
+        self.report.equal(set(map(content, client.messages)), wanted, f"{node}: {client_id}: messages")
 
     def write_new_data(self, retain: bool) -> None:
         """Creates the session `new-session` and queues one message for it, to be read after a restart."""
@@ -156,10 +217,8 @@ class ArchiveChecks:
     def _check_credentials(self, node: str) -> None:
         for client_id, username, password, code in self.expected["logins"]:
             # The members are checked concurrently, so each needs its own client identifiers.
-            login = {"username": username, "password": password}
-            client = self.nodes.connect(node, f"{client_id}-{node}", version=4, clean=True, **login)
-            client.close()
-            self.report.equal(client.connack_code, code, f"{node}: MQTT login of {username}")
+            found = self.login_code(node, f"{client_id}-{node}", username, password)
+            self.report.equal(found, code, f"{node}: MQTT login of {username}")
         for key, method, path, status in self.expected["keys"]:
             response = self.nodes.api(node, path, method, None if method == "GET" else {}, key=key)
             self.report.equal(response.status, status, f"{node}: API key {key.split(':')[0]}, {method} {path}")
@@ -169,8 +228,7 @@ class ArchiveChecks:
 
     def _check_authorization(self, node: str) -> None:
         for query, result in self.expected["access"]:
-            status, body = self.nodes.api(node, "/authorization/check?" + urllib.parse.urlencode(query))
-            self.report.check(status == 200 and body["result"] == result, f"{node}: authorization of {query}", body)
+            self.report.equal(self.authorization(node, query), result, f"{node}: authorization of {query}")
         status, body = self.nodes.api(node, "/authorization/rules")
         present = status == 200 and self.expected["rules"] in json.dumps(body, ensure_ascii=False)
         self.report.check(present, f"{node}: authorization rules", body)

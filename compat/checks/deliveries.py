@@ -162,12 +162,8 @@ class DeliveryChecks(ArchiveChecks):
             client.disconnect()
             self.check_resumed(client, client_id)
         for client_id in wills["returns"] + [client_id for client_id, _ in wills["delayed"]]:
-            self.delete_session(client_id)
+            self.delete_session(self.members[-1], client_id)
         return reader.messages
-
-    def delete_session(self, client_id: str) -> None:
-        response = self.nodes.api(self.members[-1], f"/clients/{client_id}", "DELETE")
-        self.report.check(response.status == 204, f"{client_id}: session can be deleted", response)
 
     def check_wills(self, received_earlier: list[Message]) -> None:
         """Checks the delayed wills, and the wills of clients that were connected when their node went down."""
@@ -207,7 +203,7 @@ class DeliveryChecks(ArchiveChecks):
         if "expires" in session:
             topic, expires_at = session["expires"]
             intervals = [
-                dict(message.properties).get(packets.MESSAGE_EXPIRY, 0)
+                next((value for name, value in message.properties if name == packets.MESSAGE_EXPIRY), 0)
                 for message in client.messages
                 if message.topic == topic
             ]

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from operator import itemgetter
 from typing import Any
 
-from checks.common import ArchiveChecks, items_of
+from checks.common import ArchiveChecks, Record, items_of
 from harness.receiver import Receiver, Request
 from harness.waiting import poll
 
@@ -16,14 +16,18 @@ from harness.waiting import poll
 STUCK_PATH = "/stuck-"
 
 
+def posted_payload(message: Record) -> bytes:
+    """The payload of a message in the default JSON body of an HTTP link."""
+    text: str = message["payload"]
+    return base64.b64decode(text) if message.get("payload_encoding") == "base64" else text.encode()
+
+
 def distinct_messages(receiver: Receiver) -> list[list[Any]]:
     """The received messages in the form of expected.json. The first field is the path, which names the publisher."""
     by_id = {}
     for request in receiver.requests("/messages/"):
         message = json.loads(request.body)
-        is_binary = message.get("payload_encoding") == "base64"
-        payload = base64.b64decode(message["payload"]) if is_binary else message["payload"].encode()
-        digest = hashlib.sha256(payload).hexdigest()
+        digest = hashlib.sha256(posted_payload(message)).hexdigest()
         properties = message["pub_props"].get("User-Property")
         by_id[message["id"]] = [request.path, message["username"], message["topic"], message["qos"], digest, properties]
     return list(by_id.values())

@@ -17,8 +17,7 @@ JOINER = "j1"
 
 class Release03Checks(Release02Checks, BudgetChecks, HttpLinkChecks):
     def run(self) -> None:
-        # A home that moves would disconnect the clients of the checks.
-        self.nodes.variables["SPANMQ_SESSION__BALANCE"] = "false"
+        self.disable_balancing()
         if self.has_expired_data():
             self._check_in_the_past()
         super().run()

@@ -1,4 +1,7 @@
-"""Checks of the data that is new in 0.4.0: rule sets, traces, certificates, hand-overs, will dates and link state."""
+"""Checks of the data that is new in 0.4.0: rule sets, traces, certificates, hand-overs, will dates and link state.
+
+The archives `stopped` and `killed` of 0.5.0 hold the same kinds of data.
+"""
 
 from datetime import datetime
 
@@ -41,7 +44,7 @@ class Release04Checks(Release03Checks, CertificateChecks, SiteChecks, TraceCheck
         self.check_revocation_lists()
         # Ending these sessions publishes their wills, which `check_before_restart` examines.
         for client_id in self.expected["dated"]:
-            self.delete_session(client_id)
+            self.delete_session(self.members[-1], client_id)
 
     def check_before_restart(self) -> None:
         """A retained will has the date at which its connection ended, so it replaces only an older value."""

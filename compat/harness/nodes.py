@@ -91,7 +91,7 @@ class Nodes:
 
     def spawn(self, name: str) -> subprocess.Popen[bytes]:
         """Starts a node without waiting for it."""
-        command = [self.binary, "start", "--config", f"{name}.conf"]
+        command = [str(self.binary), "start", "--config", f"{name}.conf"]
         self._running[name] = processes.spawn(command, self.folder, self._log(name), **self.variables)
         return self._running[name]
 
@@ -99,16 +99,24 @@ class Nodes:
         """Starts the nodes together and waits until all are ready."""
         for name in names:
             self.spawn(name)
+        self.wait_until_ready(*names)
+
+    def wait_until_ready(self, *names: str) -> None:
         for name in names:
             self._wait_until_ready(name)
 
     def stop(self, *names: str) -> None:
         """Stops the nodes with SIGTERM, one after the other."""
         for name in names:
-            process = self._running[name]
-            process.terminate()
+            self.stop_together(name)
+
+    def stop_together(self, *names: str) -> None:
+        """Stops the nodes with SIGTERM, all at once."""
+        for name in names:
+            self._running[name].terminate()
+        for name in names:
             try:
-                process.wait(TIMEOUT)
+                self._running[name].wait(TIMEOUT)
             except subprocess.TimeoutExpired:
                 raise NodeError(f"{name} did not stop within {TIMEOUT:.0f} s") from None
             del self._running[name]
@@ -138,12 +146,15 @@ class Nodes:
             lambda response: response.status not in transient,
         )
 
-    def run_command(self, node: str, password: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Runs a command of the binary against a node, as the web user `admin`."""
-        variables = {
+    def run_command(self, node: str, password: str | None, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command of the binary against a node, as the web user `admin` or, without a password, by API key."""
+        if password is None:
+            key, secret = ADMIN_KEY.split(":")
+            login = {"SPANMQ_API_KEY": key, "SPANMQ_API_SECRET": secret}
+        else:
+            login = {"SPANMQ_USER": "admin", "SPANMQ_PASSWORD": password}
+        variables = login | {
             "SPANMQ_API": f"http://127.0.0.1:{self.ports.api(node)}",
-            "SPANMQ_USER": "admin",
-            "SPANMQ_PASSWORD": password,
             # The command must not use the contexts or the proxy of the user who runs the check.
             "XDG_CONFIG_HOME": str(self.folder),
             "NO_PROXY": "127.0.0.1",

@@ -117,6 +117,7 @@ def decode_properties(data: bytes, offset: int) -> tuple[Properties, int]:
     length, offset = decode_varint(data, offset)
     end = offset + length
     properties = []
+    value: int | str | list[str]
     while offset < end:
         identifier = data[offset]
         offset += 1
@@ -136,16 +137,20 @@ def decode_properties(data: bytes, offset: int) -> tuple[Properties, int]:
     return properties, end
 
 
-def fingerprint(topic: str, payload: bytes, qos: int, properties: Properties = (), retain: bool = False) -> Fingerprint:
-    """The parts of a message that no upgrade may change. Omits the user property `spanmq-via`, which links add."""
+def stable_properties(properties: Properties) -> Properties:
+    """The properties that no upgrade may change. Omits the user property `spanmq-via`, which links add."""
     kept = [
         [identifier, value]
         for identifier, value in properties
         if identifier in _FINGERPRINTED and not (identifier == USER_PROPERTY and value[0] == "spanmq-via")
     ]
     # The sort is stable, so user properties keep their order.
-    kept.sort(key=lambda pair: pair[0])
-    return [topic, qos, int(retain), hashlib.sha256(payload).hexdigest(), kept]
+    return sorted(kept, key=lambda pair: pair[0])
+
+
+def fingerprint(topic: str, payload: bytes, qos: int, properties: Properties = (), retain: bool = False) -> Fingerprint:
+    """The parts of a message that no upgrade may change."""
+    return [topic, qos, int(retain), hashlib.sha256(payload).hexdigest(), stable_properties(properties)]
 
 
 def fingerprint_key(value: Fingerprint) -> str:
