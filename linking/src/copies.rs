@@ -66,13 +66,6 @@ impl Linking {
     pub fn buffer_progress(&self, link: &str, log: Option<&str>) -> Option<BufferProgress> {
         let was_dropped = self.registry.dropped.lock().contains(link);
         let buffer = self.registry.get(link)?.buffer.read().clone()?;
-        let level = self.common.ports.cluster.get(|state| state.cluster().features());
-        let mut buffer = buffer.lock();
-        let mut progress = buffer.progress(log, was_dropped);
-        // Below this level the copies cannot store them, and each is reported only once.
-        if level < spanmq_state::command::RECOVERY_LEVEL {
-            buffer.withhold_settled(log, &mut progress);
-        }
-        Some(progress)
+        Some(buffer.lock().progress(log, was_dropped))
     }
 }

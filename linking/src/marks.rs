@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
-use spanmq_state::command::{ClusterCommand, RECOVERY_LEVEL};
+use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, Millis, NodeId, State};
 
 use crate::buffer::Hold;
@@ -79,8 +79,7 @@ impl Mark {
     /// A restart's mark for each mark of `node`. Lost logs are recovered one by one, so these keep a newer
     /// log behind an older one that is still only in the copies.
     pub(crate) fn of_restart(state: &State, node: NodeId) -> Vec<Self> {
-        let cluster = state.cluster();
-        if cluster.features() < RECOVERY_LEVEL || cluster.home(node).is_none() {
+        if state.cluster().home(node).is_none() {
             return Vec::new();
         }
         let own = Self::all(state).filter(|it| it.node == node && it.cause != Cause::Restart);
@@ -170,8 +169,7 @@ impl Marks {
             let all = all.map(|it| (&it.class, it.node, it.until_ms, it.cause));
             tracing::debug!(marks = ?Vec::from_iter(all), "the marks of link backlogs have changed");
         }
-        let cluster = state.cluster();
-        if cluster.features() >= RECOVERY_LEVEL && cluster.members().nth(1).is_some() {
+        if state.cluster().members().nth(1).is_some() {
             self.logical_ms.fetch_max(newest_ms(state) + 1, Ordering::Relaxed);
         }
         *known = by_link;
@@ -250,19 +248,18 @@ mod tests {
     }
 
     impl Rig {
-        fn new(level: u32, marks: &[Mark]) -> Self {
+        fn new(marks: &[Mark]) -> Self {
             let (name, in_sync) = ("n1".into(), Vec::new());
             let home = Home { id: 1, name, number: 0, version: 1, epoch: 1, server: 1, in_sync };
-            let cluster = [ClusterCommand::RaiseFeatures { level }, ClusterCommand::PutHome(home)];
             let mut rig = Self::default();
-            rig.apply(cluster.map(Command::Cluster).into());
+            rig.apply(vec![Command::Cluster(ClusterCommand::PutHome(home))]);
             rig.apply(marks.iter().map(Mark::set).collect());
             rig
         }
 
         /// Like [`Self::new`], once the marks of the restart are committed.
         fn restarted(marks: &[Mark]) -> Self {
-            let mut rig = Self::new(RECOVERY_LEVEL, marks);
+            let mut rig = Self::new(marks);
             rig.marks.restart_marked();
             rig.apply(Mark::of_restart(&rig.state, 1).iter().map(Mark::set).collect());
             rig
@@ -285,17 +282,11 @@ mod tests {
     #[test]
     fn restarted_node_waits_for_its_own_backlogs_without_a_failover() {
         let before = [caused(Cause::Aftermath, 1, 100), mark(2, 150), mark(1, 200)];
-        for rig in [Rig::new(RECOVERY_LEVEL, &before), Rig::restarted(&before)] {
+        for rig in [Rig::new(&before), Rig::restarted(&before)] {
             assert_eq!((rig.waits(), rig.marks.removable()), (vec![100, 150, 200], vec![]));
             assert_eq!(rig.marks.list(true), [mark(2, 150)]);
             assert_eq!(rig.marks.own("eu", "a/b", 101), Some(200));
         }
-    }
-
-    #[test]
-    fn restart_sets_no_marks_below_the_recovery_level() {
-        let rig = Rig::new(RECOVERY_LEVEL - 1, &[mark(1, 100)]);
-        assert_eq!((rig.waits(), rig.marks.removable()), (vec![], vec![mark(1, 100)]));
     }
 
     #[test]
@@ -316,7 +307,7 @@ mod tests {
     #[test]
     fn recoverer_gets_a_mark_and_only_a_node_that_is_up_keeps_that_of_its_failure() {
         let resolved = |cause, is_down, recoverer| {
-            let mut rig = Rig::new(RECOVERY_LEVEL, &[caused(cause, 2, 100)]);
+            let mut rig = Rig::new(&[caused(cause, 2, 100)]);
             rig.apply(caused(cause, 2, 100).resolve(is_down, recoverer));
             let marks = Vec::from_iter(Mark::all(&rig.state));
             assert!(marks.iter().all(|it| *it == caused(Cause::Aftermath, it.node, 100)));

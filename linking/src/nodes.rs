@@ -1,7 +1,7 @@
 //! Requests between the nodes of this cluster, about one link.
 //!
 //! A request is a kind byte followed by length-prefixed parts, the first of which is the link name.
-//! Responses are JSON, or empty if the node does not know the kind.
+//! Responses are JSON, or empty if the node has no answer, as for a link that it has not started.
 
 use std::time::Duration;
 
@@ -15,8 +15,6 @@ use crate::context::Common;
 #[repr(u8)]
 pub(crate) enum Kind {
     Phase = 1,
-    /// A batch of outbound messages from a version 0.2.0 node, which waits for all its results.
-    Batch = 2,
     Offer = 3,
     Confirm = 4,
     /// Asks whether a subscriber is behind. The request's link name may be a bridge's client ID.
@@ -24,7 +22,7 @@ pub(crate) enum Kind {
     RateDemand = 6,
     Backlog = 7,
     /// Requests the latest status report that the node has received from each named site. The
-    /// request's link name is unused. Up to 0.4.0, nodes name no sites and answer for all.
+    /// request's link name is unused.
     SiteReports = 8,
     /// Asks how far the node has sent the class that the request names.
     Front = 9,

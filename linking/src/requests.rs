@@ -23,8 +23,8 @@ impl Linking {
         let answer = async {
             let (kind, link, mut parts) = nodes::split(request)?;
             if kind == Kind::SiteReports {
-                let Some(names) = parts.next() else { return Some(json(&self.hub.reports())) };
-                return Some(json(&self.hub.reports_of(&nodes::parse::<Vec<String>>(&names)?)));
+                let names: Vec<String> = nodes::parse(&parts.next()?)?;
+                return Some(json(&self.hub.reports_of(&names)));
             }
             if kind == Kind::ConfirmDemand {
                 let asked: Vec<_> = nodes::parse(&parts.next()?)?;
@@ -113,7 +113,6 @@ impl Linking {
     }
 
     /// Returns the latest report of each of the sites `names`, gathered from all nodes that respond.
-    /// An older node adds those of other sites.
     pub async fn site_reports(&self, names: &[String]) -> BTreeMap<String, ReportedState> {
         let mut all = self.hub.reports_of(names);
         let request = nodes::request(Kind::SiteReports, "", [json(&names).as_slice()]);

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use spanmq_link_protocol::stand_in::{Reach, STAND_INS, StandIn, candidates};
 use spanmq_region::Partner;
-use spanmq_state::command::REGIONS_LEVEL;
 use spanmq_state::{NodeId, State};
 
 use crate::context::Common;
@@ -25,7 +24,7 @@ pub(crate) async fn run(common: Common) {
         ticks.tick().await;
         let mut former = std::mem::take(&mut machines);
         let is_leader = ports.leader.leading() && ports.cluster.has_lease();
-        if !is_leader || ports.cluster.get(|it| it.cluster().features() < REGIONS_LEVEL) {
+        if !is_leader {
             continue;
         }
         let mut recorded = ports.cluster.get(stand_ins);

@@ -70,7 +70,7 @@ async fn link_list(
     loop {
         let found = {
             let state = raft.state();
-            port.policy.follow_level(&state);
+            port.policy.follow_members(&state);
             let revisions: Vec<u64> = state.links().list().map(|l| l.revision).collect();
             let version = (state.links().revision(), revisions);
             (seen.as_ref() != Some(&version))

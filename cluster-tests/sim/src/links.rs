@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use spanmq_link_protocol::config::{ParseContext, Reveal, parse_create};
 use spanmq_linking::link_spec;
 use spanmq_sites::{Identity, Invitation, Site, Terms};
-use spanmq_state::command::{LinkCommand, RECOVERY_LEVEL};
+use spanmq_state::command::LinkCommand;
 use spanmq_state::{Command, State};
 
 use crate::clients::{DEVICE_FILTER, LIVE_FIRST, ROUTE_FILTER, TO_B, URGENT, topic, truck};
@@ -68,10 +68,9 @@ fn add_region(settings: &mut Value, (from, to): (Cluster, Cluster), link: Link) 
 impl World {
     pub(crate) fn create_links(&mut self) -> anyhow::Result<()> {
         let Some(link) = self.plan.link else { return Ok(()) };
-        let is_current = |node: &spanmq::SimulatedNode| node.raft.level() >= RECOVERY_LEVEL;
-        let are_current =
-            |world: &mut Self| Ok(world.nodes.iter().all(|it| it.peek(is_current) == Some(true)));
-        self.run_until("a cluster does not reach its feature level", are_current)?;
+        let have_started =
+            |world: &mut Self| Ok(world.nodes.iter().all(|it| it.peek(|_| ()).is_some()));
+        self.run_until("a cluster does not start", have_started)?;
         let half = |from: Cluster, topics: &[&str]| {
             let clientid = format!("clink-{}-", from.name());
             json!({"clientid": clientid, "topics": topics, "pool_size": link.pool_size})

@@ -27,7 +27,7 @@ pub struct CopiedBatch {
 }
 
 /// Encodes the messages that end the records `covered`. If other records precede them, the first of those
-/// numbers follows as a record that is too short for a message. Earlier versions stop reading there.
+/// numbers follows as a record that is too short for a message.
 pub(super) fn encode(covered: Range<u64>, messages: &[&[u8]]) -> Bytes {
     let start = covered.start.to_be_bytes();
     let trailer = (covered.end - covered.start > messages.len() as u64).then_some(&start[..]);
@@ -65,11 +65,9 @@ pub struct BufferProgress {
     /// buffer was deleted on purpose, so that none of its messages must be recovered.
     inherited: Option<u64>,
     /// The records behind `done` that were sent or dropped since the previous report.
-    #[serde(default)]
     settled: Vec<Range<u64>>,
     /// The logical time that the log's first messages count with, if it is later than their own because
     /// another node has recovered their predecessors. Otherwise 0.
-    #[serde(default)]
     pub floor_ms: u64,
 }
 
@@ -135,16 +133,6 @@ impl LinkBuffer {
             }
             None if was_dropped => BufferProgress::DROPPED,
             None => finished.unwrap_or(BufferProgress::LOST),
-        }
-    }
-
-    /// Takes the settled records out of a log's `progress`, and leaves them for its next report.
-    pub(crate) fn withhold_settled(&mut self, log: Option<&str>, progress: &mut BufferProgress) {
-        let name = log.and_then(LogName::parse);
-        if !progress.settled.is_empty()
-            && let Some(log) = self.logs_mut().find(|log| log.name == name)
-        {
-            log.report_again(std::mem::take(&mut progress.settled));
         }
     }
 }

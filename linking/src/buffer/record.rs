@@ -1,4 +1,4 @@
-//! The record format of a link buffer's log.
+//! The record format of a link buffer's log. Each release has only added to it, so it has no old forms.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use spanmq_queue::{Queued, Tier};
 const MESSAGE: u8 = 0x11;
 /// Record type byte: format version 1, message with an expiry time.
 const EXPIRING: u8 = 0x13;
-/// Added to either type byte if a logical time ends the header. Needs feature level 11.
+/// Added to either type byte if a logical time ends the header.
 const ORDERED: u8 = 0x08;
 /// Size of the record header: type, lane, QoS, and append time in Unix milliseconds.
 const HEADER_BYTES: usize = 1 + 8 + 1 + 8;
@@ -91,8 +91,8 @@ impl Head {
         HEADER_BYTES + times * TIME_BYTES
     }
 
-    /// The time that is compared with marks. A record from below feature level 11, or from a single
-    /// node, has only the time of its append.
+    /// The time that is compared with marks. A record without a logical time, such as that of a single
+    /// node, counts by the time of its append.
     pub(super) fn order_ms(self) -> u64 {
         self.logical_ms.map_or(self.at_ms, u64::from)
     }
@@ -279,5 +279,33 @@ impl Queued for Buffered {
 
     fn tier(&self) -> Tier {
         if self.record.is_some() { Tier::Disk } else { Tier::Memory }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_of_all_releases_are_read_and_written_alike() {
+        // Lane 7, QoS 1, appended at 256 ms.
+        let fields: &[u8] = b"\0\0\0\0\0\0\0\x07\x01\0\0\0\0\0\0\x01\0";
+        // 0.1.0 wrote the first kind. 0.2.0 added the expiry time, and 0.5.0 the logical time.
+        for (kind, times, ends_ms, order_ms) in [
+            (0x11, &b""[..], None, 256),
+            (0x13, b"\0\0\0\0\0\0\x02\0", Some(512), 256),
+            (0x19, b"\0\0\0\0\0\0\x03\0", None, 768),
+            (0x1B, b"\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0", Some(512), 768),
+        ] {
+            let header = [&[kind][..], fields, times].concat();
+            let record = Bytes::from([&header[..], b"message"].concat());
+            let head = Buffered::read(0, record.clone(), false).unwrap().head;
+            assert_eq!((head.lane, head.qos, head.at_ms), (7, Qos::AtLeastOnce, 256));
+            assert_eq!((head.ends_ms, head.order_ms()), (ends_ms, order_ms));
+            assert_eq!(head.payload(record), "message");
+            let mut written = Vec::new();
+            head.write(&mut written);
+            assert_eq!(written, header);
+        }
     }
 }

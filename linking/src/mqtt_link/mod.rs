@@ -49,8 +49,6 @@ const TICK: Duration = Duration::from_millis(100);
 const STEP_BYTES_MAX: usize = 256 * 1024;
 /// The number under which the link's only connection appears in its status.
 pub(crate) const CONNECTION: u32 = 1;
-/// The feature level from which all nodes retry a message after an error code.
-const RETRY_LEVEL: u32 = 10;
 
 pub(crate) struct MqttLink {
     context: Arc<LinkContext>,
@@ -106,10 +104,6 @@ impl MqttLink {
         }
         if self.run.is_none() && self.takeover.is_none() {
             self.take_over(ctx);
-        }
-        if let Some(run) = &mut self.run {
-            let level = self.context.common.ports.cluster.get(|state| state.cluster().features());
-            run.machine.set_nodes_retry(level >= RETRY_LEVEL);
         }
         client::check(self, ctx);
         self.step(Event::Tick, ctx);

@@ -6,14 +6,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
-use spanmq_link_protocol::config::PRIORITIES;
 use spanmq_link_protocol::forward::{ClassTag, Item};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Offer, Offered, Receipt, SendResult};
 use spanmq_link_protocol::reason::{OWNS_LINK, Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
 use spanmq_link_protocol::term::DecodeLimits;
-use spanmq_reason_code::ReasonCode;
 
 use super::TICK;
 use super::ticks::ticks;
@@ -48,7 +46,6 @@ pub(crate) async fn answer(
 ) -> Option<Vec<u8>> {
     Some(match kind {
         Kind::Offer => json(&take(state, parse(&parts.next()?)?, parts.collect()).await),
-        Kind::Batch => json(&take_batch(state, parts.collect()).await),
         Kind::Confirm => json(&confirm_here(state, parse(&parts.next()?)?).await?),
         Kind::Phase => {
             let (_, (timed, _)) = state.status.view().replication.pop_first()?;
@@ -74,7 +71,6 @@ async fn take(
     let (now, now_ms, count) = (Instant::now(), spanmq_clock::expiry_clock_ms(), payloads.len());
     let Some(actor) = state.mqtt.read().clone() else { return unsent(first, count) };
     let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
-    let lives_ms = lives_ms.into_iter().chain(std::iter::repeat(None));
     let mut classes = classes.into_iter();
     let messages = payloads.into_iter().zip(lives_ms).map(|(payload, life_ms)| {
         let class = classes.next().unwrap_or_default();
@@ -87,30 +83,6 @@ async fn take(
     });
     let offer = Offer { node, stream, first, messages: messages.collect() };
     actor.exchange(offer).await.unwrap_or_else(|| unsent(first, count))
-}
-
-/// Sends on a batch of messages from a node of version 0.2.0, and waits for all results. That
-/// version does not number its messages, so each batch gets a new stream ID.
-async fn take_batch(state: &LinkState, mut payloads: Vec<Bytes>) -> Vec<SendResult> {
-    let (stream, count) = (rand::random(), payloads.len());
-    let (mut results, mut open, mut first) = (vec![SendResult::Unconfirmed; count], count, 0);
-    let head = |first| (stream, stream, first, Vec::new(), Vec::new());
-    while open > 0 {
-        let receipt = take(state, head(first), std::mem::take(&mut payloads)).await;
-        open = if receipt.is_open { open.saturating_sub(receipt.results.len()) } else { 0 };
-        for (number, result) in receipt.results {
-            let result = if result == SendResult::Ignored {
-                SendResult::Code(ReasonCode::UNSPECIFIED_ERROR)
-            } else {
-                result
-            };
-            results.get_mut(number as usize).into_iter().for_each(|known| *known = result);
-        }
-        first = count as u64;
-        tokio::time::sleep(TICK / 20).await;
-    }
-    take(state, head(u64::MAX - 1), Vec::new()).await;
-    results
 }
 
 /// Sends this node's next buffered messages to the node that holds the link's connection, and
@@ -137,26 +109,8 @@ pub(super) async fn offer(
     }
     let (head, payloads) = (json(&head), items.iter().map(|item| &*item.payload));
     let request = request(Kind::Offer, &context.link.name, [&*head].into_iter().chain(payloads));
-    match ask(context, runner, request, OFFER_LIMIT).await {
-        Some(answer) if answer.is_empty() => offer_batch(context, runner, first, items).await,
-        answer => answer.and_then(|answer| parse(&answer)).unwrap_or_default(),
-    }
-}
-
-/// Sends messages in the batch format of version 0.2.0, for when the node that holds the link's
-/// connection runs that version.
-async fn offer_batch(context: &LinkContext, runner: u64, first: u64, items: &[Item]) -> Receipt {
-    let is_live = |item: &Item| item.expires_at.is_none_or(|at| Instant::now() < at);
-    let (live, expired): (Vec<_>, Vec<_>) = (first..).zip(items).partition(|(_, it)| is_live(it));
-    let request =
-        request(Kind::Batch, &context.link.name, live.iter().map(|(_, item)| &*item.payload));
     let answer = ask(context, runner, request, OFFER_LIMIT).await;
-    let reported: Vec<SendResult> = answer.and_then(|answer| parse(&answer)).unwrap_or_default();
-    let is_done = |result: &&SendResult| matches!(result, SendResult::Code(_));
-    let is_open = !items.is_empty() && reported.iter().filter(is_done).count() == live.len();
-    let expired = expired.into_iter().map(|(number, _)| (number, SendResult::Expired));
-    let results = live.into_iter().map(|(number, _)| number).zip(reported).chain(expired).collect();
-    Receipt { results, is_open, room: [usize::MAX; PRIORITIES], ..Receipt::default() }
+    answer.and_then(|answer| parse(&answer)).unwrap_or_default()
 }
 
 async fn confirm_here(state: &LinkState, filters: Vec<String>) -> Option<Vec<bool>> {

@@ -29,7 +29,6 @@ const ASK_LIMIT: Duration = Duration::from_millis(500);
 
 /// One node's part of its site's report.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub(crate) struct Share {
     /// All zero if the buffer holds only recent messages.
     #[serde(flatten)]

@@ -43,7 +43,6 @@ pub(crate) struct Front {
     /// Changes whenever this class's backlog moves, or one that is sent before it.
     progress: u64,
     /// Messages up to this date may have been recovered from the buffer of a lost node.
-    #[serde(default)]
     recovered_ms: Millis,
 }
 

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use spanmq_state::command::DATES_LEVEL;
 use spanmq_state::{Command, Millis, NodeId, State, portions};
 
 use super::receipts::{Receipt, obsolete_receipts, receipts};
@@ -38,9 +37,7 @@ impl Linking {
     /// planned move, after the home's clients were disconnected and before another node serves them.
     pub async fn mark_backlogs(&self) {
         let Common { ports, registry, store, node_id, .. } = &self.common;
-        if registry.all().is_empty()
-            || ports.cluster.get(|it| it.cluster().features()) < DATES_LEVEL
-        {
+        if registry.all().is_empty() {
             return;
         }
         // An empty batch is answered after all earlier ones were appended.

@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 
 use spanmq_link_protocol::config::{BufferMode, DEFAULT_CLASS, LinkConfig};
 use spanmq_segment::Room;
-use spanmq_state::command::RECOVERY_LEVEL;
 use spanmq_state::{Command, Millis, NodeId, State};
 
 use super::moves::propose;
@@ -63,9 +62,6 @@ pub fn failover_marks(
 ) -> Vec<Command> {
     #[cfg(feature = "mutants")]
     fail::fail_point!("mutant::failover-sets-no-mark", |_| Vec::new());
-    if state.cluster().features() < RECOVERY_LEVEL {
-        return Vec::new();
-    }
     let has_copies = state.cluster().home(node).is_some_and(|home| home.has_mirrors());
     let cause = if has_copies { Cause::Failure } else { Cause::Aftermath };
     let (until_ms, mut marks) = (Mark::next_ms(state, date_ms), Vec::new());
@@ -116,7 +112,6 @@ impl Linking {
         let (common, class) = (&self.common, class_of(source.log.as_deref()));
         let link = self.registry.get(&source.link).filter(|_| source.node != common.node_id);
         link.is_some_and(|link| ordered_classes(&link.entry.read().config).any(|it| it == class))
-            && common.ports.cluster.get(|state| state.cluster().features()) >= RECOVERY_LEVEL
     }
 
     /// Whether [`Self::recover`] would take a portion of `source` now. May block on disk I/O.
@@ -169,9 +164,6 @@ impl Linking {
         may_have_it: bool,
     ) -> bool {
         let (common, Source { node, link, log }) = (&self.common, source);
-        if common.ports.cluster.get(|state| state.cluster().features()) < RECOVERY_LEVEL {
-            return true;
-        }
         let (class, mut commands) = (class_of(log.as_deref()), Vec::new());
         if self.must_mark(link, &class).await {
             let (until_ms, cause) = (recovered.newest_ms(), Cause::Aftermath);

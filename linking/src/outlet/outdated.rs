@@ -87,8 +87,7 @@ pub(super) fn prepare(
 
 /// The class of `topic`, if its marks make a comparison with the store unnecessary. They do not with
 /// `latest`: an older message can have replaced the newest value in the buffer, which must then be
-/// repeated. Below feature level 11, a value from after a mark can also take the first place in its log,
-/// and so end the mark early.
+/// repeated.
 fn class_ordered_by_marks<'a>(link: &'a LinkConfig, topic: &str) -> Option<&'a str> {
     match link.class_of(topic) {
         Some(class) => (!class.latest).then_some(&*class.name),

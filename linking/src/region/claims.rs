@@ -20,7 +20,7 @@ use crate::region_state::Running;
 
 /// How often the settings are compared while they are equal, and while they differ.
 const HELLO_INTERVALS: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(2));
-/// How often a remote without support is asked again. It gains that when its last node is upgraded.
+/// How often a remote without support is asked again. It may gain that without a restart.
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(300);
 /// How often dropped messages are reported at most. Each report costs a comparison.
 const DROPS_INTERVAL: Duration = Duration::from_secs(5);
@@ -105,7 +105,7 @@ async fn connect(context: &LinkContext) {
 }
 
 /// Waits for `limit`, until route replication loses the connection that it has had `since`, or until a
-/// note shows that the remote has been upgraded.
+/// note shows that the remote supports regions.
 async fn wait_while_online(context: &LinkContext, since: SystemTime, limit: Duration) {
     let began = Instant::now();
     let is_due = || context.state.region.with(|it| it.partner == Partner::Connecting) == Some(true);

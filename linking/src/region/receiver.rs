@@ -6,7 +6,7 @@ use std::time::Duration;
 use spanmq_link_protocol::config::Region;
 use spanmq_reason_code::ReasonCode;
 use spanmq_region::{Answer, Frames, Note, Partner, Received, drop_implausible};
-use spanmq_state::command::{REGIONS_LEVEL, RegionCommand};
+use spanmq_state::command::RegionCommand;
 use spanmq_state::region::RegionClaim;
 use spanmq_state::region::logins::LoginSource;
 use spanmq_state::{Command, Reply, Revision, portions};
@@ -36,9 +36,7 @@ impl Receiver {
         link: Option<Arc<LinkState>>,
         frame: &[u8],
     ) -> ControlReply {
-        let has_level = || shared.ports.cluster.get(|it| it.cluster().features() >= REGIONS_LEVEL);
-        let is_enabled = |link: &Arc<LinkState>| link.entry.read().config.enable;
-        let Some(link) = link.filter(|it| is_enabled(it) && has_level()) else {
+        let Some(link) = link.filter(|it| it.entry.read().config.enable) else {
             return ControlReply::Ack(ReasonCode::NOT_AUTHORIZED);
         };
         ControlReply::AckEach(match self.frames.receive(frame) {
@@ -57,7 +55,7 @@ impl Receiver {
         match note {
             Note::Hello(_) if !ports.cluster.has_quorum() => None,
             Note::Hello(theirs) => {
-                // A remote that sends notes has been upgraded, even if no connection has ended.
+                // A remote that sends notes supports regions now, even if no connection has ended.
                 link.region.with(|running| {
                     if running.partner == Partner::Unsupported {
                         running.partner = Partner::Connecting;

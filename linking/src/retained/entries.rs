@@ -69,7 +69,7 @@ fn version(
     stored: &RetainedMessage,
     decode: impl Fn(&RetainedMessage) -> Option<(Bytes, u64)>,
 ) -> Version {
-    // A write from below feature level 6 has an empty stamp.
+    // A value that was stored without a date, as by 0.1.0, has an empty stamp.
     let stamped_ms = Some(written_ms(stored.stamp)).filter(|at_ms| *at_ms > 0);
     if let Some((written_ms, content)) = stamped_ms.zip(Content::of_crc(stored.stamp.payload_crc()))
     {

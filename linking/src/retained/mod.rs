@@ -26,7 +26,6 @@ use spanmq_link_protocol::retained::digest::Remembered;
 use spanmq_link_protocol::retained::{
     Direction, OtherBacklogs, Reading, Scope, Silences, SyncState, Trials,
 };
-use spanmq_state::command::CROSSING_LEVEL;
 use tokio::sync::oneshot;
 
 use crate::context::LinkContext;
@@ -292,13 +291,10 @@ async fn suspend_sync(context: &LinkContext, since: SystemTime) {
     context.state.warnings.lock().clear(reason.word);
 }
 
-/// When the link came online. `None` if it is down, this node is not the runner, or the cluster's
-/// feature level is too low for retained sync.
+/// When the link came online. `None` if it is down, or this node is not the runner.
 fn up_since(context: &LinkContext) -> Option<SystemTime> {
     let (_, (timed, _)) = context.state.status.view().replication.pop_first()?;
-    let has_stamps =
-        || context.common.ports.cluster.get(|state| state.cluster().features() >= CROSSING_LEVEL);
-    (timed.state == Phase::Online && context.is_runner() && has_stamps()).then_some(timed.since)
+    (timed.state == Phase::Online && context.is_runner()).then_some(timed.since)
 }
 
 /// Whether the link's buffer has messages that have waited for a while. They may still change the
@@ -311,9 +307,7 @@ fn has_backlog(context: &LinkContext) -> bool {
 #[derive(serde::Deserialize)]
 struct Unsent {
     messages: u64,
-    #[serde(default)]
     owes_repeat: bool,
-    #[serde(default)]
     is_cut_off: bool,
 }
 

@@ -14,7 +14,7 @@ use spanmq_link_protocol::retained::{
     Direction, Local, Provenance, Repair, Silences, Unanswered, Value, repair,
 };
 use spanmq_queue::{IdFlag, Outcome};
-use spanmq_state::command::{COPIED_LEVEL, RetainedCommand, RetainedRef};
+use spanmq_state::command::{RetainedCommand, RetainedRef};
 use spanmq_state::{Command, Retained, Stamp};
 use spanmq_topic::matches;
 
@@ -232,7 +232,7 @@ fn is_new_match(ours: Local<'_>, theirs: Value<'_>) -> bool {
 /// failure, the next comparison tries again.
 async fn note_matches(context: &LinkContext, messages: Vec<RetainedRef>) {
     let ports = &context.common.ports;
-    if !messages.is_empty() && ports.cluster.get(|it| it.cluster().features()) >= COPIED_LEVEL {
+    if !messages.is_empty() {
         let matched =
             RetainedCommand::Matched { link: context.link.name.as_str().into(), messages };
         drop(ports.learnt.propose(vec![Command::Retained(matched)]).await);

@@ -47,7 +47,6 @@ use spanmq_mqtt::ports::{
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::Message;
-use spanmq_state::command::{BANS_LEVEL, CONTROL_LEVEL, INITIAL_VALUES_LEVEL, REGIONS_LEVEL};
 use spanmq_state::{Command, Reply};
 use spanmq_topic::{Subscription, TopicName};
 
@@ -305,16 +304,12 @@ impl LinkIn for LinkPort {
             false if is_bridge => &[spanmq_compress::OFFER][..],
             false => self.is_link(client_id).then_some(&[][..])?,
         };
-        let is_site = site_of(client_id).is_some() && self.policy.level() >= BANS_LEVEL;
-        let takes_initial = is_site && self.policy.level() >= INITIAL_VALUES_LEVEL;
+        let is_site = site_of(client_id).is_some();
         let forms = forms.iter().chain(is_site.then_some(&HUB_OFFER));
-        let forms = forms.chain(takes_initial.then_some(&initial::OFFER));
+        let forms = forms.chain(is_site.then_some(&initial::OFFER));
         let forms = forms.chain(client_id.ends_with(READER_SUFFIX).then_some(&DIGEST_OFFER));
-        let takes_control =
-            (is_site || is_forwarder(client_id)) && self.policy.level() >= CONTROL_LEVEL;
-        let forms = forms.chain(takes_control.then_some(&CONTROL_OFFER));
-        let takes_notes = is_region(client_id) && self.policy.level() >= REGIONS_LEVEL;
-        let forms = forms.chain(takes_notes.then_some(&spanmq_region::OFFER));
+        let forms = forms.chain((is_site || is_forwarder(client_id)).then_some(&CONTROL_OFFER));
+        let forms = forms.chain(is_region(client_id).then_some(&spanmq_region::OFFER));
         let forms = forms.map(|(name, value)| (*name, (*value).to_owned()));
         let time = (TIME_PROPERTY, spanmq_clock::timestamp_ms().to_string());
         let properties = forms.chain([(NODE_PROPERTY, self.policy.node()), time]).collect();

@@ -9,11 +9,11 @@ use super::{
 use crate::binding::InboundRule;
 
 /// The value of `max_inflight` that means "adapt to the network path". It is a number because EMQX
-/// has a number in this field, and because 0.1.0 stores this value with every link.
+/// has a number in this field, and every stored link has one.
 pub const INFLIGHT_UNSET: u32 = 32;
 
 /// The value of `pool_size` that means "adapt to the network path". It is a number for
-/// compatibility with EMQX and 0.1.0.
+/// compatibility with EMQX.
 pub const POOL_UNSET: u32 = 8;
 
 /// A validated link configuration, created by [`super::parse_create`], [`super::parse_update`] or
@@ -73,13 +73,9 @@ impl LinkConfig {
         self.mqtt.is_none() && self.sink.is_none()
     }
 
-    /// Whether the link has a setting that nodes below feature level 6 would silently ignore.
-    pub fn is_extended(&self) -> bool {
-        !self.is_cluster_link()
-            || !self.prefixes.is_empty()
-            || self.syncs_retained
-            || self.transit
-            || !self.ssl.alpn.is_empty()
+    /// Whether the link has `send`, a prefix, retained sync or transit, which the publish path applies.
+    pub(crate) fn affects_publishing(&self) -> bool {
+        !self.is_cluster_link() || !self.prefixes.is_empty() || self.syncs_retained || self.transit
     }
 
     /// Whether the link has traffic classes or a cap. Such a link keeps little data queued in its
@@ -96,28 +92,6 @@ impl LinkConfig {
     /// The full name of `mqtt.state_topic` at the remote.
     pub fn state_topic(&self) -> Option<String> {
         Some(format!("{}{}", self.prefixes.remote, self.mqtt.as_ref()?.state_topic.as_ref()?))
-    }
-
-    /// Returns an error text if a cluster member is too old for the link's settings and would
-    /// silently ignore them. `member_below` returns the name of a member below the given feature
-    /// level.
-    pub fn too_new(&self, member_below: impl Fn(u32) -> Option<Arc<str>>) -> Option<String> {
-        let settings = [
-            (8, self.sink.is_some(), "protocol = http or kafka"),
-            (6, self.is_extended(), "protocol = mqtt, a prefix, retained, transit or ssl.alpn"),
-            (8, self.has_budget() || self.sends_on_demand(), "classes, cap or mqtt.on_demand"),
-            (10, self.allow_trace, "allow_trace"),
-            (10, self.mqtt.as_ref().is_some_and(|it| !it.follow_hub), "mqtt.follow_hub"),
-            (10, self.state_topic().is_some(), "mqtt.state_topic"),
-            (10, self.sink.as_ref().is_some_and(|it| it.sends_lines()), "http.batch_format"),
-            (11, self.region.is_set(), "region"),
-        ];
-        settings.into_iter().filter(|(_, is_used, _)| *is_used).find_map(|(level, _, names)| {
-            let (link, node) = (&self.name, member_below(level)?);
-            Some(format!(
-                "link {link} uses {names}, which node {node} does not know yet; upgrade all nodes first"
-            ))
-        })
     }
 
     /// Returns the traffic class of a local topic, or `None` for the default class.

@@ -364,7 +364,7 @@ fn read_tcp_opts(fields: &mut Fields<'_, '_>) -> TcpOpts {
 fn read_resource_opts(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) -> ResourceOpts {
     let defaults = ResourceOpts::default();
     let health_check_interval = read_health_check_interval(fields);
-    read_legacy_limits(fields, buffer);
+    read_emqx_limits(fields, buffer);
     // Deprecated: accepted and ignored (docs/linking.md).
     fields.value("auto_restart_interval");
     fields.value("enable_queue");
@@ -408,7 +408,7 @@ fn read_health_check_interval(fields: &mut Fields<'_, '_>) -> Option<Span> {
 }
 
 /// Reads the buffer's age and size limits under their EMQX names.
-fn read_legacy_limits(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) {
+fn read_emqx_limits(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) {
     for name in ["request_timeout", "request_ttl"] {
         if let Some(age) = fields.span_or_infinity(name) {
             buffer.max_age = age;

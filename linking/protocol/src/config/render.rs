@@ -31,7 +31,7 @@ impl LinkConfig {
         let topics: Vec<&str> = self.topics.iter().map(|filter| filter.as_str()).collect();
         out.insert("topics".into(), json!(topics));
         // Add the fields of MQTT links and sinks only for those kinds, so that a cluster link's
-        // JSON stays the same as in EMQX and SpanMQ 0.1.0.
+        // JSON stays the same as in EMQX.
         if let Some(mqtt) = &self.mqtt {
             out.insert("protocol".into(), json!("mqtt"));
             out.insert("send".into(), mqtt.send.iter().map(|filter| filter.as_str()).collect());
@@ -168,7 +168,7 @@ fn buffer(buffer: &BufferConfig) -> Value {
         "max_age": buffer.max_age.as_text(),
         "overflow": buffer.overflow,
     });
-    // The default `replay_rate` is omitted, because 0.1.0 nodes do not know the field.
+    // The default `replay_rate` has no value of its own: it is the absence of the field.
     match buffer.replay_rate {
         ReplayRate::Measured => {}
         ReplayRate::Most(count) => out["replay_rate"] = json!(count),

@@ -31,11 +31,6 @@ pub enum Receiver {
 }
 
 impl Sink {
-    /// Whether this is an HTTP link with `http.batch_format = lines`.
-    pub(super) fn sends_lines(&self) -> bool {
-        matches!(&self.receiver, Receiver::Http(http) if http.batch_format == BatchFormat::Lines)
-    }
-
     /// Reads the sink settings. Returns `None` for other protocols, or if the settings are invalid.
     pub(super) fn read(
         fields: &mut Fields<'_, '_>,

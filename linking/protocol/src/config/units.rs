@@ -128,7 +128,7 @@ impl ByteSize {
     }
 
     /// Parses a number with an optional unit `B|KB|MB|GB`, all upper or all lower case. A size with
-    /// a space or a fraction gets a text without them, which older nodes and EMQX can read.
+    /// a space or a fraction gets a text without them, which EMQX can read.
     pub fn parse(text: &str) -> Option<ByteSize> {
         let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);

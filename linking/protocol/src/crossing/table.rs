@@ -23,7 +23,7 @@ impl Crossings {
     pub fn new(links: impl IntoIterator<Item = Arc<LinkConfig>>) -> Self {
         let (enabled, disabled): (Vec<_>, _) = links.into_iter().partition(|link| link.enable);
         let mut table = Self { disabled, ..Self::default() };
-        for link in enabled.into_iter().filter(|link| link.is_extended()) {
+        for link in enabled.into_iter().filter(|link| link.affects_publishing()) {
             let name: Arc<str> = link.name.as_str().into();
             let filters = match link.send() {
                 Some(send) => link.prefixes.here(send),

@@ -98,7 +98,7 @@ fn reserved_filter_is_refused_with_advice_to_use_prefixes() {
         link(json!({ name: ["$aws/things/#"], "local_prefix": "cloud/" }));
         link(json!({ name: ["$SYS/#"] }));
     }
-    // For compatibility with 0.1.0, a cluster link accepts a reserved `$` filter without prefixes.
+    // A cluster link accepts a reserved `$` filter without prefixes.
     link(json!({ "protocol": "link", "topics": ["$aws/things/#"] }));
 }
 

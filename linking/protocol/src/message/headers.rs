@@ -30,7 +30,8 @@ pub struct MessageProperties {
 }
 
 impl MessageProperties {
-    /// Removes the properties that MQTT cannot express. An earlier version may have buffered one.
+    /// Removes the properties that MQTT cannot express. A prefix or the trail can make one too
+    /// long, and a stored message may never have been checked.
     pub(crate) fn remove_invalid(&mut self) {
         let is_invalid = |text: &str| Charset::Standard.check(text).is_err();
         self.content_type.take_if(|it| is_invalid(it));

@@ -100,11 +100,6 @@ impl Session {
         self.outbox.streams.offer(offer, matches!(self.state, State::Up(_)))
     }
 
-    /// Sets whether all nodes retry a message after an error code, as they do from feature level 10.
-    pub fn set_nodes_retry(&mut self, nodes_retry: bool) {
-        self.outbox.nodes_retry = nodes_retry;
-    }
-
     /// Adds to `receipt`, the response to `node`, the send results of that node's messages that
     /// have not been reported to it yet.
     pub fn collect(&mut self, node: u64, allowance: Allowance, receipt: &mut Receipt) {

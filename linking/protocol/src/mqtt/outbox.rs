@@ -99,8 +99,6 @@ pub(super) struct Outbox {
     is_silent: bool,
     /// When the link may reconnect again because of errors, and the pause before that.
     reconnect: Option<(Instant, Duration)>,
-    /// Whether all nodes retry a message after an error code. Earlier versions drop it.
-    pub(super) nodes_retry: bool,
     last_id: u16,
 }
 
@@ -116,7 +114,6 @@ impl Outbox {
             silent_topics: HashMap::new(),
             is_silent: false,
             reconnect: None,
-            nodes_retry: true,
             last_id: 0,
         }
     }
@@ -193,7 +190,7 @@ impl Outbox {
         record.properties.remove_invalid();
         // A prefix can make the topic too long.
         if Charset::Standard.check_topic(&record.topic).is_err() {
-            return self.streams.settle(place, SendResult::Code(SendResult::UNSENDABLE));
+            return self.streams.settle(place, SendResult::Unsendable);
         }
         if !remote.fits_packet_size(&record) {
             return self.streams.settle(place, SendResult::Code(ReasonCode::PACKET_TOO_LARGE));
@@ -201,7 +198,7 @@ impl Outbox {
         self.conn.send_capacity = self.conn.send_capacity.saturating_sub(estimated_bytes(&record));
         let silent = self.silent_topics.get(&record.topic);
         let id = if silent.and_then(|it| it.ignored_until).is_some_and(|until| now < until) {
-            self.streams.settle(place, SendResult::Code(SendResult::DEMOTED));
+            self.streams.settle(place, SendResult::Demoted);
             return out.push(Command::Publish {
                 id: None,
                 record: record.into(),
@@ -249,13 +246,6 @@ impl Outbox {
         self.silent_topics.remove(&flight.topic);
         self.is_silent = false;
         self.failures.remove(&flight.message);
-        let reason = || {
-            let detail = format!("{}: reason code 0x{code:02X}", flight.topic);
-            Some(Reason::with_detail(ReasonWord::PublishRefused, &detail))
-        };
-        if is_temporary(code) && !self.nodes_retry {
-            return reason();
-        }
         self.streams.settle(flight.place, SendResult::Code(code));
         if !code.is_failure() {
             (self.conn.errors, self.reconnect) = (0, None);
@@ -268,7 +258,8 @@ impl Outbox {
         let pause =
             self.reconnect.map_or(RECONNECT_PAUSES.0, |it| RECONNECT_PAUSES.1.min(it.1 * 2));
         self.reconnect = Some((now + pause, pause));
-        reason()
+        let detail = format!("{}: reason code 0x{code:02X}", flight.topic);
+        Some(Reason::with_detail(ReasonWord::PublishRefused, &detail))
     }
 
     /// Whether the oldest in-flight message has waited `timeout` for its PUBACK. The wait restarts
@@ -298,14 +289,11 @@ impl Outbox {
         let (mut warning, mut skipped) = (None, HashSet::new());
         for (order, flight) in flights.iter().filter(|(order, it)| *order < answered || is_read(it))
         {
-            let is_known = self.silent_topics.contains_key(&flight.topic);
             if order < answered {
                 skipped.insert(flight.topic.clone());
-                if self.nodes_retry || is_known {
-                    self.streams.settle(flight.place, SendResult::Ignored);
-                }
-            } else if self.is_silent && self.nodes_retry {
-                self.streams.settle(flight.place, SendResult::Code(SendResult::UNANSWERED));
+                self.streams.settle(flight.place, SendResult::Ignored);
+            } else if self.is_silent {
+                self.streams.settle(flight.place, SendResult::Unanswered);
             }
             warning.get_or_insert(&flight.topic);
         }
@@ -334,7 +322,7 @@ impl Outbox {
             failures.hangups = if is_cause { failures.hangups + 1 } else { 0 };
             if failures.hangups >= HANGUPS_MAX {
                 failures.hangups = 0;
-                self.streams.settle(flight.place, SendResult::Code(SendResult::HUNG_UP));
+                self.streams.settle(flight.place, SendResult::HungUp);
             }
         }
         self.streams.end();

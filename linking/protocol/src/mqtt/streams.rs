@@ -72,7 +72,7 @@ pub struct Receipt {
     /// its messages without a result may or may not have been sent to the remote.
     pub is_open: bool,
     /// How many bytes the node may pass to the link's connection in its next batch, indexed by
-    /// priority. Do not rename this field: nodes exchange its name in JSON.
+    /// priority.
     pub room: [usize; PRIORITIES],
     /// How many more bytes the node may pass to the link's connection from the classes that count
     /// towards the cap's volume; `None` if the volume is unlimited.
@@ -92,24 +92,22 @@ pub enum SendResult {
     /// Sent to the remote but not acknowledged; the node that buffers the message must submit it
     /// again.
     Unconfirmed,
-    /// The remote's reason code, or one of the constants of this type. Nodes below
-    /// feature level 10 drop a message with any error code.
+    /// The remote's reason code.
     Code(ReasonCode),
     Expired,
     /// The remote has acknowledged later messages, but not this one.
     Ignored,
+    /// Not sent, because MQTT does not allow its topic.
+    Unsendable,
+    /// The remote has twice read messages and acknowledged none.
+    Unanswered,
+    /// Sent at QoS 0, because the remote never acknowledges this topic.
+    Demoted,
+    /// The remote closes the connection each time that it gets the message.
+    HungUp,
 }
 
 impl SendResult {
-    /// Not sent, because MQTT does not allow its topic. This is no MQTT reason code.
-    pub(super) const UNSENDABLE: ReasonCode = ReasonCode::new(0xFB);
-    /// The remote has twice read messages and acknowledged none. This is no MQTT reason code.
-    pub(super) const UNANSWERED: ReasonCode = ReasonCode::new(0xFC);
-    /// Sent at QoS 0, because the remote never acknowledges this topic. This is no MQTT reason code.
-    pub(super) const DEMOTED: ReasonCode = ReasonCode::new(0xFD);
-    /// The remote closes the connection each time that it gets the message. This is no MQTT reason code.
-    pub(super) const HUNG_UP: ReasonCode = ReasonCode::new(0xFE);
-
     /// Classifies the result of a message for the send engine.
     pub fn answer(self, is_qos0: bool) -> Answer {
         let unacknowledged = || ReasonWord::PublishUnacknowledged.into();
@@ -119,13 +117,13 @@ impl SendResult {
             Self::Unconfirmed => Answer::Unanswered,
             Self::Expired => Answer::Expired,
             Self::Ignored => Answer::Refused(unacknowledged()),
-            Self::Code(Self::UNSENDABLE) => {
+            Self::Unsendable => {
                 let detail = "MQTT does not allow its topic";
                 Answer::Dropped(Reason::with_detail(ReasonWord::MessageUnsendable, detail))
             }
-            Self::Code(Self::UNANSWERED) => Answer::Unavailable(unacknowledged(), None),
-            Self::Code(Self::DEMOTED) => Answer::Dropped(unacknowledged()),
-            Self::Code(Self::HUNG_UP) => {
+            Self::Unanswered => Answer::Unavailable(unacknowledged(), None),
+            Self::Demoted => Answer::Dropped(unacknowledged()),
+            Self::HungUp => {
                 let detail = "it closes the connection each time";
                 Answer::Refused(Reason::with_detail(ReasonWord::PublishRefused, detail))
             }

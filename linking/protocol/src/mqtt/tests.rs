@@ -221,7 +221,7 @@ fn message_is_blamed_only_if_it_repeatedly_causes_a_disconnect() {
     for _ in 1..outbox::HANGUPS_MAX {
         assert_eq!(round(ReasonWord::ConnectionLost, 0), [None, Some(SendResult::Unsent)]);
     }
-    let blamed = [SendResult::Code(SendResult::HUNG_UP), SendResult::Unsent].map(Some);
+    let blamed = [SendResult::HungUp, SendResult::Unsent].map(Some);
     assert_eq!(round(ReasonWord::ConnectionLost, 0), blamed);
 }
 
@@ -235,16 +235,6 @@ fn only_repeated_unspecific_errors_make_the_link_reconnect() {
             assert_eq!(results, [Some(SendResult::Code(code.into()))]);
         }
         assert_eq!(rig.logins, logins, "{code:#x}");
-    }
-}
-
-#[test]
-fn nodes_of_an_earlier_version_get_no_temporary_error_that_they_would_drop_the_message_for() {
-    let mut rig = Rig::new(|_| {});
-    rig.machine.set_nodes_retry(false);
-    for code in [0x80, 0x83, 0x97] {
-        let id = rig.offer(1)[0];
-        assert_eq!(rig.results_after(Event::PubAck { id, code: code.into() }), [None]);
     }
 }
 

@@ -76,16 +76,13 @@ fn message_in_a_batch_of_lines_ends_with_one_line_feed() {
 }
 
 #[test]
-fn batches_of_lines_need_a_body_and_upgraded_nodes() {
+fn batches_of_lines_need_a_body_and_only_that_format_is_stored() {
     let lines = |method| parsed(&json!({ "http": { "method": method, "batch_format": "lines" } }));
     assert!(lines("GET").unwrap_err().contains("Lines need a body"));
-    let old_node = |level| (level > 9).then(|| "old".into());
     let (link, plain) = (lines("POST").unwrap(), parsed(&json!({})).unwrap());
-    assert!(link.too_new(old_node).unwrap().contains("http.batch_format"));
     assert_eq!(link.to_json(Reveal::Stored)["http"]["batch_format"], "lines");
     let raw = parsed(&json!({ "http": { "batch_size": 9, "body": "${payload}" } })).unwrap();
     assert_eq!(raw.to_json(Reveal::Stored)["http"]["batch_format"], "lines");
-    assert_eq!(plain.too_new(old_node), None);
     assert_eq!(plain.to_json(Reveal::Stored)["http"].get("batch_format"), None);
 }
 

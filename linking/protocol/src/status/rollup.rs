@@ -94,20 +94,15 @@ pub struct NodeReport {
     pub enabled: bool,
     /// Why sending routes to the remote last failed, or else why a forwarding connection last
     /// failed.
-    #[serde(default)]
     pub reason: Option<ReasonReport>,
     /// When the current state began, in RFC 3339 format.
-    #[serde(default)]
     pub since: Option<String>,
     /// Problems that do not necessarily stop the link from working.
-    #[serde(default)]
     pub warnings: Vec<ReasonReport>,
     /// The session at the remote; set only by the node that runs the connection of an MQTT link.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<SessionReport>,
     /// Progress of synchronising retained messages with the remote; set only by the node that
     /// compares the retained messages of both sides.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_sync: Option<SyncReport>,
 }
 

@@ -132,15 +132,13 @@ fn messages_delivered_behind_a_stuck_one_are_not_recovered() {
 }
 
 #[test]
-fn messages_delivered_before_a_restart_or_an_upgrade_are_not_recovered() {
+fn messages_delivered_before_a_restart_are_not_recovered() {
     let (mut lost, mut rig) = (plain(), plain());
     lost.add(&["x=stuck", "x=2", "x=3", "x=waiting"]);
     let sent = fetch(&mut lost.buffer, 0, 3);
     answer(&mut lost.buffer, &sent[1..], Answer::Delivered);
     let CopiedBatch { run, end, bytes, .. } = lost.copies.remove(0);
     lost.restart();
-    let mut while_mixed = lost.buffer.progress(None, false);
-    lost.buffer.withhold_settled(None, &mut while_mixed);
     let settled = lost.buffer.progress(None, false).settled_in(run).into();
     let portion = Portion { batches: vec![(end, bytes)], settled, ..Portion::default() };
     rig.buffer.recover(&(7, None), portion, &mut rig.copies).unwrap();

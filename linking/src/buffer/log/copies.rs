@@ -34,7 +34,7 @@ impl Copies {
     }
 
     /// Notes the records that were settled before the log was opened, in ascending order. An earlier run may
-    /// not have reported them, and 0.4.0 reported none.
+    /// not have reported them.
     pub(super) fn inherit(&mut self, records: impl Iterator<Item = u64>) {
         let mut runs = Vec::<Range<u64>>::new();
         for record in records {
@@ -102,11 +102,6 @@ impl Log {
         let mut settled = self.copies.unreported.replace(Vec::new()).unwrap_or_default();
         settled.retain(|run| run.start > oldest);
         (oldest, settled)
-    }
-
-    /// Makes the next report repeat the `settled` records that [`Self::report`] has just returned.
-    pub(in crate::buffer) fn report_again(&mut self, settled: Vec<Range<u64>>) {
-        self.copies.unreported = Some(settled);
     }
 
     /// Removes the messages among `records` that are not in flight and that `is_meant` accepts by their

@@ -2,8 +2,7 @@
 //!
 //! Besides messages and the spool's marks, the files have three kinds of record. One lists settled records
 //! behind the send position. One precedes messages that were written out of order, and gives their
-//! positions. The third says that another node has recovered earlier messages. Earlier versions skip them,
-//! and then send messages again or out of order.
+//! positions. The third says that another node has recovered earlier messages.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

@@ -12,7 +12,6 @@ use spanmq_linking::Linking;
 use spanmq_linking::ports::{BoxFuture, Cluster};
 use spanmq_raft::{RaftNode, StateNotification};
 use spanmq_session::codec::decode_message;
-use spanmq_state::command::BALANCE_LEVEL;
 use spanmq_state::{Event, NodeId, RetainedMessage, State};
 use tokio::sync::watch;
 
@@ -101,7 +100,7 @@ impl Cluster for ClusterPort {
         // A partitioned leader still considers itself the leader.
         let leader = self.leader.borrow().filter(|leader| *leader != me || has_lease);
         let state = self.raft.state();
-        let chosen = if link.mqtt.is_some() && state.cluster().features() >= BALANCE_LEVEL {
+        let chosen = if link.mqtt.is_some() {
             owners::owner(&state, &link.name)
         } else {
             let stand_in = state.cluster().setting(&format!("{STAND_INS}{}", link.name));
@@ -113,8 +112,7 @@ impl Cluster for ClusterPort {
 
     fn fence(&self) -> Option<BoxFuture<bool>> {
         let (raft, state) = (self.raft.clone(), self.raft.state());
-        let cluster = state.cluster();
-        if cluster.features() < BALANCE_LEVEL || cluster.members().len() == 1 {
+        if state.cluster().members().len() == 1 {
             return None;
         }
         // Naming this node as the exception means that no other node is skipped.

@@ -10,7 +10,7 @@ use spanmq_link_protocol::placement::{Assignment, Health, Owner, Placement, View
 use spanmq_linking::{LinkEntry, Linking};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::RaftNode;
-use spanmq_state::command::{BALANCE_LEVEL, ClusterCommand};
+use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, NodeId, State, portions};
 use spanmq_supervisor::Supervisor;
 use tokio::sync::watch;
@@ -29,8 +29,6 @@ const LEAVE_LIMIT: Duration = Duration::from_secs(2);
 /// How long it then stays, so that the new owners learn that it has let go. Otherwise they would
 /// wait for the end of its lease.
 const LINGER: Duration = Duration::from_millis(300);
-/// The feature level from which all nodes dial a link's remote on request.
-const DIAL_LEVEL: u32 = 11;
 /// Maximum number of links whose paths are tested at once.
 const TESTS_MAX: usize = 16;
 
@@ -122,12 +120,9 @@ impl LinkOwners {
                 let _ = inputs.changed().await;
                 continue;
             }
-            let is_active = self.raft.state().cluster().features() >= BALANCE_LEVEL;
-            if is_active {
-                self.announce(is_stopping || self.broker.is_draining()).await;
-            }
+            self.announce(is_stopping || self.broker.is_draining()).await;
             let view = self.observe(&mut paths, links);
-            if is_active && self.raft.is_leader() && self.raft.lease_held() {
+            if self.raft.is_leader() && self.raft.lease_held() {
                 let now = Instant::now();
                 let placement = placement.get_or_insert_with(|| Placement::new(self.balance, now));
                 self.record(placement.decide(now, &view)).await;
@@ -141,9 +136,6 @@ impl LinkOwners {
 
     /// Shows `paths` the state of the links, and returns a view with the nodes that it avoids.
     fn observe(&self, paths: &mut Paths, links: BTreeSet<String>) -> View {
-        if self.raft.state().cluster().features() < DIAL_LEVEL {
-            return self.view(links);
-        }
         // Read the contacts first, so that a new owner's contact is not taken for the former one's.
         let contacts = links.iter().map(|it| (it.clone(), self.linking.contact(it))).collect();
         let view = self.view(links);

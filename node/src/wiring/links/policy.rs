@@ -2,7 +2,7 @@
 //! retained messages.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -28,8 +28,6 @@ pub(crate) struct LinkPolicy {
     /// Whether any link has a `send`, prefix, transit or retained sync setting. If none has,
     /// publishes skip loading `crossings`.
     has_crossings: AtomicBool,
-    /// The cluster's feature level, which enables features only once all members support them.
-    level: AtomicU32,
     pub(super) regions: RegionPort,
     signature: Arc<str>,
     node: NodeId,
@@ -54,7 +52,6 @@ impl LinkPolicy {
         let policy = Self {
             crossings: ArcSwap::default(),
             has_crossings: false.into(),
-            level: 0.into(),
             regions: RegionPort::new(raft, linking),
             signature: signature(raft),
             node: raft.id(),
@@ -62,7 +59,7 @@ impl LinkPolicy {
         };
         let (cluster, state) = (raft.status().cluster_name, raft.state());
         policy.follow_links(&LinkList::default().of(state.links().list(), &cluster));
-        policy.follow_level(&state);
+        policy.follow_members(&state);
         policy
     }
 
@@ -73,13 +70,8 @@ impl LinkPolicy {
         self.has_crossings.store(!crossings.is_empty(), Ordering::Release);
     }
 
-    pub(crate) fn follow_level(&self, state: &State) {
-        self.level.store(state.cluster().features(), Ordering::Release);
+    pub(crate) fn follow_members(&self, state: &State) {
         self.members.store(state.cluster().members().len(), Ordering::Relaxed);
-    }
-
-    pub(crate) fn level(&self) -> u32 {
-        self.level.load(Ordering::Acquire)
     }
 
     /// Returns `ID/SIZE`, this node's ID and its cluster's size, which is sent to a connecting

@@ -10,7 +10,6 @@ use spanmq_linking::{LinkEntry, Linking, WillAnswer};
 use spanmq_mqtt::ports::{Regions, WillCheck, WillFate};
 use spanmq_raft::RaftNode;
 use spanmq_session::RegionRank;
-use spanmq_state::command::REGIONS_LEVEL;
 use spanmq_state::{Epoch, Millis, Stamp};
 
 use super::LinkingSlot;
@@ -66,7 +65,6 @@ impl Regions for RegionPort {
     fn selects(&self, client_id: &str) -> bool {
         self.has_links.load(Ordering::Acquire)
             && self.links.load().iter().any(|it| it.region.selects(client_id))
-            && self.raft.level() >= REGIONS_LEVEL
     }
 
     fn rank(&self, client_id: &str) -> RegionRank {

@@ -137,7 +137,7 @@ impl HttpOptions {
             "batch_size": self.batch_size,
             "timeout": self.timeout.as_text(),
         });
-        // Leave out `array`, so that older versions accept the settings of such a link.
+        // Leave out `array`, so that an edit to batches of raw payloads gets their default, `lines`.
         if self.batch_format == BatchFormat::Lines {
             out["batch_format"] = json!("lines");
         }

@@ -64,11 +64,3 @@ fn class_that_never_matches_produces_a_warning() {
         assert_eq!(codes, ["class_never_matches"]);
     }
 }
-
-#[test]
-fn cap_is_refused_while_a_member_runs_an_older_release() {
-    let at_level_7 = |level| (level > 7).then(|| "n2".into());
-    assert_eq!(created(json!({ "transit": true })).too_new(at_level_7), None);
-    let refusal = created(json!({ "cap": { "rate": "1kB/s" } })).too_new(at_level_7);
-    assert!(refusal.is_some_and(|text| text.contains("node n2")));
-}

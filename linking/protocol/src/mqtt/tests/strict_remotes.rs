@@ -51,7 +51,7 @@ fn never_acknowledged_message_is_reported_and_later_ones_are_delivered() {
 #[test]
 fn remote_that_acknowledges_nothing_makes_messages_wait_but_refuses_none() {
     let records: Vec<_> = (0..50).map(|it| on(&format!("up/{it}"), it)).collect();
-    let waits = Some(SendResult::Code(SendResult::UNANSWERED));
+    let waits = Some(SendResult::Unanswered);
     assert_eq!(send_all(&records, |_| false), (vec![waits; 50], true));
 }
 
