@@ -357,11 +357,7 @@ impl Connected for ForwardActor {
         self.payload_max = payload_max(packet_max, &self.topic);
         self.status.reads_compact.store(self.reads_compact, Ordering::Relaxed);
         self.outlet.context.state.control.set_supported(offers.takes_control);
-        let kind = match (offers.answers_pings, offers.reads_compact) {
-            (true, _) => RemoteKind::Spanmq,
-            (false, true) => RemoteKind::EarlierSpanmq,
-            (false, false) => RemoteKind::Other,
-        };
+        let kind = if offers.answers_pings { RemoteKind::Spanmq } else { RemoteKind::Other };
         let receive_maximum = remote.receive_maximum;
         self.follow_replication(ctx);
         self.step(Event::Connected { receive_maximum, kind, round_trip }, ctx);

@@ -37,11 +37,8 @@ const REPEAT_PERIOD: Duration = Duration::from_secs(600);
 pub struct ReportedState {
     /// The size and age of the messages that the site has buffered for the hub.
     pub backlog: SiteBacklog,
-    /// Sites before 0.4.0 report none.
-    #[serde(default)]
     pub health: Option<SiteHealth>,
     /// The last edit of its topics that the site has applied.
-    #[serde(default)]
     pub edited_ms: Option<u64>,
     /// When the hub received the report, in Unix milliseconds.
     pub at_ms: u64,
@@ -104,12 +101,8 @@ impl Hub {
         let (mut sites, connection) = (self.sites.lock(), Some(connection));
         let last_sent =
             sites.remove(site).filter(|it| it.connection == connection).and_then(|it| it.last_sent);
-        let last = ReportedState {
-            backlog,
-            health: health.map(SiteHealth::checked),
-            edited_ms,
-            at_ms: wall_ms(),
-        };
+        let last =
+            ReportedState { backlog, health: Some(health.checked()), edited_ms, at_ms: wall_ms() };
         sites.insert(
             site.to_owned(),
             Reporter { connection, last: last.clone(), is_on_demand: on_demand, last_sent },

@@ -448,8 +448,8 @@ fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
 
 fn verdict_of(delivered: Outcome) -> ControlReply {
     if !delivered.is_final() {
-        // Disconnect, so that the remote resends the message. EMQX and earlier versions would not
-        // resend it after an acknowledgement, even one with an error code.
+        // Disconnect, so that the remote resends the message. EMQX would not resend it after
+        // an acknowledgement, even one with an error code.
         return ControlReply::Disconnect(ReasonCode::SERVER_BUSY);
     }
     // The subscribers have this message, and would get it again at each retry.

@@ -24,8 +24,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 10;
 /// Maximum number of renewals that a node sends in one round. Each causes a reconnect.
 const ROUND_MAX: usize = 25;
-/// The pause before a renewal is repeated on one connection. It doubles, because a site of an earlier
-/// version never answers.
+/// The pause before a renewal is repeated on one connection. It doubles, because a site that refuses
+/// a renewal does not answer.
 const REPEAT_PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(86_400));
 
 /// The last sending of a renewal.

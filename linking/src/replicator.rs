@@ -5,7 +5,6 @@
 use std::collections::HashMap;
 use std::num::NonZeroU16;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use actix::fut::wrap_stream;
@@ -355,12 +354,6 @@ impl Connected for Replicator {
             let Some(connection) = &self.wire.connection else { return };
             let event = match packet {
                 client::Packet::PubAck { id, code, .. } => {
-                    // Released versions of SpanMQ identify themselves only to the forwarders.
-                    if code == ReasonCode::QUOTA_EXCEEDED
-                        && self.context.state.status.reads_compact.load(Ordering::Relaxed)
-                    {
-                        self.step(Event::RemoteIsSpanmq, ctx);
-                    }
                     self.waiting.remove(&id).map(|token| Event::PubAck { token, code })
                 }
                 client::Packet::SubAck { codes, .. } => {

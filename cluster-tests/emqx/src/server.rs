@@ -57,6 +57,8 @@ pub struct Server {
     pub refusal: Option<String>,
     /// The topic whose messages are refused for now, as if a queue were full.
     pub busy_topic: Option<String>,
+    /// The topic that has no subscriber, although a route may ask for it.
+    pub unmatched_topic: Option<String>,
     /// The retained payloads. A forwarded message never changes them.
     pub retained: BTreeMap<String, Vec<u8>>,
     actors: BTreeMap<String, Actor>,
@@ -66,9 +68,19 @@ pub struct Server {
 impl Server {
     #[must_use]
     pub fn new(name: &str, profile: Profile) -> Self {
-        let (seen, refusal, busy_topic, retained, actors) = Default::default();
+        let (seen, refusal, busy_topic, unmatched_topic, retained, actors) = Default::default();
         let name = name.to_owned();
-        Self { profile, name, seen, refusal, busy_topic, retained, actors, last_id: 0 }
+        Self {
+            profile,
+            name,
+            seen,
+            refusal,
+            busy_topic,
+            unmatched_topic,
+            retained,
+            actors,
+            last_id: 0,
+        }
     }
 
     /// Forgets actors and routes, as in a restart.
@@ -150,8 +162,9 @@ impl Server {
         if self.busy_topic.as_deref() == Some(&*record.topic) {
             return Ok(QUOTA_EXCEEDED);
         }
+        let is_unmatched = self.unmatched_topic.as_deref() == Some(&*record.topic);
         self.seen.messages.push((record, qos));
-        Ok(0)
+        Ok(if is_unmatched { NO_MATCHING_SUBSCRIBERS } else { 0 })
     }
 
     fn control(

@@ -10,6 +10,7 @@ use crate::{Profile, Seen, Server};
 struct Shared {
     server: Server,
     open: Vec<TcpStream>,
+    is_full: bool,
 }
 
 /// A simulated EMQX cluster that accepts link connections. Each connection has its own thread.
@@ -26,7 +27,8 @@ impl Upstream {
     /// When no port can be bound.
     pub fn start(name: &str, profile: Profile) -> anyhow::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
-        let shared = Shared { server: Server::new(name, profile), open: Vec::new() };
+        let shared =
+            Shared { server: Server::new(name, profile), open: Vec::new(), is_full: false };
         let upstream = Self { address: listener.local_addr()?, shared: Arc::new(shared.into()) };
         let accepting = upstream.clone();
         thread::spawn(move || {
@@ -58,6 +60,16 @@ impl Upstream {
         self.shared().server.refusal = reason.map(str::to_owned);
     }
 
+    /// Sets [`Server::unmatched_topic`].
+    pub fn set_unmatched_topic(&self, topic: &str) {
+        self.shared().server.unmatched_topic = Some(topic.to_owned());
+    }
+
+    /// Closes all further connections before their CONNACK, as a full listener does.
+    pub fn fill_listener(&self) {
+        self.shared().is_full = true;
+    }
+
     /// Simulates a restart of the remote: closes all connections, and forgets actors and routes.
     pub fn forget(&self) {
         let mut shared = self.shared();
@@ -68,6 +80,9 @@ impl Upstream {
     }
 
     fn serve(&self, mut stream: TcpStream) -> io::Result<()> {
+        if self.shared().is_full {
+            return Ok(());
+        }
         self.shared().open.push(stream.try_clone()?);
         loop {
             let ((first, body), mut out) = (read_packet(&mut stream)?, Vec::new());

@@ -50,7 +50,7 @@ fn box_is_corrected_during_an_outage(ahead_s: i64, is_cluster_link: bool) -> Res
         create_link(&hub, &back)?;
     }
     link["server"] = line.address().to_string().into();
-    eventually(SETTLE, || create_link(&site, &link))?;
+    create_link(&site, &link)?;
     running(&site, "hub")?;
     if is_cluster_link {
         // One route is the reader's, and one that of retained sync.

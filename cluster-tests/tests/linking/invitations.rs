@@ -1,18 +1,42 @@
 //! Cluster links that are created from an invitation.
 
+use std::path::PathBuf;
+
 use anyhow::{Context as _, Result};
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::links::{link_becomes, routes_learnt, running};
-use cluster_tests::harness::{Cluster, NodeOptions, WAIT_TIMEOUT, command, eventually, on_node};
+use cluster_tests::harness::{
+    Cluster, NodeOptions, WAIT_TIMEOUT, command, eventually, on_node, tools,
+};
 use serde_json::json;
 
 /// Starts a cluster with the defaults of production: no anonymous clients, and no files.
 pub(crate) fn production(name: &str, size: usize) -> Result<Cluster> {
+    production_of(None, name, size)
+}
+
+fn production_of(program: Option<PathBuf>, name: &str, size: usize) -> Result<Cluster> {
     let secret = command(&["cluster", "secret"], &[], b"", 0)?.0;
     let port = "127.0.0.1:0".to_owned();
     let flags = vec!["--listen-mqtts".into(), port, "--join-token".into(), secret];
     let config = Some("allow_anonymous = false".to_owned());
-    Cluster::start_with(name, size, &NodeOptions { flags, config, ..NodeOptions::default() })
+    Cluster::start_with(
+        name,
+        size,
+        &NodeOptions { flags, config, program, ..NodeOptions::default() },
+    )
+}
+
+/// Runs `test` twice on two single nodes, with each of them on the latest release in turn.
+pub(crate) fn beside_the_release(
+    [first, second]: [&str; 2],
+    test: impl Fn(&Cluster, &Cluster) -> Result<()>,
+) -> Result<()> {
+    let Some(release) = tools::released("0.5.0")? else { return Ok(()) };
+    [first, second].into_iter().try_for_each(|old| {
+        let start = |name| production_of((name == old).then(|| release.clone()), name, 1);
+        test(&start(first)?, &start(second)?).with_context(|| format!("{old} runs the release"))
+    })
 }
 
 /// Runs `spanmq link WORDS`, and returns its output and its notices.
@@ -148,4 +172,20 @@ pub(crate) fn invited_cluster_does_not_trust_another_clusters_certificate() -> R
     let address = impostor.nodes[0].addresses().mqtt["ssl:default"];
     let token = invite(&us, &format!("eu --cluster --topic t/# --server {address}"))?;
     refused(&eu, &token, "tls_")
+}
+
+#[test]
+fn site_accepts_reports_and_follows_an_edit_if_it_or_its_hub_runs_the_release() -> Result<()> {
+    beside_the_release(["hub", "plant"], |hub, plant| {
+        accept(plant, &invite(hub, "plant --to-site a/# --from-site up/#")?)?;
+        running(plant, "hub")?;
+        link(hub, "edit-site plant --to-site b/#", 0)?;
+        link_becomes(plant, "hub", |it| it["topics"] == json!(["b/#"]))?;
+        eventually(WAIT_TIMEOUT, || {
+            let site = hub.nodes[0].rest().get("/sites")?.expect(200)?["data"][0].take();
+            let has_version = site["health"]["version"].as_str().is_some_and(|it| !it.is_empty());
+            anyhow::ensure!(has_version && site["edit_pending"] == false, "{site}");
+            Ok(())
+        })
+    })
 }

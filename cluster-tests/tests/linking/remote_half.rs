@@ -6,7 +6,7 @@ use cluster_tests::harness::links::{
     SETTLE, Setup, change_link, create_link, link_becomes, link_body, linked, metrics_become,
     routes_learnt,
 };
-use cluster_tests::harness::{Cluster, eventually, tools};
+use cluster_tests::harness::{Cluster, eventually};
 use cluster_tests::simulator::{Downstream, Profile, Upstream};
 use serde_json::json;
 
@@ -92,28 +92,31 @@ fn backlog_waits_for_a_spanmq_half_that_is_disabled_or_missing() -> Result<()> {
 }
 
 #[test]
-fn link_goes_on_with_a_warning_if_a_full_older_remote_turns_its_check_away() -> Result<()> {
-    let Some(program) = tools::released("0.4.0")? else { return Ok(()) };
-    let limit = "listeners.tcp.default.max_connections = 30";
-    let b = Setup { program: Some(program), ..Setup::default() }.config(limit).start("b", 1)?;
-    let a = Setup::default().start("a", 1)?;
-    create_link(&b, &link_body("b", &a, &["t/#"]))?;
-    create_link(&a, &link_body("a", &b, &["t/#"]))?;
-    let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
-    subscriber.subscribe("t/0", 1)?;
-    // A further actor asks for a topic that nobody has subscribed to, as after an UNSUBSCRIBE.
-    let mut actor = Downstream::connect(Profile::P6, a.nodes[0].mqtt_port(), "b", "a")?;
-    actor.handshake(1)?;
-    actor.subscribe(&["t/#"], "t/1")?;
-    routes_learnt(&a.nodes[0], "b", 2)?;
-    Client::simple(a.nodes[0].mqtt_port(), "pub")?.publish("t/0", b"before", 1)?;
-    assert_eq!(subscriber.payload()?, b"before");
-    link_becomes(&a, "b", |it| it["status"] == "running")?;
-    let connect = |it| Client::simple(b.nodes[0].mqtt_port(), &format!("filler-{it}")).ok();
-    let _fillers = Vec::from_iter((0..30).map_while(connect));
-    publish(&a, 0..10)?;
-    link_becomes(&a, "b", |it| it["warnings"].to_string().contains("link_unconfirmed"))?;
-    Client::simple(a.nodes[0].mqtt_port(), "pub")?.publish("t/0", b"behind", 1)?;
-    assert_eq!(subscriber.payload()?, b"behind");
-    metrics_become(&a.nodes[0], "b", |it| it["buffer"]["messages"] == 0).map(drop)
+fn link_goes_on_with_a_warning_if_a_full_remote_turns_its_check_away() -> Result<()> {
+    let (us, remote) = (Setup::default().start("us", 1)?, Upstream::start("eu", Profile::P6)?);
+    let server = remote.address().to_string();
+    create_link(
+        &us,
+        &json!({ "name": "eu", "server": server, "topics": ["t/#"], "pool_size": 1 }),
+    )?;
+    let mut peer = Downstream::connect(Profile::P6, us.nodes[0].mqtt_port(), "eu", "us")?;
+    peer.handshake(1)?;
+    peer.subscribe(&["t/#"], "t/#")?;
+    routes_learnt(&us.nodes[0], "eu", 1)?;
+    let crosses = |payload: &[u8]| {
+        Client::simple(us.nodes[0].mqtt_port(), "pub")?.publish("t/0", payload, 1)?;
+        eventually(SETTLE, || {
+            let seen = remote.seen();
+            ensure!(seen.messages.iter().any(|(it, _)| it.payload == payload), "{seen:?}");
+            Ok(())
+        })
+    };
+    crosses(b"before")?;
+    link_becomes(&us, "eu", |it| it["status"] == "running")?;
+    remote.set_unmatched_topic("t/1");
+    remote.fill_listener();
+    publish(&us, 0..10)?;
+    link_becomes(&us, "eu", |it| it["warnings"].to_string().contains("link_unconfirmed"))?;
+    crosses(b"behind")?;
+    metrics_become(&us.nodes[0], "eu", |it| it["buffer"]["messages"] == 0).map(drop)
 }

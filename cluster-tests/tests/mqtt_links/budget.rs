@@ -41,7 +41,7 @@ impl Linked {
             spanmq_link_protocol::config::merge(&mut settings, &plain);
             create_link(&hub, &link_body(HUB, &site, &["up/#"]))?;
         }
-        eventually(SETTLE, || create_link(&site, &body(line.address().port(), settings.clone())))?;
+        create_link(&site, &body(line.address().port(), settings.clone()))?;
         running(&site, HUB)?;
         if protocol == "link" {
             site.nodes.iter().try_for_each(|node| routes_learnt(node, HUB, 1))?;

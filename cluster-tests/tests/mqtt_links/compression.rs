@@ -19,10 +19,10 @@ fn reading(number: usize) -> String {
     )
 }
 
-/// Sends sensor readings, and returns the average bytes per message on the site's link in
+/// Sends sensor readings, and returns the average bytes per message on a site's link in
 /// `direction`.
 fn bytes_each(
-    site: &Cluster,
+    (site, link): (&Cluster, &str),
     direction: &str,
     from: u16,
     reader: &mut Client,
@@ -30,7 +30,9 @@ fn bytes_each(
 ) -> Result<u64> {
     let bytes = || {
         anyhow::Ok(
-            metrics_become(&site.nodes[0], HUB, |_| true)?["line"][direction].as_u64().unwrap_or(0),
+            metrics_become(&site.nodes[0], link, |_| true)?["line"][direction]
+                .as_u64()
+                .unwrap_or(0),
         )
     };
     let (before, mut writer) = (bytes()?, client(from)?);
@@ -57,9 +59,25 @@ fn cluster_link_compresses_until_compression_is_turned_off() -> Result<()> {
     for (mode, expected) in [("auto", true), ("off", false), ("always", true)] {
         change_link(&site, HUB, &json!({ "compression": mode }))?;
         running(&site, HUB)?;
-        let bytes = bytes_each(&site, "sent", port(&site), &mut reader, "up")?;
+        let bytes = bytes_each((&site, HUB), "sent", port(&site), &mut reader, "up")?;
         assert_eq!(is_compressed(bytes), expected, "{mode}: {bytes}");
         metrics_become(&site.nodes[0], HUB, |metrics| metrics["buffer"]["messages"] == 0)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn cluster_link_compresses_to_and_from_the_release() -> Result<()> {
+    let Some(site) = release(&Setup::default(), "site")? else { return Ok(()) };
+    let hub = single(HUB)?;
+    create_link(&site, &link_body("site", &hub, &["down/#"]))?;
+    create_link(&hub, &link_body(HUB, &site, &["up/#"]))?;
+    for (from, to, topic) in [(&site, &hub, "up"), (&hub, &site, "down")] {
+        let mut reader = listener(port(to), &format!("{topic}/#"))?;
+        routes_learnt(&from.nodes[0], &to.name, 1)?;
+        running(from, &to.name)?;
+        let bytes = bytes_each((from, &to.name), "sent", port(from), &mut reader, topic)?;
+        assert!(is_compressed(bytes), "{topic}: {bytes}");
     }
     Ok(())
 }
@@ -75,8 +93,8 @@ fn mqtt_link_compresses_both_directions_even_if_a_hub_node_relays_it() -> Result
     for is_relayed in [false, true] {
         let shown = hub.nodes[0].rest().get("/clients/site")?.expect(200)?;
         assert_eq!(shown["via"].is_string(), is_relayed, "{shown}");
-        let up = bytes_each(&site, "sent", port(&site), &mut at_hub, "up")?;
-        let down = bytes_each(&site, "received", port(&hub), &mut at_site, "down")?;
+        let up = bytes_each((&site, HUB), "sent", port(&site), &mut at_hub, "up")?;
+        let down = bytes_each((&site, HUB), "received", port(&hub), &mut at_site, "down")?;
         assert!(is_compressed(up) && is_compressed(down), "{up}, {down}");
         eventually(SETTLE, || {
             let shown = hub.nodes[0].rest().get("/clients/site")?.expect(200)?;
@@ -132,7 +150,7 @@ fn link_to_mosquitto_uses_topic_aliases_and_redefines_them_after_a_reconnect() -
     let site = site(line.address().port(), json!({}))?;
     let mut reader = listener(broker.port, "up/#")?;
     for _ in 0..2 {
-        let bytes = bytes_each(&site, "sent", port(&site), &mut reader, &topic)?;
+        let bytes = bytes_each((&site, HUB), "sent", port(&site), &mut reader, &topic)?;
         assert!(bytes < topic.len() as u64, "{bytes}");
         metrics_become(&site.nodes[0], HUB, |metrics| metrics["buffer"]["messages"] == 0)?;
         line.set(Fault::reset());

@@ -6,23 +6,22 @@ use std::time::Duration;
 use cluster_tests::client::{Packet, Property};
 use cluster_tests::harness::Fault;
 
-use crate::retained::{
-    retain, wait_for_deletion_tracking, wait_for_retained, wait_for_retained_count,
-};
+use crate::retained::{retain, wait_for_retained, wait_for_retained_count};
 use crate::*;
 
 /// What one comparison without differences may cost, in both directions together.
 const IDLE_BYTES_MAX: u64 = 2_000;
 
-/// Starts a cluster that compares every second.
+fn compares_every_second() -> Setup {
+    Setup::default().config("links.resync_interval = 1s")
+}
+
 fn comparing(name: &str) -> Result<Cluster> {
-    let cluster = Setup::default().config("links.resync_interval = 1s").start(name, 1)?;
-    wait_for_deletion_tracking(&cluster).map(|()| cluster)
+    compares_every_second().start(name, 1)
 }
 
 fn hub_with(setup: Setup) -> Result<Cluster> {
-    let hub = setup.start(HUB, 1)?;
-    wait_for_deletion_tracking(&hub).map(|()| hub)
+    setup.start(HUB, 1)
 }
 
 /// Settings with which only a comparison can find what changed during an outage.
@@ -122,13 +121,25 @@ fn comparison_of_100_000_unchanged_values_costs_less_than_10_kb() -> Result<()> 
 
 #[test]
 fn cluster_link_compares_digests() -> Result<()> {
-    let (a, b) = (comparing("a")?, comparing("b")?);
-    fill(port(&b), "s", 1_000)?;
-    let line = proxy(port(&b))?;
+    compares_digests(&comparing("a")?, &comparing("b")?)
+}
+
+#[test]
+fn release_asks_for_digests_and_answers_with_them() -> Result<()> {
+    let Some(a) = release(&compares_every_second(), "a")? else { return Ok(()) };
+    compares_digests(&a, &comparing("b")?)?;
+    drop(a);
+    let Some(b) = release(&compares_every_second(), "b")? else { return Ok(()) };
+    compares_digests(&comparing("a")?, &b)
+}
+
+fn compares_digests(a: &Cluster, b: &Cluster) -> Result<()> {
+    fill(port(b), "s", 1_000)?;
+    let line = proxy(port(b))?;
     let settings = json!({ "retained": "sync", "topics": ["s/#"], "server": line.address(), "compression": "off" });
-    transit::half(&a, &b, settings)?;
-    transit::half(&b, &a, json!({ "topics": [] }))?;
-    compared(&a, "b", 1_000)?;
+    transit::half(a, b, settings)?;
+    transit::half(b, a, json!({ "topics": [] }))?;
+    compared(a, "b", 1_000)?;
     let cost = cost_of_a_comparison(&line)?;
     ensure!(cost < IDLE_BYTES_MAX, "{cost} bytes");
     Ok(())

@@ -28,7 +28,7 @@ mod transports;
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect, Received};
 use cluster_tests::harness::links::{SETTLE, Setup, create_link, link_becomes, running};
-use cluster_tests::harness::{Cluster, FaultProxy, eventually};
+use cluster_tests::harness::{Cluster, FaultProxy, eventually, tools};
 use serde_json::{Value, json};
 
 /// Name of the link in most tests.
@@ -36,6 +36,21 @@ const HUB: &str = "hub";
 
 fn single(name: &str) -> Result<Cluster> {
     Setup::default().start(name, 1)
+}
+
+/// Starts a node of the latest release, if its program is available.
+fn release(setup: &Setup, name: &str) -> Result<Option<Cluster>> {
+    let Some(program) = tools::released("0.5.0")? else { return Ok(None) };
+    let cluster = Setup { program: Some(program), ..setup.clone() }.start(name, 1)?;
+    // It enables its features about a second after it forms. From then on it remembers deletions.
+    eventually(SETTLE, || {
+        retained::retain(port(&cluster), &["probe="])?;
+        let mut reader = Client::simple(port(&cluster), "test:retained")?;
+        reader.subscribe("probe", 0)?;
+        ensure!(reader.payloads_until_silence()?.len() == 1, "no deletion is remembered");
+        Ok(())
+    })?;
+    Ok(Some(cluster))
 }
 
 fn port(cluster: &Cluster) -> u16 {

@@ -27,8 +27,8 @@ fn synced_plant(cap: &Value) -> Result<(Cluster, Cluster, FaultProxy)> {
     let line = proxy(port(&plant))?;
     to_hub["cap"] = cap.clone();
     (to_plant["server"], to_plant["retained"]) = (line.address().to_string().into(), "sync".into());
-    eventually(SETTLE, || create_link(&plant, &to_hub))?;
-    eventually(SETTLE, || create_link(&hub, &to_plant))?;
+    create_link(&plant, &to_hub)?;
+    create_link(&hub, &to_plant)?;
     Ok((plant, hub, line))
 }
 

@@ -83,21 +83,8 @@ fn retained_sync_fetches_more_values_than_the_remote_queue_holds() -> Result<()>
     Ok(())
 }
 
-/// Waits until the cluster remembers deletions of retained messages, which retained sync needs. A
-/// new cluster enables this feature about a second after it forms.
-pub(crate) fn wait_for_deletion_tracking(cluster: &Cluster) -> Result<()> {
-    eventually(SETTLE, || {
-        retain(port(cluster), &["probe="])?;
-        let mut reader = Client::simple(port(cluster), "test:retained")?;
-        reader.subscribe("probe", 0)?;
-        ensure!(reader.payloads_until_silence()?.len() == 1, "no deletion is remembered");
-        Ok(())
-    })
-}
-
 /// Both sides write and delete the same topics during a network cut; the later write must win.
 fn the_later_write_wins(a: &Cluster, b: &Cluster, lines: &[FaultProxy]) -> Result<()> {
-    [a, b].into_iter().try_for_each(wait_for_deletion_tracking)?;
     retain(port(a), &["s/3=old", "s/4=old", "s/5=old", "s/6=old"])?;
     wait_for_retained_count(b, 4)?;
     lines.iter().for_each(|line| line.set(Fault::reset()));
@@ -124,19 +111,28 @@ fn later_retained_write_wins_on_both_sides_of_an_mqtt_link() -> Result<()> {
 
 #[test]
 fn later_retained_write_wins_on_both_sides_of_a_cluster_link() -> Result<()> {
-    let (a, b) = (single("a")?, single("b")?);
-    retain(port(&a), &["s/3=from before the link"])?;
-    let lines = [proxy(port(&b))?, proxy(port(&a))?];
-    for (local, remote, line) in [(&a, &b, &lines[0]), (&b, &a, &lines[1])] {
+    later_write_wins_over_a_cluster_link(&single("a")?, &single("b")?)
+}
+
+#[test]
+fn later_retained_write_wins_on_both_sides_of_a_link_to_the_release() -> Result<()> {
+    let Some(release) = release(&Setup::default(), "b")? else { return Ok(()) };
+    later_write_wins_over_a_cluster_link(&single("a")?, &release)
+}
+
+fn later_write_wins_over_a_cluster_link(a: &Cluster, b: &Cluster) -> Result<()> {
+    retain(port(a), &["s/3=from before the link"])?;
+    let lines = [proxy(port(b))?, proxy(port(a))?];
+    for (local, remote, line) in [(a, b, &lines[0]), (b, a, &lines[1])] {
         transit::half(
             local,
             remote,
             json!({ "retained": "sync", "topics": ["s/#"], "server": line.address() }),
         )?;
     }
-    running(&a, "b")?;
-    wait_for_retained_count(&b, 1)?;
-    the_later_write_wins(&a, &b, &lines)
+    running(a, "b")?;
+    wait_for_retained_count(b, 1)?;
+    the_later_write_wins(a, b, &lines)
 }
 
 #[test]

@@ -75,7 +75,8 @@ impl ClusterCertificates {
         self.all.read().first().map(|(_, key)| key.clone())
     }
 
-    /// The newest certificate that the client asks for. Versions up to 0.4.0 ask with the server name.
+    /// The newest certificate that the client asks for. If it asks for none of them, notes the login
+    /// that it names.
     pub fn requested(&self, hello: &ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let protocols = || hello.alpn().into_iter().flatten();
         let is_named = |request: &[u8]| protocols().any(|it| it == request);
@@ -89,7 +90,7 @@ impl ClusterCertificates {
                 all.insert(String::from_utf8_lossy(login).into_owned());
             }
         }
-        self.oldest().filter(|_| hello.server_name() == Some(CLUSTER_NAME))
+        None
     }
 
     /// The logins of the clients that have asked for other certificates since the last call. They are

@@ -53,7 +53,8 @@ pub struct HubEdit {
     pub edited_ms: u64,
     pub to_site: Vec<String>,
     pub from_site: Vec<String>,
-    /// The topics that the hub had set as of the site's last edit. Hubs up to 0.4.0 send none.
+    /// The topics that the hub had set as of the site's last edit. `None` if the hub's record of the
+    /// site does not go back that far, because 0.4.0 has stored the edit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<FormerTopics>,
 }

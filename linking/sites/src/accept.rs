@@ -2,15 +2,14 @@
 
 use serde_json::{Value, json};
 use spanmq_link_protocol::config::{
-    LinkConfig, ParseContext, PathBase, Reveal, ServerName, all_errors_text, merge, parse_create,
-    parse_stored,
+    LinkConfig, ParseContext, PathBase, Reveal, all_errors_text, merge, parse_create, parse_stored,
 };
 use spanmq_link_protocol::control::HubEdit;
 use spanmq_link_protocol::retained::initial;
-use spanmq_state::command::{ClusterCommand, ROTATION_LEVEL};
+use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, Revision, State};
 
-use crate::{Identity, Invitation, Invitee, Password};
+use crate::{Identity, Invitation, Invitee, Password, old_forms};
 
 /// The key of the replicated setting with a site's own limits. They outlast the edits that hide them.
 pub(crate) fn limits_key(link: &LinkConfig) -> String {
@@ -87,8 +86,8 @@ impl Invitation {
         if site.hub_id() == self.hub_id {
             return Err(NotAcceptable::Own);
         }
-        // Send the host as the server name, for proxies that route by it. Earlier versions cannot.
-        if self.terms.is_pinned() && state.cluster().member_below(ROTATION_LEVEL).is_none() {
+        // Send the host as the server name, for proxies that route by it.
+        if self.terms.is_pinned() {
             let terms = crate::Terms { server_name: None, ..self.terms.clone() };
             return Self { terms, ..self.clone() }.accept(state, name);
         }
@@ -173,8 +172,7 @@ impl Invitation {
         let mut body = stored.map(|link| link.to_json(Reveal::Stored)).unwrap_or_default();
         let (login, password) =
             (self.terms.invitee().login(&self.site), Password::text(self, site));
-        let pinned = ServerName::Name(spanmq_tls::CLUSTER_NAME.to_owned());
-        if stored.is_some_and(|link| link.ssl.server_name_indication == pinned) {
+        if stored.is_some_and(old_forms::has_fixed_server_name) {
             merge(&mut body, &json!({ "ssl": { "server_name_indication": null } }));
         }
         if self.terms.is_cluster {

@@ -1,17 +1,16 @@
-//! An invitation and its token: `spanmq-link-1.BODY.CHECKSUM`, where the body is JSON in base64url.
+//! An invitation and its token: `spanmq-link-2.BODY.CHECKSUM`, where the body is JSON in base64url.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use serde::{Deserialize, Serialize};
 use spanmq_link_protocol::config::explain_errors;
 use spanmq_state::SecretText;
 
-use crate::{BadTerms, Identity, Terms, digest};
+use crate::{BadTerms, Identity, Terms, digest, old_forms};
 
 const PREFIX: &str = "spanmq-link-";
 /// Maximum number of occurrences of the token prefix that are tried in one pasted text.
 const MENTIONS_MAX: usize = 16;
-/// The second version is for terms that releases before 0.4.0 would misread.
-const VERSIONS: [&str; 2] = ["1.", "2."];
+const VERSION: &str = "2.";
 /// Maximum token size; far below the limits for command arguments and environment variables.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 
@@ -91,9 +90,7 @@ impl Invitation {
     pub fn reveal(&self) -> String {
         let json = serde_json::to_vec(self).expect("an invitation has string keys only");
         let body = BASE64_URL_SAFE_NO_PAD.encode(json);
-        let version =
-            VERSIONS[usize::from(self.terms.is_cluster || self.terms.server_name.is_some())];
-        format!("{PREFIX}{version}{body}.{}", digest(&body))
+        format!("{PREFIX}{VERSION}{body}.{}", digest(&body))
     }
 
     /// Extracts the token from pasted text, ignoring the quotes, line breaks and other text that
@@ -119,7 +116,7 @@ impl Invitation {
 
     fn at_start_of(text: &str) -> Result<Self, BadToken> {
         let other = if text.contains('.') { BadToken::Version } else { BadToken::Damaged };
-        let rest = VERSIONS.iter().find_map(|version| text.strip_prefix(version));
+        let rest = text.strip_prefix(VERSION).or_else(|| old_forms::token_after_version(text));
         let parts = rest.ok_or(other)?.split_once('.');
         parts
             .filter(|(body, rest)| body.len() <= TOKEN_BYTES_MAX && rest.starts_with(&digest(body)))

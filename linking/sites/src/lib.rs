@@ -9,6 +9,7 @@ mod counterpart;
 mod edit;
 mod invitation;
 mod invitee;
+mod old_forms;
 mod password;
 #[cfg(test)]
 mod region_tests;

@@ -3,7 +3,7 @@
 use serde_json::json;
 use spanmq_link_protocol::config::Reveal;
 use spanmq_link_protocol::control::Renewal;
-use spanmq_state::command::{ClusterCommand, LinkCommand, LinkSpec, Member, ROTATION_LEVEL};
+use spanmq_state::command::{ClusterCommand, LinkCommand, LinkSpec, Member};
 use spanmq_state::{Batch, Changes, Command, SecretText};
 
 use super::*;
@@ -21,8 +21,8 @@ fn member(id: u64) -> Command {
         cluster_addr: format!("h{id}:1").into(),
         api_addr: format!("h{id}:2").into(),
         mqtt_addrs: Vec::new(),
-        version: "0.5.0".into(),
-        features: ROTATION_LEVEL,
+        version: env!("CARGO_PKG_VERSION").into(),
+        features: 0,
     }))
 }
 

@@ -18,7 +18,6 @@ struct Pair {
 /// The cluster's certificates. There are several only during a rotation.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SelfSigned {
-    /// Version 0.4.0 reads only this one.
     #[serde(flatten)]
     oldest: Pair,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -48,8 +48,7 @@ pub struct Terms {
     /// Whether the invitation is for a cluster link.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_cluster: bool,
-    /// The `region` settings of both halves of a cluster link. A release without regions ignores
-    /// them, and creates a plain link.
+    /// The `region` settings of both halves of a cluster link.
     #[serde(skip_serializing_if = "is_unset")]
     pub region: Region,
 }

@@ -52,7 +52,7 @@ fn invitation_token_is_extracted_from_pasted_text() {
         format!("```\n{token}\n```"),
         format!("Use \u{201c}{token}\u{201d}."),
         format!("{head}\u{200b}{tail}\u{200b}"),
-        format!("It begins with spanmq-link-1. Run: spanmq link accept '{token}'"),
+        format!("It begins with spanmq-link-2. Run: spanmq link accept '{token}'"),
     ] {
         assert_eq!(Invitation::parse(&text), Ok(invitation(0)), "{text}");
     }

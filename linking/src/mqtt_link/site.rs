@@ -87,7 +87,7 @@ async fn report(LinkContext { common, link, state, .. }: &LinkContext) -> SiteRe
     };
     let key = HubEdit::key(link);
     let edited_ms = common.ports.cluster.get(|it| it.cluster().setting(&key)?.value.parse().ok());
-    SiteReport { backlog, on_demand: link.sends_on_demand(), health: Some(health), edited_ms }
+    SiteReport { backlog, on_demand: link.sends_on_demand(), health, edited_ms }
 }
 
 /// Yields the topic and payload of each report to the hub. Runs for one connection, and yields the

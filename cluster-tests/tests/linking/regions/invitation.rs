@@ -4,8 +4,8 @@ use anyhow::Result;
 use cluster_tests::harness::links::link_becomes;
 use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, eventually, on_node, users};
 
-use super::{SESSION_TAKEN_OVER, active, both_keys, connect, login};
-use crate::invitations::{accept, invite, link, production};
+use super::{SESSION_TAKEN_OVER, active, both_keys, connack_becomes, connect, login};
+use crate::invitations::{accept, beside_the_release, invite, link, production};
 
 /// Waits until the output or the warnings of `spanmq WORDS` contain `part`.
 fn prints(at: &Cluster, words: &[&str], part: &str) -> Result<()> {
@@ -43,4 +43,23 @@ fn invitation_sets_up_both_regions_and_the_commands_show_a_move() -> Result<()> 
     prints(&eu, &["link", "show", "us"], "logins_from is not set here and us at the remote")?;
     eventually(WAIT_TIMEOUT, || on_node(&eu.nodes[0], &["users", "rm", "truck-1", "--yes"], 0))?;
     Ok(())
+}
+
+#[test]
+fn invited_regions_share_logins_and_claims_if_one_runs_the_release() -> Result<()> {
+    beside_the_release(["us", "eu"], |us, eu| {
+        users::import(&us.nodes[0].rest(), &["truck-1"])?;
+        let flags = "--topic fleet/# --region-clients truck- --logins-from us";
+        accept(eu, &invite(us, &format!("eu --cluster {flags}"))?)?;
+        active(us, "eu")?;
+        active(eu, "us")?;
+        let device = login("truck-1");
+        connack_becomes(eu, &device, 0)?;
+        active(eu, "us")?;
+        let mut old = connect(us, &device)?;
+        active(us, "eu")?;
+        let _new = connect(eu, &device)?;
+        assert_eq!(old.read_until_closed()?, Some(SESSION_TAKEN_OVER));
+        Ok(())
+    })
 }

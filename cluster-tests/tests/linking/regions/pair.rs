@@ -56,8 +56,7 @@ impl Entrance {
         let server = Vec::from_iter(self.0.iter().map(|it| it.address().to_string())).join(",");
         users::import(&from.nodes[0].rest(), &[format!("link-{remote}")])?;
         let body = half(&from.name, remote, &server, region);
-        // Retry, because a new cluster refuses `region` until it knows its members' feature levels.
-        eventually(WAIT_TIMEOUT, || create_link(from, &body)).map(drop)
+        create_link(from, &body).map(drop)
     }
 
     /// The bytes that have passed in both directions.

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use cluster_tests::client::Client;
 use cluster_tests::harness::links::{Setup, change_link, create_link, link_becomes};
 use cluster_tests::harness::users;
-use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, eventually, tools};
+use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, eventually};
 use cluster_tests::simulator::{Profile, Upstream};
 use serde_json::{Value, json};
 use spanmq_link_protocol::ids::is_region;
@@ -14,9 +14,6 @@ use super::{
     BAD_LOGIN, SESSION_TAKEN_OVER, both_keys, connack, connack_becomes, connect, has_warning,
     login, shows, warns,
 };
-
-/// The last release that does not know regions.
-const RELEASE: &str = "0.4.0";
 
 /// Checks that the pair behaves as without `region`: no login is copied, a client ID can be connected
 /// to both clusters, and messages and wills cross.
@@ -90,7 +87,7 @@ fn double_connection_from_before_the_settings_ends_without_a_false_will() -> Res
     watcher.subscribe("fleet/1/status", 1)?;
     for (at, link) in pair.halves() {
         let change = json!({ "region": { "clients": ["truck-"] } });
-        eventually(WAIT_TIMEOUT, || change_link(at, link, &change))?;
+        change_link(at, link, &change)?;
     }
     let is_closed = |it: &mut Client| it.expect_idle().is_err();
     eventually(WAIT_TIMEOUT, || both.iter_mut().any(is_closed).then_some(()).context("both open"))?;
@@ -114,7 +111,7 @@ fn misspelt_source_of_logins_raises_the_alarm() -> Result<()> {
 fn disabled_link_that_has_copied_no_logins_raises_the_alarm() -> Result<()> {
     let (eu, mut link) = (setup()?.start("eu", 1)?, half("eu", "us", "127.0.0.1:1", &both_keys()));
     link["enable"] = false.into();
-    eventually(WAIT_TIMEOUT, || create_link(&eu, &link))?;
+    create_link(&eu, &link)?;
     shows(&eu, "/alarms", 200, "cluster_link_logins_stale:us")
 }
 
@@ -152,7 +149,7 @@ fn emqx_gets_a_plain_link_with_a_warning_and_no_notes() -> Result<()> {
         let remote = Upstream::start(name, profile)?;
         let mut link = half("us", name, &remote.address().to_string(), &both_keys());
         link["retained"] = "off".into();
-        eventually(WAIT_TIMEOUT, || create_link(&us, &link))?;
+        create_link(&us, &link)?;
         assert_eq!(
             warns(&us, name, "region_unsupported")?["region_status"]["state"],
             "unsupported"
@@ -174,22 +171,4 @@ fn emqx_gets_a_plain_link_with_a_warning_and_no_notes() -> Result<()> {
         us.nodes[0].rest().delete(&format!("/cluster/links/link/{name}"))?.expect(204)?;
     }
     Ok(())
-}
-
-#[test]
-fn older_release_gets_a_plain_link_with_a_warning_until_it_is_upgraded() -> Result<()> {
-    let Some(program) = tools::released(RELEASE)? else { return Ok(()) };
-    let eu = Setup { program: Some(program), ..setup()? }.start("eu", 1)?;
-    let mut pair = Pair::link(setup()?.start("us", 1)?, eu, [&both_keys(), &Value::Null])?;
-    let link = warns(&pair.us, "eu", "region_unsupported")?;
-    assert_eq!(link["region_status"]["state"], "unsupported");
-    is_plain(&pair)?;
-
-    let node = &mut pair.eu.nodes[0];
-    node.stop()?;
-    node.options.program = None;
-    node.start()?;
-    // Retry, because the cluster refuses `region` until it has raised its feature level.
-    eventually(WAIT_TIMEOUT, || change_link(&pair.eu, "us", &json!({ "region": both_keys() })))?;
-    has_regions(&pair)
 }

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use cluster_tests::client::Client;
 use cluster_tests::harness::links::{create_link, link_becomes, routes_learnt};
-use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, eventually, users};
+use cluster_tests::harness::{Cluster, users};
 use serde_json::json;
 use spanmq_link_protocol::ids::{NodeHash, forwarder, routesync};
 
@@ -13,8 +13,7 @@ use super::{SESSION_TAKEN_OVER, active, both_keys, connack_becomes, connect, log
 fn link(from: &Cluster, to: &Cluster) -> Result<()> {
     let server = to.nodes[0].addresses().mqtt["tcp:default"].to_string();
     let body = half(&from.name, &to.name, &server, &both_keys());
-    // Retry, because a new cluster refuses `region` until it knows its members' feature levels.
-    eventually(WAIT_TIMEOUT, || create_link(from, &body)).map(drop)
+    create_link(from, &body).map(drop)
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::ensure;
+use cluster_tests::harness::links::{change_link, running};
 use cluster_tests::harness::{command, free_port};
 
 use super::*;
@@ -350,8 +351,8 @@ fn change_of_the_root_ca_covers_absent_and_new_sites_and_outlasts_a_restore() ->
 }
 
 #[test]
-fn site_sends_the_invited_host_as_the_server_name_and_the_old_name_still_works() -> Result<()> {
-    let (mut hub, site) = (PinnedHub::start()?, site()?);
+fn site_sends_the_invited_host_as_the_server_name() -> Result<()> {
+    let (hub, site) = (PinnedHub::start()?, site()?);
     let proxy = TcpListener::bind("127.0.0.1:0")?;
     let token = hub.invite("behind", &format!("localhost:{}", proxy.local_addr()?.port()))?;
     let hello = std::thread::spawn(move || {
@@ -361,26 +362,19 @@ fn site_sends_the_invited_host_as_the_server_name_and_the_old_name_still_works()
     refused(&site, &token, "")?;
     let hello = hello.join().unwrap()?;
     assert!(hello.contains("localhost") && !hello.contains("invalid"), "{hello}");
-
-    // A site of version 0.4.0 asks by name alone, and so gets the oldest certificate.
-    let pinned = backup(&hub.cluster)?["records"].as_array().into_iter().flatten().find_map(|it| {
-        let record: Value = serde_json::from_str(it["secret_record"].as_str()?).ok()?;
-        Some(record["certificate"].as_str()?.to_owned())
-    });
-    hub.certify()?;
-    link(&hub.cluster, "rotate --new-key", 0, "behind")?;
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(rustls::pki_types::pem::PemObject::from_pem_slice(
-        pinned.context("none")?.as_bytes(),
-    )?)?;
-    let config = rustls::ClientConfig::builder_with_provider(spanmq_tls::provider())
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let mut old =
-        rustls::ClientConnection::new(config.into(), "cluster.spanmq.invalid".try_into()?)?;
-    old.complete_io(&mut std::net::TcpStream::connect(hub.address)?)?;
     Ok(())
+}
+
+#[test]
+fn site_whose_stored_link_has_the_fixed_server_name_gets_its_pinned_certificate() -> Result<()> {
+    let mut hub = PinnedHub::start()?;
+    let site = hub.add_site("a")?;
+    let mut ssl = link_becomes(&site, "hub", |_| true)?["ssl"].take();
+    ssl["server_name_indication"] = spanmq_tls::CLUSTER_NAME.into();
+    hub.certify()?;
+    change_link(&site, "hub", &json!({ "ssl": ssl }))?;
+    running(&site, "hub")?;
+    reconnect(&hub.cluster, &["a"])
 }
 
 #[test]

@@ -33,9 +33,7 @@ const DENIED_FOR: Duration = Duration::from_secs(60);
 pub enum RemoteKind {
     /// It refuses them, and answers [`Check::Ping`].
     Spanmq,
-    /// SpanMQ up to 0.4.0: it answers 0x10 while its half is disabled.
-    EarlierSpanmq,
-    /// EMQX: it also answers 0x10 while the node starts or stops.
+    /// EMQX, or any remote that answers no pings. It may drop them and answer 0x10.
     Other,
 }
 
@@ -218,7 +216,7 @@ impl Confirmation {
         let check = match self.kind {
             RemoteKind::Spanmq => Check::Ping,
             RemoteKind::Other if std::mem::take(&mut self.may_handshake) => Check::Handshake,
-            _ => Check::SecondConnection,
+            RemoteKind::Other => Check::SecondConnection,
         };
         if self.checked_at.replace(now).is_some() {
             self.pause = PAUSES.1.min(self.pause * 2);
@@ -261,8 +259,7 @@ impl Confirmation {
     }
 
     fn grace(&self) -> Duration {
-        let has_grace = self.kind == RemoteKind::Other && !self.is_hurried;
-        if has_grace { STOP_GRACE } else { Duration::ZERO }
+        if self.is_hurried { Duration::ZERO } else { STOP_GRACE }
     }
 
     /// When [`Self::release`] has work next. It is a little late, so that it takes many at once.

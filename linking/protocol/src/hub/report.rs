@@ -68,8 +68,7 @@ pub struct SiteReport {
     #[serde(flatten)]
     pub backlog: SiteBacklog,
     pub on_demand: bool,
-    /// Sites before 0.4.0 send none.
-    pub health: Option<SiteHealth>,
+    pub health: SiteHealth,
     /// The hub's last edit of the site's topics that the site has applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub edited_ms: Option<u64>,
@@ -84,13 +83,12 @@ impl SiteReport {
             (0, _) => Some(Duration::ZERO),
             (now, before) => Some(if is_large(now, before) { PAUSES.0 } else { PAUSES.1 }),
         };
-        let of_health = self.health.as_ref().zip(last.health.as_ref()).and_then(|(now, before)| {
-            let has_news = now.alarms != before.alarms || now.volume_step() != before.volume_step();
-            if has_news || is_large(now.dropped, before.dropped) {
-                return Some(PAUSES.0);
-            }
-            (now.dropped != before.dropped).then_some(PAUSES.1)
-        });
+        let (now, before) = (&self.health, &last.health);
+        let has_news = now.alarms != before.alarms || now.volume_step() != before.volume_step();
+        let of_health = match has_news || is_large(now.dropped, before.dropped) {
+            true => Some(PAUSES.0),
+            false => (now.dropped != before.dropped).then_some(PAUSES.1),
+        };
         let of_edit = (self.edited_ms != last.edited_ms).then_some(Duration::ZERO);
         of_backlog.into_iter().chain(of_health).chain(of_edit).min()
     }
@@ -126,11 +124,11 @@ mod tests {
             let [messages, dropped, used] = state(*second);
             let report = SiteReport {
                 backlog: SiteBacklog { messages, ..Default::default() },
-                health: Some(SiteHealth {
+                health: SiteHealth {
                     dropped,
                     volume: Some((used, 1_000_000)),
                     ..Default::default()
-                }),
+                },
                 on_demand: false,
                 edited_ms: None,
             };
@@ -145,13 +143,6 @@ mod tests {
         assert_eq!([reports(|it| [it * 100, 0, 0]), reports(|it| [0, it * 100, 0])], [6, 6]);
         assert_eq!([reports(|it| [0, 1_000 + it, 0]), reports(|it| [0, 0, it * 50])], [1, 1]);
         assert_eq!(reports(|it| [0, 0, it * 2_000]), 3);
-    }
-
-    #[test]
-    fn report_of_an_earlier_version_has_no_health() {
-        let report: SiteReport =
-            serde_json::from_str(r#"{"messages":3,"on_demand":true}"#).unwrap();
-        assert_eq!((report.backlog.messages, report.health), (3, None));
     }
 
     #[test]

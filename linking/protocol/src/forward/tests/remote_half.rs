@@ -46,11 +46,8 @@ fn all(seqs: std::ops::RangeInclusive<u64>, answer: &Answer) -> Vec<(u64, Answer
 
 #[test]
 fn new_connection_sends_nothing_until_the_remote_half_is_confirmed() {
-    for (kind, check) in [
-        (RemoteKind::Spanmq, Check::Ping),
-        (RemoteKind::EarlierSpanmq, Check::SecondConnection),
-        (RemoteKind::Other, Check::Handshake),
-    ] {
+    for (kind, check) in [(RemoteKind::Spanmq, Check::Ping), (RemoteKind::Other, Check::Handshake)]
+    {
         let (mut rig, commands) = Rig::opening(kind);
         assert_eq!((commands, rig.forwarder.room()), (vec![Command::Check(check)], None));
         rig.verdict(Verdict::Refused);
