@@ -31,7 +31,7 @@ use spanmq_session::{
 };
 use spanmq_state::command::{RetainedCommand, RouteChange, RouteCommand};
 use spanmq_state::view::ViewWriter;
-use spanmq_state::{Batch, Changes, Command as StateCommand, Opaque, State};
+use spanmq_state::{Batch, Changes, Command as StateCommand, Opaque, Stamp, State, Timing, Writer};
 use spanmq_topic::{FilterTable, LastMatch, Subscription, TopicFilter};
 
 use codec::{PublishOut, Version, parse};
@@ -248,14 +248,13 @@ fn message_record(rounds: usize) {
 /// them.
 fn peer_forward<const BURST: usize>(rounds: usize) {
     use spanmq_forward::{
-        Command, Event, Frame, Item, Limits, Outcome, Receiver, Sender, Version, push_answer,
+        Command, Event, Frame, Item, Limits, Outcome, Receiver, Sender, push_answer,
     };
     let now = std::time::Instant::now();
     let publisher = |id: usize| Message { from: id.to_string().into(), ..message() };
     let publishers: Vec<_> = (0..100 / BURST).map(publisher).collect();
     let (mut sender, mut receiver) = (Sender::new(Limits::default(), 1), Receiver::default());
     let mut pass = spanmq_forward::Pass::default();
-    sender.set_version(Version::Bursts);
     sender.handle(now, Event::Up);
     for _ in 0..rounds {
         let mut records = Vec::with_capacity(100 * 256);
@@ -276,8 +275,8 @@ fn peer_forward<const BURST: usize>(rounds: usize) {
             sender.handle(now, Event::Append { item, token, elsewhere: false, from_link: false });
         }
         let Some(Command::Send(items)) = sender.flush(now).pop() else { unreachable!("it is up") };
-        let frame = Frame::Items { stream: 1, items }.encode(Version::Bursts).into();
-        let Ok((Frame::Items { stream, items }, _)) = Frame::decode(&frame) else { unreachable!() };
+        let frame = Frame::Items { stream: 1, items }.encode().into();
+        let Ok(Frame::Items { stream, items }) = Frame::decode(&frame) else { unreachable!() };
         let (mut reader, mut answers) = (MessageReader::new(NOW), Vec::new());
         for item in receiver.items(&mut pass, stream, items).deliver {
             let first = black_box(reader.read(&item.message)).expect("it was written");
@@ -318,9 +317,20 @@ fn route_apply(rounds: usize) {
 fn retained_apply(rounds: usize) {
     let topic = |i: usize| Arc::<str>::from(format!("site/{}/device/{i}/state", i % 100));
     let message = Opaque::new(vec![b'x'; 128]);
-    let set =
-        |i| RetainedCommand::Set { topic: topic(i), message: message.clone(), expiry_at_ms: None };
-    let clear = |i| RetainedCommand::Clear { topic: topic(i) };
+    let put = |i, message: Option<Opaque>| RetainedCommand::Put {
+        topic: topic(i),
+        stamp: Stamp::new(
+            1_700_000_000_000,
+            None,
+            "sensor",
+            message.as_ref().map_or(&[], |it| &it.0),
+        ),
+        message,
+        expiry_at_ms: None,
+        writer: Writer::default(),
+        timing: Timing::Prompt,
+    };
+    let (set, clear) = (|i| put(i, Some(message.clone())), |i| put(i, None));
     let others = Batch::new((20..10_020).map(set).map(StateCommand::Retained).collect());
     let commands = (0..20).map(set).chain((0..20).map(clear));
     let batch = Batch::new(commands.map(StateCommand::Retained).collect());

@@ -1,4 +1,4 @@
-//! The frames that carry messages and their outcomes between two nodes.
+//! The frames that carry messages and their outcomes between two nodes, and the records of a spool.
 
 use std::ops::Range;
 
@@ -12,23 +12,10 @@ use spanmq_session::codec::{BURST_REST_MAX, BurstRest};
 /// Maximum frame size in bytes, equal to the limit of the cluster port (C3).
 const FRAME_BYTES_MAX: usize = 16 << 20;
 
-/// The format version of a frame, which is also its first byte.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Version {
-    /// One item and one answer per message. All releases read this format, and spools use it.
-    #[default]
-    Singles = 1,
-    /// Items may be bursts, and each answer covers a range of sequence numbers.
-    Bursts = 2,
-}
-
-impl Version {
-    /// Returns the newest format that a peer with this cluster port protocol version can read.
-    #[must_use]
-    pub fn for_protocol(protocol: u16) -> Self {
-        if protocol < 2 { Self::Singles } else { Self::Bursts }
-    }
-}
+/// The first byte of a frame.
+const FRAME_VERSION: u8 = 2;
+/// The first byte of a spool record. All releases have written this format.
+const RECORD_VERSION: u8 = 1;
 
 /// One message for another node, or a burst of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -112,16 +99,15 @@ pub enum Frame {
     },
 }
 
-/// The serialized form of a frame, generic over the item and answer types of a format version.
+/// The serialized form of a frame or a spool record.
 #[derive(Encode, BorrowDecode)]
-enum Written<I, A> {
+enum Written<I> {
     Items(u64, Vec<I>),
-    Answers(u64, Vec<A>),
+    Answers(u64, Vec<RangeAnswer>),
 }
 
-/// The fields of an [`Item`] up to `message`, which is the whole item in [`Version::Singles`].
+/// The fields of an [`Item`] up to `message`, which is the whole item in a spool record.
 type Single<'a, G> = (u64, u64, bool, G, bool, &'a [u8]);
-type SingleAnswer = (u64, Compat<Outcome>);
 /// A serialized item, plus the count and bytes of the remaining messages if it is a burst.
 type Burst<'a, G> = (Single<'a, G>, Option<(u32, &'a [u8])>);
 /// A serialized answer: first sequence number, message count and outcome.
@@ -132,8 +118,8 @@ type Groups = Vec<(String, String)>;
 /// Why a frame could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum BadFrame {
-    /// The frame has a format version that this build does not know.
-    #[error("frame version {0}; this build reads versions 1 and 2: upgrade all nodes")]
+    /// The frame has another format version.
+    #[error("the frame from the peer has format version {0} instead of {FRAME_VERSION}")]
     Version(u8),
     /// The frame is truncated, too long or otherwise malformed.
     #[error("the frame from the peer is truncated or malformed")]
@@ -147,33 +133,22 @@ pub enum BadFrame {
 }
 
 impl Frame {
-    /// Encodes the frame in the given format version.
-    ///
-    /// # Panics
-    /// If the frame contains a burst and `version` is [`Version::Singles`], which would lose
-    /// messages.
+    /// Encodes the frame.
     #[must_use]
-    pub fn encode(&self, version: Version) -> Vec<u8> {
-        self.encode_marking(version, drop)
+    pub fn encode(&self) -> Vec<u8> {
+        self.encode_marking(drop)
     }
 
     /// Like [`Self::encode`], and tells `mark` where the messages of the items that are
     /// [fanned out](Item::is_fanned_out) lie.
-    ///
-    /// # Panics
-    /// As [`Self::encode`].
-    pub fn encode_marking(&self, version: Version, mut mark: impl FnMut(Range<usize>)) -> Vec<u8> {
+    pub fn encode_marking(&self, mut mark: impl FnMut(Range<usize>)) -> Vec<u8> {
         let mut out = Vec::with_capacity(match self {
             Self::Items { items, .. } => items.iter().map(|item| item.bytes() + 40).sum(),
             Self::Answers { outcomes, .. } => (outcomes.len() + 1) * 16,
         });
-        out.push(version as u8);
-        match (self, version) {
-            (Self::Items { stream, items }, Version::Singles) => {
-                assert!(items.iter().all(|item| item.rest.is_none()), "bursts are split first");
-                write(&Written::<_, ()>::Items(*stream, items.iter().map(single).collect()), out)
-            }
-            (Self::Items { stream, items }, Version::Bursts) => {
+        out.push(FRAME_VERSION);
+        match self {
+            Self::Items { stream, items } => {
                 // The same bytes as `Written::Items`, piece by piece.
                 out = write(&(0_u32, *stream, items.len()), out);
                 for item in items {
@@ -189,17 +164,11 @@ impl Frame {
                 }
                 out
             }
-            (Self::Answers { stream, outcomes }, Version::Singles) => {
-                let each =
-                    |(range, outcome): RangeOutcome| range.map(move |it| (it, Compat(outcome)));
-                let answers = outcomes.iter().cloned().flat_map(each).collect();
-                write(&Written::<(), SingleAnswer>::Answers(*stream, answers), out)
-            }
-            (Self::Answers { stream, outcomes }, Version::Bursts) => {
+            Self::Answers { stream, outcomes } => {
                 let whole =
                     |(it, outcome): &RangeOutcome| (it.start, it.end - it.start, Compat(*outcome));
                 let answers = outcomes.iter().map(whole).collect();
-                write(&Written::<(), RangeAnswer>::Answers(*stream, answers), out)
+                write(&Written::<()>::Answers(*stream, answers), out)
             }
         }
     }
@@ -208,16 +177,33 @@ impl Frame {
     ///
     /// # Errors
     /// [`BadFrame`] for anything that [`Frame::encode`] does not write.
-    pub fn decode(bytes: &Bytes) -> Result<(Self, Version), BadFrame> {
+    pub fn decode(bytes: &Bytes) -> Result<Self, BadFrame> {
         match bytes.split_first().ok_or(BadFrame::Empty)? {
-            (1, body) => {
-                let item = |single: Single<'_, Groups>| item(bytes, (single, None));
-                let answer = |(sequence, outcome): SingleAnswer| (sequence, 1, outcome);
-                Ok((read(body, item, answer)?, Version::Singles))
-            }
-            (2, body) => Ok((read(body, |burst| item(bytes, burst), |it| it)?, Version::Bursts)),
-            (version, _) => Err(BadFrame::Version(*version)),
+            (&FRAME_VERSION, body) => read(body, |burst| item(bytes, burst)),
+            (&version, _) => Err(BadFrame::Version(version)),
         }
+    }
+}
+
+/// Encodes the spool record of an item of the queue `stream`.
+///
+/// # Panics
+/// If the item is a burst, whose further messages would be lost.
+#[must_use]
+pub fn encode_record(stream: u64, item: &Item) -> Vec<u8> {
+    assert!(item.rest.is_none(), "bursts are split before they are spooled");
+    let mut out = Vec::with_capacity(item.bytes() + 40);
+    out.push(RECORD_VERSION);
+    write(&Written::Items(stream, vec![single(item)]), out)
+}
+
+/// Decodes a spool record into its stream and items. `None` if it is malformed.
+#[must_use]
+pub fn decode_record(bytes: &Bytes) -> Option<(u64, Vec<Item>)> {
+    let body = bytes.strip_prefix(&[RECORD_VERSION])?;
+    match read(body, |single: Single<'_, Groups>| item(bytes, (single, None))).ok()? {
+        Frame::Items { stream, items } => Some((stream, items)),
+        Frame::Answers { .. } => None,
     }
 }
 
@@ -249,10 +235,9 @@ fn write(frame: &impl Encode, mut out: Vec<u8>) -> Vec<u8> {
     out
 }
 
-fn read<'a, I: BorrowDecode<'a, ()>, A: BorrowDecode<'a, ()>>(
+fn read<'a, I: BorrowDecode<'a, ()>>(
     body: &'a [u8],
     item: impl Fn(I) -> Result<Item, BadFrame>,
-    answer: impl Fn(A) -> RangeAnswer,
 ) -> Result<Frame, BadFrame> {
     let config = bincode::config::standard().with_limit::<FRAME_BYTES_MAX>();
     let (frame, _) = bincode::borrow_decode_from_slice(body, config)
@@ -267,7 +252,7 @@ fn read<'a, I: BorrowDecode<'a, ()>, A: BorrowDecode<'a, ()>>(
         }
         Written::Answers(stream, written) => {
             let mut outcomes = Vec::new();
-            for (first, count, Compat(outcome)) in written.into_iter().map(answer) {
+            for (first, count, Compat(outcome)) in written {
                 push_answer(&mut outcomes, (first..first.saturating_add(count), outcome));
             }
             Frame::Answers { stream, outcomes }

@@ -1,15 +1,21 @@
 //! The fuzz target `peer_frame`: any input is either rejected or survives an encoding round trip.
 
-use crate::{Frame, Version};
+use crate::{Frame, decode_record, encode_record};
 
-/// Decodes `data` as a frame from a peer and, if it is valid, checks the round trip.
+/// Decodes `data` as a frame from a peer and as a spool record and, if it is valid, checks the round trip.
 ///
 /// # Panics
-/// If an accepted frame differs after it is encoded and decoded again.
+/// If an accepted value differs after it is encoded and decoded again.
 pub fn peer_frame(data: &[u8]) {
-    if let Ok((frame, _)) = Frame::decode(&bytes::Bytes::copy_from_slice(data)) {
-        let written = frame.encode(Version::Bursts).into();
-        assert_eq!(Frame::decode(&written).ok(), Some((frame, Version::Bursts)));
+    let bytes = bytes::Bytes::copy_from_slice(data);
+    if let Ok(frame) = Frame::decode(&bytes) {
+        assert_eq!(Frame::decode(&frame.encode().into()).ok(), Some(frame));
+    }
+    if let Some((stream, items)) = decode_record(&bytes) {
+        for item in items {
+            let written = encode_record(stream, &item).into();
+            assert_eq!(decode_record(&written), Some((stream, vec![item])));
+        }
     }
 }
 

@@ -22,7 +22,7 @@ mod tests;
 mod urgency;
 
 pub use event::{Command, Event, Loss, Process, Token};
-pub use frame::{BadFrame, Frame, Item, RangeOutcome, Version, push_answer};
+pub use frame::{BadFrame, Frame, Item, RangeOutcome, decode_record, encode_record, push_answer};
 pub use pass::Pass;
 pub use receiver::{Received, Receiver};
 pub use sender::{Limits, Sender, Stats, first_sequence};

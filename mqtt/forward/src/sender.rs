@@ -13,7 +13,7 @@ use spanmq_queue::{Admission, BUSY, NO_SPACE, Outcome, Overflow, Queue, Queued, 
 use spanmq_reason_code::ReasonCode;
 
 use crate::event::{Command, Event, Loss, Process, Token};
-use crate::frame::{Item, Version};
+use crate::frame::Item;
 
 /// Index of the queue's only connection: a peer has a single connection for messages.
 const WIRE: usize = 0;
@@ -108,8 +108,6 @@ pub struct Sender<T> {
     sharing: Range<u64>,
     /// Lower bound on the sequence numbers of queued bursts; `None` if there are no bursts.
     first_burst: Option<u64>,
-    /// The frame format that the peer can read.
-    version: Version,
     up: bool,
     /// Identifies the peer's process on the most recent connection, to detect that the peer has
     /// restarted.
@@ -190,7 +188,6 @@ impl<T: Token> Sender<T> {
             first_awaited: first,
             sharing: first..first,
             first_burst: None,
-            version: Version::Singles,
             up: false,
             receiver: None,
             down_since: None,
@@ -385,9 +382,6 @@ impl<T: Token> Sender<T> {
     fn flush_into(&mut self, out: &mut Vec<Command<T>>) {
         if !self.up || self.busy_until.is_some() {
             return;
-        }
-        if self.version == Version::Singles {
-            self.split_bursts();
         }
         let (mut frame, mut bytes) = (Vec::with_capacity(self.queue.unsent(WIRE).min(1_024)), 0);
         while let Some(sequence) = self.queue.next_unsent(WIRE) {

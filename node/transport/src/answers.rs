@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use spanmq_forward::{Frame, RangeOutcome, Urgency, Version, push_answer};
+use spanmq_forward::{Frame, RangeOutcome, Urgency, push_answer};
 use spanmq_port::WireTx;
 use tokio::sync::Notify;
 
@@ -25,8 +25,6 @@ pub(crate) struct Answers {
 
 #[derive(Default)]
 struct State {
-    /// The frame version that the peer sends, and therefore also understands.
-    version: Version,
     /// The peer's queue that `outcomes` belong to.
     stream: u64,
     outcomes: Vec<RangeOutcome>,
@@ -38,14 +36,14 @@ impl Answers {
         Arc::new(Self { wire, state, waiting, overflow })
     }
 
-    /// Notes the version and the queue of a received frame. A new queue has no use for the outcomes
+    /// Notes the queue of a received frame. A new queue has no use for the outcomes
     /// of the one before it.
-    pub(crate) fn expect(&self, version: Version, stream: u64) {
+    pub(crate) fn expect(&self, stream: u64) {
         let mut state = self.state.lock();
         if state.stream != stream {
             state.outcomes.clear();
         }
-        (state.version, state.stream) = (version, stream);
+        state.stream = stream;
     }
 
     /// Sends outcomes, together with all that wait. Those that are not urgent, or for which the wire
@@ -76,15 +74,11 @@ impl Answers {
 
     fn send(&self, state: &mut State) -> bool {
         let Some(last) = state.outcomes.last().map(|(it, _)| it.end - 1) else { return true };
-        let ranges = match state.version {
-            Version::Singles => state.outcomes.iter().map(|(it, _)| it.clone().count()).sum(),
-            Version::Bursts => state.outcomes.len(),
-        };
-        if !self.wire.has_room(FRAME_BYTES + ranges * RANGE_BYTES) {
+        if !self.wire.has_room(FRAME_BYTES + state.outcomes.len() * RANGE_BYTES) {
             return false;
         }
         let outcomes = std::mem::take(&mut state.outcomes);
-        let body = Frame::Answers { stream: state.stream, outcomes }.encode(state.version);
+        let body = Frame::Answers { stream: state.stream, outcomes }.encode();
         // Nobody else sends on this wire, so this fails only if it has closed.
         let _ = self.wire.try_send_now(last, body.into());
         true

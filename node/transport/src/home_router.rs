@@ -18,8 +18,8 @@ use tokio::sync::{SetOnce, watch};
 
 use super::inbox;
 
-/// The first per-home channel number. Lower channels lead to a node's own home, as in releases
-/// without homes.
+/// The first per-home channel number. Lower channels lead to a node's first home, which can be dialled
+/// before it has a register.
 const FIRST_HOME_CHANNEL: u16 = 16;
 /// Number of channels reserved for each home. All homes share one trunk for each of them.
 const CHANNELS_PER_HOME: u16 = WIRE_KINDS;
@@ -166,7 +166,7 @@ impl HomeRouter {
     /// Whether another member is the home's primary. False for a home that has ended.
     pub fn is_on_peer(&self, home: NodeId) -> bool {
         let primary = self.registers.borrow().get(&home).map(|it| it.server);
-        // The first home of an older node may have no register.
+        // A member's first home has no register until that member has created it.
         primary.map_or_else(|| self.raft.peers().state(home).is_some(), |it| it != self.raft.id())
     }
 
@@ -230,8 +230,9 @@ impl HomeRouter {
         }
         if channel == Channel::Messages {
             let inbox = inboxes.lock().entry(from).or_default().clone();
-            let (raft, reader) = (self.raft.clone(), home.broker().reader_for(from));
-            return drop(reader.spawn(fence.guard(inbox::receive(home, from, raft, inbox, wire))));
+            let reader = home.broker().reader_for(from);
+            let receiving = inbox::receive(home, from, from != self.raft.id(), inbox, wire);
+            return drop(reader.spawn(fence.guard(receiving)));
         }
         let mut serving = std::pin::pin!(accept_relayed(home, name, wire));
         tokio::select! {
@@ -329,6 +330,6 @@ mod tests {
             [3, 4, 5, 6].map(|served| is_outdated(Some(4), served)),
             [false, false, false, true]
         );
-        assert!(!is_outdated(None, 6), "a released version names no epoch");
+        assert!(!is_outdated(None, 6), "a wire within a node names no epoch");
     }
 }

@@ -8,13 +8,11 @@ use spanmq_forward::{
     ANSWER_DELAY, BadFrame, Delayed, Frame, Item, Pass, RangeOutcome, Receiver, Urgency,
     push_answer,
 };
-use spanmq_mqtt::ports::{BUSY, Done, NO_SPACE, Outcome, Outcomes, PeerMessage};
+use spanmq_mqtt::ports::{Done, Outcome, Outcomes, PeerMessage};
 use spanmq_mqtt::{HomeHandle, PeerLanes, PeerPass};
 use spanmq_port::{WireFrame, WireInbound, WireTx};
-use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
 use spanmq_state::NodeId;
-use spanmq_state::command::NO_SPACE_LEVEL;
 
 use super::answers::Answers;
 use super::fail_points::duration_at;
@@ -72,10 +70,10 @@ impl Inbox {
         all: &mut Vec<Arrivals>,
     ) -> Result<(), BadFrame> {
         for frame in frames {
-            let (Frame::Items { stream, items }, version) = Frame::decode(&frame.body)? else {
+            let Frame::Items { stream, items } = Frame::decode(&frame.body)? else {
                 continue;
             };
-            answers.expect(version, stream);
+            answers.expect(stream);
             let state = &mut *self.state.lock();
             let previous = position.pass.number();
             let received = state.receiver.items(&mut position.pass, stream, items);
@@ -133,19 +131,20 @@ impl Drop for Wire {
     }
 }
 
-/// Receives a peer's messages from a wire until it closes. Runs on a worker's thread.
+/// Receives a peer's messages from a wire until it closes. Runs on a worker's thread. `is_peer` is
+/// false for a wire from this node.
 pub(super) async fn receive(
     home: HomeHandle,
     from: NodeId,
-    raft: RaftNode,
+    is_peer: bool,
     inbox: Arc<Inbox>,
     inbound: WireInbound,
 ) {
     let (answers, metrics) = (inbox.open(inbound.acker().clone()), home.broker().metrics());
     let mut wire = Wire { inbound, answers: answers.clone() };
-    let (mut frames, mut all, is_peer) = (Vec::new(), Vec::new(), from != raft.id());
+    let (mut frames, mut all) = (Vec::new(), Vec::new());
     let mut position = Position { pass: Pass::default(), sessions: Arc::new(home.begin_pass()) };
-    let receiving = Arc::new(Receiving { home, raft, inbox });
+    let receiving = Arc::new(Receiving { home, inbox });
     let reading = async {
         while wire.inbound.recv_many(&mut frames, FRAMES_AT_ONCE).await > 0 {
             let lanes = &mut *receiving.inbox.lanes.lock();
@@ -178,7 +177,6 @@ pub(super) async fn receive(
 /// What the outcomes of a wire's messages need.
 struct Receiving {
     home: HomeHandle,
-    raft: RaftNode,
     inbox: Arc<Inbox>,
 }
 
@@ -188,19 +186,14 @@ fn deliver(receiving: &Arc<Receiving>, from: (NodeId, &mut PeerLanes), arrivals:
     let done = Done::new(move |outcomes: Option<Outcomes>| {
         // The sessions had to remember their refusals until now.
         drop(pass);
-        let Receiving { home, raft, inbox } = &*held;
+        let Receiving { home, inbox } = &*held;
         if outcomes.is_none() && home.is_stopping() {
             // The home is stopping, so send no outcome and let the peer retry. A refusal would
             // lose acknowledged messages.
             return;
         }
         let unanswered = Outcome::Refused(ReasonCode::UNSPECIFIED_ERROR);
-        let outcome = |index| match outcomes.as_ref().map_or(unanswered, |all| all.get(index)) {
-            Outcome::Refused(NO_SPACE) if raft.state().cluster().features() < NO_SPACE_LEVEL => {
-                Outcome::Refused(BUSY)
-            }
-            outcome => outcome,
-        };
+        let outcome = |index| outcomes.as_ref().map_or(unanswered, |all| all.get(index));
         let mut known = Vec::new();
         for (index, sequence) in sequences.into_iter().flatten().enumerate() {
             push_answer(&mut known, (sequence..sequence + 1, outcome(index)));
@@ -214,7 +207,7 @@ fn deliver(receiving: &Arc<Receiving>, from: (NodeId, &mut PeerLanes), arrivals:
 mod tests {
     use std::time::Duration;
 
-    use spanmq_forward::Version;
+    use spanmq_forward::BUSY;
     use spanmq_port::WireSession;
 
     use super::*;
@@ -226,7 +219,7 @@ mod tests {
         let (session, inbound) = WireSession::local();
         let (answers, mut all) = (inbox.open(inbound.acker().clone()), Vec::new());
         let items = vec![Item { sequence: 1, acknowledged: true, ..Item::default() }];
-        let body = Frame::Items { stream: STREAM, items }.encode(Version::Bursts).into();
+        let body = Frame::Items { stream: STREAM, items }.encode().into();
         let frames = [WireFrame { seq: 1, body }].into_iter();
         inbox.take(frames, &answers, &mut Position::default(), &mut all).unwrap();
         (session, Wire { inbound, answers }, !all[0].messages.is_empty())
@@ -234,7 +227,7 @@ mod tests {
 
     async fn next(session: &mut WireSession, millis: u64) -> Option<Vec<RangeOutcome>> {
         let ack = tokio::time::timeout(Duration::from_millis(millis), session.ack()).await;
-        match Frame::decode(&ack.ok()?.ok()?.body).unwrap().0 {
+        match Frame::decode(&ack.ok()?.ok()?.body).unwrap() {
             Frame::Answers { stream: STREAM, outcomes } => Some(outcomes),
             other => panic!("{other:?}"),
         }
@@ -281,7 +274,7 @@ mod tests {
         let (answers, mut all) = (inbox.open(inbound.acker().clone()), Vec::new());
         let frame = |sequences: Range<u64>| {
             let items = sequences.map(|sequence| Item { sequence, ..Item::default() }).collect();
-            let body = Frame::Items { stream: STREAM, items }.encode(Version::Bursts).into();
+            let body = Frame::Items { stream: STREAM, items }.encode().into();
             WireFrame { seq: 1, body }
         };
         let frames = [1..2, 2..3, 2..4].into_iter().map(frame);

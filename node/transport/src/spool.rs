@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 
-use spanmq_forward::{Frame, Item, Version};
+use spanmq_forward::{Item, decode_record, encode_record};
 use spanmq_segment::{Replayed, SegmentError, Spool};
 
 /// Number of records per write when the spool is compacted.
 const REWRITTEN_AT_ONCE: usize = 1_024;
 
-/// The spool of one peer, with one frame per record. Its folder is created at the first write.
+/// The spool of one peer, with one message per record. Its folder is created at the first write.
 pub(super) struct PeerSpool {
     dir: PathBuf,
     /// Whether to sync writes, so that messages acknowledged from the spool survive a power loss.
@@ -55,7 +55,7 @@ impl PeerSpool {
         if spool.dir.exists() && !is_empty {
             spool.files = Some(Spool::open(&spool.dir, fsync, |replayed| match replayed {
                 Replayed::Message(record, bytes) => {
-                    if let Ok((Frame::Items { stream, items }, _)) = Frame::decode(&bytes.into()) {
+                    if let Some((stream, items)) = decode_record(&bytes.into()) {
                         found.extend(
                             items.into_iter().map(|it| (it.sequence, (record, stream, it))),
                         );
@@ -88,10 +88,7 @@ impl PeerSpool {
             Some(files) => files,
             None => self.files.insert(Spool::open(&self.dir, self.fsync, drop)?),
         };
-        let records: Vec<Vec<u8>> = items
-            .iter()
-            .map(|item| Frame::Items { stream, items: vec![item.clone()] }.encode(Version::Singles))
-            .collect();
+        let records: Vec<Vec<u8>> = items.iter().map(|item| encode_record(stream, item)).collect();
         let first = files.append(&records)?;
         self.records.extend((first..).zip(items.iter().map(|item| item.sequence)));
         Ok(())

@@ -9,20 +9,9 @@ use spanmq_queue::Queued;
 
 use super::{Sender, Unanswered};
 use crate::event::{Command, Token};
-use crate::frame::{Item, Version};
+use crate::frame::Item;
 
 impl<T: Token> Sender<T> {
-    /// Sets the frame format that the peer on the next connection can read.
-    pub fn set_version(&mut self, version: Version) {
-        self.version = version;
-    }
-
-    /// The format in which frames for this peer must be encoded.
-    #[must_use]
-    pub fn version(&self) -> Version {
-        self.version
-    }
-
     /// Queues a burst. If the queue would be more than half full, the burst is split and each
     /// message is admitted separately.
     pub(super) fn append_burst(&mut self, burst: Unanswered<T>, out: &mut Vec<Command<T>>) {

@@ -119,8 +119,8 @@ enum Step {
     Answer(usize, u64, Outcome),
     Wait(u64),
     Event(Event<Numbers>),
-    /// Reconnects to a peer with this incarnation and frame format.
-    Reach(u64, Version),
+    /// Reconnects to a peer with this incarnation.
+    Reach(u64),
     /// Completes all requested spool writes, with success (`true`) or failure.
     Spool(bool),
     Replicated(bool),
@@ -130,7 +130,6 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     use prop::sample::select;
     let outcomes = vec![Outcome::Held, Outcome::NoSubscribers, Outcome::Refused(BUSY)];
-    let versions = vec![Version::Singles, Version::Bursts, Version::Bursts];
     prop_oneof![
         12 => prop::collection::vec((1..9_u64, any::<bool>()), 1..4).prop_map(Step::Append),
         8 => (0..3_usize, Just(1)).prop_map(|(it, all)| Step::Answer(it, all, Outcome::Held)),
@@ -138,7 +137,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => select(vec![1, 100, 600]).prop_map(Step::Wait),
         1 => Just(Step::Event(Event::Down)),
         1 => Just(Step::Event(Event::Evict(Vec::new()))),
-        2 => (0..2_u64, select(versions)).prop_map(|(run, version)| Step::Reach(run, version)),
+        2 => (0..2_u64).prop_map(Step::Reach),
         2 => any::<bool>().prop_map(Step::Spool),
         1 => any::<bool>().prop_map(Step::Replicated),
         1 => Just(Step::Abandon),
@@ -173,8 +172,7 @@ impl Side {
             }
             Step::Wait(_) => self.event(now, Event::Tick),
             Step::Event(event) => self.event(now, event),
-            Step::Reach(incarnation, version) => {
-                self.sender.set_version(version);
+            Step::Reach(incarnation) => {
                 self.event(now, Event::Reached(Some(Process { node: 1, incarnation })));
                 self.event(now, Event::Up);
             }
@@ -201,7 +199,7 @@ proptest! {
         let limits = Limits { items_max, bytes_max, overflow, ..Limits::default() };
         let (mut now, mut first) = (Instant::now(), 0);
         let (mut bursts, mut singles) = (Side::new(limits), Side::new(limits));
-        for step in [Step::Reach(0, Version::Bursts)].iter().chain(&steps) {
+        for step in [Step::Reach(0)].iter().chain(&steps) {
             if let Step::Wait(millis) = step {
                 now += Duration::from_millis(*millis);
             }
@@ -220,16 +218,12 @@ proptest! {
 }
 
 #[test]
-fn burst_is_split_on_resend_and_for_a_peer_without_burst_support() {
-    for (version, expected) in [(Version::Bursts, 1), (Version::Singles, 0)] {
-        let (mut side, now) = (Side::new(Limits::default()), Instant::now());
-        for step in
-            [Step::Reach(0, version), Step::Append(vec![(5, true)]), Step::Reach(0, version)]
-        {
-            side.step(&step, now, 0, true);
-        }
-        assert_eq!((side.issued.sent.len(), side.bursts_sent), (10, expected));
+fn burst_is_split_on_resend() {
+    let (mut side, now) = (Side::new(Limits::default()), Instant::now());
+    for step in [Step::Reach(0), Step::Append(vec![(5, true)]), Step::Reach(0)] {
+        side.step(&step, now, 0, true);
     }
+    assert_eq!((side.issued.sent.len(), side.bursts_sent), (10, 1));
 }
 
 #[test]

@@ -114,7 +114,7 @@ mod tests {
     async fn worker_sends_a_small_batch_itself_and_the_queue_keeps_it_until_it_is_answered() {
         let mut queue = Connected::new();
         assert_eq!(queue.send(64), 0);
-        let frame = Frame::decode(&queue.peer.recv().await.unwrap().body).unwrap().0;
+        let frame = Frame::decode(&queue.peer.recv().await.unwrap().body).unwrap();
         assert!(matches!(frame, Frame::Items { stream: 7, items } if items[0].sequence == 1));
         assert_eq!(queue.outbound.machine().stats().waiting, 1);
     }
@@ -123,7 +123,7 @@ mod tests {
     async fn worker_handles_an_answer_only_if_that_needs_nothing_from_the_task() {
         let answer = |outcome| {
             let answers = Frame::Answers { stream: 7, outcomes: vec![(1..2, outcome)] };
-            answers.encode(spanmq_forward::Version::Bursts).into()
+            answers.encode().into()
         };
         let queue = Connected::new();
         queue.send(64);
@@ -142,7 +142,7 @@ mod tests {
             .handle(Instant::now() + Limits::default().spool_delay, Event::Tick);
         queue.lend();
         let spooled = Frame::Answers { stream: 7, outcomes: vec![(2..3, Outcome::Held)] };
-        assert!(!queue.outbound.try_answer(&spooled.encode(Default::default()).into()));
+        assert!(!queue.outbound.try_answer(&spooled.encode().into()));
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use spanmq_forward::{Command, Event, Frame, Item, Sender, Version};
+use spanmq_forward::{Command, Event, Frame, Item, Sender};
 use spanmq_port::WireTx;
 
 use super::batch::{Batch, Waiting};
@@ -89,7 +89,7 @@ impl Outbound {
         self.append_to(machine, batch);
         for command in machine.flush(Instant::now()) {
             let Command::Send(items) = command else { unreachable!("`would_only_send` held") };
-            let (last, frame, spans) = self.frame(items, machine.version());
+            let (last, frame, spans) = self.frame(items);
             // The wire has room, so this fails only if it has closed. The task notices that, and
             // resends the items on the next wire.
             let _ = wire.try_send_marked_now(last, (frame, &spans));
@@ -99,7 +99,7 @@ impl Outbound {
 
     /// Handles the peer's answers on the calling thread. Returns false if the task has to.
     pub(super) fn try_answer(&self, body: &Bytes) -> bool {
-        let Ok((Frame::Answers { stream, outcomes }, _)) = Frame::decode(body) else {
+        let Ok(Frame::Answers { stream, outcomes }) = Frame::decode(body) else {
             return false;
         };
         let Some(mut state) = self.state.try_lock_for(LOCK_LIMIT) else { return false };
@@ -122,14 +122,10 @@ impl Outbound {
 
     /// Returns the sequence number and the body of the frame with these items, and the spans in it
     /// that other homes on the same node may get too.
-    pub(super) fn frame(
-        &self,
-        items: Vec<Item>,
-        version: Version,
-    ) -> (u64, Bytes, Vec<Range<usize>>) {
+    pub(super) fn frame(&self, items: Vec<Item>) -> (u64, Bytes, Vec<Range<usize>>) {
         let (last, mut spans) = (items.last().map_or(0, |item| item.sequence), Vec::new());
         let mark = |span| spans.extend(self.has_neighbours.load(Ordering::Relaxed).then_some(span));
-        let body = Frame::Items { stream: self.stream, items }.encode_marking(version, mark);
+        let body = Frame::Items { stream: self.stream, items }.encode_marking(mark);
         (last, body.into(), spans)
     }
 }

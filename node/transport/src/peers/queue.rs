@@ -8,9 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use spanmq_forward::{
-    Command, Event, Frame, Item, Process, Sender, Stats, Version, first_sequence,
-};
+use spanmq_forward::{Command, Event, Frame, Item, Process, Sender, Stats, first_sequence};
 use spanmq_mqtt::ports::Done;
 use spanmq_port::WireSession;
 use spanmq_state::NodeId;
@@ -229,7 +227,7 @@ impl PeerQueue {
 
     async fn send(&mut self, items: Vec<Item>) {
         let Some(session) = &self.session else { return };
-        let (last, frame, spans) = self.outbound.frame(items, self.outbound.machine().version());
+        let (last, frame, spans) = self.outbound.frame(items);
         // Ignore a send error: the queue notices a closed wire when it reads acknowledgements, and
         // resends the items on the next wire.
         let _ = session.tx().send_marked(last, (frame, &spans)).await;
@@ -237,9 +235,7 @@ impl PeerQueue {
 
     async fn acknowledged(&mut self, ack: Option<Bytes>) {
         let event = match ack.map(|body| Frame::decode(&body)) {
-            Some(Ok((Frame::Answers { stream, outcomes }, _)))
-                if stream == self.outbound.stream =>
-            {
+            Some(Ok(Frame::Answers { stream, outcomes })) if stream == self.outbound.stream => {
                 Event::Answers(outcomes)
             }
             Some(Ok(_)) => return,
@@ -277,9 +273,6 @@ impl PeerQueue {
         session.on_ack(move |ack| outbound.upgrade().is_some_and(|it| it.try_answer(&ack.body)));
         let peer = session.peer();
         let process = peer.map(|it| Process { node: it.node_id.0, incarnation: it.incarnation });
-        self.outbound
-            .machine()
-            .set_version(peer.map_or(Version::Bursts, |it| Version::for_protocol(it.protocol)));
         self.session = Some(session);
         let now = Instant::now();
         let mut commands = self.outbound.machine().handle(now, Event::Reached(process));
