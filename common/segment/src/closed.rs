@@ -14,8 +14,7 @@ use crate::{
     files::{self, io_error},
 };
 
-/// File name of the close marker. A version that does not know the marker treats this name as a
-/// leftover temporary file, and removes it when it opens the log.
+/// File name of the close marker. Despite its suffix, it is not a temporary file.
 pub const NAME: &str = "closed.seg.tmp";
 const VERSION: u32 = 1;
 const BYTES: usize = 24;

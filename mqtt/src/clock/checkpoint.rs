@@ -47,7 +47,6 @@ impl Mark {
 
     pub(super) fn write(&self, file: &Path) -> Result<(), SegmentError> {
         let Self { at: Moment { boot, since_boot_ms }, shown_ms, steps } = self;
-        // Versions up to 0.4.0 ignore the words after the first four.
         let mut text = format!("1 {boot} {since_boot_ms} {shown_ms}");
         text.extend(steps.to_numbers().iter().map(|it| format!(" {it}")));
         spanmq_segment::replace_file(file, (text + "\n").as_bytes())
@@ -95,6 +94,13 @@ mod tests {
         let mark = Mark::new(moment("a", HOUR), 50 * HOUR, Steps::default());
         assert_eq!(mark.shown_at(&moment("b", 2 * HOUR)), None);
         assert_eq!(mark.shown_at(&moment("a", 1)), None, "uptime cannot decrease");
+    }
+
+    /// Releases up to 0.4.0 recorded no steps.
+    #[test]
+    fn checkpoint_of_four_words_has_no_steps() {
+        let mark = Mark::new(moment("0b5e-1", 17), 1_700_000_000_000, Steps::from_numbers(&[]));
+        assert_eq!(Mark::parse("1 0b5e-1 17 1700000000000\n"), Some(mark));
     }
 
     #[test]

@@ -152,7 +152,7 @@ pub(super) fn read(records: impl IntoIterator<Item = Vec<u8>>) -> (Vec<Volatile>
 mod tests {
     use super::*;
 
-    /// A session with one QoS 0 message, one replay and one denial, as feature level 10 writes it.
+    /// A session with one QoS 0 message, one replay and one denial, in its stored form.
     fn golden() -> Vec<u8> {
         let client = b"\x01c\0\0\0\x01l\x01z\x01\x01p\0\0\x07\0";
         let replays = b"\x01\x01#\x01\0\0\x01\x09\x01\x01a\x01\x01b\x02\0";

@@ -31,7 +31,7 @@ impl OldQueues {
     pub fn read(log: SegmentReader) -> Result<Self, StoreError> {
         let mut found = Recovery::default();
         found.read(&log, &SharedIndex::default(), usize::MAX)?;
-        found.index.settle_remembered();
+        found.index.end_reading();
         Ok(Self { log, found })
     }
 

@@ -6,19 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_clock::Instant;
-use spanmq_session::codec::{CodecError, decode_message, decode_op, decode_ops, encode_ops};
+use spanmq_session::codec::{CodecError, decode_message, decode_ops, encode_ops};
 use spanmq_session::{JournalOp, Message};
 
 use super::links::{LinkBatch, numbers};
 use super::received::Key;
 
 const VERSION: u8 = 1;
+// Kinds 1 and 3 are unused.
 const BODY: u8 = 0;
-/// Record kind: a single session op, written by earlier releases.
-const OP: u8 = 1;
 const FORGET: u8 = 2;
-/// Record kind: discards all earlier ops of a session. Written by earlier releases.
-const RESET: u8 = 3;
 const OPS: u8 = 4;
 /// Record kind: a snapshot of all journal operations of a session, replacing all earlier ones.
 const WHOLE: u8 = 5;
@@ -29,11 +26,11 @@ const RECEIVED: u8 = 6;
 /// it. Only in journals that were replicated.
 const LINK_BATCH: u8 = 7;
 const LINK_DONE: u8 = 8;
-/// Record kind: a part of a hand-over, which `handover` decodes. From feature level 10.
+/// Record kind: a part of a hand-over, which `handover` decodes.
 const HANDOVER: u8 = 9;
 pub(super) const HANDOVER_PREFIX: [u8; 2] = [VERSION, HANDOVER];
 /// The first record of a file. Mirrors start a file there too, so that they can delete the same
-/// files as their primary. It ends a session that cannot exist, which every release ignores.
+/// files as their primary. It ends a session that cannot exist, so recovery ignores it.
 pub(super) const FILE_START: [u8; 6] = [VERSION, FORGET, 0, 2, 0, 0];
 
 /// A decoded journal record.
@@ -46,7 +43,6 @@ pub(super) enum Read {
     LinkDone { run: u64, ends: RangeInclusive<u64> },
     Ops { client_id: Arc<str>, ops: Vec<JournalOp> },
     Forget { client_id: Arc<str> },
-    Reset { client_id: Arc<str> },
     Whole { client_id: Arc<str>, part: Part, ops: Vec<JournalOp> },
 }
 
@@ -160,10 +156,6 @@ pub(super) fn decode(bytes: &[u8], now: Instant, now_ms: u64) -> Result<Read, Re
             let message = decode_message(rest, now, Duration::from_millis(waited))?;
             Ok(Read::Body(Box::new(message)))
         }
-        OP => {
-            let (client_id, rest) = take_client(rest)?;
-            Ok(Read::Ops { client_id, ops: vec![decode_op(rest)?] })
-        }
         OPS => {
             let (client_id, rest) = take_client(rest)?;
             Ok(Read::Ops { client_id, ops: decode_ops(rest)? })
@@ -182,7 +174,6 @@ pub(super) fn decode(bytes: &[u8], now: Instant, now_ms: u64) -> Result<Read, Re
             Ok(Read::LinkDone { run, ends: first..=last })
         }
         FORGET => Ok(Read::Forget { client_id: take_client(rest)?.0 }),
-        RESET => Ok(Read::Reset { client_id: take_client(rest)?.0 }),
         _ => Err(RecordError::Form),
     }
 }
@@ -215,13 +206,5 @@ mod tests {
         for len in (0..bytes.len()).filter(|len| *len != 6 && *len != 8) {
             assert!(decode(&bytes[..len], Instant::now(), 5).is_err(), "{len}");
         }
-    }
-
-    #[test]
-    fn journal_record_with_one_operation_from_earlier_releases_is_decoded() {
-        let op = JournalOp::Dropped { seq: 9 };
-        let mut bytes = vec![1, 1, 0, 1, b'c'];
-        spanmq_session::codec::encode_op(&op, &mut bytes).unwrap();
-        assert_eq!(read_ops(&bytes).unwrap(), ("c".into(), vec![op]));
     }
 }

@@ -19,9 +19,9 @@ use std::time::Duration;
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use spanmq_clock::Instant;
-use spanmq_topic::{Charset, TopicName};
+use spanmq_topic::TopicName;
 
-use super::{CodecError, append, body, decode_first, decode_last, encode_with};
+use super::{CodecError, append, body, decode_first, decode_last, encode_with, old_forms};
 use crate::{
     BoxedProperties, Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS,
 };
@@ -183,8 +183,7 @@ impl<'a> MessageWriter<'a> {
 
 /// Decodes a message. `since_encoded` is the time known to have passed since it was encoded: zero
 /// for the network, the age of the file after a restart. The payload is copied, so that a small
-/// message never pins a large buffer. Properties that MQTT forbids are left out, because versions up
-/// to 0.4.0 have stored them.
+/// message never pins a large buffer.
 ///
 /// # Errors
 /// [`CodecError`] unless `bytes` is exactly one valid record.
@@ -249,16 +248,14 @@ fn read_tail(bytes: &[u8], now: Instant, since: Duration) -> Result<TailFields, 
     };
     let mut properties = tail.properties.into_owned();
     let age = Duration::from_millis(tail.age_ms).saturating_add(since);
-    let mut fields = TailFields {
+    Ok(TailFields {
         from: tail.from.into(),
         publisher: Publisher { username: tail.username.map(Arc::from), peer: tail.peer, version },
         timestamp_ms: tail.timestamp_ms,
         received: received(now, age, &mut properties),
-        properties: properties.into(),
+        properties: old_forms::properties(properties),
         origin: tail.link.map_or(Origin::Local, |remote| Origin::Link(remote.into())),
-    };
-    fields.properties.remove_invalid(Charset::Standard);
-    Ok(fields)
+    })
 }
 
 #[inline]

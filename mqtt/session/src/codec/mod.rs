@@ -5,6 +5,7 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod message;
+mod old_forms;
 
 pub use message::{
     BURST_REST_MAX, BurstRest, BurstWriter, MessageReader, MessageWriter, decode_message,
