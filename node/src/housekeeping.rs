@@ -12,7 +12,7 @@ use spanmq_clock::{expiry_clock_ms, shift_ms};
 use spanmq_config::Config;
 use spanmq_mqtt::{BrokerHandle, Countdown};
 use spanmq_raft::RaftNode;
-use spanmq_state::command::{DATES_LEVEL, RetainedCommand, SessionCommand, WillAction};
+use spanmq_state::command::{RetainedCommand, SessionCommand, WillAction};
 use spanmq_state::{Command, NodeId, portions};
 use spanmq_supervisor::Supervisor;
 
@@ -178,7 +178,7 @@ impl Housekeeping {
         });
         let detach = gone.flat_map(|(client_id, session)| {
             let (cluster, epoch) = (state.cluster(), session.owner.epoch);
-            let will = session.will.as_deref().filter(|_| cluster.features() >= DATES_LEVEL);
+            let will = session.will.as_deref();
             let last_lease_ms = self.raft.last_lease_ms(cluster.primary_of(session.owner.node));
             let date =
                 will.and_then(|it| will_dates::command((client_id, epoch, it), last_lease_ms));

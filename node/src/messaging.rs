@@ -16,7 +16,7 @@ use crate::homes::{Homes, Launcher};
 use crate::query_kind::QueryKind;
 use crate::sessions::event_order::EventOrder;
 use crate::sessions::placer::Placer;
-use crate::sessions::{countdown, legacy, old_queues};
+use crate::sessions::{countdown, migration, old_queues};
 use crate::wiring::links::{LinkPort, LinkingSlot};
 use crate::wiring::retained_writes;
 
@@ -63,7 +63,7 @@ impl Messaging {
         let peers = self.peers(config, &router, &space)?;
         let last_subscribe = retained_writes::LastSubscribe::default();
         let launcher = Launcher {
-            upgrading: legacy::Marker::new(&config.node.data_dir),
+            upgrading: migration::Marker::new(&config.node.data_dir),
             peers: peers.clone(),
             placer: Arc::new(Placer::new(raft.clone(), router.clone(), space.clone(), config)),
             events: EventOrder::start(raft.clone(), router.clone(), links.clone()),

@@ -4,8 +4,7 @@ use spanmq_raft::APPLICATION_KINDS;
 
 /// The kind of a query, which selects its handler on the other node.
 ///
-/// The numbers are part of the wire format between versions: never change or reuse one.
-/// Released versions also use 257, 260 and 261.
+/// The numbers are part of the cluster protocol.
 #[derive(Debug, Clone, Copy)]
 #[repr(u16)]
 pub(crate) enum QueryKind {

@@ -8,7 +8,6 @@ use std::time::Duration;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::RaftNode;
 use spanmq_state::NodeId;
-use spanmq_state::command::PLANNED_MOVES_LEVEL;
 use spanmq_supervisor::{Supervisor, next_tick, ticker};
 use tokio::task::JoinSet;
 
@@ -59,15 +58,11 @@ async fn follow_peers(raft: RaftNode, broker: BrokerHandle) {
         (ticker(FETCH_PERIOD), JoinSet::new(), HashSet::new());
     loop {
         ticks.tick().await;
-        if raft.level() < PLANNED_MOVES_LEVEL {
-            broker.set_sys_peers(None);
-            continue;
-        }
         while let Some(Ok(peer)) = queries.try_join_next() {
             asked.remove(&peer);
         }
         let (ids, names) = peers(&raft);
-        broker.set_sys_peers(Some(&names));
+        broker.set_sys_peers(&names);
         for (peer, name) in ids.into_iter().zip(names).filter(|(peer, _)| asked.insert(*peer)) {
             queries.spawn(fetch(raft.clone(), broker.clone(), peer, name));
         }

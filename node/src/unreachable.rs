@@ -69,19 +69,13 @@ impl Unreachable {
     }
 }
 
-/// The feature level from which every leader clears the alarm [`NO_ROOM`].
-const NO_ROOM_LEVEL: u32 = 11;
-
 /// Starts the tasks that raise and clear these alarms, until the node stops.
 pub(crate) fn watch(raft: &RaftNode, homes: &Arc<Homes>, supervisor: &Supervisor) {
     let node = raft.clone();
     supervisor.spawn("members away", move || monitor(node.clone(), UNREACHABLE, silent));
     let node = raft.clone();
     supervisor.spawn("members without room", move || {
-        monitor(node.clone(), NO_ROOM, |raft| match raft.level() >= NO_ROOM_LEVEL {
-            true => raft.members_without_room(),
-            false => BTreeSet::new(),
-        })
+        monitor(node.clone(), NO_ROOM, RaftNode::members_without_room)
     });
     let node = raft.clone();
     supervisor.spawn("alarms of former members", move || clear_former(node.clone()));

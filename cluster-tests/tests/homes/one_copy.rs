@@ -271,25 +271,14 @@ fn survivor_of_two_nodes_keeps_serving_its_persistent_clients() -> anyhow::Resul
     read(&mut client, 0..6)
 }
 
-// With `SPANMQ_BIN_BEFORE` this tests an upgrade. CI sets it to the binary of each release.
 #[test]
-fn cluster_without_copies_keeps_its_queues_if_its_nodes_are_replaced_in_turn() -> anyhow::Result<()>
-{
-    let mut cluster = Cluster::start_with("mixed", 3, &NodeOptions::without_copies())?;
-    // 0.2.0 also reports itself as 0.1.0.
-    let nodes = cluster.nodes[0].rest().get("/nodes")?.expect(200)?;
-    let needs_full_stop = nodes[0]["version"] == "0.1.0";
+fn cluster_without_copies_keeps_its_queues_if_its_nodes_restart_in_turn() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_with("in-turn", 3, &NodeOptions::without_copies())?;
     ["s", "away"].iter().try_for_each(|name| offline_session(&cluster.nodes[0], name))?;
     ["s", "away"].iter().try_for_each(|name| publish(&cluster.nodes[1], name, 0..5))?;
     cluster.nodes[0].stop()?;
     publish(&cluster.nodes[1], "s", 5..10)?;
     cluster.nodes[0].spawn()?;
-    if needs_full_stop {
-        let rest = cluster.nodes[0].rest();
-        eventually(WAIT_TIMEOUT, || rest.get("/readyz")?.expect_text(503, "stop all nodes"))?;
-        // The older node takes the session over without its queue.
-        resume(cluster.nodes[1].mqtt_port(), "s")?.disconnect()?;
-    }
     for node in &mut cluster.nodes[1..] {
         node.stop()?;
         node.spawn()?;

@@ -160,11 +160,10 @@ fn recovering_a_cluster_from_one_node_keeps_the_session_queues_of_all_nodes() ->
     ["a", "b", "c"].iter().try_for_each(|name| collect(&cluster.nodes[0], name, 0..5))
 }
 
-// With `SPANMQ_BIN_BEFORE` this tests an upgrade. CI sets it to the binary of the last release.
 #[test]
 fn messages_queued_before_a_rolling_restart_survive_a_later_loss_of_their_node()
 -> anyhow::Result<()> {
-    let mut cluster = Cluster::start("upgrade", 3)?;
+    let mut cluster = Cluster::start("restarts", 3)?;
     offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..5)?;
     let load = Load::new(cluster.nodes.iter().map(Node::mqtt_port).collect());

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::links::{ACL, SETTLE, Setup, linked, logs, routes_learnt};
-use cluster_tests::harness::{Cluster, eventually, on_node, tools};
+use cluster_tests::harness::{Cluster, eventually, on_node};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
@@ -195,27 +195,6 @@ fn resumed_subscription_gets_its_retained_values_after_a_crash_and_only_once() -
         app.disconnect()?;
     }
     Ok(())
-}
-
-#[test]
-fn persistent_session_loses_a_denied_subscription_while_an_older_member_would_resume_it()
--> Result<()> {
-    let Some(program) = tools::released("0.4.0")? else { return Ok(()) };
-    let mut cluster = Setup { program: Some(program), ..Setup::default() }.start("mixed", 2)?;
-    let node = &mut cluster.nodes[0];
-    node.stop()?;
-    node.options.program = None;
-    node.start()?;
-    let (node, connect) = (&cluster.nodes[0], Connect::new("app").persistent());
-    let (mut app, _) = eventually(SETTLE, || Client::connect(node.mqtt_port(), &connect))?;
-    app.subscribe("t/#", 1)?;
-    let rules = json!({ "text": format!("{{deny, all, subscribe, [\"t/#\"]}}.\n{ACL}") });
-    node.rest().put("/authorization/rules", &rules)?.expect(200)?;
-    eventually(SETTLE, || {
-        let (shown, _) = on_node(node, &["clients", "show", "app"], 0)?;
-        ensure!(!shown.contains("t/#"), "{shown}");
-        Ok(())
-    })
 }
 
 #[test]

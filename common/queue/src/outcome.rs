@@ -12,7 +12,7 @@ pub const UNREACHABLE: ReasonCode = ReasonCode::SERVER_UNAVAILABLE;
 pub const BUSY: ReasonCode = ReasonCode::SERVER_BUSY;
 
 /// Temporary refusal (0x9F) to protect the reserve of a disk. It can last for days, so unlike
-/// [`BUSY`] it is reported at once to a publisher that still waits. From feature level 10.
+/// [`BUSY`] it is reported at once to a publisher that still waits.
 pub const NO_SPACE: ReasonCode = ReasonCode::new(0x9F);
 
 /// Refused by a link whose buffer is full and configured to reject new messages (0x96). Unlike a

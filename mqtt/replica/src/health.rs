@@ -45,7 +45,6 @@ const HUNG: Level = LIMIT * 10;
 
 /// What a node tells another about itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct HealthReport {
     /// The level of the symptoms that only this node can cause, and of the others.
     own: Level,

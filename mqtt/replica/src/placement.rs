@@ -60,7 +60,7 @@ impl Facts<'_> {
     /// one node's homes, and with them its load after a failure, go to all other nodes.
     pub(crate) fn rank(&self, home: NodeId, node: NodeId) -> u64 {
         // First homes follow the ring of node IDs, which gives each node the same number of their
-        // copies, and keeps them where released versions put them.
+        // copies.
         if self.is_member(home) {
             return node.wrapping_sub(home);
         }

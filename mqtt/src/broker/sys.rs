@@ -89,10 +89,8 @@ impl BrokerHandle {
         }
         // On a single node, even a session whose client has not returned yet belongs to this node.
         let (node, is_alone) = (&shared.ports.identity.name, shared.ports.propose.is_alone());
-        let mut sys = shared.sys.lock();
-        let (messages, is_for_all) = (sys.publish(values), is_alone || sys.peers.is_none());
-        drop(sys);
-        self.send_sys(&messages, (!is_for_all).then_some(node));
+        let messages = shared.sys.lock().publish(values);
+        self.send_sys(&messages, (!is_alone).then_some(node));
     }
 
     /// Publishes the current statistics. Call it every [`Self::sys_interval`].
@@ -114,7 +112,7 @@ impl BrokerHandle {
     /// The version of the values that this node has of a peer.
     #[must_use]
     pub fn sys_version_of(&self, peer: &str) -> Option<u64> {
-        Some(self.shared().sys.lock().peers.as_ref()?.get(peer)?.values.version)
+        Some(self.shared().sys.lock().peers.get(peer)?.values.version)
     }
 
     /// Stores a peer's values, and publishes the new ones to the clients that it relays here.
@@ -123,15 +121,9 @@ impl BrokerHandle {
         self.send_sys(&messages, Some(peer));
     }
 
-    /// Forgets the values of all peers but these. `None` says that the peers cannot report theirs, so
-    /// that relayed clients get this node's.
-    pub fn set_sys_peers(&self, names: Option<&[Arc<str>]>) {
-        let shared = self.shared();
-        let peers = &mut shared.sys.lock().peers;
-        match names {
-            Some(names) => peers.get_or_insert_default().retain(|name, _| names.contains(name)),
-            None => *peers = None,
-        }
+    /// Forgets the values of all peers but these.
+    pub fn set_sys_peers(&self, names: &[Arc<str>]) {
+        self.shared().sys.lock().peers.retain(|name, _| names.contains(name));
     }
 
     /// A worker whose mailbox is full misses the values.

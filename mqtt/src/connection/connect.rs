@@ -31,7 +31,7 @@ use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
 use crate::worker::close_reason::Close;
 use crate::worker::dating::Date;
-use crate::worker::directory::{Claimed, abandon, claim_session, skip_claim, withdraw};
+use crate::worker::directory::{Claimed, claim_session, skip_claim, withdraw};
 use crate::worker::handlers::meter::VOLUME_USED_UP;
 use crate::worker::home::{HeldWill, Home};
 use crate::worker::mail::SlotKey;
@@ -431,12 +431,7 @@ async fn claim_here<'a>(
     if claimed.as_ref().is_err_and(|code| *code != ReasonCode::SERVER_UNAVAILABLE) {
         held.iter_mut().for_each(HeldWill::settle);
     }
-    let claimed = claimed?;
-    if claimed.session_present && claimed.previous.is_some_and(|it| it.node != home.ports.id) {
-        abandon(home, &client.client_id, claimed.epoch).await;
-        return Err(ReasonCode::SERVER_UNAVAILABLE.into());
-    }
-    Ok(Entry { claimed, held, sessionless: None })
+    Ok(Entry { claimed: claimed?, held, sessionless: None })
 }
 
 /// Waits for a place among the claims in progress. `None` if the client gives up or the home stops.

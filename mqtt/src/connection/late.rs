@@ -43,9 +43,9 @@ pub(super) fn waited(
         let age = timeline.age(spanmq_clock::Instant::now(), idle)?;
         let before_lapse = worker.borrow_mut().cx.stamp_before_lapse(age);
         let stamp = before_lapse.or(timeline.unanswered.get().copied())?;
-        let clock = shared.ports.retained.clock();
-        let since_ms = clock.now_ms.saturating_sub(age.as_millis() as Millis);
-        clock.is_shared.then_some(Waited { since_ms, stamp: stamp.max(since_ms), late: None })
+        let now_ms = shared.ports.retained.clock().now_ms;
+        let since_ms = now_ms.saturating_sub(age.as_millis() as Millis);
+        Some(Waited { since_ms, stamp: stamp.max(since_ms), late: None })
     })?;
     // The end of a large input has not been read yet.
     let is_closed = !io.is_active() || socket.inspect(spanmq_tcp::is_closed_by_peer) == Some(true);

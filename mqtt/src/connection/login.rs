@@ -31,16 +31,11 @@ pub(super) async fn identify(
 /// Returns the client's authenticated identity, including its mountpoint (topic prefix), which is
 /// expanded from `template`.
 fn mount(
-    shared: &Shared,
     template: &str,
     login: Arc<str>,
     client_id: &str,
     username: Option<&str>,
 ) -> Result<Arc<str>, Refusal> {
-    if !template.is_empty() && !shared.ports.authenticate.knows_mountpoints() {
-        let why = "the listener has a mountpoint, which requires all members to be upgraded";
-        return Err(Refusal::new(ReasonCode::SERVER_UNAVAILABLE, why.to_owned()));
-    }
     crate::mountpoint::principal(login, template, client_id, username).map_err(|why| Refusal {
         code: ReasonCode::NOT_AUTHORIZED,
         why: why.into(),
@@ -96,7 +91,7 @@ async fn authenticate(
             (principal, is_superuser, username, Some(grant))
         }
     };
-    let principal = mount(shared, &config.mountpoint, principal, &client_id, username.as_deref())?;
+    let principal = mount(&config.mountpoint, principal, &client_id, username.as_deref())?;
     Ok(Client {
         client_id,
         username,

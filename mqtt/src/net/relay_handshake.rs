@@ -16,7 +16,7 @@ use crate::ports::Client;
 use crate::rate::Rates;
 
 /// The format version, sent as the first byte.
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 /// Maximum size of an encoded handshake; the will accounts for most of it.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -29,24 +29,8 @@ pub(crate) struct RelayHandshake {
     packet_bytes_max: u32,
     keep_alive_max_s: u16,
     idle_timeout: Duration,
-    #[serde(skip)]
-    additions: Additions,
-    /// Appended after the additions if it is set. Releases up to 0.4.0 ignore it.
-    #[serde(skip)]
-    pub(crate) waited: Option<Waited>,
-}
-
-/// Optional fields, appended to the handshake unless they have their default values. Releases up to
-/// 0.2.0 ignore them.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Additions {
     rates: Rates,
-}
-
-impl Additions {
-    fn of(listener: &ListenerConfig) -> Self {
-        Self { rates: listener.rates }
-    }
+    pub(crate) waited: Option<Waited>,
 }
 
 impl RelayHandshake {
@@ -57,7 +41,7 @@ impl RelayHandshake {
             packet_bytes_max: listener.packet_bytes_max,
             keep_alive_max_s: listener.keep_alive_max_s,
             idle_timeout: listener.idle_timeout,
-            additions: Additions::of(listener),
+            rates: listener.rates,
             waited: None,
         }
     }
@@ -67,32 +51,15 @@ impl RelayHandshake {
         let mut out = vec![VERSION];
         let config = bincode::config::standard();
         bincode::serde::encode_into_std_write(self, &mut out, config).ok()?;
-        if self.additions != Additions::default() || self.waited.is_some() {
-            bincode::serde::encode_into_std_write(&self.additions, &mut out, config).ok()?;
-        }
-        if let Some(waited) = &self.waited {
-            bincode::serde::encode_into_std_write(waited, &mut out, config).ok()?;
-        }
         (out.len() <= BYTES_MAX).then(|| out.into())
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (&version, rest) = bytes.split_first()?;
         let config = bincode::config::standard().with_limit::<BYTES_MAX>();
-        let read = (version == VERSION).then(|| {
-            let (mut handshake, mut length): (Self, _) =
-                bincode::serde::decode_from_slice(rest, config)?;
-            if let Some(more @ [_, ..]) = rest.get(length..) {
-                let (additions, added) = bincode::serde::decode_from_slice(more, config)?;
-                (handshake.additions, length) = (additions, length + added);
-            }
-            if let Some(more @ [_, ..]) = rest.get(length..) {
-                handshake.waited = Some(bincode::serde::decode_from_slice(more, config)?.0);
-            }
-            Ok::<_, bincode::error::DecodeError>(handshake)
-        });
+        let read = (version == VERSION).then(|| bincode::serde::decode_from_slice(rest, config));
         match read {
-            Some(Ok(handshake)) => Some(handshake),
+            Some(Ok((handshake, _))) => Some(handshake),
             Some(Err(error)) => {
                 tracing::error!(%error, "cannot decode a peer's handshake for a relayed client");
                 None
@@ -115,7 +82,7 @@ impl RelayHandshake {
             keep_alive_max_s: self.keep_alive_max_s,
             idle_timeout: self.idle_timeout,
             zone: self.client.zone.clone(),
-            rates: self.additions.rates,
+            rates: self.rates,
             ..ListenerConfig::new(&self.client.listener, nowhere, Transport::Tcp)
         }
     }
@@ -126,7 +93,7 @@ impl RelayHandshake {
             && listener.packet_bytes_max == self.packet_bytes_max
             && listener.keep_alive_max_s == self.keep_alive_max_s
             && listener.idle_timeout == self.idle_timeout
-            && Additions::of(listener) == self.additions
+            && listener.rates == self.rates
     }
 }
 
@@ -209,13 +176,13 @@ mod tests {
         let listener = ListenerConfig::new("tcp:default", bind, Transport::Tcp);
         let bytes = RelayHandshake::new(&client, &connect, &listener).encode().unwrap();
         assert!(!bytes.windows(6).any(|part| part == b"secret"));
-        // The encoding must not change, because other releases decode it.
+        // The encoding is part of the cluster protocol.
         let golden =
-            b"\x02\x01c\x01\x01u\x00\x01\x00\n\x00\x00\x01\x05\x0btcp:default\x07default\x02\x03u:\
+            b"\x03\x01c\x01\x01u\x00\x01\x00\n\x00\x00\x01\x05\x0btcp:default\x07default\x02\x03u:\
               u\x00\x00\x00\x00\
               \x02\x00\x00<\x01c\x01\x01u\x00\x01\x01w\x04gone\x01\x01\x05\x00\x00\x00\x00\
               \x00\x00\xfbX\x02\x01\n\x00\x00\x01\x00\x00\xfc\x00\x00\x10\x00\x00\xfc\x80Q\x01\x00\
-              \x00";
+              \x00\x00\x00\x00\x00\x00\x00\x00\x00";
         assert_eq!(bytes.escape_ascii().to_string(), golden.escape_ascii().to_string());
         let read = RelayHandshake::decode(&bytes).unwrap();
         assert_eq!(read.client, *client);
@@ -227,7 +194,6 @@ mod tests {
         let late = Some(Late { keeps_will: true, may_have_qos_2: false });
         let waited = Some(Waited { since_ms: 7, stamp: 8, late });
         let longer = RelayHandshake { waited, ..read }.encode().unwrap();
-        assert!(longer.starts_with(&bytes));
         assert_eq!(RelayHandshake::decode(&longer).unwrap().waited, waited);
     }
 }

@@ -18,16 +18,6 @@ pub trait Directory: Send + Sync + 'static {
     /// Looks up a persistent session that the directory assigns to this home.
     fn session_here(&self, client_id: &Arc<str>) -> Option<KnownSession>;
 
-    /// Whether every member can read a journal that ends with a hand-over.
-    fn knows_handovers(&self) -> bool {
-        false
-    }
-
-    /// Whether every member honours the mark of a suspended subscription.
-    fn knows_suspensions(&self) -> bool {
-        true
-    }
-
     /// The unpublished will of the connection `epoch`, and when it is due. `None` if the client has
     /// connected again.
     fn delayed_will(&self, _client_id: &str, _epoch: Epoch) -> Option<(Millis, OrphanedWill)> {
@@ -73,7 +63,7 @@ pub(crate) fn stored_form(
     StoredSubscription { filter: filter.to_string().into(), options: bits, id: options.id }
 }
 
-/// Parses a subscription from the directory. `None` if another release wrote an unknown value.
+/// Parses a subscription from the directory. `None` if it has an invalid value.
 pub(crate) fn from_stored(
     stored: &StoredSubscription,
 ) -> Option<(Subscription, SubscriptionOptions)> {

@@ -21,8 +21,8 @@ pub struct HomePorts {
 }
 
 impl HomePorts {
-    /// The number under which the home announces its routes. Released versions use the node's
-    /// restart count for a home without copies, which is always lower.
+    /// The number under which the home announces its routes. It exceeds a node's restart count, under
+    /// which 0.1.0 and 0.2.0 have stored the routes of a home without copies.
     pub(crate) const fn incarnation(&self) -> Incarnation {
         (1 << 32) + self.epoch
     }

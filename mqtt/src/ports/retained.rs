@@ -25,8 +25,6 @@ pub struct ClockReading {
     pub now_ms: Millis,
     /// If this node has lost its lease, the date of its last renewal.
     pub lost_lease_ms: Option<Millis>,
-    /// False during a rolling upgrade, while each node still uses its own clock.
-    pub is_shared: bool,
 }
 
 /// Reads retained messages from this node's copy of the replicated state.
@@ -53,7 +51,7 @@ pub trait RetainedSource: Send + Sync + 'static {
     }
 
     fn clock(&self) -> ClockReading {
-        ClockReading { now_ms: crate::expiry_clock_ms(), lost_lease_ms: None, is_shared: true }
+        ClockReading { now_ms: crate::expiry_clock_ms(), lost_lease_ms: None }
     }
 
     /// Asks for [`BrokerHandle::retained_stored`](crate::BrokerHandle::retained_stored) to be called

@@ -77,14 +77,13 @@ pub(super) struct Dating {
     /// The next region stamp, as of the last housekeeping.
     pub(super) stamp: Millis,
     lapse: Option<Lapse>,
-    is_enabled: bool,
     /// Moves a date by the steps of the clock since then, as a link does before it sends a message.
     corrected_ms: fn(Millis) -> Millis,
 }
 
 impl Dating {
     pub(super) fn new(corrected_ms: fn(Millis) -> Millis) -> Self {
-        Self { read_at: None, now_ms: 0, stamp: 0, lapse: None, is_enabled: false, corrected_ms }
+        Self { read_at: None, now_ms: 0, stamp: 0, lapse: None, corrected_ms }
     }
 
     /// Reads the clock, unless that was already done at `now`.
@@ -93,27 +92,21 @@ impl Dating {
         if before == Some(now) {
             return;
         }
-        let ClockReading { now_ms, lost_lease_ms, is_shared } = read();
+        let ClockReading { now_ms, lost_lease_ms } = read();
         let before = before.unwrap_or(now);
         let hung_ms = (now - before >= HANG).then_some(self.now_ms);
-        if let Some(last_ms) = hung_ms.into_iter().chain(lost_lease_ms).min().filter(|_| is_shared)
-        {
+        if let Some(last_ms) = hung_ms.into_iter().chain(lost_lease_ms).min() {
             let date_ms = now_ms.min(last_ms + READING_INTERVAL_MS);
             let earlier = self.lapse.filter(|it| before <= it.ended + SETTLE);
             let lapse =
                 earlier.unwrap_or(Lapse { date_ms, stamp: self.stamp, began: before, ended: now });
             self.lapse = Some(Lapse { ended: now, ..lapse });
         }
-        (self.now_ms, self.is_enabled) = (now_ms, is_shared);
+        self.now_ms = now_ms;
     }
 
     pub(super) fn now_ms(&self) -> Millis {
         self.now_ms
-    }
-
-    /// Whether all members use the cluster clock. Until then, nothing is backdated.
-    pub(super) fn is_enabled(&self) -> bool {
-        self.is_enabled
     }
 
     /// The date of input that is read now, and that may have waited since before a lapse.
@@ -159,7 +152,7 @@ impl Dating {
         is_subscriber: impl FnOnce() -> bool,
     ) {
         let is_ahead = (self.now_ms..self.now_ms + ANSWER_AHEAD_MAX_MS).contains(&seen_ms);
-        if is_ahead && self.is_enabled && !self.of_input(now).is_backdated && is_subscriber() {
+        if is_ahead && !self.of_input(now).is_backdated && is_subscriber() {
             conn.last_ms = conn.last_ms.max(seen_ms + 1);
         }
     }
@@ -214,11 +207,7 @@ mod tests {
         /// Reads the clock every 200 ms from `from` to `to`.
         fn run(&mut self, from: Millis, to: Millis, lost_lease_ms: Option<Millis>) {
             for now_ms in (from..=to).step_by(200) {
-                self.0.update(at(now_ms), || ClockReading {
-                    now_ms,
-                    lost_lease_ms,
-                    is_shared: true,
-                });
+                self.0.update(at(now_ms), || ClockReading { now_ms, lost_lease_ms });
             }
         }
 
@@ -313,7 +302,7 @@ mod tests {
         for ms in (3_200..=5_000).step_by(200) {
             let step_ms = if ms > 4_000 { 600_000 } else { 0 };
             let lost_lease_ms = (ms >= lost_at).then_some(2_000 + step_ms);
-            let reading = ClockReading { now_ms: ms + step_ms, lost_lease_ms, is_shared: true };
+            let reading = ClockReading { now_ms: ms + step_ms, lost_lease_ms };
             rig.0.update(at(ms), || reading);
         }
         let mut write = || rig.0.of_write(at(5_000), &mut conn).ms;
@@ -341,15 +330,5 @@ mod tests {
         };
         let dates = [999, 1_000, 1_200, 9_000].map(|ms| answer(ms, true));
         assert_eq!((dates, answer(1_200, false)), ([1_000, 1_001, 1_201, 1_000], 1_000));
-    }
-
-    #[test]
-    fn nothing_is_backdated_during_a_rolling_upgrade() {
-        let mut dating = Dating::new(identity);
-        for now_ms in [0, 6_000] {
-            let reading = ClockReading { now_ms, lost_lease_ms: Some(0), is_shared: false };
-            dating.update(at(now_ms), || reading);
-        }
-        assert_eq!(dating.of_input(at(6_000)), prompt(6_000));
     }
 }

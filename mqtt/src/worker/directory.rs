@@ -256,14 +256,6 @@ fn stored_will(will: &Will, client: &Client) -> StoredWill {
     }
 }
 
-/// Abandons a claim for a session in another home, which keeps the session. The directory accepts
-/// such a claim only while a member runs a release that hands sessions over.
-pub(crate) async fn abandon(home: &Home, client_id: &Arc<str>, epoch: Epoch) {
-    let command = SessionCommand::Abandon { client_id: client_id.clone(), epoch };
-    // Ignore failure: without a quorum, the claim remains until the next claim replaces it.
-    let _ = propose_one(home, command).await;
-}
-
 /// Ends a claim whose connection was never accepted, so that its will is not published.
 pub(crate) async fn withdraw(
     home: &Home,
@@ -289,7 +281,6 @@ pub(crate) async fn sync_presence(home: &Home, client_id: Arc<str>, epoch: Epoch
     // directory tries again.
     let Ok(claimed) = claim_again(home, &presence).await else { return };
     if claimed.previous.is_some_and(|previous| previous.node != home.ports.id) {
-        abandon(home, &client_id, claimed.epoch).await;
         home.ask_session(&client_id, move |worker, key| {
             let slot = worker.homes.slot_mut(key).filter(|it| it.is_connected_as(epoch))?;
             // Discard the will, because the cluster considered this connection lost and has already

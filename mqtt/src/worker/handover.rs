@@ -17,7 +17,7 @@ const TAKEOVERS_LIMIT: Duration = Duration::from_millis(500);
 /// Gives the store the hand-over of a home whose clients are disconnected.
 pub(crate) async fn save(home: &Home) {
     let (store, key) = (&home.store, home.key);
-    if !store.takes_handover() || !home.ports.directory.knows_handovers() {
+    if !store.takes_handover() {
         return;
     }
     let takeovers = async {

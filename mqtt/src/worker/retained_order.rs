@@ -214,13 +214,10 @@ impl WorkerCx {
         }
         will.timestamp_ms = expiry_clock_ms_at(self.now);
         let ms = self.read_clock();
+        will.id = will.id.for_will();
         if !will.retain {
-            return Some(Message { id: will.id.for_will(), ..will });
-        }
-        if !self.dating.is_enabled() {
             return Some(will);
         }
-        will.id = will.id.for_will();
         set_date(&mut will, ended.unwrap_or(Date { ms, is_backdated: false }));
         let stored = self.shared.ports.retained.stamp(&will.topic);
         if let WillFate::Backdate { connected_ms, is_confirmed } = fate {

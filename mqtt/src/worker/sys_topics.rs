@@ -87,15 +87,15 @@ pub(crate) struct SysTopics {
     name: Arc<str>,
     ids: MessageIds,
     pub(crate) own: NodeTopics,
-    /// By node name. `None` in a cluster with older nodes, where all clients get this node's values.
-    pub(crate) peers: Option<BTreeMap<Arc<str>, NodeTopics>>,
+    /// By node name.
+    pub(crate) peers: BTreeMap<Arc<str>, NodeTopics>,
 }
 
 impl SysTopics {
     pub(crate) fn new(name: Arc<str>) -> Self {
         let mut own = NodeTopics::default();
         own.values.version = rand::random();
-        Self { name, ids: MessageIds::new(), own, peers: Some(BTreeMap::new()) }
+        Self { name, ids: MessageIds::new(), own, peers: BTreeMap::new() }
     }
 
     /// The stored values for a new subscription to `filter`, by a client that is connected to `node`.
@@ -104,8 +104,8 @@ impl SysTopics {
         node: Option<&Arc<str>>,
         filter: &TopicFilter,
     ) -> VecDeque<Retained> {
-        let topics = match (node, &self.peers) {
-            (Some(node), Some(peers)) if *node != self.name => peers.get(node),
+        let topics = match node {
+            Some(node) if *node != self.name => self.peers.get(node),
             _ => Some(&self.own),
         };
         let (all, now) =
@@ -126,8 +126,7 @@ impl SysTopics {
 
     /// Stores all values of a peer, and returns the messages to send for the new ones.
     pub(crate) fn publish_of(&mut self, peer: &Arc<str>, values: SysValues) -> Arc<[Arc<Message>]> {
-        let Some(peers) = &mut self.peers else { return Arc::default() };
-        let topics = peers.entry(peer.clone()).or_default();
+        let topics = self.peers.entry(peer.clone()).or_default();
         let new = topics.values.advance(values);
         topics.messages(peer, new, &mut self.ids)
     }
@@ -169,11 +168,16 @@ mod tests {
     }
 
     #[test]
-    fn relayed_client_gets_this_nodes_values_only_in_a_cluster_with_older_nodes() {
+    fn relayed_client_gets_the_values_of_the_node_that_it_is_connected_to() {
         let (mut sys, filter) = (SysTopics::new("n1".into()), "$SYS/#".parse().unwrap());
         sys.publish(values(&[("a", "1")]));
         assert!(sys.retained(Some(&"n2".into()), &filter).is_empty());
-        sys.peers = None;
-        assert_eq!(&*sys.retained(Some(&"n2".into()), &filter)[0].topic, "$SYS/brokers/n1/a");
+        let mut of_peer = SysValues::default();
+        of_peer.record(&values(&[("b", "1")]));
+        sys.publish_of(&"n2".into(), of_peer);
+        for (node, topic) in [("n1", "$SYS/brokers/n1/a"), ("n2", "$SYS/brokers/n2/b")] {
+            let retained = sys.retained(Some(&node.into()), &filter);
+            assert_eq!(Vec::from_iter(retained.iter().map(|it| &*it.topic)), [topic]);
+        }
     }
 }

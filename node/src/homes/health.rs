@@ -9,9 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use spanmq_port::RequestError;
 use spanmq_replica::{Decision, Health, HealthReport, Sample, Standing, Symptom};
-use spanmq_state::command::{HEALTH_LEVEL, PLANNED_MOVES_LEVEL};
 use spanmq_state::{AlarmKind, Home, NodeId};
 use spanmq_supervisor::ticker;
 use tokio::sync::watch;
@@ -182,27 +180,15 @@ impl Homes {
     /// Call this before the lease is resumed, without which no home returns.
     async fn begin_probation(&self) {
         let me = self.raft.id();
-        if self.raft.level() >= PLANNED_MOVES_LEVEL {
-            self.propose(put_failures(me, &self.failures(me).after_stepping_aside())).await;
-        }
+        self.propose(put_failures(me, &self.failures(me).after_stepping_aside())).await;
     }
 
     async fn exchange_reports(self: Arc<Self>, node: NodeId) {
         let report = self.report_for(node);
-        match self.raft.peers().query(node, QueryKind::Health, report, ANSWER_LIMIT).await {
-            Ok(answer) => self.note_report(node, &answer),
-            // An older release has no symptoms to report. A node that is starting has none either, but
-            // takes no work.
-            Err(RequestError::UnknownKind { .. }) if self.is_older(node) => {
-                self.note_report(node, b"{}")
-            }
-            Err(_) => {}
+        let answer = self.raft.peers().query(node, QueryKind::Health, report, ANSWER_LIMIT).await;
+        if let Ok(answer) = answer {
+            self.note_report(node, &answer);
         }
-    }
-
-    fn is_older(&self, node: NodeId) -> bool {
-        let state = self.raft.state();
-        state.cluster().member(node).is_some_and(|it| it.features < HEALTH_LEVEL)
     }
 
     fn report_for(&self, node: NodeId) -> Bytes {

@@ -43,7 +43,7 @@ pub(crate) struct Launcher {
     pub(crate) space: DiskSpace,
     pub(crate) lost_after: Duration,
     pub(crate) last_subscribe: LastSubscribe,
-    pub(crate) upgrading: crate::sessions::legacy::Marker,
+    pub(crate) upgrading: crate::sessions::migration::Marker,
     pub(crate) runtime: Handle,
     pub(crate) supervisor: Supervisor,
     /// Lets the node wait for stopping homes: each holds a receiver until it has

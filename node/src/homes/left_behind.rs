@@ -16,7 +16,7 @@ use spanmq_state::command::ClusterCommand;
 
 use super::Homes;
 use super::copy::JournalCopy;
-use crate::sessions::legacy;
+use crate::sessions::migration;
 use crate::sessions::old_queues::{RETRY, deliver, record};
 
 const FOLDER: &str = "old-queues";
@@ -124,7 +124,7 @@ impl Homes {
         }
         if home == me && self.launcher.upgrading.is_set() {
             for queues in &journals {
-                legacy::finish_set_aside((&self.raft, &self.broker), queues).await?;
+                migration::finish_set_aside((&self.raft, &self.broker), queues).await?;
             }
             self.launcher.upgrading.clear();
         }

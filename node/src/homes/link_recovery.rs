@@ -14,7 +14,6 @@ use spanmq_linking::{
 };
 use spanmq_mqtt::{BufferId, HomeHandle, LinkBatch};
 use spanmq_port::RequestError;
-use spanmq_state::command::RECOVERY_LEVEL;
 use spanmq_state::{Millis, NodeId};
 use spanmq_supervisor::next_tick;
 
@@ -271,7 +270,6 @@ impl Round<'_> {
         }
         let settled = progress.settled_in(buffer.run);
         if let Some(end) = settled.iter().map(|run| run.end).max() {
-            // The node reports them only once all members can store them.
             let list = LinkBatch { buffer: lists, end, bytes: json(&settled) };
             // Without the list, these messages are only sent again. So nothing waits for its copies.
             let _ = tokio::time::timeout(PAUSE, self.home.keep_link_batch(list)).await;
@@ -295,7 +293,7 @@ impl Round<'_> {
     /// node reports the same floor when it returns, unless it fails again first.
     async fn keep_recovered(&self, buffer: &BufferId, reached_ms: Millis) {
         let raft = &self.copies.homes.raft;
-        if reached_ms > 0 && raft.level() >= RECOVERY_LEVEL {
+        if reached_ms > 0 {
             self.keep_floor(buffer, reached_ms + 1, &SetBy { recoverer: raft.id() }).await;
         }
     }

@@ -164,28 +164,11 @@ impl Homes {
                 return Ok(());
             }
             if Instant::now() >= limit && !awaited.iter().any(is_loading) {
-                match self.upgrade_problem() {
-                    Some(problem) => tracing::error!("this node is not ready: {problem}"),
-                    None => tracing::warn!("this node does not serve its homes yet"),
-                }
+                tracing::warn!("this node does not serve its homes yet");
                 return Ok(());
             }
             let _ = tokio::time::timeout(TICK, served.changed()).await;
         }
-    }
-
-    /// Why this node serves no clients in a cluster with an older release, and what to do.
-    pub(crate) fn upgrade_problem(&self) -> Option<String> {
-        let has_mirrors = self.router.register(self.raft.id()).is_some_and(|it| it.has_mirrors());
-        let old = self
-            .launcher
-            .placer
-            .blocked_by()
-            .filter(|_| !has_mirrors && self.launcher.placer.anchor().is_none())?;
-        Some(format!(
-            "{old} runs an older release and its sessions have no copies, so the cluster cannot be \
-             upgraded node by node; stop all nodes and start them with this release"
-        ))
     }
 
     /// Spawns a replication task. A panic in it stops the node, because publishers would otherwise

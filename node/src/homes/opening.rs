@@ -1,11 +1,11 @@
 //! Registers homes: this node's first one, further ones for new sessions, and those of members that
-//! a released version removed without ever registering their home.
+//! 0.1.0 or 0.2.0 removed without ever registering their home.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use spanmq_replica::SPARE;
-use spanmq_state::command::{ClusterCommand, HOMES_LEVEL};
+use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Home, NodeId};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
@@ -21,12 +21,11 @@ const NUMBERS: std::ops::Range<u16> = 0..16_000;
 const READY_LIMIT: Duration = Duration::from_secs(3);
 
 impl Homes {
-    /// Registers this node's first home, once the cluster allows it.
+    /// Registers this node's first home, once it is a member.
     pub(super) async fn register_first(&self, copy: &JournalCopy) {
         let me = self.raft.id();
         // The replicated state lists this node as a member shortly after it has joined.
-        let is_ready = self.raft.level() >= HOMES_LEVEL && self.members().contains(&me);
-        if is_ready && self.launcher.placer.blocked_by().is_none() {
+        if self.members().contains(&me) {
             if copy.status().position.next > 0
                 && let Err(error) = self.launcher.upgrading.set()
             {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use spanmq_replica::{Failures, Probation};
-use spanmq_state::command::PLANNED_MOVES_LEVEL;
 use spanmq_state::{Home, NodeId};
 use spanmq_supervisor::ticker;
 
@@ -19,9 +18,7 @@ impl Homes {
     /// Counts a failure of the former primary of a home that this node has taken over. `all` are the
     /// registers from before the takeover.
     pub(super) async fn count_failure(self: Arc<Self>, lost: Home, all: Vec<Home>) {
-        // An older release would never end its probation.
-        if self.raft.level() >= PLANNED_MOVES_LEVEL
-            && self.members().contains(&lost.server)
+        if self.members().contains(&lost.server)
             && let Some(next) = self.failures(lost.server).after_losing(&lost, &all)
             // A slow node may be restarted, and then does not know that it has stepped aside.
             && let next = if self.is_aside(lost.server) { next.after_stepping_aside() } else { next }

@@ -24,16 +24,12 @@ pub(super) struct Report {
     pub(super) is_willing: bool,
     /// The state of all of the home's copies if the reporting node is its primary, otherwise empty.
     copies: Vec<HomeCopy>,
-    #[serde(default)]
     reaches_primary: bool,
     /// The node to which the reporting primary is moving the home.
-    #[serde(default)]
     moving_to: Option<NodeId>,
     /// Whether the node's disk is down to its reserve.
-    #[serde(default)]
     pub(super) is_low: bool,
     /// Whether the home takes the clean sessions of the reporting node, which keeps it there.
-    #[serde(default)]
     is_anchor: bool,
 }
 
@@ -150,13 +146,12 @@ impl Homes {
         HomesInfo { copies: self.copies_due(), balance, balancing, homes, nodes }
     }
 
-    /// Describes the first home of a member that is starting, or that runs a released version and
-    /// has no copies.
+    /// Describes a member's first home that has no register yet: the member is starting, or has not
+    /// run since 0.1.0 or 0.2.0.
     fn unregistered(&self, id: NodeId) -> HomeInfo {
-        let (state, advice) = match self.upgrade_problem() {
-            Some(problem) => (HomeState::Unavailable, Some(format!("{problem}."))),
-            None if self.is_up(id) => (HomeState::Copying, None),
-            None => (HomeState::Unavailable, Some(ONLY_COPY.to_owned())),
+        let (state, advice) = match self.is_up(id) {
+            true => (HomeState::Copying, None),
+            false => (HomeState::Unavailable, Some(ONLY_COPY.to_owned())),
         };
         let (name, copies, sessions) =
             (self.name_of(id), vec![self.copy_on(id)], self.sessions_in(id));

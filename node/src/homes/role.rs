@@ -135,8 +135,6 @@ impl HomeRole {
             Step::Watch => {}
             Step::SetAside => homes.set_aside(self.id, copy).await,
             Step::Delete => blocking(move || copy.delete()).await,
-            Step::Ask { .. }
-                if !home.has_mirrors() && homes.launcher.placer.blocked_by().is_some() => {}
             Step::Ask { nodes, prepare } => {
                 if prepare {
                     copy.preparation.want(home.epoch + 1);

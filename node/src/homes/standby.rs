@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use spanmq_host::blocking;
 use spanmq_mqtt::StartError;
 use spanmq_mqtt::ports::BoxFuture;
-use spanmq_port::RequestError;
 use spanmq_state::{Home, NodeId};
 
 use super::Homes;
@@ -59,12 +58,8 @@ impl Homes {
     pub(super) async fn prepare_on(&self, successor: NodeId, home: &Home) -> bool {
         let question = json(&(home.id, home.epoch + 1));
         let kind = QueryKind::PrepareStandby;
-        match self.raft.peers().query(successor, kind, question, READY_LIMIT * 2).await {
-            Ok(answer) => serde_json::from_slice(&answer).unwrap_or(false),
-            // Count a node that does not know this query as ready: its older release has no
-            // standbys, and reads the journal when it becomes primary.
-            Err(error) => matches!(error, RequestError::UnknownKind { .. }),
-        }
+        let answer = self.raft.peers().query(successor, kind, question, READY_LIMIT * 2).await;
+        answer.is_ok_and(|it| serde_json::from_slice(&it).unwrap_or(false))
     }
 
     /// Keeps reading new records of a home's journal copy into the copy's index, or into its

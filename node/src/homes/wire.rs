@@ -36,8 +36,7 @@ pub(super) enum MirrorReply {
     Follows {
         run: u64,
         next: u64,
-        /// The [`Room`](spanmq_segment::Room) on its disk. Earlier releases neither send nor read it.
-        #[serde(default)]
+        /// The [`Room`](spanmq_segment::Room) on its disk.
         room: u8,
     },
     /// The reason why the mirror cannot replicate, shown in the home's status.

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
 
 use super::presence::{self, FormerPrimary};
-use super::{legacy, wills};
+use super::{migration, wills};
 
 /// Delay before the read barrier is retried while the cluster has no quorum.
 const BARRIER_RETRY: Duration = Duration::from_secs(2);
@@ -40,8 +40,8 @@ pub(crate) struct DirectoryFollower {
     pub(crate) home: NodeId,
     pub(crate) handle: HomeHandle,
     pub(crate) journal: Arc<HomeJournal>,
-    /// Present for this node's first home, whose journal may be that of a released version.
-    pub(crate) upgrading: Option<legacy::Marker>,
+    /// Present for this node's first home, whose journal may be that of 0.1.0 or 0.2.0.
+    pub(crate) upgrading: Option<migration::Marker>,
 
     pub(crate) runtime: Handle,
 }
@@ -90,7 +90,7 @@ impl DirectoryFollower {
                 self.raft.was_repaired() || !state.sessions().has_issued(client_id, *epoch);
             is_behind
                 && is_lost
-                && !legacy::is_left_over(self.home, (client_id, *epoch), None, false)
+                && !migration::is_left_over(self.home, (client_id, *epoch), None, false)
         });
         if !unlisted.is_empty() {
             let count = unlisted.len();
@@ -165,7 +165,7 @@ impl DirectoryFollower {
             // Keep what a hand-over has left here until its queue is delivered.
             Event::SessionClaimed { previous: Some(previous), .. }
                 if previous.node != self.home
-                    && self.upgrading.as_ref().is_some_and(legacy::Marker::is_set) => {}
+                    && self.upgrading.as_ref().is_some_and(migration::Marker::is_set) => {}
             Event::SessionClaimed { client_id, claim, previous, .. } => {
                 let (Self { raft, home, handle, .. }, client_id) =
                     (self.clone(), client_id.clone());
@@ -210,17 +210,17 @@ impl DirectoryFollower {
     /// missed events.
     async fn compare(&self, origin: Option<Origin>) {
         let (mut left_over, mut abandoned) = (Vec::new(), Vec::new());
-        let is_upgraded = self.upgrading.as_ref().is_some_and(legacy::Marker::is_set);
+        let is_upgraded = self.upgrading.as_ref().is_some_and(migration::Marker::is_set);
         for (client_id, epoch) in self.handle.held_sessions().await {
             consume_budget().await;
             let (owner, departure) = {
                 let state = self.raft.state();
                 let entry = state.sessions().get(&client_id);
-                if legacy::is_left_over(self.home, (&client_id, epoch), entry, is_upgraded) {
+                if migration::is_left_over(self.home, (&client_id, epoch), entry, is_upgraded) {
                     left_over.push((client_id, epoch));
                     continue;
                 }
-                abandoned.extend(entry.and_then(|entry| legacy::abandon(&client_id, entry)));
+                abandoned.extend(entry.and_then(|entry| migration::abandon(&client_id, entry)));
                 (entry.map(|entry| entry.owner), state.sessions().departure(&client_id).cloned())
             };
             // Skip sessions that are not in the directory. They are non-persistent or have ended,
@@ -235,10 +235,10 @@ impl DirectoryFollower {
         if origin.is_some() {
             let (node, upgrading) =
                 ((self.raft.clone(), self.handle.clone()), self.upgrading.clone());
-            let finishing = legacy::finish(node, (self.home, self.journal.clone()), left_over);
+            let finishing = migration::finish(node, (self.home, self.journal.clone()), left_over);
             self.spawn(async move {
                 finishing.await;
-                upgrading.iter().for_each(legacy::Marker::clear);
+                upgrading.iter().for_each(migration::Marker::clear);
             });
         }
         let follower = self.clone();
@@ -266,7 +266,7 @@ impl DirectoryFollower {
         for (client_id, epoch) in waiting {
             consume_budget().await;
             let is_gone = self.raft.state().sessions().get(&client_id).is_none();
-            if is_gone && !legacy::is_left_over(self.home, (&client_id, epoch), None, false) {
+            if is_gone && !migration::is_left_over(self.home, (&client_id, epoch), None, false) {
                 ended.push((client_id, epoch));
             }
         }

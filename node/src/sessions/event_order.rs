@@ -12,7 +12,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_mqtt::EVENT_WAIT_MAX;
 use spanmq_raft::{Events, RaftNode};
-use spanmq_state::command::EVENT_ORDER_LEVEL;
 use spanmq_state::{Epoch, Event, NodeId};
 use spanmq_transport::HomeRouter;
 
@@ -79,8 +78,7 @@ impl EventOrder {
             FormerHome::Unknown => self.router.registers().values().map(|it| it.server).collect(),
         };
         let is_up = |node| self.raft.peers().state(node).is_some_and(|it| it.borrow().is_up());
-        let can_ask = self.raft.level() >= EVENT_ORDER_LEVEL;
-        peers.retain(|node| can_ask && *node != self.raft.id() && is_up(*node));
+        peers.retain(|node| *node != self.raft.id() && is_up(*node));
         peers
     }
 }

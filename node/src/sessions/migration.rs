@@ -1,4 +1,5 @@
-//! Finishes the hand-overs of single sessions that a released version left in its journal and in the
+//! Migrates the stored hand-overs of releases 0.1.0 and 0.2.0, which moved single sessions between
+//! nodes (decision 7). An unfinished one has left a queue in the journal, and perhaps a claim in the
 //! directory. Only this module knows about them.
 
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ const LATE_MARK: char = '\0';
 /// messages that other nodes have spooled for them.
 const SPOOLS_WAIT: Duration = Duration::from_secs(5);
 
-/// A file that exists from the first start with a released version's journal until the hand-overs in
+/// A file that exists from the first start with a journal of 0.1.0 or 0.2.0 until the hand-overs in
 /// that journal are finished.
 #[derive(Clone)]
 pub(crate) struct Marker(PathBuf);
@@ -46,7 +47,7 @@ impl Marker {
 
 /// Whether this session of `home` is the remainder of a hand-over, and may have messages that the
 /// session in the directory, `entry`, lacks. Any session elsewhere counts in a journal that has just
-/// been taken over from a released version, `is_upgraded`.
+/// been taken over from 0.1.0 or 0.2.0, `is_upgraded`.
 pub(super) fn is_left_over(
     home: NodeId,
     (name, epoch): (&str, Epoch),
@@ -75,7 +76,7 @@ pub(super) async fn finish(
     if left_over.is_empty() {
         return;
     }
-    tracing::info!(count = left_over.len(), "finishing the hand-overs of an earlier version");
+    tracing::info!(count = left_over.len(), "finishing the hand-overs of 0.1.0 or 0.2.0");
     while raft.status().members.iter().any(|member| !member.reachable) {
         tokio::time::sleep(RETRY).await;
     }
@@ -92,7 +93,7 @@ pub(super) async fn finish(
         anyhow::Ok(())
     };
     while let Err(error) = delivering().await {
-        tracing::warn!("cannot finish the hand-overs of an earlier version yet: {error:#}");
+        tracing::warn!("cannot finish the hand-overs of 0.1.0 or 0.2.0 yet: {error:#}");
         tokio::time::sleep(SPOOLS_WAIT).await;
     }
 }

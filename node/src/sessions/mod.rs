@@ -3,8 +3,8 @@
 pub(crate) mod countdown;
 pub(crate) mod directory;
 pub(crate) mod event_order;
-pub(crate) mod legacy;
 pub(crate) mod lost_clients;
+pub(crate) mod migration;
 pub(crate) mod old_queues;
 pub(crate) mod placer;
 pub(crate) mod presence;

@@ -9,7 +9,6 @@ use spanmq_mqtt::ports::Placement;
 use spanmq_raft::RaftNode;
 use spanmq_replica::{Choice, Intake, IntakeLimits, Quota};
 use spanmq_segment::{DiskSpace, Room};
-use spanmq_state::command::BALANCE_LEVEL;
 use spanmq_state::{Home, NodeId};
 use spanmq_transport::HomeRouter;
 use tokio::sync::{Notify, broadcast};
@@ -97,9 +96,7 @@ impl Placer {
         if quota.room > 0 && failures(cluster, self.raft.id()).is_on_probation {
             quota.room = 0;
         }
-        let can_open = cluster.features() >= BALANCE_LEVEL
-            && !self.raft.is_disk_full()
-            && self.space.room() < Room::Low;
+        let can_open = !self.raft.is_disk_full() && self.space.room() < Room::Low;
         can_open.then_some(IntakeLimits { home_size: self.home_size, quota })
     }
 
@@ -109,11 +106,10 @@ impl Placer {
         }
         let home = self.router.register(id);
         let primary = home.as_ref().map_or(id, |home| home.server);
-        let has_mirrors = home.as_ref().is_some_and(Home::has_mirrors);
         if primary == self.raft.id() {
-            let is_blocked = !has_mirrors && self.blocked_by().is_some();
-            return if is_blocked { Placement::Refuse } else { Placement::Wait(Some(id)) };
+            return Placement::Wait(Some(id));
         }
+        let has_mirrors = home.as_ref().is_some_and(Home::has_mirrors);
         if has_mirrors || self.raft.peers().state(primary).is_some_and(|it| it.borrow().is_up()) {
             return Placement::Remote(id);
         }
@@ -125,18 +121,6 @@ impl Placer {
         // Ignore a send error: nobody listens while the node starts or stops.
         let _ = self.demands.send(id);
         Placement::Wait(Some(id))
-    }
-
-    /// The name of a member whose release hands single sessions over, and whose own sessions have no
-    /// copies. Such a node would take sessions out of homes without mirrors, so those are not served
-    /// until it is upgraded.
-    pub(crate) fn blocked_by(&self) -> Option<Arc<str>> {
-        let state = self.raft.state();
-        let cluster = state.cluster();
-        let mut old =
-            cluster.members().filter(|it| it.features < BALANCE_LEVEL && it.id != self.raft.id());
-        old.find(|it| cluster.home(it.id).is_none_or(Home::allows_hand_over))
-            .map(|it| it.name.clone())
     }
 
     /// The home that takes this node's clean sessions.

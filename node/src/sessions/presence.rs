@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use spanmq_host::spawn_blocking;
 use spanmq_mqtt::{HomeHandle, UNCLAIMED, expiry_clock_ms};
 use spanmq_raft::RaftNode;
-use spanmq_state::command::{Holder, PLANNED_MOVES_LEVEL, SessionCommand, WillAction};
+use spanmq_state::command::{Holder, SessionCommand, WillAction};
 use spanmq_state::{Command, Epoch, Incarnation, Millis, NodeId};
 use spanmq_supervisor::ticker;
 use tokio::task::JoinSet;
@@ -72,7 +72,6 @@ pub(crate) async fn follow(
     let (lease, mut checks) = (raft.lease(), ticker(CHECK_INTERVAL));
     let (mut lapses, mut was_alone) = (lease.lapses(), raft.is_alone());
     let mut synced_at = None::<Instant>;
-    let mut omits_subgroups = raft.level() < PLANNED_MOVES_LEVEL;
     let former_node = former.run.map_or(raft.id(), |(node, _)| node);
     let ended_ms = super::will_dates::date_left_behind(&raft, (home, &handle), former_node).await;
     let former = match ended_ms {
@@ -81,10 +80,6 @@ pub(crate) async fn follow(
     };
     loop {
         checks.tick().await;
-        if omits_subgroups && raft.level() >= PLANNED_MOVES_LEVEL {
-            omits_subgroups = false;
-            handle.announce_routes();
-        }
         let has_lapsed = std::mem::replace(&mut lapses, lease.lapses()) != lapses;
         if has_lapsed {
             tracing::info!("the lease is back: announcing this node's routes and clients again");

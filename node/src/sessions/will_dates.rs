@@ -6,7 +6,7 @@ use std::time::Duration;
 use spanmq_mqtt::{HomeHandle, expiry_clock_ms};
 use spanmq_raft::RaftNode;
 use spanmq_session::codec::decode_message;
-use spanmq_state::command::{DATES_LEVEL, SessionCommand, Will};
+use spanmq_state::command::{SessionCommand, Will};
 use spanmq_state::{Command, Epoch, Millis, NodeId, portions};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -32,8 +32,7 @@ pub(crate) fn set_at(will: &Will, now_ms: Millis) -> Option<Millis> {
 /// it is not open. Its CONNECT may never have been answered, so the will gets that date. It still
 /// follows the connection's own writes.
 pub(crate) fn of_stale(raft: &RaftNode, client_id: &Arc<str>, epoch: Epoch) -> Option<Command> {
-    let will = raft.state().sessions().get(client_id)?.will.clone();
-    let will = will.filter(|_| raft.level() >= DATES_LEVEL)?;
+    let will = raft.state().sessions().get(client_id)?.will.clone()?;
     command((client_id, epoch, &will), Some(set_at(&will, raft.date_ms())?))
 }
 
@@ -61,7 +60,7 @@ pub(crate) async fn date_left_behind(
     let (last_lease_ms, state) = (raft.last_lease_ms(former), raft.clone());
     let wills = spanmq_host::spawn_blocking(move || state.scan_sessions(|it| it.wills_in(home)));
     let (mut commands, mut oldest_ms) = (Vec::new(), None);
-    for (client_id, epoch, will) in wills.await.ok().filter(|_| raft.level() >= DATES_LEVEL)? {
+    for (client_id, epoch, will) in wills.await.ok()? {
         if !handle.is_connected(&client_id, epoch).await {
             commands.extend(command((&client_id, epoch, &will), last_lease_ms));
             oldest_ms = oldest_ms.into_iter().chain(end_of(&will, last_lease_ms)).min();

@@ -8,12 +8,9 @@ use spanmq_mqtt::ports::{
     Retained, RetainedPage, RetainedSource, Routes, RoutesReader, Waiter,
 };
 use spanmq_raft::{HeldLease, LeaseTime, RaftNode};
-use spanmq_state::command::{
-    BALANCE_LEVEL, BANS_LEVEL, DATES_LEVEL, PLANNED_MOVES_LEVEL, RetainedCommand, SessionCommand,
-    WillAction,
-};
+use spanmq_state::command::RetainedCommand;
 use spanmq_state::view::{Targets, ViewReader};
-use spanmq_state::{Command, Epoch, GATHER_LEVEL, Millis, NodeId, Reply, Revision, Stamp};
+use spanmq_state::{Command, Epoch, Millis, NodeId, Reply, Revision, Stamp};
 use spanmq_topic::{TopicFilter, TopicName};
 
 use super::retained_writes::LastSubscribe;
@@ -67,14 +64,6 @@ impl Directory for HomeDirectory {
         )
     }
 
-    fn knows_handovers(&self) -> bool {
-        self.raft.level() >= spanmq_state::command::PLANNED_MOVES_LEVEL
-    }
-
-    fn knows_suspensions(&self) -> bool {
-        self.raft.level() >= spanmq_state::command::SUSPENSION_LEVEL
-    }
-
     fn delayed_will(&self, client_id: &str, epoch: Epoch) -> Option<(Millis, OrphanedWill)> {
         let state = self.raft.state();
         let (_, pending) = state.sessions().wills_of(client_id).find(|(of, _)| *of == epoch)?;
@@ -84,46 +73,22 @@ impl Directory for HomeDirectory {
 }
 
 impl RaftPort {
-    /// Whether the directory lets a command wait. Older members would not ask for a deferred end of a
-    /// connection before they refuse its client ID.
+    /// Whether the directory lets a command wait.
     fn may_defer(&self, command: &Command) -> bool {
         let Command::Session(command) = command else { return true };
-        self.raft.level() >= GATHER_LEVEL
-            && self.raft.try_state().is_some_and(|it| it.sessions().may_defer(command))
+        self.raft.try_state().is_some_and(|it| it.sessions().may_defer(command))
     }
 
-    /// Proposes `commands` in the form that the cluster's feature level knows.
+    /// Proposes `commands`, and names this node as the writer of their retained values.
     fn submit(
         &self,
         mut commands: Vec<Command>,
         may_defer: bool,
     ) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
         let raft = self.raft.clone();
-        let level = raft.level();
         for command in &mut commands {
-            let Command::Retained(retained) = command else { continue };
-            if let RetainedCommand::Put { writer, .. } = retained {
+            if let Command::Retained(RetainedCommand::Put { writer, .. }) = command {
                 writer.node = raft.id() as u32;
-            }
-            if level < DATES_LEVEL {
-                retained.lower_to(level);
-            }
-        }
-        for command in commands.iter_mut().take_while(|_| level < PLANNED_MOVES_LEVEL) {
-            if let Command::Route(routes) = command {
-                routes.omit_subgroups();
-            }
-        }
-        for command in commands.iter_mut().take_while(|_| level < BALANCE_LEVEL) {
-            match command {
-                Command::Route(routes) if level < BANS_LEVEL => routes.omit_offline_counts(),
-                Command::Session(SessionCommand::Detached {
-                    will: will @ WillAction::Defer,
-                    ..
-                }) => {
-                    *will = WillAction::Publish;
-                }
-                _ => {}
             }
         }
         Box::pin(async move {
@@ -236,15 +201,10 @@ impl RetainedSource for RaftPort {
     }
 
     fn clock(&self) -> ClockReading {
-        let is_shared = self.raft.level() >= DATES_LEVEL;
-        let now_ms = if is_shared { self.raft.date_ms() } else { spanmq_mqtt::expiry_clock_ms() };
+        let now_ms = self.raft.date_ms();
         let renewed = (!self.raft.lease_held()).then(|| self.raft.lease().renewed_at()).flatten();
         let ago_ms = renewed.map(|at| LeaseTime::now().since(at).as_millis() as Millis);
-        ClockReading {
-            now_ms,
-            lost_lease_ms: ago_ms.map(|it| now_ms.saturating_sub(it)),
-            is_shared,
-        }
+        ClockReading { now_ms, lost_lease_ms: ago_ms.map(|it| now_ms.saturating_sub(it)) }
     }
 
     fn watch_writes(&self, granted_ms: Millis) -> Revision {

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use crate::route_entry::{RouteEntry, SharedGroup};
-use crate::routes::command::{RouteChange, RouteCommand};
 
 /// Separates the group from the node in a subgroup's name. MQTT forbids it in a group's name, and it
 /// sorts the subgroups directly after their group.
@@ -47,18 +46,6 @@ impl RouteEntry {
     }
 }
 
-impl RouteCommand {
-    /// Drops the subgroups, for a cluster with older nodes, which would deliver a message both to a
-    /// group and to its subgroups.
-    pub fn omit_subgroups(&mut self) {
-        if let Self::RouteBatch { changes, .. } | Self::ReplaceNode { routes: changes, .. } = self {
-            changes.retain(
-                |it| !matches!(it, RouteChange::Shared { group, .. } if node_of(group).is_some()),
-            );
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -71,17 +58,5 @@ mod tests {
         let found = by_group(entry.groups()).map(|(it, subgroups)| (&*it.group, subgroups.len()));
         assert_eq!(Vec::from_iter(found), [("g", 2), ("g!", 0)]);
         assert_eq!(Vec::from_iter(entry.whole_groups().map(|it| &*it.group)), ["g", "g!"]);
-    }
-
-    #[test]
-    fn commands_for_older_members_have_no_subgroups() {
-        let batch = |names: &[Arc<str>]| {
-            let change = |group| RouteChange::Shared { group, filter: "t".into(), members: 1 };
-            let changes = names.iter().cloned().map(change).collect();
-            RouteCommand::RouteBatch { node: 1, incarnation: 1, changes }
-        };
-        let mut command = batch(&["g".into(), name("g", "n1")]);
-        command.omit_subgroups();
-        assert_eq!(command, batch(&["g".into()]));
     }
 }

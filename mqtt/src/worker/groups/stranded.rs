@@ -41,7 +41,7 @@ pub(crate) const TRIES_MAX: usize = 16;
 const MARK: &str = "\0stranded";
 
 /// Addresses the copy of a stranded message, which only a member with spare room may take. The address
-/// is a subgroup without members, so a node that does not know the mark answers "no subscribers".
+/// is a subgroup without members.
 pub(crate) fn marked(filter: &SharedFilter) -> Arc<SharedFilter> {
     let group = subgroup::name(&filter.group, MARK);
     Arc::new(SharedFilter { group, filter: filter.filter.clone() })

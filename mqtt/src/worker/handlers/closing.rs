@@ -99,9 +99,6 @@ fn date_will(
         return None;
     }
     cx.worker.read_clock();
-    if !cx.worker.dating.is_enabled() {
-        return None;
-    }
     let date = cx.slot.will_date.get_or_insert_with(|| date(&cx.worker.dating));
     date.is_backdated |= verdict != WillVerdict::Publish;
     let (client_id, epoch) = (cx.slot.client.client_id.clone(), cx.slot.session.meta().epoch);

@@ -14,7 +14,7 @@ use spanmq_topic::Subscription;
 use spanmq_trace::{Cause, Kind, Step};
 use tokio::sync::oneshot;
 
-use super::{directory, subscribe, unsubscribe};
+use super::{directory, subscribe};
 use crate::ports::{Action, from_stored};
 use crate::worker::context::SlotCx;
 use crate::worker::route_waits::{PendingSuback, Requester};
@@ -78,12 +78,8 @@ pub(crate) fn recheck_recovered(cx: &mut SlotCx<'_>) {
 
 fn deny(cx: &mut SlotCx<'_>, denied: Subscriptions) {
     suspend(cx, &denied);
-    if cx.slot.session.is_persistent() && !cx.home.shared.ports.directory.knows_suspensions() {
-        remove(cx, denied);
-    } else {
-        denied.iter().for_each(|(filter, options)| log(cx, filter, Some(*options)));
-        store(cx, &denied);
-    }
+    denied.iter().for_each(|(filter, options)| log(cx, filter, Some(*options)));
+    store(cx, &denied);
 }
 
 /// Applies the directory's marks to a session that was recovered from a journal.
@@ -123,23 +119,6 @@ fn suspend(cx: &mut SlotCx<'_>, subscriptions: &Subscriptions) {
     if let Some(replays) = cx.slot.replays.as_deref_mut().filter(|_| !subscriptions.is_empty()) {
         replays.revoke(&Vec::from_iter(subscriptions.iter().map(|(filter, _)| filter.clone())));
     }
-}
-
-/// Removes denied subscriptions, because the session can move to an older member that would resume them.
-fn remove(cx: &mut SlotCx<'_>, denied: Subscriptions) {
-    if denied.is_empty() {
-        return;
-    }
-    if let Some(suppressed) = cx.worker.shared.log_limit.allow() {
-        let (client_id, count) = (&cx.slot.client.client_id, denied.len());
-        tracing::warn!(
-            ?client_id,
-            count,
-            suppressed,
-            "denied subscriptions are removed, because not all members can suspend them yet"
-        );
-    }
-    unsubscribe::unsubscribe(cx, denied.into_iter().map(|(filter, _)| Ok(filter)).collect());
 }
 
 /// Gives subscriptions their routes back, and sends their retained messages as after a SUBSCRIBE.

@@ -15,9 +15,7 @@ use crate::ports::{Done, Forward, HomeId, Outcome, Outcomes, members_of};
 use crate::routing::balancers::GroupBalancers;
 use crate::worker::context::WorkerCx;
 use crate::worker::disk_space::rerouted;
-use crate::worker::groups::{
-    Attempt, Dispatch, Dispatches, HomeChooser, Next, Preferred, preferred,
-};
+use crate::worker::groups::{Attempt, Dispatch, Dispatches, HomeChooser, Next, preferred};
 use crate::worker::mail::{HomeKey, Mail};
 use crate::worker::partition::Partitions;
 use crate::worker::source::Source;
@@ -72,14 +70,9 @@ impl GroupRouter {
     ) -> Option<(Arc<SharedFilter>, HomeId)> {
         let node = source.publisher.and_then(|key| cx.homes.slot(key)?.node.as_ref());
         let node = node.unwrap_or(&cx.worker.shared.ports.identity.name);
-        let preferred = preferred(group, subgroups, node, |home| cx.local.key_of(home).is_some());
-        let (group, members) = match &preferred {
-            Preferred::All => return None,
-            Preferred::Subgroup(subgroup) => (*subgroup, &subgroup.members[..]),
-            Preferred::Homes(homes) => (group, &homes[..]),
-        };
-        let filter = self.chooser.filter_of(group)?;
-        let chosen = self.choose_home(cx, (message, source), &filter, (members, &[]))?;
+        let local = preferred(group, subgroups, node)?;
+        let filter = self.chooser.filter_of(local)?;
+        let chosen = self.choose_home(cx, (message, source), &filter, (&local.members, &[]))?;
         Some((filter, chosen))
     }
 

@@ -271,7 +271,7 @@ impl RetainedSource for RetainedHere {
     fn clock(&self) -> ClockReading {
         let now_ms = spanmq_mqtt::expiry_clock_ms();
         let has_lapse = self.0.lapse.load(std::sync::atomic::Ordering::SeqCst);
-        ClockReading { now_ms, lost_lease_ms: has_lapse.then_some(now_ms), is_shared: true }
+        ClockReading { now_ms, lost_lease_ms: has_lapse.then_some(now_ms) }
     }
 
     fn read_in_background(&self, job: Box<dyn FnOnce() + Send>) {

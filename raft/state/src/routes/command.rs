@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::member_count::MemberCount;
 use crate::types::{Incarnation, NodeId};
 
 /// One change to the routes of one node.
@@ -62,22 +61,6 @@ pub enum RouteCommand {
         /// The plain and shared routes of this part. A `Remove` is ignored here.
         routes: Vec<RouteChange>,
     },
-}
-
-impl RouteCommand {
-    /// Drops the number of offline members from each shared group's member count and keeps only the
-    /// total, for a cluster with older nodes that cannot read that number.
-    pub fn omit_offline_counts(&mut self) {
-        let (Self::RouteBatch { changes, .. } | Self::ReplaceNode { routes: changes, .. }) = self
-        else {
-            return;
-        };
-        for change in changes {
-            if let RouteChange::Shared { members, .. } = change {
-                *members = MemberCount::from(*members).all;
-            }
-        }
-    }
 }
 
 /// The result of a [`RouteCommand`].
