@@ -12,9 +12,9 @@ use spanmq_replica::Append;
 use spanmq_segment::{DiskSpace, Room};
 use spanmq_supervisor::Critical;
 
+use super::Homes;
 use super::copy::JournalCopy;
 use super::wire::{Hello, LAST, MirrorReply, json};
-use super::{Homes, TICK};
 
 /// Maximum number of frames that are combined into one disk write.
 const FRAMES_AT_ONCE: usize = 256;
@@ -64,12 +64,9 @@ pub(super) async fn follow(homes: Arc<Homes>, mut wire: WireInbound) {
             disk.run(false, || copy.unfollow(number));
             ended
         };
-        if let Err(error) = ended.await
-            && wire.acker().try_send(0, json(&MirrorReply::Failed(format!("{error:#}")))).is_ok()
-        {
-            // Wait briefly: a released primary has a socket for this wire, and closing that with
-            // unread input would discard the reply.
-            tokio::time::sleep(TICK).await;
+        if let Err(error) = ended.await {
+            // The wire closes after this reply. Without it, the primary only lacks the reason.
+            let _ = wire.acker().try_send(0, json(&MirrorReply::Failed(format!("{error:#}"))));
         }
     }));
 }
