@@ -85,12 +85,6 @@ pub trait Authenticate: Send + Sync + 'static {
     /// Authenticates one CONNECT. The future is dropped if the client disconnects.
     fn authenticate(&self, credentials: Credentials) -> BoxFuture<Authenticated>;
 
-    /// Whether all members run a release that enforces mountpoints (per-client topic prefixes). If
-    /// not, listeners with a mountpoint refuse clients.
-    fn knows_mountpoints(&self) -> bool {
-        true
-    }
-
     /// Whether a client has been banned since it was authenticated.
     fn is_banned(&self, _client: &Client) -> bool {
         false
