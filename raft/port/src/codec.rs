@@ -29,7 +29,7 @@ pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ClusterId, Hello, InstanceId, NodeId, Purpose, hello::Additions};
+    use crate::{ClusterId, Hello, InstanceId, NodeId, Purpose, hello::Details};
 
     fn hello() -> Hello {
         Hello {
@@ -43,7 +43,7 @@ mod tests {
             node_name: "n2".into(),
             instance: InstanceId([0x1d; 16]),
             incarnation: 300,
-            additions: Additions::default(),
+            details: Details::default(),
         }
     }
 

@@ -116,11 +116,12 @@ impl PortContext {
     /// `sought`.
     pub(crate) fn hello_to(&self, purpose: Purpose, sought: Option<Sought>) -> Hello {
         let mut hello = self.hello(purpose);
-        hello.additions.seeks = sought.filter(|_| self.inner.membership.is_current());
+        hello.details.seeks = sought.filter(|_| self.inner.membership.is_current());
         hello
     }
 
-    pub(crate) fn check(&self, side: Side, ours: &Hello, theirs: &Hello) -> Result<u16, Refusal> {
+    pub(crate) fn check(&self, side: Side, ours: &Hello, theirs: &Hello) -> Result<(), Refusal> {
+        self.inner.membership.met(theirs);
         let checked = check(side, ours, theirs, self.inner.membership.known(theirs.node_id));
         if let (Side::Acceptor, Err(Refusal::OtherCluster { .. })) = (side, &checked) {
             self.inner.membership.sought(theirs);

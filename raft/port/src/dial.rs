@@ -112,15 +112,14 @@ pub(crate) async fn run_handshake(
 
 pub(crate) fn peer_id(hello: crate::Hello) -> PeerId {
     PeerId(Arc::new(PeerInfo {
-        protocol: hello.protocol_version,
         node_id: hello.node_id,
         node_name: hello.node_name,
         cluster_id: hello.cluster_id,
         instance: hello.instance,
         incarnation: hello.incarnation,
         purpose: hello.purpose,
-        advertised: hello.additions.address,
-        feature_level: hello.additions.feature_level,
+        advertised: hello.details.address,
+        feature_level: hello.details.feature_level,
     }))
 }
 

@@ -153,7 +153,7 @@ pub enum RequestError {
     Failed { code: u16, message: String },
     #[error("the peer has too many requests in progress; try again later")]
     Overloaded,
-    #[error("the peer does not know requests of kind {kind}; it may be an older version")]
+    #[error("the peer does not answer requests of kind {kind}; it may still be starting")]
     UnknownKind { kind: u16 },
     #[error("the peer is not connected: {reason}")]
     NotConnected { reason: String },

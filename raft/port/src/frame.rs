@@ -35,11 +35,9 @@ pub enum FrameKind {
     Request = 6,
     Response = 7,
     Failure = 8,
-    Wire = 9,
-    Ack = 10,
     Enrol = 11,
     Enrolled = 12,
-    // The frames of a connection that several wires share. From protocol version 3.
+    // The frames of a trunk.
     Open = 13,
     Opened = 14,
     Part = 15,
@@ -212,8 +210,6 @@ mod tests {
             FrameKind::Request,
             FrameKind::Response,
             FrameKind::Failure,
-            FrameKind::Wire,
-            FrameKind::Ack,
             FrameKind::Enrol,
             FrameKind::Enrolled,
             FrameKind::Open,

@@ -51,7 +51,7 @@ pub(crate) async fn initiate(
     let ours = context.hello_to(purpose, sought);
     io.write(&Frame::new(FrameKind::Hello, ours.encode())).await?;
     let theirs = read_hello(io).await?;
-    let verdict = context.check(Side::Dialler, &ours, &theirs).and_then(|_| extra(&theirs));
+    let verdict = context.check(Side::Dialler, &ours, &theirs).and_then(|()| extra(&theirs));
     conclude(io, theirs, verdict).await
 }
 
@@ -73,7 +73,7 @@ pub(crate) async fn answer(
     };
     let ours = context.hello(theirs.purpose);
     io.write(&Frame::new(FrameKind::Hello, ours.encode())).await?;
-    let verdict = context.check(Side::Acceptor, &ours, &theirs).and_then(|_| extra(&theirs));
+    let verdict = context.check(Side::Acceptor, &ours, &theirs).and_then(|()| extra(&theirs));
     conclude(io, theirs, verdict).await
 }
 

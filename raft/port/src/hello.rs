@@ -1,18 +1,16 @@
 //! The `Hello` message that starts every connection, and the pure check that accepts or refuses a
 //! peer.
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     codec,
     identity::{ClusterId, Identity, InstanceId, Known, NodeId},
 };
 
-/// The newest protocol version that this build supports. From version 2, message wires can carry
-/// bursts. From version 3, wires share connections.
-pub const PROTOCOL_VERSION: u16 = 3;
-/// The oldest protocol version that this build still supports, for rolling upgrades.
-pub const PROTOCOL_OLDEST: u16 = 1;
+/// The version of everything that members send each other. Nodes with different versions refuse each
+/// other, so a release that raises it is installed with a full stop (decision 82).
+pub const PROTOCOL_VERSION: u16 = 4;
 /// Maximum length of a peer's node name or cluster name.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -27,8 +25,7 @@ pub enum Purpose {
     Query,
     /// A node that is not a member yet asks to become one.
     Join,
-    /// Carries a connection to this other member, which the dialler cannot reach directly. From
-    /// feature level 10.
+    /// Carries a connection to this other member, which the dialler cannot reach directly.
     Tunnel(NodeId),
 }
 
@@ -39,37 +36,26 @@ pub struct Sought {
     pub name: String,
 }
 
-/// `Hello` fields that were added in later versions. They are empty if the peer runs an older
-/// version.
+/// The second part of a [`Hello`]. Its layout belongs to the protocol version, so it is empty in the
+/// `Hello` of a peer with another one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Additions {
+pub struct Details {
     /// The address at which members reach the sender; empty before it listens.
-    pub address: Option<String>,
+    pub address: String,
     /// The member that the dialling node expects to reach. Set only if that node's knowledge of the
     /// membership is up to date.
     pub seeks: Option<Sought>,
-    /// The highest feature level that the sender supports. Sent from 0.4.0 on.
-    pub feature_level: Option<u32>,
+    /// The highest feature level that the sender supports.
+    pub feature_level: u32,
 }
 
-impl Additions {
-    /// Decodes field by field, because an older version sends only the first ones.
-    fn decode(mut bytes: &[u8]) -> Self {
-        fn next<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
-            let (field, rest) = codec::decode_first::<Option<T>>(bytes).unwrap_or_default();
-            *bytes = rest;
-            field
-        }
-        Self { address: next(&mut bytes), seeks: next(&mut bytes), feature_level: next(&mut bytes) }
-    }
-}
-
-/// The first message of each side. Add new fields at the end of [`Additions`], where older versions
-/// ignore them.
+/// The first message of each side. The fields before `details` have the same layout in every protocol
+/// version, so that any two releases can name each other in their refusals.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     pub protocol_version: u16,
-    pub protocol_oldest: u16,
+    /// Always sent equal to `protocol_version`. Releases up to 0.5.0 read the two as a range.
+    pub(crate) protocol_oldest: u16,
     pub purpose: Purpose,
     /// Whether the sender runs with `--dev`: plain text, loopback only.
     pub dev: bool,
@@ -80,7 +66,7 @@ pub struct Hello {
     pub instance: InstanceId,
     pub incarnation: u64,
     #[serde(skip)]
-    pub additions: Additions,
+    pub details: Details,
 }
 
 impl Hello {
@@ -88,7 +74,7 @@ impl Hello {
     pub fn new(identity: &Identity, purpose: Purpose, dev: bool) -> Self {
         Self {
             protocol_version: PROTOCOL_VERSION,
-            protocol_oldest: PROTOCOL_OLDEST,
+            protocol_oldest: PROTOCOL_VERSION,
             purpose,
             dev,
             cluster_id: identity.cluster_id,
@@ -97,21 +83,24 @@ impl Hello {
             node_name: identity.node_name.clone(),
             instance: identity.instance,
             incarnation: identity.incarnation,
-            additions: Additions {
-                address: Some(identity.address.clone()),
+            details: Details {
+                address: identity.address.clone(),
                 seeks: None,
-                feature_level: Some(identity.feature_level),
+                feature_level: identity.feature_level,
             },
         }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        [codec::encode(self), codec::encode(&self.additions)].concat()
+        [codec::encode(self), codec::encode(&self.details)].concat()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (hello, rest): (Self, _) = codec::decode_first(bytes)?;
-        Some(Self { additions: Additions::decode(rest), ..hello })
+        match hello.protocol_version {
+            PROTOCOL_VERSION => Some(Self { details: codec::decode(rest)?, ..hello }),
+            _ => Some(hello),
+        }
     }
 }
 
@@ -120,9 +109,9 @@ impl Hello {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(
-        "node {node:?} speaks cluster protocol {oldest} to {newest} and this node {our_oldest} to {our_newest}; upgrade the older one"
+        "node {node:?} speaks cluster protocol {theirs} and this node {PROTOCOL_VERSION}, so their releases cannot share a cluster; install the same release on both"
     )]
-    ProtocolVersion { node: String, oldest: u16, newest: u16, our_oldest: u16, our_newest: u16 },
+    ProtocolVersion { node: String, theirs: u16 },
     #[error(
         "a node or cluster name of the other side is empty, longer than 255 bytes or holds control characters; give it a plain name"
     )]
@@ -171,7 +160,9 @@ pub enum Refusal {
         "node {node:?} speaks from {address} already, and this one has a copy of its data directory; end one of the two, and start a new node with an empty directory"
     )]
     SpeaksElsewhere { node: String, address: String },
-    #[error("this node does not serve {purpose:?} connections; update it or dial another member")]
+    #[error(
+        "this node does not serve {purpose:?} connections yet; see its log, or dial another member"
+    )]
     NotServed { purpose: Purpose },
     #[error(
         "this node has {limit} cluster connections, its limit; raise established_max or look for a peer that opens too many"
@@ -187,25 +178,18 @@ pub enum Side {
 }
 
 /// Decides whether to accept a peer, given both `Hello` messages. Both sides run this check.
-/// `known` is the membership status of the peer's node ID. Returns the protocol version to use.
+/// `known` is the membership status of the peer's node ID.
 ///
 /// # Errors
 /// The first [`Refusal`] that applies.
-pub fn check(side: Side, ours: &Hello, theirs: &Hello, known: Known) -> Result<u16, Refusal> {
+pub fn check(side: Side, ours: &Hello, theirs: &Hello, known: Known) -> Result<(), Refusal> {
     let node = || theirs.node_name.clone();
-    let protocol = ours.protocol_version.min(theirs.protocol_version);
-    if protocol < ours.protocol_oldest || protocol < theirs.protocol_oldest {
-        return Err(Refusal::ProtocolVersion {
-            node: node(),
-            oldest: theirs.protocol_oldest,
-            newest: theirs.protocol_version,
-            our_oldest: ours.protocol_oldest,
-            our_newest: ours.protocol_version,
-        });
-    }
     // Names appear in logs and error messages, so reject any that could forge a log line.
     if !is_plain(&theirs.node_name) || !is_plain(&theirs.cluster_name) {
         return Err(Refusal::BadName);
+    }
+    if ours.protocol_version != theirs.protocol_version {
+        return Err(Refusal::ProtocolVersion { node: node(), theirs: theirs.protocol_version });
     }
     if ours.dev != theirs.dev {
         return Err(Refusal::DevMismatch);
@@ -221,8 +205,7 @@ pub fn check(side: Side, ours: &Hello, theirs: &Hello, known: Known) -> Result<u
         return Err(Refusal::Itself);
     }
     check_cluster(side, ours, theirs)?;
-    check_node(side, ours, theirs, known)?;
-    Ok(protocol)
+    check_node(side, ours, theirs, known)
 }
 
 fn is_plain(name: &str) -> bool {
@@ -285,31 +268,20 @@ mod tests {
     }
 
     #[test]
-    fn hello_with_fewer_or_more_fields_from_another_version_is_decoded() {
+    fn hello_survives_its_encoding() {
         let mut ours = hello(1, Some(7), Purpose::Raft);
-        ours.additions.seeks = Some(Sought { node: NodeId(2), name: "n2".into() });
-        assert_eq!(Hello::decode(&ours.encode()), Some(ours.clone()));
-        let older = Hello { additions: Additions::default(), ..ours.clone() };
-        assert_eq!(Hello::decode(&codec::encode(&ours)), Some(older.clone()));
-        assert_eq!(codec::decode::<Hello>(&ours.encode()), Some(older));
+        ours.details.seeks = Some(Sought { node: NodeId(2), name: "n2".into() });
+        assert_eq!(Hello::decode(&ours.encode()), Some(ours));
     }
 
-    #[test]
-    fn hello_without_a_feature_level_keeps_its_other_additions() {
-        let mut older = hello(1, Some(7), Purpose::Raft);
-        older.additions.feature_level = None;
-        let bytes = codec::encode(&(&older, &older.additions.address, &older.additions.seeks));
-        assert_eq!(Hello::decode(&bytes), Some(older));
-    }
-
-    fn both(a: &Hello, b: &Hello) -> (Result<u16, Refusal>, Result<u16, Refusal>) {
+    fn both(a: &Hello, b: &Hello) -> (Result<(), Refusal>, Result<(), Refusal>) {
         (check(Side::Dialler, a, b, Known::Unknown), check(Side::Acceptor, b, a, Known::Unknown))
     }
 
     #[test]
     fn members_of_the_same_cluster_accept_each_other() {
         let (a, b) = (hello(1, Some(7), Purpose::Raft), hello(2, Some(7), Purpose::Raft));
-        assert_eq!(both(&a, &b), (Ok(PROTOCOL_VERSION), Ok(PROTOCOL_VERSION)));
+        assert_eq!(both(&a, &b), (Ok(()), Ok(())));
     }
 
     #[test]
@@ -332,7 +304,7 @@ mod tests {
         let member = |purpose| hello(2, Some(7), purpose);
         assert_eq!(
             both(&hello(0, None, Purpose::Join), &member(Purpose::Join)),
-            (Ok(PROTOCOL_VERSION), Ok(PROTOCOL_VERSION)),
+            (Ok(()), Ok(())),
             "no node ID is needed to join"
         );
         let blank = hello(1, None, Purpose::Raft);
@@ -359,9 +331,9 @@ mod tests {
         let old = Known::Member(InstanceId([99; 16]));
         let refused = check(Side::Acceptor, &ours, &theirs, old);
         assert!(matches!(refused, Err(Refusal::ReusedNodeId { .. })));
-        assert_eq!(check(Side::Acceptor, &ours, &theirs, Known::Removed), Ok(PROTOCOL_VERSION));
+        assert_eq!(check(Side::Acceptor, &ours, &theirs, Known::Removed), Ok(()));
         let same = Known::Member(theirs.instance);
-        assert_eq!(check(Side::Acceptor, &ours, &theirs, same), Ok(PROTOCOL_VERSION));
+        assert_eq!(check(Side::Acceptor, &ours, &theirs, same), Ok(()));
     }
 
     #[test]
@@ -396,17 +368,16 @@ mod tests {
     }
 
     #[test]
-    fn newest_common_protocol_version_is_negotiated() {
-        let spoken = |oldest, newest| Hello {
-            protocol_oldest: oldest,
-            protocol_version: newest,
-            ..hello(2, Some(7), Purpose::Raft)
-        };
-        let ours =
-            Hello { protocol_oldest: 2, protocol_version: 3, ..hello(1, Some(7), Purpose::Raft) };
-        assert_eq!(both(&ours, &spoken(1, 2)), (Ok(2), Ok(2)));
-        assert_eq!(both(&ours, &spoken(3, 5)), (Ok(3), Ok(3)));
-        assert!(matches!(both(&ours, &spoken(1, 1)).0, Err(Refusal::ProtocolVersion { .. })));
-        assert!(matches!(both(&ours, &spoken(4, 5)).1, Err(Refusal::ProtocolVersion { .. })));
+    fn peer_with_another_protocol_is_refused_by_name_whatever_its_details() {
+        let ours = hello(1, Some(7), Purpose::Raft);
+        for protocol_version in [1, PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1] {
+            let sent =
+                Hello { protocol_version, protocol_oldest: 1, ..hello(2, Some(7), Purpose::Raft) };
+            let theirs = Hello::decode(&[codec::encode(&sent), vec![255; 3]].concat()).unwrap();
+            let refusal = Refusal::ProtocolVersion { node: "n2".into(), theirs: protocol_version };
+            for side in [Side::Dialler, Side::Acceptor] {
+                assert_eq!(check(side, &ours, &theirs, Known::Unknown), Err(refusal.clone()));
+            }
+        }
     }
 }

@@ -18,8 +18,8 @@ pub(crate) struct Runs(HashMap<(NodeId, InstanceId), Run>);
 #[derive(Debug)]
 struct Run {
     number: u64,
-    /// The node's advertised address; `None` if it sent none.
-    address: Option<String>,
+    /// The node's advertised address; empty if it did not listen yet.
+    address: String,
     connections: usize,
 }
 
@@ -31,17 +31,14 @@ impl Runs {
         let known = self.0.get(&(hello.node_id, hello.instance));
         let Some(known) = known.filter(|_| hello.purpose != Purpose::Join) else { return Ok(()) };
         let node = hello.node_name.clone();
-        match (&known.address, &hello.additions.address) {
-            (Some(here), Some(there)) if here != there && !here.is_empty() => {
-                Err(Refusal::SpeaksElsewhere { node, address: here.clone() })
-            }
-            _ if hello.incarnation < known.number => Err(Refusal::OldIncarnation {
-                node,
-                found: hello.incarnation,
-                latest: known.number,
-            }),
-            _ => Ok(()),
+        if !known.address.is_empty() && known.address != hello.details.address {
+            return Err(Refusal::SpeaksElsewhere { node, address: known.address.clone() });
         }
+        if hello.incarnation < known.number {
+            let (found, latest) = (hello.incarnation, known.number);
+            return Err(Refusal::OldIncarnation { node, found, latest });
+        }
+        Ok(())
     }
 
     /// Records a new connection from `peer`.
@@ -49,7 +46,7 @@ impl Runs {
         if counts(peer) {
             let run = self.0.entry((peer.node_id, peer.instance)).or_insert_with(|| Run {
                 number: 0,
-                address: None,
+                address: String::new(),
                 connections: 0,
             });
             run.connections += 1;
@@ -81,8 +78,6 @@ fn counts(peer: &PeerInfo) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::dial::peer_id;
     use crate::identity::Identity;
@@ -138,14 +133,5 @@ mod tests {
         let mut runs = Runs::default();
         runs.connected(&peer(1, ""));
         assert_eq!(runs.check(&hello(1, "a:1", Purpose::Query)), Ok(()));
-    }
-
-    #[test]
-    fn newer_incarnation_is_accepted_if_the_old_advertised_no_address() {
-        let mut runs = Runs::default();
-        let mut info = Arc::into_inner(peer(1, "a:1").0).unwrap();
-        info.advertised = None;
-        runs.connected(&info);
-        assert_eq!(runs.check(&hello(2, "b:1", Purpose::Raft)), Ok(()));
     }
 }

@@ -59,9 +59,7 @@ pub use enrol::{EnrolError, enrol};
 pub use error::{CaError, DialError, ListenError, RequestError, WireClosed, WireSendError};
 pub use frame::{FRAME_BYTES_MAX, FRAME_VERSION, Frame, FrameDecoder, FrameError, FrameKind};
 pub use handler::{Acceptor, RequestHandler, WireHandler};
-pub use hello::{
-    Additions, Hello, PROTOCOL_OLDEST, PROTOCOL_VERSION, Purpose, Refusal, Side, Sought, check,
-};
+pub use hello::{Details, Hello, PROTOCOL_VERSION, Purpose, Refusal, Side, Sought, check};
 pub use identity::{ClusterId, Identity, InstanceId, Known, NodeId};
 pub use listen::Port;
 pub use peer::{Peer, PeerState};

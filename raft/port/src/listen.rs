@@ -33,6 +33,7 @@ use crate::listener::{Arrival, Listener};
 use crate::peer_info::PeerId;
 use crate::refused::Meaning;
 use crate::task::AbortOnDrop;
+use crate::trunk::WIRE_KINDS;
 use crate::{serve, tls, tunnel, wire};
 
 /// The first byte of every TLS connection (a handshake record).
@@ -260,7 +261,9 @@ async fn accept_tls(
     let offers = |alpn: &[u8]| {
         start.client_hello().alpn().is_some_and(|mut offered| offered.any(|offer| offer == alpn))
     };
-    let (member, enrols) = (offers(tls::ALPN_MEMBER), offers(tls::ALPN_ENROL));
+    let member = offers(tls::ALPN_MEMBER);
+    // A port that admits nobody issues no certificates: it may not know the revoked tokens.
+    let enrols = offers(tls::ALPN_ENROL) && shared.acceptor.serves(Purpose::Join);
     let settings = credentials.tls();
     if member {
         let stream = start.into_stream(Arc::clone(&settings.member)).await;
@@ -347,7 +350,7 @@ impl Shared {
             let reader = handler.reader(peer, channel).unwrap_or_else(|| runtime.clone());
             let limits = (tuning.clone(), Arc::clone(&self.counters));
             let open = move |channel, inbound| handler.open(from.clone(), channel, inbound);
-            let serving = wire::serve(io, (peer.clone(), channel), reader, limits, open);
+            let serving = wire::serve(io, peer.clone(), reader, limits, open);
             return AbortOnDrop(runtime.spawn(serving)).or_stopped().await;
         }
         match self.acceptor.requests(peer.purpose) {
@@ -397,7 +400,7 @@ impl Shared {
 fn stream_key(id: u64, peer: &PeerId) -> (NodeId, Purpose) {
     match peer.purpose {
         Purpose::Join | Purpose::Tunnel(_) => (NodeId(u64::MAX - id), peer.purpose),
-        Purpose::Wire(channel) => (peer.node_id, Purpose::Wire(wire::trunk_of(peer, channel))),
+        Purpose::Wire(channel) => (peer.node_id, Purpose::Wire(channel % WIRE_KINDS)),
         purpose => (peer.node_id, purpose),
     }
 }

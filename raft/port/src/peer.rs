@@ -39,9 +39,9 @@ pub enum PeerState {
     /// The first connection attempt is still in progress.
     Connecting,
     Up {
-        /// The address that the peer advertises; version 0.1.0 sends none. It differs from the
-        /// dialled address if a dial map or port forwarding is used.
-        advertised: Option<String>,
+        /// The address that the peer advertises. It differs from the dialled address if a dial map
+        /// or port forwarding is used.
+        advertised: String,
     },
     Down {
         reason: Arc<str>,
@@ -59,7 +59,7 @@ impl PeerState {
     /// The address that the peer advertises, while it is connected.
     pub fn advertised(&self) -> Option<&str> {
         match self {
-            Self::Up { advertised } => advertised.as_deref().filter(|it| !it.is_empty()),
+            Self::Up { advertised } => Some(advertised.as_str()).filter(|it| !it.is_empty()),
             _ => None,
         }
     }
@@ -411,7 +411,7 @@ impl Driver {
     ) -> Option<CloseReason> {
         let neighbours = self.shared.context.neighbours();
         let _listed = (self.public.is_some() && path.0.is_none())
-            .then(|| neighbours.add(peer.node_id, dialled.clone(), peer.feature_level));
+            .then(|| neighbours.add(peer.node_id, dialled.clone()));
         let tuning = self.shared.context.tuning();
         let (client, outbox): (_, Outbox) = RequestClient::new(tuning);
         let mut sink = ResponseSink(Arc::clone(&client));

@@ -17,6 +17,10 @@ pub trait Membership: Send + Sync + 'static {
         false
     }
 
+    /// Called with the `Hello` of each authenticated peer, on both sides of a connection, before
+    /// either accepts or refuses the other.
+    fn met(&self, _peer: &Hello) {}
+
     /// Called when a node of another cluster with the same name dials this node, expecting one of
     /// its own members. That node is authenticated like a member: by a trusted certificate or, with
     /// `--dev`, by being on this machine.
@@ -44,14 +48,12 @@ pub struct PeerInfo {
     pub cluster_id: Option<ClusterId>,
     pub instance: InstanceId,
     pub incarnation: u64,
-    /// The newest protocol version that the peer supports.
-    pub protocol: u16,
     /// What the connection is for.
     pub purpose: Purpose,
-    /// The address at which members reach the peer. Older versions do not send it.
-    pub advertised: Option<String>,
-    /// The highest feature level that the peer supports. Releases up to 0.3.0 do not send it.
-    pub feature_level: Option<u32>,
+    /// The address at which members reach the peer; empty before it listens.
+    pub advertised: String,
+    /// The highest feature level that the peer supports.
+    pub feature_level: u32,
 }
 
 /// A cheap handle to [`PeerInfo`].

@@ -247,13 +247,13 @@ impl Pipe {
     }
 
     /// Reports to the other side that the client connection behind this end is making progress. The
-    /// report is encoded as a credit of zero bytes, which every release accepts.
+    /// report is encoded as a credit of zero bytes.
     pub fn report_progress(&self) {
         self.shared.send_piece(CREDIT, self.pipe, Bytes::from_static(&[0; 4]));
     }
 
     /// Closes the stream, and tells the other side that the client was asked to connect elsewhere.
-    /// That is encoded as a body of `END`, which released versions ignore.
+    /// That is encoded as a body of `END`.
     pub fn redirect(&self) {
         self.close(Bytes::from_static(&[1]));
     }

@@ -26,25 +26,12 @@ pub struct Refused {
 
 impl Meaning {
     /// The code byte that follows the reason text in a `Refused` frame. It is a control character,
-    /// so older versions strip it from the text.
+    /// so it is stripped from the text.
     const fn code(self) -> u8 {
         match self {
             Self::Final => 1,
             Self::Later => 2,
             Self::Removed => 3,
-        }
-    }
-
-    /// Infers the meaning of a refusal from its reason text, because version 0.1.0 sends no code.
-    fn of_text(sentence: &str) -> Self {
-        if sentence == Refusal::NotReady.to_string() || sentence.starts_with("this node has") {
-            Self::Later
-        } else if sentence
-            .ends_with("was removed from this cluster; wipe its data directory and join again")
-        {
-            Self::Removed
-        } else {
-            Self::Final
         }
     }
 }
@@ -60,10 +47,9 @@ pub(crate) fn read(body: &[u8]) -> Refused {
     let sentence: String =
         text.chars().filter(|c| !c.is_control()).take(SENTENCE_CHARS_MAX).collect();
     let meaning = match body.last() {
-        Some(1) => Meaning::Final,
         Some(2) => Meaning::Later,
         Some(3) => Meaning::Removed,
-        _ => Meaning::of_text(&sentence),
+        _ => Meaning::Final,
     };
     Refused { sentence, meaning }
 }
@@ -72,7 +58,9 @@ impl Refusal {
     /// How the refused node should react.
     pub fn meaning(&self) -> Meaning {
         match self {
-            Self::NotReady | Self::TooManyConnections { .. } => Meaning::Later,
+            Self::NotReady | Self::NotServed { .. } | Self::TooManyConnections { .. } => {
+                Meaning::Later
+            }
             Self::Removed { .. } => Meaning::Removed,
             _ => Meaning::Final,
         }
@@ -93,14 +81,13 @@ mod tests {
     }
 
     #[test]
-    fn refusal_meaning_comes_from_the_code_or_else_from_the_text() {
+    fn refusal_meaning_comes_from_the_code() {
         let removed = Refusal::Removed { node: "n1".into(), id: NodeId(1) };
         let full = Refusal::TooManyConnections { limit: 7 };
         for refusal in [removed, full, Refusal::NotReady, Refusal::Itself] {
             let (sentence, meaning) = (refusal.to_string(), refusal.meaning());
             assert_eq!(read(&frame("in other words", meaning).body).meaning, meaning);
             assert_eq!(read(&frame(&sentence, meaning).body).sentence, sentence);
-            assert_eq!(read(sentence.as_bytes()), Refused { sentence, meaning });
         }
     }
 }

@@ -7,9 +7,6 @@ use parking_lot::Mutex;
 use crate::dial_map::DialMap;
 use crate::identity::NodeId;
 
-/// The feature level from which a node serves tunnels.
-const TUNNEL_LEVEL: u32 = 10;
-
 /// The node to dial and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
@@ -26,31 +23,23 @@ impl Target {
     }
 }
 
-/// The members to which this node has a direct raft connection, each with its feature level.
+/// The members to which this node has a direct raft connection.
 #[derive(Debug, Default)]
-pub(crate) struct Neighbours(Mutex<BTreeMap<NodeId, (Target, Option<u32>)>>);
+pub(crate) struct Neighbours(Mutex<BTreeMap<NodeId, Target>>);
 
 impl Neighbours {
     /// Lists `node` until the result is dropped.
-    pub(crate) fn add(
-        self: &Arc<Self>,
-        node: NodeId,
-        target: Target,
-        level: Option<u32>,
-    ) -> Listed {
-        self.0.lock().insert(node, (target, level));
+    pub(crate) fn add(self: &Arc<Self>, node: NodeId, target: Target) -> Listed {
+        self.0.lock().insert(node, target);
         Listed(Arc::clone(self), node)
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<Target> {
-        self.0.lock().get(&node).map(|(target, _)| target.clone())
+        self.0.lock().get(&node).cloned()
     }
 
-    /// The neighbours that serve tunnels.
-    pub(crate) fn relays(&self) -> Vec<Target> {
-        let all = self.0.lock();
-        let able = all.values().filter(|(_, level)| *level >= Some(TUNNEL_LEVEL));
-        able.map(|(target, _)| target.clone()).collect()
+    pub(crate) fn all(&self) -> Vec<Target> {
+        self.0.lock().values().cloned().collect()
     }
 }
 

@@ -20,11 +20,12 @@ use tokio::sync::Notify;
 use self::flushes::{Flush, Flushes};
 pub use self::mux::WireFrame;
 use self::mux::{Mux, REPLACED, Received};
-pub(crate) use self::mux::{Outgoing, Role, WireId};
+pub(crate) use self::mux::{Outgoing, WireId};
 use crate::connection::{self, CloseReason, FrameIo, FrameSink, FrameSource, Output, Socket};
 use crate::counters::{Counters, count};
 use crate::error::WireSendError;
 use crate::frame::Frame;
+use crate::hello::Side;
 use crate::peer_info::PeerId;
 use crate::task::AbortOnDrop;
 use crate::tuning::PortTuning;
@@ -36,7 +37,7 @@ const WRITE_NOW_BYTES_MAX: usize = 32 << 10;
 /// The size from which the writer ends a batch.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// The shared trunks that this node has dialled to one peer, by kind. The lock is held while dialling.
+/// The trunks that this node has dialled to one peer, by kind. The lock is held while dialling.
 pub(crate) type Trunks = [tokio::sync::Mutex<Weak<Trunk>>; WIRE_KINDS as usize];
 
 /// Tells whether closing a wire now would disconnect clients.
@@ -49,7 +50,6 @@ pub(crate) struct Trunk {
     socket: Weak<Socket>,
     /// Wakes the writer.
     output: Notify,
-    is_shared: bool,
     pub(crate) body_bytes_max: usize,
     counters: Arc<Counters>,
     /// `None` within one process.
@@ -64,7 +64,7 @@ struct State {
 
 /// Where and with which limits a trunk runs.
 pub(crate) struct Setup<'a> {
-    pub(crate) role: Role,
+    pub(crate) side: Side,
     pub(crate) peer: Option<PeerId>,
     /// The runtime that reads the socket.
     pub(crate) reader: &'a Handle,
@@ -76,20 +76,18 @@ pub(crate) struct Setup<'a> {
 pub(crate) type Accept = Box<dyn Fn(&Arc<Trunk>, WireId, u16) + Send + Sync>;
 
 impl Trunk {
-    /// Returns the trunk and the future that runs it. Dropping the future ends all wires. A single
-    /// wire must be [opened](Mux::open) before the future is polled.
+    /// Returns the trunk and the future that runs it. Dropping the future ends all wires.
     pub(crate) fn new(
         io: FrameIo,
         setup: Setup<'_>,
         accept: Accept,
     ) -> (Arc<Self>, impl Future<Output = CloseReason> + Send + use<>) {
-        let Setup { role, peer, reader: runtime, tuning, counters } = setup;
+        let Setup { side, peer, reader: runtime, tuning, counters } = setup;
         let (reader, writer) = connection::split(io.moved_to(runtime), tuning, counters);
         let trunk = Arc::new(Self {
-            state: Mutex::new(State { mux: Mux::new(role, tuning), flushes: Flushes::default() }),
+            state: Mutex::new(State { mux: Mux::new(side, tuning), flushes: Flushes::default() }),
             socket: Arc::downgrade(&writer.socket),
             output: Notify::new(),
-            is_shared: role.is_shared,
             body_bytes_max: connection::body_bytes_max(tuning),
             counters: Arc::clone(counters),
             peer,
@@ -232,9 +230,6 @@ struct Sink {
 impl FrameSink for Sink {
     async fn accept(&mut self, frame: Frame) -> Result<(), CloseReason> {
         let trunk = &self.trunk;
-        if !trunk.is_shared {
-            poll_fn(|cx| trunk.with(|mux| mux.poll_receivable(cx))).await;
-        }
         match trunk.with(|mux| mux.receive(frame))? {
             Received::Nothing => {}
             Received::Expanded(bytes) => {

@@ -16,25 +16,18 @@ use crate::connection::{CloseReason, FrameIo};
 use crate::counters::Counters;
 use crate::error::{WireClosed, WireSendError};
 use crate::frame::FRAME_BYTES_MAX;
-use crate::hello::Purpose;
+use crate::hello::{Purpose, Side};
 use crate::peer::{Connected, Path, Peer, PeerShared};
 use crate::peer_info::PeerId;
-use crate::trunk::{IsBusy, Outgoing, Role, Setup, Trunk, WIRE_KINDS, WireFrame, WireId};
+use crate::trunk::{IsBusy, Outgoing, Setup, Trunk, WIRE_KINDS, WireFrame, WireId};
 use crate::tuning::PortTuning;
 
-/// The first protocol version in which wires share their connection.
-const SHARED_FROM: u16 = 3;
 /// The buffer of each direction of a wire within one process.
 const LOCAL_BUFFER_BYTES: usize = 64 << 10;
 
 /// A body, and in order its *spans*: the parts that other wires to the same peer may send too, and that
 /// then cross their trunk only once.
 pub type Marked<'a> = (Bytes, &'a [std::ops::Range<usize>]);
-
-/// The number of the trunk on which `peer` has the wire of `channel`.
-pub(crate) fn trunk_of(peer: &PeerId, channel: u16) -> u16 {
-    if peer.protocol >= SHARED_FROM { channel % WIRE_KINDS } else { channel }
-}
 
 /// This side's end of a wire. Dropping it closes the wire.
 #[derive(Debug)]
@@ -157,20 +150,17 @@ impl WireSession {
         const DAY: Duration = Duration::from_secs(86_400);
         let tuning =
             &PortTuning { ping_every: DAY, dead_after: DAY * 365, ..PortTuning::default() };
-        let start = |io, is_dialler| {
-            let (io, role) = (
-                FrameIo::new(Box::new(io), FRAME_BYTES_MAX),
-                Role { is_dialler, is_shared: false },
-            );
+        let start = |io, side| {
+            let io = FrameIo::new(Box::new(io), FRAME_BYTES_MAX);
             let (reader, counters) = (&Handle::current(), &Arc::default());
-            let setup = Setup { role, peer: None, reader, tuning, counters };
+            let setup = Setup { side, peer: None, reader, tuning, counters };
             let (trunk, running) = Trunk::new(io, setup, Box::new(|_, _, _| {}));
-            let end = End::open(trunk, 0, None);
+            let end = End { wire: trunk.with(|mux| mux.open_local()), trunk };
             tokio::spawn(running);
             end
         };
         let (near, far) = tokio::io::duplex(LOCAL_BUFFER_BYTES);
-        (Self::new(start(near, true)), WireInbound::new(start(far, false)))
+        (Self::new(start(near, Side::Dialler)), WireInbound::new(start(far, Side::Acceptor)))
     }
 
     /// The peer at the other end; `None` within one process.
@@ -259,18 +249,15 @@ impl Wire {
         }
     }
 
-    /// Starts a trunk with this wire, and puts it into `slot` if other wires can share it.
+    /// Starts a trunk with this wire, and puts it into `slot`.
     async fn dial(&self, slot: &mut Weak<Trunk>) -> Option<End> {
         let Connected { io, peer, path, mut target } =
             self.shared.dial_until_connected(Purpose::Wire(self.channel)).await?;
-        let role = Role { is_dialler: true, is_shared: peer.protocol >= SHARED_FROM };
         let (tuning, counters) = (self.shared.context.tuning(), &self.shared.counters);
         let reader = &self.reader.clone().unwrap_or_else(Handle::current);
-        let setup = Setup { role, peer: Some(peer), reader, tuning, counters };
+        let setup = Setup { side: Side::Dialler, peer: Some(peer), reader, tuning, counters };
         let (trunk, running) = Trunk::new(io, setup, Box::new(|_, _, _| {}));
-        if role.is_shared {
-            *slot = Arc::downgrade(&trunk);
-        }
+        *slot = Arc::downgrade(&trunk);
         let (end, pause) =
             (End::open(Arc::clone(&trunk), self.channel, self.label), tuning.ping_every);
         tokio::spawn(async move {
@@ -318,7 +305,7 @@ impl WireInbound {
         &self.0
     }
 
-    /// What the sender has set with [`Wire::labelled`]. A peer before protocol version 3 sends none.
+    /// What the sender has set with [`Wire::labelled`].
     pub fn label(&self) -> Option<u64> {
         self.0.0.trunk.with(|mux| mux.label(self.0.0.wire))
     }
@@ -344,25 +331,20 @@ impl Drop for WireInbound {
     }
 }
 
-/// Runs the receiving side of a trunk that `peer` has dialled for `channel`, and passes each of its
-/// wires to `open`.
+/// Runs the receiving side of a trunk that `peer` has dialled, and passes each of its wires to `open`.
 pub(crate) async fn serve(
     io: FrameIo,
-    (peer, channel): (PeerId, u16),
+    peer: PeerId,
     reader: Handle,
     (tuning, counters): (PortTuning, Arc<Counters>),
-    open: impl Fn(u16, WireInbound) + Clone + Send + Sync + 'static,
+    open: impl Fn(u16, WireInbound) + Send + Sync + 'static,
 ) -> CloseReason {
-    let role = Role { is_dialler: false, is_shared: peer.protocol >= SHARED_FROM };
-    let (reader, tuning, counters, open_later) = (&reader, &tuning, &counters, open.clone());
     let accept = move |trunk: &Arc<Trunk>, wire, channel| {
-        open_later(channel, WireInbound::new(End { trunk: Arc::clone(trunk), wire }));
+        open(channel, WireInbound::new(End { trunk: Arc::clone(trunk), wire }));
     };
-    let setup = Setup { role, peer: Some(peer), reader, tuning, counters };
-    let (trunk, running) = Trunk::new(io, setup, Box::new(accept));
-    if !role.is_shared {
-        open(channel, WireInbound::new(End::open(trunk, channel, None)));
-    }
+    let (reader, tuning, counters) = (&reader, &tuning, &counters);
+    let setup = Setup { side: Side::Acceptor, peer: Some(peer), reader, tuning, counters };
+    let (_, running) = Trunk::new(io, setup, Box::new(accept));
     running.await
 }
 

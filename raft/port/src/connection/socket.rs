@@ -101,7 +101,7 @@ mod tests {
     use crate::frame::FrameKind;
 
     fn encode(out: &mut BytesMut) {
-        OutFrame::new(FrameKind::Wire, |_| {}, vec![7; 100].into()).encode(out);
+        OutFrame::new(FrameKind::Data, |_| {}, vec![7; 100].into()).encode(out);
     }
 
     #[tokio::test]

@@ -83,7 +83,7 @@ pub(super) async fn run(shared: Arc<PeerShared>, mut state: watch::Receiver<Peer
 }
 
 async fn find_relay(shared: &PeerShared, target: &Target, turn: &mut usize) -> Option<Target> {
-    let relays = shared.context.neighbours().relays();
+    let relays = shared.context.neighbours().all();
     for _ in 0..relays.len().min(RELAYS_PER_SEARCH) {
         let relay = relays.get(*turn % relays.len())?;
         if probe(shared, Some(relay), target).await.is_ok() {

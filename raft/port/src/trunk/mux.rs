@@ -16,7 +16,6 @@
 mod outgoing;
 mod receive;
 mod repeats;
-mod single;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -31,6 +30,7 @@ use self::repeats::{Kept, Sent};
 use crate::connection::OutFrame;
 use crate::error::{WireClosed, WireSendError};
 use crate::frame::FrameKind;
+use crate::hello::Side;
 use crate::tuning::PortTuning;
 
 /// The flow-control window of a wire in each direction. Part of the protocol.
@@ -63,14 +63,6 @@ impl WireFrame {
     fn cost(&self) -> usize {
         self.body.len() + MESSAGE_BYTES
     }
-}
-
-/// Which side of a trunk this is, and how its frames look.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Role {
-    pub(crate) is_dialler: bool,
-    /// False for the format with a [single] wire.
-    pub(crate) is_shared: bool,
 }
 
 impl AsRef<WireFrame> for WireFrame {
@@ -158,7 +150,9 @@ impl End {
 }
 
 pub(crate) struct Mux {
-    role: Role,
+    side: Side,
+    /// Whether the trunk ends with its last wire.
+    is_local: bool,
     frames_max: usize,
     bytes_max: usize,
     wires: BTreeMap<WireId, End>,
@@ -171,8 +165,6 @@ pub(crate) struct Mux {
     received: Kept,
     /// Why the trunk has ended.
     ended: Option<Arc<str>>,
-    /// The trunk's reader, while it waits for the consumer of a single wire.
-    reader: Option<Waker>,
     /// The tasks to wake, which the caller does after it has released its lock.
     pub(super) woken: Wakers,
     /// Whether output was added since the caller last reset this.
@@ -180,9 +172,10 @@ pub(crate) struct Mux {
 }
 
 impl Mux {
-    pub(crate) fn new(role: Role, tuning: &PortTuning) -> Self {
+    pub(crate) fn new(side: Side, tuning: &PortTuning) -> Self {
         Self {
-            role,
+            side,
+            is_local: false,
             frames_max: tuning.queue_frames_max.max(1) as usize,
             bytes_max: tuning.queue_bytes_max as usize,
             wires: BTreeMap::new(),
@@ -192,22 +185,32 @@ impl Mux {
             sent: Sent::default(),
             received: Kept::default(),
             ended: None,
-            reader: None,
             woken: Wakers::new(),
             has_new_output: false,
         }
     }
 
-    /// Adds a wire. On a shared trunk, it is open once the acceptor has answered.
+    /// Adds a wire, which is open once the acceptor has answered.
     pub(crate) fn open(&mut self, channel: u16, label: Option<u64>) -> WireId {
-        let (wire, is_open) = (self.next, !self.role.is_shared);
+        let wire = self.next;
         self.next = wire.wrapping_add(1);
-        self.wires
-            .insert(wire, End { channel, is_open, closed: self.ended.clone(), ..End::default() });
+        self.wires.insert(wire, End { channel, closed: self.ended.clone(), ..End::default() });
         let body =
             channel.to_be_bytes().into_iter().chain(label.into_iter().flat_map(u64::to_be_bytes));
         self.control(FrameKind::Open, wire, body.collect());
         wire
+    }
+
+    /// Adds the only wire of a trunk within one process. Both sides call this, so it is open at once.
+    pub(crate) fn open_local(&mut self) -> WireId {
+        self.is_local = true;
+        self.wires.insert(self.next, End { is_open: true, ..End::default() });
+        self.next
+    }
+
+    /// Whether the trunk must close, because it is within one process and its wire has ended.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.is_local && self.wires.values().all(|end| end.closed.is_some())
     }
 
     /// The label with which the dialler has opened a wire.
@@ -288,7 +291,6 @@ impl Mux {
         (0..count).filter_map(|_| end.incoming.pop()).for_each(&mut take);
         let cost = before - end.incoming.bytes;
         self.consume(wire, cost);
-        self.woken.extend(self.reader.take());
         Poll::Ready(count)
     }
 
@@ -303,7 +305,6 @@ impl Mux {
         let (unread, shortcut) = (std::mem::take(&mut end.incoming), end.shortcut.take());
         (end.discards, end.consumer) = (true, None);
         self.consume(wire, unread.bytes);
-        self.woken.extend(self.reader.take());
         shortcut
     }
 
@@ -362,10 +363,7 @@ impl Mux {
         let Some(end) = self.wires.get_mut(&wire) else { return };
         let until = out.len() + self.sent.saved + PART_BYTES;
         while out.len() + self.sent.saved < until && end.can_send() {
-            match self.role.is_shared {
-                true => write_next(wire, end, &mut self.sent, out),
-                false => single::write_next(self.role, end, out),
-            }
+            write_next(wire, end, &mut self.sent, out);
         }
         end.has_turn = false;
         self.woken.extend(end.senders.drain(..));
@@ -387,7 +385,7 @@ impl Mux {
     }
 
     fn control(&mut self, kind: FrameKind, wire: WireId, body: Bytes) {
-        if self.role.is_shared && self.ended.is_none() {
+        if self.ended.is_none() {
             self.control.push(OutFrame::new(kind, |head| head.put_u32(wire), body));
             self.has_new_output = true;
         }

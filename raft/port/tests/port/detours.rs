@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use spanmq_port::{Credentials, DialMap, Identity, Known, Peer, PortTuning, Security};
+use spanmq_port::{Credentials, DialMap, Known, Peer, PortTuning, Security};
 
 use crate::common::*;
 
 /// Starts nodes 1 to 3 with TLS. The path from the first to the second loses everything. Returns the
 /// nodes, that path, and the second node as the first one's peer.
-async fn triangle(relay_level: u32) -> ([Node; 3], Proxy, Peer) {
+async fn triangle() -> ([Node; 3], Proxy, Peer) {
     let dir = tempfile::tempdir().unwrap();
     let security = Security::Tls(Credentials::init(&dir.path().join("tls"), "east", "n1").unwrap());
     let second = Duration::from_secs(1);
@@ -20,8 +20,7 @@ async fn triangle(relay_level: u32) -> ([Node; 3], Proxy, Peer) {
     path.swallow.send_replace(true);
     let dial_map = DialMap::parse(&format!("2 = {}", path.address)).unwrap();
     let a = start(NodeOptions { dial_map, tuning, ..tls(1) }).await;
-    let identity = Identity { feature_level: relay_level, ..identity(3) };
-    let c = start(NodeOptions { identity, ..tls(3) }).await;
+    let c = start(tls(3)).await;
     up(&a.knows(&c)).await;
     let peer = a.knows(&b);
     ([a, b, c], path, peer)
@@ -42,7 +41,7 @@ async fn stays_down(peer: &Peer, relay: &Node) {
 
 #[tokio::test]
 async fn requests_and_wires_take_a_detour_and_return_to_the_healed_path() {
-    let ([a, mut b, c], path, peer) = triangle(10).await;
+    let ([a, mut b, c], path, peer) = triangle().await;
     admit(&a, &c);
     up(&c.knows(&b)).await;
     up(&peer).await;
@@ -65,7 +64,7 @@ async fn requests_and_wires_take_a_detour_and_return_to_the_healed_path() {
 
 #[tokio::test]
 async fn tunnel_needs_a_member_at_each_end() {
-    let ([a, b, c], _path, peer) = triangle(10).await;
+    let ([a, b, c], _path, peer) = triangle().await;
     up(&c.knows(&b)).await;
     stays_down(&peer, &c).await;
     c.pool.remove(b.id());
@@ -77,13 +76,13 @@ async fn tunnel_needs_a_member_at_each_end() {
 }
 
 #[tokio::test]
-async fn detour_moves_to_another_member_and_skips_older_versions() {
-    let ([a, b, old], _path, peer) = triangle(9).await;
+async fn detour_moves_to_another_member() {
+    let ([a, b, _], _path, peer) = triangle().await;
     let mut relays = Vec::new();
     for node in [4, 5] {
         relays.push(start(NodeOptions { security: a.context.security(), ..options(node) }).await);
     }
-    for relay in relays.iter().chain([&old]) {
+    for relay in &relays {
         admit(&a, relay);
         up(&relay.knows(&b)).await;
         a.knows(relay);

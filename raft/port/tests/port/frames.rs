@@ -11,7 +11,7 @@ fn kind() -> impl Strategy<Value = FrameKind> {
         Just(FrameKind::Ping),
         Just(FrameKind::Request),
         Just(FrameKind::Failure),
-        Just(FrameKind::Wire),
+        Just(FrameKind::Data),
         Just(FrameKind::Enrolled),
     ]
 }

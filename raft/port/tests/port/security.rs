@@ -278,7 +278,7 @@ async fn unexpected_node_id_at_the_dialled_address_is_refused() {
 async fn no_request_is_served_before_the_handshake_completes() {
     let node = dev_node(1).await;
     let hello = hello_frame(&Hello::new(&identity(2), Purpose::Raft, true));
-    let wire = Frame::new(FrameKind::Wire, vec![0; 8]);
+    let wire = Frame::new(FrameKind::Data, vec![0; 8]);
     for frames in [vec![request_frame()], vec![wire], vec![hello, request_frame()]] {
         let mut stream = plain(&node).await;
         send(&mut stream, &bytes_of(&frames)).await;

@@ -2,8 +2,9 @@
 
 use bytes::{Buf, Bytes};
 
-use super::{End, Mux, REPLACED, Shortcut, WINDOW, WireFrame, WireId, single};
+use super::{End, Mux, REPLACED, Shortcut, WINDOW, WireFrame, WireId};
 use crate::frame::{self, Frame, FrameError, FrameKind};
+use crate::hello::Side;
 
 /// A consumer returns credit in steps of this size.
 const CREDIT_STEP: usize = WINDOW / 4;
@@ -41,14 +42,11 @@ impl Mux {
     /// # Errors
     /// The frame is malformed or breaks the protocol, which must end the trunk.
     pub(crate) fn receive(&mut self, frame: Frame) -> Result<Received, FrameError> {
-        if !self.role.is_shared {
-            return single::decode(self.role, frame).map(|it| self.arrive(single::WIRE, it));
-        }
         let Frame { kind, mut body } = frame;
         let bad = |_| FrameError::Body { kind: kind.name() };
         let unexpected = FrameError::Unexpected { found: kind.name() };
         let wire = body.try_get_u32().map_err(bad)?;
-        if kind == FrameKind::Open && !self.role.is_dialler {
+        if kind == FrameKind::Open && self.side == Side::Acceptor {
             let channel = body.try_get_u16().map_err(bad)?;
             return self.accept(wire, channel, body.try_get_u64().ok()).ok_or(unexpected);
         }

@@ -23,15 +23,17 @@ fn message(seq: u64, bytes: usize) -> WireFrame {
 }
 
 impl Pair {
-    fn new(is_shared: bool) -> Self {
-        let side = |is_dialler| Mux::new(Role { is_dialler, is_shared }, &PortTuning::default());
+    fn new() -> Self {
         let lines = [(); 2].map(|()| FrameDecoder::new(frame::FRAME_BYTES_MAX));
-        Self { sides: [side(true), side(false)], lines }
+        Self {
+            sides: [Side::Dialler, Side::Acceptor].map(|it| Mux::new(it, &PortTuning::default())),
+            lines,
+        }
     }
 
-    /// A shared trunk whose wires have the numbers and channels `0..count`.
+    /// A trunk whose wires have the numbers and channels `0..count`.
     fn with_wires(count: u16) -> Self {
-        let mut pair = Self::new(true);
+        let mut pair = Self::new();
         (0..count).for_each(|channel| _ = pair.sides[DIALLER].open(channel, None));
         pair.settle();
         pair
@@ -70,7 +72,7 @@ impl Pair {
 
 #[test]
 fn frames_of_a_shared_trunk_match_their_golden_bytes() {
-    let (mut pair, mut out) = (Pair::new(true), BytesMut::new());
+    let (mut pair, mut out) = (Pair::new(), BytesMut::new());
     let dialler = &mut pair.sides[DIALLER];
     let wire = dialler.open(0x0102, None);
     dialler.try_send(wire, message(7, 1)).unwrap();
@@ -83,35 +85,22 @@ fn frames_of_a_shared_trunk_match_their_golden_bytes() {
 
 #[test]
 fn label_follows_the_channel_in_the_frame_that_opens_a_wire() {
-    let (mut pair, mut out) = (Pair::new(true), BytesMut::new());
+    let (mut pair, mut out) = (Pair::new(), BytesMut::new());
     pair.sides[DIALLER].open(0x0102, Some(9));
     pair.sides[DIALLER].write(&mut out, usize::MAX);
     assert_eq!(out, [0, 0, 0, 16, 1, 13, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0, 0, 9][..]);
 }
 
 #[test]
-fn single_wire_has_the_frames_of_released_versions() {
-    let mut pair = Pair::new(false);
-    for (side, kind) in [(DIALLER, 9), (ACCEPTOR, 10)] {
-        let (wire, mut out) = (pair.sides[side].open(5, None), BytesMut::new());
-        pair.sides[side].try_send(wire, message(7, 1)).unwrap();
-        pair.sides[side].close(wire);
-        assert!(!pair.sides[side].is_finished());
-        pair.sides[side].write(&mut out, usize::MAX);
-        assert_eq!(out[..], [0, 0, 0, 11, 1, kind, 0, 0, 0, 0, 0, 0, 0, 7, 7]);
-        assert!(pair.sides[side].is_finished());
-    }
-}
-
-#[test]
-fn single_wire_stops_the_reading_while_its_queue_is_full() {
-    let mut pair = Pair::new(false);
-    let [wire, _] = [DIALLER, ACCEPTOR].map(|side| pair.sides[side].open(0, None));
-    (0..1_024).for_each(|seq| pair.sides[DIALLER].try_send(wire, message(seq, 1)).unwrap());
+fn local_trunk_finishes_after_its_wire_has_delivered_everything() {
+    let mut pair = Pair::new();
+    let [wire, _] = pair.sides.each_mut().map(Mux::open_local);
+    pair.sides[DIALLER].try_send(wire, Outgoing::new(message(1, 10), &[])).unwrap();
+    pair.sides[DIALLER].release(wire);
+    assert!(!pair.sides.iter().any(Mux::is_finished));
     pair.settle();
-    assert!(pair.sides[ACCEPTOR].poll_receivable(&cx()).is_pending());
-    pair.take(ACCEPTOR, wire, 1);
-    assert!(pair.sides[ACCEPTOR].poll_receivable(&cx()).is_ready());
+    assert!(pair.sides.iter().all(Mux::is_finished));
+    assert_eq!(pair.take(ACCEPTOR, wire, 2), [message(1, 10)]);
 }
 
 #[test]
