@@ -21,7 +21,7 @@ use crate::systemd;
 
 /// A node that becomes ready within this time skips the temporary API and the "not serving yet"
 /// message.
-const QUIET_START: Duration = Duration::from_millis(500);
+pub(crate) const QUIET_START: Duration = Duration::from_millis(500);
 const JOIN_TIMEOUT_S: u64 = 60;
 const KEY: &str = "data-folder";
 

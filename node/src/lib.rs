@@ -34,6 +34,7 @@ mod start;
 mod sys_topics;
 mod systemd;
 mod unreachable;
+mod upgrade;
 mod usage;
 mod validate;
 mod watch;

@@ -25,7 +25,7 @@ use crate::settings::https;
 use crate::validate::Checked;
 use crate::{
     alarms, bootstrap, housekeeping, link_topics, preflight, revocation, sys_topics, systemd,
-    unreachable, watch,
+    unreachable, upgrade, watch,
 };
 
 /// Runs a node until it is asked to stop.
@@ -60,7 +60,6 @@ pub(crate) fn run(
     preflight::ports(&config)?;
     let data_dir = config.node.data_dir.clone();
     disk::private_dir(&data_dir).map_err(|error| preflight::advise(error, &data_dir))?;
-    spanmq_host::names().keep_in(data_dir.join("hosts"));
     spanmq_segment::on_failed_sync(disk::exit_after_failed_sync);
     if let Some(interval) = config.sync_interval.finite() {
         spanmq_segment::sync_in_background(interval)?;
@@ -167,6 +166,9 @@ impl Node {
         runtime: tokio::runtime::Handle,
         dashboard_dir: Option<PathBuf>,
     ) -> anyhow::Result<Self> {
+        // Nothing may write to the data folder before this.
+        upgrade::until_majority(&config).await?;
+        spanmq_host::names().keep_in(config.node.data_dir.join("hosts"));
         let supervisor = Supervisor::new(runtime.clone());
         let clock = watch::resume_clock(&config);
         let raft = disk::start_raft(&config).await?;

@@ -2,46 +2,40 @@
 
 /// Request kinds on Raft connections.
 pub(crate) const APPEND: u16 = 1;
-pub(crate) const VOTE: u16 = 2;
-pub(crate) const LEASE: u16 = 3;
-/// An exchange of `voting` reports. Releases up to 0.2.0 reject this kind and the next as unknown.
-pub(crate) const REPORT: u16 = 4;
 /// A vote request with a report. The answer has a report too, and no vote if the member abstains.
-pub(crate) const VOTE_WITH_REPORT: u16 = 5;
-/// A lease request whose answer also sets the cluster clock, from feature level 10.
-pub(crate) const DATED_LEASE: u16 = 6;
-/// A [`DATED_LEASE`] that is followed by the member's date, and its answer by the steps of that clock,
-/// from feature level 11.
-pub(crate) const STEPPED_LEASE: u16 = 7;
-/// A candidate's request to start no election. Releases up to 0.4.0 reject it as unknown.
-pub(crate) const HOLD: u16 = 8;
-/// The leader's notice that it waits for its disk. Releases up to 0.4.0 reject it as unknown.
-pub(crate) const WRITING: u16 = 9;
-/// Asks how long ago the append that ends with a given entry arrived. Releases up to 0.4.0 reject it
-/// as unknown.
-pub(crate) const ARRIVAL: u16 = 10;
-/// Like [`VOTE_WITH_REPORT`], but only asks whether the member would vote. Releases up to 0.4.0 reject
-/// it as unknown.
-pub(crate) const PRE_VOTE: u16 = 11;
+pub(crate) const VOTE: u16 = 2;
+/// Like [`VOTE`], but only asks whether the member would vote.
+pub(crate) const PRE_VOTE: u16 = 3;
+/// An exchange of `voting` reports.
+pub(crate) const REPORT: u16 = 4;
+/// A lease request, whose answer also sets the cluster clock.
+pub(crate) const LEASE: u16 = 5;
+/// A candidate's request to start no election.
+pub(crate) const HOLD: u16 = 6;
+/// The leader's notice that it waits for its disk.
+pub(crate) const WRITING: u16 = 7;
+/// Asks how long ago the append that ends with a given entry arrived.
+pub(crate) const ARRIVAL: u16 = 8;
+/// An empty request. Like any other, it fails with [`REMOVED`] if its sender was removed.
+pub(crate) const AM_I_MEMBER: u16 = 9;
 
 /// Request kinds on query connections.
 pub(crate) const SNAPSHOT_PART: u16 = 1;
 pub(crate) const SNAPSHOT_INSTALL: u16 = 2;
 pub(crate) const LEADER: u16 = 3;
 pub(crate) const ELECT: u16 = 4;
-/// The request with which a member that the leader can no longer reach sends its new address to any
-/// member. Also valid on join connections.
-pub(crate) const MOVED: u16 = 5;
-/// An append without entries, sent while a large append occupies the Raft connection. Releases up
-/// to 0.3.0 reject it as an unknown kind.
-pub(crate) const HEARTBEAT: u16 = 6;
-/// A request to send the deferred proposals now, from feature level 11. The answer is the next index
-/// that the member will apply, once it has applied them.
-pub(crate) const FLUSH: u16 = 7;
+/// An append without entries, sent while a large append occupies the Raft connection.
+pub(crate) const HEARTBEAT: u16 = 5;
+/// A request to send the deferred proposals now. The answer is the next index that the member will
+/// apply, once it has applied them.
+pub(crate) const FLUSH: u16 = 6;
 
 /// Request kinds on join connections. The response to `JOIN` is the ID of the cluster that has
-/// admitted the node; versions up to 0.3.0 leave it empty.
+/// admitted the node.
 pub(crate) const JOIN: u16 = 1;
+/// The request with which a member that the leader can no longer reach sends its new address to any
+/// member.
+pub(crate) const MOVED: u16 = 2;
 
 /// First query kind that other crates may use.
 pub const APPLICATION_KINDS: u16 = 256;

@@ -22,6 +22,9 @@
 //! | `member` | this node's phase, and its record in the cluster |
 //! | `joining` | bootstrap, join and restart |
 //!
+//! Before any of them opens the data directory of an earlier cluster protocol, `upgrade` waits until a
+//! majority of the cluster speaks this one.
+//!
 //! The decisions are pure: joining, voting and bootstrap (`spanmq-membership`), leases
 //! (`lease::rules`), the content of an entry (`proposals::batcher`, `leader::group_commit`), and
 //! the effect of a command (`spanmq-state`).
@@ -61,6 +64,7 @@ mod server;
 mod start;
 mod tasks;
 mod types;
+mod upgrade;
 mod voting;
 
 pub use fatal::{FatalCause, FatalHook};
@@ -81,6 +85,7 @@ pub use recover::{RecoverError, Stopped};
 pub use repair::{RaftCondition, RaftRepair};
 pub use start::StartError;
 pub use types::NodeId;
+pub use upgrade::UpgradeGate;
 
 /// Cluster port types that appear in this crate's API.
 pub use spanmq_port::{

@@ -56,8 +56,7 @@ pub struct Announcement {
     pub mqtt_addrs: Vec<String>,
     /// The software version, for display only.
     pub version: String,
-    /// The highest feature level that this build supports. The level determines which Raft commands
-    /// and peer requests a node understands.
+    /// The highest feature level that this build supports.
     pub features: u32,
 }
 

@@ -46,15 +46,6 @@ pub fn binary() -> anyhow::Result<PathBuf> {
     })
 }
 
-/// The binary for a node's `run`th start. If `SPANMQ_BIN_BEFORE` is set, the first start uses that
-/// older binary, so that every test that restarts its nodes also tests an upgrade.
-fn binary_of(run: u32) -> anyhow::Result<PathBuf> {
-    match std::env::var_os("SPANMQ_BIN_BEFORE").filter(|_| run == 1) {
-        Some(before) => Ok(before.into()),
-        None => binary(),
-    }
-}
-
 /// How to start a node. Each start of the same [`Node`] uses the same options.
 #[derive(Debug, Clone, Default)]
 pub struct NodeOptions {
@@ -152,7 +143,7 @@ impl Node {
         let mqtt = known.and_then(|it| it.mqtt.get("tcp:default").copied());
         let api = known.map(|it| it.api);
         let [cluster, mqtt, api] = [cluster, mqtt, api].map(|it| self.known_or_reserved(it));
-        let program = self.options.program.clone().map_or_else(|| binary_of(self.runs), Ok)?;
+        let program = self.options.program.clone().map_or_else(binary, Ok)?;
         let mut command = Command::new(program.canonicalize()?);
         command
             .current_dir(&self.dir)
@@ -255,8 +246,6 @@ impl Node {
     pub fn wait_for_copies(&self) -> anyhow::Result<()> {
         eventually(WAIT_TIMEOUT, || {
             let answer = self.rest().get("/cluster/homes")?;
-            // Check for the absence of bad states rather than for a good one, because a node of
-            // version 0.1.0 has no homes and answers this request with an error.
             let unsettled = [r#""copying""#, r#""unavailable""#, r#""in_sync":false"#];
             anyhow::ensure!(
                 !unsettled.iter().any(|word| answer.text.contains(word)),

@@ -227,7 +227,6 @@ fn a_member_that_lost_its_disk_is_replaced_and_its_sessions_continue() -> Result
     sessions_are_kept(&nodes[2], 3)
 }
 
-// With an older binary in `SPANMQ_BIN_BEFORE`, this tests an upgrade followed by a rollback.
 #[test]
 fn copies_of_all_data_folders_restore_the_earlier_cluster_state() -> Result<()> {
     let (_dir, mut nodes) = cluster_with_sessions(3)?;

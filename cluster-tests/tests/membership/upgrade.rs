@@ -6,7 +6,7 @@ use std::process::Command;
 
 use cluster_tests::client::Client;
 use cluster_tests::harness::links::metrics_become;
-use cluster_tests::harness::{WAIT_TIMEOUT, eventually, tools};
+use cluster_tests::harness::{WAIT_TIMEOUT, tools};
 
 use crate::node;
 
@@ -36,20 +36,14 @@ fn node_starts_from_a_data_folder_written_by_the_first_release() -> anyhow::Resu
 
 #[test]
 fn last_release_refuses_an_upgraded_data_folder_before_it_opens_any_store() -> anyhow::Result<()> {
-    let Some(release) = tools::released("0.4.0")? else { return Ok(()) };
+    let Some(release) = tools::released("0.5.0")? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let mut node = node(dir.path(), 1, "a", &["--dev"])?;
     node.options.program = Some(release.clone());
     node.start()?;
     node.stop()?;
-    let identity = node.data_dir().join("raft/identity");
-    let length = identity.metadata()?.len();
     node.options.program = None;
     node.start()?;
-    eventually(WAIT_TIMEOUT, || {
-        anyhow::ensure!(identity.metadata()?.len() > length, "the level is not recorded");
-        Ok(())
-    })?;
     node.stop()?;
 
     node.options.program = Some(release);

@@ -9,17 +9,13 @@ mod topology;
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use openraft::ServerState;
 use parking_lot::Mutex;
 use spanmq_clock::Stopwatch;
-use spanmq_state::command::{FEATURES, NUMBERED_LEVEL};
 use tokio::sync::watch;
 
 use crate::log::LogStore;
@@ -46,8 +42,6 @@ pub(crate) struct Consensus {
     metrics: MetricsWatch,
     silence: Silence,
     topology: watch::Receiver<Topology>,
-    /// The highest feature level seen; see [`Self::level`].
-    level: AtomicU32,
     lag: Mutex<Lag>,
     /// Times this node's proposals and, while it leads, the entries of all members.
     proposals: Stopwatch,
@@ -77,7 +71,6 @@ impl Consensus {
             metrics,
             silence,
             topology,
-            level: AtomicU32::new(0),
             lag: Mutex::default(),
             proposals: Stopwatch::default(),
             no_election_until: watch::Sender::new(None),
@@ -213,22 +206,9 @@ impl Consensus {
         membership.nodes().map(|(id, info)| (*id, info.clone())).collect()
     }
 
-    /// The cluster's feature level. It never decreases, so once it reaches this build's level, the
-    /// cached value is returned without locking the state.
+    /// The cluster's feature level, which never decreases.
     pub(crate) fn level(&self) -> u32 {
-        match self.level.load(Ordering::Relaxed) {
-            FEATURES.. => FEATURES,
-            _ => {
-                let level = self.replica.read().cluster().features();
-                self.level.store(level, Ordering::Relaxed);
-                level
-            }
-        }
-    }
-
-    /// Whether all members support numbered proposal batches, which are deduplicated on a retry.
-    pub(crate) fn numbers_batches(&self) -> bool {
-        self.level() >= NUMBERED_LEVEL
+        self.replica.read().cluster().features()
     }
 
     /// Waits until this node has applied the entry at `index`. Returns false if Raft stops first.

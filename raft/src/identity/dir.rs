@@ -15,13 +15,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 use spanmq_membership::ClusterIdentity;
 use spanmq_segment::SegmentError;
-use spanmq_state::command::FEATURES;
+use spanmq_state::command::{FEATURES, FEATURES_MIN};
 
 use crate::{codec, log::marks, types::NodeId};
-
-/// The lowest feature level that the identity file records. Programs of lower levels refuse a file
-/// that has one.
-pub(super) const RECORDED_LEVEL_MIN: u32 = 11;
 
 /// The content of the identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,8 +31,9 @@ pub(crate) struct NodeIdentity {
     pub(crate) incarnation: u64,
     /// The cluster's feature level, which follows the other fields in the file. It stops an older
     /// program before that opens, and so damages, files of a format that it does not know.
+    /// It is 0 without a cluster, and in the files of releases up to 0.4.0.
     #[serde(skip)]
-    pub(crate) level: Option<u32>,
+    pub(crate) level: u32,
 }
 
 /// Why a data directory cannot be used.
@@ -146,7 +143,7 @@ impl DataDir {
         cluster_name: &str,
     ) -> Result<NodeIdentity, IdentityError> {
         let identity = match self.read()? {
-            Some(known) => check(known, node_name, cluster_name)?,
+            Some(known) => check_names(known, node_name, cluster_name)?,
             None if self.join("raft").exists() => {
                 return Err(IdentityError::Lost(self.path.clone()));
             }
@@ -157,7 +154,7 @@ impl DataDir {
                 node_name: node_name.to_owned(),
                 cluster: None,
                 incarnation: 0,
-                level: None,
+                level: 0,
             },
         };
         let identity = NodeIdentity { incarnation: identity.incarnation + 1, ..identity };
@@ -165,10 +162,11 @@ impl DataDir {
         Ok(identity)
     }
 
-    /// Stores the identity durably.
+    /// Stores the identity durably. A member's is at [`FEATURES_MIN`] or above from then on, so the
+    /// programs of earlier cluster protocols refuse the directory.
     pub(crate) fn write(&self, identity: &NodeIdentity) -> Result<(), IdentityError> {
-        Ok(match identity.level {
-            Some(level) => marks::replace(&self.file(), &(identity, level)),
+        Ok(match identity.cluster {
+            Some(_) => marks::replace(&self.file(), &(identity, identity.level.max(FEATURES_MIN))),
             None => marks::replace(&self.file(), identity),
         }?)
     }
@@ -206,14 +204,13 @@ impl DataDir {
 
 fn decode(body: &[u8]) -> Result<NodeIdentity, codec::CodecError> {
     match codec::decode::<(NodeIdentity, u32)>(body) {
-        Ok((identity, level)) if (RECORDED_LEVEL_MIN..=FEATURES).contains(&level) => {
-            Ok(NodeIdentity { level: Some(level), ..identity })
-        }
+        Ok((identity, level @ ..=FEATURES)) => Ok(NodeIdentity { level, ..identity }),
         _ => codec::decode(body),
     }
 }
 
-fn check(
+/// Refuses the identity of another node or cluster than the flags name.
+pub(crate) fn check_names(
     known: NodeIdentity,
     node_name: &str,
     cluster_name: &str,
@@ -257,7 +254,7 @@ mod tests {
             Some(ClusterIdentity { id: [7; 16], name: "east".into(), stage: Stage::Member });
         dir.write(&known).unwrap();
         assert!(matches!(dir.identify("n1@a", "west"), Err(IdentityError::WrongCluster { .. })));
-        assert_eq!(dir.read().unwrap(), Some(known));
+        assert_eq!(dir.read().unwrap(), Some(NodeIdentity { level: FEATURES_MIN, ..known }));
     }
 
     #[test]
@@ -274,7 +271,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::lock(temp.path()).unwrap();
         let mut longer = codec::encode(&dir.identify("n1@a", "east").unwrap());
-        longer.push(0);
+        longer.extend([0, 0]);
         for body in [&[2, 0], longer.as_slice()] {
             let checksum = crc32fast::hash(body).to_le_bytes();
             std::fs::write(dir.file(), [checksum.as_slice(), body].concat()).unwrap();
@@ -283,13 +280,17 @@ mod tests {
     }
 
     #[test]
-    fn recorded_feature_level_is_kept_and_a_higher_one_is_refused() {
+    fn first_start_raises_the_level_of_a_member_and_a_higher_one_is_refused() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::lock(temp.path()).unwrap();
-        let first = dir.identify("n1@a", "east").unwrap();
-        dir.write(&NodeIdentity { level: Some(FEATURES), ..first.clone() }).unwrap();
-        assert_eq!(dir.identify("n1@a", "east").unwrap().level, Some(FEATURES));
-        dir.write(&NodeIdentity { level: Some(FEATURES + 1), ..first }).unwrap();
+        let cluster = ClusterIdentity { id: [7; 16], name: "east".into(), stage: Stage::Member };
+        let member =
+            NodeIdentity { cluster: Some(cluster), ..dir.identify("n1@a", "east").unwrap() };
+        marks::replace(&dir.file(), &(&member, 11_u32)).unwrap();
+        assert_eq!(dir.read().unwrap().unwrap().level, 11);
+        dir.identify("n1@a", "east").unwrap();
+        assert_eq!(dir.read().unwrap().unwrap().level, FEATURES_MIN);
+        dir.write(&NodeIdentity { level: FEATURES + 1, ..member }).unwrap();
         assert!(matches!(dir.identify("n1@a", "east"), Err(IdentityError::Newer(_))));
     }
 

@@ -12,7 +12,7 @@ use tokio::sync::OnceCell;
 use crate::types::NodeId;
 
 pub use dir::IdentityError;
-pub(crate) use dir::{DataDir, FOLDER, NodeIdentity};
+pub(crate) use dir::{DataDir, FOLDER, NodeIdentity, check_names};
 
 /// The identity of a running node. A change is on disk before any reader sees it.
 pub(crate) struct Identity {
@@ -97,7 +97,6 @@ impl Identity {
 
     /// Records the cluster's feature level, so that no older program opens the data directory.
     pub(crate) fn record_level(&self, level: u32) -> Result<(), IdentityError> {
-        let level = Some(level).filter(|it| *it >= dir::RECORDED_LEVEL_MIN);
         self.update(|identity| identity.level = identity.level.max(level))
     }
 

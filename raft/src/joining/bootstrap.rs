@@ -137,9 +137,9 @@ impl Joiner {
     }
 
     fn second(&self, by: &Hello) -> Option<JoinError> {
-        let sought = by.additions.seeks.as_ref()?;
+        let sought = by.details.seeks.as_ref()?;
         // Ignore a peer that sent no address because it is not listening yet. It will dial again.
-        let address = by.additions.address.clone().filter(|address| !address.is_empty())?;
+        let address = Some(by.details.address.clone()).filter(|address| !address.is_empty())?;
         self.identity.read(|identity| {
             let (node, name) = (self.consensus.me(), identity.node_name.as_str());
             let (cluster, sought) =

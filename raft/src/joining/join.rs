@@ -126,10 +126,7 @@ impl Joiner {
         let body = codec::encode(&request).into();
         let (verdict, cluster) =
             match self.port.ask_joining(seed, kinds::JOIN, body, ASK_TIMEOUT).await {
-                Ok((peer, id)) => {
-                    let of_handshake = peer.cluster_id.map(|id| id.0);
-                    (JoinAnswer::Admitted, id[..].try_into().ok().or(of_handshake))
-                }
+                Ok((_, id)) => (JoinAnswer::Admitted, id[..].try_into().ok()),
                 Err(RequestError::Failed { code: kinds::REFUSED, message }) => {
                     (JoinAnswer::Refused(message), None)
                 }

@@ -16,7 +16,7 @@ use std::sync::{
 use openraft::{ReadPolicy, errors::RaftError};
 use spanmq_membership::MembershipRefusal;
 use spanmq_port::RequestError;
-use spanmq_state::{Applied, Batch, Command, command::JOINT_LEVEL};
+use spanmq_state::{Applied, Batch, Command};
 
 use crate::consensus::Consensus;
 use crate::kinds;
@@ -65,8 +65,7 @@ impl Leadership {
 
     /// Queues a batch for the local log, after all batches queued earlier.
     pub(crate) fn enqueue(&self, batch: Batch) -> Written {
-        let is_numbered = matches!(batch.commands.first(), Some(Command::Numbered(_)));
-        let shares = is_numbered && self.consensus.level() >= JOINT_LEVEL;
+        let shares = matches!(batch.commands.first(), Some(Command::Numbered(_)));
         self.write_queue.write(batch, shares)
     }
 

@@ -31,8 +31,7 @@ impl WriteQueue {
     }
 
     /// Queues a batch of commands; batches enter the log in queue order. `shares` allows the batch
-    /// to share a log entry with others. Set it only if the batch starts with `Command::Numbered`
-    /// and all members can apply several such batches from one entry.
+    /// to share a log entry with others. Set it only if the batch starts with `Command::Numbered`.
     pub(super) fn write(&self, batch: Batch, shares: bool) -> Written {
         let (reply, written) = oneshot::channel();
         // The send cannot fail, because `self` owns the receiver.

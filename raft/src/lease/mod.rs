@@ -9,18 +9,16 @@ mod rules;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use spanmq_clock::{Source, Steps};
 use spanmq_port::RequestError;
-use spanmq_state::command::{DATES_LEVEL, STEPS_LEVEL};
 use spanmq_state::{Incarnation, Millis};
 use tokio::sync::Notify;
 
 use crate::consensus::Consensus;
 use crate::identity::Identity;
-use crate::leader::Leadership;
+use crate::leader::{Leadership, not_leader};
 use crate::lease_time::LeaseTime;
 use crate::options::RaftOptions;
 use crate::port::ClusterPort;
@@ -36,39 +34,20 @@ pub use rules::HeldLease;
 pub(crate) struct LeaseRequest {
     /// Index of the next entry to be applied.
     applied: u64,
+    incarnation: Incarnation,
+    /// The member's copy of the cluster clock, if a leader has set it.
+    date_ms: Option<Millis>,
 }
 
-/// The leader's response to a lease request. `None` means denied: the member must catch up first,
-/// or no quorum has confirmed the leader recently.
+/// The leader's response to a lease request.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseAnswer {
+    /// `None` means denied: the member must catch up first, or no quorum has confirmed the leader
+    /// recently.
     granted_ms: Option<u64>,
-}
-
-/// A [`LeaseAnswer`] with the leader's clock.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct DatedAnswer {
-    lease: LeaseAnswer,
     clock: Report,
-}
-
-impl DatedAnswer {
-    /// The answer to a request of this kind.
-    pub(crate) fn encode(self, kind: u16) -> Bytes {
-        match kind {
-            kinds::STEPPED_LEASE => {
-                codec::encode(&(self, spanmq_clock::steps().to_numbers())).into()
-            }
-            _ => codec::encode(&self).into(),
-        }
-    }
-
-    fn decode(kind: u16, bytes: &[u8]) -> Option<(Self, Vec<u64>)> {
-        match kind {
-            kinds::STEPPED_LEASE => codec::decode(bytes).ok(),
-            _ => Some((codec::decode(bytes).ok()?, Vec::new())),
-        }
-    }
+    /// The [`Steps`] of the leader's clock.
+    steps: Vec<u64>,
 }
 
 /// This node lost its leadership while waiting for the lease holders to apply a change.
@@ -197,10 +176,9 @@ impl Leases {
         self.is_clock_set.store(true, Ordering::Release);
     }
 
-    /// Whether the expiry clock still shows what this machine believed at the start, although the cluster
-    /// has a clock.
+    /// Whether the expiry clock still shows what this machine believed at the start.
     pub(crate) fn awaits_clock(&self) -> bool {
-        !self.is_clock_set.load(Ordering::Acquire) && self.consensus.level() >= DATES_LEVEL
+        !self.is_clock_set.load(Ordering::Acquire)
     }
 
     /// The pause between two renewals. A start waits for the first, so that is repeated sooner.
@@ -304,33 +282,19 @@ impl Leases {
         fail::fail_point!("raft::lease_request", |_| ());
         let Some(peer) = self.port.peer(leader) else { return };
         let (sent, limit) = (LeaseTime::now(), self.options.lag_max);
-        let answer = if self.consensus.level() >= DATES_LEVEL {
-            let (kind, request) = self.dated_request(applied);
-            let answer = peer.raft(kind, request.into(), limit).await;
-            let answer = answer.ok().and_then(|bytes| DatedAnswer::decode(kind, &bytes));
-            answer.map(|(DatedAnswer { lease, clock }, steps)| {
-                let (mut own, now) = (self.clock.lock(), LeaseTime::now());
-                own.follow(sent, now, clock);
-                self.set_expiry_clock(&own, now, Source::Leader(Steps::from_numbers(&steps)));
-                lease
-            })
-        } else {
-            let answer = peer.raft(kinds::LEASE, lease_request(applied), limit).await;
-            answer.ok().and_then(|bytes| codec::decode::<LeaseAnswer>(&bytes).ok())
-        };
-        if let Some(ms) = answer.and_then(|answer| answer.granted_ms) {
+        let date_ms = self.clock.lock().shared_date_ms(sent);
+        let request = LeaseRequest { applied, incarnation: self.identity.incarnation(), date_ms };
+        let answer = peer.raft(kinds::LEASE, codec::encode(&request).into(), limit).await;
+        let answer = answer.ok().and_then(|bytes| codec::decode(&bytes).ok());
+        let Some(LeaseAnswer { granted_ms, clock, steps }) = answer else { return };
+        {
+            let (mut own, now) = (self.clock.lock(), LeaseTime::now());
+            own.follow(sent, now, clock);
+            self.set_expiry_clock(&own, now, Source::Leader(Steps::from_numbers(&steps)));
+        }
+        if let Some(ms) = granted_ms {
             self.held.granted(sent, Duration::from_millis(ms));
         }
-    }
-
-    /// The kind and body of a lease request whose answer sets the cluster clock.
-    fn dated_request(&self, applied: u64) -> (u16, Vec<u8>) {
-        let request = (LeaseRequest { applied }, self.identity.incarnation());
-        if self.consensus.level() < STEPS_LEVEL {
-            return (kinds::DATED_LEASE, codec::encode(&request));
-        }
-        let date_ms = self.clock.lock().shared_date_ms(LeaseTime::now());
-        (kinds::STEPPED_LEASE, codec::encode(&(request, date_ms)))
     }
 
     /// Members whose lease expired at least `RaftOptions::gone_after` ago. Empty except on the
@@ -344,43 +308,38 @@ impl Leases {
         others.filter(|id| leader_state.grantor.without_lease(now, *id) >= after).collect()
     }
 
-    /// The leader's answer to [`Self::ask_for_lease`].
+    /// The leader's answer to [`Self::ask_for_lease`]. Notes that both nodes are alive.
     pub(crate) fn answer_lease(
         &self,
         from: NodeId,
         request: &LeaseRequest,
     ) -> Result<LeaseAnswer, RequestError> {
-        let Some(index) = request.applied.checked_sub(1) else {
-            return Ok(LeaseAnswer { granted_ms: None });
+        let granted = match request.applied.checked_sub(1) {
+            Some(index) => self.grant(from, index)?,
+            None => None,
         };
-        let granted = {
-            let mut leader_state = self.leader_state.lock();
-            let leader_state = leader_state.as_mut().ok_or_else(|| {
-                RequestError::failed(kinds::NOT_LEADER, "this node is not the leader")
-            })?;
-            leader_state.grantor.renew(LeaseTime::now(), from, index)
-        };
-        self.leader_state_changed.notify_waiters();
-        Ok(LeaseAnswer { granted_ms: granted.map(|granted| granted.as_millis() as u64) })
-    }
-
-    /// Like [`Self::answer_lease`], and notes that both nodes are alive. `date_ms` is the member's
-    /// copy of the cluster clock, if it has sent one.
-    pub(crate) fn answer_dated_lease(
-        &self,
-        from: NodeId,
-        (request, incarnation): &(LeaseRequest, Incarnation),
-        date_ms: Option<Millis>,
-    ) -> Result<DatedAnswer, RequestError> {
-        let lease = self.answer_lease(from, request)?;
-        let mut clock = self.clock.lock();
-        let now = LeaseTime::now();
-        if date_ms.is_some_and(|date_ms| clock.continue_from(now, from, date_ms)) {
+        let (mut clock, now) = (self.clock.lock(), LeaseTime::now());
+        if request.date_ms.is_some_and(|date_ms| clock.continue_from(now, from, date_ms)) {
             self.set_expiry_clock(&clock, now, Source::Leading);
         }
         clock.heard(now, self.consensus.me(), self.identity.incarnation());
-        clock.heard(now, from, *incarnation);
-        Ok(DatedAnswer { lease, clock: clock.report(now) })
+        clock.heard(now, from, request.incarnation);
+        Ok(LeaseAnswer {
+            granted_ms: granted.map(|granted| granted.as_millis() as u64),
+            clock: clock.report(now),
+            steps: spanmq_clock::steps().to_numbers(),
+        })
+    }
+
+    /// Renews the lease of a member that has applied the entry at `index`, if the rules allow it.
+    fn grant(&self, to: NodeId, index: u64) -> Result<Option<Duration>, RequestError> {
+        let granted = {
+            let mut leader_state = self.leader_state.lock();
+            let leader_state = leader_state.as_mut().ok_or_else(not_leader)?;
+            leader_state.grantor.renew(LeaseTime::now(), to, index)
+        };
+        self.leader_state_changed.notify_waiters();
+        Ok(granted)
     }
 
     /// On the leader, waits until every lease holder has applied the change at `index`. Does not
@@ -420,8 +379,4 @@ impl Leases {
             }
         }
     }
-}
-
-pub(crate) fn lease_request(applied: u64) -> Bytes {
-    codec::encode(&LeaseRequest { applied }).into()
 }

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::file::{SnapshotError, io_error};
+use super::file::{SnapshotError, io_error, read_meta};
 use crate::types::SnapshotMeta;
 
 /// Maximum number of snapshots. The second newest is the fallback if the newest is damaged, and stays
@@ -26,6 +26,12 @@ impl SnapshotDir {
             fs::remove_file(&file).map_err(io_error("remove the unfinished", &file))?;
         }
         Ok(dir)
+    }
+
+    /// Describes the newest snapshot in `path` whose beginning is intact. Changes nothing.
+    pub(crate) fn newest_meta(path: &Path) -> Result<Option<SnapshotMeta>, SnapshotError> {
+        let files = if path.is_dir() { Self(path.to_owned()).newest_first()? } else { Vec::new() };
+        Ok(files.iter().find_map(|file| read_meta(file).ok()))
     }
 
     /// Paths of the complete snapshots, newest first.

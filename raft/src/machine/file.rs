@@ -147,11 +147,7 @@ pub(crate) fn read(
     mut chunk: impl FnMut(&[u8]) -> Result<(), String>,
 ) -> Result<SnapshotMeta, SnapshotError> {
     let mut reader = Reader::open(path)?;
-    let (kind, body) = reader.record()?;
-    if kind != KIND_META {
-        return Err(reader.damaged("it does not begin with its meta data"));
-    }
-    let meta = codec::decode(&body).map_err(|error| reader.damaged(&error.to_string()))?;
+    let meta = reader.meta()?;
     let mut chunks = 0u64;
     loop {
         match reader.record()? {
@@ -164,6 +160,11 @@ pub(crate) fn read(
             (kind, _) => return Err(reader.damaged(&format!("unknown record kind {kind}"))),
         }
     }
+}
+
+/// Reads only the beginning of a snapshot file.
+pub(super) fn read_meta(path: &Path) -> Result<SnapshotMeta, SnapshotError> {
+    Reader::open(path)?.meta()
 }
 
 struct Reader {
@@ -188,6 +189,13 @@ impl Reader {
             return Err(SnapshotError::Version { file: reader.path, version });
         }
         Ok(reader)
+    }
+
+    fn meta(&mut self) -> Result<SnapshotMeta, SnapshotError> {
+        match self.record()? {
+            (KIND_META, body) => codec::decode(&body).map_err(|it| self.damaged(&it.to_string())),
+            _ => Err(self.damaged("it does not begin with its meta data")),
+        }
     }
 
     fn record(&mut self) -> Result<(u8, Vec<u8>), SnapshotError> {

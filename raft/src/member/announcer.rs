@@ -23,7 +23,6 @@ use crate::options::{Announcement, RaftOptions};
 use crate::port::ClusterPort;
 use crate::proposals::ProposeError;
 use crate::requests::{LeaderAnswer, LeaderClient, LeaderRequest};
-use crate::types::NodeId;
 use crate::voting::Voting;
 use crate::{codec, kinds};
 
@@ -208,8 +207,10 @@ impl Announcer {
         }
         let request = JoinRequest { node: self.consensus.me(), info };
         let body = Bytes::from(codec::encode(&request));
-        for (id, member) in members.iter().filter(|(id, _)| **id != self.consensus.me()) {
-            match self.send_address(*id, &member.addr, &body).await {
+        for (_, member) in members.iter().filter(|(id, _)| **id != self.consensus.me()) {
+            // Members accept only join connections from a node that may run on a copied directory.
+            match self.port.ask_joining(&member.addr, kinds::MOVED, body.clone(), ASK_TIMEOUT).await
+            {
                 Ok(_) => return true,
                 Err(RequestError::Failed { code: kinds::REFUSED, message }) => {
                     self.lifecycle.fail(&NotJoined::Refused { reason: message }.into());
@@ -222,24 +223,6 @@ impl Announcer {
         }
         // No other member took the request, or there is none: ask the leader directly.
         self.client.ask(LeaderRequest::Move(request), self.options.propose_timeout).await.is_ok()
-    }
-
-    /// Sends the address change to one member. It uses a join connection, because members accept no
-    /// other kind from a node that may be running on a copied data directory.
-    async fn send_address(
-        &self,
-        id: NodeId,
-        addr: &str,
-        body: &Bytes,
-    ) -> Result<Bytes, RequestError> {
-        let asked = self.port.ask_joining(addr, kinds::MOVED, body.clone(), ASK_TIMEOUT).await;
-        match (asked, self.port.peer(id)) {
-            // Retry on a query connection, the only kind on which older versions accept `MOVED`.
-            (Err(RequestError::UnknownKind { .. }), Some(peer)) => {
-                peer.query(kinds::MOVED, body.clone(), ASK_TIMEOUT).await
-            }
-            (asked, _) => asked.map(|(_, answer)| answer),
-        }
     }
 
     /// Whether this node knows a leader, or learns of one within two election timeouts.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use spanmq_port::{PeerState, RequestError};
 
 use super::lifecycle::Lifecycle;
 use crate::consensus::{Consensus, Topology, member_set, membership};
 use crate::kinds;
-use crate::lease::lease_request;
 use crate::port::ClusterPort;
 use crate::types::NodeId;
 
@@ -76,6 +76,6 @@ async fn says_removed(port: &ClusterPort, voter: NodeId) -> bool {
     if let PeerState::Down { removed_us, .. } = &*peer.state().borrow() {
         return *removed_us;
     }
-    let asked = peer.raft(kinds::LEASE, lease_request(0), ASK_TIMEOUT).await;
+    let asked = peer.raft(kinds::AM_I_MEMBER, Bytes::new(), ASK_TIMEOUT).await;
     matches!(asked, Err(RequestError::Failed { code: kinds::REMOVED, .. }))
 }

@@ -75,10 +75,8 @@ pub(crate) async fn resume_elections(consensus: &Consensus, voting: &Voting) {
 async fn exchange(voting: &Voting, peer: &spanmq_port::Peer, report: Report) -> Option<Report> {
     let id = peer.node().0;
     let answer = peer.raft(kinds::REPORT, codec::encode(&report).into(), ASK_TIMEOUT).await;
-    let is_older = matches!(answer, Err(spanmq_port::RequestError::UnknownKind { .. }));
     match answer.ok().and_then(|answer| codec::decode(&answer).ok()) {
         Some(answer) => voting.receive(id, answer),
-        None if is_older => {}
         None => {
             voting.note_silent(id);
             return None;

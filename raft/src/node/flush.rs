@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use spanmq_port::RequestError;
-use spanmq_state::GATHER_LEVEL;
 use tokio::task::JoinSet;
 
 use super::RaftNode;
@@ -46,7 +45,7 @@ impl RaftNode {
 
     /// Whether other members may be holding back retained writes.
     pub(super) fn members_gather(&self) -> bool {
-        self.level() >= GATHER_LEVEL && self.0.core.consensus.member_count() > 1
+        self.0.core.consensus.member_count() > 1
     }
 
     /// Answers the other members' [`RaftNode::flush_members`] from now on.

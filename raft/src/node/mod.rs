@@ -11,6 +11,7 @@ use std::sync::{Arc, mpsc as std_mpsc};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use spanmq_state::command::FEATURES_MIN;
 use spanmq_state::view::ViewReaderFactory;
 use tokio::runtime::{Handle, Runtime};
 
@@ -128,9 +129,10 @@ impl RaftNode {
         }
     }
 
-    /// Resolves when the node belongs to its cluster, knows a leader, has applied all entries
-    /// committed before, and has the cluster's time. The other members could not correct a time that it
-    /// stored earlier, such as the start of a session's expiry.
+    /// The barrier behind which everything else starts. Resolves when the node belongs to its cluster,
+    /// knows a leader, has applied all entries committed before, and has the cluster's time. The other
+    /// members could not correct a time that it stored earlier, such as the start of a session's expiry.
+    /// The state is then at [`FEATURES_MIN`] or above, so no rule of an earlier release applies to it.
     ///
     /// # Errors
     /// A message with the reason if the node will never become ready.
@@ -150,7 +152,8 @@ impl RaftNode {
         let mut is_current = false;
         loop {
             is_current = is_current || self.read_barrier().await.is_ok();
-            if is_current && !self.0.core.leases.awaits_clock() {
+            let Core { consensus, leases, .. } = &*self.0.core;
+            if is_current && consensus.level() >= FEATURES_MIN && !leases.awaits_clock() {
                 return Ok(());
             }
             match &*phase.borrow() {

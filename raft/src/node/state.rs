@@ -80,7 +80,7 @@ impl RaftNode {
 
     async fn await_visible(&self, index: u64, without: Option<NodeId>) -> Result<(), ProposeError> {
         let core = self.0.core.clone();
-        let request = LeaderRequest::visible(&core.consensus, index, without);
+        let request = LeaderRequest::AwaitVisible { index, without };
         // Set the timeout long enough for a lagging member's lease to expire, plus one more lease
         // period in case the leader changes.
         let limit = core.options.lease * 2 + core.options.lag_max + core.options.propose_timeout;
@@ -101,11 +101,6 @@ impl RaftNode {
         let core = self.0.core.clone();
         let waited = self.0.handle.spawn(async move { core.announcer.read_barrier().await });
         waited.await.unwrap_or(Err(ProposeError::Stopping))
-    }
-
-    /// The feature level of the cluster.
-    pub fn level(&self) -> u32 {
-        self.0.core.consensus.level()
     }
 
     /// Read-locks the local replicated state. The guard blocks applying entries, so drop it

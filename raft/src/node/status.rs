@@ -153,7 +153,7 @@ impl RaftNode {
     }
 
     /// The current date by the cluster clock, in Unix milliseconds. It jumps only forwards,
-    /// and members agree on it from feature level 10.
+    /// and members agree on it.
     pub fn date_ms(&self) -> u64 {
         self.0.core.leases.date_ms()
     }

@@ -13,6 +13,9 @@ use time::OffsetDateTime;
 use super::ClusterPort;
 use crate::options::PortSecurity;
 
+/// The folder of the certificates, beside the identity file.
+pub(crate) const CERTIFICATES: &str = "cluster-tls";
+
 /// Why a step of the CA rotation failed.
 pub(crate) type RotationError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -110,7 +113,7 @@ impl ClusterPort {
     }
 
     fn certificate_dir(&self) -> PathBuf {
-        self.identity.dir().join("cluster-tls")
+        self.identity.dir().join(CERTIFICATES)
     }
 }
 

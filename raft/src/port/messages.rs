@@ -1,5 +1,5 @@
-//! The Raft messages whose encoding differs from that of openraft's types. Every released version
-//! sends and expects these layouts.
+//! The Raft messages that carry less than openraft's types, and the bytes of all of them. A release of
+//! openraft that changes those bytes changes the cluster protocol.
 
 use openraft::raft::{AppendError, AppendResult, VoteRequest};
 use serde::{Deserialize, Serialize};
@@ -24,8 +24,6 @@ impl From<Candidacy> for VoteRequest<TypeConfig> {
 pub(crate) enum AppendAnswer {
     /// The member's log has all entries of the request, synced.
     Success,
-    /// The member's log matches up to this entry. No version sends it.
-    PartialSuccess(Option<LogId>),
     /// The member's log lacks the entry before those of the request.
     Conflict,
     HigherVote(Vote),
@@ -51,7 +49,6 @@ impl AppendAnswer {
     ) -> Option<AppendResult<TypeConfig>> {
         Some(match self {
             Self::Success => Ok(last),
-            Self::PartialSuccess(matching) => Ok(matching),
             Self::Conflict => Err(AppendError::Conflict { log_id: before?, hint: None }),
             Self::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
         })
@@ -67,7 +64,7 @@ mod tests {
     use crate::types::{blank_entry, log_id};
 
     #[test]
-    fn raft_messages_keep_the_bytes_of_released_versions() {
+    fn raft_messages_keep_the_bytes_of_the_cluster_protocol() {
         let (vote, last_log_id) = (Vote::new(5, 2), Some(log_id(4, 3, 9)));
         assert_eq!(encode(&Candidacy { vote, last_log_id }), [1, 5, 2, 0, 1, 4, 3, 9]);
         let granted = VoteResponse::<TypeConfig>::new(vote, last_log_id, true);
@@ -80,7 +77,7 @@ mod tests {
         };
         assert_eq!(encode(&append), [1, 5, 2, 1, 1, 4, 3, 9, 1, 5, 2, 10, 0, 0]);
         assert_eq!(encode(&AppendAnswer::Success), [1, 0]);
-        assert_eq!(encode(&AppendAnswer::Conflict), [1, 2]);
-        assert_eq!(encode(&AppendAnswer::HigherVote(vote)), [1, 3, 5, 2, 0]);
+        assert_eq!(encode(&AppendAnswer::Conflict), [1, 1]);
+        assert_eq!(encode(&AppendAnswer::HigherVote(vote)), [1, 2, 5, 2, 0]);
     }
 }

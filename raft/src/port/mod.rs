@@ -28,7 +28,7 @@ use crate::voting::Voting;
 use network::Networks;
 use registry::Handlers;
 
-pub(crate) use certificates::RotationError;
+pub(crate) use certificates::{CERTIFICATES, RotationError};
 pub(crate) use known::KnownMembers;
 pub(crate) use messages::{AppendAnswer, Candidacy};
 pub(crate) use snapshots::SnapshotReceiver;
@@ -198,7 +198,8 @@ impl ClusterPort {
     }
 }
 
-fn context(
+/// What the port presents in handshakes. With the cluster CA, the caller must add the certificate.
+pub(crate) fn context(
     options: &RaftOptions,
     identity: &NodeIdentity,
     membership: impl Membership,

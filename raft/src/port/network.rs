@@ -284,10 +284,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         self.check_may_stand()?;
         let request = Candidacy { vote: request.vote, last_log_id: request.last_log_id };
         let (limit, report) = (option.hard_ttl(), self.voting.report_for(self.target));
-        let answer = match self.send(kinds::VOTE_WITH_REPORT, &(&request, report), limit).await {
-            Err(RequestError::UnknownKind { .. }) => {
-                return self.ask(kinds::VOTE, &request, limit).await;
-            }
+        let answer = match self.send(kinds::VOTE, &(&request, report), limit).await {
             Err(error @ RequestError::Failed { code: kinds::STORING, .. }) => {
                 self.slow_voter.notify_one();
                 return Err(rpc_error(error));
@@ -312,11 +309,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let report = self.voting.report_for(self.target);
         let answer = match self.send(kinds::PRE_VOTE, &(&request, report), option.hard_ttl()).await
         {
-            // Only an election finds out how a released version, or a member with a slow disk, votes.
-            Err(
-                RequestError::UnknownKind { .. }
-                | RequestError::Failed { code: kinds::STORING, .. },
-            ) => return Ok(granted),
+            // Only an election finds out how a member with a slow disk votes.
+            Err(RequestError::Failed { code: kinds::STORING, .. }) => return Ok(granted),
             answer => self.read_vote(&answer.map_err(rpc_error)?)?,
         };
         if answer.vote.leader_id().term > term {

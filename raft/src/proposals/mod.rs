@@ -12,7 +12,7 @@ mod pipeline;
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_state::{Applied, Command, GATHER_LEVEL};
+use spanmq_state::{Applied, Command};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::codec;
@@ -51,12 +51,6 @@ pub enum ProposeError {
     Stopping,
     #[error("this node belongs to no cluster yet")]
     NotAMember,
-    /// A command needs a higher feature level than the cluster has, as during a rolling upgrade.
-    /// The proposal was not applied.
-    #[error(
-        "this needs feature level {needed}, and the cluster has {level}: upgrade the members that are older"
-    )]
-    TooNew { needed: u32, level: u32 },
 }
 
 impl From<LeaderError> for ProposeError {
@@ -120,8 +114,7 @@ impl Proposer {
             return Some(self.options.batch.defer);
         }
         let state = self.consensus.state();
-        let is_gathered = state.cluster().features() >= GATHER_LEVEL
-            && gather::mark(commands, |topic| state.retained().stamp(topic));
+        let is_gathered = gather::mark(commands, |topic| state.retained().stamp(topic));
         is_gathered.then_some(self.options.batch.defer_retained)
     }
 
@@ -139,11 +132,6 @@ impl Proposer {
             None,
             "decide in raft/state/src/backup.rs whether a backup holds this kind of data"
         );
-        let needed = commands.iter().map(Command::level).max().unwrap_or(0);
-        let level = if needed > 0 { self.consensus.state().cluster().features() } else { 0 };
-        if needed > level {
-            return Err(ProposeError::TooNew { needed, level });
-        }
         let (reply, answer) = oneshot::channel();
         let deferral = if may_defer { self.deferral(&mut commands) } else { None };
         let deferred = deferral.map(|it| (it, self.deferred.clone()));

@@ -31,9 +31,8 @@ const FORWARDED_MAX: usize = 2;
 
 /// A submitted batch, with the reply channels of its proposals.
 struct Sent {
-    /// The number by which a retry of this batch is recognised as a duplicate. `None` while some
-    /// member does not support such numbers; the batch is then never retried.
-    number: Option<u64>,
+    /// The number by which a retry of this batch is recognised as a duplicate.
+    number: u64,
     batch: Batch,
     shares: Vec<(usize, oneshot::Sender<Result<Applied, ProposeError>>)>,
     /// Set if the batch lacks gathered writes that later ones have replaced.
@@ -48,7 +47,7 @@ struct Sent {
 
 /// Reports to the batcher task that a batch is no longer in flight.
 struct Ended {
-    number: Option<u64>,
+    number: u64,
     /// The batch to retry, if its leader was lost before it responded.
     lost: Option<Sent>,
 }
@@ -114,9 +113,7 @@ impl Pipeline {
                 let is_retrying = order.has_retries();
                 batcher.set_in_flight_limit(match mode {
                     Mode::Direct => self.options.batch.in_flight,
-                    Mode::Forwarded if self.consensus.numbers_batches() && !is_retrying => {
-                        FORWARDED_MAX
-                    }
+                    Mode::Forwarded if !is_retrying => FORWARDED_MAX,
                     Mode::Forwarded => 1,
                 });
                 if let Some(sent) = order.next_retry() {
@@ -140,10 +137,8 @@ impl Pipeline {
                 },
                 Some(Ended { number, lost }) = finished.recv() => {
                     batcher.finished();
-                    if let Some(number) = number {
-                        order.ended(number, lost);
-                        self.awaited.store(order.awaited(), Ordering::Relaxed);
-                    }
+                    order.ended(number, lost);
+                    self.awaited.store(order.awaited(), Ordering::Relaxed);
                 }
                 Ok(()) = topology.changed(), if batcher.is_deferring() => batcher.hurry(),
                 () = sleep_until(due) => {}
@@ -151,8 +146,7 @@ impl Pipeline {
         }
     }
 
-    /// Combines proposals into one batch. If all members support it, the batch gets a sequence
-    /// number, so that a retry is not applied twice.
+    /// Combines proposals into one batch with a sequence number, so that a retry is not applied twice.
     fn number(&self, proposals: Vec<Proposal>, order: &mut Order<Sent>) -> Sent {
         // Allocate the exact capacity, because the log cache keeps this vector.
         let count = 1 + proposals.iter().map(|it| it.commands.len()).sum::<usize>();
@@ -160,12 +154,8 @@ impl Pipeline {
             (Vec::with_capacity(count), Vec::with_capacity(proposals.len()));
         let (node, incarnation) = (self.consensus.me(), self.identity.incarnation());
         let number = self.proposed.fetch_add(1, Ordering::Relaxed) + 1;
-        let mut head = Numbered { node, incarnation, number, awaited: number };
-        let number = self.consensus.numbers_batches().then_some(number);
-        if let Some(number) = number {
-            head.awaited = order.begin(number);
-            commands.push(Command::Numbered(head));
-        }
+        let awaited = order.begin(number);
+        commands.push(Command::Numbered(Numbered { node, incarnation, number, awaited }));
         let deferred = proposals.iter().find_map(|it| Some(it.deferred.as_ref()?.1.clone()));
         for proposal in proposals {
             shares.push((proposal.commands.len(), proposal.reply));
@@ -201,12 +191,12 @@ impl Pipeline {
             Ok(Ok(Ok(applied))) => Ok(applied),
             // Leadership was lost, but another leader may still commit the entry. Retry the batch,
             // because its sequence number prevents it from being applied twice.
-            Ok(Ok(Err(_))) if sent.number.is_some() => {
+            Ok(Ok(Err(_))) => {
                 sent.maybe_written = true;
                 let _ = done.send(Ended { number: sent.number, lost: Some(sent) });
                 return;
             }
-            Ok(Ok(Err(_))) | Err(_) => Err(ProposeError::Unknown),
+            Err(_) => Err(ProposeError::Unknown),
             Ok(Err(_)) => Err(ProposeError::Stopping),
         };
         self.end(sent, result, &done).await;
@@ -250,7 +240,7 @@ impl Pipeline {
         if let (Ok(applied), Some(positions)) = (&mut result, &sent.positions) {
             applied.replies = positions.expand(&applied.replies);
         }
-        let result = match result.and_then(|applied| answered(sent.number, applied)) {
+        let result = match result.and_then(answered) {
             Ok(applied) => self.applied_here(applied).await,
             Err(error) => Err(error),
         };
@@ -286,13 +276,9 @@ fn take(batcher: &mut Batcher<Proposal>, proposal: Proposal) {
     }
 }
 
-/// For a batch with a sequence number, removes the first reply, which answers the header and not a
-/// caller's command. Also sets the log index to the one at which the batch was first applied,
-/// because this attempt may be a retry.
-fn answered(number: Option<u64>, mut applied: Applied) -> Result<Applied, ProposeError> {
-    if number.is_none() {
-        return Ok(applied);
-    }
+/// Removes the first reply, which answers the header and not a caller's command. Also sets the log
+/// index to the one at which the batch was first applied, because this attempt may be a retry.
+fn answered(mut applied: Applied) -> Result<Applied, ProposeError> {
     let Some(Reply::Numbered { index: index @ 1.. }) = applied.replies.first() else {
         return Err(ProposeError::Unknown);
     };

@@ -136,18 +136,7 @@ impl LeaderClient {
         let peer = self.port.peer(leader).ok_or_else(|| RequestError::NotConnected {
             reason: "the leader is not among the peers yet".into(),
         })?;
-        let ask = |request: &LeaderRequest| {
-            peer.query(kinds::LEADER, codec::encode(request).into(), limit)
-        };
-        let answer = match (ask(request).await, request) {
-            // If the leader runs an older version that cannot decode `Move`, resend the address
-            // change as `Admit`.
-            (
-                Err(RequestError::Failed { code: kinds::BAD_BODY, .. }),
-                LeaderRequest::Move(moved),
-            ) => ask(&LeaderRequest::Admit(moved.clone())).await?,
-            (answer, _) => answer?,
-        };
+        let answer = peer.query(kinds::LEADER, codec::encode(request).into(), limit).await?;
         codec::decode(&answer).map_err(|_| RequestError::Disconnected)
     }
 }

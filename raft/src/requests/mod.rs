@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use spanmq_membership::JoinRequest;
 use spanmq_state::{Applied, Batch, Command};
 
-use crate::consensus::Consensus;
 use crate::types::NodeId;
 
 pub(crate) use client::LeaderClient;
@@ -18,8 +17,11 @@ pub(crate) use service::LeaderService;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum LeaderRequest {
     Propose(Batch),
+    /// Waits until all lease holders have applied `index`, but not for the member `without` if it has
+    /// stopped renewing its lease.
     AwaitVisible {
         index: u64,
+        without: Option<NodeId>,
     },
     ReadIndex,
     Admit(JoinRequest),
@@ -29,30 +31,12 @@ pub(crate) enum LeaderRequest {
     Transfer {
         to: Option<NodeId>,
     },
-    /// Like `AwaitVisible`, but does not wait for member `without` if it has stopped renewing its
-    /// lease. Requires feature level [`WITHOUT_LEVEL`].
-    AwaitVisibleWithout {
-        index: u64,
-        without: NodeId,
-    },
     /// A member reports its current address to the leader. The sender may have been removed from
     /// the cluster by the time this arrives.
     Move(JoinRequest),
 }
 
-/// The feature level that introduces [`LeaderRequest::AwaitVisibleWithout`].
-const WITHOUT_LEVEL: u32 = 2;
-
 impl LeaderRequest {
-    /// Builds the request to wait until all lease holders have applied `index`. If the cluster's
-    /// feature level is too low to skip the member `without`, the request waits for it too.
-    pub(crate) fn visible(consensus: &Consensus, index: u64, without: Option<NodeId>) -> Self {
-        match without.filter(|_| consensus.level() >= WITHOUT_LEVEL) {
-            Some(without) => Self::AwaitVisibleWithout { index, without },
-            None => Self::AwaitVisible { index },
-        }
-    }
-
     /// Whether the request is safe to retry when its outcome is unknown.
     fn is_retryable(&self) -> bool {
         match self {

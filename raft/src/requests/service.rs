@@ -10,7 +10,6 @@ use crate::consensus::Consensus;
 use crate::leader::{Leadership, not_leader};
 use crate::lease::Leases;
 use crate::membership::Reconfigurer;
-use crate::types::NodeId;
 
 /// Passes each request to the part of the leader that executes it.
 pub(crate) struct LeaderService {
@@ -56,9 +55,8 @@ impl LeaderService {
             LeaderRequest::ReadIndex => {
                 return self.leadership.read_index().await.map(LeaderAnswer::Index);
             }
-            LeaderRequest::AwaitVisible { index } => self.await_visible(index, None).await?,
-            LeaderRequest::AwaitVisibleWithout { index, without } => {
-                self.await_visible(index, Some(without)).await?
+            LeaderRequest::AwaitVisible { index, without } => {
+                self.leases.await_visible(index, without).await.map_err(|_| not_leader())?
             }
             LeaderRequest::Admit(request) => self.reconfigurer.admit(request).await?,
             LeaderRequest::Move(request) => self.reconfigurer.change_address(request).await?,
@@ -81,9 +79,5 @@ impl LeaderService {
                 "a member is too old for this cluster; upgrade it, or run `spanmq cluster remove NODE`"
             );
         }
-    }
-
-    async fn await_visible(&self, index: u64, without: Option<NodeId>) -> Result<(), RequestError> {
-        self.leases.await_visible(index, without).await.map_err(|_| not_leader())
     }
 }

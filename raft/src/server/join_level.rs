@@ -1,7 +1,7 @@
 //! Refuses a joining node that is too old. The seed does this instead of the leader, because only
 //! the seed sees the node's handshake.
 
-use spanmq_membership::{check_level, level_of_handshake};
+use spanmq_membership::check_level;
 use spanmq_port::{PeerId, RequestError};
 
 use super::Server;
@@ -12,7 +12,7 @@ use crate::requests::{LeaderAnswer, LeaderRequest};
 impl Server {
     /// Refuses `from` permanently if it is too old, and temporarily if that cannot be decided yet.
     pub(super) async fn check_level_of(&self, from: &PeerId) -> Result<(), RequestError> {
-        let level = level_of_handshake(from.feature_level, from.protocol);
+        let level = from.feature_level;
         let own = &self.options.announcement;
         if level >= own.features {
             return Ok(());

@@ -107,7 +107,7 @@ impl Server {
         Ok(answer)
     }
 
-    async fn vote_with_report(
+    async fn vote(
         &self,
         ballot: Ballot,
         from: &PeerId,
@@ -173,15 +173,8 @@ impl RequestHandler for RaftRequests {
                 let arrival = server.arrival.lock().filter(|(last, _)| *last == asked);
                 Ok(codec::encode(&arrival.map(|(_, at)| at.elapsed())).into())
             }
-            kinds::VOTE => {
-                let request: Candidacy = body_of(&body)?;
-                server.voting.note_older_candidate(from.node_id.0, request.last_log_id);
-                let answer =
-                    server.elections.vote(Ballot::Vote, request).await?.ok_or_else(restored)?;
-                Ok(codec::encode(&answer).into())
-            }
-            kinds::VOTE_WITH_REPORT => server.vote_with_report(Ballot::Vote, &from, &body).await,
-            kinds::PRE_VOTE => server.vote_with_report(Ballot::PreVote, &from, &body).await,
+            kinds::VOTE => server.vote(Ballot::Vote, &from, &body).await,
+            kinds::PRE_VOTE => server.vote(Ballot::PreVote, &from, &body).await,
             kinds::HOLD => {
                 Ok(codec::encode(&server.elections.answer_hold(body_of(&body)?).await).into())
             }
@@ -197,14 +190,7 @@ impl RequestHandler for RaftRequests {
                 let answer = server.leases.answer_lease(from.node_id.0, &body_of(&body)?)?;
                 Ok(codec::encode(&answer).into())
             }
-            kinds::DATED_LEASE | kinds::STEPPED_LEASE => {
-                let (request, date_ms) = match kind {
-                    kinds::STEPPED_LEASE => body_of(&body)?,
-                    _ => (body_of(&body)?, None),
-                };
-                let answer = server.leases.answer_dated_lease(from.node_id.0, &request, date_ms)?;
-                Ok(answer.encode(kind))
-            }
+            kinds::AM_I_MEMBER => Ok(Bytes::new()),
             kind => Err(RequestError::UnknownKind { kind }),
         }
     }
@@ -233,9 +219,6 @@ struct Queries(Weak<Server>);
 impl RequestHandler for Queries {
     async fn handle(&self, from: PeerId, kind: u16, body: Bytes) -> Result<Bytes, RequestError> {
         let server = upgrade_for(&self.0, &from)?;
-        if kind == kinds::MOVED {
-            return server.moved(&from, &body).await;
-        }
         let from = from.node_id.0;
         match kind {
             kinds::SNAPSHOT_PART => {

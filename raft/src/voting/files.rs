@@ -1,4 +1,4 @@
-//! The two files of `voting`. Older versions ignore both.
+//! The two files of `voting`.
 //!
 //! ```text
 //! raft/restored   exists while this node is restored and has not caught up; synced

@@ -138,12 +138,6 @@ impl Voting {
         self.check(report.of_receiver);
     }
 
-    /// Records the log of a candidate of an older version, which sends no reports.
-    pub(crate) fn note_older_candidate(&self, peer: NodeId, last: Option<LogId>) {
-        let log = LogSummary { last: position(last), ..self.own_log() };
-        self.peers.lock().logs.insert(peer, log);
-    }
-
     /// Records that `peer` did not answer, so the end of its log is unknown.
     pub(crate) fn note_silent(&self, peer: NodeId) {
         self.peers.lock().logs.remove(&peer);

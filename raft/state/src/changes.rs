@@ -33,8 +33,7 @@ pub enum Event {
         claim: Holder,
         /// The owner before this claim, if the session existed.
         previous: Option<Holder>,
-        /// Whether the claimant is already the owner, which only a hand-over of a released version
-        /// delays.
+        /// Whether the claimant is the owner. False only for a [hand-over](crate::old_forms).
         installed: bool,
     },
     /// The session has ended. Any node that has state for it deletes that state.

@@ -9,13 +9,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{CodecError, decode, encode};
-pub use crate::retained::COPIED_LEVEL;
-use crate::retained::Timing;
 use crate::types::{Incarnation, NodeId};
 
 pub use crate::access::command::{AccessCommand, AccessReply};
 pub use crate::alarms::command::{AlarmCommand, AlarmReply};
-pub use crate::cluster::BALANCE_LEVEL;
 pub use crate::cluster::command::{ClusterCommand, ClusterReply, Limits, Member};
 pub use crate::links::command::{LinkCommand, LinkReply, LinkSpec};
 pub use crate::region::RegionReply;
@@ -24,8 +21,8 @@ pub use crate::remote::command::{ActorRef, RemoteCommand, RemoteOp, RemoteReply}
 pub use crate::retained::command::{RetainedCommand, RetainedRef, RetainedReply};
 pub use crate::routes::command::{RouteChange, RouteCommand, RouteReply};
 pub use crate::sessions::command::{
-    DEFERRED_WILL_S, Handover, SessionCommand, SessionReply, Subscription, SubscriptionChange,
-    Will, WillAction,
+    DEFERRED_WILL_S, SessionCommand, SessionReply, Subscription, SubscriptionChange, Will,
+    WillAction,
 };
 pub use crate::types::Holder;
 
@@ -33,85 +30,12 @@ pub use crate::types::Holder;
 /// [`Batch::is_supported`].
 pub const COMMAND_VERSION: u16 = 1;
 
-/// The highest feature level that this build can apply. It increases with each release that adds
-/// commands; [`Command::level`] gives the level of each. New commands are proposed only after all
-/// members support them and the cluster's level has been raised, so two releases can run side by
-/// side.
-pub const FEATURES: u32 = 11;
+/// The highest feature level that this build can apply. A release that adds a command or a stored form
+/// raises it, and uses the addition only once the cluster's level has followed (decision 82).
+pub const FEATURES: u32 = 12;
 
-/// The feature level that introduces sequence numbers for command batches, so that a retried batch
-/// is applied only once.
-pub const NUMBERED_LEVEL: u32 = 2;
-
-/// The feature level that allows several command batches, each with its own sequence number, in one
-/// log entry.
-pub const JOINT_LEVEL: u32 = 3;
-
-/// The feature level that replicates session journals to other nodes.
-pub const HOMES_LEVEL: u32 = 5;
-
-/// The feature level that introduces links to plain MQTT brokers, topic prefixes, forwarding from
-/// one link to another (transit), and timestamped retained messages.
-pub const CROSSING_LEVEL: u32 = 6;
-
-/// The feature level at which a node admits invited sites.
-pub const SITES_LEVEL: u32 = 7;
-
-/// The feature level that introduces bans, mountpoints, revoked join tokens, offline member counts
-/// in shared-group routes, and the link features `classes`, caps and `demand`.
-pub const BANS_LEVEL: u32 = 8;
-
-/// The feature level that introduces balancing by plan, and moves that keep all of a session's state.
-pub const PLANNED_MOVES_LEVEL: u32 = 10;
-
-/// The feature level at which a user replaces its own session that has another mountpoint.
-pub const REMOUNT_LEVEL: u32 = 10;
-
-/// The feature level that introduces access rules per user and client, and the import of users.
-pub const RULE_SETS_LEVEL: u32 = 10;
-
-/// The feature level from which a remote can delete routes even at its route limit.
-pub const ROUTE_LIMIT_LEVEL: u32 = 10;
-
-/// The feature level at which a hub lets a site publish on its state topic.
-pub const STATE_TOPIC_LEVEL: u32 = 10;
-
-/// The feature level that introduces the cluster clock, and orders retained writes and wills by it.
-pub const DATES_LEVEL: u32 = 10;
-
-/// The feature level from which a node can be asked to wait for a client's `disconnected` event.
-pub const EVENT_ORDER_LEVEL: u32 = 10;
-
-/// The feature level at which every node of a hub understands the initial values of a new site.
-pub const INITIAL_VALUES_LEVEL: u32 = 10;
-
-/// The feature level from which nodes understand a refusal for lack of disk space.
-pub const NO_SPACE_LEVEL: u32 = 10;
-
-/// From this level on, nodes exchange control messages with remotes, and admit invited clusters.
-pub const CONTROL_LEVEL: u32 = 10;
-
-/// From this level on, lease renewals carry the steps of the leader's clock.
-pub const STEPS_LEVEL: u32 = 11;
-
-/// From this level on, members choose among several self-signed certificates, and admit rotated logins.
-pub const ROTATION_LEVEL: u32 = 11;
-
-/// The feature level from which members answer a report on health.
-pub const HEALTH_LEVEL: u32 = 11;
-
-/// From this level on, a failover marks the link backlogs of the former primary, and their copies are
-/// recovered at once.
-pub const RECOVERY_LEVEL: u32 = 11;
-
-/// The feature level from which members can read an access rule for `$share/…` or `$queue/…`.
-pub const SHARED_RULES_LEVEL: u32 = 11;
-
-/// The feature level that introduces the stamps of connections and the copies of logins.
-pub const REGIONS_LEVEL: u32 = 11;
-
-/// From this level on, every member keeps a suspended subscription suspended.
-pub const SUSPENSION_LEVEL: u32 = 11;
+/// The feature level of the first release with this cluster protocol. No node serves below it.
+pub const FEATURES_MIN: u32 = 12;
 
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.
@@ -209,22 +133,6 @@ pub enum Command {
     Region(RegionCommand),
 }
 
-impl RetainedCommand {
-    /// Converts a [`Self::Put`] to the form that a cluster at feature level `level` understands.
-    pub fn lower_to(&mut self, level: u32) {
-        let Self::Put { topic, message, expiry_at_ms, stamp, timing, .. } = self else { return };
-        let (expiry_at_ms, stamp, yields) = (*expiry_at_ms, *stamp, *timing == Timing::Remote);
-        *self = match (level, topic.clone(), message.clone()) {
-            (DATES_LEVEL.., ..) => return,
-            (CROSSING_LEVEL.., topic, message) => {
-                Self::Write { topic, message, expiry_at_ms, stamp, yields }
-            }
-            (_, topic, Some(message)) => Self::Set { topic, message, expiry_at_ms },
-            (_, topic, None) => Self::Clear { topic },
-        };
-    }
-}
-
 impl Command {
     /// The change to the session directory that this command makes for a client of this cluster.
     #[must_use]
@@ -233,28 +141,6 @@ impl Command {
             Self::Session(command)
             | Self::Region(RegionCommand::Connect { claim: command, .. }) => Some(command),
             _ => None,
-        }
-    }
-
-    /// The minimum cluster feature level at which this command may be proposed.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::Cluster(ClusterCommand::Refound { .. }) => 1,
-            Self::Numbered(_) => NUMBERED_LEVEL,
-            Self::Region(_) => REGIONS_LEVEL,
-            Self::Retained(RetainedCommand::Write { .. }) => CROSSING_LEVEL,
-            Self::Retained(RetainedCommand::Matched { .. }) => COPIED_LEVEL,
-            Self::Retained(RetainedCommand::Put { .. })
-            | Self::Session(SessionCommand::DateWill { .. }) => DATES_LEVEL,
-            Self::Cluster(ClusterCommand::PutHome(_) | ClusterCommand::RemoveHome { .. }) => {
-                HOMES_LEVEL
-            }
-            Self::Cluster(ClusterCommand::AdoptHome(_))
-            | Self::Session(SessionCommand::Detached { will: WillAction::Defer, .. }) => {
-                BALANCE_LEVEL
-            }
-            _ => 0,
         }
     }
 }

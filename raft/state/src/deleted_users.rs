@@ -2,7 +2,7 @@
 //! the client ID of such a session (A6).
 //!
 //! Absence alone proves nothing, because a user may be in a file that only some nodes have. So a
-//! deletion leaves a marker, which is an ordinary access record that older releases ignore.
+//! deletion leaves a marker, which is an ordinary access record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

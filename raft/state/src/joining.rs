@@ -1,6 +1,5 @@
 //! State that controls who may join: issued and revoked join tokens, and an ongoing replacement of
-//! the cluster secret. It is stored as ordinary replicated settings and access-control records, so
-//! that members on older releases can store it too.
+//! the cluster secret. It is stored as ordinary replicated settings and access-control records.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +13,7 @@ use crate::types::{AccessKind, NodeId, Revision, SecretText};
 
 const TOKEN: &str = "join.token.";
 /// Key of a setting whose presence makes the cluster refuse join tokens that it has no record of.
-/// Older releases issued tokens without recording them.
+/// Releases up to 0.2.0 issued tokens without recording them.
 const ONLY_RECORDED: &str = "join.only_recorded";
 const STEP_DONE: &str = "join.secret.step_done.";
 const REPLACEMENT: &str = "cluster/secret";

@@ -28,6 +28,7 @@ pub mod fuzz;
 pub mod joining;
 mod links;
 mod member_count;
+pub mod old_forms;
 mod payload;
 mod portions;
 mod proposals;
@@ -67,8 +68,7 @@ pub use portions::portions;
 pub use remote::Remotes;
 pub use remote::peer::{Actor, LearntRoute, RemoteCluster};
 pub use retained::{
-    AHEAD_MAX_MS, CONCURRENT_MS, GATHER_LEVEL, Retained, RetainedMessage, RetainedSearch, Stamp,
-    Timing, Writer,
+    AHEAD_MAX_MS, CONCURRENT_MS, Retained, RetainedMessage, RetainedSearch, Stamp, Timing, Writer,
 };
 pub use route_entry::{RouteEntry, SharedGroup};
 pub use routes::Routes;

@@ -2,7 +2,6 @@
 //! stores.
 
 /// Flag bit that marks a stored member count as packing both the total and the online count.
-/// Requires feature level 8.
 const HAS_OFFLINE: u32 = 1 << 31;
 
 /// The members of a shared group on one node.

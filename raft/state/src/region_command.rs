@@ -1,4 +1,4 @@
-//! The commands of regions. They require [`REGIONS_LEVEL`](crate::command::REGIONS_LEVEL).
+//! The commands of regions.
 
 #[cfg(test)]
 mod tests;

@@ -4,10 +4,9 @@ use crate::access::Access;
 use crate::alarms::Alarms;
 use crate::changes::{Changes, Event};
 use crate::cluster::Cluster;
-use crate::cluster::home::Home;
 use crate::command::{
-    BALANCE_LEVEL, Batch, ClusterCommand, ClusterReply, Command, LinkCommand, Numbered,
-    REMOUNT_LEVEL, RegionCommand, Reply, RouteCommand, RouteReply, SessionCommand, SessionReply,
+    Batch, ClusterCommand, ClusterReply, Command, LinkCommand, Numbered, RegionCommand, Reply,
+    RouteCommand, RouteReply, SessionCommand, SessionReply,
 };
 use crate::digest::Digest;
 use crate::links::command::LinkReply;
@@ -129,21 +128,19 @@ impl State {
     /// claim that would take a session out of its home, and the removal of a home with persistent
     /// sessions or of its routes. Returns the reply to give instead of applying the command.
     fn guard_homes(&self, proposer: Option<NodeId>, command: &Command) -> Option<Reply> {
-        // Entries from before this level may hand single sessions over, and must apply as they did.
-        let moves_whole_homes = self.cluster.features() >= BALANCE_LEVEL;
+        let old_rules = self.cluster.old_rules();
         match (command, command.of_session()) {
             _ if self.cluster.homes.is_empty() => None,
-            (Command::Cluster(ClusterCommand::RemoveHome { id }), _) => (moves_whole_homes
-                && self.sessions.persistent_in(*id) > 0)
-                .then_some(Reply::Cluster(ClusterReply::Conflict)),
+            (Command::Cluster(ClusterCommand::RemoveHome { id }), _) => {
+                (!old_rules.hands_over_sessions && self.sessions.persistent_in(*id) > 0)
+                    .then_some(Reply::Cluster(ClusterReply::Conflict))
+            }
             (_, Some(SessionCommand::Claim { client_id, node, clean_start, .. })) => {
                 let session = self.sessions.get(client_id);
                 let is_deposed = proposer.is_some_and(|by| by != self.cluster.primary_of(*node));
                 let resumed = session.filter(|session| session.persistent && !clean_start);
                 let leaves = resumed.map(|it| it.owner.node).is_some_and(|home| {
-                    let is_fixed = |it: &Home| !it.allows_hand_over();
-                    home != *node
-                        && (moves_whole_homes || self.cluster.home(home).is_some_and(is_fixed))
+                    home != *node && !old_rules.may_hand_over(self.cluster.home(home))
                 });
                 let current = session.map_or(0, |session| session.owner.epoch);
                 (is_deposed || leaves).then_some(Reply::Session(SessionReply::Stale { current }))
@@ -293,7 +290,7 @@ impl State {
             }
             Command::Route(command) => Reply::Route(self.routes.apply(command, changes)),
             Command::Session(claim @ SessionCommand::Claim { .. }) => {
-                let may_remount = self.cluster.features() >= REMOUNT_LEVEL;
+                let may_remount = !self.cluster.old_rules().refuses_remount;
                 Reply::Session(self.sessions.claim(claim, may_remount, changes))
             }
             Command::Session(command) => Reply::Session(self.sessions.apply(command, changes)),
@@ -308,7 +305,7 @@ impl State {
                     links: &self.links,
                     routes_max: limits.remote_routes_max,
                     actors_max: limits.remote_actors_max,
-                    deletes_at_limit: self.cluster.features() >= crate::command::ROUTE_LIMIT_LEVEL,
+                    deletes_at_limit: !self.cluster.old_rules().keeps_routes_at_limit,
                 };
                 Reply::Remote(self.remotes.apply(&context, command, changes))
             }
@@ -316,7 +313,7 @@ impl State {
                 let limits = *self.cluster.limits();
                 let reply = self.retained.apply(
                     index,
-                    (&limits, self.cluster.features()),
+                    (&limits, self.cluster.old_rules()),
                     command,
                     changes,
                 );

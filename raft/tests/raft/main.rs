@@ -3,7 +3,7 @@
 
 mod cluster;
 mod common;
-mod old_nodes;
 mod proposals;
 mod single;
 mod slow_path;
+mod upgrade;

@@ -58,8 +58,6 @@ async fn proposals_are_applied_exactly_once_across_leader_changes() {
     let long_timeout = |site| Site { tune: |options| options.propose_timeout = TIMEOUT, ..site };
     let sites = ["n1", "n2", "n3"].map(Site::new).map(long_timeout);
     let nodes = three(&sites).await;
-    let knows_numbers = |node: &RaftNode| node.state().cluster().features() >= 3;
-    holds("all know numbered batches", || nodes.iter().all(knows_numbers)).await;
     let (stop, rounds) = (Cell::new(false), [const { Cell::new(0) }; 3]);
     let transfers = async {
         for transfer in 1..=4 {
@@ -93,7 +91,6 @@ async fn timed_out_proposals_do_not_block_later_ones() {
     };
     let sites = ["n1", "n2", "n3"].map(Site::new).map(short_timeout);
     let [first, second, third] = three(&sites).await;
-    holds("all know numbered batches", || third.state().cluster().features() >= 3).await;
     let [a, b, c] = [0, 300, 600].map(|ms| propose_forever(&third, Duration::from_millis(ms)));
     let load = async { tokio::join!(a, b, c) };
     let outage = async {
@@ -123,7 +120,6 @@ async fn follower_gets_replies_larger_than_the_frame_limit() {
     let nodes = three(&sites).await;
     let leader = eventually("somebody leads", async || leader_of(&nodes)).await;
     let follower = &nodes[(leader + 1) % 3];
-    holds("it numbers its batches", || follower.state().cluster().features() >= 3).await;
     holds("it is announced", || follower.state().cluster().member(follower.id()).is_some()).await;
     let claim = Command::Session(SessionCommand::Claim {
         client_id: "c".into(),

@@ -112,9 +112,9 @@ async fn state_is_restored_from_a_snapshot_after_restart() {
     let mut site = Site::tuned("n1", |options| options.snapshot_after = 20);
     let node = site.init();
     ready(&[&node]).await;
-    // Wait until the node has raised the cluster's feature level. That is its last automatic write,
-    // so no later one can change the state digest that this test compares.
-    holds("the feature level is raised", || node.level() == FEATURES).await;
+    // The announcement is the node's last automatic write, so no later one can change the state digest
+    // that this test compares.
+    holds("the node is announced", || node.state().cluster().member(node.id()).is_some()).await;
     for n in 0..100 {
         put_once(&node, "n", &n.to_string()).await.unwrap();
     }

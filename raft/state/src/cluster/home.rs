@@ -45,14 +45,6 @@ impl Home {
         self.in_sync.len() > 1
     }
 
-    /// Whether a node below [`BALANCE_LEVEL`] would take single sessions out of this home.
-    ///
-    /// [`BALANCE_LEVEL`]: crate::command::BALANCE_LEVEL
-    #[must_use]
-    pub fn allows_hand_over(&self) -> bool {
-        !self.has_mirrors() && self.server == self.id
-    }
-
     /// The name of the node that opened the home.
     #[must_use]
     pub fn origin(&self) -> &str {

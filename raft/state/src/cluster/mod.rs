@@ -11,14 +11,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::command::FEATURES_MIN;
 use crate::digest::EntryHash;
+use crate::old_forms::OldRules;
 use crate::types::{NodeId, Revision};
 use command::{ClusterCommand, ClusterReply, Limits, Member};
 use home::Home;
 
-/// The feature level that spreads load over the nodes: a node may open several homes, a home with
-/// one copy moves as a whole, and MQTT links run on any node.
-pub const BALANCE_LEVEL: u32 = 9;
 /// The setting that remembers that the cluster has had three members.
 const KEEPS_COPIES: &str = "homes.copies";
 
@@ -64,6 +63,11 @@ impl Cluster {
         self.features
     }
 
+    /// The rules of earlier releases that apply at this feature level.
+    pub(crate) fn old_rules(&self) -> OldRules {
+        OldRules::at(self.features)
+    }
+
     /// The replicated limits.
     #[must_use]
     pub fn limits(&self) -> &Limits {
@@ -98,12 +102,6 @@ impl Cluster {
         from.take_while(move |(key, _)| key.starts_with(prefix))
     }
 
-    /// The name of a member that does not support feature level `level`, if there is one.
-    #[must_use]
-    pub fn member_below(&self, level: u32) -> Option<Arc<str>> {
-        self.members().find(|member| member.features < level).map(|member| member.name.clone())
-    }
-
     pub(crate) fn digest(&self) -> u64 {
         let mut hash = EntryHash::new(1)
             .value(&self.identity)
@@ -121,7 +119,7 @@ impl Cluster {
     pub(crate) fn apply(&mut self, index: u64, command: &ClusterCommand) -> ClusterReply {
         let kept_copies = self.keeps_copies();
         let reply = self.change(index, command);
-        if self.features >= BALANCE_LEVEL && kept_copies {
+        if kept_copies && !self.old_rules().hands_over_sessions {
             self.put_setting(index, &KEEPS_COPIES.into(), Some(&"true".into()));
         }
         reply
@@ -211,7 +209,9 @@ impl Cluster {
         if level <= self.features {
             return ClusterReply::Unchanged;
         }
-        if let Some(old) = self.members.values().find(|member| member.features < level) {
+        // A member below the lowest level of this protocol cannot connect until it is upgraded.
+        let is_too_old = |member: &&Arc<Member>| member.features < level && level != FEATURES_MIN;
+        if let Some(old) = self.members.values().find(is_too_old) {
             return ClusterReply::MemberTooOld { id: old.id, features: old.features };
         }
         self.features = level;
@@ -226,7 +226,7 @@ impl Cluster {
     pub fn keeps_copies(&self) -> bool {
         self.members.len() >= 3
             || self.settings.contains_key(KEEPS_COPIES)
-            || self.features < BALANCE_LEVEL && self.homes().any(Home::has_mirrors)
+            || self.old_rules().hands_over_sessions && self.homes().any(Home::has_mirrors)
     }
 
     /// The keys of the settings that say that `home` was adopted while `node` had its only copy.

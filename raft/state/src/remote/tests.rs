@@ -234,9 +234,9 @@ fn actor_or_route_batch_over_the_per_link_limit_is_refused_k6() {
 
 #[test]
 fn remote_can_delete_routes_at_and_above_its_limit_k6() {
-    use crate::command::{ClusterCommand, ROUTE_LIMIT_LEVEL};
+    use crate::command::{ClusterCommand, FEATURES};
     let mut rig = Rig::new();
-    rig.apply(Command::Cluster(ClusterCommand::RaiseFeatures { level: ROUTE_LIMIT_LEVEL }));
+    rig.apply(Command::Cluster(ClusterCommand::RaiseFeatures { level: FEATURES }));
     rig.init("eu", "a", 1);
     rig.ops("eu", "a", 1, ["1", "2", "3", "4"].map(|it| add(it, it)).to_vec());
     let limits = Limits { remote_routes_max: 2, ..Limits::default() };

@@ -19,7 +19,7 @@ pub struct RetainedRef {
 /// A change to the retained messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetainedCommand {
-    /// Stores a message as the topic's retained message.
+    /// Stores a message without a date, whatever the topic has. A restore uses it.
     Set {
         topic: Arc<str>,
         /// The encoded message.
@@ -27,28 +27,16 @@ pub enum RetainedCommand {
         /// When the message expires, by the proposer's clock.
         expiry_at_ms: Option<Millis>,
     },
-    /// Deletes the topic's retained message (a retained PUBLISH with an empty payload).
+    /// Deletes the topic's retained message for an operator, and leaves no tombstone.
     Clear { topic: Arc<str> },
     /// Removes messages that the leader found to be expired; `apply` itself has no clock.
     Expire {
         /// The expired messages.
         messages: Vec<RetainedRef>,
     },
-    /// The form of [`Self::Put`] at feature levels 6 to 9, where only remote writes can be superseded.
-    Write {
-        topic: Arc<str>,
-        /// The encoded message; `None` deletes the retained message.
-        message: Option<Opaque>,
-        /// When the message expires, by the proposer's clock.
-        expiry_at_ms: Option<Millis>,
-        /// The time and origin of the write.
-        stamp: Stamp,
-        /// Whether the write is ignored if a later write or deletion is already stored. Set for
-        /// writes that come from another cluster.
-        yields: bool,
-    },
-    /// Stores or deletes a retained message, unless the topic has a newer one. Requires feature level
-    /// 10.
+    /// Only in the logs of earlier releases.
+    Write(crate::old_forms::Write),
+    /// Stores or deletes a retained message, unless the topic has a newer one.
     Put {
         topic: Arc<str>,
         /// The encoded message; `None` deletes the retained message.
@@ -60,7 +48,7 @@ pub enum RetainedCommand {
         timing: Timing,
     },
     /// Records that the remote of a link has the same payloads as these messages, as if they had been
-    /// copied from there. Requires feature level 11.
+    /// copied from there.
     Matched { link: Arc<str>, messages: Vec<RetainedRef> },
 }
 

@@ -15,14 +15,15 @@ use spanmq_topic::{NameTable, TopicName, check_name};
 use crate::changes::{Changes, Event, StoredWrite};
 use crate::cluster::command::Limits;
 use crate::digest::EntryHash;
+use crate::old_forms::OldRules;
 use crate::payload::{MovablePayload, Payload};
 use crate::shards::{SHARDS, Shards, shard_of};
 use crate::types::{Millis, Opaque, Revision};
 use command::{RetainedCommand, RetainedRef, RetainedReply};
 pub use listing::RetainedSearch;
-pub use order::{AHEAD_MAX_MS, CONCURRENT_MS, GATHER_LEVEL, Timing};
-pub use stamps::{COPIED_LEVEL, Stamp, Writer};
-use stamps::{EXPIRED_LEVEL, Tombstones};
+pub use order::{AHEAD_MAX_MS, CONCURRENT_MS, Timing};
+use stamps::Tombstones;
+pub use stamps::{Stamp, Writer};
 
 /// The retained message of one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,12 +80,12 @@ pub(crate) struct RetainedShard {
 
 /// A write or deletion with its date, at a Raft index.
 #[derive(Clone, Copy)]
-struct Write<'a> {
-    index: u64,
-    topic: &'a Arc<str>,
-    message: &'a Option<Opaque>,
-    expiry_at_ms: Option<Millis>,
-    stamp: Stamp,
+pub(crate) struct Write<'a> {
+    pub(crate) index: u64,
+    pub(crate) topic: &'a Arc<str>,
+    pub(crate) message: &'a Option<Opaque>,
+    pub(crate) expiry_at_ms: Option<Millis>,
+    pub(crate) stamp: Stamp,
 }
 
 /// All retained messages.
@@ -269,7 +270,7 @@ impl Retained {
     pub(crate) fn apply(
         &mut self,
         index: u64,
-        (limits, level): (&Limits, u32),
+        (limits, old_rules): (&Limits, OldRules),
         command: &RetainedCommand,
         changes: &mut Changes,
     ) -> RetainedReply {
@@ -279,15 +280,7 @@ impl Retained {
                 self.set(limits, topic, message)
             }
             RetainedCommand::Clear { topic } => self.clear(index, topic),
-            RetainedCommand::Write { topic, stamp, yields: true, .. }
-                if self.stamp(topic).is_some_and(|it| stamp.is_superseded(Timing::Remote, &it)) =>
-            {
-                RetainedReply::Done { revision: index, replaced: 0 }
-            }
-            &RetainedCommand::Write { ref topic, ref message, expiry_at_ms, stamp, .. } => {
-                note_date(changes, &stamp);
-                self.write(limits, Write { index, topic, message, expiry_at_ms, stamp })
-            }
+            RetainedCommand::Write(old) => old.apply(self, index, limits, changes),
             &RetainedCommand::Put {
                 ref topic,
                 ref message,
@@ -297,12 +290,12 @@ impl Retained {
                 timing,
             } => {
                 let write = Write { index, topic, message, expiry_at_ms, stamp: stamp.by(writer) };
-                self.write_in_order((limits, level), write, timing, changes)
+                self.write_in_order((limits, old_rules), write, timing, changes)
             }
             RetainedCommand::Expire { messages } => {
                 self.change_each(index, messages, |all, topic, stamp| {
                     all.remove(topic);
-                    if level >= EXPIRED_LEVEL && stamp.deletes_at_expiry() {
+                    if !old_rules.forgets_expired_wills && stamp.deletes_at_expiry() {
                         all.put_stamp(topic, stamp);
                     }
                 })
@@ -337,14 +330,14 @@ impl Retained {
     /// Applies a dated write, unless the topic has a newer one.
     fn write_in_order(
         &mut self,
-        (limits, level): (&Limits, u32),
+        (limits, old_rules): (&Limits, OldRules),
         write: Write<'_>,
         timing: Timing,
         changes: &mut Changes,
     ) -> RetainedReply {
         let (topic, mut stamp) = (write.topic, write.stamp);
         let current = self.stamp(topic).unwrap_or_default();
-        if level >= COPIED_LEVEL {
+        if !old_rules.forgets_copies {
             stamp = stamp.after(&current);
             stamp.is_reported = timing == Timing::Remote && stamp.came_over(None);
         }
@@ -352,7 +345,7 @@ impl Retained {
         let needs_comparison = !is_superseded && stamp.may_be_outdated(timing, &current);
         let (winner, loser) = if is_superseded { (current, stamp) } else { (stamp, current) };
         let later_ms = winner.date_after(&loser).filter(|_| timing != Timing::Remote);
-        let at_ms = match !is_superseded && level >= COPIED_LEVEL {
+        let at_ms = match !is_superseded && !old_rules.forgets_copies {
             true => stamp.date_replacing(timing, &current),
             false => winner.at_ms,
         };
@@ -380,7 +373,7 @@ impl Retained {
         reply
     }
 
-    fn write(&mut self, limits: &Limits, write: Write<'_>) -> RetainedReply {
+    pub(crate) fn write(&mut self, limits: &Limits, write: Write<'_>) -> RetainedReply {
         let Write { index, topic, message, expiry_at_ms, stamp } = write;
         if let Some(message) = message {
             let message = RetainedMessage::new(topic, message.clone(), expiry_at_ms, index);
@@ -406,11 +399,11 @@ impl Retained {
         index: u64,
         command: &RetainedCommand,
     ) -> Option<MovablePayload> {
-        let (RetainedCommand::Set { topic, message, .. }
-        | RetainedCommand::Write { topic, message: Some(message), .. }
-        | RetainedCommand::Put { topic, message: Some(message), .. }) = command
-        else {
-            return None;
+        let (topic, message) = match command {
+            RetainedCommand::Set { topic, message, .. }
+            | RetainedCommand::Put { topic, message: Some(message), .. } => (topic, message),
+            RetainedCommand::Write(old) => old.value()?,
+            _ => return None,
         };
         let stored = Payload::is_movable(message).then(|| self.get(topic))??;
         stored.message.downgrade().filter(|_| stored.revision == index)
@@ -465,7 +458,7 @@ fn size(topic: &str, message: &RetainedMessage) -> u64 {
     topic.len() as u64 + message.message.len() as u64
 }
 
-fn note_date(changes: &mut Changes, stamp: &Stamp) {
+pub(crate) fn note_date(changes: &mut Changes, stamp: &Stamp) {
     if stamp.came_over(None) {
         changes.newest_date_ms = changes.newest_date_ms.max(stamp.at_ms);
     }

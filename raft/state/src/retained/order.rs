@@ -14,9 +14,6 @@ use crate::types::Millis;
 pub const CONCURRENT_MS: Millis = 500;
 /// A date that is this far ahead of a clock comes from a wrong clock, and is ignored.
 pub const AHEAD_MAX_MS: Millis = 86_400_000;
-/// The feature level that introduces [`Timing::Gathered`].
-pub const GATHER_LEVEL: u32 = 11;
-
 /// How a write got its date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Timing {

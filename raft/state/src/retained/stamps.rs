@@ -8,11 +8,6 @@ use serde::{Deserialize, Serialize};
 use crate::digest::EntryHash;
 use crate::types::{Epoch, Millis};
 
-/// From this level on, a retained write remembers the value that a link had copied before it.
-pub const COPIED_LEVEL: u32 = 11;
-/// From this level on, an expired will leaves its stamp behind as a tombstone.
-pub(super) const EXPIRED_LEVEL: u32 = 11;
-
 /// Memory budget for each kind of tombstone; beyond it the oldest are evicted. The value affects the
 /// replicated state, so it must be equal on all nodes.
 const TOMBSTONE_BYTES_MAX: usize = 4 << 20;
@@ -29,7 +24,7 @@ pub struct Stamp {
     pub(super) link: u32,
     pub(super) client: u32,
     pub(super) payload: u32,
-    /// Released formats lack this field, so commands and snapshots carry it separately.
+    /// Commands and snapshots carry this field separately.
     #[serde(skip)]
     pub writer: Writer,
     /// The checksums of the link and payload of the topic's last value that a remote is known to have,
@@ -37,7 +32,7 @@ pub struct Stamp {
     #[serde(skip)]
     pub(crate) copied: u32,
     /// Whether another cluster's MQTT link, which is a client here, has reported the date. The store sets
-    /// it from feature level 11, and snapshots carry it separately.
+    /// it, and snapshots carry it separately.
     #[serde(skip)]
     pub(crate) is_reported: bool,
 }

@@ -1,4 +1,6 @@
 use super::*;
+use crate::command::FEATURES;
+use crate::old_forms::decoded;
 
 const LIMITS: Limits = Limits {
     retained_count_max: 2,
@@ -11,7 +13,7 @@ const LIMITS: Limits = Limits {
 };
 
 fn apply(retained: &mut Retained, index: u64, command: RetainedCommand) -> RetainedReply {
-    retained.apply(index, (&LIMITS, crate::command::FEATURES), &command, &mut Changes::default())
+    retained.apply(index, (&LIMITS, OldRules::at(FEATURES)), &command, &mut Changes::default())
 }
 
 fn set(topic: &str, bytes: usize, expiry_at_ms: Option<Millis>) -> RetainedCommand {
@@ -70,17 +72,12 @@ fn paging_by_filter_returns_every_match_once() {
     for n in 0..300 {
         r.apply(
             1,
-            (&limits, crate::command::FEATURES),
+            (&limits, OldRules::at(FEATURES)),
             &set(&format!("a/{n}"), 1, None),
             &mut Changes::default(),
         );
     }
-    r.apply(
-        1,
-        (&limits, crate::command::FEATURES),
-        &set("$SYS/x", 1, None),
-        &mut Changes::default(),
-    );
+    r.apply(1, (&limits, OldRules::at(FEATURES)), &set("$SYS/x", 1, None), &mut Changes::default());
     let (mut cursor, mut topics) = (Some(0), BTreeSet::new());
     while let Some(at) = cursor {
         let (page, next) = r.page("#", at, 20);
@@ -95,7 +92,7 @@ fn paging_by_filter_returns_every_match_once() {
 fn write(topic: &str, payload: &str, client: &str, at_ms: Millis) -> RetainedCommand {
     let message = (!payload.is_empty()).then(|| Opaque::new(payload.as_bytes().to_vec()));
     let stamp = Stamp::new(at_ms, Some("eu"), client, payload.as_bytes());
-    RetainedCommand::Write { topic: topic.into(), message, expiry_at_ms: None, stamp, yields: true }
+    RetainedCommand::Write(decoded((topic, message, None::<Millis>, stamp, true)))
 }
 
 fn after(writes: [(&str, &str, Millis); 2]) -> Option<Vec<u8>> {
@@ -146,8 +143,12 @@ fn expire_from(retained: &mut Retained, topic: &str, (stamp, is_will): (Stamp, b
         timing: Timing::Prompt,
     };
     for command in [put, RetainedCommand::Expire { messages }] {
-        let reply =
-            retained.apply(1, (&Limits::default(), level), &command, &mut Changes::default());
+        let reply = retained.apply(
+            1,
+            (&Limits::default(), OldRules::at(level)),
+            &command,
+            &mut Changes::default(),
+        );
         assert!(matches!(reply, RetainedReply::Done { .. }), "{reply:?}");
     }
 }
@@ -156,13 +157,13 @@ fn expire_from(retained: &mut Retained, topic: &str, (stamp, is_will): (Stamp, b
 fn expired_value_or_copy_of_a_will_leaves_no_tombstone() {
     for (link, is_will) in [(None, false), (Some("eu"), true)] {
         let (mut r, stamp) = (Retained::default(), Stamp::new(100, link, "valve", b"off"));
-        expire_from(&mut r, "t", (stamp, is_will), EXPIRED_LEVEL);
+        expire_from(&mut r, "t", (stamp, is_will), FEATURES);
         assert_eq!(r.stamp("t"), None);
     }
 }
 
 #[test]
-fn expired_will_keeps_older_writes_out_once_all_members_support_it() {
+fn expired_will_keeps_older_writes_out_except_in_old_logs() {
     for (level, at_ms, is_stored) in [(11, 99, false), (11, 101, true), (10, 99, true)] {
         let mut r = Retained::default();
         expire(&mut r, "t", 100, level);
@@ -176,7 +177,7 @@ fn expired_will_keeps_older_writes_out_once_all_members_support_it() {
 fn deletions_and_expired_wills_do_not_evict_each_other() {
     let (mut r, topic) = (Retained::default(), |n: u64| format!("{n:060000}"));
     apply(&mut r, 1, write("deleted", "", "c", 1));
-    (101..=200).for_each(|n| expire(&mut r, &topic(n), n, EXPIRED_LEVEL));
+    (101..=200).for_each(|n| expire(&mut r, &topic(n), n, FEATURES));
     assert!(r.stamp("deleted").is_some() && r.stamp(&topic(101)).is_none());
     (201..=300).for_each(|n| _ = apply(&mut r, n, write(&topic(n), "", "c", n)));
     assert!(r.stamp("deleted").is_none() && r.stamp(&topic(200)).is_some());
@@ -199,7 +200,7 @@ fn write_of_a_lost_session_replaces_neither_a_value_nor_a_deletion() {
         let (mut r, mut changes) = (Retained::default(), Changes::default());
         apply(&mut r, 1, put(newer, 2, 100));
         let reply =
-            r.apply(2, (&LIMITS, crate::command::FEATURES), &put("old", 1, 200), &mut changes);
+            r.apply(2, (&LIMITS, OldRules::at(FEATURES)), &put("old", 1, 200), &mut changes);
         assert_eq!(reply, RetainedReply::Superseded);
         assert_eq!(r.get("t").map(|it| it.message.read()).unwrap_or_default(), newer);
         let event = Event::Retained(StoredWrite {
@@ -243,19 +244,6 @@ fn newest_write_wins_wherever_gathered_writes_enter_the_log() {
             assert_eq!(value, newest, "{timing:?} {order:?}");
         }
     }
-}
-
-#[test]
-fn dated_write_is_lowered_to_what_older_members_understand() {
-    let lowered = |level, payload| {
-        let mut command = put(payload, 1, 100);
-        command.lower_to(level);
-        command
-    };
-    assert_eq!(lowered(10, "x"), put("x", 1, 100));
-    assert!(matches!(lowered(9, "x"), RetainedCommand::Write { yields: false, .. }));
-    assert!(matches!(lowered(3, "x"), RetainedCommand::Set { .. }));
-    assert_eq!(lowered(3, ""), RetainedCommand::Clear { topic: "t".into() });
 }
 
 #[test]

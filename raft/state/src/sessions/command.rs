@@ -15,7 +15,7 @@ pub struct Will {
     pub delay_s: u32,
     /// The encoded will message. The `mqtt` crate ensures that it is at most 64 KiB (L8).
     pub message: Opaque,
-    /// When the will's connection ended, by the cluster clock. Released formats lack this field, so
+    /// When the will's connection ended, by the cluster clock. It is not encoded with the will, so
     /// only [`SessionCommand::DateWill`] sets it.
     #[serde(skip)]
     pub ended_ms: Option<Millis>,
@@ -30,7 +30,7 @@ pub enum WillAction {
     /// the directory until [`SessionCommand::WillDone`].
     Publish,
     /// Like `Publish`, with a delay of at least [`DEFERRED_WILL_S`]: the broker closed the
-    /// connection to move it, and expects the client back. Requires feature level 9.
+    /// connection to move it, and expects the client back.
     Defer,
 }
 
@@ -89,22 +89,10 @@ pub enum SubscriptionChange {
     Remove(Arc<str>),
 }
 
-/// How the new owner obtained the session state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Handover {
-    /// The previous owner transferred the full state and may delete its copy.
-    Complete,
-    /// The previous owner was unreachable, so only the data in the session directory was available.
-    /// The directory remembers that node (as an "orphan") until it has sent the session's queued
-    /// messages to the new owner ([`SessionCommand::OrphanDrained`]).
-    WithoutOwner,
-}
-
 /// A change to the session directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionCommand {
-    /// A client connects at `node` (step 1 of a takeover). If no session state has to move, the
-    /// claimant becomes the owner immediately, and the reply has `installed` set.
+    /// A client connects at `node`, and becomes the owner of its client ID.
     Claim {
         client_id: Arc<str>,
         /// The node that claims the session.
@@ -123,16 +111,9 @@ pub enum SessionCommand {
         /// The time of the connect, by the proposer's clock.
         at_ms: Millis,
     },
-    /// The claimant has the session state and becomes the owner (step 2 of a takeover). Until then
-    /// the previous owner keeps the state.
-    Installed {
-        client_id: Arc<str>,
-        /// The claim's epoch.
-        epoch: Epoch,
-        /// Whether the previous owner transferred the state.
-        handover: Handover,
-    },
-    /// Cancels a pending takeover, because the claiming node gave up or died. The current owner
+    /// Only in the logs of earlier releases.
+    Installed(crate::old_forms::Installed),
+    /// Cancels a pending claim, which a hand-over of an earlier release has left. The current owner
     /// keeps the session.
     Abandon {
         client_id: Arc<str>,
@@ -191,8 +172,7 @@ pub enum SessionCommand {
         /// The former owner's epoch.
         epoch: Epoch,
     },
-    /// Records when the connection of a will ended, unless that is known already. Requires feature
-    /// level 10.
+    /// Records when the connection of a will ended, unless that is known already.
     DateWill {
         client_id: Arc<str>,
         /// The epoch of the connection that set the will.
@@ -213,8 +193,7 @@ pub enum SessionReply {
         previous: Option<Holder>,
         /// Whether the client resumes an existing session.
         session_present: bool,
-        /// Whether the claimant is already the owner, because there is no state to move or it is on
-        /// the same node. If not, fetch the state from `previous`, then propose `Installed`.
+        /// Whether the claimant is the owner. False only for a [hand-over](crate::old_forms).
         installed: bool,
         /// The subscriptions of the resumed session.
         subscriptions: Vec<Subscription>,

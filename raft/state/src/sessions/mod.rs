@@ -3,8 +3,7 @@
 //! lives on the owner and is fenced by the epoch.
 //!
 //! A `Claim` issues a new epoch and makes the claiming connection the owner. A session never leaves
-//! its home. Releases before feature level 9 could hand one over in two steps, `Claim` and then
-//! `Installed` or `Abandon`; those commands remain so that their logs and snapshots can be read.
+//! its home, except in the [logs of earlier releases](crate::old_forms).
 
 pub(crate) mod command;
 mod interest;
@@ -119,7 +118,7 @@ impl Sessions {
 
     pub(crate) fn digest(&self) -> u64 {
         let shards = self.shards.iter().fold(EntryHash::new(3), |h, shard| h.u64(shard.digest()));
-        // Without regions, the digest is that of released snapshots.
+        // Without regions this adds nothing, so snapshots from before them keep their digests.
         shards.finish() ^ self.highest_foreign_stamp
     }
 
@@ -135,9 +134,7 @@ impl Sessions {
     ) -> SessionReply {
         match command {
             SessionCommand::Claim { .. } => self.claim(command, false, changes),
-            SessionCommand::Installed { client_id, epoch, handover } => {
-                self.installed(client_id, *epoch, *handover)
-            }
+            SessionCommand::Installed(old) => old.apply(self),
             SessionCommand::Abandon { client_id, epoch } => self.abandon(client_id, *epoch),
             SessionCommand::Subscriptions { client_id, epoch, changes: subscriptions } => {
                 self.subscriptions(client_id, *epoch, subscriptions, changes)

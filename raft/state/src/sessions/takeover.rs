@@ -1,15 +1,15 @@
-//! The two steps of a session takeover, and abandoning a takeover between them.
+//! A connection takes a client ID: the claim, and the change of the owner.
 
 use std::sync::Arc;
 
 use crate::changes::{Changes, Event};
-use crate::sessions::command::{Handover, SessionCommand, SessionReply, WillAction};
+use crate::sessions::command::{SessionCommand, SessionReply, WillAction};
 use crate::sessions::session::{PendingClaim, PendingWill, Session};
 use crate::sessions::{Ending, Sessions};
 use crate::types::{Epoch, Holder};
 
 impl Sessions {
-    /// Step 1 of a takeover: issues a new epoch to the claiming node. With `may_remount`, a user
+    /// Issues a new epoch to the claiming node. With `may_remount`, a user
     /// whose session has another mountpoint gets a new session instead of a refusal.
     pub(crate) fn claim(
         &mut self,
@@ -77,29 +77,6 @@ impl Sessions {
         SessionReply::Claimed { epoch, previous, session_present, installed, subscriptions }
     }
 
-    /// Step 2 of a takeover: makes the claimant the owner.
-    pub(super) fn installed(
-        &mut self,
-        client_id: &Arc<str>,
-        epoch: Epoch,
-        handover: Handover,
-    ) -> SessionReply {
-        let Some(session) = self.get(client_id) else { return SessionReply::Unknown };
-        let previous = session.owner;
-        match &session.claim {
-            Some(claim) if claim.holder.epoch == epoch => {}
-            // The claimant is already the owner, so report success. Either this command is a
-            // duplicate, or the claim itself made it the owner.
-            None if previous.epoch == epoch => return SessionReply::Done,
-            _ => return SessionReply::Stale { current: session.newest_epoch() },
-        }
-        self.install(client_id);
-        if handover == Handover::WithoutOwner {
-            self.shards.of_mut(client_id).update(client_id, |session| session.add_orphan(previous));
-        }
-        SessionReply::Done
-    }
-
     /// Cancels a pending claim.
     pub(super) fn abandon(&mut self, client_id: &Arc<str>, epoch: Epoch) -> SessionReply {
         let Some(session) = self.get(client_id) else { return SessionReply::Unknown };
@@ -114,7 +91,7 @@ impl Sessions {
     /// Makes the claimant the owner. The old connection's will becomes due immediately if it has no
     /// delay. A delayed will is cancelled because the session continues (MQTT 5.0 §3.1.2.5), as are
     /// the delayed wills of earlier connections.
-    fn install(&mut self, client_id: &Arc<str>) {
+    pub(crate) fn install(&mut self, client_id: &Arc<str>) {
         let Some(session) = self.get(client_id) else { return };
         let Some(claim) = session.claim.clone() else { return };
         let delayed = session.will.as_ref().is_some_and(|will| will.delay_s > 0);

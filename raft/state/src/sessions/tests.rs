@@ -1,7 +1,8 @@
 use super::*;
+use crate::old_forms::decoded;
 use crate::routes::command::RouteChange;
 use crate::types::Holder;
-use command::{Handover, Subscription, Will};
+use command::{Subscription, Will};
 
 fn subscription(filter: &str) -> Subscription {
     Subscription { filter: filter.into(), options: 1, id: None }
@@ -60,8 +61,8 @@ impl Rig {
         }
     }
 
-    fn installed(&mut self, epoch: Epoch, handover: Handover) -> SessionReply {
-        self.apply(&SessionCommand::Installed { client_id: "c".into(), epoch, handover })
+    fn installed(&mut self, epoch: Epoch) -> SessionReply {
+        self.apply(&SessionCommand::Installed(decoded(("c", epoch, false))))
     }
 
     fn subscribe(&mut self, epoch: Epoch, filter: &str) -> SessionReply {
@@ -100,7 +101,7 @@ fn claim_of_a_new_client_id_takes_effect_immediately() {
         subscriptions: vec![],
     };
     assert_eq!(rig.claim(Connect::to(1)), expected);
-    assert_eq!(rig.installed(1, Handover::Complete), SessionReply::Done, "a redundant step 2");
+    assert_eq!(rig.installed(1), SessionReply::Done, "a redundant step 2");
     assert_eq!(rig.get().owner, Holder { node: 1, epoch: 1 });
 }
 
@@ -121,7 +122,7 @@ fn owner_cannot_change_a_session_while_a_takeover_is_pending() {
     assert_eq!(rig.get().owner.node, 1);
     assert_eq!(rig.subscribe(e1, "b"), SessionReply::Stale { current: 2 }, "the owner is frozen");
     assert_eq!(rig.subscribe(2, "b"), SessionReply::Stale { current: 2 }, "not installed yet");
-    assert_eq!(rig.installed(2, Handover::Complete), SessionReply::Done);
+    assert_eq!(rig.installed(2), SessionReply::Done);
     assert_eq!(rig.get().owner, Holder { node: 2, epoch: 2 });
     assert_eq!(rig.subscribe(2, "b"), SessionReply::Done);
     assert_eq!(rig.subscribe(e1, "x"), SessionReply::Stale { current: 2 });
@@ -136,8 +137,8 @@ fn later_claim_supersedes_a_pending_claim() {
         panic!("claimed")
     };
     assert_eq!(previous, Some(Holder { node: 1, epoch: e1 }), "the last installed owner has it");
-    assert_eq!(rig.installed(e2, Handover::Complete), SessionReply::Stale { current: e3 });
-    assert_eq!(rig.installed(e3, Handover::Complete), SessionReply::Done);
+    assert_eq!(rig.installed(e2), SessionReply::Stale { current: e3 });
+    assert_eq!(rig.installed(e3), SessionReply::Done);
     assert_eq!(rig.get().owner.node, 3);
 }
 
@@ -150,7 +151,7 @@ fn abandoned_claim_returns_the_session_to_its_owner() {
     assert_eq!(rig.apply(&abandon), SessionReply::Done);
     assert_eq!(rig.apply(&abandon), SessionReply::Stale { current: e1 });
     assert_eq!(rig.subscribe(e1, "a"), SessionReply::Done);
-    assert_eq!(rig.installed(e2, Handover::Complete), SessionReply::Stale { current: e1 });
+    assert_eq!(rig.installed(e2), SessionReply::Stale { current: e1 });
 }
 
 #[test]
@@ -220,7 +221,7 @@ fn unreachable_former_owner_is_remembered_until_it_passes_on_the_sessions_messag
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let e2 = rig.epoch(Connect::to(2));
-    rig.installed(e2, Handover::WithoutOwner);
+    rig.apply(&SessionCommand::Installed(decoded(("c", e2, true))));
     assert_eq!(rig.get().orphans, [Holder { node: 1, epoch: e1 }]);
     assert_eq!(rig.sessions.owed_by(1, 2), [("c".into(), e1)]);
     assert_eq!(rig.sessions.owed_by(2, 2), []);
@@ -302,7 +303,7 @@ fn a_delayed_will_is_cancelled_when_the_session_resumes_in_time() {
     rig.detach(e1, 10_000, 60, WillAction::Publish);
     let e2 = rig.epoch(Connect { at_ms: 20_000, ..Connect::to(2) });
     assert_eq!(rig.due_wills(u64::MAX), [e1], "not before step 2");
-    rig.installed(e2, Handover::Complete);
+    rig.installed(e2);
     assert_eq!(rig.due_wills(u64::MAX), []);
 }
 
@@ -335,7 +336,7 @@ fn disconnect_with_expiry_0_ends_the_session_unless_a_takeover_is_pending() {
     let e1 = rig.epoch(Connect::to(1));
     let e2 = rig.epoch(Connect::to(2));
     assert_eq!(rig.detach(e1, 10, 0, WillAction::Discard), SessionReply::Done);
-    assert_eq!(rig.installed(e2, Handover::Complete), SessionReply::Done);
+    assert_eq!(rig.installed(e2), SessionReply::Done);
     assert_eq!(rig.get().detached_at_ms, None);
     assert_eq!(rig.detach(e2, 20, 0, WillAction::Discard), SessionReply::Done);
     assert_eq!(rig.sessions.get("c"), None);

@@ -136,35 +136,34 @@ pub(crate) enum Record {
         topic: Arc<str>,
         stamp: crate::Stamp,
     },
-    /// A `Stamp` record with its writer, from feature level 10.
+    /// A `Stamp` record with its writer.
     WriterStamp {
         topic: Arc<str>,
         stamp: crate::Stamp,
         writer: crate::Writer,
     },
-    /// The date of a will in an earlier `Session` or `Will` record, from feature level 10.
+    /// The date of a will in an earlier `Session` or `Will` record.
     WillEnd {
         client_id: Arc<str>,
         epoch: Epoch,
         ended_ms: Millis,
     },
-    /// A `WriterStamp` record with the checksum of the value that a link had copied, from feature
-    /// level 11.
+    /// A `WriterStamp` record with the checksum of the value that a link had copied.
     CopiedStamp {
         topic: Arc<str>,
         stamp: crate::Stamp,
         writer: crate::Writer,
         copied: u32,
     },
-    /// A `CopiedStamp` record whose date another cluster has reported, from feature level 11.
+    /// A `CopiedStamp` record whose date another cluster has reported.
     ReportedStamp {
         topic: Arc<str>,
         stamp: crate::Stamp,
         writer: crate::Writer,
         copied: u32,
     },
-    /// The stamp of a selected client's connection, from feature level 11.
+    /// The stamp of a selected client's connection.
     ConnectionStamp(crate::region::ConnectionStamp),
-    /// The highest stamp that another region has reported, from feature level 11.
+    /// The highest stamp that another region has reported.
     ForeignStamp(Millis),
 }

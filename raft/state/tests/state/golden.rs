@@ -5,7 +5,7 @@
 use spanmq_state::command::*;
 use spanmq_state::{AccessKind, Opaque, SecretText, encode_batch};
 
-use crate::common::{claim, link, member, register};
+use crate::common::{claim, decoded, link, member, register};
 
 const GOLDEN: &str = include_str!("../golden_v1.txt");
 
@@ -56,14 +56,7 @@ fn sessions() -> Vec<(&'static str, Command)> {
         vec![SubscriptionChange::Put(subscription), SubscriptionChange::Remove("b".into())];
     let commands = [
         ("claim", claim("c", 1, false, 60)),
-        (
-            "installed",
-            SessionCommand::Installed {
-                client_id: c(),
-                epoch: 2,
-                handover: Handover::WithoutOwner,
-            },
-        ),
+        ("installed", SessionCommand::Installed(decoded((c(), 2_u64, true)))),
         ("abandon", SessionCommand::Abandon { client_id: c(), epoch: 2 }),
         ("subscriptions", SessionCommand::Subscriptions { client_id: c(), epoch: 2, changes }),
         (

@@ -104,7 +104,6 @@ fn route() -> impl Strategy<Value = Command> {
 
 fn session() -> impl Strategy<Value = Command> {
     let will_action = || prop_oneof![Just(WillAction::Discard), Just(WillAction::Publish)];
-    let handover = || prop_oneof![Just(Handover::Complete), Just(Handover::WithoutOwner)];
     let change = || {
         prop_oneof![
             (filter(), 0u8..3).prop_map(|(f, options)| SubscriptionChange::Put(Subscription {
@@ -118,8 +117,8 @@ fn session() -> impl Strategy<Value = Command> {
     prop_oneof![
         3 => (client(), 1u64..4, any::<bool>(), 0u32..2)
             .prop_map(|(c, node, clean, persistent)| claim(c, node, clean, persistent * 60)),
-        2 => (client(), 1u64..6, handover()).prop_map(|(c, epoch, handover)| {
-            SessionCommand::Installed { client_id: c.into(), epoch, handover }
+        2 => (client(), 1u64..6, any::<bool>()).prop_map(|fields| {
+            SessionCommand::Installed(decoded(fields))
         }),
         1 => (client(), 1u64..6)
             .prop_map(|(c, epoch)| SessionCommand::Abandon { client_id: c.into(), epoch }),
@@ -229,18 +228,20 @@ fn remote() -> impl Strategy<Value = Command> {
     .prop_map(Command::Remote)
 }
 
+/// Decodes a command of an earlier release from a tuple of its fields.
+pub fn decoded<T: serde::de::DeserializeOwned>(fields: impl serde::Serialize) -> T {
+    let config = bincode::config::standard();
+    let bytes = bincode::serde::encode_to_vec(fields, config).unwrap();
+    bincode::serde::decode_from_slice(&bytes, config).unwrap().0
+}
+
 fn stamped_write(topic: impl Strategy<Value = &'static str>) -> impl Strategy<Value = Command> {
     (topic, name(), 0u64..4, any::<[bool; 2]>()).prop_map(
         |(topic, client, at_ms, [sets, yields])| {
-            let (topic, message) = (topic.into(), sets.then(|| Opaque::new(vec![9])));
+            let message = sets.then(|| Opaque::new(vec![9]));
             let stamp = spanmq_state::Stamp::new(at_ms, yields.then_some("eu"), client, &[]);
-            Command::Retained(RetainedCommand::Write {
-                topic,
-                message,
-                expiry_at_ms: None,
-                stamp,
-                yields,
-            })
+            let fields = (topic, message, None::<u64>, stamp, yields);
+            Command::Retained(RetainedCommand::Write(decoded(fields)))
         },
     )
 }
