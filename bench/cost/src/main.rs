@@ -31,7 +31,7 @@ use spanmq_session::{
 };
 use spanmq_state::command::{RetainedCommand, RouteChange, RouteCommand};
 use spanmq_state::view::ViewWriter;
-use spanmq_state::{Batch, Changes, Command as StateCommand, Opaque, Stamp, State, Timing, Writer};
+use spanmq_state::{Batch, Changes, Command as StateCommand, Opaque, State};
 use spanmq_topic::{FilterTable, LastMatch, Subscription, TopicFilter};
 
 use codec::{PublishOut, Version, parse};
@@ -317,20 +317,9 @@ fn route_apply(rounds: usize) {
 fn retained_apply(rounds: usize) {
     let topic = |i: usize| Arc::<str>::from(format!("site/{}/device/{i}/state", i % 100));
     let message = Opaque::new(vec![b'x'; 128]);
-    let put = |i, message: Option<Opaque>| RetainedCommand::Put {
-        topic: topic(i),
-        stamp: Stamp::new(
-            1_700_000_000_000,
-            None,
-            "sensor",
-            message.as_ref().map_or(&[], |it| &it.0),
-        ),
-        message,
-        expiry_at_ms: None,
-        writer: Writer::default(),
-        timing: Timing::Prompt,
-    };
-    let (set, clear) = (|i| put(i, Some(message.clone())), |i| put(i, None));
+    let set =
+        |i| RetainedCommand::Set { topic: topic(i), message: message.clone(), expiry_at_ms: None };
+    let clear = |i| RetainedCommand::Clear { topic: topic(i) };
     let others = Batch::new((20..10_020).map(set).map(StateCommand::Retained).collect());
     let commands = (0..20).map(set).chain((0..20).map(clear));
     let batch = Batch::new(commands.map(StateCommand::Retained).collect());

@@ -4,11 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use spanmq_raft::{IdentityError, Phase, ProposeError, RaftNode, Role, StartError, StartMode};
-use spanmq_state::{
-    Reply,
-    command::{ClusterReply, FEATURES},
-    view::Targets,
-};
+use spanmq_state::{Reply, command::ClusterReply, view::Targets};
 
 use crate::common;
 use crate::common::{Site, holds, join, put_once, ready, route, setting, value};

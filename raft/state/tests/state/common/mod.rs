@@ -229,7 +229,7 @@ fn remote() -> impl Strategy<Value = Command> {
 }
 
 /// Decodes a command of an earlier release from a tuple of its fields.
-pub fn decoded<T: serde::de::DeserializeOwned>(fields: impl serde::Serialize) -> T {
+pub(crate) fn decoded<T: serde::de::DeserializeOwned>(fields: impl serde::Serialize) -> T {
     let config = bincode::config::standard();
     let bytes = bincode::serde::encode_to_vec(fields, config).unwrap();
     bincode::serde::decode_from_slice(&bytes, config).unwrap().0
