@@ -55,11 +55,7 @@ def check_left_behind(nodes: MixedNodes, report: Report, node: str) -> None:
 
 
 def check_old_joiner(nodes: MixedNodes, report: Report) -> None:
-    nodes.spawn(JOINER)
-    log = poll(lambda: nodes.log(JOINER), lambda log: OTHER_PROTOCOL in log)
-    report.check(OTHER_PROTOCOL in log, "a new node with the old program is refused, and logs why", log[-600:])
-    report.check(nodes.probe(JOINER, "/readyz").status != 200, "the refused node is not ready")
-    nodes.kill(JOINER)
+    _check_start_fails(nodes, report, JOINER, OTHER_PROTOCOL, "a new node with the old program cannot join")
 
 
 def check_no_way_back(nodes: MixedNodes, report: Report, node: str) -> None:
@@ -68,9 +64,12 @@ def check_no_way_back(nodes: MixedNodes, report: Report, node: str) -> None:
     shutil.copytree(nodes.data_folder(node), nodes.data_folder(copy))
     shutil.copy(nodes.folder / f"{node}.conf", nodes.folder / f"{copy}.conf")
     nodes.add_setting(copy, f'node.data_dir = "{nodes.data_folder(copy)}"')
-    nodes.spawn(copy)
-    status = nodes.wait_for_exit(copy)
-    nodes.kill(copy)
-    log = nodes.log(copy)
-    name = f"the old program refuses the data folder of {node}"
-    report.check(status and OTHER_FORMAT in log, name, f"exit status {status}: {log[-500:]}")
+    _check_start_fails(nodes, report, copy, OTHER_FORMAT, f"the old program refuses the data folder of {node}")
+
+
+def _check_start_fails(nodes: MixedNodes, report: Report, node: str, reason: str, name: str) -> None:
+    nodes.spawn(node)
+    status = nodes.wait_for_exit(node)
+    nodes.kill(node)
+    log = nodes.log(node)
+    report.check(status and reason in log, name, f"exit status {status}: {log[-500:]}")
