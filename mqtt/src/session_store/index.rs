@@ -23,6 +23,10 @@ pub(super) struct Index {
     /// The sessions, ordered by their [`Journal::first`].
     firsts: BTreeMap<u64, Arc<str>>,
     open: OpenQos2,
+    /// The messages that sessions referred to before a full copy of their state replaced their
+    /// earlier journal records. These references keep the messages available until recovery has
+    /// read all records.
+    remembered: OldReferences,
 }
 
 /// QoS 2 messages that are not yet acknowledged to their publisher, with the sessions that have
@@ -273,8 +277,17 @@ impl Index {
         }
     }
 
-    /// Ends recovery, once the whole journal is indexed.
-    pub(super) fn end_reading(&mut self) {
+    /// Keeps the message references of a session's replaced journal records until recovery has read
+    /// the whole journal.
+    pub(super) fn remember(&mut self, before: OldReferences) {
+        self.remembered.extend(before);
+    }
+
+    /// Ends recovery, and releases the message references that `remember` kept for replaced journal
+    /// records.
+    pub(super) fn settle_remembered(&mut self) {
+        let before = std::mem::take(&mut self.remembered);
+        self.settle(before);
         self.bodies.end_reading();
     }
 
@@ -362,7 +375,7 @@ mod tests {
         let id = MessageId([1; 16]);
         index.ops(&"a".into(), &[enqueued(1, 1)], 0);
         index.bodies.found(id, 1, 10);
-        index.end_reading();
+        index.settle_remembered();
         assert_eq!(index.bodies.sequence_of(id), Some(1));
         index.ops(&"a".into(), &[JournalOp::Acked { seq: 1, packet_id: 1 }], 2);
         assert_eq!((index.bodies.sequence_of(id), index.bodies.bytes()), (None, 0));

@@ -197,7 +197,7 @@ pub(crate) fn open(
     let handle = writer.handle;
     let (home, in_memory) = (handle.0.home.clone(), config.durability == Durability::Memory);
     let (mut log, mut found) = home.read_all()?;
-    found.index.end_reading();
+    found.index.settle_remembered();
     let bytes = found.index.bodies.bytes() + home.index.links.lock().bytes();
     check_size(config, bytes)?;
     let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found)?;

@@ -31,7 +31,7 @@ impl OldQueues {
     pub fn read(log: SegmentReader) -> Result<Self, StoreError> {
         let mut found = Recovery::default();
         found.read(&log, &SharedIndex::default(), usize::MAX)?;
-        found.index.end_reading();
+        found.index.settle_remembered();
         Ok(Self { log, found })
     }
 

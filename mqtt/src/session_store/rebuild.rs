@@ -60,7 +60,7 @@ impl<'a> Rebuild<'a> {
     /// A read has failed, so the sessions would lack messages that the files have.
     pub(super) fn finish(mut self, recovery: &mut Recovery) -> Result<Updates, SegmentError> {
         self.is_last = true;
-        recovery.index.end_reading();
+        recovery.index.settle_remembered();
         let updates = self.run(recovery);
         self.failure.map_or(Ok(updates), Err)
     }

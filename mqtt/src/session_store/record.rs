@@ -1,6 +1,8 @@
 //! The format of journal records. Each starts with a version and a kind; a message body also has
 //! its write time.
 
+mod old_forms;
+
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use super::links::{LinkBatch, numbers};
 use super::received::Key;
 
 const VERSION: u8 = 1;
-// Kinds 1 and 3 are unused.
+// Kinds 1 and 3 are in `old_forms`.
 const BODY: u8 = 0;
 const FORGET: u8 = 2;
 const OPS: u8 = 4;
@@ -40,10 +42,26 @@ pub(super) enum Read {
     Handover,
     Received(Vec<Key>),
     LinkBatch(LinkBatch),
-    LinkDone { run: u64, ends: RangeInclusive<u64> },
-    Ops { client_id: Arc<str>, ops: Vec<JournalOp> },
-    Forget { client_id: Arc<str> },
-    Whole { client_id: Arc<str>, part: Part, ops: Vec<JournalOp> },
+    LinkDone {
+        run: u64,
+        ends: RangeInclusive<u64>,
+    },
+    Ops {
+        client_id: Arc<str>,
+        ops: Vec<JournalOp>,
+    },
+    Forget {
+        client_id: Arc<str>,
+    },
+    /// An old form, which discards all earlier ops of a session.
+    Reset {
+        client_id: Arc<str>,
+    },
+    Whole {
+        client_id: Arc<str>,
+        part: Part,
+        ops: Vec<JournalOp>,
+    },
 }
 
 /// A record's position in a session snapshot that spans several records. The snapshot is valid only
@@ -174,7 +192,7 @@ pub(super) fn decode(bytes: &[u8], now: Instant, now_ms: u64) -> Result<Read, Re
             Ok(Read::LinkDone { run, ends: first..=last })
         }
         FORGET => Ok(Read::Forget { client_id: take_client(rest)?.0 }),
-        _ => Err(RecordError::Form),
+        _ => old_forms::decode(kind, take_client(rest)?),
     }
 }
 

@@ -176,8 +176,16 @@ impl Recovery {
                 self.index.forget(&client_id);
                 self.remove(&client_id);
             }
+            Read::Reset { client_id } => self.reset(&client_id, sequence),
             Read::Whole { client_id, part, ops } => self.part(sequence, client_id, part, ops),
         }
+    }
+
+    fn reset(&mut self, client_id: &Arc<str>, sequence: u64) {
+        // Keep the session's old message bodies until recovery ends: later ops may need them.
+        let before = self.index.reset(client_id, sequence);
+        self.index.remember(before);
+        self.remove(client_id);
     }
 
     fn part(&mut self, sequence: u64, client_id: Arc<str>, part: Part, ops: Vec<JournalOp>) {
