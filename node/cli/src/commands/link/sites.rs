@@ -197,9 +197,14 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
         "cacert": args.hub_ca.as_deref().map(read).transpose()?,
         "valid_s": args.valid_for.as_secs(),
         "replace": args.replace,
-        "state_topic": args.state_topic,
-        "on_demand": args.on_demand,
     });
+    // Send these fields only if they are set, because an invitation for a cluster has neither.
+    if let Some(topic) = &args.state_topic {
+        body["state_topic"] = json!(topic);
+    }
+    if let Some(on_demand) = args.on_demand {
+        body["on_demand"] = json!(on_demand);
+    }
     if let Some(region) = args.region.settings() {
         if !args.cluster {
             let what = "--region-clients and --logins-from are for cluster links; add --cluster";
