@@ -67,8 +67,8 @@ impl UpgradeCensus {
             "SpanMQ {version} cannot share a cluster with earlier releases, so this node leaves its \
              data folder unchanged until a majority of the voters runs it ({}). Finish the upgrade \
              with a full stop: stop the other nodes, install {version} and start them. Or give this \
-             node its old program back. If the others are lost for good, see `spanmq cluster \
-             recover --help`",
+             node its old program back. If the others are lost for good, use `spanmq cluster \
+             recover --data-dir DIR`",
             Vec::from_iter(groups).join("; ")
         )
     }

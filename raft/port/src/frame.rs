@@ -219,7 +219,7 @@ mod tests {
             FrameKind::Credit,
             FrameKind::Close,
         ];
-        for (number, kind) in (1u8..).zip(kinds) {
+        for (number, kind) in (1u8..=8).chain(11..).zip(kinds) {
             assert_eq!(kind as u8, number);
             assert_eq!(FrameKind::from_repr(number), Some(kind));
         }
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn large_announced_length_reserves_only_a_small_buffer() {
-        let mut large = decoder(&[1, 0, 0, 0, 1, 9]);
+        let mut large = decoder(&[1, 0, 0, 0, 1, FrameKind::Data as u8]);
         assert_eq!(large.decode().unwrap(), None);
         assert!(large.buffer_mut().capacity() <= 2 * RESERVE_BYTES_MAX);
     }

@@ -376,7 +376,14 @@ impl Shared {
             }
             AdmitError::Handshake(_) | AdmitError::Io(_) => {}
         }
-        if self.may_warn() {
+        // These last as long as an upgrade. The dialling side reports them, once.
+        let is_of_upgrade = matches!(
+            error,
+            AdmitError::Handshake(HandshakeError::Refused(
+                Refusal::ProtocolVersion { .. } | Refusal::NotServed { .. }
+            ))
+        );
+        if !is_of_upgrade && self.may_warn() {
             tracing::warn!(%address, %error, "cluster connection refused");
         } else {
             tracing::debug!(%address, %error, "cluster connection refused");
