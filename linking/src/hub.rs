@@ -37,7 +37,7 @@ const REPEAT_PERIOD: Duration = Duration::from_secs(600);
 pub struct ReportedState {
     /// The size and age of the messages that the site has buffered for the hub.
     pub backlog: SiteBacklog,
-    pub health: Option<SiteHealth>,
+    pub health: SiteHealth,
     /// The last edit of its topics that the site has applied.
     pub edited_ms: Option<u64>,
     /// When the hub received the report, in Unix milliseconds.
@@ -101,8 +101,7 @@ impl Hub {
         let (mut sites, connection) = (self.sites.lock(), Some(connection));
         let last_sent =
             sites.remove(site).filter(|it| it.connection == connection).and_then(|it| it.last_sent);
-        let last =
-            ReportedState { backlog, health: Some(health.checked()), edited_ms, at_ms: wall_ms() };
+        let last = ReportedState { backlog, health: health.checked(), edited_ms, at_ms: wall_ms() };
         sites.insert(
             site.to_owned(),
             Reporter { connection, last: last.clone(), is_on_demand: on_demand, last_sent },

@@ -244,7 +244,7 @@ pub struct SiteView {
     /// started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog: Option<SiteBacklogView>,
-    /// The rest of the site's last report. Absent like `backlog`, or if the site reports only its backlog.
+    /// The rest of the site's last report. Absent like `backlog`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<SiteHealthView>,
 }

@@ -19,7 +19,6 @@ pub(super) fn write(text: &mut Text, node: &dyn Node) {
         };
         gauge("backlog_messages", "Messages that wait at a connected site.", backlog.messages);
         gauge("backlog_bytes", "Bytes that wait at a connected site.", backlog.bytes);
-        let Some(health) = health else { continue };
         gauge(
             "alarms",
             "Kinds of alarms that are active at a connected site.",

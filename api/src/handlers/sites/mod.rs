@@ -123,10 +123,10 @@ fn backlog(ReportedState { backlog, at_ms, .. }: &ReportedState) -> SiteBacklogV
     SiteBacklogView { messages, bytes, lag_ms, reported_at: rfc3339_ms(*at_ms) }
 }
 
-fn health(report: &ReportedState) -> Option<SiteHealthView> {
-    let SiteHealth { version, alarms, dropped, volume } = report.health.clone()?;
+fn health(report: &ReportedState) -> SiteHealthView {
+    let SiteHealth { version, alarms, dropped, volume } = report.health.clone();
     let (volume_used, volume_limit) = volume.unzip();
-    Some(SiteHealthView { version, alarms, dropped, volume_used, volume_limit })
+    SiteHealthView { version, alarms, dropped, volume_used, volume_limit }
 }
 
 fn view(
@@ -174,7 +174,7 @@ fn view(
         edit_pending,
         rotation_pending,
         backlog: report.map(backlog),
-        health: report.and_then(health),
+        health: report.map(health),
     }
 }
 
