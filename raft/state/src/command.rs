@@ -13,7 +13,9 @@ use crate::types::{Incarnation, NodeId};
 
 pub use crate::access::command::{AccessCommand, AccessReply};
 pub use crate::alarms::command::{AlarmCommand, AlarmReply};
-pub use crate::cluster::command::{ClusterCommand, ClusterReply, Limits, Member};
+pub use crate::cluster::command::{
+    ClusterCommand, ClusterReply, FEATURES, FEATURES_MIN, Limits, Member,
+};
 pub use crate::links::command::{LinkCommand, LinkReply, LinkSpec};
 pub use crate::region::RegionReply;
 pub use crate::region_command::RegionCommand;
@@ -29,13 +31,6 @@ pub use crate::types::Holder;
 /// The version of the commands below. A batch of another version is not applied; see
 /// [`Batch::is_supported`].
 pub const COMMAND_VERSION: u16 = 1;
-
-/// The highest feature level that this build can apply. A release that adds a command or a stored form
-/// raises it, and uses the addition only once the cluster's level has followed (decision 82).
-pub const FEATURES: u32 = 12;
-
-/// The feature level of the first release with this cluster protocol. No node serves below it.
-pub const FEATURES_MIN: u32 = 12;
 
 /// One log entry: commands that are applied together, in order. This is openraft's request type
 /// `D`.

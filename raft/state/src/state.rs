@@ -4,6 +4,7 @@ use crate::access::Access;
 use crate::alarms::Alarms;
 use crate::changes::{Changes, Event};
 use crate::cluster::Cluster;
+use crate::cluster::home::Home;
 use crate::command::{
     Batch, ClusterCommand, ClusterReply, Command, LinkCommand, Numbered, RegionCommand, Reply,
     RouteCommand, RouteReply, SessionCommand, SessionReply,
@@ -140,7 +141,10 @@ impl State {
                 let is_deposed = proposer.is_some_and(|by| by != self.cluster.primary_of(*node));
                 let resumed = session.filter(|session| session.persistent && !clean_start);
                 let leaves = resumed.map(|it| it.owner.node).is_some_and(|home| {
-                    home != *node && !old_rules.may_hand_over(self.cluster.home(home))
+                    let is_fixed = |it: &Home| it.has_mirrors() || it.server != it.id;
+                    home != *node
+                        && (!old_rules.hands_over_sessions
+                            || self.cluster.home(home).is_some_and(is_fixed))
                 });
                 let current = session.map_or(0, |session| session.owner.epoch);
                 (is_deposed || leaves).then_some(Reply::Session(SessionReply::Stale { current }))

@@ -7,6 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::home::Home;
 use crate::types::{Incarnation, NodeId, Revision};
 
+/// The highest feature level that this build can apply. A release that adds a command or a stored form
+/// raises it, and uses the addition only once the cluster's level has followed (decision 82).
+pub const FEATURES: u32 = 12;
+
+/// The feature level of the first release with this cluster protocol. No node serves below it.
+pub const FEATURES_MIN: u32 = 12;
+
 /// A node that belongs to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
@@ -88,7 +95,7 @@ pub enum ClusterCommand {
     /// Replaces the replicated limits.
     PutLimits(Limits),
     /// Raises the cluster's feature level, which enables newer commands. Refused if a member does
-    /// not support that level, unless it is [`FEATURES_MIN`](crate::command::FEATURES_MIN).
+    /// not support that level, unless it is [`FEATURES_MIN`].
     RaiseFeatures {
         /// The new feature level. The level never decreases.
         level: u32,

@@ -11,11 +11,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::FEATURES_MIN;
 use crate::digest::EntryHash;
 use crate::old_forms::OldRules;
 use crate::types::{NodeId, Revision};
-use command::{ClusterCommand, ClusterReply, Limits, Member};
+use command::{ClusterCommand, ClusterReply, FEATURES_MIN, Limits, Member};
 use home::Home;
 
 /// The setting that remembers that the cluster has had three members.

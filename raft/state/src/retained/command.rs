@@ -35,7 +35,7 @@ pub enum RetainedCommand {
         messages: Vec<RetainedRef>,
     },
     /// Only in the logs of earlier releases.
-    Write(crate::old_forms::Write),
+    Write(crate::old_forms::Write<Stamp>),
     /// Stores or deletes a retained message, unless the topic has a newer one.
     Put {
         topic: Arc<str>,

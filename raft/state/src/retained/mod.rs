@@ -15,7 +15,7 @@ use spanmq_topic::{NameTable, TopicName, check_name};
 use crate::changes::{Changes, Event, StoredWrite};
 use crate::cluster::command::Limits;
 use crate::digest::EntryHash;
-use crate::old_forms::OldRules;
+use crate::old_forms::{self, OldRules};
 use crate::payload::{MovablePayload, Payload};
 use crate::shards::{SHARDS, Shards, shard_of};
 use crate::types::{Millis, Opaque, Revision};
@@ -80,12 +80,12 @@ pub(crate) struct RetainedShard {
 
 /// A write or deletion with its date, at a Raft index.
 #[derive(Clone, Copy)]
-pub(crate) struct Write<'a> {
-    pub(crate) index: u64,
-    pub(crate) topic: &'a Arc<str>,
-    pub(crate) message: &'a Option<Opaque>,
-    pub(crate) expiry_at_ms: Option<Millis>,
-    pub(crate) stamp: Stamp,
+struct Write<'a> {
+    index: u64,
+    topic: &'a Arc<str>,
+    message: &'a Option<Opaque>,
+    expiry_at_ms: Option<Millis>,
+    stamp: Stamp,
 }
 
 /// All retained messages.
@@ -280,7 +280,21 @@ impl Retained {
                 self.set(limits, topic, message)
             }
             RetainedCommand::Clear { topic } => self.clear(index, topic),
-            RetainedCommand::Write(old) => old.apply(self, index, limits, changes),
+            &RetainedCommand::Write(old_forms::Write {
+                ref topic,
+                ref message,
+                expiry_at_ms,
+                stamp,
+                yields,
+            }) => {
+                if yields
+                    && self.stamp(topic).is_some_and(|it| stamp.is_superseded(Timing::Remote, &it))
+                {
+                    return RetainedReply::Done { revision: index, replaced: 0 };
+                }
+                note_date(changes, &stamp);
+                self.write(limits, Write { index, topic, message, expiry_at_ms, stamp })
+            }
             &RetainedCommand::Put {
                 ref topic,
                 ref message,
@@ -373,7 +387,7 @@ impl Retained {
         reply
     }
 
-    pub(crate) fn write(&mut self, limits: &Limits, write: Write<'_>) -> RetainedReply {
+    fn write(&mut self, limits: &Limits, write: Write<'_>) -> RetainedReply {
         let Write { index, topic, message, expiry_at_ms, stamp } = write;
         if let Some(message) = message {
             let message = RetainedMessage::new(topic, message.clone(), expiry_at_ms, index);
@@ -399,11 +413,11 @@ impl Retained {
         index: u64,
         command: &RetainedCommand,
     ) -> Option<MovablePayload> {
-        let (topic, message) = match command {
-            RetainedCommand::Set { topic, message, .. }
-            | RetainedCommand::Put { topic, message: Some(message), .. } => (topic, message),
-            RetainedCommand::Write(old) => old.value()?,
-            _ => return None,
+        let (RetainedCommand::Set { topic, message, .. }
+        | RetainedCommand::Write(old_forms::Write { topic, message: Some(message), .. })
+        | RetainedCommand::Put { topic, message: Some(message), .. }) = command
+        else {
+            return None;
         };
         let stored = Payload::is_movable(message).then(|| self.get(topic))??;
         stored.message.downgrade().filter(|_| stored.revision == index)
@@ -458,7 +472,7 @@ fn size(topic: &str, message: &RetainedMessage) -> u64 {
     topic.len() as u64 + message.message.len() as u64
 }
 
-pub(crate) fn note_date(changes: &mut Changes, stamp: &Stamp) {
+fn note_date(changes: &mut Changes, stamp: &Stamp) {
     if stamp.came_over(None) {
         changes.newest_date_ms = changes.newest_date_ms.max(stamp.at_ms);
     }

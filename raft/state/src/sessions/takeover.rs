@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::changes::{Changes, Event};
+use crate::old_forms::Installed;
 use crate::sessions::command::{SessionCommand, SessionReply, WillAction};
 use crate::sessions::session::{PendingClaim, PendingWill, Session};
 use crate::sessions::{Ending, Sessions};
@@ -77,6 +78,24 @@ impl Sessions {
         SessionReply::Claimed { epoch, previous, session_present, installed, subscriptions }
     }
 
+    /// Replays the end of a hand-over: makes the claimant the owner.
+    pub(super) fn installed(&mut self, command: &Installed) -> SessionReply {
+        let &Installed { ref client_id, epoch, is_without_owner } = command;
+        let Some(session) = self.get(client_id) else { return SessionReply::Unknown };
+        let previous = session.owner;
+        match &session.claim {
+            Some(claim) if claim.holder.epoch == epoch => {}
+            // Either this command is a duplicate, or the claim itself has changed the owner.
+            None if previous.epoch == epoch => return SessionReply::Done,
+            _ => return SessionReply::Stale { current: session.newest_epoch() },
+        }
+        self.install(client_id);
+        if is_without_owner {
+            self.shards.of_mut(client_id).update(client_id, |session| session.add_orphan(previous));
+        }
+        SessionReply::Done
+    }
+
     /// Cancels a pending claim.
     pub(super) fn abandon(&mut self, client_id: &Arc<str>, epoch: Epoch) -> SessionReply {
         let Some(session) = self.get(client_id) else { return SessionReply::Unknown };
@@ -91,7 +110,7 @@ impl Sessions {
     /// Makes the claimant the owner. The old connection's will becomes due immediately if it has no
     /// delay. A delayed will is cancelled because the session continues (MQTT 5.0 §3.1.2.5), as are
     /// the delayed wills of earlier connections.
-    pub(crate) fn install(&mut self, client_id: &Arc<str>) {
+    fn install(&mut self, client_id: &Arc<str>) {
         let Some(session) = self.get(client_id) else { return };
         let Some(claim) = session.claim.clone() else { return };
         let delayed = session.will.as_ref().is_some_and(|will| will.delay_s > 0);
