@@ -94,7 +94,7 @@ pub enum DialError {
         source: io::Error,
     },
     #[error("refused by this node: {0}")]
-    Refused(#[source] Refusal),
+    Refused(Refusal),
     #[error("refused by {address}: {refused}")]
     RefusedByPeer { address: String, refused: Refused },
     #[error("{address} does not speak the cluster protocol")]

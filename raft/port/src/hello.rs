@@ -36,21 +36,20 @@ pub struct Sought {
     pub name: String,
 }
 
-/// The second part of a [`Hello`]. Its layout belongs to the protocol version, so it is empty in the
-/// `Hello` of a peer with another one.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The second part of a [`Hello`]. A peer with another protocol version may lack it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Details {
     /// The address at which members reach the sender; empty before it listens.
     pub address: String,
     /// The member that the dialling node expects to reach. Set only if that node's knowledge of the
     /// membership is up to date.
     pub seeks: Option<Sought>,
-    /// The highest feature level that the sender supports.
+    /// The highest feature level that the sender supports; 0 if it has another protocol version.
     pub feature_level: u32,
 }
 
-/// The first message of each side. The fields before `details` have the same layout in every protocol
-/// version, so that any two releases can name each other in their refusals.
+/// The first message of each side. All but the feature level has the same layout in every protocol
+/// version, so that any two releases can name each other, and notice a duplicate cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     pub protocol_version: u16,
@@ -92,15 +91,22 @@ impl Hello {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        [codec::encode(self), codec::encode(&self.details)].concat()
+        let Details { address, seeks, feature_level } = &self.details;
+        codec::encode(&(self, Some(address), seeks, feature_level))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (hello, rest): (Self, _) = codec::decode_first(bytes)?;
-        match hello.protocol_version {
-            PROTOCOL_VERSION => Some(Self { details: codec::decode(rest)?, ..hello }),
-            _ => Some(hello),
-        }
+        let ((address, seeks), rest): ((Option<String>, _), _) =
+            codec::decode_first(rest).unwrap_or_default();
+        let feature_level = match hello.protocol_version {
+            PROTOCOL_VERSION => codec::decode(rest)?,
+            _ => 0,
+        };
+        Some(Self {
+            details: Details { address: address.unwrap_or_default(), seeks, feature_level },
+            ..hello
+        })
     }
 }
 
@@ -188,9 +194,6 @@ pub fn check(side: Side, ours: &Hello, theirs: &Hello, known: Known) -> Result<(
     if !is_plain(&theirs.node_name) || !is_plain(&theirs.cluster_name) {
         return Err(Refusal::BadName);
     }
-    if ours.protocol_version != theirs.protocol_version {
-        return Err(Refusal::ProtocolVersion { node: node(), theirs: theirs.protocol_version });
-    }
     if ours.dev != theirs.dev {
         return Err(Refusal::DevMismatch);
     }
@@ -204,7 +207,13 @@ pub fn check(side: Side, ours: &Hello, theirs: &Hello, known: Known) -> Result<(
     if ours.instance == theirs.instance {
         return Err(Refusal::Itself);
     }
-    check_cluster(side, ours, theirs)?;
+    // Another cluster is reported as such whatever its release, because it may be this node's own.
+    let cluster = check_cluster(side, ours, theirs);
+    let is_other = matches!(cluster, Err(Refusal::OtherCluster { .. }));
+    if !is_other && ours.protocol_version != theirs.protocol_version {
+        return Err(Refusal::ProtocolVersion { node: node(), theirs: theirs.protocol_version });
+    }
+    cluster?;
     check_node(side, ours, theirs, known)
 }
 
@@ -365,6 +374,20 @@ mod tests {
             let theirs = Hello { node_name: name.to_owned(), ..hello(2, Some(7), Purpose::Raft) };
             assert_eq!(both(&ours, &theirs).0, Err(Refusal::BadName));
         }
+    }
+
+    #[test]
+    fn earlier_release_of_another_cluster_says_which_member_it_seeks() {
+        let sent = Hello { protocol_version: 3, ..hello(2, Some(8), Purpose::Raft) };
+        let seeks = Some(Sought { node: NodeId(5), name: "n1".into() });
+        let bytes = codec::encode(&(&sent, Some("10.0.0.2:5370"), &seeks, Some(11_u32)));
+        let theirs = Hello::decode(&bytes).unwrap();
+        assert_eq!(
+            (theirs.details.address.as_str(), &theirs.details.seeks),
+            ("10.0.0.2:5370", &seeks)
+        );
+        let refusal = both(&hello(1, Some(7), Purpose::Raft), &theirs).0;
+        assert!(matches!(refusal, Err(Refusal::OtherCluster { .. })), "{refusal:?}");
     }
 
     #[test]
