@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use spanmq_api_model::AlarmView;
 
-use super::checks::{CheckResult, Finding, query};
+use super::checks::{CheckResult, Finding, query, try_query};
 use crate::api::remote::RemoteArgs;
 use crate::commands::cluster::why_blocked;
 use crate::terminal::out::printable;
@@ -14,7 +14,7 @@ const CHECK: &str = "alarm";
 const ROWS_MAX: usize = 20;
 
 fn quorum(remote: &RemoteArgs) -> Finding {
-    let (result, text) = match query(remote, |client| client.get("/cluster")) {
+    let (result, text) = match try_query(remote, |client| client.get("/cluster")) {
         Ok(cluster) if cluster["quorum"] == true => {
             (CheckResult::Ok, "a majority of the members is reachable".to_owned())
         }
@@ -27,7 +27,7 @@ fn quorum(remote: &RemoteArgs) -> Finding {
             let advice = "`spanmq cluster status` shows the members";
             (CheckResult::Fail, format!("{why}, so changes are blocked; {advice}"))
         }
-        Err(why) => (CheckResult::Skipped, why),
+        Err(unanswered) => unanswered,
     };
     Finding::new("quorum", result, text)
 }

@@ -252,11 +252,25 @@ pub(super) fn query<T>(
     remote: &RemoteArgs,
     ask: impl FnOnce(&Client) -> Result<T, Failure>,
 ) -> Result<T, String> {
-    let failed = |failure: Failure| format!("cannot query the cluster: {failure}");
+    try_query(remote, ask).map_err(|(_, why)| why)
+}
+
+/// Like [`query`], with the check's result beside the reason: it fails if the node does not serve.
+pub(super) fn try_query<T>(
+    remote: &RemoteArgs,
+    ask: impl FnOnce(&Client) -> Result<T, Failure>,
+) -> Result<T, (CheckResult, String)> {
+    let failed = |failure: Failure| {
+        let result = if failure.status == 503 { CheckResult::Fail } else { CheckResult::Skipped };
+        (result, format!("cannot query the cluster: {failure}"))
+    };
     let target = Target::of(remote).map_err(failed)?;
     if target.credentials.is_none() {
         let advice = "give --context, or --api-key with its secret";
-        return Err(format!("no credentials to query the cluster; {advice}"));
+        return Err((
+            CheckResult::Skipped,
+            format!("no credentials to query the cluster; {advice}"),
+        ));
     }
     Client::at(&target, remote.timeout).and_then(|client| ask(&client)).map_err(failed)
 }
