@@ -10,10 +10,8 @@ Exit status: 0 if all checks pass, 1 if a check fails, 2 for wrong arguments or 
 import argparse
 import json
 import os
-import shutil
 import sys
 import tarfile
-import traceback
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -24,7 +22,7 @@ from checks.regions import RegionChecks
 from checks.release_0_2 import Release02Checks
 from checks.release_0_3 import Release03Checks
 from checks.release_0_4 import Release04Checks
-from checks.report import Report, print_line
+from checks.report import Report
 from harness import network, processes
 from harness.nodes import NodeError, Nodes, Ports, require_free
 from harness.waiting import concurrently
@@ -86,24 +84,12 @@ def checks_for(expected: Record) -> type[ArchiveChecks]:
 def check_archive(archive: Archive, options: argparse.Namespace) -> bool:
     """Runs all checks of one archive and prints its summary. Returns whether they passed."""
     report = Report(archive.name, options.verbose)
-    folder = processes.temporary_folder("spanmq-compat-", options.keep)
     checks = checks_for(archive.expected)
-    try:
+    with report.run_in("spanmq-compat-", options.keep) as folder:
         unpack(archive.path, folder)
         require_free(archive.ports.all())
         with Nodes(options.binary, folder, archive.ports) as nodes:
             checks(nodes, archive.expected, report).run()
-    except NodeError as error:
-        report.fail("aborted", str(error))
-    except Exception:
-        report.fail("aborted", traceback.format_exc())
-
-    if options.keep or report.failed:
-        processes.preserve(folder)
-        print_line(f"{report.summary()}; data and logs are in {folder}")
-    else:
-        shutil.rmtree(folder)
-        print_line(report.summary())
     return report.failed == 0
 
 

@@ -11,11 +11,9 @@ Exit status: 0 if all checks pass, 1 if a check fails, 2 for wrong arguments or 
 
 import argparse
 import contextlib
-import shutil
 import sys
-import traceback
 
-from checks.report import Report, print_line
+from checks.report import Report
 from harness import processes
 from harness.nodes import NodeError, Ports
 from harness.waiting import concurrently
@@ -29,22 +27,10 @@ from upgrade.traffic import Traffic
 def check_run(name: str, ports: Ports, options: argparse.Namespace) -> bool:
     """Performs one run and prints its summary. Returns whether it passed."""
     report = Report(name, options.verbose)
-    folder = processes.temporary_folder(f"spanmq-upgrade-{name}-", options.keep)
-    nodes = MixedNodes(options.new, options.old, folder, ports)
-    try:
+    with report.run_in(f"spanmq-upgrade-{name}-", options.keep) as folder:
+        nodes = MixedNodes(options.new, options.old, folder, ports)
         with Relay(ports) as relay, nodes, Traffic(nodes, report) as traffic, contextlib.suppress(PhaseError):
             RUNS[name](Run(nodes, relay, traffic, report))
-    except NodeError as error:
-        report.fail("aborted", str(error))
-    except Exception:
-        report.fail("aborted", traceback.format_exc())
-
-    if options.keep or report.failed:
-        processes.preserve(folder)
-        print_line(f"{report.summary()}; data and logs are in {folder}")
-    else:
-        shutil.rmtree(folder)
-        print_line(report.summary())
     return report.failed == 0
 
 

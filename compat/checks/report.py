@@ -1,10 +1,16 @@
 """Counts checks and prints their results."""
 
 import contextlib
+import shutil
 import sys
 import threading
 import time
+import traceback
 from collections.abc import Iterator
+from pathlib import Path
+
+from harness import processes
+from harness.nodes import NodeError
 
 
 def print_line(text: str) -> None:
@@ -33,6 +39,23 @@ class Report:
             yield
         finally:
             self._prefix = ""
+
+    @contextlib.contextmanager
+    def run_in(self, prefix: str, keep: bool) -> Iterator[Path]:
+        """Yields a temporary folder, which stays after a failure. An exception is one. Prints the summary."""
+        folder = processes.temporary_folder(prefix, keep)
+        try:
+            yield folder
+        except NodeError as error:
+            self.fail("aborted", str(error))
+        except Exception:
+            self.fail("aborted", traceback.format_exc())
+        if keep or self.failed:
+            processes.preserve(folder)
+            print_line(f"{self.summary()}; data and logs are in {folder}")
+        else:
+            shutil.rmtree(folder)
+            print_line(self.summary())
 
     def check(self, passed: object, name: str, detail: object = "") -> None:
         """Counts one check. `detail` is printed only if it fails."""

@@ -1,12 +1,13 @@
 """Checks of the nodes that must serve nobody: a new one that waits for a majority, and old ones after that."""
 
 import contextlib
+import json
 import shutil
 
 from checks.report import Report
 from harness.client import Client
 from harness.waiting import poll
-from upgrade.layout import JOINER
+from upgrade.layout import JOINER, full_name
 from upgrade.programs import MixedNodes
 
 # What a waiting node must mention: why it waits, and what to do.
@@ -25,6 +26,9 @@ def check_waiting(nodes: MixedNodes, report: Report, node: str) -> None:
     log = poll(lambda: nodes.log(node), advises)
     report.check(advises(log), f"{node}: the log says why it waits and what to do", log[-600:])
     report.equal(nodes.probe(node, "/livez").status, 200, f"{node}: /livez succeeds")
+    doctor = nodes.command(node, "doctor", "--config", str(nodes.folder / f"{node}.conf"), "-o", "json")
+    quorum = next(row for row in json.loads(doctor.stdout) if row["check"] == "quorum")
+    report.check(quorum["result"] == "fail" and advises(quorum), f"{node}: doctor fails, and says why", quorum)
     check_serves_nobody(nodes, report, node)
 
 
@@ -52,6 +56,25 @@ def check_left_behind(nodes: MixedNodes, report: Report, node: str) -> None:
     report.check(status["quorum"] is False, f"{node}: has no quorum", status)
     poll(lambda: nodes.probe(node, "/readyz").status == 503)
     check_serves_nobody(nodes, report, node)
+
+
+def check_advice(nodes: MixedNodes, report: Report, node: str, old: str) -> None:
+    """An upgraded node must tell the operator to upgrade the member `old`, and not to replace it."""
+
+    def alarms() -> list[str]:
+        return [item["message"] for item in nodes.call(node, "/alarms") if item["name"] == "member_unreachable"]
+
+    messages = poll(alarms, bool)
+    report.check(messages and "not been upgraded" in messages[0], f"the alarm asks to upgrade {old}", messages)
+
+    def advice() -> set[str]:
+        return {home["advice"] for home in nodes.call(node, "/cluster/homes")["homes"] if home.get("advice")}
+
+    def asks(texts: set[str]) -> bool:
+        return bool(texts) and all(f"upgrade of {full_name(old)}" in text for text in texts)
+
+    texts = poll(advice, asks)
+    report.check(asks(texts), f"the status of the homes asks to upgrade {old}", texts)
 
 
 def check_old_joiner(nodes: MixedNodes, report: Report) -> None:

@@ -72,6 +72,7 @@ class Run:
             self._relay.cut(THIRD)
             traffic.check_flow()
         with self._phase("old program refused"):
+            refusals.check_advice(nodes, report, FIRST, THIRD)
             refusals.check_old_joiner(nodes, report)
             status.check_members(nodes, report, down=THIRD)
             nodes.stop(FIRST)

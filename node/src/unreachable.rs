@@ -24,11 +24,26 @@ struct Cause {
     message: &'static str,
 }
 
+impl Cause {
+    /// This cause, in the words that fit `node`.
+    fn of(self, state: &State, node: NodeId) -> Self {
+        let needs_upgrade = state.cluster().member(node).is_some_and(|it| it.needs_upgrade());
+        if needs_upgrade && self.kind == UNREACHABLE.kind { NOT_UPGRADED } else { self }
+    }
+}
+
 const UNREACHABLE: Cause = Cause {
     kind: AlarmKind::MemberUnreachable,
     reason: "unreachable",
     message: "the member does not answer on its cluster port: start it again, fix its network, or \
               remove it from the cluster",
+};
+/// Replaces [`UNREACHABLE`] for a member that needs an upgrade. It may be running, and have the only
+/// copy of some queues.
+const NOT_UPGRADED: Cause = Cause {
+    message: "the member has not been upgraded, and its release cannot share this cluster: install \
+              the release of the other members there, and keep its data folder",
+    ..UNREACHABLE
 };
 const NO_ROOM: Cause = Cause {
     kind: AlarmKind::DiskFull,
@@ -96,12 +111,13 @@ async fn monitor(raft: RaftNode, cause: Cause, affected: impl Fn(&RaftNode) -> B
         }
         let (raise, end) =
             unreachable.check(Instant::now(), &affected(&raft), &alarmed_nodes(&raft, cause));
-        for node in &raise {
+        let raise = Vec::from_iter(raise.into_iter().map(|it| (it, cause.of(&raft.state(), it))));
+        for (node, cause) in &raise {
             tracing::warn!(node, alarm = cause.kind.name(), "{}", cause.message);
         }
         let commands: Vec<Command> = raise
             .into_iter()
-            .map(|node| activate(node, cause))
+            .map(|(node, cause)| activate(node, cause))
             .chain(end.into_iter().map(|node| deactivate(node, cause)))
             .collect();
         if !commands.is_empty() {

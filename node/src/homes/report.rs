@@ -155,6 +155,7 @@ impl Homes {
         };
         let (name, copies, sessions) =
             (self.name_of(id), vec![self.copy_on(id)], self.sessions_in(id));
+        let advice = advice.map(|it| self.upgrade_advice(&copies).unwrap_or(it));
         HomeInfo {
             home: name.clone(),
             name: name.clone(),
@@ -203,6 +204,7 @@ impl Homes {
             None if self.has_enough_members() => (HomeState::Degraded, Some(UNEQUAL.to_owned())),
             None => (HomeState::Degraded, Some(TOO_FEW.to_owned())),
         };
+        let advice = advice.map(|it| self.upgrade_advice(&copies).unwrap_or(it));
         let is_member = {
             let state = self.raft.state();
             let is_first = home.origin() == &*home.name;
@@ -221,6 +223,17 @@ impl Homes {
             sessions,
             moving_to: moving_to.map(|node| self.name_of(node)),
         }
+    }
+
+    /// The advice for a home that waits for members of an earlier release, if it does.
+    fn upgrade_advice(&self, copies: &[HomeCopy]) -> Option<String> {
+        let state = self.raft.state();
+        let old = state.cluster().members().filter(|it| it.needs_upgrade()).map(|it| &*it.name);
+        let names = Vec::from_iter(old.filter(|name| copies.iter().any(|it| it.node == *name)));
+        (!names.is_empty()).then(|| {
+            let names = names.join(" and ");
+            format!("It waits for the upgrade of {names}. Keep the data there: removing a member discards its copies.")
+        })
     }
 
     /// Whether a node's first home is about to move back to that node.

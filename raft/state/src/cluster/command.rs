@@ -38,6 +38,14 @@ pub struct Member {
     pub features: u32,
 }
 
+impl Member {
+    /// Whether the member last ran an earlier cluster protocol, and so is down until it is upgraded.
+    #[must_use]
+    pub fn needs_upgrade(&self) -> bool {
+        self.features < FEATURES_MIN
+    }
+}
+
 /// Limits that `apply` enforces. They are replicated, so that all nodes enforce the same values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
