@@ -11,6 +11,7 @@ mod clock;
 mod codec;
 pub mod config;
 mod connection;
+mod control_characters;
 mod ids;
 mod log_limit;
 mod mailbox;

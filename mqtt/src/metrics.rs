@@ -176,7 +176,7 @@ metrics! {
     connects_left: Counter,
     /// Publishes received from clients.
     publishes_received: Counter,
-    /// Publishes refused by the ACL.
+    /// Publishes refused by the ACL, or for a control character in the topic.
     publishes_denied: Counter,
     /// Publishes refused by a limit.
     publishes_refused: Counter,

@@ -20,8 +20,8 @@ pub struct ClientRules {
     pub shared: bool,
     /// Maximum length of a client ID in bytes. Default: 65,535.
     pub client_id_bytes_max: usize,
-    /// The characters allowed in client IDs, topic names and message properties. Default: all that
-    /// MQTT allows.
+    /// The characters allowed in topic names and message properties. Default: no control
+    /// characters.
     pub charset: Charset,
     /// A client is disconnected after this many keep-alive periods of silence [MQTT-3.1.2-22].
     /// Default: 1.5.
@@ -59,7 +59,7 @@ impl Default for ClientRules {
             wildcards: true,
             shared: true,
             client_id_bytes_max: usize::from(u16::MAX),
-            charset: Charset::Standard,
+            charset: Charset::Strict,
             keep_alive_factor: 1.5,
             session_expiry_v3_s: 2 * 60 * 60,
             echo_v3: true,
@@ -72,7 +72,7 @@ impl Default for ClientRules {
 
 impl ClientRules {
     pub(crate) fn check_client_id(&self, id: &str) -> Result<(), ReasonCode> {
-        if id.len() > self.client_id_bytes_max || self.charset.check(id).is_err() {
+        if id.len() > self.client_id_bytes_max {
             Err(ReasonCode::CLIENT_IDENTIFIER_NOT_VALID)
         } else {
             Ok(())

@@ -97,7 +97,7 @@ fn clock_skew(raft: &RaftNode) -> Vec<String> {
     Vec::from_iter(is_skewed.then(|| format!("{seconds} s {side}")))
 }
 
-const LIMITS: [Limit; 19] = [
+const LIMITS: [Limit; 20] = [
     Limit {
         kind: AlarmKind::NodeSlow,
         message: health_message(AlarmKind::NodeSlow),
@@ -154,6 +154,15 @@ const LIMITS: [Limit; 19] = [
         message: "queues of sessions are full, and messages are lost or refused: a client is offline or \
                   slow for too long, or mqtt.max_mqueue_len and limits.session_stored_* are too small",
         trigger: Trigger::Queues(Sources::full_sessions),
+    },
+    Limit {
+        kind: AlarmKind::ControlCharacters,
+        message: "clients send control characters, such as a line break: their messages with such a \
+                  topic are refused, and such properties are removed",
+        trigger: Trigger::Problems(|of| {
+            let senders = of.broker.senders_of_control_characters();
+            senders.iter().map(|id| format!("{:?}", shortened(id))).collect()
+        }),
     },
     Limit {
         kind: AlarmKind::RetainedFull,

@@ -109,10 +109,10 @@ fn link_resumes_a_remote_session_in_which_another_client_left_qos_2_flows_unfini
 #[test]
 fn refused_control_characters_of_links_rest_and_backups_reach_no_subscriber() -> Result<()> {
     let login = "dashboard.default_password = \"correct horse\"";
-    let hub = Setup::default().config(login).start(HUB, 1)?;
-    let site = Setup::default()
-        .config(&format!("{login}\nmqtt.refuse_control_characters = true"))
-        .start("site", 1)?;
+    let hub = Setup::default()
+        .config(&format!("{login}\nmqtt.refuse_control_characters = false"))
+        .start(HUB, 1)?;
+    let site = Setup::default().config(login).start("site", 1)?;
     let admin =
         |at: &Cluster| eventually(SETTLE, || at.nodes[0].rest().login("admin", "correct horse"));
     let (there, here) = (admin(&hub)?, admin(&site)?);

@@ -23,7 +23,7 @@ pub enum BadText {
     TooLong,
     #[error("it must not contain U+0000; remove that")]
     Nul,
-    #[error("mqtt.refuse_control_characters is set; remove such characters and non-characters")]
+    #[error("it has a control character, such as a line break, or a non-character; remove that")]
     Discouraged,
     #[error(transparent)]
     Topic(#[from] BadTopic),
@@ -54,12 +54,11 @@ impl Charset {
     pub fn check(self, text: &str) -> Result<(), BadText> {
         check_binary(text.as_bytes())?;
         let is_unusual = |byte: u8| !(b' '..=b'~').contains(&byte);
-        if any_byte(text.as_bytes(), |byte| byte == 0) {
+        if !any_byte(text.as_bytes(), is_unusual) {
+            Ok(())
+        } else if any_byte(text.as_bytes(), |byte| byte == 0) {
             Err(BadText::Nul)
-        } else if self == Self::Strict
-            && any_byte(text.as_bytes(), is_unusual)
-            && text.contains(is_discouraged)
-        {
+        } else if self == Self::Strict && text.contains(is_discouraged) {
             Err(BadText::Discouraged)
         } else {
             Ok(())

@@ -104,6 +104,7 @@ causes! {
     SomeQueueFull = "some_queue_full", "a queue on its way is full";
     Unreadable = "unreadable", "it cannot be decoded";
     Reserved = "reserved", "only the broker publishes below $SYS";
+    ControlCharacter = "control_character", "its topic has a control character, which would stop some subscribers";
     TooManyUnreleased = "too_many_unreleased", "the client has too many QoS 2 messages without PUBREL";
 
     // A message at a subscriber, or on its way there.

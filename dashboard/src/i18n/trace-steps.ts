@@ -95,6 +95,7 @@ export const CAUSES: Record<string, string> = {
   some_queue_full: "途经的某个队列已满",
   unreadable: "无法解码",
   reserved: "只有服务器可以在 $SYS 下发布",
+  control_character: "主题含有控制字符，会导致部分订阅者断开",
   too_many_unreleased: "客户端有太多 QoS 2 消息尚未发送 PUBREL",
   offline: "客户端未连接",
   queue_full: "队列已满",

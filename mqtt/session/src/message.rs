@@ -260,6 +260,14 @@ impl Properties {
             self.user.iter().map(|(name, value)| (&**name, &**value)),
         )
     }
+
+    /// Removes the properties that fail [`Self::check`].
+    pub fn remove_invalid(&mut self, charset: Charset) {
+        self.content_type.take_if(|it| charset.check(it).is_err());
+        self.response_topic.take_if(|it| charset.check_topic(it).is_err());
+        self.correlation_data.take_if(|it| check_binary(it).is_err());
+        self.user.retain(|(name, value)| charset.check(name).and(charset.check(value)).is_ok());
+    }
 }
 
 /// [`Properties`] on the heap, which clones share. They need no allocation when empty, as in most
@@ -284,15 +292,11 @@ impl BoxedProperties {
         self.0.as_deref().map_or(0, Properties::wire_len)
     }
 
-    /// Removes the properties that fail [`Properties::check`]. This is for a message that can no longer
-    /// be refused, because another broker or an earlier version has accepted it.
+    /// [`Properties::remove_invalid`], which copies shared properties only if one is invalid.
     #[inline]
     pub fn remove_invalid(&mut self, charset: Charset) {
         if self.0.as_ref().is_some_and(|it| it.check(charset).is_err()) {
-            self.content_type.take_if(|it| charset.check(it).is_err());
-            self.response_topic.take_if(|it| charset.check_topic(it).is_err());
-            self.correlation_data.take_if(|it| check_binary(it).is_err());
-            self.user.retain(|(name, value)| charset.check(name).and(charset.check(value)).is_ok());
+            Properties::remove_invalid(self, charset);
         }
     }
 }

@@ -274,6 +274,12 @@ impl BrokerHandle {
         self.shared().full.all()
     }
 
+    /// Some of the clients that have recently sent a control character in a topic or property.
+    #[must_use]
+    pub fn senders_of_control_characters(&self) -> Vec<Arc<str>> {
+        self.shared().control_characters.lock().recent(spanmq_clock::Instant::now())
+    }
+
     /// The `count` persistent sessions with the most queued bytes, largest first.
     pub async fn largest_queues(&self, count: usize) -> Vec<(u64, Arc<str>)> {
         let mut queues = self.collect(move |it| it.largest_queues(count)).await;

@@ -3,12 +3,13 @@
 use ntex_io::{Io, Sealed};
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::Will;
-use spanmq_topic::{TopicName, check_limits};
+use spanmq_topic::{BadText, TopicName, check_limits};
 use spanmq_trace::{Cause, Kind, Step};
 
 use super::abandoned::abandoned;
 use super::refusal::Refusal;
 use crate::codec;
+use crate::control_characters;
 use crate::mountpoint::mounted;
 use crate::ports::{Action, Client, Refused};
 use crate::worker::bridge::is_notice;
@@ -17,7 +18,7 @@ use crate::worker::trace;
 
 /// Checks the will and converts it to its stored form. A denied will normally refuses the CONNECT.
 /// But the client is accepted without its will if the will only announces a bridge's connection
-/// state, or if `authorization.denied_will` is `drop`.
+/// state, if `authorization.denied_will` is `drop`, or if its topic has a control character.
 pub(super) async fn admit_will(
     shared: &Shared,
     io: &Io<Sealed>,
@@ -25,6 +26,13 @@ pub(super) async fn admit_will(
     will: Option<&codec::Will>,
 ) -> Result<Option<Will>, Refusal> {
     let Some(will) = will else { return Ok(None) };
+    let topic = mounted(client.mountpoint(), &will.topic);
+    // Such a topic usually contains the client's ID, which is admitted.
+    if shared.config.rules.charset.check(&topic) == Err(BadText::Discouraged) {
+        shared.note_control_character(&client.client_id);
+        report_drop(shared, client, &topic, Cause::ControlCharacter, control_characters::WHY);
+        return Ok(None);
+    }
     let checked = tokio::select! {
         biased;
         checked = check_will(shared, client, will) => checked,
@@ -37,18 +45,21 @@ pub(super) async fn admit_will(
             if is_notice(&will.topic)
                 || code == ReasonCode::NOT_AUTHORIZED && shared.config.drops_denied_wills =>
         {
-            if let Some(suppressed) = shared.log_limit.allow() {
-                let (client_id, username) = (&client.client_id, &client.username);
-                let who = if is_notice(&will.topic) { "bridge" } else { "client" };
-                tracing::warn!(?client_id, ?username, %why, suppressed, "a {who}'s will is dropped");
-            }
-            let (step, detail) = (Step::new(Kind::WillDropped), || why.to_string());
-            let topic = mounted(client.mountpoint(), &will.topic);
-            trace::client(client, Some(&topic), step.cause(Cause::WillDenied).detail(&detail));
+            report_drop(shared, client, &topic, Cause::WillDenied, &why);
             Ok(None)
         }
         checked => checked.map(Some),
     }
+}
+
+fn report_drop(shared: &Shared, client: &Client, topic: &str, cause: Cause, why: &str) {
+    if let Some(suppressed) = shared.log_limit.allow() {
+        let (client_id, username) = (&client.client_id, &client.username);
+        let who = if is_notice(topic) { "bridge" } else { "client" };
+        tracing::warn!(?client_id, ?username, %why, suppressed, "a {who}'s will is dropped");
+    }
+    let detail = || why.to_owned();
+    trace::client(client, Some(topic), Step::new(Kind::WillDropped).cause(cause).detail(&detail));
 }
 
 /// A will is authorised at CONNECT, and again when it is published (A6).
@@ -57,13 +68,6 @@ async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Res
         .map_err(|_| ReasonCode::TOPIC_NAME_INVALID)?;
     let topic = TopicName::new(&*mounted(client.mountpoint(), &will.topic))
         .map_err(|_| ReasonCode::TOPIC_NAME_INVALID)?;
-    let charset = shared.config.rules.charset;
-    charset.check_topic(&topic).map_err(|bad| {
-        Refusal::new(ReasonCode::TOPIC_NAME_INVALID, format!("the topic of the will: {bad}"))
-    })?;
-    will.properties.check(charset).map_err(|(name, bad)| {
-        Refusal::new(ReasonCode::MALFORMED_PACKET, format!("{name} of the will: {bad}"))
-    })?;
     shared.config.rules.check_message(will.qos, will.retain)?;
     let action = Action::Publish { qos: will.qos, retain: will.retain };
     let authorize = &shared.ports.authorize;
@@ -90,6 +94,6 @@ async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Res
         properties: will.properties.clone(),
         delay_s: will.delay_secs,
     };
-    shared.config.rules.apply_default_expiry(&mut will.properties);
+    shared.admit_properties(&client.client_id, &mut will.properties);
     if will.fits(&shared.limits()) { Ok(will) } else { Err(ReasonCode::QUOTA_EXCEEDED.into()) }
 }

@@ -1,10 +1,12 @@
 //! Copies the properties of an incoming PUBLISH out of the read buffer.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use spanmq_session::{BoxedProperties, Properties};
 
+use super::shared::Shared;
 use crate::codec::PublishProperties;
-use crate::rules::ClientRules;
 
 /// The properties of the previous PUBLISH in one read. A publisher usually repeats them, and its
 /// messages then share one copy, instead of making an allocation for each string.
@@ -21,7 +23,8 @@ impl<'a> LastProperties<'a> {
     pub(super) fn of(
         &mut self,
         packet: &PublishProperties<'a>,
-        rules: &ClientRules,
+        shared: &Shared,
+        client_id: &Arc<str>,
     ) -> BoxedProperties {
         match &self.0 {
             // Before MQTT 5, every list is empty.
@@ -30,12 +33,12 @@ impl<'a> LastProperties<'a> {
             {
                 properties.clone()
             }
-            _ => self.0.insert((*packet, copy(packet, rules))).1.clone(),
+            _ => self.0.insert((*packet, copy(packet, shared, client_id))).1.clone(),
         }
     }
 }
 
-fn copy(from: &PublishProperties<'_>, rules: &ClientRules) -> BoxedProperties {
+fn copy(from: &PublishProperties<'_>, shared: &Shared, client_id: &Arc<str>) -> BoxedProperties {
     let user = from.user_properties().into_iter();
     let mut properties = Properties {
         payload_is_utf8: from.payload_is_utf8,
@@ -45,6 +48,6 @@ fn copy(from: &PublishProperties<'_>, rules: &ClientRules) -> BoxedProperties {
         correlation_data: from.correlation_data.map(Bytes::copy_from_slice),
         user: user.map(|(key, value)| (key.into(), value.into())).collect(),
     };
-    rules.apply_default_expiry(&mut properties);
+    shared.admit_properties(client_id, &mut properties);
     properties.into()
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use spanmq_clock::{Instant, Stopwatch};
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::{Limits, Message};
+use spanmq_session::{Limits, Message, Properties};
 use spanmq_topic::TopicFilter;
 use tokio::sync::{Semaphore, watch};
 
@@ -18,6 +18,7 @@ use super::source::Source;
 use super::sys_topics::SysTopics;
 use crate::admission::{Admission, HomeWaits};
 use crate::config::{BrokerConfig, Durability};
+use crate::control_characters::Senders;
 use crate::log_limit::LogLimit;
 use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
@@ -55,6 +56,7 @@ pub(crate) struct Shared {
     pub(crate) home_waits: HomeWaits,
     pub(crate) remote_listeners: RemoteListeners,
     pub(crate) full: FullQueuesByWorker,
+    pub(crate) control_characters: Mutex<Senders>,
     pub(crate) passes: Arc<Passes>,
     pub(crate) started: Instant,
     pub(crate) reconnects: Mutex<Reconnects>,
@@ -94,6 +96,7 @@ impl Shared {
             home_waits: HomeWaits::default(),
             remote_listeners: RemoteListeners::default(),
             full: FullQueuesByWorker::default(),
+            control_characters: Mutex::default(),
             passes: Arc::default(),
             started: Instant::now(),
             reconnects: Mutex::default(),
@@ -156,6 +159,31 @@ impl Shared {
         } else {
             VecDeque::new()
         }
+    }
+
+    /// Names the client in the alarm about control characters.
+    #[cold]
+    pub(crate) fn note_control_character(&self, client_id: &Arc<str>) {
+        self.control_characters.lock().note(Instant::now(), client_id);
+    }
+
+    /// Prepares the properties of a client's message or will: removes those that subscribers could
+    /// not read, and sets the default expiry.
+    pub(crate) fn admit_properties(&self, client_id: &Arc<str>, properties: &mut Properties) {
+        let rules = &self.config.rules;
+        if let Err((property, _)) = properties.check(rules.charset) {
+            properties.remove_invalid(rules.charset);
+            self.note_control_character(client_id);
+            if let Some(suppressed) = self.log_limit.allow() {
+                tracing::warn!(
+                    ?client_id,
+                    property,
+                    suppressed,
+                    "a property with a control character was removed from a message"
+                );
+            }
+        }
+        rules.apply_default_expiry(properties);
     }
 
     /// Allocates a connection number that is unique in this run of the node.

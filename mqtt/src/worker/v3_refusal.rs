@@ -17,11 +17,11 @@ pub(crate) struct V3Refusal {
 }
 
 /// Whether an MQTT 3.1.1 client gets a normal acknowledgement for this outcome. That includes an
-/// unauthorized publish [MQTT-3.3.5-2] and one that only failed to be retained, because the client
-/// would otherwise resend them forever.
+/// unauthorized publish [MQTT-3.3.5-2], one with a refused topic, and one that only failed to be
+/// retained, because the client would otherwise resend them forever.
 pub(super) fn is_answered(outcome: Outcome) -> bool {
     match outcome {
         Outcome::Held | Outcome::NoSubscribers => true,
-        Outcome::Refused(code) => matches!(code, ReasonCode::NOT_AUTHORIZED | NOT_RETAINED),
+        Outcome::Refused(code) => matches!(code, ReasonCode::NOT_AUTHORIZED | ReasonCode::TOPIC_NAME_INVALID | NOT_RETAINED),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use spanmq_mqtt::config::BrokerConfig;
+use spanmq_mqtt::config::{BrokerConfig, DenyAction};
 use spanmq_mqtt::rules::ClientRules;
 use spanmq_session::{Overflow, QoS};
 use spanmq_test_client::Version::{V5, V311};
@@ -362,8 +362,8 @@ fn qos_2_publish_resent_after_one_session_refused_it_reaches_the_others_only_onc
 }
 
 #[test]
-fn control_characters_are_forwarded_by_default() {
-    let broker = TestBroker::start();
+fn standard_charset_forwards_control_characters() {
+    let broker = broker(|rules| rules.charset = Charset::Standard);
     let mut client = client::v5(broker.address(), "imei\r\n");
     client.try_subscribe("#", 0).unwrap();
     let note = [Property::User("note".into(), "two\nlines".into())];
@@ -372,22 +372,39 @@ fn control_characters_are_forwarded_by_default() {
 }
 
 #[test]
-fn strict_charset_refuses_control_characters_in_ids_wills_and_publishes() {
-    let broker = broker(|rules| rules.charset = Charset::Strict);
-    let note = [Property::User("note".into(), "two\nlines".into())];
-    assert_eq!(connack(&broker, &client::clean("imei\r\n")).code, 0x85);
-    assert_eq!(connack(&broker, &client::clean("w").will("t\n", b"", 0, false)).code, 0x90);
-    let mut with_note = client::clean("w").will("t", b"", 0, false);
-    with_note.will.as_mut().unwrap().properties.extend(note.clone());
-    assert_eq!(connack(&broker, &with_note).code, 0x81);
-
+fn topic_with_a_control_character_is_refused_without_a_disconnect() {
+    let broker = TestBroker::with(|config| config.deny_action = DenyAction::Disconnect);
     let mut subscriber = client::v5(broker.address(), "subscriber");
     subscriber.try_subscribe("#", 0).unwrap();
-    for (topic, properties, code) in [("t\r\n", &[][..], 0x90), ("t", &note[..], 0x81)] {
-        let mut device = client::v5(broker.address(), "device");
-        device.publish_raw_with(0, topic, 0, properties, b"bad").unwrap();
-        assert_eq!(device.read_until_closed().unwrap(), Some(code));
+    let devices = [
+        (client::v5(broker.address(), "new\r\n"), 0x90),
+        (client::v3(broker.address(), "old\r\n"), 0),
+    ];
+    for (mut device, code) in devices {
+        device.publish_raw(0, "t\r\n", 0, b"bad").unwrap();
+        for (flags, id, answer) in [(2, 1, 4), (3, 2, 4), (4, 3, 5)] {
+            device.publish_raw(flags, "t\r\n", id, b"bad").unwrap();
+            assert_eq!(device.read_ack(answer).unwrap().code, code);
+        }
+        device.publish_raw(0, "温度", 0, b"good\n").unwrap();
+        assert_eq!(subscriber.read_publish().unwrap().payload, b"good\n");
     }
-    subscriber.publish_raw(0, "温度", 0, b"good\n").unwrap();
-    assert_eq!(subscriber.read_publish().unwrap().payload, b"good\n");
+}
+
+#[test]
+fn will_and_property_with_a_control_character_are_dropped_and_the_client_is_admitted() {
+    let broker = TestBroker::start();
+    let mut subscriber = client::v5(broker.address(), "subscriber");
+    subscriber.try_subscribe("#", 0).unwrap();
+    let user = |value: &str| Property::User("note".into(), value.into());
+    let notes = [user("two\nlines"), user("one line")];
+    subscriber.publish_raw_with(0, "t", 0, &notes, b"live").unwrap();
+    assert_eq!(subscriber.read_publish().unwrap().properties, [user("one line")]);
+
+    assert_eq!(connack(&broker, &client::clean("w").will("t\n", b"bad", 0, false)).code, 0);
+    let mut with_notes = client::clean("w").will("t", b"will", 0, false);
+    with_notes.will.as_mut().unwrap().properties.extend(notes);
+    assert_eq!(connack(&broker, &with_notes).code, 0);
+    let will = subscriber.read_publish().unwrap();
+    assert_eq!((will.payload, will.properties), (b"will".to_vec(), vec![user("one line")]));
 }

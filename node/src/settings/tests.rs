@@ -13,7 +13,7 @@ mqtt {
   shared_subscription = false, max_clientid_len = 100, keepalive_multiplier = 2.5
   session_expiry_interval = 3h, ignore_loop_deliver = true, message_expiry_interval = 10m
   response_information = "r/", max_awaiting_rel = 7, await_rel_timeout = 9s
-  peer_cert_as_username = dn, idle_timeout = 6s, refuse_control_characters = true
+  peer_cert_as_username = dn, idle_timeout = 6s, refuse_control_characters = false
 }
 retainer { enable = false, msg_expiry_interval = 8s, stop_publish_clear_msg = true }
 limits { accept_rate = 11, session_overflow = drop_oldest }
@@ -62,7 +62,7 @@ fn mqtt_limit_and_session_settings_reach_the_broker() {
         wildcards: false,
         shared: false,
         client_id_bytes_max: 100,
-        charset: Charset::Strict,
+        charset: Charset::Standard,
         keep_alive_factor: 2.5,
         session_expiry_v3_s: 3 * 3_600,
         echo_v3: false,

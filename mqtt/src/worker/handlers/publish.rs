@@ -8,13 +8,14 @@ use bytes::Bytes;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Begun, FlowId, InboundDecision, Message, Origin, QoS};
 use spanmq_state::Epoch;
-use spanmq_topic::{Charset, TopicFilter, TopicName, check_limits};
+use spanmq_topic::{TopicFilter, TopicName, check_limits};
 use spanmq_trace::{Cause, Kind};
 
 use super::trace::Unrouted;
 use super::{answers, control, denials, trace};
-use crate::codec::{self, Frame, PublishIn, PublishProperties, Version, kind};
+use crate::codec::{self, Frame, PublishIn, Version, kind};
 use crate::config::DenyAction;
+use crate::control_characters;
 use crate::mountpoint::mounted;
 use crate::ports::{Action, UNCLAIMED};
 use crate::rules::ClientRules;
@@ -50,7 +51,6 @@ pub(in crate::worker) fn on_publish<'a>(
     fail::fail_point!("connection::publish");
     let qos = QoS::from_u8(packet.qos).unwrap_or_default();
     let topic = topic_of(cx, packet)?;
-    check_charset(cx.worker.shared.config.rules.charset, &topic, &packet.properties)?;
     let offered = check_offers(&cx.worker.shared.config.rules, &topic, qos, packet.retain);
     if offered.is_err() && !is_notice(&topic) {
         return offered.map(|()| None);
@@ -65,7 +65,7 @@ pub(in crate::worker) fn on_publish<'a>(
     if let Err(code) =
         offered.or(Err(ReasonCode::NOT_AUTHORIZED)).and_then(|()| may_publish(cx, action, &topic))
     {
-        trace::unrouted(cx, (&topic, packet), denial(action, &topic));
+        trace::unrouted(cx, (&topic, packet), denial(action, &topic, code));
         return deny_publish(cx, flow, action, &topic, code).map(|()| None);
     }
     if let Some(control) = control::intercept(&topic, packet, qos, &mut cx.worker.scratch.remote) {
@@ -86,7 +86,7 @@ pub(in crate::worker) fn on_publish<'a>(
         payload: Bytes::copy_from_slice(packet.payload),
         qos,
         retain: packet.retain,
-        properties: last.of(&packet.properties, &cx.worker.shared.config.rules),
+        properties: last.of(&packet.properties, &cx.worker.shared, cx.slot.session.client_id()),
         from: cx.slot.session.client_id().clone(),
         publisher: conn.publisher.clone(),
         timestamp_ms: crate::clock::expiry_clock_ms_at(cx.worker.now),
@@ -109,8 +109,8 @@ fn date_write(cx: &mut SlotCx<'_>, message: &mut Arc<Message>) -> Epoch {
     cx.worker.date_write(cx.slot, message, delivered)
 }
 
-/// Checks the ACL for a publish on the topic from [`topic_of`]. The result is cached while
-/// the client repeats that topic.
+/// Checks the characters of the topic from [`topic_of`], and the ACL for a publish on it. The result
+/// is cached while the client repeats that topic.
 fn may_publish(cx: &mut SlotCx<'_>, action: Action, topic: &TopicName) -> Result<(), ReasonCode> {
     let conn = cx.slot.conn.as_mut().ok_or(ReasonCode::NOT_AUTHORIZED)?;
     let authorize = &cx.worker.shared.ports.authorize;
@@ -121,6 +121,9 @@ fn may_publish(cx: &mut SlotCx<'_>, action: Action, topic: &TopicName) -> Result
     }
     if is_reserved(topic) {
         return Err(ReasonCode::NOT_AUTHORIZED);
+    }
+    if cx.worker.shared.config.rules.charset.check(topic).is_err() {
+        return Err(ReasonCode::TOPIC_NAME_INVALID);
     }
     let allowed = authorize.allows(&cx.slot.client, action, topic);
     conn.allowed = allowed.then_some(noted);
@@ -261,10 +264,11 @@ fn refuse_flow(cx: &mut SlotCx<'_>, id: NonZeroU16, code: ReasonCode) -> Result<
     Ok(())
 }
 
-fn denial(action: Action, topic: &str) -> Unrouted {
-    match is_reserved(topic) {
-        true => Unrouted::Other(Kind::Denied, Cause::Reserved),
-        false => Unrouted::Denied(action),
+fn denial(action: Action, topic: &str, code: ReasonCode) -> Unrouted {
+    match code {
+        ReasonCode::TOPIC_NAME_INVALID => Unrouted::Other(Kind::Denied, Cause::ControlCharacter),
+        _ if is_reserved(topic) => Unrouted::Other(Kind::Denied, Cause::Reserved),
+        _ => Unrouted::Denied(action),
     }
 }
 
@@ -276,7 +280,11 @@ fn deny_publish(
     code: ReasonCode,
 ) -> Result<(), Close> {
     cx.worker.shared.metrics.publishes_denied.inc();
-    denials::log(cx, action, topic, None);
+    let has_control_character = code == ReasonCode::TOPIC_NAME_INVALID;
+    if has_control_character {
+        cx.worker.shared.note_control_character(&cx.slot.client.client_id);
+    }
+    denials::log(cx, action, topic, has_control_character.then_some(control_characters::WHY));
     if code == ReasonCode::NOT_AUTHORIZED
         && cx.worker.shared.config.deny_action == DenyAction::Disconnect
         && !is_notice(topic)
@@ -291,28 +299,6 @@ fn deny_publish(
 /// bridge state notifications.
 fn is_reserved(topic: &str) -> bool {
     (topic == "$SYS" || topic.starts_with("$SYS/")) && !is_notice(topic)
-}
-
-/// Applies `mqtt.refuse_control_characters`. The codec has made the checks of [`Charset::Standard`].
-#[inline(always)]
-fn check_charset(charset: Charset, topic: &str, it: &PublishProperties<'_>) -> Result<(), Close> {
-    if charset == Charset::Strict { check_strictly(topic, it) } else { Ok(()) }
-}
-
-#[inline(never)]
-fn check_strictly(topic: &str, it: &PublishProperties<'_>) -> Result<(), Close> {
-    Charset::Strict.check_topic(topic).map_err(|_| {
-        Close::topic("the topic has a character that mqtt.refuse_control_characters forbids")
-    })?;
-    let why = "a property has a character that mqtt.refuse_control_characters forbids";
-    Charset::Strict
-        .check_properties(
-            it.content_type,
-            it.response_topic,
-            it.correlation_data,
-            it.user_properties(),
-        )
-        .map_err(|_| Close::code(ReasonCode::MALFORMED_PACKET, why))
 }
 
 /// Checks a publish's QoS and retain flag against what CONNACK announced as supported. `$LINK/`

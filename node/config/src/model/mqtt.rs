@@ -109,10 +109,10 @@ settings! {
         /// Do not deliver an MQTT 3.1.1 client's own messages back to it, like No Local in MQTT 5.
         /// Turn it on to prevent loops with such clients.
         "ignore_loop_deliver" => ignore_loop_deliver: bool = false,
-        /// Keep control characters and Unicode non-characters out of client IDs, topic names and
-        /// message properties; a client that sends one is disconnected. Turn it on if subscribers
-        /// use libmosquitto, which closes its connection on such a message.
-        "refuse_control_characters" => refuse_control_characters: bool = false,
+        /// Keep control characters and Unicode non-characters out of topic names and message
+        /// properties: such a message is refused, and such a property removed. Turn it off only if
+        /// no subscriber uses libmosquitto, which closes its connection on such a message.
+        "refuse_control_characters" => refuse_control_characters: bool = true,
         /// Response Information for MQTT 5 clients that request it; empty sends none. Set it to
         /// give clients a prefix for their response topics.
         "response_information" => response_information: String = String::new(),

@@ -137,6 +137,13 @@ alarm_kinds! {
         remedy: "Delete values with `spanmq retained rm TOPIC`, or raise `retainer.max_payload_size` or \
             the limits in `retainer.backend`. A message above 8 MiB is never retained.",
     }
+    ControlCharacters = "control_characters" {
+        meaning: "Within the last five minutes, a client has sent a control character in a topic or \
+            property. Such a message or will is refused, and such a property removed. The alarm \
+            names up to ten clients.",
+        remedy: "Fix the client; the log shows the topic. It often ends in a line break that was \
+            read from a file or a modem.",
+    }
     AuthServiceFailing = "auth_service_failing" {
         meaning: "An HTTP authentication, authorization or JWKS service was down or too slow, or \
             sent an unusable response.",

@@ -120,8 +120,6 @@ fn read_options(
 
 fn defaults(draft: &mut Draft, all: &Options) {
     draft.set("mqtt.mqueue_store_qos0", is_on(all, "queue_qos0_messages"));
-    // mosquitto refuses control characters, and its client library relies on that.
-    draft.set("mqtt.refuse_control_characters", true);
     if !all.contains_key("persistent_client_expiration") {
         global(draft, "persistent_client_expiration", "1y");
         draft.note(
