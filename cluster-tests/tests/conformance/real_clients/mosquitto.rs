@@ -201,6 +201,26 @@ fn persistent_mosquitto_sub_receives_messages_queued_while_offline() -> anyhow::
 }
 
 #[test]
+fn line_break_in_a_topic_raises_an_alarm_and_stops_no_mosquitto_sub() -> anyhow::Result<()> {
+    if !installed() {
+        return Ok(());
+    }
+    let node = node();
+    let backend = subscriber(node.mqtt_port(), "mqttv311", "backend", 1, &["-t", "fleet/#"])?;
+    let mut device = Client::simple(node.mqtt_port(), "imei\n")?;
+    assert_eq!(device.publish("fleet/imei\n", b"odd", 1)?, 0x90);
+    device.publish("fleet/imei", b"reading", 1)?;
+    assert_eq!(lines(backend)?, ["fleet/imei|0|0|reading"]);
+    eventually(LIMIT, || {
+        let alarms = node.rest().get("/alarms")?.expect(200)?;
+        let mut active = alarms["data"].as_array().context("no list")?.iter();
+        let alarm = active.find(|it| it["name"] == "control_characters").context("no alarm")?;
+        assert!(alarm["message"].as_str().is_some_and(|it| it.contains(r#""imei\n""#)), "{alarm}");
+        Ok(())
+    })
+}
+
+#[test]
 fn mosquitto_rr_receives_the_response_to_its_request() -> anyhow::Result<()> {
     if !installed() {
         return Ok(());
