@@ -1,7 +1,7 @@
 //! Stores bans in the replicated state, and parses them from REST bodies and EMQX's CSV format.
 
 use serde_json::Value;
-use spanmq_access::{Ban, BanKind, PATTERN_BANS_MAX};
+use spanmq_access::{Ban, BanKind, PATTERN_BANS_MAX, Table};
 use spanmq_api_model::NewBan;
 use spanmq_state::command::AccessCommand;
 use spanmq_state::{AccessKind, Command, Revision, State};
@@ -78,24 +78,26 @@ pub(crate) fn parse(new: NewBan, by: &str, now_s: u64) -> Result<Ban, String> {
     ban.checked().map_err(|bad| bad.to_string())
 }
 
-/// Parses bans from CSV text with a header row.
+/// The columns of a ban file. The first two are required.
+pub const COLUMNS: [&str; 6] = ["as", "who", "by", "reason", "at", "until"];
+
+/// Parses the bans of a CSV file.
 ///
 /// # Errors
 /// A message with the line number and the problem.
-pub fn from_csv(text: &str, now_s: u64) -> Result<Vec<Ban>, String> {
-    let mut reader = csv::ReaderBuilder::new().flexible(true).from_reader(text.as_bytes());
-    let header = reader.headers().map_err(|error| error.to_string())?.clone();
+pub fn from_table(table: &Table, now_s: u64) -> Result<Vec<Ban>, String> {
+    let is_empty = table.columns().next().is_none();
+    if let Some(column) = COLUMNS[..2].iter().find(|it| !is_empty && table.find(it).is_none()) {
+        return Err(format!("it has no header line with the column {column:?}; begin with as,who"));
+    }
     let mut bans = Vec::new();
-    for row in reader.records() {
-        let row = row.map_err(|error| error.to_string())?;
-        let cells = header.iter().zip(&row).filter(|(_, cell)| !cell.is_empty());
-        let fields = cells.map(|(name, cell)| (name.trim().to_owned(), cell.into())).collect();
-        let new = serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string());
-        let line = row.position().map_or(0, csv::Position::line);
-        bans.push(
-            new.and_then(|new| parse(new, "file", now_s))
-                .map_err(|why| format!("line {line}: {why}"))?,
-        );
+    for row in table.rows() {
+        let row = row.map_err(|bad| bad.to_string())?;
+        let cell = |name| row.get(name).filter(|cell| !cell.is_empty());
+        let fields = table.columns().filter_map(|it| Some((it.to_lowercase(), cell(it)?.into())));
+        let new = serde_json::from_value(Value::Object(fields.collect()));
+        let ban = new.map_err(|error| error.to_string()).and_then(|new| parse(new, "file", now_s));
+        bans.push(ban.map_err(|why| format!("line {}: {why}", row.line))?);
     }
     if bans.iter().filter(|ban| BanKind::PATTERNS.contains(&ban.kind)).count() > PATTERN_BANS_MAX {
         return Err(format!("it has more than {PATTERN_BANS_MAX} patterns and networks"));
@@ -106,6 +108,35 @@ pub fn from_csv(text: &str, now_s: u64) -> Result<Vec<Ban>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn from_csv(text: &str, now_s: u64) -> Result<Vec<Ban>, String> {
+        from_table(&Table::new(text, &COLUMNS), now_s)
+    }
+
+    #[test]
+    fn file_as_people_write_it_gives_the_bans_of_a_clean_one() {
+        let clean = from_csv("as,who,reason\nclientid,c1,\"a, b\"\nusername,ann,\n", 9).unwrap();
+        assert_eq!(Vec::from_iter(clean.iter().map(|ban| &*ban.who)), ["c1", "ann"]);
+        for text in [
+            "as, who, reason\nclientid, c1, \"a, b\"\nusername, ann \n",
+            "sep=;\nAs;Who;Reason\nclientid;c1;a, b\n;;\nusername;ann;\n",
+            "# lost devices\n\nwho\tas\treason\nc1\tclientid\ta, b\nann\tusername\n",
+        ] {
+            assert_eq!(from_csv(text, 9).as_ref(), Ok(&clean), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn file_that_would_lose_a_ban_is_refused() {
+        for (text, error) in [
+            ("clientid,c1\n", "no header line"),
+            ("as,who\n\nclientid,c1,c2\n", "line 3: the number of fields"),
+            ("as,who\nclientid,\"c1\nclientid,c2\n", "line 2: the number of fields"),
+        ] {
+            assert!(from_csv(text, 9).unwrap_err().contains(error), "{text:?}");
+        }
+        assert_eq!(from_csv("# none yet\n", 9), Ok(Vec::new()));
+    }
 
     #[test]
     fn csv_import_accepts_empty_cells_but_rejects_bad_rows_by_line_number() {

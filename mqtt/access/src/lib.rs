@@ -19,6 +19,7 @@ pub mod jwt;
 mod lru;
 mod secret;
 mod slow_hashes;
+mod table;
 mod template;
 mod throttle;
 mod users;
@@ -39,6 +40,7 @@ pub use flapping::{Flap, Flapping};
 pub use grant::{Accepted, Grant};
 pub use secret::Secret;
 pub use slow_hashes::SlowHashes;
+pub use table::{BadLine, Table, TableRow};
 pub use template::{Stage, UnknownPlaceholder, Values};
 pub use throttle::Throttle;
 pub use users::{

@@ -6,7 +6,6 @@ mod import;
 mod mosquitto;
 mod scheme;
 mod scratch;
-mod table;
 
 use std::collections::BTreeMap;
 

@@ -22,6 +22,9 @@ pub(crate) struct V3Refusal {
 pub(super) fn is_answered(outcome: Outcome) -> bool {
     match outcome {
         Outcome::Held | Outcome::NoSubscribers => true,
-        Outcome::Refused(code) => matches!(code, ReasonCode::NOT_AUTHORIZED | ReasonCode::TOPIC_NAME_INVALID | NOT_RETAINED),
+        Outcome::Refused(code) => matches!(
+            code,
+            ReasonCode::NOT_AUTHORIZED | ReasonCode::TOPIC_NAME_INVALID | NOT_RETAINED
+        ),
     }
 }

@@ -3,7 +3,7 @@
 
 use anyhow::Context as _;
 use siphasher::sip::SipHasher13;
-use spanmq_access::Ban;
+use spanmq_access::{Ban, Table};
 use spanmq_api::bans as stored;
 use spanmq_config::Config;
 use spanmq_raft::RaftNode;
@@ -22,10 +22,13 @@ pub(crate) fn read(config: &Config) -> anyhow::Result<Option<(Vec<Ban>, String)>
     let Some(path) = &config.banned.bootstrap_file else { return Ok(None) };
     let name = || path.display().to_string();
     let text = spanmq_text::read(path).with_context(name)?;
-    let bans = stored::from_csv(&text, spanmq_clock::wall_ms() / 1_000)
+    let table = Table::new(&text, &stored::COLUMNS);
+    let bans = stored::from_table(&table, spanmq_clock::wall_ms() / 1_000)
         .map_err(anyhow::Error::msg)
         .with_context(name)?;
-    Ok(Some((bans, format!("banned.added.{:016x}", SipHasher13::new().hash(text.as_bytes())))))
+    // A version is the text as it is read, so a file that was misread before is imported again.
+    let version = SipHasher13::new().hash(table.text().as_bytes());
+    Ok(Some((bans, format!("banned.added.{version:016x}"))))
 }
 
 pub(super) async fn seed(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {

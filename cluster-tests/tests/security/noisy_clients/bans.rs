@@ -88,9 +88,9 @@ fn ban_api_matches_emqx_and_bans_survive_a_crash_until_they_expire() -> Result<(
 
 #[test]
 fn bootstrap_file_bans_apply_before_the_password_check_until_removed() -> Result<()> {
-    let bans: String = (0..10_000).map(|number| format!("clientid,c{number}\n")).collect();
+    let bans: String = (0..10_000).map(|number| format!("clientid, c{number}\n")).collect();
     let setup = Setup::default()
-        .file("bans.csv", &format!("as,who\n{bans}"))
+        .file("bans.csv", &format!("as, who\n{bans}"))
         .file("users.csv", "user_id,password\nann,secret\n");
     let setup = setup.config("banned.bootstrap_file = \"DIR/bans.csv\"\nauthentication = [{ bootstrap_file = \"DIR/users.csv\" }]");
     let mut cluster = setup.start("bans", 1)?;

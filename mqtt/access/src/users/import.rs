@@ -7,12 +7,21 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 
-use super::table::{COMMENT, Table, alias};
 use super::{BadHash, HashScheme, PasswordHash, Scratch, User};
 use crate::secret::Secret;
+use crate::table::{BadLine, Table};
 
-const COLUMNS: [&str; 7] =
-    ["user_id", "password", "password_hash", "salt", "salt_base64", "is_superuser", "namespace"];
+/// The columns that are read. `username` is another name for `user_id`.
+const COLUMNS: [&str; 8] = [
+    "user_id",
+    "username",
+    "password",
+    "password_hash",
+    "salt",
+    "salt_base64",
+    "is_superuser",
+    "namespace",
+];
 
 /// Whether the file contains plain passwords or hashes (`bootstrap_type`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +38,7 @@ pub enum ImportError {
         "the file has no header line with the column {column:?}; add it, or check bootstrap_type"
     )]
     MissingColumn { column: &'static str },
-    #[error("line {line}: the number of fields differs from the header, or a quote is not closed")]
+    #[error("{}", BadLine(*line))]
     BadLine { line: u64 },
     #[error(
         "line {line}, column {column}: the file is not a JSON array of objects with text values"
@@ -103,43 +112,27 @@ pub fn import_csv(
 type Rows = Vec<Result<(ImportedUser, Row), ImportError>>;
 
 fn csv_rows(text: &str, kind: ImportKind) -> Result<Rows, ImportError> {
-    let Table { text, delimiter } = Table::of(text, columns(kind));
-    let mut reader = csv::ReaderBuilder::new()
-        .delimiter(delimiter)
-        .comment(Some(COMMENT))
-        .flexible(true)
-        .from_reader(text.as_bytes());
-    let headers = reader.headers().map_err(|_| ImportError::BadLine { line: 1 })?.clone();
-    let find = |column: &str| headers.iter().position(|name| name.eq_ignore_ascii_case(column));
-    let index = |column: &str| find(column).or_else(|| find(alias(column)));
-    let used = Vec::from_iter(COLUMNS.into_iter().filter_map(index));
-    let has_open_quote = text.matches('"').count() % 2 == 1;
-    for column in columns(kind) {
-        if index(column).is_none() {
-            return Err(ImportError::MissingColumn { column });
-        }
-    }
-    // Skip empty rows, which spreadsheets write for cells that were cleared.
-    let has_content = |record: &csv::Result<csv::StringRecord>| {
-        !record.as_ref().is_ok_and(|record| record.iter().all(str::is_empty))
+    let table = Table::new(text, &COLUMNS);
+    let has = |column| table.find(column).is_some();
+    let id_column = if has("user_id") || !has("username") { "user_id" } else { "username" };
+    let password_column = match kind {
+        ImportKind::Plain => "password",
+        ImportKind::Hash => "password_hash",
     };
-    let rows = reader.records().filter(has_content).map(|record| {
-        let record = record
-            .map_err(|error| ImportError::BadLine { line: line_of(&text, error.position()) })?;
-        let line = line_of(&text, record.position());
-        let has_extra_fields = record.iter().skip(headers.len()).any(|value| !value.is_empty());
-        // Detect an unterminated quote, which absorbs the following lines. Only ignored columns may
-        // span lines.
-        let has_stray_newline = record
-            .iter()
-            .enumerate()
-            .any(|(at, value)| value.contains('\n') && (has_open_quote || used.contains(&at)));
-        if has_extra_fields || has_stray_newline || record.len() < headers.len() {
+    if let Some(column) = [id_column, password_column].into_iter().find(|column| !has(column)) {
+        return Err(ImportError::MissingColumn { column });
+    }
+    let rows = table.rows().map(|row| {
+        let row = row.map_err(|BadLine(line)| ImportError::BadLine { line })?;
+        let line = row.line;
+        // Two stray quotes absorb the lines between them. Only ignored columns may span lines.
+        let spans_lines = COLUMNS.iter().filter_map(|it| row.get(it)).any(|it| it.contains('\n'));
+        if spans_lines || !row.is_complete() {
             return Err(ImportError::BadLine { line });
         }
-        let value = |column: &str| record.get(index(column)?).map(str::to_owned);
+        let value = |column: &str| row.get(column).map(str::to_owned);
         let row = Row {
-            user_id: value("user_id"),
+            user_id: value(id_column),
             password: value("password").map(Secret::new),
             password_hash: value("password_hash").map(Secret::new),
             salt: value("salt").map(Secret::new),
@@ -167,32 +160,9 @@ pub fn user_file_warning(text: &str) -> Option<String> {
         })?;
         return Some(format!("{}: the key {name:?} {advice}", ImportedUser::Element(number)));
     }
-    let Table { text, delimiter } = Table::of(text, &["user_id"]);
-    let (number, header) = (1..)
-        .zip(text.lines())
-        .find(|(_, line)| !line.is_empty() && !line.starts_with(char::from(COMMENT)))?;
-    let name = header.split(char::from(delimiter)).find(|name| resembles_superuser(name))?;
-    Some(format!("line {number}: the column {name:?} {advice}"))
-}
-
-/// Returns the line number of a record. The reader reports where it started scanning, so blank
-/// lines and comments must be skipped.
-fn line_of(text: &str, position: Option<&csv::Position>) -> u64 {
-    let Some(position) = position else { return 1 };
-    let start = usize::try_from(position.byte()).unwrap_or(usize::MAX);
-    let mut ahead = text.as_bytes().get(start..).unwrap_or(&[]);
-    let mut line = position.line();
-    loop {
-        match ahead {
-            [b'\n', rest @ ..] => (line, ahead) = (line + 1, rest),
-            [b'\r', rest @ ..] => ahead = rest,
-            [COMMENT, ..] => {
-                let end = ahead.iter().position(|byte| *byte == b'\n').unwrap_or(ahead.len());
-                ahead = ahead.get(end..).unwrap_or(&[]);
-            }
-            _ => return line,
-        }
-    }
+    let table = Table::new(text, &COLUMNS);
+    let name = table.columns().find(|name| resembles_superuser(name))?;
+    Some(format!("line {}: the column {name:?} {advice}", table.header_line()))
 }
 
 /// Reads users from a JSON array of objects with the keys of the CSV columns.
@@ -229,13 +199,6 @@ fn json_rows(text: &str) -> Result<Rows, ImportError> {
         })?;
     let rows = (1..).zip(rows).map(|(index, row)| Ok((ImportedUser::Element(index), row)));
     Ok(rows.collect())
-}
-
-fn columns(kind: ImportKind) -> &'static [&'static str] {
-    match kind {
-        ImportKind::Plain => &["user_id", "password"],
-        ImportKind::Hash => &["user_id", "password_hash"],
-    }
 }
 
 fn collect(

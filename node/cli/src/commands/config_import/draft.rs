@@ -136,7 +136,9 @@ impl Draft {
 
     /// Writes the ban file. The columns are `as`, `who`, `by`, `reason`, `at` and `until`.
     pub(super) fn add_bans(&mut self, bans: &[[String; 6]]) -> anyhow::Result<()> {
-        let mut file = csv::Writer::from_writer(Vec::new());
+        // Quotes keep the spaces around a name.
+        let mut file =
+            csv::WriterBuilder::new().quote_style(csv::QuoteStyle::Always).from_writer(Vec::new());
         file.write_record(["as", "who", "by", "reason", "at", "until"])?;
         bans.iter().try_for_each(|ban| file.write_record(ban))?;
         if !bans.is_empty() {
