@@ -27,6 +27,7 @@ fn break_connection(node: &Node, name: &str, expiry_s: u32, delay_s: u32) -> Res
 
 /// The nodes are suspended one by one. A follower that renews its lease in between sees a clock step,
 /// which rightly shifts its deadlines. Such a run has not simulated a suspend, and is repeated.
+/// So the checks must return an error instead of panicking.
 fn timers_continue(moved_by: fn(&mut Node) -> Result<()>) -> Result<()> {
     let mut repeats = 0..8;
     loop {
@@ -79,11 +80,12 @@ fn check_timers(cluster: &mut Cluster, moved_by: fn(&mut Node) -> Result<()>) ->
     let mut watcher = resume(node, "wills")?;
     let mut wills = [watcher.payload()?, watcher.payload()?];
     wills.sort();
-    assert_eq!(wills, [b"delayed", b"expires"]);
+    ensure!(wills == [b"delayed", b"expires"], "the wills are {wills:?}");
     watcher.expect_silence()?;
     let mut reader = resume(node, "reader")?;
     reader.ack_code(PUBREL, id)?;
-    assert_eq!(reader.payloads_until_silence()?.len(), 0);
+    let late = reader.payloads_until_silence()?.len();
+    ensure!(late == 0, "{late} expired messages were delivered");
     // This counter leaves out the wills that the leader publishes late.
     eventually(WAIT_TIMEOUT, || {
         let counts = cluster.nodes[1..].iter().map(|it| it.metric("spanmq_wills_published_total"));
