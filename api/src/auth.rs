@@ -69,6 +69,7 @@ pub(crate) async fn guard(
             Ok(missed) => stale = missed,
             Err(refusal) => return refuse(entry, refusal).await,
         }
+        request.extensions_mut().insert(identity.role);
         request.extensions_mut().insert(identity.caller);
     }
     let shown = is_read(request.method()) && !paths::is_page(&full_path);

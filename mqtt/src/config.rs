@@ -317,6 +317,8 @@ pub struct WsConfig {
     /// Origins such as `https://example.org` whose pages may connect; empty = all. Clients other
     /// than browsers send no origin and are always allowed. Default: all.
     pub allowed_origins: Vec<String>,
+    /// Whether an empty `allowed_origins` admits only pages from this machine. Default: no.
+    pub only_local_origins: bool,
     /// Whether a client must ask for the subprotocol `mqtt` [MQTT-6.0.0-3]. Default: yes.
     pub needs_subprotocol: bool,
     /// Maximum frame size in bytes. Default: only the MQTT packet limit applies.
@@ -328,6 +330,7 @@ impl Default for WsConfig {
         Self {
             path: "/mqtt".into(),
             allowed_origins: Vec::new(),
+            only_local_origins: false,
             needs_subprotocol: true,
             frame_bytes_max: None,
         }

@@ -28,7 +28,7 @@ pub struct StuckMessages {
     pub topic: String,
     /// The QoS of the oldest message.
     pub qos: u8,
-    /// The first 4,096 bytes of the oldest message.
+    /// The first 4,096 bytes of the oldest message. Empty unless the caller is an administrator.
     pub payload: String,
     /// `plain`, or `base64` if the payload is not UTF-8.
     pub payload_encoding: String,

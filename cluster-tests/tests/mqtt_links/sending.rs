@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use cluster_tests::chaos::usage::size;
 use cluster_tests::harness::links::{adds_up, change_link, metrics_become};
-use cluster_tests::harness::on_node;
+use cluster_tests::harness::{API_KEY, API_SECRET, Node, Rest, on_node};
 
 use crate::*;
 use line::Line;
@@ -87,6 +87,17 @@ fn stuck(linked: &Linked, options: &[&str]) -> Result<String> {
     on_node(&linked.site.nodes[0], &[&["link", "stuck", HUB], options].concat(), 0).map(|it| it.0)
 }
 
+fn viewer_sees_no_payload(node: &Node) -> Result<()> {
+    let keys = format!("{API_KEY}:{API_SECRET}\nviewer:{API_SECRET}:viewer\n");
+    std::fs::write(node.data_dir().with_file_name("api-keys"), keys)?;
+    node.signal(nix::sys::signal::Signal::SIGHUP)?;
+    let viewer = Rest::new(node.addresses().api, "viewer", API_SECRET);
+    let path = format!("/cluster/links/link/{HUB}/stuck");
+    let list = eventually(SETTLE, || viewer.get(&path)?.expect(200))?;
+    ensure!(list["data"][0]["messages"] == 10 && list["data"][0]["payload"] == "", "{list}");
+    Ok(())
+}
+
 fn backlog_waits_while_everything_is_refused(mut linked: Linked) -> Result<()> {
     linked.set(Mood::RefusesAll)?;
     send(&linked, ("meter", "ok"), 0..100, 0)?;
@@ -161,6 +172,7 @@ fn stuck_messages_hold_back_no_others_and_can_be_discarded(mut linked: Linked) -
     let list: Value = serde_json::from_str(&stuck(&linked, &["-o", "json"])?)?;
     let entry = &list["data"][0];
     ensure!(list["total"] == 1 && entry["messages"] == 10 && entry["payload"] == "0 ", "{list}");
+    viewer_sees_no_payload(&linked.site.nodes[0])?;
     stuck(&linked, &["--discard", entry["id"].as_str().unwrap_or_default(), "--yes"])?;
     counts(&linked, 9, 0, 1)?;
     linked.set(Mood::Healthy)?;

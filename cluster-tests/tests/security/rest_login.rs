@@ -101,3 +101,17 @@ fn a_node_that_was_down_during_a_logout_refuses_only_that_token() -> anyhow::Res
     refuses(&cluster.nodes[away], &ended)?;
     accepts(&cluster.nodes[away], &kept)
 }
+
+#[test]
+fn empty_password_file_creates_no_administrator() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("password");
+    std::fs::write(&file, "\n")?;
+    let config = Some(format!("dashboard.default_password = \"file://{}\"", file.display()));
+    let options = NodeOptions { config, flags: vec!["--dev".into()], ..NodeOptions::default() };
+    let mut node = Node::new(&dir.path().join("node"), options)?;
+    node.spawn()?;
+    let (code, log) = node.wait_exit(WAIT_TIMEOUT)?;
+    anyhow::ensure!(code != Some(0) && log.contains("default_password cannot be used"), "{log}");
+    Ok(())
+}

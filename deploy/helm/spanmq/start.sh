@@ -7,7 +7,7 @@ data=/var/lib/spanmq/data
 
 cat >/tmp/api-keys <<END
 $SPANMQ_API_KEY:$SPANMQ_API_SECRET:administrator
-$(cat $secret/metrics-key):$(cat $secret/metrics-secret):viewer
+$(cat $secret/metrics-key):$(cat $secret/metrics-secret):viewer:monitoring
 END
 
 # Pod 0 bootstraps the cluster. `cluster init` succeeds only when every pod reports that it has no

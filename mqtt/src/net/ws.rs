@@ -124,10 +124,7 @@ pub(crate) fn answer(request: &str, config: &WsConfig) -> Result<String, &'stati
     if config.needs_subprotocol && protocol.is_none() {
         return Err("400 Bad Request");
     }
-    let allowed = &config.allowed_origins;
-    if let Some(origin) = one("Origin").filter(|_| !allowed.is_empty())
-        && !allowed.iter().any(|one| one.eq_ignore_ascii_case(origin))
-    {
+    if one("Origin").is_some_and(|origin| !admits_origin(config, origin)) {
         return Err("403 Forbidden");
     }
     let accept = accept_key(key);
@@ -137,6 +134,17 @@ pub(crate) fn answer(request: &str, config: &WsConfig) -> Result<String, &'stati
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Accept: {accept}\r\n{protocol}\r\n"
     ))
+}
+
+fn admits_origin(config: &WsConfig, origin: &str) -> bool {
+    if !config.allowed_origins.is_empty() {
+        return config.allowed_origins.iter().any(|one| one.eq_ignore_ascii_case(origin));
+    }
+    let address = origin.split_once("://").map_or("", |(_, address)| address);
+    let is_host = |host| {
+        address.strip_prefix(host).is_some_and(|port| port.is_empty() || port.starts_with(':'))
+    };
+    !config.only_local_origins || ["localhost", "127.0.0.1", "[::1]"].into_iter().any(is_host)
 }
 
 fn accept_key(key: &str) -> String {
@@ -408,6 +416,18 @@ mod tests {
         assert!(from("Origin: https://ops.example.org").is_ok());
         assert_eq!(from("Origin: https://evil.example.org"), Err("403 Forbidden"));
         assert!(from("").is_ok(), "a client without Origin is allowed");
+    }
+
+    #[test]
+    fn listener_for_development_admits_only_pages_of_this_machine() {
+        let config = WsConfig { only_local_origins: true, ..WsConfig::default() };
+        for origin in ["http://localhost", "https://127.0.0.1:5173", "http://[::1]:80"] {
+            assert!(admits_origin(&config, origin), "{origin}");
+        }
+        for origin in ["https://example.org", "http://localhost.example.org", "null"] {
+            assert!(!admits_origin(&config, origin), "{origin}");
+            assert!(admits_origin(&WsConfig::default(), origin), "{origin}");
+        }
     }
 
     #[test]

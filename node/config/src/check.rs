@@ -153,6 +153,16 @@ fn bootstrap_and_join(config: &Config, origin: &Origins<'_>, findings: &mut Find
             let why = "the cluster port uses mutual TLS, so it needs all three files";
             findings.missing(origin(&at), at.child(field), why);
         }
+        if tls.member_name.is_none() {
+            let message = "is not set, so every certificate of that CA can join the cluster and \
+                           read all of it; set it unless the CA issues only those of members";
+            let key = at.child("member_name");
+            findings.warnings.push(Warning::Advice {
+                key,
+                origin: origin(&at),
+                message: message.into(),
+            });
+        }
     }
 }
 

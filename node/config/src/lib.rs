@@ -26,6 +26,7 @@ mod reload;
 mod render;
 mod scalars;
 mod setting;
+mod tenants;
 mod types;
 mod units;
 mod variables;

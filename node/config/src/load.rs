@@ -127,6 +127,7 @@ fn evaluate(
     let mut findings = Findings { errors: reader.errors, warnings: reader.warnings };
     let mut effective = reader.effective;
     crate::api_listeners::close(&mut config, &mut effective, tree, &mut findings);
+    crate::tenants::close_implied_listener(&mut config, &mut effective, tree, &mut findings);
     let origin = |key: &KeyPath| {
         tree.get(key.segments())
             .map_or_else(|| origin_of(&effective, key), |node| node.origin.clone())

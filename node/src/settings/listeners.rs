@@ -26,7 +26,7 @@ pub(crate) fn listener(config: &Config, listener: &Listener<'_>) -> anyhow::Resu
         let tls = listener.tls.with_context(|| format!("listener {name}: no ssl_options"))?;
         server_tls(tls).with_context(|| format!("listener {name}"))
     };
-    let ws = || listener.websocket.map_or_else(WsConfig::default, websocket);
+    let ws = || listener.websocket.map_or_else(WsConfig::default, |it| websocket(it, config.dev));
     let transport = match listener.kind {
         ListenerKind::Tcp => Transport::Tcp,
         ListenerKind::Ssl => Transport::Tls(tls()?),
@@ -106,10 +106,11 @@ pub(crate) fn certificate_files(tls: &ServerTls) -> anyhow::Result<CertificateFi
     })
 }
 
-fn websocket(options: &WebsocketOptions) -> WsConfig {
+fn websocket(options: &WebsocketOptions, is_dev: bool) -> WsConfig {
     WsConfig {
         path: options.mqtt_path.clone(),
         allowed_origins: options.allowed_origins.clone(),
+        only_local_origins: is_dev,
         needs_subprotocol: options.fail_if_no_subprotocol,
         frame_bytes_max: options.max_frame_size.finite().map(|bytes| bytes.0),
     }

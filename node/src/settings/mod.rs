@@ -103,7 +103,7 @@ fn security(config: &Config) -> anyhow::Result<PortSecurity> {
         ca: file(&ssl.cacertfile, "cacertfile")?,
         certificate: file(&ssl.certfile, "certfile")?,
         key: file(&ssl.keyfile, "keyfile")?,
-        member_name: None,
+        member_name: ssl.member_name.clone(),
     };
     Ok(PortSecurity::Given(Credentials::given(&files)?))
 }

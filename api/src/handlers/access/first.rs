@@ -58,6 +58,10 @@ pub async fn bootstrap_admin(
     if has_users(node) {
         return Ok(FirstAdmin::AlreadyThere);
     }
+    if password.as_ref().is_some_and(|it| matches!(it.expose(), "" | "public")) {
+        let why = "it is empty or well known; leave the key out to get a random one".to_owned();
+        return Err(BootstrapError::BadPassword { why });
+    }
     let configured = password.is_some();
     let password = password.unwrap_or_else(|| Secret::new(super::random_text(15)));
     let user = DashboardUser {

@@ -1,6 +1,7 @@
 //! The messages that a link's remote does not accept.
 
 use actix_web::{HttpResponse, web};
+use spanmq_access::Role;
 use spanmq_api_model::{DiscardQuery, Discarded, StuckList};
 
 use super::read::{self, NOT_FOUND};
@@ -34,12 +35,19 @@ fn known(shared: &Shared, name: &str) -> ApiResult<String> {
     read::get(shared, name).map(|_| name.to_owned()).ok_or_else(|| ApiError::not_found(NOT_FOUND))
 }
 
-async fn list(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
+async fn list(
+    shared: web::Data<Shared>,
+    role: web::ReqData<Role>,
+    name: web::Path<String>,
+) -> ApiResult<HttpResponse> {
     let question = Question::Stuck(known(&shared, &name)?);
     let (lists, unreachable) = gather::<StuckList>(&*shared.node, &question, None).await;
     let total = lists.iter().map(|(_, list)| list.total).sum();
     let mut data: Vec<_> = lists.into_iter().flat_map(|(_, list)| list.data).collect();
     data.sort_by(|a, b| a.since.cmp(&b.since));
+    if *role != Role::Administrator {
+        data.iter_mut().for_each(|stuck| stuck.payload.clear());
+    }
     Ok(HttpResponse::Ok().json(StuckList { data, total, unreachable }))
 }
 

@@ -17,6 +17,7 @@ use super::{Case, ENCRYPTED_KEY, Section, fixed_key, run, start};
 pub(super) const KINDS: [&str; 3] = ["ssl", "wss", "https"];
 
 /// Two CAs, `ours` and `other`. Each has issued one certificate for `key`, and a list that revokes it.
+/// A second certificate of each has the name `member.example`.
 #[derive(Clone)]
 pub(super) struct Files(Arc<tempfile::TempDir>);
 
@@ -34,6 +35,8 @@ impl Files {
             let mut params = CertificateParams::new(["127.0.0.1".to_owned()])?;
             params.serial_number = Some(1.into());
             write(name, &params.signed_by(&key, &ca)?.pem())?;
+            let member = CertificateParams::new(["member.example".to_owned()])?;
+            write(&format!("{name}-member"), &member.signed_by(&key, &ca)?.pem())?;
             write(&format!("{name}-ca"), &ca.pem())?;
             write(
                 &format!("{name}-crl"),
@@ -210,10 +213,19 @@ fn command_line_shows_its_client_certificate_and_an_unusable_ca_is_an_error() ->
 
 #[test]
 fn node_joins_only_with_a_certificate_of_the_clusters_own_ca() -> Result<()> {
+    only_members_join("", ["ours", "other"], "UnknownCA")
+}
+
+#[test]
+fn node_joins_only_with_a_certificate_that_has_the_member_name() -> Result<()> {
+    only_members_join("member_name = member.example", ["ours-member", "ours"], "BadCertificate")
+}
+
+fn only_members_join(setting: &str, [good, bad]: [&str; 2], refusal: &str) -> Result<()> {
     let (files, dir) = (Files::new()?, tempfile::tempdir()?);
     let node = |name: &str, certificate: &str, flags: &[&str]| {
         let ssl = format!(
-            "cluster.ssl {{ cacertfile = @ours-ca, certfile = @{certificate}, keyfile = @key }}"
+            "cluster.ssl {{ cacertfile = @ours-ca, certfile = @{certificate}, keyfile = @key, {setting} }}"
         );
         let options = NodeOptions {
             name: format!("{name}@127.0.0.1"),
@@ -224,14 +236,14 @@ fn node_joins_only_with_a_certificate_of_the_clusters_own_ca() -> Result<()> {
         };
         Node::new(&dir.path().join(name), options)
     };
-    let mut first = node("n1", "ours", &["--init"])?;
+    let mut first = node("n1", good, &["--init"])?;
     first.start()?;
     let join = ["--join", &first.addresses().cluster.to_string()];
-    let (mut stranger, mut second) = (node("n3", "other", &join)?, node("n2", "ours", &join)?);
+    let (mut stranger, mut second) = (node("n3", bad, &join)?, node("n2", good, &join)?);
     stranger.spawn()?;
     second.start()?;
     cluster_tests::harness::eventually(WAIT_TIMEOUT, || {
-        anyhow::ensure!(stranger.log().contains("UnknownCA"), "{}", stranger.log());
+        anyhow::ensure!(stranger.log().contains(refusal), "{}", stranger.log());
         Ok(())
     })?;
     assert_eq!(

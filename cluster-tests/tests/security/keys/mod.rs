@@ -47,6 +47,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "cluster.ssl.cacertfile cluster.ssl.certfile cluster.ssl.keyfile",
         "node_joins_only_with_a_certificate_of_the_clusters_own_ca",
     ),
+    ("cluster.ssl.member_name", "node_joins_only_with_a_certificate_that_has_the_member_name"),
     ("insecure", "non_loopback_api_requires_tls_or_the_insecure_setting"),
     ("dev", "dev_mode_restricts_all_listeners_to_loopback"),
     ("api_key.bootstrap_file", "api_key_is_revoked_when_removed_from_the_bootstrap_file"),

@@ -118,6 +118,9 @@ settings! {
         "certfile" => certfile: Option<PathBuf> = None,
         /// The private key of `certfile`.
         "keyfile" => keyfile: Option<PathBuf> = None,
+        /// A DNS name that the certificate of every member has as an alternative name. Set it if
+        /// the CA issues other certificates too; without it, any of them can join the cluster.
+        "member_name" => member_name: Option<String> = None,
     }
 }
 

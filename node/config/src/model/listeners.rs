@@ -49,8 +49,8 @@ settings! {
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 1883),
         /// Maximum concurrent connections. Set it to reserve capacity for other listeners.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
-        /// A prefix for all topics of this listener's clients, such as `${username}/` or
-        /// `${clientid}/`. Use it to isolate tenants from each other.
+        /// A prefix for all topics of this listener's clients, such as `${username}/`. Use it to
+        /// isolate tenants from each other. `${clientid}` works too, but clients choose their IDs.
         "mountpoint" => mountpoint: String = String::new(),
         /// Rate of new connections per node, such as `1000/s`; further ones wait. Set it to
         /// smooth reconnect storms.
@@ -89,8 +89,8 @@ settings! {
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 8883),
         /// Maximum concurrent connections. Set it to reserve capacity for other listeners.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
-        /// A prefix for all topics of this listener's clients, such as `${username}/` or
-        /// `${clientid}/`. Use it to isolate tenants from each other.
+        /// A prefix for all topics of this listener's clients, such as `${username}/`. Use it to
+        /// isolate tenants from each other. `${clientid}` works too, but clients choose their IDs.
         "mountpoint" => mountpoint: String = String::new(),
         /// Rate of new connections per node, such as `1000/s`; further ones wait. Set it to
         /// smooth reconnect storms.
@@ -131,8 +131,8 @@ settings! {
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 8083),
         /// Maximum concurrent connections. Set it to reserve capacity for other listeners.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
-        /// A prefix for all topics of this listener's clients, such as `${username}/` or
-        /// `${clientid}/`. Use it to isolate tenants from each other.
+        /// A prefix for all topics of this listener's clients, such as `${username}/`. Use it to
+        /// isolate tenants from each other. `${clientid}` works too, but clients choose their IDs.
         "mountpoint" => mountpoint: String = String::new(),
         /// Rate of new connections per node, such as `1000/s`; further ones wait. Set it to
         /// smooth reconnect storms.
@@ -173,8 +173,8 @@ settings! {
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 8084),
         /// Maximum concurrent connections. Set it to reserve capacity for other listeners.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
-        /// A prefix for all topics of this listener's clients, such as `${username}/` or
-        /// `${clientid}/`. Use it to isolate tenants from each other.
+        /// A prefix for all topics of this listener's clients, such as `${username}/`. Use it to
+        /// isolate tenants from each other. `${clientid}` works too, but clients choose their IDs.
         "mountpoint" => mountpoint: String = String::new(),
         /// Rate of new connections per node, such as `1000/s`; further ones wait. Set it to
         /// smooth reconnect storms.
@@ -291,8 +291,9 @@ settings! {
         /// Refuse clients that do not request the subprotocol `mqtt`. Turn it off for client
         /// libraries that omit it.
         "fail_if_no_subprotocol" => fail_if_no_subprotocol: bool = true,
-        /// Accepted `Origin` headers, as `https://HOST`; empty accepts any. Set it to restrict
-        /// which websites may connect. Clients other than browsers send no origin.
+        /// Accepted `Origin` headers, as `https://HOST`; empty accepts any, or with `dev` those of
+        /// this machine. Set it to restrict which websites may connect. Clients other than browsers
+        /// send no origin.
         "allowed_origins" => allowed_origins: Vec<String> = vec![],
     }
 }

@@ -88,3 +88,12 @@ fn environment_switches_a_setting_off() {
     let env = [("EMQX_FLAPPING_DETECT__WINDOW_TIME", "disabled")];
     assert!(Files::default().load(&env, Flags::default()).is_ok());
 }
+
+#[test]
+fn implied_listener_stays_closed_beside_one_with_a_mountpoint() {
+    let tenants = r#"listeners.tcp.tenants { bind = 1884, mountpoint = "t/${username}/" }"#;
+    let is_open = |text: &str| config(text).config.listeners.tcp["default"].enable;
+    assert!(!is_open(tenants));
+    assert!(is_open(&format!("{tenants}\nlisteners.tcp.default.enable = true")));
+    assert!(is_open("listeners.tcp.other.bind = 1884"));
+}
