@@ -290,6 +290,15 @@ pub trait Node: Send + Sync + 'static {
     fn broker(&self) -> BrokerHandle;
     /// Evaluates this node's access rules for a client, an action and a topic.
     fn check_access(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision;
+    /// The first denial that keeps some messages from an allowed subscription to a plain filter.
+    fn narrowing(
+        &self,
+        _client: (&ClientInfo, Option<&spanmq_access::Grant>),
+        _qos: u8,
+        _filter: &str,
+    ) -> Option<Decision> {
+        None
+    }
     /// The access rules in force on this node.
     fn access_rules(&self) -> RulesView;
     /// The authenticators, rule sources and authorization settings of this node.

@@ -195,6 +195,10 @@ metrics! {
     queue_reads_delayed: Counter,
     /// Messages sent to clients.
     messages_sent: Counter,
+    /// New messages that the rules kept from a subscriber, or from the chosen member of a shared group.
+    messages_withheld: Counter,
+    /// Times that a queued message was set aside, because its client may not read it at present.
+    messages_parked: Counter,
     /// Messages forwarded to other nodes.
     messages_forwarded: Counter,
     /// Messages passed to links.

@@ -326,6 +326,15 @@ impl Node for ApiPort {
         self.access.check(client, action, topic)
     }
 
+    fn narrowing(
+        &self,
+        client: (&ClientInfo, Option<&spanmq_access::Grant>),
+        qos: u8,
+        filter: &str,
+    ) -> Option<Decision> {
+        self.access.narrowing(client, qos, filter)
+    }
+
     fn access_rules(&self) -> RulesView {
         self.access.rules()
     }

@@ -264,9 +264,22 @@ pub struct AccessDecision {
     /// The line on which the matching rule begins, or its number in its rule set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub line: Option<u32>,
+    /// For an allowed subscription, the first rule that denies some of its messages. Absent if it
+    /// gets all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub narrowed_by: Option<NarrowingRule>,
     /// The connection that supplied the client's details. Absent if none was used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<CheckedConnection>,
+}
+
+/// A deny rule that keeps some messages from a subscription.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NarrowingRule {
+    /// The file that contains the rule, or its rule set.
+    pub file: String,
+    /// The line on which the rule begins, or its number in its rule set.
+    pub line: u32,
 }
 
 /// The connection that an access check was made for.

@@ -4,8 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use spanmq_access::{Action, Cause, ClientInfo, Decision};
-use spanmq_api_model::{AccessCheckQuery, AccessDecision, CheckedConnection};
+use spanmq_api_model::{AccessCheckQuery, AccessDecision, CheckedConnection, NarrowingRule};
 use spanmq_mqtt::ports::Client;
+use spanmq_topic::Subscription;
 
 use crate::error::{ApiError, ApiResult};
 use crate::ports::Node;
@@ -65,8 +66,25 @@ pub(crate) fn check(
         cause: cause.to_owned(),
         file,
         line,
+        narrowed_by: narrowing(node, (&client, connected), action, &query.topic)
+            .filter(|_| decision.is_allowed()),
         connection,
     })
+}
+
+fn narrowing(
+    node: &dyn Node,
+    (client, connected): (&ClientInfo, Option<&Client>),
+    action: Action,
+    topic: &str,
+) -> Option<NarrowingRule> {
+    let Action::Subscribe { qos } = action else { return None };
+    let (grant, filter) =
+        (connected.and_then(|it| it.grant.as_deref()), Subscription::parse(topic));
+    match node.narrowing((client, grant), qos, filter.ok()?.filter())?.cause {
+        Cause::Rule { file, line } => Some(NarrowingRule { file: file.to_string(), line }),
+        _ => None,
+    }
 }
 
 fn client(query: &AccessCheckQuery, connected: Option<&Client>) -> ApiResult<ClientInfo> {

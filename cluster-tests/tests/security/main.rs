@@ -3,6 +3,7 @@
 
 mod access;
 mod client_certificates;
+mod deliveries;
 mod keys;
 mod limits;
 mod logins;

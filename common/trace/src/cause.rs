@@ -120,6 +120,7 @@ causes! {
     Again = "again", "a retransmission";
     Rejected = "rejected", "the client has rejected it";
     MayNotReceive = "may_not_receive", "the rules do not let the client receive this topic";
+    Parked = "parked", "it stays queued until the rules let the client receive this topic again";
     Reassigned = "reassigned", "its session has ended, so the message goes back to its shared group";
     NoLocal = "no_local", "its subscription excludes its own messages";
     SubscriberLeft = "subscriber_left", "the subscription has ended while the message was on its way";

@@ -62,6 +62,7 @@ export interface Decision {
   cause: string;
   file?: string;
   line?: number;
+  narrowed_by?: { file: string; line: number };
   connection?: { username?: string };
 }
 

@@ -186,6 +186,7 @@ export const enAdmin = {
   "check.rule": "{file}, line {line}",
   "action.all": "Publish and subscribe",
   "check.note": "If the client is connected, its connection supplies the empty fields.",
+  "check.narrowed": "Narrowed: a rule denies some of its messages ({rule}).",
   "check.connected": "Checked as the connected client (username: {name}).",
   "check.set": "{owner}, rule {line}",
   "rule_set.title": "Rules per user and client",

@@ -109,6 +109,7 @@ export const CAUSES: Record<string, string> = {
   again: "重传",
   rejected: "客户端拒收了它",
   may_not_receive: "授权规则不允许该客户端接收此主题",
+  parked: "消息留在队列中，直到授权规则重新允许该客户端接收此主题",
   reassigned: "会话已结束，消息退回共享订阅组",
   no_local: "其订阅不接收自己发布的消息",
   subscriber_left: "消息还在途中时订阅已结束",

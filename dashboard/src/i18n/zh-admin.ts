@@ -188,6 +188,7 @@ export const zhAdmin: Record<keyof typeof enAdmin, string> = {
   "check.rule": "{file}，第 {line} 行",
   "action.all": "发布和订阅",
   "check.note": "如果客户端在线，留空的字段取自其连接。",
+  "check.narrowed": "订阅受限：有规则拒绝其中部分消息（{rule}）。",
   "check.connected": "已按在线客户端检查（用户名：{name}）。",
   "check.set": "{owner}，第 {line} 条规则",
   "rule_set.title": "按用户和客户端设置的规则",

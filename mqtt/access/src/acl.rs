@@ -3,8 +3,8 @@
 //! The first matching rule wins. `$SYS/#` and `$LINK/#` are denied unless an allow rule names them
 //! explicitly: `{allow, all}`, a placeholder and `no_match = allow` do not grant access to them.
 //!
-//! As in EMQX, a deny rule does not narrow a wider subscription: after
-//! `{deny, all, subscribe, ["a/b"]}.` a client may still be allowed `a/#`. Prefer allow rules.
+//! After `{deny, all, subscribe, ["a/b"]}.` a client may still be allowed `a/#`. That subscription is
+//! *narrowed*: a [`Reader`] decides on each of its messages.
 
 mod compile;
 mod error;
@@ -14,6 +14,7 @@ mod json;
 mod lexer;
 mod lint;
 mod pattern;
+mod reader;
 mod rule;
 mod set;
 mod term;
@@ -26,6 +27,7 @@ use crate::client::{Action, ClientInfo, Subject};
 pub use error::{AclError, Place};
 pub use inquiry::Inquiry;
 pub use json::BadClientAcl;
+pub use reader::Reader;
 use rule::Rule;
 pub use set::{BadRule, RuleOwner, RuleSet};
 
@@ -191,11 +193,6 @@ impl Acl {
                 Err(_) => Decision { permission: Permission::Deny, cause: Cause::Malformed },
             },
         }
-    }
-
-    /// Checks whether the subscribe rules let a client receive a message with this topic name.
-    pub fn check_delivery(&self, client: &Subject<'_>, qos: u8, topic: &str) -> Decision<&str> {
-        self.decide(client, Action::Subscribe { qos }, topic)
     }
 
     /// Whether a rule depends on the listener or the certificate of a connection.

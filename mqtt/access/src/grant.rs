@@ -1,6 +1,7 @@
 //! What an HTTP response or a token grants one connection: an ACL, attributes and an expiry time.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -14,6 +15,10 @@ use crate::client::{Action, Subject};
 const RIGHTS_END: &str = "\0rights_end_ms";
 /// The hidden client attribute that holds the maximum age of messages for the client.
 const MAX_AGE: &str = "\0max_age_s";
+
+/// Takes the place of a grant's ACL once its permissions have expired.
+static EXPIRED: LazyLock<Option<Acl>> =
+    LazyLock::new(|| Acl::parse("expired token", "{deny, all}.").ok());
 
 /// The ACL, attributes and expiry of a login. Serialized when the connection is relayed to another
 /// node.
@@ -74,8 +79,7 @@ impl Grant {
             .parse()
             .ok()
             .filter(|end_ms: &u64| *end_ms <= now_ms && !self.has_expired)?;
-        let acl = Acl::parse("expired token", "{deny, all}.").ok();
-        Some(Self { source: self.source.clone(), acl, has_expired: true })
+        Some(Self { has_expired: true, ..self.clone() })
     }
 
     /// The grant as it was at the login, if this is a result of [`Self::without_rights`].
@@ -104,6 +108,11 @@ impl Grant {
         &self.source.client_attrs
     }
 
+    /// The ACL of the login, also after its expiry, which ends no subscription.
+    pub fn acl(&self) -> Option<&Acl> {
+        self.acl.as_ref()
+    }
+
     /// The decision of the client's own ACL, if one of its rules matches.
     pub fn check(
         &self,
@@ -111,7 +120,8 @@ impl Grant {
         action: Action,
         topic: &str,
     ) -> Option<Decision<&str>> {
-        Some(self.acl.as_ref()?.check_subject(client, action, topic)).filter(Decision::is_final)
+        let acl = if self.has_expired { &*EXPIRED } else { &self.acl };
+        Some(acl.as_ref()?.check_subject(client, action, topic)).filter(Decision::is_final)
     }
 }
 

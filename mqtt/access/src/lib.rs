@@ -25,8 +25,8 @@ mod users;
 mod verified;
 
 pub use acl::{
-    Acl, AclError, BadClientAcl, BadRule, Cause, Decision, Inquiry, Permission, Place, RuleOwner,
-    RuleSet, is_reserved,
+    Acl, AclError, BadClientAcl, BadRule, Cause, Decision, Inquiry, Permission, Place, Reader,
+    RuleOwner, RuleSet, is_reserved,
 };
 pub use api_key::{
     ApiKey, ApiKeyError, ApiKeyLine, ApiSecretHash, COMMENT, Role, UnknownRole,

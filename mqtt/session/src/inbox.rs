@@ -6,6 +6,7 @@
 //! space, both queues are still sent in overall arrival order.
 
 pub(crate) mod browse;
+mod parked;
 mod restore;
 mod spilled;
 
@@ -209,13 +210,20 @@ impl Inbox {
 
     /// Spills the QoS 1 and 2 messages that are in memory. Requires [`Self::can_unload`].
     pub(crate) fn unload(&mut self, cap_s: Option<u32>) {
-        let mut older = Spilled::default();
-        for queued in std::mem::take(&mut self.acked) {
+        let acked = std::mem::take(&mut self.acked);
+        let older = self.spill(acked, cap_s);
+        self.spilled.prepend(older);
+    }
+
+    /// Releases the messages of entries that were taken from `acked`.
+    fn spill(&mut self, taken: VecDeque<Queued>, cap_s: Option<u32>) -> Spilled {
+        let mut spilled = Spilled::default();
+        for queued in taken {
             self.bytes -= queued.size();
             let expiry = queued.expiry(cap_s);
-            older.push_back(queued.entry, expiry);
+            spilled.push_back(queued.entry, expiry);
         }
-        self.spilled.prepend(older);
+        spilled
     }
 
     /// Pops the next message in arrival order, or only QoS 0 if `window_has_room` is false.

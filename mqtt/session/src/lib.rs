@@ -60,3 +60,16 @@ pub use window::{AckOutcome, PubrecOutcome, WindowLimit};
 fn remove_at<T>(queue: &mut std::collections::VecDeque<T>, index: usize) -> Option<T> {
     if index == 0 { queue.pop_front() } else { queue.remove(index) }
 }
+
+/// Merges two sequences that are sorted by `key`.
+fn merge_sorted<T>(
+    one: impl Iterator<Item = T>,
+    other: impl Iterator<Item = T>,
+    key: impl Fn(&T) -> u64,
+) -> impl Iterator<Item = T> {
+    let (mut one, mut other) = (one.peekable(), other.peekable());
+    std::iter::from_fn(move || {
+        let first = one.next_if(|it| other.peek().is_none_or(|next| key(it) < key(next)));
+        first.or_else(|| other.next())
+    })
+}

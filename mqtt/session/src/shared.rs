@@ -75,6 +75,14 @@ impl SharedPicker {
         (self.sticky, self.state) = (Some(key(member)), state);
         Some(member)
     }
+
+    /// Takes the last turn back, because its member is skipped. Otherwise each skip would also cost the
+    /// next member its turn.
+    pub fn rewind(&mut self) {
+        if self.strategy == SharedStrategy::RoundRobin {
+            self.state = self.state.wrapping_sub(1);
+        }
+    }
 }
 
 /// 2⁶⁴ divided by the golden ratio: the step of a Weyl sequence (SplitMix64).

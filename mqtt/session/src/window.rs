@@ -20,10 +20,14 @@ pub(crate) struct Flight {
 
 #[derive(Debug)]
 pub(crate) struct Window {
-    /// Unacknowledged publishes, in the order in which they were first sent [MQTT-4.6.0-1].
+    /// Unacknowledged publishes. Those to retransmit are in arrival order, which is the order in which
+    /// they were first sent [MQTT-4.6.0-1], unless one was parked before that.
     unacked: VecDeque<Flight>,
     /// How many entries at the front of `unacked` were sent on the current connection.
     sent: usize,
+    /// Publishes of earlier connections that the client may not read at present, oldest first. They
+    /// keep their packet IDs, but take no room in the window.
+    parked: Vec<Flight>,
     /// QoS 2 flows that await PUBCOMP, in the order of their PUBRECs [MQTT-4.6.0-4].
     released: VecDeque<Released>,
     /// How many entries at the front of `released` had their PUBREL sent on the current connection.
@@ -39,6 +43,7 @@ impl Default for Window {
         Self {
             unacked: VecDeque::new(),
             sent: 0,
+            parked: Vec::new(),
             released: VecDeque::new(),
             released_sent: 0,
             bytes: 0,
@@ -70,13 +75,67 @@ impl Window {
 
     /// The number of open flows, including those from earlier connections.
     pub(crate) fn len(&self) -> usize {
-        self.unacked.len() + self.released.len()
+        self.unacked.len() + self.released.len() + self.parked.len()
+    }
+
+    pub(crate) fn parked(&self) -> &[Flight] {
+        &self.parked
+    }
+
+    /// All unacknowledged publishes, parked or not, in no order.
+    pub(crate) fn flights(&self) -> impl Iterator<Item = &Flight> {
+        self.unacked.iter().chain(&self.parked)
+    }
+
+    /// Parks the pending retransmissions that do not pass.
+    pub(crate) fn park(&mut self, passes: impl Fn(&Queued) -> bool) {
+        for flight in self.unacked.split_off(self.sent) {
+            if passes(&flight.queued) {
+                self.unacked.push_back(flight);
+            } else {
+                self.bytes -= flight.queued.size();
+                self.parked.push(flight);
+            }
+        }
+        self.parked.sort_by_key(|it| it.queued.entry.seq);
+    }
+
+    /// Makes the parked publishes pending retransmissions again.
+    pub(crate) fn unpark(&mut self) {
+        for Flight { packet_id, queued } in std::mem::take(&mut self.parked) {
+            self.add(packet_id, queued);
+        }
+        self.sort_unsent();
+    }
+
+    /// Puts the pending retransmissions in arrival order.
+    pub(crate) fn sort_unsent(&mut self) {
+        if self.next_unsent().is_some() {
+            self.unacked.make_contiguous()[self.sent..].sort_by_key(|it| it.queued.entry.seq);
+        }
+    }
+
+    /// Returns a parked publish with this QoS to the window, and gives its index. The caller must end
+    /// or release it, so that it is not sent.
+    #[cold]
+    pub(crate) fn recall(&mut self, packet_id: u16, qos: QoS) -> Option<usize> {
+        let is_meant = |it: &Flight| it.packet_id == packet_id && it.queued.entry.qos == qos;
+        let flight = self.parked.remove(self.parked.iter().position(is_meant)?);
+        self.add(packet_id, flight.queued);
+        Some(self.unacked.len() - 1)
+    }
+
+    /// Whether a packet ID is left. Parked flows can use up those of the largest window.
+    #[inline]
+    pub(crate) fn has_free_id(&self) -> bool {
+        self.free_run > 0 || self.len() < ALL_IDS.len()
     }
 
     /// Marks all flows for retransmission. Called when a connection begins or ends.
     pub(crate) fn restart(&mut self) {
         self.sent = 0;
         self.released_sent = 0;
+        self.unpark();
         if self.unacked.is_empty() && self.unacked.capacity() > 16 {
             self.unacked = VecDeque::new();
         }
@@ -149,7 +208,7 @@ impl Window {
 
     /// The number of consecutive free packet IDs starting at `id`.
     fn run_from(&self, id: u16) -> u16 {
-        let unacked = self.unacked.iter().map(|flight| flight.packet_id);
+        let unacked = self.flights().map(|flight| flight.packet_id);
         let used = unacked.chain(self.released.iter().map(|flow| flow.packet_id));
         used.map(|used| distance(id, used)).min().unwrap_or(u16::MAX)
     }

@@ -210,9 +210,21 @@ pub trait Authorize: Send + Sync + 'static {
         Box::pin(std::future::ready(Ruling { refusal, ttl: Duration::ZERO }))
     }
 
-    /// Whether a message on this topic may be delivered to a subscription with this QoS. For a
-    /// topic filter, whether the rules allow every topic that it matches.
-    fn may_receive(&self, _client: &Client, _qos: QoS, _topic: &str) -> bool {
+    /// Whether the rules may deny some messages of an allowed subscription, so that each needs
+    /// [`Self::may_receive`] (A7).
+    fn is_narrowed(&self, _client: &Client, _qos: QoS, _filter: &str) -> bool {
+        false
+    }
+
+    /// Whether the client may read a message on this topic: through its subscription to `filter`, or
+    /// else by the rules for the topic alone. Consults no external service.
+    fn may_receive(
+        &self,
+        _client: &Client,
+        _qos: QoS,
+        _filter: Option<&str>,
+        _topic: &str,
+    ) -> bool {
         true
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct Group {
     /// The [`Self::candidates`] for a first attempt, so that a pick costs the same in any group.
     preferred: Vec<usize>,
     subgroups: Vec<Subgroup>,
-    picker: SharedPicker,
+    pub(super) picker: SharedPicker,
 }
 
 /// The members that are connected to one node.
@@ -107,6 +107,10 @@ impl Group {
     /// Whether a member is connected. The preferred members are all online, or all offline.
     pub(super) fn has_online_member(&self) -> bool {
         self.preferred.first().is_some_and(|at| self.members[*at].online)
+    }
+
+    pub(super) fn has_subgroup(&self, node: &str) -> bool {
+        self.subgroups.iter().any(|it| *it.node == *node)
     }
 
     /// Picks the member that gets the message; `None` if the slots of all are in `tried`.

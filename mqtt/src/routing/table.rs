@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use spanmq_hash::HashMap;
-use spanmq_session::{MatchedOptions, Message, SharedPicker, SharedStrategy, SubscriptionOptions};
+use spanmq_session::{
+    MatchedOptions, Message, QoS, SharedPicker, SharedStrategy, SubscriptionOptions,
+};
 use spanmq_state::subgroup;
 use spanmq_topic::{FilterTable, LastMatch, SharedFilter, Subscription, TopicFilter};
 
@@ -178,21 +180,18 @@ impl Table {
         changed.then(|| group.changed())
     }
 
-    /// The delivery options for a member of a shared group.
-    pub(crate) fn options_of(
-        &self,
-        slot: u32,
-        filter: &Arc<SharedFilter>,
-    ) -> Option<MatchedOptions> {
-        let group = self.shared.get(filter)?;
-        let member = group.members.iter().find(|member| member.slot == slot)?;
-        Some(member.options.matched(false)?.for_shared(group.filter.clone()))
+    /// The slots of a group's members, with their QoS. A subgroup stands for its whole group.
+    pub(crate) fn members(&self, filter: &SharedFilter) -> impl Iterator<Item = (u32, QoS)> {
+        let group = self.shared.get(filter).or_else(|| {
+            let node = subgroup::node_of(&filter.group)?;
+            self.shared.get(&whole_group(filter)?).filter(|it| it.has_subgroup(node))
+        });
+        group.into_iter().flat_map(|it| &it.members).map(|it| (it.slot, it.options.qos))
     }
 
-    /// Whether a group has a connected member on this worker other than `slot`.
-    pub(crate) fn has_other_member(&self, shared: &SharedFilter, slot: u32) -> bool {
-        let members = self.shared.get(shared).map_or(&[][..], |group| &group.members);
-        members.iter().any(|member| member.slot != slot && member.online)
+    /// Takes the last turn in a group back, because its member is skipped.
+    pub(crate) fn rewind(&mut self, filter: &SharedFilter) {
+        self.shared.get_mut(filter).into_iter().for_each(|it| it.picker.rewind());
     }
 
     /// Whether a group has a connected member on this worker.

@@ -166,6 +166,24 @@ impl ViewReader {
         }
     }
 
+    /// Like [`Self::members`], as if the workers in the bit mask `passed` had none.
+    pub(crate) fn members_besides(
+        &self,
+        filter: &SharedFilter,
+        passed: u64,
+        into: &mut Vec<Share>,
+    ) {
+        into.clear();
+        if let Some(view) = self.handle.enter()
+            && let Some(workers) = view.shared.get(filter)
+        {
+            let others = workers.iter().filter(|of| passed >> of.worker & 1 == 0);
+            let online = others.clone().any(|of| of.online > 0);
+            let count = |of: &Members| if online { of.online } else { of.members };
+            into.extend(others.map(|of| (u64::from(of.worker), count(of))));
+        }
+    }
+
     /// The number of a group's members on all workers.
     pub(crate) fn count(&self, filter: &SharedFilter) -> MemberCount {
         let view = self.handle.enter();

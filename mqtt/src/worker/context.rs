@@ -229,6 +229,7 @@ impl HomeCx {
             || !self.v3_refused.is_empty()
             || !self.groups.backlog.is_empty()
             || !self.groups.overflow.is_empty()
+            || !self.groups.unread.is_empty()
             || self.groups.leftovers.has_waiting()
             || self.unloading.front().is_some_and(|(batch, _)| self.store.has_answered(*batch))
     }

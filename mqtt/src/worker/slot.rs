@@ -1,6 +1,7 @@
 //! The sessions of one worker, and the connections of those whose clients are online.
 
 mod detached;
+mod narrowed;
 mod portion;
 mod residence;
 mod suspended;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use indexmap::IndexMap;
+use narrowed::Narrowed;
 use portion::Pacing;
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
@@ -67,6 +69,8 @@ pub(crate) struct Slot {
     /// The operations that were denied to the client since it last connected.
     pub(crate) denied: crate::worker::denied::Denied,
     pub(super) suspended: Option<Box<Suspended>>,
+    /// Present if the rules deny some messages of a subscription.
+    pub(super) narrowed: Option<Box<Narrowed>>,
     /// Retained messages that are still to be delivered.
     pub(super) replays: Option<Box<Replays>>,
     pub(super) corrections: Option<Box<Corrections>>,
@@ -149,6 +153,7 @@ impl Slot {
             full: None,
             denied: crate::worker::denied::Denied::default(),
             suspended: None,
+            narrowed: None,
             replays: None,
             corrections: None,
             dropped: 0,

@@ -100,6 +100,12 @@ pub(super) fn withheld(message: &Message, client: &Client) {
     at_subscriber(message, client, Step::new(Kind::Denied).cause(Cause::MayNotReceive));
 }
 
+/// Reports a queued message that waits for its subscriber's right to receive it.
+#[cold]
+pub(super) fn parked(message: &Message, client: &Client) {
+    not_sent(message, client, Cause::Parked);
+}
+
 /// Reports a subscriber that is left out.
 #[cold]
 pub(super) fn not_sent(message: &Message, client: &Client, cause: Cause) {

@@ -162,6 +162,18 @@ impl Access {
         self.rules.in_force.load().check(&client.subject(), action, topic).into_owned()
     }
 
+    /// The first denial that keeps some messages from an allowed subscription to a plain filter.
+    pub fn narrowing(
+        &self,
+        (client, grant): (&ClientInfo, Option<&spanmq_access::Grant>),
+        qos: u8,
+        filter: &str,
+    ) -> Option<Decision> {
+        let rules = self.rules.in_force.load();
+        let reader = rules.reader((client.subject(), grant), qos, filter);
+        reader.narrowing(filter, false).map(Decision::into_owned)
+    }
+
     /// The scheme of the password hashes that are imported over REST.
     pub fn import_scheme(&self) -> HashScheme {
         self.logins.load().import_scheme()

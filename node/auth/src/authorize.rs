@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use spanmq_access::http::{HttpDecision, Response};
 use spanmq_access::{
-    Acl, Action, ClientInfo, Decision, Inquiry, Permission, Subject, Values, is_reserved,
+    Acl, Action, ClientInfo, Decision, Grant, Inquiry, Permission, Reader, Subject, Values,
+    is_reserved,
 };
 use spanmq_link_protocol::ids::belongs_to_link;
 use spanmq_mqtt::ports::{self, Authorize, BoxFuture, Client, Refused, Ruling};
@@ -42,6 +43,16 @@ fn convert(action: ports::Action) -> Action {
         ports::Action::Publish { qos, retain } => Action::Publish { qos: qos as u8, retain },
         ports::Action::Subscribe { qos } => Action::Subscribe { qos: qos as u8 },
     }
+}
+
+/// A service that allows everything must not grant access to `$LINK` topics.
+fn is_closed_to_services(topic: &str) -> bool {
+    is_reserved(topic) && topic.starts_with("$LINK")
+}
+
+/// Whether the client stands for a session from the journal, and has only its ID and its principal.
+fn is_recovered(client: &Client) -> bool {
+    client.peer.is_none() && client.listener.is_empty()
 }
 
 /// The rules that apply to one request.
@@ -92,10 +103,7 @@ impl InForce {
                         return Ok(decision);
                     }
                 }
-                // Skip HTTP services for superusers and for `$LINK` topics; a service that allows
-                // everything must not grant access to those topics.
-                Source::Http(_)
-                    if client.is_superuser || is_reserved(topic) && topic.starts_with("$LINK") => {}
+                Source::Http(_) if client.is_superuser || is_closed_to_services(topic) => {}
                 Source::Http(service) => ignored = ignored.checked_sub(1).ok_or(service)?,
             }
         }
@@ -122,21 +130,6 @@ impl InForce {
         }
     }
 
-    /// The first decision of a source that is not an HTTP service.
-    fn decide_locally<'a>(
-        &'a self,
-        Applicable { leading, acl, skips_copies }: Applicable<'a>,
-        by_rules: impl Fn(&'a Acl) -> Decision<&'a str>,
-        by_database: impl Fn(bool) -> Option<Decision<&'a str>>,
-    ) -> Decision<&'a str> {
-        let leading = leading.iter().find_map(|source| match source {
-            Source::Rules(acl) => Some(by_rules(acl)).filter(Decision::is_final),
-            Source::Database if self.database.len() > 0 => by_database(skips_copies),
-            Source::Database | Source::Http(_) => None,
-        });
-        leading.unwrap_or_else(|| by_rules(acl))
-    }
-
     /// Authorizes an action without asking HTTP services.
     pub(crate) fn check(
         &self,
@@ -144,21 +137,42 @@ impl InForce {
         action: Action,
         topic: &str,
     ) -> Decision<&str> {
-        self.decide_locally(
-            self.applicable(client, topic),
-            |acl| acl.check_subject(client, action, topic),
-            |skips_copies| self.by_database(client, action, topic, skips_copies),
-        )
+        let Applicable { leading, acl, skips_copies } = self.applicable(client, topic);
+        let leading = leading.iter().find_map(|source| match source {
+            Source::Rules(acl) => {
+                Some(acl.check_subject(client, action, topic)).filter(Decision::is_final)
+            }
+            Source::Database if self.database.len() > 0 => {
+                self.by_database(client, action, topic, skips_copies)
+            }
+            Source::Database | Source::Http(_) => None,
+        });
+        leading.unwrap_or_else(|| acl.check_subject(client, action, topic))
     }
 
-    fn check_delivery(&self, client: &Subject<'_>, qos: u8, topic: &str) -> Decision<&str> {
-        self.decide_locally(
-            self.applicable(client, topic),
-            |acl| acl.check_delivery(client, qos, topic),
-            |skips_copies| {
-                self.database.check(client, Action::Subscribe { qos }, topic, skips_copies)
-            },
-        )
+    /// The sources that decide which messages on a topic or filter the client may read.
+    pub(crate) fn reader<'a>(
+        &'a self,
+        (client, grant): (Subject<'a>, Option<&'a Grant>),
+        qos: u8,
+        topic: &str,
+    ) -> Reader<'a> {
+        let Applicable { leading, acl, skips_copies } = self.applicable(&client, topic);
+        let mut reader = Reader::new(client, qos);
+        grant.and_then(Grant::acl).into_iter().for_each(|acl| reader.add_acl(acl));
+        for source in leading {
+            match source {
+                Source::Rules(acl) => reader.add_acl(acl),
+                Source::Database if self.database.len() == 0 => {}
+                Source::Database => {
+                    self.database.sets(&client, skips_copies).for_each(|it| reader.add_set(it));
+                }
+                Source::Http(_) if is_closed_to_services(topic) => {}
+                Source::Http(_) => reader.add_service(),
+            }
+        }
+        reader.add_acl(acl);
+        reader
     }
 
     /// The permission for a subscription, unless it depends on a detail that [`Inquiry`] ignores.
@@ -245,10 +259,25 @@ impl AccessPort {
     }
 
     /// Whether this client's subscriptions are authorized when a message is delivered, rather than
-    /// at SUBSCRIBE. Never true for clients authenticated by HTTP, by JWT or as a site, because the
-    /// ACL that they were granted at login is not stored with the session.
+    /// at SUBSCRIBE. Never true for clients authenticated by HTTP, by JWT or as a site.
     fn checks_on_delivery(&self, client: &Client) -> bool {
         self.access.rules.checks_on_delivery() && external_principal(&client.principal).is_none()
+    }
+
+    /// Whether the rules allow the client of a recovered session a filter, given as they see it. `None`
+    /// if that depends on a lost detail.
+    fn inquire(&self, client: &Client, qos: QoS, filter: &str) -> Option<bool> {
+        // The ACL that such a login has granted comes first, and is lost.
+        if external_principal(&client.principal).is_some() {
+            return None;
+        }
+        let (username, cert_common_name) = self.names_of(&client.principal);
+        let known = Subject { username, cert_common_name, ..subject(client) };
+        match self.access.rules.in_force.load().inquire(known, qos as u8, filter) {
+            Some(Permission::Allow) => Some(true),
+            _ if self.is_superuser(&client.principal) => Some(true),
+            permission => permission.map(|_| false),
+        }
     }
 
     /// Returns `None` if the decision requires asking an HTTP service.
@@ -280,20 +309,11 @@ impl Authorize for AccessPort {
     }
 
     fn allows_recovered(&self, client: &Client, qos: QoS, filter: &str) -> Option<bool> {
-        // The ACL that such a login has granted comes first, and is lost.
-        if external_principal(&client.principal).is_some() {
-            return None;
+        let filter = self.access.rules.in_force.load().seen(&client.principal, filter);
+        if self.checks_on_delivery(client) && !is_reserved(filter) {
+            return Some(true);
         }
-        let rules = self.access.rules.in_force.load();
-        let filter = rules.seen(&client.principal, filter);
-        let (username, cert_common_name) = self.names_of(&client.principal);
-        let known = Subject { username, cert_common_name, ..subject(client) };
-        match rules.inquire(known, qos as u8, filter) {
-            Some(Permission::Allow) => Some(true),
-            _ if self.checks_on_delivery(client) && !is_reserved(filter) => Some(true),
-            _ if self.is_superuser(&client.principal) => Some(true),
-            permission => permission.map(|_| false),
-        }
+        self.inquire(client, qos, filter)
     }
 
     fn catch_up(&self) -> BoxFuture<()> {
@@ -343,14 +363,28 @@ impl Authorize for AccessPort {
         })
     }
 
-    fn may_receive(&self, client: &Client, qos: QoS, topic: &str) -> bool {
-        if !self.checks_on_delivery(client) {
-            return true;
+    fn is_narrowed(&self, client: &Client, qos: QoS, filter: &str) -> bool {
+        if self.checks_on_delivery(client) {
+            return !client.is_superuser;
+        }
+        if !filter.contains(['+', '#']) {
+            return false;
         }
         let rules = self.access.rules.in_force.load();
-        rules.check_delivery(&subject(client), qos as u8, rules.seen(&client.principal, topic)).is_allowed()
-            // Look up superuser status by principal for a session restored from disk, which has no
-            // other client details until the client reconnects.
-            || client.peer.is_none() && self.is_superuser(&client.principal)
+        let seen = rules.seen(&client.principal, filter);
+        let reader = rules.reader((subject(client), client.grant.as_deref()), qos as u8, seen);
+        reader.narrowing(seen, seen != filter).is_some()
+    }
+
+    fn may_receive(&self, client: &Client, qos: QoS, filter: Option<&str>, topic: &str) -> bool {
+        let rules = self.access.rules.in_force.load();
+        let topic = rules.seen(&client.principal, topic);
+        // A subscription that no rule had to allow grants nothing.
+        let filter = filter.filter(|_| !self.checks_on_delivery(client));
+        let filter = filter.map(|it| rules.seen(&client.principal, it));
+        let reader = rules.reader((subject(client), client.grant.as_deref()), qos as u8, topic);
+        // In doubt, a recovered session queues the message. It is checked again when the client returns.
+        reader.may_read(filter, topic)
+            || is_recovered(client) && self.inquire(client, qos, topic) != Some(false)
     }
 }

@@ -137,9 +137,18 @@ impl Database {
         if client.is_superuser {
             return None;
         }
+        self.sets(client, skips_copies).find_map(|set| set.check(client, action, topic))
+    }
+
+    /// The compiled sets of a client, in the order in which they are checked.
+    pub(crate) fn sets<'a, 'b>(
+        &'a self,
+        client: &Subject<'b>,
+        skips_copies: bool,
+    ) -> impl Iterator<Item = &'a RuleSet> + use<'a, 'b> {
         self.sets_of(client)
-            .filter(|(_, entry)| !(skips_copies && entry.stored.is_copy()))
-            .find_map(|(owner, entry)| entry.rules(owner).check(client, action, topic))
+            .filter(move |(_, entry)| !(skips_copies && entry.stored.is_copy()))
+            .map(|(owner, entry)| entry.rules(owner))
     }
 
     /// Adds the client's sets to an inquiry. If its username is unknown, any user's set may apply.

@@ -91,6 +91,7 @@ function Check({ nodes }: { nodes: NodeRules[] }) {
           <Notice tone={answer.result === "allow" ? "good" : "bad"}>
             <strong>{word("verdict", answer.result)}</strong> ·{" "}
             {causeOf(answer)}
+            {answer.narrowed_by ? <p>{t("check.narrowed", { rule: causeOf({ result: "deny", cause: "rule", ...answer.narrowed_by }) })}</p> : null}
             {answer.connection ? <p>{t("check.connected", { name: answer.connection.username ?? "–" })}</p> : null}
             {lines.length === 1 && lines[0] ? <pre class="code">{lines[0]}</pre> : null}
           </Notice>

@@ -185,6 +185,11 @@ impl TopicPattern {
         }
     }
 
+    /// The filter for the topic names that the pattern matches. `{eq, …}` with a wildcard matches none.
+    pub(super) fn messages(&self, client: &Subject<'_>) -> Option<Cow<'_, str>> {
+        self.fill(client).filter(|it| !self.literal || !it.contains(['+', '#']))
+    }
+
     /// The filter that comes closest to `topic`, if the client lacks the value of a placeholder. A level
     /// with such a placeholder is taken from `topic`. `None` if no value is lacking, or none would fit.
     pub(super) fn guess(&self, client: &Subject<'_>, topic: &str) -> Option<String> {

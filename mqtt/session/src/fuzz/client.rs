@@ -28,8 +28,10 @@ pub(super) struct Receiver {
     /// Numbers of the QoS 2 messages that the client refused. It also refuses their
     /// retransmissions.
     pub(super) refused: BTreeSet<u32>,
-    last_qos0: Option<u32>,
-    last_acked: Option<u32>,
+    /// Whether order is checked for each topic by itself, because parked messages are overtaken.
+    pub(super) orders_by_topic: bool,
+    /// The number of the last new message, by topic and by whether it is acknowledged.
+    last: BTreeMap<(String, bool), u32>,
     /// Open flows as observed on the wire: packet ID → message number.
     open: BTreeMap<u16, u32>,
     /// Packet IDs of this connection's unfinished flows, which count against the Receive Maximum.
@@ -77,7 +79,7 @@ impl Receiver {
         let number = number_of(publish);
         match (publish.qos, publish.packet_id) {
             (QoS::AtLeastOnce, Some(packet_id)) => {
-                self.receive(number, true);
+                self.receive(publish, true);
                 self.acks.push(Ack::Puback(packet_id));
             }
             (QoS::ExactlyOnce, Some(packet_id))
@@ -88,24 +90,25 @@ impl Receiver {
             }
             (QoS::ExactlyOnce, Some(packet_id)) => {
                 if self.qos2_ids.insert(packet_id) {
-                    let times = self.receive(number, true);
+                    let times = self.receive(publish, true);
                     assert_eq!(times, 1, "QoS 2 message {number} came twice");
                 }
                 self.acks.push(Ack::Pubrec(packet_id, ReasonCode::SUCCESS));
             }
             _ => {
-                self.receive(number, false);
+                self.receive(publish, false);
             }
         }
     }
 
-    fn receive(&mut self, number: u32, acked: bool) -> u32 {
+    fn receive(&mut self, publish: &OutgoingPublish, acked: bool) -> u32 {
+        let number = number_of(publish);
         let times = self.received.entry(number).or_default();
         *times += 1;
-        let last = if acked { &mut self.last_acked } else { &mut self.last_qos0 };
         if *times == 1 {
+            let topic = if self.orders_by_topic { publish.message.topic.as_str() } else { "" };
+            let last = self.last.insert((topic.to_owned(), acked), number);
             assert!(last.is_none_or(|last| last < number), "{number} came after {last:?}");
-            *last = Some(number);
         }
         *times
     }

@@ -4,7 +4,8 @@
 //!
 //! Checked: no panic, bounded memory, unique packet IDs, Receive Maximum in both directions, first
 //! deliveries in order, QoS 2 exactly once in both directions across disconnects, restarts and
-//! takeovers, no uncounted loss, and that replaying the journal reproduces the session.
+//! takeovers, no uncounted loss, and that replaying the journal reproduces the session. In half of
+//! the runs, the right to read topics is withdrawn and returned: nothing is sent without it.
 #![allow(clippy::panic, reason = "the fuzzer detects violations by panics")]
 
 mod client;

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     AckOutcome, ConnectTerms, Delivered, DropReason, Drops, JournalOp, Limits, MatchedOptions,
     Message, MessageId, Origin, Outgoing, Overflow, Properties, ProtocolVersion, PubrecOutcome,
-    QoS, RetainHandling, Session, SessionExpiry, SessionMeta, SubscriptionOptions,
+    QoS, QueuePart, RetainHandling, Session, SessionExpiry, SessionMeta, SubscriptionOptions,
     codec::{decode_export, decode_op, encode_export, encode_op},
 };
 
@@ -46,6 +46,8 @@ pub(super) const LIMITS: Limits = Limits {
     packet_id_block: 1,
 };
 
+const TOPICS: [&str; 4] = ["t/1", "t/2", "t/3", "t/4"];
+
 pub(super) struct World {
     now: Instant,
     session: Session,
@@ -61,6 +63,8 @@ pub(super) struct World {
     accepted: BTreeSet<u32>,
     drops: Drops,
     next: u32,
+    /// Bit mask of the [`TOPICS`] that the client may not read. `None` in a run with fixed rights.
+    denied: Option<u8>,
 }
 
 impl World {
@@ -88,7 +92,9 @@ impl World {
             accepted: BTreeSet::new(),
             drops: Drops::default(),
             next: 0,
+            denied: (options & 8 == 8).then_some(0),
         };
+        world.receiver.orders_by_topic = world.denied.is_some();
         world.connect(0);
         world
     }
@@ -102,6 +108,7 @@ impl World {
             9 => self.publish(detail),
             10 if detail > 200 && !self.session.is_connected() => {}
             10 => self.publisher.finish(&mut self.session, detail, &mut self.journal),
+            11 if detail >= 128 && self.denied.is_some() => self.change_rights(detail),
             11 => self.release_all(),
             12 => self.store_step(detail),
             13 => self.connection_step(detail),
@@ -110,11 +117,33 @@ impl World {
         }
     }
 
+    /// Withdraws the right to some topics, and returns that to the others.
+    fn change_rights(&mut self, denied: u8) {
+        self.denied = self.denied.map(|_| denied);
+        self.session.doubt_queue();
+    }
+
+    fn may_read(&self, message: &Message) -> bool {
+        let topic = TOPICS.iter().position(|it| *it == message.topic.as_str());
+        self.denied.zip(topic).is_none_or(|(denied, topic)| denied >> topic & 1 == 0)
+    }
+
+    fn screen(&mut self) {
+        if self.session.needs_screening() {
+            let denied = self.session.doubted().filter(|(_, message, _)| !self.may_read(message));
+            let denied = denied.map(|(seq, ..)| seq).collect();
+            self.session.park(denied, &mut self.journal);
+        }
+    }
+
     fn deliver(&mut self, detail: u8) {
         let qos = QoS::from_u8(detail % 3).expect("a remainder of three");
         let message = Arc::new(message(self.now, self.next, qos, detail));
         let number = self.next;
         self.next += 1;
+        if !self.may_read(&message) {
+            return;
+        }
         let options = MatchedOptions { qos: QoS::ExactlyOnce, ..MatchedOptions::default() };
         match self.session.deliver(self.now, &message, &options, &mut self.journal) {
             Delivered::Dropped(_) => return,
@@ -131,6 +160,7 @@ impl World {
     fn pump(&mut self, room: usize) {
         let mut packets = Vec::new();
         let logged = self.journal.len();
+        self.screen();
         self.session.pump(self.now, room, &mut packets, &mut self.journal);
         // Tell the simulated client about each QoS flow that the session ended without sending,
         // which happens if its PUBLISH exceeds the client's new packet size limit.
@@ -141,6 +171,9 @@ impl World {
         }
         let max = usize::from(self.receive_max.min(LIMITS.in_flight_max));
         for packet in packets {
+            if let Outgoing::Publish(publish) = &packet {
+                assert!(self.may_read(&publish.message), "sent without the right to read it");
+            }
             self.receiver.sniff(&packet, max);
             self.receiver.packets.push_back(packet);
         }
@@ -197,6 +230,10 @@ impl World {
         // Simulate a store that returns only some of the requested messages. The session must
         // request the rest again.
         wanted.truncate(usize::from(detail).max(1));
+        // The rights may change while the store reads.
+        if detail % 8 == 1 {
+            self.change_rights(detail >> 3);
+        }
         let found: Vec<_> =
             wanted.into_iter().map(|id| (id, self.store.get(&id).cloned())).collect();
         self.session.loaded(found, &mut self.journal);
@@ -224,6 +261,7 @@ impl World {
             ..ConnectTerms::plain(self.version, SessionExpiry::Never)
         };
         self.session.connect(&terms, &mut self.journal);
+        self.session.doubt_queue();
         self.publisher.resend(&mut self.session, &mut self.journal);
     }
 
@@ -316,13 +354,35 @@ impl World {
 
     /// Checks the invariants that must hold after each step.
     pub(super) fn check(&self) {
-        check_bounds(&self.session);
+        if self.denied.is_none() {
+            return check_bounds(&self.session);
+        }
+        // Parked messages count against the queue's limits, but have their own share of memory.
+        let (session, memory) = (&self.session, LIMITS.inbox_messages_max as usize);
+        let queued = session.waiting_count(QueuePart::Queued);
+        assert!(queued <= 2 * memory + LIMITS.spill_messages_max as usize);
+        assert!(session.inbox_messages() <= 3 * memory);
+        assert!(session.inbox_bytes() <= 2 * LIMITS.inbox_bytes_max);
+        let flights = session.waiting_count(QueuePart::InFlight).max(session.in_flight());
+        assert!(flights <= 3 * usize::from(LIMITS.in_flight_max));
     }
 
     /// Ends the simulation with a reliable network, and checks that every message either arrived or
     /// was counted as dropped.
     pub(super) fn drain(&mut self) {
         self.connect(0);
+        self.deliver_all();
+        let session = &self.session;
+        let unparked = session.in_flight() + session.inbox_messages() + session.spilled_messages();
+        assert_eq!(unparked, 0, "parked messages hold up others");
+        self.change_rights(0);
+        self.deliver_all();
+        assert_eq!(self.session.waiting_count(QueuePart::All), 0);
+        self.publisher.drain(&mut self.session, &mut self.journal);
+        self.check_end();
+    }
+
+    fn deliver_all(&mut self) {
         let queue = LIMITS.inbox_messages_max + LIMITS.spill_messages_max;
         for _ in 0..2 * queue {
             self.store_step(u8::MAX);
@@ -334,8 +394,6 @@ impl World {
                 self.ack(0);
             }
         }
-        self.publisher.drain(&mut self.session, &mut self.journal);
-        self.check_end();
     }
 
     fn check_end(&mut self) {
@@ -348,7 +406,7 @@ impl World {
         };
         let missing = self.accepted.iter().filter(|number| !answered(number)).count();
         let mut reasons = vec![DropReason::Expired, DropReason::TooLarge, DropReason::Lost];
-        if self.limits.overflow == Overflow::DropOldest {
+        if self.limits.overflow == Overflow::DropOldest || self.denied.is_some() {
             reasons.push(DropReason::Evicted);
         }
         let counted: u32 = reasons.iter().map(|reason| self.drops.get(*reason)).sum();
@@ -370,7 +428,7 @@ pub(super) fn message(now: Instant, number: u32, qos: QoS, detail: u8) -> Messag
     payload.resize(4 + usize::from(detail) * 2, 0);
     let mut id = [0; 16];
     id[..4].copy_from_slice(&number.to_be_bytes());
-    let topic = ["t/1", "t/2", "t/3", "t/4"][usize::from(detail >> 4) % 4];
+    let topic = TOPICS[usize::from(detail >> 4) % 4];
     let message_expiry = detail.is_multiple_of(7).then_some(u32::from(detail) + 1);
     let version = ProtocolVersion::V5;
     Message {

@@ -124,6 +124,23 @@ impl Spilled {
         self.bytes += older.bytes;
     }
 
+    /// Inserts entries by their sequence numbers.
+    pub(super) fn merge(&mut self, other: Self) {
+        let (Some(last), Some(first)) = (other.entries.back(), self.entries.front()) else {
+            return self.prepend(other);
+        };
+        if last.seq < first.seq {
+            return self.prepend(other);
+        }
+        let own = std::mem::take(self);
+        let all = crate::merge_sorted(own.with_expiry(), other.with_expiry(), |(it, _)| it.seq);
+        all.for_each(|(entry, expiry_s)| self.push(entry, expiry_s));
+    }
+
+    fn with_expiry(&self) -> impl Iterator<Item = (InboxEntry, u32)> {
+        self.entries.iter().map(|entry| (self.expand(entry), entry.expiry_s))
+    }
+
     pub(crate) fn shrink_to_fit(&mut self) {
         self.entries.shrink_to_fit();
         self.runs.shrink_to_fit();

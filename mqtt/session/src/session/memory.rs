@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Session;
-use crate::inbox::Queued;
+use crate::inbox::{Inbox, Queued};
 
 /// Maximum number of messages that are inspected to estimate how much of a queue is shared.
 const SAMPLES_MAX: usize = 16;
@@ -23,18 +23,18 @@ impl Session {
     /// queues share is divided among them, so the estimates of all sessions can be added.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        let in_flight = self.window.unacked();
-        let count = self.inbox.messages() + in_flight.len();
-        let all = self.inbox.in_memory().chain(in_flight.iter().map(|it| &it.queued));
+        let flights = self.window.unacked().len() + self.window.parked().len();
+        let count = self.inboxes().map(Inbox::messages).sum::<usize>() + flights;
         let (mut sampled, mut own) = (0_u64, 0_u64);
-        for queued in all.step_by(count / SAMPLES_MAX + 1) {
+        for queued in self.in_memory().step_by(count / SAMPLES_MAX + 1) {
             sampled += queued.size();
             own += queued.size() / Arc::strong_count(&queued.message) as u64;
         }
         let share = own as f64 / sampled.max(1) as f64;
-        let messages = (self.inbox.bytes() + self.window.bytes()) as f64 * share;
+        let messages =
+            (self.inboxes().map(Inbox::bytes).sum::<u64>() + self.window.bytes()) as f64 * share;
         let entries = count * size_of::<Queued>()
-            + self.inbox.spilled() * SPILLED_BYTES
+            + self.inboxes().map(Inbox::spilled).sum::<usize>() * SPILLED_BYTES
             + self.subscriptions.len() * SUBSCRIPTION_BYTES;
         messages as u64 + entries as u64
     }

@@ -11,7 +11,9 @@ mod inbound;
 mod memory;
 mod outbound;
 mod overtaking;
+mod parking;
 mod passing;
+mod reclaim;
 mod replay;
 mod spill;
 
@@ -22,7 +24,7 @@ use spanmq_topic::Subscription;
 
 use crate::connection::Connection;
 use crate::drops::DropLog;
-use crate::inbox::Inbox;
+use crate::inbox::{Inbox, Queued};
 use crate::subscriptions::Subscriptions;
 use crate::window::Window;
 use crate::{
@@ -45,6 +47,8 @@ pub struct Session {
     subscriptions: Subscriptions,
     inbox: Inbox,
     window: Window,
+    /// Present while messages are parked, or are still to be screened.
+    screening: Option<Box<parking::Screening>>,
     inbound: crate::inbound::Inbound,
     /// IDs of QoS 2 messages that this session has received and whose publishers may retransmit
     /// them, kept to detect the duplicates ([`JournalOp::Took`]).
@@ -66,6 +70,7 @@ impl Session {
             subscriptions: Subscriptions::default(),
             inbox: Inbox::default(),
             window: Window::default(),
+            screening: None,
             inbound: crate::inbound::Inbound::default(),
             taken: BTreeSet::new(),
             connection: None,
@@ -136,10 +141,10 @@ impl Session {
         self.inbox.spilled_bytes()
     }
 
-    /// The number of unfinished QoS 1 and 2 flows to the client.
+    /// The number of unfinished QoS 1 and 2 flows to the client, except the parked ones.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.window.len()
+        self.window.len() - self.window.parked().len()
     }
 
     /// The number of unfinished QoS 1 and 2 flows from the client.
@@ -158,7 +163,7 @@ impl Session {
                 && qos.is_acknowledged()
                 && !self.inbox.is_full(&self.limits);
         };
-        let is_window_full = self.window.len() + self.inbox.acknowledged() >= connection.window_max;
+        let is_window_full = self.in_flight() + self.inbox.acknowledged() >= connection.window_max;
         self.inbox.is_short(&self.limits) && !(qos.is_acknowledged() && is_window_full)
     }
 
@@ -212,6 +217,17 @@ impl Session {
     #[must_use]
     pub fn packet_size_max(&self) -> Option<usize> {
         Some(self.connection.as_ref()?.packet_size_max)
+    }
+
+    /// The inbox, and that of the parked messages.
+    fn inboxes(&self) -> impl Iterator<Item = &Inbox> {
+        std::iter::once(&self.inbox).chain(self.parked())
+    }
+
+    /// The messages that are in flight or queued in memory, parked or not.
+    fn in_memory(&self) -> impl Iterator<Item = &Queued> {
+        let flights = self.window.flights().map(|flight| &flight.queued);
+        flights.chain(self.inboxes().flat_map(Inbox::in_memory))
     }
 
     /// Appends a journal operation to `ops` if this session is persistent.
@@ -268,6 +284,7 @@ impl Session {
 
     fn end_connection(&mut self) {
         self.connection = None;
+        self.unpark();
         self.window.restart();
         self.inbound.restart();
     }

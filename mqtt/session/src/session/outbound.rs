@@ -1,10 +1,9 @@
-//! Messages towards the client: queued, sent, acknowledged, or reclaimed for another member.
+//! Messages towards the client: queued, sent and acknowledged.
 
 use std::sync::Arc;
 
 use spanmq_clock::Instant;
 use spanmq_reason_code::ReasonCode;
-use spanmq_topic::SharedFilter;
 
 use super::Session;
 use crate::connection::Connection;
@@ -12,8 +11,8 @@ use crate::inbox::{Placement, Queued};
 use crate::window::Released;
 use crate::{
     AckOutcome, AliasUse, Delivered, DropReason, InboxEntry, JournalOp, Limits, MatchedOptions,
-    Message, MessageId, Outgoing, OutgoingPublish, Overflow, PubrecOutcome, QoS, Redispatch,
-    RegionRank, WindowLimit, packet_size,
+    Message, MessageId, Outgoing, OutgoingPublish, Overflow, PubrecOutcome, QoS, RegionRank,
+    WindowLimit, packet_size,
 };
 
 /// Maximum number of message IDs that a session keeps for deduplication. Duplicates of messages
@@ -62,7 +61,8 @@ impl Session {
     /// write to the store failed, so the retransmission is needed.
     pub fn expect_again(&mut self, messages: impl IntoIterator<Item = MessageId>) {
         for id in messages {
-            if self.taken.len() < DEDUP_IDS_MAX && !self.inbox.is_spilled(id) {
+            let is_spilled = self.inboxes().any(|it| it.is_spilled(id));
+            if self.taken.len() < DEDUP_IDS_MAX && !is_spilled {
                 self.taken.insert(id);
             }
         }
@@ -103,6 +103,9 @@ impl Session {
         if self.inbox.is_full(&self.limits) && self.inbox.sweep_is_due(now) {
             self.sweep(now, ops);
         }
+        if self.screening.is_some() {
+            self.evict_parked_for(&queued, ops);
+        }
         let may_spill = self.is_persistent();
         // Never drop the oldest queued message to make room for a shared-subscription message,
         // because that can go to another group member instead.
@@ -122,12 +125,15 @@ impl Session {
     pub fn sweep(&mut self, now: Instant, ops: &mut Vec<JournalOp>) {
         let journaled = self.is_persistent();
         let drops = &mut self.drops;
-        self.inbox.expire(now, self.limits.message_expiry_max_s, |entry| {
-            drops.add_queued(entry.message, DropReason::Expired);
-            if journaled && entry.qos.is_acknowledged() {
-                ops.push(JournalOp::Dropped { seq: entry.seq });
-            }
-        });
+        let parked = self.screening.as_mut().map(|it| &mut it.parked);
+        for inbox in parked.into_iter().chain([&mut self.inbox]) {
+            inbox.expire(now, self.limits.message_expiry_max_s, |entry| {
+                drops.add_queued(entry.message, DropReason::Expired);
+                if journaled && entry.qos.is_acknowledged() {
+                    ops.push(JournalOp::Dropped { seq: entry.seq });
+                }
+            });
+        }
     }
 }
 
@@ -148,7 +154,7 @@ impl Session {
         out: &mut Vec<Outgoing>,
         ops: &mut Vec<JournalOp>,
     ) -> usize {
-        if self.connection.is_none() {
+        if self.connection.is_none() || self.needs_screening() {
             return 0;
         }
         let mut used = 0;
@@ -178,7 +184,9 @@ impl Session {
         }
         // Treat the window as full while retransmissions are pending, because new messages must not
         // overtake them [MQTT-4.6.0-1].
-        let window_has_room = self.window.next_unsent().is_none() && self.window_has_room();
+        let window_has_room = self.window.next_unsent().is_none()
+            && self.window_has_room()
+            && self.window.has_free_id();
         self.first_send(now, window_has_room, out, ops)
     }
 
@@ -363,7 +371,8 @@ impl Session {
     /// Handles a PUBACK from the client. The reason code is ignored: a failure also ends the flow
     /// [MQTT-4.4.0-2], and a shared message is not given to another member [MQTT-4.8.2-6].
     pub fn on_puback(&mut self, packet_id: u16, ops: &mut Vec<JournalOp>) -> AckOutcome {
-        let Some(index) = self.window.find(packet_id) else {
+        let found = self.window.find(packet_id);
+        let Some(index) = found.or_else(|| self.window.recall(packet_id, QoS::AtLeastOnce)) else {
             return match self.window.find_released(packet_id) {
                 Some(_) => AckOutcome::WrongFlow,
                 None => AckOutcome::Unknown,
@@ -384,7 +393,8 @@ impl Session {
         code: ReasonCode,
         ops: &mut Vec<JournalOp>,
     ) -> PubrecOutcome {
-        let Some(index) = self.window.find(packet_id) else {
+        let found = self.window.find(packet_id);
+        let Some(index) = found.or_else(|| self.window.recall(packet_id, QoS::ExactlyOnce)) else {
             return match self.window.find_released(packet_id) {
                 Some(_) => PubrecOutcome::Release,
                 None => PubrecOutcome::Unknown,
@@ -423,72 +433,4 @@ impl Session {
             self.log(ops, || JournalOp::Acked { seq, packet_id });
         }
     }
-}
-
-impl Session {
-    /// Removes unacknowledged shared-subscription messages for redelivery to other members: all
-    /// that are queued in memory, and in-flight QoS 1. Spilled messages stay, as does in-flight QoS
-    /// 2, which may only go to this client [MQTT-4.8.2-4] [MQTT-4.8.2-5].
-    ///
-    /// Call it when the connection or session ends. Only messages for which `elsewhere` reports an
-    /// available member are removed. Write the journal operation of each `Redispatch` once the
-    /// other member has the message.
-    pub fn reclaim_shared(
-        &mut self,
-        mut elsewhere: impl FnMut(&SharedFilter, &Message, QoS) -> bool,
-        out: &mut Vec<Redispatch>,
-    ) {
-        self.reclaim_in_flight(&mut elsewhere, out);
-        let journaled = self.is_persistent();
-        self.inbox.retain(|queued| {
-            let Some(mut redispatch) = redispatch(queued, &mut elsewhere) else { return true };
-            if journaled && queued.entry.qos.is_acknowledged() {
-                redispatch.op = Some(JournalOp::Dropped { seq: queued.entry.seq });
-            }
-            out.push(redispatch);
-            false
-        });
-    }
-
-    /// The shared-subscription messages that are spilled to the store.
-    #[must_use]
-    pub fn spilled_shared(&self) -> Vec<(Arc<SharedFilter>, MessageId)> {
-        self.inbox
-            .spilled_entries()
-            .filter_map(|entry| Some((entry.shared?, entry.message)))
-            .collect()
-    }
-
-    fn reclaim_in_flight(
-        &mut self,
-        elsewhere: &mut impl FnMut(&SharedFilter, &Message, QoS) -> bool,
-        out: &mut Vec<Redispatch>,
-    ) {
-        let mut index = 0;
-        let mut ops = Vec::new();
-        while let Some(flight) = self.window.unacked().get(index) {
-            let queued = Some(&flight.queued).filter(|queued| queued.entry.qos == QoS::AtLeastOnce);
-            match queued.and_then(|queued| redispatch(queued, elsewhere)) {
-                Some(redispatch) => {
-                    self.end_flight(index, &mut ops);
-                    out.push(Redispatch { op: ops.pop(), ..redispatch });
-                }
-                None => index += 1,
-            }
-        }
-    }
-}
-
-fn redispatch(
-    queued: &Queued,
-    elsewhere: &mut impl FnMut(&SharedFilter, &Message, QoS) -> bool,
-) -> Option<Redispatch> {
-    let shared = queued.entry.shared.as_ref();
-    let filter = shared.filter(|shared| elsewhere(shared, &queued.message, queued.entry.qos))?;
-    Some(Redispatch {
-        filter: Arc::clone(filter),
-        message: Arc::clone(&queued.message),
-        qos: queued.entry.qos,
-        op: None,
-    })
 }

@@ -40,7 +40,7 @@ impl Session {
         is_blocked: impl Fn(&TopicName) -> bool,
         out: &mut Vec<Outgoing>,
     ) -> usize {
-        if self.inbox.qos0_entries().next().is_none() {
+        if self.inbox.qos0_entries().next().is_none() || self.needs_screening() {
             return 0;
         }
         let (retained, mut used) = (self.pending_retained_topics(), 0);

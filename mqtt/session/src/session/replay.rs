@@ -103,7 +103,11 @@ impl Session {
     pub fn snapshot_ops(&self) -> impl Iterator<Item = JournalOp> {
         let subscriptions = self.subscriptions.sorted().into_iter();
         let released = self.window.released().iter();
-        let flying = self.window.unacked().iter().flat_map(|flight| {
+        let mut flights = Vec::from_iter(self.window.flights());
+        flights.sort_by_key(|it| it.queued.entry.seq);
+        let parked = self.parked().into_iter().flat_map(Inbox::acked_entries);
+        let queued = crate::merge_sorted(self.inbox.acked_entries(), parked, |it| it.seq);
+        let flying = flights.into_iter().flat_map(|flight| {
             let (entry, packet_id) = (flight.queued.entry.clone(), flight.packet_id);
             let seq = entry.seq;
             [JournalOp::Enqueued(entry), JournalOp::InFlight { seq, packet_id }]
@@ -119,7 +123,7 @@ impl Session {
                 released.map(|&Released { packet_id, seq }| JournalOp::Released { seq, packet_id }),
             )
             .chain(flying)
-            .chain(self.inbox.acked_entries().map(JournalOp::Enqueued))
+            .chain(queued.map(JournalOp::Enqueued))
             .chain(held.map(|packet_id| JournalOp::Qos2Received { packet_id }))
             .chain(named.map(|(packet_id, message)| JournalOp::Qos2Begun { packet_id, message }))
             .chain(self.taken.iter().copied().map(|message| JournalOp::Took { message }))
@@ -268,6 +272,7 @@ impl Replay {
             }
         }
         session.window.forget_free_run();
+        session.window.sort_unsent();
         let last = waiting.last_key_value().map_or(0, |(seq, _)| *seq);
         waiting.extend(std::iter::from_fn(|| in_order.pop_before(last)).map(|it| (it.seq, it)));
         session.inbox = Inbox::restore(waiting.into_values(), in_order, &session.limits, find);
@@ -294,9 +299,7 @@ pub enum ImportError {
 impl Session {
     /// The messages that are in flight or queued in memory.
     pub fn messages(&self) -> impl Iterator<Item = Arc<Message>> {
-        let in_flight = self.window.unacked().iter().map(|flight| &flight.queued);
-        let queued = in_flight.chain(self.inbox.in_memory());
-        queued.map(|queued| Arc::clone(&queued.message))
+        self.in_memory().map(|queued| Arc::clone(&queued.message))
     }
 
     /// Exports the whole session for its next owner. This copy then sends nothing and rejects
@@ -307,6 +310,7 @@ impl Session {
     pub fn export(&mut self) -> SessionExport {
         self.moved = true;
         self.connection = None;
+        self.unpark();
         let mut ops = self.snapshot();
         ops.extend(self.inbox.qos0_entries().cloned().map(JournalOp::Enqueued));
         let messages = self.messages().collect();
@@ -328,6 +332,7 @@ impl Session {
         if epoch < current {
             return Err(ImportError::Fenced { current, given: epoch });
         }
+        previous.unpark();
         let spilled = previous.inbox.take_spilled();
         let export = previous.export();
         let messages = export.by_id();

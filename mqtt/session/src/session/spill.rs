@@ -3,21 +3,27 @@
 use std::sync::Arc;
 
 use super::Session;
+use crate::inbox::Inbox;
 use crate::{DropReason, JournalOp, Message, MessageId};
 
 impl Session {
     /// Whether [`Self::unload`] would release any message.
     #[must_use]
     pub fn can_unload(&self) -> bool {
-        self.inbox.can_unload() && self.is_persistent() && self.limits.spill_messages_max > 0
+        self.inboxes().any(Inbox::can_unload) && self.may_spill()
     }
 
     /// Releases the queued QoS 1 and 2 messages from memory. The store must have them. Messages in
     /// flight stay.
     pub fn unload(&mut self) {
-        if self.can_unload() {
-            self.inbox.unload(self.limits.message_expiry_max_s);
-        }
+        let (may_spill, cap_s) = (self.may_spill(), self.limits.message_expiry_max_s);
+        let parked = self.screening.as_mut().map(|it| &mut it.parked);
+        let inboxes = parked.into_iter().chain([&mut self.inbox]);
+        inboxes.filter(|it| may_spill && it.can_unload()).for_each(|it| it.unload(cap_s));
+    }
+
+    pub(super) fn may_spill(&self) -> bool {
+        self.is_persistent() && self.limits.spill_messages_max > 0
     }
 
     /// Whether [`Self::refill`] would request any message.
@@ -41,7 +47,8 @@ impl Session {
 
     /// The queued messages, in memory or spilled, except those that a shared group can take back.
     pub fn queued_for_it_alone(&self) -> impl Iterator<Item = MessageId> {
-        let entries = self.inbox.acked_entries().chain(self.inbox.qos0_entries().cloned());
+        let entries =
+            self.inboxes().flat_map(|it| it.acked_entries().chain(it.qos0_entries().cloned()));
         entries.filter(|it| it.shared.is_none()).map(|it| it.message)
     }
 
@@ -65,5 +72,6 @@ impl Session {
             }
         }
         self.inbox.end_of_load();
+        self.screening.iter_mut().for_each(|it| it.on_loaded());
     }
 }

@@ -13,6 +13,7 @@ mod inbound;
 mod inbox;
 mod overtaking;
 mod packet_size;
+mod parking;
 mod recovered;
 mod replay;
 mod resume;

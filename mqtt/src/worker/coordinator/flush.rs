@@ -129,12 +129,17 @@ impl Worker {
         }
     }
 
-    /// Passes on the QoS 0 messages of this tick for which all group members in a home were full.
+    /// Passes on the QoS 0 messages of this tick that no group member in a home has taken.
     fn pass_overflow(&mut self, home: HomeKey) {
-        let Some(cx) = self.homes.cx(home).filter(|it| !it.groups.overflow.is_empty()) else {
+        let Some(groups) = self.homes.cx(home).map(|it| &mut it.groups) else { return };
+        if groups.overflow.is_empty() && groups.unread.is_empty() {
             return;
-        };
-        for (message, filter, ticket) in std::mem::take(&mut cx.groups.overflow) {
+        }
+        let overflow = std::mem::take(&mut groups.overflow);
+        for (message, address) in std::mem::take(&mut groups.unread) {
+            self.router.pass_unread(&mut self.cx, &mut self.homes, home, (&message, &address));
+        }
+        for (message, filter, ticket) in overflow {
             self.router.pass_overflow(
                 &mut self.cx,
                 &mut self.homes,

@@ -47,6 +47,11 @@ impl Backlog {
         self.len == 0
     }
 
+    /// Whether no group has a queue or counts as full.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.groups.is_empty() && self.stuck.is_empty()
+    }
+
     /// Whether the shared group already has a queue of waiting messages, which a new message must
     /// join.
     pub(crate) fn has_queue(&self, filter: &SharedFilter) -> bool {

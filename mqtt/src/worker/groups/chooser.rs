@@ -124,6 +124,19 @@ impl WorkerChooser {
         u16::try_from(self.balancers.of(filter).lock().worker(&self.workers, message)?).ok()
     }
 
+    /// Like [`Self::choose_other`], for a message that seeks a reader: offline members count once all
+    /// online ones are passed. The `address` has its own turns.
+    pub(crate) fn choose_next(
+        &mut self,
+        view: &ViewReader,
+        message: &Message,
+        (group, address): (&SharedFilter, &Arc<SharedFilter>),
+        passed: u64,
+    ) -> Option<u16> {
+        view.members_besides(group, passed, &mut self.workers);
+        u16::try_from(self.balancers.of(address).lock().worker(&self.workers, message)?).ok()
+    }
+
     /// Chooses among the workers of the home that are not in the bit mask `passed`.
     pub(crate) fn choose_other(
         &mut self,

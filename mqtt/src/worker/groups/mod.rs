@@ -7,6 +7,7 @@ mod dispatches;
 mod leftovers;
 mod local;
 mod redeliveries;
+mod seeking;
 mod stranded;
 
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use crate::routing::balancers::GroupBalancers;
 pub(super) use chooser::HomeChooser;
 pub(super) use dispatches::{Attempt, Dispatch, Dispatches, Next};
 pub(super) use local::preferred;
+pub(super) use seeking::{queue_without, seeking, served_by, sought};
 pub(super) use stranded::{LISTED_MAX, Nearest, TRIES_MAX, marked, unmarked};
 
 /// A partition's state for shared subscriptions. Each field is a stage that a message can pass
@@ -37,6 +39,9 @@ pub(super) struct Groups {
     /// This tick's QoS 0 messages that no member here has taken, for the node's other homes. Each
     /// holds its ticket.
     pub(super) overflow: Vec<(Arc<Message>, Arc<SharedFilter>, Option<u32>)>,
+    /// This tick's QoS 0 messages that no member here may read, for any other home. Each has its
+    /// [`seeking()`] address.
+    pub(super) unread: Vec<(Arc<Message>, Arc<SharedFilter>)>,
     /// Passes a message to another member if its recipient disconnects without acknowledging it.
     pub(super) redeliveries: Redeliveries,
     /// Passes the queue of an offline member to online ones.
@@ -51,6 +56,7 @@ impl Groups {
             chooser: WorkerChooser::new(balancers),
             backlog: Backlog::default(),
             overflow: Vec::new(),
+            unread: Vec::new(),
             redeliveries: Redeliveries::default(),
             stranded: Stranded::default(),
             leftovers: Leftovers::default(),

@@ -87,8 +87,8 @@ struct Scan {
     /// Number of its messages that await their outcome.
     open: usize,
     reach: Reach,
-    /// Whether a message was selected since the start of the queue.
-    has_selected: bool,
+    /// The number of messages selected since the start of the queue, except those without a reader.
+    selected: usize,
     /// Whether the queue had nothing to move before, and has had nothing since.
     is_recheck: bool,
 }
@@ -102,7 +102,7 @@ impl Scan {
             is_loading: false,
             open: 0,
             reach,
-            has_selected: false,
+            selected: 0,
             is_recheck,
         }
     }
@@ -174,8 +174,10 @@ impl Stranded {
     ) -> Vec<WaitingEntry> {
         let (mut portion, mut bytes) = (Vec::new(), 0);
         let Some(scan) = self.scans.get_mut(&key) else { return portion };
-        let (is_last, had_selected) = (listed.len() < LISTED_MAX, scan.has_selected);
-        scan.has_selected &= !listed.is_empty();
+        let (is_last, had_selected) = (listed.len() < LISTED_MAX, scan.selected > 0);
+        if listed.is_empty() {
+            scan.selected = 0;
+        }
         (scan.after, scan.due) = (None, if listed.is_empty() { now + PAUSE } else { now });
         for waiting in listed {
             scan.after = Some(waiting.entry.seq);
@@ -189,7 +191,7 @@ impl Stranded {
             }
         }
         if !portion.is_empty() {
-            (scan.has_selected, scan.is_recheck) = (true, false);
+            (scan.selected, scan.is_recheck) = (scan.selected + portion.len(), false);
         } else if is_last && !had_selected && !scan.is_busy() {
             self.resting.insert(key, (now + REST, scan.reach));
             self.scans.remove(&key);
@@ -234,6 +236,31 @@ impl Stranded {
         }
         self.scans.get_mut(&key).into_iter().for_each(|scan| scan.open -= 1);
         Some((key, entry))
+    }
+
+    /// Ends the way of a copy that no member in its home may read. Unless other homes have yet to be
+    /// preferred to that one, the message gives no reason to scan its queue again soon.
+    pub(crate) fn end_unread(&mut self, now: Instant, index: u32, own: HomeId) {
+        let Some((key, _, home)) = self.open.try_remove(index as usize) else { return };
+        self.scans.get_mut(&key).into_iter().for_each(|scan| scan.open -= 1);
+        let home = home.unwrap_or(own);
+        if self.declines(home, now) {
+            self.on_unread(key);
+        } else {
+            self.declining.insert(home, now + REST);
+        }
+    }
+
+    /// Whether a home has lately declined a copy.
+    pub(crate) fn declines(&self, home: HomeId, now: Instant) -> bool {
+        self.declining.get(&home).is_some_and(|until| now < *until)
+    }
+
+    /// Notes that a selected message has nowhere to go. It does not slow the scan down.
+    pub(crate) fn on_unread(&mut self, key: SlotKey) {
+        if let Some(scan) = self.scans.get_mut(&key) {
+            scan.selected = scan.selected.saturating_sub(1);
+        }
     }
 
     /// Slows a member's scan down, because the group has not taken a message.
@@ -338,6 +365,17 @@ mod tests {
         assert_eq!(stranded.select(now + PAUSE, key, from(164), |_| true).len(), 1);
         stranded.select(now + PAUSE, key, Vec::new(), |_| true);
         assert_eq!(stranded.due(now + PAUSE * 2), [(key, None)], "the scan starts again");
+    }
+
+    #[test]
+    fn queue_whose_messages_have_no_reader_is_scanned_at_full_speed_and_then_rests() {
+        let (now, key, mut stranded) = (Instant::now(), SlotKey::default(), Stranded::default());
+        stranded.set_members(now, vec![(key, Nearest::ThisWorker)]);
+        stranded.select(now, key, vec![waiting(0, QoS::AtLeastOnce)], |_| true);
+        stranded.on_unread(key);
+        assert_eq!(stranded.due(now), [(key, Some(0))]);
+        stranded.select(now, key, Vec::new(), |_| true);
+        assert_eq!(stranded.due(now + PAUSE), []);
     }
 
     #[test]

@@ -8,10 +8,11 @@ use spanmq_session::{
     DropReason, JournalOp, MatchedOptions, Message, MessageId, QoS, Redispatch, RetainFlag,
     SessionExport,
 };
+use spanmq_topic::Subscription;
 use spanmq_trace::{Cause, Kind};
 use tokio::sync::oneshot;
 
-use super::{corrections, queueing, replays};
+use super::{corrections, queueing, replays, screening};
 use crate::ports::Outcome;
 use crate::worker::context::SlotCx;
 use crate::worker::slot::{Buffer, Buffered, Residence};
@@ -63,7 +64,9 @@ pub(crate) fn correct(
     live_id: MessageId,
     options: &MatchedOptions,
 ) {
-    if cx.slot.corrections.as_ref().is_some_and(|it| it.live_id(&value.topic) == Some(live_id)) {
+    if cx.slot.corrections.as_ref().is_some_and(|it| it.live_id(&value.topic) == Some(live_id))
+        || !screening::admits(cx, value, options.qos)
+    {
         return;
     }
     let spilled = cx.slot.session.spilled_messages();
@@ -103,6 +106,10 @@ pub(crate) fn take_old_queue(
     if cx.slot.unsaved {
         return None;
     }
+    screening::requeue(cx, |cx| append_old_queue(cx, queue))
+}
+
+fn append_old_queue(cx: &mut SlotCx<'_>, queue: &SessionExport) -> Option<oneshot::Receiver<bool>> {
     let (messages, mut last_values) = (queue.by_id(), BTreeMap::new());
     for op in &queue.ops {
         let JournalOp::Enqueued(entry) = op else { continue };
@@ -147,8 +154,11 @@ pub(crate) fn settle(cx: &mut SlotCx<'_>, back: Redispatch, taken: bool) {
 }
 
 fn put_back(cx: &mut SlotCx<'_>, back: &Redispatch) -> bool {
-    let Some(options) = cx.home.table.options_of(cx.key.index, &back.filter) else { return false };
-    deliver(cx, &back.message, &options, None);
+    // Ask the session, because a suspended subscription is not in the table.
+    let options = cx.slot.session.subscription(&Subscription::Shared((*back.filter).clone()));
+    let Some(options) = options.and_then(|it| it.matched(false)) else { return false };
+    let options = options.for_shared(back.filter.clone());
+    screening::requeue(cx, |cx| deliver(cx, &back.message, &options, None));
     true
 }
 

@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::SubscriptionOptions;
-use spanmq_topic::Subscription;
+use spanmq_topic::{Subscription, TopicFilter};
 
 use super::filters;
 use crate::codec::{PublishOut, Subscribe, Version};
@@ -63,9 +63,11 @@ fn digest_query(
     };
     let client = cx.slot.client.clone();
     let rules = cx.worker.shared.ports.authorize.clone();
+    let narrowed = rules.is_narrowed(&client, qos, &filter).then(|| filter.clone());
     let name = move |topic: &str| {
         let name = topic.strip_prefix(client.mountpoint()).filter(|it| !it.is_empty())?;
-        rules.may_receive(&client, qos, topic).then(|| name.into())
+        let may_read = |it: &TopicFilter| rules.may_receive(&client, qos, Some(it), topic);
+        narrowed.as_ref().is_none_or(may_read).then(|| name.into())
     };
     Ok(DigestQuery { filter, text, name: Box::new(name) })
 }

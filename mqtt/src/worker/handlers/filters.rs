@@ -34,10 +34,10 @@ pub(super) fn check_filter(
     let action = Action::Subscribe { qos: options.qos };
     // A shared subscription is authorized by its inner filter (A5).
     let rules = &*cx.worker.shared.ports.authorize;
-    // Let a client join a shared subscription only if it may receive every matching topic.
-    // Otherwise the group's messages that are assigned to it would be lost.
+    // Even with `check_on_delivery`, only a client that the rules allow the filter may join a group.
+    let text = filter.filter().as_str();
     let may_join = matches!(filter, Subscription::Plain(_))
-        || rules.may_receive(&cx.slot.client, options.qos, filter.filter());
+        || rules.may_receive(&cx.slot.client, options.qos, Some(text), text);
     let allowed = match requester {
         Requester::Client(_) => cx.slot.authorize(rules, action, filter.filter()),
         // Check a subscription made by an operator against the ACL only, not the external

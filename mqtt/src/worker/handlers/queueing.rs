@@ -5,11 +5,11 @@ use std::sync::Arc;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Delivered, DropReason, Drops, MatchedOptions, Message, QoS};
 
-use super::{corrections, drops, memory, trace};
+use super::{corrections, drops, memory, screening, trace};
 use crate::ports::BUSY;
 use crate::worker::context::SlotCx;
 use crate::worker::slot::Residence;
-use crate::worker::trace::{cause_of_refusal, not_sent, withheld};
+use crate::worker::trace::{cause_of_refusal, not_sent};
 
 /// Whether the session is to get the message now. It is not if the rules forbid that, or if the session
 /// is still moving to this worker: the message is then buffered, or refused if the buffer is full.
@@ -20,8 +20,7 @@ pub(super) fn is_due(
     options: &MatchedOptions,
     ticket: Option<u32>,
 ) -> bool {
-    if !cx.worker.shared.ports.authorize.may_receive(&cx.slot.client, options.qos, &message.topic) {
-        withheld(message, &cx.slot.client);
+    if !screening::admits(cx, message, options.qos) {
         return false;
     }
     let Residence::Expected(buffer) = &mut cx.slot.residence else { return true };
@@ -98,7 +97,9 @@ pub(super) fn enqueue(
     };
     if is_duplicate {
         // If the first delivery was spilled and its write failed, the queue has no body for it.
-        if cx.slot.session.spilled_messages() > 0 && cx.home.store.is_enabled() {
+        let session = &cx.slot.session;
+        if session.spilled_messages() + session.parked_messages() > 0 && cx.home.store.is_enabled()
+        {
             cx.home.store.journal_body(message, None, tickets);
             cx.home.qos2_history.bodies_rewritten += 1;
         }

@@ -6,7 +6,7 @@ use spanmq_clock::Instant;
 use spanmq_session::{MatchedOptions, Message};
 use spanmq_state::command::SubscriptionChange;
 
-use super::{directory, queueing};
+use super::{directory, queueing, screening};
 use crate::worker::context::SlotCx;
 use crate::worker::replay::{Actions, DiskRead, Next};
 use crate::worker::timers::Due;
@@ -104,9 +104,11 @@ fn perform(cx: &mut SlotCx<'_>, actions: Actions) {
     if actions.set_timer {
         cx.worker.timers.add(cx.worker.now, cx.key, Due::Replay);
     }
-    if let Some((message, options)) = actions.deliver
-        && queueing::is_due(cx, &message, &options, None)
-    {
+    let Some((message, options, filter)) = actions.deliver else { return };
+    let (rules, client) = (&cx.worker.shared.ports.authorize, &cx.slot.client);
+    if filter.is_some_and(|it| !rules.may_receive(client, options.qos, Some(&it), &message.topic)) {
+        screening::count_withheld(cx, &message);
+    } else if queueing::is_due(cx, &message, &options, None) {
         queueing::enqueue(cx, &message, &options, None);
     }
 }

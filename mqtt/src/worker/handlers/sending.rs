@@ -7,7 +7,7 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::{AliasUse, Outgoing, OutgoingPublish};
 use spanmq_topic::TopicName;
 
-use super::{drops, memory, replays, trace};
+use super::{drops, memory, replays, screening, trace};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
 use crate::mountpoint::unmounted;
 use crate::ports::UserProperty;
@@ -31,6 +31,9 @@ const UNCOPIED_FROM: usize = 16 * 1024;
 
 /// Writes the packets that the session is currently allowed to send.
 pub(crate) fn pump(cx: &mut SlotCx<'_>) {
+    if cx.slot.session.needs_screening() {
+        screening::screen_queue(cx);
+    }
     if cx.slot.replays.is_some() {
         replays::feed(cx);
     }
@@ -84,7 +87,7 @@ pub(crate) fn pump(cx: &mut SlotCx<'_>) {
     write_outgoing(cx, &outgoing, used);
     outgoing.clear();
     cx.worker.scratch.outgoing = outgoing;
-    if used >= room || cx.slot.can_replay() {
+    if used >= room || cx.slot.can_replay() || cx.slot.session.needs_screening() {
         cx.mark_dirty();
     }
     memory::refill(cx);

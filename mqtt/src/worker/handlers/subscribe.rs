@@ -11,7 +11,7 @@ use spanmq_topic::Subscription;
 use spanmq_trace::{Cause, Kind, Step};
 use tokio::sync::oneshot;
 
-use super::{answers, denials, digest, directory, filters, trace, unsubscribe};
+use super::{answers, denials, digest, directory, filters, screening, trace, unsubscribe};
 use crate::codec::{Subscribe, Version};
 use crate::ports::{Action, NO_MAJORITY, Outcome, stored_form};
 use crate::routing::visibility::RouteOutcome;
@@ -164,7 +164,12 @@ pub(super) fn activate(
     (wants_retained, is_new): (bool, bool),
     pending: &mut PendingSuback,
 ) {
-    let is_new = cx.slot.end_suspension(filter) || is_new;
+    let was_suspended = cx.slot.end_suspension(filter);
+    let is_new = was_suspended || is_new;
+    cx.slot.note_if_narrowed(&*cx.worker.shared.ports.authorize, filter.filter(), options.qos);
+    if was_suspended && cx.slot.session.has_parked() {
+        screening::doubt_queue(cx);
+    }
     let wants_retained = wants_retained && cx.worker.shared.config.rules.retainer.keeps;
     if wants_retained {
         queue_replay(cx, pending.number, (filter, options), is_new);

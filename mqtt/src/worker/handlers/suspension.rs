@@ -14,7 +14,7 @@ use spanmq_topic::Subscription;
 use spanmq_trace::{Cause, Kind, Step};
 use tokio::sync::oneshot;
 
-use super::{directory, subscribe};
+use super::{directory, screening, subscribe};
 use crate::ports::{Action, from_stored};
 use crate::worker::context::SlotCx;
 use crate::worker::route_waits::{PendingSuback, Requester};
@@ -29,7 +29,7 @@ const ASK_AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_
 /// Ends when the publishers of all nodes know the routes of resumed subscriptions.
 pub(crate) type Resumed = oneshot::Receiver<Vec<ReasonCode>>;
 
-/// Applies the present rules to the subscriptions of one session.
+/// Applies the present rules to the subscriptions and the queue of one session.
 pub(crate) fn recheck_session(cx: &mut SlotCx<'_>) -> Option<Resumed> {
     let (authorize, slot) = (&cx.worker.shared.ports.authorize, &*cx.slot);
     let (mut denied, mut allowed, mut undecided) = (Vec::new(), Vec::new(), Vec::new());
@@ -47,6 +47,7 @@ pub(crate) fn recheck_session(cx: &mut SlotCx<'_>) -> Option<Resumed> {
         list.push((filter.clone(), *options));
     }
     deny(cx, denied);
+    screening::on_rights_changed(cx);
     undecided.into_iter().for_each(|it| ask_service(cx, it, ASK_AGAIN.0));
     resume(cx, allowed)
 }
@@ -91,6 +92,7 @@ pub(crate) fn restore(cx: &mut SlotCx<'_>) {
     };
     let active = Vec::from_iter(stored.filter_map(from_stored).filter(is_active));
     suspend(cx, &active);
+    screening::on_rights_changed(cx);
     let owed = known.iter().flat_map(|it| &it.subscriptions).filter(|it| it.is_owed_retained());
     owed.filter_map(from_stored).for_each(|(filter, _)| restore_replay(cx, &filter));
     // After a planned move the client's details are known, and the rules may have changed meanwhile.

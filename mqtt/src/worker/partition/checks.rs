@@ -95,9 +95,9 @@ impl Partitions {
         ended
     }
 
-    /// Drops the expired messages of offline sessions.
+    /// Drops the expired messages of offline sessions, and of those that have parked some.
     pub(crate) fn sweep(&mut self, worker: &mut WorkerCx, now: Instant) {
-        for key in self.keys(|slot| slot.conn.is_none()) {
+        for key in self.keys(|slot| slot.conn.is_none() || slot.session.has_parked()) {
             self.handle(worker, key, |cx| {
                 cx.slot.session.sweep(now, &mut cx.worker.scratch.ops);
                 let drops = cx.slot.session.take_drops();

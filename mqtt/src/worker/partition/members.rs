@@ -2,7 +2,11 @@
 //!
 //! A member with a full queue is skipped. If all on one worker are full, the message passes to
 //! another worker. If all in the home are full, it waits in the group's backlog until one has space.
+//!
+//! A member that may not read the message is skipped too. If none on one worker may, the message seeks
+//! the first worker that has a reader, and waits there if need be.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use spanmq_reason_code::ReasonCode;
@@ -15,17 +19,20 @@ use super::{Partition, Partitions};
 use crate::ports::{BUSY, Outcome, members_of};
 use crate::routing::group::whole_group;
 use crate::worker::context::WorkerCx;
-use crate::worker::groups::unmarked;
-use crate::worker::handlers::delivery;
+use crate::worker::groups::{seeking, served_by, sought, unmarked};
+use crate::worker::handlers::{delivery, screening};
 use crate::worker::mail::SlotKey;
 use crate::worker::ticket::Matched;
 use crate::worker::trace;
 
 /// The result of offering a message to a group's members on this worker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Offered {
     Taken,
     NoMembers,
+    /// There are members, but none may read the message.
+    NoReader,
+    /// All that may read it are full.
     AllFull,
 }
 
@@ -54,6 +61,7 @@ impl Partition {
             None if let Some(group) = unmarked(filter) => {
                 self.deliver_stranded(worker, message, (&group, 0), ticket)
             }
+            None if sought(filter).is_some() => self.seek(worker, message, (filter, 0), ticket),
             // The subgroup's members have disconnected, and nobody chooses again for QoS 0.
             None => match whole_group(filter).filter(|_| !message.qos.is_acknowledged()) {
                 Some(whole) => self.route_group(worker, message, &Arc::new(whole), ticket),
@@ -71,18 +79,78 @@ impl Partition {
         (filter, passed): (&Arc<SharedFilter>, u64),
         ticket: Option<u32>,
     ) -> Matched {
-        let offered = self.offer_in_order(worker, message, filter, ticket);
-        if offered == Offered::Taken {
-            return Matched::Taken;
+        let offered = self.offer_in_order(worker, message, (filter, Vec::new()), ticket);
+        match offered {
+            Offered::Taken => return Matched::Taken,
+            Offered::NoReader => return self.begin_seeking(worker, message, filter, ticket),
+            Offered::NoMembers | Offered::AllFull => {}
         }
         if self.pass_on(worker, message, (filter, passed), ticket) {
             return Matched::Asked;
         }
         if offered == Offered::NoMembers {
-            return unmarked(filter).map_or(Matched::Nobody, |group| {
-                self.deliver_stranded(worker, message, (&group, passed), ticket)
-            });
+            return match unmarked(filter) {
+                Some(group) => self.deliver_stranded(worker, message, (&group, passed), ticket),
+                None => self.seek(worker, message, (filter, passed), ticket),
+            };
         }
+        self.on_all_full(worker, message, filter, ticket)
+    }
+
+    /// Starts again with all workers, because one that the message has passed may have a full reader.
+    fn begin_seeking(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        filter: &SharedFilter,
+        ticket: Option<u32>,
+    ) -> Matched {
+        // Of a subgroup, this worker has tried only some members.
+        let passed = u64::from(subgroup::node_of(&filter.group).is_none()) << worker.id;
+        self.seek(worker, message, (&seeking(filter, &[]), passed), ticket)
+    }
+
+    /// Gives a message with a [`seeking`] address to the first worker outside the bit mask `passed` that
+    /// has a reader. Any other address finds nobody.
+    #[cold]
+    fn seek(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        (address, passed): (&Arc<SharedFilter>, u64),
+        ticket: Option<u32>,
+    ) -> Matched {
+        let Some((group, mut homes)) = sought(address) else { return Matched::Nobody };
+        if passed >> worker.id & 1 == 0 {
+            let skipped = self.skipped(worker, message, &group);
+            match self.offer_in_order(worker, message, (&group, skipped), ticket) {
+                Offered::Taken => return Matched::Taken,
+                Offered::AllFull => return self.on_all_full(worker, message, &group, ticket),
+                Offered::NoMembers | Offered::NoReader => {}
+            }
+        }
+        let (passed, chooser) = (passed | 1 << worker.id, &mut self.cx.groups.chooser);
+        if let Some(to) = chooser.choose_next(&self.cx.view, message, (&group, address), passed) {
+            worker.deliver_to((to, self.cx.key), message, Some((address.clone(), passed)), ticket);
+            return Matched::Asked;
+        }
+        // The sender of QoS 1 or 2 chooses another home when it gets this outcome.
+        if message.qos.is_acknowledged() || self.has_all_members(worker, message, &group) {
+            return Matched::Nobody;
+        }
+        homes.push(self.cx.id);
+        self.cx.groups.unread.push((message.clone(), seeking(&group, &homes)));
+        worker.flusher.arm();
+        Matched::Taken
+    }
+
+    fn on_all_full(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+    ) -> Matched {
         if !message.qos.is_acknowledged() && !self.has_all_members(worker, message, filter) {
             worker.tickets.hold(ticket);
             self.cx.groups.overflow.push((message.clone(), filter.clone(), ticket));
@@ -100,12 +168,13 @@ impl Partition {
         filter: &Arc<SharedFilter>,
         ticket: Option<u32>,
     ) {
+        let queue = self.queue_of(worker, message, filter);
         if self.must_be_repeated(message) {
             worker.tickets.refuse(ticket, BUSY);
-        } else if self.cx.groups.backlog.push(message, filter, ticket, worker.now) {
+        } else if self.cx.groups.backlog.push(message, &queue, ticket, worker.now) {
             worker.tickets.hold(ticket);
         } else {
-            self.give_up_on(worker, message, filter);
+            self.give_up_on(worker, message, &queue);
             worker.tickets.refuse(ticket, ReasonCode::QUOTA_EXCEEDED);
         }
     }
@@ -124,51 +193,65 @@ impl Partition {
         message: &Arc<Message>,
         filter: &Arc<SharedFilter>,
     ) -> bool {
-        self.offer_in_order(worker, message, filter, None) == Offered::Taken
+        self.offer_in_order(worker, message, (filter, Vec::new()), None) == Offered::Taken
     }
 
-    /// Like [`Self::offer`], but the message does not overtake those that wait for the group.
+    /// Like [`Self::offer`], but the message does not overtake those that wait for the same members.
     #[inline]
     fn offer_in_order(
         &mut self,
         worker: &mut WorkerCx,
         message: &Arc<Message>,
-        filter: &Arc<SharedFilter>,
+        (filter, skipped): (&Arc<SharedFilter>, Vec<u64>),
         ticket: Option<u32>,
     ) -> Offered {
         let groups = &self.cx.groups;
-        if groups.backlog.has_queue(filter)
-            || groups.overflow.iter().rev().any(|(_, waiting, _)| waiting == filter)
-        {
+        let queue = (!groups.backlog.is_idle()).then(|| self.queue_of(worker, message, filter));
+        let follows_overflow = || {
+            groups.overflow.iter().rev().any(|(_, waiting, _)| waiting == filter)
+                && self.non_readers(worker, message, filter).is_empty()
+        };
+        if queue.as_ref().is_some_and(|it| groups.backlog.has_queue(it)) || follows_overflow() {
             return Offered::AllFull;
         }
-        self.offer(worker, message, filter, ticket)
+        let offered = self.offer(worker, message, (filter, skipped), ticket);
+        if let Some(queue) = queue.filter(|_| offered == Offered::Taken) {
+            self.cx.groups.backlog.mark_progress(&queue);
+        }
+        offered
     }
 
-    /// Offers the message to the members on this worker in turn. One that cannot store it counts as full.
+    /// Offers the message in turn to the members on this worker whose slots are not in `tried`. One that
+    /// cannot store it counts as full.
     fn offer(
         &mut self,
         worker: &mut WorkerCx,
         message: &Arc<Message>,
-        filter: &Arc<SharedFilter>,
+        (filter, mut tried): (&Arc<SharedFilter>, Vec<u64>),
         ticket: Option<u32>,
     ) -> Offered {
-        let (mut tried, is_awaited) =
-            (Vec::new(), ticket.is_some() && message.qos.is_acknowledged());
+        let is_awaited = ticket.is_some() && message.qos.is_acknowledged();
+        let mut offered = Offered::NoMembers;
         while let Some((index, options)) = self.cx.table.pick(filter, message, &tried) {
-            let is_full = self.at_index(worker, index).is_some_and(|mut cx| {
-                cx.slot.unsaved && is_awaited && options.qos.is_acknowledged()
-                    || !cx.slot.has_room()
-                    || delivery::offer(&mut cx, message, &options, ticket)
-                        == Some(DropReason::QueueFull)
-            });
-            if !is_full {
-                self.cx.groups.backlog.mark_progress(filter);
+            let Some(mut cx) = self.at_index(worker, index) else { return Offered::Taken };
+            let rules = &*cx.worker.shared.ports.authorize;
+            if cx.slot.withholds(rules, &message.topic, options.qos) {
+                screening::count_withheld(&cx, message);
+                self.cx.table.rewind(filter);
+                tried.extend(self.skipped(worker, message, filter));
+                offered = offered.max(Offered::NoReader);
+            } else if cx.slot.unsaved && is_awaited && options.qos.is_acknowledged()
+                || !cx.slot.has_room()
+                || delivery::offer(&mut cx, message, &options, ticket)
+                    == Some(DropReason::QueueFull)
+            {
+                offered = Offered::AllFull;
+            } else {
                 return Offered::Taken;
             }
             tried.push(u64::from(index));
         }
-        if tried.is_empty() { Offered::NoMembers } else { Offered::AllFull }
+        offered
     }
 
     /// Passes a message that no member on this worker accepted to another worker with members.
@@ -208,13 +291,14 @@ impl Partition {
         &mut self,
         worker: &mut WorkerCx,
         message: &Message,
-        filter: &Arc<SharedFilter>,
+        queue: &Arc<SharedFilter>,
     ) {
+        let filter = &served_by(queue);
         let is_subgroup = subgroup::node_of(&filter.group).is_some();
         if !message.qos.is_acknowledged()
             || !is_subgroup && self.has_all_members(worker, message, filter)
         {
-            self.cx.groups.backlog.note_drop(filter, worker.now);
+            self.cx.groups.backlog.note_drop(queue, worker.now);
             worker.shared.metrics.count_drop(DropReason::QueueFull);
             trace::message(message, Kind::Dropped, Some(Cause::GroupFull));
         }
@@ -224,11 +308,19 @@ impl Partition {
     /// to members that now have space.
     pub(super) fn serve_waiting(&mut self, worker: &mut WorkerCx) {
         for filter in self.cx.groups.backlog.filters() {
+            let group = served_by(&filter);
             while let Some(waiting) = self.cx.groups.backlog.pop(&filter) {
-                let ticket = waiting.ticket;
-                let outcome = match self.offer(worker, &waiting.message, &filter, Some(ticket)) {
-                    Offered::Taken => Outcome::Held,
+                let (ticket, message) = (waiting.ticket, &waiting.message);
+                let outcome = match self.offer(worker, message, (&group, Vec::new()), Some(ticket))
+                {
+                    Offered::Taken => {
+                        self.cx.groups.backlog.mark_progress(&filter);
+                        Outcome::Held
+                    }
                     Offered::NoMembers => Outcome::NoSubscribers,
+                    Offered::NoReader => {
+                        self.begin_seeking(worker, message, &group, Some(ticket)).outcome()
+                    }
                     Offered::AllFull if self.must_be_repeated(&waiting.message) => {
                         Outcome::Refused(BUSY)
                     }
@@ -246,16 +338,22 @@ impl Partition {
 
     /// Passes the unacknowledged group messages of a disconnected session to members on this worker.
     pub(crate) fn redeliver(&mut self, worker: &mut WorkerCx, key: SlotKey) {
+        let Some(slot) = self.slots.get(key) else { return };
+        let wanted = slot.session.shared_in_memory().filter(|(filter, message)| {
+            self.has_online_reader(worker, (message, filter), Some(key))
+        });
+        let wanted =
+            HashSet::<_>::from_iter(wanted.map(|(filter, it)| (it.id, (**filter).clone())));
         let (Some(mut cx), mut back) = (self.at(worker, key), Vec::new()) else { return };
-        let elsewhere = |filter: &SharedFilter, _: &Message, _| {
-            cx.home.table.has_other_member(filter, key.index)
-        };
+        let elsewhere =
+            |filter: &SharedFilter, it: &Message, _| wanted.contains(&(it.id, filter.clone()));
         cx.slot.session.reclaim_shared(elsewhere, &mut back);
         cx.worker.scratch.ops.extend(back.iter_mut().filter_map(|back| back.op.take()));
         cx.journal();
         for Redispatch { filter, message, .. } in back {
-            if let Some((index, options)) =
-                self.cx.table.pick(&filter, &message, &[key.index.into()])
+            let mut skipped = self.non_readers(worker, &message, &filter);
+            skipped.push(key.index.into());
+            if let Some((index, options)) = self.cx.table.pick(&filter, &message, &skipped)
                 && let Some(mut cx) = self.at_index(worker, index)
             {
                 delivery::deliver(&mut cx, &message, &options, None);

@@ -12,6 +12,7 @@ mod overflow;
 mod presence;
 mod queries;
 mod queue_memory;
+mod readers;
 mod recovered;
 mod reload;
 mod takeover;

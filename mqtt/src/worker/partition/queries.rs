@@ -175,7 +175,7 @@ fn info(slot: &Slot) -> ClientInfo {
         keep_alive_s: conn.map_or(0, |conn| conn.keep_alive_s),
         session_expiry_s: slot.session.meta().expiry.interval(),
         subscriptions: slot.session.subscription_count(),
-        inbox_messages: slot.session.inbox_messages(),
+        inbox_messages: slot.session.inbox_messages() + slot.session.parked_messages(),
         spilled_messages: slot.session.spilled_messages(),
         in_flight: slot.session.in_flight(),
         in_flight_max: slot.session.window_max(),

@@ -75,6 +75,8 @@ impl Partition {
             let _ = session.subscribe(filter, options, &mut ignored);
         }
         let mut slot = Slot::new(session, client.clone());
+        // A shared group must skip the placeholder as it would skip the session.
+        slot.find_narrowed(&*self.cx.shared.shared.ports.authorize);
         slot.residence = Residence::Expected(Buffer::default());
         // Mark the placeholder as persistent, so that this worker does not report its subscriptions
         // to links: links read persistent subscriptions from the directory.

@@ -68,7 +68,8 @@ impl Context<'_> {
 pub(crate) struct Actions {
     /// Set a timer that calls [`Replays::on_timer`] as soon as possible.
     pub(crate) set_timer: bool,
-    pub(crate) deliver: Option<(Arc<Message>, MatchedOptions)>,
+    /// With the subscription's filter, if the rules must still allow the message through that.
+    pub(crate) deliver: Option<(Arc<Message>, MatchedOptions, Option<TopicFilter>)>,
 }
 
 /// The result of [`Replays::step`].
@@ -113,6 +114,8 @@ struct Replay {
 /// The delivery options for the messages of a replay.
 #[derive(Clone)]
 struct Terms {
+    /// The filter of the subscription.
+    filter: TopicFilter,
     options: MatchedOptions,
     since: Since,
     no_local: bool,
@@ -180,6 +183,8 @@ pub(crate) struct Replays {
     /// Whether the session's queue has overflowed during the replay at the front of `queue`.
     has_lost: bool,
     disk_reads: DiskReads,
+    /// Whether the client's rights may have changed since a replay was added.
+    is_doubted: bool,
 }
 
 impl Replays {
@@ -205,8 +210,14 @@ impl Replays {
     ) {
         let Some(matched) = options.matched(false) else { return };
         let (since, no_local) = (context.since(), options.no_local);
-        let terms =
-            Terms { options: matched.for_retained(), since, no_local, is_new, is_missed: false };
+        let terms = Terms {
+            filter: filter.clone(),
+            options: matched.for_retained(),
+            since,
+            no_local,
+            is_new,
+            is_missed: false,
+        };
         let mut replay = Replay::new(subscribe, filter.clone(), terms);
         replay.waiting.extend(local.into_iter().map(|it| (it.topic.clone(), it)));
         self.remove_resumed(filter);
@@ -223,6 +234,11 @@ impl Replays {
     pub(crate) fn revoke(&mut self, revoked: &[Subscription]) {
         self.queue.retain(|replay| !revoked.iter().any(|it| *it.filter() == replay.filter));
         self.postponed.retain(|topic, _| !revoked.iter().any(|it| it.filter().matches(topic)));
+    }
+
+    /// Has the rules decide on each remaining message, because a replay outlasts its subscription.
+    pub(crate) fn doubt(&mut self) {
+        self.is_doubted = true;
     }
 
     /// Notes that the session's queue has overflowed, which may have dropped replayed messages.
@@ -396,7 +412,9 @@ impl Replays {
         }
         Actions {
             set_timer: verdict != Verdict::Send && !std::mem::replace(&mut self.has_timer, true),
-            deliver: (verdict != Verdict::Wait).then(|| (Arc::new(message), terms.options)),
+            deliver: (verdict != Verdict::Wait).then(|| {
+                (Arc::new(message), terms.options, self.is_doubted.then_some(terms.filter))
+            }),
         }
     }
 

@@ -15,7 +15,8 @@ use crate::ports::{Done, Forward, HomeId, Outcome, Outcomes, members_of};
 use crate::routing::balancers::GroupBalancers;
 use crate::worker::context::WorkerCx;
 use crate::worker::disk_space::rerouted;
-use crate::worker::groups::{Attempt, Dispatch, Dispatches, HomeChooser, Next, preferred};
+use crate::worker::groups::{Attempt, Dispatch, Dispatches, HomeChooser, Next, preferred, sought};
+use crate::worker::lane_of;
 use crate::worker::mail::{HomeKey, Mail};
 use crate::worker::partition::Partitions;
 use crate::worker::source::Source;
@@ -237,6 +238,26 @@ impl Router {
         {
             partition.wait_for_space(worker, message, filter, ticket);
         }
+    }
+
+    /// Sends a QoS 0 message that no member in `home` may read to a home that its address does not list.
+    pub(crate) fn pass_unread(
+        &mut self,
+        worker: &mut WorkerCx,
+        homes: &mut Partitions,
+        home: HomeKey,
+        (message, address): (&Arc<Message>, &Arc<SharedFilter>),
+    ) {
+        let Some((group, tried)) = sought(address) else { return };
+        let targets = worker.scratch.targets.get_or_insert_default();
+        worker.routes.targets(&message.topic, targets);
+        let candidates = (members_of(targets, &group), &tried[..]);
+        let Some(to) = self.groups.chooser.choose(None, message, address, candidates) else {
+            return trace::message(message, Kind::Dropped, Some(Cause::NoMember));
+        };
+        let source = Source::new(home, lane_of(&message.from));
+        let mut cx = RouteCx { worker, homes, local: &mut self.local };
+        cx.send_to_home((to, Some((address, false))), message, &source, None);
     }
 
     /// The workers on which this node's other homes have online members of a group, in random order.

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use spanmq_reason_code::ReasonCode;
 use spanmq_session::{DropReason, InboxEntry, Message, QueuePart, WaitingEntry};
 use spanmq_state::MemberCount;
 use spanmq_topic::{SharedFilter, TopicName};
@@ -56,12 +57,13 @@ impl Router {
             let is_unchanged = partition.may_pass(worker, key)
                 && partition.slots.get(key).is_some_and(|slot| slot.session.holds(&waiting));
             let Some(filter) = entry.shared.as_ref().filter(|_| is_unchanged) else { continue };
-            match nearest(worker, &partition.cx, filter).filter(|it| it.may_take(&waiting)) {
+            let to = partition.nearest_reader(worker, message, filter);
+            match to.filter(|it| it.may_take(&waiting)) {
                 Some(Nearest::ThisWorker) => {
                     partition.pass_here(worker, key, entry, (message, filter))
                 }
                 Some(to) => self.send_copy(worker, homes, (key, entry), (message, filter), to),
-                None => {}
+                None => partition.cx.groups.stranded.on_unread(key),
             }
         }
     }
@@ -124,6 +126,25 @@ impl Partition {
             }
         }
         self.cx.groups.stranded.set_members(worker.now, keys);
+    }
+
+    /// Like [`nearest`], but passes over members that are known not to read the message.
+    fn nearest_reader(
+        &self,
+        worker: &mut WorkerCx,
+        message: &Message,
+        filter: &SharedFilter,
+    ) -> Option<Nearest> {
+        if self.has_online_reader(worker, (message, filter), None) {
+            return Some(Nearest::ThisWorker);
+        }
+        if !self.cx.view.has_online_besides(filter, worker.id.into()) {
+            return other_home(worker, &self.cx, filter);
+        }
+        // If the other workers have lately had no reader, they and the other homes take turns.
+        let goes_far = self.cx.groups.stranded.declines(self.cx.id, worker.now) && rand::random();
+        let far = goes_far.then(|| other_home(worker, &self.cx, filter)).flatten();
+        far.or(Some(Nearest::OtherWorker))
     }
 
     /// Whether the session is offline and stays here, and its home can record a change of its queue.
@@ -192,7 +213,14 @@ impl Partition {
         if self.offer_stranded(worker, message, filter, ticket) {
             return Matched::Taken;
         }
-        self.pass_stranded_on(worker, message, (filter, passed), ticket)
+        let met = self.pass_stranded_on(worker, message, (filter, passed), ticket);
+        if met == Matched::Nobody
+            && self.cx.table.has_online_member(filter)
+            && !self.has_online_reader(worker, (message, filter), None)
+        {
+            worker.tickets.refuse(ticket, ReasonCode::NOT_AUTHORIZED);
+        }
+        met
     }
 
     fn pass_stranded_on(
@@ -217,20 +245,20 @@ impl Partition {
         filter: &Arc<SharedFilter>,
         ticket: Option<u32>,
     ) -> bool {
-        let mut tried = Vec::new();
-        while tried.len() < TRIES_MAX
+        let mut tried = self.non_readers(worker, message, filter);
+        let tried_max = tried.len() + TRIES_MAX;
+        while tried.len() < tried_max
             && let Some((index, options)) = self.cx.table.pick(filter, message, &tried)
             && let Some(mut cx) = self.slots.key_of(index).and_then(|it| self.at(worker, it))
             && cx.slot.conn.is_some()
         {
             // Leave room for new messages, and do not move a queue from disk to disk.
-            let (session, rules) = (&cx.slot.session, &cx.worker.shared.ports.authorize);
+            let session = &cx.slot.session;
             if session.is_half_empty()
                 && session.inbox_room() > 0
                 && session.spilled_messages() == 0
                 && !cx.slot.unsaved
                 && !cx.slot.residence.is_expected()
-                && rules.may_receive(&cx.slot.client, options.qos, &message.topic)
                 && delivery::offer(&mut cx, message, &options, ticket)
                     != Some(DropReason::QueueFull)
             {
@@ -248,6 +276,9 @@ impl Partition {
         index: u32,
         outcome: Outcome,
     ) {
+        if outcome == Outcome::Refused(ReasonCode::NOT_AUTHORIZED) {
+            return self.cx.groups.stranded.end_unread(worker.now, index, self.cx.id);
+        }
         match self.cx.groups.stranded.end(worker.now, index, outcome == Outcome::Held) {
             Some((key, entry)) if outcome == Outcome::Held => {
                 self.remove_passed(worker, key, &entry)
@@ -293,6 +324,11 @@ fn nearest(worker: &mut WorkerCx, home: &HomeCx, filter: &SharedFilter) -> Optio
     if home.view.has_online_besides(filter, worker.id.into()) {
         return Some(Nearest::OtherWorker);
     }
+    other_home(worker, home, filter)
+}
+
+/// [`Nearest::OtherHome`], if a member of the group is online there.
+fn other_home(worker: &mut WorkerCx, home: &HomeCx, filter: &SharedFilter) -> Option<Nearest> {
     // Routes are looked up by topic, and any topic that matches the filter finds its group.
     let topic: TopicName = filter.filter.as_str().replace(['+', '#'], "x").parse().ok()?;
     let targets = worker.scratch.targets.get_or_insert_default();

@@ -25,6 +25,11 @@ impl Slot {
         self.mark(filter) == Some(Mark::Suspended)
     }
 
+    pub(super) fn has_suspended_match(&self, topic: &str) -> bool {
+        let mut marks = self.suspended.iter().flat_map(|it| &it.0);
+        marks.any(|(filter, mark)| *mark == Mark::Suspended && filter.filter().matches(topic))
+    }
+
     pub(in crate::worker) fn mark(&self, filter: &Subscription) -> Option<Mark> {
         self.suspended.as_ref()?.0.get(filter).copied()
     }

@@ -262,15 +262,16 @@ fn run_check(args: &CheckArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         out::document(&decision, remote.output);
         return Ok(exit);
     }
-    let because = match decision["cause"].as_str().unwrap_or_default() {
-        "rule" if decision["file"] == "cluster" => {
+    let rule = |place: &serde_json::Value| match place["file"].as_str().and_then(RuleOwner::parse) {
+        Some(owner) => format!("rule {} of {}", place["line"], rule_sets::describe(owner)),
+        None if place["file"] == "cluster" => {
             let rules = remote.command(&["acl", "ls"]);
-            format!("line {} of the cluster's rules (`{rules}`)", decision["line"])
+            format!("line {} of the cluster's rules (`{rules}`)", place["line"])
         }
-        "rule" => match decision["file"].as_str().and_then(RuleOwner::parse) {
-            Some(owner) => format!("rule {} of {}", decision["line"], rule_sets::describe(owner)),
-            None => format!("rule {}:{}", cell(&decision["file"]), decision["line"]),
-        },
+        None => format!("rule {}:{}", cell(&place["file"]), place["line"]),
+    };
+    let because = match decision["cause"].as_str().unwrap_or_default() {
+        "rule" => rule(&decision),
         "superuser" => "superusers are exempt from the rules".to_owned(),
         "reserved" => "the topic is reserved, for example for links".to_owned(),
         "no_match" => "no rule matches; authorization.no_match decides".to_owned(),
@@ -279,6 +280,9 @@ fn run_check(args: &CheckArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     };
     let word = if allowed { "allow" } else { "deny" };
     out::print(format!("{word}: {because}\n"));
+    if let Some(place) = decision.get("narrowed_by") {
+        out::print(format!("narrowed: {} denies some of its messages\n", rule(place)));
+    }
     match decision.get("connection").map(|it| it["username"].as_str()) {
         Some(Some(name)) => {
             out::notice(format!("checked as the connected client, with the user name {name:?}"))

@@ -228,9 +228,9 @@ settings! {
         /// Whether rules and services see topics with the listener's `mountpoint` prefix. Turn it
         /// on if your rules are written for the full topics.
         "include_mountpoint" => include_mountpoint: bool = false,
-        /// Accept any subscription, and apply the subscribe rules to each delivered message
-        /// instead. Turn it on for rules from mosquitto, or if deny rules must narrow wildcard
-        /// subscriptions. It costs a rule check per delivery.
+        /// Accept a subscription even if no rule allows its whole filter, and apply the subscribe
+        /// rules to each message instead. Turn it on for rules from mosquitto. It costs a rule check
+        /// per delivery. A deny rule narrows a wider subscription without it.
         "check_on_delivery" => check_on_delivery: bool = false,
         /// Cache of HTTP decisions per connection.
         "cache" => cache: ConnectionCache = ConnectionCache::default(),

@@ -50,9 +50,9 @@ impl Replays {
             }
         }
         let (since, no_local) = (young.since, options.no_local);
-        let options = matched.for_retained();
-        self.postponed
-            .insert(topic, Terms { options, since, no_local, is_new: false, is_missed: true });
+        let (filter, options) = (young.filter.clone(), matched.for_retained());
+        let terms = Terms { filter, options, since, no_local, is_new: false, is_missed: true };
+        self.postponed.insert(topic, terms);
         !std::mem::replace(&mut self.has_timer, true)
     }
 }

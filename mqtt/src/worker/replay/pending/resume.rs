@@ -106,8 +106,14 @@ impl Replays {
         let SavedReplay { qos, ids, no_local, cursor, restarts_left, .. } = saved;
         let Ok(filter) = TopicFilter::new(saved.filter.as_str()) else { return };
         let options = MatchedOptions { qos, ids, ..MatchedOptions::default() }.for_retained();
-        let terms =
-            Terms { options, since: context.since(), no_local, is_new: false, is_missed: false };
+        let terms = Terms {
+            filter: filter.clone(),
+            options,
+            since: context.since(),
+            no_local,
+            is_new: false,
+            is_missed: false,
+        };
         self.has_lost |= saved.has_lost;
         self.queue.push_back(Replay {
             stale: saved.unsent.into_iter().collect(),
