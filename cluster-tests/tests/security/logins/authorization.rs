@@ -82,6 +82,18 @@ fn http_authorizer_applies_in_source_order_also_to_a_relayed_client() -> Result<
 }
 
 #[test]
+fn denial_after_a_service_narrows_only_what_the_rules_alone_would_allow() -> Result<()> {
+    let (_server, cluster, mut watch) = setup(1)?;
+    let mut ann = connect(&cluster.nodes[0], &user("ann", ""))?;
+    ann.subscribe_with(&[("ignore/#", 1), ("ok/#", 1)], &[])?;
+    for topic in ["ignore/no", "ignore/yes", "ok/in"] {
+        watch.publish(topic, topic.as_bytes(), 1)?;
+    }
+    assert_eq!(ann.payloads_until_silence()?, [&b"ignore/yes"[..], b"ok/in"]);
+    Ok(())
+}
+
+#[test]
 fn ping_is_answered_while_a_publish_awaits_http_authorization() -> Result<()> {
     let gate = Arc::new(Barrier::new(2));
     let waiting = gate.clone();
