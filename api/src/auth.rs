@@ -24,7 +24,7 @@ use crate::{logins, paths};
 /// Paths that need no credentials.
 const OPEN: &[&str] = &["/livez", "/readyz", "/login", "/login/oidc", "/login/oidc/start"];
 /// Paths that API keys may not use.
-const USERS_ONLY: &[&str] = &["/users", "/api_key", "/logout", "/backup", "/console"];
+const USERS_ONLY: &[&str] = &["/users", "/api_key", "/logins", "/logout", "/backup", "/console"];
 /// Path prefixes where a viewer may write, but only to log out or to change its own password.
 const SELF_SERVICE: &[&str] = &["/logout", "/users/"];
 

@@ -25,6 +25,7 @@ mod faults;
 mod handlers;
 mod health_checks;
 mod history;
+mod local_logins;
 mod logins;
 mod paging;
 mod passwords;
@@ -48,6 +49,7 @@ pub use config::{ApiConfig, HttpsConfig, OidcConfig};
 pub use handlers::access::{BootstrapError, FirstAdmin, bootstrap_admin};
 pub use health_checks::HealthChecks;
 pub use history::History;
+pub use local_logins::LocalLogins;
 pub use question::{
     answer,
     links::{LinkValues, link_values},

@@ -54,7 +54,7 @@ pub(crate) async fn check(shared: &Shared, text: &str) -> ApiResult<(Caller, Rol
         return Err(ApiError::new(401, "TOKEN_TIME_OUT", "The token has expired; log in again"));
     }
     let (name, role) = (login.username.clone(), role_of(shared, &login).ok_or_else(bad)?);
-    // Renew only logins stored in Raft. Other nodes cannot revoke one made without a quorum.
+    // Renew only logins stored in Raft. A logout can miss a local one, if its node is cut off.
     if let Some(revision) = revision
         && let Some(login) = renewed(login, lifetime_ms(shared), now)
     {
@@ -63,22 +63,24 @@ pub(crate) async fn check(shared: &Shared, text: &str) -> ApiResult<(Caller, Rol
     Ok((Caller { name, login: Some(id) }, role))
 }
 
-fn role_of(shared: &Shared, login: &Login) -> Option<Role> {
+pub(crate) fn role_of(shared: &Shared, login: &Login) -> Option<Role> {
     login.role.or_else(|| Some(find_user(shared, &login.username)?.role))
 }
 
-/// Whether `caller` is still logged in as an administrator. Streaming responses check this
-/// periodically.
+/// The role of a login, or `None` if it has ended. Streaming responses check this periodically.
+pub(crate) fn current_role(shared: &Shared, id: &str) -> Option<Role> {
+    let (login, _) = find(shared, id).filter(|(login, _)| login.expires_ms > now_ms())?;
+    role_of(shared, &login)
+}
+
+/// Whether `caller` is still logged in as an administrator.
 pub(crate) fn is_administrator(shared: &Shared, caller: &Caller) -> bool {
-    let found = caller.login.as_deref().and_then(|id| find(shared, id));
-    found.is_some_and(|(login, _)| {
-        login.expires_ms > now_ms() && role_of(shared, &login) == Some(Role::Administrator)
-    })
+    caller.login.as_deref().and_then(|id| current_role(shared, id)) == Some(Role::Administrator)
 }
 
 fn find(shared: &Shared, id: &str) -> Option<(Login, Option<Revision>)> {
-    if let Some(login) = shared.local_logins.0.lock().get(id) {
-        return Some((login.clone(), None));
+    if let Some(login) = shared.node.local_logins().get(id) {
+        return Some((login, None));
     }
     let found = shared.node.get(|state| Login::find(state, id));
     found.map(|(login, revision)| (login, Some(revision)))

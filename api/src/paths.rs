@@ -12,6 +12,7 @@ pub(crate) fn is_page(path: &str) -> bool {
 /// records. The link handlers do that themselves.
 const LINEARIZABLE: &[&str] = &[
     "/users",
+    "/logins",
     "/api_key",
     "/authentication",
     "/authorization/rules",

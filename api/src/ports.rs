@@ -280,6 +280,8 @@ pub trait Node: Send + Sync + 'static {
     fn active_bans(&self, now_s: u64) -> usize;
     /// The tracker of `/readyz` polls. Every call returns the same instance.
     fn health_checks(&self) -> &crate::HealthChecks;
+    /// The logins that this node has granted without a quorum.
+    fn local_logins(&self) -> &crate::LocalLogins;
     /// Removes a member from the cluster, whether or not it is running.
     fn remove_member(&self, node: NodeId) -> BoxFuture<Result<(), ClusterChangeError>>;
     /// Transfers Raft leadership to another voter.

@@ -1,21 +1,14 @@
 //! The state that all handlers share: the node interface, the settings and the login state.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::config::ApiConfig;
 use crate::passwords::Passwords;
 use crate::ports::Node;
-use crate::records::Login;
 use crate::stale::Freshness;
-
-/// Logins that were created without a quorum, and exist only on this node.
-#[derive(Default)]
-pub(crate) struct LocalLogins(pub(crate) Mutex<HashMap<String, Login>>);
 
 /// Maximum number of API requests that may ask the leader at the same time to bring this node's
 /// replicated state up to date.
@@ -27,7 +20,6 @@ pub(crate) struct Shared {
     pub(crate) node: Arc<dyn Node>,
     pub(crate) config: ApiConfig,
     pub(crate) passwords: Passwords,
-    pub(crate) local_logins: LocalLogins,
     pub(crate) started: Instant,
     pub(crate) freshness: Arc<Freshness>,
     catching_up: Semaphore,
@@ -40,7 +32,6 @@ impl Shared {
             node,
             freshness,
             config,
-            local_logins: LocalLogins::default(),
             started: Instant::now(),
             catching_up: Semaphore::new(CATCHING_UP_MAX),
         }

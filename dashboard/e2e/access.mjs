@@ -186,6 +186,13 @@ export async function viewer({ page, browser, A, password }) {
   await controls(tab).button("Log out").click();
   await ann.locator(".frame").waitFor({ state: "detached" });
   await see(".login-card");
+  step("an administrator ends the login of another user");
+  await tab.close();
+  await logIn(ann, A, "ann", password, "/routes");
+  await page.reload();
+  await admin.button("End logins of ann").click();
+  await admin.confirmed("End logins");
+  await see(".login-card");
   await ann.context().close();
   await admin.button("Edit ann").click();
   await admin.field("role").selectOption("administrator");

@@ -97,7 +97,7 @@ fn clock_skew(raft: &RaftNode) -> Vec<String> {
     Vec::from_iter(is_skewed.then(|| format!("{seconds} s {side}")))
 }
 
-const LIMITS: [Limit; 19] = [
+const LIMITS: [Limit; 20] = [
     Limit {
         kind: AlarmKind::NodeSlow,
         message: health_message(AlarmKind::NodeSlow),
@@ -148,6 +148,12 @@ const LIMITS: [Limit; 19] = [
         trigger: Trigger::Hits(|of| {
             of.access.services().iter().map(|kind| kind.failed + kind.busy).sum()
         }),
+    },
+    Limit {
+        kind: AlarmKind::JwtClaimsUnchecked,
+        message: "as before the upgrade, a token logs in under any username and for any audience: set \
+                  strict_claims to true once your tokens allow it, or to false to keep this",
+        trigger: Trigger::Problems(|of| of.access.lenient_since_upgrade(&of.raft)),
     },
     Limit {
         kind: AlarmKind::SessionQueueFull,

@@ -13,7 +13,7 @@ use spanmq_api::ports::{
     BoxFuture, CertificateView, ClusterChangeError, ClusterView, CommitError, HashWork,
     JoinTokenView, LocalAlarm, MemberView, NoQuorum, Node, PasswordsView, ProcessView, RulesView,
 };
-use spanmq_api::{AuditLog, HealthChecks, History};
+use spanmq_api::{AuditLog, HealthChecks, History, LocalLogins};
 use spanmq_auth::Access;
 use spanmq_link_protocol::status::ReasonReport;
 use spanmq_linking::Linking;
@@ -41,6 +41,7 @@ pub(crate) struct ApiPort {
     pub(crate) quorum_loss: QuorumLoss,
     pub(crate) history: Arc<History>,
     pub(crate) health_checks: HealthChecks,
+    pub(crate) local_logins: LocalLogins,
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) disk: Disk,
     pub(crate) usage: Arc<UsageMeter>,
@@ -290,6 +291,10 @@ impl Node for ApiPort {
 
     fn active_bans(&self, now_s: u64) -> usize {
         self.access.active_bans(now_s)
+    }
+
+    fn local_logins(&self) -> &LocalLogins {
+        &self.local_logins
     }
 
     fn health_checks(&self) -> &HealthChecks {

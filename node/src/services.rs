@@ -83,6 +83,7 @@ impl Services {
             quorum_loss: QuorumLoss::default(),
             history: Arc::default(),
             health_checks: Default::default(),
+            local_logins: Default::default(),
             certificates: Certificates::watch(config, parts, https, supervisor),
             disk: Disk::watch(config, homes.space(), &raft, &broker, &linking, supervisor),
             usage: Arc::new(UsageMeter {

@@ -175,6 +175,11 @@ impl Node {
         let messaging = Messaging::new(raft.clone(), runtime.clone());
         let https = https::certificate(&config)?;
         let (api, sockets) = bootstrap::until_member(&raft, &config, https.clone()).await?;
+        unless_expelled(&raft, async {
+            access.record_jwt_logins(&raft).await;
+            Ok(())
+        })
+        .await?;
         unless_expelled(&raft, rule_sets::seed(&raft, &config)).await?;
         unless_expelled(&raft, crate::self_signed::install(&raft, &config)).await?;
         // Return the memory that loading the state has freed. The allocator would reuse it for the

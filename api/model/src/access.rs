@@ -46,8 +46,24 @@ pub struct License {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LogoutRequest {
-    /// The caller's own user name.
+    /// The caller's own name. An administrator may name another user, to end all of its logins.
     pub username: String,
+    /// With the caller's own name, also ends the caller's other logins.
+    #[serde(default)]
+    pub all: bool,
+}
+
+/// A current login to the web UI or the API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LoginView {
+    /// User name. It begins with `oidc:` after single sign-on.
+    pub username: String,
+    /// The role that the login has now.
+    pub role: RoleName,
+    /// When the user logged in, in RFC 3339.
+    pub created_at: String,
+    /// When the login ends unless it is used again, in RFC 3339.
+    pub expires_at: String,
 }
 
 /// The role of a web UI user or an API key.

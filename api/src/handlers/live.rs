@@ -18,6 +18,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use super::operations::active_alarms;
 use crate::error::{ApiError, ApiResult};
+use crate::logins::{self, Caller};
 use crate::ports::Node;
 use crate::question;
 use crate::shared::Shared;
@@ -146,13 +147,19 @@ fn link(
 struct Stream {
     shared: web::Data<Shared>,
     live: web::Data<Live>,
+    /// The ID of the caller's login, or `None` for an API key.
+    login: Option<String>,
     sent: Topics,
     began: Instant,
     last_sent: Instant,
     _permit: OwnedSemaphorePermit,
 }
 
-async fn events(shared: web::Data<Shared>, live: web::Data<Live>) -> ApiResult<HttpResponse> {
+async fn events(
+    shared: web::Data<Shared>,
+    live: web::Data<Live>,
+    caller: web::ReqData<Caller>,
+) -> ApiResult<HttpResponse> {
     let permit = live.streams.clone().try_acquire_owned().map_err(|_| {
         ApiError::unavailable(format!(
             "This node serves {STREAMS_MAX} event streams already; close some, or ask another node."
@@ -160,7 +167,15 @@ async fn events(shared: web::Data<Shared>, live: web::Data<Live>) -> ApiResult<H
     })?;
     let now = Instant::now();
     let (sent, began, last_sent) = (Topics::new(), now, now);
-    let stream = Stream { shared, live, sent, began, last_sent, _permit: permit };
+    let stream = Stream {
+        shared,
+        live,
+        login: caller.into_inner().login,
+        sent,
+        began,
+        last_sent,
+        _permit: permit,
+    };
     let events = stream::unfold(stream, |mut stream| async move {
         let text = stream.next().await?;
         Some((Ok::<_, Error>(Bytes::from(text)), stream))
@@ -173,10 +188,13 @@ async fn events(shared: web::Data<Shared>, live: web::Data<Live>) -> ApiResult<H
 }
 
 impl Stream {
-    /// The next chunk of the stream, or `None` when its lifetime is over.
+    /// The next chunk of the stream, or `None` when its lifetime or the caller's login is over.
     async fn next(&mut self) -> Option<String> {
         loop {
-            if self.began.elapsed() >= STREAM_LIFETIME {
+            let has_ended = |id: &str| logins::current_role(&self.shared, id).is_none();
+            if self.began.elapsed() >= STREAM_LIFETIME
+                || self.login.as_deref().is_some_and(has_ended)
+            {
                 return None;
             }
             let topics = self.live.topics(&*self.shared.node).await;

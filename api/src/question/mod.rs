@@ -7,6 +7,7 @@ mod diagnostics;
 pub(crate) mod drain;
 pub(crate) mod links;
 mod listeners;
+mod logins;
 pub(crate) mod numbers;
 mod stuck;
 pub(crate) mod top;
@@ -106,6 +107,10 @@ pub(crate) enum Question {
     TopicSample(String, top::Action),
     /// List or summarise the messages of a session or a link.
     Waiting(waiting::Ask),
+    /// List the logins that the node has granted without a quorum.
+    LocalLogins,
+    /// End a user's local logins. The reply says whether there were any.
+    EndLocalLogins(String),
 }
 
 /// The version, Raft position, load and clock that a node reports about itself.
@@ -259,6 +264,8 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::Unsubscribe(client_id, filter) => {
             Reply::rows(&node.broker().unsubscribe_client(client_id, filter.clone()).await)
         }
+        Question::LocalLogins => Reply::rows(&logins::local(node)),
+        Question::EndLocalLogins(name) => Reply::rows(&node.local_logins().remove_user(name)),
         Question::KickAll(ids) => kick_all(node, ids).await,
         Question::CatchUp => Reply::Done(node.barrier().await.is_ok()),
         Question::UpdateBans(name) => {

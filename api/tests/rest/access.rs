@@ -77,6 +77,42 @@ fn logout_revokes_the_token_on_every_node_a2() {
     rig.anonymous().bearer(&forged).get("/nodes").refused(401, "BAD_TOKEN");
 }
 
+/// Adds the viewer `ann`.
+fn add_viewer(admin: &Http) {
+    let ann = json!({ "username": "ann", "password": PASSWORD, "role": "viewer" });
+    admin.post("/users", &ann).expect(200);
+}
+
+#[test]
+fn only_an_administrator_ends_the_logins_of_another_user() {
+    let rig = Rig::start();
+    let admin = with_admin(&rig);
+    add_viewer(&admin);
+    let [ann, again, third] = [(); 3].map(|()| login(&rig, "ann", PASSWORD));
+    ann.post("/logout", &json!({ "username": "admin" })).refused(403, "UNAUTHORIZED_ROLE");
+    third.post("/logout", &json!({ "username": "ann" })).expect(204);
+    again.get("/nodes").expect(200);
+    ann.post("/logout", &json!({ "username": "ann", "all": true })).expect(204);
+    again.get("/nodes").refused(401, "BAD_TOKEN");
+    assert_eq!(admin.get("/logins").expect(200).json().as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn administrator_sees_and_ends_a_login_that_another_node_granted_without_quorum() {
+    let rig = Rig::with(2, |_| {});
+    let admin = with_admin(&rig);
+    add_viewer(&admin);
+    rig.lose_quorum();
+    let body = json!({ "username": "ann", "password": PASSWORD });
+    let answer = rig.admin_of(1).post("/login", &body).expect(200).json();
+    let ann = rig.admin_of(1).bearer(answer["token"].as_str().unwrap());
+    ann.get("/status").expect(200);
+    assert!(admin.get("/logins").expect(200).text.contains(r#""ann""#));
+    // The replicated logins cannot be ended now, so the request fails.
+    admin.post("/logout", &json!({ "username": "ann" })).expect(503);
+    ann.get("/status").refused(401, "BAD_TOKEN");
+}
+
 /// The stored logins, each with its record name.
 fn stored_logins(rig: &Rig) -> Vec<(Arc<str>, Value)> {
     let mut logins = Vec::new();

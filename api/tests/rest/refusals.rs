@@ -7,7 +7,7 @@ use crate::client::Http;
 use crate::rig::Rig;
 
 /// Paths that API keys may not use.
-const USERS_ONLY: [&str; 5] = ["/users", "/api_key", "/logout", "/backup", "/console"];
+const USERS_ONLY: [&str; 6] = ["/users", "/api_key", "/logins", "/logout", "/backup", "/console"];
 const OPEN: [&str; 5] = ["/livez", "/readyz", "/login", "/login/oidc", "/login/oidc/start"];
 
 /// Every operation in the OpenAPI document, with its path parameters filled in.

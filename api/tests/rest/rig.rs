@@ -35,6 +35,7 @@ pub struct TestNode {
     audit: Arc<AuditLog>,
     history: Arc<spanmq_api::History>,
     health_checks: spanmq_api::HealthChecks,
+    local_logins: spanmq_api::LocalLogins,
     peers: Arc<OnceLock<Vec<Weak<TestNode>>>>,
     pub running: AtomicBool,
     pub local_alarms: Mutex<Vec<LocalAlarm>>,
@@ -247,6 +248,10 @@ impl Node for TestNode {
             .look(|it| spanmq_api::bans::all(it, "").filter(|it| it.holds(now_s)).count())
     }
 
+    fn local_logins(&self) -> &spanmq_api::LocalLogins {
+        &self.local_logins
+    }
+
     fn health_checks(&self) -> &spanmq_api::HealthChecks {
         &self.health_checks
     }
@@ -392,6 +397,7 @@ fn make_node(
         audit: Arc::default(),
         history: Arc::default(),
         health_checks: Default::default(),
+        local_logins: Default::default(),
         peers: peers.clone(),
         running: true.into(),
         local_alarms: Mutex::default(),

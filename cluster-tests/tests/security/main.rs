@@ -9,5 +9,6 @@ mod logins;
 mod mountpoints;
 mod noisy_clients;
 mod rest_login;
+mod single_sign_on;
 mod stores;
 mod suspension;

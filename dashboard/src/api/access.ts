@@ -10,6 +10,13 @@ export interface User {
   description: string;
 }
 
+export interface Login {
+  username: string;
+  role: string;
+  created_at: string;
+  expires_at: string;
+}
+
 export interface ApiKey {
   name: string;
   api_key: string;
@@ -96,6 +103,12 @@ export const access = {
   changeUser: (name: string, change: Omit<User, "username">) => put(one("/users", name), change),
   deleteUser: (name: string) => remove(one("/users", name)),
   changePassword: (name: string, old_pwd: string, new_pwd: string) => post(`${one("/users", name)}/change_pwd`, { old_pwd, new_pwd }),
+  logins: async (o: Call) => {
+    let missing: string[] = [];
+    const logins = await call<Login[]>("/logins", { ...o, onHeaders: (headers) => (missing = unreachableOf(headers)) });
+    return { logins, missing };
+  },
+  endLogins: (username: string) => post("/logout", { username, all: true }),
 
   keys: (o: Call) => call<ApiKey[]>("/api_key", o),
   addKey: (key: Pick<ApiKey, "name" | "desc" | "role" | "expired_at">) => post<ApiKey>("/api_key", key),

@@ -151,6 +151,13 @@ export const enAdmin = {
   "users.name": "Use up to 64 letters, digits and . _ - @",
   "users.delete": "{name} will be logged out and can no longer log in.",
   "users.last": "This is the last administrator. Create another one first.",
+  "logins.title": "Current logins",
+  "logins.since": "Logged in at",
+  "logins.expires": "Expires if unused",
+  "logins.end": "End logins",
+  "logins.end.of": "End logins of {name}",
+  "logins.end.question": "{name} will be logged out everywhere. To prevent a new login, first remove the user here or at your identity provider.",
+  "logins.ended": "{name} was logged out.",
 
   "keys.lead": "Scripts send the key and its secret as HTTP Basic credentials.",
   "keys.create": "Create API key",

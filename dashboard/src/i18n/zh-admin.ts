@@ -153,6 +153,13 @@ export const zhAdmin: Record<keyof typeof enAdmin, string> = {
   "users.name": "最多 64 个字符，仅限字母、数字和 . _ - @",
   "users.delete": "{name} 将被强制退出，且无法再登录。",
   "users.last": "这是最后一个管理员，请先创建另一个管理员。",
+  "logins.title": "当前登录",
+  "logins.since": "登录时间",
+  "logins.expires": "闲置过期时间",
+  "logins.end": "强制退出",
+  "logins.end.of": "强制退出 {name}",
+  "logins.end.question": "{name} 的所有登录都将结束。如需阻止其再次登录，请先在此处或身份提供商处删除该用户。",
+  "logins.ended": "{name} 已被强制退出。",
 
   "keys.lead": "脚本通过 HTTP Basic 认证使用 API Key 和 Secret。",
   "keys.create": "创建 API 密钥",

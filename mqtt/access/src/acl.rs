@@ -225,3 +225,5 @@ pub fn is_reserved(topic: &str) -> bool {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod unverified_tests;

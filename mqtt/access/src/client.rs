@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+/// The hidden client attribute that marks a username which the client's token does not prove.
+pub(crate) const UNVERIFIED_USERNAME: &str = "\0unverified_username";
+
 /// The properties of a connected client that rules can match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientInfo {
@@ -36,6 +39,15 @@ pub struct Subject<'a> {
 impl<'a> Subject<'a> {
     pub(crate) fn attribute(&self, name: &str) -> Option<&'a str> {
         self.client_attrs?.get(name).map(String::as_str)
+    }
+
+    pub(crate) fn has_unverified_username(&self) -> bool {
+        self.attribute(UNVERIFIED_USERNAME).is_some()
+    }
+
+    /// The username, unless the client's token does not prove it.
+    pub fn verified_username(&self) -> Option<&'a str> {
+        self.username.filter(|_| !self.has_unverified_username())
     }
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::acl::{Acl, BadClientAcl, Decision};
-use crate::client::{Action, Subject};
+use crate::client::{Action, Subject, UNVERIFIED_USERNAME};
 
 /// The name of a hidden client attribute that holds the time at which the client loses its
 /// permissions. It is an attribute because journals store the serialized `Grant`, which has no
@@ -98,6 +98,17 @@ impl Grant {
 
     pub fn max_age_s(&self) -> Option<u32> {
         self.source.client_attrs.get(MAX_AGE)?.parse().ok()
+    }
+
+    /// Marks the client's username as its own choice, which can only take rights away.
+    #[must_use]
+    pub fn with_unverified_username(mut self) -> Self {
+        self.source.client_attrs.insert(UNVERIFIED_USERNAME.to_owned(), String::new());
+        self
+    }
+
+    pub fn has_unverified_username(&self) -> bool {
+        self.source.client_attrs.contains_key(UNVERIFIED_USERNAME)
     }
 
     pub fn client_attrs(&self) -> &BTreeMap<String, String> {

@@ -38,6 +38,11 @@ pub enum BadToken {
     NotYetValid(u64),
     #[error("the claim `{0}` of the token is missing or has the wrong value")]
     Claim(String),
+    #[error(
+        "the token has the claim `aud`, but no audience is configured; set `verify_claims.aud`, or \
+         `strict_claims = false`"
+    )]
+    Audience,
     #[error(transparent)]
     Acl(#[from] BadClientAcl),
 }
@@ -123,6 +128,19 @@ impl ClaimRules {
         });
         let expected = expected.collect::<Result<_, _>>()?;
         Ok(Self { expected, acl_claim: acl_claim.to_owned(), leeway_ms, expiry })
+    }
+
+    /// Whether a claim must match the username, so that every accepted token proves it.
+    pub fn ties_username(&self) -> bool {
+        self.expected.iter().any(|(_, value)| value.has_username())
+    }
+
+    /// # Errors
+    /// If the token is for an audience, and none is expected (RFC 7519 §4.1.3). [`Self::check`]
+    /// compares an expected one.
+    pub fn check_audience(&self, Claims(claims): &Claims) -> Result<(), BadToken> {
+        let is_expected = self.expected.iter().any(|(name, _)| name == "aud");
+        if is_expected || claims["aud"].is_null() { Ok(()) } else { Err(BadToken::Audience) }
     }
 
     /// # Errors

@@ -131,6 +131,10 @@ impl Template {
         Ok(Self(pieces))
     }
 
+    pub(crate) fn has_username(&self) -> bool {
+        self.0.iter().any(|piece| matches!(piece, Piece::Placeholder(name) if name == "username"))
+    }
+
     pub(crate) fn render(&self, values: &Values<'_>) -> Vec<u8> {
         self.render_escaped(values, <[u8]>::to_vec)
     }

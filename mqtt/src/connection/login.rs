@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use spanmq_access::jwt::Token;
 use spanmq_reason_code::ReasonCode;
 
 use super::abandoned::abandoned;
@@ -91,8 +92,7 @@ async fn authenticate(
             (principal, is_superuser, username, Some(grant))
         }
     };
-    let principal = mount(&config.mountpoint, principal, &client_id, username.as_deref())?;
-    Ok(Client {
+    let client = Client {
         client_id,
         username,
         cert_cn,
@@ -105,5 +105,23 @@ async fn authenticate(
         cert_subject,
         listener_port: config.bind.port(),
         grant,
-    })
+    };
+    if client.has_unverified_username() {
+        log_unverified(shared, &client);
+    }
+    let username = client.verified_username().map(|name| &**name);
+    let principal =
+        mount(&config.mountpoint, client.principal.clone(), &client.client_id, username)?;
+    Ok(Client { principal, ..client })
+}
+
+fn log_unverified(shared: &Shared, client: &Client) {
+    let Some(suppressed) = shared.unverified_log_limit.allow() else { return };
+    // Some clients send their token in both fields.
+    let username = client.username.as_deref().filter(|it| Token::parse(it.as_bytes()).is_err());
+    tracing::warn!(
+        client_id = ?client.client_id, ?username, suppressed,
+        "the username is unverified, so it matches no allow rule and fills no mountpoint: it must be \
+         the token's `sub`, or be tied to a claim by `verify_claims`"
+    );
 }

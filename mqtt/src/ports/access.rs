@@ -106,7 +106,7 @@ pub trait Authenticate: Send + Sync + 'static {
 pub struct Client {
     /// Client id.
     pub client_id: Arc<str>,
-    /// User name.
+    /// User name. Use [`Self::verified_username`] wherever it gives a right or an identity.
     pub username: Option<Arc<str>>,
     /// Common name of a verified client certificate.
     pub cert_cn: Option<Arc<str>>,
@@ -137,9 +137,25 @@ impl Client {
         crate::mountpoint::split(&self.principal).1
     }
 
+    /// Whether the client has logged in with a token that does not prove its user name.
+    #[must_use]
+    pub fn has_unverified_username(&self) -> bool {
+        self.grant.as_ref().is_some_and(|grant| grant.has_unverified_username())
+    }
+
+    /// The user name, unless the client's token does not prove it.
+    #[must_use]
+    pub fn verified_username(&self) -> Option<&Arc<str>> {
+        self.username.as_ref().filter(|_| !self.has_unverified_username())
+    }
+
     /// The publisher metadata that is attached to this client's messages.
     pub(crate) fn publisher(&self) -> Publisher {
-        Publisher { username: self.username.clone(), peer: self.peer, version: self.version }
+        Publisher {
+            username: self.verified_username().cloned(),
+            peer: self.peer,
+            version: self.version,
+        }
     }
 }
 

@@ -46,6 +46,8 @@ pub(crate) struct Shared {
     pub(crate) balancers: Arc<GroupBalancers>,
     pub(crate) sys: Mutex<SysTopics>,
     pub(crate) log_limit: LogLimit,
+    /// Each login of a fleet may have an unverified username, which must not crowd out the refusals.
+    pub(crate) unverified_log_limit: LogLimit,
     pub(crate) drain: Arc<Drain>,
     /// Set while the node has stepped aside, and serves no clients.
     pub(crate) is_aside: AtomicBool,
@@ -86,6 +88,7 @@ impl Shared {
             balancers: Arc::new(GroupBalancers::new(config.shared_strategy, ports.identity.node)),
             sys: Mutex::new(SysTopics::new(ports.identity.name.clone())),
             log_limit: LogLimit::default(),
+            unverified_log_limit: LogLimit::default(),
             drain: Arc::default(),
             is_aside: AtomicBool::new(false),
             checks: Stopwatch::default(),

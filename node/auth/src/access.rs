@@ -15,6 +15,7 @@ use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Client, Credent
 use spanmq_mqtt::query::is_link_id;
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
+use spanmq_state::lenient_tokens;
 use tokio::sync::{Notify, watch};
 
 use super::auth_result::AuthResult;
@@ -30,7 +31,7 @@ const KEYS_PERIOD: Duration = Duration::from_secs(1);
 
 /// The authentication, authorization and ban state of one node.
 pub struct Access {
-    logins: ArcSwap<Logins>,
+    pub(crate) logins: ArcSwap<Logins>,
     stats: ChainStats,
     pub(crate) passwords: Passwords,
     pub(crate) bans: Arc<Bans>,
@@ -228,8 +229,24 @@ impl AccessPort {
             logins.position(&credentials, |name| spanmq_api::mqtt_user(&self.raft.state(), name));
         let ahead =
             logins.external.partition_point(|one| position.is_none_or(|at| one.number < at));
-        match chain::run(&logins.external[..ahead], &credentials, position.is_some()).await {
-            AuthResult::Accepted(granted) => granted,
+        let is_strict = !lenient_tokens::applies(self.raft.state().cluster(), self.raft.id());
+        match chain::run(&logins.external[..ahead], &credentials, position.is_some(), is_strict)
+            .await
+        {
+            AuthResult::Accepted(mut granted) => {
+                if let Authenticated::Granted { principal, .. } = &mut granted
+                    && let Some(session) = self.raft.state().sessions().get(&credentials.client_id)
+                    && let (stored, _) = mountpoint::split(&session.principal)
+                    && chain::keeps_unverified_owner(
+                        &logins.external,
+                        (principal, stored),
+                        is_strict,
+                    )
+                {
+                    *principal = stored.into();
+                }
+                granted
+            }
             AuthResult::Unknown(_) | AuthResult::Failed(..) if position.is_some() => {
                 self.by_built_in_users(credentials).await
             }
@@ -314,7 +331,7 @@ impl AccessPort {
     fn admit(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
         let Credentials { client_id, username, cert_cn, peer, .. } = &credentials;
         let (username, cert_cn) = (username.as_deref(), cert_cn.as_deref());
-        let who = Who { client_id, username, cert_cn, peer: *peer };
+        let who = Who { client_id, username, is_unverified: false, cert_cn, peer: *peer };
         if let Some(ban) = self.access.bans.find(&self.raft, who) {
             let banned = Authenticated::DeniedBecause(ReasonCode::BANNED, ban_reason(&ban));
             return Box::pin(std::future::ready(banned));

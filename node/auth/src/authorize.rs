@@ -183,7 +183,7 @@ impl InForce {
     async fn refusal(&self, client: &Client, action: Action, topic: &str) -> Option<Refused> {
         let values = Values {
             client_id: &client.client_id,
-            username: client.username.as_deref(),
+            username: subject(client).verified_username(),
             password: None,
             peer: client.peer,
             cert_common_name: client.cert_cn.as_deref(),

@@ -48,6 +48,8 @@ fn now_s() -> u64 {
 pub(crate) struct Who<'a> {
     pub(crate) client_id: &'a str,
     pub(crate) username: Option<&'a str>,
+    /// Known only after the login, so the bans are checked again then.
+    pub(crate) is_unverified: bool,
     pub(crate) cert_cn: Option<&'a str>,
     pub(crate) peer: Option<SocketAddr>,
 }
@@ -55,14 +57,16 @@ pub(crate) struct Who<'a> {
 impl<'a> Who<'a> {
     pub(crate) fn of(client: &'a Client) -> Self {
         let (username, cert_cn) = (client.username.as_deref(), client.cert_cn.as_deref());
-        Self { client_id: &client.client_id, username, cert_cn, peer: client.peer }
+        let is_unverified = client.has_unverified_username();
+        Self { client_id: &client.client_id, username, is_unverified, cert_cn, peer: client.peer }
     }
 
     /// A copied ban spares the link of its source, which must carry its deletion.
     fn find_in<'l>(self, list: &'l BanList, raft: &RaftNode) -> Option<&'l str> {
-        let Self { client_id, username, cert_cn, peer } = self;
+        let Self { client_id, username, is_unverified, cert_cn, peer } = self;
+        let login = (username.filter(|_| !is_unverified), cert_cn);
         list.find_where((client_id, username, peer.map(|it| it.ip())), now_s(), |ban| {
-            !(belongs_to_link(client_id) && is_own_ban(&raft.state(), ban, (username, cert_cn)))
+            !(belongs_to_link(client_id) && is_own_ban(&raft.state(), ban, login))
         })
     }
 }

@@ -13,6 +13,9 @@ use super::auth_result::AuthResult;
 use super::services::{Priority, Service, Settings, Stats};
 use super::tokens::Tokens;
 
+/// The prefix of the principal of a token without `sub`, whose client has chosen its own username.
+const UNVERIFIED: &str = "jwt:unverified:";
+
 #[derive(Default)]
 pub(crate) struct ChainStats {
     pub(crate) http: Arc<Stats>,
@@ -58,7 +61,12 @@ impl External {
         }
     }
 
-    fn admit(&self, accepted: Accepted, credentials: &Credentials) -> Authenticated {
+    fn admit(
+        &self,
+        accepted: Accepted,
+        credentials: &Credentials,
+        is_strict_by_default: bool,
+    ) -> Authenticated {
         let Accepted { is_superuser, subject, grant } = accepted;
         // If the username field holds a JWT, use the token's subject as the username instead, so
         // that the token does not show up in logs, events and the API.
@@ -68,9 +76,15 @@ impl External {
             }
             _ => credentials.username.clone(),
         };
+        let is_unverified = !credentials.username_is_proved
+            && username.as_deref().is_some_and(|name| subject.as_deref() != Some(name))
+            && self.tokens().is_some_and(|it| !it.trusts_usernames(is_strict_by_default));
         let kind = if self.tokens().is_some() { "jwt" } else { "http" };
         let principal = match (self.user_id_type, subject, &username) {
             (UserIdType::Username, Some(subject), _) => format!("{kind}:sub:{subject}"),
+            (UserIdType::Username, None, Some(name)) if is_unverified => {
+                format!("{UNVERIFIED}{name}")
+            }
             (UserIdType::Username, None, Some(name)) => format!("{kind}:user:{name}"),
             _ => format!("{kind}:client:{}", credentials.client_id),
         };
@@ -78,7 +92,7 @@ impl External {
             principal: principal.into(),
             is_superuser,
             username,
-            grant: Arc::new(grant),
+            grant: Arc::new(if is_unverified { grant.with_unverified_username() } else { grant }),
         }
     }
 }
@@ -89,12 +103,31 @@ pub(crate) fn external_principal(principal: &str) -> Option<&str> {
     ["http:", "jwt:", "site:"].into_iter().find_map(|kind| principal.strip_prefix(kind))
 }
 
+/// Whether a client that has logged in as `login` may keep the `stored` owner of its session, which
+/// dates from when its username was unverified. Otherwise tying the usernames to a claim would lock
+/// clients out of their sessions. While an authenticator still admits unverified usernames, another
+/// client could take such a session back.
+pub(crate) fn keeps_unverified_owner(
+    chain: &[External],
+    (login, stored): (&str, &str),
+    is_strict_by_default: bool,
+) -> bool {
+    stored
+        .strip_prefix(UNVERIFIED)
+        .is_some_and(|name| login.strip_prefix("jwt:user:") == Some(name))
+        && chain
+            .iter()
+            .filter_map(External::tokens)
+            .all(|it| it.trusts_usernames(is_strict_by_default))
+}
+
 /// Asks the authenticators of `chain` in order. `is_built_in` means that the built-in user
 /// database, which is asked after all of them, knows the client.
 pub(crate) async fn run(
     mut chain: &[External],
     credentials: &Credentials,
     is_built_in: bool,
+    is_strict_by_default: bool,
 ) -> AuthResult<Authenticated> {
     let values = Values {
         client_id: &credentials.client_id,
@@ -117,12 +150,16 @@ pub(crate) async fn run(
         };
         let outcome = match &one.kind {
             Kind::Http(service) => ask(service, &values, priority()).await,
-            Kind::Jwt(tokens) => tokens.check(&values, priority).await,
+            Kind::Jwt(tokens) => tokens.check(&values, is_strict_by_default, priority).await,
         };
         let cause = |why| format!("authentication.{}: {why}", one.number);
         match outcome {
             AuthResult::Accepted(accepted) => {
-                return AuthResult::Accepted(one.admit(accepted, credentials));
+                return AuthResult::Accepted(one.admit(
+                    accepted,
+                    credentials,
+                    is_strict_by_default,
+                ));
             }
             AuthResult::Denied(code, why) => return AuthResult::Denied(code, cause(why)),
             AuthResult::Unknown(why) => causes.push(cause(why)),

@@ -7,6 +7,7 @@
 //! A login starts in `access`, which checks `bans` and then asks `sites`, the `chain` of HTTP and
 //! JWT authenticators, or the built-in users in `logins`. `authorize` applies the `rules` and
 //! the `database` of rules per user to publishes and subscriptions. `tasks` keeps them up to date.
+//! `upgrade` keeps the JWT logins of an upgraded cluster as they were.
 //! `link_access` exempts links from the rules that are copied from another region.
 //! `passwords` runs the slow password checks, and `sharing` copies their results between members.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
@@ -27,6 +28,7 @@ mod sharing;
 mod sites;
 mod tasks;
 mod tokens;
+mod upgrade;
 mod views;
 
 pub use access::{Access, AccessPort, api_keys};

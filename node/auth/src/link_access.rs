@@ -56,5 +56,7 @@ pub(crate) fn is_link_request(logins: &[LinkLogin], client: &Subject<'_>, topic:
             || Subscription::parse(topic).is_ok_and(|it| is_link_topic(it.filter())))
         || client.client_id.contains(':')
             && belongs_to_link(client.client_id)
-            && logins.iter().any(|login| login.is_of(client.username, client.cert_common_name))
+            && logins
+                .iter()
+                .any(|login| login.is_of(client.verified_username(), client.cert_common_name))
 }

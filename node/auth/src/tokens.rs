@@ -23,6 +23,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 pub(crate) struct Tokens {
     pub(crate) from: TokenField,
+    /// `strict_claims`, if it is set.
+    pub(crate) is_strict: Option<bool>,
     rules: ClaimRules,
     keys: ArcSwap<KeySet>,
     jwks: Option<Jwks>,
@@ -81,6 +83,7 @@ impl Tokens {
         );
         Ok(Self {
             from: config.from,
+            is_strict: config.strict_claims,
             rules: rules.context("verify_claims")?,
             keys: ArcSwap::from_pointee(keys),
             jwks,
@@ -98,6 +101,14 @@ impl Tokens {
         {
             self.keys.store(former.keys.load_full());
         }
+    }
+
+    /// Whether every login that this authenticator accepts has a trusted username.
+    /// `is_strict_by_default` applies without `strict_claims`.
+    pub(crate) fn trusts_usernames(&self, is_strict_by_default: bool) -> bool {
+        !self.is_strict.unwrap_or(is_strict_by_default)
+            || self.from == TokenField::Username
+            || self.rules.ties_username()
     }
 
     fn token<'a>(&self, values: &Values<'a>) -> Result<Token<'a>, BadToken> {
@@ -120,6 +131,7 @@ impl Tokens {
     pub(crate) async fn check(
         self: &Arc<Self>,
         values: &Values<'_>,
+        is_strict_by_default: bool,
         priority: impl FnOnce() -> Priority,
     ) -> AuthResult {
         let token = match self.token(values) {
@@ -142,7 +154,13 @@ impl Tokens {
             }
             claims = self.verify(&token);
         }
-        match claims.map(|claims| self.rules.check(&claims, values, spanmq_mqtt::unix_ms())) {
+        let check = |claims: Claims| {
+            if self.is_strict.unwrap_or(is_strict_by_default) {
+                self.rules.check_audience(&claims)?;
+            }
+            self.rules.check(&claims, values, spanmq_mqtt::unix_ms())
+        };
+        match claims.map(check) {
             Ok(Ok(accepted)) => AuthResult::Accepted(accepted),
             Ok(Err(error)) => {
                 AuthResult::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD, error.to_string())

@@ -26,6 +26,7 @@ mod digest;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod joining;
+pub mod lenient_tokens;
 mod links;
 mod member_count;
 pub mod old_forms;

@@ -1,25 +1,27 @@
-//! `/login` and `/logout`: issuing and revoking bearer tokens.
+//! `/login`, `/logins` and `/logout`: issuing, listing and revoking bearer tokens.
 //!
 //! A login is a replicated record, so every node accepts it and a logout ends it everywhere. It
 //! expires `dashboard.token_expired_time` after its last use, and after a day at the latest.
 //! Without a quorum, a login is valid only on the node that created it, because operators need
 //! access especially during an outage.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, web};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, HttpResponseBuilder, web};
 use spanmq_access::Role;
-use spanmq_api_model::{License, LoginAnswer, LoginRequest, LogoutRequest};
+use spanmq_api_model::{License, LoginAnswer, LoginRequest, LoginView, LogoutRequest};
 use spanmq_state::AccessKind;
 
 use super::{random_text, role_name};
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
-use crate::logins::{Caller, LIFETIME_MAX_MS, find_user, lifetime_ms};
+use crate::logins::{Caller, LIFETIME_MAX_MS, find_user, is_administrator, lifetime_ms, role_of};
+use crate::question::{Question, ask_some, gather};
 use crate::records::{Login, put_command, token_name};
 use crate::shared::Shared;
 use crate::table::{Table, op};
-use crate::time::now_ms;
+use crate::time::{now_ms, rfc3339_ms};
 use crate::token::{self, Claims};
 
 const ISSUER: &str = "SpanMQ";
@@ -27,8 +29,6 @@ const ISSUER: &str = "SpanMQ";
 const PER_USER_MAX: usize = 20;
 /// Maximum number of expired logins that are deleted along with each new login.
 const SWEPT_MAX: usize = 100;
-/// Maximum number of node-local logins, created without a quorum. Further ones are refused.
-const LOCAL_MAX: usize = 64;
 
 pub(super) fn endpoints(table: &mut Table) {
     table.post(
@@ -40,9 +40,21 @@ pub(super) fn endpoints(table: &mut Table) {
             .fails(&[401, 429, 503]),
         login,
     );
+    table.get(
+        "/logins",
+        op("access", "Lists the current logins of web UI and single sign-on users, newest first.")
+            .list::<LoginView>(200),
+        list,
+    );
     table.post(
         "/logout",
-        op("access", "Ends the caller's login.").body::<LogoutRequest>().empty(204).fails(&[503]),
+        op(
+            "access",
+            "Ends the caller's login. An administrator can end all logins of another user.",
+        )
+        .body::<LogoutRequest>()
+        .empty(204)
+        .fails(&[400, 503]),
         logout,
     );
 }
@@ -131,18 +143,8 @@ async fn store(shared: &Shared, id: String, login: Login) -> ApiResult<()> {
     let mut commands: Vec<_> = ended.map(|(id, _)| delete_command(id)).collect();
     let put = put_command(AccessKind::User, token_name(&id), login.to_record(), true, None);
     commands.push(spanmq_state::Command::Access(put));
-    match shared.node.propose(commands).await {
-        Ok(_) => Ok(()),
-        Err(no_quorum) => {
-            let mut local = shared.local_logins.0.lock();
-            local.retain(|_, login| login.expires_ms > now);
-            if local.len() >= LOCAL_MAX {
-                return Err(no_quorum.into());
-            }
-            local.insert(id, login);
-            Ok(())
-        }
-    }
+    let Err(no_quorum) = shared.node.propose(commands).await else { return Ok(()) };
+    if shared.node.local_logins().insert(id, login, now) { Ok(()) } else { Err(no_quorum.into()) }
 }
 
 fn delete_command(id: &str) -> spanmq_state::Command {
@@ -153,25 +155,80 @@ fn delete_command(id: &str) -> spanmq_state::Command {
     })
 }
 
+async fn list(shared: web::Data<Shared>) -> HttpResponse {
+    let (local, unreachable) =
+        gather::<Vec<(String, Login)>>(&*shared.node, &Question::LocalLogins, None).await;
+    // A login whose commit had an unknown outcome can be both local and replicated.
+    let mut all = BTreeMap::from_iter(local.into_iter().flat_map(|(_, logins)| logins));
+    all.extend(shared.node.get(|state| Login::matching(state, |_| true)));
+    let now = now_ms();
+    let view = |login: Login| {
+        Some(LoginView {
+            role: role_name(role_of(&shared, &login)?),
+            created_at: rfc3339_ms(login.issued_ms),
+            expires_at: rfc3339_ms(login.expires_ms),
+            username: login.username,
+        })
+    };
+    let mut current = Vec::from_iter(all.into_values().filter(|login| login.expires_ms > now));
+    current.sort_by_key(|login| std::cmp::Reverse(login.issued_ms));
+    naming(HttpResponse::Ok(), &unreachable)
+        .json(Vec::from_iter(current.into_iter().filter_map(view)))
+}
+
+/// Adds the header that names the nodes whose local logins are unknown.
+fn naming(mut response: HttpResponseBuilder, unreachable: &[String]) -> HttpResponseBuilder {
+    if !unreachable.is_empty() {
+        response.insert_header(("x-spanmq-unreachable", unreachable.join(",")));
+    }
+    response
+}
+
 async fn logout(
     shared: web::Data<Shared>,
     caller: web::ReqData<Caller>,
-    body: Body<LogoutRequest>,
+    Body(LogoutRequest { username, all }): Body<LogoutRequest>,
 ) -> ApiResult<HttpResponse> {
-    let id = caller.login.as_deref().filter(|_| body.0.username == caller.name);
-    let id = id.ok_or_else(|| ApiError::bad_request("username: log out with your own name"))?;
-    if shared.local_logins.0.lock().remove(id).is_none() {
-        shared.node.propose(vec![delete_command(id)]).await?;
+    let is_own = username == caller.name;
+    if let Some(id) = caller.login.as_deref().filter(|_| is_own && !all) {
+        let was_local = shared.node.local_logins().remove(id);
+        if !was_local || shared.node.get(|state| Login::find(state, id).is_some()) {
+            shared.node.propose(vec![delete_command(id)]).await?;
+        }
+        return Ok(HttpResponse::NoContent().finish());
     }
-    Ok(HttpResponse::NoContent().finish())
+    if !is_own && !is_administrator(&shared, &caller) {
+        let message = "Only administrators may log out another user; use your own name";
+        return Err(ApiError::new(403, "UNAUTHORIZED_ROLE", message));
+    }
+    let Ended { had_login, unreachable } = end_all(&shared, &username).await?;
+    if !had_login {
+        return Err(ApiError::bad_request(
+            "username: this user has no login; `spanmq users logins` and GET /logins list the names",
+        ));
+    }
+    Ok(naming(HttpResponse::NoContent(), &unreachable).finish())
 }
 
-/// Ends all logins of a user, after a password change or the user's deletion.
-pub(super) async fn end_all(shared: &Shared, username: &str) -> ApiResult<()> {
-    shared.local_logins.0.lock().retain(|_, login| login.username != username);
-    let ids = shared.node.get(|state| Login::matching(state, |login| login.username == username));
+/// The result of [`end_all`].
+pub(super) struct Ended {
+    had_login: bool,
+    /// The nodes that may still have local logins of the user.
+    unreachable: Vec<String>,
+}
+
+/// Ends all logins of a user, and waits until the nodes that answer refuse them.
+pub(super) async fn end_all(shared: &Shared, username: &str) -> ApiResult<Ended> {
+    let node = &*shared.node;
+    // The local logins come first, because they can be ended without a quorum.
+    let (local, unreachable) =
+        gather::<bool>(node, &Question::EndLocalLogins(username.to_owned()), None).await;
+    node.barrier().await?;
+    let ids = node.get(|state| Login::matching(state, |login| login.username == username));
     if !ids.is_empty() {
-        shared.node.propose(ids.iter().map(|(id, _)| delete_command(id)).collect()).await?;
+        node.propose(ids.iter().map(|(id, _)| delete_command(id)).collect()).await?;
+        ask_some(node, &Question::CatchUp, |name| !unreachable.iter().any(|it| it == name)).await;
     }
-    Ok(())
+    let had_login = !ids.is_empty() || local.iter().any(|(_, had_login)| *had_login);
+    Ok(Ended { had_login, unreachable })
 }

@@ -147,6 +147,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ),
     ("POST /login", "", r#"{"username":"admin","password":"correct horse"}"#, 0),
     ("GET /users", "", "", 0),
+    ("GET /logins", "", "", 0),
     ("POST /users", "", r#"{"username":"NAME","password":"correct horse","role":"viewer"}"#, 0),
     ("PUT /users/{username}", "", r#"{"description":"x"}"#, 0),
     (
@@ -324,7 +325,7 @@ impl Round {
             let answer = self.rest.call(method, &path, &body);
             return self.rest.delete(&path).and(answer);
         }
-        let users_only = ["/users", "/api_key", "/logout", "/backup", "/console"];
+        let users_only = ["/users", "/api_key", "/logins", "/logout", "/backup", "/console"];
         let rest = match users_only.iter().any(|start| template.starts_with(start)) {
             true => &self.as_user,
             false => &self.rest,

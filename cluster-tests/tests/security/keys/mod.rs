@@ -60,6 +60,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("authorization.sources[].type", "configuration_places_or_disables_the_database"),
     ("authorization.sources[].max_rules", "provisioning_requests_get_emqx_status_codes"),
     ("authentication[].backend", "the_first_authenticator_that_knows_the_user_decides"),
+    ("authentication[].strict_claims", "token_for_an_audience_that_is_not_configured_is_refused"),
     ("authentication[].from", "jwt_acl_and_expiry_apply_to_a_relayed_client_after_a_restart"),
     (
         "authentication[].mechanism authentication[].algorithm authentication[].public_key",

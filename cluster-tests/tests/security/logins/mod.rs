@@ -16,6 +16,7 @@ mod provisioning;
 mod quirks;
 pub(crate) mod server;
 mod setup_scripts;
+mod strict_claims;
 
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect, Packet};

@@ -10,6 +10,7 @@ import { Card, PageHead } from "../../ui/blocks";
 import { Button } from "../../ui/controls";
 import { FormDialog, optionsOf, type Spec } from "../../ui/form";
 import { Table } from "../../ui/table";
+import { Logins } from "./logins";
 import { passwordProblem } from "./password";
 
 const NEW_USER: Spec<"username" | "password">[] = [
@@ -47,6 +48,7 @@ export function Users() {
           ]}
         />
       </Card>
+      <Logins />
       {open ? (
         <FormDialog<keyof User | "password">
           title={open.username ?? t("users.create")}

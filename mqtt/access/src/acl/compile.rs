@@ -34,7 +34,15 @@ pub(super) fn compile_rule(term: &Term) -> Result<Rule, AclError> {
         Some("deny") => Permission::Deny,
         _ => return Err(permission.unexpected("allow or deny")),
     };
-    Ok(Rule { file: term.at.file.clone(), line: term.at.line, permission, who, actions, topics })
+    Ok(Rule {
+        file: term.at.file.clone(),
+        line: term.at.line,
+        permission,
+        who,
+        actions,
+        topics,
+        is_of_user: false,
+    })
 }
 
 /// Compiles the client condition of a two-element rule such as `{allow, all}`.

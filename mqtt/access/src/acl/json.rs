@@ -42,7 +42,15 @@ impl Acl {
 fn allow_lists(file: &Arc<str>, lists: &Map<String, Value>) -> Result<Vec<Rule>, BadClientAcl> {
     let rule = |line, permission, action, topics| {
         let actions = actions(action).ok_or(BadClientAcl::Format)?;
-        Ok(Rule { file: file.clone(), line, permission, who: ClientMatcher::All, actions, topics })
+        Ok(Rule {
+            file: file.clone(),
+            line,
+            permission,
+            who: ClientMatcher::All,
+            actions,
+            topics,
+            is_of_user: false,
+        })
     };
     let mut rules = Vec::new();
     for (number, field) in (1..).zip(["pub", "sub", "all"]) {
@@ -92,6 +100,7 @@ pub(super) fn unconditional_rule(
         who: ClientMatcher::All,
         actions,
         topics,
+        is_of_user: false,
     })
 }
 

@@ -19,6 +19,8 @@ pub(super) struct Rule {
     pub(super) who: ClientMatcher,
     pub(super) actions: ActionMatcher,
     pub(super) topics: Topics,
+    /// Whether the rule is in the rule set of one username.
+    pub(super) is_of_user: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -133,8 +135,24 @@ impl Rule {
             && !matches!(&self.topics, Topics::List(all) if all.iter().all(TopicPattern::has_dollar))
     }
 
-    /// Whether the rule matches this client, action and topic.
+    /// Whether the rule matches this client, action and topic. An unverified username can only take
+    /// rights away: an allow must also match without it, and a deny may.
     pub(super) fn applies(
+        &self,
+        client: &Subject<'_>,
+        action: Action,
+        topic: &str,
+        reserved: bool,
+    ) -> bool {
+        let applies = self.applies_as_named(client, action, topic, reserved);
+        if applies == (self.permission == Permission::Deny) || !client.has_unverified_username() {
+            return applies;
+        }
+        let nameless = Subject { username: None, ..*client };
+        !self.is_of_user && self.applies_as_named(&nameless, action, topic, reserved)
+    }
+
+    fn applies_as_named(
         &self,
         client: &Subject<'_>,
         action: Action,

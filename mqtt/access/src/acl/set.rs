@@ -77,8 +77,10 @@ impl RuleSet {
     /// [`BadRule`] for the first invalid rule.
     pub fn compile(owner: RuleOwner<'_>, rules: &[Value]) -> Result<Self, BadRule> {
         let file: Arc<str> = owner.to_string().into();
-        let compile =
-            |(index, json)| rule(&file, index + 1, json).map_err(|field| BadRule { index, field });
+        let compile = |(index, json)| {
+            let rule = rule(&file, index + 1, json).map_err(|field| BadRule { index, field })?;
+            Ok(Rule { is_of_user: matches!(owner, RuleOwner::User(_)), ..rule })
+        };
         (0..).zip(rules).map(compile).collect::<Result<_, _>>().map(Self)
     }
 
@@ -91,6 +93,7 @@ impl RuleSet {
             who: ClientMatcher::All,
             actions: ActionMatcher { publish: true, subscribe: true, qos: [true; 3], retain: None },
             topics: Topics::All,
+            is_of_user: matches!(owner, RuleOwner::User(_)),
         }]))
     }
 

@@ -94,3 +94,24 @@ fn client_attrs_placeholders_are_unavailable_in_authentication() {
     assert!(error("${client_attrs.site}", Stage::Authentication).is_some());
     assert_eq!(error("${client_attrs.site}", Stage::Authorization), None);
 }
+
+fn expecting(name: &str, value: &str) -> ClaimRules {
+    ClaimRules::new(&[(name.into(), value.into())], "acl", 0, Expiry::EndsConnection).unwrap()
+}
+
+#[test]
+fn token_with_an_audience_needs_an_expected_one() {
+    let check = |name, claims| expecting(name, "mqtt").check_audience(&Claims(claims));
+    for audience in [json!("mqtt"), json!(["mqtt", "web"]), json!([]), json!("")] {
+        assert_eq!(check("iss", json!({ "aud": audience })), Err(BadToken::Audience));
+        assert_eq!(check("aud", json!({ "aud": audience })), Ok(()));
+    }
+    assert_eq!(check("iss", json!({})), Ok(()));
+}
+
+#[test]
+fn only_the_username_placeholder_ties_the_username() {
+    let values = ["${username}", "trucks/${username}", "${clientid}", "${$}{username}", "username"];
+    let ties = values.map(|value| expecting("name", value).ties_username());
+    assert_eq!(ties, [true, true, false, false, false]);
+}

@@ -124,12 +124,7 @@ fn link_event(
     fields: impl FnOnce() -> Value,
 ) -> Option<LinkForward> {
     let Ports { link_out, identity, .. } = &worker.shared.ports;
-    let publisher = || Publisher {
-        username: client.username.clone(),
-        peer: client.peer,
-        version: client.version,
-    };
-    let event = || (identity.name.clone(), client.client_id.clone(), publisher(), fields());
+    let event = || (identity.name.clone(), client.client_id.clone(), client.publisher(), fields());
     for_links(&**link_out, topic, event, &mut worker.ids)
 }
 
@@ -172,7 +167,7 @@ pub(crate) fn topic(node: &str, client_id: &str, event: &str) -> Option<TopicNam
 pub(crate) fn describe(client: &Client, connected_at_ms: u64) -> Value {
     let mut attributes = client.grant.as_ref().map(|grant| grant.client_attrs().clone());
     attributes.iter_mut().for_each(|all| all.retain(|name, _| !name.starts_with('\0')));
-    json!({
+    let mut fields = json!({
         "clientid": client.client_id,
         "username": client.username.as_deref().unwrap_or("undefined"),
         "ipaddress": client.peer.map(|peer| peer.ip().to_canonical()),
@@ -183,7 +178,11 @@ pub(crate) fn describe(client: &Client, connected_at_ms: u64) -> Value {
         "client_attrs": attributes.unwrap_or_default(),
         "connected_at": connected_at_ms,
         "ts": spanmq_clock::timestamp_ms(),
-    })
+    });
+    if client.has_unverified_username() {
+        fields["username_verified"] = false.into();
+    }
+    fields
 }
 
 pub(crate) fn reason(close: Close, client: &Client) -> &'static str {

@@ -26,7 +26,7 @@ pub(crate) fn on_control(cx: &mut SlotCx<'_>, control: ControlPublish, flow: Opt
             connection: conn.number,
             connected_at_ms: conn.connected_at_ms,
             client_id: client.client_id.clone(),
-            username: client.username.clone(),
+            username: client.verified_username().cloned(),
             cert_cn: client.cert_cn.clone(),
             peer: client.peer,
             lane: u64::from(cx.worker.id),

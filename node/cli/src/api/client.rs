@@ -244,6 +244,14 @@ impl Client {
     ) -> Result<Vec<u8>, Failure> {
         let mut response = got.map_err(|error| self.unreachable(&error))?;
         self.warn_if_stale(&response);
+        if let Some(Ok(nodes)) =
+            response.headers().get("x-spanmq-unreachable").map(|it| it.to_str())
+        {
+            out::warning(
+                None,
+                format!("these nodes do not answer, and are left out: {}", printable(nodes)),
+            );
+        }
         let status = response.status().as_u16();
         let body = response
             .body_mut()

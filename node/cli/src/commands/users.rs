@@ -1,4 +1,5 @@
 //! `spanmq users ls | add | passwd | rm`: manages MQTT users, or web UI users with `--web`.
+//! `logins` and `logout` concern only the web UI and the API.
 
 use std::path::PathBuf;
 
@@ -36,6 +37,8 @@ pub(crate) enum UsersCommand {
     Passwd(PasswdArgs),
     #[command(alias = "delete")]
     Rm(RmArgs),
+    Logins(LoginsArgs),
+    Logout(LogoutArgs),
 }
 
 /// The role of a web UI user.
@@ -125,12 +128,32 @@ pub(crate) struct RmArgs {
     pub yes: bool,
 }
 
+/// Lists the current logins to the web UI and the API, including those by single sign-on.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq users logins")]
+pub(crate) struct LoginsArgs {}
+
+/// Ends all logins of a web UI or single sign-on user. The user can log in again.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq users logout ann
+  spanmq users logout oidc:ann")]
+pub(crate) struct LogoutArgs {
+    /// Name of the user, as `users logins` shows it
+    pub name: String,
+}
+
 pub(crate) fn run_users(args: &UsersArgs) -> Result<Exit, Failure> {
     match &args.command {
         UsersCommand::Ls(ls) => run_ls(ls, &args.remote),
         UsersCommand::Add(add) => run_add(add, &args.remote),
         UsersCommand::Passwd(passwd) => run_passwd(passwd, &args.remote),
         UsersCommand::Rm(rm) => run_rm(rm, &args.remote),
+        UsersCommand::Logins(_) => run_logins(&args.remote),
+        UsersCommand::Logout(logout) => run_logout(logout, &args.remote),
     }
 }
 
@@ -214,5 +237,20 @@ fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     confirm(args.yes, &format!("Remove user {:?}?", args.name), "not removed")?;
     Client::new(remote)?.delete(&user_path(&args.name, args.web))?;
     out::notice(format!("user {:?} was removed", args.name));
+    Ok(Exit::Ok)
+}
+
+fn run_logins(remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let logins = Client::new(remote)?.get("/logins")?;
+    if remote.output != Format::Table {
+        return Ok(out::document(&logins, remote.output));
+    }
+    let row = |login: &Value| cells(login, &["username", "role", "created_at", "expires_at"]);
+    Ok(table(&["USER", "ROLE", "LOGGED IN AT", "EXPIRES AT"], items(&logins).iter().map(row)))
+}
+
+fn run_logout(args: &LogoutArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    Client::new(remote)?.post("/logout", &json!({ "username": args.name, "all": true }))?;
+    out::notice(format!("the logins of user {:?} have ended", args.name));
     Ok(Exit::Ok)
 }

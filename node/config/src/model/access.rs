@@ -138,8 +138,13 @@ settings! {
         /// it so that removed keys stop working sooner.
         "refresh_interval" => refresh_interval_s: u32 = 300 => 1..=u32::MAX,
         /// JWT: required claims, as `{ CLAIM = VALUE }`; values may contain placeholders. Use it to
-        /// tie a token to the username or client ID whenever access rules rely on those.
+        /// name the audience (`aud`), and to tie a token to the client ID, or to a username that is
+        /// not its `sub`.
         "verify_claims" => verify_claims: Option<ExpectedClaims> = None,
+        /// JWT: give a username rights only if it is the token's `sub` or tied by `verify_claims`, and
+        /// refuse a token with an `aud` unless `verify_claims` has one. If it is not set, it is true,
+        /// except in a cluster that was upgraded with JWT logins. Turn it off to match EMQX.
+        "strict_claims" => strict_claims: Option<bool> = None,
         /// JWT: the claim that holds the client's ACL.
         "acl_claim_name" => acl_claim_name: String = "acl".into(),
         /// JWT: disconnect a client when its token expires. Turn it off if the token should be

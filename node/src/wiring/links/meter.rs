@@ -17,7 +17,7 @@ pub(super) fn of(linking: &Linking, client: &Client) -> Option<Box<dyn LinkMeter
     base_of(&client.client_id)?;
     let meter = linking.meter_of(&ClientIdentity {
         client_id: client.client_id.to_string(),
-        username: client.username.as_deref().map(str::to_owned),
+        username: client.verified_username().map(ToString::to_string),
         cert_cn: client.cert_cn.as_deref().map(str::to_owned),
     })?;
     Some(Box::new(Metered { meter, is_reader: client.client_id.ends_with(READER_SUFFIX) }))

@@ -20,6 +20,12 @@ use home::Home;
 /// The setting that remembers that the cluster has had three members.
 const KEEPS_COPIES: &str = "homes.copies";
 
+/// The prefix of each member's mark, which `lenient_tokens` explains, and its value after the upgrade.
+pub(crate) const JWT_MARK: &str = "jwt.lenient.";
+pub(crate) const JWT_PENDING: &str = "\"pending\"";
+/// The first feature level at which JWT logins have `strict_claims`.
+const STRICT_CLAIMS_LEVEL: u32 = 12;
+
 /// A run-time setting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
@@ -212,6 +218,16 @@ impl Cluster {
         let is_too_old = |member: &&Arc<Member>| member.features < level && level != FEATURES_MIN;
         if let Some(old) = self.members.values().find(is_too_old) {
             return ClusterReply::MemberTooOld { id: old.id, features: old.features };
+        }
+        // A new cluster comes from level 0.
+        if (1..STRICT_CLAIMS_LEVEL).contains(&self.features) && level >= STRICT_CLAIMS_LEVEL {
+            for id in Vec::from_iter(self.members.keys().copied()) {
+                self.put_setting(
+                    index,
+                    &format!("{JWT_MARK}{id}").into(),
+                    Some(&JWT_PENDING.into()),
+                );
+            }
         }
         self.features = level;
         ClusterReply::Done { revision: index }

@@ -54,9 +54,18 @@ impl Oidc {
         authorization: Option<&str>,
         form: Option<&str>,
     ) -> Result<Value, Failure> {
-        let answer = self.config.http.call(url, authorization, form);
-        let (status, body) = answer.map_err(|why| Failure::Provider(format!("{url}: {why}")))?;
+        let (status, body) = self.send(url, authorization, form)?;
         protocol::parse_response(url, status, &body)
+    }
+
+    fn send(
+        &self,
+        url: &str,
+        authorization: Option<&str>,
+        form: Option<&str>,
+    ) -> Result<(u16, Vec<u8>), Failure> {
+        let answer = self.config.http.call(url, authorization, form);
+        answer.map_err(|why| Failure::Provider(format!("{url}: {why}")))
     }
 
     /// The provider's discovery document. It is fetched on demand and cached, so that a node can
@@ -79,12 +88,20 @@ impl Oidc {
         let (authorization, form) = provider.token_request(config, finish);
         let tokens = self.call(&provider.token_endpoint, authorization.as_deref(), Some(&form))?;
         let mut claims = provider.claims(config, &tokens, finish.code_verifier.reveal(), now_s)?;
-        if !protocol::is_complete(config, &claims)
+        let is_complete = protocol::is_complete(config, &claims);
+        if (!is_complete || protocol::lacks_verification(config, &claims))
             && let Some(url) = &provider.userinfo_endpoint
             && let Some(token) = tokens["access_token"].as_str()
         {
-            let info = self.call(url, Some(&format!("Bearer {token}")), None)?;
-            protocol::add_user_info(&mut claims, info)?;
+            let (status, body) = self.send(url, Some(&format!("Bearer {token}")), None)?;
+            // Some providers give this client no user info. An outage, however, could hide that the
+            // address is unverified.
+            if !(is_complete && matches!(status, 400..=405)) {
+                protocol::add_user_info(
+                    &mut claims,
+                    protocol::parse_response(url, status, &body)?,
+                )?;
+            }
         }
         protocol::user(config, &claims)
     }

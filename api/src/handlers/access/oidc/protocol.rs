@@ -182,14 +182,42 @@ pub(super) fn is_complete(config: &OidcConfig, claims: &Value) -> bool {
     [&config.role_claim, &config.username_claim].iter().all(|name| claim(claims, name).is_some())
 }
 
-/// Adds the user info claims that the ID token lacks (§5.3.2).
+/// Whether the role or the name is an address, and the claims do not say whether that is verified.
+pub(super) fn lacks_verification(config: &OidcConfig, claims: &Value) -> bool {
+    let values = claim(claims, &config.role_claim).map(texts).unwrap_or_default();
+    let uses_address =
+        config.username_claim == "email" || values.iter().any(|it| is_address(claims, it));
+    uses_address && claims["email_verified"].is_null()
+}
+
+fn is_address(claims: &Value, value: &str) -> bool {
+    claims["email"].as_str().is_some_and(|address| address.eq_ignore_ascii_case(value))
+}
+
+/// Some providers send booleans as strings.
+fn is_false(value: &Value) -> bool {
+    *value == false || value.as_str().is_some_and(|it| it.eq_ignore_ascii_case("false"))
+}
+
+/// Whether the provider says that it has not verified this value of the claim `name` (§5.1). Claims
+/// such as `preferred_username` may repeat the address.
+fn is_unverified(claims: &Value, name: &str, value: &str) -> bool {
+    claim(claims, &format!("{name}_verified")).is_some_and(is_false)
+        || is_false(&claims["email_verified"]) && is_address(claims, value)
+}
+
+/// Adds the user info claims that the ID token lacks (§5.3.2). A value is unverified if either says so.
 pub(super) fn add_user_info(claims: &mut Value, info: Value) -> Result<(), Failure> {
     if info["sub"] != claims["sub"] {
         return Err(Failure::Refused("The provider's user info is about another user".to_owned()));
     }
     if let (Value::Object(claims), Value::Object(info)) = (claims, info) {
         for (name, value) in info {
-            claims.entry(name).or_insert(value);
+            if !claims.contains_key(&name)
+                || name.ends_with("_verified") && !is_false(&claims[&name]) && !value.is_null()
+            {
+                claims.insert(name, value);
+            }
         }
     }
     Ok(())
@@ -200,7 +228,7 @@ pub(super) fn add_user_info(claims: &mut Value, info: Value) -> Result<(), Failu
 pub(super) fn user(config: &OidcConfig, claims: &Value) -> Result<(String, Role), Failure> {
     let named = claim(claims, &config.username_claim)
         .and_then(Value::as_str)
-        .filter(|name| !name.is_empty());
+        .filter(|name| !name.is_empty() && !is_unverified(claims, &config.username_claim, name));
     let name = sanitized(named.or(claims["sub"].as_str()).unwrap_or_default());
     let key = &config.role_claim;
     let Some(values) = claim(claims, key).map(texts) else {
@@ -208,9 +236,14 @@ pub(super) fn user(config: &OidcConfig, claims: &Value) -> Result<(String, Role)
             "The provider sent no claim {key:?} for {name}; check dashboard.oidc.role_claim and scopes"
         )));
     };
+    let (unverified, values): (Vec<_>, Vec<_>) =
+        values.into_iter().partition(|it| is_unverified(claims, key, it));
     let roles = [(&config.administrators, Role::Administrator), (&config.viewers, Role::Viewer)];
     match roles.iter().find(|(wanted, _)| wanted.iter().any(|one| values.contains(&one.as_str()))) {
         Some((_, role)) => Ok((format!("oidc:{name}"), *role)),
+        None if !unverified.is_empty() => Err(Failure::NoRole(format!(
+            "The provider has not verified the claim {key:?} of {name}, so it gives no role; verify the address there"
+        ))),
         None => Err(Failure::NoRole(format!(
             "No value of the claim {key:?} of {name} is in dashboard.oidc.administrators or viewers"
         ))),

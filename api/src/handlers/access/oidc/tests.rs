@@ -11,7 +11,7 @@ const ISSUER: &str = "https://id.example";
 const NOW_S: u64 = 1_000_000;
 
 /// A mock OpenID provider. Each field overrides parts of its default discovery, token or user info
-/// response.
+/// response. A number in `info` is the status of a response without a body.
 #[derive(Debug, Default)]
 struct MockProvider {
     discovery: Value,
@@ -41,6 +41,9 @@ impl ProviderHttp for MockProvider {
                     json!({ "iss": ISSUER, "aud": "mq", "sub": "7", "exp": NOW_S, "nonce": nonce });
                 let body = URL_SAFE_NO_PAD.encode(with(usual, &self.token).to_string());
                 json!({ "id_token": format!("h.{body}.s"), "access_token": "a" })
+            }
+            _ if self.info.is_u64() => {
+                return Ok((serde_json::from_value(self.info.clone()).unwrap(), Vec::new()));
             }
             _ => with(json!({ "sub": "7" }), &self.info),
         };
@@ -104,6 +107,49 @@ fn user_info_cannot_override_id_token_claims_or_describe_another_user() {
     assert_eq!(found, Ok(("oidc:admin".to_owned(), Role::Viewer)));
     let other = log_in("groups", Value::Null, json!({ "groups": "ops", "sub": "8" }));
     assert!(matches!(other, Err(Failure::Refused(_))));
+}
+
+#[test]
+fn unverified_address_gives_no_role_wherever_the_provider_says_so() {
+    let (none, ann) = (Value::Null, json!({ "name": "ann", "email": "ops", "upn": "ops" }));
+    for flag in [json!(false), json!("false"), json!("False")] {
+        let flag = json!({ "email_verified": flag });
+        let flagged = with(ann.clone(), &flag);
+        for (token, info) in [
+            (&flagged, &none),
+            (&none, &flagged),
+            (&ann, &flag),
+            (&json!({ "email_verified": true }), &flagged),
+            (&flag, &with(ann.clone(), &json!({ "email_verified": true }))),
+        ] {
+            for claim in ["email", "upn"] {
+                let found = log_in(claim, token.clone(), info.clone());
+                assert!(matches!(found, Err(Failure::NoRole(_))), "{claim} {token} {info}");
+            }
+        }
+    }
+    let nested = json!({ "profile": { "email": "ops", "email_verified": false } });
+    assert!(matches!(log_in("profile.email", nested, none), Err(Failure::NoRole(_))));
+}
+
+#[test]
+fn address_gives_its_role_without_email_verified_unless_the_user_info_is_down() {
+    let tried = |info| log_in("email", json!({ "name": "ann", "email": "ops" }), info);
+    for info in [Value::Null, json!({ "email_verified": true }), json!(401)] {
+        assert_eq!(tried(info), Ok(("oidc:ann".to_owned(), Role::Administrator)));
+    }
+    assert!(matches!(tried(json!(503)), Err(Failure::Provider(_))));
+}
+
+#[test]
+fn unverified_address_is_not_the_name_of_a_user_with_a_role_from_its_groups() {
+    for (is_verified, name) in [(true, "oidc:A@b"), (false, "oidc:7")] {
+        let token = json!({ "groups": "ops", "name": "A@b", "email": "a@b", "email_verified": is_verified });
+        assert_eq!(
+            log_in("groups", token, Value::Null),
+            Ok((name.to_owned(), Role::Administrator))
+        );
+    }
 }
 
 #[test]

@@ -186,6 +186,10 @@ fn service(draft: &mut Draft, entry: &mut Value) {
     }
 }
 
+const LENIENT_TOKENS: &str = "JWT logins have `strict_claims = false`, so that, as in EMQX, a token \
+     logs in under any username and for any audience unless `verify_claims` prevents it; set it to \
+     true once each token proves its username, and `verify_claims` has its `aud`";
+
 fn authentication(draft: &mut Draft, export: Option<&Export>) -> anyhow::Result<()> {
     let mut chain = enabled(&draft.config["authentication"]);
     if chain.is_empty() && draft.config["allow_anonymous"].is_null() {
@@ -202,6 +206,8 @@ fn authentication(draft: &mut Draft, export: Option<&Export>) -> anyhow::Result<
         service(draft, entry);
         if entry["mechanism"] == "jwt" {
             entry["deny_after_expire"] = true.into();
+            entry["strict_claims"] = false.into();
+            draft.note(Level::Action, "authentication", LENIENT_TOKENS);
         }
         match export {
             _ if entry["backend"] != BUILT_IN || entry["mechanism"] == "scram" => {}
