@@ -150,6 +150,12 @@ const LIMITS: [Limit; 20] = [
         }),
     },
     Limit {
+        kind: AlarmKind::JwtClaimsUnchecked,
+        message: "as before the upgrade, a token logs in under any username and for any audience: set \
+                  strict_claims to true once your tokens allow it, or to false to keep this",
+        trigger: Trigger::Problems(|of| of.access.lenient_since_upgrade(&of.raft)),
+    },
+    Limit {
         kind: AlarmKind::SessionQueueFull,
         message: "queues of sessions are full, and messages are lost or refused: a client is offline or \
                   slow for too long, or mqtt.max_mqueue_len and limits.session_stored_* are too small",

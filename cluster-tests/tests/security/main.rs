@@ -10,5 +10,6 @@ mod logins;
 mod mountpoints;
 mod noisy_clients;
 mod rest_login;
+mod single_sign_on;
 mod stores;
 mod suspension;
