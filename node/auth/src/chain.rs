@@ -1,11 +1,14 @@
 //! The HTTP and JWT authenticators of the authentication chain. The first authenticator that knows
-//! a client decides. If one fails, the chain continues with the next.
+//! a client decides. If one fails, the chain continues with the next, unless
+//! `ignore_backend_failures` is off.
 
 use std::sync::Arc;
 
 use spanmq_access::http::{HttpDecision, Response};
 use spanmq_access::{Accepted, Values};
-use spanmq_config::{AuthBackend, Authenticator, Config, Mechanism, TokenField, UserIdType};
+use spanmq_config::{
+    AuthBackend, Authenticator, Config, Mechanism, OnMissingJwt, TokenField, UserIdType,
+};
 use spanmq_mqtt::ports::{Authenticated, Credentials};
 use spanmq_reason_code::ReasonCode;
 
@@ -29,6 +32,8 @@ pub(crate) struct External {
     /// The authenticator's position in the `authentication` list, starting at 1.
     pub(crate) number: usize,
     user_id_type: UserIdType,
+    ignores_failures: bool,
+    on_missing_jwt: OnMissingJwt,
     kind: Kind,
 }
 
@@ -48,7 +53,23 @@ impl External {
             }
             (_, AuthBackend::BuiltInDatabase) => return Ok(None),
         };
-        Ok(Some(Self { number, user_id_type: of.user_id_type, kind }))
+        Ok(Some(Self {
+            number,
+            user_id_type: of.user_id_type,
+            ignores_failures: config.authentication_settings.ignore_backend_failures,
+            on_missing_jwt: of.on_missing_jwt,
+            kind,
+        }))
+    }
+
+    /// Whether a client whose token is missing or cannot be verified is refused at once.
+    fn needs_token(&self, values: &Values<'_>) -> bool {
+        let is_missing = match self.tokens().map(|tokens| tokens.from) {
+            None => return false,
+            Some(TokenField::Password) => values.password.is_none(),
+            Some(TokenField::Username) => values.username.is_none(),
+        };
+        if is_missing { self.on_missing_jwt == OnMissingJwt::Deny } else { !self.ignores_failures }
     }
 
     pub(crate) fn tokens(&self) -> Option<&Arc<Tokens>> {
@@ -113,10 +134,10 @@ pub(crate) async fn run(
         let priority = || {
             let is_known = is_built_in
                 || later.iter().filter_map(External::tokens).any(|tokens| tokens.knows(&values));
-            if is_known { Priority::PassThrough } else { Priority::Normal }
+            if is_known && one.ignores_failures { Priority::PassThrough } else { Priority::Normal }
         };
         let outcome = match &one.kind {
-            Kind::Http(service) => ask(service, &values, priority()).await,
+            Kind::Http(service) => ask(service, &values, priority(), one.ignores_failures).await,
             Kind::Jwt(tokens) => tokens.check(&values, priority).await,
         };
         let cause = |why| format!("authentication.{}: {why}", one.number);
@@ -125,6 +146,12 @@ pub(crate) async fn run(
                 return AuthResult::Accepted(one.admit(accepted, credentials));
             }
             AuthResult::Denied(code, why) => return AuthResult::Denied(code, cause(why)),
+            AuthResult::Unknown(why) if one.needs_token(&values) => {
+                return AuthResult::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD, cause(why));
+            }
+            AuthResult::Failed(code, why) if !one.ignores_failures => {
+                return AuthResult::Denied(code, cause(why));
+            }
             AuthResult::Unknown(why) => causes.push(cause(why)),
             AuthResult::Failed(code, why) => {
                 failed = Some(code);
@@ -138,7 +165,12 @@ pub(crate) async fn run(
     }
 }
 
-async fn ask(service: &Arc<Service>, values: &Values<'_>, priority: Priority) -> AuthResult {
+async fn ask(
+    service: &Arc<Service>,
+    values: &Values<'_>,
+    priority: Priority,
+    ignores_failures: bool,
+) -> AuthResult {
     let origin = &service.origin;
     match service.call(values, priority, Response::authentication).await {
         Ok(HttpDecision::Allow(accepted)) => match accepted.grant.expires_at_ms() {
@@ -150,6 +182,9 @@ async fn ask(service: &Arc<Service>, values: &Values<'_>, priority: Priority) ->
         },
         Ok(HttpDecision::Deny) => {
             AuthResult::Denied(ReasonCode::NOT_AUTHORIZED, format!("{origin} denied the client"))
+        }
+        Ok(HttpDecision::Ignore { status }) if status != 200 && !ignores_failures => {
+            AuthResult::Denied(ReasonCode::NOT_AUTHORIZED, format!("{origin}: status {status}"))
         }
         Ok(HttpDecision::Ignore { status }) => {
             AuthResult::Unknown(format!("{origin} does not know the client (status {status})"))

@@ -6,19 +6,20 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use crate::env::Environment;
 use crate::error::{ConfigError, ConfigErrors, Problem, Warning};
 use crate::findings::Findings;
 use crate::flags::Flags;
 use crate::hocon::{Document, load_document};
 use crate::model::Config;
 use crate::origin::{KeyPath, Node, Origin};
+use crate::overlay::make_lists;
 use crate::setting::{Effective, Reader, Setting};
 use crate::variables::Variables;
-use crate::{check, check_links, emqx_keys};
+use crate::{check, check_links, emqx_keys, emqx_rules};
 
-/// Keys whose value is a list of sections. As in EMQX, a single section may be written without the
-/// list's brackets.
-const LISTS_OF_SECTIONS: [&str; 3] = ["authentication", "authorization.sources", "cluster.links"];
+/// The name by which a configuration file is known to be EMQX's own.
+const EMQX_FILE: &str = "emqx.conf";
 
 /// The sources of a configuration.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -56,11 +57,49 @@ pub fn document(
     read: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<Value, ConfigError> {
     let mut document = read_file(file, env, &read).map_err(first)?;
-    emqx_keys::rename_enabled(&mut document.value);
+    emqx_keys::normalize_listeners(&mut document.value);
     match document.errors.is_empty() {
         true => Ok(document.value.to_json()),
         false => Err(first(document.errors)),
     }
+}
+
+/// Applies the variables to the merged files of EMQX, and converts the settings that SpanMQ has in
+/// another form, exactly as [`load`] does. Validates nothing else.
+///
+/// # Errors
+/// The variables that cannot be read.
+pub fn with_environment(
+    files: Value,
+    environment: &Environment,
+) -> Result<(Value, Vec<Warning>), ConfigErrors> {
+    let mut tree = Node::from_json(files, &KeyPath::root(), &|_| Origin::Default);
+    let mut findings = Findings::default();
+    merge_sources(&mut tree, environment, &Flags::default(), &mut findings);
+    let Findings { errors, warnings } = findings;
+    match errors.is_empty() {
+        true => Ok((tree.to_json(), warnings)),
+        false => Err(ConfigErrors { errors, warnings }),
+    }
+}
+
+/// Adds the variables and flags to the file's `tree`. Later steps treat all of its values alike.
+fn merge_sources(
+    tree: &mut Node,
+    environment: &Environment,
+    flags: &Flags,
+    findings: &mut Findings,
+) {
+    make_lists(tree);
+    emqx_keys::normalize_listeners(tree);
+    environment.overlay(tree, findings);
+    emqx_keys::normalize_listeners(tree);
+    flags.overlay(tree);
+    let hardened_by = environment.hardened_by().unwrap_or_else(|error| {
+        findings.errors.push(error);
+        None
+    });
+    emqx_keys::convert(tree, hardened_by.as_ref(), &mut findings.warnings);
 }
 
 /// Reads, merges and validates a configuration. `read` returns the content of a file.
@@ -71,30 +110,28 @@ pub fn load(
     inputs: &Inputs,
     read: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<Loaded, ConfigErrors> {
+    let base = inputs.file.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
+    let is_of_emqx = inputs.file.as_ref().is_some_and(|file| file.ends_with(EMQX_FILE));
+    let failed = |errors| ConfigErrors { errors, warnings: vec![] };
+    let mut environment = Environment::new(&inputs.env);
+    if is_of_emqx {
+        environment.add_file(base, &read).map_err(|error| failed(vec![error]))?;
+    }
     let Document { value: mut tree, variables, errors, warnings } = match &inputs.file {
         None => Document::default(),
-        Some(file) => read_file(file, &inputs.env, &read)
-            .map_err(|errors| ConfigErrors { errors, warnings: vec![] })?,
+        Some(file) => read_file(file, environment.variables(), &read).map_err(failed)?,
     };
     let mut findings = Findings { errors, warnings };
-    for key in LISTS_OF_SECTIONS {
-        if let Some(node) = tree.get_mut(KeyPath::of(key).segments()) {
-            node.wrap_in_list();
-        }
-    }
-    let schema = schema();
-    let Findings { errors, warnings } = &mut findings;
-    emqx_keys::explain_kinds(&mut tree, errors, warnings);
-    emqx_keys::rename_enabled(&mut tree);
-    emqx_keys::close_removed(&mut tree);
-    crate::env::overlay(&mut tree, &inputs.env, &schema, errors, warnings);
-    inputs.flags.overlay(&mut tree);
+    merge_sources(&mut tree, &environment, &inputs.flags, &mut findings);
+    emqx_keys::explain_kinds(&mut tree, &mut findings.errors, &mut findings.warnings);
 
-    let base = inputs.file.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
     let (mut config, mut effective, mut found) = evaluate(&tree, base, &variables, &read);
     let unset = emqx_keys::unset_unused(&mut tree, &found.errors, check::fetches_crls(&config));
     if !unset.is_empty() {
         (config, effective, found) = evaluate(&tree, base, &variables, &read);
+    }
+    if is_of_emqx {
+        emqx_rules::check(&config, environment.is_hardened(), &read, &mut findings);
     }
     findings.errors.extend(found.errors);
     findings.warnings.extend(found.warnings.into_iter().chain(unset));

@@ -155,14 +155,18 @@ impl Node {
         }
     }
 
-    /// Wraps a section in a one-element list, unless its keys are 1, 2, …, which already denotes a
-    /// list.
-    pub(crate) fn wrap_in_list(&mut self) {
+    /// Turns a section into a list: of its values if its keys are 1, 2, …, and otherwise of itself.
+    /// Numbers with a gap are left for the reader to report.
+    pub(crate) fn make_list(&mut self) {
         let NodeValue::Map(fields) = &mut self.value else { return };
         if !fields.keys().all(|key| key.parse::<usize>().is_ok()) {
             let section =
                 Self { origin: self.origin.clone(), value: NodeValue::Map(std::mem::take(fields)) };
             self.value = NodeValue::List(vec![section]);
+        } else if let Some(items) =
+            (1..=fields.len()).map(|index| fields.get(&index.to_string()).cloned()).collect()
+        {
+            self.value = NodeValue::List(items);
         }
     }
 

@@ -1,6 +1,20 @@
 //! Sets and merges values in the configuration tree.
 
-use crate::origin::{Node, NodeValue, Origin};
+use crate::origin::{KeyPath, Node, NodeValue, Origin};
+
+/// Keys whose value is a list of sections. As in EMQX, a single section may be written without the
+/// list's brackets.
+pub(crate) const LISTS_OF_SECTIONS: [&str; 3] =
+    ["authentication", "authorization.sources", "cluster.links"];
+
+/// Gives each of `LISTS_OF_SECTIONS` the form of a list, however it was written.
+pub(crate) fn make_lists(tree: &mut Node) {
+    for key in LISTS_OF_SECTIONS {
+        if let Some(node) = tree.get_mut(KeyPath::of(key).segments()) {
+            node.make_list();
+        }
+    }
+}
 
 /// Why an element of a list cannot be set.
 #[derive(Debug, Clone, PartialEq, Eq)]

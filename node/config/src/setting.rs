@@ -88,11 +88,10 @@ impl<'a> Reader<'a> {
     }
 
     fn wrong_type(&mut self, node: &Node, at: &KeyPath, expected: &str) {
-        let problem = Problem::BadValue {
-            key: at.clone(),
-            found: shape(node),
-            expected: expected.to_owned(),
-        };
+        // Text in place of a list or section may hold its secrets, as in `headers = "Bearer …"`.
+        let is_text = matches!(node.value, NodeValue::Scalar(Value::String(_)));
+        let found = if is_text { "the value".into() } else { shape(node) };
+        let problem = Problem::BadValue { key: at.clone(), found, expected: expected.to_owned() };
         self.error(&node.origin, problem);
     }
 

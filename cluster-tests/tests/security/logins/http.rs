@@ -6,7 +6,7 @@ use std::sync::{Arc, RwLock};
 
 use anyhow::Result;
 use cluster_tests::client::{Client, Connect, Version};
-use cluster_tests::harness::{WAIT_TIMEOUT, eventually};
+use cluster_tests::harness::{Cluster, NodeOptions, WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use super::server::{Server, respond};
@@ -101,6 +101,35 @@ fn the_first_authenticator_that_knows_the_user_decides() -> Result<()> {
 }
 
 // A3, A9: authentication fails closed, and the log has no secrets even at trace level.
+#[test]
+fn hardened_profile_stops_the_chain_at_a_failure_or_a_missing_token() -> Result<()> {
+    let server = Server::start(service)?;
+    let last = server.file("users.csv", "user_id,password\nlast,2\nbroken,2\n")?;
+    let Server { url, settings, .. } = &server;
+    let http = format!(r#"backend = http, url = "{url}", body.user = "${{username}}", {settings}"#);
+    let chain = |first: &str, more: &str| {
+        format!(
+            "allow_anonymous = true\n{more}\n\
+             authentication = [{{ {first} }}, {{ bootstrap_file = {last} }}]"
+        )
+    };
+    let env = vec![("EMQX_SECURITY_PROFILE".into(), "hardened".into())];
+    let options = NodeOptions { config: Some(chain(&http, "")), env, ..NodeOptions::default() };
+    let mut cluster = Cluster::start_with("hardened", 1, &options)?;
+    let node = &mut cluster.nodes[0];
+    assert_eq!(
+        [connack(node, &user("last", "2"))?, connack(node, &user("broken", "2"))?],
+        [0x87, 0x88]
+    );
+    let lenient = "authentication_settings.ignore_backend_failures = true";
+    for (more, codes) in [("", [0x86, 0x86]), (lenient, [0, 0x86])] {
+        node.write_config(&chain("mechanism = jwt, secret = planted-hmac-secret", more))?;
+        reload(node)?;
+        assert_eq!([connack(node, &user("last", "2"))?, connack(node, &Connect::new("c"))?], codes);
+    }
+    Ok(())
+}
+
 #[test]
 fn failing_auth_service_refuses_logins_and_logs_the_cause_without_secrets() -> Result<()> {
     let server = Server::start(service)?;

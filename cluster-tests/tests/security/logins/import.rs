@@ -30,11 +30,22 @@ impl Etc {
 
     /// Runs `config import`, expects the exit code `code`, and returns stdout and stderr together.
     pub(crate) fn import(&self, file: &str, export: Option<&str>, code: i32) -> Result<String> {
+        self.import_with(file, export, &[], code)
+    }
+
+    /// Like `import`, with environment variables.
+    pub(crate) fn import_with(
+        &self,
+        file: &str,
+        export: Option<&str>,
+        env: &[(&str, &str)],
+        code: i32,
+    ) -> Result<String> {
         let path = |name| self.path(name).display().to_string();
         let (file, into, export) = (path(file), path("spanmq-import"), export.map(path));
         let mut words = vec!["config", "import", &file, "--into", &into];
         words.extend(export.iter().flat_map(|export| ["--export", export]));
-        command(&words, &[], b"", code).map(|(out, err)| out + &err)
+        command(&words, env, b"", code).map(|(out, err)| out + &err)
     }
 
     pub(crate) fn assert_settings(&self, lines: &[&str]) -> Result<()> {

@@ -6,6 +6,7 @@ mod events;
 mod file_warnings;
 mod http;
 mod import;
+mod import_emqx;
 mod import_files;
 mod import_stays_closed;
 pub(crate) mod jwt;

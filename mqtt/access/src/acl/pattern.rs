@@ -59,11 +59,13 @@ impl Placeholder {
 }
 
 /// Converts the placeholders of EMQX 4 and mosquitto, a topic level of `%u` or `%c`, to `${…}`
-/// form.
+/// form. `${%}u` and `${%}c` stand for those levels themselves.
 fn expand_percent_placeholders(text: &str) -> String {
     let levels = text.split('/').map(|level| match level {
         "%u" => "${username}",
         "%c" => "${clientid}",
+        "${%}u" => "%u",
+        "${%}c" => "%c",
         other => other,
     });
     levels.collect::<Vec<_>>().join("/")

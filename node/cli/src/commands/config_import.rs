@@ -16,6 +16,7 @@ mod mosquitto_options;
 mod mosquitto_plugins;
 mod prune;
 mod rule_sets;
+mod variables;
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::Write as _;
@@ -34,6 +35,7 @@ use draft::{CONFIG, Draft, Level, REPORT};
 ///
 /// Writes a directory with spanmq.conf and the files it needs. Settings that have no equivalent are
 /// listed in the output and in report.md. Exits with 1 if a node would not start with the result.
+/// For EMQX, run it with the same EMQX_… variables as the broker.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

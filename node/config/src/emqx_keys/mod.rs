@@ -1,6 +1,7 @@
 //! Handles EMQX keys that SpanMQ does not have: renamed keys, keys without effect, and keys of
 //! unsupported features.
 
+mod convert;
 mod table;
 mod unused;
 
@@ -10,8 +11,10 @@ use serde_json::Value;
 
 use crate::error::{ConfigError, Problem, Warning, text};
 use crate::origin::{KeyPath, Node, NodeValue};
+use crate::units::parse_size;
 use table::KEYS;
 
+pub(crate) use convert::{convert, normalize_listeners};
 pub(crate) use unused::unset_unused;
 
 /// How SpanMQ treats an EMQX key.
@@ -23,6 +26,11 @@ pub(crate) enum Treatment {
     Absent(&'static str),
     /// Only the listed values behave as in EMQX. Any other is an error, with the given reason.
     Only(&'static [&'static str], &'static str),
+    /// A limit that SpanMQ does not have. A value below the given one is an error.
+    AtLeast(u64, &'static str),
+    /// `convert` turns the key into SpanMQ's settings, as described. A value that it cannot convert
+    /// stays in place, and is an error.
+    Converted(&'static str),
     /// The key has the given name in SpanMQ.
     Moved(&'static str),
 }
@@ -36,14 +44,18 @@ impl Treatment {
         match self {
             Self::Absent(_) => is_off(node),
             Self::Only(values, _) => values.contains(&written(node).as_str()),
-            Self::Ignored(_) | Self::Moved(_) => false,
+            Self::AtLeast(least, _) => {
+                let value = written(node);
+                value == "infinity" || parse_size(&value).is_ok_and(|value| value >= least)
+            }
+            Self::Ignored(_) | Self::Converted(_) | Self::Moved(_) => false,
         }
     }
 }
 
 /// Returns the treatment from the longest entry in `KEYS` that covers `path`, or `None` if there is
 /// none.
-pub(crate) fn treatment(path: &KeyPath) -> Option<Treatment> {
+fn treatment(path: &KeyPath) -> Option<Treatment> {
     let covers = |pattern: &&(&str, Treatment)| {
         let segments = path.segments();
         matches(pattern.0, segments) && pattern.0.split('.').count() <= segments.len()
@@ -57,6 +69,11 @@ pub(crate) fn treatment(path: &KeyPath) -> Option<Treatment> {
         .map(|(_, treatment)| *treatment)
 }
 
+/// Whether `path` is a key or section of EMQX that SpanMQ does not have.
+pub(crate) fn is_known(path: &KeyPath) -> bool {
+    treatment(path).is_some() || has_parts(path)
+}
+
 /// Returns the EMQX keys that SpanMQ does not have, grouped by explanation, for the configuration
 /// reference.
 #[must_use]
@@ -68,6 +85,8 @@ pub fn keys_of_emqx() -> Vec<(Vec<&'static str>, String)> {
             Treatment::Absent(reason) | Treatment::Only(_, reason) => {
                 format!("rejected if enabled: {reason}")
             }
+            Treatment::AtLeast(least, reason) => format!("rejected if below {least}: {reason}"),
+            Treatment::Converted(how) => format!("converted: {how}"),
             Treatment::Moved(ours) => format!("renamed to `{ours}`"),
         };
         match rows.iter_mut().find(|(_, known)| *known == explanation) {
@@ -80,7 +99,12 @@ pub fn keys_of_emqx() -> Vec<(Vec<&'static str>, String)> {
 
 /// Whether the pattern matches the segments, up to the length of the shorter one.
 fn matches(pattern: &str, segments: &[String]) -> bool {
-    pattern.split('.').zip(segments).all(|(wanted, found)| wanted == "*" || wanted == found)
+    pattern.split('.').zip(segments).all(|(wanted, found)| matches_segment(wanted, found))
+}
+
+/// Whether a segment of a pattern, which is a name, `{a, b}` or `*`, matches `found`.
+fn matches_segment(wanted: &str, found: &str) -> bool {
+    wanted == "*" || wanted.trim_matches(['{', '}']).split(", ").any(|name| name == found)
 }
 
 /// Whether `KEYS` has separate entries for keys below `path`.
@@ -106,9 +130,10 @@ pub(crate) fn explain(
     {
         // Use `count` rather than `all`, which would stop at the first unknown field and leave the
         // later fields unreported.
-        let known = fields
-            .iter()
-            .filter(|(key, node)| explain(&path.child(key.as_str()), node, errors, warnings));
+        let known = fields.iter().filter(|(key, node)| {
+            node.value == NodeValue::Scalar(Value::Null)
+                || explain(&path.child(key.as_str()), node, errors, warnings)
+        });
         return known.count() == fields.len();
     }
     let (keys, origin) = (vec![path.clone()], node.origin.clone());
@@ -122,8 +147,12 @@ pub(crate) fn explain(
             warnings.push(Warning::Ignored { keys, reason: NOT_NEEDED, origin });
             return true;
         }
-        Some(Treatment::Absent(reason) | Treatment::Only(_, reason)) => {
-            Problem::Absent { keys, reason }
+        Some(
+            Treatment::Absent(reason) | Treatment::Only(_, reason) | Treatment::AtLeast(_, reason),
+        ) => Problem::Absent { keys, reason },
+        Some(Treatment::Converted(how)) => {
+            let reason = format!("this value cannot be converted; {how}");
+            Problem::Unusable { key: path.clone(), reason }
         }
         Some(Treatment::Moved(ours)) => Problem::Moved { key: path.clone(), ours },
     };
@@ -161,39 +190,6 @@ fn gather<T>(
         merged.push(one);
     }
     *all = merged;
-}
-
-/// The value that EMQX writes for a listener that was removed in its web UI.
-const REMOVED: &str = "marked_for_deletion";
-
-/// Disables listeners that were removed in EMQX. Dropping their entries instead would enable a
-/// default listener.
-pub(crate) fn close_removed(tree: &mut Node) {
-    let listeners = tree.get_mut(KeyPath::of("listeners").segments());
-    let Some(Node { value: NodeValue::Map(kinds), .. }) = listeners else { return };
-    for kind in kinds.values_mut() {
-        let NodeValue::Map(listeners) = &mut kind.value else { continue };
-        for listener in listeners.values_mut().filter(|listener| written(listener) == REMOVED) {
-            let off = Node::scalar(false, listener.origin.clone());
-            listener.value = NodeValue::Map([("enable".to_owned(), off)].into());
-        }
-    }
-}
-
-/// Renames a listener's `enabled` to `enable`; EMQX accepts both. If both are set, `enable` wins.
-pub(crate) fn rename_enabled(tree: &mut Node) {
-    let listeners = tree.get_mut(KeyPath::of("listeners").segments());
-    let Some(Node { value: NodeValue::Map(kinds), .. }) = listeners else { return };
-    for kind in kinds.values_mut() {
-        let NodeValue::Map(listeners) = &mut kind.value else { continue };
-        for listener in listeners.values_mut() {
-            if let NodeValue::Map(fields) = &mut listener.value
-                && let Some(value) = fields.shift_remove("enabled")
-            {
-                fields.entry("enable".to_owned()).or_insert(value);
-            }
-        }
-    }
 }
 
 /// The fields that select the type of an authenticator or rule source, each with the values that
@@ -277,10 +273,12 @@ const KNOWN_KINDS: [&str; 17] = [
     "psk",
 ];
 
+/// The text of a simple value. A section without any value in it gives `{}`.
 fn written(node: &Node) -> String {
     match &node.value {
         NodeValue::Scalar(value) => text(value),
-        _ => String::new(),
+        NodeValue::Map(fields) if fields.values().all(|it| written(it) == "{}") => "{}".into(),
+        NodeValue::Map(_) | NodeValue::List(_) => "…".into(),
     }
 }
 
@@ -292,10 +290,23 @@ fn is_off(node: &Node) -> bool {
                 ["", "0", "false", "off", "none", "disable", "disabled", "infinity", "allow all"];
             off.contains(&text.trim())
         }
-        NodeValue::Scalar(value) => matches!(value, Value::Null | Value::Bool(false)),
+        NodeValue::Scalar(value) => value.is_null() || *value == false || *value == 0,
         NodeValue::List(items) => items.iter().all(is_off),
         NodeValue::Map(fields) => {
             fields.get("enable").is_some_and(is_off) || fields.values().all(is_off)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// EMQX adds keys with every release, and a new one may restrict clients.
+    #[test]
+    fn only_sections_that_restrict_nobody_ignore_keys_without_naming_them() {
+        let ignored = KEYS.iter().filter(|(_, it)| matches!(it, Treatment::Ignored(_)));
+        let unnamed = ignored.map(|(pattern, _)| *pattern).filter(|it| it.ends_with('*'));
+        assert_eq!(Vec::from_iter(unnamed), ["sys_topics.*", "log.console.*", "log.*"]);
     }
 }

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::{is_off, matches, written};
+use super::{is_off, matches};
 use crate::error::{ConfigError, Problem, Warning};
 use crate::origin::{KeyPath, Node, NodeValue};
 
@@ -44,7 +44,7 @@ pub(crate) fn unset_unused(
         let is_unused = if key == KeyPath::of(CRL_CACHE) {
             !fetches_crls
         } else {
-            is_off(node) || written(node) == "0"
+            is_off(node) && !has_own_switch(&key, node)
         };
         let unset = NodeValue::Scalar(Value::Null);
         if is_unused && node.value != unset {
@@ -54,6 +54,17 @@ pub(crate) fn unset_unused(
         }
     }
     warnings
+}
+
+/// Whether the section has a key that its `enable = false` is not known to turn off, such as
+/// `flapping_detect.by_username`.
+fn has_own_switch(key: &KeyPath, section: &Node) -> bool {
+    const SWITCHED: [&str; 5] =
+        ["enable", "window_time", "max_count", "ban_time", "bootstrap_file"];
+    let NodeValue::Map(fields) = &section.value else { return false };
+    let mut others = fields.iter().filter(|(name, _)| !SWITCHED.contains(&name.as_str()));
+    key.segments().len() == 1
+        && others.any(|(_, node)| !matches!(node.value, NodeValue::Scalar(_)) || !is_off(node))
 }
 
 /// The key or section of this module that `problem` concerns, if any.

@@ -17,6 +17,8 @@ use crate::error::{ConfigError, Warning};
 use crate::origin::{KeyPath, Node, Origin};
 use crate::variables::Variables;
 
+pub(crate) use resolve::bare;
+
 /// A parsed configuration file, with the source position of each value.
 pub(crate) struct Document {
     pub(crate) value: Node,

@@ -262,7 +262,7 @@ fn is_map(node: &Node) -> bool {
 /// Converts unquoted text to a value. It becomes a number only if formatting that number gives the
 /// same text: `007`, `1.10`, `12e3` and 23-digit numbers are more often passwords or names. Numeric
 /// settings also accept strings.
-fn bare(text: &str) -> Value {
+pub(crate) fn bare(text: &str) -> Value {
     match text {
         "true" => true.into(),
         "false" => false.into(),

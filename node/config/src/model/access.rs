@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::services::{
-    ClientTls, ConnectionCache, ExpectedClaims, HttpMethod, JwtAlgorithm, NodeCache, RequestBody,
-    TokenField,
+    ClientTls, ConnectionCache, ExpectedClaims, HttpMethod, JwtAlgorithm, NodeCache, OnMissingJwt,
+    RequestBody, TokenField,
 };
 use crate::Secret;
 use crate::declare::{choice, settings};
@@ -122,6 +122,9 @@ settings! {
         "ssl" => ssl: ClientTls = ClientTls::default(),
         /// JWT: the CONNECT field that contains the token.
         "from" => from: TokenField = TokenField::Password,
+        /// JWT: if the CONNECT lacks that field, `ignore` tries the next authenticator, and `deny`
+        /// refuses the client.
+        "on_missing_jwt" => on_missing_jwt: OnMissingJwt = OnMissingJwt::Ignore,
         /// JWT: `hmac-based` verifies tokens with `secret`, and `public-key` with `public_key`.
         "algorithm" => algorithm: JwtAlgorithm = JwtAlgorithm::HmacBased,
         /// JWT: the HMAC secret, or `file://PATH`.

@@ -29,6 +29,14 @@ choice! {
 }
 
 choice! {
+    /// What happens to a client that sends no token.
+    pub enum OnMissingJwt {
+        Ignore = "ignore",
+        Deny = "deny",
+    }
+}
+
+choice! {
     /// How tokens are signed.
     pub enum JwtAlgorithm {
         HmacBased = "hmac-based",
@@ -62,6 +70,10 @@ settings! {
 settings! {
     /// Settings for all authenticators.
     pub struct AuthenticationSettings {
+        /// Try the next authenticator if an HTTP service fails or answers with a 4xx status, or if a
+        /// token cannot be verified. Turn it off if a service must be able to block users that a
+        /// later entry accepts.
+        "ignore_backend_failures" => ignore_backend_failures: bool = true,
         /// Cache of HTTP responses.
         "node_cache" => node_cache: NodeCache = NodeCache::default(),
     }

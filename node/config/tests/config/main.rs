@@ -3,6 +3,7 @@
 
 mod common;
 mod emqx;
+mod environment;
 mod errors;
 mod example;
 mod guide;

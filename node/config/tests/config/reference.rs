@@ -15,7 +15,7 @@ Every key of the configuration file, generated from the program's schema (`spanm
 
 - **File**: [HOCON](https://github.com/lightbend/config/blob/main/HOCON.md), `spanmq start --config FILE`. Relative paths are resolved from the file's folder. An unknown key is an error, reported with its line and a suggestion. Text that contains one of `: = , + # $ ! ? ^ * & \\` or brackets must be in double quotes. A password such as `007` keeps its digits without quotes.
 - **Variables** in the file: `bind = ${?MQTT_BIND}` uses the key or environment variable of that name, and keeps the previous value of `bind` if neither exists. Without the `?`, a missing variable is an error.
-- **Environment**: `SPANMQ_` and the key in capitals, dots as `__`: `SPANMQ_MQTT__MAX_QOS_ALLOWED=1`. It overrides the file; a variable that matches no key causes a warning.
+- **Environment**: `SPANMQ_` and the key in capitals, dots as `__`: `SPANMQ_MQTT__MAX_QOS_ALLOWED=1`. `EMQX_` works alike. A variable overrides the file, and is checked like a line of it, also for the [keys of EMQX](#keys-of-emqx). One that matches no key causes a warning, and an empty one is ignored. Write a list or section as in the file, or set one part: `SPANMQ_AUTHENTICATION__1__URL`. Any other value, such as a password or `[::]:1883`, is taken as written, but loses the double quotes around it.
 - **Flags** of `spanmq start` override both.
 - `spanmq config check FILE` validates a file without starting a node. `spanmq config show` prints the effective values and their origins.
 
@@ -43,7 +43,7 @@ Ranges include both ends. A key that takes one of a few words lists them in plac
 
 const EMQX: &str = "
 ## Keys of EMQX
-SpanMQ reads EMQX configuration files directly. Keys that both brokers have mean the same, except that an HTTP API `bind` with only a port listens on loopback. `${EMQX_ETC_DIR}` is the folder of the configuration file. EMQX stores settings made in its web UI in `data/configs/cluster.hocon`: copy that file next to yours and put `include \"cluster.hocon\"` on the first line. `spanmq config check emqx.conf` lists the keys that SpanMQ treats differently. In the table, `*` matches any name.
+SpanMQ reads EMQX configuration files directly. Keys that both brokers have mean the same, except that an HTTP API `bind` with only a port listens on loopback. `${EMQX_ETC_DIR}` is the folder of the configuration file. EMQX stores settings made in its web UI in `data/configs/cluster.hocon`: copy that file next to yours and put `include \"cluster.hocon\"` on the first line. `spanmq config check emqx.conf` lists the keys that SpanMQ treats differently. A node that starts on a file named `emqx.conf` also reads the `emqx.env` next to it; see [the hardened profile and rules with `%u`](moving.md#what-emqx-had-closed). In the table, `*` matches any name, and `{a, b}` either.
 
 | EMQX key | in SpanMQ |
 |---|---|

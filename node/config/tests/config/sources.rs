@@ -137,7 +137,6 @@ fn unknown_environment_variables_only_cause_warnings() {
         ("EMQX_HOME", "/opt"),
         ("EMQX_NODE__COOKIE", "c"),
         ("SPANMQ_DURABILITY", ""),
-        ("EMQX_CLUSTER__STATIC__SEEDS", "n1@h"),
         ("PATH", "/bin"),
     ];
     let loaded = Files::default().load(&env, Flags::default()).unwrap();
@@ -145,9 +144,11 @@ fn unknown_environment_variables_only_cause_warnings() {
     let typo = "environment variable SPANMQ_MQTT__MAX_INFLIGT names no key and is ignored; did you mean \
                 SPANMQ_MQTT__MAX_INFLIGHT?";
     assert!(warnings.iter().any(|warning| warning == typo), "{warnings:?}");
-    let moved = "EMQX_CLUSTER__STATIC__SEEDS names no key and is ignored; did you mean SPANMQ_CLUSTER__JOIN__SEEDS?";
-    assert!(warnings.iter().any(|warning| warning.ends_with(moved)), "{warnings:?}");
-    assert_eq!(warnings.len(), 3, "{warnings:?}");
+    assert!(
+        warnings.concat().contains("EMQX_NODE__COOKIE: `node.cookie` is ignored"),
+        "{warnings:?}"
+    );
+    assert_eq!(loaded.warnings.iter().filter(|it| !it.is_notice()).count(), 4, "{warnings:?}");
 }
 
 #[test]
@@ -156,8 +157,8 @@ fn invalid_hocon_in_an_environment_variable_is_reported_with_the_variable_name()
     assert_eq!(
         Files::default().load(&env, Flags::default()).unwrap_err(),
         [
-            "env SPANMQ_CLUSTER__LINKS: this `{` is never closed; text that begins with [ is read as \
-          HOCON and may need quotes around it"
+            "env SPANMQ_CLUSTER__LINKS: the value is not a valid list or section at line 1, column 2; \
+             close each bracket, and put text with special characters in double quotes"
         ]
     );
 }

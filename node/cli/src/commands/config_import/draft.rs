@@ -8,8 +8,8 @@ pub(super) const CONFIG: &str = "spanmq.conf";
 pub(super) const REPORT: &str = "report.md";
 const DENY_ALL: &str =
     "%% Stands in for rules that could not be imported; see report.md.\n{deny, all}.\n";
-/// Maximum number of rules for shared subscriptions that the report lists.
-const SHARED_RULES_LISTED: usize = 20;
+/// Maximum number of lines of rule files that one note of the report lists.
+pub(super) const LINES_LISTED: usize = 20;
 
 /// The sections of the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +22,8 @@ pub(super) enum Level {
 pub(super) struct Draft {
     pub(super) config: Value,
     pub(super) closes_listeners: bool,
+    /// Whether EMQX ran with its hardened security profile.
+    pub(super) is_hardened: bool,
     files: BTreeMap<String, Vec<u8>>,
     /// Level, subjects and advice of each report line. Subjects with the same advice share a line.
     /// Notes never include setting values, which may be secrets.
@@ -33,6 +35,7 @@ impl Draft {
         Self {
             config: json!({}),
             closes_listeners: false,
+            is_hardened: false,
             files: BTreeMap::new(),
             notes: Vec::new(),
         }
@@ -82,9 +85,8 @@ impl Draft {
     /// Adds report notes for the imported rules that have no effect: those with the condition
     /// `{security_profile, legacy}`, and those for a shared subscription.
     pub(super) fn note_ineffective_rules(&mut self) {
-        for place in
-            self.places(|rule| rule.contains("security_profile") && rule.contains("legacy"))
-        {
+        let is_legacy = |rule: &str| rule.contains("security_profile") && rule.contains("legacy");
+        for place in self.places(|rule| !self.is_hardened && is_legacy(rule)) {
             let advice = "`{security_profile, legacy}` matches no client in SpanMQ, so EMQX's default \
                  rules deny everything to remote clients; replace it with `all` if EMQX ran with \
                  that profile, which is its default";
@@ -92,7 +94,7 @@ impl Draft {
         }
         let starts = ["\"$share/", "\"$queue/", "\"eq $share/", "\"eq $queue/"];
         let shared = self.places(|rule| starts.iter().any(|start| rule.contains(start)));
-        for place in shared.into_iter().take(SHARED_RULES_LISTED) {
+        for place in shared.into_iter().take(LINES_LISTED) {
             let advice = "a rule for $share/GROUP/FILTER or $queue/FILTER is kept, but neither allows \
                  nor denies a subscription; the rules for FILTER decide";
             self.note(Level::Differs, place, advice);
@@ -114,6 +116,29 @@ impl Draft {
     /// Adds a rule file and returns the `authorization.sources` entry for it.
     pub(super) fn rule_file(&mut self, name: &str, rules: &str) -> Value {
         json!({ "type": "file", "path": self.add_file(name, rules) })
+    }
+
+    /// Calls `convert` with the name and text of each rule file that a source refers to. It may
+    /// return another source. `finish` reports the files that `read` does not find.
+    pub(super) fn convert_rule_files(
+        &mut self,
+        read: impl Fn(&str) -> Option<Vec<u8>>,
+        convert: impl Fn(&mut Self, &str, &str) -> Option<Value>,
+    ) {
+        let sources = self.config["authorization"]["sources"].as_array();
+        let mut sources = sources.cloned().unwrap_or_default();
+        for source in &mut sources {
+            let Some(path) = source["path"].as_str().filter(|path| !self.has_file(path)) else {
+                continue;
+            };
+            let bytes = read(path.trim_start_matches("file://"));
+            let rules = bytes.and_then(|bytes| spanmq_text::decode(&bytes).ok());
+            let name = path.rsplit(['/', '\\']).next().unwrap_or(path);
+            if let Some(converted) = rules.and_then(|rules| convert(self, name, &rules)) {
+                source["path"] = converted["path"].clone();
+            }
+        }
+        self.set("authorization.sources", sources);
     }
 
     /// Returns an authorization source that denies everything, to replace one that cannot be

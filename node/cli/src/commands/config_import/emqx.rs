@@ -1,20 +1,24 @@
 //! Imports the configuration of EMQX 5 and 6. Most keys are the same in SpanMQ, so this merges
-//! EMQX's files, sets the defaults that differ, and adds the exported users and rules.
+//! EMQX's files and variables, sets the defaults that differ, and adds the exported users and rules.
 
 use std::path::Path;
 
 use anyhow::anyhow;
 use serde_json::{Value, json};
-use spanmq_config::KeyPath;
+use spanmq_config::{Environment, KeyPath, emqx_rules};
 
-use super::draft::{Draft, Level, merge};
+use super::draft::{Draft, LINES_LISTED, Level, merge};
 use super::export::Export;
-use super::locate;
+use super::{locate, variables};
 
 pub(super) const NO_EXPORT: &str = "the built-in database is not imported; run `emqx ctl data export` and pass the file with --export";
 const BUILT_IN: &str = "built_in_database";
+const REWRITTEN: &str = "rewritten in a copy, because a literal %u or %c, or a security profile, \
+    would mean something else here; it allows no more than in EMQX";
+const UNFILLED: &str = "a rule does not match if the client's value for a placeholder is missing or \
+    has `/`, `+` or `#`, while EMQX's hardened profile denied the request; check the later rules";
 /// Keys that are specific to the old installation and are not imported, with their report notes.
-const NOT_IMPORTED: [(&str, Level, &str); 5] = [
+const NOT_IMPORTED: [(&str, Level, &str); 6] = [
     (
         "cluster.links",
         Level::Action,
@@ -22,7 +26,8 @@ const NOT_IMPORTED: [(&str, Level, &str); 5] = [
          cluster's name at the remote",
     ),
     ("cluster", Level::Dropped, "set by the flags of `spanmq start` on each node"),
-    ("node", Level::Dropped, "set by the flags of `spanmq start` on each node"),
+    ("node.name", Level::Dropped, "set by the flags of `spanmq start` on each node"),
+    ("node.data_dir", Level::Dropped, "set by the flags of `spanmq start` on each node"),
     (
         "dashboard.default_password",
         Level::Differs,
@@ -43,10 +48,17 @@ pub(super) fn convert(
 ) -> anyhow::Result<Draft> {
     let export = export.map(Export::read).transpose()?;
     let mut draft = Draft::new();
-    read_layers(&mut draft, file, folder, export.as_ref())?;
+    let mut environment = variables::environment(folder)?;
+    if export.as_ref().map(Export::is_hardened).transpose()? == Some(true) {
+        environment.harden();
+    }
+    read_layers(&mut draft, file, folder, export.as_ref(), &environment)?;
+    let files = draft.config.take();
+    draft.config = variables::apply(&mut draft, files, &environment)?;
+    draft.is_hardened = environment.is_hardened();
     for (key, level, advice) in NOT_IMPORTED {
         let value = draft.at(KeyPath::of(key).segments()).map(Value::take);
-        if value.is_some_and(|value| value != json!([])) {
+        if value.is_some_and(|value| !value.is_null() && value != json!([])) {
             draft.note(level, key, advice);
         }
     }
@@ -59,12 +71,12 @@ pub(super) fn convert(
         export.bans(&mut draft)?;
         export.note_other_tables(&mut draft);
     }
-    draft.note(
-        Level::Differs,
-        "EMQX_*",
-        "environment variables are not imported; a node reads them under the same names",
-    );
     let exported = |path: &str| export.as_ref()?.file(path);
+    let original = |path: &str| std::fs::read(locate(folder, path)?).ok();
+    rule_files(&mut draft, |path| match keep_paths {
+        true => original(path).or_else(|| exported(path)),
+        false => exported(path).or_else(|| original(path)),
+    });
     Ok(draft.finish(folder, keep_paths, exported))
 }
 
@@ -97,21 +109,24 @@ fn read_layers(
     file: &Path,
     folder: &Path,
     export: Option<&Export>,
+    environment: &Environment,
 ) -> anyhow::Result<()> {
-    let env = crate::commands::start::environment();
     let parse = |file: &Path, text: Option<&str>| {
         let read = |path: &Path| {
             text.filter(|_| path == file)
                 .map_or_else(|| spanmq_text::read(path), |text| Ok(text.to_owned()))
         };
-        spanmq_config::document(file, &env, read).map_err(|error| anyhow!("{error}"))
+        spanmq_config::document(file, environment.variables(), read)
+            .map_err(|error| anyhow!("{error}"))
     };
     let main = parse(file, None)?;
     if let Some(base) = locate(folder, "base.hocon") {
         merge(&mut draft.config, parse(&base, None)?);
     }
-    let stored =
-        format!("{}/configs/cluster.hocon", main["node"]["data_dir"].as_str().unwrap_or("data"));
+    let of_variable = environment.keys().into_iter().rfind(|(key, _)| key == "node.data_dir");
+    let data_dir = of_variable.as_ref().map(|(_, text)| text.trim_matches('"'));
+    let data_dir = data_dir.or(main["node"]["data_dir"].as_str()).unwrap_or("data");
+    let stored = format!("{data_dir}/configs/cluster.hocon");
     match (export.and_then(|export| export.file("cluster.hocon")), locate(folder, &stored)) {
         (Some(bytes), _) => merge(
             &mut draft.config,
@@ -190,7 +205,7 @@ fn authentication(draft: &mut Draft, export: Option<&Export>) -> anyhow::Result<
     let mut chain = enabled(&draft.config["authentication"]);
     if chain.is_empty() && draft.config["allow_anonymous"].is_null() {
         draft.set("allow_anonymous", true);
-        draft.note(Level::Action, "authentication", "none is enabled, so allow_anonymous = true lets everyone connect; check that you want this");
+        draft.note(Level::Action, "authentication", "none is enabled, so allow_anonymous = true lets everyone connect; check that you want this, and that the import had all of EMQX's variables");
     } else if chain.is_empty() {
         draft.note(
             Level::Action,
@@ -227,7 +242,8 @@ fn authorization(draft: &mut Draft, export: Option<&Export>) -> anyhow::Result<(
     for mut entry in given {
         service(draft, &mut entry);
         if let Some(rules) = entry["rules"].as_str().filter(|_| entry["type"] == "file") {
-            entry = draft.rule_file("acl.conf", rules);
+            let rules = same_rules(draft, "acl.conf", rules).unwrap_or_else(|| rules.to_owned());
+            entry = draft.rule_file("acl.conf", &rules);
         }
         match export {
             _ if entry["type"] != BUILT_IN => sources.push(entry),
@@ -250,4 +266,24 @@ fn authorization(draft: &mut Draft, export: Option<&Export>) -> anyhow::Result<(
         );
     }
     Ok(())
+}
+
+/// Replaces each rule file that SpanMQ would read differently by a converted copy.
+fn rule_files(draft: &mut Draft, read: impl Fn(&str) -> Option<Vec<u8>>) {
+    draft.convert_rule_files(read, |draft, name, rules| {
+        let rules = same_rules(draft, name, rules)?;
+        Some(draft.rule_file(name, &rules))
+    });
+}
+
+/// Rewrites the rules so that they mean what they meant in EMQX. Returns `None` if they already do.
+fn same_rules(draft: &mut Draft, name: &str, rules: &str) -> Option<String> {
+    if draft.is_hardened && emqx_rules::topics(rules).iter().any(|it| it.contains("${")) {
+        draft.note(Level::Action, name, UNFILLED);
+    }
+    let differences = emqx_rules::differences(rules, draft.is_hardened);
+    for difference in differences.iter().take(LINES_LISTED) {
+        draft.note(Level::Differs, format!("{name}:{}", difference.line), REWRITTEN);
+    }
+    (!differences.is_empty()).then(|| emqx_rules::rewritten(rules, &differences))
 }

@@ -7,17 +7,21 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use spanmq_access::RuleOwner;
+use spanmq_config::emqx_rules;
 
 use super::draft::{Draft, Level};
 use super::emqx::{NO_EXPORT, same_behaviour};
 use super::rule_sets::{self, RuleSets};
-use super::{lines, locate, read};
+use super::{lines, locate, read, variables};
 
 /// Listener settings that only tune performance and do not restrict access.
-const TUNING: &str = "acceptors active_n allow_origin_absence backlog buffer check_origins compress depth dhfile \
+const TUNING: &str = "acceptors active_n allow_origin_absence backlog buffer check_origins compress deflate_opts dhfile \
     fail_if_no_subprotocol gc_after_handshake high_watermark honor_cipher_order idle_timeout max_frame_size mqtt_piggyback nodelay \
     proxy_protocol_timeout recbuf reuse_sessions reuseaddr secure_renegotiate send_timeout send_timeout_close sndbuf \
     supported_subprotocols tls_versions tune_buffer verify_protocol_header";
+
+const OTHER_MEANING: &str = "a rule has `${`, which is a placeholder only here, or %cida or %cna, \
+    which are placeholders only in EMQX 4";
 
 pub(super) fn convert(
     text: &str,
@@ -39,13 +43,28 @@ pub(super) fn convert(
         None => draft.note(Level::Action, "emqx_auth_mnesia", NO_EXPORT),
     }
     draft.set("listeners.tcp.default.enable", false);
-    for (key, value) in lines(&all).filter_map(|(_, line)| line.split_once('=')) {
-        match key.trim() {
-            "acl_file" => sources.push(json!({ "type": "file", "path": value.trim() })),
-            key => setting(&mut draft, key, value.trim()),
+    let pairs = lines(&all).filter_map(|(_, line)| line.split_once('='));
+    let mut pairs =
+        Vec::from_iter(pairs.map(|(key, value)| (key.trim().into(), value.trim().into())));
+    let environment = variables::environment(folder)?;
+    variables::apply(&mut draft, json!({}), &environment)?;
+    pairs.extend(environment.keys());
+    let mut rule_file = None;
+    for (key, value) in pairs {
+        match key.as_str() {
+            "acl_file" => rule_file = Some(json!({ "type": "file", "path": value })),
+            key => setting(&mut draft, key, &value),
         }
     }
+    sources.extend(rule_file);
     draft.set("authorization.sources", sources);
+    let original = |path: &str| std::fs::read(locate(folder, path)?).ok();
+    draft.convert_rule_files(original, |draft, name, rules| {
+        emqx_rules::topics(rules).into_iter().any(means_something_else).then(|| {
+            draft.note(Level::Action, name, OTHER_MEANING);
+            draft.deny_all(name)
+        })
+    });
     same_behaviour(&mut draft);
     draft.note(
         Level::Action,
@@ -54,6 +73,10 @@ pub(super) fn convert(
          service must answer in the format of EMQX 5",
     );
     Ok(draft.finish(folder, keep_paths, |_| None))
+}
+
+fn means_something_else(topic: &str) -> bool {
+    topic.contains("${") || topic.split('/').any(|level| ["%cida", "%cna"].contains(&level))
 }
 
 fn setting(draft: &mut Draft, key: &str, value: &str) {
@@ -123,6 +146,7 @@ fn listener_setting(draft: &mut Draft, at: &str, rest: &[&str], key: &str, value
             | "certfile"
             | "cacertfile"
             | "verify"
+            | "depth"
             | "fail_if_no_peer_cert"
             | "handshake_timeout"
             | "enable_crl_check"),
@@ -131,10 +155,10 @@ fn listener_setting(draft: &mut Draft, at: &str, rest: &[&str], key: &str, value
         [
             name @ ("max_connections" | "proxy_protocol" | "mountpoint" | "max_conn_rate" | "zone"),
         ] => format!("{at}.{name}"),
-        [name] if !TUNING.split(' ').any(|it| it == *name) => format!("{at}.{name}"),
-        _ => {
+        [name, ..] if TUNING.split(' ').any(|it| it == *name) => {
             return draft.note(Level::Dropped, key, "the node tunes sockets and TLS itself");
         }
+        _ => format!("{at}.{}", rest.join(".")),
     };
     draft.set(&ours, value);
 }
@@ -192,6 +216,7 @@ fn exported_rules(
     let mut sets = RuleSets::default();
     for json in &rules {
         let (owner, rule) = rule(json).context("a rule is not in the format of EMQX 4.3 or 4.4")?;
+        ensure!(!rule["topic"].as_str().is_some_and(means_something_else), OTHER_MEANING);
         sets.push(owner, rule);
     }
     if !rules.is_empty() {

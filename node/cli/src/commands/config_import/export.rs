@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::Path;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
@@ -14,6 +14,7 @@ use super::mnesia::{self, Term};
 use super::rule_sets::RuleSets;
 
 const BYTES_MAX: u64 = 1 << 30;
+const META: &str = "META.hocon";
 const USERS: &str = "emqx_authn_mnesia";
 const RULES: &str = "emqx_acl";
 const BANS: [&str; 2] = ["emqx_banned", "emqx_banned_rules"];
@@ -55,6 +56,19 @@ impl Export {
             .iter()
             .find(|(name, _)| Path::new(path).ends_with(name))
             .map(|(_, bytes)| bytes.clone())
+    }
+
+    /// Whether the exporting node ran with the hardened security profile.
+    pub(super) fn is_hardened(&self) -> anyhow::Result<bool> {
+        let Some(bytes) = self.0.get(META) else { return Ok(false) };
+        let text = spanmq_text::decode(bytes)?;
+        let meta = spanmq_config::document(Path::new(META), &[], |_| Ok(text.clone()))
+            .map_err(|error| anyhow!("{error}"))?;
+        match &meta["security_profile"] {
+            profile if profile.is_null() || profile == "legacy" => Ok(false),
+            profile if profile == "hardened" => Ok(true),
+            _ => bail!("{META} of the export names an unknown security profile"),
+        }
     }
 
     fn rows(&self, table: &str) -> anyhow::Result<Vec<Vec<Term>>> {

@@ -18,7 +18,7 @@ const HARMLESS_OF_LISTENER: &str = "compress enable_ocsp_stapling partial_chain 
 /// Sections and keys that do not restrict MQTT clients. Dropping any other disables all listeners.
 /// A dropped zone disables only the listeners that use it.
 const HARMLESS: &str = "actions ai a2a_registry api api_key auto_subscribe backend bridge bridges broker cluster connectors dashboard \
-    delayed event_message exproto file_transfer gateway limits log management mq node opentelemetry prometheus psk_authentication \
+    delayed event_message exproto file_transfer gateway limits log management mq opentelemetry prometheus psk_authentication \
     resource_opts retainer rule_engine schema_registry sources statsd streams sys_topics zone zones listeners.quic \
     mqtt.exclusive_subscription mqtt.keepalive_backoff mqtt.mqueue_priorities mqtt.subscription_message_filter mqtt.upgrade_qos";
 const FILE_KEYS: [&str; 7] =

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use spanmq_access::RuleOwner;
+use spanmq_config::emqx_rules::literal_topic;
 
 use super::draft::{Draft, Level};
 use super::mnesia::Term;
@@ -86,7 +87,7 @@ fn rule(term: &Term) -> Option<Value> {
     };
     let topic = match topic.fields() {
         [eq, text] if eq.text() == Some("eq") => format!("eq {}", string(text)?),
-        _ => string(topic)?.to_owned(),
+        _ => string(topic).map(|text| literal_topic(text).unwrap_or_else(|| text.to_owned()))?,
     };
     let mut rule =
         json!({ "permission": permission.text()?, "action": action.text()?, "topic": topic });
@@ -132,5 +133,12 @@ mod tests {
         assert_eq!([&converted["username_re"], &converted["ipaddr"]], ["^a", "10.0.0.7"]);
         assert!(with(atom("all")).is_some());
         assert_eq!(with(pair("planet", text("mars"))), None);
+    }
+
+    #[test]
+    fn percent_levels_of_emqx_5_stay_literal() {
+        let atom = |it: &str| Term::Atom(it.into());
+        let term = Term::Tuple(vec![atom("allow"), atom("all"), Term::Binary("a/%u/#".into())]);
+        assert_eq!(rule(&term).unwrap()["topic"], "a/${%}u/#");
     }
 }
