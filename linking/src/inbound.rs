@@ -393,7 +393,7 @@ fn ping_reply(refusal: Option<&Dropped>) -> ControlReply {
 fn facts<'a>(config: &'a LinkConfig, holder: Option<&'a Principal>) -> InboundLink<'a> {
     InboundLink {
         enabled: config.enable && config.is_cluster_link(),
-        remote_prefix: &config.prefixes.remote,
+        prefixes: &config.prefixes,
         topics: &config.topics,
         rule: &config.inbound,
         holder,

@@ -10,8 +10,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_link_protocol::config::{LinkConfig, Receiver};
+use spanmq_link_protocol::crossing::may_still_leave;
 use spanmq_link_protocol::forward::{ForwardCounters, Item};
-use spanmq_link_protocol::message::MessageRecord;
+use spanmq_link_protocol::message::{MessageRecord, compact_topic};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::send::{Answer, Hashes, Protocol};
 use spanmq_link_protocol::sink::{Event, KafkaRecord};
@@ -63,6 +64,9 @@ impl Outlet {
         if self.settle(expired.map(|it| (it.seq, Answer::Expired)).collect(), now) {
             fetched.retry_at = Some(now);
         }
+        if !fetched.items.is_empty() && self.settle(self.take_withdrawn(&mut fetched.items), now) {
+            fetched.retry_at = Some(now);
+        }
         if !fetched.items.is_empty() {
             retime::outgoing(&self.context, self.remote_time, &mut fetched.items);
             if spanmq_trace::top::is_on() {
@@ -70,6 +74,23 @@ impl Outlet {
             }
         }
         fetched
+    }
+
+    /// Takes out the messages of a cluster link that its present `send` excludes, and returns their answers.
+    fn take_withdrawn(&self, items: &mut Vec<Item>) -> Vec<(u64, Answer)> {
+        // A change of `send` restarts no connection, so the context has the former one.
+        let link = self.context.state.entry.read().config.clone();
+        if link.send_limit.is_none() {
+            return Vec::new();
+        }
+        let may_leave = |item: &Item| match compact_topic(&item.payload) {
+            Some(topic) => may_still_leave(&link, topic),
+            None => {
+                decode(item.payload.clone()).is_some_and(|it| may_still_leave(&link, &it.topic))
+            }
+        };
+        let withdrawn = items.extract_if(.., |it| !may_leave(it));
+        withdrawn.map(|it| (it.seq, Answer::Dropped(ReasonWord::SendNarrowed.into()))).collect()
     }
 
     /// Keeps messages from replacing newer retained values at the remote (`order`).

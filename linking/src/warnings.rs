@@ -41,6 +41,7 @@ impl Warnings {
                 | W::DeadLetterRefused
                 | W::MessageRefused
                 | W::MessageUnsendable
+                | W::SendNarrowed
                 | W::KafkaRecordTooLarge
         );
         self.clear(reason.word);

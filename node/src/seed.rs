@@ -76,7 +76,10 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
         let accepted = invitation::acceptance(raft)?;
         commands.extend(accepted.iter().flat_map(spanmq_sites::Acceptance::settings));
         let invited = accepted.map(|accepted| accepted.link);
-        let links = config.cluster.links.configs().chain(&invited);
+        let (stored, name) = (raft.state().links().clone(), config.cluster.name.as_str());
+        let links =
+            config.cluster.links.configs_over(name, |it| Some(stored.get(it)?.config.reveal()));
+        let links = links.iter().chain(&invited);
         let links = links.map(spanmq_linking::link_spec).collect();
         commands.push(Command::Link(LinkCommand::ReplaceAll { links, expected: None }));
     } else if first {

@@ -49,7 +49,8 @@ pub struct LinkBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enable: Option<bool>,
     /// Address of the remote as `host:port`, or several separated by commas. With `protocol =
-    /// http`, a URL.
+    /// http`, a URL. Responses show `******` for the values of its query; sending that back keeps
+    /// them, if the scheme, host and port are the same.
     pub server: String,
     /// Prefix of the link's client IDs. Default: this cluster's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -68,7 +69,8 @@ pub struct LinkBody {
     /// `link` (default), `mqtt` to connect to any broker as an ordinary client, `http` or `kafka`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<String>,
-    /// Topic filters whose messages are sent to the remote. Not allowed with `protocol = link`.
+    /// Topic filters whose messages are sent to the remote. A cluster link sends those of them that
+    /// the remote asks for, and needs `inbound`; without `send`, it sends all that the remote asks for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub send: Option<Vec<String>>,
     /// Settings for `protocol = mqtt`: `version`, `bridge`, `retain`, `keepalive`,
@@ -126,7 +128,8 @@ pub struct LinkBody {
     /// Maximum number of unacknowledged messages per connection. Default: 32.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_inflight: Option<u32>,
-    /// TLS settings.
+    /// TLS settings. Without `enable`, a certificate file, `mqtts://` or port 8883 turns TLS on for a
+    /// new link, and a link that keeps its server stays as it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ssl: Option<serde_json::Value>,
     /// Buffer and health check settings, under EMQX's names.

@@ -285,7 +285,8 @@ fn explain(
         local_cluster: &node.cluster_name(),
         remote_cluster: &config.name,
         clientid: &config.clientid,
-        server: config.server.as_text(),
+        username: config.username.as_deref(),
+        server: &config.server.masked(),
         holder: speaker.map(|speaker| &speaker.principal),
         holder_prefix: speaker.map(|speaker| &*speaker.prefix),
     };

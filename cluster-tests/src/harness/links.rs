@@ -13,7 +13,7 @@ use super::node::{Node, NodeOptions};
 /// The timeout for a link to come up or a route to arrive, generous enough for a loaded machine.
 pub const SETTLE: Duration = Duration::from_secs(30);
 
-/// Access rules that allow link clients to use `$LINK/#`, as in the user guide, and other clients
+/// Access rules that allow link clients to use `$LINK/#` without a login, and other clients
 /// to use every topic except `$LINK/#`.
 pub const ACL: &str =
     "{allow, {clientid, {re, \"^clink-\"}}, all, [\"$LINK/#\"]}.\n{allow, all, all, [\"#\"]}.\n";

@@ -59,7 +59,7 @@ fn refused(at: &Cluster, token: &str, why: &str) -> Result<()> {
     Ok(())
 }
 
-fn user(at: &Cluster, node: usize) -> Result<Client> {
+pub(crate) fn user(at: &Cluster, node: usize) -> Result<Client> {
     let body = json!({ "user_id": "app", "password": "correct horse", "is_superuser": true });
     at.nodes[0].rest().post("/authentication/password_based:built_in_database/users", &body)?;
     let connect = Connect::new("").login("app", "correct horse");
@@ -116,10 +116,11 @@ fn accepting_again_does_not_undo_the_edits_of_the_inviting_cluster() -> Result<(
     let (us, eu) = (production("us", 1)?, production("eu", 1)?);
     let token = invite(&us, "eu --cluster --topic t/# --allow-trace")?;
     accept(&eu, &token)?;
-    link(&us, "edit eu --topic t/1 --allow-trace=false", 0)?;
+    link(&us, "edit eu --topic t/1 --send t/2 --allow-trace=false", 0)?;
     accept(&eu, &token)?;
     let shown = link_becomes(&us, "eu", |link| link["status"] == "running")?;
     assert!(shown["topics"] == json!(["t/1"]) && shown["allow_trace"] != true, "{shown}");
+    assert_eq!(shown["send"], json!(["t/2"]));
 
     us.nodes[0].rest().put("/cluster/links", &json!([]))?.expect(200)?;
     refused(&eu, &token, "has not created its half")?;

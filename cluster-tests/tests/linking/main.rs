@@ -15,6 +15,8 @@ mod probe;
 mod regions;
 mod remote_half;
 mod restart;
+mod safe_defaults;
+mod send;
 mod sites;
 mod status;
 mod switch;

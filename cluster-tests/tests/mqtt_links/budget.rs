@@ -37,8 +37,9 @@ impl Linked {
         let line = proxy(port(&hub))?;
         let reader = listener(port(&hub), "up/#")?;
         if protocol == "link" {
-            let plain = json!({ "protocol": "link", "send": [], "clientid": "clink-site-" });
+            let plain = json!({ "protocol": "link", "clientid": "clink-site-" });
             spanmq_link_protocol::config::merge(&mut settings, &plain);
+            settings["send"] = Value::Null;
             create_link(&hub, &link_body(HUB, &site, &["up/#"]))?;
         }
         create_link(&site, &body(line.address().port(), settings.clone()))?;

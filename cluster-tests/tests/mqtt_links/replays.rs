@@ -31,7 +31,7 @@ impl Path {
         let classes = json!([{ "name": "alarms", "topics": ["up/alarm"], "priority": 9 }]);
         let mut settings = json!({ "classes": classes });
         if protocol == "link" {
-            settings = json!({ "classes": classes, "protocol": "link", "send": [], "clientid": "clink-site-" });
+            settings = json!({ "classes": classes, "protocol": "link", "send": null, "clientid": "clink-site-" });
             create_link(&to, &link_body(HUB, &from, &["up/#"]))?;
         }
         link(&from, line.address().port(), settings)?;

@@ -13,7 +13,7 @@ export const enSink = {
   "form.records": "Records and login method",
   "create.lead.sink": "Messages are buffered on disk until the receiver accepts them.",
   "sink.url": "URL",
-  "sink.url.hint": "The path and query can contain placeholders, such as ${clientid}. Put access tokens in a header instead.",
+  "sink.url.hint": "The path and query can contain placeholders, such as ${clientid}. The query's values are hidden once saved; the path is not.",
   "sink.servers.hint": "Bootstrap servers, separated by commas. The default port is 9092.",
   "sink.send.hint": "Add $events/client_connected or $events/client_disconnected for client events.",
   "sink.method": "Method",

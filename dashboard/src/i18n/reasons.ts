@@ -96,11 +96,11 @@ export const REASONS: Record<string, Entry> = {
   },
   acl_denied: {
     en: ["The remote's access rules forbid the link's control topics.", "If you have just changed this link's user or certificate, wait 30 seconds. Otherwise, if the remote's link to this cluster has an inbound rule, that rule must match this link. If it has none, add an allow rule to the remote's acl.conf:"],
-    zh: ["远程集群的访问规则禁止了集群连接的控制主题。", "若刚更换了该连接的用户或证书，请稍候：旧身份停止活动 30 秒后，远程才会接受新身份。否则请查看远程指向本集群的连接是否有入站规则：该规则须与本连接的用户、证书或客户端 ID 匹配。若没有入站规则，请把这一行加到远程集群的 acl.conf 中，放在所有拒绝规则之前："],
+    zh: ["远程集群的访问规则禁止了集群连接的控制主题。", "若刚更换了该连接的用户或证书，请稍候：旧身份停止活动 30 秒后，远程才会接受新身份。否则请查看远程指向本集群的连接是否有入站规则：该规则须与本连接的用户、证书或客户端 ID 匹配。若没有入站规则，请把这一行加到远程集群的 acl.conf 中，放在所有拒绝规则之前（该连接须使用用户名或证书登录）："],
   },
   resp_subscription_denied: {
     en: ["The remote refuses the subscription to the link's response topic.", "Add an allow rule to the remote's acl.conf:"],
-    zh: ["远程集群拒绝订阅应答主题。", "请把这一行加到远程集群的 acl.conf 中，放在所有拒绝规则之前："],
+    zh: ["远程集群拒绝订阅应答主题。", "请把这一行加到远程集群的 acl.conf 中，放在所有拒绝规则之前（该连接须使用用户名或证书登录）："],
   },
   unknown_cluster: {
     en: ["The remote has no link for the name of this cluster.", "Create a link named {local} at the remote:"],
@@ -338,6 +338,26 @@ export const REASONS: Record<string, Entry> = {
     en: ["The cluster at this address does not know the invitation.", "Check the hub's address. If the hub was rebuilt, restore its backup. If that is done, the hub has revoked this site and must invite it again."],
     zh: ["此地址上的集群无法识别该邀请。", "请检查地址。若中心已重建，请恢复其备份；若已恢复，则本站点已被撤销，需要重新邀请。"],
   },
+  send_narrowed: {
+    en: ["Buffered messages were dropped, because their topics may no longer leave over this link.", "If these topics should still leave, add them to the link's `send`; otherwise no action is needed."],
+    zh: ["部分缓存的消息已被丢弃，因为其主题不再允许通过该连接发送。", "若这些主题仍应发送，请把它们加入发送主题；否则无需处理。"],
+  },
+  remote_asks_for_more: {
+    en: ["The remote asks for more than may leave."],
+    zh: ["远程请求的主题超出了允许发送的范围。它只会收到发送主题所允许的消息；以 $ 开头的主题中，只有 $SYS/brokers/ 之外的 $SYS/ 会被发送。"],
+  },
+  send_unlimited: {
+    en: ["The link has no send, so the invited cluster can ask for any topic."],
+    zh: ["该连接未限制发送范围，受邀集群可以请求任意主题。请在设置中开启“限制发送范围”，并填写邀请中的主题。"],
+  },
+  reserved_topic: {
+    en: ["Nothing arrives for a topic filter that begins with $."],
+    zh: ["有主题过滤器以 $ 开头，不会收到任何消息，请将其删除。以 $ 开头的主题中，只有 $SYS/ 可以通过连接。"],
+  },
+  password_in_clear_text: {
+    en: ["The link has a setting for TLS but no TLS, so it sends its password in clear text."],
+    zh: ["该连接带有用于 TLS 的设置或端口，却未启用 TLS，因此密码以明文发送。请启用 TLS。"],
+  },
   topic_has_comma: {
     en: ["A topic filter contains a comma, and counts as one filter.", "If several filters were meant, enter each on its own."],
     zh: ["某个主题过滤器含有逗号，将被视为一个过滤器。", "若本意是多个过滤器，请分别填写。"],
@@ -419,6 +439,8 @@ export function sayAlarm(alarm: Alarm): string {
 /** Translations of the topic tester's explanation for each link. */
 export const BECAUSE: Record<string, string> = {
   "of the topics that begin with $ only $SYS/ can leave the cluster": "以 $ 开头的主题中，只有 $SYS/ 可以离开本集群。",
+  "of the topics that begin with $ only $SYS/ can enter the cluster": "以 $ 开头的主题中，只有 $SYS/ 可以进入本集群。",
+  "the remote asked for it, but no filter of send matches": "远程集群需要此主题，但发送主题均不匹配。",
   "topics under $SYS/brokers/ stay in their cluster": "$SYS/brokers/ 下的主题不会离开本集群。",
   "the link is disabled here": "该连接在本集群已停用。",
   "it is not under the link's local_prefix": "该主题不在连接的本地前缀之下。",

@@ -15,7 +15,7 @@ export const zhSink: Record<keyof typeof enSink, string> = {
   "form.records": "记录与登录方式",
   "create.lead.sink": "消息保存在磁盘上，直到接收方确认收到。",
   "sink.url": "URL",
-  "sink.url.hint": "路径和查询可以使用占位符，例如 ${clientid}。令牌请放在请求头中。",
+  "sink.url.hint": "路径和查询可以使用占位符，例如 ${clientid}。保存后查询参数的值会被隐藏，路径不会。",
   "sink.servers.hint": "引导服务器，以逗号分隔。默认端口为 9092。",
   "sink.send.hint": "如需客户端事件，请添加 $events/client_connected 或 $events/client_disconnected。",
   "sink.method": "请求方法",

@@ -34,6 +34,8 @@ export interface LinkForm extends BudgetForm {
   topics: string[];
   protocol: string;
   send: string[];
+  /** Whether a cluster link has `send`. An empty list lets nothing leave. */
+  limitsSend: boolean;
   localPrefix: string;
   remotePrefix: string;
   syncRetained: boolean;
@@ -107,11 +109,12 @@ const choice = (value: unknown): Choice =>
 
 const texts = (value: unknown): string[] => (Array.isArray(value) ? value.map(String) : []);
 
-function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "localPrefix" | "remotePrefix" | "syncRetained" | "transit" | "allowTrace" | "compression" | "sink" | "mqtt"> {
+function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "limitsSend" | "localPrefix" | "remotePrefix" | "syncRetained" | "transit" | "allowTrace" | "compression" | "sink" | "mqtt"> {
   const mqtt = link.mqtt ?? {};
   return {
     protocol: text(link.protocol, "link"),
     send: texts(link.send),
+    limitsSend: Array.isArray(link.send),
     localPrefix: text(link.local_prefix),
     remotePrefix: text(link.remote_prefix),
     syncRetained: link.retained === "sync",
@@ -132,6 +135,23 @@ function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "
   };
 }
 
+export const hasSend = (form: LinkForm): boolean => form.protocol !== "link" || form.limitsSend;
+
+const isTlsServer = (server: string): boolean => server.split(",").some((address) => /^mqtts:\/\/|:8883$/.test(address.trim()));
+
+/** The change for a newly typed server. A URL decides on TLS, and port 8883 turns it on for a new link. */
+export function withServer(form: LinkForm, server: string, isNew: boolean): Pick<LinkForm, "server" | "ssl"> {
+  const turnsOn = isNew && isTlsServer(server) && !isTlsServer(form.server);
+  const enable = form.protocol === "http" ? server.trim().startsWith("https") : form.ssl.enable || turnsOn;
+  return { server, ssl: { ...form.ssl, enable } };
+}
+
+/** Whether a link uses TLS. Pasted settings may leave that to the server's default. */
+function usesTls({ ssl = {}, server, protocol }: Link): boolean {
+  const hasSetting = Boolean(ssl.cacertfile || ssl.certfile || ssl.keyfile || ssl.alpn?.length || (ssl.server_name_indication && ssl.server_name_indication !== "disable"));
+  return ssl.enable ?? (protocol === "http" ? server.startsWith("https") : hasSetting || isTlsServer(server));
+}
+
 export function toForm(link: Link): LinkForm {
   const blank = emptyForm();
   const resource = link.resource_opts ?? {};
@@ -150,9 +170,9 @@ export function toForm(link: Link): LinkForm {
     ...crossingOf(link),
     ...budgetOf(link),
     ssl: {
-      enable: ssl.enable === true,
+      enable: usesTls(link),
       // For a link without TLS, preselect verification, so that enabling TLS is safe by default.
-      verify: ssl.enable === true ? ssl.verify !== "verify_none" : true,
+      verify: usesTls(link) ? ssl.verify !== "verify_none" : true,
       sni: text(ssl.server_name_indication),
       alpn: texts(ssl.alpn).join(", "),
       certfile: text(ssl.certfile),
@@ -277,12 +297,12 @@ function putCrossing(body: Json, form: LinkForm): void {
   put(body, "transit", form.transit || undefined);
   put(body, "allow_trace", form.allowTrace || undefined);
   put(body, "compression", form.compression === "auto" ? undefined : form.compression);
+  put(body, "send", hasSend(form) ? form.send.map((topic) => topic.trim()) : undefined);
   if (form.protocol !== "mqtt") {
-    for (const name of ["protocol", "send", "mqtt"]) delete body[name];
+    for (const name of ["protocol", "mqtt"]) delete body[name];
     return;
   }
   body["protocol"] = "mqtt";
-  body["send"] = form.send.map((topic) => topic.trim());
   const mqtt = section(body, "mqtt");
   mqtt["version"] = form.mqtt.version;
   mqtt["bridge"] = form.mqtt.bridge;
@@ -299,8 +319,7 @@ function putSink(body: Json, form: LinkForm): void {
   for (const name of ["http", "kafka", "dead_letter_topic"]) delete body[name];
   if (!isSink(form.protocol)) return;
   for (const name of ["local_prefix", "remote_prefix", "retained", "transit", "allow_trace", "compression", "inbound"]) delete body[name];
-  const send = form.send.map((topic) => topic.trim());
-  Object.assign(body, { protocol: form.protocol, topics: [], send }, sinkJson(form.protocol, form.sink));
+  Object.assign(body, { protocol: form.protocol, topics: [] }, sinkJson(form.protocol, form.sink));
 }
 
 function putSsl(body: Json, form: LinkForm, stored?: Link): void {
@@ -348,7 +367,7 @@ export function validate(form: LinkForm): Complaint[] {
   for (const [field, prefix] of Object.entries({ local_prefix: form.localPrefix, remote_prefix: form.remotePrefix })) {
     if (!isPrefix(prefix.trim())) found.push({ field, key: "form.prefix.bad", params: {} });
   }
-  return [...found, ...validateRows("topics", isSink(form.protocol) ? [] : form.topics), ...validateRows("send", form.protocol === "link" ? [] : form.send)];
+  return [...found, ...validateRows("topics", isSink(form.protocol) ? [] : form.topics), ...validateRows("send", hasSend(form) ? form.send : [])];
 }
 
 export const isPrefix = (prefix: string): boolean => /^([^+#]*\/)?$/.test(prefix);

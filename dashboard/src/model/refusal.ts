@@ -36,6 +36,8 @@ const WORDS: Record<string, Key> = {
   mqtts_requires_ssl_enable: "refusal.mqtts_requires_ssl_enable",
   cluster_link_to_self: "refusal.cluster_link_to_self",
   loop_risk: "refusal.loop_risk",
+  masked_url: "refusal.masked_url",
+  requires_inbound: "refusal.requires_inbound",
   invalid_path: "refusal.invalid_path",
   bad_ssl_config: "refusal.bad_ssl_config",
   bad_value_for_struct: "refusal.bad_value_for_struct",

@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
 import type { Link } from "../api/types";
-import { edited, emptyForm, isChanged, MASK, toForm, toJson, toRows, validate, withEnable } from "../model/link-form";
+import { edited, emptyForm, isChanged, MASK, toForm, toJson, toRows, validate, withEnable, withServer } from "../model/link-form";
 import { isCustomised, sectionsOf } from "../model/link-sections";
 import { counterpart, pasteOf } from "../model/counterpart";
 
@@ -159,4 +159,18 @@ test("consecutive edits each apply to the latest form state", () => {
   const typed = edited(drawn, { username: "clink" });
   const both = edited(typed, (now) => ({ ssl: { ...now.ssl, certfile: "PEM" }, topics: [...now.topics, "a/#"] }));
   expect(both).toEqual({ ...drawn, username: "clink", topics: ["a/#"], ssl: { ...drawn.ssl, certfile: "PEM" } });
+});
+
+test("a cluster link keeps its send, also an empty one, until the limit is switched off", () => {
+  for (const send of [["orders/#"], []]) expect(withEnable({ ...stored, send }, false)["send"]).toEqual(send);
+  const limited = { ...stored, send: ["orders/#"] };
+  expect(toJson({ ...toForm(limited), limitsSend: false }, limited)).not.toHaveProperty("send");
+  expect(toJson(emptyForm())).not.toHaveProperty("send");
+});
+
+test("port 8883 or a pasted CA file turns TLS on for a new link, unless it is switched off", () => {
+  expect([true, false].map((isNew) => withServer(emptyForm(), "a:1, b:8883", isNew).ssl.enable)).toEqual([true, false]);
+  expect(withServer({ ...emptyForm(), server: "b:8883" }, "ab:8883", true).ssl.enable).toBe(false);
+  expect(toForm({ ...stored, server: "h", ssl: { cacertfile: "ca.pem" } }).ssl.enable).toBe(true);
+  expect(toForm({ ...stored, ssl: { enable: false, cacertfile: "ca.pem" } }).ssl.enable).toBe(false);
 });

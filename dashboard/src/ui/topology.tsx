@@ -29,7 +29,7 @@ function outgoing(link: Link, { metrics, matched, sent }: Traffic, way: Directio
     const count = metrics?.buffer?.messages;
     return count ? t("flow.buffering", { rate: rate(matched), count }) : t("flow.nothing_out");
   }
-  if (link.send) return `${t("topology.rate", { rate: rate(sent) })} · ${t("topology.filters", { count: link.send.length })}`;
+  if (link.protocol && link.send) return `${t("topology.rate", { rate: rate(sent) })} · ${t("topology.filters", { count: link.send.length })}`;
   return t("topology.rate", { rate: rate(sent) }) + (metrics ? ` · ${t("topology.routes", { count: metrics.router.routes })}` : "");
 }
 

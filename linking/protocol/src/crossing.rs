@@ -16,10 +16,12 @@ pub use transit::TransitDemand;
 
 use std::borrow::Cow;
 
+use spanmq_topic::{TopicFilter, intersections};
+
 use crate::config::LinkConfig;
 use crate::inbound::DropCause;
 use crate::message::MessageRecord;
-use crate::topics::may_cross;
+use crate::topics::{Direction, may_cross};
 
 /// The user property that marks a retained message which a site had before its link. The hub
 /// removes it.
@@ -41,12 +43,15 @@ pub fn leave<'r>(
         // detection.
         return Ok(Cow::Borrowed(record));
     }
+    if !link.may_send(&record.topic) {
+        return Err(DropCause::Filtered);
+    }
     let trail = Trail::of(record);
     let signs = trail.is_some() || came_over.is_some() || link.mqtt.is_some();
     if !signs && link.prefixes.is_empty() {
         return Ok(Cow::Borrowed(record));
     }
-    let topic = link.prefixes.outward(&record.topic, link.send());
+    let topic = link.prefixes.outward(&record.topic, None);
     let topic = topic.filter(|_| came_over != Some(&link.name)).ok_or(DropCause::Filtered)?;
     let mut trail = trail.unwrap_or_default();
     let last = trail.clusters.last().map(|last| trail::name_in(last));
@@ -86,7 +91,7 @@ pub fn enter(link: &LinkConfig, record: &mut MessageRecord, own: &str) -> Result
     }
     let topic =
         link.prefixes.inward(&record.topic, Some(&link.topics)).ok_or(DropCause::Filtered)?;
-    if spanmq_topic::check_name(&topic).is_err() || !may_cross(&topic) {
+    if spanmq_topic::check_name(&topic).is_err() || !may_cross(&topic, Direction::In) {
         return Err(DropCause::BadTopic);
     }
     if link.prefixes.is_empty() {
@@ -109,11 +114,35 @@ pub fn sends_synced(link: &LinkConfig, topic: &str) -> bool {
 
 /// Whether an MQTT link sends the messages of a local topic.
 pub(crate) fn sends(link: &LinkConfig, topic: &str) -> bool {
-    let is_sent = |rest| link.mqtt.as_ref().is_some_and(|it| it.send.matches(rest));
-    topic.strip_prefix(&link.prefixes.local).is_some_and(is_sent)
+    link.mqtt.is_some() && link.may_send(topic)
 }
 
 /// Whether a topic, given by its local name, is among those that the link receives from the remote.
 pub fn receives(link: &LinkConfig, topic: &str) -> bool {
-    topic.strip_prefix(&link.prefixes.local).is_some_and(|rest| link.topics.matches(rest))
+    may_cross(topic, Direction::In)
+        && topic.strip_prefix(&link.prefixes.local).is_some_and(|rest| link.topics.matches(rest))
+}
+
+/// Whether a buffered message of a cluster link with `send` may still leave. `there` is its topic at
+/// the remote. If it was stored under another remote prefix, its local topic is unknown, and it may not.
+pub fn may_still_leave(link: &LinkConfig, there: &str) -> bool {
+    link.prefixes.inward(there, None).is_some_and(|topic| link.may_send(&topic))
+}
+
+/// The local filters of the messages that a cluster link sends for a route of its remote.
+pub fn sent_for_route(link: &LinkConfig, route: &str) -> Vec<TopicFilter> {
+    let asked = link.prefixes.to_local_filter(route).filter(|it| may_cross(it, Direction::Out));
+    match (asked, link.local_send_limit()) {
+        (Some(asked), Some(limit)) => intersections(&asked, &limit),
+        (asked, _) => Vec::from_iter(asked),
+    }
+}
+
+/// Whether a route of a cluster link's remote asks for topics that may not leave.
+pub fn asks_for_more(link: &LinkConfig, route: &str) -> bool {
+    link.prefixes.to_local_filter(route).is_some_and(|asked| {
+        let rest = asked.strip_prefix(&link.prefixes.local).unwrap_or_default();
+        !may_cross(&asked, Direction::Out)
+            || link.send_limit.as_ref().is_some_and(|send| !send.covers(rest))
+    })
 }

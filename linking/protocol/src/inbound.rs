@@ -9,17 +9,17 @@ mod tests;
 use spanmq_reason_code::ReasonCode;
 
 use crate::binding::{ClientIdentity, InboundRule, Principal, may_act_as};
-use crate::config::TopicList;
+use crate::config::{Prefixes, TopicList};
 use crate::dedup::DedupWindow;
 use crate::message::{MessageError, MessageRecord, Received};
-use crate::topics::may_cross;
+use crate::topics::{Direction, may_cross};
 
 /// The settings of the link that the incoming PUBLISH names in its topic.
 #[derive(Debug, Clone, Copy)]
 pub struct InboundLink<'a> {
     pub enabled: bool,
     pub topics: &'a TopicList,
-    pub remote_prefix: &'a str,
+    pub prefixes: &'a Prefixes,
     pub rule: &'a InboundRule,
     pub holder: Option<&'a Principal>,
 }
@@ -93,11 +93,14 @@ pub fn decide(
         Ok(received) => received.message,
         Err(error) => return ignored(DropCause::BadPayload(error)),
     };
-    if spanmq_topic::check_name(&record.topic).is_err() || !may_cross(&record.topic) {
+    let Prefixes { local, remote } = link.prefixes;
+    let rest = record.topic.strip_prefix(remote);
+    // The start of the local name decides whether it may cross.
+    let start = if local.is_empty() { rest.unwrap_or_default() } else { local };
+    if spanmq_topic::check_name(&record.topic).is_err() || !may_cross(start, Direction::In) {
         return ignored(DropCause::BadTopic);
     }
-    if !record.topic.strip_prefix(link.remote_prefix).is_some_and(|rest| link.topics.matches(rest))
-    {
+    if !rest.is_some_and(|rest| link.topics.matches(rest)) {
         return ignored(DropCause::Filtered);
     }
     if seen.is_some_and(|seen| seen.contains(&record.id)) {

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::config::LinkConfig;
+pub use crate::topics::Direction;
 
 pub use crate::ids::READER_SUFFIX;
 /// Maximum number of topics that are compared individually; above it, all topics are compared.
@@ -154,12 +155,6 @@ impl Scope {
     pub fn of(topics: BTreeSet<Arc<str>>) -> Self {
         if topics.len() > SUSPECT_TOPICS_MAX { Self::All } else { Self::Topics(topics) }
     }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Direction {
-    In,
-    Out,
 }
 
 /// Collects the topics whose retained messages must be compared with the remote's, because the two

@@ -47,21 +47,34 @@ pub const CLIENT_EVENTS: [&str; 2] = [CLIENT_CONNECTED, CLIENT_DISCONNECTED];
 pub const CLIENT_CONNECTED: &str = "$events/client_connected";
 pub const CLIENT_DISCONNECTED: &str = "$events/client_disconnected";
 
-/// Whether a topic may cross a link. Of the `$` topics only `$SYS/` may, and only if a filter names
-/// it explicitly (C-8, K5, W-30).
-pub fn may_cross(topic: &str) -> bool {
-    !topic.starts_with('$') || topic.starts_with("$SYS/")
+/// The way over a link, seen from this cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    In,
+    Out,
 }
 
-/// Whether a topic may be sent over a link. `$SYS/brokers/` (node statistics and client events)
-/// stays within its cluster.
-pub fn may_leave(topic: &str) -> bool {
-    may_cross(topic) && !topic.starts_with("$SYS/brokers/")
+/// The rule for `$` topics on every kind of link (C-8, K5, W-30): only those under `$SYS/` cross, and
+/// `$SYS/brokers/` (node statistics and client events) does not leave. `topic` is a name or a filter
+/// in this cluster, that is, with the link's local prefix.
+#[inline]
+pub fn may_cross(topic: &str, direction: Direction) -> bool {
+    !topic.starts_with('$')
+        || topic.starts_with("$SYS/")
+            && (direction == Direction::In || !topic.starts_with("$SYS/brokers/"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn of_the_dollar_topics_only_sys_crosses_and_sys_brokers_only_arrives() {
+        let ways = |topic| [Direction::In, Direction::Out].map(|it| may_cross(topic, it));
+        assert_eq!(["a/$b", "#", "$SYS/load"].map(ways), [[true; 2]; 3]);
+        assert_eq!(["$app/a", "$LINK/x", "$SYSTEM/a"].map(ways), [[false; 2]; 3]);
+        assert_eq!(ways("$SYS/brokers/n1/uptime"), [true, false]);
+    }
 
     #[test]
     fn control_topics_contain_their_kind_and_the_cluster_name() {

@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 use spanmq_link_protocol::config::{
-    LinkConfig, ParseContext, PathBase, Reveal, all_errors_text, merge, parse_create, parse_stored,
+    LinkConfig, ParseContext, PathBase, Reveal, all_errors_text, merge, parse_create, parse_over,
+    parse_stored,
 };
 use spanmq_link_protocol::control::HubEdit;
 use spanmq_link_protocol::retained::initial;
@@ -215,7 +216,7 @@ pub(crate) fn patched(
 ) -> Result<LinkConfig, String> {
     let mut body = link.to_json(Reveal::Stored);
     merge(&mut body, patch);
-    parse_create(&body, ParseContext { local_cluster: &own.name })
+    parse_over(&body, Some(link), ParseContext { local_cluster: &own.name })
         .map_err(|errors| all_errors_text(&errors, PathBase::Create))
 }
 

@@ -1,7 +1,6 @@
 //! The second half of an invited cluster link (decision 59). The invited cluster issues an invitation
 //! in return, and the inviting cluster accepts it by itself.
 
-use spanmq_link_protocol::config::Reveal;
 use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, State};
 
@@ -43,17 +42,22 @@ impl Invitation {
         let reversed = invited.terms.reversed();
         self.terms = Terms { server, plaintext, authorities, server_name, ..reversed };
         let (key, issued) = (format!("links.invited/{cluster}"), invited.issued_ms.to_string());
+        let mut edited_send = None;
         if state.cluster().setting(&key).is_some_and(|it| *it.value == issued) {
             let own = Identity::of(state).ok_or(NotAcceptable::NoCluster)?;
             let stored = links(state, &own).find(|(link, _)| link.name == cluster);
             let (link, _) = stored.ok_or(NotAcceptable::Deleted)?;
-            let topics = link.to_json(Reveal::Stored)["topics"].take();
-            self.terms.to_site = serde_json::from_value(topics).unwrap_or_default();
+            self.terms.to_site = link.topics.iter().map(ToString::to_string).collect();
+            edited_send = Some(link.send_limit);
             (self.terms.sync_retained, self.terms.allow_trace) =
                 (link.syncs_retained, link.allow_trace);
             self.terms.region = link.region;
         }
         let used = ClusterCommand::PutSetting { key: key.into(), value: Some(issued.into()) };
-        Ok((self.accept(state, None)?, Command::Cluster(used)))
+        let mut acceptance = self.accept(state, None)?;
+        if let Some(send) = edited_send {
+            acceptance.link.send_limit = send;
+        }
+        Ok((acceptance, Command::Cluster(used)))
     }
 }

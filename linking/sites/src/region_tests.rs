@@ -61,3 +61,16 @@ fn invited_login_covers_the_connections_for_notes() {
     let client_id = ids::region(&Invitee::Cluster.login("eu"), &NodeHash::of("n1"), 2);
     assert_eq!(Invitee::of_login(&client_id), Some((Invitee::Cluster, "eu")));
 }
+
+#[test]
+fn each_half_may_send_the_invited_topics_whatever_the_counterpart_says() {
+    let (mut us, eu) = (cluster("us", 1), cluster("eu", 2));
+    let invited = Terms { to_site: vec!["orders/#".into()], ..terms(Region::default()) };
+    let invitation = issue(&us, "eu", invited).unwrap();
+    apply(&mut us, Command::Access(Site::new(&invitation, 9, None).put()));
+    let all = Terms { from_site: vec!["#".into()], ..terms(Region::default()) };
+    let at_us = issue(&eu, "us", all).unwrap().accept_counterpart(&us, "eu").unwrap().0.link;
+    let at_eu = invitation.accept(&eu, None).unwrap().link;
+    assert_eq!(["orders/1", "payroll"].map(|it| at_us.may_send(it)), [true, false]);
+    assert_eq!(["orders/1", "payroll"].map(|it| at_eu.may_send(it)), [false, false]);
+}

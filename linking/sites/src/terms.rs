@@ -121,7 +121,8 @@ impl Terms {
     /// The publish and subscribe permissions of `site` at the hub; everything else is denied.
     pub fn grant(&self, site: &str) -> Option<Grant> {
         if self.is_cluster {
-            // Retained sync subscribes as an ordinary client. A route could ask for any topic too.
+            // Retained sync subscribes as an ordinary client. The link's `send` limits that, and may
+            // change during a connection (`node/auth/src/link_limits.rs`).
             let rights = json!({
                 "pub": [topics::route(site), topics::message(site)],
                 "sub": [topics::response(site, "#"), "#"],
@@ -170,6 +171,7 @@ impl Terms {
                 "cacertfile": Some(authorities).filter(|text| !text.is_empty()),
             },
             "topics": self.to_site,
+            "send": self.from_site,
             "retained": self.sync_retained.then_some("sync"),
             "allow_trace": self.allow_trace.then_some(true),
         });
@@ -183,7 +185,6 @@ impl Terms {
             settings["protocol"] = json!("mqtt");
             // Only MQTT 5.0 lets the hub send the site the reason for a refusal.
             settings["mqtt"] = json!({ "version": "5.0", "on_demand": self.on_demand, "state_topic": self.state_topic() });
-            settings["send"] = json!(self.from_site);
             settings["remote_prefix"] = json!(Some(&self.prefix).filter(|it| !it.is_empty()));
         }
         settings

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use spanmq_host::spawn_blocking;
+use spanmq_link_protocol::crossing::sent_for_route;
 use spanmq_link_protocol::hub::demand_for;
 use spanmq_link_protocol::subscribers::{Change, Subscriber};
 use spanmq_link_protocol::topics::site_demand;
@@ -79,7 +80,7 @@ impl Others {
                     let sent = link.send().map(|send| link.prefixes.here(send)).unwrap_or_default();
                     let learnt =
                         state.remotes().peer(&link.name).into_iter().flat_map(|it| it.filters());
-                    let learnt = learnt.filter_map(|filter| link.prefixes.to_local_filter(filter));
+                    let learnt = learnt.flat_map(|filter| sent_for_route(link, filter));
                     all.extend(sent.into_iter().chain(learnt).map(|it| Arc::from(it.as_str())));
                 }
                 all

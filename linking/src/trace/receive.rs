@@ -93,6 +93,7 @@ async fn explain(common: &Common, remote: &Remote, trace: &Trace, topics: Vec<St
     let topics: Vec<_> = topics
         .filter(|it| check_name(it).is_ok())
         .filter_map(|it| remote.inward_topic(it))
+        .filter(|(topic, _)| trace.spec.origin.is_none() || !remote.is_hidden(topic))
         .collect();
     // A single node keeps the routes of its clean sessions out of the replicated state.
     let InterestEvent::Snapshot(local) = common.ports.interest.follow().next().await else {

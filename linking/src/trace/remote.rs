@@ -10,7 +10,7 @@ use spanmq_link_protocol::crossing::receives;
 use spanmq_link_protocol::topics::{site_control, site_of};
 use spanmq_sites::{Site, login_name};
 use spanmq_topic::{intersect, matches};
-use spanmq_trace::{RemoteState, Selector};
+use spanmq_trace::{RemoteState, Selector, Spec};
 
 use crate::context::Common;
 use crate::nodes::{self, Kind};
@@ -56,18 +56,41 @@ impl Remote {
         }
     }
 
-    /// The topics to which its traces are limited. A linked cluster or a hub can ask for any topic.
+    /// The topics to which its traces are limited. A hub, or a cluster whose link has no `send`, can
+    /// ask for any topic.
     pub(super) fn scope(&self) -> Option<Vec<String>> {
-        let Self::Site(site) = self else { return None };
-        Some([site.terms.sent_at_hub(), site.terms.received_at_hub()].concat())
+        match self {
+            Self::Link(_, link) => {
+                let both = [link.local_send_limit()?, link.prefixes.here(&link.topics)].concat();
+                Some(both.iter().map(ToString::to_string).collect())
+            }
+            Self::Site(site) => {
+                Some([site.terms.sent_at_hub(), site.terms.received_at_hub()].concat())
+            }
+        }
+    }
+
+    /// Whether a trace that it has started here may go on. It asks again for one that has another scope.
+    pub(super) fn may_continue(&self, spec: &Spec) -> bool {
+        self.may_trace() && spec.scope == self.scope()
+    }
+
+    /// Whether a link's `send` keeps it from learning anything about a local topic.
+    pub(super) fn is_hidden(&self, topic: &str) -> bool {
+        let Self::Link(_, link) = self else { return false };
+        link.send_limit.is_some() && !link.may_send(topic) && !receives(link, topic)
     }
 
     /// The selector to send to it. `None` if it cannot continue a trace, or has none of its topics.
     pub(super) fn outward(&self, selector: &Selector) -> Option<Selector> {
+        let is_outside = |filter: &str| {
+            self.scope().is_some_and(|all| all.iter().all(|it| intersect(it, filter).is_none()))
+        };
         let translate = |filter: &String| match self {
+            Self::Link(..) if is_outside(filter) => None,
             Self::Link(_, link) => Some(link.prefixes.to_remote_filter(filter)?.to_string()),
             Self::Site(site) if site.terms.prefix.is_empty() => {
-                self.scope()?.iter().find_map(|it| intersect(it, filter)).map(|_| filter.clone())
+                (!is_outside(filter)).then(|| filter.clone())
             }
             Self::Site(site) => intersect(filter, &format!("{}#", site.terms.prefix)),
         };
@@ -96,6 +119,7 @@ impl Remote {
     /// The name by which it may be told about a local topic.
     pub(super) fn outward_topic(&self, topic: &str) -> Option<String> {
         match self {
+            _ if self.is_hidden(topic) => None,
             Self::Link(_, link) => link.prefixes.outward(topic, None).map(Into::into),
             Self::Site(site) => {
                 let rest = topic.strip_prefix(&site.terms.prefix)?;

@@ -68,7 +68,8 @@ async fn remove_ended(common: &Common) {
     let now_ms = common.ports.cluster.date_ms();
     for (id, spec) in common.ports.cluster.get(stored::all) {
         let kept_ms = if spec.origin.is_some() { REMOTE_KEPT_MS } else { OWN_KEPT_MS };
-        let is_allowed = |name: &str| Remote::find(common, name).is_some_and(|it| it.may_trace());
+        let is_allowed =
+            |name: &str| Remote::find(common, name).is_some_and(|it| it.may_continue(&spec));
         if now_ms >= spec.ends_ms + kept_ms || !spec.origin.as_deref().is_none_or(is_allowed) {
             stored::put(common, &id, None).await;
         }
@@ -170,7 +171,11 @@ impl Sharing {
         if now == self.events || self.events_at.is_some_and(|at| at.elapsed() < PERIOD) {
             return;
         }
-        let Some(remote) = Remote::find(common, origin).filter(Remote::may_trace) else { return };
+        let Some(remote) =
+            Remote::find(common, origin).filter(|it| it.may_continue(&self.trace.spec))
+        else {
+            return;
+        };
         let news = TraceNews::Events { node: common.node.to_string(), page };
         if remote.send(common, &self.trace.id, news).await.is_ok() {
             (self.events, self.events_at) = (now, Some(Instant::now()));

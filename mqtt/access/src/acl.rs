@@ -65,6 +65,9 @@ pub enum Cause<F = Arc<str>> {
     /// The topic is not a valid topic name or filter.
     #[display("it is not a valid topic")]
     Malformed,
+    /// The client is the remote of a cluster link that does not let the topic leave.
+    #[display("the send of this client's cluster link does not cover it")]
+    LinkSend,
 }
 
 impl Decision<&str> {
@@ -76,6 +79,7 @@ impl Decision<&str> {
             Cause::Reserved => Cause::Reserved,
             Cause::NoMatch => Cause::NoMatch,
             Cause::Malformed => Cause::Malformed,
+            Cause::LinkSend => Cause::LinkSend,
         };
         Decision { permission: self.permission, cause }
     }

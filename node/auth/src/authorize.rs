@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use spanmq_access::http::{HttpDecision, Response};
 use spanmq_access::{
-    Acl, Action, ClientInfo, Decision, Inquiry, Permission, Subject, Values, is_reserved,
+    Acl, Action, Cause, ClientInfo, Decision, Inquiry, Permission, Subject, Values, is_reserved,
 };
 use spanmq_link_protocol::ids::belongs_to_link;
 use spanmq_mqtt::ports::{self, Authorize, BoxFuture, Client, Refused, Ruling};
@@ -73,6 +73,10 @@ impl InForce {
         mut ignored: usize,
     ) -> Result<Decision<&'a str>, &'a Arc<Service>> {
         let subject = subject(client);
+        if matches!(action, Action::Subscribe { .. }) && self.link_limits.withholds(&subject, topic)
+        {
+            return Ok(Decision { permission: Permission::Deny, cause: Cause::LinkSend });
+        }
         if let Some(decision) =
             client.grant.as_ref().and_then(|grant| grant.check(&subject, action, topic))
         {
@@ -258,6 +262,7 @@ impl AccessPort {
         if matches!(action, ports::Action::Subscribe { .. })
             && self.checks_on_delivery(client)
             && !is_reserved(topic)
+            && !rules.link_limits.withholds(&subject(client), topic)
         {
             return Some(true);
         }
@@ -288,6 +293,9 @@ impl Authorize for AccessPort {
         let filter = rules.seen(&client.principal, filter);
         let (username, cert_common_name) = self.names_of(&client.principal);
         let known = Subject { username, cert_common_name, ..subject(client) };
+        if rules.link_limits.withholds(&known, filter) {
+            return Some(false);
+        }
         match rules.inquire(known, qos as u8, filter) {
             Some(Permission::Allow) => Some(true),
             _ if self.checks_on_delivery(client) && !is_reserved(filter) => Some(true),

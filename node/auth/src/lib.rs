@@ -19,6 +19,7 @@ mod chain;
 mod database;
 mod deleted_users;
 mod link_access;
+mod link_limits;
 mod logins;
 mod passwords;
 mod rules;

@@ -17,6 +17,7 @@ use spanmq_state::{AccessKind, Revision, State};
 
 use super::database::Database;
 use super::link_access::LinkLogin;
+use super::link_limits::LinkLimits;
 use super::services::{Service, Settings, Stats};
 use super::views;
 
@@ -85,6 +86,7 @@ pub(crate) struct InForce {
     /// If the cluster's rules are a copy: `leading` and `acl` as they would be without them.
     pub(crate) without_copy: Option<(Vec<Source>, Arc<Acl>)>,
     pub(crate) link_logins: Arc<[LinkLogin]>,
+    pub(crate) link_limits: Arc<LinkLimits>,
     pub(crate) cache: ConnectionCache,
     includes_mountpoint: bool,
     view: RulesView,
@@ -194,7 +196,18 @@ impl Rules {
             return false;
         }
         let state = State::clone(&raft.state());
-        self.set_link_logins(LinkLogin::all(&state))
+        self.set_link_logins(LinkLogin::all(&state)) | self.set_link_limits(LinkLimits::of(&state))
+    }
+
+    /// The caller holds the lock of `parts`.
+    fn set_link_limits(&self, limits: LinkLimits) -> bool {
+        let mut next = InForce::clone(&self.in_force.load());
+        if *next.link_limits == limits {
+            return false;
+        }
+        (next.link_limits, next.generation) = (limits.into(), next.generation + 1);
+        self.put_in_force(Arc::new(next));
+        true
     }
 
     /// The caller holds the lock of `parts`.
@@ -363,6 +376,7 @@ impl Parts {
             acl: Arc::new(acl),
             without_copy: None,
             link_logins: former.map(|it| it.link_logins.clone()).unwrap_or_default(),
+            link_limits: former.map(|it| it.link_limits.clone()).unwrap_or_default(),
             cache: self.cache.clone(),
             view,
         }

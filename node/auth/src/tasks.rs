@@ -17,8 +17,6 @@ use super::{deleted_users, sites};
 
 /// Delay before the read barrier is retried while the cluster has no quorum.
 const BARRIER_RETRY: Duration = Duration::from_millis(500);
-/// How often a node with copied rules checks whether the links have changed. No event reports that.
-const LINKS_PERIOD: Duration = Duration::from_secs(1);
 
 impl Access {
     /// Reads the cluster's access rules and bans once. Call it before the first client connects.
@@ -71,6 +69,8 @@ impl Access {
 /// pass over the sessions share the next.
 async fn rules(raft: RaftNode, access: Arc<Access>, broker: BrokerHandle) {
     let mut events = raft.events(|event| matches!(event, Event::Rules { .. }));
+    // No event reports a change of the links.
+    let mut links = raft.configured();
     let mut catching_up = std::pin::pin!(async {
         while raft.read_barrier().await.is_err() {
             tokio::time::sleep(BARRIER_RETRY).await;
@@ -96,12 +96,11 @@ async fn rules(raft: RaftNode, access: Arc<Access>, broker: BrokerHandle) {
             recheck(&broker, std::mem::take(&mut affected)).await;
             access.enforced.send_replace(applied);
         }
-        let has_copies = access.rules.in_force.load().has_copies();
         tokio::select! {
             next = events.next() => first = Some(next),
             () = access.enforce.notified() => is_current = true,
             () = &mut catching_up, if !is_current => is_current = true,
-            () = tokio::time::sleep(LINKS_PERIOD), if has_copies => {}
+            Ok(()) = links.changed() => {}
         }
     }
 }

@@ -17,10 +17,10 @@ const TOPICS: [&str; 2] = ["fleet/#", "status/#"];
 /// The MQTT user of both links. Each cluster has it from a file.
 const LINK_USER: &str = "link";
 const USERS_PATH: &str = "/authentication/password_based:built_in_database/users";
-/// The access rules of both clusters: link clients may use `$LINK/#`, and all clients may use all
+/// The access rules of both clusters: the links' user may use `$LINK/#`, and all clients may use all
 /// other topics.
 const ACL: &str = "\
-{allow, {clientid, {re, \"^clink-\"}}, all, [\"$LINK/#\"]}.
+{allow, {username, \"link\"}, all, [\"$LINK/#\"]}.
 {allow, all, all, [\"#\"]}.
 ";
 

@@ -10,7 +10,7 @@ use spanmq_link_protocol::config::{DEFAULT_CLASS, DEFAULT_PRIORITY, LinkConfig};
 use spanmq_link_protocol::crossing::receives;
 use spanmq_link_protocol::hub::SiteDemand;
 use spanmq_link_protocol::status::{Dialect, NodeLinkState, PoolState, roll_up};
-use spanmq_link_protocol::topics::{CLIENT_EVENTS, may_cross, may_leave};
+use spanmq_link_protocol::topics::{CLIENT_EVENTS, Direction, may_cross};
 use spanmq_sites::{Site, login_name};
 use spanmq_state::{Link, State};
 use spanmq_topic::{Subscription, TopicFilter, matches};
@@ -103,7 +103,9 @@ fn one(
     let wanted = config.topics.iter().filter(covers);
     let has_send = config.send().is_some();
     let is_event = config.sink.is_some() && CLIENT_EVENTS.contains(&topic);
-    let [reserved, stays] = [may_cross, may_leave].map(|may| !is_event && !may(topic));
+    let [reserved, stays] =
+        [Direction::In, Direction::Out].map(|way| !is_event && !may_cross(topic, way));
+    let may_send = is_event || config.may_send(topic);
     let held = peer.is_some_and(|peer| peer.held_since_ms().is_some());
     let is_unwanted =
         there.as_deref().is_some_and(|there| is_unwanted_at_hub(state, config, there));
@@ -112,7 +114,10 @@ fn one(
         () if stays => "topics under $SYS/brokers/ stay in their cluster",
         () if !link.enable => "the link is disabled here",
         () if there.is_none() => "it is not under the link's local_prefix",
-        () if has_send && matching.is_empty() => "no filter of send matches",
+        () if !may_send && !matching.is_empty() => {
+            "the remote asked for it, but no filter of send matches"
+        }
+        () if !may_send || has_send && matching.is_empty() => "no filter of send matches",
         () if is_unwanted => "the hub has no subscriber, so it is sent only if it is retained",
         () if has_send && link.paused => "it matches send; the link is paused, so it is kept",
         () if has_send && is_down => "it matches send; the link is down, so it is kept",
@@ -124,11 +129,11 @@ fn one(
         () if held => "the remote asked for it and is silent now, so it is kept",
         () => "the remote asked for it",
     };
-    let renamed = there.filter(|there| there != topic && !stays && !matching.is_empty());
+    let renamed = there.filter(|there| there != topic && may_send && !matching.is_empty());
     let renamed = renamed.map(|there| format!("; at the remote it is {there}"));
     LinkExplanation {
         name: link.name.to_string(),
-        forwarded: link.enable && !stays && !matching.is_empty() && !is_unwanted,
+        forwarded: link.enable && may_send && !matching.is_empty() && !is_unwanted,
         class: class(config, topic),
         matching,
         wanted: wanted.map(|filter| filter.as_str().to_owned()).collect(),
@@ -145,6 +150,9 @@ fn incoming(config: &LinkConfig, topic: &str, has_subscriber: bool) -> Option<In
     let because = match () {
         () if config.sink.is_some() => return None,
         () if !config.enable => "the link is disabled here",
+        () if !may_cross(topic, Direction::In) => {
+            "of the topics that begin with $ only $SYS/ can enter the cluster"
+        }
         () if !is_listed && has_subscriber => {
             "it has a subscriber here, but the link's topics exclude it"
         }

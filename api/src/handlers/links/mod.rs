@@ -8,6 +8,7 @@ mod explain;
 mod invitation;
 mod read;
 mod routes;
+mod send_warnings;
 mod stuck;
 mod test;
 mod write;

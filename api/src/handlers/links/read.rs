@@ -10,7 +10,7 @@ use spanmq_link_protocol::config::{self, LinkConfig, ParseContext, Reveal, parse
 use spanmq_link_protocol::status::{Dialect, MetricsReport, ReasonReport, roll_up};
 use spanmq_state::Link;
 
-use super::{dialect, is_local};
+use super::{dialect, is_local, send_warnings};
 use crate::error::{ApiError, ApiResult};
 use crate::question;
 use crate::question::links::LinkStates;
@@ -150,7 +150,7 @@ fn object(
         "session": seen.session,
         "retained_sync": seen.retained_sync,
         "region_status": region,
-        "warnings": all_warnings(&parsed, &seen.warnings),
+        "warnings": all_warnings(shared, &parsed, &seen.warnings),
         "routes": learnt,
     });
     if let (Some(object), Value::Object(extra)) = (object.as_object_mut(), extra) {
@@ -160,8 +160,9 @@ fn object(
 }
 
 /// The configuration's warnings, followed by those that the nodes report.
-fn all_warnings(link: &LinkConfig, seen: &[ReasonReport]) -> Vec<Value> {
-    let configured = config::warnings(link);
+fn all_warnings(shared: &Shared, link: &LinkConfig, seen: &[ReasonReport]) -> Vec<Value> {
+    let mut configured = config::warnings(link);
+    configured.extend(shared.node.get(|state| send_warnings::of(state, link)));
     let configured = configured.iter().map(|w| json!({ "code": w.code, "message": w.message }));
     configured.chain(seen.iter().map(|warning| json!(warning))).collect()
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actix_web::{HttpResponse, web};
 use serde_json::{Value, json};
 use spanmq_api_model::{LinkWarning, ProbeStep, ProbeView};
-use spanmq_link_protocol::config::{self, LinkConfig};
+use spanmq_link_protocol::config::{self, LinkConfig, PathBase};
 use spanmq_link_protocol::reason::AdviceContext;
 use spanmq_linking::ProbeReport;
 use tokio::sync::Semaphore;
@@ -19,10 +19,8 @@ use crate::shared::Shared;
 static PERMITS: Semaphore = Semaphore::const_new(4);
 
 pub(super) async fn test(shared: web::Data<Shared>, body: Body<Value>) -> ApiResult<HttpResponse> {
-    let name = body.0.get("name").and_then(Value::as_str).unwrap_or_default();
     // Replace `******` with the secret of the stored link that has the same name.
-    let body = write::with_stored_secrets(&shared, name, &body.0)?;
-    let link = Arc::new(write::parse_new(&shared, &body)?);
+    let link = Arc::new(write::parse_replacement(&shared, &body.0, PathBase::Create)?);
     Ok(HttpResponse::Ok().json(probe(&shared, link).await?))
 }
 
@@ -47,7 +45,8 @@ fn view(shared: &Shared, link: &LinkConfig, report: ProbeReport) -> ProbeView {
         local_cluster: &cluster,
         remote_cluster: &link.name,
         clientid: &link.clientid,
-        server: link.server.as_text(),
+        username: link.username.as_deref(),
+        server: &link.server.masked(),
         holder: None,
         holder_prefix: None,
     };

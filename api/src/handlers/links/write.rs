@@ -8,8 +8,8 @@ use futures_util::future::{join, join_all};
 use serde_json::{Value, json};
 use spanmq_api_model::{LinkOptions, LinkUpdateOptions};
 use spanmq_link_protocol::config::{
-    LinkConfig, ParseContext, PathBase, Reveal, ValidationError, all_errors_text, check_list,
-    first_error_text, keep_stored_secrets, parse_create, parse_update,
+    LinkConfig, ParseContext, PathBase, ValidationError, all_errors_text, check_list,
+    first_error_text, parse_create, parse_over, parse_update,
 };
 use spanmq_link_protocol::status::Dialect;
 use spanmq_linking::{Linking, link_spec};
@@ -74,15 +74,9 @@ async fn replace(
     dialect: Dialect,
 ) -> ApiResult<HttpResponse> {
     let mut links = Vec::with_capacity(list.len());
-    let local_cluster = shared.node.cluster_name();
-    let context = ParseContext { local_cluster: &local_cluster };
     for (position, item) in list.iter().enumerate() {
-        let name = item.get("name").and_then(Value::as_str).unwrap_or_default();
-        let item = with_stored_secrets(shared, name, item)?;
-        let parsed = parse_create(&item, context);
         let base = PathBase::Saving { position };
-        let link =
-            parsed.map_err(|errors| ApiError::bad_request(all_errors_text(&errors, base)))?;
+        let link = parse_replacement(shared, item, base)?;
         check_nodes(shared, &link, base).await?;
         links.push(link);
     }
@@ -255,7 +249,7 @@ pub(super) async fn show(shared: &Shared, name: &str, dialect: Dialect) -> ApiRe
     read::shown(shared, &link, dialect).await
 }
 
-pub(super) fn parse_new(shared: &Shared, body: &Value) -> ApiResult<LinkConfig> {
+fn parse_new(shared: &Shared, body: &Value) -> ApiResult<LinkConfig> {
     let local_cluster = shared.node.cluster_name();
     parse_create(body, ParseContext { local_cluster: &local_cluster })
         .map_err(|errors| ApiError::bad_request(all_errors_text(&errors, PathBase::Create)))
@@ -302,13 +296,17 @@ fn parse_change(
     Ok((link, base))
 }
 
-pub(super) fn with_stored_secrets(shared: &Shared, name: &str, body: &Value) -> ApiResult<Value> {
-    let mut body = body.clone();
-    if let Some(link) = read::get(shared, name) {
-        let stored = read::parsed(shared, &link)?.to_json(Reveal::Stored);
-        keep_stored_secrets(&mut body, &stored);
-    }
-    Ok(body)
+/// Parses a link that may replace the stored one of its name, whose secrets it can then refer to.
+pub(super) fn parse_replacement(
+    shared: &Shared,
+    body: &Value,
+    base: PathBase,
+) -> ApiResult<LinkConfig> {
+    let stored = read::get(shared, body["name"].as_str().unwrap_or_default());
+    let stored = stored.map(|link| read::parsed(shared, &link)).transpose()?;
+    let local_cluster = shared.node.cluster_name();
+    parse_over(body, stored.as_ref(), ParseContext { local_cluster: &local_cluster })
+        .map_err(|errors| ApiError::bad_request(all_errors_text(&errors, base)))
 }
 
 fn check(links: &[LinkConfig]) -> ApiResult<()> {

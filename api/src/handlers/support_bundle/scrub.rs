@@ -17,8 +17,8 @@ const ADDRESS_FIELDS: [&str; 5] = ["endpoint", "issuer", "server", "url", "webso
 /// How a link's reason begins, and what then introduces a text of the remote. That text may repeat
 /// a login, a URL or a payload. Both have three characters between them.
 const REMOTE_TEXTS: [(&str, &str); 2] = [("reason code 0", ": "), ("status ", ", to ")];
-/// What precedes the username in the name of a user's rule set.
-const USER_RULES: &str = "built_in_database/users/";
+/// What precedes a username: in the name of a user's rule set, and in the rule that a link advises.
+const BEFORE_USERNAME: [&str; 2] = ["built_in_database/users/", "{username, "];
 /// How invitations, join tokens, cluster secrets and JSON Web Tokens begin.
 const TOKEN_PREFIXES: [&str; 4] = ["spanmq-link-", "spanmq-join-", "spanmq-secret-", "eyJ"];
 /// A word is a token if it has one of those prefixes and at least this length. Names are shorter.
@@ -53,7 +53,7 @@ fn sentence(text: &str) -> String {
         let at = ends.find(|at| text.get(*at..).is_some_and(|rest| rest.starts_with(end)))?;
         Some(at + end.len())
     };
-    let username = text.find(USER_RULES).map(|at| at + USER_RULES.len());
+    let username = BEFORE_USERNAME.iter().filter_map(|it| Some(text.find(it)? + it.len()));
     let cuts = REMOTE_TEXTS.iter().filter_map(after).chain(text.find("-----BEGIN"));
     let cut = cuts.chain(username).min();
     let words: Vec<_> = text[..cut.unwrap_or(text.len())].split(' ').map(word).collect();

@@ -258,7 +258,7 @@ fn link_suggests_the_missing_acl_rule_and_runs_when_one_matches() -> anyhow::Res
                 .is_some_and(|code| code == "resp_subscription_denied" || code == "acl_denied")
         })?;
         let advice = link["reason"]["advice"].as_str().unwrap_or_default();
-        let rule = "{allow, {clientid, {re, \"^clink-elsewhere\"}}, all, [\"$LINK/#\"]}.";
+        let rule = "{allow, {username, \"USERNAME\"}, all, [\"$LINK/#\"]}.";
         assert!(advice.contains(rule), "{advice}");
         change_link(&pair.east, WEST, &json!({ "clientid": "clink-us-east" }))?;
         running(&pair.east, WEST)?;

@@ -51,7 +51,7 @@ fn shared() -> anyhow::Result<Arc<Mutex<Pair>>> {
     Ok(pair)
 }
 
-/// Builds an ACL with the guide's rule for link clients, and a rule for ordinary clients.
+/// Builds an ACL with the rule of EMQX's guide for link clients, and a rule for ordinary clients.
 fn acl(clientid: &str) -> String {
     format!(
         "%% Allows the MQTT clients of cluster linking to operate \"$LINK/#\"\n\

@@ -66,7 +66,7 @@ export function MqttFields(props: PartProps) {
 /** A card with the settings that differ from a plain cluster link; nothing if there are none. */
 export function CrossingFacts({ link }: { link: Link }) {
   const all: [Key, string | false | undefined][] = [
-    ["form.send", link.send?.join(" ")],
+    ["form.send", link.send && (link.send.join(" ") || t("form.send.nothing"))],
     ["form.local_prefix", link.local_prefix],
     ["form.remote_prefix", link.remote_prefix],
     ["form.retained", link.retained === "sync" && t("choice.true")],

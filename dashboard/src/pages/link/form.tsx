@@ -2,7 +2,7 @@
 import type { FunctionComponent } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { t, type Key } from "../../i18n";
-import type { Edit, LinkForm } from "../../model/link-form";
+import { hasSend, withServer, type Edit, type LinkForm } from "../../model/link-form";
 import { isCustomised, sectionsOf, type Section, type SectionName } from "../../model/link-sections";
 import { isSink, sinkFields } from "../../model/link-sink";
 import type { Complaint } from "../../model/refusal";
@@ -59,7 +59,7 @@ const SHOWN = new Set([
 function homeless(complaints: Complaint[], form: LinkForm): Complaint[] {
   return complaints.filter(({ field }) => {
     if (field.startsWith("ssl.") && !form.ssl.enable) return true;
-    if (field.startsWith("send")) return form.protocol === "link";
+    if (field.startsWith("send")) return !hasSend(form);
     if (sinkFields(form.protocol).some(({ path }) => path === field)) return false;
     return !(SHOWN.has(field) || field === "topics" || /^topics\.\d+$/.test(field) || sectionsOf(form.protocol).some(({ fields }) => fields.test(field)));
   });
@@ -102,7 +102,7 @@ export function FormFields({ form, set, complaints, editing }: FormProps) {
           required: true,
           locked: editing,
         })}
-        {text("server", isHttp ? "sink.url" : "form.server", form.server, (server) => set((now) => ({ server, ssl: { ...now.ssl, enable: isHttp ? server.trim().startsWith("https") : now.ssl.enable } })), {
+        {text("server", isHttp ? "sink.url" : "form.server", form.server, (server) => set((now) => withServer(now, server, !editing)), {
           hint: isHttp ? "sink.url.hint" : sends ? "sink.servers.hint" : "form.server.hint",
           required: true,
           placeholder: isHttp ? "https://example.com/mqtt" : sends ? "kafka.example:9092" : "mqtt.eu.example:1883",
@@ -116,7 +116,14 @@ export function FormFields({ form, set, complaints, editing }: FormProps) {
           {(wiring) => <Secret wiring={wiring} value={form.password} onInput={(password) => set({ password })} />}
         </Field>
         {sends ? <SinkFields {...part} required /> : <Topics {...part} list="topics" />}
-        {isLink ? null : <Topics {...part} list="send" />}
+        {isLink ? (
+          <div class="field wide inline">
+            <span class="field-name">{t("form.send.limit")}</span>
+            <Switch on={form.limitsSend} label={t("form.send.limit")} writes onChange={(limitsSend) => set({ limitsSend })} />
+            <p class="hint">{t("form.send.limit.hint")}</p>
+          </div>
+        ) : null}
+        {hasSend(form) ? <Topics {...part} list="send" /> : null}
       </section>
       <section class="card fields">
         <div class="field wide inline">
@@ -206,7 +213,7 @@ function Topics({ form, set, complaints, locked, list }: PartProps & { list: key
   return (
     <fieldset class="field wide topics">
       <legend>{t(words.title)}</legend>
-      <p class="hint">{t(isSink(form.protocol) ? "sink.send.hint" : words.hint)}</p>
+      <p class="hint">{t(isSink(form.protocol) ? "sink.send.hint" : list === "send" && form.protocol === "link" ? "form.send.hint.link" : words.hint)}</p>
       {whole.length > 0 ? (
         <p class="complaint" role="alert">
           {whole.map(say).join(" ")}

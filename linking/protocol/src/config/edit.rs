@@ -1,6 +1,6 @@
 //! Partial updates of a link's settings, as a JSON merge patch (RFC 7396).
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 /// Each entry lists the `(section, field)` names that are aliases of one setting. If a patch sets
 /// one of the names, it overrides the old values under the other names.
@@ -33,6 +33,10 @@ pub fn edit(link: &mut Value, change: &Value) {
         }
     }
     merge(link, change);
+    // An update that only omits `ssl.enable` keeps TLS, but this patch asks for its removal.
+    if change.get("ssl").is_some_and(Value::is_null) {
+        merge(link, &json!({ "ssl": { "enable": false } }));
+    }
 }
 
 /// Whether a patch's `section` affects the setting `name`. A `null` section removes all its

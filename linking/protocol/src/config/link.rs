@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use spanmq_topic::TopicFilter;
+
 use super::{
     BufferConfig, Cap, Compression, MqttOptions, Prefixes, Region, ResourceOpts, Secret, Servers,
     Sink, Span, SslConfig, TcpOpts, TopicList, TrafficClass,
 };
 use crate::binding::InboundRule;
+use crate::topics::{Direction, may_cross};
 
 /// The value of `max_inflight` that means "adapt to the network path". It is a number because EMQX
 /// has a number in this field, and every stored link has one.
@@ -33,6 +36,11 @@ pub struct LinkConfig {
     /// Topic filters that this cluster wants to receive from the remote. If empty, it receives
     /// nothing.
     pub topics: TopicList,
+    /// The filters of the `topics` setting for `$` topics that cannot arrive. They are only stored.
+    pub ignored_topics: Vec<TopicFilter>,
+    /// `send` of a cluster link: of what the remote asks for, only these topics leave. Default: none,
+    /// which lets all of it leave.
+    pub send_limit: Option<TopicList>,
     /// Set for `protocol = mqtt`, where this cluster is an ordinary MQTT client of the remote.
     pub mqtt: Option<MqttOptions>,
     /// Set for `protocol = http` or `kafka`.
@@ -75,7 +83,10 @@ impl LinkConfig {
 
     /// Whether the link has `send`, a prefix, retained sync or transit, which the publish path applies.
     pub(crate) fn affects_publishing(&self) -> bool {
-        !self.is_cluster_link() || !self.prefixes.is_empty() || self.syncs_retained || self.transit
+        self.send_filters().is_some()
+            || !self.prefixes.is_empty()
+            || self.syncs_retained
+            || self.transit
     }
 
     /// Whether the link has traffic classes or a cap. Such a link keeps little data queued in its
@@ -108,10 +119,27 @@ impl LinkConfig {
         if is_single { 1 } else { self.pool_size }
     }
 
-    /// Returns the `send` filters. `None` for a cluster link, whose remote announces its own
-    /// routes.
+    /// Returns the filters whose messages are sent without being asked for. `None` for a cluster
+    /// link, whose remote announces its own routes.
     pub fn send(&self) -> Option<&TopicList> {
         self.mqtt.as_ref().map(|mqtt| &mqtt.send).or(self.sink.as_ref().map(|sink| &sink.send))
+    }
+
+    /// The `send` setting of any kind of link.
+    pub fn send_filters(&self) -> Option<&TopicList> {
+        self.send().or(self.send_limit.as_ref())
+    }
+
+    /// [`Self::send_limit`] with the local prefix.
+    pub fn local_send_limit(&self) -> Option<Vec<TopicFilter>> {
+        self.send_limit.as_ref().map(|send| self.prefixes.here(send))
+    }
+
+    /// Whether the link's settings and the rule for `$` topics let a local topic leave.
+    pub fn may_send(&self, topic: &str) -> bool {
+        let rest = topic.strip_prefix(&self.prefixes.local).filter(|rest| !rest.is_empty());
+        may_cross(topic, Direction::Out)
+            && rest.is_some_and(|rest| self.send_filters().is_none_or(|send| send.matches(rest)))
     }
 
     /// The in-flight window of one forwarding connection, if it is configured explicitly.

@@ -11,6 +11,7 @@
 mod cap;
 mod change;
 mod classes;
+mod crossing_rules;
 mod edit;
 mod error;
 mod explain;
@@ -30,11 +31,14 @@ mod server;
 mod sink;
 mod sink_rules;
 mod ssl;
+mod stored_secrets;
 #[cfg(test)]
 mod tests;
+mod tls_rules;
 mod topics;
 mod tuning;
 mod units;
+mod url;
 mod warnings;
 
 pub use cap::{Cap, Period};
@@ -42,18 +46,21 @@ pub use change::Restarts;
 pub use classes::{
     CLASSES_MAX, Classes, DEFAULT_CLASS, DEFAULT_PRIORITY, PRIORITIES, TrafficClass,
 };
+pub use crossing_rules::remove_ignored_topics;
 pub use edit::{edit, merge};
 pub use error::{PathBase, ValidationError, all_errors_text, first_error_text};
 pub use explain::explain_errors;
 pub use link::{INFLIGHT_UNSET, LinkConfig, POOL_UNSET};
 pub use list::check_list;
 pub use mqtt::{MqttOptions, MqttVersion, Variant};
-pub use parse::{ParseContext, parse_create, parse_file, parse_stored, parse_update};
+pub use parse::{
+    ParseContext, parse_create, parse_file, parse_file_over, parse_over, parse_stored, parse_update,
+};
 pub use prefixes::Prefixes;
-pub use redact::{REDACTED, keep_stored_secrets, redact};
+pub use redact::redact;
 pub use region::Region;
 pub use render::Reveal;
-pub use secret::Secret;
+pub use secret::{REDACTED, Secret};
 pub use server::{Scheme, ServerAddress, Servers};
 pub use sink::{
     BatchFormat, Body, HttpOptions, KafkaCompression, KafkaOptions, Receiver, Sasl, Sink,
@@ -65,4 +72,5 @@ pub use tuning::{
     ResourceOpts, TcpOpts,
 };
 pub use units::{ByteSize, DurationOrInfinity, Span};
+pub use url::masked as masked_url;
 pub use warnings::{ConfigWarning, warnings};

@@ -5,11 +5,10 @@ use spanmq_topic::intersect;
 
 use super::fields::Fields;
 use super::protocol::Protocol;
-use super::{Prefixes, Span, TopicList, ValidationError};
-use crate::topics::{may_cross, may_leave};
+use super::{Span, TopicList, ValidationError, url};
 
 /// The `send` filters and the `mqtt` section of a link with `protocol = mqtt`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq)]
 pub struct MqttOptions {
     /// Topic filters of the messages to send to the remote. Default: none.
     pub send: TopicList,
@@ -28,6 +27,7 @@ pub struct MqttOptions {
     /// filters in `topics` instead. Default: 100.
     pub max_subscriptions: u32,
     /// URL path for MQTT over WebSocket. Default: none, which disables WebSocket.
+    #[debug("{:?}", websocket_path.as_deref().map(url::masked))]
     pub websocket_path: Option<String>,
     /// At a site, send only those `send` topics that the hub has subscribers for. Default: false.
     pub on_demand: bool,
@@ -94,6 +94,7 @@ impl MqttOptions {
         })
     }
 
+    /// Renders the section, except `websocket_path`, which may contain secrets.
     pub(super) fn to_json(&self) -> Value {
         let version = match self.version {
             MqttVersion::Auto => "auto",
@@ -108,9 +109,6 @@ impl MqttOptions {
             "session_expiry": self.session_expiry.as_text(),
             "max_subscriptions": self.max_subscriptions,
         });
-        if let Some(path) = &self.websocket_path {
-            out["websocket_path"] = json!(path);
-        }
         if let Some(topic) = &self.state_topic {
             out["state_topic"] = json!(topic);
         }
@@ -129,19 +127,15 @@ impl MqttOptions {
         protocol: Protocol,
         topics: Option<&TopicList>,
     ) -> Option<Self> {
-        let send =
-            if protocol.is_sink() { Vec::new() } else { fields.texts("send").unwrap_or_default() };
         let mut options = fields.object("mqtt", read_section).unwrap_or_default();
         if protocol != Protocol::Mqtt {
-            let given = [("send", !send.is_empty()), ("mqtt", options != Self::default())];
-            for (name, _) in given.into_iter().filter(|(_, is_given)| *is_given) {
-                let advice = format!("Set protocol = mqtt, or remove {name}.");
-                fields.fail(name, ValidationError::advised("requires_protocol_mqtt", &advice));
+            if options != Self::default() {
+                let advice = "Set protocol = mqtt, or remove mqtt.";
+                fields.fail("mqtt", ValidationError::advised("requires_protocol_mqtt", advice));
             }
             return None;
         }
-        options.send =
-            TopicList::new(&send).map_err(|error| fields.fail("send", error)).unwrap_or_default();
+        options.send = TopicList::read(fields, "send").unwrap_or_default();
         if options.variants() == [Variant::Plain]
             && let Some(overlap) = topics.and_then(|topics| options.overlap(topics))
         {
@@ -151,35 +145,6 @@ impl MqttOptions {
             fields.fail("send", ValidationError::advised("loop_risk", &advice));
         }
         Some(options)
-    }
-
-    /// Refuses filters for reserved local topics, which are never forwarded over a link.
-    pub(super) fn refuse_reserved(
-        &self,
-        fields: &mut Fields<'_, '_>,
-        topics: Option<&TopicList>,
-        prefixes: &Prefixes,
-    ) {
-        let Some(topics) = topics else { return };
-        let lists =
-            [("topics", topics, may_cross as fn(&str) -> bool), ("send", &self.send, may_leave)];
-        for (name, filters, may) in lists {
-            let Some(filter) = prefixes.here(filters).into_iter().find(|it| !may(it)) else {
-                continue;
-            };
-            let advice = match filter.strip_prefix('$').and_then(|rest| rest.split_once('/')) {
-                Some(("SYS", _)) => {
-                    format!("Remove {filter}: topics under $SYS/brokers/ stay in their cluster.")
-                }
-                Some((level, rest)) => format!(
-                    "Topics that begin with $ do not cross a link under that name. Write {filter} as {rest}, with remote_prefix = \"${level}/\" and local_prefix = \"{level}/\"."
-                ),
-                None => format!(
-                    "Set local_prefix, so that {filter} does not begin with $ in this cluster."
-                ),
-            };
-            fields.fail(name, ValidationError::advised("reserved_topic", &advice));
-        }
     }
 }
 

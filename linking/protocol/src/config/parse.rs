@@ -2,12 +2,12 @@
 
 use super::fields::Fields;
 use super::protocol::Protocol;
-use super::redact::{drop_redacted, keep_stored_secrets};
 use super::ssl::read_ssl;
+use super::stored_secrets::with_secrets;
 use super::{
     BufferConfig, Cap, Classes, Compression, INFLIGHT_UNSET, LinkConfig, MqttOptions, POOL_UNSET,
     Prefixes, Region, ReplayRate, ResourceOpts, Reveal, Scheme, Secret, Servers, Sink, Span,
-    TcpOpts, TopicList, ValidationError, region_rules, sink_rules,
+    TcpOpts, TopicList, ValidationError, crossing_rules, region_rules, sink_rules, tls_rules,
 };
 use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
@@ -59,8 +59,8 @@ enum Strictness {
     Create,
     /// REST update: the link name comes from the URL path.
     Update,
-    /// The link comes from the configuration file. Unknown fields are errors, but `mqtts://`
-    /// without `ssl.enable` is only a warning.
+    /// The link comes from the configuration file. Unknown fields are errors. `mqtts://` with
+    /// `ssl.enable = false`, and a `$` filter in the `topics` of a cluster link, are only warnings.
     File,
     /// Replicated state: unknown fields are ignored, because they come from a newer version.
     Stored,
@@ -74,9 +74,20 @@ pub fn parse_create(
     body: &Value,
     context: ParseContext<'_>,
 ) -> Result<LinkConfig, Vec<ValidationError>> {
-    let mut body = body.clone();
-    drop_redacted(&mut body);
-    parse(&body, context, Strictness::Create)
+    parse_over(body, None, context)
+}
+
+/// Like [`parse_create`], for a body that replaces `stored` if there is such a link. As in an update,
+/// redacted secrets and an omitted `ssl.enable` refer to that link.
+///
+/// # Errors
+/// All violations.
+pub fn parse_over(
+    body: &Value,
+    stored: Option<&LinkConfig>,
+    context: ParseContext<'_>,
+) -> Result<LinkConfig, Vec<ValidationError>> {
+    parse(&with_secrets(body, stored)?, stored, context, Strictness::Create)
 }
 
 /// Parses the body of an update request. The name in the URL path overrides the one in the body
@@ -89,15 +100,13 @@ pub fn parse_update(
     stored: &LinkConfig,
     context: ParseContext<'_>,
 ) -> Result<LinkConfig, Vec<ValidationError>> {
-    let mut body = body.clone();
-    let old = stored.to_json(Reveal::Stored);
-    keep_stored_secrets(&mut body, &old);
+    let mut body = with_secrets(body, Some(stored))?;
     if let Value::Object(fields) = &mut body {
-        prefer_changed_limits(fields, &old);
+        prefer_changed_limits(fields, &stored.to_json(Reveal::Stored));
         fields.insert("name".into(), stored.name.clone().into());
         fields.insert("ps_actor_incarnation".into(), stored.ps_actor_incarnation.into());
     }
-    parse(&body, context, Strictness::Update)
+    parse(&body, Some(stored), context, Strictness::Update)
 }
 
 /// Parses a link from the configuration file or from environment variables.
@@ -108,9 +117,19 @@ pub fn parse_file(
     link: &Value,
     context: ParseContext<'_>,
 ) -> Result<LinkConfig, Vec<ValidationError>> {
-    let mut link = link.clone();
-    drop_redacted(&mut link);
-    parse(&link, context, Strictness::File)
+    parse_file_over(link, None, context)
+}
+
+/// Like [`parse_file`], for a link that replaces `stored`, to which an omitted `ssl.enable` refers.
+///
+/// # Errors
+/// All violations.
+pub fn parse_file_over(
+    link: &Value,
+    stored: Option<&LinkConfig>,
+    context: ParseContext<'_>,
+) -> Result<LinkConfig, Vec<ValidationError>> {
+    parse(&with_secrets(link, None)?, stored, context, Strictness::File)
 }
 
 /// Parses the output of [`LinkConfig::to_json`] with [`Reveal::Stored`].
@@ -121,7 +140,7 @@ pub fn parse_stored(
     link: &Value,
     context: ParseContext<'_>,
 ) -> Result<LinkConfig, Vec<ValidationError>> {
-    parse(link, context, Strictness::Stored)
+    parse(link, None, context, Strictness::Stored)
 }
 
 /// `resource_opts.request_ttl` is an alias of `buffer.max_age`, and `max_buffer_bytes` of
@@ -147,6 +166,7 @@ fn prefer_changed_limits(fields: &mut Map<String, Value>, old: &Value) {
 
 fn parse(
     value: &Value,
+    stored: Option<&LinkConfig>,
     context: ParseContext<'_>,
     strictness: Strictness,
 ) -> Result<LinkConfig, Vec<ValidationError>> {
@@ -157,8 +177,24 @@ fn parse(
     let mut fields = Fields::root(object, &mut errors);
     let mut link = read_link(&mut fields, context, strictness);
     if let Some(link) = &mut link {
+        // An `http://` URL with a CA file is an error, which must not keep a node from starting.
+        let has_default = match strictness {
+            Strictness::Create | Strictness::Update => true,
+            Strictness::File => !link.is_http(),
+            Strictness::Stored => false,
+        };
+        if has_default && value["ssl"]["enable"].is_null() {
+            link.ssl.enable = tls_rules::is_implied(link, stored);
+        }
         sink_rules::apply(&mut fields, link);
+        crossing_rules::set_aside(link);
         if strictness != Strictness::Stored {
+            let is_tolerated = |filter: &str| {
+                let mut known = stored.iter().flat_map(|it| &it.ignored_topics);
+                link.is_cluster_link()
+                    && (strictness == Strictness::File || known.any(|it| it.as_str() == filter))
+            };
+            crossing_rules::check(&mut fields, link, is_tolerated);
             region_rules::check(&mut fields, link, context.local_cluster);
         }
         if matches!(strictness, Strictness::Create | Strictness::Update) && !link.ssl.enable {
@@ -186,6 +222,8 @@ fn read_link(
     let password = fields.text_not_empty("password").map(Secret::new);
     let ssl = fields.object("ssl", read_ssl).unwrap_or_default();
     let topics = read_topics(fields, protocol);
+    let send_limit =
+        (protocol == Protocol::Link).then(|| TopicList::read(fields, "send")).flatten();
     let mqtt = MqttOptions::read(fields, protocol, topics.as_ref());
     let sink = Sink::read(fields, protocol, server.as_ref()).map(std::sync::Arc::new);
     let prefixes = Prefixes::read(fields, mqtt.is_some());
@@ -205,7 +243,6 @@ fn read_link(
     let ps_actor_incarnation = read_incarnation(fields);
     if strictness != Strictness::Stored {
         fields.report_unknown(&READ_ONLY);
-        mqtt.iter().for_each(|mqtt| mqtt.refuse_reserved(fields, topics.as_ref(), &prefixes));
     }
     Some(LinkConfig {
         clientid: clientid.unwrap_or(context.default_clientid(protocol, name.as_ref()?)),
@@ -216,6 +253,8 @@ fn read_link(
         password,
         ssl,
         topics: topics?,
+        ignored_topics: Vec::new(),
+        send_limit,
         mqtt,
         sink,
         prefixes,
@@ -344,8 +383,7 @@ fn read_topics(fields: &mut Fields<'_, '_>, protocol: Protocol) -> Option<TopicL
         fields.required("topics");
         return None;
     }
-    let texts = fields.texts("topics")?;
-    TopicList::new(&texts).map_err(|error| fields.fail("topics", error)).ok()
+    TopicList::read(fields, "topics")
 }
 
 fn read_tcp_opts(fields: &mut Fields<'_, '_>) -> TcpOpts {

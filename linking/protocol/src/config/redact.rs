@@ -1,13 +1,13 @@
 //! Redacts secrets in JSON, and restores them when a client sends redacted JSON back.
 
 use super::ssl::{is_pem, is_pem_path};
+use super::{REDACTED, url};
 use serde_json::Value;
-
-/// The placeholder that replaces a secret.
-pub const REDACTED: &str = "******";
 
 /// Fields that hold secrets, at any depth.
 const SECRET_FIELDS: [&str; 3] = ["password", "keyfile", "hmac_secret"];
+/// Fields that hold a URL or a part of one. A link has no `url`, but a refused request may.
+const URL_FIELDS: [&str; 3] = ["server", "websocket_path", "url"];
 /// The section whose fields are HTTP headers.
 const HEADERS: &str = "headers";
 
@@ -33,7 +33,8 @@ fn redact_in(section: &str, value: &Value) -> Value {
                 false => (name.clone(), redact_in(name, field)),
             })
             .collect(),
-        Value::Array(elements) => elements.iter().map(redact).collect(),
+        Value::Array(elements) => elements.iter().map(|it| redact_in(section, it)).collect(),
+        Value::String(text) if URL_FIELDS.contains(&section) => url::masked(text).into(),
         other => other.clone(),
     }
 }
@@ -58,7 +59,7 @@ fn is_path_of_inline_pem(name: &str, value: &Value, stored: Option<&Value>) -> b
 
 /// Restores the stored value wherever `body`, at any depth, has the redaction placeholder or the
 /// path shown for an inline certificate. A placeholder without a stored value is removed.
-pub fn keep_stored_secrets(body: &mut Value, stored: &Value) {
+pub(super) fn keep_stored_secrets(body: &mut Value, stored: &Value) {
     keep_in("", body, stored);
 }
 
@@ -84,10 +85,4 @@ fn keep_in(section: &str, body: &mut Value, stored: &Value) {
         }
         _ => {}
     }
-}
-
-/// Removes fields with the redaction placeholder, since a new link has no stored secrets to
-/// restore.
-pub(super) fn drop_redacted(body: &mut Value) {
-    keep_stored_secrets(body, &Value::Null);
 }

@@ -69,8 +69,11 @@ mod tests {
             (json!({ "transit": true }), "Remove local_prefix"),
             (json!({ "local_prefix": "eu/" }), "Remove local_prefix"),
             (json!({ "inbound": {} }), "Set inbound.username"),
-            (json!({ "ssl": {} }), "Set ssl.enable"),
-            (json!({ "ssl": {}, "region": { "logins_from": "us" } }), "Set ssl.enable"),
+            (json!({ "ssl": { "enable": false } }), "Set ssl.enable"),
+            (
+                json!({ "ssl": { "enable": false }, "region": { "logins_from": "us" } }),
+                "Set ssl.enable",
+            ),
             (json!({ "region": { "clients": ["truck-*"] } }), "without a wildcard"),
         ] {
             let refusal = parse(&changes).unwrap_err();
@@ -80,8 +83,8 @@ mod tests {
 
     #[test]
     fn tls_is_needed_only_for_logins_that_leave_the_machine() {
-        parse(&json!({ "ssl": {}, "server": "127.0.0.1:1883" })).unwrap();
-        parse(&json!({ "ssl": {}, "region": { "clients": [""] } })).unwrap();
+        parse(&json!({ "ssl": { "enable": false }, "server": "127.0.0.1:1883" })).unwrap();
+        parse(&json!({ "ssl": { "enable": false }, "region": { "clients": [""] } })).unwrap();
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use super::ssl::{ignored_defaults, is_pem, pem_path};
 use super::{
     BufferConfig, LinkConfig, REDACTED, ReplayRate, ResourceOpts, Secret, ServerName, SslConfig,
-    TcpOpts,
+    TcpOpts, url,
 };
 use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
@@ -24,18 +24,24 @@ impl LinkConfig {
         let mut out = Map::new();
         out.insert("name".into(), json!(self.name));
         out.insert("enable".into(), json!(self.enable));
-        out.insert("server".into(), json!(self.server.as_text()));
+        out.insert("server".into(), json!(address(self.server.as_text(), reveal)));
         out.insert("clientid".into(), json!(self.clientid));
         put(&mut out, "username", self.username.as_ref());
         put(&mut out, "password", self.password.as_ref().map(|p| password(p, reveal)));
-        let topics: Vec<&str> = self.topics.iter().map(|filter| filter.as_str()).collect();
-        out.insert("topics".into(), json!(topics));
+        let topics = self.topics.iter().chain(&self.ignored_topics);
+        out.insert("topics".into(), topics.map(|filter| filter.as_str()).collect());
+        if let Some(send) = self.send_filters() {
+            out.insert("send".into(), send.iter().map(|filter| filter.as_str()).collect());
+        }
         // Add the fields of MQTT links and sinks only for those kinds, so that a cluster link's
         // JSON stays the same as in EMQX.
         if let Some(mqtt) = &self.mqtt {
             out.insert("protocol".into(), json!("mqtt"));
-            out.insert("send".into(), mqtt.send.iter().map(|filter| filter.as_str()).collect());
-            out.insert("mqtt".into(), mqtt.to_json());
+            let mut section = mqtt.to_json();
+            if let Some(path) = &mqtt.websocket_path {
+                section["websocket_path"] = json!(address(path, reveal));
+            }
+            out.insert("mqtt".into(), section);
         }
         if let Some(sink) = &self.sink {
             sink.render(&mut out, &|secret| json!(password(secret, reveal)));
@@ -72,6 +78,13 @@ impl LinkConfig {
 fn put<T: serde::Serialize>(out: &mut Map<String, Value>, name: &str, value: Option<T>) {
     if let Some(value) = value {
         out.insert(name.to_owned(), json!(value));
+    }
+}
+
+fn address(text: &str, reveal: Reveal) -> String {
+    match reveal {
+        Reveal::Stored => text.to_owned(),
+        Reveal::Redacted => url::masked(text),
     }
 }
 

@@ -1,5 +1,8 @@
 //! Secrets, which are never displayed and are read only where they are used (C-9, R-6).
 
+/// The placeholder that replaces a secret.
+pub const REDACTED: &str = "******";
+
 /// A password or key. `Debug` and `Display` print `***`; equality compares the value.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug, derive_more::Display)]
 #[debug("***")]

@@ -1,6 +1,6 @@
 //! `server`: one or several addresses of the remote's listener (C-5, C-14), or a URL.
 
-use super::ValidationError;
+use super::{ValidationError, url};
 use serde_json::json;
 use std::fmt;
 
@@ -8,8 +8,9 @@ const MQTT_PORT: u16 = 1883;
 const KAFKA_PORT: u16 = 9092;
 
 /// The addresses of one link, at least one, in the order given.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq)]
 pub struct Servers {
+    #[debug("{:?}", url::masked(text))]
     text: String,
     scheme: Option<Scheme>,
     addresses: Vec<ServerAddress>,
@@ -76,7 +77,7 @@ impl Servers {
 
     fn parse_list(text: &str, default_port: u16) -> Result<Servers, ValidationError> {
         let refuse = |word: &str| {
-            Err(ValidationError::new(json!({ "reason": word, "value": without_login(text) })))
+            Err(ValidationError::new(json!({ "reason": word, "value": url::masked(text) })))
         };
         if text.trim().is_empty() {
             return refuse("cannot_be_empty");
@@ -90,7 +91,7 @@ impl Servers {
         };
         if let Some(advice) = advice {
             let mut error = ValidationError::advised("unsupported_scheme", advice);
-            error.body.insert("value".into(), without_login(text).into());
+            error.body.insert("value".into(), url::masked(text).into());
             return Err(error);
         }
         let mut scheme = None;
@@ -111,7 +112,19 @@ impl Servers {
         Ok(Servers { text: text.to_owned(), scheme, addresses })
     }
 
-    /// Returns the `server` setting exactly as configured.
+    /// Returns the `server` setting for users and logs.
+    pub fn masked(&self) -> String {
+        url::masked(&self.text)
+    }
+
+    /// Whether `other` has each of these addresses, and for a URL also its scheme.
+    pub(super) fn is_within(&self, other: &Servers) -> bool {
+        let is_https = |it: &Servers| it.text.starts_with("https://");
+        is_https(self) == is_https(other)
+            && self.addresses.iter().all(|it| other.addresses.contains(it))
+    }
+
+    /// Returns the `server` setting exactly as configured. A URL may contain secrets.
     pub fn as_text(&self) -> &str {
         &self.text
     }
@@ -148,14 +161,6 @@ pub(super) fn split_url(url: &str) -> Option<(&str, &str)> {
     let rest = url.strip_prefix("https://").or(url.strip_prefix("http://"))?;
     let target = rest.find(['/', '?']).map_or(0, |at| rest.len().saturating_sub(at));
     url.split_at_checked(url.len().saturating_sub(target))
-}
-
-/// Masks any `user:password@` part of an address, so that errors do not reveal it.
-fn without_login(text: &str) -> String {
-    match text.rsplit_once('@') {
-        Some((_, rest)) => format!("******@{rest}"),
-        None => text.to_owned(),
-    }
 }
 
 fn parse_one(

@@ -12,7 +12,7 @@ pub use self::kafka::{KafkaCompression, KafkaOptions, Sasl};
 use super::fields::Fields;
 use super::protocol::Protocol;
 use super::{Secret, Servers, TopicList, ValidationError};
-use crate::topics::{CLIENT_EVENTS, may_leave};
+use crate::topics::{CLIENT_EVENTS, Direction, may_cross};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sink {
@@ -70,7 +70,6 @@ impl Sink {
             Receiver::Kafka(kafka) => ("kafka", kafka.to_json()),
         };
         out.insert("protocol".into(), json!(protocol));
-        out.insert("send".into(), self.send.iter().map(|filter| filter.as_str()).collect());
         out.extend(
             self.dead_letter_topic.as_ref().map(|it| ("dead_letter_topic".into(), json!(it))),
         );
@@ -82,7 +81,7 @@ fn read_send(fields: &mut Fields<'_, '_>) -> Option<TopicList> {
     let texts = fields.texts("send").unwrap_or_default();
     let send = TopicList::new(&texts).map_err(|error| fields.fail("send", error)).ok()?;
     let is_sent = |filter: &spanmq_topic::TopicFilter| {
-        may_leave(filter) || CLIENT_EVENTS.iter().any(|event| filter.matches(event))
+        may_cross(filter, Direction::Out) || CLIENT_EVENTS.iter().any(|event| filter.matches(event))
     };
     let (reason, advice) = match send.iter().find(|filter| !is_sent(filter)) {
         None if !texts.is_empty() => return Some(send.clone()),

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SslConfig {
-    /// Whether the link connects with TLS. Default: false.
+    /// Whether the link connects with TLS. Default: true if another setting is meant for TLS.
     pub enable: bool,
     /// A file path, or inline PEM text that each node saves to a file (C-10). `None` selects the
     /// system's root certificates.

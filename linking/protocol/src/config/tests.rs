@@ -2,6 +2,7 @@ use super::*;
 use serde_json::{Value, json};
 
 mod budget;
+mod defaults;
 mod edits;
 mod effects;
 mod errors;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::ValidationError;
+use super::fields::Fields;
 use serde_json::{Map, Value, json};
 use spanmq_topic::{FilterTable, TopicFilter, intersect, intersections, union};
 
@@ -61,8 +62,26 @@ impl TopicList {
             let names = redundant.iter().map(|filter| filter.as_str()).collect::<Vec<_>>();
             return Err(refusal("redundant_topics", json!(names), texts));
         }
+        Ok(Self::of(filters))
+    }
+
+    fn of(filters: Vec<TopicFilter>) -> Self {
         let table = filters.iter().map(|filter| (filter.clone(), ())).collect();
-        Ok(TopicList(Arc::new(Topics { filters, table })))
+        TopicList(Arc::new(Topics { filters, table }))
+    }
+
+    /// Reads the field `name`. `None` if it is absent or invalid.
+    pub(super) fn read(fields: &mut Fields<'_, '_>, name: &'static str) -> Option<Self> {
+        Self::new(&fields.texts(name)?).map_err(|error| fields.fail(name, error)).ok()
+    }
+
+    /// Removes the filters that `is_taken` selects, and returns them.
+    pub(super) fn take(&mut self, is_taken: impl Fn(&str) -> bool) -> Vec<TopicFilter> {
+        let (taken, kept): (Vec<_>, _) = self.iter().cloned().partition(|it| is_taken(it));
+        if !taken.is_empty() {
+            *self = Self::of(kept);
+        }
+        taken
     }
 
     pub fn is_empty(&self) -> bool {

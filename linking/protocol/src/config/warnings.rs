@@ -1,6 +1,6 @@
 //! Warnings about settings that are valid but probably unintended (C-5, C-11, docs/linking.md, K1).
 
-use super::{DurationOrInfinity, LinkConfig, Scheme, TcpOpts, Verify};
+use super::{DurationOrInfinity, LinkConfig, Scheme, TcpOpts, Verify, crossing_rules};
 use serde::Serialize;
 
 /// One warning, for the log and for the `warnings` array of an API response.
@@ -54,6 +54,8 @@ pub fn warnings(link: &LinkConfig) -> Vec<ConfigWarning> {
             format!("These tcp_opts have no effect here: {}.", ignored.join(", ")),
         );
     }
+    found.extend(password_in_clear_text(link));
+    found.extend(ignored_topic(link));
     found.extend(comma_in_topic(link));
     found.extend(overlapping_topics(link));
     found.extend(wildcards_at_aws(link));
@@ -61,6 +63,23 @@ pub fn warnings(link: &LinkConfig) -> Vec<ConfigWarning> {
     found.extend(latest_and_live_first(link));
     found.extend(on_demand_without_hub(link));
     found
+}
+
+fn password_in_clear_text(link: &LinkConfig) -> Option<ConfigWarning> {
+    let sign = link.sign_of_tls().filter(|_| !link.ssl.enable && link.password.is_some())?;
+    let remedy =
+        if link.is_http() { "Begin the URL with https://" } else { "Set ssl.enable = true" };
+    let message = format!(
+        "The link has {sign} but no TLS, so it sends its password in clear text. {remedy}."
+    );
+    Some(ConfigWarning { code: "password_in_clear_text", message })
+}
+
+fn ignored_topic(link: &LinkConfig) -> Option<ConfigWarning> {
+    let filter = link.ignored_topics.first()?;
+    let advice = crossing_rules::advice(link, filter);
+    let message = format!("Nothing arrives for {filter} in the topics setting. {advice}");
+    Some(ConfigWarning { code: "reserved_topic", message })
 }
 
 /// Warns of a class that never matches, because earlier classes cover all its topics or because
@@ -72,7 +91,7 @@ fn unmatched_class(link: &LinkConfig) -> Option<ConfigWarning> {
         if class.topics.iter().all(|own| earlier().any(|wide| spanmq_topic::is_subset(own, wide))) {
             return Some(format!("Earlier classes already match all topics of class {name}. The first matching class is used, so move it up in the list."));
         }
-        let send = link.send()?;
+        let send = link.send_filters()?;
         class.topics.iter().all(|own| send.intersections(own).is_empty()).then(|| {
             format!("No topic of class {name} matches the send filters. Write its filters like the send filters, without a prefix.")
         })

@@ -7,7 +7,7 @@ use spanmq_hash::HashMap;
 use spanmq_topic::{FilterTable, TopicFilter};
 
 use crate::config::LinkConfig;
-use crate::topics::may_cross;
+use crate::topics::{Direction, may_cross};
 
 /// An index of the enabled links with `send`, prefixes, transit or retained sync, for the publish
 /// path.
@@ -52,9 +52,7 @@ impl Crossings {
 
     /// Returns the disabled links whose settings would let a message on `topic` leave.
     pub fn disabled_for(&self, topic: &str) -> Vec<Arc<str>> {
-        let could_send = |link: &&Arc<LinkConfig>| {
-            may_cross(topic) && link.prefixes.outward(topic, link.send()).is_some()
-        };
+        let could_send = |link: &&Arc<LinkConfig>| link.may_send(topic);
         self.disabled.iter().filter(could_send).map(|link| link.name.as_str().into()).collect()
     }
 
@@ -78,19 +76,19 @@ impl Crossings {
         chosen: &mut Vec<Arc<str>>,
         mut is_learnt: impl FnMut(&str, &str) -> bool,
     ) {
-        chosen.retain(|name| {
-            self.links
-                .get(name)
-                .is_none_or(|link| link.is_cluster_link() && link.prefixes.is_empty())
-        });
-        if !may_cross(topic) {
-            return;
+        if !may_cross(topic, Direction::Out) {
+            return chosen.clear();
         }
+        chosen.retain(|name| {
+            self.links.get(name).is_none_or(|link| {
+                link.is_cluster_link() && link.prefixes.is_empty() && link.may_send(topic)
+            })
+        });
         self.candidates.for_each_match(topic, |names| {
             for name in names {
                 if !chosen.contains(name)
                     && let Some(link) = self.links.get(name)
-                    && let Some(there) = link.prefixes.outward(topic, link.send())
+                    && let Some(there) = link.prefixes.outward(topic, link.send_filters())
                     && (!link.is_cluster_link() || is_learnt(name, &there))
                 {
                     chosen.push(name.clone());

@@ -98,8 +98,6 @@ fn reserved_filter_is_refused_with_advice_to_use_prefixes() {
         link(json!({ name: ["$aws/things/#"], "local_prefix": "cloud/" }));
         link(json!({ name: ["$SYS/#"] }));
     }
-    // A cluster link accepts a reserved `$` filter without prefixes.
-    link(json!({ "protocol": "link", "topics": ["$aws/things/#"] }));
 }
 
 #[test]
@@ -123,4 +121,49 @@ fn disabled_link_is_named_only_for_topics_that_it_would_send() {
     let named = ["up/1", "other", "$SYS/brokers/x"].map(|it| table.disabled_for(it).join(" "));
     assert_eq!(named[..2], ["sends cluster", "cluster"]);
     assert!(!named[2].contains("sends"));
+}
+
+fn limited(more: serde_json::Value) -> LinkConfig {
+    let mut body = json!({ "protocol": "link", "send": ["a/#"], "inbound": { "username": "u" } });
+    crate::config::merge(&mut body, &more);
+    link(body)
+}
+
+#[test]
+fn cluster_link_sends_only_what_is_asked_for_and_may_leave() {
+    let links = [
+        json!({ "name": "limited" }),
+        json!({ "name": "open", "send": null }),
+        json!({ "name": "prefixed", "remote_prefix": "r/" }),
+        json!({ "name": "shut", "send": [] }),
+    ];
+    let table = Crossings::new(links.map(|it| std::sync::Arc::new(limited(it))));
+    let chosen = |topic: &str, is_asked: bool| {
+        let asking = ["limited", "open", "shut"].into_iter().filter(|_| is_asked);
+        let mut chosen = asking.map(Into::into).collect();
+        table.choose(topic, &mut chosen, |_, _| is_asked);
+        chosen.join(" ")
+    };
+    assert_eq!([chosen("a/1", true), chosen("b", true)], ["limited open prefixed", "open"]);
+    assert_eq!(chosen("a/1", false), "");
+    assert_eq!(["$app/a", "$SYS/brokers/n"].map(|it| chosen(it, true)), ["", ""]);
+    assert_eq!(chosen("$SYS/load", true), "open");
+}
+
+#[test]
+fn send_also_limits_transit_and_the_buffer() {
+    let link = limited(json!({ "local_prefix": "l/", "remote_prefix": "r/" }));
+    let passes = |topic: &str| {
+        leave(&link, &MessageRecord { topic: topic.into(), ..record(1) }, Some("asia"), "us#1")
+            .is_ok()
+    };
+    assert_eq!(["l/a/1", "l/b"].map(passes), [true, false]);
+    assert_eq!(
+        ["r/a/1", "r/b", "old/a/1"].map(|it| may_still_leave(&link, it)),
+        [true, false, false]
+    );
+    assert_eq!(["r/a/+", "r/#"].map(|it| asks_for_more(&link, it)), [false, true]);
+    let mut demand = TransitDemand::new("us", "asia");
+    ["r/#", "r/b"].iter().for_each(|filter| demand.learnt(&link, filter, filter));
+    assert_eq!(Vec::from_iter(demand.finish().map(|it| it.filter)), ["l/a/#"]);
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::CLUSTERS_MAX;
+use super::{CLUSTERS_MAX, sent_for_route};
 use crate::config::LinkConfig;
 use crate::interest::{LocalSubscription, Source};
 
@@ -41,7 +41,7 @@ impl<'a> TransitDemand<'a> {
             .flat_map(|path| path.split('+'))
             .chain([other.name.as_str()])
             .collect();
-        if let Some(filter) = other.prefixes.to_local_filter(filter) {
+        for filter in sent_for_route(other, filter) {
             self.add(&filter, &path);
         }
     }

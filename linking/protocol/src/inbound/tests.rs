@@ -22,7 +22,8 @@ fn topics(filters: &[&str]) -> TopicList {
 }
 
 fn link<'a>(topics: &'a TopicList, rule: &'a InboundRule) -> InboundLink<'a> {
-    InboundLink { enabled: true, remote_prefix: "", topics, rule, holder: None }
+    static NONE: Prefixes = Prefixes { local: String::new(), remote: String::new() };
+    InboundLink { enabled: true, prefixes: &NONE, topics, rule, holder: None }
 }
 
 fn received(topic: &str) -> Result<Received<MessageRecord>, MessageError> {
@@ -88,4 +89,13 @@ fn duplicate_is_acknowledged_with_success_and_dropped() {
     seen.record([9; 16]);
     let decision = decide(link(&topics, &rule), received("t"), Some(&seen));
     assert_eq!(dropped(decision), Some((0x00, DropCause::Duplicate)));
+}
+
+#[test]
+fn dollar_topic_of_the_remote_arrives_only_under_a_local_prefix() {
+    let (topics, rule) = (topics(&["$app/#"]), InboundRule::default());
+    let prefixes = &Prefixes { local: "eu/".into(), remote: String::new() };
+    let (bare, prefixed) = (link(&topics, &rule), InboundLink { prefixes, ..link(&topics, &rule) });
+    assert_eq!(dropped(decide(bare, received("$app/a"), None)), Some((0x10, DropCause::BadTopic)));
+    assert_eq!(dropped(decide(prefixed, received("$app/a"), None)), None);
 }

@@ -166,6 +166,15 @@ pub fn is_compact(payload: &[u8]) -> bool {
     payload.first() == Some(&FORM)
 }
 
+/// The topic of a compact message, which is read without copying anything.
+pub fn compact_topic(payload: &[u8]) -> Option<&str> {
+    let body = payload.get(1 + 16..).filter(|_| is_compact(payload))?;
+    let config = bincode::config::standard().with_limit::<HEAD_BYTES_MAX>();
+    let (head, _): (Head<'_>, usize) =
+        bincode::serde::borrow_decode_from_slice(body, config).ok()?;
+    Some(head.topic)
+}
+
 /// Converts a compact message to Erlang terms, for a remote that supports only those. Returns
 /// `None` if the payload is not a valid compact message.
 pub fn in_terms(payload: &Bytes) -> Option<Bytes> {

@@ -27,7 +27,7 @@ pub use batch::{BATCH_ENTRIES_MAX, BatchLimits, Batches};
 pub use bundle::{
     BUNDLE_OFFER, Bundle, CODES, RECEIVE_MAXIMUM, messages_in, read_codes, unbundle, write_codes,
 };
-pub use compact::{COMPACT_OFFER, LastTexts, in_terms, is_compact};
+pub use compact::{COMPACT_OFFER, LastTexts, compact_topic, in_terms, is_compact};
 pub(crate) use control::encode_batch;
 pub use control::{ActorInit, ActorInitAck, ControlOp, Heartbeat, InitResult, RouteBatch};
 pub use headers::{MessageProperties, Publisher};

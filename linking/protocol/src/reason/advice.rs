@@ -13,6 +13,8 @@ pub struct AdviceContext<'a> {
     pub remote_cluster: &'a str,
     /// Client id prefix of the link.
     pub clientid: &'a str,
+    pub username: Option<&'a str>,
+    /// The link's `server`, masked.
     pub server: &'a str,
     /// The authenticated identity that this cluster currently accepts as the remote cluster. Used
     /// in the advice for [`super::ReasonWord::PeerNotBound`].
@@ -44,10 +46,10 @@ impl Reason {
             W::Banned => "Remove the ban at the remote.".to_owned(),
             W::PeerNotMqtt5 => "Set the link's server to a listener that supports MQTT 5.".to_owned(),
             W::ConnectRefused | W::BatchRefused | W::Refused => "Check the details in the status message, and the remote's log.".to_owned(),
-            W::AclDenied => format!("If you have just changed this link's user or certificate, wait: the remote accepts the new one after the old one has been inactive for 30 seconds. Otherwise, check whether the remote's link to this cluster has an `inbound` rule; that rule must match this link's user, certificate or client IDs. If it has none, add this line to the remote's acl.conf, above any rule that denies: {}", acl_rule(clientid)),
+            W::AclDenied => format!("If you have just changed this link's user or certificate, wait: the remote accepts the new one after the old one has been inactive for 30 seconds. Otherwise, check whether the remote's link to this cluster has an `inbound` rule; that rule must match this link's user, certificate or client IDs. If it has none, add this line to the remote's acl.conf, above any rule that denies{}", acl_advice(context)),
             W::RespSubscriptionDenied if self.is_invalid_filter() => format!("The remote finds the topic filter invalid. Raise its limit on topic levels (mqtt.max_topic_levels) or topic length, so that it accepts $LINK/cluster/resp/{local_cluster}/NODE."),
             W::SubscriptionDenied if self.is_invalid_filter() => "The remote finds the topic filter invalid. Check its limits on topic levels and topic length, and which characters it allows; or change the link's `topics` or remote_prefix. Some brokers also answer so if their access rules deny the filter.".to_owned(),
-            W::RespSubscriptionDenied => format!("Add this line to the remote's acl.conf, above any rule that denies: {}", acl_rule(clientid)),
+            W::RespSubscriptionDenied => format!("Add this line to the remote's acl.conf, above any rule that denies{}", acl_advice(context)),
             W::UnknownCluster => format!("Create a link named \"{local_cluster}\" at {remote_cluster}; for example with this body: {}", counterpart_link(context)),
             W::BadRemoteClusterName => "The link's name must equal the remote's cluster.name. Use that name for the link, or set server to the address of the intended cluster.".to_owned(),
             W::LinkDisabledAtRemote => format!("Enable the link \"{local_cluster}\" at {remote_cluster}."),
@@ -56,6 +58,7 @@ impl Reason {
             W::QuotaExceeded => "Raise the quota at the remote, or send less.".to_owned(),
             W::PacketTooLarge => "Raise the maximum packet size of the remote's listener, or publish smaller messages.".to_owned(),
             W::LinkUnconfirmed => format!("Let the remote accept one more connection from each node, with a client ID that begins with {clientid} and the same access to $LINK/# as the others."),
+            W::SendNarrowed => "If these topics should still leave, add them to the link's `send`; otherwise no action is needed.".to_owned(),
             W::BufferFull => "Find out why the remote is slow or unreachable. For a larger buffer, raise buffer.disk_max_bytes or buffer.memory_max_bytes, and give the node the disk space or the memory for it.".to_owned(),
             W::BacklogNotShrinking => "The status message names the cause. Send less over this link, or remove the bottleneck; otherwise the buffer will fill up.".to_owned(),
             W::BacklogStalled => "If the status message names another node, start that node or look at its status. If it names this node's disk, check that. Otherwise check the remote's load, disks and log, and any proxy between this node and the remote.".to_owned(),
@@ -218,23 +221,22 @@ fn about_sinks(word: W) -> &'static str {
     }
 }
 
-/// The rule that the remote's `acl.conf` needs for this link's clients. The client ID prefix
-/// is escaped for the regular expression and for the quoted text around it.
-pub(super) fn acl_rule(clientid: &str) -> String {
-    let mut pattern = String::with_capacity(clientid.len());
-    for character in clientid.chars() {
-        match character {
-            // Each backslash in the regular expression is doubled again for the quoted string.
-            '\\' => pattern.push_str("\\\\\\\\"),
-            '"' => pattern.push_str("\\\""),
-            '.' | '^' | '$' | '*' | '+' | '?' | '(' | ')' | '[' | ']' | '{' | '}' | '|' => {
-                pattern.push_str("\\\\");
-                pattern.push(character);
-            }
-            other => pattern.push(other),
-        }
+/// Ends a sentence with the rule that the link needs at the remote.
+fn acl_advice(context: &AdviceContext<'_>) -> String {
+    match context.username {
+        Some(username) => format!(": {}", acl_rule(username)),
+        None => format!(
+            ". USERNAME is the common name of this link's certificate, or a user that you create there and set in this link: {}",
+            acl_rule("USERNAME")
+        ),
     }
-    format!("{{allow, {{clientid, {{re, \"^{pattern}\"}}}}, all, [\"$LINK/#\"]}}.")
+}
+
+/// The rule that the remote's `acl.conf` needs for this link's clients. It grants by username,
+/// because any device may choose a link's client ID.
+pub(super) fn acl_rule(username: &str) -> String {
+    let quoted = username.replace('\\', "\\\\").replace('"', "\\\"");
+    format!("{{allow, {{username, \"{quoted}\"}}, all, [\"$LINK/#\"]}}.")
 }
 
 /// The link that the remote needs, as a body for its `POST /cluster/links`. `server` is a

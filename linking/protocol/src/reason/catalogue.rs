@@ -125,6 +125,7 @@ words! {
     KafkaTopicDenied = "kafka_topic_denied", "Kafka does not allow the link to write to the topic. Messages stay queued.";
     KafkaRecordTooLarge = "kafka_record_too_large", "A message is too large for Kafka.";
     MessageRefused = "message_refused", "The receiver refuses a message.";
+    SendNarrowed = "send_narrowed", "Buffered messages were dropped, because their topics may no longer leave over this link.";
     MessageUnsendable = "message_unsendable", "A message cannot be put into the format that the link sends.";
     DeadLetterRefused = "dead_letter_refused", "A dead letter was lost, because a subscriber of the dead-letter topic could not accept it.";
     InvitationExpired = "invitation_expired", "The invitation expired before this site accepted it.";

@@ -6,6 +6,7 @@ fn context() -> AdviceContext<'static> {
         local_cluster: "us-east",
         remote_cluster: "eu-west",
         clientid: "clink-us-east",
+        username: Some("us-east"),
         server: "mqtt.eu.example:1883",
         holder: None,
         holder_prefix: None,
@@ -76,16 +77,13 @@ fn missing_connack_is_not_blamed_on_a_firewall() {
 
 #[test]
 fn acl_denied_advice_contains_the_documented_acl_rule() {
-    assert_eq!(
-        acl_rule("clink-us-east"),
-        r#"{allow, {clientid, {re, "^clink-us-east"}}, all, ["$LINK/#"]}."#
-    );
-    assert_eq!(
-        acl_rule(r#"a.b"c\"#),
-        r#"{allow, {clientid, {re, "^a\\.b\"c\\\\"}}, all, ["$LINK/#"]}."#
-    );
-    let reason = Reason::new(ReasonWord::AclDenied);
-    assert!(reason.advice(&context()).contains("{allow, {clientid"));
+    assert_eq!(acl_rule(r#"a.b"c\"#), r#"{allow, {username, "a.b\"c\\"}, all, ["$LINK/#"]}."#);
+    for reason in [ReasonWord::AclDenied, ReasonWord::RespSubscriptionDenied].map(Reason::new) {
+        let rule = r#": {allow, {username, "us-east"}, all, ["$LINK/#"]}."#;
+        assert!(reason.advice(&context()).ends_with(rule));
+        let anonymous = AdviceContext { username: None, ..context() };
+        assert!(reason.advice(&anonymous).contains(r#"{username, "USERNAME"}"#));
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode
 
 use super::delivery::{Refusal, Verdict};
 use super::event::{Event, JSON_OVERHEAD_BYTES};
-use crate::config::{BatchFormat, HttpOptions, LinkConfig, Secret};
+use crate::config::{BatchFormat, HttpOptions, LinkConfig, Secret, masked_url};
 use crate::reason::{Reason, ReasonWord, bounded};
 
 const IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -234,7 +234,7 @@ impl HttpResponse<'_> {
             300..=399 => {
                 // Strip the query from the redirect target, because it may contain a token.
                 let target = self.location.and_then(|location| location.split('?').next());
-                detail.extend(target.into_iter().flat_map(|target| [", to ", target]));
+                detail.extend(target.map(|target| format!(", to {}", masked_url(target))));
                 ReasonWord::HttpRedirected
             }
             401..=403 | 407 => ReasonWord::HttpDenied,

@@ -92,6 +92,7 @@ fn link_status_shows_the_failure_reason_of_a_node() {
         remote_cluster: "eu",
         clientid: "us",
         server: "h:1883",
+        username: None,
         holder: None,
         holder_prefix: None,
     };

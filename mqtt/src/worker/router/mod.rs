@@ -145,9 +145,9 @@ impl Router {
         let links = &*worker.shared.ports.link_out;
         links.choose(&message.topic, &mut *worker.routes, &mut targets.links);
         if spanmq_trace::is_on() {
-            trace::skipped_links(message, (links, &targets.links), may_cross(message, links));
+            trace::skipped_links(message, (links, &targets.links), may_forward(message, links));
         }
-        if !targets.links.is_empty() && may_cross(message, links) {
+        if !targets.links.is_empty() && may_forward(message, links) {
             met = Matched::Taken;
             worker.tickets.hold(ticket);
             let links = targets.links.drain(..).collect();
@@ -208,10 +208,8 @@ impl Router {
 
 /// Whether a message may be sent over links. One that arrived over a link may only if that link
 /// allows transit (docs/ARCHITECTURE.md).
-fn may_cross(message: &Message, links: &dyn LinkOut) -> bool {
+fn may_forward(message: &Message, links: &dyn LinkOut) -> bool {
     #[cfg(feature = "mutants")]
     fail::fail_point!("mutant::forwarded-again", |_| true);
-    // Never forward `$SYS/brokers/` messages, such as client events, even if a remote subscribes.
     message.origin.link().is_none_or(|link| links.is_transit(link))
-        && !message.topic.starts_with("$SYS/brokers/")
 }

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
+use spanmq_link_protocol::config::remove_ignored_topics;
 use spanmq_sites::Password;
 
 use crate::Exit;
@@ -332,6 +333,10 @@ fn restore_links(
         }
         progress.update(|| format!("link {name}"));
         let mut body = link.clone();
+        for filter in remove_ignored_topics(&mut body) {
+            let what = "is left out of its topics, because topics that begin with $ do not arrive";
+            out::warning(None, format!("link {}: {filter:?} {what}", cell(&link["name"])));
+        }
         // Send the certificates inline, because this cluster's nodes may not have the files.
         for file in items(&document["certificates"]) {
             if file["link"] == link["name"] && file["secret_pem"].is_string() {

@@ -117,8 +117,8 @@ pub(crate) struct Settings {
     /// configuration; `http` and `kafka` only send
     #[arg(long, value_parser = ["link", "mqtt", "http", "kafka"])]
     pub protocol: Option<String>,
-    /// Topic filter for messages to send to the remote, with --protocol mqtt, http or kafka; may be
-    /// repeated
+    /// Topic filter for messages to send to the remote; may be repeated. A cluster link sends those
+    /// of them that the remote asks for, and needs --inbound
     #[arg(long, value_name = "FILTER")]
     pub send: Vec<String>,
     /// Prefix of the link's topics in this cluster, such as plant-17/
@@ -150,9 +150,10 @@ pub(crate) struct Settings {
     /// --protocol mqtt
     #[arg(long, value_name = "TOPIC")]
     pub state_topic: Option<String>,
-    /// Enable TLS; without --cacertfile, the system's CAs are trusted
-    #[arg(long)]
-    pub tls: bool,
+    /// Enable TLS; without --cacertfile, the system's CAs are trusted. For a new link, port 8883
+    /// enables it too, unless you pass --tls=false
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub tls: Option<bool>,
     /// ALPN protocol name to offer in the TLS handshake; enables TLS; may be repeated
     #[arg(long, value_name = "NAME")]
     pub alpn: Vec<String>,
@@ -248,6 +249,9 @@ pub(crate) struct AddArgs {
         help_heading = "Both sides"
     )]
     pub topics_back: Vec<String>,
+    /// Like --send, for the counterpart
+    #[arg(long, value_name = "FILTER", requires = "both", help_heading = "Both sides")]
+    pub send_back: Vec<String>,
     /// Settings of the counterpart as a JSON or YAML file
     #[arg(long, value_name = "FILE", requires = "both", help_heading = "Both sides")]
     pub file_back: Option<PathBuf>,
@@ -282,6 +286,7 @@ Examples:
   spanmq link edit eu-west --topic 'global/#' --topic 'fwd/#'
   spanmq link edit eu-west --certfile /etc/spanmq/us-east.pem --keyfile /etc/spanmq/us-east.key
   spanmq link edit eu-west --inbound username=clink
+  spanmq link edit eu-west --send 'orders/#'   nothing else leaves, whatever the remote asks for
   spanmq link edit eu-west --region-clients truck- --logins-from us-east   the same on both sides
   spanmq link edit eu-west --no-logins-from
   echo '{\"username\": null, \"password\": null}' | spanmq link edit eu-west -f -")]

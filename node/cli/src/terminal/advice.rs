@@ -74,6 +74,7 @@ mod tests {
             remote_cluster: "eu west",
             clientid: "us-",
             server: "h:1",
+            username: None,
             holder: None,
             holder_prefix: None,
         };

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use spanmq_link_protocol::config::{LinkConfig, redact};
+use spanmq_link_protocol::config::{
+    LinkConfig, ParseContext, parse_file_over, parse_stored, redact,
+};
 
 use crate::origin::{KeyPath, Node, Origin};
 use crate::scalars::in_folder;
@@ -36,6 +38,25 @@ impl LinkSeeds {
     /// Returns the validated links. After a successful load, every seed has one.
     pub fn configs(&self) -> impl Iterator<Item = &LinkConfig> {
         self.seeds.iter().filter_map(|seed| seed.config.as_ref())
+    }
+
+    /// Like [`Self::configs`], for a cluster that has links already. `stored` gives the JSON of the
+    /// link with a name. A link without `ssl.enable` then keeps using TLS, or keeps not using it.
+    pub fn configs_over<'a>(
+        &self,
+        cluster: &str,
+        stored: impl Fn(&str) -> Option<&'a str>,
+    ) -> Vec<LinkConfig> {
+        let context = ParseContext { local_cluster: cluster };
+        let config = |seed: &LinkSeed| {
+            let new = seed.config.as_ref()?;
+            let old = stored(&new.name).and_then(|json| serde_json::from_str(json).ok());
+            let old = old.and_then(|json| parse_stored(&json, context).ok());
+            Some(
+                parse_file_over(&seed.value, old.as_ref(), context).unwrap_or_else(|_| new.clone()),
+            )
+        };
+        self.seeds.iter().filter_map(config).collect()
     }
 
     pub(crate) fn seeds_mut(&mut self) -> &mut [LinkSeed] {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use spanmq_clock::Instant;
 use spanmq_link_protocol::crossing::Crossings;
 use spanmq_link_protocol::crossing::{self, Trail};
+use spanmq_link_protocol::topics::{Direction, may_cross};
 use spanmq_linking::LinkEntry;
 use spanmq_mqtt::ports::{Retained, RetainedPage, RoutesReader, Targets, UserProperty};
 use spanmq_raft::RaftNode;
@@ -86,7 +87,7 @@ impl LinkPolicy {
         routes: &mut dyn RoutesReader,
         links: &mut Vec<Arc<str>>,
     ) {
-        if !self.has_crossings.load(Ordering::Acquire) {
+        if !self.has_crossings.load(Ordering::Acquire) && may_cross(topic, Direction::Out) {
             return;
         }
         let mut there = Targets::default();

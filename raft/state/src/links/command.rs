@@ -8,11 +8,12 @@ use crate::types::{Revision, SecretText};
 
 /// A proposed link configuration, already validated by `linking/protocol`. The replicated state
 /// reads only the fields beside `config`, and does not parse `config` itself.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkSpec {
     /// The remote cluster's name. It is the link's key and cannot change (C-1, C-4).
     pub name: Arc<str>,
-    /// The remote's address, as configured.
+    /// The remote's address, as configured. A URL may contain secrets.
+    #[debug(skip)]
     pub server: Arc<str>,
     /// The MQTT client ID, with the default (the local cluster name) filled in.
     pub clientid: Arc<str>,

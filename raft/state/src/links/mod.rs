@@ -15,11 +15,12 @@ use crate::types::{Revision, SecretText};
 use command::{LinkCommand, LinkReply, LinkSpec};
 
 /// The stored configuration of one link.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     /// The remote cluster's name.
     pub name: Arc<str>,
-    /// The remote's address, as configured.
+    /// The remote's address, as configured. A URL may contain secrets.
+    #[debug(skip)]
     pub server: Arc<str>,
     /// The MQTT client ID, with the default filled in.
     pub clientid: Arc<str>,

@@ -35,6 +35,7 @@ pub struct HttpOptions {
     /// Scheme, host and port.
     pub origin: String,
     /// Path and query.
+    #[debug(skip)]
     pub target: Template,
     /// The HTTP request method. Default: POST.
     pub method: &'static str,

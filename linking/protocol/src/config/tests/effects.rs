@@ -81,6 +81,6 @@ fn valid_but_suspicious_settings_produce_warnings() {
     let idle = created(json!({ "tcp_opts": { "active_n": 10, "delay_send": true } }));
     assert_eq!(codes(&idle), ["tcp_opts_ignored"]);
     assert_eq!(codes(&created(json!({ "topics": ["a/b, c/d"] }))), ["topic_has_comma"]);
-    let file = body(json!({ "server": "mqtts://h" }));
+    let file = body(json!({ "server": "mqtts://h", "ssl": { "enable": false } }));
     assert_eq!(codes(&parse_file(&file, CONTEXT).unwrap()), ["mqtts_requires_ssl_enable"]);
 }

@@ -87,7 +87,7 @@ fn invalid_servers_are_refused_with_emqx_reason_codes() {
         ("mqtts://h", "mqtts_requires_ssl_enable"),
     ] {
         only(
-            json!({ "server": server }),
+            json!({ "server": server, "ssl": { "enable": false } }),
             json!({ "path": "root.server", "reason": word, "value": server }),
         );
     }

@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 use spanmq_link_protocol::config::{
-    LinkConfig, ParseContext, PathBase, all_errors_text, check_list, explain_errors, parse_create,
+    LinkConfig, ParseContext, PathBase, all_errors_text, check_list, explain_errors, parse_over,
+    parse_stored,
 };
 
 use super::ApplyArgs;
@@ -21,8 +22,8 @@ pub(crate) fn run_apply(args: &ApplyArgs, remote: &RemoteArgs) -> Result<Exit, F
     let list = read_list(&args.file)?;
     let client = Client::for_links(&Target::of(remote)?, remote)?;
     let cluster = client.get("/cluster")?;
-    let wanted = parse_links(&list, cluster["name"].as_str().unwrap_or_default())?;
     let present = client.get("/cluster/links")?;
+    let wanted = parse_links(&list, items(&present), cluster["name"].as_str().unwrap_or_default())?;
     let steps = plan(&wanted, items(&present), args.prune, args.set_secrets);
     let printed = show(&steps, remote.output);
     for Wanted { link, .. } in wanted.iter().filter(|it| holds_secret(&it.body)) {
@@ -86,12 +87,18 @@ fn show(steps: &[Step], format: Format) -> Exit {
     table(&["ACTION", "LINK", "FIELDS"], steps.iter().map(row))
 }
 
-fn parse_links(list: &[Value], local_cluster: &str) -> Result<Vec<Wanted>, Failure> {
+fn parse_links(
+    list: &[Value],
+    present: &[Value],
+    local_cluster: &str,
+) -> Result<Vec<Wanted>, Failure> {
     let context = ParseContext { local_cluster };
     let mut wanted = Vec::with_capacity(list.len());
     let mut faults = Vec::new();
     for (position, body) in list.iter().enumerate() {
-        match parse_create(body, context) {
+        let stored = present.iter().find(|it| it["name"] == body["name"]);
+        let stored = stored.and_then(|it| parse_stored(it, context).ok());
+        match parse_over(body, stored.as_ref(), context) {
             Ok(link) => wanted.push(Wanted { body: body.clone(), link }),
             Err(errors) => {
                 let text = explain_errors(&all_errors_text(&errors, PathBase::Saving { position }));

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 use spanmq_api_model::MqttAddresses;
 use spanmq_config::ClusterName;
+use spanmq_link_protocol::config::{ParseContext, parse_create};
 
 use super::settings::settings;
 use super::{AddArgs, Settings};
@@ -96,13 +97,15 @@ fn halves(args: &AddArgs) -> Result<[Map<String, Value>; 2], Failure> {
     Ok([forward, back])
 }
 
-/// Gives the counterpart the same `region`, unless it has its own. `region` needs an `inbound` rule,
-/// which defaults to the user name of the other half.
+/// Gives the counterpart the same `region`, unless it has its own. `region` and `send` need an
+/// `inbound` rule, which defaults to the user name of the other half.
 fn share_region(forward: &mut Map<String, Value>, back: &mut Map<String, Value>) {
-    let Some(region) = forward.get("region") else { return };
-    back.entry("region").or_insert_with(|| region.clone());
+    if let Some(region) = forward.get("region") {
+        back.entry("region").or_insert_with(|| region.clone());
+    }
     let bind = |half: &mut Map<String, Value>, other: &Map<String, Value>| {
-        if let Some(username) = other.get("username") {
+        let is_needed = half.contains_key("region") || half.contains_key("send");
+        if let Some(username) = other.get("username").filter(|_| is_needed) {
             half.entry("inbound").or_insert_with(|| json!({ "username": username }));
         }
     };
@@ -118,7 +121,8 @@ fn back(args: &AddArgs, forward: &Map<String, Value>) -> Result<Map<String, Valu
         topics.clone_from(&args.settings.topics);
     }
     let back = settings(&Settings {
-        tls: args.tls_back,
+        tls: args.tls_back.then_some(true),
+        send: args.send_back.clone(),
         cacertfile: args.cacertfile_back.clone(),
         certfile: args.certfile_back.clone(),
         keyfile: args.keyfile_back.clone(),
@@ -168,7 +172,10 @@ fn logs_in(link: &Map<String, Value>) -> bool {
 }
 
 fn uses_tls(link: &Map<String, Value>) -> bool {
-    link.get("ssl").is_some_and(|ssl| ssl["enable"] == true)
+    // Ask the parser, because other settings can imply TLS. The server may not be known yet.
+    let server = link.get("server").cloned().unwrap_or(json!("host"));
+    let body = json!({ "name": "remote", "server": server, "topics": [], "ssl": link.get("ssl") });
+    parse_create(&body, ParseContext { local_cluster: "" }).is_ok_and(|it| it.ssl.enable)
 }
 
 /// The MQTT addresses of the members of `to`: TLS or plain, whichever the link of `from` uses.

@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use spanmq_link_protocol::config::{LinkConfig, REDACTED, Reveal};
+use spanmq_link_protocol::config::{LinkConfig, REDACTED, Reveal, masked_url};
 
 /// Optional fields of a link. Removing one of them also counts as a change.
-const OPTIONAL: [&str; 15] = [
+const OPTIONAL: [&str; 16] = [
+    "send",
     "classes",
     "cap",
     "dead_letter_topic",
@@ -128,8 +129,16 @@ fn differing(body: &Value, link: &LinkConfig, present: &Value, set_secrets: bool
     keep_redacted(&mut want, body, present);
     let names = want.as_object().into_iter().flat_map(|fields| fields.keys().map(String::as_str));
     let names: BTreeSet<&str> = names.chain(OPTIONAL).filter(|name| *name != COUNTER).collect();
-    let differs =
-        |name: &&str| want[*name] != present[*name] || (set_secrets && holds_secret(&want[*name]));
+    // A node hides the values of a URL's query, which are often no secrets, so send them each time.
+    let has_query = |name: &str| {
+        let url = if name == "mqtt" { &body[name]["websocket_path"] } else { &body[name] };
+        ["server", "mqtt"].contains(&name) && url.as_str().is_some_and(|it| masked_url(it) != it)
+    };
+    let differs = |name: &&str| {
+        want[*name] != present[*name]
+            || has_query(name)
+            || (set_secrets && holds_secret(&want[*name]))
+    };
     names.into_iter().filter(differs).map(str::to_owned).collect()
 }
 
@@ -213,6 +222,20 @@ mod tests {
         let existing = [present(&wanted("a", secrets), 1)];
         let shown = wanted("a", existing[0].clone());
         assert_eq!(plan(&[shown], &existing, false, false), [Step::Unchanged { name: "a".into() }]);
+    }
+
+    #[test]
+    fn link_apply_sends_a_hidden_query_and_the_removal_of_send() {
+        let hook =
+            |url: &str| json!({ "protocol": "http", "server": url, "send": ["t"], "topics": [] });
+        let limited = json!({ "send": ["t"], "inbound": { "username": "u" } });
+        for (old, new, field) in [
+            (hook("http://h/?db=a"), hook("http://h/?db=b"), "server"),
+            (limited, json!({ "inbound": { "username": "u" } }), "send"),
+        ] {
+            let steps = plan(&[wanted("a", new)], &[present(&wanted("a", old), 1)], false, false);
+            assert!(matches!(&steps[0], Step::Update { fields, .. } if fields == &[field]));
+        }
     }
 
     #[test]

@@ -63,8 +63,8 @@ pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure
         set("password", json!(read(path)?.trim_end_matches(['\r', '\n'])));
     }
     let mut ssl = of_ssl(given);
-    if given.tls || !ssl.is_empty() {
-        ssl.insert("enable".to_owned(), json!(true));
+    if given.tls.is_some() || !ssl.is_empty() {
+        ssl.insert("enable".to_owned(), json!(given.tls.unwrap_or(true)));
         set("ssl", ssl.into());
     }
     if !given.inbound.is_empty() {

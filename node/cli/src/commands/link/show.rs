@@ -125,6 +125,7 @@ fn optional_lines(link: &Value) -> String {
     ] {
         let text = match &link[field] {
             Value::Null => continue,
+            Value::Array(filters) if filters.is_empty() => "(nothing)".to_owned(),
             Value::Array(filters) => filters.iter().map(cell).collect::<Vec<_>>().join(" "),
             value => cell(value),
         };
