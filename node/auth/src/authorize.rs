@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use spanmq_access::http::{HttpDecision, Response};
 use spanmq_access::{
-    Acl, Action, ClientInfo, Decision, Grant, Inquiry, Permission, Reader, Subject, Values,
+    Acl, Action, Cause, ClientInfo, Decision, Grant, Inquiry, Permission, Reader, Subject, Values,
     is_reserved,
 };
 use spanmq_link_protocol::ids::belongs_to_link;
@@ -84,6 +84,10 @@ impl InForce {
         mut ignored: usize,
     ) -> Result<Decision<&'a str>, &'a Arc<Service>> {
         let subject = subject(client);
+        if matches!(action, Action::Subscribe { .. }) && self.link_limits.withholds(&subject, topic)
+        {
+            return Ok(Decision { permission: Permission::Deny, cause: Cause::LinkSend });
+        }
         if let Some(decision) =
             client.grant.as_ref().and_then(|grant| grant.check(&subject, action, topic))
         {
@@ -287,6 +291,7 @@ impl AccessPort {
         if matches!(action, ports::Action::Subscribe { .. })
             && self.checks_on_delivery(client)
             && !is_reserved(topic)
+            && !rules.link_limits.withholds(&subject(client), topic)
         {
             return Some(true);
         }
@@ -309,7 +314,16 @@ impl Authorize for AccessPort {
     }
 
     fn allows_recovered(&self, client: &Client, qos: QoS, filter: &str) -> Option<bool> {
-        let filter = self.access.rules.in_force.load().seen(&client.principal, filter);
+        let rules = self.access.rules.in_force.load();
+        let filter = rules.seen(&client.principal, filter);
+        if external_principal(&client.principal).is_some() {
+            return None;
+        }
+        let (username, cert_common_name) = self.names_of(&client.principal);
+        let known = Subject { username, cert_common_name, ..subject(client) };
+        if rules.link_limits.withholds(&known, filter) {
+            return Some(false);
+        }
         if self.checks_on_delivery(client) && !is_reserved(filter) {
             return Some(true);
         }
