@@ -45,12 +45,13 @@ async function invitation({ page, A, A_MQTT, restA, shots }, site) {
     await site.page.goto(`${site.base}/cluster-linking`);
     await plant.button("Accept invitation").click();
     await plant.fill({ token });
+    await plant.see(".token-facts", /Ceiling for Receiving.*news/s);
     await plant.confirmed("Accept");
   };
   await restA("POST", "/sites", { name: "plant-18", from_site: ["plants/18/#"], trust: "plaintext" });
   await page.goto(`${A}/sites`);
   await hub.button("Invite a site").click();
-  await hub.fill({ name: "plant-17", prefix: "plants/17/", from_site: "data/#\n", to_site: "orders/#" });
+  await hub.fill({ name: "plant-17", prefix: "plants/17/", from_site: "data/#\n", to_site: "orders/#", ceiling_to: "news" });
   await inspect(page, shots, "site-invite-en");
   // The default choice, TLS, is rejected because the listener's certificate is for another host name.
   page.expectRefusal("/sites", 400);
@@ -82,7 +83,14 @@ async function invitation({ page, A, A_MQTT, restA, shots }, site) {
   await inspect(page, shots, "site-edit-en");
   await hub.confirmed("Save");
   await hub.toast("Saved");
-  await plant.see("main", "alarms/#");
+  await hub.see(".sites tr", "awaits approval");
+  await plant.see(".notice", "to send alarms/# data/#");
+  await inBothLanguages(site.page, shots, "site-approval", "超出了上限");
+  await plant.button("Approve").click();
+  await plant.confirmed("Approve");
+  await plant.toast("Approved");
+  await plant.see(".crossing", /Topics to Send\s*alarms\/# data\/#/);
+  await hub.gone(".sites tr", "awaits approval");
   assert.equal((await restA("GET", "/sites")).data[0].max_age_s, 600);
 
   await hub.button("New token plant-17").click();

@@ -177,6 +177,15 @@ fn of_state(common: &Common, state: &LinkState, known: &Wanted, wanted: &mut Wan
         let broken = region::status::alarm(common, state, is_down);
         wanted.extend(broken.map(|it| (AlarmKind::Region.name_for(&link), it.to_string())));
     }
+    if enabled && common.ports.leader.leading() {
+        let config = state.entry.read().config.clone();
+        let pending = crate::mqtt_link::site::pending_edit(common, &config);
+        // An active alarm keeps its text, so it leaves out the filters, which the hub may change.
+        wanted
+            .extend(pending.map(|it| {
+                (AlarmKind::LinkApproval.name_for(&link), it.word.sentence().to_owned())
+            }));
+    }
     // The copies of a disabled link grow old too.
     let stale = region::status::stale_logins(common, state);
     wanted.extend(stale.map(|it| (AlarmKind::LoginsStale.name_for(&link), it.to_string())));
@@ -274,6 +283,7 @@ fn changes(known: &Wanted, wanted: &Wanted, node: u64) -> Vec<Command> {
 fn reason(name: &str) -> &'static str {
     let reasons = [
         (AlarmKind::LinkBacklog, "backlog"),
+        (AlarmKind::LinkApproval, "edit_needs_approval"),
         (AlarmKind::LinkVolume, "volume_used_up"),
         (AlarmKind::LinkRejected, "inbound_unusable"),
         (AlarmKind::LoginsStale, "logins_stale"),

@@ -4,6 +4,7 @@
 //! The node that has a site's session receives its reports and sends it the whole cluster's demand.
 
 mod demand;
+pub(crate) mod edits;
 mod subacks;
 
 use std::collections::{BTreeMap, HashMap};
@@ -14,14 +15,14 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use spanmq_clock::wall_ms;
-use spanmq_link_protocol::hub::{SiteBacklog, SiteHealth, SiteReport};
+use spanmq_link_protocol::config::SiteDirection;
+use spanmq_link_protocol::hub::{SiteBacklog, SiteHealth, SiteReport, Unapproved};
 use spanmq_sites::{Site, login_name};
 use spanmq_state::State;
 use spanmq_supervisor::Supervisor;
 use tokio::sync::Notify;
 
 use crate::context::Common;
-use crate::nodes;
 use crate::subacks::Coverage;
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -40,6 +41,8 @@ pub struct ReportedState {
     pub health: SiteHealth,
     /// The last edit of its topics that the site has applied.
     pub edited_ms: Option<u64>,
+    /// The edit that awaits the approval of the site's operator.
+    pub unapproved: Option<Unapproved>,
     /// When the hub received the report, in Unix milliseconds.
     pub at_ms: u64,
 }
@@ -89,27 +92,23 @@ impl Hub {
         hub
     }
 
-    /// Records a report that a site has published, and returns it. A malformed report is
-    /// ignored.
-    pub(crate) fn reported(
-        &self,
-        site: &str,
-        connection: u64,
-        payload: &[u8],
-    ) -> Option<ReportedState> {
-        let SiteReport { backlog, on_demand, health, edited_ms } = nodes::parse(payload)?;
+    /// Records a report that a site has published. Returns whether it is the first on its connection.
+    pub(crate) fn reported(&self, site: &str, connection: u64, report: SiteReport) -> bool {
+        let SiteReport { backlog, on_demand, health, edited_ms, mut unapproved, .. } = report;
+        unapproved.iter_mut().for_each(|it| it.directions.truncate(SiteDirection::ALL.len()));
         let (mut sites, connection) = (self.sites.lock(), Some(connection));
-        let last_sent =
-            sites.remove(site).filter(|it| it.connection == connection).and_then(|it| it.last_sent);
-        let last = ReportedState { backlog, health: health.checked(), edited_ms, at_ms: wall_ms() };
+        let known = sites.remove(site).filter(|it| it.connection == connection);
+        let (is_first, last_sent) = (known.is_none(), known.and_then(|it| it.last_sent));
+        let (health, at_ms) = (health.checked(), wall_ms());
+        let last = ReportedState { backlog, health, edited_ms, unapproved, at_ms };
         sites.insert(
             site.to_owned(),
-            Reporter { connection, last: last.clone(), is_on_demand: on_demand, last_sent },
+            Reporter { connection, last, is_on_demand: on_demand, last_sent },
         );
         if on_demand {
             self.has_new_site.notify_one();
         }
-        Some(last)
+        is_first
     }
 
     pub(crate) fn closed(&self, connection: u64) {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use spanmq_link_protocol::control::Control;
-use spanmq_link_protocol::topics::site_control;
-use spanmq_sites::{Site, login_name};
+use spanmq_link_protocol::hub::SiteReport;
+use spanmq_sites::login_name;
 
-use crate::hub::ReportedState;
+use crate::hub::{ReportedState, edits};
 use crate::mqtt_link::{runner_requests, site};
 use crate::nodes::{self, Kind, json};
 use crate::order::{Front, values};
@@ -78,25 +78,20 @@ impl Linking {
         }
         if let Some(Control::Trace { id, news }) = Control::parse(payload) {
             self.registry.inbox.push(client_id, id, news);
-        } else if let Some(report) = self.hub.reported(site, client.connection, payload) {
+        } else if let Some(report) = nodes::parse::<SiteReport>(payload) {
+            let is_first = self.hub.reported(site, client.connection, report.clone());
             self.registry.sources.reported(client_id, report.backlog.messages);
-            self.send_edit(site.to_owned(), report.edited_ms);
+            // The caller is a worker, which must not wait for the replicated state.
+            let (hub, first_of) = (self.hub.clone(), is_first.then_some(client.connection));
+            self.runtime.spawn(edits::answer(
+                self.common.clone(),
+                hub,
+                site.to_owned(),
+                report,
+                first_of,
+            ));
         }
         true
-    }
-
-    /// Sends a site the topics that this hub has set for it, unless it has applied them.
-    fn send_edit(&self, site: String, applied_ms: Option<u64>) {
-        let ports = self.common.ports.clone();
-        // The caller is a worker, which must not wait for the replicated state.
-        self.runtime.spawn(async move {
-            if let Some(edit) =
-                ports.cluster.get(|it| Site::find(it, &site)?.edit_after(applied_ms))
-            {
-                let payload = Control::Edit(edit).encode().into();
-                ports.publish.answer(site_control(&site), Bytes::new(), payload).await;
-            }
-        });
     }
 
     /// Notes whether this node's disk is full, for a site's report to its hub.

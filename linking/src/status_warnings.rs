@@ -50,6 +50,9 @@ impl Linking {
             found.push(Warning { reason, speaker: None });
         }
         found.extend(state.warnings.lock().all().map(|reason| Warning { reason, speaker: None }));
+        let config = state.entry.read().config.clone();
+        let pending = crate::mqtt_link::site::pending_edit(&self.common, &config);
+        found.extend(pending.map(|reason| Warning { reason, speaker: None }));
         let of_region = region::status::warnings(&self.common, &state);
         found.extend(of_region.into_iter().map(|reason| Warning { reason, speaker: None }));
         let used_up = state.used_up_volume().map(|volume| cap::used_up(&volume));

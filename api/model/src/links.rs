@@ -73,7 +73,7 @@ pub struct LinkBody {
     pub send: Option<Vec<String>>,
     /// Settings for `protocol = mqtt`: `version`, `bridge`, `retain`, `keepalive`,
     /// `session_expiry`, `max_subscriptions`, `websocket_path`, `on_demand`, `follow_hub`,
-    /// `state_topic`.
+    /// `ceiling`, `state_topic`. An update without `ceiling` keeps the stored one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mqtt: Option<serde_json::Value>,
     /// Settings for `protocol = http`: `method`, `headers`, `body`, `payload_encoding`,
@@ -171,6 +171,10 @@ pub struct LinkView {
     /// With `region`: its state. Absent while the link is disabled or no leader responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region_status: Option<crate::RegionStatus>,
+    /// At a site: the filters that the hub asks for beyond `mqtt.ceiling`, until they are approved. A
+    /// direction that needs no approval has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_edit: Option<crate::SiteFilters>,
     /// Warnings about unsafe or questionable settings, and about problems that the nodes observe.
     pub warnings: Vec<LinkWarning>,
     /// Number of routes learnt from the remote. The link's metrics show the same number.

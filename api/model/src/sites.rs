@@ -3,7 +3,17 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::Secret;
+use crate::{LinkWarning, Secret};
+
+/// Topic filters for each direction between a hub and a site, without the prefix.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct SiteFilters {
+    /// Filters of the messages that the site receives.
+    pub to_site: Vec<String>,
+    /// Filters of the messages that the site sends.
+    pub from_site: Vec<String>,
+}
 
 /// An invitation to issue. With `replace`, absent settings are copied from the previous invitation.
 #[derive(Debug, Clone, Default, Deserialize, ToSchema)]
@@ -15,6 +25,8 @@ pub struct NewInvitation {
     pub to_site: Option<Vec<String>>,
     /// Topic filters that the site sends.
     pub from_site: Option<Vec<String>>,
+    /// Further filters that later edits may use without the approval of the site's operator. Default: none.
+    pub ceiling: Option<SiteFilters>,
     /// Prefix of the site's topics at the hub, such as `plants/17/`. Default: none.
     pub prefix: Option<String>,
     /// Whether the site keeps copies of the retained messages of `to_site`. Default: false.
@@ -179,6 +191,35 @@ pub struct AcceptInvitation {
     pub cacert: Option<String>,
 }
 
+/// An invitation to inspect.
+#[derive(Debug, Clone, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InspectInvitation {
+    /// The invitation token.
+    #[schema(value_type = String)]
+    pub token: Secret,
+}
+
+/// What a cluster grants by accepting an invitation.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct InvitationView {
+    /// Name of the cluster that has issued it.
+    pub hub: String,
+    /// The addresses that the link connects to.
+    pub server: String,
+    /// Whether the link uses TLS.
+    pub tls: bool,
+    /// Topic filters that this cluster receives.
+    pub to_site: Vec<String>,
+    /// Topic filters that this cluster sends.
+    pub from_site: Vec<String>,
+    /// The filters up to which the hub can change those without approval. Absent for a cluster link.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ceiling: Option<SiteFilters>,
+    /// Whether the other side may continue its traces here.
+    pub allow_trace: bool,
+}
+
 /// The status of a site at its hub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -236,8 +277,18 @@ pub struct SiteView {
     pub max_age_s: Option<u32>,
     /// Whether the site may continue its traces at the hub.
     pub allow_trace: bool,
-    /// Whether the site has not reported that it uses the present topics. The hub enforces them anyway.
+    /// Whether the site has not reported that it uses the present topics.
     pub edit_pending: bool,
+    /// The filters up to which an edit needs no approval at the site. Absent if it has no ceiling.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ceiling: Option<SiteFilters>,
+    /// The directions, `to_site` or `from_site`, that await the approval of the site's operator.
+    pub awaits_approval: Vec<String>,
+    /// The filters that are in force meanwhile. Absent if they are `to_site` and `from_site`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub in_force: Option<SiteFilters>,
+    /// A warning `edit_needs_approval` for each of those directions.
+    pub warnings: Vec<LinkWarning>,
     /// Whether the site has yet to take new certificates or a new login.
     pub rotation_pending: bool,
     /// The backlog that the site last reported. Absent if it has not reported since the hub

@@ -179,8 +179,8 @@ fn site_accepts_reports_and_follows_an_edit_if_it_or_its_hub_runs_the_release() 
     beside_the_release(["hub", "plant"], |hub, plant| {
         accept(plant, &invite(hub, "plant --to-site a/# --from-site up/#")?)?;
         running(plant, "hub")?;
-        link(hub, "edit-site plant --to-site b/#", 0)?;
-        link_becomes(plant, "hub", |it| it["topics"] == json!(["b/#"]))?;
+        link(hub, "edit-site plant --to-site a/b/#", 0)?;
+        link_becomes(plant, "hub", |it| it["topics"] == json!(["a/b/#"]))?;
         eventually(WAIT_TIMEOUT, || {
             let site = hub.nodes[0].rest().get("/sites")?.expect(200)?["data"][0].take();
             let has_version = site["health"]["version"].as_str().is_some_and(|it| !it.is_empty());

@@ -1,7 +1,7 @@
 /** REST calls and types for a hub's sites and their invitations. */
 import { call } from "./client";
 import type { Call, PageQuery } from "./endpoints";
-import type { Link, Page } from "./types";
+import type { Link, Page, SiteFilters } from "./types";
 
 /** The maximum number of sites of a hub, so one request returns them all. */
 export const SITES_MAX = 10_000;
@@ -27,6 +27,12 @@ export interface Site {
   allow_trace: boolean;
   /** The site has not reported that it uses the present topics. */
   edit_pending: boolean;
+  /** The directions that await the approval of the site's operator. */
+  awaits_approval: (keyof SiteFilters)[];
+  /** The filters in force meanwhile. */
+  in_force?: SiteFilters;
+  /** The filters up to which an edit needs no approval. */
+  ceiling?: SiteFilters;
   rotation_pending?: boolean;
   /** The backlog at the site, as last reported by the site. */
   backlog?: { messages: number; bytes: number; lag_ms: number; reported_at: string };
@@ -44,11 +50,22 @@ export interface IssuedForCluster {
   expires_at: string;
 }
 
+/** What accepting a token grants. */
+export interface Inspected extends SiteFilters {
+  hub: string;
+  server: string;
+  tls: boolean;
+  ceiling?: SiteFilters;
+  allow_trace: boolean;
+}
+
 export const sites = {
   list: (query: PageQuery, o: Call) => call<Page<Site>>("/sites", { ...o, query }),
   invite: (body: Record<string, unknown>) => call<Issued>("/sites", { method: "POST", body }),
   inviteCluster: (body: Record<string, unknown>) => call<IssuedForCluster>("/cluster/invitations", { method: "POST", body }),
   edit: (name: string, body: Record<string, unknown>) => call<Site>(`/sites/${encodeURIComponent(name)}`, { method: "PUT", body }),
   revoke: (name: string) => call<void>(`/sites/${encodeURIComponent(name)}`, { method: "DELETE" }),
+  inspect: (token: string, o: Call) => call<Inspected>("/cluster/invitation/inspect", { ...o, method: "POST", body: { token } }),
+  approve: (link: string, body: Partial<SiteFilters>) => call<Link>(`/cluster/links/link/${encodeURIComponent(link)}/approve`, { method: "POST", body }),
   accept: (body: { token: string; name: string | undefined; server: string | undefined }) => call<Link>("/cluster/invitation", { method: "POST", body }),
 };

@@ -58,6 +58,12 @@ export interface RetainedSync {
 }
 
 /** A link's configuration together with its status. */
+/** Filters for each direction between a hub and a site. */
+export interface SiteFilters {
+  to_site: string[];
+  from_site: string[];
+}
+
 export interface Link {
   name: string;
   enable: boolean;
@@ -76,7 +82,9 @@ export interface Link {
   compression?: string;
   classes?: TrafficClass[];
   cap?: { rate?: string; volume?: string; reset_day?: number };
-  mqtt?: Record<string, unknown>;
+  mqtt?: Record<string, unknown> & { ceiling?: SiteFilters };
+  /** At a site: what the hub asks for beyond the ceiling. */
+  pending_edit?: SiteFilters;
   session?: LinkSession;
   retained_sync?: RetainedSync;
   region?: Region;

@@ -314,6 +314,10 @@ export const REASONS: Record<string, Entry> = {
     en: ["The remote sends no retained messages for filters with wildcards, so only topics that are known here are synced.", "Add each retained topic to the link's `topics` by its full name, without wildcards."],
     zh: ["远程不为含通配符的过滤器发送保留消息，因此只同步本集群已知的主题。", "请在接收主题中逐个列出保留消息的主题名。"],
   },
+  edit_needs_approval: {
+    en: ["The hub asks for topics beyond this site's ceiling. That direction keeps its former filters until you approve.", "If the hub may use these topics, approve them. Otherwise ask its operator to take the edit back."],
+    zh: ["中心要求的主题超出了本站点的上限。在您批准之前，该方向继续使用原有的过滤器。", "若允许中心使用这些主题，请批准；否则请让中心的管理员撤回修改。"],
+  },
   retained_not_synced: {
     en: ["Retained messages in this cluster match the link's topics, but the link does not sync retained messages.", "Live messages cross as usual. If both sides should have the same retained messages, set retained = sync; otherwise no action is needed."],
     zh: ["本集群有与该连接的主题匹配的保留消息，但该连接不同步保留消息。", "实时消息照常传输。若希望两端的保留消息一致，请设置 retained = sync；否则无需处理。"],

@@ -9,7 +9,7 @@ export interface Cause {
   nodes: string[];
 }
 
-const linkOf = (alarm: Alarm) => /^cluster_link(?:_replication|_backlog|_volume|_rejected|_region|_logins_stale)?:(.+)$/.exec(alarm.name)?.[1];
+const linkOf = (alarm: Alarm) => /^cluster_link(?:_replication|_backlog|_volume|_rejected|_approval|_region|_logins_stale)?:(.+)$/.exec(alarm.name)?.[1];
 const startOf = (alarm: Alarm) => alarm.activate_at ?? "";
 
 /** The key to group by. For link alarms it omits the detail in parentheses, such as a host or an error number. */

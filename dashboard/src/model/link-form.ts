@@ -195,6 +195,7 @@ const READ_ONLY = [
   "session",
   "retained_sync",
   "region_status",
+  "pending_edit",
   "warnings",
   "revision",
   "paused",

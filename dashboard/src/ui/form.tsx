@@ -32,12 +32,14 @@ interface Props<N extends string> {
   /** Errors thrown by this handler are shown below the fields. */
   onSubmit: (values: Record<N, string>) => Promise<unknown> | void;
   onEdit?: () => void;
+  /** Shown below the fields. */
+  summary?: (values: Record<N, string>) => Children;
   writes?: boolean;
   /** Additional buttons, shown before the submit button. */
   children?: Children;
 }
 
-export function Form<N extends string>({ fields, submit, onSubmit, onEdit, writes = false, children }: Props<N>) {
+export function Form<N extends string>({ fields, submit, onSubmit, onEdit, summary, writes = false, children }: Props<N>) {
   const [typed, setTyped] = useState<Record<string, string>>({});
   const [wrong, setWrong] = useState<Complaint[]>([]);
   const [{ busy, error }, setCall] = useState<{ busy: boolean; error?: unknown }>({ busy: false });
@@ -77,6 +79,7 @@ export function Form<N extends string>({ fields, submit, onSubmit, onEdit, write
           {(wiring) => <Control spec={spec} wiring={wiring} value={values[spec.name]} onInput={(value) => edit(spec.name, value)} />}
         </Field>
       ))}
+      {summary?.(values)}
       {error ? (
         <p class="complaint wide" role="alert">
           {sayError(error)}

@@ -8,6 +8,8 @@ use std::num::NonZeroU16;
 use serde::{Deserialize, Serialize};
 use spanmq_trace::{Page, Selector};
 
+use crate::config::SiteTopics;
+
 /// The CONNACK user property with which a cluster announces that it reads control messages.
 pub const CONTROL_OFFER: (&str, &str) = ("spanmq-control", "1");
 /// The packet ID of a site's subscription to the control messages of its hub.
@@ -57,6 +59,9 @@ pub struct HubEdit {
     /// site does not go back that far, because 0.4.0 has stored the edit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<FormerTopics>,
+    /// The topics that the hub keeps in force while a direction awaits approval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_force: Option<SiteTopics>,
 }
 
 /// The topics that a hub had set for a site.
@@ -89,6 +94,12 @@ impl Renewal {
     pub fn login_only(&self) -> Option<Self> {
         let trust = self.kept_trust.clone()?;
         Some(Self { key: self.key.clone(), trust, authorities: None, kept_trust: None })
+    }
+}
+
+impl FormerTopics {
+    pub fn topics(&self) -> SiteTopics {
+        SiteTopics { to_site: self.to_site.clone(), from_site: self.from_site.clone() }
     }
 }
 

@@ -6,7 +6,7 @@
 
 mod report;
 
-pub use report::{Reporting, SiteBacklog, SiteHealth, SiteReport};
+pub use report::{Reporting, SiteBacklog, SiteHealth, SiteReport, Unapproved};
 
 use std::collections::{BTreeMap, BTreeSet};
 

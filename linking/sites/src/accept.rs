@@ -1,20 +1,15 @@
 //! Accepting an invitation at a site: creates or updates the site's link to the hub.
 
-use serde_json::{Value, json};
+use serde_json::json;
 use spanmq_link_protocol::config::{
-    LinkConfig, ParseContext, PathBase, Reveal, all_errors_text, merge, parse_create, parse_stored,
+    LinkConfig, ParseContext, PathBase, Reveal, all_errors_text, merge, parse_create,
 };
-use spanmq_link_protocol::control::HubEdit;
 use spanmq_link_protocol::retained::initial;
-use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, Revision, State};
 
+use crate::edit::{first_settings, put};
+use crate::stored::links;
 use crate::{Identity, Invitation, Invitee, Password, old_forms};
-
-/// The key of the replicated setting with a site's own limits. They outlast the edits that hide them.
-pub(crate) fn limits_key(link: &LinkConfig) -> String {
-    format!("links.limits/{}/{}", link.name, link.clientid)
-}
 
 /// The link that a site has once it has accepted an invitation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,17 +27,9 @@ impl Acceptance {
     /// The commands to propose ahead of a site's link. They make it forget the hub's earlier edits, and
     /// send the retained messages that it already has, unless retained sync does that.
     pub fn settings(&self) -> Vec<Command> {
-        let put = |(key, value): (String, Option<&str>)| {
-            Command::Cluster(ClusterCommand::PutSetting {
-                key: key.into(),
-                value: value.map(Into::into),
-            })
-        };
-        let initial =
-            (!self.link.syncs_retained).then(|| (initial::key(&self.link), Some(initial::PENDING)));
-        let all = [(HubEdit::key(&self.link), None), (limits_key(&self.link), None)]
-            .into_iter()
-            .chain(initial);
+        let pending = Some(initial::PENDING.to_owned());
+        let initial = (!self.link.syncs_retained).then(|| (initial::key(&self.link), pending));
+        let all = first_settings(&self.link).into_iter().chain(initial);
         all.filter(|_| self.is_change && !self.link.is_cluster_link()).map(put).collect()
     }
 }
@@ -187,36 +174,6 @@ impl Invitation {
         parse_create(&body, ParseContext { local_cluster: &site.name })
             .map_err(|errors| all_errors_text(&errors, PathBase::Create))
     }
-}
-
-pub(crate) fn links<'a>(
-    state: &'a State,
-    own: &'a Identity,
-) -> impl Iterator<Item = (LinkConfig, Revision)> + 'a {
-    state.links().list().filter_map(|stored| {
-        let json = serde_json::from_str(stored.config.reveal()).ok()?;
-        let link = parse_stored(&json, ParseContext { local_cluster: &own.name }).ok()?;
-        Some((LinkConfig { enable: stored.enable, ..link }, stored.revision))
-    })
-}
-
-/// This cluster, and its link `name` with its revision.
-pub(crate) fn stored_link(state: &State, name: &str) -> Option<(Identity, LinkConfig, Revision)> {
-    let own = Identity::of(state)?;
-    let (link, revision) = links(state, &own).find(|(link, _)| link.name == name)?;
-    Some((own, link, revision))
-}
-
-/// `link` with a merge patch applied.
-pub(crate) fn patched(
-    link: &LinkConfig,
-    patch: &Value,
-    own: &Identity,
-) -> Result<LinkConfig, String> {
-    let mut body = link.to_json(Reveal::Stored);
-    merge(&mut body, patch);
-    parse_create(&body, ParseContext { local_cluster: &own.name })
-        .map_err(|errors| all_errors_text(&errors, PathBase::Create))
 }
 
 pub(crate) fn password(link: &LinkConfig) -> Option<Password<'_>> {

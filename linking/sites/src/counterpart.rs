@@ -5,7 +5,7 @@ use spanmq_link_protocol::config::Reveal;
 use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, State};
 
-use crate::accept::links;
+use crate::stored::links;
 use crate::{Acceptance, Identity, Invitation, Invitee, NotAcceptable, Site, Terms};
 
 impl Terms {

@@ -5,8 +5,12 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod accept;
+mod approval;
+#[cfg(test)]
+mod ceiling_tests;
 mod counterpart;
 mod edit;
+mod filters;
 mod invitation;
 mod invitee;
 mod old_forms;
@@ -18,12 +22,13 @@ mod renewal;
 mod renewal_tests;
 mod self_signed;
 mod site;
+mod stored;
 mod terms;
 #[cfg(test)]
 mod tests;
 
 pub use accept::{Acceptance, NotAcceptable};
-pub use edit::follow_edit;
+pub use edit::{Followed, NotApproved, PendingEdit, approve_edit, ceiling_here, follow_edit};
 pub use invitation::{BadToken, Invitation};
 pub use invitee::Invitee;
 pub use password::Password;

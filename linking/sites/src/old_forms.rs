@@ -22,7 +22,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::accept::patched;
+    use crate::stored::patched;
     use crate::{Identity, Invitation, Site, Terms};
 
     /// Issued by 0.4.0.

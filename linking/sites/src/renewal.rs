@@ -9,7 +9,8 @@ use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::control::Renewal;
 use spanmq_state::{Revision, State};
 
-use crate::accept::{password, patched, stored_link};
+use crate::accept::password;
+use crate::stored::{patched, stored_link};
 use crate::terms::pem;
 use crate::{SelfSigned, Site, Terms, digest};
 

@@ -37,7 +37,7 @@ fn ca_file_confirms_new_trust_only_at_a_site_of_one_node() {
     let invitation = Invitation::issue(&hub, "a", terms.clone(), 1, [0; 24]).unwrap();
     let link = invitation.accept(&state, None).unwrap().link;
     let patch = json!({ "ssl": { "cacertfile": "/etc/roots.pem" } });
-    let link = accept::patched(&link, &patch, &Identity::of(&state).unwrap()).unwrap();
+    let link = stored::patched(&link, &patch, &Identity::of(&state).unwrap()).unwrap();
     let spec = LinkSpec {
         name: link.name.as_str().into(),
         server: link.server.as_text().into(),

@@ -1,6 +1,7 @@
 //! The hub's record of a site, and the decision whether to admit the site's login.
 
 use serde::{Deserialize, Serialize};
+use spanmq_link_protocol::config::SiteTopics;
 use spanmq_link_protocol::control::{FormerTopics, HubEdit};
 use spanmq_state::command::AccessCommand;
 use spanmq_state::{AccessKind, AccessRecord, Revision, SecretText, State};
@@ -27,6 +28,15 @@ pub struct Site {
     /// The topics before each edit, oldest first. A site tells its own limits from them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     former: Vec<FormerTopics>,
+    /// The site's ceiling, from its token or its last report. `None` if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ceiling: Option<SiteTopics>,
+    /// The topics in force, while a direction of the terms awaits the approval of the site's operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) held: Option<SiteTopics>,
+    /// When an approval last ended former filters that the new ones do not cover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub withdrawn_ms: Option<u64>,
     pub(crate) secret_digest: String,
     #[serde(flatten)]
     pub(crate) login: Login,
@@ -121,6 +131,9 @@ impl Site {
             edited_ms: None,
             secret_digest: digest(invitation.secret.reveal()),
             former: Vec::new(),
+            ceiling: invitation.terms.full_ceiling(),
+            held: None,
+            withdrawn_ms: None,
             login: Login::default(),
             revision: replaced.and_then(|site| site.revision),
         }
@@ -148,6 +161,7 @@ impl Site {
                 self.former.remove(1);
             }
             self.former.push(self.topics());
+            self.held = self.held_after(&terms.topics());
             self.edited_ms = Some(self.edited_ms.map_or(now_ms, |before| now_ms.max(before + 1)));
         }
         Ok(Self { terms, ..self })
@@ -161,12 +175,16 @@ impl Site {
     /// The edit to send to a site that has applied the one of `applied_ms`, if there is another.
     pub fn edit_after(&self, applied_ms: Option<u64>) -> Option<HubEdit> {
         let edited_ms = self.edited_ms.filter(|_| self.edited_ms != applied_ms)?;
+        Some(self.edit(edited_ms, applied_ms))
+    }
+
+    pub(crate) fn edit(&self, edited_ms: u64, applied_ms: Option<u64>) -> HubEdit {
         // After a restore, the site may have applied an edit that this record does not know.
         let known = self.former.iter().cloned().chain([self.topics()]);
         let former = known.rev().find(|it| it.edited_ms <= applied_ms);
         let former = former.map(|it| FormerTopics { edited_ms: applied_ms, ..it });
         let FormerTopics { to_site, from_site, .. } = self.topics();
-        Some(HubEdit { edited_ms, to_site, from_site, former })
+        HubEdit { edited_ms, to_site, from_site, former, in_force: self.held.clone() }
     }
 
     /// All invited sites and clusters.

@@ -5,13 +5,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use spanmq_access::Grant;
-use spanmq_link_protocol::config::Region;
+use spanmq_link_protocol::config::{Region, SiteTopics};
 use spanmq_link_protocol::topics::{self, site_control, site_demand, site_report};
 use spanmq_topic::{TopicFilter, union};
 
 use crate::Invitee;
+use crate::filters::joined;
 
-const FILTERS_MAX: usize = 100;
+pub(crate) const FILTERS_MAX: usize = 100;
 
 /// The part of an invitation that is not secret.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +26,9 @@ pub struct Terms {
     /// Filters of the topics that the site receives, in the site's namespace, without `prefix`.
     pub to_site: Vec<String>,
     pub from_site: Vec<String>,
+    /// Further filters that later edits may use without the approval of the site's operator.
+    #[serde(skip_serializing_if = "SiteTopics::is_empty")]
+    pub ceiling: SiteTopics,
     /// The prefix that the site's topics have at the hub.
     pub prefix: String,
     pub sync_retained: bool,
@@ -64,6 +68,8 @@ pub enum BadTerms {
     Name,
     #[error("to_site, from_site: give at least one topic filter, and at most {FILTERS_MAX} each")]
     FilterCount,
+    #[error("ceiling: give at most {FILTERS_MAX} topic filters for each direction")]
+    CeilingCount,
     #[error("{field}: {filter:?} cannot be used: {why}")]
     Filter { field: &'static str, filter: String, why: String },
     #[error("prefix: it must end with `/` and contain no wildcard, like plants/17/")]
@@ -98,6 +104,16 @@ impl Terms {
     /// Whether the site trusts the hub's self-signed certificates.
     pub fn is_pinned(&self) -> bool {
         self.server_name.as_deref() == Some(spanmq_tls::CLUSTER_NAME)
+    }
+
+    pub fn topics(&self) -> SiteTopics {
+        SiteTopics { to_site: self.to_site.clone(), from_site: self.from_site.clone() }
+    }
+
+    /// The ceiling of a site that accepts these terms. A cluster has none, because nobody edits its link.
+    pub fn full_ceiling(&self) -> Option<SiteTopics> {
+        let topics = self.topics();
+        (!self.is_cluster).then(|| SiteTopics::from_fn(|it| joined(&topics[it], &self.ceiling[it])))
     }
 
     /// The `from_site` filters in the hub's namespace, that is, with `prefix`.
@@ -142,13 +158,21 @@ impl Terms {
         if !(1..=FILTERS_MAX).contains(&self.to_site.len().max(self.from_site.len())) {
             return Err(BadTerms::FilterCount);
         }
+        if self.ceiling.to_site.len().max(self.ceiling.from_site.len()) > FILTERS_MAX {
+            return Err(BadTerms::CeilingCount);
+        }
         if self.prefix.contains(['+', '#']) || self.prefix.ends_with(|last| last != '/') {
             return Err(BadTerms::Prefix);
         }
         if let Some(topic) = self.state_topic() {
             filter("state_topic", &self.prefix, topic)?;
         }
-        for (field, texts) in [("to_site", &mut self.to_site), ("from_site", &mut self.from_site)] {
+        for (field, texts) in [
+            ("to_site", &mut self.to_site),
+            ("from_site", &mut self.from_site),
+            ("ceiling.to_site", &mut self.ceiling.to_site),
+            ("ceiling.from_site", &mut self.ceiling.from_site),
+        ] {
             texts.sort();
             texts.dedup();
             let filters = texts.iter().map(|text| filter(field, &self.prefix, text));
@@ -183,6 +207,7 @@ impl Terms {
             settings["protocol"] = json!("mqtt");
             // Only MQTT 5.0 lets the hub send the site the reason for a refusal.
             settings["mqtt"] = json!({ "version": "5.0", "on_demand": self.on_demand, "state_topic": self.state_topic() });
+            settings["mqtt"]["ceiling"] = json!(self.full_ceiling());
             settings["send"] = json!(self.from_site);
             settings["remote_prefix"] = json!(Some(&self.prefix).filter(|it| !it.is_empty()));
         }

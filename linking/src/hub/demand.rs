@@ -194,7 +194,7 @@ impl Hub {
 
 fn wanted(state: &State, follower: &Follower, sites: Vec<String>) -> Vec<(String, Requested)> {
     let of_site = |name: String| {
-        let offered = Site::find(state, &name)?.terms.sent_at_hub();
+        let offered = Site::find(state, &name)?.admitted().sent_at_hub();
         let wanted = demand_for(&follower.subscribers, &name, &offered);
         Some((name, Requested { offered, wanted }))
     };

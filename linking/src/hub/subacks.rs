@@ -101,5 +101,5 @@ fn asked(LocalSubscription { filter, source }: LocalSubscription) -> Asked {
 fn offered(state: &State) -> Vec<TopicFilter> {
     let sites = Site::names(state).filter_map(|name| Site::find(state, name));
     let on_demand = sites.filter(|site| site.terms.on_demand);
-    coarse_filters(on_demand.flat_map(|site| site.terms.sent_at_hub()))
+    coarse_filters(on_demand.flat_map(|site| site.admitted().sent_at_hub()))
 }

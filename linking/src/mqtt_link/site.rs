@@ -10,16 +10,17 @@ use futures_util::future::join_all;
 use futures_util::{Stream, stream};
 use serde::{Deserialize, Serialize};
 use spanmq_clock::expiry_clock_ms;
+use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::control::{Control, HubEdit};
 use spanmq_link_protocol::hub::{Reporting, SiteBacklog, SiteDemand, SiteHealth, SiteReport};
-use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::reason::{Reason, ReasonWord, bounded};
 use spanmq_link_protocol::topics::{site_of, site_report};
-use spanmq_sites::follow_edit;
+use spanmq_sites::{Followed, PendingEdit, follow_edit};
 use spanmq_state::command::LinkCommand;
 use spanmq_state::{AlarmKind, Command};
 
 use crate::buffer::is_late;
-use crate::context::LinkContext;
+use crate::context::{Common, LinkContext};
 use crate::nodes::{self, Kind};
 use crate::registry::{LinkState, Registry};
 use crate::spec::link_spec;
@@ -87,7 +88,16 @@ async fn report(LinkContext { common, link, state, .. }: &LinkContext) -> SiteRe
     };
     let key = HubEdit::key(link);
     let edited_ms = common.ports.cluster.get(|it| it.cluster().setting(&key)?.value.parse().ok());
-    SiteReport { backlog, on_demand: link.sends_on_demand(), health, edited_ms }
+    let unapproved = common.ports.cluster.get(|it| PendingEdit::of(it, link)).map(|it| it.report());
+    let ceiling = link.mqtt.as_ref().and_then(|mqtt| mqtt.ceiling.clone());
+    SiteReport {
+        backlog,
+        on_demand: link.sends_on_demand(),
+        health,
+        edited_ms,
+        ceiling,
+        unapproved,
+    }
 }
 
 /// Yields the topic and payload of each report to the hub. Runs for one connection, and yields the
@@ -165,21 +175,40 @@ pub(super) async fn on_control(context: &LinkContext, payload: &[u8]) -> Result<
     Ok(())
 }
 
-/// Stores the link with the hub's topics, which restarts it.
+/// The warning about an edit of the hub that awaits approval.
+pub(crate) fn pending_edit(common: &Common, link: &LinkConfig) -> Option<Reason> {
+    site_of(&link.clientid)?;
+    let pending = common.ports.cluster.get(|state| PendingEdit::of(state, link))?;
+    Some(Reason::with_detail(ReasonWord::EditNeedsApproval, &pending.describe()))
+}
+
+/// Stores the link with those of the hub's topics that its ceiling allows. A change restarts it.
 async fn apply_edit(
     LinkContext { common, link, .. }: &LinkContext,
     edit: &HubEdit,
 ) -> Result<(), Reason> {
-    let (name, HubEdit { to_site, from_site, .. }) = (&link.name, edit);
-    let (edited, settings) = match common.ports.cluster.get(|it| follow_edit(it, name, edit)) {
-        Ok(Some(edited)) => edited,
+    let name = &link.name;
+    let followed = common.ports.cluster.get(|it| follow_edit(it, name, edit));
+    let Followed { link: edited, settings, pending } = match followed {
+        Ok(Some(followed)) => followed,
         Ok(None) => return Ok(()),
         Err(error) => {
             tracing::warn!(link = name, error, "the topics that the hub has set cannot be used");
             return Ok(());
         }
     };
-    tracing::info!(link = name, ?to_site, ?from_site, "the hub has changed this site's topics");
+    match pending.map(|it| bounded(&it.describe())) {
+        Some(asked) => tracing::warn!(link = name, asked, "the hub's edit awaits your approval"),
+        None => {
+            let HubEdit { to_site, from_site, .. } = edit;
+            tracing::info!(
+                link = name,
+                ?to_site,
+                ?from_site,
+                "the hub has changed this site's topics"
+            );
+        }
+    }
     let update = Command::Link(LinkCommand::Update { spec: link_spec(&edited), expected: None });
     let commands = settings.into_iter().chain([update]).collect();
     common

@@ -89,10 +89,15 @@ fn is_valid(id: &str, Selector { client, topic, .. }: &Selector) -> bool {
 
 /// Records why this cluster does not get the messages of these topics from the remote, if so.
 async fn explain(common: &Common, remote: &Remote, trace: &Trace, topics: Vec<String>) {
+    // A hub must not learn which topics beyond the ceiling have subscribers at a site.
+    let is_of_link = trace.spec.origin.is_some() && matches!(remote, Remote::Link(..));
+    let scope = trace.spec.scope.as_ref().filter(|_| is_of_link);
+    let may_tell = |topic: &str| scope.is_none_or(|all| all.iter().any(|it| matches(topic, it)));
     let topics = topics.iter().take(TOPICS_MAX).filter(|it| it.len() <= TEXT_BYTES_MAX);
     let topics: Vec<_> = topics
         .filter(|it| check_name(it).is_ok())
         .filter_map(|it| remote.inward_topic(it))
+        .filter(|(topic, _)| may_tell(topic))
         .collect();
     // A single node keeps the routes of its clean sessions out of the replicated state.
     let InterestEvent::Snapshot(local) = common.ports.interest.follow().next().await else {

@@ -8,7 +8,7 @@ use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::control::{Control, TraceNews};
 use spanmq_link_protocol::crossing::receives;
 use spanmq_link_protocol::topics::{site_control, site_of};
-use spanmq_sites::{Site, login_name};
+use spanmq_sites::{Site, ceiling_here, login_name};
 use spanmq_topic::{intersect, matches};
 use spanmq_trace::{RemoteState, Selector};
 
@@ -56,10 +56,13 @@ impl Remote {
         }
     }
 
-    /// The topics to which its traces are limited. A linked cluster or a hub can ask for any topic.
+    /// The topics to which its traces are limited. A hub's end at the site's ceiling.
     pub(super) fn scope(&self) -> Option<Vec<String>> {
-        let Self::Site(site) = self else { return None };
-        Some([site.terms.sent_at_hub(), site.terms.received_at_hub()].concat())
+        let terms = match self {
+            Self::Link(_, link) => return ceiling_here(link),
+            Self::Site(site) => site.admitted(),
+        };
+        Some([terms.sent_at_hub(), terms.received_at_hub()].concat())
     }
 
     /// The selector to send to it. `None` if it cannot continue a trace, or has none of its topics.
@@ -99,7 +102,7 @@ impl Remote {
             Self::Link(_, link) => link.prefixes.outward(topic, None).map(Into::into),
             Self::Site(site) => {
                 let rest = topic.strip_prefix(&site.terms.prefix)?;
-                let is_received = || site.terms.to_site.iter().any(|it| matches(rest, it));
+                let is_received = || site.in_force().to_site.iter().any(|it| matches(rest, it));
                 (!site.terms.prefix.is_empty() || is_received()).then(|| topic.to_owned())
             }
         }
@@ -114,7 +117,10 @@ impl Remote {
             }
             Self::Site(site) => {
                 let rest = topic.strip_prefix(&site.terms.prefix)?;
-                Some((topic.to_owned(), site.terms.from_site.iter().any(|it| matches(rest, it))))
+                Some((
+                    topic.to_owned(),
+                    site.in_force().from_site.iter().any(|it| matches(rest, it)),
+                ))
             }
         }
     }

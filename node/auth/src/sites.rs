@@ -96,7 +96,7 @@ fn granted(site: &Site) -> Option<Authenticated> {
         principal: format!("site:user:{username}").into(),
         is_superuser: false,
         username: Some(username.into()),
-        grant: site.terms.grant(&site.name)?.into(),
+        grant: site.admitted().grant(&site.name)?.into(),
     })
 }
 
@@ -121,7 +121,7 @@ pub(crate) async fn sweep(raft: RaftNode, broker: BrokerHandle) {
 
 /// Earlier connections have the rights or the key from before a change.
 fn valid_from_ms(site: &Site) -> u64 {
-    site.edited_ms.max(site.renewed_ms()).unwrap_or(site.issued_ms)
+    site.edited_ms.max(site.withdrawn_ms).max(site.renewed_ms()).unwrap_or(site.issued_ms)
 }
 
 /// Disconnects the sites on this node whose invitation was revoked, replaced or changed. Returns `None`

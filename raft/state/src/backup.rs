@@ -67,6 +67,7 @@ pub const SETTINGS: &[(&str, Coverage)] = &[
     ("links.subscribed/*", OF_REMOTES),
     ("links.demand/*", OF_REMOTES),
     ("links.edited/*", OF_REMOTES),
+    ("links.pending/*", OF_REMOTES),
     ("links.limits/*", Coverage::Omitted("a site derives it from its link at the next edit")),
     ("links.invited/*", OF_REMOTES),
     ("traces/*", Coverage::Omitted("a trace ends within an hour")),

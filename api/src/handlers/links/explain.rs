@@ -166,7 +166,8 @@ fn sites(state: &State, topic: &str, has_subscriber: bool) -> Vec<SiteExplanatio
 
 fn site(state: &State, site: Site, topic: &str, has_subscriber: bool) -> Option<SiteExplanation> {
     let rest = topic.strip_prefix(&site.terms.prefix)?;
-    let [may_receive, may_send] = [&site.terms.to_site, &site.terms.from_site]
+    let in_force = site.in_force();
+    let [may_receive, may_send] = [&in_force.to_site, &in_force.from_site]
         .map(|filters| filters.iter().any(|filter| matches(rest, filter)));
     let (is_accepted, session) =
         (site.accepted_ms.is_some(), state.sessions().get(&login_name(&site.name)));

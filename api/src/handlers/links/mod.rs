@@ -3,6 +3,7 @@
 //! and metrics.
 
 mod accept;
+mod approve;
 mod events;
 mod explain;
 mod invitation;
@@ -75,6 +76,7 @@ pub(crate) fn endpoints(table: &mut Table) {
         invitation::invite,
     );
     extensions(table);
+    approve::endpoints(table);
     stuck::endpoints(table);
     emqx(table);
     document(table);

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use spanmq_api_model::{LinkListOptions, LinkOptions};
 use spanmq_link_protocol::config::{self, LinkConfig, ParseContext, Reveal, parse_stored};
 use spanmq_link_protocol::status::{Dialect, MetricsReport, ReasonReport, roll_up};
+use spanmq_sites::PendingEdit;
 use spanmq_state::Link;
 
 use super::{dialect, is_local};
@@ -150,6 +151,7 @@ fn object(
         "session": seen.session,
         "retained_sync": seen.retained_sync,
         "region_status": region,
+        "pending_edit": shared.node.get(|it| PendingEdit::of(it, &parsed)).map(|it| it.asked),
         "warnings": all_warnings(&parsed, &seen.warnings),
         "routes": learnt,
     });

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use spanmq_api_model::{LinkOptions, LinkUpdateOptions};
 use spanmq_link_protocol::config::{
     LinkConfig, ParseContext, PathBase, Reveal, ValidationError, all_errors_text, check_list,
-    first_error_text, keep_stored_secrets, parse_create, parse_update,
+    first_error_text, keep_ceiling, keep_stored_secrets, parse_create, parse_update,
 };
 use spanmq_link_protocol::status::Dialect;
 use spanmq_linking::{Linking, link_spec};
@@ -307,6 +307,7 @@ pub(super) fn with_stored_secrets(shared: &Shared, name: &str, body: &Value) -> 
     if let Some(link) = read::get(shared, name) {
         let stored = read::parsed(shared, &link)?.to_json(Reveal::Stored);
         keep_stored_secrets(&mut body, &stored);
+        keep_ceiling(&mut body, &stored);
     }
     Ok(body)
 }

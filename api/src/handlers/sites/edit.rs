@@ -1,5 +1,5 @@
 //! `PUT /sites/{name}`: changes a site's terms. The hub enforces them at once, and the site applies
-//! its new topics when it has reconnected.
+//! its new topics when it has reconnected. A direction beyond the site's ceiling awaits approval there.
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{NewSubscription, SiteChange};
@@ -23,22 +23,13 @@ pub(super) async fn edit(
     name: web::Path<String>,
     Body(change): Body<SiteChange>,
 ) -> ApiResult<HttpResponse> {
-    let state = shared.node.get(State::clone);
-    let old = Site::find(&state, &name)
-        .ok_or_else(|| ApiError::not_found(format!("Site not found: {name}")))?;
-    let former = old.terms.clone();
-    let terms = Terms {
-        to_site: change.to_site.unwrap_or(former.to_site),
-        from_site: change.from_site.unwrap_or(former.from_site),
-        max_age_s: change.max_age_s.or(former.max_age_s).filter(|it| *it > 0),
-        allow_trace: change.allow_trace.unwrap_or(former.allow_trace),
-        ..former
-    };
-    let site = old.clone().edited(terms, spanmq_mqtt::unix_ms());
-    let site = site.map_err(|error| ApiError::bad_request(error.to_string()))?;
-    // While a clone of the state exists, a write copies all access records.
-    drop(state);
-    crate::handlers::access::propose(&*shared.node, site.put()).await?;
+    let mut stored = store(&shared, &name, change.clone()).await;
+    // The site's report may have changed its record meanwhile.
+    if stored.as_ref().is_err_and(|error| error.status == 409) {
+        shared.node.barrier().await?;
+        stored = store(&shared, &name, change).await;
+    }
+    let (old, site) = stored?;
     if (site.edited_ms, site.terms.max_age_s) != (old.edited_ms, old.terms.max_age_s) {
         // A connection keeps the rights of its login, so the site must log in again.
         ask_all(&*shared.node, &Question::CatchUp).await;
@@ -50,10 +41,28 @@ pub(super) async fn edit(
     Ok(HttpResponse::Ok().json(super::view(site, None, reports.get(&*name), &state)))
 }
 
+/// Stores the change, and returns the site before and after it.
+async fn store(shared: &Shared, name: &str, change: SiteChange) -> ApiResult<(Site, Site)> {
+    let old = shared.node.get(|state| Site::find(state, name));
+    let old = old.ok_or_else(|| ApiError::not_found(format!("Site not found: {name}")))?;
+    let former = old.terms.clone();
+    let terms = Terms {
+        to_site: change.to_site.unwrap_or(former.to_site),
+        from_site: change.from_site.unwrap_or(former.from_site),
+        max_age_s: change.max_age_s.or(former.max_age_s).filter(|it| *it > 0),
+        allow_trace: change.allow_trace.unwrap_or(former.allow_trace),
+        ..former
+    };
+    let site = old.clone().edited(terms, spanmq_mqtt::unix_ms());
+    let site = site.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    crate::handlers::access::propose(&*shared.node, site.put()).await?;
+    Ok((old, site))
+}
+
 /// Reduces the site's subscriptions to its topics, because they keep filling its queue while it is
 /// away. One that is partly allowed is first replaced by that part, so that no allowed message is missed.
 async fn narrow_subscriptions(shared: &Shared, site: &Site) -> ApiResult<()> {
-    let (client_id, allowed) = (login_name(&site.name), site.terms.received_at_hub());
+    let (client_id, allowed) = (login_name(&site.name), site.admitted().received_at_hub());
     let is_allowed =
         |filter: &str| filter.starts_with(PREFIX) || allowed.iter().any(|it| is_subset(filter, it));
     let withdrawn = shared.node.get(|state| {

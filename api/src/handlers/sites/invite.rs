@@ -114,6 +114,7 @@ async fn terms(
         plaintext,
         to_site: new.to_site.unwrap_or(old.to_site),
         from_site: new.from_site.unwrap_or(old.from_site),
+        ceiling: new.ceiling.map_or(old.ceiling, super::site_topics),
         prefix: new.prefix.unwrap_or(old.prefix),
         sync_retained: new.sync_retained.unwrap_or(old.sync_retained),
         on_demand: new.on_demand.unwrap_or(old.on_demand),

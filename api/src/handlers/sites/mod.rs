@@ -8,10 +8,12 @@ use std::collections::HashMap;
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{
-    Client, IssuedInvitation, NewInvitation, SiteBacklogView, SiteChange, SiteHealthView,
-    SiteStatus, SiteView, SitesQuery,
+    Client, IssuedInvitation, LinkWarning, NewInvitation, SiteBacklogView, SiteChange, SiteFilters,
+    SiteHealthView, SiteStatus, SiteView, SitesQuery,
 };
+use spanmq_link_protocol::config::{SiteDirection, SiteTopics};
 use spanmq_link_protocol::hub::SiteHealth;
+use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_linking::ReportedState;
 use spanmq_sites::{LOGIN_PREFIX, SelfSigned, Site, login_name};
 use spanmq_state::State;
@@ -44,7 +46,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.put(
         "/sites/{name}",
-        op("sites", "Changes a site's topics or limits. The site keeps its login and its queue.")
+        op("sites", "Changes a site's topics or limits. Topics beyond the site's ceiling await its approval.")
             .body::<SiteChange>()
             .json::<SiteView>(200)
             .fails(&[404, 409, 503]),
@@ -129,6 +131,30 @@ fn health(report: &ReportedState) -> SiteHealthView {
     SiteHealthView { version, alarms, dropped, volume_used, volume_limit }
 }
 
+pub(super) fn site_topics(SiteFilters { to_site, from_site }: SiteFilters) -> SiteTopics {
+    SiteTopics { to_site, from_site }
+}
+
+pub(super) fn site_filters(SiteTopics { to_site, from_site }: SiteTopics) -> SiteFilters {
+    SiteFilters { to_site, from_site }
+}
+
+fn approval_warning(direction: SiteDirection) -> LinkWarning {
+    LinkWarning {
+        code: ReasonWord::EditNeedsApproval.as_str().to_owned(),
+        message: format!(
+            "{} goes beyond the site's ceiling, so its former filters stay in force until the site's \
+             operator approves.",
+            direction.name()
+        ),
+        advice: Some(
+            "Ask the operator to run `spanmq link approve LINK` at the site. To withdraw a topic at \
+             once, make an edit that stays within the ceiling."
+                .to_owned(),
+        ),
+    }
+}
+
 fn view(
     mut site: Site,
     client: Option<&Client>,
@@ -136,6 +162,8 @@ fn view(
     state: &State,
 ) -> SiteView {
     let edit_pending = site.edit_after(report.and_then(|it| it.edited_ms)).is_some();
+    let awaiting = site.awaiting_approval(report.and_then(|it| it.unapproved.as_ref()));
+    let in_force = Some(site.in_force()).filter(|it| *it != site.terms.topics());
     let own = SelfSigned::find(state);
     let rotation_pending = site.needs_renewal(own.as_ref());
     site.terms.authorities = site.wanted_authorities(own.as_ref());
@@ -172,6 +200,10 @@ fn view(
         max_age_s: site.terms.max_age_s,
         allow_trace: site.terms.allow_trace,
         edit_pending,
+        ceiling: site.ceiling.map(site_filters),
+        awaits_approval: awaiting.iter().map(|it| it.name().to_owned()).collect(),
+        in_force: in_force.map(site_filters),
+        warnings: awaiting.into_iter().map(approval_warning).collect(),
         rotation_pending,
         backlog: report.map(backlog),
         health: report.map(health),

@@ -184,8 +184,11 @@ fn creation(
             (LINKS, complete(link))
         }
         LinkKind::Site | LinkKind::OnDemand => {
-            let invitation =
-                json!({"name": from, "trust": "plaintext", "to_site": topics, "from_site": send});
+            // The fault that edits the site adds the filter of the ceiling.
+            let invitation = json!({
+                "name": from, "trust": "plaintext", "to_site": topics, "from_site": send,
+                "ceiling": {"to_site": ["z/#"], "from_site": ["z/#"]},
+            });
             (ACCEPT, json!({"token": invite("/sites", invitation)?}))
         }
     })

@@ -49,6 +49,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("GET /cluster/links/link/{name}/buffer/topics", "", "", 0),
     ("GET /cluster/links/link/{name}/stuck", "", "", 0),
     ("DELETE /cluster/links/link/{name}/stuck/{id}", "", "", 404),
+    ("POST /cluster/links/link/{name}/approve", "", r#"{"to_site":["t"]}"#, 409),
     ("POST /cluster/links/link/{name}/pause", "", "{}", 0),
     ("POST /cluster/links/link/{name}/resume", "", "{}", 0),
     ("GET /cluster/links/link/{name}/metrics", "", "", 0),
@@ -88,6 +89,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("DELETE /topic_samples/{id}", "", "", 0),
     // Send an invalid token, as a valid one needs a second cluster; `tests/linking/sites` has one.
     ("POST /cluster/invitation", "", r#"{"token":"none"}"#, 400),
+    ("POST /cluster/invitation/inspect", "", r#"{"token":"none"}"#, 400),
     ("GET /clients", "", "", 0),
     ("GET /clients/{clientid}", "", "", 0),
     ("GET /clients/{clientid}/subscriptions", "", "", 0),

@@ -25,7 +25,8 @@ fn is_routed(hub: &Cluster, filter: &str) -> Result<()> {
 
 #[test]
 fn site_follows_edited_topics_without_a_new_token() -> Result<()> {
-    let (hub, site, _line) = linked(2, 2, "--prefix p/a/ --from-site data/# --to-site orders/#")?;
+    let terms = "--prefix p/a/ --from-site data/# --to-site orders/# --ceiling #";
+    let (hub, site, _line) = linked(2, 2, terms)?;
     let (mut service, mut device) = (subscriber(&hub, "p/a/alarms/#")?, subscriber(&site, "news")?);
     let mut old = subscriber(&hub, "p/a/data/#")?;
     edit(&hub, "--from-site alarms/# --to-site news")?;
@@ -43,7 +44,7 @@ fn site_follows_edited_topics_without_a_new_token() -> Result<()> {
 
 #[test]
 fn site_that_is_offline_during_an_edit_keeps_its_queue_and_follows_later() -> Result<()> {
-    let (hub, site, line) = linked(1, 1, "--from-site data/# --to-site orders/#")?;
+    let (hub, site, line) = linked(1, 1, "--from-site data/# --to-site orders/# --ceiling #")?;
     let (mut service, mut device) = (subscriber(&hub, "data/#")?, subscriber(&site, "orders/#")?);
     is_routed(&hub, "orders/#")?;
     line.set(Fault::reset());
@@ -79,7 +80,8 @@ fn narrowing_the_topics_of_an_offline_site_loses_no_message_that_stays_allowed()
 fn token_still_works_after_the_hub_has_withdrawn_its_topics() -> Result<()> {
     let hub = cluster_tests::harness::links::Setup::default().start("hub", 1)?;
     let site = cluster_tests::harness::links::Setup::default().start("plant", 1)?;
-    let words = ["link", "invite", "a", "--trust", "plaintext", "--topic", "old/#"];
+    let words = "link invite a --trust plaintext --topic old/# --ceiling new/#";
+    let words = Vec::from_iter(words.split(' '));
     let (token, _) = eventually(WAIT_TIMEOUT, || on_node(&hub.nodes[0], &words, 0))?;
     edit(&hub, "--topic new/#")?;
     let mut service = subscriber(&hub, "new/#")?;
@@ -100,7 +102,7 @@ fn token_still_works_after_the_hub_has_withdrawn_its_topics() -> Result<()> {
 
 #[test]
 fn site_that_does_not_follow_its_hub_keeps_its_topics() -> Result<()> {
-    let (hub, site, _line) = linked(1, 1, "--from-site data/#")?;
+    let (hub, site, _line) = linked(1, 1, "--from-site data/# --ceiling #")?;
     let mut mqtt = site.nodes[0].rest().get("/cluster/links/hub")?.expect(200)?["mqtt"].take();
     mqtt["follow_hub"] = json!(false);
     cluster_tests::harness::links::change_link(&site, "hub", &json!({ "mqtt": mqtt }))?;
@@ -118,7 +120,7 @@ fn site_that_does_not_follow_its_hub_keeps_its_topics() -> Result<()> {
 
 #[test]
 fn edits_of_the_hub_keep_the_limits_that_the_site_has_set_itself() -> Result<()> {
-    let (hub, site, _line) = linked(1, 1, "--from-site plant/# --to-site orders/#")?;
+    let (hub, site, _line) = linked(1, 1, "--from-site plant/# --to-site orders/# --ceiling #")?;
     link(&site, "edit hub --send plant/public/#", 0, "")?;
     for (words, sent, received) in [
         ("--to-site orders/# --to-site news", "plant/public/#", "news orders/#"),

@@ -1,6 +1,7 @@
 //! A hub and the sites that it invites, with real nodes and TLS.
 
 mod applications;
+mod ceiling;
 mod demand;
 mod edits;
 mod environment;

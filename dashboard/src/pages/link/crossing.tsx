@@ -67,6 +67,8 @@ export function MqttFields(props: PartProps) {
 export function CrossingFacts({ link }: { link: Link }) {
   const all: [Key, string | false | undefined][] = [
     ["form.send", link.send?.join(" ")],
+    ["ceiling.sends", link.mqtt?.ceiling?.from_site.join(" ")],
+    ["ceiling.receives", link.mqtt?.ceiling?.to_site.join(" ")],
     ["form.local_prefix", link.local_prefix],
     ["form.remote_prefix", link.remote_prefix],
     ["form.retained", link.retained === "sync" && t("choice.true")],

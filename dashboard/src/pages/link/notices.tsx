@@ -7,6 +7,7 @@ import { linkReason, reasonTone } from "../../model/status";
 import { about, cluster } from "../../state/cluster";
 import { Notice, ReasonNotice } from "../../ui/blocks";
 import { Button, CopyButton } from "../../ui/controls";
+import { PendingEdit } from "../sites/approval";
 import { bindLink } from "./actions";
 
 interface Props {
@@ -57,6 +58,7 @@ export function OtherHalf({ link }: { link: Link }) {
 
 function Warning({ warning, link, local, onChanged }: Props & { warning: Reason }) {
   const [busy, setBusy] = useState(false);
+  if (warning.code === "edit_needs_approval" && link.pending_edit) return <PendingEdit name={link.name} asked={link.pending_edit} onChanged={onChanged} />;
   const rule = warning.code === "peer_not_bound" ? advisedRule(warning.advice) : undefined;
   const label = `bind.${rule?.field}`;
   // Leaving retained messages unsynced is the default, and often intended.

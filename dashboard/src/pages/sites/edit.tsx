@@ -14,9 +14,10 @@ export function EditDialog({ site, onSaved, onClose }: { site: Site; onSaved: ()
       wide
       onClose={onClose}
       fields={changeableFields(site)}
+      summary={() => (site.ceiling ? <p class="hint wide">{t("ceiling.of_site", { from: site.ceiling.from_site.join(" ") || "–", to: site.ceiling.to_site.join(" ") || "–" })}</p> : null)}
       onSubmit={async (values) => {
-        await sites.edit(site.name, changeableOf(values));
-        toast("good", t("sites.saved"));
+        const { awaits_approval } = await sites.edit(site.name, changeableOf(values));
+        toast("good", t(awaits_approval.length > 0 ? "sites.saved.pending" : "sites.saved"));
         onSaved();
       }}
     />

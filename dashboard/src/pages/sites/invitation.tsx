@@ -9,9 +9,11 @@ import { Button, CopyButton } from "../../ui/controls";
 import { Dialog } from "../../ui/dialog";
 import { FormDialog } from "../../ui/form";
 import type { Children } from "../../ui/icons";
+import { TokenFacts } from "./approval";
 import { changeableFields, changeableOf, daysField, flag, lines, trustFields, trustOf } from "./fields";
 
 export function InviteDialog({ former, onIssued, onClose }: { former?: Site; onIssued: (issued: Issued) => void; onClose: () => void }) {
+  const further = (direction: "from_site" | "to_site") => former?.ceiling?.[direction].filter((filter) => !former[direction].includes(filter)).join("\n");
   return (
     <FormDialog
       title={t(former ? "sites.replace" : "sites.invite")}
@@ -23,6 +25,8 @@ export function InviteDialog({ former, onIssued, onClose }: { former?: Site; onI
         { name: "name", label: "sites.name", initial: former?.name, locked: !!former, required: true, check: (name) => (/^[a-z\d][\w.-]{0,63}$/i.test(name) ? undefined : "sites.name.bad") },
         { name: "prefix", label: "sites.prefix", hint: "sites.prefix.hint", initial: former?.prefix, check: (prefix) => (isPrefix(prefix) ? undefined : "form.prefix.bad") },
         ...changeableFields(former),
+        { name: "ceiling_from", label: "ceiling.from", hint: "ceiling.hint", kind: "lines", initial: further("from_site") },
+        { name: "ceiling_to", label: "ceiling.to", hint: "ceiling.hint", kind: "lines", initial: further("to_site") },
         { name: "server", label: "sites.server", hint: "sites.server.hint", initial: former?.server },
         ...trustFields(former ? ["same"] : []),
         { name: "retained", label: "form.retained", ...flag(former?.sync_retained) },
@@ -33,7 +37,8 @@ export function InviteDialog({ former, onIssued, onClose }: { former?: Site; onI
       onSubmit={async (values) => {
         const { name, prefix, server, retained, on_demand, state_topic, days } = values;
         const terms = { prefix, server: server.trim() || undefined, sync_retained: retained === "true", on_demand: on_demand === "true", state_topic: state_topic.trim() };
-        onIssued(await sites.invite({ name, ...terms, ...changeableOf(values), ...trustOf(values), valid_s: Number(days) * 86_400, replace: !!former }));
+        const ceiling = { from_site: lines(values.ceiling_from), to_site: lines(values.ceiling_to) };
+        onIssued(await sites.invite({ name, ...terms, ceiling, ...changeableOf(values), ...trustOf(values), valid_s: Number(days) * 86_400, replace: !!former }));
       }}
     />
   );
@@ -111,6 +116,7 @@ export function AcceptDialog({ onClose }: { onClose: () => void }) {
         { name: "name", label: "form.name.mqtt", hint: "accept.name.hint" },
         { name: "server", label: "invite.server", hint: "accept.server.hint" },
       ]}
+      summary={({ token }) => <TokenFacts token={token} />}
       onSubmit={async ({ token, name, server }) => {
         const link = await sites.accept({ token: token.slice(token.indexOf("spanmq-link-")), name: name.trim() || undefined, server: server.trim() || undefined });
         guardLeaving(undefined);

@@ -22,12 +22,12 @@ const TONES = { connected: "good", disconnected: "bad", alarmed: "warn", invited
 const stateOf = (site: Site) => (isAlarmed(site) ? "alarmed" : site.status);
 
 /** A site's alarms, drops, pending edit and rotation, and used volume, each on a line of its own. */
-function reported({ health, edit_pending, rotation_pending }: Site) {
+function reported({ health, edit_pending, awaits_approval, rotation_pending }: Site) {
   const { dropped = 0, alarms = [], volume_used: used, volume_limit: limit } = health ?? {};
   const lines = [
     ...alarms.map((alarm) => <code>{alarm}</code>),
     dropped > 0 && t("sites.dropped", { count: dropped }),
-    edit_pending && t("sites.edit_pending"),
+    awaits_approval.length > 0 ? t("sites.awaits_approval") : edit_pending && t("sites.edit_pending"),
     rotation_pending && t("sites.rotation_pending"),
     used !== undefined && limit !== undefined && t("budget.used", { used: showBytes(used), limit: showBytes(limit) }),
   ].filter(Boolean);
@@ -84,7 +84,10 @@ function columns(edit: (site: Site) => void, replace: (site: Site) => void, refr
     if (!(await confirm(t("sites.revoke"), t("sites.revoke.text", { name }), t("sites.revoke"), true))) return;
     if (await attempt(() => sites.revoke(name), t("sites.revoked"))) refresh();
   };
-  const topics = (site: Site) => [...new Set([...site.from_site, ...site.to_site])].map((filter) => site.prefix + filter).join(" ");
+  const topics = (site: Site) => {
+    const { from_site, to_site } = site.in_force ?? site;
+    return [...new Set([...from_site, ...to_site])].map((filter) => site.prefix + filter).join(" ");
+  };
   const actions = (site: Site) => (
     <div class="row-actions">
       <EditButton name={site.name} onClick={() => edit(site)} />

@@ -9,6 +9,7 @@
 //! [`Reveal::Redacted`].
 
 mod cap;
+mod ceiling;
 mod change;
 mod classes;
 mod edit;
@@ -38,6 +39,7 @@ mod units;
 mod warnings;
 
 pub use cap::{Cap, Period};
+pub use ceiling::{SiteDirection, SiteTopics, keep_ceiling};
 pub use change::Restarts;
 pub use classes::{
     CLASSES_MAX, Classes, DEFAULT_CLASS, DEFAULT_PRIORITY, PRIORITIES, TrafficClass,

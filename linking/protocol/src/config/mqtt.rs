@@ -5,7 +5,7 @@ use spanmq_topic::intersect;
 
 use super::fields::Fields;
 use super::protocol::Protocol;
-use super::{Prefixes, Span, TopicList, ValidationError};
+use super::{Prefixes, SiteTopics, Span, TopicList, ValidationError};
 use crate::topics::{may_cross, may_leave};
 
 /// The `send` filters and the `mqtt` section of a link with `protocol = mqtt`.
@@ -33,6 +33,8 @@ pub struct MqttOptions {
     pub on_demand: bool,
     /// At a site, apply the hub's changes of the site's topics. Default: true.
     pub follow_hub: bool,
+    /// At a site, the topics up to which the hub's changes need no approval. Default: any.
+    pub ceiling: Option<SiteTopics>,
     /// The topic, below `remote_prefix`, on which the remote retains `1` while the link is
     /// connected, and otherwise `0`. Default: none.
     pub state_topic: Option<String>,
@@ -69,6 +71,7 @@ impl Default for MqttOptions {
             websocket_path: None,
             on_demand: false,
             follow_hub: true,
+            ceiling: None,
             state_topic: None,
         }
     }
@@ -116,6 +119,9 @@ impl MqttOptions {
         }
         if !self.follow_hub {
             out["follow_hub"] = json!(false);
+        }
+        if let Some(ceiling) = &self.ceiling {
+            out["ceiling"] = json!(ceiling);
         }
         if self.on_demand {
             out["on_demand"] = json!(true);
@@ -214,6 +220,7 @@ fn read_section(fields: &mut Fields<'_, '_>) -> MqttOptions {
         websocket_path,
         on_demand: fields.flag("on_demand").unwrap_or(defaults.on_demand),
         follow_hub: fields.flag("follow_hub").unwrap_or(defaults.follow_hub),
+        ceiling: fields.object("ceiling", SiteTopics::read),
     }
 }
 

@@ -13,7 +13,8 @@ use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
 
 /// Read-only fields of API responses. They are ignored if a client sends them back.
-const READ_ONLY: [&str; 15] = [
+const READ_ONLY: [&str; 16] = [
+    "pending_edit",
     "region_status",
     "session",
     "retained_sync",
@@ -92,6 +93,7 @@ pub fn parse_update(
     let mut body = body.clone();
     let old = stored.to_json(Reveal::Stored);
     keep_stored_secrets(&mut body, &old);
+    super::keep_ceiling(&mut body, &old);
     if let Value::Object(fields) = &mut body {
         prefer_changed_limits(fields, &old);
         fields.insert("name".into(), stored.name.clone().into());

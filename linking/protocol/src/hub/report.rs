@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::{SiteDirection, SiteTopics};
+
 /// The pause before a report of a large change, and of a small one. Reports cost a site's bandwidth.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 /// Limits on what a hub keeps of a report.
@@ -72,6 +74,18 @@ pub struct SiteReport {
     /// The hub's last edit of the site's topics that the site has applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub edited_ms: Option<u64>,
+    /// The link's `mqtt.ceiling`. A change of it restarts the connection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ceiling: Option<SiteTopics>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unapproved: Option<Unapproved>,
+}
+
+/// An edit that a site has applied except for these directions, which await its operator's approval.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unapproved {
+    pub edited_ms: u64,
+    pub directions: Vec<SiteDirection>,
 }
 
 impl SiteReport {
@@ -89,7 +103,8 @@ impl SiteReport {
             true => Some(PAUSES.0),
             false => (now.dropped != before.dropped).then_some(PAUSES.1),
         };
-        let of_edit = (self.edited_ms != last.edited_ms).then_some(Duration::ZERO);
+        let is_edited = self.edited_ms != last.edited_ms || self.unapproved != last.unapproved;
+        let of_edit = is_edited.then_some(Duration::ZERO);
         of_backlog.into_iter().chain(of_health).chain(of_edit).min()
     }
 }
@@ -129,8 +144,7 @@ mod tests {
                     volume: Some((used, 1_000_000)),
                     ..Default::default()
                 },
-                on_demand: false,
-                edited_ms: None,
+                ..Default::default()
             };
             reporting.is_due(start + Duration::from_secs(*second), &report)
         };

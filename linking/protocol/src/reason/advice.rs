@@ -170,6 +170,7 @@ fn about_any_broker(word: W, clientid: &str) -> String {
         W::RetainedSyncIncomplete => "Raise the remote's queue limit above its number of retained messages (mosquitto: max_queued_messages), or split the link's `topics` into narrower filters.".to_owned(),
         W::RetainedWildcardsIgnored => "Add each retained topic to the link's `topics` by its full name, without wildcards.".to_owned(),
         W::RetainedSyncLimited => "Use a remote that supports MQTT 5, or lower links.resync_interval to compare more often.".to_owned(),
+        W::EditNeedsApproval => "If the hub may use these topics, approve them. Otherwise ask its operator to take the edit back.".to_owned(),
         W::RetainedNotSynced => "Live messages cross as usual. If both sides should have the same retained messages, set retained = sync; otherwise no action is needed.".to_owned(),
         word => about_sinks(word).to_owned(),
     }

@@ -105,6 +105,7 @@ words! {
     RetainedWildcardsIgnored = "retained_wildcards_ignored", "The remote sends no retained messages for filters with wildcards, so only topics that are known here are synced.";
     RetainedSyncLimited = "retained_sync_limited", "The remote does not mark live messages as retained, so retained messages are updated only by the periodic comparison.";
     RetainedNotSynced = "retained_not_synced", "Retained messages in this cluster match the link's topics, but the link does not sync retained messages.";
+    EditNeedsApproval = "edit_needs_approval", "The hub asks for topics beyond this site's ceiling. That direction keeps its former filters until you approve.";
     RegionUnsupported = "region_unsupported", "The remote does not support regions, so this is a plain link.";
     RegionMismatch = "region_mismatch", "The two halves of the link have different region settings, and only what both have takes effect.";
     RegionInterrupted = "region_interrupted", "Changes of logins, or the connections of selected clients, are not reaching the other region.";

@@ -2,8 +2,10 @@
 //! explain | buffer | stuck | apply`.
 
 pub(crate) mod apply;
+mod approve;
 pub(crate) mod both;
 pub(crate) mod budget;
+mod ceiling;
 mod file;
 pub(crate) mod plan;
 mod region;
@@ -57,6 +59,7 @@ pub(crate) enum LinkCommand {
     Apply(ApplyArgs),
     Invite(Box<InviteArgs>),
     Accept(AcceptArgs),
+    Approve(approve::ApproveArgs),
     Sites(SitesArgs),
     EditSite(sites::EditSiteArgs),
     Rotate(rotate::RotateArgs),

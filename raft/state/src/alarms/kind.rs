@@ -216,6 +216,12 @@ alarm_kinds! {
             150 s. The copies keep working, but later deletions and bans are missing.",
         remedy: "`spanmq link show LINK` says why. If the source is lost, change `region.logins_from`.",
     }
+    LinkApproval = "cluster_link_approval" per "LINK" {
+        meaning: "This cluster is a site, and its hub asks for topics beyond the link's ceiling. That \
+            direction keeps its former filters.",
+        remedy: "`spanmq link approve LINK` shows the filters and asks you. If you do not agree, ask \
+            the hub's operator to take the edit back.",
+    }
     SiteAbsent = "cluster_link_site_absent" per "SITE" {
         meaning: "A site has not been connected for `links.site_absent_after`. Beyond 100 such \
             sites, one alarm without a site name covers the rest.",

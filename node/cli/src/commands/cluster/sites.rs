@@ -32,7 +32,9 @@ fn problem(site: &Value) -> Option<String> {
     }
     let alarms = Vec::from_iter(items(&site["health"]["alarms"]).iter().map(cell)).join(", ");
     let count = |value: &Value| value.as_u64().filter(|count| *count > 0);
+    let awaiting = Vec::from_iter(items(&site["awaits_approval"]).iter().map(cell)).join(", ");
     let parts = [
+        (!awaiting.is_empty()).then(|| format!("awaits approval at the site: {awaiting}")),
         (!alarms.is_empty()).then(|| format!("alarms: {alarms}")),
         count(&site["backlog"]["messages"]).map(|it| format!("messages waiting there: {it}")),
         count(&site["health"]["dropped"]).map(|it| format!("dropped since its start: {it}")),

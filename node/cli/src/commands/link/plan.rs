@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use spanmq_link_protocol::config::{LinkConfig, REDACTED, Reveal};
+use spanmq_link_protocol::config::{LinkConfig, REDACTED, Reveal, keep_ceiling};
 
 /// Optional fields of a link. Removing one of them also counts as a change.
 const OPTIONAL: [&str; 15] = [
@@ -126,6 +126,7 @@ pub(crate) fn plan(
 fn differing(body: &Value, link: &LinkConfig, present: &Value, set_secrets: bool) -> Vec<String> {
     let mut want = link.to_json(Reveal::Redacted);
     keep_redacted(&mut want, body, present);
+    keep_ceiling(&mut want, present);
     let names = want.as_object().into_iter().flat_map(|fields| fields.keys().map(String::as_str));
     let names: BTreeSet<&str> = names.chain(OPTIONAL).filter(|name| *name != COUNTER).collect();
     let differs =

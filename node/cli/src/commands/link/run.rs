@@ -36,6 +36,7 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Stuck(stuck) => run_stuck(stuck, &link_path(&stuck.name), remote),
         LinkCommand::Invite(invite) => run_invite(invite, remote),
         LinkCommand::Accept(accept) => run_accept(accept, remote),
+        LinkCommand::Approve(approve) => super::approve::run_approve(approve, remote),
         LinkCommand::Sites(sites) => run_sites(sites, remote),
         LinkCommand::Rotate(rotate) => super::rotate::run_rotate(rotate, remote),
         LinkCommand::EditSite(edit) => super::sites::run_edit_site(edit, remote),

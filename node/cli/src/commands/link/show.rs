@@ -5,7 +5,7 @@ use std::cell::LazyCell;
 use serde_json::Value;
 use spanmq_api_model::LinkSummary;
 
-use super::{budget, region, sink};
+use super::{budget, ceiling, region, sink};
 use crate::Exit;
 use crate::api::client::Client;
 use crate::api::remote::RemoteArgs;
@@ -69,6 +69,9 @@ pub(crate) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
     });
     let remedy = |reason: &Value| {
         let text = |field: &str| reason[field].as_str().unwrap_or_default();
+        if text("code") == "edit_needs_approval" {
+            return ceiling::command(link, remote);
+        }
         let words = for_link(name, text("code"), text("advice"))?;
         // A pause is no setting, so only `link resume` works for a link from the file.
         if text("code") != "paused" && *is_from_file {
@@ -133,6 +136,7 @@ fn optional_lines(link: &Value) -> String {
     if link["mqtt"]["on_demand"] == true {
         lines += "  sends     only messages that have subscribers at the hub\n";
     }
+    lines += &ceiling::lines(link);
     lines += &(sink::setting_lines(link) + &budget::setting_lines(link));
     if let Some(sync) = link.get("retained_sync") {
         let [state, received, repaired] =

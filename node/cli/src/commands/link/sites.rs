@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use spanmq_link_protocol::config::merge;
 use spanmq_link_protocol::line::size;
 use spanmq_sites::{Invitation, Terms};
 
+use super::ceiling::wishes;
 use super::region::{RegionArgs, selected};
 use super::settings::read;
-use super::show::shown;
+use super::show::{shown, warned};
 use crate::Exit;
 use crate::api::client::{Client, segment};
 use crate::api::paging;
@@ -32,6 +34,7 @@ use crate::terminal::table::{self, cell, cells, items};
 Examples:
   spanmq link invite plant-17 --topic 'plants/17/#' --server hub.example:8883
   spanmq link invite plant-18 --prefix plants/18/ --from-site 'data/#' --to-site 'orders/#'
+  spanmq link invite plant-19 --from-site 'data/line1/#' --ceiling-from-site 'data/#'
   spanmq link invite plant-17 --replace   issues a new token with the same settings
   spanmq link invite eu-west --cluster --topic 'fleet/#' --server us.example:8883
   spanmq link invite eu-west --cluster --topic 'fleet/#' --region-clients truck- --logins-from us-east")]
@@ -39,7 +42,7 @@ pub(crate) struct InviteArgs {
     /// Name of the site, or the cluster.name of the other cluster
     name: String,
     /// Invite a cluster to a cluster link, instead of a site
-    #[arg(long, conflicts_with_all = ["to_site", "from_site", "max_age", "prefix", "on_demand", "state_topic"])]
+    #[arg(long, conflicts_with_all = ["to_site", "from_site", "max_age", "prefix", "on_demand", "state_topic", "ceiling", "ceiling_to_site", "ceiling_from_site"])]
     cluster: bool,
     /// Topic filter for both directions; may be repeated
     #[arg(long = "topic", value_name = "FILTER", required_unless_present_any = ["to_site", "from_site", "replace"])]
@@ -49,6 +52,16 @@ pub(crate) struct InviteArgs {
     topics_back: Vec<String>,
     #[command(flatten)]
     terms: TermsArgs,
+    /// Topic filter that later edits may use in both directions without the site's approval; may be
+    /// repeated
+    #[arg(long, value_name = "FILTER")]
+    ceiling: Vec<String>,
+    /// Like --ceiling, only for what the site receives
+    #[arg(long, value_name = "FILTER")]
+    ceiling_to_site: Vec<String>,
+    /// Like --ceiling, only for what the site sends
+    #[arg(long, value_name = "FILTER")]
+    ceiling_from_site: Vec<String>,
     /// Prefix of the site's topics at the hub
     #[arg(long, value_name = "TOPIC/")]
     prefix: Option<String>,
@@ -116,7 +129,8 @@ impl TermsArgs {
 /// Changes the topics or limits of a site, which keeps its login and its queue.
 ///
 /// The filters of a direction replace its former ones. The site reconnects and then uses them,
-/// within any limits that it has set itself.
+/// within any limits that it has set itself. A direction that goes beyond the site's ceiling keeps
+/// its former filters until the site's operator runs `spanmq link approve LINK`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -219,10 +233,13 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
         body["topics_back"] = json!(Some(&args.topics_back).filter(|it| !it.is_empty()));
     } else {
         body["prefix"] = json!(args.prefix);
-        if [&args.topics, to_site, from_site].iter().any(|filters| !filters.is_empty()) {
-            body["to_site"] = json!([&args.topics[..], to_site].concat());
-            body["from_site"] = json!([&args.topics[..], from_site].concat());
-        }
+        let topics = both_directions(&args.topics, to_site, from_site);
+        // New topics end the former ceiling, so that a narrower token does not keep a wide one.
+        let emptied = (args.replace && topics.is_some()).then(|| json!({}));
+        let ceiling =
+            both_directions(&args.ceiling, &args.ceiling_to_site, &args.ceiling_from_site);
+        ceiling.or(emptied).into_iter().for_each(|it| body["ceiling"] = it);
+        topics.iter().for_each(|it| merge(&mut body, it));
     }
     let path = if args.cluster { "/cluster/invitations" } else { "/sites" };
     let issued = Client::new(remote)?.post(path, &body)?;
@@ -230,6 +247,13 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
         return Ok(out::document(&issued, remote.output));
     }
     print_token(args, &issued, path)
+}
+
+/// The fields `to_site` and `from_site`, if any of their flags is given.
+fn both_directions(both: &[String], to_site: &[String], from_site: &[String]) -> Option<Value> {
+    let is_given = [both, to_site, from_site].iter().any(|filters| !filters.is_empty());
+    let [to_site, from_site] = [to_site, from_site].map(|own| [both, own].concat());
+    is_given.then(|| json!({ "to_site": to_site, "from_site": from_site }))
 }
 
 fn print_token(args: &InviteArgs, issued: &Value, path: &str) -> Result<Exit, Failure> {
@@ -287,8 +311,10 @@ pub(crate) fn run_accept(args: &AcceptArgs, remote: &RemoteArgs) -> Result<Exit,
 }
 
 fn describe(Invitation { hub, site, terms, .. }: &Invitation, format: Format) -> Exit {
+    let ceiling = json!(terms.full_ceiling());
     if format != Format::Table {
-        return out::document(&json!({ "hub": hub, "site": site, "terms": terms }), format);
+        let document = json!({ "hub": hub, "site": site, "terms": terms, "ceiling": ceiling });
+        return out::document(&document, format);
     }
     let fields = [
         (if terms.is_cluster { "from" } else { "hub" }, hub),
@@ -297,6 +323,7 @@ fn describe(Invitation { hub, site, terms, .. }: &Invitation, format: Format) ->
         ("security", &security(terms)),
         ("receives", &terms.to_site.join(" ")),
         ("sends", &terms.from_site.join(" ")),
+        ("ceiling", &wishes(&ceiling)),
         ("on demand", &if terms.on_demand { "yes".to_owned() } else { String::new() }),
         ("traces", &if terms.allow_trace { "allowed".to_owned() } else { String::new() }),
         ("region clients", &selected(terms.region.clients.iter().map(String::as_str))),
@@ -328,6 +355,9 @@ pub(crate) fn run_sites(args: &SitesArgs, remote: &RemoteArgs) -> Result<Exit, F
             cells(site, &["name", "status", "since", "queued", "ip_address", "expires_at"]);
         if site["edit_pending"] == true {
             row[1] += ", edit pending";
+        }
+        if !items(&site["awaits_approval"]).is_empty() {
+            row[1] += ", awaits approval";
         }
         if site["rotation_pending"] == true {
             row[1] += ", rotation pending";
@@ -364,10 +394,12 @@ pub(crate) fn run_edit_site(args: &EditSiteArgs, remote: &RemoteArgs) -> Result<
     }
     let client = Client::for_links(&Target::of(remote)?, remote)?;
     let site = client.put(&format!("/sites/{}", segment(&args.name)), &body)?;
+    let warnings = items(&site["warnings"]);
+    warnings.iter().for_each(|warning| out::warning(None, warned(warning)));
     if remote.output != Format::Table {
         return Ok(out::document(&site, remote.output));
     }
-    if site["edit_pending"] == true {
+    if site["edit_pending"] == true && warnings.is_empty() {
         out::notice(
             "the site uses its new topics once it has reconnected; see `spanmq link sites`",
         );
@@ -375,13 +407,16 @@ pub(crate) fn run_edit_site(args: &EditSiteArgs, remote: &RemoteArgs) -> Result<
     let filters = |field: &str| Vec::from_iter(items(&site[field]).iter().map(cell)).join(" ");
     let age =
         site["max_age_s"].as_u64().map(|it| humantime::format_duration(Duration::from_secs(it)));
-    Ok(table::fields([
+    let more = [("in force", "in_force"), ("ceiling", "ceiling")].into_iter();
+    let more = more.filter_map(|(name, field)| Some((name, wishes(site.get(field)?))));
+    let fields = [
         ("site", cell(&site["name"])),
         ("receives", filters("to_site")),
         ("sends", filters("from_site")),
         ("max age", age.map_or_else(|| "none".to_owned(), |it| it.to_string())),
         ("traces", if site["allow_trace"] == true { "allowed" } else { "not allowed" }.to_owned()),
-    ]))
+    ];
+    Ok(table::fields(fields.into_iter().chain(more)))
 }
 
 pub(crate) fn run_revoke(args: &RevokeArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
