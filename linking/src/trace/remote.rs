@@ -8,7 +8,7 @@ use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::control::{Control, TraceNews};
 use spanmq_link_protocol::crossing::receives;
 use spanmq_link_protocol::topics::{site_control, site_of};
-use spanmq_sites::{Site, login_name};
+use spanmq_sites::{Site, ceiling_here, login_name};
 use spanmq_topic::{intersect, matches};
 use spanmq_trace::{RemoteState, Selector, Spec};
 
@@ -56,16 +56,18 @@ impl Remote {
         }
     }
 
-    /// The topics to which its traces are limited. A hub, or a cluster whose link has no `send`, can
-    /// ask for any topic.
+    /// The topics to which its traces are limited: those of the link's `send`, or of a site's ceiling.
+    /// Without either, it can ask for any topic.
     pub(super) fn scope(&self) -> Option<Vec<String>> {
         match self {
+            Self::Link(_, link) if link.send_limit.is_none() => ceiling_here(link),
             Self::Link(_, link) => {
                 let both = [link.local_send_limit()?, link.prefixes.here(&link.topics)].concat();
                 Some(both.iter().map(ToString::to_string).collect())
             }
             Self::Site(site) => {
-                Some([site.terms.sent_at_hub(), site.terms.received_at_hub()].concat())
+                let terms = site.admitted();
+                Some([terms.sent_at_hub(), terms.received_at_hub()].concat())
             }
         }
     }
@@ -76,7 +78,7 @@ impl Remote {
     }
 
     /// Whether a link's `send` keeps it from learning anything about a local topic.
-    pub(super) fn is_hidden(&self, topic: &str) -> bool {
+    fn is_hidden(&self, topic: &str) -> bool {
         let Self::Link(_, link) = self else { return false };
         link.send_limit.is_some() && !link.may_send(topic) && !receives(link, topic)
     }
@@ -123,7 +125,7 @@ impl Remote {
             Self::Link(_, link) => link.prefixes.outward(topic, None).map(Into::into),
             Self::Site(site) => {
                 let rest = topic.strip_prefix(&site.terms.prefix)?;
-                let is_received = || site.terms.to_site.iter().any(|it| matches(rest, it));
+                let is_received = || site.in_force().to_site.iter().any(|it| matches(rest, it));
                 (!site.terms.prefix.is_empty() || is_received()).then(|| topic.to_owned())
             }
         }
@@ -138,7 +140,10 @@ impl Remote {
             }
             Self::Site(site) => {
                 let rest = topic.strip_prefix(&site.terms.prefix)?;
-                Some((topic.to_owned(), site.terms.from_site.iter().any(|it| matches(rest, it))))
+                Some((
+                    topic.to_owned(),
+                    site.in_force().from_site.iter().any(|it| matches(rest, it)),
+                ))
             }
         }
     }

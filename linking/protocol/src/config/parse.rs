@@ -13,7 +13,8 @@ use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
 
 /// Read-only fields of API responses. They are ignored if a client sends them back.
-const READ_ONLY: [&str; 15] = [
+const READ_ONLY: [&str; 16] = [
+    "pending_edit",
     "region_status",
     "session",
     "retained_sync",
@@ -129,7 +130,9 @@ pub fn parse_file_over(
     stored: Option<&LinkConfig>,
     context: ParseContext<'_>,
 ) -> Result<LinkConfig, Vec<ValidationError>> {
-    parse(&with_secrets(link, None)?, stored, context, Strictness::File)
+    let mut link = with_secrets(link, None)?;
+    stored.into_iter().for_each(|it| super::keep_ceiling(&mut link, &it.to_json(Reveal::Stored)));
+    parse(&link, stored, context, Strictness::File)
 }
 
 /// Parses the output of [`LinkConfig::to_json`] with [`Reveal::Stored`].

@@ -19,6 +19,7 @@ pub(super) fn with_secrets(
     let mut body = body.clone();
     let old = stored.map(|link| link.to_json(Reveal::Stored)).unwrap_or_default();
     keep_stored_secrets(&mut body, &old);
+    super::keep_ceiling(&mut body, &old);
     let text = body["server"].as_str().unwrap_or_default();
     let server = Servers::parse_url(text.trim()).or_else(|_| Servers::parse(text)).ok();
     let is_same_server = server.zip(stored).is_some_and(|(new, old)| new.is_within(&old.server));
