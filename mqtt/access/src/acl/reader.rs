@@ -72,18 +72,21 @@ impl<'a> Reader<'a> {
             true => Some(intersect(&format!("/{denied}"), &format!("/{filter}"))?.get(1..)?.into()),
             false => intersect(denied, filter),
         };
+        let verified = Subject { username: self.client.verified_username(), ..self.client };
         let mut allowed = Vec::new();
         for rule in self.steps().take(self.granted_at(filter)?).flatten() {
             // A rule for all topics decides on the subscription itself.
             let Topics::List(patterns) = &rule.topics else { continue };
-            if !rule.actions.is(self.action) || !rule.who.is(&self.client) {
+            let concerns =
+                |client: &Subject<'_>| rule.actions.is(self.action) && rule.who.is(client);
+            if !rule.holds_for(&self.client, concerns) {
                 continue;
             }
             if rule.permission == Permission::Allow {
                 let effective = patterns
                     .iter()
                     .filter(|it| !it.is_shared() && (!reserved || it.has_fixed_first_level()));
-                allowed.extend(effective.filter_map(|it| it.messages(&self.client)));
+                allowed.extend(effective.filter_map(|it| it.messages(&verified)));
                 continue;
             }
             let denied = patterns.iter().filter_map(|it| it.messages(&self.client));

@@ -135,8 +135,7 @@ impl Rule {
             && !matches!(&self.topics, Topics::List(all) if all.iter().all(TopicPattern::has_dollar))
     }
 
-    /// Whether the rule matches this client, action and topic. An unverified username can only take
-    /// rights away: an allow must also match without it, and a deny may.
+    /// Whether the rule matches this client, action and topic.
     pub(super) fn applies(
         &self,
         client: &Subject<'_>,
@@ -144,12 +143,22 @@ impl Rule {
         topic: &str,
         reserved: bool,
     ) -> bool {
-        let applies = self.applies_as_named(client, action, topic, reserved);
-        if applies == (self.permission == Permission::Deny) || !client.has_unverified_username() {
-            return applies;
+        self.holds_for(client, |client| self.applies_as_named(client, action, topic, reserved))
+    }
+
+    /// Whether a condition of the rule holds for the client. An unverified username can only take
+    /// rights away: the condition of an allow must also hold without it, and that of a deny may.
+    #[inline]
+    pub(super) fn holds_for(
+        &self,
+        client: &Subject<'_>,
+        condition: impl Fn(&Subject<'_>) -> bool,
+    ) -> bool {
+        let holds = condition(client);
+        if holds == (self.permission == Permission::Deny) || !client.has_unverified_username() {
+            return holds;
         }
-        let nameless = Subject { username: None, ..*client };
-        !self.is_of_user && self.applies_as_named(&nameless, action, topic, reserved)
+        !self.is_of_user && condition(&Subject { username: None, ..*client })
     }
 
     fn applies_as_named(

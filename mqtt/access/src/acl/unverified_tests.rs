@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Acl, RuleOwner, RuleSet};
+use super::{Acl, Reader, RuleOwner, RuleSet};
 use crate::client::{Action, Subject};
 use crate::grant::Grant;
 
@@ -72,5 +72,20 @@ fn only_the_denials_of_a_users_rule_set_apply_to_an_unverified_username() {
         let set = RuleSet::compile(owner, &rules).unwrap();
         let found = results(|client, action| set.check(client, action, "t").unwrap().is_allowed());
         assert_eq!(found, [true, expected], "{owner}");
+    }
+}
+
+#[test]
+fn unverified_username_gets_no_exception_from_a_denial_below_a_wildcard() {
+    for exception in [r#"{username, "ann"}, all, ["t/ann"]"#, r#"all, all, ["t/${username}"]"#] {
+        let rules =
+            format!(r#"{{allow, {exception}}}. {{deny, all, all, ["t/ann"]}}. {{allow, all}}."#);
+        let acl = Acl::parse("acl.conf", &rules).unwrap();
+        let reads = results(|client, _| {
+            let mut reader = Reader::new(*client, 0);
+            reader.add_acl(&acl);
+            reader.narrowing("t/#", false).is_none() || reader.may_read(Some("t/#"), "t/ann")
+        });
+        assert_eq!(reads, [true, false], "{exception}");
     }
 }
