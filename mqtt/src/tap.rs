@@ -106,6 +106,7 @@ impl Opening {
             cert_subject: None,
             listener_port: 0,
             grant: None,
+            login: None,
         };
         let connect = Connect {
             version: Version::V311,

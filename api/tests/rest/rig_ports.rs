@@ -142,7 +142,7 @@ impl LinkIn for BrokerPort {
 impl Authenticate for BrokerPort {
     fn authenticate(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
         let principal = credentials.username.unwrap_or_else(|| "anonymous".into());
-        Box::pin(async { Authenticated::Allowed { principal, is_superuser: false } })
+        Box::pin(async { Authenticated::Allowed { principal, is_superuser: false, login: None } })
     }
 
     fn username(&self, principal: &str) -> Option<Arc<str>> {

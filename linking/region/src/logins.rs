@@ -9,7 +9,7 @@ use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::ids::belongs_to_link;
 use spanmq_link_protocol::retained::digest::{Content, Entry, Query, Remembered, Search, Version};
 use spanmq_state::region::logins::{LoginChange, table_of};
-use spanmq_state::{Access, Command, Revision};
+use spanmq_state::{Access, AccessKind, Command, Revision, markers};
 
 /// The interval between two comparisons.
 pub const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
@@ -65,6 +65,23 @@ impl Filter {
     pub fn change(&self, access: &Access, name: &Arc<str>) -> LoginChange {
         let record = access.login(name).filter(|_| self.allows(name));
         LoginChange { name: name.clone(), record: record.map(|it| it.original()) }
+    }
+
+    /// Like [`Self::change`], but a user that was deleted after the Raft index `shared` and added again
+    /// is deleted first. Otherwise the other region would see only a new password, which ends no
+    /// connection.
+    pub fn changes(
+        &self,
+        access: &Access,
+        name: &Arc<str>,
+        shared: Revision,
+    ) -> impl Iterator<Item = LoginChange> + use<> {
+        let change = self.change(access, name);
+        let is_replaced = change.record.is_some()
+            && name.starts_with("mqtt/")
+            && markers::deleted_at(access, AccessKind::User, name) > Some(shared);
+        let deletion = is_replaced.then(|| LoginChange { name: name.clone(), record: None });
+        deletion.into_iter().chain([change])
     }
 
     /// Turns the changes that this cluster does not allow into deletions, which affect only copies.
@@ -180,6 +197,19 @@ mod tests {
         assert_eq!(sync(&source, &mut copy).0.len(), 100_000);
         let (names, bytes) = sync(&source, &mut copy);
         assert!(names.is_empty() && bytes < 1_000, "{bytes}");
+    }
+
+    #[test]
+    fn user_that_was_added_again_is_deleted_first_until_that_is_shared() {
+        let (mut source, name) = (State::default(), Arc::from("mqtt/ann"));
+        apply(&mut source, spanmq_state::deleted_users::delete("ann"));
+        apply(&mut source, vec![put("mqtt/ann", r#"{"v":1}"#)]);
+        let has_records = |shared| {
+            let changes = Filter::default().changes(source.access(), &name, shared);
+            Vec::from_iter(changes.map(|it| it.record.is_some()))
+        };
+        assert_eq!(has_records(0), [false, true]);
+        assert_eq!(has_records(source.applied()), [true]);
     }
 
     #[test]

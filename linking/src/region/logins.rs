@@ -278,7 +278,8 @@ impl Sender<'_> {
         let common = &self.context.common;
         let filter = filter(&common.registry);
         let (cluster_id, read_at, changes) = common.ports.cluster.get(|state| {
-            let changes = names.iter().map(|name| filter.change(state.access(), name));
+            let shared = state.access().shared(&self.context.link.name).unwrap_or(0);
+            let changes = names.iter().flat_map(|it| filter.changes(state.access(), it, shared));
             (cluster_id(state), state.applied(), Vec::<LoginChange>::from_iter(changes))
         });
         self.read_at = read_at;

@@ -31,6 +31,17 @@ impl BrokerHandle {
         drop(tokio::time::timeout(ROUTES_WAIT_MAX, routed).await);
     }
 
+    /// Disconnects the affected clients whose user was removed, and applies the rules to former
+    /// superusers, in pages so that workers stay responsive.
+    pub async fn recheck_logins(&self, is_affected: Arc<dyn Fn(&Client) -> bool + Send + Sync>) {
+        let recheck = move |worker: &mut Worker, key| {
+            is_affected(&worker.homes.slot(key)?.client).then(|| worker.recheck_login(key))
+        };
+        for home in self.served() {
+            home.visit(recheck.clone()).await;
+        }
+    }
+
     /// A connected client as the access rules see it. `None` if its session is not on this node.
     pub async fn connected_client(&self, client_id: &str) -> Option<Client> {
         let client = |worker: &mut Worker, key| {

@@ -150,6 +150,8 @@ impl Admitted {
         if !parts.is_sessionless {
             yield_to_claim(&mut worker, (key, &client.client_id), parts.epoch);
         }
+        // A removal during the login has not found this connection. None of its packets is read yet.
+        worker.close_if_removed(key);
         drop(worker);
         close_if_missed((cell, home), client, is_relayed, is_dismissed, (key, number));
         if came_from_elsewhere {

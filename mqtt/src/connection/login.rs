@@ -70,7 +70,7 @@ async fn authenticate(
         version: connect.version,
     };
     let authenticated = shared.ports.authenticate.authenticate(credentials).await;
-    let (principal, is_superuser, username, grant) = match authenticated {
+    let (principal, is_superuser, username, grant, login) = match authenticated {
         Authenticated::Denied(code) if code.is_failure() => return Err(code.into()),
         Authenticated::Denied(_) => return Err(ReasonCode::NOT_AUTHORIZED.into()),
         Authenticated::DeniedBecause(code, why) => {
@@ -84,11 +84,11 @@ async fn authenticate(
                 reason_string: Some(why),
             });
         }
-        Authenticated::Allowed { principal, is_superuser } => {
-            (principal, is_superuser, username, None)
+        Authenticated::Allowed { principal, is_superuser, login } => {
+            (principal, is_superuser, username, None, login)
         }
         Authenticated::Granted { principal, is_superuser, username, grant } => {
-            (principal, is_superuser, username, Some(grant))
+            (principal, is_superuser, username, Some(grant), None)
         }
     };
     let principal = mount(&config.mountpoint, principal, &client_id, username.as_deref())?;
@@ -105,5 +105,6 @@ async fn authenticate(
         cert_subject,
         listener_port: config.bind.port(),
         grant,
+        login,
     })
 }

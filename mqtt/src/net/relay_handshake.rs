@@ -12,7 +12,7 @@ use super::listener::ListenerState;
 use super::waiting::Waited;
 use crate::codec::Connect;
 use crate::config::{ListenerConfig, Transport};
-use crate::ports::Client;
+use crate::ports::{Client, UserLogin};
 use crate::rate::Rates;
 
 /// The format version, sent as the first byte.
@@ -31,6 +31,8 @@ pub(crate) struct RelayHandshake {
     idle_timeout: Duration,
     rates: Rates,
     pub(crate) waited: Option<Waited>,
+    /// The field of `client` that its own encoding skips.
+    login: Option<UserLogin>,
 }
 
 impl RelayHandshake {
@@ -43,6 +45,7 @@ impl RelayHandshake {
             idle_timeout: listener.idle_timeout,
             rates: listener.rates,
             waited: None,
+            login: client.login,
         }
     }
 
@@ -59,7 +62,9 @@ impl RelayHandshake {
         let config = bincode::config::standard().with_limit::<BYTES_MAX>();
         let read = (version == VERSION).then(|| bincode::serde::decode_from_slice(rest, config));
         match read {
-            Some(Ok((handshake, _))) => Some(handshake),
+            Some(Ok((handshake @ Self { login, .. }, _))) => {
+                Some(Self { client: Client { login, ..handshake.client }, ..handshake })
+            }
             Some(Err(error)) => {
                 tracing::error!(%error, "cannot decode a peer's handshake for a relayed client");
                 None
@@ -141,6 +146,7 @@ mod tests {
             cert_subject: None,
             listener_port: 0,
             grant: None,
+            login: None,
         })
     }
 
@@ -182,11 +188,11 @@ mod tests {
               u\x00\x00\x00\x00\
               \x02\x00\x00<\x01c\x01\x01u\x00\x01\x01w\x04gone\x01\x01\x05\x00\x00\x00\x00\
               \x00\x00\xfbX\x02\x01\n\x00\x00\x01\x00\x00\xfc\x00\x00\x10\x00\x00\xfc\x80Q\x01\x00\
-              \x00\x00\x00\x00\x00\x00\x00\x00\x00";
+              \x00\x00\x00\x00\x00\x00\x00\x00\x00\x00";
         assert_eq!(bytes.escape_ascii().to_string(), golden.escape_ascii().to_string());
         let read = RelayHandshake::decode(&bytes).unwrap();
         assert_eq!(read.client, *client);
-        assert_eq!(read.connect, Connect { password: None, ..connect });
+        assert_eq!(read.connect, Connect { password: None, ..connect.clone() });
         assert!(read.matches_listener(&read.listener()) && read.matches_listener(&listener));
         assert!(RelayHandshake::decode(&bytes[..bytes.len() - 1]).is_none());
         assert!(RelayHandshake::decode(&[&[1], &bytes[1..]].concat()).is_none());
@@ -195,5 +201,10 @@ mod tests {
         let waited = Some(Waited { since_ms: 7, stamp: 8, late });
         let longer = RelayHandshake { waited, ..read }.encode().unwrap();
         assert_eq!(RelayHandshake::decode(&longer).unwrap().waited, waited);
+
+        let login = Some(UserLogin { file_of: Some(2), read_at: 9 });
+        let user = Arc::new(Client { login, ..Client::clone(&client) });
+        let bytes = RelayHandshake::new(&user, &connect, &listener).encode().unwrap();
+        assert_eq!(RelayHandshake::decode(&bytes).unwrap().client, *user);
     }
 }

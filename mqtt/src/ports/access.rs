@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use spanmq_access::Grant;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{ProtocolVersion, Publisher, QoS};
+use spanmq_state::{NodeId, Revision};
 
 use super::BoxFuture;
 
@@ -58,6 +59,8 @@ pub enum Authenticated {
         principal: Arc<str>,
         /// Whether the client is exempt from the ACL.
         is_superuser: bool,
+        /// Set for a built-in user.
+        login: Option<UserLogin>,
     },
     /// Refused with this MQTT 5.0 CONNACK code: 0x86, 0x87, 0x8A, 0x88 if the authentication source
     /// fails (A3), or 0x89 if too many logins are queued.
@@ -80,6 +83,26 @@ pub enum Authenticated {
     DeniedWithReasonString(&'static str),
 }
 
+/// Where and when a login has found its built-in user.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserLogin {
+    /// The node whose files list the user; `None` for a user of the cluster.
+    pub file_of: Option<NodeId>,
+    /// The Raft index that the authenticating node had applied when it read the user.
+    pub read_at: Revision,
+}
+
+/// What has become of a client's user since its login.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// The client keeps its rights.
+    Unchanged,
+    /// The client has logged in as a superuser, and no longer is one.
+    Demoted,
+    /// The user was removed, even if it has been added again.
+    Removed,
+}
+
 /// Checks credentials. Passwords are hashed on other threads, so workers never block on that.
 pub trait Authenticate: Send + Sync + 'static {
     /// Authenticates one CONNECT. The future is dropped if the client disconnects.
@@ -88,6 +111,11 @@ pub trait Authenticate: Send + Sync + 'static {
     /// Whether a client has been banned since it was authenticated.
     fn is_banned(&self, _client: &Client) -> bool {
         false
+    }
+
+    /// What has become of a client's user since it was authenticated.
+    fn standing(&self, _client: &Client) -> Standing {
+        Standing::Unchanged
     }
 
     /// Whether logins may wait for an external service. They then wait in separate bounded queues
@@ -128,6 +156,9 @@ pub struct Client {
     pub listener_port: u16,
     /// The permissions and attributes granted by an HTTP or JWT login.
     pub grant: Option<Arc<Grant>>,
+    /// Set for a built-in user. Journals do not store it, and a relay sends it separately.
+    #[serde(skip)]
+    pub login: Option<UserLogin>,
 }
 
 impl Client {

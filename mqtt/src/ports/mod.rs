@@ -32,7 +32,8 @@ pub use spanmq_state::StoredWrite;
 pub use spanmq_state::view::Targets;
 
 pub use self::access::{
-    Action, Authenticate, Authenticated, Authorize, Client, Credentials, Refused, Ruling,
+    Action, Authenticate, Authenticated, Authorize, Client, Credentials, Refused, Ruling, Standing,
+    UserLogin,
 };
 pub use self::digest::{DigestQuery, VisibleName};
 pub use self::directory::{Directory, KnownSession, OrphanedWill, UNCLAIMED};

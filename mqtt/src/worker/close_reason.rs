@@ -87,6 +87,9 @@ impl Close {
             (CloseReason::TakenOver, _) if self == Self::taken_over(true) => Cause::TakenOverClean,
             (CloseReason::TakenOver, _) if self == Self::changed_region() => Cause::ChangedRegion,
             (CloseReason::TakenOver, _) => Cause::TakenOver,
+            (CloseReason::Kicked, _) if self == Self::user_removed() => {
+                return (Cause::Kicked, self.text);
+            }
             (CloseReason::Kicked, _) => Cause::Kicked,
             (CloseReason::Banned, _) => Cause::Banned,
             (CloseReason::Expired, _) => Cause::LoginExpired,
@@ -152,6 +155,10 @@ impl Close {
     pub(crate) fn kicked() -> Self {
         let code = ReasonCode::ADMINISTRATIVE_ACTION;
         Self::new(Some(code), "administrative", CloseReason::Kicked, CloseCause::Broken)
+    }
+
+    pub(crate) fn user_removed() -> Self {
+        Self { text: "the user was removed", ..Self::kicked() }
     }
 
     /// Uses 0x98 (Administrative action), because DISCONNECT has no reason code for a ban.

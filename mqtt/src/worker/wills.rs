@@ -25,7 +25,9 @@ use super::partition::{Partition, Partitions};
 use super::proposals::{self, FollowUp};
 use super::source::Source;
 use crate::clock::expiry_clock_ms;
-use crate::ports::{Action, Client, Done, OrphanedWill, Outcome, Outcomes, UNCLAIMED, WillFate};
+use crate::ports::{
+    Action, Client, Done, OrphanedWill, Outcome, Outcomes, Standing, UNCLAIMED, WillFate,
+};
 
 impl DueWill {
     /// Decodes a will from the directory.
@@ -182,7 +184,12 @@ pub(super) fn is_denied(worker: &WorkerCx, client: &Client, will: &Message) -> b
     let unexpired = unexpired.map(|it| Client { grant: Some(it.into()), ..client.clone() });
     let client = unexpired.as_ref().unwrap_or(client);
     let action = Action::Publish { qos: will.qos, retain: will.retain };
-    let is_denied = worker.shared.ports.authorize.denies(client, action, &will.topic);
+    let standing = worker.shared.ports.authenticate.standing(client);
+    let demoted =
+        (standing == Standing::Demoted).then(|| Client { is_superuser: false, ..client.clone() });
+    let client = demoted.as_ref().unwrap_or(client);
+    let is_denied = standing == Standing::Removed
+        || worker.shared.ports.authorize.denies(client, action, &will.topic);
     if is_denied {
         worker.shared.metrics.wills_denied.inc();
         super::trace::will_dropped(will, spanmq_trace::Cause::WillDenied);

@@ -11,10 +11,11 @@ use spanmq_api::ports::{
 };
 use spanmq_config::{Config, DenyAction, KeyPath};
 use spanmq_mqtt::mountpoint;
-use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Client, Credentials};
+use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Client, Credentials, Standing};
 use spanmq_mqtt::query::is_link_id;
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
+use spanmq_state::Revision;
 use tokio::sync::{Notify, watch};
 
 use super::auth_result::AuthResult;
@@ -22,6 +23,7 @@ use super::bans::{Bans, Who};
 use super::chain::{self, ChainStats, External};
 use super::logins::{Claim, Logins};
 use super::passwords::{Busy, Check, Passwords};
+use super::revoked_users::FileChanges;
 use super::rules::Rules;
 use super::sites;
 
@@ -32,6 +34,7 @@ const KEYS_PERIOD: Duration = Duration::from_secs(1);
 pub struct Access {
     logins: ArcSwap<Logins>,
     stats: ChainStats,
+    pub(crate) file_changes: FileChanges,
     pub(crate) passwords: Passwords,
     pub(crate) bans: Arc<Bans>,
     /// The authorization rules.
@@ -55,6 +58,7 @@ impl Access {
         match (Logins::load(config, &stats), Rules::load(config)) {
             (Ok(logins), Ok(rules)) => Ok(Arc::new(Self {
                 logins: ArcSwap::from_pointee(logins),
+                file_changes: FileChanges::default(),
                 passwords: Passwords::new(),
                 bans: Arc::new(Bans::new(&config.flapping_detect)),
                 rules,
@@ -71,7 +75,7 @@ impl Access {
         }
     }
 
-    /// Reloads the users and rules, and returns the number of rules. Clients stay connected.
+    /// Reloads the users and rules, and returns the number of rules. Only removed users are disconnected.
     ///
     /// # Errors
     /// Same as [`Access::load`]. The previous users and rules stay in effect.
@@ -85,7 +89,8 @@ impl Access {
                 .for_each(|new| new.inherit_keys(former));
         }
         let rules = self.rules.reload(config)?;
-        self.logins.store(Arc::new(logins));
+        let former = self.logins.swap(Arc::new(logins));
+        self.file_changes.note(&former, &self.logins.load());
         for warning in self.rules().warnings {
             tracing::warn!(warning, "an access rule is probably mistaken");
         }
@@ -149,7 +154,12 @@ impl Access {
 
     /// Whether one of this node's user files lists the user.
     pub(crate) fn has_file_user(&self, user_id: &str) -> bool {
-        self.logins.load().is_superuser(user_id).is_some()
+        self.file_user_is_superuser(user_id).is_some()
+    }
+
+    /// See [`Logins::is_superuser`].
+    pub(crate) fn file_user_is_superuser(&self, user_id: &str) -> Option<bool> {
+        self.logins.load().is_superuser(user_id)
     }
 
     /// Runs a job on the threads that hash passwords. The job is dropped if their queue is full.
@@ -187,10 +197,12 @@ pub struct AccessPort {
 }
 
 impl Access {
-    fn claim(&self, raft: &RaftNode, credentials: &Credentials) -> Claim {
-        let replicated = |name: &str| spanmq_api::mqtt_user(&raft.state(), name);
-        let has_replicated = || spanmq_api::has_mqtt_users(&raft.state());
-        self.logins.load().claim(credentials, replicated, has_replicated)
+    /// Also returns the Raft index that it has read at. Whatever revokes the user has a later one.
+    fn claim(&self, raft: &RaftNode, credentials: &Credentials) -> (Claim, Revision) {
+        let state = raft.state();
+        let replicated = |name: &str| spanmq_api::mqtt_user(&state, name);
+        let has_replicated = || spanmq_api::has_mqtt_users(&state);
+        (self.logins.load().claim(credentials, replicated, has_replicated), state.applied())
     }
 }
 
@@ -271,7 +283,8 @@ impl AccessPort {
 
     fn by_built_in_users(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
         let decided = |answer| -> BoxFuture<Authenticated> { Box::pin(std::future::ready(answer)) };
-        let (user, decoy) = match self.access.claim(&self.raft, &credentials) {
+        let (claim, read_at) = self.access.claim(&self.raft, &credentials);
+        let (user, decoy) = match claim {
             Claim::Decided(answer) => return decided(self.with_former_owner(&credentials, answer)),
             Claim::Password { user, decoy } => (user, decoy),
         };
@@ -280,7 +293,7 @@ impl AccessPort {
         if let Some(user) = quick
             && user.password.verify(&password, &mut Scratch::default())
         {
-            return decided(user.allowed());
+            return decided(user.allowed(self.raft.id(), read_at));
         }
         let stored = user.as_ref().filter(|_| quick.is_none()).map(|user| user.password.clone());
         let is_decoy = stored.is_none();
@@ -299,8 +312,10 @@ impl AccessPort {
         let (access, raft) = (self.access.clone(), self.raft.clone());
         Box::pin(async move {
             match (checking.await, user) {
-                (Ok(true), Some(user)) => match access.claim(&raft, &credentials) {
-                    Claim::Password { user: Some(now), .. } if now == user => user.allowed(),
+                (Ok(true), Some(user)) => match access.claim(&raft, &credentials).0 {
+                    Claim::Password { user: Some(now), .. } if now == user => {
+                        user.allowed(raft.id(), read_at)
+                    }
                     // Deny the login: the user was removed, or its password changed, during the
                     // check.
                     _ => Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
@@ -349,6 +364,10 @@ impl Authenticate for AccessPort {
 
     fn is_banned(&self, client: &Client) -> bool {
         self.access.bans.find(&self.raft, Who::of(client)).is_some()
+    }
+
+    fn standing(&self, client: &Client) -> Standing {
+        self.standing_of(&client.principal, client.login, client.is_superuser)
     }
 
     fn uses_services(&self) -> bool {

@@ -221,6 +221,9 @@ impl AccessPort {
     /// Authorizes a will again when it is published (A6), using the client details that its node
     /// stored.
     pub fn allows_will(&self, message: &Message, principal: &str) -> bool {
+        if self.standing_of(principal, None, false) == ports::Standing::Removed {
+            return false;
+        }
         let publisher = &message.publisher;
         let nowhere = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
         let client = ClientInfo {

@@ -8,9 +8,8 @@ use spanmq_mqtt::ports::{Authenticated, BoxFuture};
 use spanmq_raft::RaftNode;
 use spanmq_session::codec::decode_message;
 use spanmq_state::command::SessionCommand;
-use spanmq_state::deleted_users::{
-    abandoned_session, built_in_user, forget_existing, forget_unused,
-};
+use spanmq_state::deleted_users::{abandoned_session, built_in_user, note_namesakes};
+use spanmq_state::markers::forget_oldest;
 use spanmq_state::{Command, Epoch, PendingWill, State, portions};
 
 use super::access::{Access, AccessPort};
@@ -68,7 +67,7 @@ impl AccessPort {
         }
     }
 
-    /// The epochs of a client ID's pending wills that the rules deny to their own users.
+    /// The epochs of a client ID's pending wills that their own users may not publish.
     fn denied_wills(&self, client_id: &str) -> Vec<Epoch> {
         let wills: Vec<(Epoch, PendingWill)> = {
             let state = self.raft.state();
@@ -82,8 +81,8 @@ impl AccessPort {
     }
 }
 
-/// Removes the markers of the users in this node's files, and as the leader those that no session
-/// needs, until the node stops.
+/// Notes which deleted users have a namesake in this node's files, and as the leader removes the
+/// markers beyond their limits, until the node stops.
 pub(crate) async fn clean_up(raft: RaftNode, access: Arc<Access>) {
     loop {
         let settled = raft.state().applied();
@@ -91,9 +90,9 @@ pub(crate) async fn clean_up(raft: RaftNode, access: Arc<Access>) {
         let (state, access) = (State::clone(&raft.state()), access.clone());
         let is_leader = raft.is_leader();
         let finding = spanmq_host::spawn_blocking(move || {
-            let mut commands = forget_existing(&state, |user| access.has_file_user(user));
+            let mut commands = note_namesakes(&state, |user| access.has_file_user(user));
             if is_leader {
-                commands.extend(forget_unused(&state, settled));
+                commands.extend(forget_oldest(&state, settled));
             }
             commands
         });

@@ -7,6 +7,7 @@
 //! A login starts in `access`, which checks `bans` and then asks `sites`, the `chain` of HTTP and
 //! JWT authenticators, or the built-in users in `logins`. `authorize` applies the `rules` and
 //! the `database` of rules per user to publishes and subscriptions. `tasks` keeps them up to date.
+//! `revoked_users` ends what a removed user or a former superuser has.
 //! `link_access` exempts links from the rules that are copied from another region.
 //! `passwords` runs the slow password checks, and `sharing` copies their results between members.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
@@ -21,6 +22,7 @@ mod deleted_users;
 mod link_access;
 mod logins;
 mod passwords;
+mod revoked_users;
 mod rules;
 mod services;
 mod sharing;

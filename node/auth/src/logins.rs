@@ -12,8 +12,9 @@ use spanmq_api::ports::AuthenticatorInfo;
 use spanmq_config::{
     Authenticator, BootstrapType, Config, HashAlgorithm, HashName, PeerCertAsUsername,
 };
-use spanmq_mqtt::ports::{Authenticated, Credentials};
+use spanmq_mqtt::ports::{Authenticated, Credentials, UserLogin};
 use spanmq_reason_code::ReasonCode;
+use spanmq_state::{NodeId, Revision};
 
 use super::chain::{ChainStats, External};
 use super::views;
@@ -69,20 +70,25 @@ pub(crate) struct Known {
     pub(crate) user_id: String,
     pub(crate) password: PasswordHash,
     pub(crate) is_superuser: bool,
+    is_in_file: bool,
 }
 
 impl Known {
-    pub(crate) fn allowed(&self) -> Authenticated {
-        allowed(format!("user:{}", self.user_id), self.is_superuser)
+    /// The login of this user, which `node` has read at the Raft index `read_at`.
+    pub(crate) fn allowed(&self, node: NodeId, read_at: Revision) -> Authenticated {
+        Authenticated::Allowed {
+            principal: format!("user:{}", self.user_id).into(),
+            is_superuser: self.is_superuser,
+            login: Some(UserLogin { file_of: self.is_in_file.then_some(node), read_at }),
+        }
     }
-}
 
-impl From<&User> for Known {
-    fn from(user: &User) -> Self {
+    fn new(user: &User, is_in_file: bool) -> Self {
         Self {
             user_id: user.user_id.clone(),
             password: user.password.clone(),
             is_superuser: user.is_superuser,
+            is_in_file,
         }
     }
 }
@@ -160,12 +166,18 @@ impl Logins {
         }
         for users in &self.files {
             if let Some(user) = users.store.find(&credentials.client_id, username) {
-                return Claim::Password { user: Some(user.into()), decoy: users.decoy.clone() };
+                return Claim::Password {
+                    user: Some(Known::new(user, true)),
+                    decoy: users.decoy.clone(),
+                };
             }
         }
         let of_cluster = || slow_decoy(&self.algorithm);
         if let Some(user) = username.and_then(replicated) {
-            return Claim::Password { user: Some((&user).into()), decoy: Some(of_cluster()) };
+            return Claim::Password {
+                user: Some(Known::new(&user, false)),
+                decoy: Some(of_cluster()),
+            };
         }
         if self.files.is_empty() && self.external.is_empty() && self.allow_anonymous {
             return Claim::Decided(self.without_login());
@@ -202,6 +214,11 @@ impl Logins {
         self.files.iter().find_map(|users| Some(users.store.get(user_id)?.is_superuser))
     }
 
+    /// The IDs of the users in the files.
+    pub(crate) fn user_ids(&self) -> impl Iterator<Item = &str> {
+        self.files.iter().flat_map(|users| users.store.iter()).map(|user| &*user.user_id)
+    }
+
     pub(crate) fn import_scheme(&self) -> HashScheme {
         scheme_of(&self.algorithm)
     }
@@ -219,7 +236,7 @@ impl Logins {
 }
 
 fn allowed(principal: String, is_superuser: bool) -> Authenticated {
-    Authenticated::Allowed { principal: principal.into(), is_superuser }
+    Authenticated::Allowed { principal: principal.into(), is_superuser, login: None }
 }
 
 fn load_users(number: usize, authenticator: &Authenticator) -> anyhow::Result<Users> {

@@ -13,7 +13,7 @@ use spanmq_supervisor::Supervisor;
 
 use super::access::Access;
 use super::database::Affected;
-use super::{deleted_users, sites};
+use super::{deleted_users, revoked_users, sites};
 
 /// Delay before the read barrier is retried while the cluster has no quorum.
 const BARRIER_RETRY: Duration = Duration::from_millis(500);
@@ -58,6 +58,11 @@ impl Access {
         let (node, users) = (raft.clone(), self.clone());
         supervisor
             .spawn("deleted users", move || deleted_users::clean_up(node.clone(), users.clone()));
+        let (node, users, clients) = (raft.clone(), self.clone(), broker.clone());
+        let enforce = move || revoked_users::enforce(node.clone(), users.clone(), clients.clone());
+        supervisor.spawn("revoked users", enforce);
+        let (node, users) = (raft.clone(), self.clone());
+        supervisor.spawn("user files", move || revoked_users::record(node.clone(), users.clone()));
         let (hub, sessions) = (raft.clone(), broker.clone());
         supervisor.spawn("sites", move || sites::sweep(hub.clone(), sessions.clone()));
         let (raft, access, broker) = (raft.clone(), self.clone(), broker.clone());

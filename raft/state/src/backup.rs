@@ -24,11 +24,14 @@ const OF_MEMBERS: Coverage = Coverage::Omitted("a new cluster has other members 
 const OF_FILES: Coverage = Coverage::Omitted("nodes derive it from their own files");
 const OF_REMOTES: Coverage = Coverage::Omitted("links establish it when they connect");
 const OF_SESSIONS: Coverage = Coverage::Omitted("a backup holds no sessions");
+const OF_THE_PAST: Coverage = Coverage::Omitted("a backup lacks the deleted record itself");
 
 /// The kinds of access records. A `*` stands for any text.
 pub const RECORDS: &[(AccessKind, &str, Coverage)] = &[
     (AccessKind::User, "mqtt/*", Coverage::Record),
-    (AccessKind::User, "mqtt_deleted/*", OF_SESSIONS),
+    (AccessKind::User, "mqtt_deleted/*", OF_THE_PAST),
+    (AccessKind::User, "deleted/*", OF_THE_PAST),
+    (AccessKind::User, "file_user/*", OF_SESSIONS),
     (AccessKind::User, "dashboard/*", Coverage::Record),
     (AccessKind::User, "site/*", Coverage::Record),
     (AccessKind::User, "link/*", Coverage::Record),

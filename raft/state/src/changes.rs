@@ -67,6 +67,8 @@ pub enum Event {
         /// The name of the user's access record.
         name: Arc<str>,
     },
+    /// A built-in user may have been removed, or may no longer be a superuser.
+    Revoked { user: Arc<str> },
     /// A ban may have been added, changed or deleted.
     Ban {
         /// The name of the ban's access record.

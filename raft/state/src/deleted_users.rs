@@ -1,93 +1,71 @@
-//! Remembers deleted MQTT users for as long as they have sessions, so that another login may take
-//! the client ID of such a session (A6).
+//! Decides whether an MQTT user is deleted, so that another login may take the client ID of its
+//! session (A6).
 //!
 //! Absence alone proves nothing, because a user may be in a file that only some nodes have. So a
-//! deletion leaves a marker, which is an ordinary access record.
+//! deletion leaves a [marker](crate::markers).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::access::{DELETED_USER as MARKER, USER};
 use crate::command::{AccessCommand, Command};
+use crate::markers;
+pub use crate::markers::built_in_user;
 use crate::state::State;
 use crate::types::{AccessKind, Epoch, Revision, SecretText};
 
-/// The built-in user of a principal. `None` for every other kind of login.
-#[must_use]
-pub fn built_in_user(principal: &str) -> Option<&str> {
-    principal.split('\0').next()?.strip_prefix("user:")
-}
+/// The text of a marker whose user has a namesake in the files of some node.
+const IN_FILE: &str = r#"{"in_file":true}"#;
 
 /// The commands that delete a user and leave its marker. Propose them together.
 #[must_use]
 pub fn delete(user: &str) -> Vec<Command> {
-    let marker = AccessCommand::Put {
-        kind: AccessKind::User,
-        name: format!("{MARKER}{user}").into(),
-        record: SecretText::new("{}"),
-        create_only: false,
-        expected: None,
-    };
-    vec![delete_record(USER, user, None), Command::Access(marker)]
+    markers::delete(AccessKind::User, &[USER, user].concat())
 }
 
-fn delete_record(prefix: &str, user: &str, expected: Option<Revision>) -> Command {
-    let name = format!("{prefix}{user}").into();
-    Command::Access(AccessCommand::Delete { kind: AccessKind::User, name, expected })
+/// The Raft index of the user's last deletion. It may have been created again since.
+#[must_use]
+pub fn deleted_at(state: &State, user: &str) -> Option<Revision> {
+    Some(state.access.get(AccessKind::User, &[MARKER, user].concat())?.revision)
 }
 
-fn has_record(state: &State, prefix: &str, user: &str) -> bool {
-    state.access.get(AccessKind::User, &format!("{prefix}{user}")).is_some()
+/// Whether the user was deleted, has not been created again, and is not known to be in a file.
+#[must_use]
+pub fn is_deleted(state: &State, user: &str) -> bool {
+    let get = |prefix| state.access.get(AccessKind::User, &[prefix, user].concat());
+    get(MARKER).is_some_and(|marker| marker.record.reveal() != IN_FILE) && get(USER).is_none()
 }
 
 /// The user and the epoch of the session of `client_id`, if that session is offline, and its user
-/// was deleted and has not been created again. The caller checks the user files.
+/// [`is_deleted`]. The caller checks the user files.
 #[must_use]
 pub fn abandoned_session(state: &State, client_id: &str) -> Option<(Arc<str>, Epoch)> {
     let session = state.sessions.get(client_id).filter(|it| it.detached_at_ms.is_some())?;
     let user = built_in_user(&session.principal)?;
-    (has_record(state, MARKER, user) && !has_record(state, USER, user))
-        .then(|| (user.into(), session.owner.epoch))
+    is_deleted(state, user).then(|| (user.into(), session.owner.epoch))
 }
 
-/// The commands that remove the markers of the users for which `exists` holds.
+/// The commands that tell all nodes which deleted users have a namesake in a file.
 #[must_use]
-pub fn forget_existing(state: &State, exists: impl Fn(&str) -> bool) -> Vec<Command> {
-    let markers = state.access.below(AccessKind::User, MARKER, "").filter(|(user, _)| exists(user));
-    markers.map(|(user, marker)| delete_record(MARKER, user, Some(marker.revision))).collect()
-}
-
-/// The commands that remove the markers up to the log index `settled` whose users have no session or
-/// were created again. A later marker stays, because a login from before its deletion may still claim
-/// a session. Scans the whole directory if there are such markers.
-#[must_use]
-pub fn forget_unused(state: &State, settled: Revision) -> Vec<Command> {
+pub fn note_namesakes(state: &State, is_in_file: impl Fn(&str) -> bool) -> Vec<Command> {
     let markers = state.access.below(AccessKind::User, MARKER, "");
-    let markers = markers.map(|(user, marker)| (user, marker.revision));
-    let mut unused = BTreeMap::from_iter(markers.filter(|(_, revision)| *revision <= settled));
-    for (_, session) in state.sessions.shards.iter().flat_map(|shard| shard.sessions.iter()) {
-        if unused.is_empty() {
-            break;
-        }
-        if let Some(user) = built_in_user(&session.principal)
-            && unused.contains_key(user)
-            && !has_record(state, USER, user)
-        {
-            unused.remove(user);
-        }
-    }
-    unused.into_iter().map(|(user, revision)| delete_record(MARKER, user, Some(revision))).collect()
+    let namesakes = markers.filter(|(user, _)| is_in_file(user) && is_deleted(state, user));
+    let note = |user, revision| {
+        Command::Access(AccessCommand::Put {
+            kind: AccessKind::User,
+            name: [MARKER, user].concat().into(),
+            record: SecretText::new(IN_FILE),
+            create_only: false,
+            expected: Some(revision),
+        })
+    };
+    namesakes.map(|(user, marker)| note(user, marker.revision)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::changes::Changes;
-    use crate::command::{Batch, SessionCommand, WillAction};
-
-    fn apply(state: &mut State, commands: Vec<Command>) {
-        state.apply(state.applied() + 1, &Batch::new(commands), &mut Changes::default());
-    }
+    use crate::command::{SessionCommand, WillAction};
+    use crate::markers::tests::{apply, connect};
 
     fn create(state: &mut State, user: &str) {
         let put = AccessCommand::Put {
@@ -98,20 +76,6 @@ mod tests {
             expected: None,
         };
         apply(state, vec![Command::Access(put)]);
-    }
-
-    fn connect(state: &mut State, client_id: &str, principal: &str) {
-        let claim = SessionCommand::Claim {
-            client_id: client_id.into(),
-            node: 1,
-            clean_start: false,
-            principal: principal.into(),
-            expiry_s: 60,
-            persistent: true,
-            will: None,
-            at_ms: 0,
-        };
-        apply(state, vec![Command::Session(claim)]);
     }
 
     fn disconnect(state: &mut State, client_id: &str, expiry_s: u32) {
@@ -145,31 +109,13 @@ mod tests {
     }
 
     #[test]
-    fn marker_lasts_until_the_last_session_ends_or_the_user_returns() {
+    fn namesake_in_a_file_keeps_its_session_but_the_deletion_stays_known() {
         let mut state = State::default();
-        for user in ["held", "ended", "back", "filed", "recent"] {
-            connect(&mut state, user, &format!("user:{user}"));
-            apply(&mut state, delete(user));
-        }
-        let settled = state.applied() - 1;
-        disconnect(&mut state, "ended", 0);
-        disconnect(&mut state, "recent", 0);
-        create(&mut state, "back");
-        let mut commands = forget_unused(&state, settled);
-        commands.extend(forget_existing(&state, |user| user == "filed"));
+        ["filed", "gone"].into_iter().for_each(|user| apply(&mut state, delete(user)));
+        let commands = note_namesakes(&state, |user| user == "filed");
         apply(&mut state, commands);
-        let left = state.access().below(AccessKind::User, MARKER, "").map(|(user, _)| user);
-        assert_eq!(Vec::from_iter(left), ["held", "recent"]);
-    }
-
-    #[test]
-    fn outdated_cleanup_keeps_the_marker_of_a_second_deletion() {
-        let mut state = State::default();
-        apply(&mut state, delete("ann"));
-        let outdated = forget_unused(&state, state.applied());
-        assert_eq!(outdated.len(), 1);
-        apply(&mut state, delete("ann"));
-        apply(&mut state, outdated);
-        assert!(has_record(&state, MARKER, "ann"));
+        assert!(!is_deleted(&state, "filed") && is_deleted(&state, "gone"));
+        assert!(deleted_at(&state, "filed").is_some());
+        assert_eq!(note_namesakes(&state, |user| user == "filed"), []);
     }
 }

@@ -27,6 +27,7 @@ mod digest;
 pub mod fuzz;
 pub mod joining;
 mod links;
+pub mod markers;
 mod member_count;
 pub mod old_forms;
 mod payload;

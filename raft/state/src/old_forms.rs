@@ -25,6 +25,8 @@ pub(crate) struct OldRules {
     pub(crate) forgets_copies: bool,
     /// Up to 0.4.0: an expired will left no tombstone.
     pub(crate) forgets_expired_wills: bool,
+    /// Up to 0.5.0: the second deletion of a copied user left the marker of the first unchanged.
+    pub(crate) keeps_first_marker: bool,
 }
 
 impl OldRules {
@@ -35,6 +37,7 @@ impl OldRules {
             keeps_routes_at_limit: level < 10,
             forgets_copies: level < 11,
             forgets_expired_wills: level < 11,
+            keeps_first_marker: level < 12,
         }
     }
 }

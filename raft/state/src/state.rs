@@ -325,7 +325,7 @@ impl State {
                 Reply::Retained(reply)
             }
             Command::Access(command) => {
-                changes.events.extend(command.event());
+                changes.events.extend(self.access.events_of(command));
                 Reply::Access(self.access.apply(index, command))
             }
             Command::Numbered(_) => Reply::Numbered { index },
@@ -352,7 +352,8 @@ impl State {
                 Reply::Region(self.sessions.apply_claims((region, own), claims, changes))
             }
             RegionCommand::Copy { source, changes: logins } => {
-                Reply::Region(self.access.copy(index, source, logins, changes))
+                let old_rules = self.cluster.old_rules();
+                Reply::Region(self.access.copy((index, old_rules), source, logins, changes))
             }
         }
     }

@@ -49,9 +49,25 @@ fn user_is_copied_changed_and_deleted(pair: &Pair) -> Result<()> {
     connack_becomes(&pair.eu, &ann("second secret"), 0)?;
     assert_eq!(connack(&pair.eu, &ann("first secret"))?, BAD_LOGIN);
 
+    let mut connected = connect(&pair.eu, &ann("second secret"))?;
     source.delete(&path)?.expect(204)?;
+    assert_eq!(connected.read_until_closed()?, Some(ADMINISTRATIVE_ACTION));
     shows(&pair.eu, &path, 404, "")?;
     connack_becomes(&pair.eu, &ann("second secret"), BAD_LOGIN)
+}
+
+/// The copy has the marker of an earlier deletion, and gets both changes in one note.
+fn user_that_is_replaced_during_a_cut_is_disconnected(pair: &Pair) -> Result<()> {
+    let source = pair.us.nodes[0].rest();
+    users::import(&source, &["ann"])?;
+    connack_becomes(&pair.eu, &login("ann"), 0)?;
+    let mut connected = connect(&pair.eu, &login("ann"))?;
+    pair.cut()?;
+    source.delete(&format!("{USERS}/ann"))?.expect(204)?;
+    source.post(USERS, &json!({ "user_id": "ann", "password": "third secret" }))?.expect(201)?;
+    pair.heal()?;
+    assert_eq!(connected.read_until_closed()?, Some(ADMINISTRATIVE_ACTION));
+    connack_becomes(&pair.eu, &Connect::new("ann").login("ann", "third secret"), 0)
 }
 
 fn rules_apply_to_a_connected_client(pair: &Pair) -> Result<()> {
@@ -136,7 +152,8 @@ fn logins_from_alone_copies_changes_and_deletes_users_rules_and_bans() -> Result
     ban_closes_the_connection_and_is_lifted(&pair).context("a ban")?;
     local_user_wins_and_is_reported_as_a_conflict(&pair).context("a conflict")?;
     logins_of_links_stay_in_their_cluster(&pair).context("the logins of links")?;
-    clients_are_not_selected(&pair)
+    clients_are_not_selected(&pair)?;
+    user_that_is_replaced_during_a_cut_is_disconnected(&pair).context("a replaced user")
 }
 
 #[test]

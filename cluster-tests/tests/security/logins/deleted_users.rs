@@ -6,7 +6,6 @@ use cluster_tests::harness::{Node, WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 use super::import::Etc;
-use super::provisioning::{put, rule};
 use super::{connack, connect, jwt, start};
 
 const USERS: &str = "/authentication/password_based:built_in_database/users";
@@ -26,7 +25,7 @@ fn truck(name: &str) -> Connect {
 }
 
 /// A login whose will waits for ten minutes.
-fn with_delayed_will(login: Connect, topic: &str) -> Connect {
+pub(super) fn with_delayed_will(login: Connect, topic: &str) -> Connect {
     let mut login = login.will(topic, b"gone", 1, true);
     login.will.iter_mut().for_each(|will| will.properties.push(Property::Four(0x18, 600)));
     login
@@ -38,7 +37,7 @@ fn connect_when_free(node: &Node, login: &Connect) -> Result<(Client, bool)> {
     eventually(WAIT_TIMEOUT, || Client::connect(node.mqtt_port(), login))
 }
 
-fn wait_until_offline(node: &Node, client_id: &str) -> Result<()> {
+pub(super) fn wait_until_offline(node: &Node, client_id: &str) -> Result<()> {
     eventually(WAIT_TIMEOUT, || {
         let shown = node.rest().get(&format!("/clients/{client_id}"))?.expect(200)?;
         ensure!(shown["connected"] == false, "{shown}");
@@ -55,16 +54,16 @@ fn deleted_users_client_id_is_freed_on_another_node_without_its_session() -> Res
     old.subscribe("orders", 1)?;
     let mut office = connect(there, &Connect::new("office"))?;
     office.subscribe("state", 1)?;
+    assert_eq!(connack(there, &truck("new"))?, NOT_AUTHORIZED, "the old user exists");
     delete(here, "old")?;
-    assert_eq!(connack(there, &truck("new"))?, NOT_AUTHORIZED, "the old client is connected");
-    drop(old);
+    old.read_until_closed()?;
     wait_until_offline(here, "truck")?;
     office.publish("orders", b"for the old login", 1)?;
 
     let (mut new, is_present) = connect_when_free(there, &truck("new"))?;
     assert!(!is_present);
     new.publish("state", b"back", 1)?;
-    assert_eq!([office.payload()?, office.payload()?], [b"gone", b"back"]);
+    assert_eq!(office.payload()?, b"back", "a deleted user has no will");
     new.subscribe("news", 1)?;
     office.publish("orders", b"not subscribed", 1)?;
     office.publish("news", b"first", 1)?;
@@ -118,13 +117,12 @@ fn deleted_users_namesakes_in_a_file_or_a_token_keep_their_sessions() -> Result<
 }
 
 #[test]
-fn deleted_users_denied_will_gains_no_rights_after_a_restart() -> Result<()> {
+fn deleted_users_will_is_dropped_after_a_restart() -> Result<()> {
     let mut cluster = start(1, "")?;
     let node = &mut cluster.nodes[0];
     ["old", "new"].into_iter().try_for_each(|name| add(node, name))?;
     drop(connect(node, &with_delayed_will(truck("old"), "state"))?);
     wait_until_offline(node, "truck")?;
-    put(node, "users/old", &[rule("deny", "#")])?;
     delete(node, "old")?;
     node.kill();
     node.start()?;

@@ -8,6 +8,7 @@ mod deliveries;
 mod flush;
 mod housekeeping;
 mod lifecycle;
+mod logins;
 mod packets;
 mod publish;
 mod replies;

@@ -218,6 +218,7 @@ fn log_close(shared: &Shared, client: &Client, close: Close) {
             "a client was disconnected because MQTT 3.1.1 cannot report a refusal"
         }
         CloseReason::Expired => "a client was disconnected",
+        CloseReason::Kicked if close == Close::user_removed() => "a client was disconnected",
         CloseReason::KeepAlive => "a client exceeded its keep-alive and was disconnected",
         CloseReason::Slow => "a client stopped reading and was disconnected",
         _ => return,

@@ -55,7 +55,10 @@ pub(crate) fn log_emqx_prefix(cx: &mut SlotCx<'_>, topic: &str) -> Option<()> {
 /// Logs a will that was allowed at connect time but is denied at publish time.
 pub(crate) fn log_denied_will(shared: &Shared, client: &Client, action: Action, topic: &str) {
     let Some(suppressed) = shared.log_limit.allow() else { return };
-    let why = shared.ports.authorize.why_not(client, action, topic);
+    let why = match shared.ports.authenticate.standing(client) {
+        crate::ports::Standing::Removed => "its user was removed".to_owned(),
+        _ => shared.ports.authorize.why_not(client, action, topic),
+    };
     tracing::warn!(
         client_id = ?client.client_id, username = ?client.username, ?topic, %why, suppressed,
         "a will was not published"

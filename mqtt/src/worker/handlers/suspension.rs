@@ -4,6 +4,7 @@
 //! links do not announce it and the session's next primary keeps it suspended. It also marks a resumed
 //! one until that has got its retained messages, because a replay exists only in memory.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use smallvec::SmallVec;
@@ -15,7 +16,7 @@ use spanmq_trace::{Cause, Kind, Step};
 use tokio::sync::oneshot;
 
 use super::{directory, subscribe};
-use crate::ports::{Action, from_stored};
+use crate::ports::{Action, Standing, from_stored};
 use crate::worker::context::SlotCx;
 use crate::worker::route_waits::{PendingSuback, Requester};
 use crate::worker::slot::Mark;
@@ -31,6 +32,7 @@ pub(crate) type Resumed = oneshot::Receiver<Vec<ReasonCode>>;
 
 /// Applies the present rules to the subscriptions of one session.
 pub(crate) fn recheck_session(cx: &mut SlotCx<'_>) -> Option<Resumed> {
+    demote_former_superuser(cx);
     let (authorize, slot) = (&cx.worker.shared.ports.authorize, &*cx.slot);
     let (mut denied, mut allowed, mut undecided) = (Vec::new(), Vec::new(), Vec::new());
     for (filter, options) in slot.session.subscriptions() {
@@ -74,6 +76,28 @@ pub(crate) fn recheck_recovered(cx: &mut SlotCx<'_>) {
     }
     deny(cx, denied);
     resume(cx, allowed);
+}
+
+/// Takes the flag from a client whose user is no longer a superuser. No authorization service has seen
+/// its subscriptions, so those that need one are suspended until it answers.
+fn demote_former_superuser(cx: &mut SlotCx<'_>) {
+    let ports = &cx.worker.shared.ports;
+    let client = &mut cx.slot.client;
+    if !client.is_superuser || ports.authenticate.standing(client) == Standing::Unchanged {
+        return;
+    }
+    Arc::make_mut(client).is_superuser = false;
+    cx.slot.conn.iter_mut().for_each(|conn| conn.allowed = None);
+    let (authorize, slot) = (&ports.authorize, &*cx.slot);
+    let undecided = slot.session.subscriptions().filter(|(filter, options)| {
+        let action = Action::Subscribe { qos: options.qos };
+        !slot.is_suspended(filter)
+            && !authorize.allows(&slot.client, action, filter.filter())
+            && !authorize.denies(&slot.client, action, filter.filter())
+    });
+    let undecided = undecided.map(|(filter, options)| (filter.clone(), *options)).collect();
+    suspend(cx, &undecided);
+    store(cx, &undecided);
 }
 
 fn deny(cx: &mut SlotCx<'_>, denied: Subscriptions) {

@@ -118,5 +118,6 @@ fn unknown_client(client_id: &Arc<str>, principal: Arc<str>, username: Option<Ar
         cert_subject: None,
         listener_port: 0,
         grant: None,
+        login: None,
     }
 }

@@ -134,6 +134,7 @@ impl Authenticate for Users {
                 name => Authenticated::Allowed {
                     principal: format!("user:{name}").into(),
                     is_superuser: false,
+                    login: None,
                 },
             }
         })

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::command::AccessCommand;
 use super::{Access, AccessRecord, DELETED_USER, HIDDEN, RECORDS_MAX, USER};
 use crate::changes::Changes;
+use crate::old_forms::OldRules;
 use crate::region::RegionReply;
 use crate::region::logins::{LoginChange, LoginSource, table_of};
 use crate::types::{AccessKind, Revision, SecretText};
@@ -133,7 +134,7 @@ impl Access {
 
     pub(crate) fn copy(
         &mut self,
-        index: u64,
+        (index, old_rules): (u64, OldRules),
         source: &LoginSource,
         logins: &[LoginChange],
         changes: &mut Changes,
@@ -141,12 +142,17 @@ impl Access {
         if let Err(known) = self.pin(index, source) {
             return RegionReply::Refused(known);
         }
-        let fitting = logins.iter().map(|login| self.copy_one(index, login, changes));
+        let fitting = logins.iter().map(|login| self.copy_one((index, old_rules), login, changes));
         RegionReply::Copied { omitted: fitting.filter(|fits| !fits).count() as u32 }
     }
 
     /// Returns false if the record is new, and the tables are full.
-    fn copy_one(&mut self, index: u64, login: &LoginChange, changes: &mut Changes) -> bool {
+    fn copy_one(
+        &mut self,
+        (index, old_rules): (u64, OldRules),
+        login: &LoginChange,
+        changes: &mut Changes,
+    ) -> bool {
         let LoginChange { name, record } = login;
         let Some(kind) = table_of(name) else { return true };
         let rest = record.as_ref().and_then(|it| it.reveal().strip_prefix('{'));
@@ -165,6 +171,10 @@ impl Access {
             (Some(true), None) => {
                 if let Some(marker) = name.strip_prefix(USER).map(|it| [DELETED_USER, it].concat())
                 {
+                    // The marker's revision must be that of the last deletion.
+                    if !old_rules.keeps_first_marker {
+                        self.write(index, (AccessKind::User, &marker), None, changes);
+                    }
                     self.write(index, (AccessKind::User, &marker), Some("{}".into()), changes);
                 }
             }
@@ -191,7 +201,7 @@ impl Access {
             Some(record) => AccessCommand::Put { kind, name, record, create_only: false, expected },
             None => AccessCommand::Delete { kind, name, expected },
         };
-        changes.events.extend(command.event());
+        changes.events.extend(self.events_of(&command));
         self.apply(index, &command);
     }
 }

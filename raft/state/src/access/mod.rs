@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::changes::Event;
 use crate::digest::EntryHash;
 use crate::types::{AccessKind, Revision, SecretText};
 use command::{AccessCommand, AccessReply};
@@ -29,6 +30,8 @@ pub const RECORDS_MAX: usize = 2_000_000;
 /// The name prefix of MQTT users, and of the markers that their deletions leave.
 pub(crate) const USER: &str = "mqtt/";
 pub(crate) const DELETED_USER: &str = "mqtt_deleted/";
+/// The name prefix of the markers of users that a node's files have lost or demoted.
+pub(crate) const FILE_USER: &str = "file_user/";
 /// The name prefix of the checksums of source records that local ones hide.
 const HIDDEN: &str = "region/hidden/";
 
@@ -131,6 +134,21 @@ impl Access {
         }
     }
 
+    /// The events that announce a command. Call it before the command is applied.
+    pub(crate) fn events_of(&self, command: &AccessCommand) -> impl Iterator<Item = Event> + use<> {
+        let revoked = self.revoked_by(command).map(|user| Event::Revoked { user: user.into() });
+        command.event().into_iter().chain(revoked)
+    }
+
+    /// The built-in user that may lose rights. Each such user costs a pass over the sessions, so a new
+    /// user or an ordinary user's new password does not count.
+    fn revoked_by<'a>(&self, command: &'a AccessCommand) -> Option<&'a str> {
+        let AccessCommand::Put { kind: AccessKind::User, name, .. } = command else { return None };
+        let Some(user) = name.strip_prefix(USER) else { return user_of_marker(name) };
+        let replaced = self.get(AccessKind::User, name)?.record.reveal();
+        (!replaced.contains(r#""is_superuser":false"#)).then_some(user)
+    }
+
     pub(crate) fn apply(&mut self, index: u64, command: &AccessCommand) -> AccessReply {
         let (AccessCommand::Put { kind, name, expected, .. }
         | AccessCommand::Delete { kind, name, expected }) = command;
@@ -155,6 +173,12 @@ impl Access {
         }
         AccessReply::Done { revision: index }
     }
+}
+
+/// The built-in user that the marker with this record name is about.
+pub(crate) fn user_of_marker(name: &str) -> Option<&str> {
+    let of_file = || Some(name.strip_prefix(FILE_USER)?.split_once('/')?.1);
+    name.strip_prefix(DELETED_USER).or_else(of_file)
 }
 
 fn counter_of((kind, name): &Key) -> Option<usize> {
@@ -188,6 +212,22 @@ mod tests {
         assert_eq!(apply(3, put("u", "b", false, Some(2))), AccessReply::Conflict { revision: 1 });
         assert_eq!(apply(4, put("u", "b", false, Some(1))), AccessReply::Done { revision: 4 });
         assert_eq!(apply(5, put("x", "b", false, Some(1))), AccessReply::NotFound);
+    }
+
+    #[test]
+    fn only_a_marker_or_a_change_of_a_superuser_revokes() {
+        let mut access = Access::default();
+        access.apply(1, &put("mqtt/root", r#"{"is_superuser":true}"#, true, None));
+        access.apply(2, &put("mqtt/ann", r#"{"is_superuser":false}"#, true, None));
+        for (name, user) in [
+            ("mqtt/new", None),
+            ("mqtt/ann", None),
+            ("mqtt/root", Some("root")),
+            ("mqtt_deleted/ann", Some("ann")),
+            ("file_user/7.removed/a/b", Some("a/b")),
+        ] {
+            assert_eq!(access.revoked_by(&put(name, "{}", false, None)), user, "{name}");
+        }
     }
 
     #[test]
