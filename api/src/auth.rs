@@ -69,7 +69,8 @@ pub(crate) async fn guard(
             Ok(missed) => stale = missed,
             Err(refusal) => return refuse(entry, refusal).await,
         }
-        request.extensions_mut().insert(identity.caller);
+        request.extensions_mut().insert(identity.caller.clone());
+        request.extensions_mut().insert(identity);
     }
     let shown = is_read(request.method()) && !paths::is_page(&full_path);
     let mut response = next.call(request).await?;
@@ -159,11 +160,27 @@ async fn finish(shared: &Shared, mut entry: AuditEntry, status: u16, begun: Inst
 
 /// An authenticated caller. Authorization is a separate step, so that a denial is audited with the
 /// caller's name.
-struct Identity {
+#[derive(Clone)]
+pub(crate) struct Identity {
     caller: Caller,
     role: Role,
     /// The API key, or `None` if the caller used a login token.
     key: Option<ApiKey>,
+}
+
+impl Identity {
+    /// Whether the caller could still send a GET for `path`. A stream checks this while it is open.
+    pub(crate) fn may_still_read(&self, shared: &Shared, path: &str) -> bool {
+        let (role, key) = match &self.key {
+            Some(key) => {
+                let stored = valid_key(shared, &key.key).filter(|it| it.key.secret == key.secret);
+                (stored.as_ref().map(|it| it.key.role), stored.map(|it| it.key))
+            }
+            None => (logins::present_role(shared, &self.caller), None),
+        };
+        let present = role.map(|role| Self { caller: self.caller.clone(), role, key });
+        present.is_some_and(|it| permit(&it, &Method::GET, path).is_ok())
+    }
 }
 
 async fn identify(shared: &Shared, request: &ServiceRequest) -> ApiResult<Identity> {
@@ -222,13 +239,12 @@ fn no_header() -> ApiError {
 }
 
 fn find_key(shared: &Shared, name: &str, secret: &str) -> Option<StoredKey> {
+    valid_key(shared, name).filter(|stored| stored.key.secret.verify(secret))
+}
+
+fn valid_key(shared: &Shared, name: &str) -> Option<StoredKey> {
     let found = shared.node.get(|state| StoredKey::find(state, name));
-    let now = now_ms();
-    found.filter(|stored| {
-        stored.key.secret.verify(secret)
-            && stored.enable
-            && stored.expires_ms.is_none_or(|end| end > now)
-    })
+    found.filter(|stored| stored.enable && stored.expires_ms.is_none_or(|end| end > now_ms()))
 }
 
 /// Checks the role: `administrator` may do everything, `viewer` only GET, and `publisher` only use

@@ -67,13 +67,10 @@ fn role_of(shared: &Shared, login: &Login) -> Option<Role> {
     login.role.or_else(|| Some(find_user(shared, &login.username)?.role))
 }
 
-/// Whether `caller` is still logged in as an administrator. Streaming responses check this
-/// periodically.
-pub(crate) fn is_administrator(shared: &Shared, caller: &Caller) -> bool {
-    let found = caller.login.as_deref().and_then(|id| find(shared, id));
-    found.is_some_and(|(login, _)| {
-        login.expires_ms > now_ms() && role_of(shared, &login) == Some(Role::Administrator)
-    })
+/// The role of `caller`, if it is still logged in. Streaming responses check this periodically.
+pub(crate) fn present_role(shared: &Shared, caller: &Caller) -> Option<Role> {
+    let (login, _) = find(shared, caller.login.as_deref()?)?;
+    role_of(shared, &login).filter(|_| login.expires_ms > now_ms())
 }
 
 fn find(shared: &Shared, id: &str) -> Option<(Login, Option<Revision>)> {

@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::stream;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use serde_json::json;
+use spanmq_access::Role;
 use spanmq_api_model::{ConsoleSubscribe, PublishRequest, PublishResult};
 use spanmq_mqtt::tap::{Sink, Tap, Tapped};
 use spanmq_topic::TopicFilter;
@@ -204,7 +205,7 @@ impl Stream {
         }
         self.due = Instant::now() + PERIOD;
         let continues = self.began.elapsed() < STREAM_LIFETIME
-            && logins::is_administrator(&self.shared, &self.caller);
+            && logins::present_role(&self.shared, &self.caller) == Some(Role::Administrator);
         continues
             .then(|| format!("event: skipped\ndata: {}\n\n", self.skipped.load(Ordering::Relaxed)))
     }

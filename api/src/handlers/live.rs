@@ -17,26 +17,27 @@ use spanmq_link_protocol::status::{Dialect, roll_up};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use super::operations::active_alarms;
+use crate::auth::Identity;
 use crate::error::{ApiError, ApiResult};
 use crate::ports::Node;
 use crate::question;
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
+const PATH: &str = "/events";
 /// How often the state is checked for changes.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Interval of keep-alive comments on an idle stream. They keep proxies from closing it, and detect
 /// a disconnected client.
 const COMMENT_PERIOD: Duration = Duration::from_secs(5);
-/// A stream ends after this time, so that the client's permissions are checked again. Clients
-/// reconnect automatically.
+/// A stream ends after this time. Clients reconnect automatically, which renews their login.
 const STREAM_LIFETIME: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of open streams per node.
 const STREAMS_MAX: usize = 200;
 
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
-        "/events",
+        PATH,
         op(
             "monitoring",
             "Streams the server-sent events `cluster`, `links` and `alarms`, each with its complete \
@@ -146,13 +147,18 @@ fn link(
 struct Stream {
     shared: web::Data<Shared>,
     live: web::Data<Live>,
+    identity: Identity,
     sent: Topics,
     began: Instant,
     last_sent: Instant,
     _permit: OwnedSemaphorePermit,
 }
 
-async fn events(shared: web::Data<Shared>, live: web::Data<Live>) -> ApiResult<HttpResponse> {
+async fn events(
+    shared: web::Data<Shared>,
+    live: web::Data<Live>,
+    identity: web::ReqData<Identity>,
+) -> ApiResult<HttpResponse> {
     let permit = live.streams.clone().try_acquire_owned().map_err(|_| {
         ApiError::unavailable(format!(
             "This node serves {STREAMS_MAX} event streams already; close some, or ask another node."
@@ -160,7 +166,8 @@ async fn events(shared: web::Data<Shared>, live: web::Data<Live>) -> ApiResult<H
     })?;
     let now = Instant::now();
     let (sent, began, last_sent) = (Topics::new(), now, now);
-    let stream = Stream { shared, live, sent, began, last_sent, _permit: permit };
+    let identity = identity.into_inner();
+    let stream = Stream { shared, live, identity, sent, began, last_sent, _permit: permit };
     let events = stream::unfold(stream, |mut stream| async move {
         let text = stream.next().await?;
         Some((Ok::<_, Error>(Bytes::from(text)), stream))
@@ -173,10 +180,12 @@ async fn events(shared: web::Data<Shared>, live: web::Data<Live>) -> ApiResult<H
 }
 
 impl Stream {
-    /// The next chunk of the stream, or `None` when its lifetime is over.
+    /// The next chunk of the stream, or `None` when its lifetime is over or its caller is revoked.
     async fn next(&mut self) -> Option<String> {
         loop {
-            if self.began.elapsed() >= STREAM_LIFETIME {
+            if self.began.elapsed() >= STREAM_LIFETIME
+                || !self.identity.may_still_read(&self.shared, PATH)
+            {
                 return None;
             }
             let topics = self.live.topics(&*self.shared.node).await;

@@ -117,11 +117,19 @@ impl Rest {
     /// # Errors
     /// When the request or the read fails.
     pub fn read_first_chunk(&self, path: &str) -> anyhow::Result<String> {
+        let mut piece = vec![0; 4_096];
+        let length = self.stream(path)?.read(&mut piece)?;
+        Ok(String::from_utf8_lossy(&piece[..length]).into_owned())
+    }
+
+    /// Opens a streaming response.
+    ///
+    /// # Errors
+    /// When there is no response.
+    pub fn stream(&self, path: &str) -> anyhow::Result<impl std::io::Read + use<>> {
         let request = self.agent.get(format!("{}{path}", self.base));
         let response = request.header("authorization", &self.authorization).call()?;
-        let mut piece = vec![0; 4_096];
-        let length = response.into_body().into_reader().read(&mut piece)?;
-        Ok(String::from_utf8_lossy(&piece[..length]).into_owned())
+        Ok(response.into_body().into_reader())
     }
 
     /// Sends a GET request.

@@ -14,6 +14,7 @@ mod moving;
 mod passwords;
 mod provisioning;
 mod quirks;
+mod revoked_users;
 pub(crate) mod server;
 mod setup_scripts;
 
