@@ -44,11 +44,13 @@ pub fn add(state: &State, ban: &Ban, now_s: u64) -> Option<Command> {
 #[must_use]
 pub fn delete_if_ended(state: &State, name: &str, now_s: u64) -> Option<Command> {
     let (_, revision) = find(state, name).filter(|(ban, _)| !ban.holds(now_s))?;
-    Some(delete(name, Some(revision)))
+    let (kind, name, expected) = (AccessKind::User, name.into(), Some(revision));
+    Some(Command::Access(AccessCommand::Delete { kind, name, expected }))
 }
 
-pub(crate) fn delete(name: &str, expected: Option<Revision>) -> Command {
-    Command::Access(AccessCommand::Delete { kind: AccessKind::User, name: name.into(), expected })
+/// The commands that lift a ban, so that a restore does not bring it back.
+pub(crate) fn lift(name: &str) -> Vec<Command> {
+    spanmq_state::markers::delete(AccessKind::User, name)
 }
 
 /// Validates a REST request for a new ban and converts it to a ban.

@@ -49,6 +49,8 @@ pub(crate) struct DashboardUser {
     pub(crate) description: String,
     /// Whether the user still has the generated password that was printed at the first start.
     pub(crate) generated: bool,
+    /// Whether the user still has the password that it got with a new cluster, generated or not.
+    pub(crate) initial: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -63,6 +65,8 @@ enum DashboardRecord {
         description: String,
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         generated: bool,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        initial: bool,
     },
 }
 
@@ -79,15 +83,16 @@ impl DashboardUser {
             role: self.role,
             description: self.description.clone(),
             generated: self.generated,
+            initial: self.initial,
         };
         serde_json::to_string(&record).expect("the record has string keys only")
     }
 
     pub(crate) fn from_record(text: &str) -> Option<Self> {
-        let DashboardRecord::V1 { user, role, description, generated } =
+        let DashboardRecord::V1 { user, role, description, generated, initial } =
             serde_json::from_str(text).ok()?;
         let User { user_id, password, .. } = User::from_record(&user).ok()?;
-        Some(Self { username: user_id, password, role, description, generated })
+        Some(Self { username: user_id, password, role, description, generated, initial })
     }
 
     pub(crate) fn find(state: &State, username: &str) -> Option<(Self, Revision)> {
@@ -311,6 +316,7 @@ mod tests {
             role: Role::Viewer,
             description: "x".into(),
             generated: true,
+            initial: true,
         };
         assert_eq!(DashboardUser::from_record(&user.to_record()), Some(user.clone()));
         let newer = user.to_record().replacen("\"v\":\"1\"", "\"v\":\"2\"", 1);

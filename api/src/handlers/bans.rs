@@ -209,7 +209,7 @@ async fn lift(
         return Err(ApiError::not_found(format!("Ban not found: {kind} {who}")));
     }
     shared.node.get(|state| check_is_local(state, &name, now_ms() / 1_000))?;
-    apply(&shared, vec![stored::delete(&name, None)], Some(name)).await?;
+    apply(&shared, stored::lift(&name), Some(name)).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -218,7 +218,7 @@ async fn clear(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
         let names = state.access().below(AccessKind::User, Ban::RECORD_PREFIX, "");
         names
             .filter(|(_, record)| state.access().copied_from(record).is_none())
-            .map(|(who, _)| stored::delete(&format!("{}{who}", Ban::RECORD_PREFIX), None))
+            .flat_map(|(who, _)| stored::lift(&format!("{}{who}", Ban::RECORD_PREFIX)))
             .collect()
     };
     apply(&shared, shared.node.get(delete), None).await?;

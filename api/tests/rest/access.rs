@@ -409,7 +409,14 @@ fn backup_restore_needs_a_logged_in_admin_and_is_atomic() {
     let body = json!({ "version": 1, "records": [record], "more": 1 });
     admin.post("/backup/import", &body).refused(400, "BAD_REQUEST");
     let body = json!({ "username": "bob", "password": "bobs secret" });
+    let revocation = json!({ "kind": "user", "name": "dashboard/bob", "reason": "deleted" });
+    assert_eq!(import(1, json!([record])).expect(200).json()["revocations"], json!([revocation]));
+    let mut undo =
+        json!({ "version": 1, "records": [record], "undo_revocations": true, "dry_run": true });
+    admin.post("/backup/import", &undo).expect(200);
     rig.anonymous().post("/login", &body).refused(401, "BAD_USERNAME_OR_PWD");
+    undo["dry_run"] = json!(false);
+    admin.post("/backup/import", &undo).expect(200);
     import(1, json!([record])).expect(204);
     login(&rig, "bob", "bobs secret").get("/nodes").expect(200);
     rig.lose_quorum();

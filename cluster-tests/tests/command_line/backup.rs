@@ -8,7 +8,7 @@ use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::{Node, NodeOptions, command, on_node, on_node_with};
 use serde_json::{Value, json};
 
-fn start(dir: &Path, name: &str, password: &str) -> anyhow::Result<Node> {
+pub(crate) fn start(dir: &Path, name: &str, password: &str) -> anyhow::Result<Node> {
     let config = format!(
         "authentication = [{{ mechanism = password_based, backend = built_in_database }}]\n\
          dashboard.default_password = \"{password}\"\n"
@@ -25,7 +25,7 @@ fn start(dir: &Path, name: &str, password: &str) -> anyhow::Result<Node> {
     Ok(node)
 }
 
-fn as_admin(
+pub(crate) fn as_admin(
     node: &Node,
     password: &str,
     words: &[&str],
@@ -76,6 +76,7 @@ fn a_fresh_cluster_gets_the_links_users_and_keys_of_a_backup() -> anyhow::Result
     on_node(&new, &["link", "show", "east"], 3)?;
     as_admin(&new, "new password", &restore, 2)?;
     let done = as_admin(&new, "new password", &[&restore[..], &["--yes"]].concat(), 0)?;
+    assert!(!done.0.contains("keep"), "a new cluster has revoked nothing: {}", done.0);
     assert!(!format!("{}{}", done.0, done.1).contains("l1nk-password"));
     assert!(!new.log().contains("l1nk-password"));
 

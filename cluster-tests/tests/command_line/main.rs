@@ -12,6 +12,7 @@ mod link_files;
 mod link_status;
 mod links;
 mod mqtt;
+mod restore_revocations;
 mod suite_command;
 mod suite_target;
 mod support_bundle;

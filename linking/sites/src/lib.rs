@@ -16,6 +16,7 @@ mod region_tests;
 mod renewal;
 #[cfg(test)]
 mod renewal_tests;
+mod restore;
 mod self_signed;
 mod site;
 mod terms;
@@ -28,6 +29,7 @@ pub use invitation::{BadToken, Invitation};
 pub use invitee::Invitee;
 pub use password::Password;
 pub use renewal::renewed_link;
+pub use restore::Withdrawn;
 pub use self_signed::SelfSigned;
 pub use site::{LoginDecision, Refusal, Site};
 pub use spanmq_link_protocol::topics::{LOGIN_PREFIX, site_of};

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use spanmq_access::{ApiKey, ApiKeyLine, COMMENT};
 use spanmq_state::command::AccessCommand;
-use spanmq_state::{AccessKind, Command, SecretText, State};
+use spanmq_state::{AccessKind, Command, SecretText, State, markers};
 
 /// Prefix of the record that lists the keys in a node's file. The node name follows it.
 const NOTE: &str = "key_file/";
@@ -45,7 +45,10 @@ pub(super) fn plan(
     for line in lines {
         let stored = state.access().get(AccessKind::ApiKey, &line.key);
         let stored = stored.and_then(|stored| ApiKey::from_record(stored.record.reveal()).ok());
-        if !stored.is_some_and(|stored| line.is(&stored)) {
+        if !stored.as_ref().is_some_and(|stored| line.is(stored)) {
+            if stored.is_some() {
+                plan.commands.extend(markers::delete(AccessKind::ApiKey, &line.key));
+            }
             let record = line.hashed(salts()).to_record();
             plan.commands.push(put(AccessKind::ApiKey, &line.key, record));
         }
@@ -77,7 +80,7 @@ pub(super) fn plan(
             }
         } else if is_comment || was_ours || of_a_file && all_reported {
             plan.removed.push(name.to_string());
-            plan.commands.push(delete(AccessKind::ApiKey, name));
+            plan.commands.extend(markers::delete(AccessKind::ApiKey, name));
         }
     }
     if before != Some(&keys) {

@@ -12,8 +12,8 @@ use actix_web::{HttpResponse, web};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use spanmq_access::{Acl, Ban, RuleOwner, User};
-use spanmq_sites::{Invitee, SelfSigned, Site};
-use spanmq_state::command::{AccessCommand, AccessReply};
+use spanmq_sites::{SelfSigned, Site};
+use spanmq_state::command::AccessReply;
 use spanmq_state::joining::Tokens;
 use spanmq_state::region::logins::LoginSource;
 use spanmq_state::{AccessKind, AccessRecord, Command, Reply, SecretText, State};
@@ -21,12 +21,13 @@ use utoipa::ToSchema;
 
 use super::backup_body::{BackupRecord, Chunks};
 use super::backup_messages::{self, BackupMessage, MessagesPage, MessagesRequest};
+use super::backup_revocations::{self, RevocationReason, is_invitation};
 use super::{blocking, login};
 use crate::body::Body;
 use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::handlers::nodes;
-use crate::records::{ClusterRules, DashboardUser, StoredKey};
+use crate::records::{ClusterRules, DashboardUser, StoredKey, put_command};
 use crate::rule_sets;
 use crate::shared::Shared;
 use crate::table::{Table, op};
@@ -83,7 +84,8 @@ pub(crate) struct Backup {
 pub(crate) struct Restore {
     /// Version of the backup format: 1.
     version: u32,
-    /// At most 500 records. Existing records are replaced, and replaced users are logged out.
+    /// At most 500 records. Existing records are replaced, and replaced web UI users are logged out.
+    /// A record that would undo a revocation is skipped, and listed in the response.
     /// Copies are skipped while this cluster copies the logins of another.
     /// Join tokens are merged: a token stays valid only if neither side has revoked it.
     #[serde(default)]
@@ -91,6 +93,38 @@ pub(crate) struct Restore {
     /// At most 500 retained messages. They replace existing messages with the same topic.
     #[serde(default)]
     retained: Vec<BackupMessage>,
+    /// Also restore the records that undo a revocation.
+    #[serde(default)]
+    undo_revocations: bool,
+    /// Change nothing, and only list the revocations.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+/// The response to a restore that meets revocations, or to a dry run.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Restored {
+    /// They stay in force, unless the request has `undo_revocations`.
+    revocations: Vec<Revocation>,
+}
+
+/// A record of the backup that gives back what the cluster has revoked.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Revocation {
+    /// The record's `kind`.
+    kind: String,
+    /// The record's `name`.
+    name: String,
+    reason: RevocationReason,
+}
+
+/// What a restore does with the records of a request.
+#[derive(Default)]
+struct Plan {
+    commands: Vec<Command>,
+    revocations: Vec<Revocation>,
+    /// The web UI users that are written.
+    web_users: Vec<String>,
 }
 
 pub(super) fn endpoints(table: &mut Table) {
@@ -116,10 +150,12 @@ pub(super) fn endpoints(table: &mut Table) {
         "/backup/import",
         op(
             "backup",
-            "Restores users, API keys, access rules and retained messages. Needs a login, not an \
-             API key.",
+            "Restores users, API keys, access rules and retained messages, but keeps the cluster's \
+             revocations. Answers 200 if it meets any, or for a dry run. Needs a login, not an API \
+             key.",
         )
         .body::<Restore>()
+        .json::<Restored>(200)
         .empty(204)
         .fails(&[409, 503]),
         import,
@@ -205,7 +241,7 @@ fn read_all(mut files: Vec<LinkCertificate>, own: &[PathBuf]) -> Vec<LinkCertifi
 }
 
 async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<HttpResponse> {
-    let Restore { version, records, retained } = body.0;
+    let Restore { version, records, retained, undo_revocations, dry_run } = body.0;
     if version != VERSION {
         let message = format!("version: {version} is not supported; this node reads {VERSION}");
         return Err(ApiError::bad_request(message));
@@ -216,32 +252,39 @@ async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<Htt
             return Err(ApiError::bad_request(message));
         }
     }
-    let users = records.iter().filter_map(|record| record.name.strip_prefix(DASHBOARD));
-    let (users, has_records) = (Vec::from_iter(users.map(str::to_owned)), !records.is_empty());
-    // A stale state could lack a revocation, which the merge of join tokens would then undo.
+    let has_records = !records.is_empty();
+    // A stale state could lack a revocation, which the restore would then undo.
     shared.node.barrier().await?;
     let state = shared.node.get(State::clone);
-    let mut commands = blocking(move || record_commands(&state, records)).await?;
+    let Plan { mut commands, revocations, web_users } =
+        blocking(move || plan(&state, records, undo_revocations)).await?;
     commands.extend(backup_messages::commands(retained)?);
-    let applied = shared.node.propose(commands).await?;
-    let failed =
-        |reply: &Reply| matches!(reply, Reply::Access(r) if !matches!(r, AccessReply::Done { .. }));
-    if applied.replies.iter().any(failed) {
-        return Err(ApiError::internal("Unexpected reply from the replicated state"));
+    if dry_run {
+        return Ok(HttpResponse::Ok().json(Restored { revocations }));
     }
+    let applied = shared.node.propose(commands).await?;
     if has_records {
         super::rule_sets::enforce(&shared).await;
     }
-    for user in users {
+    for user in web_users {
         login::end_all(&shared, &user).await?;
     }
+    let failed =
+        |reply: &Reply| matches!(reply, Reply::Access(r) if !matches!(r, AccessReply::Done { .. }));
+    if applied.replies.iter().any(failed) {
+        let message = "A record was changed during the restore, and was skipped; restore again";
+        return Err(ApiError::new(409, "CONFLICT", message));
+    }
     backup_messages::all_kept(&applied.replies)?;
-    Ok(HttpResponse::NoContent().finish())
+    Ok(match revocations.is_empty() {
+        true => HttpResponse::NoContent().finish(),
+        false => HttpResponse::Ok().json(Restored { revocations }),
+    })
 }
 
-/// The commands that restore records into `state`.
-fn record_commands(state: &State, records: Vec<BackupRecord>) -> ApiResult<Vec<Command>> {
-    let mut commands = Vec::with_capacity(records.len());
+/// Decides how records are restored into `state`.
+fn plan(state: &State, records: Vec<BackupRecord>, undo_revocations: bool) -> ApiResult<Plan> {
+    let mut plan = Plan::default();
     let mut restores_copies = LoginSource::dormant(state.access()).is_some();
     for (index, record) in records.into_iter().enumerate() {
         let invalid = || {
@@ -250,28 +293,38 @@ fn record_commands(state: &State, records: Vec<BackupRecord>) -> ApiResult<Vec<C
         if (&*record.kind, &*record.name) == JOIN_TOKENS {
             let tokens: Tokens =
                 serde_json::from_str(&record.secret_record).map_err(|_| invalid())?;
-            commands.extend(tokens.restore(state));
+            plan.commands.extend(tokens.restore(state));
             continue;
         }
         if let key @ (copies::SOURCE | copies::FORMER_SOURCES) = (&*record.kind, &*record.name) {
             let more = copies::restore(state, key, &record.secret_record).ok_or_else(invalid)?;
             restores_copies |= key == copies::SOURCE && !more.is_empty();
-            commands.extend(more);
+            plan.commands.extend(more);
             continue;
         }
         let kind = validated_kind(&record).ok_or_else(invalid)?;
         if !restores_copies && is_left_to_source(state, &record) {
             continue;
         }
-        commands.push(Command::Access(AccessCommand::Put {
-            kind,
-            record: SecretText::new(merged(state, kind, &record)),
-            name: record.name.into(),
-            create_only: false,
-            expected: None,
-        }));
+        let BackupRecord { name, secret_record: text, .. } = &record;
+        if let Some(reason) = backup_revocations::find(state, (kind, name), text) {
+            plan.revocations.push(Revocation {
+                kind: record.kind.clone(),
+                name: name.clone(),
+                reason,
+            });
+            if !undo_revocations {
+                continue;
+            }
+        }
+        let web_user = name.strip_prefix(DASHBOARD).filter(|_| kind == AccessKind::User);
+        plan.web_users.extend(web_user.map(str::to_owned));
+        // Do not overwrite a revocation that is committed after `state`.
+        let expected = state.access().get(kind, name).map(|it| it.revision);
+        let text = merged(state, kind, &record, undo_revocations);
+        plan.commands.push(Command::Access(put_command(kind, record.name, text, false, expected)));
     }
-    Ok(commands)
+    Ok(plan)
 }
 
 /// Whether a record would replace a copy, or bring back one that its source may have deleted. A
@@ -282,16 +335,17 @@ fn is_left_to_source(state: &State, record: &BackupRecord) -> bool {
         || copies::source_by_name(state, &record.name).is_some()
 }
 
-/// The text to store for a record. A restore does not bring back a rotated key or login.
-fn merged(state: &State, kind: AccessKind, record: &BackupRecord) -> String {
+/// The text to store for a record. A restore does not undo the rotation of a certificate.
+fn merged(state: &State, kind: AccessKind, record: &BackupRecord, is_forced: bool) -> String {
     let BackupRecord { name, secret_record: text, .. } = record;
     let merged = match kind {
         _ if state.access().get(kind, name).is_none() => None,
         AccessKind::User if name == SelfSigned::RECORD => {
             SelfSigned::from_record(text).map(|it| it.restored_into(state).to_record())
         }
-        AccessKind::User if Invitee::ALL.iter().any(|it| name.starts_with(it.record_prefix())) => {
-            Site::from_record(text).map(|it| it.restored_into(state).to_record())
+        _ if is_invitation(kind, name) => {
+            let restored = if is_forced { Site::forced_into } else { Site::restored_into };
+            Site::from_record(text).map(|it| restored(it, state).to_record())
         }
         _ => None,
     };
@@ -313,7 +367,7 @@ fn validated_kind(record: &BackupRecord) -> Option<AccessKind> {
             (AccessKind::Acl, true)
         }
         "api_key" => (AccessKind::ApiKey, StoredKey::from_record(text)?.key.key == record.name),
-        "user" if Invitee::ALL.iter().any(|it| record.name.starts_with(it.record_prefix())) => {
+        "user" if is_invitation(AccessKind::User, &record.name) => {
             (AccessKind::User, Site::from_record(text)?.record_name() == record.name)
         }
         "user" if record.name == SelfSigned::RECORD => {
@@ -338,118 +392,4 @@ fn validated_kind(record: &BackupRecord) -> Option<AccessKind> {
 }
 
 #[cfg(test)]
-mod tests {
-    use spanmq_access::{ApiKey, ApiSecretHash, BanKind, HashScheme, Role};
-    use spanmq_state::backup::{Coverage, RECORDS, SETTINGS};
-    use spanmq_state::joining::TokenRecord;
-    use spanmq_state::{Batch, Changes};
-
-    use super::*;
-    use crate::records::put_command;
-
-    /// A valid record of a kind in `RECORDS`, as the text for its `*` and its content.
-    fn sample(pattern: &str) -> (&'static str, String) {
-        let (password, role) = (HashScheme::Plain.decoy(), Role::Viewer);
-        let record = match pattern {
-            "mqtt/*" => {
-                User { user_id: "a".into(), password, is_superuser: false, namespace: None }
-                    .to_record()
-            }
-            "dashboard/*" => DashboardUser {
-                username: "a".into(),
-                password,
-                role,
-                description: String::new(),
-                generated: false,
-            }
-            .to_record(),
-            "tls/self_signed" => json!({ "certificate": "", "key": "" }).to_string(),
-            "site/*" | "link/*" => json!({
-                "v": 1, "name": "a", "terms": { "is_cluster": pattern == "link/*" },
-                "issued_ms": 1, "expires_ms": 2, "secret_digest": "",
-            })
-            .to_string(),
-            "ban/*" => {
-                let [who, by, reason] = ["a"; 3].map(String::from);
-                let ban = Ban { kind: BanKind::Username, who, by, reason, at_s: 1, until_s: None };
-                return ("username/a", ban.to_record());
-            }
-            "*" => {
-                let secret = ApiSecretHash::new(&"s".into(), [0; 16]);
-                ApiKey { key: "a".into(), secret, role, scopes: None }.to_record()
-            }
-            "rules" => ClusterRules::to_record("{deny, all}."),
-            "built_in_database/*" => {
-                return ("users/a", json!({ "v": 1, "rules": [] }).to_string());
-            }
-            _ => panic!("make the backup restore {pattern}, and add a sample here"),
-        };
-        ("a", record)
-    }
-
-    fn state_after(commands: Vec<Command>) -> State {
-        let mut state = State::default();
-        state.apply(1, &Batch::new(commands), &mut Changes::default());
-        state
-    }
-
-    #[test]
-    fn every_covered_kind_of_record_and_setting_is_restored() {
-        let is_covered = |coverage| !matches!(coverage, Coverage::Omitted(_));
-        let mut commands = Vec::new();
-        for (kind, pattern, _) in RECORDS.iter().filter(|it| is_covered(it.2)) {
-            let (name, record) = sample(pattern);
-            let put = put_command(*kind, pattern.replace('*', name), record, true, None);
-            commands.push(Command::Access(put));
-        }
-        for (pattern, _) in SETTINGS.iter().filter(|it| is_covered(it.1)) {
-            commands.extend(match *pattern {
-                "join.token.*" => {
-                    vec![TokenRecord { serial: 7, expires_s: 0, is_revoked: true }.put()]
-                }
-                "join.only_recorded" => TokenRecord::revoke_all(&State::default()),
-                // `spanmq restore` sets it through PUT `/cluster`.
-                "cluster.description" => Vec::new(),
-                _ => panic!("make the backup restore {pattern}, and add a sample here"),
-            });
-        }
-        let saved = state_after(commands);
-        let start = json!({ "records": cluster_records(&saved) });
-        let text = Vec::from_iter(Chunks::new(&start, saved.access().clone()).unwrap().flatten());
-        let records = serde_json::from_slice::<Value>(&text).unwrap()["records"].take();
-        let records = serde_json::from_value(records).unwrap();
-        let restored = state_after(record_commands(&State::default(), records).unwrap());
-        assert_eq!((restored.access(), restored.cluster()), (saved.access(), saved.cluster()));
-    }
-
-    #[test]
-    fn import_accepts_only_valid_records_with_matching_names() {
-        let user = User {
-            user_id: "u".into(),
-            password: HashScheme::Plain.decoy(),
-            is_superuser: true,
-            namespace: None,
-        };
-        let record = |kind: &str, name: &str, text: &str| BackupRecord {
-            kind: kind.into(),
-            name: name.into(),
-            secret_record: text.into(),
-        };
-        let text = user.to_record();
-        assert_eq!(validated_kind(&record("user", "mqtt/u", &text)), Some(AccessKind::User));
-        let rules = ClusterRules::to_record("{allow, all}.");
-        assert_eq!(validated_kind(&record("acl", "rules", &rules)), Some(AccessKind::Acl));
-        for bad in [
-            record("user", "mqtt/other", &text),
-            record("user", "dashboard/u", &text),
-            record("user", "token/u", &text),
-            record("acl", "mqtt/u", &text),
-            record("acl", "rules", &text),
-            record("acl", "rules", &ClusterRules::to_record("")),
-            record("api_key", "u", &text),
-            record("user", "mqtt/u", "{}"),
-        ] {
-            assert_eq!(validated_kind(&bad), None, "{bad:?}");
-        }
-    }
-}
+mod tests;

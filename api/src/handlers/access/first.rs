@@ -66,6 +66,7 @@ pub async fn bootstrap_admin(
         role: Role::Administrator,
         description: "first administrator".to_owned(),
         generated: !configured,
+        initial: true,
     };
     let (name, record) = (dashboard_name(username), user.to_record());
     loop {

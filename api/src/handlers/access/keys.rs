@@ -161,6 +161,6 @@ async fn change(
 
 async fn remove(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
     let (key, _) = get(&shared, &name)?;
-    super::delete(&*shared.node, AccessKind::ApiKey, key.key.key).await?;
+    super::revoke(&*shared.node, AccessKind::ApiKey, &key.key.key).await?;
     Ok(HttpResponse::NoContent().finish())
 }

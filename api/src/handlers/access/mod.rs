@@ -3,6 +3,7 @@
 mod backup;
 mod backup_body;
 mod backup_messages;
+mod backup_revocations;
 mod check;
 mod cold_start;
 mod first;
@@ -22,7 +23,7 @@ pub(crate) use oidc::Oidc;
 use spanmq_access::Role;
 use spanmq_api_model::RoleName;
 use spanmq_state::command::{AccessCommand, AccessReply};
-use spanmq_state::{AccessKind, Command, Reply, Revision, State};
+use spanmq_state::{AccessKind, Command, Reply, Revision, State, markers};
 
 use crate::error::{ApiError, ApiResult};
 use crate::ports::Node;
@@ -64,6 +65,11 @@ async fn create(node: &dyn Node, kind: AccessKind, name: String, record: String)
 async fn delete(node: &dyn Node, kind: AccessKind, name: String) -> ApiResult<()> {
     let command = AccessCommand::Delete { kind, name: name.into(), expected: None };
     propose(node, command).await
+}
+
+/// Deletes a record, and leaves a marker that keeps a restore from bringing it back.
+pub(crate) async fn revoke(node: &dyn Node, kind: AccessKind, name: &str) -> ApiResult<()> {
+    propose_all(node, markers::delete(kind, name)).await
 }
 
 pub(crate) async fn propose(node: &dyn Node, command: AccessCommand) -> ApiResult<()> {

@@ -52,7 +52,9 @@ pub(super) fn endpoints(table: &mut Table) {
     );
     table.delete(
         USER,
-        op("mqtt users", "Removes an MQTT user.").empty(204).fails(&[404, 409, 503]),
+        op("mqtt users", "Removes an MQTT user and ends its connections.")
+            .empty(204)
+            .fails(&[404, 409, 503]),
         remove,
     );
 }

@@ -86,6 +86,7 @@ async fn add(shared: web::Data<Shared>, body: Body<NewUser>) -> ApiResult<HttpRe
         role: super::role(role),
         description,
         generated: false,
+        initial: false,
     };
     let name = dashboard_name(&user.username);
     super::create(&*shared.node, AccessKind::User, name, user.to_record()).await?;
@@ -163,7 +164,7 @@ async fn remove(
         return Err(ApiError::bad_request("Users cannot remove themselves"));
     }
     check_not_last_admin(&shared, &user)?;
-    super::delete(&*shared.node, AccessKind::User, dashboard_name(&user.username)).await?;
+    super::revoke(&*shared.node, AccessKind::User, &dashboard_name(&user.username)).await?;
     login::end_all(&shared, &user.username).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -190,7 +191,7 @@ async fn change_password(
     if !shared.passwords.check(&username, from, hash, old_pwd.reveal()).await? {
         return Err(ApiError::new(400, "BAD_USERNAME_OR_PWD", "old_pwd: wrong password"));
     }
-    user.generated = false;
+    (user.generated, user.initial) = (false, false);
     user.password = shared.passwords.hash(new_pwd.reveal()).await?;
     store(&shared, &user, revision).await?;
     login::end_all(&shared, &user.username).await?;

@@ -176,7 +176,8 @@ pub(super) async fn delete(
     let invited = shared.node.get(|state| Site::of(state, Invitee::Cluster, &name));
     let is_gone = deleted.as_ref().err().is_none_or(|error| error.status == 404);
     if let Some(invited) = invited.filter(|_| is_gone) {
-        crate::handlers::access::propose(&*shared.node, invited.delete()).await?;
+        let (kind, record) = (spanmq_state::AccessKind::User, invited.record_name());
+        crate::handlers::access::revoke(&*shared.node, kind, &record).await?;
         if deleted.is_err() {
             return Ok(HttpResponse::NoContent().finish());
         }

@@ -181,7 +181,8 @@ fn view(
 async fn revoke(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
     let site = Site::find(&shared.node.get(State::clone), &name)
         .ok_or_else(|| ApiError::not_found(format!("Site not found: {name}")))?;
-    super::access::propose(&*shared.node, site.delete()).await?;
+    super::access::revoke(&*shared.node, spanmq_state::AccessKind::User, &site.record_name())
+        .await?;
     disconnect(&shared, &name, true).await;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -1,5 +1,6 @@
 //! Replacing a site's hardware, the hub's certificate, or the topics that an invitation allows.
 
+use super::rotation::as_admin;
 use super::*;
 
 #[test]
@@ -87,6 +88,47 @@ fn site_reconnects_to_a_hub_restored_from_backup_with_a_new_certificate() -> Res
     let records = json!({ "version": 1, "records": backup["records"] });
     admin(&hub.cluster)?.post("/backup/import", &records)?.expect(204)?;
     listed(&hub, "connected").map(drop)
+}
+
+#[test]
+fn restore_keeps_what_the_hub_has_withdrawn_from_its_sites() -> Result<()> {
+    let (hub, revoked, accepted) = (hub(1)?, site()?, site()?);
+    accept(&revoked, &hub.invite("revoked --topic t")?)?;
+    let token = hub.invite("accepted --topic t")?;
+    for words in ["replaced --topic t", "narrowed --topic t --topic u", "eu --cluster --topic t"] {
+        hub.invite(words)?;
+    }
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("hub.backup");
+    as_admin(&hub.cluster, &["backup"], &file)?;
+    let saved = backup(&hub.cluster)?;
+    accept(&accepted, &token)?;
+    hub.invite("replaced --topic t --replace")?;
+    let admin = admin(&hub.cluster)?;
+    admin.put("/sites/narrowed", &json!({ "to_site": ["t"] }))?.expect(200)?;
+    link(&hub.cluster, "revoke revoked --yes", 0, "")?;
+    link(&hub.cluster, "rm eu --yes", 0, "")?;
+    has_reason(&revoked, "invitation_revoked")?;
+
+    as_admin(&hub.cluster, &["restore", "--yes"], &file)?;
+    admin.get("/cluster/links/link/eu")?.expect(404)?;
+    let body = json!({ "version": 1, "records": saved["records"] });
+    let kept = [
+        ("link/eu", "deleted"),
+        ("site/accepted", "login_replaced"),
+        ("site/narrowed", "rights_reduced"),
+        ("site/replaced", "invitation_replaced"),
+        ("site/revoked", "deleted"),
+    ];
+    let kept = kept.map(|(name, reason)| json!({ "kind": "user", "name": name, "reason": reason }));
+    assert_eq!(admin.post("/backup/import", &body)?.expect(200)?["revocations"], json!(kept));
+    let login = Connect::new("spanmq-site:revoked:x");
+    let login = login.login("spanmq-site:revoked", &password(&revoked)?);
+    let log_in = || Client::connect(hub.cluster.nodes[0].mqtt_port(), &login);
+    assert!(log_in().is_err());
+
+    as_admin(&hub.cluster, &["restore", "--yes", "--undo-revocations"], &file)?;
+    log_in().map(drop)
 }
 
 #[test]

@@ -301,7 +301,7 @@ fn site_with_a_ca_file_follows_once_the_file_has_the_wanted_roots() -> Result<()
 }
 
 /// Runs `spanmq backup` or `spanmq restore` on a file.
-fn as_admin(at: &Cluster, words: &[&str], file: &std::path::Path) -> Result<()> {
+pub(super) fn as_admin(at: &Cluster, words: &[&str], file: &std::path::Path) -> Result<()> {
     let api = format!("http://{}", at.nodes[0].addresses().api);
     let words = [words, &[file.to_str().context("a path")?, "--api", &api]].concat();
     command(&words, &[("SPANMQ_USER", "admin"), ("SPANMQ_PASSWORD", "correct horse")], b"", 0)

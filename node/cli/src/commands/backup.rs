@@ -1,12 +1,12 @@
 //! `spanmq backup` and `spanmq restore`.
 
 pub(crate) mod file;
+mod revocations;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
-use spanmq_sites::Password;
 
 use crate::Exit;
 use crate::api::client::{Client, segment};
@@ -17,6 +17,7 @@ use crate::terminal::progress::Progress;
 use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, items, table};
 use file::{Backup, VERSION, Writer};
+use revocations::{IMPORT, Revocations, Step, link_label, record_label};
 
 /// Records per request. This stays far below the nodes' limit on the body size.
 const BATCH_RECORDS_MAX: usize = 200;
@@ -54,6 +55,9 @@ pub(crate) struct BackupArgs {
 /// the certificates that were files on the old nodes. Web UI users are restored last; afterwards,
 /// log in with their restored passwords. A join token stays valid only if neither the backup nor
 /// the cluster has revoked it.
+///
+/// What the cluster has revoked stays revoked, and is listed as `keep`: a deleted user, API key or
+/// site, a changed password, a right that was taken, and a lifted ban.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -65,6 +69,9 @@ pub(crate) struct RestoreArgs {
     /// Only show what would be done
     #[arg(long)]
     pub dry_run: bool,
+    /// Also bring back deleted users, keys and sites, old passwords, former rights and lifted bans
+    #[arg(long)]
+    pub undo_revocations: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
@@ -125,16 +132,24 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     let target = Target::of(&args.remote)?;
     let client = Client::for_links(&target, &args.remote)?;
     let present = client.post("/backup/export", &json!({}))?;
-    let document = &with_renewed_logins(backup.first.clone(), &present);
-    let mut steps = plan(document, &present);
+    let mut revocations = Revocations::new(args.undo_revocations);
+    let mut document = revocations.with_renewed_logins(backup.first.clone(), &present);
+    let (web, others) = changed_records(&document, &present);
+    for records in batches_by_size(others.into_iter().chain(web)) {
+        revocations.look_up(&client, &records)?;
+    }
+    let mut steps = plan(&document, &present);
     if backup.messages > 0 {
         steps.push(("replace", format!("{} retained messages", backup.messages)));
     }
+    revocations.remove_kept(&mut document);
     if args.dry_run {
-        return Ok(show(&steps, args.remote.output));
+        return Ok(show(&steps, &revocations, args.remote.output));
     }
+    let document = &document;
     let (web, others) = changed_records(document, &present);
-    let replaced = steps.iter().filter(|(action, _)| *action == "replace").count();
+    let is_replaced = |step: &&Step| matches!(revocations.action(step).0, "replace" | "undo");
+    let replaced = steps.iter().filter(is_replaced).count();
     let question = format!("Replace existing items ({replaced} of {})?", steps.len());
     confirm(replaced == 0 || args.yes, &question, "nothing was changed")?;
     let mut progress = Progress::new();
@@ -146,45 +161,21 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     restore_description(&client, document, &present)?;
     let mut done = 0;
     for records in batches_by_size(others.iter().copied()) {
-        import(&client, "records", &records)?;
+        revocations.import(&client, &records)?;
         done += records.len();
         progress.update(|| format!("{done} of {} users, keys and rules", others.len()));
     }
     restore_links(&client, &late, document, &present, &mut progress)?;
     let refused = restore_messages(&client, &backup, &mut progress)?;
-    restore_web_users(&client, &target, web)?;
+    restore_web_users(&client, &target, web, &mut revocations)?;
     drop(progress);
-    let printed = show(&steps, args.remote.output);
+    let printed = show(&steps, &revocations, args.remote.output);
     if let Some(failure) = refused {
         return Err(failure.while_doing("restored everything except some retained messages"));
     }
     let links = args.remote.command(&["link", "ls"]);
     out::notice(format!("restored; check the links with `{links}`"));
     Ok(printed)
-}
-
-/// The backup with the present login and trust of each link that has followed a rotation since. Its
-/// remote no longer accepts the earlier ones.
-fn with_renewed_logins(mut document: Value, present: &Value) -> Value {
-    fn password(link: &Value) -> Option<Password<'_>> {
-        Password::parse(link["password"].as_str()?.as_bytes())
-    }
-    let mut files = items(&document["certificates"]).to_vec();
-    for link in document["links"].as_array_mut().into_iter().flatten() {
-        let is_renewal = |live: &&Value| {
-            let both = password(live).zip(password(link));
-            live["name"] == link["name"]
-                && both.is_some_and(|(live, saved)| live.is_renewal_of(&saved))
-        };
-        let Some(live) = items(&present["links"]).iter().find(is_renewal) else { continue };
-        link["password"] = live["password"].clone();
-        if live["ssl"]["cacertfile"].is_string() {
-            link["ssl"]["cacertfile"] = live["ssl"]["cacertfile"].clone();
-            files.retain(|it| it["link"] != live["name"] || it["field"] != "cacertfile");
-        }
-    }
-    document["certificates"] = files.into();
-    document
 }
 
 /// Restores the retained messages, and goes on if the cluster's limits refuse some. Returns the first
@@ -198,7 +189,7 @@ fn restore_messages(
     for part in backup.parts()? {
         let part = part?;
         for some in batches_by_size(items(&part["retained"])) {
-            match import(client, "retained", &some) {
+            match client.post(IMPORT, &json!({ "version": VERSION, "retained": some })).map(drop) {
                 Err(failure) if failure.is_over_limit() => refused = refused.or(Some(failure)),
                 other => other?,
             }
@@ -214,12 +205,13 @@ fn restore_web_users(
     client: &Client,
     target: &Target,
     mut web: Vec<&Value>,
+    revocations: &mut Revocations,
 ) -> Result<(), Failure> {
     if let Some(Credentials::User { name, .. }) = &target.credentials {
         let own = format!("dashboard/{name}");
         web.sort_by_key(|record| record["name"] == *own);
     }
-    batches_by_size(web).iter().try_for_each(|records| import(client, "records", records))
+    batches_by_size(web).iter().try_for_each(|records| revocations.import(client, records))
 }
 
 /// Splits messages or records into groups that fit into one request. An oversized one goes alone.
@@ -252,11 +244,11 @@ fn restore_description(client: &Client, document: &Value, present: &Value) -> Re
 }
 
 /// What a restore would do with each link and record of the backup, in file order.
-fn plan(wanted: &Value, present: &Value) -> Vec<(&'static str, String)> {
+fn plan(wanted: &Value, present: &Value) -> Vec<Step> {
     let links = items(&wanted["links"]).iter().map(|link| {
         let found =
             items(&present["links"]).iter().find(|existing| existing["name"] == link["name"]);
-        (action(link, found), format!("link {}", cell(&link["name"])))
+        (action(link, found), link_label(link))
     });
     let existing = records_by_key(present);
     let has_source = keeps_source(wanted, present);
@@ -270,7 +262,7 @@ fn plan(wanted: &Value, present: &Value) -> Vec<(&'static str, String)> {
             }
             action => action,
         };
-        (action, format!("{} {}", cell(&record["kind"]), cell(&record["name"])))
+        (action, record_label(record))
     });
     links.chain(records).collect()
 }
@@ -369,23 +361,23 @@ fn changed_records<'a>(document: &'a Value, present: &Value) -> (Vec<&'a Value>,
         .partition(|record| record["name"].as_str().unwrap_or_default().starts_with("dashboard/"))
 }
 
-fn import(client: &Client, field: &str, rows: &[&Value]) -> Result<(), Failure> {
-    if rows.is_empty() {
-        return Ok(());
-    }
-    let body = json!({ "version": VERSION, field: rows });
-    client.post("/backup/import", &body).map(drop)
-}
-
-fn show(steps: &[(&str, String)], format: Format) -> Exit {
-    if format != Format::Table {
-        let row = |(action, what): &(&str, String)| json!({ "action": action, "what": what });
-        return out::document(&Value::Array(steps.iter().map(row).collect()), format);
-    }
-    table(
-        &["ACTION", "WHAT"],
-        steps.iter().map(|(action, what)| vec![(*action).to_owned(), what.clone()]),
-    )
+fn show(steps: &[Step], revocations: &Revocations, format: Format) -> Exit {
+    let steps = steps.iter().map(|step| (revocations.action(step), &step.1));
+    let printed = if format == Format::Table {
+        let row = |((action, reason), what): ((&str, Option<&str>), &String)| {
+            let reason = reason.map(|it| format!(" ({})", it.replace('_', " ")));
+            vec![action.to_owned(), format!("{what}{}", reason.unwrap_or_default())]
+        };
+        table(&["ACTION", "WHAT"], steps.map(row))
+    } else {
+        let row = |((action, reason), what): ((&str, Option<&str>), &String)| match reason {
+            Some(reason) => json!({ "action": action, "what": what, "reason": reason }),
+            None => json!({ "action": action, "what": what }),
+        };
+        out::document(&Value::Array(steps.map(row).collect()), format)
+    };
+    revocations.warn();
+    printed
 }
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ pub(crate) struct PasswdArgs {
     pub password_file: Option<PathBuf>,
 }
 
-/// Removes a user.
+/// Removes a user, and ends its connections or logins.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
