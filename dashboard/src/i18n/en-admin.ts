@@ -170,7 +170,7 @@ export const enAdmin = {
   "mqtt_users.none": "No MQTT users.",
   "mqtt_users.super": "Superuser",
   "mqtt_users.keep": "Leave empty to keep the current password.",
-  "mqtt_users.delete": "Clients will no longer be able to log in as {name}. Its rules are kept.",
+  "mqtt_users.delete": "The clients of {name} are disconnected, and can no longer log in. Its rules are kept.",
 
   "rules.lead": "By default, rules per client and user are checked first, then the cluster rules, then each node's files. The first match decides.",
   "rules.cluster": "Cluster rules",

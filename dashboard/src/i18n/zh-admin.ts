@@ -172,7 +172,7 @@ export const zhAdmin: Record<keyof typeof enAdmin, string> = {
   "mqtt_users.none": "暂无 MQTT 用户",
   "mqtt_users.super": "超级用户",
   "mqtt_users.keep": "留空表示不修改密码。",
-  "mqtt_users.delete": "客户端将无法再以 {name} 登录。其规则会保留。",
+  "mqtt_users.delete": "以 {name} 登录的客户端将被断开，且无法再登录。其规则会保留。",
 
   "rules.lead": "默认依次检查客户端和用户的规则、集群规则和各节点的规则文件，以第一条匹配的规则为准。",
   "rules.cluster": "集群规则",
