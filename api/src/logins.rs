@@ -67,15 +67,10 @@ pub(crate) fn role_of(shared: &Shared, login: &Login) -> Option<Role> {
     login.role.or_else(|| Some(find_user(shared, &login.username)?.role))
 }
 
-/// The role of a login, or `None` if it has ended. Streaming responses check this periodically.
-pub(crate) fn current_role(shared: &Shared, id: &str) -> Option<Role> {
-    let (login, _) = find(shared, id).filter(|(login, _)| login.expires_ms > now_ms())?;
-    role_of(shared, &login)
-}
-
-/// Whether `caller` is still logged in as an administrator.
-pub(crate) fn is_administrator(shared: &Shared, caller: &Caller) -> bool {
-    caller.login.as_deref().and_then(|id| current_role(shared, id)) == Some(Role::Administrator)
+/// The role of `caller`, if it is still logged in. Streaming responses check this periodically.
+pub(crate) fn present_role(shared: &Shared, caller: &Caller) -> Option<Role> {
+    let (login, _) = find(shared, caller.login.as_deref()?)?;
+    role_of(shared, &login).filter(|_| login.expires_ms > now_ms())
 }
 
 fn find(shared: &Shared, id: &str) -> Option<(Login, Option<Revision>)> {

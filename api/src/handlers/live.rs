@@ -17,27 +17,27 @@ use spanmq_link_protocol::status::{Dialect, roll_up};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use super::operations::active_alarms;
+use crate::auth::Identity;
 use crate::error::{ApiError, ApiResult};
-use crate::logins::{self, Caller};
 use crate::ports::Node;
 use crate::question;
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
+const PATH: &str = "/events";
 /// How often the state is checked for changes.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Interval of keep-alive comments on an idle stream. They keep proxies from closing it, and detect
 /// a disconnected client.
 const COMMENT_PERIOD: Duration = Duration::from_secs(5);
-/// A stream ends after this time, so that the client's permissions are checked again. Clients
-/// reconnect automatically.
+/// A stream ends after this time. Clients reconnect automatically, which renews their login.
 const STREAM_LIFETIME: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of open streams per node.
 const STREAMS_MAX: usize = 200;
 
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
-        "/events",
+        PATH,
         op(
             "monitoring",
             "Streams the server-sent events `cluster`, `links` and `alarms`, each with its complete \
@@ -147,8 +147,7 @@ fn link(
 struct Stream {
     shared: web::Data<Shared>,
     live: web::Data<Live>,
-    /// The ID of the caller's login, or `None` for an API key.
-    login: Option<String>,
+    identity: Identity,
     sent: Topics,
     began: Instant,
     last_sent: Instant,
@@ -158,7 +157,7 @@ struct Stream {
 async fn events(
     shared: web::Data<Shared>,
     live: web::Data<Live>,
-    caller: web::ReqData<Caller>,
+    identity: web::ReqData<Identity>,
 ) -> ApiResult<HttpResponse> {
     let permit = live.streams.clone().try_acquire_owned().map_err(|_| {
         ApiError::unavailable(format!(
@@ -167,15 +166,8 @@ async fn events(
     })?;
     let now = Instant::now();
     let (sent, began, last_sent) = (Topics::new(), now, now);
-    let stream = Stream {
-        shared,
-        live,
-        login: caller.into_inner().login,
-        sent,
-        began,
-        last_sent,
-        _permit: permit,
-    };
+    let identity = identity.into_inner();
+    let stream = Stream { shared, live, identity, sent, began, last_sent, _permit: permit };
     let events = stream::unfold(stream, |mut stream| async move {
         let text = stream.next().await?;
         Some((Ok::<_, Error>(Bytes::from(text)), stream))
@@ -188,12 +180,11 @@ async fn events(
 }
 
 impl Stream {
-    /// The next chunk of the stream, or `None` when its lifetime or the caller's login is over.
+    /// The next chunk of the stream, or `None` when its lifetime is over or its caller is revoked.
     async fn next(&mut self) -> Option<String> {
         loop {
-            let has_ended = |id: &str| logins::current_role(&self.shared, id).is_none();
             if self.began.elapsed() >= STREAM_LIFETIME
-                || self.login.as_deref().is_some_and(has_ended)
+                || !self.identity.may_still_read(&self.shared, PATH)
             {
                 return None;
             }

@@ -8,6 +8,7 @@
 //! JWT authenticators, or the built-in users in `logins`. `authorize` applies the `rules` and
 //! the `database` of rules per user to publishes and subscriptions. `tasks` keeps them up to date.
 //! `upgrade` keeps the JWT logins of an upgraded cluster as they were.
+//! `revoked_users` ends what a removed user or a former superuser has.
 //! `link_access` exempts links from the rules that are copied from another region.
 //! `passwords` runs the slow password checks, and `sharing` copies their results between members.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
@@ -23,6 +24,7 @@ mod link_access;
 mod link_limits;
 mod logins;
 mod passwords;
+mod revoked_users;
 mod rules;
 mod services;
 mod sharing;

@@ -28,6 +28,7 @@ pub mod fuzz;
 pub mod joining;
 pub mod lenient_tokens;
 mod links;
+pub mod markers;
 mod member_count;
 pub mod old_forms;
 mod payload;

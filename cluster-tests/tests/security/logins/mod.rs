@@ -15,6 +15,7 @@ mod moving;
 mod passwords;
 mod provisioning;
 mod quirks;
+mod revoked_users;
 pub(crate) mod server;
 mod setup_scripts;
 mod strict_claims;
