@@ -64,7 +64,7 @@ impl Registry {
     }
 
     pub(crate) fn share_of(&self, link: &LinkState, room: DiskRoom) -> Share {
-        let links = self.enabled.load(Relaxed).max(1);
+        let links = self.sharing.load(Relaxed).max(1);
         let part = self.space.cleaning_bytes() / links;
         Share {
             memory_bytes: memory_for_links(self.memory_bytes) / links,
@@ -80,9 +80,9 @@ impl Registry {
     /// their buffers. Call it about once a second.
     pub(crate) fn maintain_buffers(&self) {
         let (mut links, room) = (self.all(), self.disk_room());
-        links.retain(|link| link.entry.read().running());
-        self.enabled.store(links.len() as u64, Relaxed);
+        self.sharing.store(links.iter().filter(|link| link.needs_share()).count() as u64, Relaxed);
         links.iter().for_each(|link| link.maintain_buffer(self.share_of(link, room)));
+        links.retain(|link| link.needs_share());
         links.retain(|link| link.entry.read().config.buffer.mode == BufferMode::Disk);
         let used = links.iter().map(|link| link.buffer_stats().map_or(0, |it| it.disk_bytes));
         let used = Vec::from_iter(used);

@@ -35,7 +35,7 @@ impl Linking {
     pub fn messages_only_here(&self, has_copies: bool) -> u64 {
         let counts = self.registry.all().into_iter().map(|link| {
             let config = link.entry.read().config.clone();
-            if !config.enable || has_copies && config.buffer.mode == BufferMode::Disk {
+            if has_copies && config.buffer.mode == BufferMode::Disk {
                 return 0;
             }
             let buffer = link.buffer.read().clone();

@@ -22,7 +22,7 @@ use crate::cap::CapKeeper;
 use crate::certs;
 use crate::context::{Common, LinkContext};
 use crate::forwarder::{ForwardActor, StopForwarding};
-use crate::mqtt_link::CONNECTION;
+use crate::mqtt_link::{self, CONNECTION, resumes};
 use crate::outlet::{self, Outlet};
 use crate::probe::{ProbeReport, probe};
 use crate::registry::{LinkEntry, LinkState, Wake, Waker};
@@ -99,7 +99,8 @@ impl Reconciler {
         for state in self.common.registry.all() {
             let name = state.entry.read().config.name.clone();
             if !names.contains(name.as_str()) {
-                self.stop(&name, ReasonWord::Disabled);
+                self.leave_kept_session(&state, None);
+                self.stop(&name, ReasonWord::Disabled, None);
                 self.common.registry.remove(&name);
                 self.threads.forget(&name);
                 self.drop_buffer(&state, &name);
@@ -128,6 +129,7 @@ impl Reconciler {
             self.common.registry.insert(state.clone());
             state
         });
+        self.leave_kept_session(&state, Some(&entry.config));
         *state.entry.write() = entry.clone();
         let revision = entry.revision;
         self.reconcile(&state, &name, entry);
@@ -137,10 +139,8 @@ impl Reconciler {
 
     fn reconcile(&mut self, state: &Arc<LinkState>, name: &str, entry: LinkEntry) {
         if !entry.running() {
-            self.stop(name, ReasonWord::Disabled);
-            self.drop_buffer(state, name);
-            state.status.buffer_trouble(None);
-            return;
+            self.stop(name, ReasonWord::Disabled, Some(&entry.config));
+            return self.keep_buffer(state);
         }
         let config = self.files(&entry);
         match self.running.get_mut(name) {
@@ -153,6 +153,16 @@ impl Reconciler {
                 }
                 self.change(state, &old, &entry);
             }
+        }
+    }
+
+    /// Ends the session that a disabled MQTT link has kept at its remote, unless its `next` configuration
+    /// resumes that. No node runs such a link, so the leader does it.
+    fn leave_kept_session(&self, state: &Arc<LinkState>, next: Option<&LinkConfig>) {
+        let link = state.entry.read().config.clone();
+        let is_left = link.mqtt.is_some() && next.is_none_or(|next| !resumes(&link, next));
+        if !link.enable && is_left && self.common.ports.leader.leading() {
+            mqtt_link::end_kept_session(LinkContext::new(&self.common, &link, state));
         }
     }
 
@@ -197,12 +207,16 @@ impl Reconciler {
 
     fn start(&mut self, state: &Arc<LinkState>, entry: LinkEntry, config: Arc<LinkConfig>) {
         let name = config.name.clone();
-        self.open_buffer(&config);
+        self.keep_buffer(state);
         let cap = CapKeeper::start(&self.common, state);
         let context = LinkContext::new(&self.common, &config, state);
         let subscriber = Subscriber::start(context, &self.threads.of(&name, 0));
         let running = Running { entry, config, subscriber, pool: Vec::new(), cap };
-        self.running.insert(name, running);
+        self.running.insert(name.clone(), running);
+        if let Some(buffer) = state.buffer.read().clone() {
+            buffer.lock().resumed();
+        }
+        self.restart_pool(state, &name);
     }
 
     fn restart_replication(&mut self, state: &Arc<LinkState>, name: &str) {
@@ -270,9 +284,10 @@ impl Reconciler {
         }
     }
 
-    fn stop(&mut self, name: &str, word: ReasonWord) {
+    /// Stops a link's actors, and leaves its buffer as it is. `next` is its new configuration, if any.
+    fn stop(&mut self, name: &str, word: ReasonWord, next: Option<&LinkConfig>) {
         let Some(running) = self.running.remove(name) else { return };
-        running.subscriber.stop(word, None);
+        running.subscriber.stop(word, next);
         running.pool.iter().for_each(Pooled::stop);
         if let Some(state) = self.common.registry.get(name) {
             state.wakers.write().clear();
@@ -468,7 +483,7 @@ impl Handler<StopAll> for Reconciler {
 
     fn handle(&mut self, _: StopAll, _: &mut Context<Self>) {
         let names: Vec<String> = self.running.keys().cloned().collect();
-        names.iter().for_each(|name| self.stop(name, ReasonWord::Starting));
+        names.iter().for_each(|name| self.stop(name, ReasonWord::Starting, None));
         self.common.registry.maintain_buffers();
     }
 }

@@ -66,7 +66,7 @@ pub(crate) struct Waker {
 pub(crate) struct LinkState {
     pub(crate) entry: RwLock<LinkEntry>,
     pub(crate) status: Arc<Status>,
-    /// None while the link is disabled, or its buffer cannot be opened.
+    /// None until the buffer is open. A disabled link keeps it.
     pub(crate) buffer: RwLock<Option<Arc<Mutex<LinkBuffer>>>>,
     /// The free disk space that its buffer must leave to those of other links.
     pub(crate) withheld_bytes: AtomicU64,
@@ -137,11 +137,15 @@ impl LinkState {
         })
     }
 
-    /// Whether the link is enabled and its buffer has neither opened nor failed to open yet.
+    /// Whether the link's buffer has neither opened nor failed to open yet.
     pub(crate) fn is_opening(&self) -> bool {
-        self.entry.read().running()
-            && self.buffer.read().is_none()
-            && self.status.view().trouble.is_none()
+        self.buffer.read().is_none() && self.status.view().trouble.is_none()
+    }
+
+    /// Whether the link needs a share of the memory and the disk: it is enabled, or has kept a backlog.
+    pub(crate) fn needs_share(&self) -> bool {
+        let is_enabled = self.entry.read().running();
+        is_enabled || self.buffer_stats().is_some_and(|it| it.messages > 0)
     }
 
     /// Records that this node has refused a client acting for the remote.
@@ -297,9 +301,9 @@ pub(crate) struct Registry {
     pub(crate) space: DiskSpace,
     /// Whether this node has the alarm `disk_full`, which the replicated state cannot hold.
     pub(crate) is_disk_full: AtomicBool,
-    /// The node's memory limit, and the number of enabled links that share it.
+    /// The node's memory limit, and the number of links that share it.
     pub(crate) memory_bytes: u64,
-    pub(crate) enabled: AtomicU64,
+    pub(crate) sharing: AtomicU64,
     /// The memory of the QoS 0 messages that wait for the store thread.
     pub(crate) waiting_bytes: Arc<AtomicU64>,
     pub(crate) coverage: Coverage,

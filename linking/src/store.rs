@@ -327,8 +327,8 @@ fn append(
     wakes: &mut Wakes,
     copies: Option<&mut Vec<CopiedBatch>>,
 ) {
-    let Some(buffer) = state.buffer.read().clone() else {
-        let is_enabled = state.entry.read().running();
+    let is_enabled = state.entry.read().running();
+    let Some(buffer) = state.buffer.read().clone().filter(|_| is_enabled) else {
         if spanmq_trace::is_on() {
             let cause = if is_enabled { Cause::BufferRefused } else { Cause::LinkDisabled };
             trace_refusal(link, batch, cause);

@@ -6,11 +6,10 @@ use crate::registry::LinkState;
 
 impl Linking {
     /// Lists the next `limit` messages after `after` in a link's buffer on this node, and leaves them
-    /// there. `None` if the link is enabled, but its buffer is not open. May block on disk I/O.
+    /// there. `None` if the link's buffer is not open. May block on disk I/O.
     #[must_use]
     pub fn waiting(&self, link: &str, after: &Bookmarks, limit: usize) -> Option<BufferListing> {
-        let state = self.registry.get(link).filter(|state| state.entry.read().running());
-        let Some(state) = state else { return Some(BufferListing::default()) };
+        let Some(state) = self.registry.get(link) else { return Some(BufferListing::default()) };
         let buffer = state.buffer.read().clone()?;
         let listing = buffer.lock().list(after, limit);
         Some(listing)

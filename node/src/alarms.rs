@@ -17,6 +17,7 @@ use spanmq_transport::PeerPort;
 use crate::api_port::{ApiPort, health_message};
 use crate::certificates::Certificates;
 use crate::disk::Disk;
+use crate::file_links::FileLinks;
 use crate::homes::Homes;
 use crate::revocation::CrlProblems;
 
@@ -59,6 +60,7 @@ struct Sources {
     crls: Arc<CrlProblems>,
     certificates: Arc<Certificates>,
     disk: Disk,
+    file_links: Arc<FileLinks>,
     homes: Arc<Homes>,
 }
 
@@ -97,7 +99,7 @@ fn clock_skew(raft: &RaftNode) -> Vec<String> {
     Vec::from_iter(is_skewed.then(|| format!("{seconds} s {side}")))
 }
 
-const LIMITS: [Limit; 19] = [
+const LIMITS: [Limit; 20] = [
     Limit {
         kind: AlarmKind::NodeSlow,
         message: health_message(AlarmKind::NodeSlow),
@@ -203,6 +205,11 @@ const LIMITS: [Limit; 19] = [
         trigger: Trigger::Hits(|of| of.raft.was_restored().into()),
     },
     Limit {
+        kind: AlarmKind::LinkFile,
+        message: "changes to the links in this node's configuration file are not in force",
+        trigger: Trigger::Problems(|of| of.file_links.problems(&of.raft)),
+    },
+    Limit {
         kind: AlarmKind::ClockSkew,
         message: "this node's wall clock differs from the leader's: run NTP on all members",
         trigger: Trigger::Problems(|of| clock_skew(&of.raft)),
@@ -280,6 +287,7 @@ pub(crate) fn watch(
         crls,
         certificates,
         disk,
+        file_links: port.file_links.clone(),
         homes,
     };
     let sources = Arc::new(sources);

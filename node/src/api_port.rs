@@ -128,8 +128,15 @@ impl Node for ApiPort {
     }
 
     fn link_file_warning(&self, link: &str) -> Option<ReasonReport> {
-        let stored = self.raft.state().links().get(link).cloned()?;
-        self.file_links.warning(&stored)
+        let (stored, is_dropped) = {
+            let state = self.raft.state();
+            (state.links().get(link).cloned()?, state.link_files().have_disabled(link))
+        };
+        if is_dropped {
+            Some(FileLinks::removal_warning())
+        } else {
+            self.file_links.warning(&stored)
+        }
     }
 
     fn local_alarms(&self) -> Vec<LocalAlarm> {

@@ -1,23 +1,38 @@
-//! Compares the links in this node's configuration file with the stored ones, which are in force.
+//! The links in this node's configuration file: applies their edits, and reports where the stored links,
+//! which are in force, differ from them.
+
+mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 
+use anyhow::Context as _;
 use parking_lot::Mutex;
 use serde_json::Value;
 use spanmq_config::{Config, LinksSource, Origin, link_tls_paths};
-use spanmq_link_protocol::config::{LinkConfig, ParseContext, Reveal, parse_stored};
+use spanmq_link_file::{File, FileLink, stored_config};
+use spanmq_link_protocol::config::{LinkConfig, ParseContext, Reveal};
 use spanmq_link_protocol::status::ReasonReport;
+use spanmq_raft::RaftNode;
 use spanmq_state::{Link, State};
 
+/// Maximum number of links that an alarm names.
+const NAMED_MAX: usize = 10;
+
+#[derive(Default)]
 pub(crate) struct FileLinks {
     node: String,
     cluster: String,
     file: Option<PathBuf>,
-    source: LinksSource,
-    /// The links of the last start or reload by name, and whether a file defines them.
+    /// Whether the node was started with `cluster.links_source = file`.
+    replaces_all: bool,
+    /// The links of the last start or reload, in order.
+    written: Mutex<Arc<[FileLink]>>,
+    /// The same by name, and whether a file defines them.
     links: Mutex<BTreeMap<String, (LinkConfig, bool)>>,
+    /// The links whose last edit was refused, each with the reason.
+    refused: Mutex<Vec<(String, String)>>,
 }
 
 impl FileLinks {
@@ -26,8 +41,8 @@ impl FileLinks {
             node: config.node.name.as_str().to_owned(),
             cluster: config.cluster.name.as_str().to_owned(),
             file: file.and_then(|file| absolute(file).ok()),
-            source: config.cluster.links_source,
-            links: Mutex::default(),
+            replaces_all: config.cluster.links_source == LinksSource::File,
+            ..Self::default()
         };
         links.reload(config);
         Arc::new(links)
@@ -38,15 +53,66 @@ impl FileLinks {
         let in_file = seeds.iter().map(|seed| matches!(seed.origin(), Origin::File { .. }));
         let links = seeds.configs().cloned().zip(in_file);
         *self.links.lock() = links.map(|link| (link.0.name.clone(), link)).collect();
+        let both = seeds.iter().map(|seed| seed.value().clone()).zip(seeds.configs().cloned());
+        *self.written.lock() = both.map(|(written, config)| FileLink { written, config }).collect();
+    }
+
+    /// Applies what has changed in the configuration since this node last did so.
+    ///
+    /// # Errors
+    /// The cluster cannot commit a change.
+    pub(crate) async fn apply(&self, raft: &RaftNode) -> anyhow::Result<()> {
+        if self.replaces_all {
+            return Ok(());
+        }
+        let links = self.written.lock().clone();
+        let file = File {
+            node: raft.id(),
+            context: ParseContext { local_cluster: &self.cluster },
+            links: &links,
+            salt: rand::random(),
+            spec: spanmq_linking::link_spec,
+        };
+        let refused = store::store(raft, &file).await;
+        let refused = refused.context("the links of the configuration cannot be stored")?;
+        for (link, why) in &refused {
+            tracing::error!(link, why, "an edit of a link in the configuration is refused");
+        }
+        *self.refused.lock() = refused;
+        Ok(())
+    }
+
+    /// Describes the changes of the configuration that are refused, or that wait for other members.
+    pub(crate) fn problems(&self, raft: &RaftNode) -> Vec<String> {
+        let (refused, state) = (self.refused.lock().clone(), raft.state());
+        let files = state.link_files();
+        let is_paused = |it: &&str| state.links().get(it).is_some_and(|it| it.enable && it.paused);
+        let paused = files.dropped_by(raft.id()).filter(is_paused).map(|link| {
+            let others = state.cluster().members().filter(|it| files.may_have(it.id, link));
+            let others = Vec::from_iter(others.map(|it| &*it.name)).join(", ");
+            format!("{link} is paused until it is also removed on {others}")
+        });
+        let refused = refused.iter().map(|(link, why)| format!("{link} is refused: {why}"));
+        refused.chain(paused).take(NAMED_MAX).collect()
+    }
+
+    /// The warning for a link that is disabled because no configuration has it any more.
+    pub(crate) fn removal_warning() -> ReasonReport {
+        ReasonReport {
+            code: "file_removed".to_owned(),
+            message:
+                "The link was disabled, because it was removed from the configuration. It keeps \
+                      its backlog."
+                    .to_owned(),
+            advice: "Put it back, enable it to run it without the file, or delete it.".to_owned(),
+        }
     }
 
     /// The warning for a stored link that has other settings in the configuration. It names
     /// fields but no values, which may be secrets.
     pub(crate) fn warning(&self, stored: &Link) -> Option<ReasonReport> {
         let (wanted, is_in_file) = self.links.lock().get(&*stored.name)?.clone();
-        let json = serde_json::from_str(stored.config.reveal()).ok()?;
-        let parsed = parse_stored(&json, ParseContext { local_cluster: &self.cluster }).ok()?;
-        let stored = LinkConfig { enable: stored.enable, ..parsed };
+        let stored = stored_config(stored, ParseContext { local_cluster: &self.cluster })?;
         let fields = differing(&wanted, &stored, Reveal::Stored);
         (!fields.is_empty()).then(|| ReasonReport {
             code: "file_differs".to_owned(),
@@ -78,13 +144,11 @@ impl FileLinks {
     }
 
     fn advice(&self, is_in_file: bool, only_secrets_differ: bool) -> String {
-        if self.source == LinksSource::File {
+        if self.replaces_all {
             return "Give all members the same cluster.links, and restart one of them.".to_owned();
         }
         let Some(file) = self.file.as_ref().filter(|_| is_in_file) else {
-            return "Environment variables define links only at the first start. Change the link \
-                    itself, or remove the variables."
-                .to_owned();
+            return "Give the link and the environment variables the same settings.".to_owned();
         };
         let file = file.to_string_lossy();
         let mut file = shlex::try_quote(&file).unwrap_or_default().into_owned();
@@ -93,7 +157,7 @@ impl FileLinks {
         }
         format!(
             "To apply all links of the file, run `spanmq link apply {file}` on that node. To keep \
-             the stored settings, remove the link from the file and reload."
+             the stored settings, write them into the file and reload."
         )
     }
 }

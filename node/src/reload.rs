@@ -5,9 +5,10 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use spanmq_auth::Access;
-use spanmq_config::{Config, Inputs, LinksSource, Loaded, load};
+use spanmq_config::{Config, Inputs, Loaded, load};
 use spanmq_host::spawn_blocking;
 use spanmq_linking::Linking;
 use spanmq_mqtt::{BrokerHandle, PreparedReload, ServerCertificate};
@@ -15,6 +16,7 @@ use spanmq_raft::RaftNode;
 use spanmq_supervisor::restarting;
 use spanmq_transport::PeerPort;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinHandle;
 
 use crate::addresses::Announcer;
 use crate::api_port::ApiPort;
@@ -23,7 +25,7 @@ use crate::file_links::FileLinks;
 use crate::log::SetLevel;
 use crate::log::recent::QUOTES_FILE;
 use crate::running_settings::RunningSettings;
-use crate::seed::seed_keys;
+use crate::seed::{bans, retrying, seed_keys};
 use crate::{settings, validate};
 
 /// The state needed to reload the configuration.
@@ -42,6 +44,8 @@ pub(crate) struct ReloadTargets {
     peers: Arc<PeerPort>,
     announcer: Arc<Announcer>,
     file_links: Arc<FileLinks>,
+    /// The task that applies the links of the last reload once there is a quorum.
+    links_retry: Mutex<Option<JoinHandle<()>>>,
     certificates: Arc<Certificates>,
     /// The certificate of the API's HTTPS listener.
     https: Option<Arc<ServerCertificate>>,
@@ -60,6 +64,7 @@ impl ReloadTargets {
             broker: node.broker.clone(),
             linking: node.linking.clone(),
             file_links: node.file_links.clone(),
+            links_retry: Mutex::default(),
             certificates: node.certificates.clone(),
             peers,
             announcer,
@@ -69,6 +74,23 @@ impl ReloadTargets {
 
     fn chains(&self) -> Vec<Vec<CertificateDer<'static>>> {
         self.broker.certificates().map(|it| it.chain()).collect()
+    }
+
+    /// Applies the edits of the links. If the cluster cannot store them now, that goes on in the background.
+    async fn reload_links(&self, config: &Config) {
+        self.links_retry.lock().take().inspect(|task| task.abort());
+        let (links, raft) = (self.file_links.clone(), self.raft.clone());
+        links.reload(config);
+        let is_applied = links.apply(&raft).await.is_ok();
+        links.log_differences(&raft.state());
+        if !is_applied {
+            *self.links_retry.lock() = Some(actix_rt::spawn(async move {
+                if let Err(error) = retrying(|| links.apply(&raft)).await {
+                    let error = format!("{error:#}");
+                    tracing::error!(error, "the links of the file were not reloaded");
+                }
+            }));
+        }
     }
 
     /// Reads the certificates' new dates, and warns if sites will reject them.
@@ -127,13 +149,8 @@ impl Reload {
         }
         tracing::info!("configuration reloaded");
         (self.set_level)(config);
-        targets.file_links.reload(config);
-        targets.file_links.log_differences(&targets.raft.state());
-        let mut keys = self.settings.reload(&loaded.effective);
-        // Even a restart applies the file's links only with `links_source = file`.
-        keys.retain(|key| {
-            key != "cluster.links" || config.cluster.links_source == LinksSource::File
-        });
+        targets.reload_links(config).await;
+        let keys = self.settings.reload(&loaded.effective);
         if !keys.is_empty() {
             let keys = keys.join(", ");
             tracing::warn!(keys, "these settings take effect only after a restart");
@@ -141,6 +158,10 @@ impl Reload {
         if let Err(error) = seed_keys(&targets.raft, config).await {
             let error = format!("{error:#}");
             tracing::error!(name: QUOTES_FILE, error = error.as_str(), "the API keys of the file were not reloaded");
+        }
+        if let Err(error) = bans::seed(&targets.raft, config).await {
+            let error = format!("{error:#}");
+            tracing::error!(name: QUOTES_FILE, error = error.as_str(), "the bans of the file were not reloaded");
         }
     }
 }

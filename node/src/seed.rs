@@ -43,14 +43,21 @@ pub(crate) async fn first_administrator(port: &ApiPort, config: &Config) -> anyh
 /// Delay before seeding is retried after a transient Raft error.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Runs [`seed_once`], and retries on transient errors such as the loss of the leader.
+/// Runs [`seed_once`] until the cluster has stored its result.
 ///
 /// # Errors
 /// The cluster rejects the configured data, or a file cannot be used.
 pub(crate) async fn seed(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
+    retrying(|| seed_once(raft, config)).await
+}
+
+/// Runs `attempt`, and retries on transient errors such as the loss of the leader.
+pub(crate) async fn retrying<F: Future<Output = anyhow::Result<()>>>(
+    attempt: impl Fn() -> F,
+) -> anyhow::Result<()> {
     use ProposeError::{Busy, DiskFull, NoQuorum, NotVisible, Unknown};
     loop {
-        let Err(error) = seed_once(raft, config).await else { return Ok(()) };
+        let Err(error) = attempt().await else { return Ok(()) };
         match error.downcast_ref() {
             Some(NoQuorum | Unknown | DiskFull | Busy | NotVisible) => {}
             _ => return Err(error),
@@ -63,37 +70,28 @@ pub(crate) async fn seed(raft: &RaftNode, config: &Config) -> anyhow::Result<()>
     }
 }
 
-/// Syncs the API keys with their bootstrap files, and stores the configured bans and links. Links
-/// are stored at the first start only, or at every start with `cluster.links_source = file`.
+/// Syncs the API keys with their bootstrap files, and stores the configured bans. With
+/// `cluster.links_source = file`, also replaces the links.
 async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     #[cfg(feature = "testing")]
     fail::fail_point!("node::seed", |_| Err(ProposeError::Unknown.into()));
     seed_keys(raft, config).await?;
     bans::seed(raft, config).await?;
-    let mut commands: Vec<Command> = Vec::new();
-    let first = raft.state().links().revision() == 0;
     if config.cluster.links_source == LinksSource::File {
         let accepted = invitation::acceptance(raft)?;
-        commands.extend(accepted.iter().flat_map(spanmq_sites::Acceptance::settings));
+        let mut commands =
+            Vec::from_iter(accepted.iter().flat_map(spanmq_sites::Acceptance::settings));
         let invited = accepted.map(|accepted| accepted.link);
         let links = config.cluster.links.configs().chain(&invited);
         let links = links.map(spanmq_linking::link_spec).collect();
         commands.push(Command::Link(LinkCommand::ReplaceAll { links, expected: None }));
-    } else if first {
-        let specs = config.cluster.links.configs().map(spanmq_linking::link_spec);
-        commands.extend(specs.map(|spec| Command::Link(LinkCommand::Create(spec))));
-    }
-    if !commands.is_empty() {
         let replies = raft
             .propose(commands)
             .await
             .context("the links of the configuration cannot be stored")?;
         let is_refused = |reply: &&Reply| {
-            use LinkReply::{AlreadyExists, Done, Unchanged};
-            // Count an existing or unchanged link as success, because an earlier attempt may have
-            // been committed although its response was lost.
-            let done =
-                matches!(reply, Reply::Link(Done { .. } | Unchanged { .. } | AlreadyExists { .. }));
+            use LinkReply::{Done, Unchanged};
+            let done = matches!(reply, Reply::Link(Done { .. } | Unchanged { .. }));
             matches!(reply, Reply::Link(_)) && !done
         };
         if let Some(refusal) = replies.iter().find(is_refused) {

@@ -1,7 +1,6 @@
 //! Starts and stops what a member runs besides Raft and the servers: messaging, links, and the port through
 //! which the API reads them. A simulated node runs exactly these.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,9 +36,8 @@ pub(crate) const STOP_LIMIT: Duration = Duration::from_secs(5);
 
 /// What the API reports on besides the configuration.
 #[derive(Default)]
-pub(crate) struct Sources<'a> {
-    /// The configuration file.
-    pub(crate) file: Option<&'a Path>,
+pub(crate) struct Sources {
+    pub(crate) file_links: Arc<FileLinks>,
     pub(crate) https: Option<Arc<ServerCertificate>>,
     pub(crate) settings: Arc<RunningSettings>,
 }
@@ -61,7 +59,7 @@ impl Services {
         messaging: Messaging,
         access: Arc<Access>,
         space: DiskSpace,
-        Sources { file, https, settings }: Sources<'_>,
+        Sources { file_links, https, settings }: Sources,
     ) -> anyhow::Result<Self> {
         let (raft, runtime) = (messaging.raft.clone(), messaging.runtime.clone());
         let (supervisor, slot) = (&Supervisor::new(runtime.clone()), LinkingSlot::default());
@@ -79,7 +77,7 @@ impl Services {
             audit: Arc::new(AuditLog::open(&config.node.data_dir.join("audit"))?),
             name: config.node.name.as_str().into(),
             cluster: config.cluster.name.as_str().into(),
-            file_links: FileLinks::new(config, file),
+            file_links,
             quorum_loss: QuorumLoss::default(),
             history: Arc::default(),
             health_checks: Default::default(),

@@ -15,11 +15,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::addresses::Announcer;
 use crate::api_port::ApiPort;
 use crate::disk;
+use crate::file_links::FileLinks;
 use crate::log::Log;
 use crate::messaging::Messaging;
 use crate::reload::{Reload, ReloadTargets};
 use crate::running_settings::RunningSettings;
-use crate::seed::{first_administrator, put_limits, rule_sets, seed};
+use crate::seed::{first_administrator, put_limits, retrying, rule_sets, seed};
 use crate::services::{STOP_LIMIT, Services, Sources};
 use crate::settings::https;
 use crate::validate::Checked;
@@ -176,13 +177,16 @@ impl Node {
         let https = https::certificate(&config)?;
         let (api, sockets) = bootstrap::until_member(&raft, &config, https.clone()).await?;
         unless_expelled(&raft, rule_sets::seed(&raft, &config)).await?;
+        // Edits apply before the links start, so that no message of a withdrawn topic is taken.
+        let file_links = FileLinks::new(&config, reload.inputs.file.as_deref());
+        unless_expelled(&raft, retrying(|| file_links.apply(&raft))).await?;
         unless_expelled(&raft, crate::self_signed::install(&raft, &config)).await?;
         // Return the memory that loading the state has freed. The allocator would reuse it for the
         // mostly empty buffers of the parts below, and it would stay resident.
         mimalloc::collect(true);
         watch::persist_clock(clock, &raft, &supervisor);
-        let (file, settings) = (reload.inputs.file.as_deref(), reload.settings.clone());
-        let sources = Sources { file, https: https.clone(), settings };
+        let settings = reload.settings.clone();
+        let sources = Sources { file_links, https: https.clone(), settings };
         let space = disk::space(&config);
         let services = Services::start(&config, messaging, access, space, sources).await?;
         let Services { port, peers, .. } = &services;

@@ -136,7 +136,9 @@ impl Exemption {
                 "QoS 0 can be reordered when a connection moves to another remote node"
             }
             Self::RefusedOvertaken => "Messages in flight can overtake one that the remote refuses",
-            Self::LinkDisabled => "Disabling or deleting a link drops its buffer",
+            Self::LinkDisabled => {
+                "A disabled link takes no new messages, and deleting a link drops its buffer"
+            }
             Self::EnabledBeforeCheck => "If it enables the half again before the next check",
             Self::WillOnFullDisk => "They are lost if it stops before that succeeds",
             Self::StalledBacklog => "If it stands still for `cluster.lost_after`",

@@ -102,6 +102,8 @@ pub(crate) struct Sent {
     /// The publisher's connections on which it was sent first and last.
     pub(crate) connections: (u64, u64),
     pub(crate) is_acknowledged: bool,
+    /// When it was acknowledged, or else 0.
+    pub(crate) acknowledged_us: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -223,13 +225,20 @@ impl History {
     }
 
     pub(crate) fn sent(&mut self, id: Id, connection: u64) {
-        let first = Sent { at_us: now_us(), connections: (connection, 0), is_acknowledged: false };
+        let first = Sent {
+            at_us: now_us(),
+            connections: (connection, 0),
+            is_acknowledged: false,
+            acknowledged_us: 0,
+        };
         self.sent.entry(id).or_insert(first).connections.1 = connection;
     }
 
     pub(crate) fn acknowledged(&mut self, id: Id) {
         self.note(id);
-        self.sent.entry(id).and_modify(|sent| sent.is_acknowledged = true);
+        self.sent
+            .entry(id)
+            .and_modify(|sent| (sent.is_acknowledged, sent.acknowledged_us) = (true, now_us()));
     }
 
     pub(crate) fn all_acknowledged(&self) -> impl Iterator<Item = Id> {

@@ -189,18 +189,19 @@ impl Judge<'_> {
     }
 
     fn lost(&self, receiver: &Receiver) -> Option<Violation> {
-        // A disabled half drops what it would have sent.
-        let was_disabled =
-            self.plan.is(LinkKind::Cluster) && self.plan.has(|it| it == Fault::DisableHalf);
+        // A disabled half takes no new messages, but it keeps those that it has acknowledged.
+        let disabled = self.history.faults.iter().find(|it| it.0 == Fault::DisableHalf);
+        let disabled_us = disabled.filter(|_| self.plan.is(LinkKind::Cluster)).map(|it| it.1.start);
         let is_local = |id: &Id| origin(id.0) == receiver.cluster;
-        let is_owed = |id: &Id, sent_us: u64| {
+        let is_owed = |id: &Id, sent: &Sent| {
+            let was_disabled = disabled_us.is_some_and(|at_us| at_us <= sent.acknowledged_us);
             let was_dropped =
                 was_disabled && origin(id.0) == Cluster::B && receiver.cluster == Cluster::A;
             reaches(self.plan, id.0, receiver)
-                && (is_local(id) || sent_us >= self.history.linked_us && !was_dropped)
+                && (is_local(id) || sent.at_us >= self.history.linked_us && !was_dropped)
         };
         let sent =
-            self.history.sent.iter().filter(|(id, it)| it.is_acknowledged && is_owed(id, it.at_us));
+            self.history.sent.iter().filter(|(id, it)| it.is_acknowledged && is_owed(id, it));
         let missing = sent.filter(|(id, _)| !receiver.arrivals.contains_key(id));
         let missing =
             Vec::from_iter(missing.filter(|it| !receiver.has_dropped(Payload::Message(*it.0))));
@@ -438,7 +439,6 @@ impl Judge<'_> {
         let is_resent = sent.connections.0 != sent.connections.1;
         let is_queued_in_a =
             receiver.cluster == Cluster::A || origin == Cluster::A && plan.is(LinkKind::Site);
-        let may_be_disabled = crosses && origin == Cluster::B && plan.is(LinkKind::Cluster);
         let has_met = |is_it: fn(Fault) -> bool| {
             self.history.faults.iter().any(|(fault, time)| {
                 is_it(*fault)
@@ -459,9 +459,6 @@ impl Judge<'_> {
             Some(Exemption::FullQueue)
         } else if crosses && is_refused {
             Some(Exemption::RefusedOvertaken)
-        } else if may_be_disabled && has_met(|it| it == Fault::DisableHalf) {
-            // The message was in flight, and nobody sends it again ahead of the later ones.
-            Some(Exemption::LinkDisabled)
         } else if crosses
             && self.dropped.by_links > 0
             && (is_resent || has_met(Fault::ends_process))

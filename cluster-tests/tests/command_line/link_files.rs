@@ -44,7 +44,7 @@ fn link_apply_restores_a_link_from_the_output_of_show_and_ls() -> Result<()> {
 }
 
 #[test]
-fn link_show_names_the_command_that_applies_an_edited_configuration_file() -> Result<()> {
+fn link_show_warns_of_file_edits_that_conflict_with_rest() -> Result<()> {
     let server = free_port()?;
     let config = |more: &str| {
         format!(
@@ -66,15 +66,26 @@ fn link_show_names_the_command_that_applies_an_edited_configuration_file() -> Re
         Ok(())
     };
     assert_eq!(warning(node)?, None);
+    let edit = |node: &Node, change: &str| {
+        let file = node.data_dir().with_file_name("change.json");
+        std::fs::write(&file, change)?;
+        on_node(node, &["link", "edit", "eu", "--file", &file.to_string_lossy()], 0)
+    };
+    edit(node, r#"{ "password": "third" }"#)?;
     node.write_config(&config("password = second"))?;
     assert!(node.reload()?);
     follow_advice(node, "password")?;
 
     std::fs::write(node.data_dir().with_file_name("ca.pem"), ca()?)?;
+    edit(node, r#"{ "topics": ["c"] }"#)?;
     node.write_config(&config("topics = [b], ssl { enable = true, cacertfile = \"ca.pem\" }"))?;
-    node.stop()?;
-    node.start()?;
-    follow_advice(node, "ssl, topics")?;
+    for _ in 0..2 {
+        node.stop()?;
+        node.start()?;
+        let link = stored(node, "eu")?;
+        assert!(link["topics"][0] == "c" && link["ssl"]["enable"] == true, "{link}");
+    }
+    follow_advice(node, "not in force: topics.")?;
     assert_eq!(stored(node, "eu")?["topics"][0], "b");
     Ok(())
 }

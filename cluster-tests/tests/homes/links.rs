@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_tests::client::Client;
 use cluster_tests::harness::links::{
-    Setup, change_link, create_link, linked, metrics_become, routes_learnt, running,
+    Setup, change_link, create_link, link_body, linked, metrics_become, routes_learnt, running,
 };
 use cluster_tests::harness::receiver::{Receiver, response};
 use cluster_tests::harness::{Cluster, on_node};
@@ -76,11 +76,22 @@ fn deleted_link_buffer_is_restored_from_the_mirrors() -> anyhow::Result<()> {
 }
 
 #[test]
-fn buffer_dropped_by_disabling_a_link_is_not_restored_from_mirrors() -> anyhow::Result<()> {
-    let (a, mut b) = linked_with_backlog(&Setup::default())?;
+fn backlog_of_a_disabled_link_is_delivered_after_its_node_is_lost() -> anyhow::Result<()> {
+    let (mut a, mut b) = linked_with_backlog(&Setup::default().config("cluster.lost_after = 2s"))?;
     change_link(&a, "b", &json!({ "enable": false }))?;
-    change_link(&a, "b", &json!({ "enable": true }))?;
+    destroy(&mut a.nodes[2])?;
+    metrics_become(&a.nodes[0], "b", |it| it["buffer"]["messages"] == 20)?;
     b.nodes[0].start()?;
+    change_link(&a, "b", &json!({ "enable": true }))?;
+    collect(&b.nodes[0], "s", 0..20)
+}
+
+#[test]
+fn buffer_dropped_by_deleting_a_link_is_not_restored_from_mirrors() -> anyhow::Result<()> {
+    let (a, mut b) = linked_with_backlog(&Setup::default())?;
+    a.nodes[2].rest().delete("/cluster/links/link/b")?.expect(204)?;
+    b.nodes[0].start()?;
+    create_link(&a, &link_body("a", &b, &["s"]))?;
     running(&a, "b")?;
     routes_learnt(&a.nodes[2], "b", 1)?;
     publish(&a.nodes[2], "s", 20..25)?;

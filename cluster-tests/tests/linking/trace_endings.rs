@@ -149,9 +149,10 @@ fn trace_names_the_disabled_half_of_a_link() -> Result<()> {
     assert!(!trace.becomes(|_| true)?.to_string().contains("acknowledged"));
 
     change_link(&a, "b", &json!({ "enable": false }))?;
-    trace.step("a", "dropped at link b: the link was disabled or deleted")?;
     device.publish("t/2", b"x", 1)?;
     assert_eq!(trace.step("a", "not sent to b: the link is disabled")?["topic"], "t/2");
+    a.nodes[0].rest().delete("/cluster/links/link/b")?.expect(204)?;
+    trace.step("a", "dropped at link b: the link was deleted")?;
     Ok(())
 }
 

@@ -6,6 +6,8 @@ mod budget;
 mod compression;
 mod device_state;
 mod digests;
+mod disabling;
+mod file_edits;
 mod keep_alive;
 mod limits;
 mod metered;

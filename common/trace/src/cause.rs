@@ -133,7 +133,7 @@ causes! {
     Duplicate = "duplicate", "it has arrived before";
     BufferFull = "buffer_full", "the link's buffer is full";
     BufferRefused = "buffer_refused", "a link's buffer is full or cannot be written";
-    BufferClosed = "buffer_closed", "the link was disabled or deleted, which discards its buffer";
+    BufferClosed = "buffer_closed", "the link was deleted, which discards its buffer";
     Replaced = "replaced", "a newer value of its topic has replaced it";
     Discarded = "discarded", "an operator has discarded it";
     GivenUp = "given_up", "it was given up";

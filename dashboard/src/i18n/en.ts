@@ -205,9 +205,10 @@ export const en = {
   "links.several": "{name} and {count} more",
 
   "disable.title": "Are you sure you want to disable?",
-  "disable.text": "This cluster will stop exchanging messages with {name}, and buffered messages will be lost.",
+  "disable.text": "This cluster will stop exchanging messages with {name}. Buffered messages are kept, but new ones are not buffered.",
   "delete.title": "Confirm Delete?",
   "delete.text": "This deletes the link {name}, its settings and its buffered messages.",
+  "delete.backlog": "Buffered messages: {count}.",
   "reset.title": "Reset statistics?",
   "reset.text": "This resets all counters and rates for {name} on every node.",
   "toast.enabled": "Enabled Successfully",

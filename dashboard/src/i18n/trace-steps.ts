@@ -120,7 +120,7 @@ export const CAUSES: Record<string, string> = {
   duplicate: "消息此前已到达",
   buffer_full: "连接的缓冲区已满",
   buffer_refused: "某个连接的缓冲区已满或无法写入",
-  buffer_closed: "连接已停用或删除，其缓冲区随之丢弃",
+  buffer_closed: "连接已删除，其缓冲区随之丢弃",
   replaced: "已被同一主题的新值替换",
   discarded: "已被管理员丢弃",
   given_up: "已放弃发送",

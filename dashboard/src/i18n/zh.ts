@@ -206,9 +206,10 @@ export const zh: Record<keyof typeof en, string> = {
   "links.several": "{name} 及另外 {count} 个连接",
 
   "disable.title": "是否确认停用？",
-  "disable.text": "{name} 将立即停止：本集群不再与其收发消息，已缓存的消息会丢失。",
+  "disable.text": "{name} 将立即停止：本集群不再与其收发消息。已缓存的消息会保留，但不再缓存新消息。",
   "delete.title": "确认删除？",
   "delete.text": "连接 {name} 及其设置和已缓存的消息都将被删除。",
+  "delete.backlog": "已缓存的消息：{count} 条。",
   "reset.title": "重置统计数据？",
   "reset.text": "{name} 在所有节点上的计数与速率都将归零。",
   "toast.enabled": "启用成功",

@@ -72,7 +72,7 @@ pub struct BufferProgress {
 }
 
 impl BufferProgress {
-    /// The progress reported for a disabled or deleted link: other nodes may delete all replicas of
+    /// The progress reported for a deleted link: other nodes may delete all replicas of
     /// its buffered messages.
     pub const DROPPED: Self =
         Self { done: u64::MAX, inherited: None, settled: Vec::new(), run: 0, floor_ms: 0 };

@@ -63,7 +63,7 @@ pub(super) fn answered(log: &Log, entry: &Buffered, link: &str, answer: &Answer)
     }
 }
 
-/// Reports the messages in memory of a log whose link is disabled or deleted.
+/// Reports the messages in memory of a log whose link is deleted.
 #[cold]
 pub(super) fn closed(log: &Log, link: &str) {
     log.queue.iter_from(0).for_each(|it| of_entry(log, it, link, dropped(Cause::BufferClosed)));

@@ -43,6 +43,7 @@ use crate::registry::Wake;
 use crate::retained::Ping;
 use feeder::Feed;
 use reader::Reader;
+pub(crate) use record::resumes;
 
 const TICK: Duration = Duration::from_millis(100);
 /// Maximum bytes sent in one step, so that the thread's other actors are not starved.
@@ -459,6 +460,15 @@ impl Handler<Ping> for MqttLink {
             run.awaited_ping = Some((connection.pings().1, waiter));
         }
     }
+}
+
+/// Ends the session of a link that has no actor, because it is disabled. Without recorded subscriptions, the
+/// link may never have connected, and a session with its client ID is left alone.
+pub(crate) fn end_kept_session(context: Arc<LinkContext>) {
+    if !record::read(&context).is_empty() {
+        actix::spawn(record::end_session(context.clone()));
+    }
+    actix::spawn(site::forget_demand(context));
 }
 
 /// Stops the actor because the link was reconfigured, disabled or deleted, or the node is stopping.

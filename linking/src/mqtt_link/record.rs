@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::mqtt::Filters;
 use spanmq_state::Command;
 use spanmq_state::command::ClusterCommand;
@@ -37,6 +38,11 @@ pub(super) async fn write(context: Arc<LinkContext>, filters: Filters) -> Filter
     filters
 }
 
+/// Whether a link with the configuration `next` continues the session of `link`.
+pub(crate) fn resumes(link: &LinkConfig, next: &LinkConfig) -> bool {
+    next.mqtt.is_some() && next.clientid == link.clientid
+}
+
 /// Makes one attempt to end the session at the remote. If that fails, the recorded subscriptions
 /// are kept for a later link with the same name.
 pub(super) async fn end_session(context: Arc<LinkContext>) {
@@ -46,9 +52,7 @@ pub(super) async fn end_session(context: Arc<LinkContext>) {
             .registry
             .get(&context.link.name)
             .map(|it| it.entry.read().config.clone());
-        now.is_some_and(|now| {
-            now.enable && now.mqtt.is_some() && now.clientid == context.link.clientid
-        })
+        now.is_some_and(|now| now.enable && resumes(&context.link, &now))
     };
     let back = async {
         while !is_back() {

@@ -131,7 +131,7 @@ pub(crate) async fn remove_own(common: Common) {
 }
 
 /// Removes the marks whose backlog has not moved for `lost_after`, although this node could send. Also
-/// removes those of links that are no longer enabled, and of backlogs that are gone. Runs until the node stops.
+/// removes those of links that were deleted, and of backlogs that are gone. Runs until the node stops.
 pub(crate) async fn remove_stalled(common: Common, lost_after: Duration) {
     let mut moved = HashMap::<Mark, (Option<u64>, Instant)>::new();
     loop {
@@ -174,7 +174,7 @@ pub(crate) async fn remove_stalled(common: Common, lost_after: Duration) {
 /// its copies. `None` if the backlog is gone.
 fn senders(state: &State, mark: &Mark, has_failed: bool) -> Option<Vec<NodeId>> {
     let cluster = state.cluster();
-    state.links().get(&mark.link).filter(|it| it.enable)?;
+    state.links().get(&mark.link)?;
     let (is_member, home) = (cluster.member(mark.node).is_some(), cluster.home(mark.node));
     let recoverer = home.filter(|_| has_failed || !is_member).map(|home| home.server);
     let nodes = [mark.node].into_iter().chain(recoverer.filter(|it| *it != mark.node));

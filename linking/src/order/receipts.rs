@@ -66,13 +66,12 @@ pub(crate) fn receipts(state: &State, node: NodeId) -> impl Iterator<Item = Rece
     own.filter_map(|(key, setting)| Receipt::parse(key, &setting.value))
 }
 
-/// The commands that remove the receipts of former members and of links that are no longer enabled.
+/// The commands that remove the receipts of former members and of deleted links.
 pub(super) fn obsolete_receipts(state: &State) -> Vec<Command> {
     let all = state.cluster().settings_below(PREFIX);
     let all = all.filter_map(|(key, setting)| Receipt::parse(key, &setting.value));
     let is_needed = |Source { node, link, .. }: &Source| {
-        state.cluster().member(*node).is_some()
-            && state.links().get(link).is_some_and(|it| it.enable)
+        state.cluster().member(*node).is_some() && state.links().get(link).is_some()
     };
     all.filter(|it| !is_needed(&it.source)).map(Receipt::remove).collect()
 }

@@ -66,7 +66,7 @@ pub fn failover_marks(
     let cause = if has_copies { Cause::Failure } else { Cause::Aftermath };
     let (until_ms, mut marks) = (Mark::next_ms(state, date_ms), Vec::new());
     for LinkEntry { config, .. } in links {
-        if config.enable && config.buffer.mode == BufferMode::Disk {
+        if config.buffer.mode == BufferMode::Disk {
             let link: Arc<str> = config.name.as_str().into();
             let mark = |class| Mark { link: link.clone(), class, node, until_ms, cause };
             marks.extend(ordered_classes(config).map(mark));

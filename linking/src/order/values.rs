@@ -31,10 +31,15 @@ const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
 pub(crate) async fn correct(common: Common) {
     loop {
         spanmq_supervisor::next_tick(PERIOD).await;
-        for state in common.registry.all() {
+        for state in enabled_links(&common) {
             correct_link(&common, &state).await;
         }
     }
+}
+
+/// A disabled link takes no repeats, so its checks wait until it is enabled.
+fn enabled_links(common: &Common) -> impl Iterator<Item = Arc<LinkState>> {
+    common.registry.all().into_iter().filter(|state| state.entry.read().running())
 }
 
 /// Waits briefly until [`correct`] has checked the last messages, and its repeats are sent. Call it before
@@ -50,7 +55,7 @@ pub(crate) async fn finish(common: &Common) {
         let buffer = state.buffer.read().clone();
         can_send(common, &link) && buffer.is_some_and(|it| it.lock().stats().messages > 0)
     };
-    let links = Vec::from_iter(common.registry.all().into_iter().filter(awaits_check));
+    let links = Vec::from_iter(enabled_links(common).filter(awaits_check));
     while links.iter().any(|it| awaits_check(it) || is_sending(it)) && Instant::now() < until {
         tokio::time::sleep(STOP_PERIOD).await;
     }

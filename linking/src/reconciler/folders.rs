@@ -30,7 +30,16 @@ impl Reconciler {
         }
     }
 
-    pub(super) fn open_buffer(&mut self, config: &LinkConfig) {
+    /// Gives a link's buffer its settings, and opens it if necessary. A disabled link has one too.
+    pub(super) fn keep_buffer(&mut self, state: &LinkState) {
+        let (config, buffer) = (state.entry.read().config.clone(), state.buffer.read().clone());
+        match buffer {
+            Some(buffer) => buffer.lock().configure(config.buffer.clone()),
+            None => self.open_buffer(&config),
+        }
+    }
+
+    fn open_buffer(&mut self, config: &LinkConfig) {
         let (dir, pool) = (self.buffer_dir(&config.name), config.connections() as usize);
         let (buffer, fsync) = (config.buffer.clone(), self.common.fsync);
         let link = config.name.as_str().into();
@@ -49,17 +58,15 @@ impl Reconciler {
         result: Result<Option<LinkBuffer>, SegmentError>,
     ) {
         self.busy.remove(name);
-        let state = self.common.registry.get(name);
-        let config = self.running.get(name).map(|running| running.config.clone());
-        let (Some(state), Some(config)) = (state, config) else {
-            // The link was disabled or deleted meanwhile, so remove any buffer that was just
-            // opened.
+        let Some(state) = self.common.registry.get(name) else {
+            // The link was deleted meanwhile, so remove any buffer that was just opened.
             if matches!(result, Ok(Some(_))) {
                 drop(result);
                 self.remove_folder(name);
             }
             return;
         };
+        let config = state.entry.read().config.clone();
         match result {
             Ok(Some(mut buffer)) => {
                 let registry = &self.common.registry;
@@ -74,7 +81,7 @@ impl Reconciler {
                 state.status.buffer_trouble(None);
                 self.restart_pool(&state, name);
             }
-            // Open a new buffer, because the link was re-enabled while its old folder was being
+            // Open a new buffer, because the link was created again while its old folder was being
             // removed.
             Ok(None) => self.open_buffer(&config),
             Err(error) => self.buffer_unusable(&state, name, &error),
@@ -95,22 +102,15 @@ impl Reconciler {
     /// open.
     pub(super) fn watch_buffers(&mut self) {
         self.common.registry.maintain_buffers();
-        for name in self.running.keys().cloned().collect::<Vec<_>>() {
-            let (Some(running), Some(state)) =
-                (self.running.get(&name), self.common.registry.get(&name))
-            else {
-                continue;
-            };
-            if let Some(stats) = state.buffer_stats() {
-                state.status.overflowed(stats.dropped_queue_full + stats.rejected);
-                continue;
+        for state in self.common.registry.all() {
+            match state.buffer_stats() {
+                Some(stats) => state.status.overflowed(stats.dropped_queue_full + stats.rejected),
+                None => self.keep_buffer(&state),
             }
-            let config = running.config.clone();
-            self.open_buffer(&config);
         }
     }
 
-    /// Discards the buffer and its files, as documented for disabling or deleting a link (C-15).
+    /// Discards the buffer of a deleted link, and its files (C-15).
     pub(super) fn drop_buffer(&mut self, state: &LinkState, name: &str) {
         self.common.registry.dropped.lock().insert(name.to_owned());
         // Close the buffer explicitly. Actors that are still stopping may hold a reference to it,

@@ -72,7 +72,8 @@ impl Subscriber {
         self.context.retire();
     }
 
-    /// Stops the actor and its tasks. `next` is the replacing configuration if this is a restart.
+    /// Stops the actor and its tasks. `next` is the link's new configuration, unless it is deleted or the
+    /// node stops.
     pub(super) fn stop(&self, word: ReasonWord, next: Option<&LinkConfig>) {
         self.retire();
         self.tasks().for_each(JoinHandle::abort);
@@ -80,12 +81,10 @@ impl Subscriber {
             LinkActor::Sink => {}
             LinkActor::Link(actor) => actor.do_send(replicator::Stop(word)),
             LinkActor::Mqtt(actor) => {
-                let is_other = |next: &LinkConfig| {
-                    next.mqtt.is_none() || next.clientid != self.context.link.clientid
-                };
+                let is_other = |next: &LinkConfig| !mqtt_link::resumes(&self.context.link, next);
                 *self.context.state.mqtt.write() = None;
                 actor.do_send(mqtt_link::Stop {
-                    ends_session: word == ReasonWord::Disabled || next.is_some_and(is_other),
+                    ends_session: next.map_or(word == ReasonWord::Disabled, is_other),
                 });
             }
         }

@@ -105,7 +105,7 @@ impl Sharing {
                 let step = Step::new(Kind::LinkChanged).link(&*link).cause(waits.cause);
                 self.trace.record(None, &step.detail(&|| waits.detail()));
             }
-            // A class may be exempt from the cap, and a disabled link has no buffer.
+            // A class may be exempt from the cap, and a disabled link takes no messages.
             let holds_all = |it: &Cause| ![Cause::VolumeUsedUp, Cause::LinkDisabled].contains(it);
             if let Some(cause) = waits.cause.filter(holds_all) {
                 self.trace.explain_waiting(&link, cause);

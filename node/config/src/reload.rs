@@ -11,6 +11,8 @@ const RELOADABLE: &[&str] = &[
     "authentication",
     "authentication_settings",
     "authorization",
+    "banned.bootstrap_file",
+    "cluster.links",
     "limits.accept_rate",
     "limits.connections_per_address",
     "limits.filters_per_subscribe",
@@ -54,7 +56,9 @@ pub fn waiting_for_restart(at_start: &[Effective], now: &[Effective]) -> Vec<Str
     let [before, now] = [at_start, now]
         .map(|all| BTreeMap::from_iter(all.iter().map(|it| (it.key.to_string(), &it.value))));
     let keys = BTreeSet::from_iter(before.keys().chain(now.keys())).into_iter();
-    keys.filter(|key| before.get(*key) != now.get(*key) && needs_restart(key)).cloned().collect()
+    let replaces_links = before.get("cluster.links_source").is_some_and(|it| **it == "file");
+    let is_fixed = |key: &str| needs_restart(key) || replaces_links && key == "cluster.links";
+    keys.filter(|key| before.get(*key) != now.get(*key) && is_fixed(key)).cloned().collect()
 }
 
 #[cfg(test)]
@@ -81,6 +85,16 @@ mod tests {
         let now =
             "authorization { deny_action = disconnect, denied_will = drop, no_match = allow }";
         assert_eq!(waiting_for_restart(&effective(""), &effective(now)), EXCEPTIONS);
+    }
+
+    #[test]
+    fn links_need_a_restart_only_if_the_file_replaces_them() {
+        let link = "cluster.links = [{ name = eu, server = h, topics = [] }]";
+        let waiting = |source: &str| {
+            waiting_for_restart(&effective(source), &effective(&format!("{source}\n{link}")))
+        };
+        assert_eq!(waiting(""), [""; 0]);
+        assert_eq!(waiting("cluster.links_source = file"), ["cluster.links"]);
     }
 
     #[test]

@@ -252,7 +252,7 @@ impl Round<'_> {
                 Err(_) => return None,
             }
         }
-        Some(if self.copies.is_enabled(link) {
+        Some(if self.copies.link_exists(link) {
             BufferProgress::LOST
         } else {
             BufferProgress::DROPPED

@@ -66,7 +66,7 @@ impl Homes {
     pub(super) fn links_wait(&self, home: &Home) -> Option<Duration> {
         let state = self.raft.state();
         let has_failed = || home.id == home.server && spanmq_linking::has_failed(&state, home.id);
-        let has_links = state.links().list().any(|link| link.enable);
+        let has_links = state.links().list().len() > 0;
         has_links.then(|| if has_failed() { Duration::ZERO } else { self.launcher.lost_after })
     }
 
@@ -182,12 +182,12 @@ impl LinkCopies {
         }
     }
 
-    pub(super) fn is_enabled(&self, name: &str) -> bool {
-        self.homes.raft.state().links().get(split(name).0).is_some_and(|link| link.enable)
+    pub(super) fn link_exists(&self, name: &str) -> bool {
+        self.homes.raft.state().links().get(split(name).0).is_some()
     }
 
     pub(super) async fn progress_here(&self, link: Arc<str>) -> Option<BufferProgress> {
-        if !self.is_enabled(&link) {
+        if !self.link_exists(&link) {
             return Some(BufferProgress::DROPPED);
         }
         let linking = self.linking.clone();

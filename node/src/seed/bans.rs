@@ -28,7 +28,7 @@ pub(crate) fn read(config: &Config) -> anyhow::Result<Option<(Vec<Ban>, String)>
     Ok(Some((bans, format!("banned.added.{:016x}", SipHasher13::new().hash(text.as_bytes())))))
 }
 
-pub(super) async fn seed(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
+pub(crate) async fn seed(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     let Some((bans, mark)) = read(config)? else { return Ok(()) };
     if raft.state().cluster().setting(&mark).is_some() {
         return Ok(());

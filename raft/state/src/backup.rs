@@ -36,6 +36,7 @@ pub const RECORDS: &[(AccessKind, &str, Coverage)] = &[
     (AccessKind::User, "ban/*", Coverage::Record),
     (AccessKind::User, "token/*", Coverage::Omitted("users log in again")),
     (AccessKind::User, "key_file/*", OF_FILES),
+    (AccessKind::User, "link_file/*", OF_FILES),
     (AccessKind::User, "cluster/secret", OF_MEMBERS),
     // A backup has the present and the former sources in records of their own.
     (AccessKind::User, "region/*", OF_REMOTES),
@@ -91,7 +92,7 @@ impl Coverage {
                 AccessCommand::Put { kind, name, .. } | AccessCommand::Delete { kind, name, .. },
             ) => Self::of_record(*kind, name)?,
             Command::Link(_) | Command::Retained(_) => Self::Field,
-            Command::Cluster(ClusterCommand::PutLimits(_)) => OF_FILES,
+            Command::Cluster(ClusterCommand::PutLimits(_)) | Command::LinkFile(_) => OF_FILES,
             Command::Cluster(_) | Command::Alarm(_) | Command::Numbered(_) => OF_MEMBERS,
             Command::Route(_) | Command::Session(_) => OF_SESSIONS,
             Command::Region(RegionCommand::Copy { .. }) => Self::Record,

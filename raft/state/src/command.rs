@@ -16,6 +16,7 @@ pub use crate::alarms::command::{AlarmCommand, AlarmReply};
 pub use crate::cluster::command::{
     ClusterCommand, ClusterReply, FEATURES, FEATURES_MIN, Limits, Member,
 };
+pub use crate::link_files::LinkFileCommand;
 pub use crate::links::command::{LinkCommand, LinkReply, LinkSpec};
 pub use crate::region::RegionReply;
 pub use crate::region_command::RegionCommand;
@@ -64,6 +65,7 @@ impl Batch {
             Command::Cluster(_) | Command::Link(_) | Command::Remote(_) | Command::Access(_) => {
                 true
             }
+            Command::LinkFile(_) => true,
             Command::Region(command) => matches!(command, RegionCommand::Copy { .. }),
             Command::Route(_)
             | Command::Session(_)
@@ -126,6 +128,8 @@ pub enum Command {
     Numbered(Numbered),
     /// Connections and logins that concern other regions.
     Region(RegionCommand),
+    /// A change in the links of a member's configuration file.
+    LinkFile(LinkFileCommand),
 }
 
 impl Command {
@@ -149,7 +153,7 @@ pub enum Reply {
     Route(RouteReply),
     /// The reply to [`Command::Session`].
     Session(SessionReply),
-    /// The reply to [`Command::Link`].
+    /// The reply to [`Command::Link`] and [`Command::LinkFile`].
     Link(LinkReply),
     /// The reply to [`Command::Remote`].
     Remote(RemoteReply),

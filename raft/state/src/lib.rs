@@ -26,6 +26,7 @@ mod digest;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod joining;
+mod link_files;
 mod links;
 mod member_count;
 pub mod old_forms;
@@ -61,6 +62,7 @@ pub use command::{
 };
 pub use cow_map::CowMap;
 pub use digest::Digest;
+pub use link_files::LinkFiles;
 pub use links::{Link, Links};
 pub use member_count::MemberCount;
 pub use payload::{MovablePayload, Payload, StoredPayload};

@@ -6,11 +6,11 @@ use crate::changes::{Changes, Event};
 use crate::cluster::Cluster;
 use crate::cluster::home::Home;
 use crate::command::{
-    Batch, ClusterCommand, ClusterReply, Command, LinkCommand, Numbered, RegionCommand, Reply,
-    RouteCommand, RouteReply, SessionCommand, SessionReply,
+    Batch, ClusterCommand, ClusterReply, Command, Numbered, RegionCommand, Reply, RouteCommand,
+    RouteReply, SessionCommand, SessionReply,
 };
 use crate::digest::Digest;
-use crate::links::command::LinkReply;
+use crate::link_files::{LinkFiles, LinkWriter};
 use crate::links::{LinkContext, LinkEffects, Links};
 use crate::proposals::Proposals;
 use crate::remote::{RemoteContext, Remotes};
@@ -232,6 +232,12 @@ impl State {
         &self.links
     }
 
+    /// What the members have recorded about the links in their configuration files.
+    #[must_use]
+    pub fn link_files(&self) -> LinkFiles<'_> {
+        LinkFiles(&self.access)
+    }
+
     /// The actors and routes learnt from remote clusters.
     #[must_use]
     pub fn remotes(&self) -> &Remotes {
@@ -287,10 +293,13 @@ impl State {
             Command::Cluster(command) => {
                 touched[0] = true;
                 changes.events.push(Event::Cluster);
+                let reply = self.apply_cluster(index, command);
                 if let ClusterCommand::RemoveMember { id } = command {
                     self.proposals.forget(*id);
+                    touched[1] = true;
+                    self.write_links(index, changes, |links| links.forget_member(*id));
                 }
-                Reply::Cluster(self.apply_cluster(index, command))
+                Reply::Cluster(reply)
             }
             Command::Route(command) => Reply::Route(self.routes.apply(command, changes)),
             Command::Session(claim @ SessionCommand::Claim { .. }) => {
@@ -301,7 +310,11 @@ impl State {
             Command::Region(command) => self.apply_region(index, command, changes),
             Command::Link(command) => {
                 touched[1] = true;
-                Reply::Link(self.apply_link(index, command, changes))
+                Reply::Link(self.write_links(index, changes, |links| links.apply(command)))
+            }
+            Command::LinkFile(command) => {
+                touched[1] = true;
+                Reply::Link(self.write_links(index, changes, |links| links.apply_file(command)))
             }
             Command::Remote(command) => {
                 let limits = self.cluster.limits();
@@ -369,19 +382,22 @@ impl State {
         reply
     }
 
-    /// Applies a link command. A remote's learnt routes are deleted with its link, and are matched
+    /// Changes the links. A remote's learnt routes are deleted with its link, and are matched
     /// only while the link is enabled.
-    fn apply_link(
+    fn write_links<T>(
         &mut self,
         index: u64,
-        command: &LinkCommand,
         changes: &mut Changes,
-    ) -> LinkReply {
+        write: impl FnOnce(&mut LinkWriter<'_>) -> T,
+    ) -> T {
         let own_name = self.cluster.identity().map(|identity| &*identity.name);
         let links_max = self.cluster.limits().links_max;
         let context = LinkContext { index, own_name, links_max };
-        let (reply, effects) = self.links.apply(&context, command);
-        let LinkEffects { deleted, changed } = effects;
+        let (cluster, links, access) = (&self.cluster, &mut self.links, &mut self.access);
+        let effects = LinkEffects::default();
+        let mut writer = LinkWriter { context, cluster, links, access, effects };
+        let reply = write(&mut writer);
+        let LinkEffects { deleted, changed } = writer.effects;
         for name in &deleted {
             self.remotes.forget(name, changes);
         }

@@ -174,6 +174,7 @@ pub(super) fn parsed(shared: &Shared, link: &Link) -> ApiResult<LinkConfig> {
     let value = serde_json::from_str(link.config.reveal()).map_err(|error| damaged(&error))?;
     let local_cluster = shared.node.cluster_name();
     parse_stored(&value, ParseContext { local_cluster: &local_cluster })
+        .map(|parsed| LinkConfig { enable: link.enable, ..parsed })
         .map_err(|_| damaged(&"it was written by a newer version"))
 }
 

@@ -22,6 +22,16 @@ const REST_LIMIT: Duration = Duration::from_secs(12);
 /// `mqtt.max_packet_size`.
 const BULK_BYTES_MAX: u64 = 1_000_000;
 
+/// What a change of the link does to its messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Delays,
+    /// The link keeps its backlog, but takes no new messages.
+    TakesNothing,
+    /// It also loses its backlog.
+    Discards,
+}
+
 impl Act<'_> {
     /// Limits the bandwidth of all links, and sends one message each way, sized so that its
     /// transfer takes 90 % of the fault's duration.
@@ -70,29 +80,29 @@ impl Act<'_> {
                 let back = self.start(remote);
                 self.end(back.is_ok(), json!({"back": result_text(back)}));
             }
-            LinkFault::Paused => self.changed(false, &|rest, back| {
+            LinkFault::Paused => self.changed(Effect::Delays, &|rest, back| {
                 let verb = if back { "resume" } else { "pause" };
                 rest.post(&format!("{path}/{verb}"), &Value::Null)
             }),
-            LinkFault::Edited => self.changed(false, &|rest, back| {
+            LinkFault::Edited => self.changed(Effect::Delays, &|rest, back| {
                 let mut settings = link.settings.clone();
                 if !back {
                     (settings["pool_size"], settings["max_inflight"]) = (json!(3), json!(7));
                 }
                 rest.put(path, &settings)
             }),
-            LinkFault::Disabled => self.changed(true, &|rest, back| {
+            LinkFault::Disabled => self.changed(Effect::TakesNothing, &|rest, back| {
                 let mut settings = link.settings.clone();
                 settings["enable"] = json!(back);
                 rest.put(path, &settings)
             }),
-            LinkFault::RemoteDisabled => self.changed(true, &|_, back| {
+            LinkFault::RemoteDisabled => self.changed(Effect::TakesNothing, &|_, back| {
                 let (rest, path) = (grid.direct(remote, REST_LIMIT), "/cluster/links/link/a");
                 let mut settings = rest.get(path)?.expect(200)?;
                 settings["enable"] = json!(back);
                 rest.put(path, &settings)
             }),
-            LinkFault::Recreated => self.changed(true, &|rest, back| match back {
+            LinkFault::Recreated => self.changed(Effect::Discards, &|rest, back| match back {
                 true => link.create(rest),
                 false => rest.delete(path),
             }),
@@ -100,13 +110,17 @@ impl Act<'_> {
     }
 
     /// Changes the link for the duration of the fault, then reverts the change. If the change
-    /// discards buffered messages (`drops`), this first waits for all earlier messages to arrive,
-    /// and ends the fault only when messages cross the link again.
-    fn changed(&self, drops: bool, change: &dyn Fn(&Rest, bool) -> anyhow::Result<RestResponse>) {
+    /// discards buffered messages, this first waits for all earlier messages to arrive. If the
+    /// link takes no messages meanwhile, the fault ends only when messages cross it again.
+    fn changed(
+        &self,
+        effect: Effect,
+        change: &dyn Fn(&Rest, bool) -> anyhow::Result<RestResponse>,
+    ) {
         self.begin(&[]);
         let begun = Instant::now();
         let play = || -> anyhow::Result<()> {
-            if drops {
+            if effect == Effect::Discards {
                 let kind = self.arena.plan.link;
                 for (from, to) in kind.halves() {
                     self.emptied(from, to, begun)?;
@@ -119,7 +133,10 @@ impl Act<'_> {
             thread::sleep(self.time);
             self.ask(|rest| change(rest, true))?;
             let (_, before) = self.arena.recorder.count(Kind::Recv, 0);
-            if drops { crossed(self.arena, before, || links_run(self.arena)) } else { Ok(()) }
+            match effect {
+                Effect::Delays => Ok(()),
+                _ => crossed(self.arena, before, || links_run(self.arena)),
+            }
         };
         let played = play().map_err(|error| format!("{error:#}"));
         self.end(played.is_ok(), json!({"changed": result_text(played)}));

@@ -105,6 +105,18 @@ fn bootstrap_file_bans_apply_before_the_password_check_until_removed() -> Result
 }
 
 #[test]
+fn reload_adds_the_new_bans_of_the_bootstrap_file() -> Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, "as,who\nclientid,old\n")?;
+    let config = format!("banned.bootstrap_file = {:?}", file.path());
+    let cluster = Setup::default().config(&config).start("bans", 1)?;
+    std::fs::write(&file, "as,who\nclientid,old\nclientid,new\n")?;
+    assert!(cluster.nodes[0].reload()?);
+    assert_eq!(connack(&cluster.nodes[0], &Connect::new("new"))?, BANNED);
+    Ok(())
+}
+
+#[test]
 fn flapping_client_is_banned_on_all_nodes_but_failed_logins_do_not_count() -> Result<()> {
     let setup = Setup::default().file("users.csv", "user_id,password\nann,secret\n").config(
         "flapping_detect { enable = true, max_count = 4, window_time = 1h }

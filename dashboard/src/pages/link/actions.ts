@@ -17,7 +17,10 @@ export async function switchLink(link: Link, on: boolean): Promise<boolean> {
 }
 
 export async function removeLink(name: string): Promise<boolean> {
-  if (!(await confirm(t("delete.title"), t("delete.text", { name }), t("delete"), true))) return false;
+  // A link whose metrics cannot be read can still be deleted.
+  const count = await api.linkMetrics(name).then((report) => report.metrics.buffer?.messages, () => undefined);
+  const text = t("delete.text", { name }) + (count ? ` ${t("delete.backlog", { count })}` : "");
+  if (!(await confirm(t("delete.title"), text, t("delete"), true))) return false;
   return attempt(() => api.deleteLink(name), t("toast.deleted"));
 }
 

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 /// Each entry lists the `(section, field)` names that are aliases of one setting. If a patch sets
 /// one of the names, it overrides the old values under the other names.
-const ALIASES: [&[(&str, &str)]; 3] = [
+pub const ALIASES: [&[(&str, &str)]; 3] = [
     &[
         ("resource_opts", "request_ttl"),
         ("resource_opts", "request_timeout"),

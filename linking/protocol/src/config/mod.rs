@@ -42,7 +42,7 @@ pub use change::Restarts;
 pub use classes::{
     CLASSES_MAX, Classes, DEFAULT_CLASS, DEFAULT_PRIORITY, PRIORITIES, TrafficClass,
 };
-pub use edit::{edit, merge};
+pub use edit::{ALIASES, edit, merge};
 pub use error::{PathBase, ValidationError, all_errors_text, first_error_text};
 pub use explain::explain_errors;
 pub use link::{INFLIGHT_UNSET, LinkConfig, POOL_UNSET};

@@ -2,6 +2,7 @@
 //! explain | buffer | stuck | apply`.
 
 pub(crate) mod apply;
+mod backlog;
 pub(crate) mod both;
 pub(crate) mod budget;
 mod file;
@@ -292,7 +293,7 @@ pub(crate) struct EditArgs {
     pub settings: Settings,
 }
 
-/// Deletes a link and its buffered messages.
+/// Deletes a link and its buffered messages, after it has said how many there are.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -315,7 +316,8 @@ pub(crate) struct EnableArgs {
     pub name: String,
 }
 
-/// Disables a link: nothing is sent, received or buffered. Disable it on the other side too.
+/// Disables a link: it keeps its backlog, but sends, receives and buffers nothing more. Disable it on
+/// the other side too.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

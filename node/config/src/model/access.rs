@@ -288,8 +288,8 @@ settings! {
     /// Bans, which keep clients from connecting.
     pub struct BannedConfig {
         /// CSV file with the columns `as`, `who`, `by`, `reason`, `at` and `until`. Its bans are
-        /// added at the first start after each change of the file. Use it to import an existing ban
-        /// list.
+        /// added at the first start or reload after each change of the file. Use it to import an
+        /// existing ban list.
         "bootstrap_file" => bootstrap_file: Option<PathBuf> = None,
     }
 }

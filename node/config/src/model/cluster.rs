@@ -34,7 +34,7 @@ choice! {
 choice! {
     /// The source of truth for the list of links.
     pub enum LinksSource {
-        /// The replicated state. The file only provides the initial list.
+        /// The replicated state. Edits of the file are merged into it.
         Runtime = "runtime",
         /// The configuration file. Changes over REST are refused with 409.
         File = "file",
@@ -83,10 +83,10 @@ settings! {
         /// Maximum number of Raft voters; further members are learners. Five voters tolerate two
         /// failures. Raise it if a larger cluster must tolerate more.
         "voters_max" => voters_max: u32 = 5 => 1..=9,
-        /// The source of truth for links. With `runtime`, `cluster.links` applies only at the first
-        /// start. With `file`, every start replaces the links with those in this node's file, so
-        /// all members need the same list, and changes over REST are refused (409). Use `file` to
-        /// keep links in version control.
+        /// The source of truth for links. With `runtime`, a start or reload applies what has changed
+        /// in `cluster.links`, and keeps the changes made over REST. With `file`, every start, but no
+        /// reload, replaces the links with those in this node's file, so all members need the same
+        /// list, and changes over REST are refused (409). Use `file` to keep links in version control.
         "links_source" => links_source: LinksSource = LinksSource::Runtime,
         /// Links to other clusters; see `cluster.links_source` for when this list applies.
         "links" => links: LinkSeeds = LinkSeeds::default(),

@@ -11,7 +11,7 @@ use crate::setting::{Effective, Reader, Setting};
 
 const TLS_FILES: [&str; 3] = ["cacertfile", "certfile", "keyfile"];
 
-/// The links in the configuration file, in order. They initialize the replicated list of links.
+/// The links in the configuration file, in order. Their edits change the replicated list of links.
 #[derive(Clone, PartialEq, Default, derive_more::Debug)]
 #[debug("{seeds:?}")]
 pub struct LinkSeeds {

@@ -165,6 +165,13 @@ alarm_kinds! {
             finished with `--force`.",
         remedy: "Restore a later backup, or invite them again with `--replace`.",
     }
+    LinkFile = "link_file" {
+        meaning: "A link is paused, because it was removed from this node's configuration file while \
+            another member's file may still have it. Or an edit of a link in the file was refused. The \
+            alarm names each link, with those members or the reason.",
+        remedy: "Remove the link from the other files and reload those nodes, or put it back. Correct \
+            a refused edit, and reload the node.",
+    }
     ClockSkew = "clock_skew" {
         meaning: "The node's wall clock differs from the leader's by more than 5 s. Expiry and \
             timestamps follow the leader, so they change when this node becomes the leader.",

@@ -90,7 +90,19 @@ fn links() -> Vec<(&'static str, Command)> {
         ("enable_link", LinkCommand::SetEnabled { name: "eu".into(), enabled: true }),
         ("pause_link", LinkCommand::SetPaused { name: "eu".into(), paused: true }),
     ];
-    commands.map(|(name, command)| (name, Command::Link(command))).into()
+    let (node, name, record) = (1, || "eu".into(), SecretText::new("{}"));
+    let has = LinkFileCommand::Has { node, name: name(), record, spec: None, expected: Some(9) };
+    let of_files = [
+        ("link_file_recorded", LinkFileCommand::Recorded { node }),
+        ("link_file_has", has),
+        ("link_file_dropped", LinkFileCommand::Dropped { node, name: name() }),
+    ];
+    let of_files = of_files.map(|(name, command)| (name, Command::LinkFile(command)));
+    commands
+        .map(|(name, command)| (name, Command::Link(command)))
+        .into_iter()
+        .chain(of_files)
+        .collect()
 }
 
 fn remote() -> Vec<(&'static str, Command)> {

@@ -6,6 +6,7 @@ use spanmq_link_protocol::config::{
 };
 
 use super::ApplyArgs;
+use super::backlog::announce_discard;
 use super::file::read_list;
 use super::plan::{Step, Wanted, holds_secret, plan};
 use crate::Exit;
@@ -32,10 +33,12 @@ pub(crate) fn run_apply(args: &ApplyArgs, remote: &RemoteArgs) -> Result<Exit, F
             out::warning(None, format!("the new link {name} {what}"));
         }
     }
+    let deleted = steps.iter().filter(|step| matches!(step, Step::Delete { .. }));
+    deleted.clone().for_each(|step| announce_discard(&client, step.name()));
     if args.dry_run || !steps.iter().any(Step::changes) {
         return Ok(printed);
     }
-    let deletions = steps.iter().filter(|step| matches!(step, Step::Delete { .. })).count();
+    let deletions = deleted.count();
     let question = format!("Delete {deletions} links and their buffered messages?");
     confirm(deletions == 0 || args.yes, &question, "nothing was changed")?;
     let mut done = 0;

@@ -5,6 +5,7 @@ use spanmq_config::ClusterName;
 use spanmq_link_protocol::config::edit;
 
 use super::apply::run_apply;
+use super::backlog::{announce_discard, announce_kept};
 use super::both::run_both;
 use super::budget::print_traffic;
 use super::settings::{from_file, from_flags, settings};
@@ -70,9 +71,10 @@ fn act(remote: &RemoteArgs, name: &str, action: &str) -> Result<Exit, Failure> {
 }
 
 fn run_rm(rm: &super::RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let client = Client::for_links(&Target::of(remote)?, remote)?;
+    announce_discard(&client, &rm.name);
     let question = format!("Delete link {} and its buffered messages?", rm.name);
     confirm(rm.yes, &question, "not deleted")?;
-    let client = Client::for_links(&Target::of(remote)?, remote)?;
     let is_one_sided =
         client.get(&link_path(&rm.name)).is_ok_and(|link| link["protocol"].is_string());
     client.delete(&link_path(&rm.name))?;
@@ -131,7 +133,11 @@ fn change_link(remote: &RemoteArgs, name: &str, changes: &[Value]) -> Result<Exi
 }
 
 fn set_enabled(remote: &RemoteArgs, name: &str, enable: bool) -> Result<Exit, Failure> {
-    change_link(remote, name, &[json!({ "enable": enable })])
+    let printed = change_link(remote, name, &[json!({ "enable": enable })])?;
+    if !enable && remote.output == Format::Table {
+        announce_kept(&Client::new(remote)?, name);
+    }
+    Ok(printed)
 }
 
 fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {

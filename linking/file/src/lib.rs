@@ -1,0 +1,13 @@
+//! Decides how the links in a node's configuration file change the stored ones
+//! (`docs/decisions/0088-edits-of-the-file-are-merged.md`). The caller proposes the commands, and
+//! `spanmq_state` pauses and disables the links that files have dropped.
+#![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
+
+mod merge;
+mod plan;
+mod record;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+pub use plan::{File, FileLink, Outcome, Step, stored_config};
