@@ -163,7 +163,7 @@ async fn finish(shared: &Shared, mut entry: AuditEntry, status: u16, begun: Inst
 #[derive(Clone)]
 pub(crate) struct Identity {
     caller: Caller,
-    role: Role,
+    pub(crate) role: Role,
     /// The API key, or `None` if the caller used a login token.
     key: Option<ApiKey>,
 }

@@ -27,6 +27,7 @@ mod digest;
 pub mod fuzz;
 pub mod joining;
 pub mod lenient_tokens;
+mod link_files;
 mod links;
 pub mod markers;
 mod member_count;
@@ -63,6 +64,7 @@ pub use command::{
 };
 pub use cow_map::CowMap;
 pub use digest::Digest;
+pub use link_files::LinkFiles;
 pub use links::{Link, Links};
 pub use member_count::MemberCount;
 pub use payload::{MovablePayload, Payload, StoredPayload};

@@ -16,7 +16,7 @@ use spanmq_state::AccessKind;
 use super::{random_text, role_name};
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
-use crate::logins::{Caller, LIFETIME_MAX_MS, find_user, is_administrator, lifetime_ms, role_of};
+use crate::logins::{Caller, LIFETIME_MAX_MS, find_user, lifetime_ms, present_role, role_of};
 use crate::question::{Question, ask_some, gather};
 use crate::records::{Login, put_command, token_name};
 use crate::shared::Shared;
@@ -197,7 +197,7 @@ async fn logout(
         }
         return Ok(HttpResponse::NoContent().finish());
     }
-    if !is_own && !is_administrator(&shared, &caller) {
+    if !is_own && present_role(&shared, &caller) != Some(Role::Administrator) {
         let message = "Only administrators may log out another user; use your own name";
         return Err(ApiError::new(403, "UNAUTHORIZED_ROLE", message));
     }

@@ -5,6 +5,7 @@ use spanmq_access::Role;
 use spanmq_api_model::{DiscardQuery, Discarded, StuckList};
 
 use super::read::{self, NOT_FOUND};
+use crate::auth::Identity;
 use crate::error::{ApiError, ApiResult};
 use crate::question::{Question, gather};
 use crate::shared::Shared;
@@ -37,7 +38,7 @@ fn known(shared: &Shared, name: &str) -> ApiResult<String> {
 
 async fn list(
     shared: web::Data<Shared>,
-    role: web::ReqData<Role>,
+    identity: web::ReqData<Identity>,
     name: web::Path<String>,
 ) -> ApiResult<HttpResponse> {
     let question = Question::Stuck(known(&shared, &name)?);
@@ -45,7 +46,7 @@ async fn list(
     let total = lists.iter().map(|(_, list)| list.total).sum();
     let mut data: Vec<_> = lists.into_iter().flat_map(|(_, list)| list.data).collect();
     data.sort_by(|a, b| a.since.cmp(&b.since));
-    if *role != Role::Administrator {
+    if identity.role != Role::Administrator {
         data.iter_mut().for_each(|stuck| stuck.payload.clear());
     }
     Ok(HttpResponse::Ok().json(StuckList { data, total, unreachable }))
