@@ -56,7 +56,7 @@ pub fn update(cluster: &Cluster, node: NodeId, logins: JwtLogins) -> Vec<Command
         after.clear();
     }
     let removed = before.keys().filter(|id| !after.contains_key(id)).map(|id| (id, None));
-    let changed = after.iter().filter(|(id, mark)| before.get(id) != Some(mark));
+    let changed = after.iter().filter(|&(id, mark)| before.get(id) != Some(mark));
     let put = |(id, mark): (&NodeId, Option<&str>)| {
         let (key, value) = (format!("{JWT_MARK}{id}").into(), mark.map(Into::into));
         Command::Cluster(ClusterCommand::PutSetting { key, value })
