@@ -147,7 +147,7 @@ fn trace_of_the_remote_shows_only_topics_that_may_cross() -> Result<()> {
     link(&a, "edit b --send open/# --inbound username=link-b --allow-trace", 0)?;
     let rest = b.nodes[0].rest();
     let started = rest.post("/traces", &json!({ "topic": "#" }))?.expect(201)?;
-    let path = format!("/traces/{}/events", started["id"].as_str().unwrap_or_default());
+    let path = format!("/traces/{}", started["trace"]["id"].as_str().unwrap_or_default());
     let mut writer = client(&a, Connect::new("writer"), "app")?;
     let events = eventually(SETTLE, || {
         writer.publish("secret/1", b"x", 1)?;

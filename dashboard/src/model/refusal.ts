@@ -89,7 +89,7 @@ function aboutReason(field: string, violation: Json): Complaint[] {
   const reason = violation["reason"];
   const other = (detail: string): Complaint[] => [{ field, key: "refusal.other", params: { detail } }];
   if (typeof reason === "string") {
-    const known = WORDS[reason] ?? (field.startsWith("region") ? REGION_WORDS[reason] : undefined);
+    const known = (field.startsWith("region") ? REGION_WORDS[reason] : undefined) ?? WORDS[reason];
     if (known) {
       const name = known === "refusal.name_empty" || known === "refusal.name_long";
       return [{ field: name && field === "" ? "name" : field, key: known, params: {} }];
