@@ -99,7 +99,7 @@ fn clock_skew(raft: &RaftNode) -> Vec<String> {
     Vec::from_iter(is_skewed.then(|| format!("{seconds} s {side}")))
 }
 
-const LIMITS: [Limit; 20] = [
+const LIMITS: &[Limit] = &[
     Limit {
         kind: AlarmKind::NodeSlow,
         message: health_message(AlarmKind::NodeSlow),
@@ -311,12 +311,13 @@ pub(crate) fn watch(
 
 async fn monitor(raft: RaftNode, sources: Arc<Sources>) {
     // The first check clears alarms left by a previous run, unless their cause persists.
-    let mut watches = LIMITS.each_ref().map(|limit| {
+    let watches = LIMITS.iter().map(|limit| {
         let state = raft.state();
         let mut standing = state.alarms().standing();
         let is_active = standing.any(|of| of.node == raft.id() && &*of.name == limit.kind.name());
         Watch { is_active, ..Watch::default() }
     });
+    let mut watches = Vec::from_iter(watches);
     loop {
         next_tick(PERIOD).await;
         for (limit, watch) in LIMITS.iter().zip(&mut watches) {
