@@ -10,7 +10,7 @@ const PUBREC: u8 = 5;
 const PUBCOMP: u8 = 7;
 
 #[test]
-fn spilled_queue_waits_for_its_right_through_a_failover_and_a_drain() -> Result<()> {
+fn spilled_queue_waits_for_its_right_through_a_failover_and_a_planned_stop() -> Result<()> {
     let mut cluster = start(3, "mqtt.max_mqueue_len = 10")?;
     cluster.wait_for_copies()?;
     let login = Connect::new("app").persistent();

@@ -31,12 +31,7 @@ const UNCOPIED_FROM: usize = 16 * 1024;
 
 /// Writes the packets that the session is currently allowed to send.
 pub(crate) fn pump(cx: &mut SlotCx<'_>) {
-    if cx.slot.session.needs_screening() {
-        screening::screen_queue(cx);
-    }
-    if cx.slot.replays.is_some() {
-        replays::feed(cx);
-    }
+    prepare_queue(cx);
     let now = cx.worker.now;
 
     let is_tight = cx.worker.memory().are_sockets_full();
@@ -91,6 +86,17 @@ pub(crate) fn pump(cx: &mut SlotCx<'_>) {
         cx.mark_dirty();
     }
     memory::refill(cx);
+}
+
+/// Parks the messages that the client may no longer read, and adds the next retained ones.
+#[inline(always)]
+fn prepare_queue(cx: &mut SlotCx<'_>) {
+    if cx.slot.session.needs_screening() {
+        screening::screen_queue(cx);
+    }
+    if cx.slot.replays.is_some() {
+        replays::feed(cx);
+    }
 }
 
 /// Whether messages wait until the write buffer is empty. They stop at half of the size that pauses the
