@@ -15,7 +15,7 @@ use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Client, Credent
 use spanmq_mqtt::query::is_link_id;
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
-use spanmq_state::{Revision, lenient_tokens};
+use spanmq_state::{Revision, deleted_users, lenient_tokens};
 use tokio::sync::{Notify, watch};
 
 use super::auth_result::AuthResult;
@@ -214,7 +214,12 @@ impl Access {
         let state = raft.state();
         let replicated = |name: &str| spanmq_api::mqtt_user(&state, name);
         let has_replicated = || spanmq_api::has_mqtt_users(&state);
-        (self.logins.load().claim(credentials, replicated, has_replicated), state.applied())
+        let claim = self.logins.load().claim(credentials, replicated, has_replicated);
+        // The rules of a removed user usually remain, and match its name.
+        let was_removed = |name: &str| deleted_users::is_deleted(&state, name);
+        let is_borrowed =
+            claim.is_anonymous() && credentials.username.as_deref().is_some_and(was_removed);
+        (if is_borrowed { Claim::REFUSED } else { claim }, state.applied())
     }
 }
 

@@ -64,6 +64,15 @@ pub(crate) enum Claim {
     },
 }
 
+impl Claim {
+    pub(crate) const REFUSED: Self =
+        Self::Decided(Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD));
+
+    pub(crate) fn is_anonymous(&self) -> bool {
+        matches!(self, Self::Decided(Authenticated::Allowed { principal, .. }) if &**principal == ANONYMOUS)
+    }
+}
+
 /// The built-in user that a CONNECT names.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Known {
@@ -191,7 +200,7 @@ impl Logins {
         }
         let decoy = self.files.iter().find_map(|users| users.decoy.clone());
         match decoy.or_else(|| has_replicated().then(of_cluster)) {
-            None => Claim::Decided(Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD)),
+            None => Claim::REFUSED,
             decoy => Claim::Password { user: None, decoy },
         }
     }

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 use std::net::TcpStream;
-use std::sync::{Arc, Barrier};
+use std::sync::{Arc, Barrier, Mutex};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -90,6 +90,30 @@ fn denial_after_a_service_narrows_only_what_the_rules_alone_would_allow() -> Res
         watch.publish(topic, topic.as_bytes(), 1)?;
     }
     assert_eq!(ann.payloads_until_silence()?, [&b"ignore/yes"[..], b"ok/in"]);
+    Ok(())
+}
+
+#[test]
+fn right_that_the_service_has_withdrawn_ends_when_the_session_is_resumed() -> Result<()> {
+    let verdict = Arc::new(Mutex::new("allow"));
+    let told = verdict.clone();
+    let server =
+        Server::start(move |_, out| respond(out, 200, json!({ "result": *told.lock().unwrap() })))?;
+    let Server { url, settings, .. } = &server;
+    let source =
+        format!(r#"authorization.sources = [{{ type = http, url = "{url}", {settings} }}]"#);
+    let cluster = start(1, &source)?;
+    let (node, login) = (&cluster.nodes[0], user("ann", "").persistent());
+    connect(node, &login)?.subscribe("plant/#", 1)?;
+    for (result, is_suspended) in [("deny", true), ("allow", false)] {
+        *verdict.lock().unwrap() = result;
+        let _client = connect(node, &login)?;
+        eventually(WAIT_TIMEOUT, || {
+            let all = node.rest().get("/clients/ann/subscriptions")?.expect(200)?;
+            ensure!((all[0]["suspended"] == true) == is_suspended, "{all}");
+            Ok(())
+        })?;
+    }
     Ok(())
 }
 

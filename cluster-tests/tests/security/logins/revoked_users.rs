@@ -258,3 +258,13 @@ fn event_stream_ends_with_the_key_or_the_user_that_opened_it() -> Result<()> {
     // A stream that stays open fails with the timeout of its request.
     streams.iter_mut().try_for_each(|it| Ok(it.read_to_end(&mut Vec::new()).map(drop)?))
 }
+
+#[test]
+fn removed_user_cannot_return_as_an_anonymous_client_under_its_name() -> Result<()> {
+    let cluster = start(1, "allow_anonymous = true")?;
+    let node = &cluster.nodes[0];
+    users::import(&node.rest(), &["tablet"])?;
+    remove(node, "tablet")?;
+    assert_eq!(super::connack(node, &login("c", "tablet"))?, 0x86);
+    connect(node, &login("c", "guest")).map(drop)
+}

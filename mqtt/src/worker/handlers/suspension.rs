@@ -89,16 +89,48 @@ fn demote_former_superuser(cx: &mut SlotCx<'_>) {
     }
     Arc::make_mut(client).is_superuser = false;
     cx.slot.conn.iter_mut().for_each(|conn| conn.allowed = None);
-    let (authorize, slot) = (&ports.authorize, &*cx.slot);
+    let undecided = left_to_a_service(cx);
+    suspend(cx, &undecided);
+    store(cx, &undecided);
+}
+
+/// Asks the authorization service again about the subscriptions of a resumed session. Only a denial
+/// suspends one, so that a slow or failing service costs no messages.
+pub(crate) fn confirm_with_service(cx: &mut SlotCx<'_>) {
+    for (filter, options) in left_to_a_service(cx) {
+        let action = Action::Subscribe { qos: options.qos };
+        let ruling = cx.worker.shared.ports.authorize.ask(&cx.slot.client, action, filter.filter());
+        let (later, connection) = (cx.later(), cx.slot.conn.as_ref().map(|it| it.number));
+        tokio::task::spawn_local(async move {
+            if ruling.await.refusal.is_none_or(|refusal| refusal.is_failure) {
+                return;
+            }
+            later.run(move |cx| {
+                let is_replaced =
+                    cx.slot.conn.as_ref().is_some_and(|it| Some(it.number) != connection);
+                let denied = (filter, options);
+                if !is_replaced && left_to_a_service(cx).contains(&denied) {
+                    deny(cx, vec![denied]);
+                    screening::on_rights_changed(cx);
+                }
+            });
+        });
+    }
+}
+
+/// The subscriptions in force that the rules alone neither allow nor deny.
+fn left_to_a_service(cx: &SlotCx<'_>) -> Subscriptions {
+    let (authorize, slot) = (&cx.worker.shared.ports.authorize, &*cx.slot);
+    if authorize.rulings_max().is_none() {
+        return Vec::new();
+    }
     let undecided = slot.session.subscriptions().filter(|(filter, options)| {
         let action = Action::Subscribe { qos: options.qos };
         !slot.is_suspended(filter)
             && !authorize.allows(&slot.client, action, filter.filter())
             && !authorize.denies(&slot.client, action, filter.filter())
     });
-    let undecided = undecided.map(|(filter, options)| (filter.clone(), *options)).collect();
-    suspend(cx, &undecided);
-    store(cx, &undecided);
+    undecided.map(|(filter, options)| (filter.clone(), *options)).collect()
 }
 
 fn deny(cx: &mut SlotCx<'_>, denied: Subscriptions) {

@@ -133,6 +133,7 @@ impl Partition {
         }
         meter::start(cx);
         suspension::recheck_session(cx);
+        suspension::confirm_with_service(cx);
     }
 
     /// Removes a session whose connection is closed. If `keep` is true, returns it so that it can
