@@ -222,8 +222,11 @@ fn unknown_link_is_404_on_every_link_endpoint() {
         if !path.starts_with("/cluster/links/") || operation["responses"].get("404").is_none() {
             continue;
         }
-        let body = json!({ "server": "h:1", "topics": [] }).to_string();
-        let body = ["PUT", "POST"].contains(&&*method).then_some(body);
+        let body = match path.ends_with("/approve") {
+            true => json!({ "to_site": ["t"] }),
+            false => json!({ "server": "h:1", "topics": [] }),
+        };
+        let body = ["PUT", "POST"].contains(&&*method).then(|| body.to_string());
         let headers = [("content-type", "application/json")];
         let answer = rig.admin().call(&method, &path, body, &headers);
         answer.refused(404, "NOT_FOUND");

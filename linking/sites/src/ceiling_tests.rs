@@ -180,7 +180,10 @@ fn site_cannot_keep_a_withdrawn_topic_by_reporting_a_low_ceiling() {
 #[test]
 fn link_without_a_ceiling_follows_any_edit() {
     let mut pair = Pair::new("| a", "|");
-    pair.patch(&json!({ "mqtt": { "ceiling": null } }));
+    // No update removes a ceiling, so store the link as 0.5.0 did.
+    let mut link = pair.link();
+    link.mqtt.as_mut().unwrap().ceiling = None;
+    pair.store(&link, Vec::new());
     pair.edit("# | b");
     pair.connect();
     pair.both_use("# | b", "|");
