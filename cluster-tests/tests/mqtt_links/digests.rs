@@ -225,7 +225,8 @@ fn digest_query_needs_the_right_to_subscribe_and_subscribes_to_nothing() -> Resu
 
 #[test]
 fn filter_is_downloaded_if_the_remote_denies_a_topic_by_its_name() -> Result<()> {
-    let rules = r#"{deny, {clientid, "site:retained"}, subscribe, ["down/a"]}. {allow, all}."#;
+    let rules = r#"{allow, all, subscribe, [{eq, "down/#"}]}.
+        {deny, {clientid, "site:retained"}, subscribe, ["down/a"]}. {allow, all}."#;
     let (hub, site) = (hub_with(Setup::default().file("acl.conf", rules))?, single("site")?);
     retain(port(&hub), &["down/a=1", "down/b=1"])?;
     let line = proxy(port(&hub))?;

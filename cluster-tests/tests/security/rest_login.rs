@@ -108,7 +108,13 @@ fn empty_password_file_creates_no_administrator() -> anyhow::Result<()> {
     let file = dir.path().join("password");
     std::fs::write(&file, "\n")?;
     let config = Some(format!("dashboard.default_password = \"file://{}\"", file.display()));
-    let options = NodeOptions { config, flags: vec!["--dev".into()], ..NodeOptions::default() };
+    let options = NodeOptions {
+        name: "n1@127.0.0.1".into(),
+        cluster: "empty-password".into(),
+        flags: vec!["--dev".into()],
+        config,
+        ..NodeOptions::default()
+    };
     let mut node = Node::new(&dir.path().join("node"), options)?;
     node.spawn()?;
     let (code, log) = node.wait_exit(WAIT_TIMEOUT)?;

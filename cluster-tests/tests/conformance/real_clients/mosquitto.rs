@@ -213,7 +213,7 @@ fn line_break_in_a_topic_raises_an_alarm_and_stops_no_mosquitto_sub() -> anyhow:
     assert_eq!(lines(backend)?, ["fleet/imei|0|0|reading"]);
     eventually(LIMIT, || {
         let alarms = node.rest().get("/alarms")?.expect(200)?;
-        let mut active = alarms["data"].as_array().context("no list")?.iter();
+        let mut active = alarms.as_array().context("no list")?.iter();
         let alarm = active.find(|it| it["name"] == "control_characters").context("no alarm")?;
         assert!(alarm["message"].as_str().is_some_and(|it| it.contains(r#""imei\n""#)), "{alarm}");
         Ok(())

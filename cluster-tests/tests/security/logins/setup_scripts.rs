@@ -140,7 +140,7 @@ fn imported_mosquitto_queues_qos_0_only_if_its_file_says_so() -> Result<()> {
         panel.publish("command", b"QoS 0", 0)?;
         panel.publish("command", b"QoS 1", 1)?;
         assert_eq!(connect(node, &login)?.payload()?, first.as_bytes());
-        assert!(panel.publish("command\r\n", b"", 1).is_err(), "mosquitto refuses this topic");
+        assert_eq!(panel.publish("command\r\n", b"", 1)?, 0x90, "mosquitto refuses this topic");
     }
     Ok(())
 }
