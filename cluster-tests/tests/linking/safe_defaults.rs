@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use anyhow::Result;
 use cluster_tests::client::Client;
 use cluster_tests::harness::links::{Setup, change_link, create_link, link_becomes, running};
-use cluster_tests::harness::{on_node, tools};
+use cluster_tests::harness::{Cluster, command, tools};
 use serde_json::json;
 
 use crate::invitations::link;
@@ -37,19 +37,25 @@ fn link_of_the_release_keeps_its_behaviour_through_a_restart_and_a_restore() -> 
     let seeded = r#"cluster.links_source = file
         cluster.links = [{ name = eu, enable = false, server = "127.0.0.1:8883", username = u,
                            password = p, topics = ["$app/#", "t/#"] }]"#;
+    let setup = Setup::default().config(r#"dashboard.default_password = "correct horse""#);
+    let as_admin = |at: &Cluster, words: &[&str]| {
+        let api = format!("http://{}", at.nodes[0].addresses().api);
+        let login = [("SPANMQ_USER", "admin"), ("SPANMQ_PASSWORD", "correct horse")];
+        command(words, &[("SPANMQ_API", &*api), login[0], login[1]], b"", 0)
+    };
     let mut old =
-        Setup { program: Some(release), ..Setup::default() }.config(seeded).start("us", 1)?;
+        Setup { program: Some(release), ..setup.clone() }.config(seeded).start("us", 1)?;
     let dir = tempfile::tempdir()?;
     let backup = dir.path().join("backup").display().to_string();
-    on_node(&old.nodes[0], &["backup", &backup], 0)?;
+    as_admin(&old, &["backup", &backup])?;
     old.nodes[0].stop()?;
     old.nodes[0].options.program = None;
     old.nodes[0].start()?;
     warns(&old, "eu", "reserved_topic")?;
     assert_eq!(warns(&old, "eu", "password_in_clear_text")?["ssl"]["enable"], false);
 
-    let new = Setup::default().start("us", 1)?;
-    let (_, notices) = on_node(&new.nodes[0], &["restore", &backup, "--yes"], 0)?;
+    let new = setup.start("us", 1)?;
+    let (_, notices) = as_admin(&new, &["restore", &backup, "--yes"])?;
     assert!(notices.contains("$app/#"), "{notices}");
     let restored = link_becomes(&new, "eu", |_| true)?;
     assert_eq!((&restored["topics"], &restored["ssl"]["enable"]), (&json!(["t/#"]), &json!(false)));

@@ -185,7 +185,8 @@ fn status_that_a_full_buffer_has_dropped_reaches_the_other_region() -> Result<()
     change_link(&pair.us, "eu", &json!({ "buffer": buffer }))?;
     let mut watcher = connect(&pair.eu, &login(APP))?;
     watcher.subscribe("fleet/#", 0)?;
-    routes_learnt(&pair.us.nodes[0], "eu", 1)?;
+    // One route is for the watcher, and one for retained sync.
+    routes_learnt(&pair.us.nodes[0], "eu", 2)?;
     let mut device = connect(&pair.us, &truck("truck-1"))?;
     device.publish_retained("fleet/status", b"online", 1)?;
     assert_eq!(watcher.payload()?, b"online");

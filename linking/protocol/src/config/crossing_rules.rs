@@ -34,7 +34,7 @@ pub(super) fn check(
         }
     }
     if link.send_limit.is_some() && link.inbound.is_empty() {
-        let advice = "Set inbound.username or inbound.cert_cn to the login of the other cluster's link, so that send also limits the retained messages that it reads. To send all that the remote asks for, remove send.";
+        let advice = "Set inbound.username or inbound.cert_cn to the login of the other cluster's link, so that send also limits the retained messages that it reads. Set protocol = mqtt instead if the remote is an ordinary broker.";
         fields.fail("send", ValidationError::advised("requires_inbound", advice));
     }
 }
