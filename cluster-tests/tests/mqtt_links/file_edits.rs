@@ -29,7 +29,7 @@ fn restart(node: &mut Node, config: &str) -> Result<()> {
 fn alarm_says(node: &Node, expected: Option<&str>) -> Result<()> {
     eventually(SETTLE, || {
         let alarms = node.rest().get("/alarms")?.expect(200)?;
-        let alarm = alarms["data"].as_array().into_iter().flatten();
+        let alarm = alarms.as_array().into_iter().flatten();
         let texts = alarm.filter(|it| it["name"] == "link_file").map(Value::to_string);
         let text = String::from_iter(texts);
         ensure!(expected.map_or(text.is_empty(), |it| text.contains(it)), "{alarms}");
