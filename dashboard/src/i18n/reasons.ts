@@ -392,6 +392,7 @@ export const ALARMS: Record<string, string> = {
   session_copies_missing: "持久会话的副本数量不足：请在概览页的“会话归属”中查看缺少的副本，并恢复或添加节点。",
   jwt_claims_unchecked: "与升级前一样，令牌可以使用任意用户名登录，且不检查受众（aud）：令牌满足要求后请将 strict_claims 设为 true，如需保持现状则设为 false。",
   auth_service_failing: "认证或授权服务不可达、超时或返回了无效响应：具体服务和原因请查看日志。",
+  control_characters: "有客户端发送了控制字符（例如换行符）：主题含此类字符的消息被拒绝，含此类字符的属性被移除。",
   retained_full: "保留消息被拒绝：请检查 retainer.max_payload_size 和 retainer.backend。",
   peer_queue_full: "发往其他成员的消息被拒绝：该成员失联太久，或 limits.peer_spool_bytes 过小。",
   peer_sessions_full: "其他成员上的会话正在丢失最旧的消息：该成员失联太久，或 limits.peer_spool_bytes 过小。",
