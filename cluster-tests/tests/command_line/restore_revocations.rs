@@ -95,7 +95,10 @@ fn restore_keeps_and_lists_revocations_unless_it_is_told_to_undo_them() -> Resul
         ])
     };
     let (table, warning) = restore(&["--dry-run"])?;
-    let row = table.lines().find(|it| it.ends_with("user mqtt/changed (password changed)"));
+    let row = table
+        .lines()
+        .map(str::trim)
+        .find(|it| it.ends_with("user mqtt/changed (password changed)"));
     assert!(row.is_some_and(|it| it.starts_with("keep")), "{table}");
     assert!(warning.contains("--undo-revocations"), "{warning}");
     let planned = restore(&["--dry-run", "--undo-revocations", "-o", "json"])?.0;

@@ -215,7 +215,10 @@ fn sites_lose_no_message_through_a_restore_a_new_certificate_a_new_key_and_new_l
             link(&hub.cluster, "rotate --finish", 0, "take a new backup")?;
             pending(&hub.cluster, &[])?;
             // A restore into the running hub brings back neither the old key nor the old logins.
-            hub.restore(&saved)?;
+            let body = json!({ "version": 1, "records": saved["records"] });
+            admin(&hub.cluster)?
+                .post("/backup/import", &body)?
+                .expect_text(200, "login_replaced")?;
             pending(&hub.cluster, &[])?;
             reconnect(&hub.cluster, &["a", "b", "away"])
         },
