@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use spanmq_config::{Config, LinksSource, Origin, link_tls_paths};
 use spanmq_link_file::{File, FileLink, stored_config};
-use spanmq_link_protocol::config::{LinkConfig, ParseContext, Reveal};
+use spanmq_link_protocol::config::{LinkConfig, ParseContext, Reveal, parse_file_over};
 use spanmq_link_protocol::status::ReasonReport;
 use spanmq_raft::RaftNode;
 use spanmq_state::{Link, State};
@@ -112,7 +112,11 @@ impl FileLinks {
     /// fields but no values, which may be secrets.
     pub(crate) fn warning(&self, stored: &Link) -> Option<ReasonReport> {
         let (wanted, is_in_file) = self.links.lock().get(&*stored.name)?.clone();
-        let stored = stored_config(stored, ParseContext { local_cluster: &self.cluster })?;
+        let context = ParseContext { local_cluster: &self.cluster };
+        let (stored, links) = (stored_config(stored, context)?, self.written.lock().clone());
+        // An omitted `ssl.enable` refers to the stored link.
+        let link = links.iter().find(|link| link.config.name == wanted.name)?;
+        let wanted = parse_file_over(&link.written, Some(&stored), context).unwrap_or(wanted);
         let fields = differing(&wanted, &stored, Reveal::Stored);
         (!fields.is_empty()).then(|| ReasonReport {
             code: "file_differs".to_owned(),

@@ -177,7 +177,7 @@ pub struct LinkView {
     /// At a site: the filters that the hub asks for beyond `mqtt.ceiling`, until they are approved. A
     /// direction that needs no approval has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pending_edit: Option<crate::SiteFilters>,
+    pub pending_edit: Option<SiteFilters>,
     /// Warnings about unsafe or questionable settings, and about problems that the nodes observe.
     pub warnings: Vec<LinkWarning>,
     /// Number of routes learnt from the remote. The link's metrics show the same number.
@@ -434,4 +434,14 @@ pub struct ProbeStep {
     pub took_ms: u64,
     /// Whether the step succeeded.
     pub ok: bool,
+}
+
+/// Topic filters for each direction between a hub and a site, without the prefix.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct SiteFilters {
+    /// Filters of the messages that the site receives.
+    pub to_site: Vec<String>,
+    /// Filters of the messages that the site sends.
+    pub from_site: Vec<String>,
 }

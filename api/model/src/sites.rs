@@ -3,17 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::{LinkWarning, Secret};
-
-/// Topic filters for each direction between a hub and a site, without the prefix.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct SiteFilters {
-    /// Filters of the messages that the site receives.
-    pub to_site: Vec<String>,
-    /// Filters of the messages that the site sends.
-    pub from_site: Vec<String>,
-}
+use crate::{LinkWarning, Secret, SiteFilters};
 
 /// An invitation to issue. With `replace`, absent settings are copied from the previous invitation.
 #[derive(Debug, Clone, Default, Deserialize, ToSchema)]

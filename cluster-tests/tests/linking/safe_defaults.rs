@@ -52,7 +52,8 @@ fn link_of_the_release_keeps_its_behaviour_through_a_restart_and_a_restore() -> 
     old.nodes[0].options.program = None;
     old.nodes[0].start()?;
     warns(&old, "eu", "reserved_topic")?;
-    assert_eq!(warns(&old, "eu", "password_in_clear_text")?["ssl"]["enable"], false);
+    let stored = warns(&old, "eu", "password_in_clear_text")?;
+    assert!(stored["ssl"]["enable"] == false && !stored.to_string().contains("file_differs"));
 
     let new = setup.start("us", 1)?;
     let (_, notices) = as_admin(&new, &["restore", &backup, "--yes"])?;

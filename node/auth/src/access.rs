@@ -21,9 +21,9 @@ use tokio::sync::{Notify, watch};
 use super::auth_result::AuthResult;
 use super::bans::{Bans, Who};
 use super::chain::{self, ChainStats, External};
+use super::file_changes::FileChanges;
 use super::logins::{Claim, Logins};
 use super::passwords::{Busy, Check, Passwords};
-use super::revoked_users::FileChanges;
 use super::rules::Rules;
 use super::sites;
 

@@ -20,6 +20,7 @@ mod bans;
 mod chain;
 mod database;
 mod deleted_users;
+mod file_changes;
 mod link_access;
 mod link_limits;
 mod logins;

@@ -3,68 +3,23 @@
 //! A login notes the Raft index at which it has read its user, and a later marker revokes it. So each
 //! node can judge a session at any time, even if another node has checked the password.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::{Client, Standing, UserLogin};
 use spanmq_raft::{RaftNode, StateNotification};
 use spanmq_state::deleted_users::{self, built_in_user};
 use spanmq_state::markers::FileChange;
 use spanmq_state::{Event, NodeId, Revision, State, portions};
-use tokio::sync::Notify;
 
 use super::access::{Access, AccessPort};
-use super::logins::Logins;
 
 /// Pause after each pass over the sessions, so that further changes share the next one.
 const PASS_PAUSE: Duration = Duration::from_millis(100);
 /// Delay before the changes of a file are proposed again while the cluster has no quorum.
 const RECORD_RETRY: Duration = Duration::from_secs(1);
-
-/// The users that reloads have removed or demoted, until each task has taken them.
-#[derive(Default)]
-pub(crate) struct FileChanges {
-    unapplied: Pending,
-    unrecorded: Pending,
-}
-
-/// It holds each user of the files at most twice.
-#[derive(Default)]
-struct Pending {
-    changes: Mutex<BTreeSet<(FileChange, String)>>,
-    has_changes: Notify,
-}
-
-impl Pending {
-    async fn take(&self) -> BTreeSet<(FileChange, String)> {
-        self.has_changes.notified().await;
-        std::mem::take(&mut *self.changes.lock())
-    }
-}
-
-impl FileChanges {
-    /// Notes what the users of `former` have lost. Call it once `present` is in force.
-    pub(crate) fn note(&self, former: &Logins, present: &Logins) {
-        let change = |user: &str| match present.is_superuser(user) {
-            None => Some((FileChange::Removed, user.to_owned())),
-            Some(false) if former.is_superuser(user) == Some(true) => {
-                Some((FileChange::Demoted, user.to_owned()))
-            }
-            Some(_) => None,
-        };
-        let changes = Vec::from_iter(former.user_ids().filter_map(change));
-        if changes.is_empty() {
-            return;
-        }
-        for pending in [&self.unapplied, &self.unrecorded] {
-            pending.changes.lock().extend(changes.iter().cloned());
-            pending.has_changes.notify_one();
-        }
-    }
-}
 
 /// A built-in user as one node sees it.
 struct Evidence<'a> {

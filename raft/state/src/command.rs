@@ -16,8 +16,7 @@ pub use crate::alarms::command::{AlarmCommand, AlarmReply};
 pub use crate::cluster::command::{
     ClusterCommand, ClusterReply, FEATURES, FEATURES_MIN, Limits, Member,
 };
-pub use crate::link_files::LinkFileCommand;
-pub use crate::links::command::{LinkCommand, LinkReply, LinkSpec};
+pub use crate::links::command::{LinkCommand, LinkFileCommand, LinkReply, LinkSpec};
 pub use crate::region::RegionReply;
 pub use crate::region_command::RegionCommand;
 pub use crate::remote::command::{ActorRef, RemoteCommand, RemoteOp, RemoteReply};

@@ -6,35 +6,13 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use crate::access::{Access, AccessRecord};
 use crate::cluster::Cluster;
-use crate::command::{AccessCommand, LinkCommand, LinkReply, LinkSpec};
+use crate::command::{AccessCommand, LinkCommand, LinkFileCommand, LinkReply, LinkSpec};
 use crate::links::{LinkContext, LinkEffects, Links};
 use crate::types::{AccessKind, NodeId, Revision, SecretText};
 
 const PREFIX: &str = "link_file/";
-
-/// A change in the links of a member's configuration file. Its reply is a [`LinkReply`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LinkFileCommand {
-    /// The member has recorded its file, so the file lacks each link for which there was no `Has`.
-    Recorded { node: NodeId },
-    /// The file has this link. Stores `spec` and `record` together, or neither.
-    Has {
-        node: NodeId,
-        name: Arc<str>,
-        /// Digests of the link's settings in the file.
-        record: SecretText,
-        /// The new configuration of the stored link, if it changes.
-        spec: Option<LinkSpec>,
-        /// The revision of the stored link; `None` if there must be none.
-        expected: Option<Revision>,
-    },
-    /// The link was removed from the file.
-    Dropped { node: NodeId, name: Arc<str> },
-}
 
 /// What is stored about one member and one link, as `link_file/node/NODE/FACT/LINK`.
 #[derive(Debug, Clone, Copy)]

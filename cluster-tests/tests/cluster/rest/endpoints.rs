@@ -241,6 +241,7 @@ const WITHOUT_MAJORITY: &[&str] = &[
     "POST /cluster/secret",
     "POST /nodes/{name}/drain",
     "DELETE /nodes/{name}/drain",
+    "POST /cluster/invitation/inspect",
     "POST /cluster/links/test",
     "DELETE /cluster/links/link/{name}/stuck/{id}",
     "PUT /cluster/links/link/{name}/metrics/reset",

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Revision, SecretText};
+use crate::types::{NodeId, Revision, SecretText};
 
 /// A proposed link configuration, already validated by `linking/protocol`. The replicated state
 /// reads only the fields beside `config`, and does not parse `config` itself.
@@ -96,4 +96,24 @@ pub enum LinkReply {
     LinkToSelf,
     /// The number of links would exceed `links_max`.
     TooMany { limit: u32 },
+}
+
+/// A change in the links of a member's configuration file. Its reply is a [`LinkReply`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkFileCommand {
+    /// The member has recorded its file, so the file lacks each link for which there was no `Has`.
+    Recorded { node: NodeId },
+    /// The file has this link. Stores `spec` and `record` together, or neither.
+    Has {
+        node: NodeId,
+        name: Arc<str>,
+        /// Digests of the link's settings in the file.
+        record: SecretText,
+        /// The new configuration of the stored link, if it changes.
+        spec: Option<LinkSpec>,
+        /// The revision of the stored link; `None` if there must be none.
+        expected: Option<Revision>,
+    },
+    /// The link was removed from the file.
+    Dropped { node: NodeId, name: Arc<str> },
 }
