@@ -268,11 +268,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::EndLocalLogins(name) => Reply::rows(&node.local_logins().remove_user(name)),
         Question::KickAll(ids) => kick_all(node, ids).await,
         Question::CatchUp => Reply::Done(node.barrier().await.is_ok()),
-        Question::UpdateBans(name) => {
-            let is_current = node.barrier().await.is_ok();
-            node.update_bans(name.clone()).await;
-            Reply::Done(is_current)
-        }
+        Question::UpdateBans(name) => update_bans(node, name.clone()).await,
         Question::EnforceRuleSets => Reply::Done(access::enforce_rule_sets(node).await),
         Question::ClearAuthorizationCache => Reply::Done(access::clear_cache(node)),
         Question::CheckConnected(query) => Reply::rows(&access::check_connected(node, query).await),
@@ -283,6 +279,13 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
             Reply::rows(&node.audit().newest(*limit, wanted))
         }
     }
+}
+
+/// Applies the present bans. Replies whether this node could catch up with the leader first.
+async fn update_bans(node: &dyn Node, name: Option<String>) -> Reply {
+    let is_current = node.barrier().await.is_ok();
+    node.update_bans(name).await;
+    Reply::Done(is_current)
 }
 
 /// Ends the sessions of these clients. Replies with those that were here.

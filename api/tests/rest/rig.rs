@@ -456,13 +456,8 @@ fn member() -> Member {
 fn put_key(replicated: &Replicated, key: &str, role: Role) {
     let secret = ApiSecretHash::new(&format!("{key}-secret").as_str().into(), [7; 16]);
     let record = ApiKey { key: key.to_owned(), secret, role, scopes: None }.to_record();
-    let put = AccessCommand::Put {
-        kind: AccessKind::ApiKey,
-        name: key.into(),
-        record: SecretText::new(record),
-        create_only: false,
-        expected: None,
-    };
+    let (kind, name, record) = (AccessKind::ApiKey, key.into(), SecretText::new(record));
+    let put = AccessCommand::Put { kind, name, record, create_only: false, expected: None };
     replicated.apply(vec![Command::Access(put)]).unwrap();
 }
 

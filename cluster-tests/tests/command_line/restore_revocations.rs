@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result};
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::users::{self, PASSWORD, USERS};
-use cluster_tests::harness::{Rest, WAIT_TIMEOUT, eventually};
+use cluster_tests::harness::{Node, Rest, WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use super::backup::{as_admin, start};
@@ -17,38 +17,41 @@ fn listed(output: &str, action: &str) -> Result<Vec<String>> {
     Ok(found)
 }
 
-#[test]
-fn restore_keeps_and_lists_revocations_unless_it_is_told_to_undo_them() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let node = start(dir.path(), "live", "old password")?;
-    let admin = eventually(WAIT_TIMEOUT, || node.rest().login("admin", "old password"))?;
-    let user = |name: &str| format!("{USERS}/{name}");
-    users::import(&admin, &["deleted", "changed", "demoted", "promoted"])?;
+fn user(name: &str) -> String {
+    format!("{USERS}/{name}")
+}
+
+fn ban(admin: &Rest, who: &str, until: Value) -> Result<()> {
+    let body = json!({ "as": "clientid", "who": who, "until": until });
+    admin.post("/banned", &body)?.expect(200).map(drop)
+}
+
+/// Creates an API key, and returns a client that uses it, and its ID.
+fn key(node: &Node, admin: &Rest, name: &str) -> Result<(Rest, String)> {
+    let made = admin.post("/api_key", &json!({ "name": name }))?.expect(200)?;
+    let text = |field: &str| made[field].as_str().map(str::to_owned).context("no key");
+    let id = text("api_key")?;
+    Ok((Rest::new(node.addresses().api, &id, &text("api_secret")?), id))
+}
+
+/// Creates the users and bans that [`revoke`] changes.
+fn grant(admin: &Rest) -> Result<()> {
+    users::import(admin, &["deleted", "changed", "demoted", "promoted"])?;
     admin.put(&user("demoted"), &json!({ "is_superuser": true }))?.expect(200)?;
     for name in ["left", "lowered"] {
         let body = json!({ "username": name, "password": "a password", "role": "administrator" });
         admin.post("/users", &body)?.expect(200)?;
     }
-    let key = |name: &str| {
-        let made = admin.post("/api_key", &json!({ "name": name }))?.expect(200)?;
-        let text = |field: &str| made[field].as_str().map(str::to_owned).context("no key");
-        let id = text("api_key")?;
-        anyhow::Ok((Rest::new(node.addresses().api, &id, &text("api_secret")?), id))
-    };
-    let (deleted, disabled) = (key("deleted")?, key("disabled")?);
-    let ban = |who: &str, until: Value| {
-        let body = json!({ "as": "clientid", "who": who, "until": until });
-        admin.post("/banned", &body)?.expect(200)
-    };
-    ban("lifted", json!("infinity"))?;
-    ban("extended", json!(4_000_000_000_u64))?;
-    let file = dir.path().join("cluster.backup").display().to_string();
-    as_admin(&node, "old password", &["backup", &file], 0)?;
+    ban(admin, "lifted", json!("infinity"))?;
+    ban(admin, "extended", json!(4_000_000_000_u64))
+}
 
+/// Revokes one thing of each kind, and returns what a restore must list. The keys are given by their IDs.
+fn revoke(admin: &Rest, deleted: &str, disabled: &str) -> Result<Vec<String>> {
     for path in [&user("deleted"), "/users/left", "/api_key/deleted", "/banned"] {
         admin.delete(path)?.expect(204)?;
     }
-    ban("extended", json!("infinity"))?;
+    ban(admin, "extended", json!("infinity"))?;
     for (path, body) in [
         (&*user("changed"), json!({ "password": "another" })),
         (&*user("demoted"), json!({ "is_superuser": false })),
@@ -60,10 +63,8 @@ fn restore_keeps_and_lists_revocations_unless_it_is_told_to_undo_them() -> Resul
     }
     let body = json!({ "old_pwd": "old password", "new_pwd": "new password" });
     admin.post("/users/admin/change_pwd", &body)?.expect(204)?;
-    let mut expected = vec![
-        format!("api_key {} deleted", deleted.1),
-        format!("api_key {} rights_reduced", disabled.1),
-    ];
+    let mut expected =
+        vec![format!("api_key {deleted} deleted"), format!("api_key {disabled} rights_reduced")];
     let others = [
         "ban/clientid/extended rights_reduced",
         "ban/clientid/lifted deleted",
@@ -76,6 +77,20 @@ fn restore_keeps_and_lists_revocations_unless_it_is_told_to_undo_them() -> Resul
     ];
     expected.extend(others.map(|it| format!("user {it}")));
     expected.sort();
+    Ok(expected)
+}
+
+#[test]
+fn restore_keeps_and_lists_revocations_unless_it_is_told_to_undo_them() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let node = start(dir.path(), "live", "old password")?;
+    let admin = eventually(WAIT_TIMEOUT, || node.rest().login("admin", "old password"))?;
+    grant(&admin)?;
+    let (deleted, disabled) = (key(&node, &admin, "deleted")?, key(&node, &admin, "disabled")?);
+    let file = dir.path().join("cluster.backup").display().to_string();
+    as_admin(&node, "old password", &["backup", &file], 0)?;
+
+    let expected = revoke(&admin, &deleted.1, &disabled.1)?;
 
     let restore =
         |flags: &[&str]| as_admin(&node, "new password", &[&["restore", &file], flags].concat(), 0);

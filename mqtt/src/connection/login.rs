@@ -107,12 +107,16 @@ async fn authenticate(
         grant,
         login,
     };
+    with_mountpoint(shared, &config.mountpoint, client)
+}
+
+/// Adds the listener's mountpoint to the principal. Only a verified username may fill it.
+fn with_mountpoint(shared: &Shared, mountpoint: &str, client: Client) -> Result<Client, Refusal> {
     if client.has_unverified_username() {
         log_unverified(shared, &client);
     }
     let username = client.verified_username().map(|name| &**name);
-    let principal =
-        mount(&config.mountpoint, client.principal.clone(), &client.client_id, username)?;
+    let principal = mount(mountpoint, client.principal.clone(), &client.client_id, username)?;
     Ok(Client { principal, ..client })
 }
 

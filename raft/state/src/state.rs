@@ -327,13 +327,8 @@ impl State {
                 Reply::Remote(self.remotes.apply(&context, command, changes))
             }
             Command::Retained(command) => {
-                let limits = *self.cluster.limits();
-                let reply = self.retained.apply(
-                    index,
-                    (&limits, self.cluster.old_rules()),
-                    command,
-                    changes,
-                );
+                let rules = (self.cluster.limits(), self.cluster.old_rules());
+                let reply = self.retained.apply(index, rules, command, changes);
                 changes.payloads.extend(self.retained.written_by(index, command));
                 Reply::Retained(reply)
             }

@@ -79,10 +79,13 @@ impl PinnedHub {
         node.start()
     }
 
-    fn restore(&self, backup: &Value) -> Result<()> {
+    fn import(&self, backup: &Value) -> Result<cluster_tests::harness::RestResponse> {
         let body = json!({ "version": 1, "records": backup["records"] });
-        ensure!(admin(&self.cluster)?.post("/backup/import", &body)?.status == 204);
-        Ok(())
+        admin(&self.cluster)?.post("/backup/import", &body)
+    }
+
+    fn restore(&self, backup: &Value) -> Result<()> {
+        self.import(backup)?.expect(204).map(drop)
     }
 }
 
@@ -215,10 +218,7 @@ fn sites_lose_no_message_through_a_restore_a_new_certificate_a_new_key_and_new_l
             link(&hub.cluster, "rotate --finish", 0, "take a new backup")?;
             pending(&hub.cluster, &[])?;
             // A restore into the running hub brings back neither the old key nor the old logins.
-            let body = json!({ "version": 1, "records": saved["records"] });
-            admin(&hub.cluster)?
-                .post("/backup/import", &body)?
-                .expect_text(200, "login_replaced")?;
+            hub.import(&saved)?.expect_text(200, "login_replaced")?;
             pending(&hub.cluster, &[])?;
             reconnect(&hub.cluster, &["a", "b", "away"])
         },

@@ -221,18 +221,15 @@ fn read_link(
     let protocol = Protocol::read(fields);
     let server = read_server(fields, protocol);
     let clientid = fields.text_not_empty("clientid");
-    let username = fields.text_not_empty("username");
-    let password = fields.text_not_empty("password").map(Secret::new);
+    let (username, password) = read_login(fields);
     let ssl = fields.object("ssl", read_ssl).unwrap_or_default();
     let topics = read_topics(fields, protocol);
-    let send_limit =
-        (protocol == Protocol::Link).then(|| TopicList::read(fields, "send")).flatten();
+    let send_limit = read_send_limit(fields, protocol);
     let mqtt = MqttOptions::read(fields, protocol, topics.as_ref());
     let sink = Sink::read(fields, protocol, server.as_ref()).map(std::sync::Arc::new);
     let prefixes = Prefixes::read(fields, mqtt.is_some());
     let syncs_retained = fields.word("retained", &[("off", false), ("sync", true)]) == Some(true);
-    let transit = fields.flag("transit").unwrap_or(false);
-    let allow_trace = fields.flag("allow_trace").unwrap_or(false);
+    let [transit, allow_trace] = ["transit", "allow_trace"].map(|it| fields.flag(it) == Some(true));
     let region = fields.object("region", Region::read).unwrap_or_default();
     let compression = fields.word("compression", &Compression::WORDS).unwrap_or_default();
     let pool_size = read_pool_size(fields);
@@ -277,6 +274,15 @@ fn read_link(
         share_client_address,
         ps_actor_incarnation,
     })
+}
+
+fn read_login(fields: &mut Fields<'_, '_>) -> (Option<String>, Option<Secret>) {
+    (fields.text_not_empty("username"), fields.text_not_empty("password").map(Secret::new))
+}
+
+/// The `send` of a cluster link. Other kinds read that key themselves.
+fn read_send_limit(fields: &mut Fields<'_, '_>, protocol: Protocol) -> Option<TopicList> {
+    (protocol == Protocol::Link).then(|| TopicList::read(fields, "send")).flatten()
 }
 
 fn read_pool_size(fields: &mut Fields<'_, '_>) -> u32 {
