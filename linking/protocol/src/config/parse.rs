@@ -224,7 +224,7 @@ fn read_link(
     let (username, password) = read_login(fields);
     let ssl = fields.object("ssl", read_ssl).unwrap_or_default();
     let topics = read_topics(fields, protocol);
-    let send_limit = read_send_limit(fields, protocol);
+    let send_limit = (protocol == Protocol::Link).then(|| TopicList::read(fields, "send"));
     let mqtt = MqttOptions::read(fields, protocol, topics.as_ref());
     let sink = Sink::read(fields, protocol, server.as_ref()).map(std::sync::Arc::new);
     let prefixes = Prefixes::read(fields, mqtt.is_some());
@@ -254,7 +254,7 @@ fn read_link(
         ssl,
         topics: topics?,
         ignored_topics: Vec::new(),
-        send_limit,
+        send_limit: send_limit.flatten(),
         mqtt,
         sink,
         prefixes,
@@ -278,11 +278,6 @@ fn read_link(
 
 fn read_login(fields: &mut Fields<'_, '_>) -> (Option<String>, Option<Secret>) {
     (fields.text_not_empty("username"), fields.text_not_empty("password").map(Secret::new))
-}
-
-/// The `send` of a cluster link. Other kinds read that key themselves.
-fn read_send_limit(fields: &mut Fields<'_, '_>, protocol: Protocol) -> Option<TopicList> {
-    (protocol == Protocol::Link).then(|| TopicList::read(fields, "send")).flatten()
 }
 
 fn read_pool_size(fields: &mut Fields<'_, '_>) -> u32 {
