@@ -67,7 +67,7 @@ async function timeline(us, eu, { password, shots }) {
   await truck.publish("depot/door", "<img src=x onerror=alert(1)>");
   await truck.publish("fleet/7/position", '{"lat":52.37,"lon":4.90}');
   await see(".trace-steps .good", /eu-west.*acknowledged by dispatch/);
-  await see(".trace-steps .warn", /eu-west.*the link's topics exclude it/);
+  await see(".trace-steps .warn", /eu-west.*the link's send excludes it/);
   await see(".trace-steps .bad", "denied for truck-7");
   await see(".payload", "<img src=x");
   await inspect(page, shots, "trace-en");

@@ -155,6 +155,7 @@ causes! {
     OldRetained = "old_retained", "it is an old retained value, which the remote sends for each subscription";
     LinkFilter = "link_filter", "it has a subscriber here, but the link's topics exclude it";
     NotListed = "not_listed", "the link's topics exclude it";
+    NotInSend = "not_in_send", "the link's send excludes it";
     NoSubscriber = "no_subscriber", "no client here subscribes to it";
 }
 

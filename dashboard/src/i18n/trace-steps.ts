@@ -141,6 +141,7 @@ export const CAUSES: Record<string, string> = {
   bad_topic: "主题无效，或不允许经连接传输",
   old_retained: "这是远端在每次订阅时发送的旧保留值",
   link_filter: "本集群有订阅者，但连接的主题不包含它",
+  not_in_send: "连接的 send 不包含它",
   not_listed: "连接的主题不包含它",
   no_subscriber: "本集群没有客户端订阅它",
 };

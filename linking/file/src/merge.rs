@@ -39,6 +39,12 @@ pub(crate) fn merge(
     if let Ok(former) = parse_file(&former, context) {
         edited.extend(changed_defaults(&former, file, written));
     }
+    // TLS ends only by a written `false`, or by the scheme of a URL. Otherwise the link's password would
+    // travel in clear text after an edit of its port, its CA or its whole `ssl` section.
+    let is_url = file.sink.as_ref().is_some_and(|it| matches!(it.receiver, Receiver::Http(_)));
+    if !file.ssl.enable && !is_url && written.get("ssl.enable").is_none() {
+        edited.remove("ssl.enable");
+    }
     let edited = BTreeSet::from_iter(edited.iter().flat_map(|name| spellings(name)));
     // The link may be older than its record, and have a default that new links no longer get.
     let defaults = parse_stored(&former, context).map(|link| Settings::of(&link)).ok();
@@ -81,14 +87,11 @@ fn former_file(
 /// The unwritten settings whose default follows from an edited one, as `http.batch_format` does from
 /// `http.batch_size`. This release has parsed both links, so its own new defaults cancel out.
 fn changed_defaults(former: &LinkConfig, file: &LinkConfig, written: &Settings) -> Vec<String> {
-    // The link's password would travel in clear text after an edit of its port or its CA.
-    let is_url = file.sink.as_ref().is_some_and(|it| matches!(it.receiver, Receiver::Http(_)));
-    let ends_tls = |name: &str| name == "ssl.enable" && !file.ssl.enable && !is_url;
     let [former, now] = [former, file].map(Settings::of);
     let names = former.iter().chain(now.iter()).map(|(name, _)| name);
     let is_unwritten = |name: &str| spellings(name).iter().all(|it| written.get(it).is_none());
     let changed = names.filter(|name| former.get(name) != now.get(name) && is_unwritten(name));
-    changed.filter(|name| !ends_tls(name)).map(str::to_owned).collect()
+    changed.map(str::to_owned).collect()
 }
 
 /// All names of a setting.

@@ -78,7 +78,7 @@ impl Remote {
     }
 
     /// Whether a link's `send` keeps it from learning anything about a local topic.
-    fn is_hidden(&self, topic: &str) -> bool {
+    pub(super) fn is_hidden(&self, topic: &str) -> bool {
         let Self::Link(_, link) = self else { return false };
         link.send_limit.is_some() && !link.may_send(topic) && !receives(link, topic)
     }

@@ -154,6 +154,11 @@ impl Sharing {
                     != Err(RemoteState::Unreachable)
             {
                 *told += topics.len();
+                // The remote is not told about these, so it cannot say why it has not got them.
+                for topic in topics.iter().filter(|it| remote.is_hidden(it)) {
+                    let step = Step::new(Kind::NotRequested).link(&**name).cause(Cause::NotInSend);
+                    self.trace.record(Some(topic), &step);
+                }
             }
         }
     }

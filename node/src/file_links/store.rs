@@ -80,8 +80,8 @@ fn log(link: &str, outcome: Outcome) {
                 tracing::warn!(
                     link,
                     settings = kept.join(", "),
-                    "these settings keep their stored values, because they were also changed over \
-                     REST or in another member's configuration"
+                    "these settings keep their stored values, because those already differed from \
+                     this node's configuration; `spanmq link apply FILE` applies it"
                 );
             }
         }

@@ -112,6 +112,9 @@ fn tls_ends_only_by_an_edit_of_its_own_setting() {
     assert!(cluster.config().ssl.enable);
     cluster.load(1, &file(json!({ "server": "h:9000", "ssl": { "enable": false } })));
     assert!(!cluster.config().ssl.enable);
+    cluster.load(1, &file(json!({ "server": "h:9000", "ssl": { "enable": true } })));
+    cluster.load(1, &file(json!({ "server": "h:9000" })));
+    assert!(cluster.config().ssl.enable);
 }
 
 #[test]
