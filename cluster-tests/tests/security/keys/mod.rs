@@ -62,6 +62,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("authorization.sources[].max_rules", "provisioning_requests_get_emqx_status_codes"),
     ("authentication[].backend", "the_first_authenticator_that_knows_the_user_decides"),
     ("authentication[].strict_claims", "token_for_an_audience_that_is_not_configured_is_refused"),
+    (
+        "authentication_settings.ignore_backend_failures authentication[].on_missing_jwt",
+        "hardened_profile_stops_the_chain_at_a_failure_or_a_missing_token",
+    ),
     ("authentication[].from", "jwt_acl_and_expiry_apply_to_a_relayed_client_after_a_restart"),
     (
         "authentication[].mechanism authentication[].algorithm authentication[].public_key",
