@@ -16,6 +16,7 @@ mod id_flags;
 mod outcome;
 mod overflow;
 mod queue;
+pub mod room;
 #[cfg(test)]
 mod tests;
 

@@ -4,10 +4,15 @@
 //! free space or keep the cluster running: acknowledgements, cleaning and Raft. They stop earlier,
 //! first those of links and then the largest queues, so that other clients can go on. This module only
 //! keeps the account. Each writer asks it before it accepts a message.
+//!
+//! The account also carries the node's [`Ledger`], because all owners of backlogs share it (decision 94).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64};
+
+use parking_lot::{Mutex, MutexGuard};
+use spanmq_queue::room::{DiskFacts, Ledger, Outlook, Owner, PerTier, Report, Verdict};
 
 /// The bounds of the automatic reserve. A small disk gets less than the lower one.
 const RESERVE_BYTES: (u64, u64) = (64 << 20, 1 << 30);
@@ -103,6 +108,16 @@ struct Account {
     journals: AtomicU64,
     unmeasured: AtomicU64,
     refusals: AtomicU64,
+    capacity: AtomicU64,
+    backlog_percent: AtomicU8,
+    /// The size of the journals' files, plus an estimate for the copies of other nodes' journals.
+    occupied: AtomicI64,
+    /// The sum of `occupied` and the free bytes at the last measurement. Writes and cleaning keep it.
+    available: AtomicI64,
+    /// The unused part of the links' shares.
+    kept_for_links: AtomicI64,
+    is_crowded: AtomicBool,
+    ledger: Mutex<Ledger>,
 }
 
 impl Default for DiskSpace {
@@ -130,6 +145,13 @@ impl DiskSpace {
             journals: AtomicU64::new(1),
             unmeasured: AtomicU64::new(0),
             refusals: AtomicU64::new(0),
+            capacity: AtomicU64::new(u64::MAX),
+            backlog_percent: AtomicU8::new(50),
+            occupied: AtomicI64::new(0),
+            available: AtomicI64::new(i64::MAX),
+            kept_for_links: AtomicI64::new(0),
+            is_crowded: AtomicBool::new(false),
+            ledger: Mutex::default(),
         }));
         space.measure();
         space
@@ -140,6 +162,9 @@ impl DiskSpace {
         let account = &*self.0;
         account.unmeasured.store(0, Relaxed);
         let usage = (account.probe)().filter(|usage| usage.capacity > 0)?;
+        account.capacity.store(usage.capacity, Relaxed);
+        let available = signed(usage.free).saturating_add(account.occupied.load(Relaxed));
+        account.available.store(available, Relaxed);
         let base = account.configured.filter(|bytes| *bytes > 0);
         account.base.store(base.unwrap_or_else(|| usage.automatic_reserve()).max(1), Relaxed);
         let reserve = self.reserve();
@@ -172,6 +197,17 @@ impl DiskSpace {
         self.0.queued.fetch_add(change, Relaxed);
     }
 
+    /// Changes the bytes that the journals take on the disk.
+    pub fn occupy(&self, change: i64) {
+        self.0.occupied.fetch_add(change, Relaxed);
+    }
+
+    /// The free bytes beyond the reserve and the links' shares.
+    #[inline]
+    fn spare_for_sessions(&self) -> i64 {
+        self.spare().saturating_sub(self.0.kept_for_links.load(Relaxed))
+    }
+
     #[inline]
     fn spare(&self) -> i64 {
         self.0.spare.load(Relaxed).saturating_sub(self.0.owed.load(Relaxed))
@@ -196,6 +232,29 @@ impl DiskSpace {
         self.spare_above(self.headroom())
     }
 
+    /// Like [`Self::room_for_links`], for a buffer below the share that sessions cannot take.
+    #[must_use]
+    pub fn room_above_reserve(&self) -> u64 {
+        self.spare_above(0)
+    }
+
+    /// The space for all backlogs, if the link buffers have `link_bytes` outside of the journals.
+    #[must_use]
+    pub fn space_for_backlogs(&self, link_bytes: u64) -> u64 {
+        link_bytes.saturating_add_signed(self.spare().saturating_add(self.0.queued.load(Relaxed)))
+    }
+
+    /// Sets the bytes that the queues of sessions must leave free for link buffers.
+    pub fn keep_for_links(&self, bytes: u64) {
+        self.0.kept_for_links.store(signed(bytes), Relaxed);
+    }
+
+    /// The value of [`Self::keep_for_links`].
+    #[must_use]
+    pub fn kept_for_links(&self) -> u64 {
+        self.0.kept_for_links.load(Relaxed).cast_unsigned()
+    }
+
     fn spare_above(&self, kept: i64) -> u64 {
         let spare = self.spare().saturating_sub(signed(self.0.unmeasured.load(Relaxed)));
         spare.saturating_sub(kept).max(0).cast_unsigned()
@@ -205,14 +264,14 @@ impl DiskSpace {
     #[must_use]
     #[inline]
     pub fn is_scarce(&self) -> bool {
-        self.spare() < self.headroom() || self.room() >= Room::Low
+        self.spare_for_sessions() < self.headroom() || self.room() >= Room::Low
     }
 
     /// The size up to which a session's queue may grow. It falls as the disk approaches its reserve, so
     /// the largest queues are refused first.
     #[must_use]
     pub fn queue_bytes_max(&self) -> u64 {
-        let left = self.spare() as f64 / self.headroom().max(1) as f64;
+        let left = self.spare_for_sessions() as f64 / self.headroom().max(1) as f64;
         match left {
             _ if self.left_for(Writer::Small) == 0 => 0,
             1.0.. => u64::MAX,
@@ -284,92 +343,56 @@ impl DiskSpace {
     }
 }
 
+impl DiskSpace {
+    /// Sets the part of the disk up to which backlogs may grow beyond their base size.
+    pub fn set_backlog_percent(&self, percent: u8) {
+        self.0.backlog_percent.store(percent.min(100), Relaxed);
+    }
+
+    /// The node's backlogs.
+    pub fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.0.ledger.lock()
+    }
+
+    /// Calls [`Ledger::settle`] with the present state of the disk.
+    #[must_use]
+    pub fn settle(&self, owner: Owner, report: Report) -> (Vec<Verdict>, PerTier<Outlook>) {
+        let (verdicts, outlook) = self.ledger().settle((owner, report), self.facts());
+        let Outlook { room, used, surplus, .. } = outlook.disk;
+        self.0.is_crowded.store(surplus > 0 && used > room / 2, Relaxed);
+        (verdicts, outlook)
+    }
+
+    /// How much of the node's room for backlogs is used.
+    #[must_use]
+    pub fn outlook(&self) -> PerTier<Outlook> {
+        self.ledger().outlook(self.facts())
+    }
+
+    /// Whether backlogs beyond their base size have left no space for lazy cleaning.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.0.is_crowded.load(Relaxed)
+    }
+
+    fn facts(&self) -> DiskFacts {
+        let account = &*self.0;
+        // Link buffers stop at twice the reserve, and each journal has a file that it cannot free.
+        let kept = self.reserve().saturating_mul(2).saturating_add(self.cleaning_bytes());
+        let promised = account.owed.load(Relaxed) + account.kept_for_links.load(Relaxed);
+        let percent = u64::from(account.backlog_percent.load(Relaxed));
+        DiskFacts {
+            journal_bytes: account.queued.load(Relaxed).max(0).cast_unsigned(),
+            available_bytes: (account.available.load(Relaxed).saturating_sub(signed(kept)))
+                .saturating_sub(promised),
+            bytes_max: account.capacity.load(Relaxed) / 100 * percent,
+        }
+    }
+}
+
 fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MB: u64 = 1 << 20;
-
-    /// A disk of 1,000 MB, and its free bytes.
-    fn disk(reserve: Option<u64>, free: u64) -> (DiskSpace, Arc<AtomicU64>) {
-        let free = Arc::new(AtomicU64::new(free));
-        let read = free.clone();
-        let probe = move || Some(DiskUsage { capacity: 1_000 * MB, free: read.load(Relaxed) });
-        (DiskSpace::new(reserve, probe), free)
-    }
-
-    #[test]
-    fn automatic_reserve_follows_the_capacity() {
-        let reserve = |mb| DiskUsage { capacity: mb * MB, free: 0 }.automatic_reserve() / MB;
-        assert_eq!([40, 1_000, 10_000, 1_000_000].map(reserve), [10, 64, 200, 1_024]);
-    }
-
-    #[test]
-    fn disk_that_is_low_at_the_start_is_closed_until_a_margin_is_free() {
-        let (space, free) = disk(None, 63 * MB);
-        assert!(space.is_closed());
-        let steps = [(31, Room::Critical), (71, Room::Low), (72, Room::Tight), (65, Room::Tight)];
-        for (mb, room) in steps.into_iter().chain([(128, Room::Ample)]) {
-            free.store(mb * MB, Relaxed);
-            space.measure();
-            assert_eq!((space.room(), space.is_closed()), (room, room >= Room::Low), "{mb}");
-        }
-    }
-
-    #[test]
-    fn writes_trigger_a_measurement() {
-        let (space, free) = disk(None, 65 * MB);
-        free.store(63 * MB, Relaxed);
-        space.wrote(MB);
-        assert!(!space.is_closed());
-        space.wrote(MB);
-        assert!(space.is_closed());
-    }
-
-    #[test]
-    fn owed_bytes_and_the_next_snapshot_close_the_disk_early() {
-        let (space, _) = disk(Some(10 * MB), 100 * MB);
-        space.owe(91 << 20);
-        assert_eq!((space.is_closed(), space.room()), (true, Room::Ample));
-        space.owe(-(91 << 20));
-        assert!(!space.is_closed());
-        space.set_snapshot_bytes(91 * MB);
-        space.measure();
-        assert_eq!(space.room(), Room::Low);
-    }
-
-    #[test]
-    fn links_stop_first_then_the_largest_queues_and_then_all_messages() {
-        let state = |free| {
-            let space = disk(Some(36 * MB), free * MB).0;
-            (
-                space.room_for_links() / MB,
-                space.queue_bytes_max(),
-                space.left_for(Writer::Passing) == 0,
-            )
-        };
-        assert_eq!([80, 72, 54].map(state), [8, 0, 0].map(|links| (links, u64::MAX, false)));
-        assert_eq!([45, 36, 33].map(state), [2 * MB, 4_096, 4_096].map(|queue| (0, queue, false)));
-        assert_eq!(disk(Some(36 * MB), 33 * MB).0.left_for(Writer::LinkBuffer), 0);
-        assert_eq!([28, 27].map(state), [(0, 0, false), (0, 0, true)]);
-    }
-
-    #[test]
-    fn large_journals_get_more_space_for_their_cleaning() {
-        let (space, _) = disk(Some(10 * MB), 50 * MB);
-        assert_eq!((space.room_for_links(), space.is_scarce()), (30 * MB, false));
-        space.queue(656 << 20);
-        assert_eq!((space.room_for_links(), space.is_scarce()), (0, true));
-    }
-
-    #[test]
-    fn disk_without_a_reserve_never_closes() {
-        let (space, _) = disk(Some(0), 0);
-        space.owe(1 << 40);
-        assert_eq!((space.is_scarce(), space.room()), (false, Room::Ample));
-    }
-}
+mod tests;
