@@ -200,7 +200,10 @@ impl Monitor {
 /// Opens the account of the data folder's disk.
 pub(crate) fn space(config: &Config) -> DiskSpace {
     let dir = config.node.data_dir.clone();
-    DiskSpace::new(config.limits.disk_reserve.map(|size| size.0), move || usage_of(&dir))
+    let reserve = config.limits.disk_reserve.map(|size| size.0);
+    let space = DiskSpace::new(reserve, move || usage_of(&dir));
+    space.set_backlog_percent(config.limits.backlog_disk_percent);
+    space
 }
 
 fn usage_of(dir: &Path) -> Option<DiskUsage> {

@@ -75,13 +75,15 @@ impl Limit {
 
 /// Monitors memory usage. Above the threshold, publishes and clients without queued messages are
 /// refused until usage is low again.
-pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
+pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge, space: spanmq_segment::DiskSpace) {
     let is_configured = config.limits.memory.finite().is_some();
     let high_percent = u64::from(config.limits.memory_high_percent);
     gauge.set_limit(memory_limit(config));
+    let total = memory_limit(config);
+    space.ledger().measure_memory(0, total / 100 * high_percent, total);
     let purge_delay_ms = mimalloc::option_get(mi_option_purge_delay);
     actix_rt::spawn(restarting("memory", move || {
-        let gauge = gauge.clone();
+        let (gauge, space) = (gauge.clone(), space.clone());
         async move {
             let mut limit = Limit::new(gauge.limit().unwrap_or(u64::MAX));
             loop {
@@ -109,6 +111,9 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
                 // Password checks may use the memory above the threshold: refusing publishes would not free it.
                 let for_passwords = for_passwords.max(Scratch::total_bytes()).min(total - mark);
                 let counted = used.saturating_sub(for_passwords);
+                // Backlogs beyond their base size give way before anybody is refused.
+                let yielding = space.ledger().measure_memory(counted, mark, total);
+                let counted = counted.saturating_sub(yielding.min((total - mark) / 2));
                 let high = counted > if was_high { mark / 100 * LOW_PERCENT } else { mark };
                 if high != was_high {
                     tracing::warn!(used, mark, high, "memory usage crossed its threshold");

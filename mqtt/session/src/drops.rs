@@ -61,6 +61,11 @@ pub enum Delivered {
     /// The in-memory queue is full, so only an inbox entry is kept. The store must hold the message
     /// until [`crate::Session::refill`] requests it.
     Spilled,
+    /// Like `Queued` or `Spilled`, but beyond the queue's base size, so it needs the node's room.
+    Surplus {
+        /// Whether only the store has the message.
+        is_spilled: bool,
+    },
     /// The session already received this message before the node restarted: the publisher has
     /// resent a QoS 2 PUBLISH that was never acknowledged.
     Repeat,

@@ -9,6 +9,7 @@ pub(crate) mod browse;
 mod parked;
 mod restore;
 mod spilled;
+mod surplus;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ const IDLE_CAPACITY: usize = 64;
 /// An inbox with this many messages in memory never counts as short ([`Inbox::is_short`]), however
 /// high its limits are.
 const SHORT_MESSAGES: usize = 256;
-/// Minimum interval between two scans of a full inbox for expired messages.
+/// Minimum interval between two scans of a full inbox for expired messages, for each 100,000 of them.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -48,6 +49,7 @@ pub(crate) struct Inbox {
 pub(crate) enum Placement {
     Memory,
     Spilled,
+    Surplus { is_spilled: bool },
     Full,
 }
 
@@ -58,7 +60,7 @@ impl Inbox {
     pub(crate) fn push(
         &mut self,
         queued: Queued,
-        may_spill: bool,
+        (may_spill, may_grow): (bool, bool),
         drop_oldest: bool,
         limits: &Limits,
         mut evicted: impl FnMut(&InboxEntry),
@@ -78,6 +80,10 @@ impl Inbox {
                 let expiry = queued.expiry(limits.message_expiry_max_s);
                 self.spilled.push_back(queued.entry, expiry);
                 return Placement::Spilled;
+            }
+            let spills = may_spill && limits.spill_messages_max > 0;
+            if may_grow && self.can_grow(queued.size(), spills, limits) {
+                return self.put_surplus(queued, spills, limits);
             }
             match drop_oldest.then(|| self.take_oldest()).flatten() {
                 Some(oldest) => evicted(&oldest),
@@ -361,7 +367,8 @@ impl Inbox {
 
     /// Whether a full inbox is due for another scan for expired messages, which visits all of them.
     pub(crate) fn sweep_is_due(&self, now: Instant) -> bool {
-        self.last_sweep.is_none_or(|last| now.saturating_duration_since(last) >= SWEEP_INTERVAL)
+        let interval = SWEEP_INTERVAL * (self.acknowledged() / 100_000).max(1) as u32;
+        self.last_sweep.is_none_or(|last| now.saturating_duration_since(last) >= interval)
     }
 
     /// Removes expired messages, and calls `expired` for each. The expiry of a restored spilled

@@ -39,7 +39,7 @@ pub use inbound::{Begun, FlowId, InboundDecision, PublishAnswer, PubrelOutcome};
 pub use inbox::InboxEntry;
 pub use inbox::browse::WaitingEntry;
 pub use journal::{JournalOp, SessionExport, SessionMeta};
-pub use limits::{Limits, Overflow, RegionRank};
+pub use limits::{Elastic, Limits, Overflow, QueueSize, RegionRank};
 pub use message::{
     BoxedProperties, Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS,
     prefetch,

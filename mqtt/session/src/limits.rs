@@ -21,6 +21,20 @@ pub enum Overflow {
     DropOldest,
 }
 
+/// Which limits of a queue are only its base size, which it may pass while its node has room (decision 94).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Elastic {
+    pub messages: bool,
+    pub bytes: bool,
+}
+
+/// The size of a queue of QoS 1 and 2 messages, or of a part of one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct QueueSize {
+    pub messages: u64,
+    pub bytes: u64,
+}
+
 /// All limits on topics, sessions, retained messages and output (L6–L9).
 ///
 /// Each violation is counted by reason. Queue sizes in bytes use [`crate::Message::weight`].
@@ -62,6 +76,10 @@ pub struct Limits {
     pub spill_messages_max: u32,
     /// Maximum bytes that a persistent session spills to the store. Default: 64 MiB.
     pub spill_bytes_max: u64,
+    /// Whether a queue that stays in memory may pass the `inbox` limits. Default: no.
+    pub inbox_elastic: Elastic,
+    /// Whether a queue that spills may pass the `spill` limits. Default: no.
+    pub spill_elastic: Elastic,
     /// Which message is dropped when the session's queue is full. Default: the oldest.
     pub overflow: Overflow,
     /// Whether QoS 0 messages are queued (in memory) for an offline persistent session. Default: no
@@ -99,6 +117,27 @@ impl Limits {
         self.inbox_bytes_max = new.inbox_bytes_max;
         self.spill_messages_max = new.spill_messages_max;
         self.spill_bytes_max = new.spill_bytes_max;
+        (self.inbox_elastic, self.spill_elastic) = (new.inbox_elastic, new.spill_elastic);
+    }
+
+    /// The size that a queue may always reach, and which of its two limits are elastic.
+    pub(crate) fn base_size(&self, spills: bool) -> (QueueSize, Elastic) {
+        let (messages, bytes) = (u64::from(self.inbox_messages_max), self.inbox_bytes_max);
+        if !spills {
+            return (QueueSize { messages, bytes }, self.inbox_elastic);
+        }
+        let messages = messages + u64::from(self.spill_messages_max);
+        let bytes = bytes.saturating_add(self.spill_bytes_max);
+        (QueueSize { messages, bytes }, self.spill_elastic)
+    }
+
+    /// The size that a queue may never pass.
+    pub(crate) fn size_max(&self, spills: bool) -> QueueSize {
+        let (base, elastic) = self.base_size(spills);
+        QueueSize {
+            messages: if elastic.messages { u64::MAX } else { base.messages },
+            bytes: if elastic.bytes { u64::MAX } else { base.bytes },
+        }
     }
 
     /// The limits on topic names and filters.
@@ -163,6 +202,8 @@ impl Default for Limits {
             inbox_bytes_max: 8 * MIB,
             spill_messages_max: 100_000,
             spill_bytes_max: 64 * MIB,
+            inbox_elastic: Elastic::default(),
+            spill_elastic: Elastic::default(),
             overflow: Overflow::DropOldest,
             store_offline_qos0: false,
             retained_message_bytes_max: 1024 * 1024,

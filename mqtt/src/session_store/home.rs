@@ -93,6 +93,12 @@ impl HomeJournal {
         self.best_mirror.load(Ordering::Relaxed).checked_sub(1).map(Room::from_number)
     }
 
+    /// How many times its data counts on this node's disk. With mirrors, a node has about three journals
+    /// for each one that it writes itself.
+    pub(super) fn copies(&self) -> u64 {
+        if self.best_mirror().is_some() { 3 } else { 1 }
+    }
+
     pub(super) fn has_tight_mirror(&self) -> bool {
         self.has_tight_mirror.load(Ordering::Relaxed)
     }

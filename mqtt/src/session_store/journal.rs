@@ -53,6 +53,7 @@ pub(super) struct Journal {
     pub(super) space: DiskSpace,
     owed: Owed,
     queued: Owed,
+    occupied: Owed,
     live: LiveData,
     /// The size of the files after the last cleaning, and the bytes that cleaning must move to keep pace.
     cleaned_at_bytes: u64,
@@ -89,6 +90,7 @@ impl Journal {
             space: DiskSpace::default(),
             owed: Owed::default(),
             queued: Owed::default(),
+            occupied: Owed::default(),
             live: LiveData::default(),
             cleaned_at_bytes: log.bytes_on_disk(),
             due_bytes: 0,

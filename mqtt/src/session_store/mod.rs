@@ -78,6 +78,11 @@ impl StoreHandle {
         self.0.home.best_mirror()
     }
 
+    /// How many times each queued message counts on this node's disk.
+    pub(crate) fn copies(&self) -> u64 {
+        self.0.home.copies()
+    }
+
     /// Writes records without sending an acknowledgement to any worker.
     pub(crate) fn note(&self, records: Records) {
         self.write(StoreBatch { worker: NO_WORKER, batch: 0, records });

@@ -83,6 +83,9 @@ impl Close {
             (CloseReason::TooLarge, _) => Cause::FrameTooLarge,
             (CloseReason::KeepAlive, _) => Cause::KeepAlive,
             (CloseReason::Slow, Some(ReasonCode::SERVER_BUSY)) => Cause::VolumeUsedUp,
+            (CloseReason::Slow, _) if self == Self::out_of_room() => {
+                return (Cause::Slow, self.text);
+            }
             (CloseReason::Slow, _) => Cause::Slow,
             (CloseReason::TakenOver, _) if self == Self::taken_over(true) => Cause::TakenOverClean,
             (CloseReason::TakenOver, _) if self == Self::changed_region() => Cause::ChangedRegion,
@@ -140,6 +143,11 @@ impl Close {
     pub(crate) fn slow() -> Self {
         let code = ReasonCode::QUOTA_EXCEEDED;
         Self::new(Some(code), "the client does not read", CloseReason::Slow, CloseCause::Broken)
+    }
+
+    /// Ends a clean session with the largest queue, which would otherwise get a gap that it cannot see.
+    pub(crate) fn out_of_room() -> Self {
+        Self { text: "the node has no memory for the client's queue", ..Self::slow() }
     }
 
     pub(crate) fn taken_over(clean: bool) -> Self {

@@ -22,6 +22,7 @@ use super::route_waits::{PendingSuback, RouteWaits};
 use super::shared::Shared;
 use super::slot::Slot;
 use super::store_gate::StoreGate;
+use super::surplus::Surplus;
 use super::tentative::Tentative;
 use super::throttle::Proposed;
 use super::ticket::Tickets;
@@ -52,6 +53,7 @@ pub(crate) struct WorkerCx {
     pub(super) lagging: Lagging,
     pub(super) proposed: Proposed,
     pub(super) reads: QueueReads,
+    pub(super) surplus: Surplus,
     /// The sessions with a full queue, without duplicates (see `Slot::full`).
     pub(super) full: Vec<SlotKey>,
     pub(super) ids: MessageIds,
@@ -98,6 +100,7 @@ impl WorkerCx {
             lagging: Lagging::default(),
             proposed: Proposed::default(),
             reads: QueueReads::default(),
+            surplus: Surplus::default(),
             full: Vec::new(),
             ids: MessageIds::new(),
             flusher: Rc::default(),

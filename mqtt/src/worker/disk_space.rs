@@ -81,8 +81,10 @@ impl Home {
         // A refused queue must shrink to half, so that its messages are not accepted and refused in turn.
         let bytes = queued_bytes(&slot.session) << u8::from(was_refused);
         let left = self.left_for(Writer::Passing);
-        let keeps_up = slot.conn.is_some() && left > 0 && bytes <= KEEPS_UP_BYTES.max(left / 2);
-        let is_small = bytes < self.shared.config.store.space.queue_bytes_max();
+        let space = &self.shared.config.store.space;
+        let bytes_max = KEEPS_UP_BYTES.max(left.saturating_sub(space.kept_for_links()) / 2);
+        let keeps_up = slot.conn.is_some() && left > 0 && bytes <= bytes_max;
+        let is_small = bytes < space.queue_bytes_max();
         keeps_up || is_small && self.left_for(Writer::Small) > 0
     }
 

@@ -64,6 +64,7 @@ pub(crate) mod shared;
 pub(crate) mod slot;
 pub(crate) mod source;
 mod store_gate;
+mod surplus;
 pub(crate) mod sys_topics;
 mod tentative;
 pub(crate) mod throttle;

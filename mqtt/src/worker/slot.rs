@@ -103,6 +103,8 @@ pub(super) struct SlotMemory {
     pub(super) refused: Option<Box<super::refused::Refused>>,
     /// Whether its next message waits until other sockets have sent their output.
     pub(super) awaits_sockets: bool,
+    /// Whether it is listed in the worker's `Surplus`.
+    pub(super) has_surplus: bool,
 }
 
 impl Slot {

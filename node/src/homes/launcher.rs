@@ -72,7 +72,8 @@ impl Launcher {
         let mut settings = settings::broker(config)?;
         settings.store.space = self.space.clone();
         if !spanmq_host::is_simulated() {
-            crate::watch::watch_memory(config, settings.connections.memory_is_high.clone());
+            let gauge = settings.connections.memory_is_high.clone();
+            crate::watch::watch_memory(config, gauge, settings.store.space.clone());
         }
         Ok(Broker::start(settings, self.ports())?)
     }

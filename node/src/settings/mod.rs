@@ -26,7 +26,7 @@ use spanmq_mqtt::config::{
 use spanmq_mqtt::rules::{ClientRules, RetainerRules};
 use spanmq_port::{ClusterSecret, Credentials, DialMap, GivenFiles, JoinToken};
 use spanmq_raft::{FatalHook, PortSecurity, RaftOptions, StartMode};
-use spanmq_session::{Limits, Overflow, QoS, SharedStrategy};
+use spanmq_session::{Elastic, Limits, Overflow, QoS, SharedStrategy};
 use spanmq_topic::Charset;
 
 /// File descriptors reserved for files, peers and the API (L4).
@@ -222,6 +222,7 @@ fn sessions(config: &Config) -> Limits {
         OrInfinity::Finite(most) if most > 0 => most,
         _ => u32::MAX,
     };
+    let base = Limits::default();
     Limits {
         topic_bytes_max: u16::try_from(limits.topic_bytes).unwrap_or(u16::MAX),
         topic_levels_max: u16::try_from(mqtt.max_topic_levels).unwrap_or(u16::MAX),
@@ -232,10 +233,18 @@ fn sessions(config: &Config) -> Limits {
         awaiting_release_max: mqtt.max_awaiting_rel,
         awaiting_release_time: mqtt.await_rel_timeout,
         in_flight_max: mqtt.max_inflight,
-        inbox_messages_max: count(mqtt.max_mqueue_len),
-        inbox_bytes_max: limits.session_memory.0,
-        spill_messages_max: limits.session_stored_messages,
-        spill_bytes_max: limits.session_stored.0,
+        inbox_messages_max: mqtt.max_mqueue_len.map_or(base.inbox_messages_max, count),
+        inbox_bytes_max: limits.session_memory.map_or(base.inbox_bytes_max, |it| it.0),
+        spill_messages_max: limits.session_stored_messages.unwrap_or(base.spill_messages_max),
+        spill_bytes_max: limits.session_stored.map_or(base.spill_bytes_max, |it| it.0),
+        inbox_elastic: Elastic {
+            messages: mqtt.max_mqueue_len.is_none(),
+            bytes: limits.session_memory.is_none(),
+        },
+        spill_elastic: Elastic {
+            messages: limits.session_stored_messages.is_none(),
+            bytes: limits.session_stored.is_none(),
+        },
         overflow: match limits.session_overflow {
             SessionOverflow::DropNewest => Overflow::DropNewest,
             SessionOverflow::DropOldest => Overflow::DropOldest,
@@ -247,7 +256,7 @@ fn sessions(config: &Config) -> Limits {
         session_expiry_max_s: Some(seconds(limits.session_expiry)),
         message_expiry_max_s: Some(seconds(limits.message_expiry)),
         output_bytes_max: limits.output_buffer.0,
-        ..Limits::default()
+        ..base
     }
 }
 

@@ -34,6 +34,15 @@ listeners {
 "#;
 
 #[test]
+fn only_queue_limits_that_are_not_written_are_elastic() {
+    let inputs = Inputs { file: Some("f.conf".into()), ..Inputs::default() };
+    let text = "mqtt.max_mqueue_len = 1000, limits.session_stored_bytes = 64MB";
+    let limits = sessions(&load(&inputs, |_| Ok(text.to_owned())).unwrap().config);
+    assert_eq!(limits.inbox_elastic, Elastic { messages: false, bytes: true });
+    assert_eq!(limits.spill_elastic, Elastic { messages: true, bytes: false });
+}
+
+#[test]
 fn zero_limits_mean_unlimited_as_in_emqx() {
     let text = "mqtt { max_mqueue_len = 0, max_subscriptions = 0 }\n\
                 retainer { max_payload_size = 0, backend.max_retained_messages = 0 }";

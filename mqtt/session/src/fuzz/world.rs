@@ -35,6 +35,8 @@ pub(super) const LIMITS: Limits = Limits {
     inbox_bytes_max: 3_000,
     spill_messages_max: 8,
     spill_bytes_max: 4_000,
+    inbox_elastic: crate::Elastic { messages: false, bytes: false },
+    spill_elastic: crate::Elastic { messages: false, bytes: false },
     overflow: Overflow::DropNewest,
     store_offline_qos0: false,
     retained_message_bytes_max: 1_000,
@@ -148,7 +150,7 @@ impl World {
         match self.session.deliver(self.now, &message, &options, &mut self.journal) {
             Delivered::Dropped(_) => return,
             Delivered::Spilled => assert!(qos.is_acknowledged()),
-            Delivered::Queued => {}
+            Delivered::Queued | Delivered::Surplus { .. } => {}
             Delivered::Repeat => panic!("duplicate, but the journal has no `Took` op"),
         }
         self.store.insert(message.id, message);

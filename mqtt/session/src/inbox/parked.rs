@@ -40,17 +40,12 @@ impl Inbox {
         may_spill: bool,
         limits: &Limits,
     ) -> Option<InboxEntry> {
-        let of_store = |max: u64| if may_spill { max } else { 0 };
-        let memory_max = u64::from(limits.inbox_messages_max);
+        let (most, memory_max) = (limits.size_max(may_spill), u64::from(limits.inbox_messages_max));
         let bytes = self.bytes + self.spilled.bytes() + other.bytes + other.spilled.bytes();
-        let is_too_large = bytes.saturating_add(new.size())
-            > limits.inbox_bytes_max.saturating_add(of_store(limits.spill_bytes_max));
+        let is_too_large = bytes.saturating_add(new.size()) > most.bytes;
         let is_acknowledged = new.entry.qos.is_acknowledged();
         let are_too_many = match is_acknowledged {
-            true => {
-                (self.acknowledged() + other.acknowledged()) as u64
-                    >= memory_max + of_store(limits.spill_messages_max.into())
-            }
+            true => (self.acknowledged() + other.acknowledged()) as u64 >= most.messages,
             false => (self.qos0.len() + other.qos0.len()) as u64 >= memory_max,
         };
         if (is_too_large || are_too_many && !is_acknowledged)

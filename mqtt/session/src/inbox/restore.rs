@@ -8,19 +8,21 @@ use crate::{Limits, Message, MessageId};
 impl Inbox {
     /// Rebuilds an inbox from `entries` and the `newer` QoS 1 and 2 entries. Messages that `find`
     /// returns go into memory while they fit. The rest are spilled, even beyond the spill limits,
-    /// which apply only to new messages. If spilling is disabled, all messages found go into memory.
+    /// which apply only to new messages. Unless the session `spills`, all messages found go into memory.
     pub(crate) fn restore(
         entries: impl IntoIterator<Item = InboxEntry>,
         mut newer: Spilled,
-        limits: &Limits,
+        (spills, limits): (bool, &Limits),
         mut find: impl FnMut(MessageId) -> Option<Arc<Message>>,
     ) -> Self {
         let mut inbox = Self::default();
-        entries.into_iter().for_each(|entry| inbox.restore_entry(entry, limits, &mut find));
-        while (inbox.spilled.is_empty() || limits.spill_messages_max == 0)
+        entries
+            .into_iter()
+            .for_each(|entry| inbox.restore_entry(entry, (spills, limits), &mut find));
+        while (inbox.spilled.is_empty() || !spills)
             && let Some(entry) = newer.pop_front()
         {
-            inbox.restore_entry(entry, limits, &mut find);
+            inbox.restore_entry(entry, (spills, limits), &mut find);
         }
         inbox.append_spilled(newer);
         inbox
@@ -29,12 +31,12 @@ impl Inbox {
     fn restore_entry(
         &mut self,
         entry: InboxEntry,
-        limits: &Limits,
+        (spills, limits): (bool, &Limits),
         mut find: impl FnMut(MessageId) -> Option<Arc<Message>>,
     ) {
         let acked = entry.qos.is_acknowledged();
         let len = if acked { self.acked.len() } else { self.qos0.len() };
-        let in_memory = limits.spill_messages_max == 0
+        let in_memory = !spills
             || self.fits(len, u64::from(entry.size), limits) && (!acked || self.spilled.is_empty());
         match in_memory.then(|| find(entry.message)).flatten() {
             Some(message) => self.put(Queued { entry, message }),

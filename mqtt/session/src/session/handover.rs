@@ -34,7 +34,8 @@ impl Session {
             self.inbox.load_before(entry.seq, &self.limits, &find);
             let (queued, drops) = (Queued { entry, message }, &mut self.drops);
             let evicted = |_: &InboxEntry| drops.add(DropReason::Evicted);
-            if self.inbox.push(queued, false, drop_oldest, &self.limits, evicted) == Placement::Full
+            if self.inbox.push(queued, (false, false), drop_oldest, &self.limits, evicted)
+                == Placement::Full
             {
                 self.drops.add(DropReason::QueueFull);
             }

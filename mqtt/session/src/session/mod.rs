@@ -16,6 +16,7 @@ mod passing;
 mod reclaim;
 mod replay;
 mod spill;
+mod surplus;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,6 +45,8 @@ pub struct Session {
     /// Whether the session's state was exported to another worker, which now owns it. If
     /// so, this copy accepts no messages.
     moved: bool,
+    /// Whether the node has no room for a larger surplus of this queue.
+    is_held: bool,
     subscriptions: Subscriptions,
     inbox: Inbox,
     window: Window,
@@ -67,6 +70,7 @@ impl Session {
             limits,
             meta,
             moved: false,
+            is_held: false,
             subscriptions: Subscriptions::default(),
             inbox: Inbox::default(),
             window: Window::default(),

@@ -43,6 +43,7 @@ impl Session {
         let delivered = match self.place(now, queued, ops) {
             Placement::Memory => Delivered::Queued,
             Placement::Spilled => Delivered::Spilled,
+            Placement::Surplus { is_spilled } => Delivered::Surplus { is_spilled },
             // Do not count a drop, because the caller may still give the message to another member
             // of the shared group.
             Placement::Full if options.shared.is_some() => {
@@ -111,8 +112,9 @@ impl Session {
         // because that can go to another group member instead.
         let shared = queued.entry.shared.is_some();
         let drop_oldest = self.limits.overflow == Overflow::DropOldest && !shared;
+        let may_grow = !self.is_held || self.displace_oldest(queued.entry.qos, ops);
         let drops = &mut self.drops;
-        self.inbox.push(queued, may_spill, drop_oldest, &self.limits, |evicted| {
+        self.inbox.push(queued, (may_spill, may_grow), drop_oldest, &self.limits, |evicted| {
             drops.add_queued(evicted.message, DropReason::Evicted);
             if may_spill && evicted.qos.is_acknowledged() {
                 ops.push(JournalOp::Dropped { seq: evicted.seq });

@@ -38,6 +38,12 @@ impl Session {
         self.in_memory().filter_map(|it| Some((it.entry.shared.as_ref()?, &*it.message)))
     }
 
+    /// Whether [`Self::spilled_shared`] has any.
+    #[must_use]
+    pub fn has_spilled_shared(&self) -> bool {
+        self.inbox.spilled_entries().any(|entry| entry.shared.is_some())
+    }
+
     /// The shared-subscription messages that are spilled to the store.
     #[must_use]
     pub fn spilled_shared(&self) -> Vec<(Arc<SharedFilter>, MessageId)> {

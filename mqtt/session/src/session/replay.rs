@@ -275,7 +275,8 @@ impl Replay {
         session.window.sort_unsent();
         let last = waiting.last_key_value().map_or(0, |(seq, _)| *seq);
         waiting.extend(std::iter::from_fn(|| in_order.pop_before(last)).map(|it| (it.seq, it)));
-        session.inbox = Inbox::restore(waiting.into_values(), in_order, &session.limits, find);
+        let limits = (session.may_spill(), &*session.limits);
+        session.inbox = Inbox::restore(waiting.into_values(), in_order, limits, find);
         session
     }
 }

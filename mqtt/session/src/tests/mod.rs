@@ -21,5 +21,6 @@ mod rig;
 mod session_expiry;
 mod shared;
 mod subscribe;
+mod surplus;
 mod will;
 mod window;

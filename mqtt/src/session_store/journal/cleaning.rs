@@ -20,8 +20,6 @@ const SESSION_BYTES: u64 = 256;
 /// Estimated journal size of one queued message in one session, without the body. Its delivery
 /// needs about as much again before any file can be deleted.
 const ENTRY_BYTES: u64 = 48;
-/// A node has about this many journals for each one that it writes itself, if they have mirrors.
-const COPIES: u64 = 3;
 /// Maximum number of sessions and message bodies that one cleaning pass copies from old files to
 /// the end of the journal, so that new writes are not delayed long.
 const MOVES_PER_ROUND: usize = 256;
@@ -103,7 +101,9 @@ impl Journal {
     }
 
     fn reclaim(&mut self, budget: &Budget, estimate: u64, pressure: Pressure) -> Option<Duration> {
-        let is_urgent = matches!(pressure, Pressure::Scarce | Pressure::Critical);
+        // Cleaning that falls behind a surplus must not stop the link buffers.
+        let is_late = self.space.is_crowded() && self.space.room_for_links() < self.space.reserve();
+        let is_urgent = is_late || matches!(pressure, Pressure::Scarce | Pressure::Critical);
         self.due_bytes *= u64::from(is_urgent);
         let (mut moves, mut moved) = (0, 0);
         while moves < MOVES_PER_ROUND && moved < MOVED_PER_ROUND_BYTES || self.due_bytes > 0 {
@@ -136,15 +136,17 @@ impl Journal {
     }
 
     fn is_tight(&self) -> bool {
-        self.space.room() >= Room::Tight || self.space.is_scarce()
+        self.space.room() >= Room::Tight || self.space.is_scarce() || self.space.is_crowded()
     }
 
     /// Keeps space for the records that the delivery of all queued messages will write, and for cleaning
     /// the `live` bytes.
     fn update_account(&mut self, live: u64) {
-        let copies = if self.home.best_mirror().is_some() { COPIES } else { 1 };
+        let copies = self.home.copies();
         self.owed.set(&self.space, self.index.bodies.references() * ENTRY_BYTES * copies);
         self.queued.set_in(&self.space, DiskSpace::queue, live * copies);
+        let occupied = self.log.bytes_on_disk() + live * (copies - 1);
+        self.occupied.set_in(&self.space, DiskSpace::occupy, occupied);
     }
 
     /// Starts a new file, with the record that makes the mirrors do the same.

@@ -4,9 +4,10 @@ use spanmq_clock::Instant;
 
 use crate::ports::Outcome;
 use crate::worker::Worker;
+use crate::worker::close_reason::Close;
 use crate::worker::context::HomeCx;
-use crate::worker::handlers::{control, sending};
-use crate::worker::mail::HomeKey;
+use crate::worker::handlers::{control, sending, surplus};
+use crate::worker::mail::{HomeKey, Mail};
 use crate::worker::output::Output;
 use crate::worker::v3_refusal::V3Refusal;
 
@@ -44,6 +45,9 @@ impl Worker {
         self.cx.now = Instant::now();
         self.cx.outbox.reset_read();
         self.for_listed(Self::close_v3_refused);
+        if self.cx.surplus.is_due {
+            self.settle_surplus();
+        }
         // Propose retained writes first, so that later subscribes and connects are ordered after
         // them.
         self.cx.send_commands();
@@ -115,6 +119,26 @@ impl Worker {
         self.cx.outbox.recycle_dirty(dirty);
         if self.cx.outbox.has_dirty() {
             self.cx.flusher.arm();
+        }
+    }
+
+    /// Lets the largest queues give way if the node's room has ended.
+    #[cold]
+    fn settle_surplus(&mut self) {
+        let settled = self.homes.settle_surplus(&mut self.cx);
+        for key in settled.ended {
+            self.guarded(key, |worker| {
+                // Other members of its groups would otherwise inherit the surplus, and end next.
+                worker.handle(key, |cx| surplus::shed(cx, surplus::ALL, u64::MAX));
+                worker.close(key, Close::out_of_room())
+            });
+        }
+        let others = (0..).zip(&self.cx.shared.workers).filter(|(id, _)| *id != self.cx.id);
+        for (_, mailbox) in others.filter(|_| settled.concerns_others) {
+            mailbox.send(Mail::Task(Box::new(|worker| {
+                worker.cx.surplus.is_due |= !worker.cx.surplus.listed.is_empty();
+                worker.cx.flusher.arm();
+            })));
         }
     }
 

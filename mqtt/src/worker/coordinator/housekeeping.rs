@@ -55,7 +55,9 @@ impl Worker {
             self.full.update(&mut self.cx, &mut self.homes);
             self.cx.lagging.sweep(now, |key| self.homes.slot(key));
             self.homes.relieve_memory(&mut self.cx);
+            self.homes.find_surplus(&mut self.cx);
         }
+        self.cx.surplus.is_due |= self.cx.surplus.is_reported || !self.cx.surplus.listed.is_empty();
         if self.cx.timers.passes.is_multiple_of(SWEEP_EVERY) {
             self.homes.sweep(&mut self.cx, now);
         }

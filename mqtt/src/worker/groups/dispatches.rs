@@ -8,6 +8,7 @@ use spanmq_session::Message;
 
 use spanmq_topic::SharedFilter;
 
+use super::seeking::last_resort;
 use crate::ports::HomeId;
 use crate::ports::{BUSY, NO_SPACE, Outcome, UNREACHABLE};
 use crate::routing::group::whole_group;
@@ -31,6 +32,9 @@ pub(crate) struct Dispatch {
     full: Option<ReasonCode>,
     /// Whether all nodes were tried, and the message is being queued for the unreachable one.
     kept: bool,
+    /// The number of homes in which all members were full, once they are tried again with the
+    /// [`last_resort`] address.
+    full_homes: Option<usize>,
 }
 
 impl Dispatch {
@@ -43,12 +47,15 @@ impl Dispatch {
         tried: Vec<HomeId>,
     ) -> Self {
         let (message, filter) = (message.clone(), filter.clone());
-        Self { message, filter, source, ticket, tried, unreachable: None, full: None, kept: false }
+        let (unreachable, full, full_homes) = (None, None, None);
+        Self { message, filter, source, ticket, tried, unreachable, full, kept: false, full_homes }
     }
 
     fn attempt(&mut self, index: u32, to: HomeId) -> Attempt {
         self.tried.push(to);
-        let (message, filter) = (self.message.clone(), self.filter.clone());
+        let is_last = self.full_homes.is_some() && !self.kept;
+        let filter = if is_last { last_resort(&self.filter) } else { self.filter.clone() };
+        let message = self.message.clone();
         Attempt { index, to, message, filter, source: self.source, has_alternative: !self.kept }
     }
 }
@@ -139,14 +146,21 @@ impl Dispatches {
                 return Some(Next::Try(dispatch.attempt(index, to)));
             }
         }
+        // All members are full, so one of them may pass its base size.
+        let is_full = dispatch.full == Some(ReasonCode::QUOTA_EXCEEDED);
+        if is_full && !dispatch.kept && dispatch.full_homes.is_none() {
+            dispatch.full_homes = Some(std::mem::take(&mut dispatch.tried).len());
+            if let Some(to) = choose((&dispatch.message, &dispatch.source), &dispatch.filter, &[]) {
+                return Some(Next::Try(dispatch.attempt(index, to)));
+            }
+        }
         // No reachable member accepts the message, so queue it for an unreachable one.
         if let Some(node) = dispatch.unreachable.take() {
             dispatch.kept = true;
             return Some(Next::Try(dispatch.attempt(index, node)));
         }
         // Count the drop here only if several nodes were tried; a single node counts it itself.
-        let is_uncounted =
-            dispatch.full == Some(ReasonCode::QUOTA_EXCEEDED) && dispatch.tried.len() > 1;
+        let is_uncounted = is_full && dispatch.full_homes.max(Some(dispatch.tried.len())) > Some(1);
         let outcome = dispatch.full.map_or(Outcome::NoSubscribers, Outcome::Refused);
         self.end(index, outcome, is_uncounted)
     }
@@ -183,6 +197,22 @@ mod tests {
     fn sending_worker_counts_shared_message_as_dropped_if_all_member_nodes_are_full() {
         let full = Outcome::Refused(ReasonCode::QUOTA_EXCEEDED);
         assert!(matches!(after(full, full), Some(Next::End { ticket: 7, dropped: Some(_), .. })));
+    }
+
+    #[test]
+    fn member_may_pass_its_base_size_only_after_all_homes_were_full() {
+        let ((message, filter), mut dispatches) = (sample(), Dispatches::default());
+        let dispatch = Dispatch::new(&message, &filter, Source::new(None, 0), 7, Vec::new());
+        let mut tickets = Tickets::new(spanmq_session::Overflow::DropOldest);
+        let index = dispatches.begin(dispatch, 2, &mut tickets).index;
+        let attempts = std::iter::from_fn(|| {
+            let full = Outcome::Refused(ReasonCode::QUOTA_EXCEEDED);
+            let next = dispatches
+                .on_outcome(index, full, |_, _, tried| (2..4).find(|it| !tried.contains(it)));
+            let Next::Try(attempt) = next? else { return None };
+            Some((attempt.to, attempt.filter == last_resort(&filter)))
+        });
+        assert_eq!(Vec::from_iter(attempts), [(3, false), (2, true), (3, true)]);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The addresses of a shared-group message that some members may not read (decision 83). Each is a
+//! The addresses of a shared-group message that some members may not read (decision 83), or
+//! for which all are full. Each is a
 //! subgroup without members, so other messages pay nothing for them.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -13,6 +14,7 @@ use crate::routing::group::whole_group;
 /// These take the place of a subgroup's node. No node can have such a name.
 const SEEKING: &str = "\0seeking";
 const QUEUE: &str = "\0queue";
+const SURPLUS: &str = "\0surplus";
 
 fn address(filter: &SharedFilter, mark: &str) -> Arc<SharedFilter> {
     let group = subgroup::name(subgroup::group_of(&filter.group), mark);
@@ -29,6 +31,18 @@ pub(crate) fn seeking(filter: &SharedFilter, homes: &[HomeId]) -> Arc<SharedFilt
 pub(crate) fn sought(address: &SharedFilter) -> Option<(Arc<SharedFilter>, Vec<HomeId>)> {
     let homes = subgroup::node_of(&address.group)?.strip_prefix(SEEKING)?.split_whitespace();
     Some((Arc::new(whole_group(address)?), homes.filter_map(|it| it.parse().ok()).collect()))
+}
+
+/// Addresses a message for which all members were full, so that one may take it beyond its base size
+/// (decision 94).
+pub(crate) fn last_resort(filter: &SharedFilter) -> Arc<SharedFilter> {
+    address(filter, SURPLUS)
+}
+
+/// The group of a [`last_resort`] address.
+pub(crate) fn resorted(address: &SharedFilter) -> Option<Arc<SharedFilter>> {
+    subgroup::node_of(&address.group).filter(|it| *it == SURPLUS)?;
+    whole_group(address).map(Arc::new)
 }
 
 /// Names the backlog of the messages for which the members in these slots are skipped. With one

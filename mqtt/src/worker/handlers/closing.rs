@@ -220,6 +220,9 @@ fn log_close(shared: &Shared, client: &Client, close: Close) {
         CloseReason::Expired => "a client was disconnected",
         CloseReason::Kicked if close == Close::user_removed() => "a client was disconnected",
         CloseReason::KeepAlive => "a client exceeded its keep-alive and was disconnected",
+        CloseReason::Slow if close == Close::out_of_room() => {
+            "the client with the largest queue was disconnected, and has lost that queue"
+        }
         CloseReason::Slow => "a client stopped reading and was disconnected",
         _ => return,
     };

@@ -6,12 +6,17 @@ use spanmq_session::Message;
 use spanmq_topic::SharedFilter;
 use spanmq_trace::{Cause, Kind};
 
+use super::surplus;
 use crate::worker::context::{HomeCx, SlotCx, WorkerCx};
 use crate::worker::mail::Mail;
 use crate::worker::trace;
 
 /// Call it before the session is removed.
 pub(crate) fn keep(cx: &mut SlotCx<'_>) {
+    // What is on disk is loaded at once, which memory allows only for the base size.
+    if cx.slot.session.has_surplus() && cx.slot.session.has_spilled_shared() {
+        surplus::shed(cx, surplus::ALL, u64::MAX);
+    }
     let (mut in_memory, spilled) = (Vec::new(), cx.slot.session.spilled_shared());
     cx.slot.session.reclaim_shared(|_, _, _| true, &mut in_memory);
     in_memory

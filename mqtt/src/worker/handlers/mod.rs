@@ -24,6 +24,7 @@ pub(crate) mod replays;
 pub(crate) mod screening;
 pub(crate) mod sending;
 pub(crate) mod subscribe;
+pub(crate) mod surplus;
 pub(crate) mod suspension;
 pub(crate) mod trace;
 pub(crate) mod unsubscribe;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Delivered, DropReason, Drops, MatchedOptions, Message, QoS};
 
-use super::{corrections, drops, memory, screening, trace};
+use super::{corrections, drops, memory, screening, surplus, trace};
 use crate::ports::BUSY;
 use crate::worker::context::SlotCx;
 use crate::worker::slot::Residence;
@@ -110,8 +110,7 @@ pub(super) fn enqueue(
         refuse(cx, (message, options), ticket, code);
         return None;
     }
-    let delivered =
-        cx.slot.session.deliver(cx.worker.now, message, options, &mut cx.worker.scratch.ops);
+    let delivered = deliver(cx, message, options);
     if once && !matches!(delivered, Delivered::Dropped(_)) {
         cx.home.qos2_history.note(message.id, message.repeated, cx.slot.session.client_id());
     }
@@ -119,6 +118,14 @@ pub(super) fn enqueue(
         cx.slot.residence.note_received(message.id);
     }
     after_offer(cx, (delivered, !plain), message, ticket)
+}
+
+#[inline(always)]
+fn deliver(cx: &mut SlotCx<'_>, message: &Arc<Message>, options: &MatchedOptions) -> Delivered {
+    match cx.slot.session.deliver(cx.worker.now, message, options, &mut cx.worker.scratch.ops) {
+        Delivered::Surplus { is_spilled } => surplus::note(cx, message, is_spilled),
+        delivered => delivered,
+    }
 }
 
 /// The reason to refuse a new QoS 1 or 2 message, if any. A lack of space comes first, because it can
@@ -164,7 +171,7 @@ fn after_offer(
     match delivered {
         Delivered::Queued if is_offline => {}
         Delivered::Queued => cx.mark_dirty(),
-        Delivered::Spilled => {}
+        Delivered::Spilled | Delivered::Surplus { .. } => {}
         Delivered::Repeat => cx.home.store.await_copies(ticket, &mut cx.worker.tickets),
         Delivered::Dropped(reason) => dropped = Some(reason),
     }

@@ -129,7 +129,7 @@ pub(crate) fn offered(
     is_shared: bool,
 ) {
     let step = match delivered {
-        Delivered::Queued | Delivered::Spilled => {
+        Delivered::Queued | Delivered::Spilled | Delivered::Surplus { .. } => {
             Step::new(Kind::Queued).cause(cx.slot.conn.is_none().then_some(Cause::Offline))
         }
         // Another member of the group may still get it.

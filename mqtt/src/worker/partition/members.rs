@@ -2,6 +2,7 @@
 //!
 //! A member with a full queue is skipped. If all on one worker are full, the message passes to
 //! another worker. If all in the home are full, it waits in the group's backlog until one has space.
+//! A queue counts as full at its base size, and grows beyond it only if no member in any home has space.
 //!
 //! A member that may not read the message is skipped too. If none on one worker may, the message seeks
 //! the first worker that has a reader, and waits there if need be.
@@ -19,7 +20,7 @@ use super::{Partition, Partitions};
 use crate::ports::{BUSY, Outcome, members_of};
 use crate::routing::group::whole_group;
 use crate::worker::context::WorkerCx;
-use crate::worker::groups::{seeking, served_by, sought, unmarked};
+use crate::worker::groups::{resorted, seeking, served_by, sought, unmarked};
 use crate::worker::handlers::{delivery, screening};
 use crate::worker::mail::SlotKey;
 use crate::worker::ticket::Matched;
@@ -34,6 +35,8 @@ enum Offered {
     NoReader,
     /// All that may read it are full.
     AllFull,
+    /// All are full, but one could take it beyond its base size.
+    NeedsRoom,
 }
 
 impl Partition {
@@ -61,6 +64,14 @@ impl Partition {
             None if let Some(group) = unmarked(filter) => {
                 self.deliver_stranded(worker, message, (&group, 0), ticket)
             }
+            None if let Some(group) = resorted(filter) => {
+                let chosen = self.cx.groups.chooser.choose(&self.cx.view, message, &group);
+                let Some(to) = chosen.filter(|it| *it != worker.id) else {
+                    return self.resort(worker, message, (filter, 0), ticket);
+                };
+                worker.deliver_to((to, self.cx.key), message, Some((filter.clone(), 0)), ticket);
+                Matched::Asked
+            }
             None if sought(filter).is_some() => self.seek(worker, message, (filter, 0), ticket),
             // The subgroup's members have disconnected, and nobody chooses again for QoS 0.
             None => match whole_group(filter).filter(|_| !message.qos.is_acknowledged()) {
@@ -83,7 +94,7 @@ impl Partition {
         match offered {
             Offered::Taken => return Matched::Taken,
             Offered::NoReader => return self.begin_seeking(worker, message, filter, ticket),
-            Offered::NoMembers | Offered::AllFull => {}
+            Offered::NoMembers | Offered::AllFull | Offered::NeedsRoom => {}
         }
         if self.pass_on(worker, message, (filter, passed), ticket) {
             return Matched::Asked;
@@ -91,10 +102,63 @@ impl Partition {
         if offered == Offered::NoMembers {
             return match unmarked(filter) {
                 Some(group) => self.deliver_stranded(worker, message, (&group, passed), ticket),
+                None if resorted(filter).is_some() => {
+                    self.resort(worker, message, (filter, passed), ticket)
+                }
                 None => self.seek(worker, message, (filter, passed), ticket),
             };
         }
-        self.on_all_full(worker, message, filter, ticket)
+        self.on_all_full(worker, message, (filter, offered), ticket)
+    }
+
+    /// Gives a message with a `last_resort` address to the first worker outside the bit mask `passed`
+    /// that has a member whose queue can grow. The sender counts a drop.
+    #[cold]
+    fn resort(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        (address, passed): (&Arc<SharedFilter>, u64),
+        ticket: Option<u32>,
+    ) -> Matched {
+        let Some(group) = resorted(address) else { return Matched::Nobody };
+        if self.offer_surplus(worker, message, &group, ticket) {
+            return Matched::Taken;
+        }
+        let (passed, chooser) = (passed | 1 << worker.id, &mut self.cx.groups.chooser);
+        match chooser.choose_next(&self.cx.view, message, (&group, address), passed) {
+            Some(to) => {
+                let address = Some((address.clone(), passed));
+                worker.deliver_to((to, self.cx.key), message, address, ticket);
+            }
+            None => worker.tickets.refuse(ticket, ReasonCode::QUOTA_EXCEEDED),
+        }
+        Matched::Asked
+    }
+
+    /// Like [`Self::offer`], but a queue may pass its base size. Returns whether a member took the message.
+    fn offer_surplus(
+        &mut self,
+        worker: &mut WorkerCx,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+    ) -> bool {
+        let mut tried = self.non_readers(worker, message, filter);
+        while let Some((index, options)) = self.cx.table.pick(filter, message, &tried)
+            && let Some(mut cx) = self.at_index(worker, index)
+        {
+            let needs_room = cx.slot.session.needs_room_for(message, message.qos.min(options.qos));
+            if !cx.slot.unsaved
+                && (needs_room || cx.slot.has_room())
+                && delivery::offer(&mut cx, message, &options, ticket)
+                    != Some(DropReason::QueueFull)
+            {
+                return true;
+            }
+            tried.push(u64::from(index));
+        }
+        false
     }
 
     /// Starts again with all workers, because one that the message has passed may have a full reader.
@@ -125,7 +189,9 @@ impl Partition {
             let skipped = self.skipped(worker, message, &group);
             match self.offer_in_order(worker, message, (&group, skipped), ticket) {
                 Offered::Taken => return Matched::Taken,
-                Offered::AllFull => return self.on_all_full(worker, message, &group, ticket),
+                offered @ (Offered::AllFull | Offered::NeedsRoom) => {
+                    return self.on_all_full(worker, message, (&group, offered), ticket);
+                }
                 Offered::NoMembers | Offered::NoReader => {}
             }
         }
@@ -148,9 +214,20 @@ impl Partition {
         &mut self,
         worker: &mut WorkerCx,
         message: &Arc<Message>,
-        filter: &Arc<SharedFilter>,
+        (filter, offered): (&Arc<SharedFilter>, Offered),
         ticket: Option<u32>,
     ) -> Matched {
+        if offered == Offered::NeedsRoom {
+            let is_subgroup = subgroup::node_of(&filter.group).is_some();
+            if ticket.is_some() && (is_subgroup || !self.has_all_members(worker, message, filter)) {
+                // The sender tries the other members, and then these again as its last resort.
+                worker.tickets.refuse(ticket, ReasonCode::QUOTA_EXCEEDED);
+                return Matched::Asked;
+            }
+            if self.offer_surplus(worker, message, filter, ticket) {
+                return Matched::Taken;
+            }
+        }
         if !message.qos.is_acknowledged() && !self.has_all_members(worker, message, filter) {
             worker.tickets.hold(ticket);
             self.cx.groups.overflow.push((message.clone(), filter.clone(), ticket));
@@ -240,12 +317,15 @@ impl Partition {
                 self.cx.table.rewind(filter);
                 tried.extend(self.skipped(worker, message, filter));
                 offered = offered.max(Offered::NoReader);
-            } else if cx.slot.unsaved && is_awaited && options.qos.is_acknowledged()
-                || !cx.slot.has_room()
+            } else if cx.slot.unsaved && is_awaited && options.qos.is_acknowledged() {
+                offered = offered.max(Offered::AllFull);
+            } else if cx.slot.session.needs_room_for(message, message.qos.min(options.qos)) {
+                offered = Offered::NeedsRoom;
+            } else if !cx.slot.has_room()
                 || delivery::offer(&mut cx, message, &options, ticket)
                     == Some(DropReason::QueueFull)
             {
-                offered = Offered::AllFull;
+                offered = offered.max(Offered::AllFull);
             } else {
                 return Offered::Taken;
             }
@@ -311,8 +391,16 @@ impl Partition {
             let group = served_by(&filter);
             while let Some(waiting) = self.cx.groups.backlog.pop(&filter) {
                 let (ticket, message) = (waiting.ticket, &waiting.message);
-                let outcome = match self.offer(worker, message, (&group, Vec::new()), Some(ticket))
+                let offered = match self.offer(worker, message, (&group, Vec::new()), Some(ticket))
                 {
+                    Offered::NeedsRoom
+                        if self.offer_surplus(worker, message, &group, Some(ticket)) =>
+                    {
+                        Offered::Taken
+                    }
+                    offered => offered,
+                };
+                let outcome = match offered {
                     Offered::Taken => {
                         self.cx.groups.backlog.mark_progress(&filter);
                         Outcome::Held
@@ -321,10 +409,12 @@ impl Partition {
                     Offered::NoReader => {
                         self.begin_seeking(worker, message, &group, Some(ticket)).outcome()
                     }
-                    Offered::AllFull if self.must_be_repeated(&waiting.message) => {
+                    Offered::AllFull | Offered::NeedsRoom
+                        if self.must_be_repeated(&waiting.message) =>
+                    {
                         Outcome::Refused(BUSY)
                     }
-                    Offered::AllFull => {
+                    Offered::AllFull | Offered::NeedsRoom => {
                         let expired = self.cx.groups.backlog.put_back(&filter, waiting, worker.now);
                         let Some(message) = expired.map(|it| it.message) else { break };
                         self.give_up_on(worker, &message, &filter);

@@ -15,6 +15,7 @@ mod queue_memory;
 mod readers;
 mod recovered;
 mod reload;
+mod surplus;
 mod takeover;
 
 use std::sync::Arc;

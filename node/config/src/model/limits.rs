@@ -38,15 +38,21 @@ settings! {
         /// Maximum filters in one SUBSCRIBE; a packet with more is refused whole (0x97). Raise it
         /// for clients that subscribe to more filters at once.
         "filters_per_subscribe" => filters_per_subscribe: u32 = 1_000 => 1..=65_535,
-        /// Maximum bytes queued in memory per session; see also `mqtt.max_mqueue_len`. Raise it if
-        /// subscribers lose large messages during bursts.
-        "session_memory_bytes" => session_memory: ByteSize = ByteSize(8 << 20),
+        /// Maximum bytes queued in memory per session; see also `mqtt.max_mqueue_len`. If unset, it
+        /// is 8 MB for QoS 0 and for the part of a stored queue that is in memory. Other queues grow
+        /// while the node has room.
+        "session_memory_bytes" => session_memory: Option<ByteSize> = None,
         /// Maximum messages queued on disk per persistent session, in addition to those in memory.
-        /// Raise it for clients that stay offline for long.
-        "session_stored_messages" => session_stored_messages: u32 = 100_000,
-        /// Maximum bytes queued on disk per persistent session. Raise it together with
-        /// `session_stored_messages`.
-        "session_stored_bytes" => session_stored: ByteSize = ByteSize(64 << 20),
+        /// If unset, a queue grows beyond 100,000 while the node has room. Set it if older messages
+        /// are useless.
+        "session_stored_messages" => session_stored_messages: Option<u32> = None,
+        /// Maximum bytes queued on disk per persistent session. If unset, a queue grows beyond 64 MB
+        /// while the node has room.
+        "session_stored_bytes" => session_stored: Option<ByteSize> = None,
+        /// Percentage of the disk that all queues and link buffers may fill together. Beyond it, the
+        /// largest gives way, but no queue below 72 MB and no buffer below 1 GB. They never get more
+        /// than two thirds of the space that other files leave. Lower it on a shared disk.
+        "backlog_disk_percent" => backlog_disk_percent: u8 = 50 => 0..=66,
         /// What happens when a session's queue, or the queue for an unreachable member, is full.
         /// `drop_oldest` drops the session's oldest messages and does not affect publishers.
         /// `drop_newest` refuses new messages with 0x97, and disconnects MQTT 3.1.1 publishers. Use

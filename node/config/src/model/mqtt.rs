@@ -61,8 +61,9 @@ settings! {
         /// Receive Maximum. Raise it for more throughput to clients with high latency.
         "max_inflight" => max_inflight: u16 = 32 => 1..=65_535,
         /// Maximum messages queued in memory per session; 0 means no limit. Persistent sessions
-        /// queue more on disk. Raise it if subscribers lose messages during bursts.
-        "max_mqueue_len" => max_mqueue_len: OrInfinity<u32> = OrInfinity::Finite(1_000),
+        /// queue more on disk. If unset, it is 1,000, but the QoS 1 and 2 messages of a clean session
+        /// go beyond that while the node has room. Raise it if subscribers lose QoS 0 messages.
+        "max_mqueue_len" => max_mqueue_len: Option<OrInfinity<u32>> = None,
         /// Queue QoS 0 messages for offline clients. Turn it off if such messages are useless when
         /// late.
         "mqueue_store_qos0" => mqueue_store_qos0: bool = true,
