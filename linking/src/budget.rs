@@ -1,5 +1,6 @@
 //! Divides the node's memory and disk among the buffers of its links (decision 74).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,10 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use spanmq_link_protocol::config::BufferMode;
 use spanmq_link_protocol::line::{size, time};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_queue::room::Owner;
 use spanmq_segment::Room;
 
 use crate::Linking;
-use crate::buffer::{BufferStats, Share};
+use crate::buffer::{BASE_BYTES, BufferStats, Share};
 use crate::registry::{LinkState, Registry};
 
 /// The memory that a node needs without links or a backlog, with a margin.
@@ -19,6 +21,8 @@ const NODE_BYTES: u64 = 48 << 20;
 const MEMORY_BYTES_MIN: u64 = 2 << 20;
 /// With copies, a node stores its own buffer, and the copies of about three.
 const COPIES_FACTOR: u64 = 4;
+/// Sessions leave one part in this many of the space for backlogs to the links.
+const KEPT_SHARE: u64 = 8;
 
 /// The memory for all links of a node with this limit.
 fn memory_for_links(node_bytes: u64) -> u64 {
@@ -38,6 +42,8 @@ pub(crate) struct DiskRoom {
     all: u64,
     /// The same for those that lack their assured size, because others have taken it before.
     small: u64,
+    /// The same for those below the size that sessions cannot take.
+    kept: u64,
 }
 
 /// Memory for QoS 0 messages on their way to the buffers. Dropping it frees that.
@@ -53,14 +59,18 @@ impl Drop for Reserved {
 impl Registry {
     pub(crate) fn disk_room(&self) -> DiskRoom {
         let (all, small) = (self.space.room_for_links(), self.space.room_for_small_links());
+        let kept = self.space.room_above_reserve();
+        let [all, small, kept] = [all, small, kept].map(|bytes| bytes / self.copies_factor());
         match self.copies.get().filter(|it| it.are_wanted()).map(|it| it.room()) {
-            None => DiskRoom { all, small },
-            Some(Room::Ample) => {
-                DiskRoom { all: all / COPIES_FACTOR, small: small / COPIES_FACTOR }
-            }
-            Some(Room::Tight) => DiskRoom { all: 0, small: small / COPIES_FACTOR },
-            Some(_) => DiskRoom { all: 0, small: 0 },
+            None | Some(Room::Ample) => DiskRoom { all, small, kept },
+            Some(Room::Tight) => DiskRoom { all: 0, small, kept },
+            Some(_) => DiskRoom { all: 0, small: 0, kept: 0 },
         }
+    }
+
+    /// How many times a buffered message counts on the disk.
+    fn copies_factor(&self) -> u64 {
+        if self.copies.get().is_some_and(|it| it.are_wanted()) { COPIES_FACTOR } else { 1 }
     }
 
     pub(crate) fn share_of(&self, link: &LinkState, room: DiskRoom) -> Share {
@@ -71,6 +81,8 @@ impl Registry {
             disk_room: room.all.saturating_sub(link.withheld_bytes.load(Relaxed)),
             assured_bytes: link.assured_bytes.load(Relaxed),
             assured_room: room.small,
+            kept_bytes: self.kept_bytes.load(Relaxed),
+            kept_room: room.kept,
             disk_bytes_min: part / 4,
             file_bytes: if self.space.is_scarce() { part / 4 } else { part },
         }
@@ -82,16 +94,45 @@ impl Registry {
         let (mut links, room) = (self.all(), self.disk_room());
         self.sharing.store(links.iter().filter(|link| link.needs_share()).count() as u64, Relaxed);
         links.iter().for_each(|link| link.maintain_buffer(self.share_of(link, room)));
+        self.settle_surplus(&links);
         links.retain(|link| link.needs_share());
         links.retain(|link| link.entry.read().config.buffer.mode == BufferMode::Disk);
         let used = links.iter().map(|link| link.buffer_stats().map_or(0, |it| it.disk_bytes));
         let used = Vec::from_iter(used);
+        self.keep_shares(&links, &used);
         let assured = assured(&used, room.all);
         let lacking: u64 = used.iter().map(|it| assured.saturating_sub(*it)).sum();
         for (link, used) in links.iter().zip(used) {
             link.assured_bytes.store(assured, Relaxed);
             link.withheld_bytes.store(if used < assured { 0 } else { lacking }, Relaxed);
         }
+    }
+
+    /// Keeps sessions from the disk space that the `links`, whose buffers have `used` bytes, are sure of.
+    fn keep_shares(&self, links: &[Arc<LinkState>], used: &[u64]) {
+        let copies = self.copies_factor();
+        let all = self.space.space_for_backlogs(used.iter().sum()) / KEPT_SHARE / copies;
+        let each = (all / links.len().max(1) as u64).min(BASE_BYTES.disk);
+        let lacking = links.iter().zip(used).map(|(link, used)| {
+            let configured = link.entry.read().config.buffer.disk_max_bytes.as_bytes();
+            each.min(configured).saturating_sub(*used)
+        });
+        self.space.keep_for_links(lacking.sum::<u64>() * copies);
+        self.kept_bytes.store(each, Relaxed);
+    }
+
+    /// Reports the buffers to the node's ledger. One that is busy keeps its report and its ceiling.
+    fn settle_surplus(&self, links: &[Arc<LinkState>]) {
+        let (copies, mut owners) = (self.copies_factor(), BTreeSet::new());
+        for link in links {
+            let Some(buffer) = link.buffer.read().clone() else { continue };
+            let owner = Owner::Link(link.entry.read().config.name.as_str().into());
+            owners.insert(owner.clone());
+            let Some(mut buffer) = buffer.try_lock() else { continue };
+            let (verdicts, outlook) = self.space.settle(owner, buffer.report(copies));
+            verdicts.into_iter().for_each(|verdict| buffer.follow(verdict, outlook, copies));
+        }
+        self.space.ledger().retain(|it| matches!(it, Owner::Worker(_)) || owners.contains(it));
     }
 }
 

@@ -304,6 +304,8 @@ pub(crate) struct Registry {
     /// The node's memory limit, and the number of links that share it.
     pub(crate) memory_bytes: u64,
     pub(crate) sharing: AtomicU64,
+    /// The size on disk that sessions leave to each link's buffer.
+    pub(crate) kept_bytes: AtomicU64,
     /// The memory of the QoS 0 messages that wait for the store thread.
     pub(crate) waiting_bytes: Arc<AtomicU64>,
     pub(crate) coverage: Coverage,

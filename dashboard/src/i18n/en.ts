@@ -272,7 +272,7 @@ export const en = {
   "form.health_check_interval": "Health Check Interval",
   "form.health_check_interval.hint": "1 ms to 1 h.",
   "form.max_buffer_bytes": "Max Buffer Queue Size",
-  "form.max_buffer_bytes.hint": "Space per node for messages waiting to be sent.",
+  "form.max_buffer_bytes.hint": "Space per node for messages waiting to be sent. If empty, the buffer grows while the node has room.",
   "form.dispatch_strategy": "Dispatch Strategy",
   "form.dispatch_strategy.hint": "\"By client\" keeps each publisher's messages in order.",
   "form.buffer_mode": "Buffer",

@@ -273,7 +273,7 @@ export const zh: Record<keyof typeof en, string> = {
   "form.health_check_interval": "健康检查间隔",
   "form.health_check_interval.hint": "1 毫秒至 1 小时。",
   "form.max_buffer_bytes": "缓存队列最大长度",
-  "form.max_buffer_bytes.hint": "每个节点用于缓存待发消息的空间。",
+  "form.max_buffer_bytes.hint": "每个节点用于缓存待发消息的空间。留空时，只要节点还有空间，缓冲区就会继续增长。",
   "form.dispatch_strategy": "派发策略",
   "form.dispatch_strategy.hint": "按客户端派发可保持每个发布者的消息顺序。",
   "form.buffer_mode": "缓存方式",

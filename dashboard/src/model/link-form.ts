@@ -92,7 +92,7 @@ export function emptyForm(): LinkForm {
     startTimeout: { number: "5", unit: "s" },
     requestTtl: null,
     healthCheckInterval: { number: "15", unit: "s" },
-    maxBufferBytes: { number: "1", unit: "GB" },
+    maxBufferBytes: { number: "", unit: "GB" },
     dispatchStrategy: "per_clientid",
     bufferMode: "disk",
     overflow: "drop_oldest",
@@ -273,7 +273,7 @@ export function toJson(form: LinkForm, stored?: Link): Json {
   buffer["overflow"] = form.overflow;
   const ttl = form.requestTtl ? joinQuantity(form.requestTtl) : "infinity";
   resource["request_ttl"] = buffer["max_age"] = ttl;
-  resource["max_buffer_bytes"] = buffer["disk_max_bytes"] = joinQuantity(form.maxBufferBytes);
+  resource["max_buffer_bytes"] = buffer["disk_max_bytes"] = quantity(form.maxBufferBytes) ?? "infinity";
   const tcp = section(body, "tcp_opts");
   put(tcp, "nodelay", flag(form.tcp.nodelay));
   put(tcp, "keepalive", flag(form.tcp.keepalive));
@@ -353,7 +353,6 @@ const REQUIRED: [string, Key, (form: LinkForm) => string][] = [
   ["resource_opts.start_timeout", "form.start_timeout", (form) => form.startTimeout.number],
   ["resource_opts.request_ttl", "form.request_ttl", (form) => form.requestTtl?.number ?? "infinity"],
   ["resource_opts.health_check_interval", "form.health_check_interval", (form) => form.healthCheckInterval.number],
-  ["resource_opts.max_buffer_bytes", "form.max_buffer_bytes", (form) => form.maxBufferBytes.number],
 ];
 
 /**
@@ -418,6 +417,6 @@ function normal(form: LinkForm): unknown {
     startTimeout: parseDuration(joinQuantity(form.startTimeout)),
     requestTtl: form.requestTtl && parseDuration(joinQuantity(form.requestTtl)),
     healthCheckInterval: parseDuration(joinQuantity(form.healthCheckInterval)),
-    maxBufferBytes: parseSize(joinQuantity(form.maxBufferBytes)),
+    maxBufferBytes: parseSize(quantity(form.maxBufferBytes) ?? ""),
   };
 }

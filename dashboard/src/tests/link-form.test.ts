@@ -71,6 +71,12 @@ test("TTL and buffer size are written to both of their aliases", () => {
   expect(body["buffer"]).toMatchObject({ max_age: "45s", disk_max_bytes: "256MB" });
 });
 
+test("a buffer without a size is shown as an empty field, and stays unlimited", () => {
+  const unlimited = { ...stored, resource_opts: { max_buffer_bytes: "infinity" } };
+  expect(toForm(unlimited).maxBufferBytes.number).toBe("");
+  expect(toJson(toForm(unlimited), unlimited)["buffer"]).toMatchObject({ disk_max_bytes: "infinity" });
+});
+
 test("TLS verification is on unless explicitly disabled", () => {
   expect(toForm({ ...stored, ssl: { enable: false, verify: "verify_none" } }).ssl.verify).toBe(true);
   expect(toForm({ ...stored, ssl: { enable: true, verify: "verify_none" } }).ssl.verify).toBe(false);

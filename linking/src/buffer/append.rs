@@ -237,7 +237,7 @@ impl LinkBuffer {
 
     /// Drops the oldest message of a class in the given storage tier, and one without an answer only if
     /// there is no other. Returns false if there is none.
-    fn evict(&mut self, class: usize, tier: Tier) -> bool {
+    pub(super) fn evict(&mut self, class: usize, tier: Tier) -> bool {
         // A spared message pins its file, which a disk without room cannot afford.
         let may_spare = tier == Tier::Memory || self.share.disk_room > 0;
         let class = &mut self.classes[class];

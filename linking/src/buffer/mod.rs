@@ -24,6 +24,7 @@ mod settle;
 mod share;
 mod stats;
 mod stuck;
+mod surplus;
 #[cfg(test)]
 mod tests;
 mod traced;
@@ -39,6 +40,7 @@ use spanmq_link_protocol::forward::Pace;
 use spanmq_link_protocol::line::Drain;
 use spanmq_link_protocol::send::{Engine, Protocol};
 use spanmq_link_protocol::status::ClassMetrics;
+use spanmq_queue::room::PerTier;
 use spanmq_segment::SegmentError;
 
 pub use browse::{Bookmarks, BufferEntry, BufferListing};
@@ -60,6 +62,7 @@ use share::{Growth, Limit};
 pub use stats::BufferStats;
 pub(crate) use stuck::Blocked;
 pub use stuck::StuckMessages;
+pub(crate) use surplus::BASE_BYTES;
 
 /// Maximum number of deleted logs whose names are remembered, so that their copies on other nodes
 /// can be released too.
@@ -85,6 +88,8 @@ pub(crate) struct LinkBuffer {
     share: Share,
     /// The limits of both tiers that follow from `share`.
     limits: [Limit; 2],
+    /// The bytes that its node has room for, where no size is configured.
+    ceiling: PerTier<u64>,
     growth: Growth,
     connections: usize,
     /// When each connection last fetched messages.
@@ -152,6 +157,7 @@ impl LinkBuffer {
             connections,
             share: Share::UNLIMITED,
             limits: Default::default(),
+            ceiling: PerTier { disk: u64::MAX, memory: u64::MAX },
             growth: Growth::default(),
             fetched_at: vec![Instant::now(); connections],
             grows_to: None,

@@ -27,6 +27,9 @@ pub(crate) struct Share {
     /// The size that it is sure of. Below that, it may grow by `assured_room` if that is more.
     pub(crate) assured_bytes: u64,
     pub(crate) assured_room: u64,
+    /// The same for the size that sessions cannot take, which may use all space above the reserve.
+    pub(crate) kept_bytes: u64,
+    pub(crate) kept_room: u64,
     /// What it may hold on disk even without room, so that a link that keeps up goes on.
     pub(crate) disk_bytes_min: u64,
     /// The size of a file. That much can be refilled after its delivery, because it is not free yet.
@@ -39,6 +42,8 @@ impl Share {
         disk_room: u64::MAX,
         assured_bytes: 0,
         assured_room: 0,
+        kept_bytes: 0,
+        kept_room: 0,
         disk_bytes_min: 0,
         file_bytes: u64::MAX,
     };
@@ -99,8 +104,10 @@ fn size(bytes: u64) -> usize {
 
 impl LinkBuffer {
     pub(crate) fn set_share(&mut self, mut share: Share) {
-        let lacking = share.assured_bytes.saturating_sub(self.own_usage(Tier::Disk).bytes as u64);
-        share.disk_room = share.disk_room.max(share.assured_room.min(lacking));
+        let held = self.own_usage(Tier::Disk).bytes as u64;
+        let assured = share.assured_room.min(share.assured_bytes.saturating_sub(held));
+        let kept = share.kept_room.min(share.kept_bytes.saturating_sub(held));
+        share.disk_room = share.disk_room.max(assured).max(kept);
         if std::mem::replace(&mut self.share, share).file_bytes != share.file_bytes {
             self.limit_files();
         }
@@ -151,15 +158,15 @@ impl LinkBuffer {
 
     pub(super) fn configured_limit(&self, tier: Tier) -> usize {
         match tier {
-            Tier::Disk => size(self.config.disk_max_bytes.as_bytes()),
-            Tier::Memory => self.memory_tier(self.config.memory_max_bytes.as_bytes()),
+            Tier::Disk => size(self.size_limit(tier)),
+            Tier::Memory => self.memory_tier(self.size_limit(tier)),
         }
     }
 
     /// Divides the other half of the memory, and returns a log with its part: a quarter is for the
     /// entries of on-disk messages, and the rest caches their records.
     pub(super) fn sized_log(&mut self, (class, log): Place) -> &mut Log {
-        let half = size(self.config.memory_max_bytes.as_bytes().min(self.share.memory_bytes) / 2);
+        let half = size(self.size_limit(Tier::Memory).min(self.share.memory_bytes) / 2);
         let id = self.classes[class].logs[log].id;
         let (mut logs, mut cached, mut entries) = (1, 0, 0);
         for other in self.logs().filter(|it| it.id != id) {

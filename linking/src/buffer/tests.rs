@@ -2,6 +2,7 @@ mod browse;
 mod eviction;
 mod files;
 mod outdated;
+mod surplus;
 mod tail;
 
 use std::time::Duration;

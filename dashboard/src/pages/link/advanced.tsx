@@ -52,7 +52,6 @@ export function Advanced({ form, set, complaints, locked }: PartProps) {
       )}
       {size("resource_opts.max_buffer_bytes", "form.max_buffer_bytes", form.maxBufferBytes, (maxBufferBytes) => set({ maxBufferBytes }), {
         hint: "form.max_buffer_bytes.hint",
-        required: true,
       })}
       {choose(
         "resource_opts.dispatch_strategy",

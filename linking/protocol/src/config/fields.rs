@@ -112,6 +112,10 @@ impl<'v, 'e> Fields<'v, 'e> {
         self.parsed(name, ByteSize::parse, "Not a valid size")
     }
 
+    pub(super) fn size_or_infinity(&mut self, name: &'static str) -> Option<ByteSize> {
+        self.parsed(name, ByteSize::parse_limit, "Not a valid size")
+    }
+
     fn parsed<T>(
         &mut self,
         name: &'static str,

@@ -457,7 +457,7 @@ fn read_emqx_limits(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) {
         }
     }
     for name in ["max_queue_bytes", "max_buffer_bytes"] {
-        if let Some(size) = fields.size(name) {
+        if let Some(size) = fields.size_or_infinity(name) {
             buffer.disk_max_bytes = size;
         }
     }
@@ -467,10 +467,10 @@ fn read_buffer(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) {
     if let Some(mode) = fields.choice("mode") {
         buffer.mode = mode;
     }
-    if let Some(size) = fields.size("disk_max_bytes") {
+    if let Some(size) = fields.size_or_infinity("disk_max_bytes") {
         buffer.disk_max_bytes = size;
     }
-    if let Some(size) = fields.size("memory_max_bytes") {
+    if let Some(size) = fields.size_or_infinity("memory_max_bytes") {
         buffer.memory_max_bytes = size;
     }
     if let Some(age) = fields.span_or_infinity("max_age") {

@@ -112,10 +112,10 @@ pub enum HopBufferMode {
 pub struct BufferConfig {
     /// Whether messages are buffered on disk or in memory. Default: disk.
     pub mode: BufferMode,
-    /// Size limit of the buffer on disk, also set by `resource_opts.max_buffer_bytes`. Default: 1
-    /// GB.
+    /// Size limit of the buffer on disk, also set by `resource_opts.max_buffer_bytes`. Default:
+    /// infinity, so that it grows while its node has room.
     pub disk_max_bytes: ByteSize,
-    /// Size limit of the buffer in memory. Default: 64 MB.
+    /// Size limit of the buffer in memory. Default: infinity, which in disk mode means 64 MB.
     pub memory_max_bytes: ByteSize,
     /// How long a message may stay buffered, also set by `resource_opts.request_ttl`. Default:
     /// infinity.
@@ -161,8 +161,8 @@ impl Default for BufferConfig {
     fn default() -> Self {
         BufferConfig {
             mode: BufferMode::Disk,
-            disk_max_bytes: ByteSize::from_bytes(1 << 30),
-            memory_max_bytes: ByteSize::from_bytes(64 << 20),
+            disk_max_bytes: ByteSize::infinity(),
+            memory_max_bytes: ByteSize::infinity(),
             max_age: DurationOrInfinity::Infinity,
             overflow: Overflow::DropOldest,
             replay_rate: ReplayRate::Measured,

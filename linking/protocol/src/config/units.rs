@@ -150,6 +150,21 @@ impl ByteSize {
         Some(ByteSize { bytes, text: text.to_owned() })
     }
 
+    /// The size of a buffer that only its node's room limits.
+    pub fn infinity() -> ByteSize {
+        ByteSize { bytes: u64::MAX, text: "infinity".to_owned() }
+    }
+
+    /// Like [`Self::parse`], but also accepts `infinity`.
+    pub fn parse_limit(text: &str) -> Option<ByteSize> {
+        if text == "infinity" { Some(ByteSize::infinity()) } else { ByteSize::parse(text) }
+    }
+
+    /// The bytes, unless this is [`Self::infinity`].
+    pub fn finite(&self) -> Option<u64> {
+        Some(self.bytes).filter(|bytes| *bytes < u64::MAX)
+    }
+
     pub fn as_bytes(&self) -> u64 {
         self.bytes
     }
