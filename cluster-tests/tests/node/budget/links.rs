@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{BELOW_RESERVE_BYTES, DISK_MEGABYTES, exchange};
 use crate::damage::{SmallDisk, node_on};
-use crate::disk_reserve::{QUOTA_EXCEEDED, expect_alarms, message, offline_session, resume};
+use crate::disk_reserve::{QUOTA_EXCEEDED, expect_alarms, fill, message, offline_session, resume};
 
 const LINK: &str = "remote";
 /// These messages are half as large again as the disk.
@@ -158,6 +158,21 @@ fn new_link_gets_space_beside_a_full_buffer_that_does_not_shrink() -> Result<()>
     assert_eq!(buffer(&node, "new", "messages")?, 20);
     ensure!(buffer(&node, "old", "messages")? + 1 >= before, "the old buffer has shrunk");
     Ok(())
+}
+
+#[test]
+fn sessions_that_fill_the_disk_leave_a_link_its_share() -> Result<()> {
+    let Some(disk) = SmallDisk::new(DISK_MEGABYTES)? else { return Ok(()) };
+    let mut node = node_on(&disk, "")?;
+    node.start()?;
+    add_dead_link(&node, LINK)?;
+    offline_session(&node, "away")?;
+    fill(&node, "away")?;
+    let mut camera = Client::simple(node.mqtt_port(), "camera")?;
+    for number in 0..25 {
+        assert_eq!(camera.publish(LINK, &message(number), 1)?, 0);
+    }
+    metrics_become(&node, LINK, |it| it["buffer"]["messages"] == 25).map(drop)
 }
 
 /// A cluster of one node, with an offline session whose client ID and topic are the cluster's name.

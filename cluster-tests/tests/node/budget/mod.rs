@@ -2,6 +2,7 @@
 //! notice nothing.
 
 mod links;
+mod room;
 mod sessions;
 mod sockets;
 
