@@ -21,6 +21,10 @@ def all_homes_ok(response: Response) -> bool:
     return response.status == 200 and all(home["state"] == "ok" for home in response.body["homes"])
 
 
+def all_homes_are_served(response: Response) -> bool:
+    return response.status == 200 and all(home["state"] != "unavailable" for home in response.body["homes"])
+
+
 class Release02Checks(DeliveryChecks):
     def run(self) -> None:
         # The archives set 3 s. On a busy machine, a member that restarts would then count as lost, and the others
@@ -54,7 +58,11 @@ class Release02Checks(DeliveryChecks):
 
         self.nodes.stop(*self.members)
         self.report.progress("stopped")
-        self._start(*self.members, *self.expected["remotes"])
+        self._start(*self.members)
+        # A remote sends its QoS 0 backlog once, so the home of its subscriber must be served by then.
+        for member in self.members:
+            poll(partial(self.nodes.api, member, "/cluster/homes"), all_homes_are_served)
+        self.nodes.start(*self.expected["remotes"])
         self.report.progress("restarted, with the remotes")
         self.check_replicated_state(self.members[:1])
         self.check_queues([1] if can_lose_member else [1, 2], self.members)
