@@ -96,10 +96,12 @@ pub(super) fn enqueue(
         plain && is_awaited && cx.home.shared.store.is_resent(cx.worker.now, message, client_id)
     };
     if is_duplicate {
-        // If the first delivery was spilled and its write failed, the queue has no body for it.
+        // If the write of the first delivery has failed, the journal has no body for it. The queue may
+        // have spilled it, or may do so before the session is written again.
         let session = &cx.slot.session;
-        if session.spilled_messages() + session.parked_messages() > 0 && cx.home.store.is_enabled()
-        {
+        let may_lack_body =
+            cx.slot.unsaved || session.spilled_messages() + session.parked_messages() > 0;
+        if may_lack_body && cx.home.store.is_enabled() {
             cx.home.store.journal_body(message, None, tickets);
             cx.home.qos2_history.bodies_rewritten += 1;
         }
