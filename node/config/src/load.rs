@@ -137,6 +137,7 @@ pub fn load(
     findings.warnings.extend(found.warnings.into_iter().chain(unset));
     let Findings { errors, mut warnings } = findings;
     let mut errors = sorted(errors);
+    errors.iter_mut().for_each(hide_key_from_value);
     warnings.sort_by_cached_key(|warning| match warning {
         Warning::Ignored { origin, .. } | Warning::Advice { origin, .. } => order(origin),
         _ => order(&Origin::Env(Arc::from(""))),
@@ -146,6 +147,25 @@ pub fn load(
         true => Ok(Loaded { config, warnings, effective }),
         false => Err(ConfigErrors { errors, warnings }),
     }
+}
+
+/// An unknown key inside the value of a variable may be the rest of a password with a comma.
+fn hide_key_from_value(error: &mut ConfigError) {
+    let ConfigError { origin: Origin::Env(name), problem: Problem::UnknownKey { key, nearest } } =
+        &*error
+    else {
+        return;
+    };
+    let Some(section) = key.parent().filter(|_| key.segments().len() > name.split("__").count())
+    else {
+        return;
+    };
+    let advice = match nearest {
+        Some(nearest) => format!("did you mean `{nearest}`?"),
+        None => "put text with special characters in double quotes".to_owned(),
+    };
+    let message = format!("the value has an unknown key in `{section}`; {advice}");
+    error.problem = Problem::Syntax { message };
 }
 
 /// Reads the settings from the merged sources, and checks them.

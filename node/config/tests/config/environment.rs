@@ -123,6 +123,8 @@ fn errors_quote_no_part_of_a_list_or_section() {
         ("SPANMQ_CLUSTER__LINKS", "[{ password = a${Zq9} }]"),
         ("SPANMQ_CLUSTER__LINKS", "[{ password = a,Zq9 }]"),
         ("SPANMQ_CLUSTER__LINKS", "password = Zq9"),
+        ("SPANMQ_CLUSTER__LINKS", "[{ name = a, server = b, topics = [], password = a,Zq9=c }]"),
+        ("EMQX_AUTHENTICATION", "[{ mechanism = jwt, secret = a,Zq9=c }]"),
         ("EMQX_AUTHENTICATION__1__HEADERS", "Bearer Zq9"),
         ("EMQX_AUTHENTICATION__1__BODY", "key=Zq9"),
         ("EMQX_CONNECTORS__HTTP__A", "{ password = {Zq9"),
