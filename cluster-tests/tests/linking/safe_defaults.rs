@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use anyhow::Result;
 use cluster_tests::client::Client;
 use cluster_tests::harness::links::{Setup, change_link, create_link, link_becomes, running};
-use cluster_tests::harness::{Cluster, command, tools};
+use cluster_tests::harness::{Cluster, WAIT_TIMEOUT, command, eventually, tools};
 use serde_json::json;
 
 use crate::invitations::link;
@@ -60,6 +60,26 @@ fn link_of_the_release_keeps_its_behaviour_through_a_restart_and_a_restore() -> 
     assert!(notices.contains("$app/#"), "{notices}");
     let restored = link_becomes(&new, "eu", |_| true)?;
     assert_eq!((&restored["topics"], &restored["ssl"]["enable"]), (&json!(["t/#"]), &json!(false)));
+    Ok(())
+}
+
+#[test]
+fn viewer_sees_neither_the_path_nor_the_body_nor_the_headers_of_a_webhook() -> Result<()> {
+    const PASSWORD: &str = "correct horse";
+    let setup = Setup::default().config(&format!("dashboard.default_password = {PASSWORD:?}"));
+    let node = setup.start("here", 1)?;
+    let http = json!({ "headers": { "x-tenant": "planted" }, "body": r#"{"token":"planted"}"# });
+    let server = "http://127.0.0.1:1/hooks/planted";
+    let hook = json!({ "name": "hook", "protocol": "http", "server": server, "send": ["t"], "http": http, "enable": false });
+    assert_eq!(create_link(&node, &hook)?.to_string().matches("planted").count(), 3);
+    let rest = node.nodes[0].rest();
+    let ann = json!({ "username": "ann", "password": PASSWORD, "role": "viewer" });
+    eventually(WAIT_TIMEOUT, || rest.login("admin", PASSWORD))?.post("/users", &ann)?;
+    let viewer = rest.login("ann", PASSWORD)?;
+    for path in ["/cluster/links", "/cluster/links/hook", "/cluster/links/link/hook", "/audit"] {
+        let shown = viewer.get(path)?.expect(200)?.to_string();
+        assert!(shown.contains("127.0.0.1:1/******") && !shown.contains("planted"), "{shown}");
+    }
     Ok(())
 }
 

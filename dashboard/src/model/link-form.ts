@@ -298,7 +298,9 @@ function putCrossing(body: Json, form: LinkForm): void {
   put(body, "transit", form.transit || undefined);
   put(body, "allow_trace", form.allowTrace || undefined);
   put(body, "compression", form.compression === "auto" ? undefined : form.compression);
-  put(body, "send", hasSend(form) ? form.send.map((topic) => topic.trim()) : undefined);
+  if (hasSend(form)) body["send"] = form.send.map((topic) => topic.trim());
+  // A request that omits `send` would keep the stored one.
+  else if ("send" in body) body["send"] = null;
   if (form.protocol !== "mqtt") {
     for (const name of ["protocol", "mqtt"]) delete body[name];
     return;

@@ -164,7 +164,7 @@ test("consecutive edits each apply to the latest form state", () => {
 test("a cluster link keeps its send, also an empty one, until the limit is switched off", () => {
   for (const send of [["orders/#"], []]) expect(withEnable({ ...stored, send }, false)["send"]).toEqual(send);
   const limited = { ...stored, send: ["orders/#"] };
-  expect(toJson({ ...toForm(limited), limitsSend: false }, limited)).not.toHaveProperty("send");
+  expect(toJson({ ...toForm(limited), limitsSend: false }, limited)).toHaveProperty("send", null);
   expect(toJson(emptyForm())).not.toHaveProperty("send");
 });
 

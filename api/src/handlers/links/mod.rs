@@ -24,7 +24,7 @@ use spanmq_link_protocol::status::Dialect;
 use crate::shared::Shared;
 use crate::table::{Op, Table, op};
 
-pub(super) use read::list;
+pub(super) use read::list_as;
 
 const LIST: &str = "/cluster/links";
 /// The link path that always responds in EMQX's format. It must be matched before

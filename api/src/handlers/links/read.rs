@@ -5,6 +5,7 @@ use std::sync::Arc;
 use actix_web::http::header::ETAG;
 use actix_web::{HttpResponse, web};
 use serde_json::{Value, json};
+use spanmq_access::Role;
 use spanmq_api_model::{LinkListOptions, LinkOptions};
 use spanmq_link_protocol::config::{self, LinkConfig, ParseContext, Reveal, parse_stored};
 use spanmq_link_protocol::status::{Dialect, MetricsReport, ReasonReport, roll_up};
@@ -12,6 +13,7 @@ use spanmq_sites::PendingEdit;
 use spanmq_state::Link;
 
 use super::{dialect, is_local, send_warnings};
+use crate::auth::Identity;
 use crate::error::{ApiError, ApiResult};
 use crate::question;
 use crate::question::links::LinkStates;
@@ -19,7 +21,17 @@ use crate::shared::Shared;
 
 pub(super) const NOT_FOUND: &str = "Cluster link not found";
 
-pub(crate) async fn list(
+pub(super) async fn list(
+    shared: web::Data<Shared>,
+    options: web::Query<LinkListOptions>,
+    identity: web::ReqData<Identity>,
+) -> ApiResult<HttpResponse> {
+    list_as(identity.role, shared, options).await
+}
+
+/// The links as a caller with this role sees them.
+pub(crate) async fn list_as(
+    role: Role,
     shared: web::Data<Shared>,
     options: web::Query<LinkListOptions>,
 ) -> ApiResult<HttpResponse> {
@@ -33,7 +45,7 @@ pub(crate) async fn list(
     let objects: ApiResult<Vec<Value>> = links
         .iter()
         .zip(states)
-        .map(|(link, states)| object(&shared, link, states, dialect))
+        .map(|(link, states)| object(&shared, link, states, dialect).map(|it| for_role(it, role)))
         .collect();
     let mut objects = objects?;
     if short == Some(true) {
@@ -44,6 +56,15 @@ pub(crate) async fn list(
         shared.freshness.mark(&*shared.node, response.headers_mut(), true);
     }
     Ok(response)
+}
+
+/// Only administrators see the path, the body and the headers of an HTTP link, which may hold a token.
+fn for_role(mut link: Value, role: Role) -> Value {
+    if !matches!(role, Role::Administrator) && link["protocol"] == "http" {
+        let settings = json!({ "server": link["server"], "http": link["http"] });
+        config::merge(&mut link, &config::redact(&settings));
+    }
+    link
 }
 
 /// The fields of each link that `?short=true` keeps.
@@ -81,17 +102,19 @@ pub(super) async fn one_emqx(
     shared: web::Data<Shared>,
     name: web::Path<String>,
     options: web::Query<LinkOptions>,
+    identity: web::ReqData<Identity>,
 ) -> ApiResult<HttpResponse> {
-    one(&shared, &name, &options, Dialect::Emqx).await
+    one(&shared, &name, &options, Dialect::Emqx, identity.role).await
 }
 
 pub(super) async fn one_document(
     shared: web::Data<Shared>,
     name: web::Path<String>,
     options: web::Query<LinkOptions>,
+    identity: web::ReqData<Identity>,
 ) -> ApiResult<HttpResponse> {
     let dialect = dialect(&options, &shared);
-    one(&shared, &name, &options, dialect).await
+    one(&shared, &name, &options, dialect, identity.role).await
 }
 
 async fn one(
@@ -99,12 +122,13 @@ async fn one(
     name: &str,
     options: &LinkOptions,
     dialect: Dialect,
+    role: Role,
 ) -> ApiResult<HttpResponse> {
     let stale = catch_up_failed(shared, options).await;
     let mut response = match get(shared, name) {
         Some(link) => HttpResponse::Ok()
             .insert_header((ETAG, format!("\"{}\"", link.revision)))
-            .json(shown(shared, &link, dialect).await?),
+            .json(for_role(shown(shared, &link, dialect).await?, role)),
         None => HttpResponse::from_error(ApiError::not_found(NOT_FOUND)),
     };
     if stale {

@@ -15,6 +15,7 @@ use flate2::write::GzEncoder;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
+use spanmq_access::Role;
 use tokio::sync::Semaphore;
 
 use super::{history, links, nodes, operations, sites};
@@ -85,7 +86,7 @@ async fn of_cluster(shared: &web::Data<Shared>) -> Files {
         nodes::homes(data()),
         operations::alarms(data(), query("activated=true")),
         operations::alarms(data(), query("activated=false")),
-        links::list(data(), query("consistency=local")),
+        links::list_as(Role::Viewer, data(), query("consistency=local")),
         sites::list(data(), query("limit=10000")),
         history::history(data(), query("minutes=360")),
     );

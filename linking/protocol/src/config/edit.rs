@@ -33,7 +33,10 @@ pub fn edit(link: &mut Value, change: &Value) {
         }
     }
     merge(link, change);
-    // An update that only omits `ssl.enable` keeps TLS, but this patch asks for its removal.
+    // An update that only omits `send` or `ssl.enable` keeps it, but this patch asks for its removal.
+    if change.get("send").is_some_and(Value::is_null) {
+        link["send"] = Value::Null;
+    }
     if change.get("ssl").is_some_and(Value::is_null) {
         merge(link, &json!({ "ssl": { "enable": false } }));
     }

@@ -18,8 +18,8 @@ pub(super) fn is_secret_header(name: &str) -> bool {
     words.iter().any(|word| name.to_ascii_lowercase().contains(word))
 }
 
-/// Returns the JSON with every secret redacted, for audit records and for errors that quote a
-/// request body. `file://` references are kept, and `keyfile` is kept only if it is a path.
+/// Returns the JSON with everything redacted that may be a secret, for audit records and for those who
+/// may not change the link. `file://` references are kept, and `keyfile` is kept only if it is a path.
 pub fn redact(value: &Value) -> Value {
     redact_in("", value)
 }
@@ -28,15 +28,27 @@ fn redact_in(section: &str, value: &Value) -> Value {
     match value {
         Value::Object(fields) => fields
             .iter()
-            .map(|(name, field)| match is_secret(section, name, field) {
-                true => (name.clone(), REDACTED.into()),
-                false => (name.clone(), redact_in(name, field)),
+            .map(|(name, field)| {
+                match is_secret(section, name, field) || is_free_text(section, name, field) {
+                    true => (name.clone(), REDACTED.into()),
+                    false => (name.clone(), redact_in(name, field)),
+                }
             })
             .collect(),
         Value::Array(elements) => elements.iter().map(|it| redact_in(section, it)).collect(),
-        Value::String(text) if URL_FIELDS.contains(&section) => url::masked(text).into(),
+        Value::String(text) if URL_FIELDS.contains(&section) => url::masked_with_path(text).into(),
         other => other.clone(),
     }
+}
+
+/// Whether the field is a body or a header with text of the user's, which may include a token.
+fn is_free_text(section: &str, name: &str, value: &Value) -> bool {
+    let is_template = match section {
+        HEADERS => !name.eq_ignore_ascii_case("content-type"),
+        _ => (section, name) == ("http", "body"),
+    };
+    let is_harmless = |text: &str| url::is_placeholder(text) || text.starts_with("file://");
+    is_template && !value.is_null() && !value.as_str().is_some_and(is_harmless)
 }
 
 fn may_be_secret(section: &str, name: &str) -> bool {

@@ -1,4 +1,5 @@
-//! Puts a stored link's secrets into a request that has them masked.
+//! Puts a stored link's secrets into a request that has them masked, and its limits into one that
+//! omits them.
 
 use serde_json::Value;
 
@@ -20,6 +21,9 @@ pub(super) fn with_secrets(
     let old = stored.map(|link| link.to_json(Reveal::Stored)).unwrap_or_default();
     keep_stored_secrets(&mut body, &old);
     super::keep_ceiling(&mut body, &old);
+    if stored.is_some_and(|link| link.send_limit.is_some()) {
+        keep_send(&mut body, &old);
+    }
     let text = body["server"].as_str().unwrap_or_default();
     let server = Servers::parse_url(text.trim()).or_else(|_| Servers::parse(text)).ok();
     let is_same_server = server.zip(stored).is_some_and(|(new, old)| new.is_within(&old.server));
@@ -32,4 +36,17 @@ pub(super) fn with_secrets(
         })?;
     }
     Ok(body)
+}
+
+/// Gives a cluster link's `body` the stored `send`, and the login that it applies to, unless it has its
+/// own or `null`. Otherwise an older program or backup would let the remote read any topic.
+fn keep_send(body: &mut Value, stored: &Value) {
+    let is_cluster_link = body["protocol"].as_str().is_none_or(|it| it == "link");
+    let Some(fields) =
+        body.as_object_mut().filter(|it| is_cluster_link && !it.contains_key("send"))
+    else {
+        return;
+    };
+    fields.insert("send".into(), stored["send"].clone());
+    fields.entry("inbound").or_insert_with(|| stored["inbound"].clone());
 }

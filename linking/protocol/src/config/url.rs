@@ -19,6 +19,26 @@ pub fn masked(url: &str) -> String {
     text.rsplit_once('@').map_or(REDACTED.to_owned(), |(_, rest)| format!("{REDACTED}@{rest}"))
 }
 
+/// Like [`masked`], and also without the path of an HTTP URL, in which webhooks have their token.
+pub(super) fn masked_with_path(url: &str) -> String {
+    let text = masked(url);
+    let is_http = url.trim_start().get(..4).is_some_and(|it| it.eq_ignore_ascii_case("http"));
+    let (start, query) = text.split_at(text.find('?').unwrap_or(text.len()));
+    let host = start.find("://").map_or(0, |at| at + 3);
+    match start[host..].split_once('/') {
+        Some((_, path)) if is_http && !path.is_empty() => {
+            format!("{}{REDACTED}{query}", &start[..start.len() - path.len()])
+        }
+        _ => text,
+    }
+}
+
+/// Whether the text is one placeholder and nothing else.
+pub(super) fn is_placeholder(text: &str) -> bool {
+    let inner = text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
+    inner.is_some_and(|name| !name.contains('}'))
+}
+
 /// An `@` ends a login unless it follows a well-formed host, because a password may contain `/` or `?`.
 fn has_login(url: &str) -> bool {
     let Some((before, _)) = url.split_once('@') else { return false };
@@ -37,9 +57,8 @@ fn split_pair(pair: &str) -> (&str, &str) {
 
 fn masked_pair(pair: &str) -> String {
     let (name, value) = split_pair(pair);
-    let inner = value.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
-    let is_placeholder = inner.is_some_and(|name| !name.contains('}'));
-    if value.is_empty() || is_placeholder { pair.to_owned() } else { format!("{name}{REDACTED}") }
+    let is_harmless = value.is_empty() || is_placeholder(value);
+    if is_harmless { pair.to_owned() } else { format!("{name}{REDACTED}") }
 }
 
 /// Replaces each masked value in the query of `url` with the value of that name in `stored`. Returns

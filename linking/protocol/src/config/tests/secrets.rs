@@ -103,3 +103,38 @@ fn redaction_covers_nested_and_non_string_secrets() {
         json!([{ "a": { "password": REDACTED } }, { "password": null, "keyfile": "etc/key.pem" }]);
     assert_eq!(redact(&audit), expected);
 }
+
+#[test]
+fn redaction_covers_the_path_the_body_and_all_headers_of_a_webhook() {
+    let hook = |server: &str, tenant: &str, body: Value| {
+        let headers = json!({ "x-tenant": tenant, "x-topic": "${topic}", "Content-Type": "a/b" });
+        json!({ "server": server, "http": { "headers": headers, "body": body } })
+    };
+    let given = hook("https://h:1/services/planted?a=b", "planted", json!({ "token": "planted" }));
+    assert_eq!(redact(&given), hook("https://h:1/******?a=******", REDACTED, json!(REDACTED)));
+    for server in ["http://h", "http://h/", "wss://h/mqtt", "httpd:1883,b:1883"] {
+        let harmless = hook(server, "file:///run/tenant", json!("${.}"));
+        assert_eq!(redact(&harmless), harmless);
+    }
+}
+
+#[test]
+fn replacement_keeps_send_unless_it_has_its_own_or_null() {
+    let link = |mut more: Value| {
+        crate::config::merge(&mut more, &json!({ "name": "eu", "server": "h", "topics": [] }));
+        more
+    };
+    let limited = link(json!({ "send": ["a/#"], "inbound": { "username": "u" } }));
+    let stored = parse_create(&limited, CONTEXT).unwrap();
+    let send_after = |body: &Value| {
+        let replaced = crate::config::parse_over(body, Some(&stored), CONTEXT).unwrap();
+        assert_eq!(parse_update(body, &stored, CONTEXT).unwrap(), replaced);
+        replaced.to_json(Reveal::Stored)["send"].take()
+    };
+    assert_eq!(send_after(&link(json!({}))), json!(["a/#"]));
+    let mut edited = limited;
+    for send in [json!(["b"]), Value::Null] {
+        crate::config::edit(&mut edited, &json!({ "send": send }));
+        assert_eq!(send_after(&edited), send);
+    }
+}
