@@ -39,6 +39,20 @@ pub fn add(state: &State, ban: &Ban, now_s: u64) -> Option<Command> {
     )))
 }
 
+/// Like [`add`], and also replaces an active ban that would end earlier.
+#[must_use]
+pub fn add_or_extend(state: &State, ban: &Ban, now_s: u64) -> Option<Command> {
+    let end = |ban: &Ban| ban.until_s.unwrap_or(u64::MAX);
+    match find(state, &ban.name()).filter(|(known, _)| end(known) < end(ban)) {
+        Some((_, revision)) => {
+            let put =
+                put_command(AccessKind::User, ban.name(), ban.to_record(), false, Some(revision));
+            Some(Command::Access(put))
+        }
+        None => add(state, ban, now_s),
+    }
+}
+
 /// The command that deletes an expired ban. It has no effect if the ban is renewed before the
 /// command is applied.
 #[must_use]

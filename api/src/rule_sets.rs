@@ -1,6 +1,8 @@
 //! The stored form of the rules per user and client: one access record for each rule set
 //! (decision 45).
 
+mod file_edits;
+
 use std::collections::HashSet;
 
 use serde::de::DeserializeOwned;
@@ -10,6 +12,7 @@ use spanmq_access::{RuleOwner, RuleSet};
 use spanmq_api_model::{DatabaseRule, OwnedRules};
 use spanmq_state::{AccessKind, Command};
 
+pub use self::file_edits::FileEdits;
 use crate::records::put_command;
 
 const VERSION: u8 = 1;

@@ -25,7 +25,7 @@ use crate::file_links::FileLinks;
 use crate::log::SetLevel;
 use crate::log::recent::QUOTES_FILE;
 use crate::running_settings::RunningSettings;
-use crate::seed::{bans, retrying, seed_keys};
+use crate::seed::{bans, retrying, rule_sets, seed_keys};
 use crate::{settings, validate};
 
 /// The state needed to reload the configuration.
@@ -158,6 +158,10 @@ impl Reload {
         if let Err(error) = seed_keys(&targets.raft, config).await {
             let error = format!("{error:#}");
             tracing::error!(name: QUOTES_FILE, error = error.as_str(), "the API keys of the file were not reloaded");
+        }
+        if let Err(error) = rule_sets::seed(&targets.raft, config).await {
+            let error = format!("{error:#}");
+            tracing::error!(name: QUOTES_FILE, error = error.as_str(), "the rule sets of the file were not reloaded");
         }
         if let Err(error) = bans::seed(&targets.raft, config).await {
             let error = format!("{error:#}");

@@ -1,5 +1,5 @@
 //! Imports `banned.bootstrap_file`. Each version of the file is imported only once, so a ban that
-//! was lifted stays lifted.
+//! was lifted stays lifted. An edit can add and extend bans, but never ends one.
 
 use anyhow::Context as _;
 use siphasher::sip::SipHasher13;
@@ -39,7 +39,8 @@ pub(crate) async fn seed(raft: &RaftNode, config: &Config) -> anyhow::Result<()>
     let now_s = spanmq_clock::wall_ms() / 1_000;
     for bans in bans.chunks(PORTION) {
         let holding = bans.iter().filter(|ban| ban.holds(now_s));
-        let commands = holding.filter_map(|ban| stored::add(&raft.state(), ban, now_s)).collect();
+        let commands =
+            holding.filter_map(|ban| stored::add_or_extend(&raft.state(), ban, now_s)).collect();
         raft.propose(commands).await?;
     }
     let mark = ClusterCommand::PutSetting { key: mark.into(), value: Some("true".into()) };

@@ -229,3 +229,33 @@ fn subscription_resumes_although_the_service_fails_when_its_rule_is_lifted() -> 
         Ok(())
     })
 }
+
+#[test]
+fn edits_of_the_rule_file_apply_at_a_reload_and_a_start_unless_rest_has_changed_the_set()
+-> Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    let write = |permission: &str| {
+        let set = |name| json!({ "username": name, "rules": [rule(permission, "t")] });
+        std::fs::write(&file, json!({ "users": [set("ann"), set("bob")] }).to_string())
+    };
+    let is_denied = |node: &Node, name: &str| {
+        anyhow::Ok(connect(node, &Connect::new(name).user(name))?.publish("t", b"", 1)? == DENIED)
+    };
+    write("allow")?;
+    let source = format!("type = built_in_database, bootstrap_file = {:?}", file.path());
+    let mut cluster = start(1, &format!("authorization.sources = [{{ {source} }}]"))?;
+    let node = &mut cluster.nodes[0];
+    put(node, "users/bob", &[rule("allow", "#")])?;
+    write("deny")?;
+    assert!(node.reload()?);
+    eventually(WAIT_TIMEOUT, || {
+        ensure!(is_denied(node, "ann")? && node.log().contains("built_in_database/users/bob"));
+        Ok(())
+    })?;
+    assert!(!is_denied(node, "bob")?);
+    node.stop()?;
+    write("allow")?;
+    node.start()?;
+    assert!(!is_denied(node, "ann")?);
+    Ok(())
+}

@@ -105,14 +105,23 @@ fn bootstrap_file_bans_apply_before_the_password_check_until_removed() -> Result
 }
 
 #[test]
-fn reload_adds_the_new_bans_of_the_bootstrap_file() -> Result<()> {
+fn reload_adds_and_extends_the_bans_of_the_bootstrap_file_but_ends_none() -> Result<()> {
     let file = tempfile::NamedTempFile::new()?;
-    std::fs::write(&file, "as,who\nclientid,old\n")?;
+    let write = |[a, b]: [u32; 2], last: &str| {
+        let ends = format!("clientid,a,{a}-01-01T00:00:00Z\nclientid,b,{b}-01-01T00:00:00Z");
+        std::fs::write(&file, format!("as,who,until\n{ends}\nclientid,{last},\n"))
+    };
+    write([2100, 2200], "old")?;
     let config = format!("banned.bootstrap_file = {:?}", file.path());
     let cluster = Setup::default().config(&config).start("bans", 1)?;
-    std::fs::write(&file, "as,who\nclientid,old\nclientid,new\n")?;
-    assert!(cluster.nodes[0].reload()?);
-    assert_eq!(connack(&cluster.nodes[0], &Connect::new("new"))?, BANNED);
+    let node = &cluster.nodes[0];
+    write([2200, 2100], "new")?;
+    assert!(node.reload()?);
+    for client_id in ["old", "new"] {
+        assert_eq!(connack(node, &Connect::new(client_id))?, BANNED);
+    }
+    let bans = node.rest().get("/banned")?.expect(200)?.to_string();
+    assert_eq!(bans.matches("2200-01-01").count(), 2, "{bans}");
     Ok(())
 }
 
