@@ -314,6 +314,10 @@ pub trait Node: Send + Sync + 'static {
     fn enforce_rule_sets(&self) -> BoxFuture<()>;
     /// The scheme of imported password hashes (`password_hash_algorithm`).
     fn import_scheme(&self) -> HashScheme;
+    /// Whether one of this node's user files lists the MQTT user, which overrides that of the cluster.
+    fn has_file_user(&self, _user_id: &str) -> bool {
+        false
+    }
     /// How this node hashes and checks the passwords of MQTT users.
     fn password_setup(&self) -> PasswordSetup {
         PasswordSetup { scheme: HashScheme::Argon2id, in_files: SlowHashes::default(), threads: 1 }

@@ -152,9 +152,9 @@ const LIMITS: &[Limit] = &[
         }),
     },
     Limit {
-        kind: AlarmKind::JwtClaimsUnchecked,
-        message: "as before the upgrade, a token logs in under any username and for any audience: set \
-                  strict_claims to true once your tokens allow it, or to false to keep this",
+        kind: AlarmKind::LoginsLenient,
+        message: "logins are checked as leniently as before the upgrade: write these settings, to turn \
+                  their checks on or to keep this",
         trigger: Trigger::Problems(|of| of.access.lenient_since_upgrade(&of.raft)),
     },
     Limit {

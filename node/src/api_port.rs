@@ -368,6 +368,10 @@ impl Node for ApiPort {
         self.access.import_scheme()
     }
 
+    fn has_file_user(&self, user_id: &str) -> bool {
+        self.access.has_file_user(user_id)
+    }
+
     fn password_setup(&self) -> spanmq_api::ports::PasswordSetup {
         self.access.password_setup()
     }

@@ -177,11 +177,11 @@ impl Node {
         let https = https::certificate(&config)?;
         let (api, sockets) = bootstrap::until_member(&raft, &config, https.clone()).await?;
         unless_expelled(&raft, async {
-            access.record_jwt_logins(&raft).await;
+            access.record_logins(&raft).await;
             Ok(())
         })
         .await?;
-        unless_expelled(&raft, rule_sets::seed(&raft, &config)).await?;
+        unless_expelled(&raft, retrying(|| rule_sets::seed(&raft, &config))).await?;
         // Edits apply before the links start, so that no message of a withdrawn topic is taken.
         let file_links = FileLinks::new(&config, reload.inputs.file.as_deref());
         unless_expelled(&raft, retrying(|| file_links.apply(&raft))).await?;

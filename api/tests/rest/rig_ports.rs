@@ -142,7 +142,14 @@ impl LinkIn for BrokerPort {
 impl Authenticate for BrokerPort {
     fn authenticate(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
         let principal = credentials.username.unwrap_or_else(|| "anonymous".into());
-        Box::pin(async { Authenticated::Allowed { principal, is_superuser: false, login: None } })
+        Box::pin(async {
+            Authenticated::Allowed {
+                principal,
+                is_superuser: false,
+                login: None,
+                has_unverified_username: false,
+            }
+        })
     }
 
     fn username(&self, principal: &str) -> Option<Arc<str>> {

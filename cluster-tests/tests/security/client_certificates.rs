@@ -11,8 +11,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_tests::client::{Connect, Packet, Version};
-use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually};
+use cluster_tests::client::{Client, Connect, Packet, Version};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually, tools, users};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 
@@ -55,6 +55,10 @@ impl Authority {
     /// Starts a node whose TLS listener requires client certificates. Only the user `allowed` may
     /// use the topic `t`.
     fn node(&self, dir: &Path, name_from: &str, allowed: &str) -> anyhow::Result<Cluster> {
+        Cluster::start_with("certificates", 1, &self.options(dir, name_from, allowed)?)
+    }
+
+    fn options(&self, dir: &Path, name_from: &str, allowed: &str) -> anyhow::Result<NodeOptions> {
         let (certificate, key) = self.issue("broker")?;
         let file = |name: &str| dir.join(name).display().to_string();
         std::fs::write(file("cert.pem"), certificate.pem())?;
@@ -75,8 +79,7 @@ impl Authority {
             file("key.pem"),
             file("ca.pem")
         );
-        let options = NodeOptions { config: Some(config), ..NodeOptions::default() };
-        Cluster::start_with("certificates", 1, &options)
+        Ok(NodeOptions { config: Some(config), ..NodeOptions::default() })
     }
 
     fn dial(&self, address: SocketAddr, name: &str) -> anyhow::Result<Stream> {
@@ -160,6 +163,47 @@ fn certificate_cn_or_dn_can_serve_as_the_username() -> anyhow::Result<()> {
         assert_eq!(connect(&mut other, &Connect::new("d"))?, 0);
         assert_eq!(subscribe(&mut other)?, 0x87);
     }
+    Ok(())
+}
+
+#[test]
+fn certificate_replaces_the_password_of_its_namesake_only_in_an_upgraded_cluster()
+-> anyhow::Result<()> {
+    let (authority, dir) = (Authority::new()?, tempfile::tempdir()?);
+    let options = authority.options(dir.path(), "disabled", "sensor-7")?;
+    let without_password = Connect::new("c").user("sensor-7");
+    let code = |node: &Node, login: &Connect| {
+        connect(&mut authority.dial(node.addresses().mqtt["ssl:certified"], "sensor-7")?, login)
+    };
+    let new = Cluster::start_with("certificates", 1, &options)?;
+    users::import(&new.nodes[0].rest(), &["sensor-7"])?;
+    assert_eq!(code(&new.nodes[0], &without_password)?, 0x86);
+    assert_eq!(code(&new.nodes[0], &Connect::new("c").login("sensor-7", users::PASSWORD))?, 0);
+
+    let Some(release) = tools::released("0.5.0")? else { return Ok(()) };
+    let mut old =
+        Cluster::start_with("upgraded", 1, &NodeOptions { program: Some(release), ..options })?;
+    let node = &mut old.nodes[0];
+    node.stop()?;
+    node.options.program = None;
+    node.start()?;
+    users::import(&node.rest(), &["sensor-7"])?;
+    assert_eq!(code(node, &without_password)?, 0);
+    eventually(LIMIT, || node.rest().get("/alarms")?.expect_text(200, "mqtt.peer_cert_as_login"))?;
+    let config = node.options.config.clone().unwrap_or_default();
+    node.write_config(&(config + "mqtt.peer_cert_as_login = false"))?;
+    assert!(node.reload()?);
+    assert_eq!(code(node, &without_password)?, 0x86);
+    Ok(())
+}
+
+#[test]
+fn anonymous_client_gets_no_rights_by_the_name_of_a_certificate() -> anyhow::Result<()> {
+    let (authority, dir) = (Authority::new()?, tempfile::tempdir()?);
+    let cluster = authority.node(dir.path(), "cn", "sensor-7")?;
+    let login = Connect::new("c").user("sensor-7");
+    let (mut client, _) = Client::connect(cluster.nodes[0].mqtt_port(), &login)?;
+    assert_eq!(client.publish("t", b"", 1)?, 0x87);
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 /** The alarms page: active and past alarms, grouped by cause. */
 import { api } from "../api/endpoints";
 import { t } from "../i18n";
-import { alarmReason, sayAlarm } from "../i18n/reasons";
+import { alarmReason, sayAlarm } from "../i18n/alarms";
 import { causes, type Cause } from "../model/alarms";
 import { reasonTone } from "../model/status";
 import { showDuration } from "../model/units";

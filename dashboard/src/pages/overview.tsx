@@ -4,7 +4,7 @@ import { api } from "../api/endpoints";
 import { sites as sitesApi, SITES_MAX } from "../api/sites";
 import type { NodeInfo, NodeNumbers } from "../api/types";
 import { t, word } from "../i18n";
-import { alarmReason } from "../i18n/reasons";
+import { alarmReason } from "../i18n/alarms";
 import { causes } from "../model/alarms";
 import { countSites, isCounted } from "../model/health";
 import { arrange, troubles } from "../model/link-list";

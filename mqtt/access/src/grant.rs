@@ -1,7 +1,7 @@
 //! What an HTTP response or a token grants one connection: an ACL, attributes and an expiry time.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -109,6 +109,16 @@ impl Grant {
     pub fn with_unverified_username(mut self) -> Self {
         self.source.client_attrs.insert(UNVERIFIED_USERNAME.to_owned(), String::new());
         self
+    }
+
+    /// The grant of a login that has nothing but an unverified username. All such clients share it.
+    pub fn of_unverified_username() -> Arc<Self> {
+        static SHARED: LazyLock<Arc<Grant>> = LazyLock::new(|| {
+            let source =
+                Source { acl_json: None, client_attrs: BTreeMap::new(), expires_at_ms: None };
+            Arc::new(Grant { source, acl: None, has_expired: false }.with_unverified_username())
+        });
+        SHARED.clone()
     }
 
     pub fn has_unverified_username(&self) -> bool {

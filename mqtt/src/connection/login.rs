@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use spanmq_access::Grant;
 use spanmq_access::jwt::Token;
 use spanmq_reason_code::ReasonCode;
 
@@ -85,8 +86,9 @@ async fn authenticate(
                 reason_string: Some(why),
             });
         }
-        Authenticated::Allowed { principal, is_superuser, login } => {
-            (principal, is_superuser, username, None, login)
+        Authenticated::Allowed { principal, is_superuser, login, has_unverified_username } => {
+            let grant = has_unverified_username.then(Grant::of_unverified_username);
+            (principal, is_superuser, username, grant, login)
         }
         Authenticated::Granted { principal, is_superuser, username, grant } => {
             (principal, is_superuser, username, Some(grant), None)
@@ -127,6 +129,6 @@ fn log_unverified(shared: &Shared, client: &Client) {
     tracing::warn!(
         client_id = ?client.client_id, ?username, suppressed,
         "the username is unverified, so it matches no allow rule and fills no mountpoint: it must be \
-         the token's `sub`, or be tied to a claim by `verify_claims`"
+         the name that logs in, such as a token's `sub`, or be tied to a claim by `verify_claims`"
     );
 }

@@ -61,6 +61,8 @@ pub enum Authenticated {
         is_superuser: bool,
         /// Set for a built-in user.
         login: Option<UserLogin>,
+        /// Whether the client has chosen its user name itself, so that it can only take rights away.
+        has_unverified_username: bool,
     },
     /// Refused with this MQTT 5.0 CONNACK code: 0x86, 0x87, 0x8A, 0x88 if the authentication source
     /// fails (A3), or 0x89 if too many logins are queued.
@@ -154,7 +156,8 @@ pub struct Client {
     pub cert_subject: Option<Arc<str>>,
     /// Port of the listener.
     pub listener_port: u16,
-    /// The permissions and attributes granted by an HTTP or JWT login.
+    /// The permissions and attributes granted by an HTTP or JWT login. It also marks an unverified
+    /// user name.
     pub grant: Option<Arc<Grant>>,
     /// Set for a built-in user. Journals do not store it, and a relay sends it separately.
     #[serde(skip)]
@@ -168,13 +171,13 @@ impl Client {
         crate::mountpoint::split(&self.principal).1
     }
 
-    /// Whether the client has logged in with a token that does not prove its user name.
+    /// Whether the client's login does not prove its user name.
     #[must_use]
     pub fn has_unverified_username(&self) -> bool {
         self.grant.as_ref().is_some_and(|grant| grant.has_unverified_username())
     }
 
-    /// The user name, unless the client's token does not prove it.
+    /// The user name, unless the client's login does not prove it.
     #[must_use]
     pub fn verified_username(&self) -> Option<&Arc<str>> {
         self.username.as_ref().filter(|_| !self.has_unverified_username())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use spanmq_access::{Action, ClientInfo, Decision, HashScheme, LoginIdentity, Scratch};
+use spanmq_access::{Action, ClientInfo, Decision, HashScheme, LoginIdentity, Scratch, User};
 use spanmq_api::ports::{
     AccessSetup, AuthServiceView, HashWork, PasswordSetup, PasswordsView, RulesView,
 };
@@ -15,14 +15,14 @@ use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Client, Credent
 use spanmq_mqtt::query::is_link_id;
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
-use spanmq_state::{Revision, deleted_users, lenient_tokens};
+use spanmq_state::{NodeId, Revision, State, deleted_users, leniency};
 use tokio::sync::{Notify, watch};
 
 use super::auth_result::AuthResult;
 use super::bans::{Bans, Who};
 use super::chain::{self, ChainStats, External};
 use super::file_changes::FileChanges;
-use super::logins::{Claim, Logins};
+use super::logins::{Claim, Logins, Replicated};
 use super::passwords::{Busy, Check, Passwords};
 use super::rules::Rules;
 use super::sites;
@@ -153,7 +153,7 @@ impl Access {
     }
 
     /// Whether one of this node's user files lists the user.
-    pub(crate) fn has_file_user(&self, user_id: &str) -> bool {
+    pub fn has_file_user(&self, user_id: &str) -> bool {
         self.file_user_is_superuser(user_id).is_some()
     }
 
@@ -212,14 +212,28 @@ impl Access {
     /// Also returns the Raft index that it has read at. Whatever revokes the user has a later one.
     fn claim(&self, raft: &RaftNode, credentials: &Credentials) -> (Claim, Revision) {
         let state = raft.state();
-        let replicated = |name: &str| spanmq_api::mqtt_user(&state, name);
-        let has_replicated = || spanmq_api::has_mqtt_users(&state);
-        let claim = self.logins.load().claim(credentials, replicated, has_replicated);
-        // The rules of a removed user usually remain, and match its name.
-        let was_removed = |name: &str| deleted_users::is_deleted(&state, name);
-        let is_borrowed =
-            claim.is_anonymous() && credentials.username.as_deref().is_some_and(was_removed);
-        (if is_borrowed { Claim::REFUSED } else { claim }, state.applied())
+        (self.logins.load().claim(credentials, &StateAt(&state, raft.id())), state.applied())
+    }
+}
+
+/// The replicated state, and the node that reads it.
+struct StateAt<'a>(&'a State, NodeId);
+
+impl Replicated for StateAt<'_> {
+    fn user(&self, name: &str) -> Option<User> {
+        spanmq_api::mqtt_user(self.0, name)
+    }
+
+    fn has_users(&self) -> bool {
+        spanmq_api::has_mqtt_users(self.0)
+    }
+
+    fn was_removed(&self, name: &str) -> bool {
+        deleted_users::is_deleted(self.0, name)
+    }
+
+    fn is_lenient(&self, check: leniency::Check) -> bool {
+        leniency::applies(self.0.cluster(), check, self.1)
     }
 }
 
@@ -253,11 +267,11 @@ impl AccessPort {
     }
 
     async fn by_chain(self, logins: Arc<Logins>, credentials: Credentials) -> Authenticated {
-        let position =
-            logins.position(&credentials, |name| spanmq_api::mqtt_user(&self.raft.state(), name));
+        let node = self.raft.id();
+        let position = logins.position(&credentials, &StateAt(&self.raft.state(), node));
         let ahead =
             logins.external.partition_point(|one| position.is_none_or(|at| one.number < at));
-        let is_strict = !lenient_tokens::applies(self.raft.state().cluster(), self.raft.id());
+        let is_strict = !StateAt(&self.raft.state(), node).is_lenient(leniency::Check::Claims);
         match chain::run(&logins.external[..ahead], &credentials, position.is_some(), is_strict)
             .await
         {
@@ -284,7 +298,7 @@ impl AccessPort {
             AuthResult::Unknown(_)
                 if credentials.username.is_none() && credentials.password.is_none() =>
             {
-                logins.without_login()
+                logins.without_login(&credentials, &StateAt(&self.raft.state(), node))
             }
             AuthResult::Unknown(why) => {
                 // Check the password although the user is unknown, so that the refusal takes as

@@ -2,25 +2,39 @@
 //! authentication chain.
 
 mod certificates;
+mod schemes;
 
 use anyhow::Context as _;
 use spanmq_access::{
-    DigestName, HashScheme, ImportKind, MacName, PasswordHash, SaltPosition, SlowHashes, User,
-    UserIdType, UserStore, import_csv, import_json, import_mosquitto,
+    HashScheme, ImportKind, PasswordHash, SlowHashes, User, UserIdType, UserStore, import_csv,
+    import_json, import_mosquitto,
 };
 use spanmq_api::ports::AuthenticatorInfo;
 use spanmq_config::{
-    Authenticator, BootstrapType, Config, HashAlgorithm, HashName, PeerCertAsUsername,
+    Authenticator, BootstrapType, Config, HashAlgorithm, PeerCertAsUsername, TlsVerify,
 };
 use spanmq_mqtt::ports::{Authenticated, Credentials, UserLogin};
 use spanmq_reason_code::ReasonCode;
+use spanmq_state::leniency::Check;
 use spanmq_state::{NodeId, Revision};
 
+use self::schemes::{new_scheme, scheme, scheme_of, slow_decoy};
 use super::chain::{ChainStats, External};
 use super::views;
 
 /// The identity shared by all unauthenticated clients, which cannot be told apart (A6).
 const ANONYMOUS: &str = "anonymous";
+const REFUSED: Authenticated = Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD);
+
+/// What logins need to know of the replicated state.
+pub(crate) trait Replicated {
+    /// A user that was created over REST.
+    fn user(&self, name: &str) -> Option<User>;
+    fn has_users(&self) -> bool;
+    fn was_removed(&self, name: &str) -> bool;
+    /// Whether logins that lack the check's setting skip it, because the cluster was upgraded.
+    fn is_lenient(&self, check: Check) -> bool;
+}
 
 /// The configured authenticators, which decide whether a client may connect.
 #[derive(Default)]
@@ -31,6 +45,10 @@ pub(crate) struct Logins {
     /// password only if it also supplies the username.
     names_need_proof: bool,
     allow_anonymous: bool,
+    /// Whether a listener asks for client certificates, whose names no other client may use.
+    verifies_clients: bool,
+    /// `mqtt.peer_cert_as_login`, if it is set.
+    certificate_is_login: Option<bool>,
     /// The part of a client's certificate that is its username.
     username_from: Option<PeerCertAsUsername>,
     /// The algorithm of the last built-in entry, which the replicated users belong to.
@@ -45,6 +63,9 @@ struct Users {
     /// The position of this user file in the `authentication` list, starting at 1.
     number: usize,
     store: UserStore,
+    is_by_client_id: bool,
+    /// `strict_claims`, if it is set.
+    is_strict: Option<bool>,
     /// A slow dummy hash that is verified after a cheap check fails, to slow down password
     /// guessing. `None` if the file itself has fast hashes, because a thief of the file can guess
     /// offline.
@@ -64,15 +85,6 @@ pub(crate) enum Claim {
     },
 }
 
-impl Claim {
-    pub(crate) const REFUSED: Self =
-        Self::Decided(Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD));
-
-    pub(crate) fn is_anonymous(&self) -> bool {
-        matches!(self, Self::Decided(Authenticated::Allowed { principal, .. }) if &**principal == ANONYMOUS)
-    }
-}
-
 /// The built-in user that a CONNECT names.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Known {
@@ -80,6 +92,7 @@ pub(crate) struct Known {
     pub(crate) password: PasswordHash,
     pub(crate) is_superuser: bool,
     is_in_file: bool,
+    has_unverified_username: bool,
 }
 
 impl Known {
@@ -89,6 +102,7 @@ impl Known {
             principal: format!("user:{}", self.user_id).into(),
             is_superuser: self.is_superuser,
             login: Some(UserLogin { file_of: self.is_in_file.then_some(node), read_at }),
+            has_unverified_username: self.has_unverified_username,
         }
     }
 
@@ -98,6 +112,7 @@ impl Known {
             password: user.password.clone(),
             is_superuser: user.is_superuser,
             is_in_file,
+            has_unverified_username: false,
         }
     }
 }
@@ -107,8 +122,11 @@ impl Logins {
     /// An authenticator or its user file is invalid; the error names the file, the line and the
     /// problem.
     pub(crate) fn load(config: &Config, stats: &ChainStats) -> anyhow::Result<Self> {
+        let mut tls = config.listeners.enabled().filter_map(|listener| listener.tls);
         let mut logins = Self {
             allow_anonymous: config.allow_anonymous || config.dev,
+            verifies_clients: tls.any(|tls| tls.verify == TlsVerify::VerifyPeer),
+            certificate_is_login: config.mqtt.peer_cert_as_login,
             username_from: Some(config.mqtt.peer_cert_as_username),
             view: views::authenticators(config),
             ..Self::default()
@@ -137,7 +155,7 @@ impl Logins {
     pub(crate) fn position(
         &self,
         credentials: &Credentials,
-        replicated: impl FnOnce(&str) -> Option<User>,
+        cluster: &impl Replicated,
     ) -> Option<usize> {
         let username = credentials.username.as_deref();
         let file = self
@@ -145,63 +163,84 @@ impl Logins {
             .iter()
             .find(|users| users.store.find(&credentials.client_id, username).is_some());
         let of_cluster = |_| self.files.last().map_or(0, |users| users.number);
-        file.map(|users| users.number).or_else(|| username.and_then(replicated).map(of_cluster))
+        file.map(|users| users.number).or_else(|| cluster.user(username?).map(of_cluster))
     }
 
-    /// Looks up the credentials among the built-in users. `replicated` finds a user created over
-    /// REST; users from files take precedence. `has_replicated` says whether any REST users exist.
-    pub(crate) fn claim(
-        &self,
-        credentials: &Credentials,
-        replicated: impl FnOnce(&str) -> Option<User>,
-        has_replicated: impl FnOnce() -> bool,
-    ) -> Claim {
-        if credentials.password.is_none()
-            && let Some(answer) = self.by_certificate(credentials)
-        {
-            return Claim::Decided(answer);
-        }
+    /// Looks up the credentials among the built-in users. Users from files take precedence.
+    pub(crate) fn claim(&self, credentials: &Credentials, cluster: &impl Replicated) -> Claim {
+        let Some(password) = &credentials.password else {
+            return Claim::Decided(self.without_password(credentials, cluster));
+        };
         let username = credentials.username.as_deref();
-        if credentials.password.is_none() {
-            // Refuse a passwordless client that sends a built-in user's name, or any username with
-            // `names_need_proof`, because ACL rules match on usernames.
-            let is_borrowed = username.is_some() && self.names_need_proof
-                || self.position(credentials, replicated).is_some();
-            return Claim::Decided(if is_borrowed {
-                Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD)
-            } else {
-                self.without_login()
-            });
-        }
         for users in &self.files {
             if let Some(user) = users.store.find(&credentials.client_id, username) {
-                return Claim::Password {
-                    user: Some(Known::new(user, true)),
-                    decoy: users.decoy.clone(),
-                };
+                let has_unverified_username = !credentials.username_is_proved
+                    && username.is_some_and(|name| name != user.user_id)
+                    && users.is_strict.unwrap_or_else(|| !cluster.is_lenient(Check::Usernames));
+                let user = Some(Known { has_unverified_username, ..Known::new(user, true) });
+                return Claim::Password { user, decoy: users.decoy.clone() };
             }
         }
         let of_cluster = || slow_decoy(&self.algorithm);
-        if let Some(user) = username.and_then(replicated) {
+        if let Some(user) = username.and_then(|name| cluster.user(name)) {
             return Claim::Password {
                 user: Some(Known::new(&user, false)),
                 decoy: Some(of_cluster()),
             };
         }
         if self.files.is_empty() && self.external.is_empty() && self.allow_anonymous {
-            return Claim::Decided(self.without_login());
+            return Claim::Decided(self.without_login(credentials, cluster));
         }
         // Some devices cannot leave out the password. This comes last, because a user may have an
         // empty one.
-        if credentials.password.as_ref().is_some_and(|it| it.is_empty())
+        if password.is_empty()
+            && self.takes_certificate_as_login(credentials, cluster)
             && let Some(answer @ Authenticated::Allowed { .. }) = self.by_certificate(credentials)
         {
             return Claim::Decided(answer);
         }
         let decoy = self.files.iter().find_map(|users| users.decoy.clone());
-        match decoy.or_else(|| has_replicated().then(of_cluster)) {
-            None => Claim::REFUSED,
+        match decoy.or_else(|| cluster.has_users().then(of_cluster)) {
+            None => Claim::Decided(REFUSED),
             decoy => Claim::Password { user: None, decoy },
+        }
+    }
+
+    fn without_password(
+        &self,
+        credentials: &Credentials,
+        cluster: &impl Replicated,
+    ) -> Authenticated {
+        let certified = self.by_certificate(credentials);
+        if let Some(answer) = &certified
+            && self.takes_certificate_as_login(credentials, cluster)
+        {
+            return answer.clone();
+        }
+        // Rules match on usernames, so that of a user needs its password.
+        let is_borrowed = credentials.username.is_some() && self.names_need_proof
+            || self.position(credentials, cluster).is_some();
+        let anonymous =
+            if is_borrowed { REFUSED } else { self.without_login(credentials, cluster) };
+        match (certified, anonymous) {
+            // Where no login is needed, a certificate still keeps others out of its session.
+            (Some(answer), Authenticated::Allowed { .. }) => answer,
+            (Some(_), _) => certificates::needs_password(),
+            (None, anonymous) => anonymous,
+        }
+    }
+
+    /// The settings that decide about a check, each with whether it is set.
+    pub(crate) fn settings(&self, check: Check) -> Vec<(String, bool)> {
+        let of_entry = |number: usize, value: Option<bool>| {
+            (format!("authentication.{number}.strict_claims"), value.is_some())
+        };
+        let of_tokens = |one: &External| Some(of_entry(one.number, one.tokens()?.is_strict));
+        let of_file = |it: &Users| it.is_by_client_id.then(|| of_entry(it.number, it.is_strict));
+        match check {
+            Check::Claims => self.external.iter().filter_map(of_tokens).collect(),
+            Check::Usernames => self.files.iter().filter_map(of_file).collect(),
+            Check::Certificates => Vec::from_iter(self.certificate_setting()),
         }
     }
 
@@ -236,21 +275,31 @@ impl Logins {
         new_scheme(&self.algorithm)
     }
 
-    pub(crate) fn without_login(&self) -> Authenticated {
-        match self.allow_anonymous {
-            true => allowed(ANONYMOUS.to_owned(), false),
-            false => Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
+    /// The result for a client that has not logged in.
+    pub(crate) fn without_login(
+        &self,
+        credentials: &Credentials,
+        cluster: &impl Replicated,
+    ) -> Authenticated {
+        let username = credentials.username.as_deref();
+        // The rules of a removed user usually remain, and match its name.
+        if !self.allow_anonymous || username.is_some_and(|name| cluster.was_removed(name)) {
+            return REFUSED;
         }
+        // Nobody can list the names of certificates, so any username may be one of them.
+        let may_be_certified = self.verifies_clients && username.is_some();
+        allowed(ANONYMOUS.to_owned(), may_be_certified && !credentials.username_is_proved)
     }
 }
 
-fn allowed(principal: String, is_superuser: bool) -> Authenticated {
-    Authenticated::Allowed { principal: principal.into(), is_superuser, login: None }
+fn allowed(principal: String, has_unverified_username: bool) -> Authenticated {
+    let principal = principal.into();
+    Authenticated::Allowed { principal, is_superuser: false, login: None, has_unverified_username }
 }
 
 fn load_users(number: usize, authenticator: &Authenticator) -> anyhow::Result<Users> {
-    let by_client_id = authenticator.user_id_type == spanmq_config::UserIdType::Clientid;
-    let user_id_type = if by_client_id { UserIdType::ClientId } else { UserIdType::Username };
+    let is_by_client_id = authenticator.user_id_type == spanmq_config::UserIdType::Clientid;
+    let user_id_type = if is_by_client_id { UserIdType::ClientId } else { UserIdType::Username };
     let scheme = scheme(authenticator);
     let mut store = UserStore::new(user_id_type);
     if let Some(path) = &authenticator.bootstrap_file {
@@ -281,165 +330,8 @@ fn load_users(number: usize, authenticator: &Authenticator) -> anyhow::Result<Us
             store.iter().map(|user| &user.password).find(|hash| !hash.is_quick()).cloned()
         }
     };
-    Ok(Users { number, store, decoy })
-}
-
-/// Returns the hash scheme for a user file. A plaintext file already reveals its passwords, so a
-/// fast in-memory scheme loses nothing, and avoids computing thousands of slow hashes at startup.
-fn scheme(authenticator: &Authenticator) -> HashScheme {
-    match authenticator.bootstrap_type {
-        BootstrapType::Plain => HashScheme::Plain,
-        _ => scheme_of(&authenticator.password_hash_algorithm),
-    }
-}
-
-/// Returns the scheme for new passwords. The default name describes only imported hashes.
-fn new_scheme(algorithm: &HashAlgorithm) -> HashScheme {
-    algorithm.name.map_or(HashScheme::Argon2id, |_| scheme_of(algorithm).for_new_passwords())
-}
-
-/// Returns a slow dummy hash. It costs as much as a new password's hash if that is slow, so that an
-/// unknown user is refused as late as a wrong password.
-fn slow_decoy(algorithm: &HashAlgorithm) -> PasswordHash {
-    let decoy = new_scheme(algorithm).decoy();
-    if decoy.is_quick() { HashScheme::Argon2id.decoy() } else { decoy }
-}
-
-fn scheme_of(algorithm: &HashAlgorithm) -> HashScheme {
-    let salt_position = match algorithm.salt_position {
-        spanmq_config::SaltPosition::Prefix => SaltPosition::Prefix,
-        spanmq_config::SaltPosition::Suffix => SaltPosition::Suffix,
-        spanmq_config::SaltPosition::Disable => SaltPosition::Disable,
-    };
-    let digest = |name| HashScheme::Digest { name, salt_position };
-    match algorithm.imported() {
-        HashName::Argon2id => HashScheme::Argon2id,
-        HashName::Plain => HashScheme::Plain,
-        HashName::Md5 => digest(DigestName::Md5),
-        HashName::Sha => digest(DigestName::Sha),
-        HashName::Sha256 => digest(DigestName::Sha256),
-        HashName::Sha512 => digest(DigestName::Sha512),
-        HashName::Bcrypt => HashScheme::Bcrypt { salt_rounds: algorithm.salt_rounds },
-        HashName::Pbkdf2 => HashScheme::Pbkdf2 {
-            mac: match algorithm.mac_fun {
-                spanmq_config::MacFun::Md5 => MacName::Md5,
-                spanmq_config::MacFun::Sha => MacName::Sha,
-                spanmq_config::MacFun::Sha224 => MacName::Sha224,
-                spanmq_config::MacFun::Sha256 => MacName::Sha256,
-                spanmq_config::MacFun::Sha384 => MacName::Sha384,
-                spanmq_config::MacFun::Sha512 => MacName::Sha512,
-            },
-            iterations: algorithm.iterations,
-            dk_length: algorithm.dk_length_bytes,
-        },
-    }
+    Ok(Users { number, store, is_by_client_id, is_strict: authenticator.strict_claims, decoy })
 }
 
 #[cfg(test)]
-mod tests {
-    use spanmq_access::Scratch;
-    use spanmq_config::{Inputs, load};
-
-    use super::*;
-
-    fn logins(kind: &str, text: &str) -> Logins {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("users.csv");
-        std::fs::write(&file, text).unwrap();
-        configured(&format!("bootstrap_file = \"{}\", bootstrap_type = {kind}", file.display()))
-    }
-
-    fn configured(entry: &str) -> Logins {
-        let config = format!("authentication = [{{ {entry} }}]");
-        let inputs = Inputs { file: Some("spanmq.conf".into()), ..Inputs::default() };
-        let loaded = load(&inputs, |_| Ok(config.clone())).unwrap();
-        Logins::load(&loaded.config, &ChainStats::default()).unwrap()
-    }
-
-    fn claim(logins: &Logins, user: &str, replicated: Option<User>) -> Claim {
-        let credentials = Credentials {
-            client_id: "c".into(),
-            username: Some(user.into()),
-            username_is_proved: false,
-            password: Some("secret".into()),
-            cert_cn: None,
-            cert_subject: None,
-            peer: None,
-            listener: "tcp:default".into(),
-            version: spanmq_session::ProtocolVersion::V5,
-        };
-        let any = replicated.is_some();
-        let found = |name: &str| replicated.filter(|user| user.user_id == name);
-        logins.claim(&credentials, found, || any)
-    }
-
-    fn is_costly(decoy: Option<PasswordHash>) -> bool {
-        decoy.is_some_and(|decoy| !decoy.is_quick())
-    }
-
-    #[test]
-    fn new_passwords_use_only_a_named_algorithm_that_is_fit_a8() {
-        for (keys, imported, new, of_unknown) in [
-            ("", "sha256", "argon2id", "argon2id"),
-            ("salt_position = suffix", "sha256", "argon2id", "argon2id"),
-            ("name = sha256", "sha256", "sha256", "argon2id"),
-            ("name = sha512, salt_position = suffix", "sha512", "sha512", "argon2id"),
-            ("name = sha256, salt_position = disable", "sha256", "argon2id", "argon2id"),
-            ("name = sha", "sha", "argon2id", "argon2id"),
-            ("name = md5", "md5", "argon2id", "argon2id"),
-            ("name = plain", "sha256", "argon2id", "argon2id"),
-            ("name = bcrypt", "bcrypt", "bcrypt", "bcrypt"),
-            ("name = pbkdf2", "pbkdf2", "pbkdf2", "pbkdf2"),
-            ("name = pbkdf2, mac_fun = md5", "pbkdf2", "argon2id", "argon2id"),
-            ("name = pbkdf2, dk_length = 15", "pbkdf2", "argon2id", "argon2id"),
-        ] {
-            let logins = configured(&format!("password_hash_algorithm {{ {keys} }}"));
-            let schemes = [logins.import_scheme(), logins.new_scheme()];
-            assert_eq!(schemes.map(|it| it.decoy().algorithm()), [imported, new], "{keys}");
-            let Claim::Password { decoy: Some(decoy), .. } = claim(&logins, "nobody", None) else {
-                panic!("no dummy hash with {keys}");
-            };
-            assert_eq!(decoy.algorithm(), of_unknown, "{keys}");
-        }
-    }
-
-    #[test]
-    fn plaintext_user_file_uses_fast_hashes_and_a_slow_dummy_hash_for_failures() {
-        let lines: String = (0..100_000).map(|n| format!("u{n},secret\n")).collect();
-        let logins = logins("plain", &format!("user_id,password\n{lines}"));
-        let Claim::Password { user: Some(user), decoy } = claim(&logins, "u99999", None) else {
-            panic!("not found");
-        };
-        assert!(user.password.is_quick());
-        assert!(user.password.verify(b"secret", &mut Scratch::default()));
-        assert!(is_costly(decoy));
-        let Claim::Password { user: None, decoy } = claim(&logins, "nobody", None) else {
-            panic!("found");
-        };
-        assert!(is_costly(decoy));
-    }
-
-    #[test]
-    fn unknown_user_is_checked_against_a_slow_dummy_hash_if_users_exist() {
-        let nobody = Logins::default();
-        let refused = Claim::Decided(Authenticated::Denied(ReasonCode::BAD_USER_NAME_OR_PASSWORD));
-        assert_eq!(claim(&nobody, "ann", None), refused);
-        let ann = User {
-            user_id: "ann".into(),
-            password: HashScheme::Argon2id.decoy(),
-            is_superuser: false,
-            namespace: None,
-        };
-        for (name, known) in [("ann", true), ("bob", false)] {
-            let Claim::Password { user, decoy } = claim(&nobody, name, Some(ann.clone())) else {
-                panic!("{name} is decided at once");
-            };
-            assert!(user.is_some() == known && is_costly(decoy));
-        }
-        let anybody = Logins { allow_anonymous: true, ..Logins::default() };
-        assert!(matches!(
-            claim(&anybody, "bob", Some(ann)),
-            Claim::Decided(Authenticated::Allowed { .. })
-        ));
-    }
-}
+mod tests;

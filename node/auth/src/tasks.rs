@@ -47,7 +47,7 @@ impl Access {
         let keys = self.clone();
         supervisor.spawn("JWKS", move || keys.clone().refresh_keys());
         let (logins, node) = (self.clone(), raft.clone());
-        supervisor.spawn("JWT logins", move || logins.clone().follow_jwt_logins(node.clone()));
+        supervisor.spawn("lenient logins", move || logins.clone().follow_logins(node.clone()));
         let (bans, node) = (self.bans.clone(), raft.clone());
         supervisor.spawn("bans", move || bans.clone().follow(node.clone()));
         let (bans, node) = (self.bans.clone(), raft.clone());

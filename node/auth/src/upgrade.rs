@@ -1,11 +1,11 @@
-//! Stores whether this node's JWT logins date from before the cluster's upgrade.
-//! `spanmq_state::lenient_tokens` decides.
+//! Stores which of this node's logins date from before the cluster's upgrade. `spanmq_state::leniency`
+//! decides.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_raft::RaftNode;
-use spanmq_state::lenient_tokens::{self, JwtLogins};
+use spanmq_state::leniency::{self, Check, Concerned};
 
 use super::access::Access;
 
@@ -13,24 +13,22 @@ use super::access::Access;
 const PERIOD: Duration = Duration::from_secs(1);
 
 impl Access {
-    /// The keys of the JWT authenticators that accept any username and audience, because the cluster
-    /// was upgraded and they lack `strict_claims`.
+    /// The missing settings whose checks are skipped, because the cluster was upgraded.
     pub fn lenient_since_upgrade(&self, raft: &RaftNode) -> Vec<String> {
-        let applies = lenient_tokens::applies(raft.state().cluster(), raft.id());
-        let logins = self.logins.load();
-        let unset = logins
-            .external
-            .iter()
-            .filter(|one| one.tokens().is_some_and(|it| applies && it.is_strict.is_none()));
-        unset.map(|one| format!("authentication.{}.strict_claims", one.number)).collect()
+        let (logins, state) = (self.logins.load(), raft.state());
+        let is_skipped = |check: &Check| leniency::applies(state.cluster(), *check, raft.id());
+        let settings = Check::ALL.into_iter().filter(is_skipped).flat_map(|it| logins.settings(it));
+        settings.filter(|(_, is_set)| !is_set).map(|(key, _)| key).collect()
     }
 
-    /// Brings this node's mark up to date, and retries until that is stored. Call it before the node
+    /// Brings this node's marks up to date, and retries until that is stored. Call it before the node
     /// serves, because only its first configuration after the upgrade may count.
-    pub async fn record_jwt_logins(&self, raft: &RaftNode) {
+    pub async fn record_logins(&self, raft: &RaftNode) {
+        let update = |check| {
+            leniency::update(raft.state().cluster(), check, raft.id(), self.concerned_by(check))
+        };
         loop {
-            let commands =
-                lenient_tokens::update(raft.state().cluster(), raft.id(), self.jwt_logins());
+            let commands = Vec::from_iter(Check::ALL.into_iter().flat_map(update));
             if commands.is_empty() || raft.propose(commands).await.is_ok() {
                 return;
             }
@@ -38,20 +36,18 @@ impl Access {
         }
     }
 
-    pub(crate) async fn follow_jwt_logins(self: Arc<Self>, raft: RaftNode) {
+    pub(crate) async fn follow_logins(self: Arc<Self>, raft: RaftNode) {
         loop {
             spanmq_supervisor::next_tick(PERIOD).await;
-            self.record_jwt_logins(&raft).await;
+            self.record_logins(&raft).await;
         }
     }
 
-    fn jwt_logins(&self) -> JwtLogins {
-        let logins = self.logins.load();
-        let tokens = logins.external.iter().filter_map(|one| one.tokens());
-        match tokens.map(|it| it.is_strict.is_some()).min() {
-            None => JwtLogins::Absent,
-            Some(true) => JwtLogins::WithSetting,
-            Some(false) => JwtLogins::WithoutSetting,
+    fn concerned_by(&self, check: Check) -> Concerned {
+        match self.logins.load().settings(check).into_iter().map(|(_, is_set)| is_set).min() {
+            None => Concerned::Absent,
+            Some(true) => Concerned::WithSetting,
+            Some(false) => Concerned::WithoutSetting,
         }
     }
 }

@@ -32,13 +32,12 @@ const RELOADABLE: &[&str] = &[
     "mqtt.max_mqueue_len",
     "mqtt.max_packet_size",
     "mqtt.max_topic_levels",
+    "mqtt.peer_cert_as_login",
     "mqtt.peer_cert_as_username",
     "mqtt.server_keepalive",
 ];
 /// The keys that need a restart, although their parent is reloadable.
 const EXCEPTIONS: &[&str] = &["authorization.denied_will", "authorization.deny_action"];
-/// The key of a rule source that is read only at the start.
-const BOOTSTRAP_RULES: (&str, &str) = ("authorization.sources", ".bootstrap_file");
 
 /// Whether a change of the dotted key takes effect only at the next start.
 #[must_use]
@@ -46,8 +45,7 @@ pub fn needs_restart(key: &str) -> bool {
     let covers = |parent: &&str| {
         key.strip_prefix(parent).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
-    let is_bootstrap = key.starts_with(BOOTSTRAP_RULES.0) && key.ends_with(BOOTSTRAP_RULES.1);
-    is_bootstrap || EXCEPTIONS.contains(&key) || !RELOADABLE.iter().any(covers)
+    EXCEPTIONS.contains(&key) || !RELOADABLE.iter().any(covers)
 }
 
 /// The keys that have changed since the start, and that a reload does not apply.

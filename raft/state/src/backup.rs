@@ -56,7 +56,7 @@ pub const SETTINGS: &[(&str, Coverage)] = &[
     ("join.secret.step_done.*", OF_MEMBERS),
     ("banned.added.*", OF_FILES),
     ("rules.added.*", OF_FILES),
-    ("jwt.lenient.*", Coverage::Omitted("a restore must not loosen the checks of logins")),
+    ("lenient.*", Coverage::Omitted("a restore must not loosen the checks of logins")),
     ("homes.balancing", OF_MEMBERS),
     ("homes.copies", OF_MEMBERS),
     ("homes.*.left_on.*", OF_MEMBERS),

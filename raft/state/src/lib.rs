@@ -26,7 +26,7 @@ mod digest;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod joining;
-pub mod lenient_tokens;
+pub mod leniency;
 mod link_files;
 mod links;
 pub mod markers;

@@ -75,6 +75,20 @@ fn check_is_local(shared: &Shared, user_id: &str) -> ApiResult<()> {
     shared.node.get(|state| copies::check_is_local(state, &name, &what))
 }
 
+/// Fails after a change that a user file keeps from taking effect. The change itself is made, so that the
+/// former login does not return when the name leaves the file.
+fn check_took_effect(shared: &Shared, user_id: &str, change: &str) -> ApiResult<()> {
+    if !shared.node.has_file_user(user_id) {
+        return Ok(());
+    }
+    let message = format!(
+        "The cluster's user {user_id:?} is {change}, but that name still logs in by a user file of {}. \
+         Edit the file of each node, and reload them.",
+        shared.node.name()
+    );
+    Err(ApiError::new(409, "CONFLICT", message))
+}
+
 fn get(shared: &Shared, user_id: &str) -> ApiResult<(User, Revision)> {
     let found = shared.node.get(|state| {
         let record = state.access().get(AccessKind::User, &mqtt_name(user_id))?;
@@ -165,6 +179,7 @@ async fn change(
     user.is_superuser = body.0.is_superuser.unwrap_or(user.is_superuser);
     let (name, record) = (mqtt_name(&user.user_id), user.to_record());
     super::put(&*shared.node, AccessKind::User, name, record, Some(revision)).await?;
+    check_took_effect(&shared, &path.1, "changed")?;
     Ok(HttpResponse::Ok().json(view(&user, None)))
 }
 
@@ -176,5 +191,6 @@ async fn remove(
     get(&shared, &path.1)?;
     check_is_local(&shared, &path.1)?;
     super::propose_all(&*shared.node, deleted_users::delete(&path.1)).await?;
+    check_took_effect(&shared, &path.1, "removed")?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -35,6 +35,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "websocket_listener_rejects_origins_that_are_not_allowed",
     ),
     (
+        "mqtt.peer_cert_as_login",
+        "certificate_replaces_the_password_of_its_namesake_only_in_an_upgraded_cluster",
+    ),
+    (
         "mqtt.peer_cert_as_username mqtt.cert_subject_format",
         "certificate_cn_or_dn_can_serve_as_the_username",
     ),

@@ -109,7 +109,11 @@ fn deleted_users_namesakes_in_a_file_or_a_token_keep_their_sessions() -> Result<
         connect(node, &login)?.disconnect()?;
         wait_until_offline(node, name)?;
         add(node, name)?;
-        delete(node, name)?;
+        node.rest().delete(&format!("{USERS}/{name}"))?.expect(if name == "filed" {
+            409
+        } else {
+            204
+        })?;
         assert_eq!(connack(node, &Connect::new(name).login("new", "secret"))?, NOT_AUTHORIZED);
         assert!(Client::connect(node.mqtt_port(), &login)?.1, "{name}");
     }

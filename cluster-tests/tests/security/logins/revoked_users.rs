@@ -163,7 +163,10 @@ fn reload_revokes_the_logins_of_its_own_node_unless_the_file_is_invalid() -> Res
 
     // Neither a namesake in the cluster nor a broken file concerns them.
     users::import(&here.rest(), &["kept"])?;
-    remove(here, "kept")?;
+    let namesake = format!("{USERS}/kept");
+    here.rest().put(&namesake, &json!({ "password": "new" }))?.expect_text(409, "a user file")?;
+    here.rest().delete(&namesake)?.expect_text(409, "a user file")?;
+    here.rest().get(&namesake)?.expect(404)?;
     std::fs::write(&path, "nonsense\n1\n")?;
     assert!(!there.reload()?);
     connections.iter_mut().try_for_each(Client::expect_idle)?;

@@ -16,7 +16,7 @@ use super::jwt::{SECRET, hs256};
 use super::server::{Server, respond};
 use super::{connack, connect, refused, reload, reports, start};
 
-const ALARM: &str = "jwt_claims_unchecked";
+const ALARM: &str = "logins_lenient";
 const DENIED: u8 = 0x87;
 
 /// A JWT authenticator with further settings.
@@ -292,6 +292,36 @@ fn new_cluster_checks_tokens_also_after_the_restore_of_an_old_backup() -> Result
     }
     reports(&new.nodes[0], "/authorization/rules", "restored")?;
     expect(&new.nodes[0], false, false)
+}
+
+#[test]
+fn user_by_client_id_gets_no_rights_by_its_username_unless_the_cluster_was_upgraded() -> Result<()>
+{
+    let etc = Etc::with(&[("users.csv", "user_id,password\ntruck-1,secret\n")])?;
+    let path = etc.path("users.csv");
+    let config =
+        format!("authentication = [{{ user_id_type = clientid, bootstrap_file = {path:?} }}]");
+    let rights = |node: &Node| {
+        set_rules(
+            node,
+            r#"{allow, all, all, ["of/${username}", "id/${clientid}"]}. {deny, all}."#,
+        )?;
+        let mut truck = connect(node, &Connect::new("truck-1").login("office", "secret"))?;
+        anyhow::Ok([may_publish(&mut truck, "of/office")?, may_publish(&mut truck, "id/truck-1")?])
+    };
+    assert_eq!(rights(&start(1, &config)?.nodes[0])?, [false, true]);
+    let Some(mut cluster) = of_release(1, config)? else { return Ok(()) };
+    upgrade(&mut cluster)?;
+    assert_eq!(rights(&cluster.nodes[0])?, [true, true]);
+    reports(&cluster.nodes[0], "/alarms", "authentication.1.strict_claims")
+}
+
+#[test]
+fn import_from_emqx_still_asks_a_certificate_for_its_password() -> Result<()> {
+    let config = tokens("") + "mqtt.peer_cert_as_username = cn";
+    let etc = Etc::with(&[("emqx.conf", &config), ("acl.conf", "{allow, all}.")])?;
+    etc.import("emqx.conf", None, 0)?;
+    etc.assert_settings(&["peer_cert_as_login = false"])
 }
 
 #[test]

@@ -132,6 +132,7 @@ impl Authenticate for Users {
                 "patient" => std::future::pending().await,
                 "nobody" => Authenticated::Denied(0x86.into()),
                 name => Authenticated::Allowed {
+                    has_unverified_username: false,
                     principal: format!("user:{name}").into(),
                     is_superuser: false,
                     login: None,

@@ -5,11 +5,40 @@ use std::sync::Arc;
 use spanmq_config::PeerCertAsUsername;
 use spanmq_mqtt::ports::{Authenticated, Credentials};
 use spanmq_reason_code::ReasonCode;
+use spanmq_state::leniency::Check;
 
-use super::{ANONYMOUS, Logins, allowed};
+use super::{ANONYMOUS, Logins, Replicated, allowed};
+
+/// The refusal of a client that has only a certificate, where that is no login.
+pub(super) fn needs_password() -> Authenticated {
+    let why = "it has a certificate but no password; to let certificates log in, set \
+               mqtt.peer_cert_as_username, and do not set mqtt.peer_cert_as_login to false";
+    Authenticated::DeniedBecause(ReasonCode::BAD_USER_NAME_OR_PASSWORD, why.into())
+}
 
 impl Logins {
-    /// The result for a client without a password. `None` if its certificate does not decide.
+    /// Whether the client's certificate replaces a password.
+    pub(super) fn takes_certificate_as_login(
+        &self,
+        credentials: &Credentials,
+        cluster: &impl Replicated,
+    ) -> bool {
+        self.certificate_is_login.unwrap_or_else(|| {
+            credentials.username_is_proved || cluster.is_lenient(Check::Certificates)
+        })
+    }
+
+    /// The key `mqtt.peer_cert_as_login` and whether it is set, if an upgraded cluster has another
+    /// default for it.
+    pub(super) fn certificate_setting(&self) -> Option<(String, bool)> {
+        let is_concerned = self.verifies_clients
+            && !self.names_need_proof
+            && self.username_from == Some(PeerCertAsUsername::Disabled);
+        is_concerned
+            .then(|| ("mqtt.peer_cert_as_login".into(), self.certificate_is_login.is_some()))
+    }
+
+    /// The login that a certificate gives, if it may replace the password. `None` if it does not decide.
     pub(super) fn by_certificate(&self, credentials: &Credentials) -> Option<Authenticated> {
         const REFUSED: ReasonCode = ReasonCode::BAD_USER_NAME_OR_PASSWORD;
         let Credentials { username, cert_cn, cert_subject, .. } = credentials;
@@ -61,9 +90,8 @@ impl Logins {
 
 #[cfg(test)]
 mod tests {
-    use spanmq_access::{HashScheme, User};
-
     use super::super::Claim;
+    use super::super::tests::Cluster;
     use super::*;
 
     fn logins(from: PeerCertAsUsername) -> Logins {
@@ -85,7 +113,7 @@ mod tests {
     }
 
     fn principal(logins: &Logins, credentials: &Credentials) -> Option<String> {
-        match logins.claim(credentials, |_| None, || true) {
+        match logins.claim(credentials, &Cluster::default()) {
             Claim::Decided(Authenticated::Allowed { principal, .. }) => Some(principal.to_string()),
             _ => None,
         }
@@ -112,12 +140,39 @@ mod tests {
         };
         assert_eq!(principal(&logins, &with("")).unwrap(), "cert:g");
         assert_eq!(principal(&logins, &with("wrong")), None);
-        let user = |name: &str| {
-            let password = HashScheme::Argon2id.decoy();
-            Some(User { user_id: name.into(), password, is_superuser: false, namespace: None })
-        };
-        let claim = logins.claim(&with(""), user, || true);
+        let claim = logins.claim(&with(""), &Cluster::with_user("g"));
         assert!(matches!(claim, Claim::Password { user: Some(_), .. }));
+    }
+
+    #[test]
+    fn certificate_replaces_the_password_only_if_it_supplies_the_username_or_is_told_to() {
+        for (username_is_proved, certificate_is_login, is_upgraded, is_admitted) in [
+            (false, None, false, false),
+            (false, None, true, true),
+            (false, Some(false), true, false),
+            (false, Some(true), false, true),
+            (true, None, false, true),
+            (true, Some(false), false, false),
+        ] {
+            let logins = Logins { certificate_is_login, ..logins(PeerCertAsUsername::Cn) };
+            for password in [None, Some("".into())] {
+                let device =
+                    Credentials { username_is_proved, password, ..device("CN=g", Some("g")) };
+                let claim = logins.claim(&device, &Cluster { user: None, is_upgraded });
+                let is_in = matches!(claim, Claim::Decided(Authenticated::Allowed { .. }));
+                assert_eq!(is_in, is_admitted, "{device:?} {certificate_is_login:?} {is_upgraded}");
+            }
+        }
+    }
+
+    #[test]
+    fn certificate_owns_its_session_among_anonymous_clients_but_is_no_user() {
+        let logins = Logins { allow_anonymous: true, ..logins(PeerCertAsUsername::Disabled) };
+        let named = |name| Credentials { username_is_proved: false, ..device("S", Some(name)) };
+        assert_eq!(principal(&logins, &named("g")).unwrap(), "cert:g");
+        assert_eq!(principal(&logins, &named("removed")), None);
+        let claim = logins.claim(&named("g"), &Cluster::with_user("g"));
+        assert_eq!(claim, Claim::Decided(needs_password()));
     }
 
     #[test]

@@ -145,8 +145,9 @@ settings! {
         /// not its `sub`.
         "verify_claims" => verify_claims: Option<ExpectedClaims> = None,
         /// JWT: give a username rights only if it is the token's `sub` or tied by `verify_claims`, and
-        /// refuse a token with an `aud` unless `verify_claims` has one. If it is not set, it is true,
-        /// except in a cluster that was upgraded with JWT logins. Turn it off to match EMQX.
+        /// refuse a token with an `aud` unless `verify_claims` has one. User file by client ID: give a
+        /// username rights only if it is that ID. If it is not set, it is true, except in a cluster that
+        /// was upgraded with such logins. Turn it off to match EMQX.
         "strict_claims" => strict_claims: Option<bool> = None,
         /// JWT: the claim that holds the client's ACL.
         "acl_claim_name" => acl_claim_name: String = "acl".into(),
@@ -260,8 +261,8 @@ settings! {
         /// Built-in database: the most rules that the API accepts for one user, one client ID or
         /// all clients. A client's rules are tried one by one, so long lists slow its publishes.
         "max_rules" => max_rules: u32 = 100 => 1..=u32::MAX,
-        /// Built-in database: JSON file with rule sets. Those that the cluster lacks are added at
-        /// the first start after each change of the file. Use it to import existing rules.
+        /// Built-in database: JSON file with rule sets, whose edits apply at each start and reload. Use
+        /// it to import existing rules.
         "bootstrap_file" => bootstrap_file: Option<PathBuf> = None,
         /// HTTP: URL of the service. Its path and query may contain placeholders.
         "url" => url: Option<String> = None,

@@ -43,6 +43,10 @@ settings! {
         /// that log in by certificate instead of a password.
         "peer_cert_as_username" => peer_cert_as_username: PeerCertAsUsername =
             PeerCertAsUsername::Disabled,
+        /// Whether a verified certificate logs a client in without a password. If it is not set, that
+        /// needs `peer_cert_as_username`, except in a cluster that was upgraded with such clients. Set
+        /// it to false to require both a certificate and a password, as EMQX does.
+        "peer_cert_as_login" => peer_cert_as_login: Option<bool> = None,
         /// The format of a certificate's subject, for `dn` and `${cert_subject}`: `C=DE, O=Works,
         /// CN=dev1` (`spanmq`), or `CN=dev1,O=Works,C=DE` with the attribute names of `mosquitto`
         /// or `emqx`. Change it to keep the usernames and rules from one of those brokers.

@@ -150,13 +150,13 @@ alarm_kinds! {
         remedy: "The log names the service and the cause. Fix the service, or raise its \
             `request_timeout` or `pool_size`.",
     }
-    JwtClaimsUnchecked = "jwt_claims_unchecked" {
-        meaning: "The cluster had JWT logins when it was upgraded from 0.5.0 or earlier, and an \
-            authenticator of this node lacks `strict_claims`. It therefore trusts any username, and \
-            accepts tokens for any audience.",
-        remedy: "Check that each token's `sub` is its username, or tie them with `verify_claims`. Put \
-            the tokens' `aud` there too. Then set `strict_claims = true` and reload. `false` keeps \
-            the behaviour, and also clears the alarm.",
+    LoginsLenient = "logins_lenient" {
+        meaning: "The cluster was upgraded from 0.5.0 or earlier, and this node still admits clients \
+            as it did then: with any username or audience, or with a certificate instead of a \
+            password. The alarm names the settings that are missing.",
+        remedy: "Prepare the clients as `Upgrading` describes. Then set `strict_claims = true` or \
+            `mqtt.peer_cert_as_login = false`, and reload. The opposite values keep the behaviour, \
+            and also clear the alarm.",
     }
     CrlUnusable = "crl_unusable" {
         meaning: "A certificate revocation list is missing, unreadable, outdated, or ignored because \

@@ -20,11 +20,13 @@ use home::Home;
 /// The setting that remembers that the cluster has had three members.
 const KEEPS_COPIES: &str = "homes.copies";
 
-/// The prefix of each member's mark, which `lenient_tokens` explains, and its value after the upgrade.
-pub(crate) const JWT_MARK: &str = "jwt.lenient.";
-pub(crate) const JWT_PENDING: &str = "\"pending\"";
-/// The first feature level at which JWT logins have `strict_claims`.
-const STRICT_CLAIMS_LEVEL: u32 = 12;
+/// The prefixes of each member's marks, in the order of `leniency::Check`, and their value after the
+/// upgrade.
+pub(crate) const LENIENCY_MARKS: [&str; 3] =
+    ["lenient.claims.", "lenient.usernames.", "lenient.certificates."];
+pub(crate) const LENIENCY_PENDING: &str = "\"pending\"";
+/// The first feature level with the checks of `leniency::Check`.
+const STRICT_LOGINS_LEVEL: u32 = 12;
 
 /// A run-time setting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -220,13 +222,10 @@ impl Cluster {
             return ClusterReply::MemberTooOld { id: old.id, features: old.features };
         }
         // A new cluster comes from level 0.
-        if (1..STRICT_CLAIMS_LEVEL).contains(&self.features) && level >= STRICT_CLAIMS_LEVEL {
-            for id in Vec::from_iter(self.members.keys().copied()) {
-                self.put_setting(
-                    index,
-                    &format!("{JWT_MARK}{id}").into(),
-                    Some(&JWT_PENDING.into()),
-                );
+        if (1..STRICT_LOGINS_LEVEL).contains(&self.features) && level >= STRICT_LOGINS_LEVEL {
+            let marks_of = |id| LENIENCY_MARKS.map(|prefix| format!("{prefix}{id}"));
+            for mark in Vec::from_iter(self.members.keys().flat_map(marks_of)) {
+                self.put_setting(index, &mark.into(), Some(&LENIENCY_PENDING.into()));
             }
         }
         self.features = level;

@@ -235,8 +235,27 @@ fn authentication(draft: &mut Draft, export: Option<&Export>) -> anyhow::Result<
             None => draft.note(Level::Action, "authentication", NO_EXPORT),
         }
     }
-    draft.set("authentication", chain);
+    set_chain(draft, chain);
     Ok(())
+}
+
+const LENIENT_CLIENT_IDS: &str = "users by client ID have `strict_claims = false`, so that, as in EMQX, \
+     each may send any username and gets its rights; set it to true unless rules grant by username";
+
+/// Sets the authenticators, so that they admit the same clients as in EMQX.
+pub(super) fn set_chain(draft: &mut Draft, mut chain: Vec<Value>) {
+    let is_by_client_id =
+        |entry: &Value| entry["user_id_type"] == "clientid" && entry["bootstrap_file"].is_string();
+    for entry in chain.iter_mut().filter(|entry| is_by_client_id(entry)) {
+        entry["strict_claims"] = false.into();
+        draft.note(Level::Action, "authentication", LENIENT_CLIENT_IDS);
+    }
+    // EMQX takes only the name from a certificate, and still asks its authenticators.
+    let name_from = draft.config["mqtt"]["peer_cert_as_username"].as_str();
+    if !chain.is_empty() && name_from.is_some_and(|it| it != "disabled") {
+        draft.set("mqtt.peer_cert_as_login", false);
+    }
+    draft.set("authentication", chain);
 }
 
 fn authorization(draft: &mut Draft, export: Option<&Export>) -> anyhow::Result<()> {

@@ -189,8 +189,8 @@ fn exported(draft: &mut Draft, path: &Path, sources: &mut Vec<Value>) -> anyhow:
             "password_hash_algorithm": { "name": hash, "salt_position": "prefix" },
         })
     });
-    let chain: Value = chain.collect();
-    draft.set("authentication", chain);
+    let chain = chain.collect();
+    super::emqx::set_chain(draft, chain);
     exported_rules(draft, rules, sources)?;
     let bans =
         export["blacklist"].as_array().into_iter().flatten().map(ban).collect::<Option<Vec<_>>>();
