@@ -62,7 +62,7 @@ pub(crate) async fn open(
     identity.read(|identity| check_raft_data(dir, identity, &log))?;
     let snapshots = loaded.dir.clone();
     let (state_machine, replica, views) =
-        StateMachine::new(loaded, payloads.clone(), fatal.clone());
+        StateMachine::new(loaded, log.reader(), payloads.clone(), fatal.clone());
     let log = log.limit_purges_to(state_machine.snapshot());
     let known = Arc::new(KnownMembers::new());
     let lease = Arc::new(HeldLease::default());

@@ -20,6 +20,7 @@ mod view;
 mod writer;
 
 pub(crate) use open::{LogOpenError, LogOptions};
+pub(crate) use reader::{LogReader, is_withheld};
 pub(crate) use store::LogStore;
 pub(crate) use writer::SEGMENT_BYTES_MIN;
 

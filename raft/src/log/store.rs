@@ -73,6 +73,10 @@ impl LogStore {
         Self { snapshot: Some(snapshot), ..self }
     }
 
+    pub(crate) fn reader(&self) -> LogReader {
+        self.reader.clone()
+    }
+
     /// The last entry in the newest snapshot.
     pub(crate) fn snapshot(&self) -> Option<LogId> {
         self.snapshot.as_ref().and_then(|known| reached(&known.borrow()))

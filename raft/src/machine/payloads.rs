@@ -159,9 +159,14 @@ impl PayloadStore {
     /// loading a snapshot takes little memory.
     pub(crate) fn add_and_wait(self: &Arc<Self>, payloads: Vec<MovablePayload>) {
         self.add(payloads);
-        if self.recent.lock().bytes > self.budget_bytes.saturating_add(2 * TRANSACTION_BYTES) {
+        if self.is_behind() {
             self.write_excess();
         }
+    }
+
+    /// Whether the payloads in memory are more than two transactions over their budget.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.recent.lock().bytes > self.budget_bytes.saturating_add(2 * TRANSACTION_BYTES)
     }
 
     /// Runs `job` on the reader thread.
@@ -179,7 +184,7 @@ impl PayloadStore {
 
     /// Moves the oldest payloads to disk until the rest fit the memory budget, and deletes the
     /// payloads on disk that are no longer referenced.
-    fn write_excess(self: &Arc<Self>) {
+    pub(super) fn write_excess(self: &Arc<Self>) {
         loop {
             match self.write_transaction() {
                 Ok(true) => {}

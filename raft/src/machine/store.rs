@@ -19,6 +19,7 @@ use super::payloads::PayloadStore;
 use super::replica::{Changed, Inner, Replica};
 use crate::blocking;
 use crate::fatal::{FatalCause, FatalHook};
+use crate::log::{LogReader, is_withheld};
 use crate::types::{
     Entry, LogId, Snapshot, SnapshotFile, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -107,6 +108,7 @@ pub(crate) struct StateMachine {
     replica: Arc<Replica>,
     /// Writer of the route view. The mutex is never locked; it makes the type `Sync` for openraft.
     view: Mutex<ViewWriter>,
+    log: LogReader,
     dir: SnapshotDir,
     payloads: Arc<PayloadStore>,
     current: Current,
@@ -119,6 +121,7 @@ impl StateMachine {
     /// route view.
     pub(crate) fn new(
         loaded: Loaded,
+        log: LogReader,
         payloads: Arc<PayloadStore>,
         fatal: FatalHook,
     ) -> (Self, Arc<Replica>, ViewReaderFactory) {
@@ -133,6 +136,7 @@ impl StateMachine {
         let machine = Self {
             replica: replica.clone(),
             view: Mutex::new(view),
+            log,
             dir: loaded.dir,
             payloads,
             current: Arc::new(watch::Sender::new(loaded.snapshot)),
@@ -145,6 +149,37 @@ impl StateMachine {
     /// Watches the newest snapshot that is both on disk and reflected in the state.
     pub(crate) fn snapshot(&self) -> watch::Receiver<Option<Snapshot>> {
         self.current.subscribe()
+    }
+
+    /// Returns the whole entry `id`. `ahead` is the rest of the last portion, and `end` limits the next.
+    async fn fetch(
+        &mut self,
+        id: LogId,
+        ahead: &mut std::vec::IntoIter<Entry>,
+        end: u64,
+    ) -> io::Result<Entry> {
+        if let Some(entry) = ahead.find(|entry| entry.log_id == id) {
+            return Ok(entry);
+        }
+        self.store_payloads(id.index).await?;
+        *ahead = self.log.portion(id.index, end).await?.into_iter();
+        // A committed entry is never truncated, and is purged only after it was applied.
+        ahead.next().filter(|entry| entry.log_id == id).ok_or_else(|| {
+            let text = format!("entry {id} is committed, but no longer in the log");
+            self.fatal.stop(&FatalCause::Invariant(text.clone()));
+            io::Error::other(text)
+        })
+    }
+
+    /// Passes new retained payloads to their store. If the log has a backlog from index `next` on,
+    /// waits for that store, because reading the log is faster than writing them.
+    async fn store_payloads(&mut self, next: u64) -> io::Result<()> {
+        self.payloads.add(std::mem::take(&mut self.changes.payloads));
+        if self.payloads.is_behind() && !spanmq_host::is_simulated() && self.log.has_backlog(next) {
+            let payloads = self.payloads.clone();
+            spanmq_host::spawn_blocking(move || payloads.write_excess()).await?;
+        }
+        Ok(())
     }
 
     fn apply_entry(&mut self, entry: Entry) -> io::Result<Applied> {
@@ -198,14 +233,20 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(self.replica.with_inner(|inner| (inner.applied, inner.membership.clone())))
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         // Lets tests pause applying while replication continues, so that this node lags silently.
         blocking::fail_point("raft::apply").await;
         let (mut replies, mut changed) = (Vec::new(), Changed::default());
-        while let Some((entry, responder)) = entries.try_next().await? {
+        let entries: Vec<_> = entries.try_collect().await?;
+        let Some(last) = entries.last().map(|(entry, _)| entry.log_id.index) else { return Ok(()) };
+        let mut ahead = Vec::new().into_iter();
+        for (count, (mut entry, responder)) in (1_u64..).zip(entries) {
+            if is_withheld(&entry) {
+                entry = self.fetch(entry.log_id, &mut ahead, last + 1).await?;
+            }
             changed.configuration |= match &entry.payload {
                 EntryPayload::Normal(batch) => batch.configures(),
                 EntryPayload::Blank | EntryPayload::Membership(_) => true,
@@ -215,21 +256,17 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if self.changes.view.len() >= BUFFERED_CHANGES_MAX {
                 self.publish_view(applied.index);
             }
-            replies.push((applied, responder));
-            if replies.len() % 16 == 0 {
+            replies.extend(responder.map(|responder| (applied, responder)));
+            if count % 16 == 0 {
                 tokio::task::yield_now().await;
             }
         }
-        if let Some((last, _)) = replies.last() {
-            self.publish_view(last.index);
-        }
-        self.payloads.add(std::mem::take(&mut self.changes.payloads));
+        self.publish_view(last);
+        self.store_payloads(last + 1).await?;
         self.replica.published(changed);
         // Reply last, so that a proposer finds its change in every view.
         for (applied, responder) in replies {
-            if let Some(responder) = responder {
-                responder.send(applied);
-            }
+            responder.send(applied);
         }
         Ok(())
     }

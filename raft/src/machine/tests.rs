@@ -3,7 +3,7 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use futures_util::Stream;
+use futures_util::{Stream, TryStreamExt as _};
 use openraft::{
     EntryPayload, RaftLogReader, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::{
     fatal::FatalHook,
-    log::{LogOptions, LogStore},
+    log::{LogOptions, LogStore, is_withheld},
     types::{Entry, Snapshot, SnapshotFile, TypeConfig, log_id},
 };
 
@@ -28,16 +28,21 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     ) -> Result<(TempDir, LogStore, StateMachine), openraft::StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let log = LogStore::open(&dir.path().join("raft"), &LogOptions::default()).unwrap();
-        let machine = machine(dir.path()).0;
+        let machine = start_on(&log, dir.path(), FatalHook::default()).0;
         Ok((dir, log, machine))
     }
 }
 
 /// Starts a state machine whose payload store keeps nothing in memory.
 fn start(dir: &Path, fatal: FatalHook) -> (StateMachine, Arc<Replica>) {
+    let log = LogStore::open(&dir.join("unused log"), &LogOptions::default()).unwrap();
+    start_on(&log, dir, fatal)
+}
+
+fn start_on(log: &LogStore, dir: &Path, fatal: FatalHook) -> (StateMachine, Arc<Replica>) {
     let payloads = PayloadStore::start(dir.join("retained.redb"), 0, fatal.clone()).unwrap();
     let loaded = load_newest(&dir.join("snapshots"), |new| payloads.add_and_wait(new)).unwrap();
-    let (machine, replica, _) = StateMachine::new(loaded, payloads, fatal);
+    let (machine, replica, _) = StateMachine::new(loaded, log.reader(), payloads, fatal);
     (machine, replica)
 }
 
@@ -210,4 +215,36 @@ async fn entry_with_a_newer_version_stops_the_node_without_applying() {
     assert!(machine.apply(stream([entry])).await.is_err());
     assert!(stopped.lock().is_some());
     assert_eq!(*replica.applied().borrow(), 0);
+}
+
+#[tokio::test]
+async fn large_entries_are_read_in_portions_and_all_applied() {
+    let (dir, expected_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let large = |index: u64| {
+        let (key, value) = (format!("key.{index}").into(), Some("x".repeat(700_000).into()));
+        let batch = Batch::from(Command::Cluster(ClusterCommand::PutSetting { key, value }));
+        Entry { log_id: log_id(1, 1, index), payload: EntryPayload::Normal(batch) }
+    };
+    let all: [Entry; 10] = std::array::from_fn(|index| match index {
+        0 | 5 => crate::types::blank_entry(1, 1, index as u64),
+        _ => large(index as u64),
+    });
+    let (mut direct, expected) = machine(expected_dir.path());
+    direct.apply(stream(all.clone())).await.unwrap();
+    let mut log = LogStore::open(&dir.path().join("raft"), &LogOptions::default()).unwrap();
+    log.blocking_append(all.clone()).await.unwrap();
+
+    let at_start = log.try_get_log_entries(..).await.unwrap();
+    let later: Vec<Entry> = log.reader().entries_stream(..).await.try_collect().await.unwrap();
+    for (entries, whole_max) in [(at_start, 3), (later, 0)] {
+        assert_eq!(entries.len(), all.len());
+        assert!(entries.iter().filter(|it| is_withheld(it)).count() >= 8 - whole_max);
+        let dir = tempfile::tempdir().unwrap();
+        let (mut machine, replica) = start_on(&log, dir.path(), FatalHook::default());
+        let entries = futures_util::stream::iter(entries.into_iter().map(|it| Ok((it, None))));
+        machine.apply(entries).await.unwrap();
+        assert_eq!((replica.digest(), replica.next_index()), (expected.digest(), 10));
+    }
+    let replicated = log.limited_get_log_entries(6, 10).await.unwrap();
+    assert!(!replicated.is_empty() && !replicated.iter().any(is_withheld));
 }
