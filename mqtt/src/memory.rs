@@ -1,5 +1,6 @@
 //! The state of the node's memory (L10), and its budgets for queued messages that are also on disk
-//! (decision 51) and for unsent output (decision 74). All homes and workers share them.
+//! (decision 51), for unsent output (decision 74), and for filters and topics (decision 90). All homes
+//! and workers share them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,6 +20,13 @@ const BURSTS_SHARE: u64 = 16;
 pub(crate) const BURST_BYTES: u32 = 4 << 20;
 /// The size of one read above the high-water mark. A read always has at least one message.
 const READ_BYTES_WHILE_HIGH: u64 = 4 << 10;
+/// The subscriptions of one session may take one part in this many of the node's memory.
+const SUBSCRIPTIONS_SHARE: u64 = 8;
+/// The subscriptions of a session may always take this much: about 150 ordinary filters.
+const SUBSCRIPTION_BYTES_MIN: u64 = 64 << 10;
+/// The [`spanmq_topic::excess_bytes`] of all filters may be one part in this many of the node's memory,
+/// and so may those of all retained topics.
+const LONG_TEXT_SHARE: u64 = 32;
 
 /// What the memory monitor has found, and the budgets that follow from the node's limit.
 #[derive(Debug, Clone, Default)]
@@ -39,6 +47,7 @@ struct State {
     kernel: Arc<Budget>,
     /// The room that sockets have reserved for bursts. What they use of it counts in `sockets` too.
     bursts: Arc<Budget>,
+    long_filters: Arc<Budget>,
 }
 
 impl MemoryGauge {
@@ -49,6 +58,7 @@ impl MemoryGauge {
         self.0.loaded.bytes_max.store(bytes / LOADED_SHARE, Relaxed);
         self.0.sockets.bytes_max.store(bytes / SOCKETS_SHARE, Relaxed);
         self.0.bursts.bytes_max.store(bytes / BURSTS_SHARE, Relaxed);
+        self.0.long_filters.bytes_max.store(bytes / LONG_TEXT_SHARE, Relaxed);
     }
 
     /// The memory that the node may use now, if that is known.
@@ -126,6 +136,23 @@ impl MemoryGauge {
     /// The budget for messages that were read back from disk.
     pub(crate) fn loaded(&self) -> &Arc<Budget> {
         &self.0.loaded
+    }
+
+    /// The budget for the excess bytes of long filters.
+    pub(crate) fn long_filters(&self) -> &Arc<Budget> {
+        &self.0.long_filters
+    }
+
+    /// How much memory a session's subscriptions may take together with a new one, which may be long.
+    pub(crate) fn subscription_bytes_max(&self, is_long: bool) -> u64 {
+        let is_scarce = self.is_high() || is_long && self.0.long_filters.is_spent();
+        let share = self.limit().unwrap_or(u64::MAX) / SUBSCRIPTIONS_SHARE;
+        SUBSCRIPTION_BYTES_MIN.max(if is_scarce { 0 } else { share })
+    }
+
+    /// The limit on the excess bytes of all retained topics.
+    pub(crate) fn long_topic_bytes_max(&self) -> u64 {
+        self.limit().unwrap_or(u64::MAX) / LONG_TEXT_SHARE
     }
 
     /// How many bytes of its queue a session may read back at once.

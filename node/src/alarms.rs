@@ -175,7 +175,7 @@ const LIMITS: &[Limit] = &[
     Limit {
         kind: AlarmKind::RetainedFull,
         message: "retained messages are refused: see retainer.max_payload_size and \
-                  retainer.backend",
+                  retainer.backend, or for topics above 1 KiB limits.memory_bytes",
         trigger: Trigger::Hits(|of| of.metrics.retained_refused.get()),
     },
     Limit {

@@ -27,7 +27,7 @@ pub use algebra::{intersect, is_subset, matches};
 pub use charset::{BadText, Charset, check_binary, is_discouraged};
 pub use filter::{BadFilter, TopicFilter, check_filter};
 pub use incremental_map::SteadyMap;
-pub use limits::{OverLimit, TEXT_BYTES_MAX, TopicLimits, check_limits};
+pub use limits::{OverLimit, TEXT_BYTES_MAX, TopicLimits, check_limits, excess_bytes};
 pub use name::{BadTopic, TopicName, check_name};
 pub use names::NameTable;
 pub use scan::any_byte;

@@ -1,5 +1,11 @@
 //! Limits on topics that an operator may tighten (L6).
 
+/// The bytes by which a name or filter of this length is *long*. Ordinary ones have less than 1 KiB,
+/// so a node can limit the sum of these bytes without affecting them.
+pub const fn excess_bytes(length: usize) -> u64 {
+    length.saturating_sub(1 << 10) as u64
+}
+
 /// The longest topic that MQTT allows, as its length field has two bytes.
 pub const TEXT_BYTES_MAX: usize = 65_535;
 

@@ -100,6 +100,11 @@ impl Subscription {
         }
     }
 
+    /// The length of the filter and the group's name together.
+    pub fn text_bytes(&self) -> usize {
+        self.filter().len() + self.group().map_or(0, str::len)
+    }
+
     /// The group of a shared subscription.
     pub fn group(&self) -> Option<&str> {
         match self {

@@ -49,7 +49,7 @@ pub use session::{ImportError, QueuePart, ReplayError, Session, in_flight_messag
 pub use shared::{Redispatch, Share, SharedBalancer, SharedPicker, SharedStrategy};
 pub use subscriptions::{
     MatchedOptions, RetainFlag, RetainHandling, SubscribeError, Subscribed, SubscriptionIds,
-    SubscriptionOptions,
+    SubscriptionOptions, subscription_bytes,
 };
 pub use will::{CloseCause, Will, WillVerdict};
 pub use window::{AckOutcome, PubrecOutcome, WindowLimit};

@@ -9,10 +9,31 @@ use spanmq_topic::{SharedFilter, Subscription};
 
 use crate::{Limits, QoS};
 
+/// Typical memory for a subscription without its text, including its entries in the routing tables.
+const SUBSCRIPTION_BYTES: u64 = 256;
+/// How often a node holds the text of a filter: for the session, the directory and the routes.
+const TEXT_COPIES: u64 = 4;
+/// In the routing tables, each level of a filter with wildcards can take this much. The first
+/// [`SHARED_LEVELS`] are not counted, because filters usually have them in common.
+const LEVEL_BYTES: u64 = 128;
+const SHARED_LEVELS: usize = 16;
+
+/// Estimates the memory that a subscription takes on its session's node.
+#[must_use]
+pub fn subscription_bytes(subscription: &Subscription) -> u64 {
+    let filter = subscription.filter().as_str();
+    let levels = if filter.contains(['+', '#']) { filter.split('/').count() } else { 0 };
+    SUBSCRIPTION_BYTES
+        + TEXT_COPIES * subscription.text_bytes() as u64
+        + LEVEL_BYTES * levels.saturating_sub(SHARED_LEVELS) as u64
+}
+
 /// The subscriptions of one session.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
     by_filter: HashMap<Subscription, SubscriptionOptions>,
+    /// The sum of their [`subscription_bytes`].
+    bytes: u64,
 }
 
 impl Subscriptions {
@@ -32,18 +53,26 @@ impl Subscriptions {
             return Err(SubscribeError::TooMany { max });
         }
         let retain = options.retain_handling;
-        let before = self.by_filter.insert(filter, options);
+        let before = self.restore(filter, options);
         let existed = before.is_some();
         Ok(Subscribed { before, wants_retained: retain.wants(existed, shared) })
     }
 
-    /// Restores a subscription from the journal, without checking the current limits.
-    pub(crate) fn restore(&mut self, filter: Subscription, options: SubscriptionOptions) {
-        self.by_filter.insert(filter, options);
+    /// Stores a subscription without checking the current limits, and returns the replaced options.
+    pub(crate) fn restore(
+        &mut self,
+        filter: Subscription,
+        options: SubscriptionOptions,
+    ) -> Option<SubscriptionOptions> {
+        let bytes = subscription_bytes(&filter);
+        let before = self.by_filter.insert(filter, options);
+        self.bytes += before.map_or(bytes, |_| 0);
+        before
     }
 
     pub(crate) fn remove(&mut self, filter: &Subscription) -> Option<SubscriptionOptions> {
         let removed = self.by_filter.remove(filter);
+        self.bytes -= removed.map_or(0, |_| subscription_bytes(filter));
         if self.by_filter.is_empty() {
             self.by_filter = HashMap::default();
         }
@@ -56,6 +85,10 @@ impl Subscriptions {
 
     pub(crate) fn len(&self) -> usize {
         self.by_filter.len()
+    }
+
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Subscription, &SubscriptionOptions)> {

@@ -50,6 +50,12 @@ pub trait RetainedSource: Send + Sync + 'static {
         None
     }
 
+    /// The [`spanmq_topic::excess_bytes`] of all retained topics, or `None` if `topic` is one of them.
+    /// Waits while the state is being modified.
+    fn long_topic_bytes_without(&self, _topic: &str) -> Option<u64> {
+        None
+    }
+
     fn clock(&self) -> ClockReading {
         ClockReading { now_ms: crate::expiry_clock_ms(), lost_lease_ms: None }
     }

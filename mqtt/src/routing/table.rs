@@ -8,7 +8,7 @@ use spanmq_session::{
     MatchedOptions, Message, QoS, SharedPicker, SharedStrategy, SubscriptionOptions,
 };
 use spanmq_state::subgroup;
-use spanmq_topic::{FilterTable, LastMatch, SharedFilter, Subscription, TopicFilter};
+use spanmq_topic::{FilterTable, LastMatch, SharedFilter, Subscription, TopicFilter, excess_bytes};
 
 use super::group::{Group, Member, whole_group};
 use super::node_routes::{RouteOp, WantedBy};
@@ -49,6 +49,8 @@ pub(crate) struct Table {
     last: LastMatch,
     shared: HashMap<Arc<SharedFilter>, Group>,
     strategy: SharedStrategy,
+    /// The sum of the [`excess_bytes`] of all subscriptions.
+    long_bytes: u64,
 }
 
 /// The result of adding a subscription.
@@ -63,6 +65,10 @@ pub(crate) struct Added {
 impl Table {
     pub(crate) fn new(strategy: SharedStrategy) -> Self {
         Self { strategy, ..Self::default() }
+    }
+
+    pub(crate) const fn long_bytes(&self) -> u64 {
+        self.long_bytes
     }
 
     /// Adds a subscription or replaces its options. `batch` is the number of the batch of route
@@ -97,6 +103,7 @@ impl Table {
             None => {
                 entry.list.push((subscriber.slot, options));
                 entry.transient += usize::from(subscriber.is_transient);
+                self.long_bytes += excess_bytes(filter.len());
             }
         }
         let by = entry.wanted_by();
@@ -129,6 +136,7 @@ impl Table {
         }
         let node = node.filter(|_| self.strategy == SharedStrategy::Local).cloned();
         group.members.push(Member { slot, options, online, is_transient, node });
+        self.long_bytes += excess_bytes(shared.group.len() + shared.filter.len());
         group.batch = batch;
         Added { batch, op: Some(group.changed()) }
     }
@@ -139,13 +147,14 @@ impl Table {
         subscriber: Subscriber<'_>,
         filter: &Subscription,
     ) -> Option<RouteOp> {
-        let slot = subscriber.slot;
+        let (slot, excess) = (subscriber.slot, excess_bytes(filter.text_bytes()));
         match filter {
             Subscription::Plain(filter) => {
                 let entry = self.plain.get_mut(filter)?;
                 let at = entry.list.iter().rposition(|(of, _)| *of == slot)?;
                 let before = entry.wanted_by();
                 entry.list.swap_remove(at);
+                self.long_bytes -= excess;
                 entry.transient -= usize::from(subscriber.is_transient);
                 let by = entry.wanted_by();
                 if entry.list.is_empty() {
@@ -157,6 +166,7 @@ impl Table {
                 let group = self.shared.get_mut(shared)?;
                 let at = group.members.iter().position(|member| member.slot == slot)?;
                 group.members.remove(at);
+                self.long_bytes -= excess;
                 let op = group.changed();
                 if group.members.is_empty() {
                     self.shared.remove(shared);

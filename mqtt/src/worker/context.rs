@@ -30,7 +30,7 @@ use super::v3_refusal::V3Refusal;
 use crate::codec::Encoder;
 use crate::ids::MessageIds;
 use crate::mailbox::Mailbox;
-use crate::memory::MemoryGauge;
+use crate::memory::{Charge, MemoryGauge};
 use crate::ports::{HomeId, Outcome, RoutesReader, Targets};
 use crate::routing::node_routes::{RouteBatch, RouteOp};
 use crate::routing::table::{Subscriber, Table};
@@ -156,6 +156,8 @@ pub(crate) struct HomeCx {
     /// A copy of the current limits, shared by all sessions of this partition.
     pub(crate) limits: Arc<Limits>,
     pub(crate) table: Table,
+    /// The table's part of the budget for long filters.
+    long_filters: Charge,
     /// Which workers have subscribers in this home.
     pub(crate) view: ViewReader,
     /// The route changes of this tick, and the number that their batch will have.
@@ -186,6 +188,7 @@ impl HomeCx {
             is_running: false,
             limits: Arc::new(shared.limits()),
             table: Table::new(worker.shared.config.shared_strategy),
+            long_filters: Charge::new(worker.memory().long_filters()),
             view: shared.routes.reader(),
             route_ops: Vec::new(),
             route_batch: 1,
@@ -214,11 +217,13 @@ impl HomeCx {
     ) -> u64 {
         let added = self.table.add(subscriber, filter, options, is_online, self.route_batch);
         self.route_ops.extend(added.op);
+        self.long_filters.set(self.table.long_bytes());
         added.batch
     }
 
     pub(super) fn remove_route(&mut self, subscriber: Subscriber<'_>, filter: &Subscription) {
         self.route_ops.extend(self.table.remove(subscriber, filter));
+        self.long_filters.set(self.table.long_bytes());
     }
 
     /// Whether the next tick has work here, even if nothing else happens in this partition.

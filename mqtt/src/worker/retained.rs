@@ -9,12 +9,25 @@ use spanmq_session::codec::encode_message;
 use spanmq_session::{Limits, Message, MessageId};
 use spanmq_state::command::{RetainedCommand, RetainedReply};
 use spanmq_state::{Command, Opaque, Reply, Stamp, Timing};
+use spanmq_topic::excess_bytes;
 use spanmq_trace::{Cause, Kind, Step};
 
+use super::shared::Shared;
 use crate::clock::expiry_clock_ms_at;
 use crate::metrics::Metrics;
 use crate::ports::{BUSY, NO_MAJORITY, NOT_RETAINED, Outcome, ProposeError};
 use crate::rules::RetainerRules;
+
+/// Whether a message would add a long topic to those that have used up their share of the
+/// memory. Retained topics never leave it, so a node that they fill would refuse all clients for good.
+pub(super) fn lacks_memory(shared: &Shared, message: &Message) -> bool {
+    let excess = excess_bytes(message.topic.len());
+    let bytes_max = shared.config.connections.memory_is_high.long_topic_bytes_max();
+    let others = || shared.ports.retained.long_topic_bytes_without(&message.topic);
+    excess > 0
+        && !message.payload.is_empty()
+        && others().is_some_and(|bytes| bytes + excess > bytes_max)
+}
 
 /// Builds the Raft command that sets or clears the retained message of a topic.
 ///

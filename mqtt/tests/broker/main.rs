@@ -13,6 +13,7 @@ mod limits;
 mod links;
 mod maintenance;
 mod malformed;
+mod memory;
 mod moving;
 mod mqtt31_and_bridges;
 mod old_queues;

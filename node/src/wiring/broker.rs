@@ -200,6 +200,11 @@ impl RetainedSource for RaftPort {
         self.raft.state().retained().stamp(topic)
     }
 
+    fn long_topic_bytes_without(&self, topic: &str) -> Option<u64> {
+        let state = self.raft.state();
+        state.retained().get(topic).is_none().then(|| state.retained().long_topic_bytes())
+    }
+
     fn clock(&self) -> ClockReading {
         let now_ms = self.raft.date_ms();
         let renewed = (!self.raft.lease_held()).then(|| self.raft.lease().renewed_at()).flatten();

@@ -9,14 +9,18 @@ use crate::inbox::{Inbox, Queued};
 const SAMPLES_MAX: usize = 16;
 /// Typical memory for a message in the store: its queue entry and its part of the store's index.
 const SPILLED_BYTES: usize = 100;
-/// Typical memory for a subscription, including its entries in the routing tables.
-const SUBSCRIPTION_BYTES: usize = 256;
 
 impl Session {
     /// An upper bound for the size of the next queued message.
     #[must_use]
     pub fn next_bytes(&self) -> u64 {
         self.inbox.fronts().map(Queued::size).max().unwrap_or(0)
+    }
+
+    /// Estimates the memory of the session's subscriptions.
+    #[must_use]
+    pub const fn subscription_bytes(&self) -> u64 {
+        self.subscriptions.bytes()
     }
 
     /// Estimates the memory of the session's subscriptions and messages. A message that several
@@ -34,8 +38,7 @@ impl Session {
         let messages =
             (self.inboxes().map(Inbox::bytes).sum::<u64>() + self.window.bytes()) as f64 * share;
         let entries = count * size_of::<Queued>()
-            + self.inboxes().map(Inbox::spilled).sum::<usize>() * SPILLED_BYTES
-            + self.subscriptions.len() * SUBSCRIPTION_BYTES;
-        messages as u64 + entries as u64
+            + self.inboxes().map(Inbox::spilled).sum::<usize>() * SPILLED_BYTES;
+        messages as u64 + entries as u64 + self.subscription_bytes()
     }
 }

@@ -77,3 +77,18 @@ fn in_flight_message_is_still_delivered_after_unsubscribe() {
     rig.reconnect();
     assert_eq!(rig.pumped(), [(1, 1, true)]);
 }
+
+#[test]
+fn memory_estimate_counts_each_filter_once_by_its_length() {
+    let (mut rig, long) = (Rig::clean(), "x".repeat(10_000));
+    let before = rig.session.subscription_bytes();
+    rig.subscribe(&long, SubscriptionOptions::default());
+    let with_long = rig.session.subscription_bytes();
+    assert!(with_long > before + 10_000);
+    rig.subscribe(&long, SubscriptionOptions { qos: QOS1, ..Default::default() });
+    assert_eq!(rig.session.subscription_bytes(), with_long);
+    for _ in 0..2 {
+        rig.session.unsubscribe(&filter(&long), &mut rig.ops);
+        assert_eq!(rig.session.subscription_bytes(), before);
+    }
+}

@@ -1,8 +1,8 @@
 //! Parses and checks the filters of a SUBSCRIBE.
 
 use spanmq_reason_code::ReasonCode;
-use spanmq_session::SubscriptionOptions;
-use spanmq_topic::{Subscription, check_limits};
+use spanmq_session::{SubscriptionOptions, subscription_bytes};
+use spanmq_topic::{Subscription, check_limits, excess_bytes};
 
 use super::denials;
 use crate::ports::Action;
@@ -50,7 +50,16 @@ pub(super) fn check_filter(
     allowed
         .and(may_join.then_some(()).ok_or(ReasonCode::NOT_AUTHORIZED))
         .inspect_err(|_| cx.worker.shared.metrics.subscribes_denied.inc())?;
-    Ok(filter)
+    has_memory_for(cx, &filter).then_some(filter).ok_or(ReasonCode::QUOTA_EXCEEDED)
+}
+
+/// Whether the session's share of the memory has room for a subscription. One that the session has
+/// needs none, so a consumer can always repeat its subscriptions and drain its queue.
+fn has_memory_for(cx: &SlotCx<'_>, filter: &Subscription) -> bool {
+    let (session, is_long) = (&cx.slot.session, excess_bytes(filter.text_bytes()) > 0);
+    let bytes_max = cx.worker.memory().subscription_bytes_max(is_long);
+    session.subscription_bytes() + subscription_bytes(filter) <= bytes_max
+        || session.subscription(filter).is_some()
 }
 
 /// Sets No Local and Retain As Published for an MQTT 3.x client, which cannot request them,

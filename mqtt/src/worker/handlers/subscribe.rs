@@ -295,7 +295,10 @@ fn refusal_text(code: ReasonCode) -> Option<&'static str> {
         ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED => {
             "wildcards are off (mqtt.wildcard_subscription)"
         }
-        ReasonCode::QUOTA_EXCEEDED => "a limit on subscriptions or topic levels is exceeded",
+        ReasonCode::QUOTA_EXCEEDED => {
+            "a limit on subscriptions or topic levels is exceeded, or the session's filters have used \
+             their share of limits.memory_bytes"
+        }
         _ => "the session no longer exists",
     })
 }

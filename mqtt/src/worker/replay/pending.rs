@@ -38,6 +38,8 @@ const RESTARTS_MAX: u8 = 2;
 /// Duplicate replays are removed once a session's pending replays exceed twice its number of
 /// subscriptions plus this number.
 const REPEATS_MAX: usize = 1_024;
+/// They are also removed once the filters of new replays exceed the subscriptions by this many bytes.
+const REPEATED_BYTES_MAX: u64 = 1 << 20;
 /// A disk read for one session's replay stops adding retained payloads once it has this many bytes,
 /// so it exceeds the limit by at most one payload.
 const READ_BYTES: usize = 64 << 10;
@@ -185,6 +187,8 @@ pub(crate) struct Replays {
     disk_reads: DiskReads,
     /// Whether the client's rights may have changed since a replay was added.
     is_doubted: bool,
+    /// The length of the filters that were queued since duplicates were last removed.
+    added_bytes: u64,
 }
 
 impl Replays {
@@ -222,6 +226,7 @@ impl Replays {
         replay.waiting.extend(local.into_iter().map(|it| (it.topic.clone(), it)));
         self.remove_resumed(filter);
         self.queue.push_back(replay);
+        self.added_bytes += filter.len() as u64;
         self.merge(context.session);
     }
 
@@ -283,9 +288,12 @@ impl Replays {
     /// Removes duplicate and unsubscribed replays if there are too many. This bounds the queue of a
     /// client that keeps subscribing without reading.
     fn merge(&mut self, session: &Session) {
-        if self.queue.len() <= 2 * session.subscription_count() + REPEATS_MAX {
+        if self.queue.len() <= 2 * session.subscription_count() + REPEATS_MAX
+            && self.added_bytes <= session.subscription_bytes() + REPEATED_BYTES_MAX
+        {
             return;
         }
+        self.added_bytes = 0;
         let is_wanted = |filter: &TopicFilter| {
             session.subscription(&Subscription::Plain(filter.clone())).is_some()
         };

@@ -32,7 +32,7 @@ use super::shared::Shared;
 use super::source::Source;
 use super::ticket::Matched;
 use super::{disk_space, retained, trace};
-use crate::ports::{BUSY, LinkForward, LinkOut, NO_MAJORITY, NO_SPACE, Outcome};
+use crate::ports::{BUSY, LinkForward, LinkOut, NO_MAJORITY, NO_SPACE, NOT_RETAINED, Outcome};
 
 pub(super) use local_homes::Question;
 pub(super) use to_homes::Waited;
@@ -171,6 +171,11 @@ impl Router {
         let (rules, stamp) = (worker.shared.config.rules.retainer, worker.stamp_of(message, epoch));
         let near = self.local.near(source).and_then(|it| homes.get(it)).map(|it| &*it.cx.shared);
         match retained::command(message, stamp, worker.now, &worker.limits, rules) {
+            Ok(_) if retained::lacks_memory(&worker.shared, message) => {
+                worker.shared.metrics.retained_refused.inc();
+                trace::message(message, Kind::NotRetained, Some(Cause::RetainedFull));
+                worker.tickets.refuse(ticket, NOT_RETAINED)
+            }
             Ok(_) if !disk_space::may_retain(&worker.shared, near, message) => {
                 trace::message(message, Kind::NotRetained, Some(Cause::DiskFull));
                 worker.tickets.refuse(ticket, NO_SPACE)

@@ -282,6 +282,11 @@ impl RetainedSource for RetainedHere {
         self.0.inner.lock().0.retained().stamp(topic)
     }
 
+    fn long_topic_bytes_without(&self, topic: &str) -> Option<u64> {
+        let inner = self.0.inner.lock();
+        inner.0.retained().get(topic).is_none().then(|| inner.0.retained().long_topic_bytes())
+    }
+
     fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage> {
         if self.0.changing.swap(false, std::sync::atomic::Ordering::SeqCst) {
             return None;

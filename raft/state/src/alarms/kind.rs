@@ -135,7 +135,8 @@ alarm_kinds! {
     RetainedFull = "retained_full" {
         meaning: "A retained message was refused, because it is too large or the store is full.",
         remedy: "Delete values with `spanmq retained rm TOPIC`, or raise `retainer.max_payload_size` or \
-            the limits in `retainer.backend`. A message above 8 MiB is never retained.",
+            the limits in `retainer.backend`. A message above 8 MiB is never retained. \
+            Topics above 1 KiB have a share of `limits.memory_bytes`.",
     }
     ControlCharacters = "control_characters" {
         meaning: "Within the last five minutes, a client has sent a control character in a topic or \

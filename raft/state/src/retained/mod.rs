@@ -2,6 +2,7 @@
 
 pub(crate) mod command;
 mod listing;
+mod message;
 mod order;
 mod stamps;
 #[cfg(test)]
@@ -10,7 +11,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use spanmq_topic::{NameTable, TopicName, check_name};
+use spanmq_topic::{NameTable, TopicName, check_name, excess_bytes};
 
 use crate::changes::{Changes, Event, StoredWrite};
 use crate::cluster::command::Limits;
@@ -21,54 +22,10 @@ use crate::shards::{SHARDS, Shards, shard_of};
 use crate::types::{Millis, Opaque, Revision};
 use command::{RetainedCommand, RetainedRef, RetainedReply};
 pub use listing::RetainedSearch;
+pub use message::RetainedMessage;
 pub use order::{AHEAD_MAX_MS, CONCURRENT_MS, Timing};
 use stamps::Tombstones;
 pub use stamps::{Stamp, Writer};
-
-/// The retained message of one topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RetainedMessage {
-    /// The encoded message.
-    pub message: Payload,
-    /// When the message expires, if it does.
-    pub expiry_at_ms: Option<Millis>,
-    /// Raft index of the write.
-    pub revision: Revision,
-    /// The time and origin of the write.
-    pub stamp: Stamp,
-    /// A hash of all fields except `stamp`, cached so that computing the checksum of the replicated
-    /// state never has to read the payload.
-    content_hash: u64,
-}
-
-impl RetainedMessage {
-    /// When the message expires. `shift` gives the time by which the clock has jumped since a date.
-    pub fn ends_ms(&self, shift: fn(Millis) -> Millis) -> Option<Millis> {
-        let written_ms = Some(self.stamp.at_ms).filter(|it| *it > 0);
-        self.expiry_at_ms.map(|at| at.saturating_add(shift(written_ms.unwrap_or(at).min(at))))
-    }
-
-    /// Whether the message has expired, although it may not be removed yet.
-    pub fn has_expired(&self, now_ms: Millis, shift: fn(Millis) -> Millis) -> bool {
-        self.ends_ms(shift).is_some_and(|at| at <= now_ms)
-    }
-
-    pub(crate) fn new(
-        topic: &str,
-        message: Opaque,
-        expiry_at_ms: Option<Millis>,
-        revision: Revision,
-    ) -> Self {
-        let content_hash = EntryHash::new(60)
-            .text(topic)
-            .bytes(&message.0)
-            .u64(revision)
-            .u64(expiry_at_ms.unwrap_or(u64::MAX))
-            .finish();
-        let (message, stamp) = (Payload::movable(message), Stamp::default());
-        Self { message, expiry_at_ms, revision, stamp, content_hash }
-    }
-}
 
 #[derive(Clone, Default)]
 pub(crate) struct RetainedShard {
@@ -95,6 +52,7 @@ pub struct Retained {
     tombstones: Arc<Tombstones>,
     count: u64,
     bytes: u64,
+    long_topic_bytes: u64,
 }
 
 impl Retained {
@@ -114,6 +72,12 @@ impl Retained {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The sum of the [`excess_bytes`] of the topics, which always stay in memory.
+    #[must_use]
+    pub fn long_topic_bytes(&self) -> u64 {
+        self.long_topic_bytes
     }
 
     /// The message of one topic.
@@ -237,6 +201,7 @@ impl Retained {
             Arc::make_mut(&mut self.tombstones).remove(topic);
         }
         self.count += 1;
+        self.long_topic_bytes += excess_bytes(topic.len());
         self.bytes += size(topic, &message);
         let shard = self.shards.of_mut(topic);
         shard.digest = shard.digest.wrapping_add(hash(topic, &message));
@@ -250,6 +215,7 @@ impl Retained {
         }
         shard.digest = shard.digest.wrapping_sub(hash(topic, &old));
         self.count -= 1;
+        self.long_topic_bytes -= excess_bytes(topic.len());
         self.bytes -= size(topic, &old);
         Some(old)
     }
@@ -263,6 +229,7 @@ impl Retained {
         }
         shard.digest = shard.digest.wrapping_sub(hash(topic, &old));
         self.count -= 1;
+        self.long_topic_bytes -= excess_bytes(topic.len());
         self.bytes -= size(topic, &old);
         Some(old)
     }
