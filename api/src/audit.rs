@@ -20,6 +20,8 @@ const RECORDS_MAX: usize = 1_000;
 const UNAUTHENTICATED_RECORDS_MAX: usize = 100;
 /// Maximum size of a request body in an audit record. Longer bodies are omitted.
 const BODY_BYTES_MAX: usize = 16 << 10;
+/// Up to this size, a body may fit once its payload and secrets are redacted.
+const COPIED_BYTES_MAX: usize = 2 << 20;
 /// A JSON field is redacted if its name contains one of these words.
 const SECRET_WORDS: [&str; 7] =
     ["password", "secret", "pwd", "token", "payload", "authorization_code", "code_verifier"];
@@ -102,11 +104,23 @@ impl AuditLog {
 pub(crate) struct AuditBody(pub(crate) Value);
 
 impl AuditBody {
+    /// Like [`Self::of`], but does not copy a body that is far too large to be kept.
+    pub(crate) fn of_sized(body: &Value, bytes: usize, values: usize) -> Self {
+        match bytes > COPIED_BYTES_MAX || values > BODY_BYTES_MAX / 2 {
+            true => Self::too_long(),
+            false => Self::of(body),
+        }
+    }
+
+    fn too_long() -> Self {
+        Self(Value::String("(too long to be kept)".to_owned()))
+    }
+
     pub(crate) fn of(body: &Value) -> Self {
         // Apply the link configuration's redaction first: it knows which HTTP headers are secret.
         let redacted = redacted(&spanmq_link_protocol::config::redact(body));
         if redacted.to_string().len() > BODY_BYTES_MAX {
-            return Self(Value::String("(too long to be kept)".to_owned()));
+            return Self::too_long();
         }
         Self(redacted)
     }

@@ -16,6 +16,7 @@ use spanmq_state::Revision;
 use crate::audit::AuditBody;
 use crate::error::ApiError;
 use crate::faults::faults;
+use crate::shared::Shared;
 
 /// A validated request body. It must be a JSON object, unless `T` is `Value`.
 #[derive(Debug)]
@@ -72,12 +73,46 @@ fn read(request: &HttpRequest, payload: &mut Payload) -> Extracted<Value> {
     let request = request.clone();
     Box::pin(async move {
         let bytes = bytes?.await.map_err(|error| too_large_or_broken(&error))?;
+        let values = count_values(&bytes);
+        check_values(&request, values)?;
         let value: Value = serde_json::from_slice(&bytes).map_err(|error| {
             ApiError::bad_request(format!("The body is not valid JSON: {error}"))
         })?;
-        request.extensions_mut().insert(AuditBody::of(&value));
+        request.extensions_mut().insert(AuditBody::of_sized(&value, bytes.len(), values));
         Ok(value)
     })
+}
+
+/// An upper bound for the number of values in a JSON text, found without allocating.
+pub(crate) fn count_values(json: &[u8]) -> usize {
+    let (mut count, mut is_quoted, mut bytes) = (1, false, json.iter());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_quoted = !is_quoted,
+            b'\\' => _ = bytes.next(),
+            b',' | b'[' | b'{' if !is_quoted => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
+/// Checks that the node has the memory to parse a body. A value of two bytes takes a hundred there.
+///
+/// # Errors
+/// 413 if the body has too many values.
+pub(crate) fn check_values(request: &HttpRequest, values: usize) -> Result<(), ApiError> {
+    match request.app_data::<web::Data<Shared>>().map(|shared| shared.config.body_values_max) {
+        Some(most) if values > most => Err(ApiError::new(
+            413,
+            "PAYLOAD_TOO_LARGE",
+            format!(
+                "The body has about {values} values, and this node's `limits.memory_bytes` allows \
+                 {most} in one request. Send fewer at a time."
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Rejects an array. Derived `Deserialize` implementations would accept one as a struct's fields in
@@ -128,4 +163,15 @@ pub(crate) fn if_match(request: &HttpRequest) -> Result<Option<Revision>, ApiErr
 /// 400 with the path of each invalid field.
 pub(crate) fn checked<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {
     T::deserialize(&value).map_err(|_| ApiError::bad_request(faults::<T>(value).join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_counted_outside_strings_only() {
+        assert_eq!(count_values(br#"{"a": [1, 2, 3], "b": "x"}"#), 6);
+        assert_eq!(count_values(br#"["[1,2,\",3]\\", 4]"#), 3);
+    }
 }

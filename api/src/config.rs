@@ -63,6 +63,8 @@ pub struct ApiConfig {
     pub token_lifetime: Duration,
     /// Maximum size of a request body (A2). Default: 1 MiB.
     pub body_bytes_max: usize,
+    /// Maximum number of values in a request body. Default: 65,536, which suits a node with 64 MB.
+    pub body_values_max: usize,
     /// Whether links are managed only in the configuration file (`cluster.links_source = file`).
     /// The API then refuses link changes with 409. Default: false.
     pub links_from_file: bool,
@@ -99,6 +101,7 @@ impl ApiConfig {
             links_style_emqx: false,
             token_lifetime,
             body_bytes_max: 1 << 20,
+            body_values_max: 1 << 16,
             links_from_file: false,
             https: None,
             dashboard_dir: None,

@@ -7,6 +7,9 @@ use serde_json::json;
 
 use crate::ports::{ClusterChangeError, CommitError, NoQuorum};
 
+/// Maximum size of a message, which may quote the request.
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
+
 /// An error response to the caller.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 #[display("{code}: {message}")]
@@ -23,7 +26,8 @@ pub(crate) type ApiResult<T> = Result<T, ApiError>;
 impl ApiError {
     pub(crate) fn new(status: u16, code: &'static str, message: impl Into<String>) -> Self {
         let retry_after_s = (status == 503).then_some(1);
-        Self { status, code, message: message.into(), retry_after_s }
+        let message = spanmq_text::abridged(message.into(), MESSAGE_BYTES_MAX);
+        Self { status, code, message, retry_after_s }
     }
 
     pub(crate) fn retry_after(mut self, seconds: u64) -> Self {

@@ -10,6 +10,8 @@ use serde_path_to_error::{Path, Segment};
 
 /// Maximum number of validation errors in one response.
 const FAULTS_MAX: usize = 16;
+/// Maximum size of one of them, which may quote a value or a key.
+const FAULT_BYTES_MAX: usize = 2 << 10;
 
 /// The errors from deserializing `value` as a `T`, each with its field path. Empty if `value` is
 /// valid.
@@ -25,7 +27,7 @@ pub(crate) fn faults<T: DeserializeOwned>(mut value: Value) -> Vec<String> {
             if faults.len() == FAULTS_MAX {
                 break;
             }
-            faults.push(fault.message);
+            faults.push(spanmq_text::abridged(fault.message, FAULT_BYTES_MAX));
             // Stop if the error is about the body as a whole: it then has no fields to check.
             if fault.pointer.is_empty() {
                 break;
@@ -197,5 +199,11 @@ mod tests {
         let value: serde_json::Map<_, _> = (0..100).map(|n| (format!("f{n}"), json!(n))).collect();
         assert_eq!(found(value.into()).len(), FAULTS_MAX);
         assert_eq!(found(json!("text")).len(), 1);
+    }
+
+    #[test]
+    fn error_quotes_only_the_ends_of_a_long_value() {
+        let faults = found(json!({ "name": "a", "role": "x".repeat(100_000), "tags": [] }));
+        assert!(faults[0].len() < 2 * FAULT_BYTES_MAX && faults[0].contains("`viewer`"));
     }
 }

@@ -357,7 +357,7 @@ fn response(status: u16, contents: Vec<(&'static str, Content)>) -> Response {
         409 => "The request conflicts with the current state.",
         412 => "The resource was changed concurrently; read it again.",
         413 => {
-            "The body is larger than `dashboard.max_body_size` allows, or a change exceeds 8 MiB."
+            "The body is larger than `dashboard.max_body_size` allows, has more values than the node's memory allows, or a change exceeds 8 MiB."
         }
         415 => "The body is not JSON.",
         429 => "Too many requests or failures; wait as Retry-After says.",

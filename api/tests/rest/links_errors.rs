@@ -245,3 +245,13 @@ fn enabled_link_with_unusable_certificates_is_refused() {
     change.as_object_mut().unwrap().remove("name");
     refused(&http.put(EU, &change), "ssl");
 }
+
+#[test]
+fn huge_wrong_list_gets_a_short_refusal() {
+    let rig = Rig::start();
+    let post = |count: usize| rig.admin().post(LIST, &with("topics", json!(vec![7; count])));
+    let message = post(10_000).refused(400, "BAD_REQUEST").message();
+    assert!(message.len() < 1_000 && message.contains("32 of 9999"), "{message}");
+    let message = post(100_000).refused(413, "PAYLOAD_TOO_LARGE").message();
+    assert!(message.contains("limits.memory_bytes"), "{message}");
+}

@@ -133,6 +133,17 @@ fn line(before: impl Iterator<Item = char>) -> usize {
     line
 }
 
+/// Cuts the middle out of a text that is longer than `bytes_max`. An error that quotes its input says
+/// where at its start, and what is expected at its end.
+pub fn abridged(text: String, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
+        return text;
+    }
+    let start = &text[..text.floor_char_boundary(bytes_max / 2)];
+    let end = &text[text.ceil_char_boundary(text.len() - bytes_max / 2)..];
+    format!("{start}…{end}")
+}
+
 /// Formats an error followed by its chain of causes, separated by colons.
 pub fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| (*cause).source());
@@ -187,5 +198,11 @@ mod tests {
         ] {
             assert_eq!(decode(bytes), Err(expected));
         }
+    }
+
+    #[test]
+    fn long_text_keeps_its_ends_and_whole_characters() {
+        assert_eq!(abridged("short".into(), 5), "short");
+        assert_eq!(abridged("aüüüüz".into(), 4), "a…z");
     }
 }

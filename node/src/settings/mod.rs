@@ -311,7 +311,11 @@ pub(crate) fn api(
 ) -> anyhow::Result<ApiConfig> {
     let dashboard = &config.dashboard;
     let http = &dashboard.listeners.http;
+    let defaults = ApiConfig::new(http.bind.0);
+    // A parsed value and its copies take up to a quarter of this KiB.
+    let values = usize::try_from(crate::watch::memory_limit(config) >> 10).unwrap_or(usize::MAX);
     Ok(ApiConfig {
+        body_values_max: values.max(defaults.body_values_max),
         bind: http.enable.then_some(http.bind.0),
         token_lifetime: dashboard.token_expired_time,
         body_bytes_max: usize::try_from(dashboard.max_body_size.0).unwrap_or(usize::MAX),
@@ -319,7 +323,7 @@ pub(crate) fn api(
         own_secrets: spanmq_config::own_secrets(config),
         https: https::config(config, certificate)?,
         oidc: dashboard.oidc.as_ref().map(oidc::config).transpose()?,
-        ..ApiConfig::new(http.bind.0)
+        ..defaults
     })
 }
 

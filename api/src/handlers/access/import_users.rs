@@ -94,6 +94,7 @@ async fn read(request: &HttpRequest, payload: web::Payload) -> ApiResult<String>
     })?;
     let text = spanmq_text::decode(&file)
         .map_err(|error| ApiError::bad_request(format!("filename: {error}")))?;
+    body::check_values(request, body::count_values(text.as_bytes()).max(text.lines().count()))?;
     if let Some(warning) = user_file_warning(&text) {
         tracing::warn!(warning, "a file of users to import is probably mistaken");
     }

@@ -2,6 +2,29 @@
 
 use serde_json::{Map, Value};
 
+/// Maximum number of entries of a list that an error quotes.
+pub(super) const LISTED_MAX: usize = 32;
+/// Maximum length of a text that an error quotes, in bytes.
+const QUOTED_BYTES_MAX: usize = 1 << 10;
+
+/// The start of a text, for an error.
+pub(super) fn quoted(text: &str) -> String {
+    let start = &text[..text.floor_char_boundary(QUOTED_BYTES_MAX)];
+    [start, if start.len() < text.len() { "…" } else { "" }].concat()
+}
+
+/// A copy of a value with only the start of each text and list.
+fn shortened(value: &Value) -> Value {
+    match value {
+        Value::String(text) => quoted(text).into(),
+        Value::Array(items) => items.iter().take(LISTED_MAX).map(shortened).collect(),
+        Value::Object(fields) => {
+            fields.iter().take(LISTED_MAX).map(|(key, it)| (quoted(key), shortened(it))).collect()
+        }
+        other => other.clone(),
+    }
+}
+
 /// One schema violation: its path and its details, worded as EMQX words them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ValidationError {
@@ -69,7 +92,7 @@ impl ValidationError {
             };
             object.insert("path".into(), join(base, parts).into());
         }
-        object.extend(self.body.clone());
+        object.extend(self.body.iter().map(|(key, value)| (key.clone(), shortened(value))));
         Value::Object(object)
     }
 }

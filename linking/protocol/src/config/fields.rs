@@ -6,6 +6,9 @@ use serde_json::{Map, Value, json};
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;
 
+/// Maximum number of violations that are collected for one link.
+const ERRORS_MAX: usize = 100;
+
 /// A reader for one JSON object of the configuration. Each read registers the field as known;
 /// `report_unknown` reports the remaining ones.
 pub(super) struct Fields<'v, 'e> {
@@ -29,16 +32,22 @@ impl<'v, 'e> Fields<'v, 'e> {
         self.object.get(name).filter(|value| !value.is_null())
     }
 
+    fn record(&mut self, error: ValidationError) {
+        if self.errors.len() < ERRORS_MAX {
+            self.errors.push(error);
+        }
+    }
+
     /// Records a violation at a field.
     pub(super) fn fail(&mut self, name: &'static str, error: ValidationError) {
         let mut path = self.path.clone();
         path.push(name.to_owned());
-        self.errors.push(error.at(&path));
+        self.record(error.at(&path));
     }
 
     /// Records a violation that is shown without a path (C-2).
     pub(super) fn fail_without_path(&mut self, error: ValidationError) {
-        self.errors.push(error);
+        self.record(error);
     }
 
     fn reason<T>(&mut self, name: &'static str, reason: impl Into<Value>) -> Option<T> {
@@ -221,7 +230,7 @@ impl<'v, 'e> Fields<'v, 'e> {
     ) -> Option<T> {
         let path: Vec<_> = self.path.iter().cloned().chain(steps).collect();
         let Value::Object(object) = value else {
-            self.errors.push(ValidationError::reason("bad_value_for_struct").at(&path));
+            self.record(ValidationError::reason("bad_value_for_struct").at(&path));
             return None;
         };
         let mut inner = Fields { object, path, known: Vec::new(), errors: self.errors };
@@ -251,7 +260,7 @@ impl<'v, 'e> Fields<'v, 'e> {
             "unknown": crate::reason::bounded(&unknown.join(",")),
             "unmatched": unmatched.join(","),
         }));
-        self.errors.push(error.at(&self.path));
+        self.record(error.at(&self.path));
     }
 }
 

@@ -6,6 +6,8 @@ use std::fmt;
 
 const MQTT_PORT: u16 = 1883;
 const KAFKA_PORT: u16 = 9092;
+/// Maximum number of addresses in a list. Parsed, each takes twenty times its shortest text.
+const ADDRESSES_MAX: usize = 10_000;
 
 /// The addresses of one link, at least one, in the order given.
 #[derive(derive_more::Debug, Clone, PartialEq, Eq)]
@@ -93,6 +95,9 @@ impl Servers {
             let mut error = ValidationError::advised("unsupported_scheme", advice);
             error.body.insert("value".into(), url::masked(text).into());
             return Err(error);
+        }
+        if text.split(',').count() > ADDRESSES_MAX {
+            return refuse("too_many_addresses");
         }
         let mut scheme = None;
         let mut addresses = Vec::new();

@@ -183,7 +183,8 @@ fn read_alpn(fields: &mut Fields<'_, '_>) -> Vec<String> {
 
 fn read_versions(fields: &mut Fields<'_, '_>) -> Option<Vec<TlsVersion>> {
     let texts = match fields.value("versions")? {
-        Value::String(list) => list.split(',').map(|text| text.trim().to_owned()).collect(),
+        // The rest of an endless list stays one word, which is no version.
+        Value::String(list) => list.splitn(100, ',').map(|text| text.trim().to_owned()).collect(),
         _ => fields.texts("versions")?,
     };
     let versions = texts.iter().map(|text| serde_json::from_value(json!(text)).ok());

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::ValidationError;
+use super::error::{LISTED_MAX, quoted};
 use super::fields::Fields;
 use serde_json::{Map, Value, json};
 use spanmq_topic::{FilterTable, TopicFilter, intersect, intersections, union};
@@ -34,24 +35,27 @@ impl TopicList {
     /// Parses and validates a list of topic filters.
     ///
     /// # Errors
-    /// One error, either `invalid_topics` with all causes or `redundant_topics`, without a path.
+    /// One error, either `invalid_topics` with the causes or `redundant_topics`, without a path.
     pub fn new(texts: &[String]) -> Result<TopicList, ValidationError> {
-        let mut causes = Map::new();
+        let (mut causes, mut invalid) = (Map::new(), 0);
         let mut filters = Vec::with_capacity(texts.len());
         for text in texts {
-            match TopicFilter::new(text.as_str()) {
-                Err(bad) => {
-                    causes.insert(text.clone(), bad.cause().into());
+            let cause = match TopicFilter::new(text.as_str()) {
+                Err(bad) => bad.cause(),
+                Ok(filter) if intersect(&filter, FORBIDDEN).is_some() => "topic_not_allowed",
+                Ok(filter) => {
+                    filters.push(filter);
+                    continue;
                 }
-                Ok(filter) if intersect(&filter, FORBIDDEN).is_some() => {
-                    causes.insert(text.clone(), "topic_not_allowed".into());
-                }
-                Ok(filter) => filters.push(filter),
+            };
+            invalid += 1;
+            if invalid <= LISTED_MAX {
+                causes.insert(quoted(text), cause.into());
             }
         }
-        if !causes.is_empty() {
+        if invalid > 0 {
             let is_shared = causes.values().any(|cause| cause == "share_not_allowed");
-            let mut error = refusal("invalid_topics", causes.into(), texts);
+            let mut error = refusal("invalid_topics", (causes.into(), invalid), texts);
             error
                 .body
                 .extend(is_shared.then(|| ("advice".to_owned(), SHARED_FILTER_ADVICE.into())));
@@ -59,8 +63,8 @@ impl TopicList {
         }
         let redundant = union(&filters).redundant;
         if !redundant.is_empty() {
-            let names = redundant.iter().map(|filter| filter.as_str()).collect::<Vec<_>>();
-            return Err(refusal("redundant_topics", json!(names), texts));
+            let names = redundant.iter().take(LISTED_MAX).map(|filter| quoted(filter)).collect();
+            return Err(refusal("redundant_topics", (names, redundant.len()), texts));
         }
         Ok(Self::of(filters))
     }
@@ -114,9 +118,12 @@ impl TopicList {
     }
 }
 
-fn refusal(reason: &str, topics: Value, given: &[String]) -> ValidationError {
-    ValidationError::new(json!({
-        "reason": { "reason": reason, "topics": topics },
-        "value": given,
-    }))
+/// An error about `count` filters, of which `topics` has the first.
+fn refusal(reason: &str, (topics, count): (Value, usize), given: &[String]) -> ValidationError {
+    let given = Vec::from_iter(given.iter().take(LISTED_MAX).map(|text| quoted(text)));
+    let mut error = json!({ "reason": { "reason": reason, "topics": topics }, "value": given });
+    if count > LISTED_MAX {
+        error["advice"] = format!("Only the first {LISTED_MAX} of {count} are listed.").into();
+    }
+    ValidationError::new(error)
 }

@@ -222,3 +222,19 @@ fn duplicate_link_name_or_server_and_clientid_is_refused() {
     assert_eq!(errors[0].body["reason"]["links"], json!(["l1", "l2"]));
     assert_eq!(check_list(&[link("l1", "a", "x"), link("l2", "a", "y")]), []);
 }
+
+#[test]
+fn errors_quote_only_the_start_of_long_lists_and_texts() {
+    let invalid = Vec::from_iter((0..5_000).map(|number| format!("{number}+")));
+    let error = &violations(json!({ "topics": invalid }))[0];
+    assert_eq!(error["advice"], "Only the first 32 of 5000 are listed.");
+    for fields in [
+        json!({ "topics": invalid }),
+        json!({ "topics": vec!["t"; 5_000] }),
+        json!({ "topics": ["+".repeat(50_000)] }),
+        json!({ "server": "h,".repeat(50_000) + "h" }),
+    ] {
+        let text = Value::from(violations(fields)).to_string();
+        assert!((100..3_000).contains(&text.len()), "{text}");
+    }
+}
