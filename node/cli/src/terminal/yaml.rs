@@ -1,13 +1,76 @@
 //! Converts between JSON values and YAML. Strings and keys are written with the quotes of JSON,
 //! which is valid YAML.
 
+use std::collections::HashMap;
+
 use anyhow::{Context as _, bail, ensure};
 use serde_json::{Number, Value};
+use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::{Scanner, TScalarStyle, Token, TokenType};
 use yaml_rust2::{Yaml, YamlLoader};
 
+/// Maximum nesting depth, with aliases expanded.
+const DEPTH_MAX: usize = 64;
+/// Budget for the copies that anchors and aliases cause. Ten lines that each repeat the one before ten
+/// times would expand to terabytes.
+const COPIED_BYTES_MAX: usize = 64 << 20;
+/// The memory of one value without its text.
+const VALUE_BYTES: usize = 128;
+
+/// The size of a value with its aliases expanded.
+#[derive(Clone, Copy, Default)]
+struct Extent {
+    bytes: usize,
+    depth: usize,
+}
+
+/// Measures what the loader would build, because that recurses and copies without a limit.
+fn check_extent(text: &str) -> anyhow::Result<()> {
+    let (mut parser, mut copied) = (Parser::new_from_str(text), 0);
+    let mut anchors: HashMap<usize, Extent> = HashMap::new();
+    // The lists and maps that have begun, each with its anchor or 0.
+    let mut open: Vec<(usize, Extent)> = Vec::new();
+    loop {
+        let (event, at) = parser.next_token()?;
+        let ended = match event {
+            Event::StreamEnd => return Ok(()),
+            Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
+                open.push((anchor, Extent { bytes: VALUE_BYTES, depth: 1 }));
+                None
+            }
+            Event::SequenceEnd | Event::MappingEnd => open.pop(),
+            Event::Scalar(text, _, anchor, _) => {
+                Some((anchor, Extent { bytes: VALUE_BYTES + text.len(), depth: 0 }))
+            }
+            Event::Alias(anchor) => {
+                let extent = anchors.get(&anchor).copied().unwrap_or_default();
+                copied += extent.bytes;
+                Some((0, extent))
+            }
+            _ => None,
+        };
+        let (anchor, extent) = ended.unwrap_or_default();
+        if anchor > 0 {
+            copied += extent.bytes;
+            anchors.insert(anchor, extent);
+        }
+        if let Some((_, parent)) = open.last_mut() {
+            parent.bytes += extent.bytes;
+            parent.depth = parent.depth.max(extent.depth + 1);
+        }
+        let (line, depth) = (at.line(), open.len() + extent.depth);
+        ensure!(depth <= DEPTH_MAX, "line {line}: values are nested more than {DEPTH_MAX} deep");
+        ensure!(
+            copied <= COPIED_BYTES_MAX,
+            "line {line}: aliases expand to more than {} MB; use fewer aliases inside anchors",
+            COPIED_BYTES_MAX >> 20
+        );
+    }
+}
+
 /// Parses one YAML document.
 pub(crate) fn parse(text: &str) -> anyhow::Result<Value> {
+    check_extent(text)?;
     // Refuse what YAML would silently change, such as the password 007.
     for Token(at, token) in Scanner::new(text.chars()) {
         if let TokenType::Scalar(TScalarStyle::Plain, word) = token
@@ -139,5 +202,24 @@ mod tests {
         let expected =
             "a:\n  b:\n    - 1\n    -\n      c: \"on\"\n  d: []\n\"e f\": \"x:y\"\ng: word\n";
         assert_eq!(render(&value), expected);
+    }
+
+    #[test]
+    fn aliases_work_unless_they_expand_too_much() {
+        assert_eq!(parse("a: &x [1]\nb: *x").unwrap(), json!({ "a": [1], "b": [1] }));
+        let nested = |lines: usize, repeats: usize| {
+            let line =
+                |n: usize| format!("- &a{n} [{}]\n", format!("*a{} ,", n - 1).repeat(repeats));
+            "- &a0 x\n".to_owned() + &String::from_iter((1..lines).map(line))
+        };
+        assert!(parse(&nested(4, 10)).is_ok());
+        for (text, problem) in [
+            (nested(12, 10), "aliases expand"),
+            (nested(100, 1), "nested"),
+            ("- ".repeat(100_000) + "x", "nested"),
+        ] {
+            let error = parse(&text).unwrap_err().to_string();
+            assert!(error.contains(problem), "{error}");
+        }
     }
 }

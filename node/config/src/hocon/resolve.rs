@@ -21,6 +21,8 @@ const DEPTH_MAX: usize = 128;
 /// it, forty lines of `b = ${a}${a}`, `c = ${b}${b}`, … would expand to a terabyte.
 const COST_MAX: usize = 64 << 20;
 const COST_OF_REFERENCE: usize = 512;
+/// The memory of a value that a substitution copies, without its text.
+const COST_OF_COPY: usize = 256;
 
 /// The result of resolving a value. The error is boxed to keep stack frames small, because
 /// resolution recurses deeply.
@@ -34,6 +36,8 @@ struct Resolver<'a> {
     /// Whether a lookup skipped an assignment in `active`, which indicates a circular reference.
     has_cycle: bool,
     depth: usize,
+    /// The number of substitutions that are being expanded.
+    references: usize,
     cost: usize,
 }
 
@@ -42,7 +46,8 @@ struct Resolver<'a> {
 /// # Errors
 /// A substitution is undefined, circular or too large, or values cannot be concatenated.
 pub(super) fn resolve(root: &Slot, env: &[(String, String)]) -> Result<Node, ConfigError> {
-    let mut resolver = Resolver { root, env, active: vec![], has_cycle: false, depth: 0, cost: 0 };
+    let mut resolver =
+        Resolver { root, env, active: vec![], has_cycle: false, depth: 0, references: 0, cost: 0 };
     let node = resolver.value(root, &[]).map_err(|error| *error)?;
     Ok(node.unwrap_or_else(|| Node::empty_map(Origin::Default)))
 }
@@ -65,7 +70,8 @@ impl<'a> Resolver<'a> {
     /// to oldest, and stops at one that replaces all earlier ones.
     fn value(&mut self, slot: &'a Slot, path: &[String]) -> Resolved {
         self.depth += 1;
-        self.spend(0, &slot.origin)?;
+        let is_copy = self.references > 0 && path.is_empty();
+        self.spend(if is_copy { COST_OF_COPY } else { 0 }, &slot.origin)?;
         let active = self.active.iter().rev().find(|(active, _)| std::ptr::eq(*active, slot));
         let visible = active.map_or(slot.layers.len(), |(_, number)| *number);
         self.has_cycle |= active.is_some();
@@ -228,7 +234,10 @@ impl<'a> Resolver<'a> {
         let has_cycle = std::mem::take(&mut self.has_cycle);
         for path in &target.paths {
             let path: Vec<String> = path.segments().iter().chain(below).cloned().collect();
-            if let Some(value) = self.value(self.root, &path)? {
+            self.references += 1;
+            let found = self.value(self.root, &path)?;
+            self.references -= 1;
+            if let Some(value) = found {
                 self.has_cycle |= has_cycle;
                 return Ok(Some(value));
             }

@@ -123,3 +123,10 @@ fn exponential_substitution_growth_is_rejected() {
         );
     }
 }
+
+#[test]
+fn substitutions_that_copy_a_million_small_values_are_rejected() {
+    let text = format!("a = [{}]\nb = [{}]", "1,".repeat(1_000), "${a},".repeat(1_000));
+    let errors = common::errors(&text);
+    assert!(errors.len() == 1 && errors[0].contains("substitutions expand too much"), "{errors:?}");
+}
