@@ -58,6 +58,10 @@ pub(crate) async fn connect_tcp(
             }
             match TcpStream::connect(address).await {
                 Ok(stream) => return Ok(stream),
+                // A refusal counts as proof that the peer is down, so it must not hide an address
+                // at which the peer may be listening.
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && is_cut(&last) => {
+                }
                 Err(error) => last = error,
             }
         }
@@ -69,6 +73,11 @@ pub(crate) async fn connect_tcp(
         .set_nodelay(true)
         .map_err(|source| DialError::Connect { address: address.to_owned(), source })?;
     Ok(stream)
+}
+
+fn is_cut(error: &io::Error) -> bool {
+    use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+    matches!(error.kind(), HostUnreachable | NetworkUnreachable | TimedOut)
 }
 
 /// Connects to `target` for `purpose`. On success, both sides have accepted the handshake.

@@ -132,6 +132,12 @@ impl DialError {
         !self.is_final() && !matches!(self, Self::Refused(_) | Self::RefusedByPeer { .. })
     }
 
+    /// Whether a TCP connection to `port` was refused. On a detour, the error may be about the relay.
+    pub(crate) fn is_closed_port(&self, port: &str) -> bool {
+        matches!(self, Self::Connect { address, source }
+            if address == port && source.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
     /// Whether the peer reports that this node was removed from the cluster.
     pub(crate) fn says_removed(&self) -> bool {
         matches!(self, Self::RefusedByPeer { refused, .. } if refused.meaning == Meaning::Removed)

@@ -47,6 +47,8 @@ pub enum PeerState {
         reason: Arc<str>,
         /// The peer reports that this node was removed from the cluster.
         removed_us: bool,
+        /// See [`PeerState::refused_at`]. Its changes wake no watcher.
+        refused_at: Option<Instant>,
     },
 }
 
@@ -54,6 +56,14 @@ impl PeerState {
     /// Whether requests can be sent.
     pub fn is_up(&self) -> bool {
         matches!(self, Self::Up { .. })
+    }
+
+    /// When the last connection attempt began, if nothing listened on the peer's port.
+    pub fn refused_at(&self) -> Option<Instant> {
+        match self {
+            Self::Down { refused_at, .. } => *refused_at,
+            _ => None,
+        }
     }
 
     /// The address that the peer advertises, while it is connected.
@@ -364,6 +374,7 @@ impl Driver {
             let Some(current) = target.borrow_and_update().clone() else {
                 return self.down("the peer was removed");
             };
+            let dialled_at = Instant::now();
             let dialled = tokio::select! {
                 dialled = self.shared.dial(&current, self.purpose) => dialled,
                 _ = target.changed() => continue,
@@ -393,7 +404,9 @@ impl Driver {
                 }
                 Err(error) => {
                     let reason = chain(&error);
-                    self.down_for(&reason, error.says_removed());
+                    let address = current.rewritten(self.shared.context.dial_map());
+                    let refused_at = error.is_closed_port(address).then_some(dialled_at);
+                    self.down_for(&reason, error.says_removed(), refused_at);
                     log_failure(&current, self.purpose, &reason, &mut last);
                 }
             }
@@ -434,17 +447,20 @@ impl Driver {
     }
 
     fn down(&self, reason: &str) {
-        self.down_for(reason, false);
+        self.down_for(reason, false, None);
     }
 
-    fn down_for(&self, reason: &str, removed_us: bool) {
+    fn down_for(&self, reason: &str, removed_us: bool, refused_at: Option<Instant>) {
         let reason: Arc<str> = reason.into();
         self.stream.send_replace(StreamState::Down(Arc::clone(&reason)));
         if let Some(public) = &self.public {
             public.send_if_modified(|state| match state {
-                PeerState::Down { reason: known, .. } if *known == reason => false,
+                PeerState::Down { reason: known, refused_at: last, .. } if *known == reason => {
+                    *last = refused_at;
+                    false
+                }
                 _ => {
-                    *state = PeerState::Down { reason, removed_us };
+                    *state = PeerState::Down { reason, removed_us, refused_at };
                     true
                 }
             });
