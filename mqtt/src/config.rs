@@ -35,7 +35,7 @@ pub struct BrokerConfig {
     pub client_events: ClientEvents,
     /// Which nodes must see a route before its SUBACK is sent. Default: [`Visibility::Cluster`].
     pub subscribe_visibility: Visibility,
-    /// How a node without a lease handles QoS 1/2 publishes. Default: [`Minority::Available`].
+    /// How a node without a lease handles QoS 1/2 publishes. Default: [`Minority::Auto`].
     pub minority: Minority,
     /// How the broker responds to an unauthorized publish. Default: [`DenyAction::Ignore`].
     pub deny_action: DenyAction,
@@ -58,7 +58,7 @@ impl Default for BrokerConfig {
             sys_interval: Duration::from_secs(60),
             client_events: ClientEvents::default(),
             subscribe_visibility: Visibility::Cluster,
-            minority: Minority::Available,
+            minority: Minority::Auto,
             deny_action: DenyAction::Ignore,
             drops_denied_wills: false,
             shared_strategy: SharedStrategy::RoundRobin,
@@ -78,6 +78,9 @@ pub enum Visibility {
 /// How a node without a quorum handles QoS 1/2 publishes: `cluster.minority` (docs/guarantees.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Minority {
+    /// Like [`Self::Available`] if no majority can be running without this node. Otherwise the node
+    /// waits ten seconds for a lease, and then refuses publishes like [`Self::Strict`].
+    Auto,
     /// After waiting one second for a lease, the node delivers publishes according to the last
     /// known routes.
     Available,

@@ -156,7 +156,7 @@ metrics! {
     authorization_cache_evictions: Counter,
     /// Connections closed because a message was refused, which MQTT 3.1.1 cannot report otherwise.
     closed_untold: Counter,
-    /// Connections closed because the node was cut off (`cluster.disconnect_when_isolated`).
+    /// Connections closed because the node was cut off for `cluster.lost_after`.
     closed_isolated: Counter,
     /// Connections closed because the code that handled them panicked.
     closed_panic: Counter,

@@ -39,6 +39,7 @@ pub(crate) struct ApiPort {
     pub(crate) cluster: Arc<str>,
     pub(crate) file_links: Arc<FileLinks>,
     pub(crate) quorum_loss: QuorumLoss,
+    pub(crate) isolation: Arc<crate::isolation::Verdict>,
     pub(crate) history: Arc<History>,
     pub(crate) health_checks: HealthChecks,
     pub(crate) local_logins: LocalLogins,
@@ -110,7 +111,7 @@ impl Node for ApiPort {
                  admitted"
                     .to_owned(),
             ),
-            false => self.disk.ready(),
+            false => self.disk.ready().and_then(|()| self.isolation.ready()),
         }
     }
 
@@ -147,7 +148,7 @@ impl Node for ApiPort {
             message: format!("{} ({})", health_message(it.kind), it.detail),
             since_ms: it.since_ms,
         });
-        self.disk.alarms().into_iter().chain(health).collect()
+        self.disk.alarms().into_iter().chain(health).chain(self.isolation.alarm()).collect()
     }
 
     fn settings(&self) -> serde_json::Value {

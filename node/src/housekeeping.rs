@@ -36,7 +36,6 @@ pub(crate) fn start(
     config: &Config,
     supervisor: &Supervisor,
 ) {
-    crate::isolation::watch(raft, broker, config, supervisor);
     let clear_interval = config.retainer.msg_clear_interval;
     let retained = raft.clone();
     supervisor.spawn("expiry of retained messages", move || {

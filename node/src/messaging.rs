@@ -13,6 +13,7 @@ use spanmq_transport::{BrokerSlot, HomeRouter, Parts, PeerPort};
 use tokio::runtime::Handle;
 
 use crate::homes::{Homes, Launcher};
+use crate::isolation::{self, Verdict};
 use crate::query_kind::QueryKind;
 use crate::sessions::event_order::EventOrder;
 use crate::sessions::placer::Placer;
@@ -32,6 +33,7 @@ pub(crate) struct Started {
     pub(crate) peers: Arc<PeerPort>,
     /// Holds the traffic of links until it is opened.
     pub(crate) links: Arc<LinkPort>,
+    pub(crate) isolation: Arc<Verdict>,
 }
 
 impl Messaging {
@@ -40,6 +42,7 @@ impl Messaging {
         let broker = BrokerSlot::default();
         old_queues::serve(&raft, &broker);
         countdown::serve(&raft, &broker);
+        isolation::serve(&raft);
         Self { raft, runtime, broker }
     }
 
@@ -62,6 +65,7 @@ impl Messaging {
         let router = HomeRouter::new(raft.clone(), name.clone());
         let peers = self.peers(config, &router, &space)?;
         let last_subscribe = retained_writes::LastSubscribe::default();
+        let isolation = Arc::<Verdict>::default();
         let launcher = Launcher {
             upgrading: migration::Marker::new(&config.node.data_dir),
             peers: peers.clone(),
@@ -74,6 +78,7 @@ impl Messaging {
             access: Arc::new(AccessPort::new(access.clone(), raft.clone())),
             space,
             lost_after: config.cluster.lost_after,
+            isolation: isolation.clone(),
             last_subscribe: last_subscribe.clone(),
             runtime: self.runtime.clone(),
             supervisor: supervisor.clone(),
@@ -83,7 +88,8 @@ impl Messaging {
         self.broker.get_or_init(|| homes.broker.clone());
         retained_writes::follow(raft, &homes.broker, &last_subscribe, &supervisor);
         access.follow(raft, &homes.broker, &supervisor);
-        Ok(Started { homes, peers, links })
+        isolation::watch(&isolation, (raft, &homes.broker), config, &supervisor);
+        Ok(Started { homes, peers, links, isolation })
     }
 
     fn peers(

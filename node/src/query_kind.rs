@@ -43,6 +43,8 @@ pub(crate) enum QueryKind {
     Health = APPLICATION_KINDS + 27,
     /// Asks for the next page of a node's cache of verified passwords.
     VerifiedPasswords = APPLICATION_KINDS + 32,
+    /// Asks whether a member works with another leader than the asking node, as JSON.
+    OtherLeader = APPLICATION_KINDS + 40,
 }
 
 impl From<QueryKind> for u16 {
@@ -73,6 +75,7 @@ mod tests {
             (QueryKind::FormerEvents, 282),
             (QueryKind::Health, 283),
             (QueryKind::VerifiedPasswords, 288),
+            (QueryKind::OtherLeader, 296),
         ];
         for (kind, number) in pinned {
             assert_eq!(u16::from(kind), number, "{kind:?}");

@@ -63,7 +63,7 @@ impl Services {
     ) -> anyhow::Result<Self> {
         let (raft, runtime) = (messaging.raft.clone(), messaging.runtime.clone());
         let (supervisor, slot) = (&Supervisor::new(runtime.clone()), LinkingSlot::default());
-        let Started { homes, peers, links } =
+        let Started { homes, peers, links, isolation } =
             messaging.start(config, &access, space, slot.clone()).await?;
         let broker = homes.broker.clone();
         let linking = start_linking(config, &raft, &homes, runtime, supervisor)?;
@@ -79,6 +79,7 @@ impl Services {
             cluster: config.cluster.name.as_str().into(),
             file_links,
             quorum_loss: QuorumLoss::default(),
+            isolation,
             history: Arc::default(),
             health_checks: Default::default(),
             local_logins: Default::default(),

@@ -88,6 +88,7 @@ pub use types::NodeId;
 pub use upgrade::UpgradeGate;
 
 /// Cluster port types that appear in this crate's API.
+pub use spanmq_membership::{Evidence, Isolation, IsolationWatch, Surroundings};
 pub use spanmq_port::{
     ClusterSecret, Credentials, DialMap, GivenFiles, JoinToken, PeerId, PeerState, PortTuning,
     RequestError, Wire, WireHandler, WireInbound,

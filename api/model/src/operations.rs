@@ -126,6 +126,10 @@ pub struct NodeStatus {
     pub cluster: String,
     /// Whether a majority of the cluster is reachable.
     pub quorum: bool,
+    /// `node_cut_off` if a majority may be running without this node, or `quorum_lost` if the node
+    /// has no quorum and can rule that out. Present while it has the alarm of that name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<String>,
     /// How many more node failures the cluster can tolerate.
     pub failures_tolerated: usize,
     /// The last Raft index that this node has applied.

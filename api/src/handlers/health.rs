@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, web};
 use serde_json::json;
 use spanmq_api_model::{NodeStatus, Readiness, ReadyQuery, StatusQuery};
+use spanmq_state::AlarmKind;
 
 use crate::logins::Caller;
-use crate::ports::ClusterView;
+use crate::ports::{ClusterView, LocalAlarm};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -87,8 +88,7 @@ fn health_check(shared: &Shared, request: &HttpRequest) -> Result<(), String> {
 }
 
 /// Fails if the node has been without a majority for longer than an election takes. Such a node
-/// keeps its clients but refuses new ones, because it cannot claim their sessions, so load
-/// balancers should avoid it.
+/// refuses new clients, because it cannot claim their sessions, so load balancers should avoid it.
 fn accepts_clients(shared: &Shared) -> Result<(), String> {
     let without_quorum = shared.freshness.outage(&*shared.node);
     if without_quorum < ELECTION_GRACE {
@@ -99,7 +99,14 @@ fn accepts_clients(shared: &Shared) -> Result<(), String> {
         false => "no majority of the cluster is reachable",
     };
     let seconds = without_quorum.as_secs();
-    Err(format!("{why} for {seconds} s: new clients are refused, connected ones are served"))
+    let case = isolation(shared).map(|it| format!("; {}", it.message)).unwrap_or_default();
+    Err(format!("{why} for {seconds} s: new clients are refused{case}"))
+}
+
+/// The alarm that says whether a majority may be running without this node.
+fn isolation(shared: &Shared) -> Option<LocalAlarm> {
+    let names = [AlarmKind::NodeCutOff, AlarmKind::QuorumLost].map(AlarmKind::name);
+    shared.node.local_alarms().into_iter().find(|it| names.contains(&it.name))
 }
 
 /// Whether most voters are connected, but have not elected a leader.
@@ -140,6 +147,7 @@ async fn status(
         node: shared.node.name().to_string(),
         cluster: shared.node.cluster_name().to_string(),
         quorum: cluster.quorum,
+        isolation: isolation(&shared).map(|it| it.name.to_owned()),
         failures_tolerated: cluster.failures_tolerated,
         applied: cluster.applied,
         version: env!("CARGO_PKG_VERSION").to_owned(),

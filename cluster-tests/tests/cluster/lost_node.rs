@@ -80,7 +80,8 @@ fn wait_for_puback_code(publisher: &mut Client, topic: &str, code: u8) -> anyhow
 // can make the node announce its routes again.
 #[test]
 fn node_announces_its_routes_again_after_being_unreachable() -> anyhow::Result<()> {
-    let config = Some("cluster.lost_after = 2s\n".to_owned());
+    // The node must keep its client, even if a slow machine delays its next lease.
+    let config = Some("cluster { lost_after = 2s, disconnect_when_isolated = false }".to_owned());
     let options = NodeOptions { config, ..NodeOptions::default() };
     let cluster = Cluster::start_with("away", 3, &options)?;
     let leader = cluster.leader()?;

@@ -41,9 +41,15 @@ fn a_strict_node_without_a_majority_refuses_qos_1() -> anyhow::Result<()> {
     })
 }
 
+// The ports of killed nodes refuse connections.
 #[test]
-fn available_mode_without_a_majority_uses_the_last_known_routes() -> anyhow::Result<()> {
-    let (_cluster, mut subscriber, mut publisher) = alone("available", "available")?;
+fn node_whose_peers_are_down_uses_the_last_known_routes_and_says_so() -> anyhow::Result<()> {
+    let (cluster, mut subscriber, mut publisher) = alone("auto", "auto")?;
+    eventually(SETTLE, || {
+        let status = cluster.nodes[0].rest().get("/status")?.expect(200)?;
+        anyhow::ensure!(status["isolation"] == "quorum_lost", "{status}");
+        Ok(())
+    })?;
     assert_eq!(publisher.publish("t", b"x", 1)?, 0);
     assert_eq!(subscriber.payload()?, b"x");
     Ok(())

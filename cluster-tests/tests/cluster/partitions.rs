@@ -18,6 +18,15 @@ fn start(dir: &std::path::Path) -> Result<(Grid, [usize; 3])> {
     Ok((grid, [0, 1, 2].map(|step| (leader + step) % 3)))
 }
 
+/// Restarts a node with a setting of the section `cluster`.
+fn restart_with(grid: &Grid, place: usize, key: &str, value: &str) -> Result<()> {
+    let mut node = grid.node(place);
+    node.stop()?;
+    node.options.env.push((format!("SPANMQ_CLUSTER__{key}"), value.to_owned()));
+    node.start()?;
+    node.wait_for_copies()
+}
+
 /// Waits until the cluster reports `count` broken paths, and returns the texts of their alarms.
 fn broken_paths(grid: &Grid, asked: usize, count: usize) -> Result<String> {
     eventually(SETTLE, || {
@@ -77,19 +86,45 @@ fn relayed_client_gets_one_answer_for_a_ping_while_its_session_is_cut_off() -> R
     Ok(())
 }
 
+/// Waits until a node reports that it is cut off.
+fn until_cut_off(grid: &Grid, place: usize) -> Result<()> {
+    eventually(SETTLE, || {
+        let status = grid.node(place).rest().get("/status")?.expect(200)?;
+        ensure!(status["isolation"] == "node_cut_off", "{status}");
+        Ok(())
+    })
+}
+
 #[test]
-fn isolated_node_lets_its_persistent_clients_go_if_configured() -> Result<()> {
+fn node_that_is_cut_off_acknowledges_nothing_and_keeps_its_clients_for_now() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (grid, [leader, alone, _]) = start(dir.path())?;
-    {
-        let mut node = grid.node(alone);
-        node.stop()?;
-        for (key, value) in [("DISCONNECT_WHEN_ISOLATED", "true"), ("LOST_AFTER", "2s")] {
-            node.options.env.push((format!("SPANMQ_CLUSTER__{key}"), value.to_owned()));
-        }
-        node.start()?;
-        node.wait_for_copies()?;
-    }
+    restart_with(&grid, alone, "LOST_AFTER", "1h")?;
+    let mut source = Client::simple(grid.mqtt_port(alone), "source")?;
+    let around = |hop| matches!(hop, Hop::Peer { from, to } if from == alone || to == alone);
+    assert_eq!(grid.apply(1, Fault::partition(), around), 4);
+    until_cut_off(&grid, alone)?;
+    let mut reader = eventually(SETTLE, || Client::simple(grid.mqtt_port(leader), "reader"))?;
+    eventually(SETTLE, || reader.subscribe("t", 1))?;
+    assert_eq!(source.publish("t", b"refused", 1)?, 0x83);
+    source.expect_idle()?;
+    grid.lift(1);
+    let code = eventually(SETTLE, || {
+        let code = source.publish("t", b"healed", 1)?;
+        ensure!(code != 0x83);
+        Ok(code)
+    })?;
+    assert_eq!(code, 0);
+    assert_eq!(reader.payload()?, b"healed");
+    Ok(())
+}
+
+// The proxies accept each connection before they reset it, so nothing shows that the others are down.
+#[test]
+fn node_that_is_cut_off_disconnects_all_clients_after_lost_after() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (grid, [leader, alone, _]) = start(dir.path())?;
+    restart_with(&grid, alone, "LOST_AFTER", "2s")?;
     // A clean client makes sure that the node has a home of its own again.
     let mut clean = Client::simple(grid.mqtt_port(alone), "clean")?;
     let connect = Connect::new("device").persistent().will("gone", b"x", 1, false);
@@ -103,7 +138,8 @@ fn isolated_node_lets_its_persistent_clients_go_if_configured() -> Result<()> {
     assert_eq!(source.publish("command", b"stop", 1)?, 0);
 
     assert_eq!(device.expect_close(SETTLE)?, []);
-    clean.expect_idle()?;
+    assert_eq!(clean.expect_close(SETTLE)?, []);
+    until_cut_off(&grid, alone)?;
     let (mut device, is_present) =
         eventually(SETTLE, || Client::connect(grid.mqtt_port(leader), &connect))?;
     assert!(is_present);
@@ -112,6 +148,6 @@ fn isolated_node_lets_its_persistent_clients_go_if_configured() -> Result<()> {
     // A will from the isolated node would arrive after the partition, when it is no longer true.
     assert_eq!(grid.node(alone).metric("spanmq_wills_published_total")?, 0.0);
     let closed = r#"spanmq_connections_closed_total{reason="isolated"}"#;
-    assert_eq!(grid.node(alone).metric(closed)?, 1.0);
+    assert_eq!(grid.node(alone).metric(closed)?, 2.0);
     Ok(())
 }

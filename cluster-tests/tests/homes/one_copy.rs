@@ -188,7 +188,7 @@ fn home_that_no_client_asks_for_waits_for_its_node_and_keeps_its_order() -> anyh
     collect(&cluster.nodes[1], "s", 0..20)
 }
 
-// P1: the node keeps accepting messages for the session while it is cut off.
+// P1: with `cluster.minority = available`, the node keeps accepting messages for the session while it is cut off.
 #[test]
 fn messages_that_a_partitioned_primary_accepted_reach_the_adopted_session() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
@@ -196,6 +196,13 @@ fn messages_that_a_partitioned_primary_accepted_reach_the_adopted_session() -> a
     let grid = Grid::start(&plan, dir.path())?;
     let leads = grid.leader().ok_or_else(|| anyhow::anyhow!("no leader"))?;
     let (alone, other) = ((leads + 1) % 3, (leads + 2) % 3);
+    {
+        let mut node = grid.node(alone);
+        node.stop()?;
+        node.options.env.push(("SPANMQ_CLUSTER__MINORITY".to_owned(), "available".to_owned()));
+        node.start()?;
+        node.wait_for_copies()?;
+    }
     offline_session(&grid.node(alone), "s")?;
     let mut publisher = Client::simple(grid.mqtt_port(alone), "pub")?;
     let around = |way| matches!(way, Hop::Peer { from, to } if from == alone || to == alone);

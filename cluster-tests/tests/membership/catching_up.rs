@@ -98,10 +98,7 @@ fn member_with_an_outdated_or_lost_log_catches_up_by_snapshot() -> anyhow::Resul
 // Scenario R9 of docs/dev/chaos.md.
 #[test]
 fn resumed_old_leader_does_not_answer_from_stale_state() -> anyhow::Result<()> {
-    // Use strict mode, because by default a node without a lease uses stale routes after 1 s.
-    let config = Some("cluster.minority = strict\n".to_owned());
-    let options = NodeOptions { config, ..NodeOptions::default() };
-    let cluster = Cluster::start_with("wakes", 3, &options)?;
+    let cluster = Cluster::start("wakes", 3)?;
     let (leader, [other, third]) = leader_and_others(&cluster)?;
     let mut publisher = Client::simple(cluster.nodes[leader].mqtt_port(), "p")?;
     assert_eq!(publisher.publish("t", b"before", 1)?, 0x10, "no subscribers");

@@ -88,15 +88,15 @@ impl BrokerHandle {
         self.shared().ports.propose.flush_deferred().await;
     }
 
-    /// Disconnects all clients with persistent sessions, because this node is cut off from the
+    /// Disconnects all clients, also those that it relays, because this node is cut off from the
     /// cluster. Returns their number. It sends no DISCONNECT, for the reason given at `Close::moved`.
     pub async fn disconnect_isolated(&self) -> usize {
         let disconnect = |worker: &mut Worker| {
             worker.cx.begin();
-            let keys = worker.homes.connected_persistent();
-            worker.close_all(&keys, Close::reason(CloseReason::Isolated));
+            let (keys, close) = (worker.homes.connected(), Close::reason(CloseReason::Isolated));
+            worker.close_all(&keys, close);
             worker.flush();
-            keys.len()
+            keys.len() + worker.relayed.close(usize::MAX, close)
         };
         self.ask_all(disconnect).await.into_iter().sum()
     }

@@ -174,6 +174,11 @@ pub trait RoutesReader: Send {
     fn is_behind(&self) -> bool {
         false
     }
+
+    /// For a node without a lease, whether a majority may be running without it.
+    fn is_cut_off(&self) -> bool {
+        false
+    }
 }
 
 impl RoutesReader for ViewReader {

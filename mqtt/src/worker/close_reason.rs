@@ -30,7 +30,7 @@ pub(crate) enum CloseReason {
     V3Refusal,
     /// Another node has taken over the client's home.
     Deposed,
-    /// This node is cut off from the cluster (`cluster.disconnect_when_isolated`).
+    /// This node has been cut off from the cluster for `cluster.lost_after`.
     Isolated,
     /// A drain, move, reload or shutdown, after which the client is expected to reconnect.
     Planned,

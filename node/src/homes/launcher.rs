@@ -42,6 +42,7 @@ pub(crate) struct Launcher {
     pub(crate) access: Arc<AccessPort>,
     pub(crate) space: DiskSpace,
     pub(crate) lost_after: Duration,
+    pub(crate) isolation: Arc<crate::isolation::Verdict>,
     pub(crate) last_subscribe: LastSubscribe,
     pub(crate) upgrading: crate::sessions::migration::Marker,
     pub(crate) runtime: Handle,
@@ -158,6 +159,7 @@ impl Launcher {
     fn ports(&self) -> Ports {
         let raft = Arc::new(RaftPort {
             raft: self.raft.clone(),
+            isolation: self.isolation.clone(),
             last_subscribe: self.last_subscribe.clone(),
         });
         let (router, port, placer) = (self.router.clone(), self.peers.clone(), self.placer.clone());

@@ -142,6 +142,7 @@ pub(crate) fn broker(config: &Config) -> anyhow::Result<BrokerConfig> {
             SubscribeVisibility::Local => Visibility::Local,
         },
         minority: match config.cluster.minority {
+            ConfigMinority::Auto => Minority::Auto,
             ConfigMinority::Available => Minority::Available,
             ConfigMinority::Strict => Minority::Strict,
         },

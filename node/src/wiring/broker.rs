@@ -14,11 +14,13 @@ use spanmq_state::{Command, Epoch, Millis, NodeId, Reply, Revision, Stamp};
 use spanmq_topic::{TopicFilter, TopicName};
 
 use super::retained_writes::LastSubscribe;
+use crate::isolation::Verdict;
 use crate::sessions::will_dates;
 
 /// Gives the broker access to the Raft node.
 pub(crate) struct RaftPort {
     pub(crate) raft: RaftNode,
+    pub(crate) isolation: Arc<Verdict>,
     pub(crate) last_subscribe: LastSubscribe,
 }
 
@@ -170,7 +172,12 @@ impl Propose for RaftPort {
 impl Routes for RaftPort {
     fn reader(&self) -> Box<dyn RoutesReader> {
         let (raft, lease) = (self.raft.clone(), self.raft.lease());
-        Box::new(Reader { raft, lease, reader: self.raft.reader() })
+        Box::new(Reader {
+            raft,
+            lease,
+            isolation: self.isolation.clone(),
+            reader: self.raft.reader(),
+        })
     }
 }
 
@@ -178,6 +185,7 @@ impl Routes for RaftPort {
 struct Reader {
     raft: RaftNode,
     lease: Arc<HeldLease>,
+    isolation: Arc<Verdict>,
     reader: ViewReader,
 }
 
@@ -192,6 +200,10 @@ impl RoutesReader for Reader {
 
     fn is_behind(&self) -> bool {
         self.raft.is_behind()
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.isolation.is_cut_off()
     }
 }
 

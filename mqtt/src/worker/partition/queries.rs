@@ -126,9 +126,9 @@ impl Partitions {
         worker.lagging.is_behind(worker.now, |key| self.slot(key), source)
     }
 
-    /// The connected clients with persistent sessions.
-    pub(crate) fn connected_persistent(&self) -> Vec<SlotKey> {
-        self.keys(|it| it.conn.is_some() && it.session.is_persistent())
+    /// The connected clients.
+    pub(crate) fn connected(&self) -> Vec<SlotKey> {
+        self.keys(|it| it.conn.is_some())
     }
 
     /// The connected clients that no other node relays here.

@@ -1,7 +1,7 @@
 //! Holds QoS 1/2 messages back while the node has no lease (docs/guarantees.md), because its routes
-//! may miss a subscription made on another node. They are routed when the lease returns, or handled
-//! after one second as `cluster.minority` specifies. A node that has a majority and merely lags
-//! never routes with its stale view, because it knows that a newer one exists.
+//! may miss a subscription made on another node. They are routed when the lease returns, or after one
+//! second if no newer routes can exist. Otherwise they are refused after ten seconds.
+//! `cluster.minority` overrides that, except on a node that knows that it lags.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use spanmq_session::Message;
 
 use super::{Admission, Router};
 use crate::config::Minority;
-use crate::ports::{NO_MAJORITY, Outcome};
+use crate::ports::{NO_MAJORITY, Outcome, RoutesReader};
 use crate::worker::context::WorkerCx;
 use crate::worker::partition::Partitions;
 use crate::worker::source::Source;
@@ -20,9 +20,9 @@ use crate::worker::ticket::HOME_LEFT;
 
 /// How long a message waits for the lease.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// How long a publish waits for the lease if this node knows that its view of routes is stale.
+/// How long a publish waits for the lease if this node's view of routes may be stale.
 /// After that, the publish is refused.
-const WAIT_BEHIND_MAX: Duration = Duration::from_secs(10);
+const WAIT_STALE_MAX: Duration = Duration::from_secs(10);
 
 /// The messages of one worker that wait for the lease.
 #[derive(Default)]
@@ -48,13 +48,42 @@ enum Next {
     Refuse,
 }
 
-fn next(waited: Duration, has_lease: bool, is_behind: bool, minority: Minority) -> Next {
-    match minority {
-        _ if has_lease => Next::Route,
-        _ if waited < WAIT_MAX || is_behind && waited < WAIT_BEHIND_MAX => Next::Wait,
-        Minority::Available if !is_behind => Next::Route,
-        _ => Next::Refuse,
+/// How far this node can trust its routes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Freshness {
+    Leased,
+    /// It has no lease, but no majority can have changed them.
+    Unchanged,
+    /// A majority may be running without this node.
+    CutOff,
+    /// Its log has changes that it has not applied.
+    Behind,
+}
+
+impl Freshness {
+    fn of(routes: &dyn RoutesReader) -> Self {
+        if routes.has_lease() {
+            Self::Leased
+        } else if routes.is_behind() {
+            Self::Behind
+        } else if routes.is_cut_off() {
+            Self::CutOff
+        } else {
+            Self::Unchanged
+        }
     }
+}
+
+fn next(waited: Duration, routes: Freshness, minority: Minority) -> Next {
+    let (limit, then) = match (routes, minority) {
+        (Freshness::Leased, _) => return Next::Route,
+        (Freshness::Behind, _) | (Freshness::CutOff, Minority::Auto) => {
+            (WAIT_STALE_MAX, Next::Refuse)
+        }
+        (_, Minority::Strict) => (WAIT_MAX, Next::Refuse),
+        (_, Minority::Auto | Minority::Available) => (WAIT_MAX, Next::Route),
+    };
+    if waited < limit { Next::Wait } else { then }
 }
 
 impl LeaseWait {
@@ -96,12 +125,11 @@ impl Router {
         now: Instant,
     ) -> Option<(AwaitingLease, Option<Outcome>)> {
         let waited = now - self.lease_wait.waiting.front()?.since;
-        let has_lease = worker.routes.has_lease();
-        let is_behind = !has_lease && worker.routes.is_behind();
-        let next = next(waited, has_lease, is_behind, worker.shared.config.minority);
+        let routes = Freshness::of(&*worker.routes);
+        let next = next(waited, routes, worker.shared.config.minority);
         let first = self.lease_wait.waiting.pop_front_if(|_| next != Next::Wait)?;
         let AwaitingLease { message, source, .. } = &first;
-        tracing::debug!(from = ?message.from, id = ?message.id, worker = worker.id, has_lease, "the wait for the lease ended");
+        tracing::debug!(from = ?message.from, id = ?message.id, worker = worker.id, ?routes, "the wait for the lease ended");
         let refusal = match next {
             _ if is_abandoned(homes, source) => Some(HOME_LEFT),
             Next::Route => None,
@@ -122,24 +150,35 @@ fn is_abandoned(homes: &Partitions, source: &Source) -> bool {
 mod tests {
     use super::*;
 
-    const SOON: Duration = Duration::from_millis(999);
+    const MODES: [Minority; 3] = [Minority::Auto, Minority::Available, Minority::Strict];
+
+    /// After how many seconds a message stops waiting in each mode, and what happens to it.
+    fn ends(routes: Freshness) -> [(u64, Next); 3] {
+        MODES.map(|minority| {
+            let mut all = (0..).map(|it| (it, next(Duration::from_secs(it), routes, minority)));
+            all.find(|(_, next)| *next != Next::Wait).unwrap()
+        })
+    }
 
     #[test]
-    fn publish_that_times_out_waiting_for_a_lease_is_routed_or_refused_as_configured() {
-        for (minority, then) in
-            [(Minority::Available, Next::Route), (Minority::Strict, Next::Refuse)]
-        {
-            assert_eq!(next(SOON, true, false, minority), Next::Route);
-            assert_eq!(next(SOON, false, false, minority), Next::Wait);
-            assert_eq!(next(WAIT_MAX, false, false, minority), then);
-        }
+    fn lease_ends_the_wait_at_once() {
+        assert_eq!(ends(Freshness::Leased), [(0, Next::Route); 3]);
+    }
+
+    #[test]
+    fn last_routes_are_used_if_no_majority_can_have_changed_them() {
+        let expected = [(1, Next::Route), (1, Next::Route), (1, Next::Refuse)];
+        assert_eq!(ends(Freshness::Unchanged), expected);
+    }
+
+    #[test]
+    fn node_that_is_cut_off_refuses_after_ten_seconds_unless_overridden() {
+        let expected = [(10, Next::Refuse), (1, Next::Route), (1, Next::Refuse)];
+        assert_eq!(ends(Freshness::CutOff), expected);
     }
 
     #[test]
     fn messages_are_never_routed_with_a_known_stale_view() {
-        for minority in [Minority::Available, Minority::Strict] {
-            assert_eq!(next(WAIT_MAX, false, true, minority), Next::Wait);
-            assert_eq!(next(WAIT_BEHIND_MAX, false, true, minority), Next::Refuse);
-        }
+        assert_eq!(ends(Freshness::Behind), [(10, Next::Refuse); 3]);
     }
 }

@@ -175,7 +175,7 @@ fn show(cluster: &Value, format: Format) -> Exit {
         table.add_row(first.into_iter().chain(fields).chain(counts));
     }
     let health = match (cluster["quorum"] == true, cluster["failures_tolerated"].as_u64()) {
-        (false, _) => format!("{}: changes are blocked, traffic continues", why_blocked(cluster)),
+        (false, _) => format!("{}: changes and new clients are refused", why_blocked(cluster)),
         (true, Some(1)) => "tolerates 1 more failure".to_owned(),
         (true, more) => format!("tolerates {} more failures", more.unwrap_or(0)),
     };

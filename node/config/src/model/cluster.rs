@@ -23,6 +23,9 @@ choice! {
 choice! {
     /// How a node without a quorum handles QoS 1 and 2 publishes.
     pub enum MinorityMode {
+        /// Like `available` if no majority can be running without the node. Otherwise holds them for
+        /// 10 s, and then refuses them.
+        Auto = "auto",
         /// Routes them by the last known subscriptions, and acknowledges once all destinations hold
         /// them.
         Available = "available",
@@ -66,20 +69,22 @@ settings! {
         /// client's node (`local`). Use `local` for faster SUBACKs if subscribers may miss messages
         /// published on other nodes just afterwards.
         "subscribe_visibility" => subscribe_visibility: SubscribeVisibility = SubscribeVisibility::Cluster,
-        /// How a node without a quorum handles QoS 1 and 2 publishes: `available` routes them by
-        /// the last known subscriptions, and `strict` refuses them (0x83). Use `strict` if an
-        /// acknowledged message must never miss a new subscriber.
-        "minority" => minority: MinorityMode = MinorityMode::Available,
+        /// How a node without a quorum handles QoS 1 and 2 publishes. With `auto`, it routes them by
+        /// the last known subscriptions only if no majority can be running without it, and otherwise
+        /// refuses them (0x83) after 10 s. `available` always routes them, and `strict` always
+        /// refuses them, after 1 s. Use `strict` if a firewall between the members rejects connections.
+        "minority" => minority: MinorityMode = MinorityMode::Auto,
         /// How long a member may be unreachable before its clients count as disconnected. Their
-        /// wills are then published, and their session expiry starts. Lower it for earlier wills,
-        /// or raise it to ride out longer outages.
+        /// wills are then published, and their session expiry starts. A node that is cut off
+        /// disconnects them after the same time. Lower it for earlier wills, or raise it to ride out
+        /// longer outages.
         "lost_after" => lost_after: Duration = Duration::from_secs(60)
             => Duration::from_secs(1)..=Duration::from_secs(86_400),
-        /// Whether a node disconnects its clients with persistent sessions after it has been cut off
-        /// for `cluster.lost_after` from enough members to form a quorum. Turn it on behind a load
-        /// balancer, so that they reconnect to a node that serves their sessions. If those members
-        /// are down instead, the clients stay out until the quorum is back.
-        "disconnect_when_isolated" => disconnect_when_isolated: bool = false,
+        /// Overrides when a node without a quorum disconnects its clients. If it is not set, the node
+        /// does so once a majority may have been running without it for `cluster.lost_after`. With
+        /// `false` it never does; use that if clients have no other node to go to. With `true` it
+        /// also does if the missing majority refuses connections, as behind a firewall that rejects.
+        "disconnect_when_isolated" => disconnect_when_isolated: Option<bool> = None,
         /// Maximum number of Raft voters; further members are learners. Five voters tolerate two
         /// failures. Raise it if a larger cluster must tolerate more.
         "voters_max" => voters_max: u32 = 5 => 1..=9,

@@ -59,6 +59,19 @@ alarm_kinds! {
         remedy: "Fix the network or firewall between the two. Until then, do not stop the third \
             member, unless another one also reaches both.",
     }
+    NodeCutOff = "node_cut_off" {
+        meaning: "The node has had no lease for 3 s, and cannot rule out that a majority runs without \
+            it. By default it acknowledges no QoS 1 or 2 message, and disconnects its clients after \
+            `cluster.lost_after`. The alarm says what it does now.",
+        remedy: "Repair the network, or start the other members. If the node reaches them, check its \
+            disk and its load.",
+    }
+    QuorumLost = "quorum_lost" {
+        meaning: "The node has had no quorum for 3 s, and no majority can be running without it: too \
+            many voters refuse connections or have no leader, or there are only two. It refuses new \
+            clients and changes, and by default serves its connected clients.",
+        remedy: "Start the missing members. If they do run, repair the network or the firewall.",
+    }
     NodeSlow = "node_slow" {
         meaning: "The node is much slower than a majority, and has stepped aside: it has given up its \
             homes, MQTT links and leadership. It also fails `/readyz` and serves no clients, unless it \

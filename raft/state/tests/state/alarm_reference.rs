@@ -12,7 +12,7 @@ Every alarm that SpanMQ can raise. This page is generated from the program's tab
 
 `spanmq cluster status`, the web UI and `GET /api/v5/alarms` show the active alarms of the whole cluster, and `GET /api/v5/events` streams changes. `GET /api/v5/alarms?activated=false` lists the last 1,000 cleared alarms, and `DELETE /api/v5/alarms` empties that list.
 
-Raising or clearing an alarm needs a quorum, so **no alarm reports a lost quorum**: use the [alert rules](operations.md#monitoring) for that. Only a node's own `disk_full` is kept in its memory instead, and leaves no history.
+Raising or clearing an alarm needs a quorum, so most alarms stand still without one. A node keeps its own `node_cut_off`, `quorum_lost` and `disk_full` in memory instead. They leave no history, and show only on the nodes that reach it, so use the [alert rules](operations.md#monitoring) too.
 ";
 
 const NODES: &str = "
