@@ -6,6 +6,7 @@ mod churn;
 pub(crate) mod connection;
 pub(crate) mod device;
 mod publisher;
+mod resident;
 mod rivals;
 mod sensors;
 mod subscriber;
@@ -131,6 +132,10 @@ impl Clients {
         spawn_local(rivals::run(["rival-0", "rival-1"].map(|it| client(it, Cluster::A, false))));
         spawn_local(sensors::run(client("sensor", Cluster::A, false)));
         spawn_local(churn::run(client("churn", Cluster::A, false)));
+        // Of two voters, neither can go on without the other.
+        for node in plan.nodes(Cluster::A).filter(|_| plan.nodes(Cluster::A).len() > 2) {
+            spawn_local(resident::run(self.clone(), node, plan.lost_after()));
+        }
         if plan.link.is_some_and(|link| matches!(link.buffer, Buffer::Small(_))) {
             spawn_local(bystander::run(client("bystander", Cluster::A, true)));
         }

@@ -19,6 +19,8 @@ const CATCH_UP_LIMIT: Duration = Duration::from_secs(40);
 const FAILOVER_LIMIT: Duration = Duration::from_secs(25);
 /// How long a flapping line is down, and then up. Both exceed the election timeout.
 const FLAP_TIME: Duration = Duration::from_secs(2);
+/// How long the line finally stays down if `cluster.lost_after` is short: until the clients must be gone.
+const LOST_TIME: Duration = Duration::from_secs(12);
 
 impl World {
     pub(crate) fn play_alone(&mut self, lone: LoneFault) -> anyhow::Result<()> {
@@ -47,7 +49,7 @@ impl World {
                     ensure!(self.leader() == Some(before), "a follower has deposed the leader");
                     self.switch(fault, is_down)?;
                 }
-                self.run_for(FLAP_TIME)?;
+                self.run_for(if self.plan.is_impatient { LOST_TIME } else { FLAP_TIME })?;
             }
             LoneFault::SlowFollower => self.replicate_burst(before.0, follower)?,
             LoneFault::DistantFollower => self.until_failed_over(before.0, follower)?,

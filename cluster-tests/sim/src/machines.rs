@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ const FIRST_LINK_PORT: u16 = 8000;
 /// So small that journals have short files, and are cleaned during a run.
 const RESERVE_BYTES: u64 = 4 << 20;
 const DISK_BYTES: u64 = 1 << 30;
+const SYN_RETRY: Duration = Duration::from_secs(1);
 const MACHINES_MAX: usize = 9;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,8 +151,7 @@ impl Simulator for Machines {
                     Box::new(Line::new(stream, || current().is_some())) as Box<dyn Connection>
                 );
             }
-            let host = name((port - FIRST_CLUSTER_PORT).into());
-            Ok(Box::new(TcpStream::connect((host, port)).await?) as Box<dyn Connection>)
+            Ok(Box::new(connect_to_member(port).await?) as Box<dyn Connection>)
         };
         connecting.boxed()
     }
@@ -161,6 +162,20 @@ impl Simulator for Machines {
             Some((Box::new(stream) as Box<dyn Connection>, listener))
         };
         stream::once(listen(address.port())).flat_map(move |it| stream::unfold(it, accept)).boxed()
+    }
+}
+
+/// Sends the SYN again while a broken path drops it. turmoil reports such a drop as a refusal, which would
+/// tell the node that the member is down. Unlike a real refusal, it comes without any delay.
+async fn connect_to_member(port: u16) -> io::Result<TcpStream> {
+    loop {
+        let mut attempt =
+            pin!(TcpStream::connect((name((port - FIRST_CLUSTER_PORT).into()), port)));
+        match attempt.as_mut().now_or_never() {
+            None => return attempt.await,
+            Some(Ok(stream)) => return Ok(stream),
+            Some(Err(_)) => tokio::time::sleep(SYN_RETRY).await,
+        }
     }
 }
 

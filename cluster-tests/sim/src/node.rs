@@ -191,7 +191,7 @@ fn inputs(machine: Machine, plan: &Plan, root: &Path) -> Inputs {
     let settings = [
         ("AUTHORIZATION__SOURCES", &*rules),
         ("CLUSTER__NAME", cluster.name()),
-        ("CLUSTER__LOST_AFTER", if plan.is_impatient { "5s" } else { "60s" }),
+        ("CLUSTER__LOST_AFTER", &format!("{}s", plan.lost_after().as_secs())),
         ("LISTENERS__TCP__DEFAULT__ENABLE", "false"),
         ("NODE__WORKERS", "2"),
         ("MQTT__MAX_MQUEUE_LEN", queued),

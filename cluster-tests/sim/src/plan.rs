@@ -120,6 +120,10 @@ impl Plan {
         if cluster == Cluster::A { self.copies } else { self.machines(cluster).len() }
     }
 
+    pub(crate) fn lost_after(&self) -> Duration {
+        Duration::from_secs(if self.is_impatient { 5 } else { 60 })
+    }
+
     pub(crate) fn is(&self, kind: LinkKind) -> bool {
         self.link.is_some_and(|link| link.kind == kind)
     }

@@ -12,6 +12,7 @@ mod delivery;
 mod disk;
 mod health;
 mod honesty;
+mod isolation;
 mod order;
 mod queues;
 mod raft;
@@ -156,6 +157,7 @@ fn check_nodes(history: &[Event], plan: &Plan, found: &mut Vec<Violation>) -> Ve
     found.extend(calm::check(history, plan));
     found.extend(bounds::check(history, plan));
     found.extend(honesty::check(history));
+    found.extend(isolation::check(history, plan));
     gaps
 }
 
