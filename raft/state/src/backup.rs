@@ -23,7 +23,8 @@ pub enum Coverage {
 const OF_MEMBERS: Coverage = Coverage::Omitted("a new cluster has other members and homes");
 const OF_FILES: Coverage = Coverage::Omitted("nodes derive it from their own files");
 const OF_REMOTES: Coverage = Coverage::Omitted("links establish it when they connect");
-const OF_SESSIONS: Coverage = Coverage::Omitted("a backup holds no sessions");
+const OF_SESSIONS: Coverage =
+    Coverage::Omitted("of a session, a backup holds only the subscriptions");
 const OF_THE_PAST: Coverage = Coverage::Omitted("a backup lacks the deleted record itself");
 
 /// The kinds of access records. A `*` stands for any text.
@@ -96,10 +97,10 @@ impl Coverage {
             Command::Access(
                 AccessCommand::Put { kind, name, .. } | AccessCommand::Delete { kind, name, .. },
             ) => Self::of_record(*kind, name)?,
-            Command::Link(_) | Command::Retained(_) => Self::Field,
+            Command::Link(_) | Command::Retained(_) | Command::Session(_) => Self::Field,
             Command::Cluster(ClusterCommand::PutLimits(_)) | Command::LinkFile(_) => OF_FILES,
             Command::Cluster(_) | Command::Alarm(_) | Command::Numbered(_) => OF_MEMBERS,
-            Command::Route(_) | Command::Session(_) => OF_SESSIONS,
+            Command::Route(_) => OF_SESSIONS,
             Command::Region(RegionCommand::Copy { .. }) => Self::Record,
             Command::Remote(_) | Command::Region(_) => OF_REMOTES,
         })

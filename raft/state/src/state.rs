@@ -149,6 +149,9 @@ impl State {
                 let current = session.map_or(0, |session| session.owner.epoch);
                 (is_deposed || leaves).then_some(Reply::Session(SessionReply::Stale { current }))
             }
+            (_, Some(SessionCommand::Restore { node, .. })) => proposer
+                .is_some_and(|by| by != self.cluster.primary_of(*node))
+                .then_some(Reply::Session(SessionReply::Unknown)),
             // Ignore `NodeGone` if the member's home has persistent sessions: they continue on
             // another node, so their routes must stay.
             (Command::Route(RouteCommand::NodeGone { node, .. }), _) => {

@@ -180,6 +180,19 @@ pub enum SessionCommand {
         /// The date, by the cluster clock.
         ended_ms: Millis,
     },
+    /// Adds an offline session from a backup. Refused as stale if the client ID has a session.
+    Restore {
+        client_id: Arc<str>,
+        /// The home that takes the session.
+        node: NodeId,
+        /// The identity that owns the session (A6).
+        principal: Arc<str>,
+        /// Session expiry; `u32::MAX` = never.
+        expiry_s: u32,
+        /// The time of the restore, by the proposer's clock. Session expiry counts from here.
+        at_ms: Millis,
+        subscriptions: Vec<Subscription>,
+    },
 }
 
 /// The result of a [`SessionCommand`].

@@ -134,6 +134,7 @@ impl Sessions {
     ) -> SessionReply {
         match command {
             SessionCommand::Claim { .. } => self.claim(command, false, changes),
+            SessionCommand::Restore { .. } => self.restore(command, changes),
             SessionCommand::Installed(old) => self.installed(old),
             SessionCommand::Abandon { client_id, epoch } => self.abandon(client_id, *epoch),
             SessionCommand::Subscriptions { client_id, epoch, changes: subscriptions } => {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::changes::{Changes, Event};
 use crate::old_forms::Installed;
-use crate::sessions::command::{SessionCommand, SessionReply, WillAction};
+use crate::sessions::command::{SessionCommand, SessionReply, SubscriptionChange, WillAction};
 use crate::sessions::session::{PendingClaim, PendingWill, Session};
 use crate::sessions::{Ending, Sessions};
 use crate::types::{Epoch, Holder};
@@ -76,6 +76,37 @@ impl Sessions {
             installed,
         });
         SessionReply::Claimed { epoch, previous, session_present, installed, subscriptions }
+    }
+
+    /// Adds an offline session from a backup, unless its client ID has a session.
+    pub(super) fn restore(
+        &mut self,
+        command: &SessionCommand,
+        changes: &mut Changes,
+    ) -> SessionReply {
+        let SessionCommand::Restore { client_id, node, principal, expiry_s, at_ms, subscriptions } =
+            command
+        else {
+            return SessionReply::Unknown;
+        };
+        if let Some(session) = self.get(client_id) {
+            return SessionReply::Stale { current: session.newest_epoch() };
+        }
+        let holder = Holder { node: *node, epoch: self.shards.of_mut(client_id).next_epoch() };
+        let (expiry_s, at_ms) = (*expiry_s, *at_ms);
+        let claim = PendingClaim { holder, persistent: true, expiry_s, will: None, at_ms };
+        self.insert_new(
+            client_id,
+            Session { detached_at_ms: Some(at_ms), ..fresh(principal, &claim) },
+        );
+        changes.events.push(Event::SessionClaimed {
+            client_id: client_id.clone(),
+            claim: holder,
+            previous: None,
+            installed: true,
+        });
+        let added = Vec::from_iter(subscriptions.iter().cloned().map(SubscriptionChange::Put));
+        self.subscriptions(client_id, holder.epoch, &added, changes)
     }
 
     /// Replays the end of a hand-over: makes the claimant the owner.

@@ -76,6 +76,17 @@ fn sessions() -> Vec<(&'static str, Command)> {
         ("expire_session", SessionCommand::Expire { client_id: c(), epoch: 2, at_ms: 1 }),
         ("will_done", SessionCommand::WillDone { client_id: c(), epoch: 2 }),
         ("orphan_drained", SessionCommand::OrphanDrained { client_id: c(), epoch: 2 }),
+        (
+            "restore_session",
+            SessionCommand::Restore {
+                client_id: c(),
+                node: 1,
+                principal: "u".into(),
+                expiry_s: 60,
+                at_ms: 5,
+                subscriptions: vec![Subscription { filter: "t".into(), options: 1, id: None }],
+            },
+        ),
     ];
     commands.map(|(name, command)| (name, Command::Session(command))).into()
 }

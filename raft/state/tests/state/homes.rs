@@ -1,7 +1,8 @@
 //! Tests of the replicated records of homes, and of the session and route commands that they block.
 
 use spanmq_state::command::{
-    ClusterCommand, ClusterReply, Numbered, RouteChange, RouteCommand, SessionCommand, SessionReply,
+    ClusterCommand, ClusterReply, Numbered, RouteChange, RouteCommand, SessionCommand,
+    SessionReply, Subscription,
 };
 use spanmq_state::{Batch, Changes, Command, Home, NodeId, Replica, Reply, State};
 
@@ -79,4 +80,26 @@ fn routes_of_a_home_with_sessions_are_kept_when_its_node_is_declared_gone() {
     apply(&mut state, 1, put(1, 1, 1));
     apply(&mut state, 2, Command::Route(RouteCommand::NodeGone { node: 1, incarnation: 1 }));
     assert_eq!(state.routes().node(1).map(|run| run.entries), Some(1));
+}
+
+#[test]
+fn only_the_primary_restores_a_session_and_only_for_a_free_client_id() {
+    let restore = |filter: &str| {
+        Command::Session(SessionCommand::Restore {
+            client_id: "c".into(),
+            node: 1,
+            principal: "".into(),
+            expiry_s: 60,
+            at_ms: 1_000,
+            subscriptions: vec![Subscription { filter: filter.into(), options: 1, id: None }],
+        })
+    };
+    let mut state = State::default();
+    apply(&mut state, 2, put(1, 1, 2));
+    let replies = [(1, "deposed"), (2, "first"), (2, "second")]
+        .map(|(by, filter)| apply(&mut state, by, restore(filter)));
+    let stale = SessionReply::Stale { current: 1 };
+    assert_eq!(replies, [SessionReply::Unknown, SessionReply::Done, stale].map(Reply::Session));
+    assert_eq!(state.sessions().get("c").unwrap().deadline_ms(), Some(61_000));
+    assert_eq!(state.sessions().routes_of(1), [RouteChange::Add("first".into())]);
 }

@@ -151,6 +151,14 @@ fn session() -> impl Strategy<Value = Command> {
             .prop_map(|(c, epoch)| SessionCommand::WillDone { client_id: c.into(), epoch }),
         1 => (client(), 1u64..6)
             .prop_map(|(c, epoch)| SessionCommand::OrphanDrained { client_id: c.into(), epoch }),
+        1 => (client(), 1u64..4, filter()).prop_map(|(c, node, f)| SessionCommand::Restore {
+            client_id: c.into(),
+            node,
+            principal: "user:u".into(),
+            expiry_s: 60,
+            at_ms: 9,
+            subscriptions: vec![Subscription { filter: f.into(), options: 1, id: None }],
+        }),
     ]
     .prop_map(Command::Session)
 }
