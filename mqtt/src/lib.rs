@@ -34,6 +34,7 @@ pub use broker::events::LostClient;
 pub use broker::home::{HomeHandle, Standby};
 pub use broker::peers::PeerLanes;
 pub use broker::reload::PreparedReload;
+pub use broker::restore::{RestoreOutcome, SavedSession, is_restored};
 pub use broker::sys::SysTopic;
 pub use broker::{BoundListener, Broker, BrokerHandle, StartError};
 pub use clock::{KeptClock, ahead_of_wall_ms, expiry_clock_ms, unix_ms};

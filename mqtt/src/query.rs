@@ -212,6 +212,8 @@ pub struct SubscriptionInfo {
     pub id: Option<u32>,
     /// Whether the access rules deny the subscription at present.
     pub is_suspended: bool,
+    /// Whether the subscription is from a backup, and its client has not repeated it yet.
+    pub is_restored: bool,
 }
 
 /// Keeps the `limit` smallest rows by `order`, sorted. The discarded rows are never sorted.

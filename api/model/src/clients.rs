@@ -231,6 +231,10 @@ pub struct Subscription {
     /// Present and true while the access rules deny the subscription. It gets no messages meanwhile.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub suspended: bool,
+    /// Present and true for a subscription from a backup, whose messages wait until the client subscribes
+    /// again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restored: bool,
 }
 
 /// Query parameters that filter the list of routes.

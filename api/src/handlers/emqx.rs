@@ -189,6 +189,7 @@ async fn subscribe(
         rap,
         subid: None,
         suspended: false,
+        restored: false,
     }))
 }
 

@@ -247,5 +247,6 @@ fn subscription(node: &dyn Node, info: SubscriptionInfo) -> Subscription {
         rap: u8::from(info.retain_as_published),
         subid: info.id,
         suspended: info.is_suspended,
+        restored: info.is_restored,
     }
 }

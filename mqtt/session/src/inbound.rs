@@ -87,6 +87,10 @@ impl Inbound {
         self.flows.len()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.flows.is_empty() && self.unanswered.is_empty()
+    }
+
     pub(crate) const fn routing(&self) -> usize {
         self.routing
     }

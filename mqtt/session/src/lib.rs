@@ -45,7 +45,7 @@ pub use message::{
     prefetch,
 };
 pub use op_list::OpList;
-pub use session::{ImportError, QueuePart, ReplayError, Session, in_flight_messages};
+pub use session::{ImportError, QueuePart, ReplayError, Session, Unclaimed, in_flight_messages};
 pub use shared::{Redispatch, Share, SharedBalancer, SharedPicker, SharedStrategy};
 pub use subscriptions::{
     MatchedOptions, RetainFlag, RetainHandling, SubscribeError, Subscribed, SubscriptionIds,

@@ -9,6 +9,9 @@ use spanmq_topic::{SharedFilter, Subscription};
 
 use crate::{Limits, QoS};
 
+/// The identifier of a [restored](SubscriptionOptions::restored) subscription. No client can send it.
+const RESTORED_ID: u32 = u32::MAX;
+
 /// The subscriptions of one session.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
@@ -33,7 +36,7 @@ impl Subscriptions {
         }
         let retain = options.retain_handling;
         let before = self.by_filter.insert(filter, options);
-        let existed = before.is_some();
+        let existed = before.is_some_and(|it| !it.is_restored());
         Ok(Subscribed { before, wants_retained: retain.wants(existed, shared) })
     }
 
@@ -130,6 +133,19 @@ pub struct SubscriptionOptions {
 }
 
 impl SubscriptionOptions {
+    /// These options for a subscription from a backup. It queues messages, but sends none until a
+    /// SUBSCRIBE replaces it (decision 91).
+    #[must_use]
+    pub const fn restored(self) -> Self {
+        Self { id: Some(RESTORED_ID), retain_handling: RetainHandling::Skip, ..self }
+    }
+
+    /// Whether the subscription is from a backup, and its client has not repeated it yet.
+    #[must_use]
+    pub fn is_restored(&self) -> bool {
+        self.id == Some(RESTORED_ID)
+    }
+
     /// The delivery options for a matching message, or `None` if No Local suppresses it. `own`
     /// means that publisher and subscriber have the same client ID.
     ///
@@ -275,6 +291,13 @@ impl SubscriptionIds {
             Self::One(id) => std::slice::from_ref(id),
             Self::Many(ids) => ids,
         }
+    }
+
+    /// Whether a [restored](SubscriptionOptions::restored) subscription is among the matching ones.
+    #[inline]
+    #[must_use]
+    pub fn has_restored(&self) -> bool {
+        !matches!(self, Self::None) && self.as_slice().contains(&RESTORED_ID)
     }
 
     /// Appends the identifiers of another subscription. Duplicates are kept: a client may use one

@@ -87,6 +87,11 @@ impl Window {
         self.unacked.iter().chain(&self.parked)
     }
 
+    /// The pending retransmissions, for changes that affect neither their order nor their size.
+    pub(crate) fn unsent_mut(&mut self) -> impl Iterator<Item = &mut Queued> {
+        self.unacked.range_mut(self.sent..).map(|it| &mut it.queued)
+    }
+
     /// Parks the pending retransmissions that do not pass.
     pub(crate) fn park(&mut self, passes: impl Fn(&Queued) -> bool) {
         for flight in self.unacked.split_off(self.sent) {

@@ -12,6 +12,7 @@ pub(crate) mod peers;
 mod presence;
 mod relay;
 pub(crate) mod reload;
+pub(crate) mod restore;
 mod retained;
 mod rights;
 #[cfg(feature = "testing")]

@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use spanmq_hash::HashMap;
-use spanmq_session::{
-    MatchedOptions, Message, QoS, SharedPicker, SharedStrategy, SubscriptionOptions,
-};
+use spanmq_session::{MatchedOptions, Message, SharedPicker, SharedStrategy, SubscriptionOptions};
 use spanmq_state::subgroup;
 use spanmq_topic::{FilterTable, LastMatch, SharedFilter, Subscription, TopicFilter};
 
@@ -180,13 +178,16 @@ impl Table {
         changed.then(|| group.changed())
     }
 
-    /// The slots of a group's members, with their QoS. A subgroup stands for its whole group.
-    pub(crate) fn members(&self, filter: &SharedFilter) -> impl Iterator<Item = (u32, QoS)> {
+    /// The slots of a group's members, with their options. A subgroup stands for its whole group.
+    pub(crate) fn members(
+        &self,
+        filter: &SharedFilter,
+    ) -> impl Iterator<Item = (u32, SubscriptionOptions)> {
         let group = self.shared.get(filter).or_else(|| {
             let node = subgroup::node_of(&filter.group)?;
             self.shared.get(&whole_group(filter)?).filter(|it| it.has_subgroup(node))
         });
-        group.into_iter().flat_map(|it| &it.members).map(|it| (it.slot, it.options.qos))
+        group.into_iter().flat_map(|it| &it.members).map(|it| (it.slot, it.options))
     }
 
     /// Takes the last turn in a group back, because its member is skipped.

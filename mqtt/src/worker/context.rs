@@ -7,6 +7,7 @@ use std::sync::Arc;
 use spanmq_clock::Instant;
 use spanmq_session::{JournalOp, Limits, MatchedOptions, Message, Outgoing, SubscriptionOptions};
 use spanmq_topic::{SharedFilter, Subscription};
+use tokio::sync::oneshot;
 
 use super::Flusher;
 use super::dating::Dating;
@@ -35,6 +36,7 @@ use crate::ports::{HomeId, Outcome, RoutesReader, Targets};
 use crate::routing::node_routes::{RouteBatch, RouteOp};
 use crate::routing::table::{Subscriber, Table};
 use crate::routing::view::ViewReader;
+use crate::routing::visibility::RouteOutcome;
 
 /// The parts of a worker that all of its sessions use.
 pub(crate) struct WorkerCx {
@@ -162,6 +164,8 @@ pub(crate) struct HomeCx {
     route_ops: Vec<RouteOp>,
     route_batch: u64,
     pub(super) route_waits: RouteWaits<PendingSuback>,
+    /// Restores that wait until their routes are visible.
+    pub(super) restore_waits: RouteWaits<oneshot::Sender<RouteOutcome>>,
     pub(super) tentative: Tentative<(SlotKey, Subscription)>,
     pub(crate) store: StoreGate,
     /// This tick's QoS 2 publishes for other homes, which may leave only after the journal has
@@ -190,6 +194,7 @@ impl HomeCx {
             route_ops: Vec::new(),
             route_batch: 1,
             route_waits: RouteWaits::new(),
+            restore_waits: RouteWaits::new(),
             tentative: Tentative::new(),
             store: StoreGate::new(worker.id, None, worker.flusher.clone()),
             gated: PeerBatches::default(),
@@ -212,6 +217,8 @@ impl HomeCx {
         filter: &Subscription,
         options: SubscriptionOptions,
     ) -> u64 {
+        // A group prefers its other members until the client has repeated a restored subscription.
+        let is_online = is_online && !options.is_restored();
         let added = self.table.add(subscriber, filter, options, is_online, self.route_batch);
         self.route_ops.extend(added.op);
         added.batch

@@ -22,6 +22,7 @@ pub(super) enum Due {
     Replay,
     Corrections,
     Meter,
+    Restored,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]

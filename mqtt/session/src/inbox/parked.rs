@@ -8,6 +8,11 @@ impl Inbox {
         self.messages() == 0 && self.spilled.is_empty()
     }
 
+    /// The messages in memory, for changes that affect neither their order nor their size.
+    pub(crate) fn in_memory_mut(&mut self) -> impl Iterator<Item = &mut Queued> {
+        self.acked.iter_mut().chain(&mut self.qos0)
+    }
+
     /// Takes a message from the session's other inbox. One of QoS 1 or 2 must be newer than all such
     /// messages here, and is never refused. `evicted` gets the QoS 0 entries for which memory is short.
     pub(crate) fn park(

@@ -15,6 +15,7 @@ mod parking;
 mod passing;
 mod reclaim;
 mod replay;
+mod restored;
 mod spill;
 
 use std::collections::BTreeSet;
@@ -34,6 +35,7 @@ use crate::{
 
 pub use self::browse::QueuePart;
 pub use self::replay::{ImportError, ReplayError, in_flight_messages};
+pub use self::restored::Unclaimed;
 
 /// The session of one client ID. It is plain data and can be moved between threads.
 #[derive(Debug)]

@@ -50,6 +50,9 @@ impl Session {
             }
             Placement::Full => return self.dropped(DropReason::QueueFull),
         };
+        if options.ids.has_restored() {
+            self.doubt_newest();
+        }
         if let Some(entry) = journaled {
             ops.push(JournalOp::Enqueued(entry));
         }
@@ -301,7 +304,12 @@ impl Session {
         }
     }
 
-    fn drop_queued(&mut self, queued: &Queued, reason: DropReason, ops: &mut Vec<JournalOp>) {
+    pub(super) fn drop_queued(
+        &mut self,
+        queued: &Queued,
+        reason: DropReason,
+        ops: &mut Vec<JournalOp>,
+    ) {
         self.drops.add_queued(queued.entry.message, reason);
         if queued.entry.qos.is_acknowledged() {
             self.log(ops, || JournalOp::Dropped { seq: queued.entry.seq });

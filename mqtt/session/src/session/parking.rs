@@ -14,7 +14,7 @@ use crate::inbox::{Inbox, Queued};
 use crate::window::Released;
 use crate::{DropReason, InboxEntry, JournalOp, Message, QoS};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Screening {
     /// The sequence numbers of the entries that are still to be screened.
     doubted: Range<u64>,
@@ -41,6 +41,19 @@ impl Session {
             let (doubted, parked) = (0..self.next_seq, Inbox::default());
             self.screening = Some(Box::new(Screening { doubted, is_due: true, parked }));
         }
+    }
+
+    /// Has the message that was queued last screened, without doubting the parked ones again.
+    #[cold]
+    pub(super) fn doubt_newest(&mut self) {
+        if !self.is_connected() {
+            return;
+        }
+        let screening = self.screening.get_or_insert_default();
+        if screening.doubted.is_empty() {
+            screening.doubted.start = self.next_seq - 1;
+        }
+        (screening.doubted.end, screening.is_due) = (self.next_seq, true);
     }
 
     /// Whether nothing is sent until [`Self::park`] is called.

@@ -16,6 +16,7 @@ mod packet_size;
 mod parking;
 mod recovered;
 mod replay;
+mod restored;
 mod resume;
 mod rig;
 mod session_expiry;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use spanmq_clock::Instant;
 
-use crate::worker::handlers::{corrections, meter, replays};
+use crate::worker::handlers::{corrections, meter, replays, restored};
 use crate::worker::mail::SlotKey;
 use crate::worker::timers::Due;
 use crate::worker::{Worker, wills};
@@ -89,6 +89,7 @@ impl Worker {
             }
             Due::Replay => _ = self.handle(key, replays::on_timer),
             Due::Corrections => _ = self.handle(key, corrections::expire),
+            Due::Restored => _ = self.handle(key, restored::end_unclaimed),
             Due::Meter => self.handle_or_close(key, meter::on_timer),
             Due::Will | Due::SessionEnd => {}
         }

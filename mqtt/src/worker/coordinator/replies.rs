@@ -42,6 +42,11 @@ impl Worker {
     /// publishers, or have failed: continues the SUBACKs that waited for them.
     pub(super) fn on_routes(&mut self, home: HomeKey, batch: u64, outcome: RouteOutcome) {
         self.homes.cx(home).into_iter().for_each(|it| it.route_waits.advance(batch));
+        while let Some((restores, outcome)) =
+            self.homes.cx(home).and_then(|it| it.restore_waits.next_subacks(batch, outcome))
+        {
+            restores.into_iter().for_each(|it| _ = it.send(outcome));
+        }
         while let Some((subacks, outcome)) =
             self.homes.cx(home).and_then(|it| it.route_waits.next_subacks(batch, outcome))
         {

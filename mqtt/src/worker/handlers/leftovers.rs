@@ -35,7 +35,7 @@ pub(crate) fn keep(cx: &mut SlotCx<'_>) {
     });
 }
 
-fn add(
+pub(super) fn add(
     worker: &WorkerCx,
     home: &mut HomeCx,
     filter: Arc<SharedFilter>,

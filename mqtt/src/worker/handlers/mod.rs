@@ -21,6 +21,7 @@ pub(crate) mod publish;
 pub(crate) mod queueing;
 pub(crate) mod recovery;
 pub(crate) mod replays;
+pub(crate) mod restored;
 pub(crate) mod screening;
 pub(crate) mod sending;
 pub(crate) mod subscribe;

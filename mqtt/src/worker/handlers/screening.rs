@@ -6,6 +6,7 @@
 
 use spanmq_session::{Message, QoS};
 
+use super::leftovers;
 use crate::worker::context::SlotCx;
 use crate::worker::trace;
 
@@ -60,9 +61,14 @@ pub(super) fn requeue<T>(cx: &mut SlotCx<'_>, queue: impl FnOnce(&mut SlotCx<'_>
     result
 }
 
-/// Parks the doubted messages in memory that the client may not read.
+/// Parks the doubted messages in memory that the client may not read, or has not subscribed to since a
+/// restore.
 #[inline(never)]
 pub(super) fn screen_queue(cx: &mut SlotCx<'_>) {
+    let unclaimed = cx.slot.session.claim_restored(&mut cx.worker.scratch.ops);
+    for (filter, message) in unclaimed.left_over {
+        leftovers::add(cx.worker, cx.home, filter, Some(message));
+    }
     let rules = &*cx.worker.shared.ports.authorize;
     if let Some(narrowed) = cx.slot.narrowed.as_mut().filter(|_| !cx.slot.session.has_parked()) {
         narrowed.screened_at = rules.revision_for(&cx.slot.client);
@@ -75,6 +81,7 @@ pub(super) fn screen_queue(cx: &mut SlotCx<'_>) {
         }
     }
     cx.worker.shared.metrics.messages_parked.add(denied.len() as u64);
+    denied.extend(unclaimed.waiting);
     cx.slot.session.park(denied, &mut cx.worker.scratch.ops);
     cx.journal();
 }

@@ -152,6 +152,14 @@ fn subscribe_one(
     if cx.slot.session.is_persistent() {
         stored.push(SubscriptionChange::Put(stored_form(&filter, options)));
     }
+    // Any filter can match the messages that wait for a restored one.
+    let was_restored = subscribed.before.is_some_and(|it| it.is_restored());
+    let session = &cx.slot.session;
+    if session.has_parked()
+        && (was_restored || is_new && session.restored_filters().next().is_some())
+    {
+        screening::doubt_queue(cx);
+    }
     activate(cx, (&filter, options), (subscribed.wants_retained, is_new), pending);
     pending.granted.push(filter);
     Ok(options.qos.as_u8().into())

@@ -6,7 +6,7 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_state::command::SubscriptionChange;
 use spanmq_topic::Subscription;
 
-use super::{directory, filters, sending};
+use super::{directory, filters, screening, sending};
 use crate::worker::close_reason::Close;
 use crate::worker::context::SlotCx;
 
@@ -90,8 +90,11 @@ fn send_unsuback(cx: &mut SlotCx<'_>, id: NonZeroU16, codes: Vec<ReasonCode>) {
 
 /// Removes a subscription from the session and from the table. Returns whether it existed.
 pub(super) fn remove(cx: &mut SlotCx<'_>, filter: &Subscription) -> bool {
-    if cx.slot.session.unsubscribe(filter, &mut cx.worker.scratch.ops).is_none() {
+    let Some(options) = cx.slot.session.unsubscribe(filter, &mut cx.worker.scratch.ops) else {
         return false;
+    };
+    if options.is_restored() && cx.slot.session.has_parked() {
+        screening::doubt_queue(cx);
     }
     cx.worker.shared.metrics.subscriptions.add(-1);
     cx.slot.end_suspension(filter);

@@ -12,7 +12,7 @@ use crate::codec::ConnAck;
 use crate::ports::{Client, from_stored};
 use crate::worker::context::WorkerCx;
 use crate::worker::handlers::{
-    corrections, delivery, directory, meter, replays, suspension, trace,
+    corrections, delivery, directory, meter, replays, restored, suspension, trace,
 };
 use crate::worker::mail::SlotKey;
 use crate::worker::slot::{Conn, ConnStart, Detached, Slot};
@@ -54,6 +54,8 @@ impl Partition {
         if spanmq_trace::is_on() {
             session.list_dropped();
         }
+        let session_present = connack.session_present && !session.is_only_restored();
+        let connack = ConnAck { session_present, ..connack };
         session.connect(&terms, &mut worker.scratch.ops);
         // Discard the journal operations of `connect`, because the whole session is journaled
         // below.
@@ -132,6 +134,7 @@ impl Partition {
             trace::connected(cx, clean_start);
         }
         meter::start(cx);
+        restored::start_timer(cx);
         suspension::recheck_session(cx);
         suspension::confirm_with_service(cx);
     }
@@ -164,7 +167,6 @@ impl Partition {
         previous: Option<Session>,
         subscriptions: &[StoredSubscription],
     ) -> Session {
-        let limits = self.cx.limits.clone();
         if let Some(session) = previous.and_then(|it| self.import(it, epoch)) {
             return session;
         }
@@ -174,13 +176,22 @@ impl Partition {
             expiry: terms.expiry,
             offline_since_ms: None,
         };
-        let mut session = Session::new(client.client_id.clone(), meta, limits);
-        // The session state is lost, so restore the subscriptions from the directory. They are
-        // journaled when the connection attaches.
+        // The session state is lost. The subscriptions are journaled when the connection attaches.
+        self.session_from_directory(&client.client_id, meta, subscriptions)
+    }
+
+    /// A session without messages that has the directory's subscriptions.
+    pub(super) fn session_from_directory(
+        &self,
+        client_id: &Arc<str>,
+        meta: SessionMeta,
+        subscriptions: &[StoredSubscription],
+    ) -> Session {
+        let mut session = Session::new(client_id.clone(), meta, self.cx.limits.clone());
         let mut ignored = Vec::new();
         for (filter, options) in subscriptions.iter().filter_map(from_stored) {
             if let Err(error) = session.subscribe(filter, options, &mut ignored) {
-                tracing::warn!(%error, client_id = %client.client_id, "cannot restore a subscription");
+                tracing::warn!(%error, %client_id, "cannot restore a subscription");
             }
         }
         session

@@ -201,7 +201,8 @@ fn subscription(
         qos: options.qos.as_u8(),
         no_local: options.no_local,
         retain_as_published: options.retain_as_published,
-        id: options.id,
+        id: options.id.filter(|_| !options.is_restored()),
+        is_restored: options.is_restored(),
         is_suspended: slot.is_suspended(filter),
     }
 }

@@ -12,17 +12,18 @@ use crate::worker::mail::SlotKey;
 use crate::worker::slot::Slot;
 
 impl Partition {
-    /// The group's members on this worker, each with whether it may read the message.
+    /// The group's members on this worker, each with whether it is online and may read the message.
     fn readers<'a>(
         &'a self,
         worker: &'a WorkerCx,
         message: &'a Message,
         filter: &'a SharedFilter,
-    ) -> impl Iterator<Item = (u32, &'a Slot, bool)> {
+    ) -> impl Iterator<Item = (u32, &'a Slot, bool, bool)> {
         let rules = &*worker.shared.ports.authorize;
-        self.cx.table.members(filter).filter_map(move |(index, qos)| {
+        self.cx.table.members(filter).filter_map(move |(index, options)| {
             let slot = self.slots.get(self.slots.key_of(index)?)?;
-            Some((index, slot, !slot.withholds(rules, &message.topic, qos)))
+            let is_online = slot.conn.is_some() && !options.is_restored();
+            Some((index, slot, is_online, !slot.withholds(rules, &message.topic, options.qos)))
         })
     }
 
@@ -51,7 +52,7 @@ impl Partition {
                 || slot.residence.is_expected()
         };
         let all = self.readers(worker, message, filter);
-        all.filter(|(_, slot, may_read)| !(*may_read && keeps(slot)))
+        all.filter(|(_, slot, _, may_read)| !(*may_read && keeps(slot)))
             .map(|it| it.0.into())
             .collect()
     }
@@ -63,8 +64,8 @@ impl Partition {
         (message, filter): (&Message, &SharedFilter),
         besides: Option<SlotKey>,
     ) -> bool {
-        self.readers(worker, message, filter).any(|(index, slot, may_read)| {
-            may_read && slot.conn.is_some() && besides.is_none_or(|it| it.index != index)
+        self.readers(worker, message, filter).any(|(index, _, is_online, may_read)| {
+            may_read && is_online && besides.is_none_or(|it| it.index != index)
         })
     }
 

@@ -7,10 +7,12 @@ use spanmq_session::{ProtocolVersion, Session};
 use tokio::sync::oneshot;
 
 use super::Partition;
-use crate::ports::Client;
+use crate::ports::{Client, KnownSession};
+use crate::routing::visibility::RouteOutcome;
 use crate::session_store::{Update, Updates};
 use crate::worker::context::WorkerCx;
-use crate::worker::handlers::recovery;
+use crate::worker::handlers::{directory, recovery, suspension};
+use crate::worker::mail::SlotKey;
 use crate::worker::slot::Slot;
 use crate::worker::store_gate::StoreGate;
 
@@ -36,7 +38,7 @@ impl Partition {
                     continue;
                 }
                 Update::Whole(recovered) => {
-                    self.insert_recovered(recovered.session, recovered.is_written)
+                    self.insert_recovered(recovered.session, recovered.is_written);
                 }
                 Update::Ended => {}
             }
@@ -47,7 +49,34 @@ impl Partition {
         self.cx.send_routes();
     }
 
-    fn insert_recovered(&mut self, mut session: Session, is_written: bool) {
+    /// Adds a session from a backup, which the directory has already.
+    pub(crate) fn insert_restored(
+        &mut self,
+        worker: &mut WorkerCx,
+        known: KnownSession,
+        checks_rules: bool,
+    ) {
+        let session =
+            self.session_from_directory(&known.client_id, known.meta, &known.subscriptions);
+        let key = self.insert_recovered(session, false);
+        let Some(cx) = &mut self.at(worker, key) else { return };
+        cx.journal_whole(&[]);
+        recovery::continue_timers(cx);
+        directory::repair_subscriptions(cx, &known.subscriptions);
+        if checks_rules {
+            suspension::recheck_recovered(cx);
+        }
+    }
+
+    /// Tells whether the sessions that were added so far are in the journal, and their routes visible.
+    pub(crate) fn when_restored(&mut self) -> impl Future<Output = bool> + Send + use<> {
+        let ((reply, routed), batch) = (oneshot::channel(), self.cx.route_barrier());
+        self.cx.restore_waits.hold_suback(batch, reply);
+        let stored = self.cx.store.when_all_stored();
+        async move { routed.await == Ok(RouteOutcome::Visible) && stored.await == Ok(true) }
+    }
+
+    fn insert_recovered(&mut self, mut session: Session, is_written: bool) -> SlotKey {
         session.set_limits(self.cx.limits.clone());
         let client_id = session.client_id().clone();
         tracing::debug!(
@@ -62,7 +91,7 @@ impl Partition {
         let username = self.cx.shared.shared.ports.authenticate.username(&owner);
         let mut slot = Slot::new(session, Arc::new(unknown_client(&client_id, owner, username)));
         (slot.journaled, slot.recovered) = (is_written, true);
-        self.insert(slot);
+        self.insert(slot)
     }
 
     /// Ends the standby. All partitions of the home must do so before any of them routes a message.

@@ -251,6 +251,7 @@ impl Partition {
             && let Some((index, options)) = self.cx.table.pick(filter, message, &tried)
             && let Some(mut cx) = self.slots.key_of(index).and_then(|it| self.at(worker, it))
             && cx.slot.conn.is_some()
+            && !options.ids.has_restored()
         {
             // Leave room for new messages, and do not move a queue from disk to disk.
             let session = &cx.slot.session;
