@@ -111,6 +111,8 @@ pub(crate) enum Question {
     LocalLogins,
     /// End a user's local logins. The reply says whether there were any.
     EndLocalLogins(String),
+    /// Add sessions of a backup to the node's homes. The reply has the outcome of each.
+    RestoreSessions(Vec<spanmq_mqtt::SavedSession>),
 }
 
 /// The version, Raft position, load and clock that a node reports about itself.
@@ -266,6 +268,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         }
         Question::LocalLogins => Reply::rows(&logins::local(node)),
         Question::EndLocalLogins(name) => Reply::rows(&node.local_logins().remove_user(name)),
+        Question::RestoreSessions(all) => Reply::rows(&node.broker().restore_sessions(all).await),
         Question::KickAll(ids) => kick_all(node, ids).await,
         Question::CatchUp => Reply::Done(node.barrier().await.is_ok()),
         Question::UpdateBans(name) => update_bans(node, name.clone()).await,

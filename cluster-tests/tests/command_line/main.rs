@@ -13,6 +13,7 @@ mod link_status;
 mod links;
 mod mqtt;
 mod restore_revocations;
+mod restore_sessions;
 mod suite_command;
 mod suite_target;
 mod support_bundle;

@@ -1,6 +1,6 @@
 //! `/backup`: exports and restores links with their secrets and certificates, users, API keys, the
-//! cluster's access rules, join tokens and description, and retained messages. `spanmq_state::backup`
-//! lists what is left out.
+//! cluster's access rules, join tokens and description, retained messages, and the subscriptions of
+//! persistent sessions. `spanmq_state::backup` lists what is left out.
 //!
 //! Only web UI administrators may use it, because a restore can create credentials for any user.
 
@@ -20,8 +20,9 @@ use spanmq_state::{AccessKind, AccessRecord, Command, Reply, SecretText, State};
 use utoipa::ToSchema;
 
 use super::backup_body::{BackupRecord, Chunks};
-use super::backup_messages::{self, BackupMessage, MessagesPage, MessagesRequest};
+use super::backup_messages::{self, BackupMessage, MessagesPage, PageRequest};
 use super::backup_revocations::{self, RevocationReason, is_invitation};
+use super::backup_sessions::{self, BackupSession, RestoredSessions, SessionPlan, SessionsPage};
 use super::{blocking, login};
 use crate::body::Body;
 use crate::copies;
@@ -58,7 +59,7 @@ pub(crate) struct LinkCertificate {
     secret_pem: Option<String>,
 }
 
-/// The content of a backup, except for retained messages.
+/// The content of a backup, except for retained messages and sessions.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Backup {
     /// Version of the backup format: 1.
@@ -77,8 +78,8 @@ pub(crate) struct Backup {
     records: Vec<BackupRecord>,
 }
 
-/// Records and retained messages to restore. To restore links, create them through the links
-/// endpoint.
+/// Records, sessions and retained messages to restore. To restore links, create them through the
+/// links endpoint.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Restore {
@@ -93,19 +94,27 @@ pub(crate) struct Restore {
     /// At most 500 retained messages. They replace existing messages with the same topic.
     #[serde(default)]
     retained: Vec<BackupMessage>,
-    /// Also restore the records that undo a revocation.
+    /// At most 500 sessions. They are added as offline sessions, for client IDs that have none. Send them
+    /// before the users, invitations and links, which let buffered messages in. Send those of sites
+    /// after their invitations.
+    #[serde(default)]
+    sessions: Vec<BackupSession>,
+    /// Also restore the records and sessions that undo a revocation.
     #[serde(default)]
     undo_revocations: bool,
-    /// Change nothing, and only list the revocations.
+    /// Change nothing, and only list the revocations and count the sessions.
     #[serde(default)]
     dry_run: bool,
 }
 
-/// The response to a restore that meets revocations, or to a dry run.
+/// The response to a restore that has sessions or meets revocations, or to a dry run.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Restored {
     /// They stay in force, unless the request has `undo_revocations`.
     revocations: Vec<Revocation>,
+    /// Present if the request has sessions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sessions: Option<RestoredSessions>,
 }
 
 /// A record of the backup that gives back what the cluster has revoked.
@@ -142,17 +151,28 @@ pub(super) fn endpoints(table: &mut Table) {
     table.post(
         "/backup/retained",
         op("backup", "Exports retained messages in pages. Needs a login, not an API key.")
-            .body::<MessagesRequest>()
+            .body::<PageRequest>()
             .json::<MessagesPage>(200),
         backup_messages::export,
+    );
+    table.post(
+        "/backup/sessions",
+        op(
+            "backup",
+            "Exports the owners and subscriptions of persistent sessions in pages. Needs a login, not \
+             an API key.",
+        )
+        .body::<PageRequest>()
+        .json::<SessionsPage>(200),
+        backup_sessions::export,
     );
     table.post(
         "/backup/import",
         op(
             "backup",
-            "Restores users, API keys, access rules and retained messages, but keeps the cluster's \
-             revocations. Answers 200 if it meets any, or for a dry run. Needs a login, not an API \
-             key.",
+            "Restores users, API keys, access rules, sessions and retained messages, but keeps the \
+             cluster's revocations. Answers 200 if it meets any, for sessions, and for a dry run. \
+             Needs a login, not an API key.",
         )
         .body::<Restore>()
         .json::<Restored>(200)
@@ -241,12 +261,14 @@ fn read_all(mut files: Vec<LinkCertificate>, own: &[PathBuf]) -> Vec<LinkCertifi
 }
 
 async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<HttpResponse> {
-    let Restore { version, records, retained, undo_revocations, dry_run } = body.0;
+    let Restore { version, records, retained, sessions, undo_revocations, dry_run } = body.0;
     if version != VERSION {
         let message = format!("version: {version} is not supported; this node reads {VERSION}");
         return Err(ApiError::bad_request(message));
     }
-    for (field, count) in [("records", records.len()), ("retained", retained.len())] {
+    for (field, count) in
+        [("records", records.len()), ("retained", retained.len()), ("sessions", sessions.len())]
+    {
         if count > RECORDS_MAX {
             let message = format!("{field}: {count} are too many; send {RECORDS_MAX} at a time");
             return Err(ApiError::bad_request(message));
@@ -256,12 +278,21 @@ async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<Htt
     // A stale state could lack a revocation, which the restore would then undo.
     shared.node.barrier().await?;
     let state = shared.node.get(State::clone);
-    let Plan { mut commands, revocations, web_users } =
-        blocking(move || plan(&state, records, undo_revocations)).await?;
+    let planning = move || {
+        let sessions = Some(sessions).filter(|it| !it.is_empty());
+        let sessions = sessions.map(|it| SessionPlan::new(&state, it, undo_revocations));
+        Ok((plan(&state, records, undo_revocations)?, sessions.transpose()?))
+    };
+    let (Plan { mut commands, revocations, web_users }, sessions) = blocking(planning).await?;
     commands.extend(backup_messages::commands(retained)?);
     if dry_run {
-        return Ok(HttpResponse::Ok().json(Restored { revocations }));
+        let sessions = sessions.map(SessionPlan::preview);
+        return Ok(HttpResponse::Ok().json(Restored { revocations, sessions }));
     }
+    let sessions = match sessions {
+        Some(sessions) => Some(sessions.perform(&*shared.node).await?),
+        None => None,
+    };
     let applied = shared.node.propose(commands).await?;
     if has_records {
         super::rule_sets::enforce(&shared).await;
@@ -276,9 +307,9 @@ async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<Htt
         return Err(ApiError::new(409, "CONFLICT", message));
     }
     backup_messages::all_kept(&applied.replies)?;
-    Ok(match revocations.is_empty() {
+    Ok(match revocations.is_empty() && sessions.is_none() {
         true => HttpResponse::NoContent().finish(),
-        false => HttpResponse::Ok().json(Restored { revocations }),
+        false => HttpResponse::Ok().json(Restored { revocations, sessions }),
     })
 }
 

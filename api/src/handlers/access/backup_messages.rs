@@ -36,13 +36,14 @@ pub(crate) struct BackupMessage {
     secret_message: String,
 }
 
-/// Selects the page of retained messages to export.
+/// Selects the page to export.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct MessagesRequest {
+#[schema(as = MessagesRequest)] // The released name.
+pub(crate) struct PageRequest {
     /// The `cursor` of the previous page. Omit it for the first page.
     #[serde(default)]
-    cursor: Option<String>,
+    pub(super) cursor: Option<String>,
 }
 
 /// One page of exported retained messages.
@@ -57,7 +58,7 @@ pub(crate) struct MessagesPage {
 
 pub(super) async fn export(
     shared: web::Data<Shared>,
-    body: Body<MessagesRequest>,
+    body: Body<PageRequest>,
 ) -> ApiResult<HttpResponse> {
     let cursor = paging::decode::<1>(body.0.cursor.as_deref())?;
     let cursor = cursor.and_then(|[shard]| shard.parse().ok()).unwrap_or(0);

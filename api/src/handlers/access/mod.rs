@@ -4,6 +4,7 @@ mod backup;
 mod backup_body;
 mod backup_messages;
 mod backup_revocations;
+mod backup_sessions;
 mod check;
 mod cold_start;
 mod first;

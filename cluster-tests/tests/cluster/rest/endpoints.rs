@@ -217,6 +217,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("DELETE /authorization/sources/built_in_database/rules/all", "", "", 0),
     ("POST /backup/export", "", "{}", 0),
     ("POST /backup/retained", "", "{}", 0),
+    ("POST /backup/sessions", "", "{}", 0),
     ("POST /backup/import", "", r#"{"version":1}"#, 0),
     ("GET /openapi.json", "", "", 0),
     // Expect 404, because `{node}` names no member here. A real removal is tested at the end.
@@ -262,6 +263,7 @@ const WITHOUT_MAJORITY: &[&str] = &[
     "POST /console/subscribe",
     "POST /logout",
     "POST /backup/retained",
+    "POST /backup/sessions",
     "DELETE /cluster/{node}/force_leave",
 ];
 
@@ -404,7 +406,9 @@ impl Round {
     fn call_without_majority(&self, call: &(&str, &str, &str, u16)) -> anyhow::Result<()> {
         let answer = self.call(call).with_context(|| call.0.to_owned())?;
         let (status, text) = (answer.status, &answer.text);
-        if call.0.starts_with("GET") || call.0 == "POST /backup/retained" {
+        if call.0.starts_with("GET")
+            || matches!(call.0, "POST /backup/retained" | "POST /backup/sessions")
+        {
             anyhow::ensure!(status == 200, "{}: {status} {text}", call.0);
         } else if !WITHOUT_MAJORITY.contains(&call.0) {
             anyhow::ensure!(status == 503, "{}: {status} {text}", call.0);

@@ -91,6 +91,38 @@ fn site_reconnects_to_a_hub_restored_from_backup_with_a_new_certificate() -> Res
 }
 
 #[test]
+fn restored_hub_keeps_the_backlog_of_a_site_for_a_consumer_that_returns_later() -> Result<()> {
+    let (mut hub, site) = (hub(1)?, site()?);
+    accept(&site, &hub.invite("a --from-site up/#")?)?;
+    let consumer = |hub: &Hub| {
+        let connect = Connect::new("consumer").persistent();
+        let (mut client, is_present) = Client::connect(hub.cluster.nodes[0].mqtt_port(), &connect)?;
+        assert!(!is_present);
+        client.subscribe("up/#", 1).map(|()| client)
+    };
+    let mut first = consumer(&hub)?;
+    publish(&site, "up/0")?;
+    assert_eq!(first.payload()?, b"up/0");
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("hub.backup");
+    as_admin(&hub.cluster, &["backup"], &file)?;
+    let node = &mut hub.cluster.nodes[0];
+    node.kill();
+    std::fs::remove_dir_all(node.data_dir())?;
+    publish(&site, "up/1")?;
+    node.start()?;
+    as_admin(&hub.cluster, &["restore", "--yes"], &file)?;
+    let rest = hub.cluster.nodes[0].rest();
+    eventually(WAIT_TIMEOUT, || {
+        rest.get("/clients/consumer/mqueue_messages")?.expect_text(200, "up/1")
+    })?;
+    let mut second = consumer(&hub)?;
+    // The site may not have got the acknowledgement of the first message.
+    while second.payload()? != b"up/1" {}
+    Ok(())
+}
+
+#[test]
 fn restore_keeps_what_the_hub_has_withdrawn_from_its_sites() -> Result<()> {
     let (hub, revoked, accepted) = (hub(1)?, site()?, site()?);
     accept(&revoked, &hub.invite("revoked --topic t")?)?;

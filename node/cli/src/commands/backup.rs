@@ -1,7 +1,9 @@
 //! `spanmq backup` and `spanmq restore`.
 
+mod batches;
 pub(crate) mod file;
 mod revocations;
+mod sessions;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -17,21 +19,19 @@ use crate::terminal::out::{self, Format};
 use crate::terminal::progress::Progress;
 use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, items, table};
+use batches::batches_by_size;
 use file::{Backup, VERSION, Writer};
 use revocations::{IMPORT, Revocations, Step, link_label, record_label};
-
-/// Records per request. This stays far below the nodes' limit on the body size.
-const BATCH_RECORDS_MAX: usize = 200;
-/// Bytes of messages or records per request. This leaves space for the surrounding JSON.
-const BATCH_BYTES_MAX: usize = 512 * 1_024;
+use sessions::{Owners, Sessions};
 
 /// Writes the replicated state of a cluster to a file: links with their certificates, users, API keys,
-/// the cluster's access rules, join tokens and description, and retained messages.
+/// the cluster's access rules, join tokens and description, retained messages, and the subscriptions
+/// of persistent sessions.
 ///
 /// The file contains link passwords and keys in plain text, and the password hashes of users. It is
 /// created with mode 0600; protect it like a private key.
 ///
-/// It does not contain client sessions or anything in the nodes' own files (spanmq.conf, acl.conf,
+/// It does not contain queued messages or anything in the nodes' own files (spanmq.conf, acl.conf,
 /// bootstrap files for users and keys, passwords given as file://PATH).
 ///
 /// Log in as a web UI user (SPANMQ_USER, SPANMQ_PASSWORD); API keys cannot make backups.
@@ -57,6 +57,9 @@ pub(crate) struct BackupArgs {
 /// log in with their restored passwords. A join token stays valid only if neither the backup nor
 /// the cluster has revoked it.
 ///
+/// Sessions are restored before users, sites and links, for client IDs that have none. They keep the
+/// messages that arrive until their clients return and subscribe again.
+///
 /// What the cluster has revoked stays revoked, and is listed as `keep`: a deleted user, API key or
 /// site, a changed password, a right that was taken, and a lifted ban.
 #[derive(Debug, clap::Args)]
@@ -73,6 +76,9 @@ pub(crate) struct RestoreArgs {
     /// Also bring back deleted users, keys and sites, old passwords, former rights and lifted bans
     #[arg(long)]
     pub undo_revocations: bool,
+    /// Restore no sessions, for example in a standby cluster, where they would queue messages for nobody
+    #[arg(long)]
+    pub no_sessions: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
@@ -87,6 +93,7 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<Exit, Failure> {
     file.add(&document)?;
     let (mut messages, mut cursor) = (0, Value::Null);
     let mut progress = Progress::new();
+    let sessions = sessions::save(&client, &mut file, &mut progress)?;
     loop {
         let part = client.post("/backup/retained", &json!({ "cursor": cursor }))?;
         cursor = part["cursor"].clone();
@@ -118,8 +125,8 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<Exit, Failure> {
     }
     if args.file.as_os_str() != "-" {
         out::notice(format!(
-            "{}: {} links, {} users, keys and rules, {messages} retained messages; the file \
-             contains secrets (mode 0600)",
+            "{}: {} links, {} users, keys and rules, {sessions} sessions, {messages} retained \
+             messages; the file contains secrets (mode 0600)",
             args.file.display(),
             items(&document["links"]).len(),
             items(&document["records"]).len()
@@ -144,29 +151,25 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
         steps.push(("replace", format!("{} retained messages", backup.messages)));
     }
     revocations.remove_kept(&mut document);
+    let mut sessions = Sessions::new(&client, &backup, args.no_sessions, args.undo_revocations);
     if args.dry_run {
+        sessions.preview()?;
+        steps.extend(sessions.steps());
         return Ok(show(&steps, &revocations, args.remote.output));
     }
-    let document = &document;
-    let (web, others) = changed_records(document, &present);
     let is_replaced = |step: &&Step| matches!(revocations.action(step).0, "replace" | "undo");
     let replaced = steps.iter().filter(is_replaced).count();
     let question = format!("Replace existing items ({replaced} of {})?", steps.len());
     confirm(replaced == 0 || args.yes, &question, "nothing was changed")?;
     let mut progress = Progress::new();
-    // Restore the links that copy logins after the records. Otherwise a copy could take the place
-    // of a local record, and a source could send an incomplete set.
-    let (late, early): (Vec<_>, Vec<_>) =
-        items(&document["links"]).iter().partition(|it| it["region"]["logins_from"].is_string());
-    restore_links(&client, &early, document, &present, &mut progress)?;
-    restore_description(&client, document, &present)?;
-    let mut done = 0;
-    for records in batches_by_size(others.iter().copied()) {
-        revocations.import(&client, &records)?;
-        done += records.len();
-        progress.update(|| format!("{done} of {} users, keys and rules", others.len()));
-    }
-    restore_links(&client, &late, document, &present, &mut progress)?;
+    let web = restore_in_order(
+        &client,
+        (&document, &present),
+        &mut revocations,
+        &mut sessions,
+        &mut progress,
+    )?;
+    steps.extend(sessions.steps());
     let refused = restore_messages(&client, &backup, &mut progress)?;
     restore_web_users(&client, &target, web, &mut revocations)?;
     drop(progress);
@@ -177,6 +180,40 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     let links = args.remote.command(&["link", "ls"]);
     out::notice(format!("restored; check the links with `{links}`"));
     Ok(printed)
+}
+
+/// Restores rules, sessions, links and logins. Returns the web UI users, which must be restored last.
+fn restore_in_order<'a>(
+    client: &Client,
+    (document, present): (&'a Value, &Value),
+    revocations: &mut Revocations,
+    sessions: &mut Sessions<'_>,
+    progress: &mut Progress,
+) -> Result<Vec<&'a Value>, Failure> {
+    let (web, others) = changed_records(document, present);
+    let mut done = 0;
+    let mut import = |records: &[&Value], progress: &mut Progress| {
+        batches_by_size(records.iter().copied()).iter().try_for_each(|records| {
+            done += records.len();
+            progress.update(|| format!("{done} of {} users, keys and rules", others.len()));
+            revocations.import(client, records)
+        })
+    };
+    let is_rule = |it: &&Value| it["name"] == "login_source" || it["kind"] == "acl";
+    let (rules, logins) = others.split_at(others.partition_point(is_rule));
+    import(rules, progress)?;
+    // Links and logins let buffered messages in, so their subscribers must be there first.
+    sessions.restore(Owners::Clients, progress)?;
+    // Restore the links that copy logins after the records. Otherwise a copy could take the place
+    // of a local record, and a source could send an incomplete set.
+    let (late, early): (Vec<_>, Vec<_>) =
+        items(&document["links"]).iter().partition(|it| it["region"]["logins_from"].is_string());
+    restore_links(client, &early, document, present, progress)?;
+    restore_description(client, document, present)?;
+    import(logins, progress)?;
+    sessions.restore(Owners::Sites, progress)?;
+    restore_links(client, &late, document, present, progress)?;
+    Ok(web)
 }
 
 /// Restores the retained messages, and goes on if the cluster's limits refuse some. Returns the first
@@ -213,27 +250,6 @@ fn restore_web_users(
         web.sort_by_key(|record| record["name"] == *own);
     }
     batches_by_size(web).iter().try_for_each(|records| revocations.import(client, records))
-}
-
-/// Splits messages or records into groups that fit into one request. An oversized one goes alone.
-fn batches_by_size<'a>(rows: impl IntoIterator<Item = &'a Value>) -> Vec<Vec<&'a Value>> {
-    let mut groups: Vec<Vec<&Value>> = Vec::new();
-    let mut bytes = usize::MAX;
-    for row in rows {
-        // A record is JSON text, which grows when it is escaped.
-        let length = row["secret_message"].as_str().map_or_else(|| row.to_string().len(), str::len);
-        bytes = bytes.saturating_add(length);
-        match groups.last_mut() {
-            Some(group) if bytes <= BATCH_BYTES_MAX && group.len() < BATCH_RECORDS_MAX => {
-                group.push(row);
-            }
-            _ => {
-                groups.push(vec![row]);
-                bytes = length;
-            }
-        }
-    }
-    groups
 }
 
 fn restore_description(client: &Client, document: &Value, present: &Value) -> Result<(), Failure> {
@@ -428,17 +444,5 @@ mod tests {
         let present = json!({ "records": [record("api_key", "k")] });
         let (web, others) = changed_records(&document, &present);
         assert_eq!((web, others), (vec![&records[0]], vec![&records[1]]));
-    }
-
-    #[test]
-    fn messages_are_batched_by_size_and_oversized_ones_sent_alone() {
-        let message = |length: usize| json!({ "secret_message": "x".repeat(length) });
-        let half = BATCH_BYTES_MAX / 2;
-        let messages = [half, half, 1, 3 * half, 1].map(message);
-        let groups: Vec<usize> = batches_by_size(&messages).iter().map(Vec::len).collect();
-        assert_eq!(groups, [2, 1, 1, 1]);
-        let many = vec![message(1); BATCH_RECORDS_MAX + 1];
-        assert_eq!(batches_by_size(&many).len(), 2);
-        assert!(batches_by_size(&[]).is_empty());
     }
 }

@@ -69,6 +69,8 @@ fn row(subscription: &Value) -> Vec<String> {
     let mut row = cells(subscription, &["clientid", "topic", "qos", "nl", "rap", "node"]);
     if subscription["suspended"] == true {
         row[1] += " (suspended: the rules deny it)";
+    } else if subscription["restored"] == true {
+        row[1] += " (restored: waits for its client)";
     }
     row
 }

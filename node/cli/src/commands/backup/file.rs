@@ -1,6 +1,6 @@
 //! The backup file format: a sequence of JSON documents. The first holds links, users, keys and
-//! rules. Retained messages follow in chunks, so that they need not all be in memory at once. The
-//! last document holds their count, which reveals a truncated file.
+//! rules. Sessions and retained messages follow in chunks, so that they need not all be in memory at
+//! once. The last document holds the number of messages, which reveals a truncated file.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Write};
@@ -80,6 +80,8 @@ pub(crate) struct Backup {
     pub(crate) first: Value,
     /// The number of retained messages.
     pub(crate) messages: usize,
+    /// The number of sessions. `None` for a backup of 0.5.0 or earlier.
+    pub(crate) sessions: Option<usize>,
 }
 
 impl Backup {
@@ -91,19 +93,22 @@ impl Backup {
         let mut documents = read(path)?;
         let first = documents.next().transpose()?.unwrap_or_default();
         checked(&first).map_err(|failure| failure.while_doing(path.display()))?;
-        let (mut messages, mut end) = (0, None);
+        let (mut messages, mut sessions, mut end) = (0, None, None);
         for document in documents {
             let document = document?;
             messages += items(&document["retained"]).len();
+            if let Some(more) = document["sessions"].as_array() {
+                *sessions.get_or_insert(0) += more.len();
+            }
             end = document["end"].as_u64();
         }
         if end != u64::try_from(messages).ok() {
             return Err(failed(path, "the file is cut off; nothing was changed"));
         }
-        Ok(Self { path: path.to_owned(), first, messages })
+        Ok(Self { path: path.to_owned(), first, messages, sessions })
     }
 
-    /// The documents after the first one, in file order. They hold the retained messages.
+    /// The documents after the first one, in file order. They hold sessions and retained messages.
     pub(crate) fn parts(&self) -> Result<impl Iterator<Item = Result<Value, Failure>>, Failure> {
         Ok(read(&self.path)?.skip(1))
     }
