@@ -127,7 +127,7 @@ function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "
       bridge: mqtt["bridge"] !== false,
       retain: mqtt["retain"] !== false,
       keepalive: splitDuration(mqtt["keepalive"]) ?? { number: "30", unit: "s" },
-      sessionExpiry: splitDuration(mqtt["session_expiry"]) ?? { number: "24", unit: "h" },
+      sessionExpiry: splitDuration(mqtt["session_expiry"]) ?? { number: "30", unit: "d" },
       maxSubscriptions: text(mqtt["max_subscriptions"], "100"),
       websocketPath: text(mqtt["websocket_path"]),
       stateTopic: text(mqtt["state_topic"]),

@@ -16,8 +16,6 @@ use std::time::Duration;
 
 /// An actor may expire after this long without a heartbeat or route batch.
 pub const ACTOR_TTL: Duration = Duration::from_secs(30);
-/// Default of `links.route_hold`: how long the routes of a completely silent remote are kept.
-pub const ROUTE_HOLD: Duration = Duration::from_secs(24 * 3600);
 /// Default of `links.gc_interval`: the interval between two expiry checks.
 pub const GC_INTERVAL: Duration = Duration::from_secs(1);
 /// A live actor's route bootstrap counts as finished after this long without a batch.
@@ -31,8 +29,8 @@ pub const BATCH_PAUSE: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExpirySettings {
     pub ttl: Duration,
-    /// How long to keep the routes of a completely silent remote. Zero: expire each actor by its
-    /// TTL alone, as EMQX does.
+    /// How long to keep the routes of a completely silent remote. Default: as long as its link
+    /// exists. Zero: expire each actor by its TTL alone, as EMQX does.
     pub route_hold: Duration,
     /// Minimum interval between two expiry checks; ticks in between do nothing.
     pub gc_interval: Duration,
@@ -40,7 +38,7 @@ pub struct ExpirySettings {
 
 impl Default for ExpirySettings {
     fn default() -> Self {
-        ExpirySettings { ttl: ACTOR_TTL, route_hold: ROUTE_HOLD, gc_interval: GC_INTERVAL }
+        ExpirySettings { ttl: ACTOR_TTL, route_hold: Duration::MAX, gc_interval: GC_INTERVAL }
     }
 }
 

@@ -6,7 +6,9 @@ use actix_web::http::header::ETAG;
 use actix_web::{HttpResponse, web};
 use serde_json::{Value, json};
 use spanmq_api_model::{LinkListOptions, LinkOptions};
-use spanmq_link_protocol::config::{self, LinkConfig, ParseContext, Reveal, parse_stored};
+use spanmq_link_protocol::config::{
+    self, FormerDefault, LinkConfig, ParseContext, Reveal, parse_stored,
+};
 use spanmq_link_protocol::status::{Dialect, MetricsReport, ReasonReport, roll_up};
 use spanmq_sites::PendingEdit;
 use spanmq_state::Link;
@@ -152,7 +154,7 @@ fn object(
         "retained_sync": seen.retained_sync,
         "region_status": region,
         "pending_edit": shared.node.get(|it| PendingEdit::of(it, &parsed)).map(|it| it.asked),
-        "warnings": all_warnings(shared, &parsed, &seen.warnings),
+        "warnings": all_warnings(shared, (&parsed, &object), &seen.warnings),
         "routes": learnt,
     });
     if let (Some(object), Value::Object(extra)) = (object.as_object_mut(), extra) {
@@ -162,8 +164,13 @@ fn object(
 }
 
 /// The configuration's warnings, followed by those that the nodes report.
-fn all_warnings(shared: &Shared, link: &LinkConfig, seen: &[ReasonReport]) -> Vec<Value> {
+fn all_warnings(
+    shared: &Shared,
+    (link, stored): (&LinkConfig, &Value),
+    seen: &[ReasonReport],
+) -> Vec<Value> {
     let mut configured = config::warnings(link);
+    configured.extend(FormerDefault::all_of(stored).into_iter().map(FormerDefault::warning));
     configured.extend(shared.node.get(|state| send_warnings::of(state, link)));
     let configured = configured.iter().map(|w| json!({ "code": w.code, "message": w.message }));
     configured.chain(seen.iter().map(|warning| json!(warning))).collect()

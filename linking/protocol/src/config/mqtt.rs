@@ -21,7 +21,7 @@ pub struct MqttOptions {
     pub retain: bool,
     /// The MQTT Keep Alive interval to request. Default: 30 s.
     pub keepalive: Span,
-    /// How long the remote is asked to keep the session (5.0). Default: one day.
+    /// How long the remote is asked to keep the session (5.0). Default: 30 days.
     pub session_expiry: Span,
     /// Maximum number of subscriptions at the remote. Above it, the link subscribes to the broader
     /// filters in `topics` instead. Default: 100.
@@ -66,7 +66,7 @@ impl Default for MqttOptions {
             bridge: true,
             retain: true,
             keepalive: Span::from_ms(30_000),
-            session_expiry: Span::from_ms(86_400_000),
+            session_expiry: Span::from_ms(30 * 86_400_000),
             max_subscriptions: 100,
             websocket_path: None,
             on_demand: false,

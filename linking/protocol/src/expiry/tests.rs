@@ -82,7 +82,7 @@ fn routes_of_a_silent_remote_are_kept_until_its_next_heartbeat() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, false);
     assert_eq!(rig.after(30 * SECOND), [hold("eu")]);
-    rig.now += 3600 * SECOND;
+    assert_eq!(rig.after(Duration::from_hours(10 * 365 * 24)), []);
     let release = Command::Release { actor: key("eu", "n1"), incarnation: 1 };
     assert_eq!(rig.beat("eu", "n1"), [release]);
     assert_eq!(rig.after(SECOND), []);
@@ -90,11 +90,12 @@ fn routes_of_a_silent_remote_are_kept_until_its_next_heartbeat() {
 
 #[test]
 fn silent_remote_is_removed_after_the_route_hold_time() {
-    let mut rig = Rig::new(ExpirySettings::default());
+    let route_hold = 3_600 * SECOND;
+    let mut rig = Rig::new(ExpirySettings { route_hold, ..Default::default() });
     rig.init("eu", "n1", 1, false);
     rig.init("us", "n1", 1, false);
     rig.after(30 * SECOND);
-    rig.now += ROUTE_HOLD - 31 * SECOND;
+    rig.now += route_hold - 31 * SECOND;
     rig.beat("us", "n1");
     assert_eq!(rig.after(SECOND), [Command::Forget { cluster: "eu".into() }]);
     assert_eq!(rig.after(SECOND), []);

@@ -8,6 +8,7 @@ pub(crate) mod both;
 pub(crate) mod budget;
 mod ceiling;
 mod file;
+mod lift;
 pub(crate) mod plan;
 mod region;
 mod rotate;
@@ -58,6 +59,7 @@ pub(crate) enum LinkCommand {
     Buffer(BufferArgs),
     Stuck(stuck::StuckArgs),
     Apply(ApplyArgs),
+    Lift(lift::LiftArgs),
     Invite(Box<InviteArgs>),
     Accept(AcceptArgs),
     Approve(approve::ApproveArgs),

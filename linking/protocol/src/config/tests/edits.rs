@@ -91,3 +91,16 @@ fn merge_patch_matches_the_rfc_7396_examples() {
         assert_eq!(target, result);
     }
 }
+
+#[test]
+fn stored_link_keeps_a_former_default_until_it_is_lifted() {
+    let with = |mqtt| created(json!({ "protocol": "mqtt", "mqtt": mqtt }));
+    let kept = |link: &LinkConfig| FormerDefault::all_of(&link.to_json(Reveal::Redacted));
+    for other in [with(json!({})), with(json!({ "session_expiry": "2d" })), created(json!({}))] {
+        assert!(kept(&other).is_empty(), "{other:?}");
+    }
+    let stored = with(json!({ "session_expiry": "86400s", "keepalive": "9s" }));
+    let [limit] = kept(&edited(&stored, json!({})))[..] else { panic!("one limit is expected") };
+    let lifted = edited(&stored, limit.lift());
+    assert_eq!(lifted.mqtt, with(json!({ "session_expiry": "30d", "keepalive": "9s" })).mqtt);
+}

@@ -33,6 +33,7 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Add(add) if !add.both.is_empty() => run_both(add, remote),
         LinkCommand::Watch(watch) => run_watch(watch, remote),
         LinkCommand::Apply(apply) => run_apply(apply, remote),
+        LinkCommand::Lift(lift) => super::lift::run_lift(lift, remote),
         LinkCommand::Buffer(buffer) => run_buffer(buffer, &link_path(&buffer.name), remote),
         LinkCommand::Stuck(stuck) => run_stuck(stuck, &link_path(&stuck.name), remote),
         LinkCommand::Invite(invite) => run_invite(invite, remote),
