@@ -29,6 +29,7 @@ struct State {
     /// Zero until it is set.
     limit: AtomicU64,
     is_near: AtomicBool,
+    is_nearly_high: AtomicBool,
     is_high: AtomicBool,
     is_critical: AtomicBool,
     checks_above_limit: AtomicU64,
@@ -68,6 +69,15 @@ impl MemoryGauge {
     pub fn set_margins(&self, near: bool, critical: bool) {
         self.0.is_near.store(near, Relaxed);
         self.0.is_critical.store(critical, Relaxed);
+    }
+
+    /// Records whether usage is above the level at which an overload would end.
+    pub fn set_nearly_high(&self, nearly_high: bool) {
+        self.0.is_nearly_high.store(nearly_high, Relaxed);
+    }
+
+    pub(crate) fn is_nearly_high(&self) -> bool {
+        self.0.is_nearly_high.load(Relaxed)
     }
 
     /// Number of checks that found memory above the high-water mark.

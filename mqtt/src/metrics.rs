@@ -174,6 +174,10 @@ metrics! {
     connects_unavailable: Counter,
     /// CONNECTs whose client disconnected before the CONNACK.
     connects_left: Counter,
+    /// Persistent sessions that have expired, with or without a queue.
+    sessions_expired: Counter,
+    /// Sessions of long absent clients that were ended before their expiry, to free memory.
+    sessions_ended_early: Counter,
     /// Publishes received from clients.
     publishes_received: Counter,
     /// Publishes refused by the ACL, or for a control character in the topic.

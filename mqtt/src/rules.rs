@@ -61,7 +61,7 @@ impl Default for ClientRules {
             client_id_bytes_max: usize::from(u16::MAX),
             charset: Charset::Strict,
             keep_alive_factor: 1.5,
-            session_expiry_v3_s: 2 * 60 * 60,
+            session_expiry_v3_s: spanmq_session::DEFAULT_LIFETIME_S,
             echo_v3: true,
             message_expiry_s: None,
             response_information: None,

@@ -2,6 +2,8 @@
 //! hit, and cleared after a minute without a hit. An alarm about full queues names their sessions,
 //! and is cleared when the queues have space again. One alarm covers all such queues.
 
+mod sessions;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -162,6 +164,21 @@ const LIMITS: &[Limit] = &[
         message: "queues of sessions are full, and messages are lost or refused: a client is offline or \
                   slow for too long, or mqtt.max_mqueue_len and limits.session_stored_* are too small",
         trigger: Trigger::Queues(Sources::full_sessions),
+    },
+    Limit {
+        kind: AlarmKind::SessionQueueLost,
+        message: "sessions have ended before their clients returned, and their queued messages are lost",
+        trigger: Trigger::Problems(|of| sessions::lost_queues(&of.broker)),
+    },
+    Limit {
+        kind: AlarmKind::SessionsLeftBehind,
+        message: "clients leave sessions that nobody resumes: give them a fixed ID or a clean session",
+        trigger: Trigger::Problems(|of| sessions::left_behind(&of.broker)),
+    },
+    Limit {
+        kind: AlarmKind::SessionsEndedEarly,
+        message: "sessions use up the memory, so those of long absent clients end before their expiry",
+        trigger: Trigger::Hits(|of| of.metrics.sessions_ended_early.get()),
     },
     Limit {
         kind: AlarmKind::ControlCharacters,

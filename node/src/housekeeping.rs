@@ -55,6 +55,8 @@ pub(crate) fn start(
         let (raft, broker, access) = of_wills.clone();
         Wills::new(raft, broker, access).run()
     });
+    let of_absent = broker.clone();
+    supervisor.spawn("absent clients", move || crate::sessions::absent::tend(of_absent.clone()));
     let lost_after = config.cluster.lost_after;
     supervisor.spawn("housekeeping", move || {
         Housekeeping {

@@ -114,6 +114,7 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
                     tracing::warn!(used, mark, high, "memory usage crossed its threshold");
                 }
                 gauge.set(high);
+                gauge.set_nearly_high(counted > mark / 100 * LOW_PERCENT);
                 gauge.set_margins(is_near, used > mark.midpoint(total));
             }
         }

@@ -31,7 +31,16 @@ fn receive(member: &mut Client, count: usize) -> Result<()> {
 }
 
 fn dropped(cluster: &Cluster) -> Result<f64> {
-    let reasons = ["evicted", "expired", "lost", "moved", "offline", "queue_full", "too_large"];
+    let reasons = [
+        "evicted",
+        "expired",
+        "lost",
+        "moved",
+        "offline",
+        "queue_full",
+        "session_ended",
+        "too_large",
+    ];
     let names = reasons.map(|it| format!("spanmq_messages_dropped_total{{reason=\"{it}\"}}"));
     cluster.nodes.iter().flat_map(|node| names.iter().map(|name| node.metric(name))).sum()
 }

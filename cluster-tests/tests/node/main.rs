@@ -7,6 +7,7 @@ mod budget;
 mod damage;
 mod disk_reserve;
 mod disk_retries;
+mod lifetimes;
 mod monitoring;
 mod packaging;
 mod power_loss;

@@ -73,6 +73,7 @@ causes! {
 
     // A session or subscription ends.
     SessionExpired = "session_expired", "the client was away for longer than its session expiry interval";
+    NoRoomForSession = "no_room_for_session", "sessions used up the node's memory, and this client had long been away";
     SessionDeleted = "session_deleted", "an operator has deleted it";
     SessionReplaced = "session_replaced", "the client ID has a new session, or the cluster has ended this one";
     Suspended = "suspended", "the subscription is suspended, because the rules no longer allow it";

@@ -70,6 +70,7 @@ export const CAUSES: Record<string, string> = {
   isolated: "节点与集群失去联系",
   internal_error: "服务器处理该客户端时出错，请查看日志",
   session_expired: "客户端离线的时间超过了会话过期间隔",
+  no_room_for_session: "会话占满了节点的内存，而该客户端已长时间离线",
   session_deleted: "已被管理员删除",
   session_replaced: "该客户端 ID 已有新会话，或集群结束了此会话",
   suspended: "授权规则不再允许，订阅已暂停",

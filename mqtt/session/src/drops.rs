@@ -89,6 +89,8 @@ pub enum DropReason {
     Lost,
     /// The session has moved to another owner, under a newer epoch.
     Moved,
+    /// The session has expired, or was ended for room, while the message waited.
+    SessionEnded,
 }
 
 impl DropReason {

@@ -15,6 +15,8 @@ pub enum SessionExpiry {
     After(u32),
     /// The session never expires; only a clean start discards it.
     Never,
+    /// Like `After`, for a client that cannot ask for an interval (MQTT 3.1.1).
+    Implied(u32),
 }
 
 /// A DISCONNECT asked for an expiry after CONNECT had said 0: protocol error, 0x82
@@ -42,7 +44,10 @@ impl SessionExpiry {
     /// long as `cap_s` allows (MQTT 3.1.1 §3.1.2.4).
     #[must_use]
     pub fn from_v3(clean_session: bool, cap_s: Option<u32>) -> Self {
-        Self::from_v5((!clean_session).then_some(Self::NEVER), cap_s)
+        match Self::from_v5((!clean_session).then_some(Self::NEVER), cap_s) {
+            Self::After(seconds) => Self::Implied(seconds),
+            expiry => expiry,
+        }
     }
 
     /// The expiry after a DISCONNECT that may change it.
@@ -66,7 +71,7 @@ impl SessionExpiry {
     pub const fn interval(self) -> u32 {
         match self {
             Self::AtClose => 0,
-            Self::After(seconds) => seconds,
+            Self::After(seconds) | Self::Implied(seconds) => seconds,
             Self::Never => Self::NEVER,
         }
     }
@@ -82,7 +87,9 @@ impl SessionExpiry {
     pub fn ends_at(self, closed: Instant) -> Option<Instant> {
         match self {
             Self::AtClose => Some(closed),
-            Self::After(seconds) => closed.checked_add(Duration::from_secs(u64::from(seconds))),
+            Self::After(seconds) | Self::Implied(seconds) => {
+                closed.checked_add(Duration::from_secs(u64::from(seconds)))
+            }
             Self::Never => None,
         }
     }

@@ -6,6 +6,7 @@
 //! space, both queues are still sent in overall arrival order.
 
 pub(crate) mod browse;
+mod halve;
 mod parked;
 mod restore;
 mod spilled;

@@ -9,6 +9,7 @@
 //! otherwise; messages already queued when a client unsubscribes are still delivered.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+pub mod absent;
 mod aliases;
 pub mod codec;
 mod connection;
@@ -19,6 +20,7 @@ pub mod fuzz;
 mod inbound;
 mod inbox;
 mod journal;
+mod lifetimes;
 mod limits;
 mod message;
 mod op_list;
@@ -39,6 +41,7 @@ pub use inbound::{Begun, FlowId, InboundDecision, PublishAnswer, PubrelOutcome};
 pub use inbox::InboxEntry;
 pub use inbox::browse::WaitingEntry;
 pub use journal::{JournalOp, SessionExport, SessionMeta};
+pub use lifetimes::{DEFAULT_LIFETIME_S, WrittenLifetimes};
 pub use limits::{Limits, Overflow, RegionRank};
 pub use message::{
     BoxedProperties, Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS,

@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use spanmq_topic::TopicLimits;
 
-/// One week in seconds, the default upper bound for every expiry.
+use crate::lifetimes::{DEFAULT_LIFETIME_S, WrittenLifetimes};
+
 const WEEK_S: u32 = 7 * 24 * 60 * 60;
 const MIB: u64 = 1024 * 1024;
 
@@ -72,11 +73,13 @@ pub struct Limits {
     /// Maximum size of a will's payload in bytes. Default: 64 KiB.
     pub will_bytes_max: u32,
     /// Maximum session expiry in seconds. Longer requests, including "never", are reduced to it.
-    /// With `None` there is no cap, and 3.1.1 clean=false sessions never expire. Default: 7 days.
+    /// With `None` there is no cap, and 3.1.1 clean=false sessions never expire. Default: 30 days.
     pub session_expiry_max_s: Option<u32>,
     /// Maximum seconds that a message stays queued in a session, whether or not it has its own
-    /// expiry. `None`: no cap. Default: 7 days.
+    /// expiry. `None`: no cap. Default: 30 days.
     pub message_expiry_max_s: Option<u32>,
+    /// The lifetimes that the operator has set. Default: none.
+    pub written: WrittenLifetimes,
     /// Maximum Will Delay Interval in seconds. Default: 7 days.
     pub will_delay_max_s: u32,
     /// Maximum bytes in a connection's output buffer. The session pauses sending at a quarter of
@@ -167,8 +170,9 @@ impl Default for Limits {
             store_offline_qos0: false,
             retained_message_bytes_max: 1024 * 1024,
             will_bytes_max: 64 * 1024,
-            session_expiry_max_s: Some(WEEK_S),
-            message_expiry_max_s: Some(WEEK_S),
+            session_expiry_max_s: Some(DEFAULT_LIFETIME_S),
+            message_expiry_max_s: Some(DEFAULT_LIFETIME_S),
+            written: WrittenLifetimes::NONE,
             will_delay_max_s: WEEK_S,
             output_bytes_max: MIB,
             packet_id_block: 0,

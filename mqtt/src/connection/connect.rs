@@ -70,6 +70,7 @@ struct AttachParts {
     late_ms: Option<Millis>,
     /// Whether that connection leaves its client's session alone.
     is_sessionless: bool,
+    has_returned: bool,
     epoch: Epoch,
     fetched: Fetched,
     subscriptions: Vec<Subscription>,
@@ -146,6 +147,7 @@ impl Admitted {
         }
         if let Some(slot) = worker.homes.slot_mut(key) {
             (slot.seen, slot.will_date) = (seen.or(slot.seen.take()), parts.will_date);
+            slot.has_returned = parts.has_returned;
         }
         if !parts.is_sessionless {
             yield_to_claim(&mut worker, (key, &client.client_id), parts.epoch);
@@ -357,6 +359,7 @@ async fn enter(
         will_date: None,
         late_ms: waited.and_then(|it| it.late.and(Some(it.since_ms))),
         is_sessionless: sessionless.is_some(),
+        has_returned: claimed.previous.is_some(),
         epoch: claimed.epoch,
         fetched,
         subscriptions: if claimed.session_present { claimed.subscriptions } else { Vec::new() },

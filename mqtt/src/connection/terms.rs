@@ -14,13 +14,15 @@ use crate::worker::shared::Shared;
 const SILENCE_FLOOR: Duration = Duration::from_secs(2);
 
 pub(super) fn terms(connect: &Connect, shared: &Shared) -> ConnectTerms {
-    let cap = shared.limits().session_expiry_max_s;
+    let limits = shared.limits();
+    let cap = limits.session_expiry_max_s;
     let expiry = if connect.version.is_v5() {
         SessionExpiry::from_v5(Some(connect.session_expiry_secs), cap)
     } else {
         let stays = shared.config.rules.session_expiry_v3_s;
         SessionExpiry::from_v3(connect.clean_start, Some(cap.map_or(stays, |cap| cap.min(stays))))
     };
+    let expiry = crate::lifetimes::expiry_for(&connect.client_id, expiry, &limits);
     ConnectTerms {
         receive_max: connect.receive_max.unwrap_or(u16::MAX),
         packet_size_max: connect.max_packet_size,

@@ -19,6 +19,7 @@ use super::sys_topics::SysTopics;
 use crate::admission::{Admission, HomeWaits};
 use crate::config::{BrokerConfig, Durability};
 use crate::control_characters::Senders;
+use crate::lifetimes::LostQueues;
 use crate::log_limit::LogLimit;
 use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
@@ -59,6 +60,10 @@ pub(crate) struct Shared {
     pub(crate) remote_listeners: RemoteListeners,
     pub(crate) full: FullQueuesByWorker,
     pub(crate) control_characters: Mutex<Senders>,
+    pub(crate) lost_queues: Mutex<LostQueues>,
+    /// Lines about lost messages have their own limit, so that those about clients cannot hide them.
+    pub(crate) loss_log_limit: LogLimit,
+    pub(crate) left_behind: Mutex<Vec<spanmq_session::absent::Pattern>>,
     pub(crate) passes: Arc<Passes>,
     pub(crate) started: Instant,
     pub(crate) reconnects: Mutex<Reconnects>,
@@ -100,6 +105,9 @@ impl Shared {
             remote_listeners: RemoteListeners::default(),
             full: FullQueuesByWorker::default(),
             control_characters: Mutex::default(),
+            lost_queues: Mutex::default(),
+            loss_log_limit: LogLimit::default(),
+            left_behind: Mutex::default(),
             passes: Arc::default(),
             started: Instant::now(),
             reconnects: Mutex::default(),

@@ -79,6 +79,8 @@ pub(crate) struct Slot {
     pub(crate) residence: Residence,
     /// Whether the session was restored from the journal of an earlier run.
     pub(crate) recovered: bool,
+    /// Whether the client ID had a session, resumed or not, when its last connection began.
+    pub(crate) has_returned: bool,
     /// The IDs of the messages that the session already had when it moved here, used to skip
     /// duplicates. These may still be in transit to this worker, even after the session has begun
     /// to move away again.
@@ -159,6 +161,7 @@ impl Slot {
             dropped: 0,
             residence: Residence::Resident,
             recovered: false,
+            has_returned: false,
             seen: None,
             memory: SlotMemory::default(),
         }

@@ -31,8 +31,8 @@ struct Timer {
     key: SlotKey,
 }
 
-/// A heap of timers. They are never cancelled: a timer that fires is checked against the session's
-/// state, and does nothing if it is obsolete.
+/// A heap of timers. They are not cancelled one by one: a timer that fires is checked against the
+/// session's state, and does nothing if it is obsolete.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     heap: BinaryHeap<Reverse<Timer>>,
@@ -45,6 +45,13 @@ pub(super) struct Timers {
 impl Timers {
     pub(super) fn add(&mut self, at: Instant, key: SlotKey, due: Due) {
         self.heap.push(Reverse(Timer { at, due, key }));
+    }
+
+    /// Removes the timers of slots that have ended. Otherwise each reconnect of a client would leave
+    /// one for as long as its session could have lasted.
+    pub(super) fn prune(&mut self, exists: impl Fn(SlotKey) -> bool) {
+        self.heap.retain(|it| exists(it.0.key));
+        self.heap.shrink_to(self.heap.len() * 2);
     }
 
     pub(super) fn remove_home(&mut self, home: HomeKey) {
@@ -79,6 +86,16 @@ mod tests {
         assert_eq!(timers.missed(start + INTERVAL), Duration::ZERO);
         assert_eq!(timers.missed(at(7_200) + INTERVAL), Duration::from_secs(7_200));
         assert_eq!(timers.missed(at(7_200) + INTERVAL * 2), Duration::ZERO);
+    }
+
+    #[test]
+    fn timers_of_ended_slots_are_pruned_before_they_are_due() {
+        let (mut timers, now) = (Timers::default(), Instant::now());
+        let key = |generation| SlotKey { generation, ..SlotKey::default() };
+        (0..100).for_each(|generation| timers.add(now, key(generation), Due::SessionEnd));
+        timers.prune(|it| it == key(99));
+        assert_eq!(timers.next_due(now), Some((key(99), Due::SessionEnd)));
+        assert_eq!(timers.next_due(now), None);
     }
 
     #[test]

@@ -23,6 +23,7 @@ pub(super) fn cause_of_drop(reason: DropReason) -> Cause {
         DropReason::TooLarge => Cause::TooLarge,
         DropReason::Lost => Cause::Lost,
         DropReason::Moved => Cause::Moved,
+        DropReason::SessionEnded => Cause::SessionEnded,
     }
 }
 

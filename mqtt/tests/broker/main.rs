@@ -1,6 +1,7 @@
 //! Tests the broker in one process over real sockets, with test doubles for the rest of the node.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod absent;
 mod basics;
 mod bursts;
 mod durable;

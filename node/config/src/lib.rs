@@ -8,6 +8,7 @@
 mod api_listeners;
 mod check;
 mod check_access;
+mod check_lifetimes;
 mod check_links;
 mod declare;
 mod emqx_keys;
@@ -47,5 +48,5 @@ pub use setting::{Effective, is_content};
 pub use spanmq_link_protocol::config::Secret;
 pub use spanmq_text as text;
 pub use types::{
-    BindAddr, ByteSize, ClusterName, HostPort, NodeName, OrDisabled, OrInfinity, Rate,
+    BindAddr, ByteSize, ClusterName, HostPort, Lifetime, NodeName, OrDisabled, OrInfinity, Rate,
 };

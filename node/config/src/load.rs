@@ -170,6 +170,7 @@ fn evaluate(
             .map_or_else(|| origin_of(&effective, key), |node| node.origin.clone())
     };
     check::rules(&config, &origin, &mut findings);
+    crate::check_lifetimes::rules(&config, &origin, &mut findings);
     check_links::links(&mut config, base, read, &origin, &mut findings);
     check::files(&mut config, base, read, &origin, &mut findings);
     (config, effective, findings)

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::error::text;
 use crate::setting::{Hint, Scalar, is_content};
 use crate::types::{
-    BindAddr, ByteSize, ClusterName, HostPort, NodeName, OrDisabled, OrInfinity, Rate,
+    BindAddr, ByteSize, ClusterName, HostPort, Lifetime, NodeName, OrDisabled, OrInfinity, Rate,
 };
 use crate::units::{parse_duration, parse_rate, parse_size, show_duration, show_size};
 use spanmq_link_protocol::config::Secret;
@@ -225,6 +225,29 @@ impl<T: Scalar + Clone> Scalar for OrInfinity<T> {
 
     fn blank() -> Self {
         Self::Infinity
+    }
+}
+
+impl Scalar for Lifetime {
+    fn likely_mistake(value: &Value) -> Option<String> {
+        Duration::likely_mistake(value)
+    }
+
+    fn parse(value: &Value, hint: &Hint<'_, Self>) -> Result<Self, String> {
+        let hint = Hint { default: &hint.default.time, base: hint.base };
+        Ok(Self { time: OrInfinity::parse(value, &hint)?, is_written: true })
+    }
+
+    fn show(&self) -> Value {
+        self.time.show()
+    }
+
+    fn schema() -> Value {
+        OrInfinity::<Duration>::schema()
+    }
+
+    fn blank() -> Self {
+        Self::DEFAULT
     }
 }
 

@@ -24,6 +24,28 @@ impl<T: Copy> OrInfinity<T> {
     }
 }
 
+/// The lifetime of sessions or messages. A written value also applies where the default makes an
+/// exception (decision 92), so the type remembers which it is.
+#[derive(Debug, Clone, Copy)]
+pub struct Lifetime {
+    pub time: OrInfinity<std::time::Duration>,
+    pub is_written: bool,
+}
+
+impl Lifetime {
+    pub(crate) const DEFAULT: Self = Self {
+        time: OrInfinity::Finite(std::time::Duration::from_hours(30 * 24)),
+        is_written: false,
+    };
+}
+
+/// Compares only the times, so that a rendered configuration equals its source.
+impl PartialEq for Lifetime {
+    fn eq(&self, other: &Self) -> bool {
+        self.time == other.time
+    }
+}
+
 /// A value, or the feature is off (written `disabled`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OrDisabled<T> {

@@ -1,5 +1,6 @@
 //! Keeps the sessions of a home in sync with the replicated session directory.
 
+pub(crate) mod absent;
 pub(crate) mod countdown;
 pub(crate) mod directory;
 pub(crate) mod event_order;

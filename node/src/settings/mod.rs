@@ -171,7 +171,7 @@ fn rules(config: &Config) -> ClientRules {
         client_id_bytes_max: mqtt.max_clientid_len_bytes as usize,
         charset: if mqtt.refuse_control_characters { Charset::Strict } else { Charset::Standard },
         keep_alive_factor: mqtt.keepalive_multiplier,
-        session_expiry_v3_s: seconds(mqtt.session_expiry_interval),
+        session_expiry_v3_s: lifetime_s(mqtt.session_expiry_interval),
         echo_v3: !mqtt.ignore_loop_deliver,
         message_expiry_s: mqtt.message_expiry_interval.finite().map(seconds),
         response_information: (!information.is_empty()).then(|| information.into()),
@@ -185,6 +185,15 @@ fn rules(config: &Config) -> ClientRules {
 
 fn seconds(time: Duration) -> u32 {
     u32::try_from(time.as_secs()).unwrap_or(u32::MAX)
+}
+
+/// A lifetime in seconds, where the highest value means never, as in MQTT.
+fn lifetime_s(lifetime: spanmq_config::Lifetime) -> u32 {
+    lifetime.time.finite().map_or(u32::MAX, seconds)
+}
+
+fn written_s(lifetime: spanmq_config::Lifetime) -> Option<u32> {
+    lifetime.is_written.then(|| lifetime_s(lifetime))
 }
 
 fn client_events(config: &Config) -> spanmq_mqtt::ClientEvents {
@@ -244,8 +253,13 @@ fn sessions(config: &Config) -> Limits {
         retained_message_bytes_max: u32::try_from(unless_zero(retainer.max_payload_size.0))
             .unwrap_or(u32::MAX),
         will_bytes_max: u32::try_from(limits.will.0).unwrap_or(u32::MAX),
-        session_expiry_max_s: Some(seconds(limits.session_expiry)),
-        message_expiry_max_s: Some(seconds(limits.message_expiry)),
+        session_expiry_max_s: Some(lifetime_s(limits.session_expiry)),
+        message_expiry_max_s: limits.message_expiry.time.finite().map(seconds),
+        written: spanmq_session::WrittenLifetimes {
+            session_s: written_s(limits.session_expiry),
+            implied_session_s: written_s(mqtt.session_expiry_interval),
+            message_s: written_s(limits.message_expiry),
+        },
         output_bytes_max: limits.output_buffer.0,
         ..Limits::default()
     }
@@ -299,7 +313,7 @@ pub(crate) fn linking(
         lost_after: config.cluster.lost_after,
         expiry: ExpirySettings {
             ttl: links.actor_ttl,
-            route_hold: links.route_hold,
+            route_hold: links.route_hold.finite().unwrap_or(Duration::MAX),
             gc_interval: links.gc_interval,
         },
     }

@@ -75,6 +75,8 @@ fn mqtt_limit_and_session_settings_reach_the_broker() {
     assert_eq!((broker.workers, broker.sys_interval), (3, Duration::from_secs(19)));
     assert_eq!(broker.limits.overflow, Overflow::DropOldest);
     assert_eq!(broker.limits.awaiting_release_max, 7);
+    let written = broker.limits.written;
+    assert_eq!((written.implied_session_s, written.session_s), (Some(3 * 3_600), None));
     assert_eq!(broker.limits.awaiting_release_time, Duration::from_secs(9));
 }
 

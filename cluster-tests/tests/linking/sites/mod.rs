@@ -7,6 +7,7 @@ mod edits;
 mod environment;
 mod initial;
 mod lifecycle;
+mod lifetimes;
 mod refusals;
 mod rotation;
 mod top;

@@ -172,6 +172,7 @@ fn import_fails_closed_on_an_unsupported_access_restriction() -> Result<()> {
         "deny-all.conf",
         "allow_anonymous = false",
         "session_expiry = 60d",
+        "message_expiry = infinity",
     ])
 }
 

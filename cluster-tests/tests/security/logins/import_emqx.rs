@@ -104,7 +104,12 @@ fn sections_saved_with_the_defaults_of_emqx_6_3_disable_nothing() -> Result<()> 
     let etc = installation(&files, stored)?;
     let report = etc.import("emqx.conf", None, 0)?;
     assert!(!report.contains("disabled") && !report.contains("deny-all"), "{report}");
-    etc.assert_settings(&["tcp.default.enable = true", "wss.default.enable = true"])
+    etc.assert_settings(&[
+        "tcp.default.enable = true",
+        "wss.default.enable = true",
+        "session_expiry = infinity",
+        "session_expiry_interval = 2h",
+    ])
 }
 
 #[test]

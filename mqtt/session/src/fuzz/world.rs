@@ -41,6 +41,7 @@ pub(super) const LIMITS: Limits = Limits {
     will_bytes_max: 100,
     session_expiry_max_s: None,
     message_expiry_max_s: Some(3_600),
+    written: crate::WrittenLifetimes::NONE,
     will_delay_max_s: 100,
     output_bytes_max: 1_000,
     packet_id_block: 1,

@@ -1,9 +1,10 @@
-//! Estimates the memory that a session holds.
+//! Estimates the memory that a session holds, and gives some of it up.
 
 use std::sync::Arc;
 
 use super::Session;
 use crate::inbox::{Inbox, Queued};
+use crate::{DropReason, JournalOp};
 
 /// Maximum number of messages that are inspected to estimate how much of a queue is shared.
 const SAMPLES_MAX: usize = 16;
@@ -23,6 +24,18 @@ impl Session {
     /// queues share is divided among them, so the estimates of all sessions can be added.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
+        self.subscription_memory_bytes() + self.queue_memory_bytes()
+    }
+
+    /// The subscriptions' part of [`Self::memory_bytes`].
+    #[must_use]
+    pub fn subscription_memory_bytes(&self) -> u64 {
+        (self.subscriptions.len() * SUBSCRIPTION_BYTES) as u64
+    }
+
+    /// The messages' part of [`Self::memory_bytes`].
+    #[must_use]
+    pub fn queue_memory_bytes(&self) -> u64 {
         let flights = self.window.unacked().len() + self.window.parked().len();
         let count = self.inboxes().map(Inbox::messages).sum::<usize>() + flights;
         let (mut sampled, mut own) = (0_u64, 0_u64);
@@ -34,8 +47,18 @@ impl Session {
         let messages =
             (self.inboxes().map(Inbox::bytes).sum::<u64>() + self.window.bytes()) as f64 * share;
         let entries = count * size_of::<Queued>()
-            + self.inboxes().map(Inbox::spilled).sum::<usize>() * SPILLED_BYTES
-            + self.subscriptions.len() * SUBSCRIPTION_BYTES;
+            + self.inboxes().map(Inbox::spilled).sum::<usize>() * SPILLED_BYTES;
         messages as u64 + entries as u64
+    }
+
+    /// Drops the older half of the queue. Messages in flight stay.
+    pub fn halve_queue(&mut self, ops: &mut Vec<JournalOp>) {
+        let (is_journaled, drops) = (self.is_persistent(), &mut self.drops);
+        self.inbox.halve(|entry| {
+            drops.add_queued(entry.message, DropReason::Evicted);
+            if is_journaled && entry.qos.is_acknowledged() {
+                ops.push(JournalOp::Dropped { seq: entry.seq });
+            }
+        });
     }
 }

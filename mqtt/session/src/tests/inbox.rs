@@ -159,6 +159,18 @@ fn drop_oldest_policy_evicts_the_oldest_messages() {
 }
 
 #[test]
+fn halving_a_queue_drops_and_journals_its_oldest_messages() {
+    let mut rig = Rig::new(drop_oldest(), &v5(SessionExpiry::Never));
+    rig.disconnect();
+    (0..9).for_each(|number| _ = rig.deliver(number, QOS1));
+    rig.ops.clear();
+    rig.session.halve_queue(&mut rig.ops);
+    assert_eq!((rig.session.inbox_bytes(), rig.session.spilled_messages()), (0, 4));
+    assert_eq!((rig.dropped(DropReason::Evicted), rig.ops.len()), (5, 5));
+    assert!(rig.ops.iter().all(|op| matches!(op, JournalOp::Dropped { .. })));
+}
+
+#[test]
 fn drop_oldest_evicts_messages_queued_on_disk_and_journals_the_drops() {
     let mut rig = Rig::new(drop_oldest(), &v5(SessionExpiry::Never));
     rig.disconnect();

@@ -29,7 +29,7 @@ fn session_expiry_interval_is_limited_to_the_configured_maximum() {
 #[test]
 fn persistent_3_1_1_session_lasts_for_the_maximum_expiry() {
     assert_eq!(SessionExpiry::from_v3(true, Some(100)), SessionExpiry::AtClose);
-    assert_eq!(SessionExpiry::from_v3(false, Some(100)), SessionExpiry::After(100));
+    assert_eq!(SessionExpiry::from_v3(false, Some(100)), SessionExpiry::Implied(100));
     assert_eq!(SessionExpiry::from_v3(false, None), SessionExpiry::Never);
 }
 

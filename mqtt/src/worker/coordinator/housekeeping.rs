@@ -58,6 +58,7 @@ impl Worker {
         }
         if self.cx.timers.passes.is_multiple_of(SWEEP_EVERY) {
             self.homes.sweep(&mut self.cx, now);
+            self.cx.timers.prune(|key| self.homes.slot(key).is_some());
         }
     }
 

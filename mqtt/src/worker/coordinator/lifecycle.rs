@@ -11,7 +11,7 @@ use spanmq_trace::{Cause, Kind};
 
 use crate::ports::{BUSY, Client, Outcome};
 use crate::worker::handlers::closing::{self, Ended};
-use crate::worker::handlers::trace;
+use crate::worker::handlers::{absence, trace};
 use crate::worker::mail::{HomeKey, SlotKey};
 use crate::worker::outbox::CommandWaiter;
 use crate::worker::partition::Transfer;
@@ -98,6 +98,22 @@ impl Worker {
         };
         self.handle(key, |cx| closing::report_end(cx, will));
         self.homes.get_mut(key.home).and_then(|it| it.forget(&mut self.cx, key, Some(cause)));
+    }
+
+    /// Whether a session is overdue, and cannot have resumed on another node unnoticed.
+    pub(crate) fn may_give_way(&mut self, key: SlotKey) -> bool {
+        self.cx.begin();
+        self.cx.routes.has_lease()
+            && !self.cx.shared.is_aside()
+            && !self.homes.is_fenced(key.home)
+            && self.homes.slot(key).is_some_and(|it| absence::is_overdue(it, &self.cx))
+    }
+
+    /// Ends a session before its expiry. The caller must hold the lock on its client ID.
+    pub(crate) fn end_for_room(&mut self, key: SlotKey) {
+        self.end_session(key, Cause::NoRoomForSession);
+        // The end must reach the directory before the client's next claim, which any worker may send.
+        self.cx.send_commands();
     }
 
     /// Ends a session that is older than `epoch`, because another home has its client ID or the

@@ -2,6 +2,7 @@
 //! it cannot reach another session, route a message or close a connection. It returns the message or
 //! the reason for closing to the worker.
 
+pub(crate) mod absence;
 pub(crate) mod answers;
 pub(crate) mod closing;
 pub(crate) mod control;

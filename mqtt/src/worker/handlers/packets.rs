@@ -115,6 +115,7 @@ fn on_disconnect(cx: &mut SlotCx<'_>, code: ReasonCode, expiry: Option<u32>) -> 
     let after = before
         .changed_by_disconnect(expiry, cap)
         .map_err(|_| Close::protocol("session expiry in DISCONNECT after 0 in CONNECT"))?;
+    let after = crate::lifetimes::expiry_for(cx.slot.session.client_id(), after, &cx.worker.limits);
     if after != before {
         cx.slot.session.set_expiry(after, &mut cx.worker.scratch.ops);
         cx.journal();

@@ -2,6 +2,7 @@
 
 use spanmq_session::QueuePart;
 
+use crate::lifetimes::limits_for;
 use crate::query::QueuePage;
 use crate::worker::context::SlotCx;
 
@@ -36,7 +37,7 @@ pub(crate) fn list(
         entries,
         count: session.waiting_count(part),
         oldest: session.waiting(part, None, 1).first().map(|it| it.entry.seq),
-        expiry_max_s: cx.home.limits.message_expiry_max_s,
+        expiry_max_s: limits_for(session.client_id(), &cx.home.limits).message_expiry_max_s,
         epoch: session.meta().epoch,
     })
 }

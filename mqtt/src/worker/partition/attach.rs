@@ -9,6 +9,7 @@ use spanmq_state::{Epoch, Millis};
 
 use super::Partition;
 use crate::codec::ConnAck;
+use crate::lifetimes::limits_for;
 use crate::ports::{Client, from_stored};
 use crate::worker::context::WorkerCx;
 use crate::worker::handlers::{
@@ -164,7 +165,7 @@ impl Partition {
         previous: Option<Session>,
         subscriptions: &[StoredSubscription],
     ) -> Session {
-        let limits = self.cx.limits.clone();
+        let limits = limits_for(&client.client_id, &self.cx.limits);
         if let Some(session) = previous.and_then(|it| self.import(it, epoch)) {
             return session;
         }
@@ -187,7 +188,8 @@ impl Partition {
     }
 
     pub(super) fn import(&self, previous: Session, epoch: Epoch) -> Option<Session> {
-        Session::import(previous, epoch, self.cx.limits.clone())
+        let limits = limits_for(previous.client_id(), &self.cx.limits);
+        Session::import(previous, epoch, limits)
             .inspect_err(|error| tracing::error!(%error, "a session could not be resumed"))
             .ok()
     }

@@ -23,10 +23,11 @@ use spanmq_trace::Cause;
 
 use super::clients::Place;
 use super::context::{HomeCx, SlotCx, WorkerCx};
-use super::handlers::{leftovers, trace};
+use super::handlers::{absence, leftovers, trace};
 use super::home::Home;
 use super::mail::SlotKey;
 use super::slot::{Slot, Slots};
+use crate::lifetimes::limits_for;
 
 pub(crate) use all::Partitions;
 pub(crate) use attach::{Attach, Moved};
@@ -109,6 +110,7 @@ impl Partition {
             trace::session_ended(cx, cause);
         }
         leftovers::keep(cx);
+        absence::report_end(cx, cause);
         let slot = self.remove(key)?;
         self.cx.store.forget(&slot);
         Some(slot)
@@ -140,7 +142,9 @@ impl Partition {
         let limits = self.cx.shared.limits();
         if limits != *self.cx.limits {
             self.cx.limits = Arc::new(limits);
-            self.slots.iter_mut().for_each(|slot| slot.session.set_limits(self.cx.limits.clone()));
+            for slot in self.slots.iter_mut() {
+                slot.session.set_limits(limits_for(&slot.client.client_id, &self.cx.limits));
+            }
         }
     }
 

@@ -26,8 +26,9 @@ impl Partition {
         let is_publishing = self.cx.shared.wills.contains(client_id.into(), epoch);
         let now = Instant::now();
         let runs = |due: Option<Instant>| due.is_some_and(|at| at > now);
+        let is_endless = |it: &Slot| it.session.meta().expiry == SessionExpiry::Never;
         (slot.is_some() || is_publishing).then(|| Countdown {
-            session: slot.is_some_and(|it| it.conn.is_some() || runs(it.ends_at)),
+            session: slot.is_some_and(|it| it.conn.is_some() || is_endless(it) || runs(it.ends_at)),
             will: is_publishing || slot.is_some_and(|it| runs(it.will_due)),
         })
     }

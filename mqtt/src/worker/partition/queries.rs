@@ -37,6 +37,13 @@ impl SubscriptionSearch {
     }
 }
 
+impl Slot {
+    /// Estimates the memory of the session's connection, if it has one.
+    pub(crate) fn connection_bytes(&self) -> u64 {
+        if self.conn.is_some() { CONNECTION_BYTES } else { 0 }
+    }
+}
+
 impl Partition {
     /// The client details of the sessions in `keys` that still exist.
     pub(crate) fn clients(&self, keys: &[SlotKey]) -> Vec<ClientInfo> {
@@ -69,8 +76,7 @@ impl Partition {
     /// Estimates the memory of the sessions on one page of slots. `None` past the last page.
     pub(crate) fn memory_bytes(&self, page: usize) -> Option<u64> {
         let sizes = self.slots.page(page)?.map(|(_, slot)| {
-            let connection = if slot.conn.is_some() { CONNECTION_BYTES } else { 0 };
-            size_of::<Slot>() as u64 + connection + slot.session.memory_bytes()
+            size_of::<Slot>() as u64 + slot.connection_bytes() + slot.session.memory_bytes()
         });
         Some(sizes.sum())
     }

@@ -7,6 +7,7 @@ use spanmq_session::{ProtocolVersion, Session};
 use tokio::sync::oneshot;
 
 use super::Partition;
+use crate::lifetimes::limits_for;
 use crate::ports::Client;
 use crate::session_store::{Update, Updates};
 use crate::worker::context::WorkerCx;
@@ -48,7 +49,7 @@ impl Partition {
     }
 
     fn insert_recovered(&mut self, mut session: Session, is_written: bool) {
-        session.set_limits(self.cx.limits.clone());
+        session.set_limits(limits_for(session.client_id(), &self.cx.limits));
         let client_id = session.client_id().clone();
         tracing::debug!(
             ?client_id,

@@ -47,6 +47,7 @@ pub(crate) fn normalize_listeners(tree: &mut Node) {
 /// Converts the merged sources. `hardened_by` is the variable that selects the hardened profile.
 pub(crate) fn convert(tree: &mut Node, hardened_by: Option<&Origin>, warnings: &mut Vec<Warning>) {
     drop_defaults(tree, warnings);
+    endless_sessions(tree);
     flapping_by_client_id(tree, warnings);
     default_address(tree, hardened_by, warnings);
     if let Some(origin) = hardened_by {
@@ -62,14 +63,6 @@ fn drop_defaults(tree: &mut Node, warnings: &mut Vec<Warning>) {
             }
         });
     }
-    each(tree, "mqtt.max_session_expiry_interval", |key, node| {
-        if written(node) == "infinity" {
-            node.value = NodeValue::Scalar(Value::Null);
-            let message = "sessions last for `limits.session_expiry` at most; raise that if \
-                           clients stay away longer";
-            warnings.push(advice(key, message, &node.origin));
-        }
-    });
     for pattern in ["listeners.*.*.ssl_options", "dashboard.listeners.https.ssl_options"] {
         each(tree, pattern, |key, tls| {
             if value(tls, "verify").is_none_or(|it| written(it) != "verify_peer")
@@ -80,6 +73,18 @@ fn drop_defaults(tree: &mut Node, warnings: &mut Vec<Warning>) {
             }
         });
     }
+}
+
+/// Keeps EMQX's default for the longest session expiry, if it is written. EMQX has no limit for the
+/// messages of such a session either.
+fn endless_sessions(tree: &mut Node) {
+    const KEY: &str = "mqtt.max_session_expiry_interval";
+    let Some(endless) = value(tree, KEY).filter(|it| written(it) == "infinity").cloned() else {
+        return;
+    };
+    each(tree, KEY, |_, node| node.value = NodeValue::Scalar(Value::Null));
+    set_default(tree, "limits.session_expiry", endless.clone());
+    set_default(tree, "limits.message_expiry", endless);
 }
 
 /// `flapping_detect.by_clientid` replaces the keys that SpanMQ shares with earlier versions of EMQX.

@@ -147,9 +147,10 @@ settings! {
     /// Settings shared by all links.
     pub struct LinksConfig {
         /// How long the routes of an unreachable remote cluster are kept, so that messages for it
-        /// are still buffered. Raise it to cover longer outages. With 0s they expire after
-        /// `actor_ttl`, as in EMQX.
-        "route_hold" => route_hold: Duration = Duration::from_secs(86_400),
+        /// are still buffered. `infinity` means as long as the link exists. Set it to stop buffering
+        /// in a longer outage. With 0s they expire after `actor_ttl`, as in EMQX.
+        "route_hold" => route_hold: crate::types::OrInfinity<Duration> =
+            crate::types::OrInfinity::Infinity,
         /// Interval between full route syncs with remotes that need them, and between comparisons
         /// of retained messages (`retained = sync`); 0s turns both off. Raise it to save traffic on
         /// metered lines.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::declare::{choice, settings};
-use crate::types::{ByteSize, OrInfinity};
+use crate::types::{ByteSize, Lifetime, OrInfinity};
 
 choice! {
     /// Which messages are dropped when a session's queue is full.
@@ -57,11 +57,12 @@ settings! {
         /// if your clients need larger wills.
         "will_bytes" => will: ByteSize = ByteSize(64 << 10),
         /// Maximum session expiry; longer requests are shortened. Raise it for devices that stay
-        /// offline longer, or lower it to remove abandoned sessions sooner.
-        "session_expiry" => session_expiry: Duration = Duration::from_secs(7 * 86_400),
+        /// offline longer, or lower it to remove abandoned sessions sooner. Only if it is set does
+        /// it also apply to sites, and hold when the node is short of room.
+        "session_expiry" => session_expiry: Lifetime = Lifetime::DEFAULT,
         /// Maximum message expiry; longer ones are shortened. Raise it if queued messages must
-        /// survive longer outages.
-        "message_expiry" => message_expiry: Duration = Duration::from_secs(7 * 86_400),
+        /// survive longer outages. Only if it is set does it also apply to the queues of sites.
+        "message_expiry" => message_expiry: Lifetime = Lifetime::DEFAULT,
         /// Maximum unsent output per connection. Writing pauses at a quarter of it, and further
         /// messages stay in the session's queue. Lower it to save memory with many slow clients.
         "output_buffer_bytes" => output_buffer: ByteSize = ByteSize(1 << 20),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::declare::{choice, settings};
-use crate::types::{ByteSize, OrDisabled, OrInfinity};
+use crate::types::{ByteSize, Lifetime, OrDisabled, OrInfinity};
 
 choice! {
     /// How the member of a shared subscription group that receives a message is chosen.
@@ -92,8 +92,9 @@ settings! {
         "shared_subscription_strategy" => shared_subscription_strategy: SharedStrategy =
             SharedStrategy::RoundRobin,
         /// Session expiry for MQTT 3.1.1 clients without clean session, which cannot set their own.
-        /// Raise it if they stay offline for longer.
-        "session_expiry_interval" => session_expiry_interval: Duration = Duration::from_secs(7_200),
+        /// `limits.session_expiry` caps it. Lower it to remove abandoned sessions sooner. Only if it
+        /// is set does it hold when the node is short of room.
+        "session_expiry_interval" => session_expiry_interval: Lifetime = Lifetime::DEFAULT,
         /// Expiry of messages whose publisher sets none; with `infinity`, only
         /// `limits.message_expiry` applies. Set it to keep stale messages from reaching clients
         /// that were offline.

@@ -7,6 +7,7 @@ mod environment;
 mod errors;
 mod example;
 mod guide;
+mod lifetimes;
 mod reference;
 mod robust;
 mod sources;

@@ -122,6 +122,24 @@ alarm_kinds! {
         remedy: "End an abandoned session with `spanmq clients kick ID`. For clients that will \
             catch up, raise `mqtt.max_mqueue_len` or `limits.session_stored_*`.",
     }
+    SessionQueueLost = "session_queue_lost" {
+        meaning: "Within the last five minutes, a session has expired or was ended for room while \
+            messages waited in it. The alarm names the ten that lost most.",
+        remedy: "Find out why the client stayed away. If it needs more time, let it ask for a longer \
+            session expiry, or raise `limits.session_expiry` and `mqtt.session_expiry_interval`.",
+    }
+    SessionsLeftBehind = "sessions_left_behind" {
+        meaning: "The node has at least 100 sessions with similar client IDs that connected only \
+            once, over an hour ago. A client probably makes up a new ID each time. The alarm names \
+            the pattern, and is updated every five minutes.",
+        remedy: "Give that client a fixed ID, a clean session or a short session expiry. \
+            `spanmq clients kick ID` ends a session.",
+    }
+    SessionsEndedEarly = "sessions_ended_early" {
+        meaning: "The sessions of absent clients have used up the node's memory, so it has ended \
+            some before their expiry.",
+        remedy: "Fix the clients that `sessions_left_behind` names, or add memory or nodes.",
+    }
     PeerSessionsFull = "peer_sessions_full" {
         meaning: "The spool for an unreachable home whose sessions have no copies has reached \
             `limits.peer_spool_bytes`. The sessions with the largest backlog lose their oldest \

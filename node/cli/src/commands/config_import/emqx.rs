@@ -84,6 +84,19 @@ pub(super) fn convert(
 pub(super) fn same_behaviour(draft: &mut Draft) {
     draft.set("authorization.denied_will", "drop");
     draft.set("mqtt.cert_subject_format", "emqx");
+    // A written `mqtt.max_session_expiry_interval` replaces the first later, when it is renamed.
+    for key in ["session_expiry", "message_expiry"] {
+        if draft.config["limits"][key].is_null() {
+            draft.set(&format!("limits.{key}"), "infinity");
+        }
+    }
+    if draft.config["mqtt"]["session_expiry_interval"].is_null() {
+        draft.note(
+            Level::Differs,
+            "mqtt.session_expiry_interval",
+            "not set, so the session of an MQTT 3.1.1 client lasts 30 days instead of 2 hours",
+        );
+    }
     draft.note(
         Level::Differs,
         "$delayed/SECONDS/TOPIC",

@@ -120,13 +120,10 @@ fn read_options(
 
 fn defaults(draft: &mut Draft, all: &Options) {
     draft.set("mqtt.mqueue_store_qos0", is_on(all, "queue_qos0_messages"));
+    draft.set("limits.message_expiry", "infinity");
     if !all.contains_key("persistent_client_expiration") {
-        global(draft, "persistent_client_expiration", "1y");
-        draft.note(
-            Level::Differs,
-            "persistent_client_expiration",
-            "an offline session expires after a year instead of never; see limits.session_expiry",
-        );
+        draft.set("mqtt.session_expiry_interval", "infinity");
+        draft.set("limits.session_expiry", "infinity");
     }
     if ["max_packet_size", "message_size_limit"]
         .iter()
