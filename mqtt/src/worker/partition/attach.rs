@@ -9,6 +9,7 @@ use spanmq_state::{Epoch, Millis};
 
 use super::Partition;
 use crate::codec::ConnAck;
+use crate::lifetimes::limits_for;
 use crate::ports::{Client, from_stored};
 use crate::worker::context::WorkerCx;
 use crate::worker::handlers::{
@@ -187,7 +188,8 @@ impl Partition {
         meta: SessionMeta,
         subscriptions: &[StoredSubscription],
     ) -> Session {
-        let mut session = Session::new(client_id.clone(), meta, self.cx.limits.clone());
+        let limits = limits_for(client_id, &self.cx.limits);
+        let mut session = Session::new(client_id.clone(), meta, limits);
         let mut ignored = Vec::new();
         for (filter, options) in subscriptions.iter().filter_map(from_stored) {
             if let Err(error) = session.subscribe(filter, options, &mut ignored) {
@@ -198,7 +200,8 @@ impl Partition {
     }
 
     pub(super) fn import(&self, previous: Session, epoch: Epoch) -> Option<Session> {
-        Session::import(previous, epoch, self.cx.limits.clone())
+        let limits = limits_for(previous.client_id(), &self.cx.limits);
+        Session::import(previous, epoch, limits)
             .inspect_err(|error| tracing::error!(%error, "a session could not be resumed"))
             .ok()
     }

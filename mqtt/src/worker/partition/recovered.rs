@@ -7,6 +7,7 @@ use spanmq_session::{ProtocolVersion, Session};
 use tokio::sync::oneshot;
 
 use super::Partition;
+use crate::lifetimes::limits_for;
 use crate::ports::{Client, KnownSession};
 use crate::routing::visibility::RouteOutcome;
 use crate::session_store::{Update, Updates};
@@ -77,7 +78,7 @@ impl Partition {
     }
 
     fn insert_recovered(&mut self, mut session: Session, is_written: bool) -> SlotKey {
-        session.set_limits(self.cx.limits.clone());
+        session.set_limits(limits_for(session.client_id(), &self.cx.limits));
         let client_id = session.client_id().clone();
         tracing::debug!(
             ?client_id,
