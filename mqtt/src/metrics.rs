@@ -156,7 +156,7 @@ metrics! {
     authorization_cache_evictions: Counter,
     /// Connections closed because a message was refused, which MQTT 3.1.1 cannot report otherwise.
     closed_untold: Counter,
-    /// Connections closed because the node was cut off (`cluster.disconnect_when_isolated`).
+    /// Connections closed because the node was cut off for `cluster.lost_after`.
     closed_isolated: Counter,
     /// Connections closed because the code that handled them panicked.
     closed_panic: Counter,
@@ -174,6 +174,10 @@ metrics! {
     connects_unavailable: Counter,
     /// CONNECTs whose client disconnected before the CONNACK.
     connects_left: Counter,
+    /// Persistent sessions that have expired, with or without a queue.
+    sessions_expired: Counter,
+    /// Sessions of long absent clients that were ended before their expiry, to free memory.
+    sessions_ended_early: Counter,
     /// Publishes received from clients.
     publishes_received: Counter,
     /// Publishes refused by the ACL, or for a control character in the topic.

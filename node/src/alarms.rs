@@ -2,6 +2,8 @@
 //! hit, and cleared after a minute without a hit. An alarm about full queues names their sessions,
 //! and is cleared when the queues have space again. One alarm covers all such queues.
 
+mod sessions;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -152,9 +154,9 @@ const LIMITS: &[Limit] = &[
         }),
     },
     Limit {
-        kind: AlarmKind::JwtClaimsUnchecked,
-        message: "as before the upgrade, a token logs in under any username and for any audience: set \
-                  strict_claims to true once your tokens allow it, or to false to keep this",
+        kind: AlarmKind::LoginsLenient,
+        message: "logins are checked as leniently as before the upgrade: write these settings, to turn \
+                  their checks on or to keep this",
         trigger: Trigger::Problems(|of| of.access.lenient_since_upgrade(&of.raft)),
     },
     Limit {
@@ -162,6 +164,21 @@ const LIMITS: &[Limit] = &[
         message: "queues of sessions are full, and messages are lost or refused: a client is offline or \
                   slow for too long, or mqtt.max_mqueue_len and limits.session_stored_* are too small",
         trigger: Trigger::Queues(Sources::full_sessions),
+    },
+    Limit {
+        kind: AlarmKind::SessionQueueLost,
+        message: "sessions have ended before their clients returned, and their queued messages are lost",
+        trigger: Trigger::Problems(|of| sessions::lost_queues(&of.broker)),
+    },
+    Limit {
+        kind: AlarmKind::SessionsLeftBehind,
+        message: "clients leave sessions that nobody resumes: give them a fixed ID or a clean session",
+        trigger: Trigger::Problems(|of| sessions::left_behind(&of.broker)),
+    },
+    Limit {
+        kind: AlarmKind::SessionsEndedEarly,
+        message: "sessions use up the memory, so those of long absent clients end before their expiry",
+        trigger: Trigger::Hits(|of| of.metrics.sessions_ended_early.get()),
     },
     Limit {
         kind: AlarmKind::ControlCharacters,
@@ -175,7 +192,7 @@ const LIMITS: &[Limit] = &[
     Limit {
         kind: AlarmKind::RetainedFull,
         message: "retained messages are refused: see retainer.max_payload_size and \
-                  retainer.backend",
+                  retainer.backend, or for topics above 1 KiB limits.memory_bytes",
         trigger: Trigger::Hits(|of| of.metrics.retained_refused.get()),
     },
     Limit {

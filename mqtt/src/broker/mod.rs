@@ -1,5 +1,6 @@
 //! Starting and stopping the broker, and the handle that other parts of the node hold.
 
+mod absent;
 mod drain;
 pub(crate) mod events;
 mod health;
@@ -12,6 +13,7 @@ pub(crate) mod peers;
 mod presence;
 mod relay;
 pub(crate) mod reload;
+pub(crate) mod restore;
 mod retained;
 mod rights;
 #[cfg(feature = "testing")]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use spanmq_clock::Instant;
 use spanmq_session::{JournalOp, Limits, MatchedOptions, Message, Outgoing, SubscriptionOptions};
 use spanmq_topic::{SharedFilter, Subscription};
+use tokio::sync::oneshot;
 
 use super::Flusher;
 use super::dating::Dating;
@@ -31,11 +32,12 @@ use super::v3_refusal::V3Refusal;
 use crate::codec::Encoder;
 use crate::ids::MessageIds;
 use crate::mailbox::Mailbox;
-use crate::memory::MemoryGauge;
+use crate::memory::{Charge, MemoryGauge};
 use crate::ports::{HomeId, Outcome, RoutesReader, Targets};
 use crate::routing::node_routes::{RouteBatch, RouteOp};
 use crate::routing::table::{Subscriber, Table};
 use crate::routing::view::ViewReader;
+use crate::routing::visibility::RouteOutcome;
 
 /// The parts of a worker that all of its sessions use.
 pub(crate) struct WorkerCx {
@@ -159,12 +161,16 @@ pub(crate) struct HomeCx {
     /// A copy of the current limits, shared by all sessions of this partition.
     pub(crate) limits: Arc<Limits>,
     pub(crate) table: Table,
+    /// The table's part of the budget for long filters.
+    long_filters: Charge,
     /// Which workers have subscribers in this home.
     pub(crate) view: ViewReader,
     /// The route changes of this tick, and the number that their batch will have.
     route_ops: Vec<RouteOp>,
     route_batch: u64,
     pub(super) route_waits: RouteWaits<PendingSuback>,
+    /// Restores that wait until their routes are visible.
+    pub(super) restore_waits: RouteWaits<oneshot::Sender<RouteOutcome>>,
     pub(super) tentative: Tentative<(SlotKey, Subscription)>,
     pub(crate) store: StoreGate,
     /// This tick's QoS 2 publishes for other homes, which may leave only after the journal has
@@ -189,10 +195,12 @@ impl HomeCx {
             is_running: false,
             limits: Arc::new(shared.limits()),
             table: Table::new(worker.shared.config.shared_strategy),
+            long_filters: Charge::new(worker.memory().long_filters()),
             view: shared.routes.reader(),
             route_ops: Vec::new(),
             route_batch: 1,
             route_waits: RouteWaits::new(),
+            restore_waits: RouteWaits::new(),
             tentative: Tentative::new(),
             store: StoreGate::new(worker.id, None, worker.flusher.clone()),
             gated: PeerBatches::default(),
@@ -215,13 +223,17 @@ impl HomeCx {
         filter: &Subscription,
         options: SubscriptionOptions,
     ) -> u64 {
+        // A group prefers its other members until the client has repeated a restored subscription.
+        let is_online = is_online && !options.is_restored();
         let added = self.table.add(subscriber, filter, options, is_online, self.route_batch);
         self.route_ops.extend(added.op);
+        self.long_filters.set(self.table.long_bytes());
         added.batch
     }
 
     pub(super) fn remove_route(&mut self, subscriber: Subscriber<'_>, filter: &Subscription) {
         self.route_ops.extend(self.table.remove(subscriber, filter));
+        self.long_filters.set(self.table.long_bytes());
     }
 
     /// Whether the next tick has work here, even if nothing else happens in this partition.

@@ -142,6 +142,7 @@ pub(crate) fn broker(config: &Config) -> anyhow::Result<BrokerConfig> {
             SubscribeVisibility::Local => Visibility::Local,
         },
         minority: match config.cluster.minority {
+            ConfigMinority::Auto => Minority::Auto,
             ConfigMinority::Available => Minority::Available,
             ConfigMinority::Strict => Minority::Strict,
         },
@@ -171,7 +172,7 @@ fn rules(config: &Config) -> ClientRules {
         client_id_bytes_max: mqtt.max_clientid_len_bytes as usize,
         charset: if mqtt.refuse_control_characters { Charset::Strict } else { Charset::Standard },
         keep_alive_factor: mqtt.keepalive_multiplier,
-        session_expiry_v3_s: seconds(mqtt.session_expiry_interval),
+        session_expiry_v3_s: lifetime_s(mqtt.session_expiry_interval),
         echo_v3: !mqtt.ignore_loop_deliver,
         message_expiry_s: mqtt.message_expiry_interval.finite().map(seconds),
         response_information: (!information.is_empty()).then(|| information.into()),
@@ -185,6 +186,15 @@ fn rules(config: &Config) -> ClientRules {
 
 fn seconds(time: Duration) -> u32 {
     u32::try_from(time.as_secs()).unwrap_or(u32::MAX)
+}
+
+/// A lifetime in seconds, where the highest value means never, as in MQTT.
+fn lifetime_s(lifetime: spanmq_config::Lifetime) -> u32 {
+    lifetime.time.finite().map_or(u32::MAX, seconds)
+}
+
+fn written_s(lifetime: spanmq_config::Lifetime) -> Option<u32> {
+    lifetime.is_written.then(|| lifetime_s(lifetime))
 }
 
 fn client_events(config: &Config) -> spanmq_mqtt::ClientEvents {
@@ -253,8 +263,13 @@ fn sessions(config: &Config) -> Limits {
         retained_message_bytes_max: u32::try_from(unless_zero(retainer.max_payload_size.0))
             .unwrap_or(u32::MAX),
         will_bytes_max: u32::try_from(limits.will.0).unwrap_or(u32::MAX),
-        session_expiry_max_s: Some(seconds(limits.session_expiry)),
-        message_expiry_max_s: Some(seconds(limits.message_expiry)),
+        session_expiry_max_s: Some(lifetime_s(limits.session_expiry)),
+        message_expiry_max_s: limits.message_expiry.time.finite().map(seconds),
+        written: spanmq_session::WrittenLifetimes {
+            session_s: written_s(limits.session_expiry),
+            implied_session_s: written_s(mqtt.session_expiry_interval),
+            message_s: written_s(limits.message_expiry),
+        },
         output_bytes_max: limits.output_buffer.0,
         ..base
     }
@@ -308,7 +323,7 @@ pub(crate) fn linking(
         lost_after: config.cluster.lost_after,
         expiry: ExpirySettings {
             ttl: links.actor_ttl,
-            route_hold: links.route_hold,
+            route_hold: links.route_hold.finite().unwrap_or(Duration::MAX),
             gc_interval: links.gc_interval,
         },
     }
@@ -320,7 +335,11 @@ pub(crate) fn api(
 ) -> anyhow::Result<ApiConfig> {
     let dashboard = &config.dashboard;
     let http = &dashboard.listeners.http;
+    let defaults = ApiConfig::new(http.bind.0);
+    // A parsed value and its copies take up to a quarter of this KiB.
+    let values = usize::try_from(crate::watch::memory_limit(config) >> 10).unwrap_or(usize::MAX);
     Ok(ApiConfig {
+        body_values_max: values.max(defaults.body_values_max),
         bind: http.enable.then_some(http.bind.0),
         token_lifetime: dashboard.token_expired_time,
         body_bytes_max: usize::try_from(dashboard.max_body_size.0).unwrap_or(usize::MAX),
@@ -328,7 +347,7 @@ pub(crate) fn api(
         own_secrets: spanmq_config::own_secrets(config),
         https: https::config(config, certificate)?,
         oidc: dashboard.oidc.as_ref().map(oidc::config).transpose()?,
-        ..ApiConfig::new(http.bind.0)
+        ..defaults
     })
 }
 

@@ -59,6 +59,19 @@ alarm_kinds! {
         remedy: "Fix the network or firewall between the two. Until then, do not stop the third \
             member, unless another one also reaches both.",
     }
+    NodeCutOff = "node_cut_off" {
+        meaning: "The node has had no lease for 3 s, and cannot rule out that a majority runs without \
+            it. By default it acknowledges no QoS 1 or 2 message, and disconnects its clients after \
+            `cluster.lost_after`. The alarm says what it does now.",
+        remedy: "Repair the network, or start the other members. If the node reaches them, check its \
+            disk and its load.",
+    }
+    QuorumLost = "quorum_lost" {
+        meaning: "The node has had no quorum for 3 s, and no majority can be running without it: too \
+            many voters refuse connections or have no leader, or there are only two. It refuses new \
+            clients and changes, and by default serves its connected clients.",
+        remedy: "Start the missing members. If they do run, repair the network or the firewall.",
+    }
     NodeSlow = "node_slow" {
         meaning: "The node is much slower than a majority, and has stepped aside: it has given up its \
             homes, MQTT links and leadership. It also fails `/readyz` and serves no clients, unless it \
@@ -122,6 +135,24 @@ alarm_kinds! {
         remedy: "End an abandoned session with `spanmq clients kick ID`. For clients that will \
             catch up, raise `mqtt.max_mqueue_len` or `limits.session_stored_*`.",
     }
+    SessionQueueLost = "session_queue_lost" {
+        meaning: "Within the last five minutes, a session has expired or was ended for room while \
+            messages waited in it. The alarm names the ten that lost most.",
+        remedy: "Find out why the client stayed away. If it needs more time, let it ask for a longer \
+            session expiry, or raise `limits.session_expiry` and `mqtt.session_expiry_interval`.",
+    }
+    SessionsLeftBehind = "sessions_left_behind" {
+        meaning: "The node has at least 100 sessions with similar client IDs that connected only \
+            once, over an hour ago. A client probably makes up a new ID each time. The alarm names \
+            the pattern, and is updated every five minutes.",
+        remedy: "Give that client a fixed ID, a clean session or a short session expiry. \
+            `spanmq clients kick ID` ends a session.",
+    }
+    SessionsEndedEarly = "sessions_ended_early" {
+        meaning: "The sessions of absent clients have used up the node's memory, so it has ended \
+            some before their expiry.",
+        remedy: "Fix the clients that `sessions_left_behind` names, or add memory or nodes.",
+    }
     PeerSessionsFull = "peer_sessions_full" {
         meaning: "The spool for an unreachable home whose sessions have no copies has reached \
             `limits.peer_spool_bytes`. The sessions with the largest backlog lose their oldest \
@@ -135,7 +166,8 @@ alarm_kinds! {
     RetainedFull = "retained_full" {
         meaning: "A retained message was refused, because it is too large or the store is full.",
         remedy: "Delete values with `spanmq retained rm TOPIC`, or raise `retainer.max_payload_size` or \
-            the limits in `retainer.backend`. A message above 8 MiB is never retained.",
+            the limits in `retainer.backend`. A message above 8 MiB is never retained. \
+            Topics above 1 KiB have a share of `limits.memory_bytes`.",
     }
     ControlCharacters = "control_characters" {
         meaning: "Within the last five minutes, a client has sent a control character in a topic or \
@@ -150,13 +182,13 @@ alarm_kinds! {
         remedy: "The log names the service and the cause. Fix the service, or raise its \
             `request_timeout` or `pool_size`.",
     }
-    JwtClaimsUnchecked = "jwt_claims_unchecked" {
-        meaning: "The cluster had JWT logins when it was upgraded from 0.5.0 or earlier, and an \
-            authenticator of this node lacks `strict_claims`. It therefore trusts any username, and \
-            accepts tokens for any audience.",
-        remedy: "Check that each token's `sub` is its username, or tie them with `verify_claims`. Put \
-            the tokens' `aud` there too. Then set `strict_claims = true` and reload. `false` keeps \
-            the behaviour, and also clears the alarm.",
+    LoginsLenient = "logins_lenient" {
+        meaning: "The cluster was upgraded from 0.5.0 or earlier, and this node still admits clients \
+            as it did then: with any username or audience, or with a certificate instead of a \
+            password. The alarm names the settings that are missing.",
+        remedy: "Prepare the clients as `Upgrading` describes. Then set `strict_claims = true` or \
+            `mqtt.peer_cert_as_login = false`, and reload. The opposite values keep the behaviour, \
+            and also clear the alarm.",
     }
     CrlUnusable = "crl_unusable" {
         meaning: "A certificate revocation list is missing, unreadable, outdated, or ignored because \
