@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 
-use super::{ConfigWarning, Span};
+use super::{ByteSize, ConfigWarning, Span};
 
 /// A limit that an earlier release stored in every link, unless the operator chose another.
 #[derive(Debug, Clone, Copy)]
@@ -17,22 +17,44 @@ pub struct FormerDefault {
     pub present: &'static str,
     /// Reads a value as a number, so that its notation does not matter.
     amount: fn(&str) -> Option<u64>,
+    /// The `buffer.mode` in which it limits a backlog, unless that does not matter.
+    mode: Option<&'static str>,
 }
 
-const ALL: &[FormerDefault] = &[FormerDefault {
-    section: "mqtt",
-    name: "session_expiry",
-    former: "1d",
-    present: "30 days",
-    amount: |text| Some(Span::parse(text)?.as_ms()),
-}];
+const ALL: &[FormerDefault] = &[
+    FormerDefault {
+        section: "mqtt",
+        name: "session_expiry",
+        former: "1d",
+        present: "30 days",
+        amount: |text| Some(Span::parse(text)?.as_ms()),
+        mode: None,
+    },
+    FormerDefault {
+        section: "buffer",
+        name: "disk_max_bytes",
+        former: "1GB",
+        present: "no fixed size",
+        amount: |text| Some(ByteSize::parse(text)?.as_bytes()),
+        mode: Some("disk"),
+    },
+    FormerDefault {
+        section: "buffer",
+        name: "memory_max_bytes",
+        former: "64MB",
+        present: "no fixed size",
+        amount: |text| Some(ByteSize::parse(text)?.as_bytes()),
+        mode: Some("memory"),
+    },
+];
 
 impl FormerDefault {
     /// The limits of `link`, in its JSON form, that equal their former defaults.
     pub fn all_of(link: &Value) -> Vec<Self> {
         let is_kept = |it: &Self| {
             let stored = link[it.section][it.name].as_str().and_then(it.amount);
-            stored.is_some() && stored == (it.amount)(it.former)
+            let applies = it.mode.is_none_or(|mode| link["buffer"]["mode"] == mode);
+            applies && stored.is_some() && stored == (it.amount)(it.former)
         };
         ALL.iter().copied().filter(is_kept).collect()
     }

@@ -25,7 +25,7 @@ use crate::routing::balancers::GroupBalancers;
 pub(super) use chooser::HomeChooser;
 pub(super) use dispatches::{Attempt, Dispatch, Dispatches, Next};
 pub(super) use local::preferred;
-pub(super) use seeking::{last_resort, queue_without, resorted, seeking, served_by, sought};
+pub(super) use seeking::{queue_without, resorted, seeking, served_by, sought};
 pub(super) use stranded::{LISTED_MAX, Nearest, TRIES_MAX, marked, unmarked};
 
 /// A partition's state for shared subscriptions. Each field is a stage that a message can pass

@@ -104,3 +104,15 @@ fn stored_link_keeps_a_former_default_until_it_is_lifted() {
     let lifted = edited(&stored, limit.lift());
     assert_eq!(lifted.mqtt, with(json!({ "session_expiry": "30d", "keepalive": "9s" })).mqtt);
 }
+
+#[test]
+fn stored_buffer_keeps_its_former_size_until_it_is_lifted() {
+    for (mode, name) in [("disk", "disk_max_bytes"), ("memory", "memory_max_bytes")] {
+        let buffer = json!({ "mode": mode, "disk_max_bytes": "1GB", "memory_max_bytes": "64MB" });
+        let stored = created(json!({ "buffer": buffer }));
+        let kept = FormerDefault::all_of(&stored.to_json(Reveal::Redacted));
+        let [limit] = kept[..] else { panic!("one limit is expected in {kept:?}") };
+        let lifted = edited(&stored, limit.lift()).to_json(Reveal::Redacted);
+        assert_eq!(lifted["buffer"][name], "infinity");
+    }
+}
