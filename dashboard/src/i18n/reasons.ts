@@ -382,6 +382,10 @@ export const REASONS: Record<string, Entry> = {
     en: ["Two topic filters overlap, so the remote may send a message twice.", "Use filters that do not overlap."],
     zh: ["两个主题过滤器互相重叠，远程可能重复发送同一条消息。", "请改用互不重叠的过滤器。"],
   },
+  former_default: {
+    en: ["A limit of this link equals the default of an earlier release.", "Unless you chose it, run spanmq link lift."],
+    zh: ["该连接的某项限制仍是早期版本的默认值。", "如果这不是您有意设置的，请运行 spanmq link lift。"],
+  },
   starting: { en: ["The link is starting."], zh: ["该连接正在启动。"] },
 };
 

@@ -330,7 +330,13 @@ fn load_users(number: usize, authenticator: &Authenticator) -> anyhow::Result<Us
             store.iter().map(|user| &user.password).find(|hash| !hash.is_quick()).cloned()
         }
     };
-    Ok(Users { number, store, is_by_client_id, is_strict: authenticator.strict_claims, decoy })
+    Ok(Users {
+        number,
+        store,
+        is_by_client_id: is_by_client_id && authenticator.bootstrap_file.is_some(),
+        is_strict: authenticator.strict_claims,
+        decoy,
+    })
 }
 
 #[cfg(test)]
