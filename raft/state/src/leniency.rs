@@ -66,7 +66,7 @@ pub fn update(cluster: &Cluster, check: Check, node: NodeId, logins: Concerned) 
     });
     match logins {
         Concerned::WithoutSetting if applies(cluster, check, node) => {
-            drop(after.insert(node, KEPT))
+            after.insert(node, KEPT);
         }
         // These logins are newer than the upgrade, so a member that returns with them must be strict too.
         Concerned::WithoutSetting if before.contains_key(&node) => after.clear(),
