@@ -6,6 +6,8 @@ use super::mail::{HomeKey, SlotKey};
 
 /// Queues may grow by at least this much between two reports, so that reports stay rare.
 const CREDIT_BYTES_MIN: u64 = 64 << 10;
+/// Memory is short with less room than this, which a few large messages could use up between two reports.
+const SHORT_BYTES: u64 = 8 << 20;
 
 #[derive(Default)]
 pub(super) struct Surplus {
@@ -15,6 +17,8 @@ pub(super) struct Surplus {
     pub(super) is_due: bool,
     /// Whether the ledger has a report that is not empty.
     pub(super) is_reported: bool,
+    /// Whether the room in memory has nearly ended.
+    pub(super) is_memory_short: bool,
     /// By how much they may grow until the next report.
     credit: PerTier<u64>,
     /// Evicted bytes, each with the batch after which a home's journal no longer counts them.
@@ -29,6 +33,11 @@ impl Surplus {
         self.is_due |= disk > self.credit.disk || memory > self.credit.memory;
         self.credit.disk = self.credit.disk.saturating_sub(disk);
         self.credit.memory = self.credit.memory.saturating_sub(memory);
+    }
+
+    /// Updates [`Self::is_memory_short`].
+    pub(super) const fn note_memory(&mut self, memory: Outlook) {
+        self.is_memory_short = memory.left() < SHORT_BYTES;
     }
 
     /// Grants this worker its part of half of the room that is left. Returns whether growth had used up

@@ -111,56 +111,6 @@ impl Partition {
         self.on_all_full(worker, message, (filter, offered), ticket)
     }
 
-    /// Gives a message with a `last_resort` address to the first worker outside the bit mask `passed`
-    /// that has a member whose queue can grow. The sender counts a drop.
-    #[cold]
-    fn resort(
-        &mut self,
-        worker: &mut WorkerCx,
-        message: &Arc<Message>,
-        (address, passed): (&Arc<SharedFilter>, u64),
-        ticket: Option<u32>,
-    ) -> Matched {
-        let Some(group) = resorted(address) else { return Matched::Nobody };
-        if self.offer_surplus(worker, message, &group, ticket) {
-            return Matched::Taken;
-        }
-        let (passed, chooser) = (passed | 1 << worker.id, &mut self.cx.groups.chooser);
-        match chooser.choose_next(&self.cx.view, message, (&group, address), passed) {
-            Some(to) => {
-                let address = Some((address.clone(), passed));
-                worker.deliver_to((to, self.cx.key), message, address, ticket);
-            }
-            None => worker.tickets.refuse(ticket, ReasonCode::QUOTA_EXCEEDED),
-        }
-        Matched::Asked
-    }
-
-    /// Like [`Self::offer`], but a queue may pass its base size. Returns whether a member took the message.
-    fn offer_surplus(
-        &mut self,
-        worker: &mut WorkerCx,
-        message: &Arc<Message>,
-        filter: &Arc<SharedFilter>,
-        ticket: Option<u32>,
-    ) -> bool {
-        let mut tried = self.non_readers(worker, message, filter);
-        while let Some((index, options)) = self.cx.table.pick(filter, message, &tried)
-            && let Some(mut cx) = self.at_index(worker, index)
-        {
-            let needs_room = cx.slot.session.needs_room_for(message, message.qos.min(options.qos));
-            if !cx.slot.unsaved
-                && (needs_room || cx.slot.has_room())
-                && delivery::offer(&mut cx, message, &options, ticket)
-                    != Some(DropReason::QueueFull)
-            {
-                return true;
-            }
-            tried.push(u64::from(index));
-        }
-        false
-    }
-
     /// Starts again with all workers, because one that the message has passed may have a full reader.
     fn begin_seeking(
         &mut self,
@@ -250,6 +200,8 @@ impl Partition {
             worker.tickets.refuse(ticket, BUSY);
         } else if self.cx.groups.backlog.push(message, &queue, ticket, worker.now) {
             worker.tickets.hold(ticket);
+        } else if self.offer_last(worker, message, filter, ticket) {
+            ticket.into_iter().for_each(|it| worker.tickets.record(it, Outcome::Held));
         } else {
             self.give_up_on(worker, message, &queue);
             worker.tickets.refuse(ticket, ReasonCode::QUOTA_EXCEEDED);
@@ -320,7 +272,9 @@ impl Partition {
             } else if cx.slot.unsaved && is_awaited && options.qos.is_acknowledged() {
                 offered = offered.max(Offered::AllFull);
             } else if cx.slot.session.needs_room_for(message, message.qos.min(options.qos)) {
-                offered = Offered::NeedsRoom;
+                // Waiting for a clean member that reads is better than disconnecting it.
+                let waits = cx.worker.surplus.is_memory_short && !cx.slot.session.is_persistent();
+                offered = offered.max(if waits { Offered::AllFull } else { Offered::NeedsRoom });
             } else if !cx.slot.has_room()
                 || delivery::offer(&mut cx, message, &options, ticket)
                     == Some(DropReason::QueueFull)
@@ -354,7 +308,7 @@ impl Partition {
     }
 
     /// Whether no other home has members of the group.
-    fn has_all_members(
+    pub(super) fn has_all_members(
         &self,
         worker: &mut WorkerCx,
         message: &Message,
@@ -417,8 +371,12 @@ impl Partition {
                     Offered::AllFull | Offered::NeedsRoom => {
                         let expired = self.cx.groups.backlog.put_back(&filter, waiting, worker.now);
                         let Some(message) = expired.map(|it| it.message) else { break };
-                        self.give_up_on(worker, &message, &filter);
-                        Outcome::Refused(ReasonCode::QUOTA_EXCEEDED)
+                        if self.offer_last(worker, &message, &group, Some(ticket)) {
+                            Outcome::Held
+                        } else {
+                            self.give_up_on(worker, &message, &filter);
+                            Outcome::Refused(ReasonCode::QUOTA_EXCEEDED)
+                        }
                     }
                 };
                 worker.answer(ticket, outcome);

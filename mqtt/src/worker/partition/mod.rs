@@ -7,6 +7,7 @@ mod all;
 mod attach;
 mod checks;
 mod fan_out;
+mod last_resort;
 mod members;
 mod overflow;
 mod presence;

@@ -38,10 +38,10 @@ impl Partitions {
             is_tight.then(|| slot.session.backlog(store.copies()).taken.disk.surplus)
         };
         let bytes = worker.surplus.listed.iter().filter_map(on_tight_mirror).reduce(|a, b| a + b);
-        worker.surplus.disk_room_max = bytes.map(|bytes| {
-            let used = worker.shared.config.store.space.outlook().disk.used;
-            used.saturating_sub(bytes.div_ceil(TIGHT_MIRROR_PART))
-        });
+        let PerTier { disk, memory } = worker.shared.config.store.space.outlook();
+        let lowered = |bytes: u64| disk.used.saturating_sub(bytes.div_ceil(TIGHT_MIRROR_PART));
+        worker.surplus.disk_room_max = bytes.map(lowered);
+        worker.surplus.note_memory(memory);
     }
 
     /// Reports the listed sessions, and holds back or cuts those that the ledger names.
@@ -63,6 +63,7 @@ impl Partitions {
         state.listed.clone_from(&keys);
         let space = &worker.shared.config.store.space;
         let (verdicts, outlook) = space.settle(Owner::Worker(worker.id), report);
+        state.note_memory(outlook.memory);
         let has_grown = state.renew_credit(outlook, worker.shared.workers.len());
         let is_over = [outlook.disk, outlook.memory].iter().any(|it| it.used > it.room);
         let mut settled = Settled { concerns_others: has_grown && is_over, ended: Vec::new() };
