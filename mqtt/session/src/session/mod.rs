@@ -17,6 +17,7 @@ mod reclaim;
 mod replay;
 mod restored;
 mod spill;
+mod surplus;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,6 +47,8 @@ pub struct Session {
     /// Whether the session's state was exported to another worker, which now owns it. If
     /// so, this copy accepts no messages.
     moved: bool,
+    /// Whether the node has no room for a larger surplus of this queue.
+    is_held: bool,
     subscriptions: Subscriptions,
     inbox: Inbox,
     window: Window,
@@ -69,6 +72,7 @@ impl Session {
             limits,
             meta,
             moved: false,
+            is_held: false,
             subscriptions: Subscriptions::default(),
             inbox: Inbox::default(),
             window: Window::default(),

@@ -7,6 +7,7 @@ mod all;
 mod attach;
 mod checks;
 mod fan_out;
+mod last_resort;
 mod members;
 mod overflow;
 mod presence;
@@ -15,6 +16,7 @@ mod queue_memory;
 mod readers;
 mod recovered;
 mod reload;
+mod surplus;
 mod takeover;
 
 use std::sync::Arc;
