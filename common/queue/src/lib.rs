@@ -5,14 +5,19 @@
 //! message, and a [`Gather`] collects the outcomes of a batch. A destination recognises resent
 //! messages with a [`FifoMap`].
 //!
+//! [`backlog`] and [`loss`] decide what operators learn about all queues, including those of sessions.
+//!
 //! *Invariants*: each lane maps to one connection, which gets its entries in order; an entry stays
 //! until it is removed, sent or not; memory is proportional to the queued data.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+pub mod backlog;
 mod classes;
 mod fifo_map;
 mod gather;
+mod holder;
 mod id_flags;
+pub mod loss;
 mod outcome;
 mod overflow;
 mod queue;
@@ -24,6 +29,7 @@ use std::hash::Hasher;
 pub use classes::{ClassAdmission, ClassUsage, admit_to_class};
 pub use fifo_map::{FifoMap, FifoSet};
 pub use gather::Gather;
+pub use holder::{Holder, HolderKind};
 pub use id_flags::IdFlag;
 pub use outcome::{
     BUSY, EXPIRED, NO_MAJORITY, NO_SPACE, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE,
