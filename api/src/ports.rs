@@ -9,6 +9,8 @@ use spanmq_access::{Action, ClientInfo, Decision, HashScheme, Scratch, SlowHashe
 use spanmq_link_protocol::status::ReasonReport;
 use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
+use spanmq_queue::backlog::Survey;
+use spanmq_queue::loss::LossCounts;
 use spanmq_state::{Applied, Command, NodeId, State};
 
 use crate::audit::AuditLog;
@@ -21,6 +23,15 @@ pub use spanmq_api_model::{
 
 /// A boxed future that may be awaited on any thread.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// The last survey of a node's backlogs, and its losses since it has started.
+#[derive(Debug, Clone, Default)]
+pub struct BacklogsView {
+    /// The totals, the largest backlogs, and those that end first.
+    pub survey: Arc<Survey>,
+    /// The acknowledged messages that were lost.
+    pub lost: LossCounts,
+}
 
 /// The cluster currently has no leader or no majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -331,6 +342,10 @@ pub trait Node: Send + Sync + 'static {
     /// Queues a hashing job. Only a few run at a time, including those for MQTT clients. The job is
     /// skipped if the future is dropped or the queue is full.
     fn hash(&self, work: HashWork) -> BoxFuture<()>;
+    /// What waits in this node's queues, and what they have lost.
+    fn backlogs(&self) -> BacklogsView {
+        BacklogsView::default()
+    }
     /// Counters of password checks for MQTT clients.
     fn passwords(&self) -> PasswordsView;
     /// Counters of requests for HTTP authentication, authorization and JWKS.

@@ -9,6 +9,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod alarms;
+mod backlogs;
 mod budget;
 mod buffer;
 mod cap;

@@ -20,6 +20,8 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::retained::SuspectTopics;
 use spanmq_link_protocol::skew::SkewEstimate;
 use spanmq_link_protocol::status::ClassMetrics;
+use spanmq_queue::HolderKind;
+use spanmq_queue::loss::{LossCounts, Tally};
 use spanmq_segment::DiskSpace;
 
 use crate::buffer::{Blocked, BufferStats, LinkBuffer, Share, is_late};
@@ -312,11 +314,19 @@ pub(crate) struct Registry {
     pub(crate) inbox: crate::control::Inbox,
     /// Links whose buffer was dropped on purpose since the node started.
     pub(crate) dropped: Mutex<std::collections::HashSet<String>>,
+    /// The losses that the node's ledger has not taken yet.
+    pub(crate) losses: Mutex<Tally>,
 }
 
 impl Registry {
     pub(crate) fn new(signature: Arc<str>, space: DiskSpace, memory_bytes: u64) -> Self {
         Self { signature, space, memory_bytes, ..Self::default() }
+    }
+
+    pub(crate) fn report_loss(&self, link: &str, lost: &LossCounts) {
+        if !lost.is_empty() {
+            self.losses.lock().add(HolderKind::Link.named(link), lost);
+        }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<LinkState>> {

@@ -19,6 +19,7 @@ use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::{MessageRecord, Qos};
 use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_queue::IdFlag;
+use spanmq_queue::loss::{LossCounts, LossReason};
 use spanmq_queue::{NO_SPACE, Outcome, REJECTED, lane_of};
 use spanmq_segment::{Room, Writer};
 use spanmq_supervisor::Critical;
@@ -306,9 +307,11 @@ fn trace_refusal(link: &Arc<str>, batch: &[Outbound], cause: Cause) {
 }
 
 /// Counts the messages for a link without a buffer that no publisher sends again.
-fn count_lost(state: &LinkState, link: &Arc<str>, batch: &[Outbound]) {
+fn count_lost(state: &LinkState, registry: &Registry, link: &Arc<str>, batch: &[Outbound]) {
     let records = batch.iter().filter(|it| it.links.contains(link)).map(|it| &it.record);
     let lost = records.filter(|it| it.qos == Qos::AtMostOnce || IdFlag::Will.is_set(&it.id));
+    let wills = lost.clone().filter(|it| it.qos != Qos::AtMostOnce).count();
+    registry.report_loss(link, &LossCounts::of(LossReason::Damaged, wills as u64));
     if let count @ 1.. = lost.count() as u64 {
         state.status.matched.fetch_add(count, Ordering::Relaxed);
         let counters = ForwardCounters { failed: count, ..ForwardCounters::default() };
@@ -337,7 +340,7 @@ fn append(
             // Refuse the messages, because the link is enabled but its buffer is not open to store
             // them.
             refuse(link, batch, kept);
-            count_lost(state, link, batch);
+            count_lost(state, registry, link, batch);
         }
         return;
     };

@@ -14,6 +14,7 @@ mod connection;
 mod control_characters;
 mod ids;
 mod log_limit;
+mod losses;
 mod mailbox;
 mod memory;
 pub mod metrics;

@@ -15,6 +15,7 @@ use spanmq_supervisor::{Supervisor, next_tick};
 use spanmq_transport::PeerPort;
 
 use crate::api_port::{ApiPort, health_message};
+use crate::backlogs::Backlogs;
 use crate::certificates::Certificates;
 use crate::disk::Disk;
 use crate::file_links::FileLinks;
@@ -59,6 +60,7 @@ struct Sources {
     access: Arc<Access>,
     crls: Arc<CrlProblems>,
     certificates: Arc<Certificates>,
+    backlogs: Arc<Backlogs>,
     disk: Disk,
     file_links: Arc<FileLinks>,
     homes: Arc<Homes>,
@@ -171,6 +173,16 @@ const LIMITS: &[Limit] = &[
             let senders = of.broker.senders_of_control_characters();
             senders.iter().map(|id| format!("{:?}", shortened(id))).collect()
         }),
+    },
+    Limit {
+        kind: AlarmKind::BacklogEnding,
+        message: "backlogs will lose or refuse messages unless their receivers catch up",
+        trigger: Trigger::Problems(|of| of.backlogs.ending()),
+    },
+    Limit {
+        kind: AlarmKind::MessagesLost,
+        message: "acknowledged messages were lost, and the log says how many",
+        trigger: Trigger::Problems(|of| of.backlogs.lost()),
     },
     Limit {
         kind: AlarmKind::RetainedFull,
@@ -301,6 +313,7 @@ pub(crate) fn watch(
         access,
         crls,
         certificates,
+        backlogs: port.backlogs.clone(),
         disk,
         file_links: port.file_links.clone(),
         homes,

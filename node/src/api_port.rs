@@ -43,6 +43,7 @@ pub(crate) struct ApiPort {
     pub(crate) health_checks: HealthChecks,
     pub(crate) local_logins: LocalLogins,
     pub(crate) certificates: Arc<Certificates>,
+    pub(crate) backlogs: Arc<crate::backlogs::Backlogs>,
     pub(crate) disk: Disk,
     pub(crate) usage: Arc<UsageMeter>,
     pub(crate) homes: Arc<crate::homes::Homes>,
@@ -168,6 +169,10 @@ impl Node for ApiPort {
 
     fn auth_services(&self) -> Vec<spanmq_api::ports::AuthServiceView> {
         self.access.services()
+    }
+
+    fn backlogs(&self) -> spanmq_api::ports::BacklogsView {
+        self.backlogs.view()
     }
 
     fn passwords(&self) -> PasswordsView {

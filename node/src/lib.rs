@@ -4,6 +4,7 @@
 mod addresses;
 mod alarms;
 mod api_port;
+mod backlogs;
 mod bootstrap;
 mod certificates;
 mod cgroup;

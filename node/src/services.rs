@@ -80,6 +80,7 @@ impl Services {
             file_links,
             quorum_loss: QuorumLoss::default(),
             history: Arc::default(),
+            backlogs: Arc::default(),
             health_checks: Default::default(),
             local_logins: Default::default(),
             certificates: Certificates::watch(config, parts, https, supervisor),
@@ -110,6 +111,7 @@ impl Services {
         homes.leave(STOP_LIMIT).await;
         linking.stop().await;
         homes.stop(STOP_LIMIT).await;
+        self.port.backlogs.collect_losses(&self.port.broker, linking);
         api.await;
         let (linking, audit) = (linking.clone(), audit.clone());
         let _ = spanmq_host::spawn_blocking(move || {

@@ -1,8 +1,9 @@
 //! `/prometheus/stats`: this node's metrics in text format 0.0.4. Names have the prefix `spanmq_`,
-//! counters end in `_total`, and values use base units. Client IDs and topics are never labels,
-//! which keeps cardinality low.
+//! counters end in `_total`, and values use base units. Topics are never labels, and client IDs only
+//! for a few backlogs, which keeps cardinality low.
 
 mod auth_services;
+mod backlogs;
 mod links;
 mod passwords;
 mod process;
@@ -66,6 +67,7 @@ async fn stats(shared: web::Data<Shared>) -> HttpResponse {
     broker(&mut text, &*shared.node);
     cluster(&mut text, &shared);
     auth_services::write(&mut text, &shared.node.auth_services());
+    backlogs::write(&mut text, &shared.node.backlogs());
     passwords::write(&mut text, &shared.node.passwords());
     process::write(&mut text, &shared.node.process());
     certificates(&mut text, &*shared.node);

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use spanmq_link_protocol::config::{BufferMode, Overflow};
 use spanmq_link_protocol::message::Qos;
+use spanmq_queue::loss::LossReason;
 use spanmq_queue::{
     ClassAdmission, ClassUsage, Outcome, Queued as _, REJECTED, Tier, Usage, admit_to_class,
 };
@@ -123,6 +124,8 @@ impl LinkBuffer {
                         entries.push(entry);
                     } else {
                         class.counted.rejected += 1;
+                        let is_lost = entry.head.is_will && entry.head.qos != Qos::AtMostOnce;
+                        class.counted.lost.add(LossReason::Damaged, is_lost.into());
                         outcomes[at] = Outcome::Refused(REJECTED);
                     }
                 }
@@ -183,11 +186,14 @@ impl LinkBuffer {
                     // Nobody sends a will again.
                     let counted = &mut self.classes[class].counted;
                     counted.dropped_queue_full += u64::from(head.is_will);
+                    counted.lost.add(LossReason::QueueFull, head.is_will.into());
                     counted.rejected += u64::from(!head.is_will);
                     return Err(Outcome::Refused(REJECTED));
                 }
                 _ => {
-                    self.classes[class].counted.dropped_queue_full += 1;
+                    let counted = &mut self.classes[class].counted;
+                    counted.dropped_queue_full += 1;
+                    counted.lost.add(LossReason::QueueFull, is_acknowledged.into());
                     // Report "no subscribers", so that the publisher gets no error for the drop.
                     return Err(Outcome::NoSubscribers);
                 }
@@ -245,6 +251,8 @@ impl LinkBuffer {
             for log in class.logs.iter_mut().filter(|log| !log.is_recovered()) {
                 let Some((entry, is_in_flight)) = log.evict(tier, spares) else { continue };
                 class.counted.dropped_queue_full += 1;
+                let is_lost = entry.head.qos != Qos::AtMostOnce;
+                class.counted.lost.add(LossReason::QueueFull, is_lost.into());
                 if spanmq_trace::is_on() {
                     let detail =
                         || if is_in_flight { "it was sent, and may arrive" } else { "" }.to_owned();

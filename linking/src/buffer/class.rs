@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use spanmq_link_protocol::config::{DEFAULT_CLASS, DurationOrInfinity, TrafficClass};
 use spanmq_link_protocol::forward::ClassTag;
+use spanmq_queue::loss::LossReason;
 use spanmq_queue::{Tier, Usage};
 use spanmq_trace::Cause;
 
@@ -127,7 +128,8 @@ impl Class {
                     log.queue.first_sequence().filter(|it| is_expired && !log.is_in_flight(*it));
                 let Some(sequence) = first else { break };
                 traced::step(log, sequence, link, traced::dropped(Cause::Expired));
-                log.remove(sequence);
+                let is_lost = log.remove(sequence).is_some_and(|it| it.head.is_lost_to(max_age));
+                self.counted.lost.add(LossReason::TooOld, is_lost.into());
                 self.counted.dropped_expired += 1;
             }
         }
@@ -135,8 +137,9 @@ impl Class {
 
     /// Deletes the empty logs that no longer accept messages.
     pub(super) fn remove_finished_logs(&mut self) -> Vec<Finished> {
-        let lost = self.logs.iter_mut().map(|log| std::mem::take(&mut log.lost));
-        self.counted.dropped_other += lost.sum::<u64>();
+        let lost = self.logs.iter_mut().map(|log| std::mem::take(&mut log.lost)).sum();
+        self.counted.lost.add(LossReason::Damaged, lost);
+        self.counted.dropped_other += lost;
         let is_in_use = |log: &&Log| log.name.is_none() || self.settings.is_some();
         let current = self.logs.last().filter(is_in_use).filter(|log| !log.is_recovered());
         let current = current.map(|log| log.id);

@@ -12,6 +12,7 @@ use spanmq_link_protocol::config::PRIORITIES;
 use spanmq_link_protocol::forward::{ClassTag, Item};
 use spanmq_link_protocol::message::Qos;
 use spanmq_link_protocol::send::{Admission, Answer, Candidate, Hashes, Turn};
+use spanmq_queue::loss::LossReason;
 
 use super::class::Class;
 use super::log::Log;
@@ -247,7 +248,7 @@ impl LinkBuffer {
         let changes =
             self.engine.answered(fetch.now, fetch.connection, answers, |_| Hashes::default());
         self.put_back(&changes);
-        fetch.lost.iter().for_each(|seq| self.discard(*seq));
+        fetch.lost.iter().for_each(|seq| self.discard(*seq, LossReason::Damaged));
     }
 
     /// Whether a read for sending has failed lately.

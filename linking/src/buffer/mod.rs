@@ -8,6 +8,7 @@
 //! disk and the message age. So does its [`Share`] of the node. Dropped messages are counted by reason.
 
 mod append;
+mod backlog;
 mod browse;
 mod class;
 #[cfg(test)]
@@ -345,7 +346,8 @@ impl LinkBuffer {
         // The size of a buffer that keeps up changes by chance.
         let is_backlog = total.oldest_at_ms.is_some_and(|at| is_late(at, expiry_clock_ms()));
         let full_in_s = full_in_s.filter(|seconds| is_backlog || *seconds == 0);
-        BufferStats { drain_s, limit_bytes, full_in_s, ..total }
+        let end_by_age = self.end_by_age(expiry_clock_ms());
+        BufferStats { drain_s, limit_bytes, full_in_s, end_by_age, ..total }
     }
 
     /// Per-class metrics, with the default class last; empty for a link without classes. The

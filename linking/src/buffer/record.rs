@@ -111,6 +111,12 @@ impl Head {
         self.ends_ms(max_age).is_some_and(|ends| ends <= now_ms)
     }
 
+    /// Whether the message is lost if it expires: it was acknowledged, and `max_age` ends before its own
+    /// expiry.
+    pub(super) fn is_lost_to(self, max_age: Option<Duration>) -> bool {
+        self.qos != Qos::AtMostOnce && self.ends_ms(max_age) != self.ends_ms(None)
+    }
+
     /// The effective expiry time: the earlier of the message's own and that from `max_age`. It moves
     /// with a step of the clock.
     pub(super) fn ends_ms(self, max_age: Option<Duration>) -> Option<u64> {

@@ -4,14 +4,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use spanmq_clock::expiry_clock_ms;
 use spanmq_link_protocol::forward::ForwardCounters;
+use spanmq_link_protocol::message::Qos;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::send::{Answer, Changes, Fate};
+use spanmq_queue::loss::LossReason;
 use spanmq_reason_code::ReasonCode;
 use spanmq_trace::Cause;
 
 use super::class::Class;
 use super::fetch::{entry, targets};
+use super::record::Head;
 use super::sent_values::Arrival;
 use super::{Dropped, Landed, LinkBuffer, traced};
 
@@ -144,6 +148,10 @@ impl LinkBuffer {
         {
             class.logs[log].keep_outdated(record, topic, now);
         }
+        let max_age = || class.max_age(&self.config.max_age);
+        if let Some(reason) = removed.as_ref().and_then(|it| loss(&fate, it.head, max_age)) {
+            class.counted.lost.add(reason, 1);
+        }
         let (size, header) = removed.map_or((0, 0), |it| (it.size, it.head.len()));
         let counters = &mut settled.counters;
         match fate {
@@ -174,17 +182,35 @@ impl LinkBuffer {
     /// Drops the messages of a stuck entry, or only its oldest. Returns their number.
     pub(crate) fn discard_stuck(&mut self, id: u64, all: bool) -> usize {
         let before = self.stats().messages;
-        self.engine.discard(Instant::now(), id, all).into_iter().for_each(|seq| self.discard(seq));
+        for seq in self.engine.discard(Instant::now(), id, all) {
+            self.discard(seq, LossReason::Discarded);
+        }
         self.maintain();
         before.saturating_sub(self.stats().messages) as usize
     }
 
     /// Removes a message that is not in flight, and counts it as dropped.
-    pub(super) fn discard(&mut self, seq: u64) {
+    pub(super) fn discard(&mut self, seq: u64, reason: LossReason) {
         if let Some((class, log)) = find(&mut self.classes, seq) {
             traced::step(&class.logs[log], seq, &self.link, traced::dropped(Cause::Discarded));
-            class.counted.dropped_other += u64::from(class.logs[log].remove(seq).is_some());
+            let Some(removed) = class.logs[log].remove(seq) else { return };
+            class.counted.dropped_other += 1;
+            class.counted.lost.add(reason, (removed.head.qos != Qos::AtMostOnce).into());
         }
+    }
+}
+
+/// The reason, if this fate loses an acknowledged message.
+#[inline]
+fn loss(fate: &Fate, head: Head, max_age: impl Fn() -> Option<Duration>) -> Option<LossReason> {
+    match fate {
+        Fate::Delivered | Fate::Written => None,
+        _ if head.qos == Qos::AtMostOnce => None,
+        // A will that a newer value has superseded has this fate too.
+        Fate::Expired if head.is_will && !head.is_expired(max_age(), expiry_clock_ms()) => None,
+        Fate::Expired => head.is_lost_to(max_age()).then_some(LossReason::TooOld),
+        Fate::GivenUp(why) if why.word == ReasonWord::SendNarrowed => Some(LossReason::Discarded),
+        Fate::GivenUp(_) => Some(LossReason::Refused),
     }
 }
 

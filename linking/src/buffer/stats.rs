@@ -1,6 +1,8 @@
 //! Statistics of a link buffer.
 
 use spanmq_link_protocol::status::BufferMetrics;
+use spanmq_queue::backlog::End;
+use spanmq_queue::loss::LossCounts;
 
 /// A buffer's drop counters by reason, and its size gauges.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -10,6 +12,8 @@ pub struct BufferStats {
     pub dropped_replaced: u64,
     pub dropped_other: u64,
     pub rejected: u64,
+    /// The acknowledged messages among the dropped ones, until the node's ledger takes them.
+    pub lost: LossCounts,
     pub messages: u64,
     pub bytes: u64,
     pub disk_bytes: u64,
@@ -21,6 +25,8 @@ pub struct BufferStats {
     /// The effective limit on the bytes of acknowledged messages, and the estimated seconds until then.
     pub limit_bytes: u64,
     pub full_in_s: Option<u64>,
+    /// When the first message reaches its maximum age.
+    pub end_by_age: Option<End>,
     /// The topics of a class with `latest` that has no memory for more; 0 if there is no such class.
     pub full_topics: u64,
 }
@@ -33,6 +39,7 @@ impl BufferStats {
         self.dropped_replaced += other.dropped_replaced;
         self.dropped_other += other.dropped_other;
         self.rejected += other.rejected;
+        self.lost.join(&other.lost);
     }
 
     pub(super) fn add_gauges(&mut self, other: &Self) {

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_queue::loss::LossReason;
 use spanmq_segment::SegmentError;
 use spanmq_text::with_causes;
 
@@ -116,7 +117,10 @@ impl Reconciler {
         // Close the buffer explicitly. Actors that are still stopping may hold a reference to it,
         // and must not touch the files of a new buffer in the same folder.
         if let Some(buffer) = state.buffer.write().take() {
-            state.status.buffer_closed(&buffer.lock().close());
+            let mut stats = buffer.lock().close();
+            state.status.buffer_closed(&stats);
+            stats.lost.add(LossReason::Discarded, stats.messages);
+            self.common.registry.report_loss(name, &stats.lost);
         }
         self.remove_folder(name);
     }

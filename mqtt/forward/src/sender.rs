@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use spanmq_queue::loss::LossCounts;
 use spanmq_queue::{Admission, BUSY, NO_SPACE, Outcome, Overflow, Queue, Queued, Tier, Usage};
 use spanmq_reason_code::ReasonCode;
 
@@ -125,6 +126,8 @@ pub struct Sender<T> {
     /// See [`Sender::set_cut_off`].
     is_cut_off: bool,
     stats: Stats,
+    /// The acknowledged messages that were lost since the last [`Sender::take_losses`].
+    lost: LossCounts,
     on_loss: fn(&Item, Loss),
 }
 
@@ -160,7 +163,12 @@ impl<T> Unanswered<T> {
     /// Whether the message is only for shared groups and is already acknowledged to its publisher.
     fn is_acked_for_groups_only(&self) -> bool {
         let for_groups = !self.item.plain && !self.item.groups.is_empty();
-        for_groups && self.item.acknowledged && self.token.is_none()
+        for_groups && self.is_acked()
+    }
+
+    /// Whether the publisher has been acknowledged from the spool.
+    fn is_acked(&self) -> bool {
+        self.item.acknowledged && self.token.is_none()
     }
 }
 
@@ -197,6 +205,7 @@ impl<T: Token> Sender<T> {
             replicated: false,
             is_cut_off: false,
             stats: Stats::default(),
+            lost: LossCounts::default(),
             on_loss: |_, _| {},
         }
     }

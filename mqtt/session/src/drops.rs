@@ -1,6 +1,8 @@
 //! The result of delivering a message to a session, and the reasons for dropping one.
 
-use crate::MessageId;
+use spanmq_queue::loss::{LossCounts, LossReason};
+
+use crate::{InboxEntry, MessageId};
 
 /// The drops of a session that the shell has not collected yet.
 #[derive(Debug, Default)]
@@ -8,6 +10,8 @@ pub(crate) struct DropLog {
     pub(crate) counts: Drops,
     /// The queued messages among them, if the shell wants to know. Boxed, because few sessions have it.
     pub(crate) listed: Option<Box<Listed>>,
+    /// The acknowledged messages among them that count as lost. Boxed for the same reason.
+    pub(crate) lost: Option<Box<LossCounts>>,
 }
 
 #[derive(Debug, Default)]
@@ -18,7 +22,23 @@ impl DropLog {
         self.counts.add(reason);
     }
 
-    pub(crate) fn add_queued(&mut self, message: MessageId, reason: DropReason) {
+    /// Counts a message that leaves the queue unsent. It is lost if its delivery has QoS 1 or 2.
+    pub(crate) fn add_queued(&mut self, entry: &InboxEntry, reason: DropReason) {
+        self.add_unwanted(entry.message, reason);
+        if entry.qos.is_acknowledged() {
+            self.lost.get_or_insert_default().add(reason.as_loss(), 1);
+        }
+    }
+
+    /// Counts an expired message. It is not lost if its publisher has set that expiry.
+    pub(crate) fn add_expired(&mut self, entry: &InboxEntry, is_own: bool) {
+        match is_own {
+            true => self.add_unwanted(entry.message, DropReason::Expired),
+            false => self.add_queued(entry, DropReason::Expired),
+        }
+    }
+
+    fn add_unwanted(&mut self, message: MessageId, reason: DropReason) {
         self.add(reason);
         self.listed.iter_mut().for_each(|listed| listed.0.push((message, reason)));
     }
@@ -94,6 +114,17 @@ pub enum DropReason {
 impl DropReason {
     /// All reasons, in the order of their counters.
     pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
+
+    /// What this reason means for a queued message of QoS 1 or 2.
+    const fn as_loss(self) -> LossReason {
+        match self {
+            Self::QueueFull | Self::Evicted => LossReason::QueueFull,
+            Self::Expired => LossReason::TooOld,
+            Self::TooLarge => LossReason::TooLarge,
+            Self::Lost => LossReason::Damaged,
+            Self::Offline | Self::Moved => LossReason::Discarded,
+        }
+    }
 
     /// The metric label for this reason.
     #[must_use]

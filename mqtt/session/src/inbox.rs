@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
 use spanmq_topic::SharedFilter;
 
+use self::spilled::Expiry;
 pub(crate) use self::spilled::Spilled;
 use crate::{Limits, Message, MessageId, QoS, SubscriptionIds};
 
@@ -364,19 +365,19 @@ impl Inbox {
         self.last_sweep.is_none_or(|last| now.saturating_duration_since(last) >= SWEEP_INTERVAL)
     }
 
-    /// Removes expired messages, and calls `expired` for each. The expiry of a restored spilled
-    /// entry is known only once its message is loaded.
+    /// Removes expired messages, and calls `expired` for each, with whether that expiry was its own.
+    /// The expiry of a restored spilled entry is known only once its message is loaded.
     pub(crate) fn expire(
         &mut self,
         now: Instant,
         cap_s: Option<u32>,
-        mut expired: impl FnMut(&InboxEntry),
+        mut expired: impl FnMut(&InboxEntry, bool),
     ) {
         self.last_sweep = Some(now);
         self.retain(|queued| {
             let gone = queued.is_expired(now, cap_s);
             if gone {
-                expired(&queued.entry);
+                expired(&queued.entry, queued.message.is_expired(now));
             }
             !gone
         });
@@ -469,10 +470,11 @@ impl Queued {
     }
 
     /// The time from which [`Self::is_expired`] holds.
-    fn expiry(&self, cap_s: Option<u32>) -> Option<Instant> {
+    fn expiry(&self, cap_s: Option<u32>) -> Option<Expiry> {
         let cap = cap_s.filter(|_| !self.entry.retain).map(|it| Duration::from_secs(it.into()));
         let capped = cap.and_then(|cap| self.message.received.checked_add(cap));
-        self.message.deadline().into_iter().chain(capped).min()
+        let own = self.message.deadline();
+        own.into_iter().chain(capped).min().map(|at| Expiry { at, is_own: own == Some(at) })
     }
 
     /// Whether the message has expired, by its own interval [MQTT-3.3.2-5] or the configured

@@ -1,5 +1,6 @@
 //! Starting and stopping the broker, and the handle that other parts of the node hold.
 
+mod backlogs;
 mod drain;
 pub(crate) mod events;
 mod health;

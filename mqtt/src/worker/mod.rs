@@ -43,6 +43,7 @@ mod groups;
 pub(crate) mod handlers;
 pub(crate) mod handover;
 pub(crate) mod home;
+mod losses;
 pub(crate) mod mail;
 mod outbox;
 pub(crate) mod output;

@@ -20,6 +20,7 @@ use crate::admission::{Admission, HomeWaits};
 use crate::config::{BrokerConfig, Durability};
 use crate::control_characters::Senders;
 use crate::log_limit::LogLimit;
+use crate::losses::Losses;
 use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
 use crate::net::relay_handshake::RemoteListeners;
@@ -57,6 +58,7 @@ pub(crate) struct Shared {
     pub(crate) admission: Arc<Admission>,
     pub(crate) home_waits: HomeWaits,
     pub(crate) remote_listeners: RemoteListeners,
+    pub(crate) losses: Losses,
     pub(crate) full: FullQueuesByWorker,
     pub(crate) control_characters: Mutex<Senders>,
     pub(crate) passes: Arc<Passes>,
@@ -98,6 +100,7 @@ impl Shared {
             metrics,
             home_waits: HomeWaits::default(),
             remote_listeners: RemoteListeners::default(),
+            losses: Losses::new(workers),
             full: FullQueuesByWorker::default(),
             control_characters: Mutex::default(),
             passes: Arc::default(),

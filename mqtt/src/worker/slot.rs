@@ -5,6 +5,7 @@ mod narrowed;
 mod portion;
 mod residence;
 mod suspended;
+mod watch;
 
 use std::collections::{HashSet, VecDeque};
 use std::num::NonZeroU16;
@@ -39,6 +40,7 @@ use crate::routing::table::Subscriber;
 
 pub(crate) use detached::Detached;
 pub(crate) use residence::{Buffer, Buffered, Residence};
+pub(crate) use watch::{BacklogWatch, QueueDate};
 
 /// The number of slots in a page.
 const PAGE: usize = 1_024;
@@ -66,6 +68,7 @@ pub(crate) struct Slot {
     /// When a message was last dropped because the session's queue was full. Cleared when the queue
     /// has drained (see `partition::overflow`).
     pub(crate) full: Option<Instant>,
+    pub(crate) backlog: Option<Box<BacklogWatch>>,
     /// The operations that were denied to the client since it last connected.
     pub(crate) denied: crate::worker::denied::Denied,
     pub(super) suspended: Option<Box<Suspended>>,
@@ -151,6 +154,7 @@ impl Slot {
             journaled: false,
             unsaved: false,
             full: None,
+            backlog: None,
             denied: crate::worker::denied::Denied::default(),
             suspended: None,
             narrowed: None,

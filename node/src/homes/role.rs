@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use spanmq_host::blocking;
+use spanmq_queue::HolderKind;
+use spanmq_queue::loss::{LossCounts, LossReason};
 use spanmq_replica::{OwnCopy, Step, Takeover, Watcher};
 use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Home, Incarnation, NodeId};
@@ -221,6 +223,9 @@ impl HomeRole {
             Takeover::Salvage(_) if homes.sessions_in(self.id) == 0 => {}
             Takeover::Salvage(_) => {
                 tracing::error!(home = %name, "all copies in sync were removed; the latest messages are lost");
+                // Their number is unknown.
+                let lost = LossCounts::of(LossReason::NodeRemoved, 1);
+                homes.broker.report_loss(HolderKind::Home.named(name.clone()), &lost);
             }
         }
     }

@@ -17,6 +17,7 @@ use spanmq_forward::{Limits, Overflow};
 use spanmq_mqtt::FullQueues;
 use spanmq_mqtt::metrics::Counter;
 use spanmq_mqtt::ports::{BoxFuture, Done, Forward, Outcomes, Pipe};
+use spanmq_queue::backlog::Backlog;
 use spanmq_raft::RaftNode;
 use spanmq_segment::{DiskSpace, SegmentError};
 use spanmq_state::NodeId;
@@ -58,6 +59,8 @@ struct Common {
     /// The peers whose outbound queue on this node is full. Each comes with the sessions on that
     /// peer whose messages are being dropped.
     full: Mutex<BTreeMap<NodeId, FullQueues>>,
+    /// The queues that have messages in their spool.
+    backlogs: Mutex<BTreeMap<NodeId, Backlog>>,
     /// Spools left by the node's previous run, held here until their queues take them.
     opened: Mutex<HashMap<NodeId, Opened>>,
 }
@@ -106,6 +109,7 @@ impl PeerPort {
             refused: Arc::default(),
             broker,
             full: Mutex::default(),
+            backlogs: Mutex::default(),
             opened: Mutex::new(opened),
         };
         let (common, queues) = (Arc::new(common), Mutex::new(HashMap::new()));
@@ -145,6 +149,11 @@ impl PeerPort {
     /// that peer whose messages are being dropped.
     pub fn full(&self) -> Vec<(NodeId, FullQueues)> {
         self.common.full.lock().iter().map(|(node, queues)| (*node, queues.clone())).collect()
+    }
+
+    /// The backlogs of the queues that have messages in their spool.
+    pub fn backlogs(&self) -> Vec<Backlog> {
+        self.common.backlogs.lock().values().cloned().collect()
     }
 
     /// Calls `done` once the queue of `home` is empty. Drops it if too many batches or such calls wait.

@@ -6,8 +6,10 @@ use std::time::Duration;
 use spanmq_clock::Instant;
 use spanmq_forward::Item;
 use spanmq_mqtt::ports::{Done, Forward, Outcome, Outcomes, UNREACHABLE};
+use spanmq_queue::HolderKind;
+use spanmq_queue::loss::{LossCounts, LossReason};
 use spanmq_session::codec::decode_message;
-use spanmq_state::NodeId;
+use spanmq_state::{NodeId, subgroup};
 use tokio::sync::{mpsc, oneshot};
 
 use super::BrokerSlot;
@@ -35,17 +37,32 @@ pub(super) async fn choose_again(
     );
     let mut unreadable = Vec::new();
     let mut left = Vec::new();
+    let report = |item: &Item, reason| {
+        for (group, filter) in &item.groups {
+            let holder =
+                HolderKind::Group.named(format!("$share/{}/{filter}", subgroup::group_of(group)));
+            broker.get().inspect(|it| it.report_loss(holder, &LossCounts::of(reason, 1)));
+        }
+    };
     for item in items {
         match forward_of(&item) {
-            Some(forward) => left.push(Held { sequence: item.sequence, forward, empty_rounds: 0 }),
-            None => unreadable.push(item.sequence),
+            Some(forward) => left.push(Held {
+                sequence: item.sequence,
+                forward: (forward, item),
+                empty_rounds: 0,
+            }),
+            None => {
+                report(&item, LossReason::Damaged);
+                unreadable.push(item.sequence);
+            }
         }
     }
     // Ignore a send error: the peer queue stops listening only when the node stops.
     let _ = chosen.send(unreadable).await;
     while !left.is_empty() {
         let outcomes = ask(&broker, &left).await;
-        let _ = chosen.send(settle(&mut left, &outcomes)).await;
+        let settled = settle(&mut left, &outcomes, |(_, item)| report(item, LossReason::NoMember));
+        let _ = chosen.send(settled).await;
         if !left.is_empty() {
             tokio::time::sleep(PAUSE).await;
         }
@@ -61,22 +78,21 @@ struct Held<F> {
 }
 
 /// Removes the messages that a member has accepted or that ran out of attempts, and returns their
-/// sequence numbers.
-fn settle<F>(left: &mut Vec<Held<F>>, outcomes: &Outcomes) -> Vec<u64> {
-    let (mut index, mut settled, mut dropped) = (0, Vec::new(), 0);
+/// sequence numbers. Calls `lost` for the latter.
+fn settle<F>(left: &mut Vec<Held<F>>, outcomes: &Outcomes, mut lost: impl FnMut(&F)) -> Vec<u64> {
+    let (mut index, mut settled) = (0, Vec::new());
     left.retain_mut(|held| {
         let outcome = outcomes.get(index);
         index += 1;
         held.empty_rounds =
             if outcome == Outcome::NoSubscribers { held.empty_rounds + 1 } else { 0 };
-        dropped += usize::from(held.empty_rounds == EMPTY_ROUNDS_MAX);
+        if held.empty_rounds == EMPTY_ROUNDS_MAX {
+            lost(&held.forward);
+        }
         let keep = outcome != Outcome::Held && held.empty_rounds < EMPTY_ROUNDS_MAX;
         settled.extend((!keep).then_some(held.sequence));
         keep
     });
-    if dropped > 0 {
-        tracing::warn!(count = dropped, "shared groups have no members: messages dropped");
-    }
     settled
 }
 
@@ -88,12 +104,12 @@ fn forward_of(item: &Item) -> Option<Forward> {
     Some(Forward::to_groups(Arc::new(message), groups.collect(), item.lane, true))
 }
 
-async fn ask(broker: &BrokerSlot, left: &[Held<Forward>]) -> Outcomes {
+async fn ask(broker: &BrokerSlot, left: &[Held<(Forward, Item)>]) -> Outcomes {
     let refused = Outcomes::All(Outcome::Refused(UNREACHABLE));
     let Some(broker) = broker.get() else { return refused };
     let (sender, receiver) = oneshot::channel();
     let done = Done::new(move |outcomes: Option<Outcomes>| drop(sender.send(outcomes)));
-    broker.choose_again(left.iter().map(|held| held.forward.clone()).collect(), done);
+    broker.choose_again(left.iter().map(|held| held.forward.0.clone()).collect(), done);
     receiver.await.ok().flatten().unwrap_or(refused)
 }
 
@@ -105,12 +121,14 @@ mod tests {
     fn only_messages_for_a_group_without_members_are_dropped_after_retries() {
         let held = |sequence| Held { sequence, forward: (), empty_rounds: 0 };
         let mut left = vec![held(1), held(2), held(3)];
+        let kept = |(): &()| unreachable!("no message is lost yet");
         let (gone, full) = (Outcome::NoSubscribers, Outcome::Refused(0x97.into()));
-        assert_eq!(settle(&mut left, &Outcomes::Each(vec![gone, full, Outcome::Held])), [3]);
+        assert_eq!(settle(&mut left, &Outcomes::Each(vec![gone, full, Outcome::Held]), kept), [3]);
         for _ in 2..EMPTY_ROUNDS_MAX {
-            assert!(settle(&mut left, &Outcomes::Each(vec![gone, full])).is_empty());
+            assert!(settle(&mut left, &Outcomes::Each(vec![gone, full]), kept).is_empty());
         }
-        assert_eq!(settle(&mut left, &Outcomes::Each(vec![gone, full])), [1]);
-        assert_eq!(left.len(), 1);
+        let mut lost = 0;
+        assert_eq!(settle(&mut left, &Outcomes::Each(vec![gone, full]), |()| lost += 1), [1]);
+        assert_eq!((left.len(), lost), (1, 1));
     }
 }

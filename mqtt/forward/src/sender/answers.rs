@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use spanmq_queue::loss::LossReason;
 use spanmq_queue::{BUSY, NO_SPACE, Outcome};
 
 use super::Sender;
@@ -35,6 +36,9 @@ impl<T: Token> Sender<T> {
                     entry.reassigning = true;
                     reassigned.push(entry.item.clone());
                 } else {
+                    if matches!(outcome, Outcome::Refused(_)) && entry.is_acked() {
+                        self.lost.add(LossReason::Refused, entry.item.sequences().count() as u64);
+                    }
                     if outcome == Outcome::Refused(NO_SPACE) && self.busy_until.is_none() {
                         self.pauses_briefly = true;
                     }

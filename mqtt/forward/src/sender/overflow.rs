@@ -1,6 +1,10 @@
 //! Overflow handling for a peer's queue: eviction or refusal.
 
+use std::time::Instant;
+
 use spanmq_queue::Outcome;
+use spanmq_queue::backlog::Size;
+use spanmq_queue::loss::{LossCounts, LossReason};
 use spanmq_reason_code::ReasonCode;
 
 use super::{Limits, Overflow, Sender, SpoolState, Unanswered, WIRE};
@@ -21,11 +25,36 @@ impl<T: Token> Sender<T> {
     }
 
     /// Call it before the entry is removed.
-    pub(super) fn report_loss(&self, sequence: u64, loss: Loss) {
+    pub(super) fn report_loss(&mut self, sequence: u64, loss: Loss) {
         let is_final = |it: &&Unanswered<T>| it.item.plain || !it.elsewhere || it.token.is_none();
         if let Some(entry) = self.queue.get(sequence).filter(is_final) {
             (self.on_loss)(&entry.item, loss);
+            let reason = match loss {
+                // Its publisher is acknowledged even if it still waits.
+                Loss::QueueFull if entry.item.acknowledged => LossReason::QueueFull,
+                Loss::PeerRemoved if entry.is_acked() => LossReason::NodeRemoved,
+                _ => return,
+            };
+            self.lost.add(reason, entry.item.sequences().count() as u64);
         }
+    }
+
+    /// Returns the acknowledged messages that were lost since the last call.
+    pub fn take_losses(&mut self) -> LossCounts {
+        std::mem::take(&mut self.lost)
+    }
+
+    /// Since when the oldest message has waited in this run of the node, and the limits of the queue.
+    /// `None` if nothing is in the spool.
+    #[must_use]
+    pub fn backlog(&self) -> Option<(Instant, Size)> {
+        let Limits { items_max, bytes_max, .. } = self.limits;
+        // Evictions begin when less than an eighth is free.
+        let spare =
+            |max: usize| if self.overflow() == Overflow::DropOldest { max.div_ceil(8) } else { 0 };
+        let [messages, bytes] = [items_max, bytes_max].map(|max| (max - spare(max)) as u64);
+        let oldest = self.queue.first().filter(|_| self.stats.spooled > 0)?;
+        Some((oldest.since, Size { messages, bytes }))
     }
 
     /// Counts an item that does not fit into the queue.

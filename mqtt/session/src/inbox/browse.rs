@@ -25,7 +25,8 @@ impl WaitingEntry {
     /// When the message expires, if none may wait for longer than `cap_s`.
     #[must_use]
     pub fn expiry(&self, cap_s: Option<u32>) -> Option<Instant> {
-        Queued { entry: self.entry.clone(), message: self.message.clone()? }.expiry(cap_s)
+        let queued = Queued { entry: self.entry.clone(), message: self.message.clone()? };
+        Some(queued.expiry(cap_s)?.at)
     }
 }
 

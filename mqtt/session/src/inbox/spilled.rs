@@ -11,7 +11,17 @@ use super::InboxEntry;
 use crate::{MessageId, QoS, SubscriptionIds};
 
 /// The expiry of an entry that never expires, or whose message has not been seen in this run.
-const NEVER: u32 = u32::MAX;
+const NEVER: u32 = !OWN;
+/// Set in an entry's expiry if it comes from the publisher. The other bits last for 68 years.
+const OWN: u32 = 1 << 31;
+
+/// When a queued message expires.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Expiry {
+    pub(super) at: Instant,
+    /// Whether its publisher has set that time, rather than the node's maximum age.
+    pub(super) is_own: bool,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Spilled {
@@ -28,7 +38,7 @@ struct Entry {
     seq: u64,
     message: MessageId,
     size: u32,
-    /// Seconds since boot, rounded up.
+    /// Seconds since boot, rounded up, and [`OWN`].
     expiry_s: u32,
 }
 
@@ -87,9 +97,12 @@ impl Spilled {
     }
 
     /// Appends an entry, whose sequence number must be the highest.
-    pub(crate) fn push_back(&mut self, entry: InboxEntry, expiry: Option<Instant>) {
-        let seconds = |at: Instant| u32::try_from(at.since_boot_ms() / 1_000 + 1).ok();
-        self.push(entry, expiry.and_then(seconds).unwrap_or(NEVER));
+    pub(crate) fn push_back(&mut self, entry: InboxEntry, expiry: Option<Expiry>) {
+        let packed = |Expiry { at, is_own }| {
+            let seconds = (at.since_boot_ms() / 1_000 + 1).min(NEVER.into()) as u32;
+            if is_own { seconds | OWN } else { seconds }
+        };
+        self.push(entry, expiry.map_or(NEVER, packed));
     }
 
     fn push(&mut self, entry: InboxEntry, expiry_s: u32) {
@@ -99,7 +112,7 @@ impl Spilled {
             push_snugly(&mut self.runs, (seq, terms), 1);
         }
         push_snugly(&mut self.entries, Entry { seq, message, size, expiry_s }, 4);
-        self.first_expiry_s = self.first_expiry_s.min(expiry_s);
+        self.first_expiry_s = self.first_expiry_s.min(expiry_s & !OWN);
         self.bytes += u64::from(size);
     }
 
@@ -176,22 +189,24 @@ impl Spilled {
         Some(entry)
     }
 
-    /// Removes the entries that are known to have expired, and calls `expired` for each.
-    pub(super) fn expire(&mut self, now: Instant, mut expired: impl FnMut(&InboxEntry)) {
+    /// Removes the entries that are known to have expired, and calls `expired` for each, with whether
+    /// that expiry was its own.
+    pub(super) fn expire(&mut self, now: Instant, mut expired: impl FnMut(&InboxEntry, bool)) {
         let now_s = now.since_boot_ms() / 1_000;
         if now_s < u64::from(self.first_expiry_s) {
             return;
         }
         // That was only a lower bound. Check it, because the removal copies the queue.
-        self.first_expiry_s = self.entries.iter().map(|it| it.expiry_s).min().unwrap_or(NEVER);
+        self.first_expiry_s =
+            self.entries.iter().map(|it| it.expiry_s & !OWN).min().unwrap_or(NEVER);
         if now_s < u64::from(self.first_expiry_s) {
             return;
         }
         let all = std::mem::replace(self, Self { first_expiry_s: NEVER, ..Self::default() });
         for entry in &all.entries {
-            match now_s < u64::from(entry.expiry_s) {
+            match now_s < u64::from(entry.expiry_s & !OWN) {
                 true => self.push(all.expand(entry), entry.expiry_s),
-                false => expired(&all.expand(entry)),
+                false => expired(&all.expand(entry), entry.expiry_s & OWN != 0),
             }
         }
     }

@@ -5,6 +5,7 @@
 //! Every method that changes durable state takes `ops`, a buffer to which a persistent session
 //! appends its [`JournalOp`]s. Other sessions append nothing.
 
+mod backlog;
 mod browse;
 mod handover;
 mod inbound;
@@ -267,7 +268,7 @@ impl Session {
         self.log(ops, || JournalOp::Meta(self.meta.clone()));
         if !self.accepts_qos0() {
             for entry in self.inbox.qos0_entries() {
-                self.drops.add_queued(entry.message, DropReason::Offline);
+                self.drops.add_queued(entry, DropReason::Offline);
             }
             self.inbox.clear_qos0();
         }

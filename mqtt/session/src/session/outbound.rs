@@ -113,7 +113,7 @@ impl Session {
         let drop_oldest = self.limits.overflow == Overflow::DropOldest && !shared;
         let drops = &mut self.drops;
         self.inbox.push(queued, may_spill, drop_oldest, &self.limits, |evicted| {
-            drops.add_queued(evicted.message, DropReason::Evicted);
+            drops.add_queued(evicted, DropReason::Evicted);
             if may_spill && evicted.qos.is_acknowledged() {
                 ops.push(JournalOp::Dropped { seq: evicted.seq });
             }
@@ -127,8 +127,8 @@ impl Session {
         let drops = &mut self.drops;
         let parked = self.screening.as_mut().map(|it| &mut it.parked);
         for inbox in parked.into_iter().chain([&mut self.inbox]) {
-            inbox.expire(now, self.limits.message_expiry_max_s, |entry| {
-                drops.add_queued(entry.message, DropReason::Expired);
+            inbox.expire(now, self.limits.message_expiry_max_s, |entry, is_own| {
+                drops.add_expired(entry, is_own);
                 if journaled && entry.qos.is_acknowledged() {
                     ops.push(JournalOp::Dropped { seq: entry.seq });
                 }
@@ -202,7 +202,7 @@ impl Session {
             let Some(connection) = &mut self.connection else { return 0 };
             let len = publish_len(connection, &queued);
             if let Some(reason) = unsendable(connection, &self.limits, now, &queued, len) {
-                self.drop_queued(&queued, reason, ops);
+                self.drop_queued(now, &queued, reason, ops);
                 continue;
             }
             let Queued { entry, message } = queued;
@@ -255,7 +255,7 @@ impl Session {
     fn skip_repeat(&mut self, out: &mut Vec<Outgoing>, ops: &mut Vec<JournalOp>) -> usize {
         let index = self.window.sent();
         let Some(flight) = self.window.next_unsent() else { return 0 };
-        self.drops.add_queued(flight.queued.entry.message, DropReason::TooLarge);
+        self.drops.add_queued(&flight.queued.entry, DropReason::TooLarge);
         if flight.queued.entry.qos != QoS::ExactlyOnce {
             self.end_flight(index, ops);
             return 0;
@@ -301,8 +301,20 @@ impl Session {
         }
     }
 
-    fn drop_queued(&mut self, queued: &Queued, reason: DropReason, ops: &mut Vec<JournalOp>) {
-        self.drops.add_queued(queued.entry.message, reason);
+    #[cold]
+    fn drop_queued(
+        &mut self,
+        now: Instant,
+        queued: &Queued,
+        reason: DropReason,
+        ops: &mut Vec<JournalOp>,
+    ) {
+        match reason {
+            DropReason::Expired => {
+                self.drops.add_expired(&queued.entry, queued.message.is_expired(now))
+            }
+            _ => self.drops.add_queued(&queued.entry, reason),
+        }
         if queued.entry.qos.is_acknowledged() {
             self.log(ops, || JournalOp::Dropped { seq: queued.entry.seq });
         }

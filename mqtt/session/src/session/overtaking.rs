@@ -54,7 +54,7 @@ impl Session {
             }
             let len = publish_len(connection, queued);
             match unsendable(connection, &self.limits, now, queued, len) {
-                Some(reason) => self.drops.add_queued(queued.entry.message, reason),
+                Some(reason) => self.drops.add_queued(&queued.entry, reason),
                 None => {
                     let message = queued.message.clone();
                     out.push(Outgoing::Publish(publish(connection, now, &queued.entry, message)));

@@ -73,7 +73,7 @@ impl Session {
             let stays = passes(queued);
             if !stays {
                 let evicted = |it: &InboxEntry| {
-                    drops.add_queued(it.message, DropReason::Evicted);
+                    drops.add_queued(it, DropReason::Evicted);
                 };
                 parked.park(queued.clone(), may_spill, limits, evicted);
             }
@@ -122,7 +122,7 @@ impl Session {
         while let Some(entry) =
             screening.parked.yield_room(&self.inbox, queued, may_spill, &self.limits)
         {
-            self.drops.add_queued(entry.message, DropReason::Evicted);
+            self.drops.add_queued(&entry, DropReason::Evicted);
             if is_journaled && entry.qos.is_acknowledged() {
                 ops.push(JournalOp::Dropped { seq: entry.seq });
             }
@@ -136,7 +136,7 @@ impl Session {
             let flight = &self.window.parked()[0];
             let (packet_id, entry) = (flight.packet_id, flight.queued.entry.clone());
             let Some(index) = self.window.recall(packet_id, entry.qos) else { return };
-            self.drops.add_queued(entry.message, DropReason::Evicted);
+            self.drops.add_queued(&entry, DropReason::Evicted);
             if entry.qos == QoS::ExactlyOnce {
                 self.window.remove(index);
                 self.window.add_released(Released { packet_id, seq: entry.seq });

@@ -268,7 +268,7 @@ impl Replay {
         for (packet_id, entry) in flying {
             match find(entry.message) {
                 Some(message) => session.window.add(packet_id, Queued { entry, message }),
-                None => session.drops.add(DropReason::Lost),
+                None => session.drops.add_queued(&entry, DropReason::Lost),
             }
         }
         session.window.forget_free_run();

@@ -67,7 +67,7 @@ impl Session {
     ) {
         for (id, message) in messages {
             if let Some(lost) = self.inbox.load(id, message) {
-                self.drops.add_queued(id, DropReason::Lost);
+                self.drops.add_queued(&lost, DropReason::Lost);
                 self.log(ops, || JournalOp::Dropped { seq: lost.seq });
             }
         }

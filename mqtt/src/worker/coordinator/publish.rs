@@ -182,9 +182,10 @@ impl Worker {
                 .get_mut(home)
                 .into_iter()
                 .for_each(|it| it.on_stranded_passed(cx, index, outcome)),
-            Owner::Leftover { home } => {
-                homes.get_mut(home).into_iter().for_each(|it| it.on_leftover_routed(cx, outcome))
-            }
+            Owner::Leftover { home, index } => homes
+                .get_mut(home)
+                .into_iter()
+                .for_each(|it| it.on_leftover_routed(cx, index, outcome)),
             Owner::Will { index } => self.wills.on_published(cx, homes, index, outcome),
         }
     }

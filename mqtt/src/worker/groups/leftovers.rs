@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use spanmq_reason_code::ReasonCode;
+use slab::Slab;
 use spanmq_session::{DropReason, Message};
 use spanmq_topic::SharedFilter;
 
@@ -16,18 +16,21 @@ const WINDOW: usize = 128;
 /// Maximum total size of the queued messages per worker. Further ones are dropped and counted.
 const WEIGHT_MAX: usize = 256 << 20;
 
+type Leftover = (Arc<SharedFilter>, Arc<Message>);
+
 #[derive(Default)]
 pub(crate) struct Leftovers {
-    waiting: VecDeque<(Arc<SharedFilter>, Arc<Message>)>,
+    waiting: VecDeque<Leftover>,
     weight: usize,
-    /// Number of messages rerouted to other group members that have no outcome yet, plus the number
-    /// of unfinished reads of such messages from the session store.
-    in_flight: usize,
+    /// The messages that were rerouted to other group members, and have no outcome yet.
+    in_flight: Slab<Leftover>,
+    /// The number of unfinished reads of such messages from the session store.
+    loads: usize,
 }
 
 impl Leftovers {
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.in_flight == 0
+        self.waiting.is_empty() && self.in_flight.is_empty() && self.loads == 0
     }
 
     pub(crate) fn has_waiting(&self) -> bool {
@@ -37,11 +40,11 @@ impl Leftovers {
     /// Notes that a read of an ended session's messages from disk has begun. It counts as one
     /// message in flight until it ends.
     pub(crate) fn begin_load(&mut self) {
-        self.in_flight += 1;
+        self.loads += 1;
     }
 
     pub(crate) fn end_load(&mut self) {
-        self.in_flight -= 1;
+        self.loads -= 1;
     }
 
     /// Queues an ended session's message for rerouting to another member of its shared group. Fails
@@ -63,29 +66,24 @@ impl Leftovers {
 
     /// The number of messages that may be rerouted now without exceeding the in-flight limit.
     pub(crate) fn room(&self) -> usize {
-        WINDOW.saturating_sub(self.in_flight)
+        WINDOW.saturating_sub(self.in_flight.len() + self.loads)
     }
 
-    /// Takes the next message to route. Its outcome goes to [`Self::on_outcome`].
-    pub(crate) fn pop(&mut self) -> Option<(Arc<SharedFilter>, Arc<Message>)> {
+    /// Takes the next message to route. Its outcome goes with its index to [`Self::on_outcome`].
+    pub(crate) fn pop(&mut self) -> Option<(u32, Leftover)> {
         let (filter, message) = self.waiting.pop_front()?;
         self.weight -= message.weight();
-        self.in_flight += 1;
-        Some((filter, message))
+        let index = self.in_flight.insert((filter.clone(), message.clone()));
+        Some((index as u32, (filter, message)))
     }
 
-    /// Records the outcome of a rerouted message. Returns a drop reason if the caller must count it
-    /// as dropped.
-    pub(crate) fn on_outcome(&mut self, outcome: Outcome) -> Option<DropReason> {
-        self.in_flight -= 1;
+    /// Records the outcome of a rerouted message. Returns it if no member has taken it.
+    pub(crate) fn on_outcome(&mut self, index: u32, outcome: Outcome) -> Option<Leftover> {
+        let leftover = self.in_flight.try_remove(index as usize);
         if self.waiting.is_empty() {
             self.waiting = VecDeque::new();
         }
-        // Do not report a message that a full group refused (`QUOTA_EXCEEDED`) as dropped, because
-        // that drop has been counted already.
-        let is_settled =
-            matches!(outcome, Outcome::Held | Outcome::Refused(ReasonCode::QUOTA_EXCEEDED));
-        (!is_settled).then_some(DropReason::Offline)
+        leftover.filter(|_| outcome != Outcome::Held)
     }
 }
 
@@ -98,9 +96,9 @@ mod tests {
     fn rerouted_message_counts_as_in_flight_until_its_outcome_arrives() {
         let ((message, filter), mut leftovers) = (sample(), Leftovers::default());
         leftovers.push(filter, Some(message)).unwrap();
-        leftovers.pop().unwrap();
+        let (index, _) = leftovers.pop().unwrap();
         assert_eq!((leftovers.room(), leftovers.is_empty()), (WINDOW - 1, false));
-        assert_eq!(leftovers.on_outcome(Outcome::NoSubscribers), Some(DropReason::Offline));
+        assert!(leftovers.on_outcome(index, Outcome::NoSubscribers).is_some());
         assert!(leftovers.is_empty());
     }
 }

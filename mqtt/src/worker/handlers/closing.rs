@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
+use spanmq_queue::loss::LossReason;
 use spanmq_session::{SessionExpiry, WillVerdict};
 use spanmq_state::Command;
 use spanmq_state::command::{DEFERRED_WILL_S, SessionCommand, WillAction};
 use spanmq_trace::{Cause, Kind, Step};
 
-use super::{drops, memory, replays, trace};
+use super::{backlog, drops, memory, replays, trace};
 use crate::clock::expiry_clock_ms;
 use crate::codec::Disconnect;
 use crate::metrics::Metrics;
@@ -53,6 +54,9 @@ pub(crate) fn end_connection(cx: &mut SlotCx<'_>, mut conn: Conn, close: Close) 
     leak_descriptor();
     let expiry = cx.slot.session.meta().expiry;
     cx.slot.session.disconnect(expiry_clock_ms(), &mut cx.worker.scratch.ops);
+    if close.reason == CloseReason::Slow && !expiry.is_persistent() {
+        backlog::report_queue(cx, LossReason::Disconnected);
+    }
     let is_expected_back = should_reconnect && expiry.is_persistent();
     let verdict = cx.slot.will.as_mut().map_or(WillVerdict::Discard, |will| {
         will.delay_s = will.delay_s.max(if is_expected_back { DEFERRED_WILL_S } else { 0 });

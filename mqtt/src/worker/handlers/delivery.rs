@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use spanmq_queue::loss::{LossCounts, LossReason};
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{
-    DropReason, JournalOp, MatchedOptions, Message, MessageId, QoS, Redispatch, RetainFlag,
-    SessionExport,
+    DropReason, JournalOp, MatchedOptions, Message, MessageId, Overflow, QoS, Redispatch,
+    RetainFlag, SessionExport,
 };
 use spanmq_topic::Subscription;
 use spanmq_trace::{Cause, Kind};
@@ -16,10 +17,10 @@ use super::{corrections, queueing, replays, screening};
 use crate::ports::Outcome;
 use crate::worker::context::SlotCx;
 use crate::worker::slot::{Buffer, Buffered, Residence};
-use crate::worker::trace;
+use crate::worker::{losses, trace};
 
 /// Delivers the message to the session. If a persistent session drops it because its queue is full
-/// (`drop_newest`), the publisher gets a refusal. Any other loss is only counted.
+/// (`drop_newest`), the publisher gets a refusal. Any other loss is only reported.
 #[inline(always)]
 pub(crate) fn deliver(
     cx: &mut SlotCx<'_>,
@@ -27,8 +28,18 @@ pub(crate) fn deliver(
     options: &MatchedOptions,
     ticket: Option<u32>,
 ) {
-    if offer(cx, message, options, ticket) != Some(DropReason::QueueFull) {
-        return;
+    if offer(cx, message, options, ticket) == Some(DropReason::QueueFull) {
+        on_full_queue(cx, message.qos.min(options.qos), options, ticket);
+    }
+}
+
+#[cold]
+fn on_full_queue(cx: &mut SlotCx<'_>, qos: QoS, options: &MatchedOptions, ticket: Option<u32>) {
+    let is_refused = ticket.is_some()
+        && cx.slot.session.is_persistent()
+        && cx.worker.limits.overflow == Overflow::DropNewest;
+    if qos.is_acknowledged() && !is_refused {
+        losses::of_session(cx.worker, cx.slot, &LossCounts::of(LossReason::QueueFull, 1));
     }
     if options.shared.is_some() {
         cx.worker.shared.metrics.count_drop(DropReason::QueueFull);
@@ -147,6 +158,7 @@ pub(crate) fn cancel_redeliveries(cx: &mut SlotCx<'_>) {
 pub(crate) fn settle(cx: &mut SlotCx<'_>, back: Redispatch, taken: bool) {
     if !taken && !put_back(cx, &back) {
         cx.worker.shared.metrics.count_drop(DropReason::Offline);
+        losses::of_group_message(cx.worker, (&back.message, &back.filter), LossReason::NoMember);
         trace::message(&back.message, Kind::Dropped, Some(Cause::NoMember));
     }
     cx.worker.scratch.ops.extend(back.op);

@@ -1,9 +1,10 @@
-//! Counts the messages that a session drops, and lists it while its queue is full.
+//! Counts the messages that a session drops, reports those that are lost, and lists it while its queue is full.
 
 use spanmq_session::{DropReason, Drops};
 
 use super::trace;
 use crate::worker::context::SlotCx;
+use crate::worker::losses;
 
 /// Counts a session's dropped messages, and marks it as full if they were overflow drops.
 #[inline]
@@ -18,6 +19,9 @@ pub(crate) fn count_with(cx: &mut SlotCx<'_>, drops: &Drops, arrival: Option<Dro
     }
     cx.worker.shared.metrics.count_drops(drops);
     trace::dropped(cx, drops, arrival);
+    if let Some(lost) = cx.slot.session.take_losses() {
+        losses::of_session(cx.worker, cx.slot, &lost);
+    }
 
     cx.slot.dropped += drops.iter().map(|(_, count)| u64::from(count)).sum::<u64>();
     if [DropReason::QueueFull, DropReason::Evicted].map(|reason| drops.get(reason)) == [0, 0] {

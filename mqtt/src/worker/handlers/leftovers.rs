@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use spanmq_queue::loss::LossReason;
 use spanmq_session::Message;
 use spanmq_topic::SharedFilter;
 use spanmq_trace::{Cause, Kind};
 
 use crate::worker::context::{HomeCx, SlotCx, WorkerCx};
 use crate::worker::mail::Mail;
-use crate::worker::trace;
+use crate::worker::{losses, trace};
 
 /// Call it before the session is removed.
 pub(crate) fn keep(cx: &mut SlotCx<'_>) {
@@ -41,10 +42,14 @@ fn add(
     filter: Arc<SharedFilter>,
     message: Option<Arc<Message>>,
 ) {
-    match home.groups.leftovers.push(filter, message.clone()) {
+    match home.groups.leftovers.push(filter.clone(), message.clone()) {
         Ok(()) => worker.flusher.arm(),
         Err(reason) => {
             worker.shared.metrics.count_drop(reason);
+            match &message {
+                Some(it) => losses::of_group_message(worker, (it, &filter), LossReason::QueueFull),
+                None => losses::of_group(worker, &filter, LossReason::Damaged),
+            }
             message.inspect(|it| trace::message(it, Kind::Dropped, Some(Cause::SomeQueueFull)));
         }
     }

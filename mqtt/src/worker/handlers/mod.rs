@@ -3,6 +3,7 @@
 //! the reason for closing to the worker.
 
 pub(crate) mod answers;
+pub(crate) mod backlog;
 pub(crate) mod closing;
 pub(crate) mod control;
 pub(crate) mod corrections;

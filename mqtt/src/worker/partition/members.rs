@@ -21,6 +21,7 @@ use crate::routing::group::whole_group;
 use crate::worker::context::WorkerCx;
 use crate::worker::groups::{seeking, served_by, sought, unmarked};
 use crate::worker::handlers::{delivery, screening};
+use crate::worker::losses;
 use crate::worker::mail::SlotKey;
 use crate::worker::ticket::Matched;
 use crate::worker::trace;
@@ -300,6 +301,7 @@ impl Partition {
         {
             self.cx.groups.backlog.note_drop(queue, worker.now);
             worker.shared.metrics.count_drop(DropReason::QueueFull);
+            losses::of_full_group(worker, (message, filter));
             trace::message(message, Kind::Dropped, Some(Cause::GroupFull));
         }
     }

@@ -23,7 +23,7 @@ use spanmq_trace::Cause;
 
 use super::clients::Place;
 use super::context::{HomeCx, SlotCx, WorkerCx};
-use super::handlers::{leftovers, trace};
+use super::handlers::{backlog, leftovers, trace};
 use super::home::Home;
 use super::mail::SlotKey;
 use super::slot::{Slot, Slots};
@@ -105,6 +105,7 @@ impl Partition {
         cause: Option<Cause>,
     ) -> Option<Box<Slot>> {
         let cx = &mut self.at(worker, key)?;
+        backlog::report_end(cx, cause);
         if spanmq_trace::is_on() {
             trace::session_ended(cx, cause);
         }

@@ -17,6 +17,7 @@ use crate::worker::context::WorkerCx;
 use crate::worker::disk_space::rerouted;
 use crate::worker::groups::{Attempt, Dispatch, Dispatches, HomeChooser, Next, preferred, sought};
 use crate::worker::lane_of;
+use crate::worker::losses;
 use crate::worker::mail::{HomeKey, Mail};
 use crate::worker::partition::Partitions;
 use crate::worker::source::Source;
@@ -311,6 +312,7 @@ fn count_group_drop(
         home.groups.backlog.note_drop(filter, worker.now);
     }
     worker.shared.metrics.count_drop(DropReason::QueueFull);
+    losses::of_full_group(worker, (message, filter));
 }
 
 /// Passes a QoS 0 message to the last of `partitions`, which try their members in turn. Returns

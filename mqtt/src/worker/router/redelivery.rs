@@ -2,7 +2,9 @@
 //! (MQTT 5.0 §4.8.2): preferably on this worker, then on another worker, then on another node.
 //! Those of an ended session, its *leftovers*, are routed anew.
 
-use spanmq_session::{DropReason, Message, QoS, Redispatch};
+use spanmq_queue::loss::LossReason;
+use spanmq_reason_code::ReasonCode;
+use spanmq_session::{DropReason, Message, Overflow, QoS, Redispatch};
 use spanmq_state::MemberCount;
 use spanmq_topic::SharedFilter;
 use spanmq_trace::{Cause, Kind};
@@ -19,7 +21,7 @@ use crate::worker::mail::{HomeKey, SlotKey};
 use crate::worker::partition::{Partition, Partitions};
 use crate::worker::source::Source;
 use crate::worker::ticket::{Matched, Owner};
-use crate::worker::trace;
+use crate::worker::{losses, trace};
 
 impl Router {
     /// Passes the shared-group messages of a persistent session that has gone offline to other members.
@@ -81,13 +83,13 @@ impl Router {
         home: HomeKey,
     ) {
         for _ in 0..homes.get(home).map_or(0, |it| it.cx.groups.leftovers.room()) {
-            let Some((filter, message)) =
+            let Some((index, (filter, message))) =
                 homes.get_mut(home).and_then(|it| it.cx.groups.leftovers.pop())
             else {
                 return;
             };
             let (message, source) = (rerouted(&message), Source::new(home, lane_of(&message.from)));
-            let ticket = worker.tickets.open(Owner::Leftover { home });
+            let ticket = worker.tickets.open(Owner::Leftover { home, index });
             let mut targets = worker.scratch.targets.take().unwrap_or_default();
             worker.routes.targets(&message.topic, &mut targets);
             let matched = self.groups.route_group(
@@ -105,7 +107,7 @@ impl Router {
             if let Some((_, outcome)) = worker.tickets.release(ticket, matched.outcome())
                 && let Some(partition) = homes.get_mut(home)
             {
-                partition.on_leftover_routed(worker, outcome);
+                partition.on_leftover_routed(worker, index, outcome);
             }
         }
     }
@@ -141,14 +143,25 @@ impl Partition {
             None if is_taken => {}
             None => {
                 worker.shared.metrics.count_drop(DropReason::Offline);
+                losses::of_group_message(
+                    worker,
+                    (&back.message, &back.filter),
+                    LossReason::NoMember,
+                );
                 trace::message(&back.message, Kind::Dropped, Some(Cause::NoMember));
             }
         }
     }
 
-    pub(crate) fn on_leftover_routed(&mut self, worker: &WorkerCx, outcome: Outcome) {
-        if let Some(reason) = self.cx.groups.leftovers.on_outcome(outcome) {
-            worker.shared.metrics.count_drop(reason);
+    pub(crate) fn on_leftover_routed(&mut self, worker: &WorkerCx, index: u32, outcome: Outcome) {
+        if let Some((filter, message)) = self.cx.groups.leftovers.on_outcome(index, outcome) {
+            if outcome != Outcome::Refused(ReasonCode::QUOTA_EXCEEDED) {
+                worker.shared.metrics.count_drop(DropReason::Offline);
+                losses::of_group_message(worker, (&message, &filter), LossReason::NoMember);
+            } else if worker.limits.overflow == Overflow::DropNewest {
+                // The full group has counted the drop, but took it for a refusal to the publisher.
+                losses::of_group_message(worker, (&message, &filter), LossReason::QueueFull);
+            }
         }
         if self.cx.groups.leftovers.has_waiting() {
             worker.flusher.arm();

@@ -38,7 +38,7 @@ pub(crate) enum Owner {
     Redelivery { home: HomeKey, index: u32 },
     /// The ticket tracks a shared-group message that is routed again, because its session ended
     /// without delivering it.
-    Leftover { home: HomeKey },
+    Leftover { home: HomeKey, index: u32 },
     /// The ticket tracks the copy of a message that is queued for an offline group member.
     Stranded { home: HomeKey, index: u32 },
     /// The ticket tracks a will message. Once the will is published, that is reported to the

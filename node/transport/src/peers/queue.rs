@@ -1,5 +1,6 @@
 //! The task of the queue towards one home: carries out the commands of its state machine.
 
+mod backlog;
 mod eviction;
 
 use std::collections::VecDeque;
@@ -11,6 +12,8 @@ use bytes::Bytes;
 use spanmq_forward::{Command, Event, Frame, Item, Process, Sender, Stats, first_sequence};
 use spanmq_mqtt::ports::Done;
 use spanmq_port::WireSession;
+use spanmq_queue::backlog::Filling;
+use spanmq_queue::loss::{LossCounts, LossReason};
 use spanmq_state::NodeId;
 use spanmq_supervisor::ticker;
 use tokio::sync::{mpsc, oneshot};
@@ -62,6 +65,7 @@ pub(super) struct PeerQueue {
     choosing: Option<oneshot::Receiver<eviction::Choice>>,
     /// The queue's statistics when they were last added to the node's metrics.
     counted: Stats,
+    filling: Filling,
     /// The workers that wait for the queue to become empty, because its home is on this node.
     drained: VecDeque<Done<()>>,
     /// When the queue noticed that its home has ended.
@@ -101,6 +105,7 @@ impl PeerQueue {
             chosen,
             choosing,
             counted,
+            filling: Filling::default(),
             drained: VecDeque::new(),
             removed_at: None,
         }
@@ -308,6 +313,7 @@ impl PeerQueue {
             let commands = self.outbound.machine().abandon();
             self.perform(commands).await;
         }
+        self.report_backlog();
     }
 
     /// Whether the home has mirrors and persistent sessions, whose messages must therefore reach
@@ -343,6 +349,12 @@ async fn open_spool(common: &Common, node: NodeId) -> Opened {
         match spanmq_host::blocking(move || PeerSpool::open(opened_dir, fsync)).await {
             Ok(opened) => return opened,
             Err(error) if error.is_damage() || error.is_no_space() => {
+                // The number of its messages is unknown.
+                let lost = LossCounts::of(LossReason::Damaged, 1);
+                common
+                    .broker
+                    .get()
+                    .inspect(|it| it.report_loss(backlog::holder(common, node), &lost));
                 return PeerSpool::unread(dir, fsync, &error);
             }
             // An empty spool in its place would trim the messages that the files still have.

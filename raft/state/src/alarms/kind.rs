@@ -132,6 +132,18 @@ alarm_kinds! {
         meaning: "A message for another member was refused, because its home's queue is full.",
         remedy: "Bring the member back or remove it, or raise `limits.peer_spool_bytes`.",
     }
+    BacklogEnding = "backlog_ending" {
+        meaning: "The backlog of a session, spool or link will reach its end within six hours: a limit on \
+            its size or age, the expiry of its session, or the end of the node's room. The alarm names \
+            up to ten, each with its limit.",
+        remedy: "Bring the receiver back, raise that limit, or give the node more disk or memory. End an \
+            abandoned session with `spanmq clients kick ID`. See [Backlogs](backlogs.md).",
+    }
+    MessagesLost = "messages_lost" {
+        meaning: "Within the last five minutes, a session, shared group, spool or link has given up \
+            acknowledged messages. The alarm names the ten that lost most, each with its reason.",
+        remedy: "The log says how many. [Backlogs](backlogs.md#lost-messages) has the remedy for each reason.",
+    }
     RetainedFull = "retained_full" {
         meaning: "A retained message was refused, because it is too large or the store is full.",
         remedy: "Delete values with `spanmq retained rm TOPIC`, or raise `retainer.max_payload_size` or \
