@@ -13,6 +13,7 @@ pub mod config;
 mod connection;
 mod control_characters;
 mod ids;
+mod lifetimes;
 mod log_limit;
 mod losses;
 mod mailbox;
@@ -35,12 +36,14 @@ pub use broker::events::LostClient;
 pub use broker::home::{HomeHandle, Standby};
 pub use broker::peers::PeerLanes;
 pub use broker::reload::PreparedReload;
+pub use broker::restore::{RestoreOutcome, SavedSession, is_restored};
 pub use broker::sys::SysTopic;
 pub use broker::{BoundListener, Broker, BrokerHandle, StartError};
 pub use clock::{KeptClock, ahead_of_wall_ms, expiry_clock_ms, unix_ms};
 #[cfg(any(test, feature = "fuzz"))]
 pub use codec::fuzz;
 pub use config::{CertificateFiles, ClientEvents};
+pub use lifetimes::LostQueue;
 pub use net::certificate::ServerCertificate;
 #[cfg(any(test, feature = "fuzz"))]
 pub use net::fuzz::{proxy_header, ws_frames};

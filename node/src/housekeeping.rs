@@ -36,7 +36,6 @@ pub(crate) fn start(
     config: &Config,
     supervisor: &Supervisor,
 ) {
-    crate::isolation::watch(raft, broker, config, supervisor);
     let clear_interval = config.retainer.msg_clear_interval;
     let retained = raft.clone();
     supervisor.spawn("expiry of retained messages", move || {
@@ -55,6 +54,8 @@ pub(crate) fn start(
         let (raft, broker, access) = of_wills.clone();
         Wills::new(raft, broker, access).run()
     });
+    let of_absent = broker.clone();
+    supervisor.spawn("absent clients", move || crate::sessions::absent::tend(of_absent.clone()));
     let lost_after = config.cluster.lost_after;
     supervisor.spawn("housekeeping", move || {
         Housekeeping {

@@ -127,7 +127,7 @@ function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "
       bridge: mqtt["bridge"] !== false,
       retain: mqtt["retain"] !== false,
       keepalive: splitDuration(mqtt["keepalive"]) ?? { number: "30", unit: "s" },
-      sessionExpiry: splitDuration(mqtt["session_expiry"]) ?? { number: "24", unit: "h" },
+      sessionExpiry: splitDuration(mqtt["session_expiry"]) ?? { number: "30", unit: "d" },
       maxSubscriptions: text(mqtt["max_subscriptions"], "100"),
       websocketPath: text(mqtt["websocket_path"]),
       stateTopic: text(mqtt["state_topic"]),
@@ -298,7 +298,9 @@ function putCrossing(body: Json, form: LinkForm): void {
   put(body, "transit", form.transit || undefined);
   put(body, "allow_trace", form.allowTrace || undefined);
   put(body, "compression", form.compression === "auto" ? undefined : form.compression);
-  put(body, "send", hasSend(form) ? form.send.map((topic) => topic.trim()) : undefined);
+  if (hasSend(form)) body["send"] = form.send.map((topic) => topic.trim());
+  // A request that omits `send` would keep the stored one.
+  else if ("send" in body) body["send"] = null;
   if (form.protocol !== "mqtt") {
     for (const name of ["protocol", "mqtt"]) delete body[name];
     return;

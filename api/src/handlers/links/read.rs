@@ -5,13 +5,17 @@ use std::sync::Arc;
 use actix_web::http::header::ETAG;
 use actix_web::{HttpResponse, web};
 use serde_json::{Value, json};
+use spanmq_access::Role;
 use spanmq_api_model::{LinkListOptions, LinkOptions};
-use spanmq_link_protocol::config::{self, LinkConfig, ParseContext, Reveal, parse_stored};
+use spanmq_link_protocol::config::{
+    self, FormerDefault, LinkConfig, ParseContext, Reveal, parse_stored,
+};
 use spanmq_link_protocol::status::{Dialect, MetricsReport, ReasonReport, roll_up};
 use spanmq_sites::PendingEdit;
 use spanmq_state::Link;
 
 use super::{dialect, is_local, send_warnings};
+use crate::auth::Identity;
 use crate::error::{ApiError, ApiResult};
 use crate::question;
 use crate::question::links::LinkStates;
@@ -19,7 +23,17 @@ use crate::shared::Shared;
 
 pub(super) const NOT_FOUND: &str = "Cluster link not found";
 
-pub(crate) async fn list(
+pub(super) async fn list(
+    shared: web::Data<Shared>,
+    options: web::Query<LinkListOptions>,
+    identity: web::ReqData<Identity>,
+) -> ApiResult<HttpResponse> {
+    list_as(identity.role, shared, options).await
+}
+
+/// The links as a caller with this role sees them.
+pub(crate) async fn list_as(
+    role: Role,
     shared: web::Data<Shared>,
     options: web::Query<LinkListOptions>,
 ) -> ApiResult<HttpResponse> {
@@ -33,7 +47,7 @@ pub(crate) async fn list(
     let objects: ApiResult<Vec<Value>> = links
         .iter()
         .zip(states)
-        .map(|(link, states)| object(&shared, link, states, dialect))
+        .map(|(link, states)| object(&shared, link, states, dialect).map(|it| for_role(it, role)))
         .collect();
     let mut objects = objects?;
     if short == Some(true) {
@@ -44,6 +58,15 @@ pub(crate) async fn list(
         shared.freshness.mark(&*shared.node, response.headers_mut(), true);
     }
     Ok(response)
+}
+
+/// Only administrators see the path, the body and the headers of an HTTP link, which may hold a token.
+fn for_role(mut link: Value, role: Role) -> Value {
+    if !matches!(role, Role::Administrator) && link["protocol"] == "http" {
+        let settings = json!({ "server": link["server"], "http": link["http"] });
+        config::merge(&mut link, &config::redact(&settings));
+    }
+    link
 }
 
 /// The fields of each link that `?short=true` keeps.
@@ -81,17 +104,19 @@ pub(super) async fn one_emqx(
     shared: web::Data<Shared>,
     name: web::Path<String>,
     options: web::Query<LinkOptions>,
+    identity: web::ReqData<Identity>,
 ) -> ApiResult<HttpResponse> {
-    one(&shared, &name, &options, Dialect::Emqx).await
+    one(&shared, &name, &options, Dialect::Emqx, identity.role).await
 }
 
 pub(super) async fn one_document(
     shared: web::Data<Shared>,
     name: web::Path<String>,
     options: web::Query<LinkOptions>,
+    identity: web::ReqData<Identity>,
 ) -> ApiResult<HttpResponse> {
     let dialect = dialect(&options, &shared);
-    one(&shared, &name, &options, dialect).await
+    one(&shared, &name, &options, dialect, identity.role).await
 }
 
 async fn one(
@@ -99,12 +124,13 @@ async fn one(
     name: &str,
     options: &LinkOptions,
     dialect: Dialect,
+    role: Role,
 ) -> ApiResult<HttpResponse> {
     let stale = catch_up_failed(shared, options).await;
     let mut response = match get(shared, name) {
         Some(link) => HttpResponse::Ok()
             .insert_header((ETAG, format!("\"{}\"", link.revision)))
-            .json(shown(shared, &link, dialect).await?),
+            .json(for_role(shown(shared, &link, dialect).await?, role)),
         None => HttpResponse::from_error(ApiError::not_found(NOT_FOUND)),
     };
     if stale {
@@ -152,7 +178,7 @@ fn object(
         "retained_sync": seen.retained_sync,
         "region_status": region,
         "pending_edit": shared.node.get(|it| PendingEdit::of(it, &parsed)).map(|it| it.asked),
-        "warnings": all_warnings(shared, &parsed, &seen.warnings),
+        "warnings": all_warnings(shared, (&parsed, &object), &seen.warnings),
         "routes": learnt,
     });
     if let (Some(object), Value::Object(extra)) = (object.as_object_mut(), extra) {
@@ -162,8 +188,13 @@ fn object(
 }
 
 /// The configuration's warnings, followed by those that the nodes report.
-fn all_warnings(shared: &Shared, link: &LinkConfig, seen: &[ReasonReport]) -> Vec<Value> {
+fn all_warnings(
+    shared: &Shared,
+    (link, stored): (&LinkConfig, &Value),
+    seen: &[ReasonReport],
+) -> Vec<Value> {
     let mut configured = config::warnings(link);
+    configured.extend(FormerDefault::all_of(stored).into_iter().map(FormerDefault::warning));
     configured.extend(shared.node.get(|state| send_warnings::of(state, link)));
     let configured = configured.iter().map(|w| json!({ "code": w.code, "message": w.message }));
     configured.chain(seen.iter().map(|warning| json!(warning))).collect()

@@ -50,6 +50,9 @@ impl Session {
             }
             Placement::Full => return self.dropped(DropReason::QueueFull),
         };
+        if options.ids.has_restored() {
+            self.doubt_newest();
+        }
         if let Some(entry) = journaled {
             ops.push(JournalOp::Enqueued(entry));
         }
@@ -302,7 +305,7 @@ impl Session {
     }
 
     #[cold]
-    fn drop_queued(
+    pub(super) fn drop_queued(
         &mut self,
         now: Instant,
         queued: &Queued,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use spanmq_clock::Instant;
 
-use crate::worker::handlers::{corrections, meter, replays};
+use crate::worker::handlers::{corrections, meter, replays, restored};
 use crate::worker::mail::SlotKey;
 use crate::worker::timers::Due;
 use crate::worker::{Worker, wills};
@@ -58,6 +58,7 @@ impl Worker {
         }
         if self.cx.timers.passes.is_multiple_of(SWEEP_EVERY) {
             self.homes.sweep(&mut self.cx, now);
+            self.cx.timers.prune(|key| self.homes.slot(key).is_some());
         }
     }
 
@@ -89,6 +90,7 @@ impl Worker {
             }
             Due::Replay => _ = self.handle(key, replays::on_timer),
             Due::Corrections => _ = self.handle(key, corrections::expire),
+            Due::Restored => _ = self.handle(key, restored::end_unclaimed),
             Due::Meter => self.handle_or_close(key, meter::on_timer),
             Due::Will | Due::SessionEnd => {}
         }

@@ -152,6 +152,14 @@ fn subscribe_one(
     if cx.slot.session.is_persistent() {
         stored.push(SubscriptionChange::Put(stored_form(&filter, options)));
     }
+    // Any filter can match the messages that wait for a restored one.
+    let was_restored = subscribed.before.is_some_and(|it| it.is_restored());
+    let session = &cx.slot.session;
+    if session.has_parked()
+        && (was_restored || is_new && session.restored_filters().next().is_some())
+    {
+        screening::doubt_queue(cx);
+    }
     activate(cx, (&filter, options), (subscribed.wants_retained, is_new), pending);
     pending.granted.push(filter);
     Ok(options.qos.as_u8().into())
@@ -295,7 +303,10 @@ fn refusal_text(code: ReasonCode) -> Option<&'static str> {
         ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED => {
             "wildcards are off (mqtt.wildcard_subscription)"
         }
-        ReasonCode::QUOTA_EXCEEDED => "a limit on subscriptions or topic levels is exceeded",
+        ReasonCode::QUOTA_EXCEEDED => {
+            "a limit on subscriptions or topic levels is exceeded, or the session's filters have used \
+             their share of limits.memory_bytes"
+        }
         _ => "the session no longer exists",
     })
 }

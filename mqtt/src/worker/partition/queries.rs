@@ -37,6 +37,13 @@ impl SubscriptionSearch {
     }
 }
 
+impl Slot {
+    /// Estimates the memory of the session's connection, if it has one.
+    pub(crate) fn connection_bytes(&self) -> u64 {
+        if self.conn.is_some() { CONNECTION_BYTES } else { 0 }
+    }
+}
+
 impl Partition {
     /// The client details of the sessions in `keys` that still exist.
     pub(crate) fn clients(&self, keys: &[SlotKey]) -> Vec<ClientInfo> {
@@ -69,8 +76,7 @@ impl Partition {
     /// Estimates the memory of the sessions on one page of slots. `None` past the last page.
     pub(crate) fn memory_bytes(&self, page: usize) -> Option<u64> {
         let sizes = self.slots.page(page)?.map(|(_, slot)| {
-            let connection = if slot.conn.is_some() { CONNECTION_BYTES } else { 0 };
-            size_of::<Slot>() as u64 + connection + slot.session.memory_bytes()
+            size_of::<Slot>() as u64 + slot.connection_bytes() + slot.session.memory_bytes()
         });
         Some(sizes.sum())
     }
@@ -126,9 +132,9 @@ impl Partitions {
         worker.lagging.is_behind(worker.now, |key| self.slot(key), source)
     }
 
-    /// The connected clients with persistent sessions.
-    pub(crate) fn connected_persistent(&self) -> Vec<SlotKey> {
-        self.keys(|it| it.conn.is_some() && it.session.is_persistent())
+    /// The connected clients.
+    pub(crate) fn connected(&self) -> Vec<SlotKey> {
+        self.keys(|it| it.conn.is_some())
     }
 
     /// The connected clients that no other node relays here.
@@ -201,7 +207,8 @@ fn subscription(
         qos: options.qos.as_u8(),
         no_local: options.no_local,
         retain_as_published: options.retain_as_published,
-        id: options.id,
+        id: options.id.filter(|_| !options.is_restored()),
+        is_restored: options.is_restored(),
         is_suspended: slot.is_suspended(filter),
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::declare::{choice, settings};
-use crate::types::{ByteSize, OrDisabled, OrInfinity};
+use crate::types::{ByteSize, Lifetime, OrDisabled, OrInfinity};
 
 choice! {
     /// How the member of a shared subscription group that receives a message is chosen.
@@ -43,6 +43,10 @@ settings! {
         /// that log in by certificate instead of a password.
         "peer_cert_as_username" => peer_cert_as_username: PeerCertAsUsername =
             PeerCertAsUsername::Disabled,
+        /// Whether a verified certificate logs a client in without a password. If it is not set, that
+        /// needs `peer_cert_as_username`, except in a cluster that was upgraded with such clients. Set
+        /// it to false to require both a certificate and a password, as EMQX does.
+        "peer_cert_as_login" => peer_cert_as_login: Option<bool> = None,
         /// The format of a certificate's subject, for `dn` and `${cert_subject}`: `C=DE, O=Works,
         /// CN=dev1` (`spanmq`), or `CN=dev1,O=Works,C=DE` with the attribute names of `mosquitto`
         /// or `emqx`. Change it to keep the usernames and rules from one of those brokers.
@@ -92,8 +96,9 @@ settings! {
         "shared_subscription_strategy" => shared_subscription_strategy: SharedStrategy =
             SharedStrategy::RoundRobin,
         /// Session expiry for MQTT 3.1.1 clients without clean session, which cannot set their own.
-        /// Raise it if they stay offline for longer.
-        "session_expiry_interval" => session_expiry_interval: Duration = Duration::from_secs(7_200),
+        /// `limits.session_expiry` caps it. Lower it to remove abandoned sessions sooner. Only if it
+        /// is set does it hold when the node is short of room.
+        "session_expiry_interval" => session_expiry_interval: Lifetime = Lifetime::DEFAULT,
         /// Expiry of messages whose publisher sets none; with `infinity`, only
         /// `limits.message_expiry` applies. Set it to keep stale messages from reaching clients
         /// that were offline.
