@@ -21,6 +21,7 @@ pub mod loss;
 mod outcome;
 mod overflow;
 mod queue;
+pub mod room;
 #[cfg(test)]
 mod tests;
 

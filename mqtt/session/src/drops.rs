@@ -38,6 +38,13 @@ impl DropLog {
         }
     }
 
+    /// Counts a message of a restored subscription that the returning client has not asked for.
+    pub(crate) fn add_unclaimed(&mut self, entry: &InboxEntry) {
+        self.add_unwanted(entry.message, DropReason::Expired);
+        let lost = self.lost.get_or_insert_default();
+        lost.add(LossReason::Discarded, entry.qos.is_acknowledged().into());
+    }
+
     fn add_unwanted(&mut self, message: MessageId, reason: DropReason) {
         self.add(reason);
         self.listed.iter_mut().for_each(|listed| listed.0.push((message, reason)));
@@ -81,6 +88,11 @@ pub enum Delivered {
     /// The in-memory queue is full, so only an inbox entry is kept. The store must hold the message
     /// until [`crate::Session::refill`] requests it.
     Spilled,
+    /// Like `Queued` or `Spilled`, but beyond the queue's base size, so it needs the node's room.
+    Surplus {
+        /// Whether only the store has the message.
+        is_spilled: bool,
+    },
     /// The session already received this message before the node restarted: the publisher has
     /// resent a QoS 2 PUBLISH that was never acknowledged.
     Repeat,
@@ -124,7 +136,7 @@ impl DropReason {
             Self::Expired => LossReason::TooOld,
             Self::TooLarge => LossReason::TooLarge,
             Self::Lost => LossReason::Damaged,
-            Self::Offline | Self::Moved => LossReason::Discarded,
+            Self::Offline | Self::Moved | Self::SessionEnded => LossReason::Discarded,
         }
     }
 

@@ -42,7 +42,7 @@ pub use inbox::InboxEntry;
 pub use inbox::browse::WaitingEntry;
 pub use journal::{JournalOp, SessionExport, SessionMeta};
 pub use lifetimes::{DEFAULT_LIFETIME_S, WrittenLifetimes};
-pub use limits::{Limits, Overflow, RegionRank};
+pub use limits::{Elastic, Limits, Overflow, QueueSize, RegionRank};
 pub use message::{
     BoxedProperties, Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS,
     prefetch,

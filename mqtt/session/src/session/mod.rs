@@ -18,6 +18,7 @@ mod reclaim;
 mod replay;
 mod restored;
 mod spill;
+mod surplus;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,6 +48,8 @@ pub struct Session {
     /// Whether the session's state was exported to another worker, which now owns it. If
     /// so, this copy accepts no messages.
     moved: bool,
+    /// Whether the node has no room for a larger surplus of this queue.
+    is_held: bool,
     subscriptions: Subscriptions,
     inbox: Inbox,
     window: Window,
@@ -70,6 +73,7 @@ impl Session {
             limits,
             meta,
             moved: false,
+            is_held: false,
             subscriptions: Subscriptions::default(),
             inbox: Inbox::default(),
             window: Window::default(),

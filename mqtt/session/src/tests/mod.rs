@@ -22,5 +22,6 @@ mod rig;
 mod session_expiry;
 mod shared;
 mod subscribe;
+mod surplus;
 mod will;
 mod window;

@@ -27,6 +27,7 @@ pub(crate) mod restored;
 pub(crate) mod screening;
 pub(crate) mod sending;
 pub(crate) mod subscribe;
+pub(crate) mod surplus;
 pub(crate) mod suspension;
 pub(crate) mod trace;
 pub(crate) mod unsubscribe;
