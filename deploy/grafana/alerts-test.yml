@@ -131,3 +131,28 @@ tests:
         eval_time: 2m
         exp_samples:
           - { labels: '{alertname="SpanmqSiteVolume", site="a"}', value: 1 }
+  - name: a backlog fires six hours before its end, and a loss unless somebody has asked for it
+    interval: 1m
+    input_series:
+      - { series: 'spanmq_cluster_info{job="spanmq", instance="e1", cluster_name="east"}', values: 1+0x30 }
+      - { series: 'spanmq_backlog_top_end_seconds{job="spanmq", instance="e1", kind="session", queue="writer"}', values: 22200-60x30 }
+      - { series: 'spanmq_backlog_top_end_seconds{job="spanmq", instance="e1", kind="link", queue="hub"}', values: Inf+0x30 }
+      - { series: 'spanmq_messages_lost_total{job="spanmq", instance="e1", reason="too_old"}', values: 0+0x12 1+0x17 }
+      - { series: 'spanmq_messages_lost_total{job="spanmq", instance="e1", reason="discarded"}', values: 0+5x30 }
+    promql_expr_test:
+      - expr: count by (alertname, queue, reason) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: count by (alertname, queue, reason) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="SpanmqBacklogEnding", queue="writer"}', value: 1 }
+          - { labels: '{alertname="SpanmqMessagesLost", reason="too_old"}', value: 1 }
+    alert_rule_test:
+      - alertname: SpanmqBacklogEnding
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { job: spanmq, cluster_name: east, kind: session, queue: writer, severity: warning }
+            exp_annotations:
+              summary: "east: The backlog of session writer reaches its end in 5h 40m 0s"
+              description: "It then loses or refuses messages. The alarm backlog_ending names the limit. Bring the receiver back, or raise that limit."

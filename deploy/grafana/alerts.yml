@@ -155,6 +155,22 @@ groups:
           summary: "{{ $labels.cluster_name }}: Site {{ $labels.site }} has used {{ $value | humanizePercentage }} of its volume cap"
           description: "At the cap it sends only exempt classes. `spanmq topics top` at the site shows what uses the volume."
 
+  - name: spanmq-backlogs
+    rules:
+      - alert: SpanmqBacklogEnding
+        expr: min by (job, cluster_name, kind, queue) (spanmq_backlog_top_end_seconds * on (job, instance) group_left (cluster_name) spanmq_cluster_info) < 6 * 3600
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.cluster_name }}: The backlog of {{ $labels.kind }} {{ $labels.queue }} reaches its end in {{ $value | humanizeDuration }}"
+          description: "It then loses or refuses messages. The alarm backlog_ending names the limit. Bring the receiver back, or raise that limit."
+      - alert: SpanmqMessagesLost
+        expr: sum by (job, cluster_name, reason) (increase(spanmq_messages_lost_total{reason!="discarded"}[5m]) * on (job, instance) group_left (cluster_name) spanmq_cluster_info) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.cluster_name }}: {{ $value | humanize }} acknowledged messages were lost ({{ $labels.reason }})"
+          description: "The alarms and the log name the session or link. docs/backlogs.md has the remedy for each reason."
+
   - name: spanmq-broker
     rules:
       - alert: SpanmqMessagesDropped
