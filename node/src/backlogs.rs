@@ -9,8 +9,9 @@ use parking_lot::Mutex;
 use spanmq_api::ports::BacklogsView;
 use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
-use spanmq_queue::backlog::{End, Survey};
+use spanmq_queue::backlog::{Crowding, End, Survey};
 use spanmq_queue::loss::{Ledger, Loss};
+use spanmq_segment::DiskSpace;
 use spanmq_supervisor::{Supervisor, next_tick};
 use spanmq_transport::PeerPort;
 
@@ -36,12 +37,14 @@ impl Backlogs {
     pub(crate) fn watch(
         self: &Arc<Self>,
         (broker, linking, peers): (&BrokerHandle, &Arc<Linking>, &Arc<PeerPort>),
+        space: DiskSpace,
         supervisor: &Supervisor,
     ) {
         let parts = (self.clone(), broker.clone(), linking.clone(), peers.clone());
         supervisor.spawn("survey of backlogs", move || {
             let (backlogs, broker, linking, peers) = parts.clone();
-            async move { backlogs.keep_surveying(&broker, &linking, &peers).await }
+            let space = space.clone();
+            async move { backlogs.keep_surveying((&broker, &linking, &peers), &space).await }
         });
         // A task of its own, because a survey waits for the workers.
         let parts = (self.clone(), broker.clone(), linking.clone());
@@ -56,10 +59,18 @@ impl Backlogs {
         });
     }
 
-    async fn keep_surveying(&self, broker: &BrokerHandle, linking: &Linking, peers: &PeerPort) {
+    async fn keep_surveying(
+        &self,
+        (broker, linking, peers): (&BrokerHandle, &Linking, &PeerPort),
+        space: &DiskSpace,
+    ) {
+        let mut crowding = Crowding::default();
         loop {
             let mut survey = broker.survey_backlogs().await;
             linking.backlogs().into_iter().chain(peers.backlogs()).for_each(|it| survey.add(it));
+            if let Some(end) = crowding.end(now_ms(), space.outlook()) {
+                survey.end_room(end);
+            }
             self.publish(survey);
             let sessions = u64::try_from(broker.metrics().sessions.get()).unwrap_or(0);
             next_tick(SURVEY_PERIOD + Duration::from_secs(sessions / SESSIONS_PER_SECOND)).await;

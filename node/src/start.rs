@@ -202,7 +202,7 @@ impl Node {
         let announcer = Announcer::new(&config, &raft, &broker);
         reload.on_hangup(ReloadTargets::new(&port, peers.clone(), announcer.clone(), https));
         store_configuration(&raft, &port, &config).await?;
-        port.backlogs.watch((&broker, &port.linking, peers), &supervisor);
+        port.backlogs.watch((&broker, &port.linking, peers), homes.space().clone(), &supervisor);
         alarms::watch(&port, peers.clone(), crls, &supervisor);
         unreachable::watch(&raft, homes, &supervisor);
         housekeeping::start(&raft, &broker, &port.access, &config, &supervisor);

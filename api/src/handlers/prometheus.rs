@@ -67,7 +67,7 @@ async fn stats(shared: web::Data<Shared>) -> HttpResponse {
     broker(&mut text, &*shared.node);
     cluster(&mut text, &shared);
     auth_services::write(&mut text, &shared.node.auth_services());
-    backlogs::write(&mut text, &shared.node.backlogs());
+    backlogs::write(&mut text, &*shared.node);
     passwords::write(&mut text, &shared.node.passwords());
     process::write(&mut text, &shared.node.process());
     certificates(&mut text, &*shared.node);

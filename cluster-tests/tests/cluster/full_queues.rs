@@ -37,6 +37,50 @@ fn alarm(node: &Node, name: &str, text: Option<&str>) -> anyhow::Result<()> {
     })
 }
 
+/// Waits until the node exports exactly this line.
+fn exports(node: &Node, sample: &str) -> anyhow::Result<()> {
+    let line = format!("\nspanmq_{sample}\n");
+    eventually(SETTLE, || node.rest().get("/prometheus/stats")?.expect_text(200, &line))
+}
+
+fn logs(node: &Node, text: &str) -> anyhow::Result<()> {
+    eventually(SETTLE, || {
+        anyhow::ensure!(node.log().contains(text), "the log lacks {text}");
+        Ok(())
+    })
+}
+
+#[test]
+fn backlog_on_disk_is_measured_after_a_restart_and_announced_before_its_end() -> anyhow::Result<()>
+{
+    let config = "mqtt.max_mqueue_len = 5\nlimits.session_stored_messages = 15\n";
+    let mut cluster = Cluster::start_with("backlog", 1, &options(config))?;
+    let node = &mut cluster.nodes[0];
+    create_offline_session(node, "away", "t")?;
+    let mut publisher = Client::simple(node.mqtt_port(), "publisher")?;
+    for _ in 0..20 {
+        assert_eq!(publisher.publish("t", b"waiting", 1)?, 0);
+    }
+    node.kill();
+    node.start()?;
+    exports(node, r#"backlog_messages{kind="session"} 20"#)?;
+    exports(node, r#"backlog_top_messages{kind="session",queue="away"} 20"#)?;
+    eventually(SETTLE, || {
+        let text = node.rest().get("/prometheus/stats")?.text;
+        let series = r#"spanmq_backlog_oldest_age_seconds{kind="session"} "#;
+        let age_s = text.lines().find_map(|it| it.strip_prefix(series)?.parse::<f64>().ok());
+        anyhow::ensure!(age_s >= Some(5.0), "{age_s:?}");
+        Ok(())
+    })?;
+    alarm(node, "backlog_ending", Some("session \"away\" has reached its limit on messages"))?;
+    // What an operator discards is counted and logged, but raises no alarm.
+    on_node(node, &["clients", "kick", "away", "--yes"], 0)?;
+    exports(node, r#"messages_lost_total{reason="discarded"} 20"#)?;
+    logs(node, "acknowledged messages of session \"away\" are discarded")?;
+    alarm(node, "backlog_ending", None)?;
+    alarm(node, "messages_lost", None)
+}
+
 #[test]
 fn full_queue_of_an_offline_session_affects_no_other_client() -> anyhow::Result<()> {
     let config = "mqtt.max_mqueue_len = 5\nlimits.session_stored_messages = 5\n";
@@ -55,6 +99,9 @@ fn full_queue_of_an_offline_session_affects_no_other_client() -> anyhow::Result<
     alarm(node, "session_queue_full", Some("(\"away\" on n1@127.0.0.1)"))?;
     let metrics = node.rest().get("/metrics")?.expect(200)?;
     assert_eq!(metrics[0]["messages_dropped_evicted"], 90, "{metrics}");
+    alarm(node, "messages_lost", Some("session \"away\": the queue has reached its limit"))?;
+    exports(node, r#"messages_lost_total{reason="queue_full"} 90"#)?;
+    logs(node, "acknowledged messages of session \"away\" are lost")?;
     let (mut away, _) = Client::connect(node.mqtt_port(), &Connect::new("away").persistent())?;
     for number in 90..100 {
         assert_eq!(away.payload()?, number.to_string().as_bytes());
@@ -108,6 +155,7 @@ fn full_spool_evicts_from_the_session_with_the_largest_backlog() -> anyhow::Resu
     here.expect_silence()?;
     let expected_text = "\"everything\" on n3@127.0.0.1";
     alarm(&cluster.nodes[0], "peer_sessions_full", Some(expected_text))?;
+    alarm(&cluster.nodes[0], "messages_lost", Some("spool \"n3@127.0.0.1\""))?;
     cluster.nodes[2].start()?;
     let port = cluster.nodes[2].mqtt_port();
     let (mut client, _) = Client::connect(port, &Connect::new("alarms").persistent())?;

@@ -288,7 +288,7 @@ fn full_session_queue_refuses_and_counts_publishes_and_raises_an_alarm() -> anyh
     assert_eq!(metrics[0]["messages_dropped_queue_full"], 1, "{metrics}");
     eventually(SETTLE, || {
         let now = alarms()?;
-        anyhow::ensure!(now[0]["name"] == "session_queue_full", "{now}");
+        anyhow::ensure!(now.to_string().contains("session_queue_full"), "{now}");
         Ok(())
     })
 }

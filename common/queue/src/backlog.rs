@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::room::{Outlook, PerTier};
 use crate::{Holder, HolderKind};
 
 /// Messages that have waited for less than this are ordinary traffic.
@@ -131,6 +132,26 @@ impl Filling {
     }
 }
 
+/// Measures all backlogs together against their node's room.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Crowding(PerTier<Growth>);
+
+impl Crowding {
+    /// Takes a sample, and estimates when the largest backlog stops growing.
+    pub fn end(&mut self, now_ms: u64, outlook: PerTier<Outlook>) -> Option<End> {
+        let end = |growth: &mut Growth, limit, it: Outlook| {
+            // A backlog that is held stays about one margin from the end, and may be a little below that.
+            let left = it.left().saturating_sub(2 * it.margin());
+            // Below their base sizes, backlogs need no room.
+            growth.end(now_ms, limit, it.used, left).filter(|_| left > 0 || it.surplus > 0)
+        };
+        End::first([
+            end(&mut self.0.disk, Limit::Disk, outlook.disk),
+            end(&mut self.0.memory, Limit::Memory, outlook.memory),
+        ])
+    }
+}
+
 /// The messages that wait in one queue, including those in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backlog {
@@ -197,14 +218,14 @@ impl Survey {
         }
     }
 
-    /// Notes when the room ends that all sessions share. The largest one loses its messages then.
+    /// Notes when the node's room ends. The largest session or link loses its messages then.
     pub fn end_room(&mut self, end: End) {
-        let largest = self.largest.iter_mut().find(|it| it.holder.kind == HolderKind::Session);
+        let largest = self.largest.iter_mut().find(|it| it.holder.kind != HolderKind::Spool);
         let Some(largest) = largest else { return };
         largest.end = End::first([largest.end, Some(end)]);
         let largest = largest.clone();
         let total = Total { end: Some(end), ..Total::default() };
-        self.totals.entry(HolderKind::Session).or_default().join(total);
+        self.totals.entry(largest.holder.kind).or_default().join(total);
         self.ending.retain(|it| it.holder != largest.holder);
         self.rank_by_end(&largest);
     }

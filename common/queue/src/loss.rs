@@ -62,7 +62,9 @@ impl LossReason {
             Self::TooOld => "they have reached the maximum age",
             Self::TooLarge => "they exceed the client's maximum packet size",
             Self::Damaged => "they could not be stored or read back",
-            Self::Disconnected => "the client had a clean session, and was too slow",
+            Self::Disconnected => {
+                "the client had a clean session, and was disconnected for being too slow"
+            }
             Self::NoMember => "the group has no member left",
             Self::NodeRemoved => "their node was removed from the cluster",
             Self::Refused => "the receiver has refused them for good",

@@ -1,6 +1,7 @@
 mod browse;
 mod eviction;
 mod files;
+mod losses;
 mod outdated;
 mod surplus;
 mod tail;

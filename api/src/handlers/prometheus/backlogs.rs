@@ -5,11 +5,13 @@ use std::time::Duration;
 use spanmq_queue::HolderKind;
 use spanmq_queue::backlog::End;
 use spanmq_queue::loss::LossReason;
+use spanmq_session::DropReason;
 
 use super::text::{Kind, Text};
-use crate::ports::BacklogsView;
+use crate::ports::Node;
 
-pub(super) fn write(text: &mut Text, view: &BacklogsView) {
+pub(super) fn write(text: &mut Text, node: &dyn Node) {
+    let view = node.backlogs();
     for kind in [HolderKind::Session, HolderKind::Spool, HolderKind::Link] {
         let (total, labels) = (view.survey.total(kind), [("kind", <&str>::from(kind))]);
         let mut gauge = |name, help, value| text.add(Kind::Gauge, name, help, &labels, value);
@@ -40,11 +42,13 @@ pub(super) fn write(text: &mut Text, view: &BacklogsView) {
         let help = "Estimated time until such a backlog reaches its end; +Inf if it will not.";
         gauge("backlog_top_end_seconds", help, seconds(backlog.end));
     }
-    for &reason in LossReason::ALL {
+    // Sessions that expire have their own log line and alarm.
+    let ended = node.broker().metrics().dropped[DropReason::SessionEnded as usize].get();
+    let lost = LossReason::ALL.iter().map(|it| (<&str>::from(*it), view.lost.get(*it)));
+    for (reason, lost) in lost.chain([(DropReason::SessionEnded.label(), ended)]) {
         let help = "QoS 1 and 2 messages that a session, shared group, spool or link has given up \
                     after their publisher was acknowledged.";
-        let (labels, lost) = ([("reason", <&str>::from(reason))], view.lost.get(reason));
-        text.add(Kind::Counter, "messages_lost_total", help, &labels, lost as f64);
+        text.add(Kind::Counter, "messages_lost_total", help, &[("reason", reason)], lost as f64);
     }
 }
 

@@ -15,7 +15,8 @@ const EVICTED: &str = "spanmq_messages_dropped_total{reason=\"evicted\"}";
 
 /// Publishes numbered messages, and checks that neither their publisher nor other clients are refused.
 fn offer(node: &Node, topic: &str, numbers: Range<u16>) -> Result<()> {
-    let (mut source, mut valve) = (Client::simple(node.mqtt_port(), "source")?, resume(node, "valve")?);
+    let (mut source, mut valve) =
+        (Client::simple(node.mqtt_port(), "source")?, resume(node, "valve")?);
     valve.subscribe("valve", 1)?;
     for number in numbers {
         let code = source.publish(topic, &message(number), 1)?;
@@ -62,7 +63,8 @@ fn clean_subscriber_with_the_largest_queue_is_disconnected_when_memory_has_no_ro
         let mut client = Client::simple(node.mqtt_port(), name)?;
         client.subscribe(filter, 1).map(|()| client)
     };
-    let (mut small, mut large) = (subscriber("small", "$share/g/small")?, subscriber("large", "large")?);
+    let (mut small, mut large) =
+        (subscriber("small", "$share/g/small")?, subscriber("large", "large")?);
     offer(node, "small", 0..200)?;
     offer(node, "large", 0..400)?;
     ensure!(node.metric(EVICTED)? < 1.0, "messages were evicted while there was room");

@@ -85,6 +85,7 @@ impl Exposition {
             ("Sites, at their hub", "spanmq_site"),
             ("Cluster", "spanmq_cluster_"),
             ("Cluster, Raft", "spanmq_raft_"),
+            ("Backlogs", "spanmq_backlog_"),
             ("Process", "spanmq_process_"),
             ("Broker", "spanmq_"),
         ];

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use cluster_tests::client::Client;
+use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::links::{Setup, change_link};
 use cluster_tests::harness::{Node, eventually, on_node};
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ fn read(path: &str) -> anyhow::Result<String> {
     std::fs::read_to_string(repository(path)).with_context(|| path.to_owned())
 }
 
-/// Returns the metrics of a node with one site and one link. The link's remote is unreachable, since
+/// Returns the metrics of a node with one site, one backlog and one link. The link's remote is unreachable, since
 /// values do not matter. The site has the alarm `certificate_expiring`.
 fn exported() -> anyhow::Result<Exposition> {
     let key = rcgen::KeyPair::generate()?;
@@ -38,6 +38,11 @@ fn exported() -> anyhow::Result<Exposition> {
     let setup = setup.config(&listener);
     let (cluster, mut site) = (setup.start("monitored", 1)?, setup.start("site", 3)?);
     let rest = cluster.nodes[0].rest();
+    let port = cluster.nodes[0].mqtt_port();
+    let (mut away, _) = Client::connect(port, &Connect::new("away").persistent())?;
+    away.subscribe("waits", 1)?;
+    away.disconnect()?;
+    Client::simple(port, "sensor")?.publish("waits", b"1", 1)?;
     let link = json!({
         "name": "eu", "server": "127.0.0.1:1", "clientid": "c", "topics": ["t/#"],
         "classes": [{ "name": "alarms", "topics": ["t/alarm"] }], "cap": { "volume": "1GB/month" },
@@ -60,6 +65,7 @@ fn exported() -> anyhow::Result<Exposition> {
         anyhow::ensure!(found.families.contains_key("spanmq_cluster_link_class_queuing"));
         anyhow::ensure!(found.families.contains_key("spanmq_cluster_link_region_login_copies"));
         anyhow::ensure!(found.families.contains_key("spanmq_site_volume_used_bytes"));
+        anyhow::ensure!(found.families.contains_key("spanmq_backlog_top_messages"));
         Ok(found)
     })?;
     let hub = &cluster.nodes[0];
@@ -124,7 +130,10 @@ fn check_dashboard(exported: &Exposition) -> anyhow::Result<()> {
     let panels = dashboard["panels"].as_array().context("panels")?;
     let rows = panels.iter().filter(|panel| panel["type"] == "row");
     let rows: Vec<&str> = rows.filter_map(|panel| panel["title"].as_str()).collect();
-    anyhow::ensure!(rows == ["Cluster", "Links", "Sites", "Broker", "Process"], "{rows:?}");
+    anyhow::ensure!(
+        rows == ["Cluster", "Links", "Sites", "Backlogs", "Broker", "Process"],
+        "{rows:?}"
+    );
     Ok(())
 }
 

@@ -98,3 +98,14 @@ fn end_of_the_room_is_that_of_the_largest_session() {
     assert_eq!(ending, [("large", end)]);
     assert_eq!(survey.total(HolderKind::Session).end, Some(end));
 }
+
+#[test]
+fn room_ends_at_the_rate_at_which_it_is_used_and_only_for_a_surplus() {
+    let mut crowding = Crowding::default();
+    let mut at = |minute, room, used, surplus| {
+        let memory = Outlook { room, used, surplus, largest: used };
+        minutes(crowding.end(minute * MINUTE_MS, PerTier { memory, ..PerTier::default() }))
+    };
+    assert_eq!((at(0, 6_400, 0, 0), at(1, 6_400, 100, 100)), (None, Some(61)));
+    assert_eq!((at(2, 6_400, 6_290, 6_290), at(3, 0, 6_290, 0)), (Some(0), None));
+}

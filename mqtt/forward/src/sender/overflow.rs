@@ -205,6 +205,7 @@ mod tests {
         let refused = |byte| Command::Done(byte, Outcome::Refused(0x97.into()));
         assert_eq!(commands[..2], [refused(2), refused(4)]);
         assert_eq!((sender.stats().waiting, sender.stats().dropped_full), (14, 2));
+        assert_eq!(sender.take_losses(), LossCounts::of(LossReason::QueueFull, 2));
         assert!(!sender.is_half_empty());
     }
 

@@ -7,6 +7,7 @@ use spanmq_queue::loss::LossCounts;
 
 use super::Session;
 use super::browse::QueuePart;
+use crate::QueueSize;
 use crate::inbox::Inbox;
 
 impl Session {
@@ -27,16 +28,11 @@ impl Session {
         }
     }
 
-    /// The size at which the queue is full.
+    /// The size at which the queue is full, with `u64::MAX` where only the node's room limits it.
     #[must_use]
     pub fn queued_size_max(&self) -> Size {
-        let limits = &self.limits;
-        let of_store = |max: u64| if self.may_spill() { max } else { 0 };
-        Size {
-            messages: u64::from(limits.inbox_messages_max)
-                + of_store(limits.spill_messages_max.into()),
-            bytes: limits.inbox_bytes_max.saturating_add(of_store(limits.spill_bytes_max)),
-        }
+        let QueueSize { messages, bytes } = self.limits.size_max(self.may_spill());
+        Size { messages, bytes }
     }
 
     /// How long a message may wait in the queue.

@@ -58,8 +58,7 @@ impl Session {
         // A mirror also keeps an entry for each message in memory.
         let entry = ENTRY_BYTES * copies.max(1);
         let in_memory = if self.may_spill() { 0.0 } else { self.inbox.own_part() };
-        let memory =
-            |it: QueueSize| it.messages * entry + (it.bytes as f64 * in_memory) as u64;
+        let memory = |it: QueueSize| it.messages * entry + (it.bytes as f64 * in_memory) as u64;
         let taken = PerTier {
             disk: Taken { bytes: all.bytes * copies, surplus: surplus.bytes * copies },
             memory: Taken { bytes: memory(all), surplus: memory(surplus) },

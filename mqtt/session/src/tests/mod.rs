@@ -11,6 +11,7 @@ mod expiry;
 mod export;
 mod inbound;
 mod inbox;
+mod losses;
 mod overtaking;
 mod packet_size;
 mod parking;
