@@ -1,6 +1,7 @@
 //! The sessions of one worker, and the connections of those whose clients are online.
 
 mod detached;
+mod memory;
 mod narrowed;
 mod portion;
 mod residence;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use indexmap::IndexMap;
+use memory::SlotMemory;
 use narrowed::Narrowed;
 use portion::Pacing;
 use spanmq_clock::Instant;
@@ -29,7 +31,6 @@ use super::mail::{HomeKey, SlotKey};
 use super::output::Output;
 use super::replay::{Corrections, Replays};
 use crate::codec::{Encoder, Version};
-use crate::memory::Charge;
 use crate::net::listener::{ListenerState, Permit};
 use crate::net::progress::Sampler;
 use crate::net::socket::SocketState;
@@ -93,23 +94,6 @@ pub(crate) struct Slot {
     /// although a DISCONNECT may end a persistent session.
     pub(crate) transient: bool,
     pub(super) memory: SlotMemory,
-}
-
-/// A session's state in `partition::queue_memory`.
-#[derive(Default)]
-pub(super) struct SlotMemory {
-    /// The size of the queue in memory, while the client is offline.
-    pub(super) offline: Option<Charge>,
-    /// The size of the unacknowledged messages that were read back, and the time of the last read.
-    pub(super) loaded: Option<(Charge, Instant)>,
-    pub(super) is_unloading: bool,
-    pub(super) is_waiting: bool,
-    /// Present after a message was refused for lack of disk space.
-    pub(super) refused: Option<Box<super::refused::Refused>>,
-    /// Whether its next message waits until other sockets have sent their output.
-    pub(super) awaits_sockets: bool,
-    /// Whether it is listed in the worker's `Surplus`.
-    pub(super) has_surplus: bool,
 }
 
 impl Slot {

@@ -1,5 +1,6 @@
 //! Which drops count as the loss of an acknowledged message.
 
+use spanmq_link_protocol::config::DurationOrInfinity;
 use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_queue::backlog::Limit as Ending;
 use spanmq_queue::loss::{LossCounts, LossReason};
@@ -45,7 +46,7 @@ fn overflow_is_a_loss_unless_the_publisher_is_refused() {
 fn maximum_age_is_announced_and_is_a_loss_but_the_publishers_expiry_is_not() {
     const HOUR_MS: u64 = 3_600_000;
     let dir = tempfile::tempdir().unwrap();
-    let max_age = serde_json::from_str("\"4h\"").unwrap();
+    let max_age = DurationOrInfinity::parse("4h").unwrap();
     let mut buffer = open(dir.path(), BufferConfig { max_age, ..BufferConfig::default() });
     let messages = vec![
         aged(Qos::AtMostOnce, 5 * HOUR_MS, None),
