@@ -15,6 +15,7 @@ mod control_characters;
 mod ids;
 mod lifetimes;
 mod log_limit;
+mod losses;
 mod mailbox;
 mod memory;
 pub mod metrics;

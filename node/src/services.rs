@@ -81,6 +81,7 @@ impl Services {
             quorum_loss: QuorumLoss::default(),
             isolation,
             history: Arc::default(),
+            backlogs: Arc::default(),
             health_checks: Default::default(),
             local_logins: Default::default(),
             certificates: Certificates::watch(config, parts, https, supervisor),
@@ -111,6 +112,7 @@ impl Services {
         homes.leave(STOP_LIMIT).await;
         linking.stop().await;
         homes.stop(STOP_LIMIT).await;
+        self.port.backlogs.collect_losses(&self.port.broker, linking);
         api.await;
         let (linking, audit) = (linking.clone(), audit.clone());
         let _ = spanmq_host::spawn_blocking(move || {

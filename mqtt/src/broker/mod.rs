@@ -1,6 +1,7 @@
 //! Starting and stopping the broker, and the handle that other parts of the node hold.
 
 mod absent;
+mod backlogs;
 mod drain;
 pub(crate) mod events;
 mod health;

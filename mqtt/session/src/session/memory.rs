@@ -53,7 +53,7 @@ impl Session {
     pub fn halve_queue(&mut self, ops: &mut Vec<JournalOp>) {
         let (is_journaled, drops) = (self.is_persistent(), &mut self.drops);
         self.inbox.halve(|entry| {
-            drops.add_queued(entry.message, DropReason::Evicted);
+            drops.add_queued(entry, DropReason::Evicted);
             if is_journaled && entry.qos.is_acknowledged() {
                 ops.push(JournalOp::Dropped { seq: entry.seq });
             }

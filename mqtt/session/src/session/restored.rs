@@ -11,7 +11,7 @@ use spanmq_topic::{SharedFilter, Subscription};
 use super::Session;
 use crate::inbox::Queued;
 use crate::subscriptions::Subscriptions;
-use crate::{DropReason, JournalOp, Message, SubscriptionIds, SubscriptionOptions};
+use crate::{JournalOp, Message, SubscriptionIds, SubscriptionOptions};
 
 /// The messages of restored subscriptions that the client has not subscribed to.
 #[derive(Debug, Default)]
@@ -61,14 +61,13 @@ impl Session {
         self.inbox
             .retain(|it| unwanted.binary_search_by_key(&it.entry.seq, |it| it.entry.seq).is_err());
         for queued in unwanted {
-            let Some(filter) = queued.entry.shared else {
-                self.drop_queued(&queued, DropReason::Expired, ops);
-                continue;
-            };
             if queued.entry.qos.is_acknowledged() {
                 self.log(ops, || JournalOp::Dropped { seq: queued.entry.seq });
             }
-            unclaimed.left_over.push((filter, queued.message));
+            match queued.entry.shared.clone() {
+                Some(filter) => unclaimed.left_over.push((filter, queued.message)),
+                None => self.drops.add_unclaimed(&queued.entry),
+            }
         }
         unclaimed
     }

@@ -102,7 +102,7 @@ impl Session {
             let size = u64::from(entry.size);
             left = QueueSize { messages: left.messages - 1, bytes: left.bytes - size };
             shed = QueueSize { messages: shed.messages + 1, bytes: shed.bytes + size };
-            self.drops.add_queued(entry.message, DropReason::Evicted);
+            self.drops.add_queued(&entry, DropReason::Evicted);
             self.log(ops, || JournalOp::Dropped { seq: entry.seq });
         }
         shed

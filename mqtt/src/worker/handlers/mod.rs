@@ -4,6 +4,7 @@
 
 pub(crate) mod absence;
 pub(crate) mod answers;
+pub(crate) mod backlog;
 pub(crate) mod closing;
 pub(crate) mod control;
 pub(crate) mod corrections;

@@ -25,7 +25,7 @@ use spanmq_trace::Cause;
 
 use super::clients::Place;
 use super::context::{HomeCx, SlotCx, WorkerCx};
-use super::handlers::{absence, leftovers, trace};
+use super::handlers::{absence, backlog, leftovers, trace};
 use super::home::Home;
 use super::mail::SlotKey;
 use super::slot::{Slot, Slots};
@@ -108,6 +108,7 @@ impl Partition {
         cause: Option<Cause>,
     ) -> Option<Box<Slot>> {
         let cx = &mut self.at(worker, key)?;
+        backlog::report_end(cx, cause);
         if spanmq_trace::is_on() {
             trace::session_ended(cx, cause);
         }
