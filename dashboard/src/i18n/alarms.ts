@@ -35,6 +35,8 @@ export const ALARMS: Record<string, string> = {
   session_queue_lost: "会话在客户端返回之前已结束，其排队的消息已丢失：请查明客户端长时间离线的原因，或延长会话的过期时间。",
   sessions_left_behind: "有客户端留下了大量无人恢复的会话，可能每次连接都使用新的客户端 ID：请为这些客户端使用固定的 ID 或清除会话。",
   sessions_ended_early: "会话占满了节点的内存，长时间离线的客户端的会话被提前结束：请修复遗留会话的客户端，或增加内存或节点。",
+  backlog_ending: "有积压将在数小时内达到上限，之后消息会被丢弃或拒绝：请让接收方恢复消费、调高相应限制，或增加磁盘和内存。名单见节点日志。",
+  messages_lost: "最近五分钟内有已确认的消息丢失：涉及的会话、共享组或连接，以及数量和原因，请查看节点日志。",
   memory_high: "内存超过 limits.memory_high_percent：发布会被拒绝，没有排队消息的客户端也无法连接。",
 };
 
