@@ -21,10 +21,6 @@ def all_homes_ok(response: Response) -> bool:
     return response.status == 200 and all(home["state"] == "ok" for home in response.body["homes"])
 
 
-def all_homes_are_served(response: Response) -> bool:
-    return response.status == 200 and all(home["state"] != "unavailable" for home in response.body["homes"])
-
-
 class Release02Checks(DeliveryChecks):
     def run(self) -> None:
         # The archives set 3 s. On a busy machine, a member that restarts would then count as lost, and the others
@@ -59,15 +55,14 @@ class Release02Checks(DeliveryChecks):
         self.nodes.stop(*self.members)
         self.report.progress("stopped")
         self._start(*self.members)
-        # A remote sends its QoS 0 backlog once, so the home of its subscriber must be served by then.
-        for member in self.members:
-            poll(partial(self.nodes.api, member, "/cluster/homes"), all_homes_are_served)
-        self.nodes.start(*self.expected["remotes"])
-        self.report.progress("restarted, with the remotes")
+        self.report.progress("restarted")
         self.check_replicated_state(self.members[:1])
         self.check_queues([1] if can_lose_member else [1, 2], self.members)
         self.check_queues_are_empty(emptied_sessions)
         self._check_new_data()
+        # The remotes start only now. Their QoS 0 backlog is sent once and is not stored again, so it would be
+        # lost to a home that is still starting, or that fails over because its member was slow to start.
+        self.nodes.start(*self.expected["remotes"])
         self.check_with_remotes()
         self.report.progress("links checked")
 
