@@ -95,7 +95,12 @@ impl AuditLog {
         // Sort newest first by comparing strings, which is chronological for RFC 3339 in UTC.
         found.sort_by(|a, b| b.created_at.cmp(&a.created_at));
         found.truncate(limit);
-        found.iter().map(|entry| AuditEntry::clone(entry)).collect()
+        // Earlier releases stored parts of links that are redacted now.
+        let redact = |entry: &AuditEntry| AuditEntry {
+            body: entry.body.as_ref().map(spanmq_link_protocol::config::redact),
+            ..entry.clone()
+        };
+        found.iter().map(|entry| redact(entry)).collect()
     }
 }
 

@@ -70,8 +70,9 @@ fn viewer_sees_neither_the_path_nor_the_body_nor_the_headers_of_a_webhook() -> R
     let node = setup.start("here", 1)?;
     let http = json!({ "headers": { "x-tenant": "planted" }, "body": r#"{"token":"planted"}"# });
     let server = "http://127.0.0.1:1/hooks/planted";
-    let hook = json!({ "name": "hook", "protocol": "http", "server": server, "send": ["t"], "http": http, "enable": false });
+    let hook = json!({ "name": "hook", "protocol": "http", "server": server, "send": ["t"], "http": http });
     assert_eq!(create_link(&node, &hook)?.to_string().matches("planted").count(), 3);
+    link_becomes(&node, "hook", |it| it["reason"]["code"] == "connection_refused")?;
     let rest = node.nodes[0].rest();
     let ann = json!({ "username": "ann", "password": PASSWORD, "role": "viewer" });
     eventually(WAIT_TIMEOUT, || rest.login("admin", PASSWORD))?.post("/users", &ann)?;

@@ -77,4 +77,5 @@ pub use tuning::{
 };
 pub use units::{ByteSize, DurationOrInfinity, Span};
 pub use url::masked as masked_url;
+pub(crate) use url::masked_with_path;
 pub use warnings::{ConfigWarning, warnings};

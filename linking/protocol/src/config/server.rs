@@ -119,7 +119,7 @@ impl Servers {
 
     /// Returns the `server` setting for users and logs.
     pub fn masked(&self) -> String {
-        url::masked(&self.text)
+        url::masked_with_path(&self.text)
     }
 
     /// Whether `other` has each of these addresses, and for a URL also its scheme.

@@ -20,7 +20,7 @@ pub fn masked(url: &str) -> String {
 }
 
 /// Like [`masked`], and also without the path of an HTTP URL, in which webhooks have their token.
-pub(super) fn masked_with_path(url: &str) -> String {
+pub(crate) fn masked_with_path(url: &str) -> String {
     let text = masked(url);
     let is_http = url.trim_start().get(..4).is_some_and(|it| it.eq_ignore_ascii_case("http"));
     let (start, query) = text.split_at(text.find('?').unwrap_or(text.len()));

@@ -10,7 +10,7 @@ use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode
 
 use super::delivery::{Refusal, Verdict};
 use super::event::{Event, JSON_OVERHEAD_BYTES};
-use crate::config::{BatchFormat, HttpOptions, LinkConfig, Secret, masked_url};
+use crate::config::{BatchFormat, HttpOptions, LinkConfig, Secret, masked_with_path};
 use crate::reason::{Reason, ReasonWord, bounded};
 
 const IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -232,9 +232,12 @@ impl HttpResponse<'_> {
         let word = match self.status {
             200..=299 => return Verdict::Delivered,
             300..=399 => {
-                // Strip the query from the redirect target, because it may contain a token.
+                // The path and the query of the target may contain a token.
                 let target = self.location.and_then(|location| location.split('?').next());
-                detail.extend(target.map(|target| format!(", to {}", masked_url(target))));
+                detail.extend(target.map(|target| match target.starts_with("http") {
+                    true => format!(", to {}", masked_with_path(target)),
+                    false => ", to another path".to_owned(),
+                }));
                 ReasonWord::HttpRedirected
             }
             401..=403 | 407 => ReasonWord::HttpDenied,
