@@ -187,6 +187,7 @@ fn prepare(config: &Config, targets: &ReloadTargets) -> anyhow::Result<PreparedR
     if let Some((key, error)) = validate::other_errors(config).into_iter().next() {
         return Err(error.context(format!("`{key}`")));
     }
+    rule_sets::check(config).context("`authorization.sources`")?;
     let broker = targets.broker.prepare_reload(settings::broker(config)?)?;
     // This must be the last step that can fail, because its success is the first change.
     let rules = targets.access.reload(config).context("the previous rules stay in effect")?;

@@ -4,6 +4,7 @@ pub(crate) mod bans;
 mod invitation;
 mod keys;
 pub(crate) mod rule_sets;
+mod versions;
 
 use std::io::Write;
 use std::time::Duration;

@@ -102,7 +102,7 @@ pub(crate) fn other_errors(config: &Config) -> Vec<(KeyPath, anyhow::Error)> {
         wrong.extend(error.map(|error| (KeyPath::of(key), error)));
     };
     check("api_key.bootstrap_file", spanmq_auth::api_keys(config).err());
-    check("banned.bootstrap_file", crate::seed::bans::read(config).err());
+    check("banned.bootstrap_file", crate::seed::bans::check(config).err());
     let https = https::certificate(config).and_then(|it| https::config(config, it));
     check("dashboard.listeners.https.ssl_options", https.err());
     check("dashboard.oidc", config.dashboard.oidc.as_ref().and_then(|set| oidc::config(set).err()));

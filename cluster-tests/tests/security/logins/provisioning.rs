@@ -253,6 +253,8 @@ fn edits_of_the_rule_file_apply_at_a_reload_and_a_start_unless_rest_has_changed_
         Ok(())
     })?;
     assert!(!is_denied(node, "bob")?);
+    std::fs::write(&file, "{")?;
+    assert!(!node.reload()?);
     node.stop()?;
     write("allow")?;
     node.start()?;

@@ -122,6 +122,14 @@ fn reload_adds_and_extends_the_bans_of_the_bootstrap_file_but_ends_none() -> Res
     }
     let bans = node.rest().get("/banned")?.expect(200)?.to_string();
     assert_eq!(bans.matches("2200-01-01").count(), 2, "{bans}");
+
+    for client_id in ["a", "old"] {
+        on_node(node, &["bans", "rm", "clientid", client_id], 0)?;
+    }
+    write([2200, 2100], "old")?;
+    assert!(node.reload()?);
+    assert_eq!(connack(node, &Connect::new("old"))?, BANNED, "its line has returned");
+    assert_eq!(connack(node, &Connect::new("a"))?, 0, "its line is unchanged");
     Ok(())
 }
 
