@@ -76,7 +76,8 @@ pub fn with_environment(
     let mut tree = Node::from_json(files, &KeyPath::root(), &|_| Origin::Default);
     let mut findings = Findings::default();
     merge_sources(&mut tree, environment, &Flags::default(), &mut findings);
-    let Findings { errors, warnings } = findings;
+    let Findings { mut errors, warnings } = findings;
+    errors.extend(split_secrets(&tree));
     match errors.is_empty() {
         true => Ok((tree.to_json(), warnings)),
         false => Err(ConfigErrors { errors, warnings }),
@@ -147,6 +148,25 @@ pub fn load(
         true => Ok(Loaded { config, warnings, effective }),
         false => Err(ConfigErrors { errors, warnings }),
     }
+}
+
+/// The errors for unknown keys that follow a secret inside the value of a variable.
+fn split_secrets(tree: &Node) -> Vec<ConfigError> {
+    let mut tree = tree.clone();
+    emqx_keys::explain_kinds(&mut tree, &mut Vec::new(), &mut Vec::new());
+    let no_files = |_: &Path| Err(io::ErrorKind::NotFound.into());
+    let (.., found) = evaluate(&tree, Path::new(""), &Variables::default(), &no_files);
+    let is_beside_secret = |error: &ConfigError| {
+        let Problem::UnknownKey { key, .. } = &error.problem else { return false };
+        let section = key.parent().unwrap_or_default();
+        ["password", "secret"]
+            .into_iter()
+            .any(|it| tree.get(section.child(it).segments()).is_some())
+    };
+    let mut errors = Vec::from_iter(found.errors.into_iter().filter(is_beside_secret));
+    errors.iter_mut().for_each(hide_key_from_value);
+    errors.retain(|error| matches!(error.problem, Problem::Syntax { .. }));
+    errors
 }
 
 /// An unknown key inside the value of a variable may be the rest of a password with a comma.

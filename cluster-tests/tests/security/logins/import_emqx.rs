@@ -136,3 +136,12 @@ fn reload_refuses_a_restriction_that_a_variable_sets() -> Result<()> {
     assert!(node.log().contains("depth` does not exist here"), "{}", node.log());
     Ok(())
 }
+
+#[test]
+fn import_stops_at_an_unquoted_secret_with_a_comma_and_shows_no_part_of_it() -> Result<()> {
+    let etc = Etc::with(&[("emqx.conf", "")])?;
+    let variables = [("EMQX_AUTHENTICATION", "[{ mechanism = jwt, secret = a,Zq9=b }]")];
+    let said = etc.import_with("emqx.conf", None, &variables, 1)?;
+    assert!(said.contains("double quotes") && !said.contains("Zq9"), "{said}");
+    Ok(())
+}
