@@ -128,7 +128,7 @@ fn log_unverified(shared: &Shared, client: &Client) {
     let username = client.username.as_deref().filter(|it| Token::parse(it.as_bytes()).is_err());
     tracing::warn!(
         client_id = ?client.client_id, ?username, suppressed,
-        "the username is unverified, so it matches no allow rule and fills no mountpoint: it must be \
-         the name that logs in, such as a token's `sub`, or be tied to a claim by `verify_claims`"
+        "the username is unverified, so it matches no allow rule and fills no mountpoint: no password, \
+         certificate or token proves it. A token proves its `sub`, and what `verify_claims` ties to a claim"
     );
 }

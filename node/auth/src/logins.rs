@@ -224,9 +224,9 @@ impl Logins {
             if is_borrowed { REFUSED } else { self.without_login(credentials, cluster) };
         match (certified, anonymous) {
             // Where no login is needed, a certificate still keeps others out of its session.
-            (Some(answer), Authenticated::Allowed { .. }) => answer,
-            (Some(_), _) => certificates::needs_password(),
-            (None, anonymous) => anonymous,
+            (Some(answer @ Authenticated::Allowed { .. }), Authenticated::Allowed { .. }) => answer,
+            (Some(_), Authenticated::Denied(_)) => certificates::needs_password(),
+            (_, anonymous) => anonymous,
         }
     }
 
@@ -287,7 +287,8 @@ impl Logins {
             return REFUSED;
         }
         // Nobody can list the names of certificates, so any username may be one of them.
-        let may_be_certified = self.verifies_clients && username.is_some();
+        let may_be_certified = self.verifies_clients
+            && username.is_some_and(|name| credentials.cert_cn.as_deref() != Some(name));
         allowed(ANONYMOUS.to_owned(), may_be_certified && !credentials.username_is_proved)
     }
 }

@@ -94,7 +94,11 @@ fn get(shared: &Shared, user_id: &str) -> ApiResult<(User, Revision)> {
         let record = state.access().get(AccessKind::User, &mqtt_name(user_id))?;
         Some((User::from_record(record.record.reveal()).ok()?, record.revision))
     });
-    found.ok_or_else(|| ApiError::not_found(format!("User not found: {user_id}")))
+    let hint = match shared.node.has_file_user(user_id) {
+        true => ". That name logs in by a user file: edit the file of each node, and reload them.",
+        false => "",
+    };
+    found.ok_or_else(|| ApiError::not_found(format!("User not found: {user_id}{hint}")))
 }
 
 async fn list(

@@ -171,6 +171,8 @@ mod tests {
         let named = |name| Credentials { username_is_proved: false, ..device("S", Some(name)) };
         assert_eq!(principal(&logins, &named("g")).unwrap(), "cert:g");
         assert_eq!(principal(&logins, &named("removed")), None);
+        let other = Credentials { username: Some("other".into()), ..named("g") };
+        assert_eq!(principal(&logins, &other).unwrap(), ANONYMOUS);
         let claim = logins.claim(&named("g"), &Cluster::with_user("g"));
         assert_eq!(claim, Claim::Decided(needs_password()));
     }

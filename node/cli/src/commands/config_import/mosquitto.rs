@@ -255,6 +255,9 @@ fn global(draft: &mut Draft, key: &str, value: &str) {
     }
 }
 
+const UNVERIFIED_NAMES: &str = "beside client certificates, no rule grants anything to the username \
+    of an anonymous client; give such clients a login, or grant to all";
+
 fn add_listener(draft: &mut Draft, listener: &Listener, security: &Options) {
     let Listener { port, host, options, .. } = listener;
     let port = if port.is_empty() { "1883" } else { port };
@@ -282,6 +285,9 @@ fn add_listener(draft: &mut Draft, listener: &Listener, security: &Options) {
     };
     let limit = options.get("max_connections").and_then(|limit| limit.parse::<u32>().ok());
     let tls = is_tls.then(|| tls(draft, options));
+    if is_tls && is_on(options, "require_certificate") && is_on(security, "allow_anonymous") {
+        draft.note(Level::Action, "allow_anonymous", UNVERIFIED_NAMES);
+    }
     draft.set(&at, json!({ "bind": bind, "max_connections": limit, "ssl_options": tls }));
     draft.set(&format!("{at}.proxy_protocol"), options.get("enable_proxy_protocol").map(|_| true));
     if let Some(prefix) = options.get("mount_point") {
