@@ -55,7 +55,8 @@ fn maximum_age_is_announced_and_is_a_loss_but_the_publishers_expiry_is_not() {
         aged(Qos::AtLeastOnce, 3 * HOUR_MS, None),
     ];
     buffer.append(messages, None);
-    buffer.maintain();
+    let items = fetch(&mut buffer, 0, 10);
+    answer(&mut buffer, &items[..3], Answer::Expired);
     assert_eq!(buffer.take_losses(), LossCounts::of(LossReason::TooOld, 1));
     let end = buffer.stats().end_by_age.unwrap();
     assert_eq!((end.limit, end.after.as_secs().div_ceil(3_600)), (Ending::Age, 1));
