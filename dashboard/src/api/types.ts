@@ -398,6 +398,7 @@ export interface Subscription {
   subid?: number;
   /** Set while the access rules deny the subscription. */
   suspended?: boolean;
+  restored?: boolean;
 }
 
 export interface Route {

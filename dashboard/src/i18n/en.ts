@@ -438,6 +438,7 @@ export const en = {
   "kick.session": "End session",
   "kick.session.title": "End this session?",
   "subscriptions.options": "Options",
+  "subscriptions.restored": "Restored: waits for its client",
   "subscriptions.suspended": "Suspended: the rules deny it",
   "subscriptions.by.match": "Matching a topic",
   "subscriptions.by.filter": "Exact topic filter",

@@ -439,6 +439,7 @@ export const zh: Record<keyof typeof en, string> = {
   "kick.session": "清除会话",
   "kick.session.title": "清除此会话？",
   "subscriptions.options": "选项",
+  "subscriptions.restored": "已从备份恢复：等待客户端重新订阅",
   "subscriptions.suspended": "已暂停：规则不允许",
   "subscriptions.by.match": "匹配主题",
   "subscriptions.by.filter": "完整的主题过滤器",

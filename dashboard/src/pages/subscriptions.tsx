@@ -15,7 +15,7 @@ const BY: { by: string; text: Key }[] = [
 ];
 
 export const flags = (row: Subscription) =>
-  [row.suspended ? t("subscriptions.suspended") : "", row.nl ? "No Local" : "", row.rap ? "Retain As Published" : "", row.subid === undefined ? "" : `ID ${row.subid}`]
+  [row.suspended ? t("subscriptions.suspended") : "", row.restored ? t("subscriptions.restored") : "", row.nl ? "No Local" : "", row.rap ? "Retain As Published" : "", row.subid === undefined ? "" : `ID ${row.subid}`]
     .filter(Boolean)
     .join(", ") || "–";
 
