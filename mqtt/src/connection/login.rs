@@ -38,11 +38,12 @@ fn mount(
     client_id: &str,
     username: Option<&str>,
 ) -> Result<Arc<str>, Refusal> {
-    crate::mountpoint::principal(login, template, client_id, username).map_err(|why| Refusal {
-        code: ReasonCode::NOT_AUTHORIZED,
-        why: why.into(),
-        reason_string: Some(why),
-    })
+    crate::mountpoint::principal(login, template, client_id, username).map_err(not_authorized)
+}
+
+/// A refusal whose reason is also sent to the client.
+fn not_authorized(why: &'static str) -> Refusal {
+    Refusal { code: ReasonCode::NOT_AUTHORIZED, why: why.into(), reason_string: Some(why) }
 }
 
 async fn authenticate(
@@ -80,11 +81,7 @@ async fn authenticate(
             return Err(Refusal::new(code, why));
         }
         Authenticated::DeniedWithReasonString(why) => {
-            return Err(Refusal {
-                code: ReasonCode::NOT_AUTHORIZED,
-                why: why.into(),
-                reason_string: Some(why),
-            });
+            return Err(not_authorized(why));
         }
         Authenticated::Allowed { principal, is_superuser, login, has_unverified_username } => {
             let grant = has_unverified_username.then(Grant::of_unverified_username);

@@ -79,7 +79,6 @@ impl Partition {
             if slot.is_sessionless() { self.insert_unlisted(slot) } else { self.insert(slot) };
 
         worker.shared.reconnects.lock().connected(worker.now, &client_id);
-
         worker.shared.metrics.clients.add(1);
         worker.shared.metrics.connects_accepted.inc();
 
