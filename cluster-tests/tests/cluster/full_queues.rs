@@ -82,6 +82,25 @@ fn backlog_on_disk_is_measured_after_a_restart_and_announced_before_its_end() ->
 }
 
 #[test]
+fn queue_of_a_session_that_is_resumed_without_an_expiry_is_reported_as_lost() -> anyhow::Result<()>
+{
+    let cluster = Cluster::start_with("resumed", 1, &options(""))?;
+    let node = &cluster.nodes[0];
+    create_offline_session(node, "away", "t")?;
+    let mut publisher = Client::simple(node.mqtt_port(), "publisher")?;
+    // More than fit into the window, so that some are never sent.
+    for _ in 0..120 {
+        assert_eq!(publisher.publish("t", b"waiting", 1)?, 0);
+    }
+    let connect = Connect { resume: true, ..Connect::new("away") };
+    let (away, is_present) = Client::connect(node.mqtt_port(), &connect)?;
+    assert!(is_present);
+    drop(away);
+    exports(node, r#"messages_lost_total{reason="disconnected"} 120"#)?;
+    alarm(node, "messages_lost", Some("session \"away\": the connection has ended"))
+}
+
+#[test]
 fn full_queue_of_an_offline_session_affects_no_other_client() -> anyhow::Result<()> {
     let config = "mqtt.max_mqueue_len = 5\nlimits.session_stored_messages = 5\n";
     let cluster = Cluster::start_with("full", 1, &options(config))?;

@@ -6,7 +6,7 @@ use crate::ports::Outcome;
 use crate::worker::Worker;
 use crate::worker::close_reason::Close;
 use crate::worker::context::HomeCx;
-use crate::worker::handlers::{control, sending, surplus};
+use crate::worker::handlers::{backlog, control, sending};
 use crate::worker::mail::{HomeKey, Mail};
 use crate::worker::output::Output;
 use crate::worker::v3_refusal::V3Refusal;
@@ -129,7 +129,7 @@ impl Worker {
         for key in settled.ended {
             self.guarded(key, |worker| {
                 // Other members of its groups would otherwise inherit the surplus, and end next.
-                worker.handle(key, |cx| surplus::shed(cx, surplus::ALL, u64::MAX));
+                worker.handle(key, backlog::shed_before_close);
                 worker.close(key, Close::out_of_room())
             });
         }

@@ -8,15 +8,19 @@ use std::time::Duration;
 use spanmq_queue::HolderKind;
 use spanmq_queue::backlog::{BACKLOG_AGE, Backlog, End, Filling, Limit};
 use spanmq_queue::loss::{LossCounts, LossReason};
-use spanmq_session::{InboxEntry, Message, QueuePart, WaitingEntry};
+use spanmq_session::{CloseCause, InboxEntry, Message, QueuePart, WaitingEntry};
 use spanmq_trace::Cause;
 
+use super::{drops, surplus};
+use crate::worker::close_reason::{Close, CloseReason};
 use crate::worker::context::SlotCx;
 use crate::worker::losses;
 use crate::worker::slot::QueueDate;
 
 /// What one read costs from the budget of [`measure`], besides its message.
 const READ_BYTES: u64 = 4 << 10;
+/// A clean session with fewer unsent messages has only ordinary traffic, whose loss raises no alarm.
+const CLEAN_BACKLOG_MIN: u64 = 100;
 
 /// `None` if nothing waits. It reads from the store only while `read_bytes` is not spent.
 pub(crate) fn measure(cx: &mut SlotCx<'_>, read_bytes: &mut u64) -> Option<Backlog> {
@@ -50,7 +54,7 @@ pub(crate) fn measure(cx: &mut SlotCx<'_>, read_bytes: &mut u64) -> Option<Backl
     });
     let end = End::first([by_size, by_age, by_expiry]).filter(|_| queued.messages > 0);
     let holder = HolderKind::Session.named(cx.slot.client.client_id.clone());
-    Some(Backlog { holder, size, age, end })
+    Some(Backlog { holder, size, memory_bytes: session.queue_memory_bytes(), age, end })
 }
 
 /// The date of the `first` queued message, as far as it is known.
@@ -116,7 +120,43 @@ pub(crate) fn report_end(cx: &mut SlotCx<'_>, cause: Option<Cause>) {
     report_queue(cx, reason);
 }
 
+/// Reports the queue of a session that ends with its connection. Messages in flight alone are not
+/// reported, because they have probably arrived.
+pub(crate) fn report_clean_end(cx: &SlotCx<'_>, close: Close) {
+    let unsent = cx.slot.session.queued_size().messages;
+    // The journal has records of a session that was persistent until this connection.
+    let had_backlog = unsent >= CLEAN_BACKLOG_MIN || cx.slot.journaled;
+    let reason = match close.reason {
+        CloseReason::Slow => LossReason::Disconnected,
+        _ if unsent == 0 || close.cause == CloseCause::TakenOver => return,
+        CloseReason::Disconnect
+        | CloseReason::TakenOver
+        | CloseReason::Kicked
+        | CloseReason::Banned => LossReason::Discarded,
+        _ if had_backlog => LossReason::Disconnected,
+        _ => LossReason::Discarded,
+    };
+    report_queue(cx, reason);
+}
+
+/// Evicts the surplus of a clean session that is about to be disconnected, and reports it as a part of
+/// that loss.
+pub(crate) fn shed_before_close(cx: &mut SlotCx<'_>) {
+    let earlier = cx.slot.session.take_drops();
+    drops::count(cx, &earlier);
+    let shed = cx.slot.session.shed(surplus::ALL, u64::MAX, &mut cx.worker.scratch.ops);
+    cx.slot.session.take_losses();
+    losses::of_session(
+        cx.worker,
+        cx.slot,
+        &LossCounts::of(LossReason::Disconnected, shed.messages),
+    );
+    let evicted = cx.slot.session.take_drops();
+    drops::count(cx, &evicted);
+    cx.journal();
+}
+
 /// Reports the whole queue as lost.
-pub(crate) fn report_queue(cx: &SlotCx<'_>, reason: LossReason) {
+fn report_queue(cx: &SlotCx<'_>, reason: LossReason) {
     losses::of_session(cx.worker, cx.slot, &LossCounts::of(reason, cx.slot.session.lost_at_end()));
 }

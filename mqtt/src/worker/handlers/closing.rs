@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use spanmq_queue::loss::LossReason;
 use spanmq_session::{SessionExpiry, WillVerdict};
 use spanmq_state::Command;
 use spanmq_state::command::{DEFERRED_WILL_S, SessionCommand, WillAction};
@@ -54,8 +53,8 @@ pub(crate) fn end_connection(cx: &mut SlotCx<'_>, mut conn: Conn, close: Close) 
     leak_descriptor();
     let expiry = cx.slot.session.meta().expiry;
     cx.slot.session.disconnect(expiry_clock_ms(), &mut cx.worker.scratch.ops);
-    if close.reason == CloseReason::Slow && !expiry.is_persistent() {
-        backlog::report_queue(cx, LossReason::Disconnected);
+    if !expiry.is_persistent() {
+        backlog::report_clean_end(cx, close);
     }
     let is_expected_back = should_reconnect && expiry.is_persistent();
     let verdict = cx.slot.will.as_mut().map_or(WillVerdict::Discard, |will| {

@@ -18,19 +18,21 @@ pub(crate) struct Kept {
     corrections: Option<Box<Corrections>>,
     dropped: u64,
     suspended: Option<Box<super::Suspended>>,
+    /// A session that is resumed without an expiry keeps its records until it ends.
+    journaled: bool,
 }
 
 impl Slot {
     pub(in crate::worker) fn detach(self) -> Detached {
-        let Self { session, replays, corrections, dropped, suspended, .. } = self;
-        Detached { session, kept: Kept { replays, corrections, dropped, suspended } }
+        let Self { session, replays, corrections, dropped, suspended, journaled, .. } = self;
+        Detached { session, kept: Kept { replays, corrections, dropped, suspended, journaled } }
     }
 
     pub(in crate::worker) fn restore(
         &mut self,
-        Kept { replays, corrections, dropped, suspended }: Kept,
+        Kept { replays, corrections, dropped, suspended, journaled }: Kept,
     ) {
         (self.replays, self.corrections, self.dropped) = (replays, corrections, dropped);
-        self.suspended = suspended;
+        (self.suspended, self.journaled) = (suspended, journaled);
     }
 }

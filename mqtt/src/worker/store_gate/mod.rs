@@ -218,7 +218,8 @@ impl StoreGate {
     /// Holds back a reconnected client's output until the journal is replicated, because the
     /// messages that are resent to it may not be replicated yet.
     pub(super) fn hold_for_copies(&mut self, key: SlotKey, slot: &mut Slot) {
-        if self.is_enabled() && slot.journaled {
+        // A session that was resumed without an expiry writes no batch that would release the output.
+        if self.is_enabled() && slot.journaled && slot.session.is_persistent() {
             self.hold_output(key, slot);
         }
     }
