@@ -44,6 +44,7 @@ fn backlog(link: &LinkState) -> Option<Backlog> {
     Some(Backlog {
         holder: HolderKind::Link.named(config.name.as_str()),
         size: Size { messages: stats.messages, bytes: stats.bytes },
+        memory_bytes: if room == Limit::Memory { stats.memory_bytes } else { 0 },
         age: Some(age),
         end: End::first([by_size.filter(|it| it.is_trusted_after(age)), stats.end_by_age]),
     })

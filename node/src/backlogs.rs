@@ -87,7 +87,7 @@ impl Backlogs {
     }
 
     /// Enters the latest losses into the ledger, and logs those that are due.
-    pub(crate) fn collect_losses(&self, broker: &BrokerHandle, linking: &Linking) {
+    fn collect_losses(&self, broker: &BrokerHandle, linking: &Linking) {
         let mut tallies = broker.take_losses();
         tallies.push(linking.take_losses());
         let lines = {
@@ -95,6 +95,13 @@ impl Backlogs {
             tallies.into_iter().for_each(|tally| ledger.add(now_ms, tally));
             ledger.take_lines(now_ms)
         };
+        lines.iter().for_each(log);
+    }
+
+    /// Logs all remaining losses, because the counters and the alarm end with the node.
+    pub(crate) fn log_last_losses(&self, broker: &BrokerHandle, linking: &Linking) {
+        self.collect_losses(broker, linking);
+        let lines = self.ledger.lock().take_last_lines();
         lines.iter().for_each(log);
     }
 
@@ -158,6 +165,7 @@ mod tests {
             survey.add(Backlog {
                 holder: HolderKind::Link.named("eu"),
                 size: Size { messages: 1, bytes: 1 },
+                memory_bytes: 0,
                 age: None,
                 end: Some(End { after: Duration::from_mins(minutes), limit: Limit::Bytes }),
             });

@@ -112,7 +112,7 @@ impl Services {
         homes.leave(STOP_LIMIT).await;
         linking.stop().await;
         homes.stop(STOP_LIMIT).await;
-        self.port.backlogs.collect_losses(&self.port.broker, linking);
+        self.port.backlogs.log_last_losses(&self.port.broker, linking);
         api.await;
         let (linking, audit) = (linking.clone(), audit.clone());
         let _ = spanmq_host::spawn_blocking(move || {

@@ -157,6 +157,8 @@ impl Crowding {
 pub struct Backlog {
     pub holder: Holder,
     pub size: Size,
+    /// What it takes of the node's room in memory.
+    pub memory_bytes: u64,
     /// How long the oldest message has waited, if that is known.
     pub age: Option<Duration>,
     pub end: Option<End>,
@@ -187,6 +189,8 @@ pub struct Survey {
     totals: BTreeMap<HolderKind, Total>,
     largest: Vec<Backlog>,
     ending: Vec<Backlog>,
+    /// The backlog that takes the most memory.
+    heaviest: Option<Backlog>,
 }
 
 impl Survey {
@@ -199,6 +203,7 @@ impl Survey {
         if is_late && size.messages > 0 {
             self.rank_by_end(&backlog);
             self.rank_by_size(&backlog);
+            self.rank_by_memory(&backlog);
         }
     }
 
@@ -206,10 +211,17 @@ impl Survey {
         other.totals.iter().for_each(|(kind, it)| self.totals.entry(*kind).or_default().join(*it));
         other.largest.iter().for_each(|it| self.rank_by_size(it));
         other.ending.iter().for_each(|it| self.rank_by_end(it));
+        other.heaviest.iter().for_each(|it| self.rank_by_memory(it));
     }
 
     fn rank_by_size(&mut self, new: &Backlog) {
         rank(&mut self.largest, new, |it| Reverse(it.size.bytes));
+    }
+
+    fn rank_by_memory(&mut self, new: &Backlog) {
+        if new.memory_bytes > self.heaviest.as_ref().map_or(0, |it| it.memory_bytes) {
+            self.heaviest = Some(new.clone());
+        }
     }
 
     fn rank_by_end(&mut self, new: &Backlog) {
@@ -218,12 +230,17 @@ impl Survey {
         }
     }
 
-    /// Notes when the node's room ends. The largest session or link loses its messages then.
+    /// Notes when the node's room ends. The session or link that takes most of it loses its messages then.
     pub fn end_room(&mut self, end: End) {
-        let largest = self.largest.iter_mut().find(|it| it.holder.kind != HolderKind::Spool);
-        let Some(largest) = largest else { return };
+        let largest = match end.limit {
+            Limit::Memory => self.heaviest.as_ref(),
+            _ => self.largest.iter().find(|it| it.holder.kind != HolderKind::Spool),
+        };
+        let Some(mut largest) = largest.cloned() else { return };
         largest.end = End::first([largest.end, Some(end)]);
-        let largest = largest.clone();
+        for same in self.largest.iter_mut().filter(|it| it.holder == largest.holder) {
+            same.end = largest.end;
+        }
         let total = Total { end: Some(end), ..Total::default() };
         self.totals.entry(largest.holder.kind).or_default().join(total);
         self.ending.retain(|it| it.holder != largest.holder);

@@ -16,7 +16,7 @@ use crate::Holder;
 const NAMES_MAX: usize = 1_000;
 /// Maximum number of log lines for one call of [`Ledger::take_lines`].
 const LINES_MAX: usize = 10;
-/// The interval between two log lines about one holder and reason.
+/// The interval between two log lines about one holder and reason, unless the loss has doubled.
 const LINE_PAUSE_MS: u64 = 60_000;
 /// How long the alarm shows a loss.
 const SHOWN_MS: u64 = 300_000;
@@ -62,13 +62,13 @@ impl LossReason {
             Self::TooOld => "they have reached the maximum age",
             Self::TooLarge => "they exceed the client's maximum packet size",
             Self::Damaged => "they could not be stored or read back",
-            Self::Disconnected => {
-                "the client had a clean session, and was disconnected for being too slow"
-            }
+            Self::Disconnected => "the connection has ended, and the session with it",
             Self::NoMember => "the group has no member left",
             Self::NodeRemoved => "their node was removed from the cluster",
             Self::Refused => "the receiver has refused them for good",
-            Self::Discarded => "the client or an operator has asked for that",
+            Self::Discarded => {
+                "a clean session has ended, or the client or an operator has asked for that"
+            }
         }
     }
 
@@ -152,6 +152,14 @@ struct Entry {
     line_due_ms: u64,
 }
 
+impl Entry {
+    /// A line is also due when the loss has doubled, so that the log has at least half of it after a crash.
+    const fn is_line_due(&self, now_ms: u64) -> bool {
+        self.unlogged > 0
+            && (self.line_due_ms <= now_ms || self.unlogged >= self.messages - self.unlogged)
+    }
+}
+
 /// A node's losses. Times are milliseconds of a monotonic clock.
 #[derive(Debug, Default)]
 pub struct Ledger {
@@ -202,14 +210,24 @@ impl Ledger {
     pub fn take_lines(&mut self, now_ms: u64) -> Vec<Loss> {
         self.recent.retain(|_, it| it.unlogged > 0 || now_ms < it.last_ms + SHOWN_MS);
         let due = self.recent.iter_mut();
-        let mut due =
-            Vec::from_iter(due.filter(|(_, it)| it.unlogged > 0 && it.line_due_ms <= now_ms));
+        let mut due = Vec::from_iter(due.filter(|(_, it)| it.is_line_due(now_ms)));
         // The longest wait goes first, so that steady losses cannot keep a single one out of the log.
         due.sort_by_key(|(_, it)| (it.line_due_ms, Reverse(it.unlogged)));
         let lines = due.into_iter().take(LINES_MAX).map(|((holder, reason), entry)| {
             entry.line_due_ms = now_ms + LINE_PAUSE_MS;
             let messages = std::mem::take(&mut entry.unlogged);
             Loss { holder: holder.clone(), reason: *reason, messages }
+        });
+        lines.collect()
+    }
+
+    /// The lines for all losses that are not logged yet, when the node stops.
+    pub fn take_last_lines(&mut self) -> Vec<Loss> {
+        let unlogged = self.recent.iter_mut().filter(|(_, it)| it.unlogged > 0);
+        let lines = unlogged.map(|((holder, reason), entry)| Loss {
+            holder: holder.clone(),
+            reason: *reason,
+            messages: std::mem::take(&mut entry.unlogged),
         });
         lines.collect()
     }

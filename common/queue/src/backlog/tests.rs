@@ -10,6 +10,7 @@ fn session(name: &str, bytes: u64, end_min: Option<u64>) -> Backlog {
     Backlog {
         holder: HolderKind::Session.named(name),
         size: Size { messages: 1, bytes },
+        memory_bytes: 0,
         age: Some(Duration::from_mins(1)),
         end: end_min.map(|it| End { after: Duration::from_mins(it), limit: Limit::Messages }),
     }
@@ -97,6 +98,19 @@ fn end_of_the_room_is_that_of_the_largest_session() {
     let ending = Vec::from_iter(survey.ending_within(Duration::MAX).map(|it| (&*it.0.name, it.1)));
     assert_eq!(ending, [("large", end)]);
     assert_eq!(survey.total(HolderKind::Session).end, Some(end));
+}
+
+#[test]
+fn end_of_the_memory_is_that_of_the_backlog_that_takes_most_of_it() {
+    let (mut page, mut survey) = (Survey::default(), Survey::default());
+    page.add(Backlog { memory_bytes: 1, ..session("on disk", 900, None) });
+    page.add(Backlog { memory_bytes: 50, ..session("clean", 50, None) });
+    survey.join(&page);
+    survey.end_room(End { after: Duration::ZERO, limit: Limit::Memory });
+    assert_eq!(
+        Vec::from_iter(survey.ending_within(Duration::MAX).map(|it| &*it.0.name)),
+        ["clean"]
+    );
 }
 
 #[test]

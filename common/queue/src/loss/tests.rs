@@ -15,14 +15,26 @@ fn summary(losses: &[Loss]) -> Vec<(&str, u64)> {
 #[test]
 fn first_loss_is_logged_at_once_and_further_ones_each_minute() {
     let mut ledger = Ledger::default();
-    lose(&mut ledger, 0, "a", QueueFull, 3);
-    assert_eq!(summary(&ledger.take_lines(0)), [("a", 3)]);
+    lose(&mut ledger, 0, "a", QueueFull, 30);
+    assert_eq!(summary(&ledger.take_lines(0)), [("a", 30)]);
     lose(&mut ledger, 1_000, "a", QueueFull, 4);
     lose(&mut ledger, 2_000, "a", QueueFull, 1);
     assert_eq!(ledger.take_lines(59_999), []);
     assert_eq!(summary(&ledger.take_lines(60_000)), [("a", 5)]);
     assert_eq!(ledger.take_lines(120_000), []);
-    assert_eq!(ledger.totals(), LossCounts::of(QueueFull, 8));
+    assert_eq!(ledger.totals(), LossCounts::of(QueueFull, 35));
+}
+
+#[test]
+fn loss_is_logged_early_when_it_has_doubled_and_when_the_node_stops() {
+    let mut ledger = Ledger::default();
+    for (second, lost, logged) in [(0, 6, 6), (1, 5, 0), (2, 1, 6), (3, 100, 100), (4, 5, 0)] {
+        lose(&mut ledger, second * 1_000, "a", QueueFull, lost);
+        let lines = ledger.take_lines(second * 1_000);
+        assert_eq!(lines.iter().map(|it| it.messages).sum::<u64>(), logged, "{second}");
+    }
+    assert_eq!(summary(&ledger.take_last_lines()), [("a", 5)]);
+    assert_eq!(ledger.take_last_lines(), []);
 }
 
 #[test]

@@ -33,6 +33,9 @@ impl PeerQueue {
         let size = Size { messages: stats.waiting as u64, bytes: stats.waiting_bytes as u64 };
         let end = self.filling.end(spanmq_clock::Instant::now().since_boot_ms(), size, max);
         let (holder, age) = (holder(&self.common, self.node), Some(since.elapsed()));
-        self.common.backlogs.lock().insert(self.node, Backlog { holder, size, age, end });
+        self.common
+            .backlogs
+            .lock()
+            .insert(self.node, Backlog { holder, size, memory_bytes: 0, age, end });
     }
 }
