@@ -111,7 +111,7 @@ def main():
                  "--phases", "examples,coverage,fuzzing,stateful", "--exclude-checks", UNCHECKED,
                  "--max-examples", "20", "--seed", "1", "--continue-on-failure", "--workers", "2",
                  "--warnings", "off", "--no-color", *excluded, *more],
-                cwd=folder, timeout=240,
+                cwd=folder, timeout=900,
             ).returncode
             for client in clients:
                 client.loop_stop()

@@ -33,7 +33,8 @@ const RULES = `{allow, {clientid, {re, "^(clink-|west:)"}}, all, ["$LINK/#"]}.
 async function startClusters() {
   certificates(folder);
   const sso = await provider(folder);
-  const configureEast = () => configure(RULES, `${listener(folder)}\n${sso.settings}`);
+  // Without a limit, no queue would be full.
+  const configureEast = () => configure(RULES, `mqtt.max_mqueue_len = 1000\n${listener(folder)}\n${sso.settings}`);
   configureEast();
   const east = [await node("east", 1, ["--init"])];
   for (const number of [2, 3]) east.push(await node("east", number, ["--join", east[0].cluster]));
