@@ -91,10 +91,17 @@ impl Registry {
     /// Updates the shares from the present links and their sizes, and runs the periodic maintenance of
     /// their buffers. Call it about once a second.
     pub(crate) fn maintain_buffers(&self) {
-        let (mut links, room) = (self.all(), self.disk_room());
+        let (links, room) = (self.all(), self.disk_room());
         self.sharing.store(links.iter().filter(|link| link.needs_share()).count() as u64, Relaxed);
         links.iter().for_each(|link| link.maintain_buffer(self.share_of(link, room)));
         self.settle_surplus(&links);
+        self.divide_disk(room);
+    }
+
+    /// Updates the sizes on disk that the buffers are sure of. Call it also for a new buffer, because
+    /// sessions can fill a small disk before the next maintenance.
+    pub(crate) fn divide_disk(&self, room: DiskRoom) {
+        let mut links = self.all();
         links.retain(|link| link.needs_share());
         links.retain(|link| link.entry.read().config.buffer.mode == BufferMode::Disk);
         let used = links.iter().map(|link| link.buffer_stats().map_or(0, |it| it.disk_bytes));

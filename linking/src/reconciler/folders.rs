@@ -79,6 +79,7 @@ impl Reconciler {
                 //
                 state.status.matched.fetch_add(buffer.stats().messages, Ordering::Relaxed);
                 *state.buffer.write() = Some(Arc::new(Mutex::new(buffer)));
+                registry.divide_disk(registry.disk_room());
                 state.status.buffer_trouble(None);
                 self.restart_pool(&state, name);
             }

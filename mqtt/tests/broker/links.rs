@@ -209,13 +209,15 @@ fn shared_message_tries_each_node_and_is_then_kept_for_an_unreachable_one() {
     let (code, asked) = offer(&broker, &[full, Outcome::Held]);
     assert_eq!((code, asked.len()), (0, 2), "{asked:?}");
     assert_ne!(asked[0].0, asked[1].0);
-    let (code, asked) = offer(&broker, &[full, full]);
-    assert_eq!((code, asked.len()), (0, 2), "dropped and counted by the group: {asked:?}");
+    let (code, asked) = offer(&broker, &[full, full, Outcome::Held]);
+    assert_eq!((code, asked.len()), (0, 3), "taken beyond a base size: {asked:?}");
+    let (code, asked) = offer(&broker, &[full; 4]);
+    assert_eq!((code, asked.len()), (0, 4), "dropped and counted by the group: {asked:?}");
     let (code, asked) = offer(&broker, &[full, Outcome::Refused(BUSY)]);
     assert_eq!((code, asked.len()), (0x97, 2), "a full disk refuses the publish: {asked:?}");
-    let (code, asked) = offer(&broker, &[away, full, Outcome::Held]);
-    assert_eq!((code, asked.len()), (0, 3), "{asked:?}");
-    assert_eq!(asked[2], (asked[0].0, false), "kept for the unreachable node");
+    let (code, asked) = offer(&broker, &[away, full, full, full, Outcome::Held]);
+    assert_eq!((code, asked.len()), (0, 5), "{asked:?}");
+    assert_eq!(asked[4], (asked[0].0, false), "kept for the unreachable node");
     assert!(asked[0].1 && asked[1].1);
 
     // Add a local member, which takes the messages that the other nodes refuse.

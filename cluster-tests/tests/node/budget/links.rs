@@ -166,6 +166,7 @@ fn sessions_that_fill_the_disk_leave_a_link_its_share() -> Result<()> {
     let mut node = node_on(&disk, "")?;
     node.start()?;
     add_dead_link(&node, LINK)?;
+    metrics_become(&node, LINK, |it| it["buffer"]["limit_bytes"].as_u64() > Some(0))?;
     offline_session(&node, "away")?;
     fill(&node, "away")?;
     let mut camera = Client::simple(node.mqtt_port(), "camera")?;
