@@ -164,7 +164,7 @@ const LIMITS: &[Limit] = &[
     Limit {
         kind: AlarmKind::SessionQueueFull,
         message: "queues of sessions are full, and messages are lost or refused: a client is offline or \
-                  slow for too long, or mqtt.max_mqueue_len and limits.session_stored_* are too small",
+                  slow for too long, and its queue has reached a limit or the end of the node's room",
         trigger: Trigger::Queues(Sources::full_sessions),
     },
     Limit {

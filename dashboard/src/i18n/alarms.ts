@@ -5,7 +5,7 @@ import { describe, REASONS } from "./reasons";
 
 /** Translations of node alarms (raft/state/src/alarms/kind.rs), which the server reports in English. */
 export const ALARMS: Record<string, string> = {
-  session_queue_full: "会话队列已满，消息被丢弃或拒绝：有客户端离线或处理过慢太久，或 mqtt.max_mqueue_len、limits.session_stored_* 过小。",
+  session_queue_full: "会话队列已满，消息被丢弃或拒绝：有客户端离线或处理过慢太久，其队列已达到限额或节点空间已用尽。",
   cluster_link_site_absent: "有站点长时间未连接：请在“站点”页面查看，并检查其线路和供电。",
   session_copies_missing: "持久会话的副本数量不足：请在概览页的“会话归属”中查看缺少的副本，并恢复或添加节点。",
   logins_lenient: "登录检查仍与升级前一样宽松：请写入告警所列的设置（strict_claims 或 mqtt.peer_cert_as_login），以启用相应检查或保持现状。",

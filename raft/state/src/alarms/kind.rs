@@ -133,7 +133,9 @@ alarm_kinds! {
         meaning: "Sessions are full, and lose or refuse messages. The alarm names up to ten, and \
             clears when they have room again.",
         remedy: "End an abandoned session with `spanmq clients kick ID`. For clients that will \
-            catch up, raise `mqtt.max_mqueue_len` or `limits.session_stored_*`.",
+            catch up, add disk space or memory. If you have set `mqtt.max_mqueue_len` or \
+            `limits.session_stored_*`, raise or remove them. A clean session queues more QoS 0 \
+            messages only with a higher `mqtt.max_mqueue_len`.",
     }
     SessionQueueLost = "session_queue_lost" {
         meaning: "Within the last five minutes, a session has expired or was ended for room while \
