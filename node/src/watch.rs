@@ -111,7 +111,7 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge, space: spanmq_se
                 // Password checks may use the memory above the threshold: refusing publishes would not free it.
                 let for_passwords = for_passwords.max(Scratch::total_bytes()).min(total - mark);
                 let counted = used.saturating_sub(for_passwords);
-                // Backlogs beyond their base size give way before anybody is refused.
+                // Surpluses and the queues of slow clean subscribers give way before anybody is refused.
                 let yielding = space.ledger().measure_memory(counted, mark, total);
                 let counted = counted.saturating_sub(yielding.min((total - mark) / 2));
                 let high = counted > if was_high { mark / 100 * LOW_PERCENT } else { mark };

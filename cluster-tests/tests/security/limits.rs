@@ -425,10 +425,10 @@ fn publishes_and_new_connections_are_refused_above_the_memory_watermark() -> any
 // would stay above the limit.
 #[test]
 fn node_above_the_memory_watermark_recovers_when_its_queues_are_freed() -> anyhow::Result<()> {
-    let options = NodeOptions {
-        config: Some("limits.memory_bytes = 256MB\n".to_owned()),
-        ..NodeOptions::default()
-    };
+    // Without fixed sizes for their queues, the stalled subscribers would be disconnected first.
+    let config = "limits { memory_bytes = 256MB, session_memory_bytes = 8MB }\n\
+                  mqtt.max_mqueue_len = 1000\n";
+    let options = NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() };
     let cluster = Cluster::start_with("memory-back", 1, &options)?;
     let node = &cluster.nodes[0];
     let mut filler = Client::simple(node.mqtt_port(), "filler")?;

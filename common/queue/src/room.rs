@@ -15,6 +15,8 @@ const MEMORY_SHARE: u64 = 4;
 const MEMORY_PERCENT: (u64, u64) = (85, 92);
 /// The largest backlogs stop growing this far before the end of the room, or a 64th of it before.
 const MARGIN_BYTES_MAX: u64 = 4 << 20;
+/// A backlog that yields whole is ended below its base size only if it takes this much memory.
+pub const ENDS_FROM_BYTES: u64 = 256 << 10;
 
 /// One value for the disk, and one for memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -53,7 +55,7 @@ pub struct Backlog {
 pub struct Verdict {
     /// Whether it may not grow beyond its base size, so that its overflow policy applies.
     pub is_held: bool,
-    /// The bytes that it must give up now. Never more than its surplus.
+    /// The bytes that it must give up now. Only one that yields whole gives more than its surplus.
     pub cut: PerTier<u64>,
 }
 
@@ -64,7 +66,8 @@ pub enum Owner {
     Link(Arc<str>),
 }
 
-/// The backlogs of one owner. Those below their base size may be left out.
+/// The backlogs of one owner. Those below their base size may be left out, unless they yield whole
+/// and take [`ENDS_FROM_BYTES`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     pub backlogs: Vec<Backlog>,
@@ -117,11 +120,13 @@ impl Outlook {
 pub struct Ledger {
     reports: BTreeMap<Owner, Report>,
     memory_room: u64,
+    /// The memory that backlogs must still free by ending, because the surplus is not enough.
+    lacking_bytes: u64,
 }
 
 impl Default for Ledger {
     fn default() -> Self {
-        Self { reports: BTreeMap::new(), memory_room: u64::MAX }
+        Self { reports: BTreeMap::new(), memory_room: u64::MAX, lacking_bytes: 0 }
     }
 }
 
@@ -146,7 +151,27 @@ impl Ledger {
                 memory: cut_to(in_memory.cut, (taken.memory, *yields)),
             },
         };
-        (self.reports[&owner].backlogs.iter().map(verdict).collect(), outlook)
+        let mut verdicts = Vec::from_iter(self.reports[&owner].backlogs.iter().map(verdict));
+        if self.lacking_bytes > 0 {
+            self.end_largest(&owner, &mut verdicts);
+        }
+        (verdicts, outlook)
+    }
+
+    /// Ends backlogs of `owner` while memory is lacking, and no other owner has a larger one to end.
+    fn end_largest(&mut self, owner: &Owner, verdicts: &mut [Verdict]) {
+        let others = self.reports.iter().filter(|(it, _)| *it != owner);
+        let rival = others.flat_map(|(_, it)| &it.backlogs).map(freed_by_end).fold(1, u64::max);
+        let mut own =
+            Vec::from_iter(self.reports[owner].backlogs.iter().map(freed_by_end).zip(verdicts));
+        own.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+        for (bytes, verdict) in own {
+            if self.lacking_bytes == 0 || bytes < rival {
+                break;
+            }
+            verdict.cut.memory = bytes;
+            self.lacking_bytes = self.lacking_bytes.saturating_sub(bytes);
+        }
     }
 
     /// Forgets the owners that no longer exist.
@@ -179,7 +204,7 @@ impl Ledger {
     }
 
     /// Sets the room in memory from a measurement: the node has `used` bytes of its `limit`, and refuses
-    /// work above `threshold`. Returns the surplus that can still give way before that.
+    /// work above `threshold`. Returns the memory that backlogs can still give up before that.
     pub fn measure_memory(&mut self, used: u64, threshold: u64, limit: u64) -> u64 {
         let held: u64 = self.backlogs().map(|it| it.taken.memory.surplus).sum();
         let (stop, shrink) = MEMORY_PERCENT;
@@ -192,7 +217,14 @@ impl Ledger {
             _ => self.memory_room.min(held).saturating_sub(used - shrink),
         };
         self.memory_room = room.min(limit / MEMORY_SHARE);
-        self.backlogs().map(|it| cut_to(0, in_memory(it))).sum()
+        let surplus: u64 = self.backlogs().map(|it| cut_to(0, in_memory(it))).sum();
+        let below_base = |it: &Backlog| freed_by_end(it).saturating_sub(it.taken.memory.surplus);
+        let whole: u64 = self.backlogs().map(below_base).sum();
+        // Below its base size, a backlog ends only if that spares the other clients a refusal.
+        let rest = used.saturating_sub(surplus);
+        let helps = rest > threshold && rest.saturating_sub(whole) <= threshold;
+        self.lacking_bytes = if helps { rest - shrink } else { 0 };
+        surplus + whole
     }
 
     fn backlogs(&self) -> impl Iterator<Item = &Backlog> + Clone {
@@ -206,6 +238,12 @@ const fn on_disk(backlog: &Backlog) -> (Taken, Yields) {
 
 const fn in_memory(backlog: &Backlog) -> (Taken, Yields) {
     (backlog.taken.memory, backlog.yields)
+}
+
+/// The memory that a backlog frees if it ends, or 0 if it may not end for that.
+fn freed_by_end(backlog: &Backlog) -> u64 {
+    let bytes = backlog.taken.memory.bytes;
+    if backlog.yields == Yields::Whole && bytes >= ENDS_FROM_BYTES { bytes } else { 0 }
 }
 
 /// The sizes above which backlogs are held and cut, on disk or in memory.

@@ -59,6 +59,31 @@ fn only_the_largest_clean_queue_ends() {
 }
 
 #[test]
+fn clean_queues_below_their_base_size_end_largest_first_and_only_instead_of_a_refusal() {
+    const MB: u64 = 1_000_000;
+    let below_base = |megabytes: u64| {
+        let memory = Taken { bytes: megabytes * MB, surplus: 0 };
+        Backlog { taken: PerTier { memory, ..PerTier::default() }, yields: Whole }
+    };
+    let ended = |used: u64| {
+        let mut ledger = Ledger::default();
+        let settle = |ledger: &mut Ledger, worker, sizes: &[u64]| {
+            let (_, report) = report(sizes.iter().copied().map(below_base));
+            let (verdicts, _) = ledger.settle((Owner::Worker(worker), report), disk(0, 1 << 30));
+            Vec::from_iter(verdicts.iter().map(|it| it.cut.memory / MB).filter(|it| *it > 0))
+        };
+        settle(&mut ledger, 0, &[1, 6, 6]);
+        settle(&mut ledger, 1, &[7]);
+        assert_eq!(ledger.measure_memory(used * MB, 100 * MB, 130 * MB), 20 * MB);
+        let rounds: [(u16, &[u64]); 4] = [(0, &[1, 6, 6]), (1, &[7]), (1, &[]), (0, &[1, 6, 6])];
+        Vec::from_iter(
+            rounds.into_iter().flat_map(|(worker, sizes)| settle(&mut ledger, worker, sizes)),
+        )
+    };
+    assert_eq!([100, 101, 121].map(ended), [vec![], vec![7, 6], vec![]]);
+}
+
+#[test]
 fn shared_and_leaving_messages_do_not_use_up_the_disk() {
     let (owner, report) = report([(9_000, Oldest); 100].map(stored));
     let report = Report { leaving_bytes: 3_000, ..report };

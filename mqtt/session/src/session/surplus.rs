@@ -1,7 +1,7 @@
 //! The part of a session's queue beyond its base size. The node's ledger decides how large that may
 //! be (decision 94).
 
-use spanmq_queue::room::{Backlog, PerTier, Taken, Verdict, Yields};
+use spanmq_queue::room::{Backlog, ENDS_FROM_BYTES, PerTier, Taken, Verdict, Yields};
 
 use super::Session;
 use crate::inbox::Inbox;
@@ -39,6 +39,17 @@ impl Session {
             && self.surplus_of(self.queue_size()).messages > 0
     }
 
+    /// Whether it is a clean session that holds enough to be disconnected when memory ends, even below its
+    /// base size.
+    #[must_use]
+    pub fn is_far_behind(&self) -> bool {
+        let elastic = self.limits.inbox_elastic;
+        !self.is_persistent()
+            && self.inbox.acknowledged() > 0
+            && self.inbox.bytes() + self.window.bytes() >= ENDS_FROM_BYTES
+            && (elastic.messages || elastic.bytes)
+    }
+
     /// Whether the last verdict keeps the queue from growing beyond its base size.
     #[must_use]
     pub const fn is_held_back(&self) -> bool {
@@ -54,14 +65,24 @@ impl Session {
     #[must_use]
     pub fn backlog(&self, copies: u64) -> Backlog {
         let all = self.queue_size();
-        let surplus = self.surplus_of(all);
+        let (mut surplus, mut in_flight) = (self.surplus_of(all), 0);
+        if !self.is_persistent() {
+            // Only its bytes count, or many tiny messages would end it before larger queues.
+            let bytes = surplus.bytes.min(all.bytes.saturating_sub(self.limits.inbox_bytes_max));
+            surplus =
+                QueueSize { messages: bytes / (all.bytes / all.messages.max(1)).max(1), bytes };
+            in_flight = self.window.bytes();
+        }
         // A mirror also keeps an entry for each message in memory.
         let entry = ENTRY_BYTES * copies.max(1);
         let in_memory = if self.may_spill() { 0.0 } else { self.inbox.own_part() };
         let memory = |it: QueueSize| it.messages * entry + (it.bytes as f64 * in_memory) as u64;
         let taken = PerTier {
             disk: Taken { bytes: all.bytes * copies, surplus: surplus.bytes * copies },
-            memory: Taken { bytes: memory(all), surplus: memory(surplus) },
+            memory: Taken {
+                bytes: memory(QueueSize { bytes: all.bytes + in_flight, ..all }),
+                surplus: memory(surplus),
+            },
         };
         let yields = match self.limits.overflow {
             _ if !self.is_persistent() => Yields::Whole,

@@ -75,6 +75,14 @@ fn held_queue_keeps_its_length_by_its_overflow_policy() {
 }
 
 #[test]
+fn clean_queue_needs_room_only_for_its_bytes() {
+    let surplus =
+        |limits| filled(limits, SessionExpiry::AtClose, 20).session.backlog(0).taken.memory.surplus;
+    assert_eq!(surplus(elastic()), 0);
+    assert!(surplus(Limits { inbox_bytes_max: 1_000, ..elastic() }) > 0);
+}
+
+#[test]
 fn clean_session_takes_its_surplus_to_another_worker() {
     let rig = filled(elastic(), SessionExpiry::AtClose, 9);
     let moved = Session::import(rig.session, 2, Arc::new(elastic())).unwrap();

@@ -3,6 +3,7 @@
 
 use spanmq_queue::room::{Backlog, Owner, PerTier, Report, Verdict, Yields};
 use spanmq_segment::Room;
+use spanmq_session::Session;
 
 use super::Partitions;
 use crate::worker::context::{SlotCx, WorkerCx};
@@ -25,10 +26,10 @@ pub(crate) struct Settled {
 }
 
 impl Partitions {
-    /// Finds the sessions that have brought a surplus from a journal or another worker, and looks at
-    /// the disks of their mirrors. Call it once a second.
+    /// Finds the sessions that have brought a surplus from a journal or another worker, and the clean ones
+    /// that are far behind. Also looks at the disks of their mirrors. Call it once a second.
     pub(crate) fn find_surplus(&mut self, worker: &mut WorkerCx) {
-        for key in self.keys(|it| !it.memory.has_surplus && it.session.has_surplus()) {
+        for key in self.keys(|it| !it.memory.has_surplus && is_reported(&it.session)) {
             self.handle(worker, key, surplus::list);
         }
         let on_tight_mirror = |key: &SlotKey| {
@@ -84,10 +85,14 @@ impl Partitions {
     }
 }
 
+fn is_reported(session: &Session) -> bool {
+    session.has_surplus() || session.is_far_behind()
+}
+
 /// The session's backlog, or `None` if it needs no further verdicts.
 fn backlog_of(cx: &mut SlotCx<'_>) -> Option<Backlog> {
     let (copies, session) = (surplus::copies(cx), &mut cx.slot.session);
-    let stays = session.has_surplus() || session.is_held_back() && !session.is_half_empty();
+    let stays = is_reported(session) || session.is_held_back() && !session.is_half_empty();
     if !stays || !cx.home.is_running {
         session.hold_back(false);
         cx.slot.memory.has_surplus = false;
