@@ -125,7 +125,7 @@ impl Exemption {
             Self::Qos1Resent => {
                 "A QoS 1 message that is unconfirmed when a home moves or a disk fails is sent again"
             }
-            Self::FullQueue => "A full queue or link buffer drops messages, and counts them",
+            Self::FullQueue => "A full queue or link buffer drops messages",
             Self::DroppedReturns => {
                 "can still arrive after a crash or a failover, behind newer ones"
             }

@@ -39,17 +39,17 @@ mod tests {
     use crate::chaos::history::Kind;
     use crate::chaos::history::build::event;
 
-    fn is_reported(at_us: u64, answer: Kind, node: &str) -> bool {
+    fn is_reported(at_ms: u64, answer: Kind, node: &str) -> bool {
         let planned = Fault::Partition { shape: Shape::FollowerAlone };
         let fault = json!({"affected": ["a1"], "planned": planned});
-        let publish = |at_us, kind| Event {
+        let publish = |at_ms, kind| Event {
             node: node.to_owned(),
-            ..event(at_us, kind, "p", Op::Publish, "t", json!({"s": 1, "qos": 1}))
+            ..event(at_ms, kind, "p", Op::Publish, "t", json!({"s": 1, "qos": 1}))
         };
         let history = [
             event(1, Kind::Nemesis, "n", Op::Fault, "1", fault),
-            publish(at_us, Kind::Invoke),
-            publish(at_us + 1, answer),
+            publish(at_ms, Kind::Invoke),
+            publish(at_ms + 1, answer),
         ];
         let plan = Plan { nodes: 3, lease_ms: 3_000, slowness: 1.0, ..Plan::default() };
         check(&history, &plan).is_some()
@@ -57,9 +57,9 @@ mod tests {
 
     #[test]
     fn only_an_acknowledgement_of_the_isolated_node_after_its_lease_is_reported() {
-        assert!(is_reported(5_000_000, Kind::Ok, "a1"));
-        assert!(!is_reported(2_000_000, Kind::Ok, "a1"));
-        assert!(!is_reported(5_000_000, Kind::Fail, "a1"));
-        assert!(!is_reported(5_000_000, Kind::Ok, "a2"));
+        assert!(is_reported(5_000, Kind::Ok, "a1"));
+        assert!(!is_reported(2_000, Kind::Ok, "a1"));
+        assert!(!is_reported(5_000, Kind::Fail, "a1"));
+        assert!(!is_reported(5_000, Kind::Ok, "a2"));
     }
 }
