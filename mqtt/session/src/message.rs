@@ -15,6 +15,11 @@ use spanmq_topic::{BadText, Charset, TopicName, check_binary};
 
 /// Fixed overhead in bytes added to each message's size, so that empty messages count too.
 const FIXED_WEIGHT: usize = 192;
+/// The memory that a user property takes beyond its size in a packet.
+const USER_PROPERTY_WEIGHT: usize = 40;
+/// This many user properties count only with their size in a packet, so that the limits of a queue
+/// keep their meaning for ordinary messages.
+const LIGHT_USER_PROPERTIES: usize = 32;
 
 /// An application message in memory, shared by all queues that contain it.
 #[derive(Debug, Clone, PartialEq)]
@@ -54,7 +59,7 @@ impl Message {
         FIXED_WEIGHT
             + self.topic.as_str().len()
             + self.payload.len()
-            + self.properties.wire_len()
+            + self.properties.weight()
             + self.from.len()
     }
 
@@ -290,6 +295,15 @@ impl BoxedProperties {
     #[must_use]
     pub fn wire_len(&self) -> usize {
         self.0.as_deref().map_or(0, Properties::wire_len)
+    }
+
+    /// Their part of [`Message::weight`].
+    #[inline]
+    fn weight(&self) -> usize {
+        self.0.as_deref().map_or(0, |it| {
+            it.wire_len()
+                + it.user.len().saturating_sub(LIGHT_USER_PROPERTIES) * USER_PROPERTY_WEIGHT
+        })
     }
 
     /// [`Properties::remove_invalid`], which copies shared properties only if one is invalid.

@@ -30,3 +30,14 @@ fn the_remaining_length_takes_one_to_four_bytes() {
         assert_eq!(len, header + 3 + payload);
     }
 }
+
+#[test]
+fn weight_counts_the_memory_of_many_user_properties() {
+    let weight = |count: usize| {
+        let mut message = message(1, QOS1);
+        message.properties.user = vec![("a".into(), "b".into()); count];
+        message.weight()
+    };
+    assert_eq!(weight(32) - weight(0), 32 * 7);
+    assert!(weight(10_000) > 10_000 * size_of::<(Box<str>, Box<str>)>());
+}
