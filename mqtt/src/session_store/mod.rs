@@ -133,7 +133,17 @@ impl StoreHandle {
 
     /// Loads messages. After a read error, the answer waits until the files are readable again.
     pub(crate) fn load(&self, ids: Vec<MessageId>, answer: impl FnOnce(Loaded) + Send + 'static) {
-        self.send(Request::Load(Load { ids, answer: Box::new(answer) }));
+        self.send(Request::Load(Load { ids, answer: Box::new(answer), releases: false }));
+    }
+
+    /// Keeps messages on disk after their session has ended, until [`Self::take`] has loaded them.
+    pub(crate) fn keep(&self, ids: Vec<MessageId>) {
+        self.send(Request::Keep(ids));
+    }
+
+    /// Loads messages that [`Self::keep`] has kept, and ends that.
+    pub(crate) fn take(&self, ids: Vec<MessageId>, answer: impl FnOnce(Loaded) + Send + 'static) {
+        self.send(Request::Load(Load { ids, answer: Box::new(answer), releases: true }));
     }
 
     /// Like [`Self::load`], but reads the files on another thread, so that no write waits for it. A

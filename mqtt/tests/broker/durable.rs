@@ -311,3 +311,28 @@ fn reconnect_stores_the_subscription_changes_that_the_directory_missed() {
     let _second = resume(&broker, "second");
     eventually("the subscription is removed", || node.subscriptions_of("second") == 0);
 }
+
+#[test]
+fn queue_of_an_ended_group_member_is_read_from_disk_for_another_member() {
+    const COUNT: u16 = 1_300;
+    let broker = TestBroker::with(|config| {
+        config.store.durability = Durability::Local;
+        config.limits.inbox_messages_max = 4;
+    });
+    let (mut stalled, _) = resume(&broker, "stalled");
+    stalled.try_subscribe("$share/g/t", 1).unwrap();
+    let mut publisher = client::v5(broker.address(), "pub");
+    for id in 1..=COUNT {
+        publisher.publish_raw(2, "t", id, &id.to_be_bytes()).unwrap();
+        assert_eq!(publisher.read_ack(4).unwrap().code, 0);
+    }
+    let (mut successor, _) = resume(&broker, "successor");
+    successor.try_subscribe("$share/g/t", 1).unwrap();
+    let _clean_start = client::v5(broker.address(), "stalled");
+    let mut received = std::collections::BTreeSet::new();
+    while received.len() < usize::from(COUNT) {
+        let publish = successor.read_publish().unwrap();
+        successor.ack(4, publish.id).unwrap();
+        received.insert(publish.payload);
+    }
+}

@@ -38,18 +38,12 @@ impl Session {
         self.in_memory().filter_map(|it| Some((it.entry.shared.as_ref()?, &*it.message)))
     }
 
-    /// Whether [`Self::spilled_shared`] has any.
+    /// The shared-subscription messages that are spilled to the store, each with its weight.
     #[must_use]
-    pub fn has_spilled_shared(&self) -> bool {
-        self.inbox.spilled_entries().any(|entry| entry.shared.is_some())
-    }
-
-    /// The shared-subscription messages that are spilled to the store.
-    #[must_use]
-    pub fn spilled_shared(&self) -> Vec<(Arc<SharedFilter>, MessageId)> {
+    pub fn spilled_shared(&self) -> Vec<(Arc<SharedFilter>, MessageId, u32)> {
         self.inbox
             .spilled_entries()
-            .filter_map(|entry| Some((entry.shared?, entry.message)))
+            .filter_map(|entry| Some((entry.shared?, entry.message, entry.size)))
             .collect()
     }
 

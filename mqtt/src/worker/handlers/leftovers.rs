@@ -7,33 +7,46 @@ use spanmq_session::Message;
 use spanmq_topic::SharedFilter;
 use spanmq_trace::{Cause, Kind};
 
-use super::surplus;
 use crate::worker::context::{HomeCx, SlotCx, WorkerCx};
 use crate::worker::mail::Mail;
 use crate::worker::{losses, trace};
 
 /// Call it before the session is removed.
 pub(crate) fn keep(cx: &mut SlotCx<'_>) {
-    // What is on disk is loaded at once, which memory allows only for the base size.
-    if cx.slot.session.has_surplus() && cx.slot.session.has_spilled_shared() {
-        surplus::shed(cx, surplus::ALL, u64::MAX);
-    }
     let (mut in_memory, spilled) = (Vec::new(), cx.slot.session.spilled_shared());
     cx.slot.session.reclaim_shared(|_, _, _| true, &mut in_memory);
     in_memory
         .iter()
         .for_each(|it| trace::not_sent(&it.message, &cx.slot.client, Cause::Reassigned));
     in_memory.into_iter().for_each(|it| add(cx.worker, cx.home, it.filter, Some(it.message)));
-    if spilled.is_empty() || !cx.home.store.is_enabled() {
+    if !spilled.is_empty()
+        && let Some(store) = cx.home.store.in_order()
+    {
+        store.keep(spilled.iter().map(|(_, id, _)| *id).collect());
+        cx.home.groups.leftovers.push_stored(spilled);
+        cx.worker.flusher.arm();
+    }
+}
+
+/// Reads the next portion of the leftovers on disk, once most of the earlier ones have reached
+/// other members.
+#[inline]
+pub(crate) fn load_next(worker: &WorkerCx, cx: &mut HomeCx) {
+    if !cx.groups.leftovers.has_waiting() {
         return;
     }
-    let (filters, ids): (Vec<_>, Vec<_>) = spilled.into_iter().unzip();
-    let (mailbox, home) = (cx.worker.mailbox().clone(), cx.home.key);
-    cx.home.groups.leftovers.begin_load();
-    cx.home.store.load(ids, move |messages| {
+    let portion = cx.groups.leftovers.begin_load(worker.memory().read_bytes());
+    if portion.is_empty() {
+        return;
+    }
+    let (filters, ids): (Vec<_>, Vec<_>) = portion.into_iter().unzip();
+    let (mailbox, home) = (worker.mailbox().clone(), cx.key);
+    let Some(store) = cx.store.in_order() else { return cx.groups.leftovers.end_load() };
+    store.take(ids, move |messages| {
         mailbox.send(Mail::Task(Box::new(move |worker| {
             let Some(home) = worker.homes.cx(home) else { return };
             home.groups.leftovers.end_load();
+            worker.cx.flusher.arm();
             for (filter, (_, message)) in filters.into_iter().zip(messages) {
                 add(&worker.cx, home, filter, message);
             }

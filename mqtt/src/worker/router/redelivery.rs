@@ -15,7 +15,7 @@ use crate::ports::{Outcome, members_of};
 use crate::worker::context::{SlotCx, WorkerCx};
 use crate::worker::disk_space::rerouted;
 use crate::worker::groups::Dispatch;
-use crate::worker::handlers::delivery;
+use crate::worker::handlers::{delivery, leftovers};
 use crate::worker::lane_of;
 use crate::worker::mail::{HomeKey, SlotKey};
 use crate::worker::partition::{Partition, Partitions};
@@ -82,7 +82,9 @@ impl Router {
         homes: &mut Partitions,
         home: HomeKey,
     ) {
-        for _ in 0..homes.get(home).map_or(0, |it| it.cx.groups.leftovers.room()) {
+        let Some(cx) = homes.cx(home) else { return };
+        leftovers::load_next(worker, cx);
+        for _ in 0..cx.groups.leftovers.room() {
             let Some((index, (filter, message))) =
                 homes.get_mut(home).and_then(|it| it.cx.groups.leftovers.pop())
             else {

@@ -197,10 +197,15 @@ impl StoreGate {
         ids: Vec<MessageId>,
         answer: impl FnOnce(Loaded) + Send + 'static,
     ) {
-        self.send_now();
-        if let Some(handle) = &self.handle {
+        if let Some(handle) = self.in_order() {
             handle.load(ids, answer);
         }
+    }
+
+    /// The store, for a request that must follow the records so far and precede any later deletion.
+    pub(super) fn in_order(&mut self) -> Option<&StoreHandle> {
+        self.send_now();
+        self.handle.as_ref()
     }
 
     /// Delays the acknowledgement of a duplicate until all journal writes so far are replicated.
