@@ -55,7 +55,7 @@ fn restored_session_gives_its_owner_each_filters_messages_after_a_restart() -> R
     for (flag, action) in [("--dry-run", "create"), ("--yes", "create"), ("--yes", "unchanged")] {
         let (report, _) = as_admin(&new, PASSWORD, &["restore", &file, flag], 0)?;
         let line = report.lines().find(|it| it.contains("2 sessions"));
-        assert!(line.is_some_and(|it| it.starts_with(action)), "{report}");
+        assert!(line.is_some_and(|it| it.trim_start().starts_with(action)), "{report}");
     }
     publish(&mut connect(&new, &ann("sensor"))?.0, &["a/1", "b/1", "c/1", "a/2"])?;
     new.kill();
@@ -84,8 +84,18 @@ fn restored_session_gives_its_owner_each_filters_messages_after_a_restart() -> R
     assert!(is_present);
     writer.subscribe("b/#", 1)?;
     expect(&mut writer, &["b/1", "b/2"])?;
-    new.rest().get("/clients/writer/subscriptions")?.expect_text(200, r#""restored":true"#)?;
-    writer.unsubscribe("c/#")?;
+    unclaimed_filter_ends_after_an_hour(&new, &mut writer)
+}
+
+fn unclaimed_filter_ends_after_an_hour(node: &Node, writer: &mut Client) -> Result<()> {
+    let listed = || node.rest().get("/clients/writer/subscriptions");
+    listed()?.expect_text(200, r#""restored":true"#)?;
+    node.rest().post("/debug/sleep", &json!({ "seconds": 3_601 }))?.expect(204)?;
+    eventually(WAIT_TIMEOUT, || {
+        let text = listed()?.expect(200)?.to_string();
+        anyhow::ensure!(text.contains("b/#") && !text.contains("c/#"), "{text}");
+        Ok(())
+    })?;
     writer.expect_silence()
 }
 
