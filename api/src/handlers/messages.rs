@@ -162,6 +162,7 @@ fn message(
         timestamp_ms: spanmq_clock::expiry_clock_ms(),
         received: Instant::now(),
         origin: Origin::Local,
+        link_wait_s: 0,
         repeated: false,
     }))
 }

@@ -159,6 +159,7 @@ fn message() -> Message {
         timestamp_ms: 1_700_000_000_000,
         received: NOW,
         origin: Origin::Local,
+        link_wait_s: 0,
         repeated: false,
     }
 }

@@ -102,7 +102,6 @@ fn messages_for_an_mqtt_link_keep_their_lifetime_when_a_late_clock_is_corrected(
 
 #[test]
 fn messages_for_a_cluster_link_keep_their_lifetime_when_a_late_clock_is_corrected() -> Result<()> {
-    // That is more than `limits.message_expiry` at the remote.
     box_is_corrected_during_an_outage(-40 * 86_400, true)
 }
 

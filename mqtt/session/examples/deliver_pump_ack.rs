@@ -77,6 +77,7 @@ fn message(qos: QoS) -> Arc<Message> {
         timestamp_ms: 0,
         received: Instant::now(),
         origin: Origin::Local,
+        link_wait_s: 0,
         repeated: false,
     })
 }

@@ -480,7 +480,7 @@ impl Queued {
     /// The time from which [`Self::is_expired`] holds.
     fn expiry(&self, cap_s: Option<u32>) -> Option<Expiry> {
         let cap = cap_s.filter(|_| !self.entry.retain).map(|it| Duration::from_secs(it.into()));
-        let capped = cap.and_then(|cap| self.message.received.checked_add(cap));
+        let capped = cap.and_then(|cap| self.message.arrived().checked_add(cap));
         let own = self.message.deadline();
         own.into_iter().chain(capped).min().map(|at| Expiry { at, is_own: own == Some(at) })
     }
@@ -489,7 +489,7 @@ impl Queued {
     /// maximum (L8). The maximum exempts retained messages, which may be old before they are
     /// queued.
     pub(crate) fn is_expired(&self, now: Instant, cap_s: Option<u32>) -> bool {
-        let waited = || now.saturating_duration_since(self.message.received);
+        let waited = || now.saturating_duration_since(self.message.arrived());
         self.message.is_expired(now)
             || !self.entry.retain
                 && cap_s.is_some_and(|cap| waited() >= Duration::from_secs(u64::from(cap)))

@@ -42,6 +42,8 @@ pub struct Message {
     pub received: Instant,
     /// Whether the message came from a local client or over a link.
     pub origin: Origin,
+    /// The whole seconds from `received` until the message arrived over a link.
+    pub link_wait_s: u32,
     /// Whether this message may be a duplicate: it was already routed under this ID without being
     /// acknowledged to its publisher, so some destinations may have it.
     pub repeated: bool,
@@ -74,6 +76,14 @@ impl Message {
     pub fn deadline(&self) -> Option<Instant> {
         let seconds = self.properties.message_expiry?;
         self.received.checked_add(Duration::from_secs(u64::from(seconds)))
+    }
+
+    /// When the message arrived in this cluster. Its wait in a session counts from here.
+    #[must_use]
+    pub fn arrived(&self) -> Instant {
+        self.received
+            .checked_add(Duration::from_secs(self.link_wait_s.into()))
+            .unwrap_or(self.received)
     }
 
     /// Whether the message's expiry interval has passed.

@@ -80,6 +80,7 @@ impl Will {
             timestamp_ms,
             received: now,
             origin: Origin::Local,
+            link_wait_s: 0,
             repeated: false,
         }
     }

@@ -24,6 +24,7 @@ pub(crate) fn message(id: u8) -> Arc<Message> {
         timestamp_ms: expiry_clock_ms(),
         received: Instant::now(),
         origin: Origin::Local,
+        link_wait_s: 0,
         repeated: false,
     })
 }

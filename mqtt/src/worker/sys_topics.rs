@@ -145,6 +145,7 @@ pub(crate) fn message(topic: TopicName, value: String, ids: &mut MessageIds) -> 
         timestamp_ms: expiry_clock_ms(),
         received: spanmq_clock::Instant::now(),
         origin: Origin::Local,
+        link_wait_s: 0,
         repeated: false,
     }
 }

@@ -138,6 +138,7 @@ pub(crate) fn message(topic: &str, origin: Origin) -> Arc<Message> {
         timestamp_ms: 0,
         received: spanmq_clock::Instant::now(),
         origin,
+        link_wait_s: 0,
         repeated: false,
     })
 }

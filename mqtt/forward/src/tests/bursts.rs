@@ -23,6 +23,7 @@ fn burst_and_singles(numbers: std::ops::Range<u64>) -> (Item, Vec<Item>) {
         timestamp_ms: 0,
         received: BOOT,
         origin: Origin::Local,
+        link_wait_s: 0,
         repeated: false,
     };
     let messages: Vec<_> = numbers.map(message).collect();

@@ -37,6 +37,8 @@ struct Head<'a> {
 }
 
 const REPEATED: u8 = 1 << 3;
+/// Set in the version of a [`Tail`] if a non-zero [`Message::link_wait_s`] follows it.
+const HAS_LINK_WAIT: u8 = 1 << 7;
 
 #[derive(Encode, BorrowDecode)]
 struct Tail<'a> {
@@ -74,7 +76,8 @@ impl<'a> Tail<'a> {
             from: &message.from,
             username: message.publisher.username.as_deref(),
             peer: message.publisher.peer,
-            version: message.publisher.version.level(),
+            version: message.publisher.version.level()
+                | if message.link_wait_s > 0 { HAS_LINK_WAIT } else { 0 },
             timestamp_ms: message.timestamp_ms,
             age_ms: u64::try_from(age).unwrap_or(u64::MAX),
             link: message.origin.link().map(|remote| &**remote),
@@ -91,6 +94,7 @@ struct TailFields {
     timestamp_ms: u64,
     received: Instant,
     origin: Origin,
+    link_wait_s: u32,
 }
 
 fn has_same_tail(message: &Message, other: &Message) -> bool {
@@ -108,12 +112,14 @@ fn has_same_tail(message: &Message, other: &Message) -> bool {
         timestamp_ms,
         received,
         origin,
+        link_wait_s,
     } = message;
     *received == other.received
         && *timestamp_ms == other.timestamp_ms
         && Arc::ptr_eq(from, &other.from)
         && *publisher == other.publisher
         && *origin == other.origin
+        && *link_wait_s == other.link_wait_s
         && *properties == other.properties
 }
 
@@ -171,7 +177,12 @@ impl<'a> MessageWriter<'a> {
             tail_start = out.len();
             match known {
                 Some((_, tail)) => out.extend_from_within(tail),
-                None => append(&Tail::of(message, self.now), out)?,
+                None => {
+                    append(&Tail::of(message, self.now), out)?;
+                    if message.link_wait_s > 0 {
+                        append(&message.link_wait_s, out)?;
+                    }
+                }
             }
             Ok(())
         })
@@ -242,8 +253,12 @@ fn read_topic(bytes: &[u8]) -> Result<TopicName, CodecError> {
 }
 
 fn read_tail(bytes: &[u8], now: Instant, since: Duration) -> Result<TailFields, CodecError> {
-    let tail: Tail<'_> = decode_last(bytes)?;
-    let Some(version) = ProtocolVersion::from_level(tail.version) else {
+    let (tail, rest) = decode_first::<Tail<'_>>(bytes)?;
+    let link_wait_s = match tail.version & HAS_LINK_WAIT {
+        0 => decode_last::<()>(rest).map(|()| 0)?,
+        _ => decode_last::<u32>(rest)?,
+    };
+    let Some(version) = ProtocolVersion::from_level(tail.version & !HAS_LINK_WAIT) else {
         return Err(CodecError::Invalid { field: "version" });
     };
     let mut properties = tail.properties.into_owned();
@@ -255,12 +270,14 @@ fn read_tail(bytes: &[u8], now: Instant, since: Duration) -> Result<TailFields, 
         received: received(now, age, &mut properties),
         properties: old_forms::properties(properties),
         origin: tail.link.map_or(Origin::Local, |remote| Origin::Link(remote.into())),
+        link_wait_s,
     })
 }
 
 #[inline]
 fn assemble(head: &Head<'_>, topic: TopicName, tail: TailFields) -> Result<Message, CodecError> {
-    let TailFields { properties, from, publisher, timestamp_ms, received, origin } = tail;
+    let TailFields { properties, from, publisher, timestamp_ms, received, origin, link_wait_s } =
+        tail;
     let Some(qos) = QoS::from_u8(head.qos & !REPEATED) else {
         return Err(CodecError::Invalid { field: "qos" });
     };
@@ -277,6 +294,7 @@ fn assemble(head: &Head<'_>, topic: TopicName, tail: TailFields) -> Result<Messa
         timestamp_ms,
         received,
         origin,
+        link_wait_s,
     })
 }
 

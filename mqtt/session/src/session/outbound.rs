@@ -347,8 +347,13 @@ pub(super) fn unsendable(
     queued: &Queued,
     len: usize,
 ) -> Option<DropReason> {
+    // Unlike the limit of a session's queue, a site's maximum age includes the time in a link.
+    let is_too_old = |max_age_s: u32| {
+        let age = now.saturating_duration_since(queued.message.received);
+        !queued.entry.retain && age.as_secs() >= u64::from(max_age_s)
+    };
     if queued.is_expired(now, limits.message_expiry_max_s)
-        || connection.max_age_s.is_some() && queued.is_expired(now, connection.max_age_s)
+        || connection.max_age_s.is_some_and(is_too_old)
     {
         Some(DropReason::Expired)
     } else {

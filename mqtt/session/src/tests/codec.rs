@@ -35,6 +35,7 @@ pub(super) fn rich(now: Instant) -> Message {
             version: crate::ProtocolVersion::V5,
         },
         origin: Origin::Link("eu".into()),
+        link_wait_s: 0,
         repeated: false,
         ..message(7, QOS2)
     }
@@ -188,6 +189,15 @@ fn flag_that_marks_a_message_as_resent_survives_an_encoding_round_trip() {
     let message = Message { repeated: true, ..rich(now) };
     encode_message(&message, now, &mut bytes).unwrap();
     assert_eq!(decode_message(&bytes, now, Duration::ZERO).unwrap(), message);
+}
+
+#[test]
+fn time_in_a_link_survives_an_encoding_round_trip() {
+    let (now, mut bytes) = (Instant::now(), Vec::new());
+    let message = Message { link_wait_s: 3_000_000, ..rich(now) };
+    encode_message(&message, now, &mut bytes).unwrap();
+    assert_eq!(decode_message(&bytes, now, Duration::ZERO).unwrap(), message);
+    assert!(decode_message(&bytes[..bytes.len() - 1], now, Duration::ZERO).is_err());
 }
 
 #[test]

@@ -69,3 +69,25 @@ fn configured_maximum_message_expiry_drops_queued_messages_except_retained_repla
     assert_eq!(rig.pumped(), [(2, 1, false)]);
     assert_eq!(rig.dropped(DropReason::Expired), 1);
 }
+
+#[test]
+fn time_in_a_link_counts_towards_all_ages_except_the_maximum_of_the_queue() {
+    let sent = |own_s: Option<u32>, max_age_s: Option<u32>, offline_s: u64| {
+        let limits = Limits { message_expiry_max_s: Some(100), ..Limits::default() };
+        let terms = crate::ConnectTerms { max_age_s, ..super::rig::v5(SessionExpiry::Never) };
+        let mut rig = Rig::new(limits, &terms);
+        rig.disconnect();
+        let mut late = Message { received: rig.now, link_wait_s: 500, ..message(1, QOS1) };
+        late.properties.message_expiry = own_s;
+        rig.wait(500);
+        let options = MatchedOptions { qos: QOS1, ..Default::default() };
+        rig.session.deliver(rig.now, &late.into(), &options, &mut rig.ops);
+        rig.wait(offline_s);
+        rig.session.sweep(rig.now, &mut rig.ops);
+        rig.connect(&terms);
+        rig.pumped().len()
+    };
+    assert_eq!([sent(None, None, 99), sent(None, None, 100)], [1, 0]);
+    assert_eq!([sent(Some(550), None, 49), sent(Some(550), None, 50)], [1, 0]);
+    assert_eq!([sent(None, Some(550), 49), sent(None, Some(550), 50)], [1, 0]);
+}

@@ -29,6 +29,7 @@ pub(super) fn message(number: u8, qos: QoS) -> Message {
         timestamp_ms: 1_700_000_000_000,
         received: Instant::now(),
         origin: Origin::Local,
+        link_wait_s: 0,
         repeated: false,
     }
 }

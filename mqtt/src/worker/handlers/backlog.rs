@@ -29,7 +29,7 @@ pub(crate) fn measure(cx: &mut SlotCx<'_>, read_bytes: &mut u64) -> Option<Backl
     let (in_flight, queued) = (first(QueuePart::InFlight), first(QueuePart::Queued));
     // The age of a retained value says nothing about its wait.
     let sent_since = in_flight.filter(|it| !it.entry.retain).and_then(|it| it.message);
-    let sent_since = sent_since.map(|it| it.received);
+    let sent_since = sent_since.map(|it| it.arrived());
     let date = queued.and_then(|it| date_of_queue(cx, it, read_bytes));
     let since = sent_since.into_iter().chain(date.map(|it| it.since)).min();
     let age = since.map(|it| now.saturating_duration_since(it));
@@ -80,9 +80,9 @@ fn date_of_queue(
 }
 
 fn date_of(message: &Message, age_max: Option<Duration>) -> QueueDate {
-    let own = message.properties.message_expiry.map(|it| Duration::from_secs(it.into()));
+    let own = message.deadline().map(|at| at.saturating_duration_since(message.arrived()));
     let is_capped = age_max.is_some_and(|max| own.is_none_or(|own| max < own));
-    QueueDate { since: message.received, is_capped }
+    QueueDate { since: message.arrived(), is_capped }
 }
 
 fn read_date(cx: &mut SlotCx<'_>, entry: &InboxEntry, age_max: Option<Duration>) {

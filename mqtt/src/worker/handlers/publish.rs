@@ -92,6 +92,7 @@ pub(in crate::worker) fn on_publish<'a>(
         timestamp_ms: crate::clock::expiry_clock_ms_at(cx.worker.now),
         received: cx.worker.now,
         origin: Origin::Local,
+        link_wait_s: 0,
         repeated,
         topic,
     });

@@ -22,6 +22,7 @@ pub fn numbered(number: u16) -> Message {
         timestamp_ms: 0,
         received: spanmq_clock::Instant::now(),
         origin: Origin::Local,
+        link_wait_s: 0,
         repeated: false,
     }
 }

@@ -72,7 +72,8 @@ pub(crate) fn expire_at(record: &mut MessageRecord, at_ms: u64) {
 /// Converts a record received over `link` into a broker message. Returns `None` if its topic is
 /// invalid. An invalid property is left out.
 ///
-/// Expiry counts from the publisher's timestamp, measured against our clock (W-43).
+/// Expiry counts from the publisher's timestamp, measured against our clock (W-43). The wait in a
+/// session counts from now.
 /// `now_ms` and `now` are the time of receipt, in Unix milliseconds and as an instant.
 pub(crate) fn to_message(
     link: Arc<str>,
@@ -83,6 +84,7 @@ pub(crate) fn to_message(
     let topic = TopicName::new(record.topic).ok()?;
     let timestamp_ms = u64::try_from(record.timestamp_ms).unwrap_or(0);
     let age = std::time::Duration::from_millis(now_ms.saturating_sub(timestamp_ms));
+    let received = now.checked_sub(age).unwrap_or(now);
     let properties = record.properties;
     let mut message = Message {
         id: MessageId(record.id),
@@ -120,8 +122,10 @@ pub(crate) fn to_message(
             },
         },
         timestamp_ms,
-        received: now.checked_sub(age).unwrap_or(now),
+        received,
         origin: Origin::Link(link),
+        link_wait_s: u32::try_from(now.saturating_duration_since(received).as_secs())
+            .unwrap_or(u32::MAX),
         repeated: false,
     };
     message.conform(charset).ok()?;
@@ -152,6 +156,7 @@ pub(crate) fn answer(
         timestamp_ms: spanmq_clock::expiry_clock_ms(),
         received: Instant::now(),
         origin: Origin::Local,
+        link_wait_s: 0,
         repeated: false,
     })
 }
@@ -195,7 +200,19 @@ mod tests {
         let record = to_record(&message);
         let back = received(record, Charset::Standard).unwrap();
         assert_eq!(back.origin, Origin::Link("eu-west".into()));
-        let expected = Message { origin: back.origin.clone(), received: back.received, ..message };
-        assert_eq!(back, expected);
+        let (origin, received, link_wait_s) =
+            (back.origin.clone(), back.received, back.link_wait_s);
+        assert_eq!(back, Message { origin, received, link_wait_s, ..message });
+    }
+
+    #[test]
+    fn buffered_record_arrives_now_but_expires_from_its_timestamp() {
+        const DAY: std::time::Duration = std::time::Duration::from_secs(86_400);
+        let mut record = to_record(&answer("t", "c".into(), "p".into(), "n1@h").unwrap());
+        (record.timestamp_ms, record.properties.message_expiry_interval_s) =
+            (1_000, Some(32 * 86_400));
+        let now = (1_000 + 31 * 86_400_000, Instant::now());
+        let message = to_message("eu-west".into(), record, now, Charset::Standard).unwrap();
+        assert_eq!((message.arrived(), message.deadline()), (now.1, Some(now.1 + DAY)));
     }
 }

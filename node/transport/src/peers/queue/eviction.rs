@@ -233,6 +233,7 @@ mod tests {
             timestamp_ms: spanmq_clock::wall_ms(),
             received: spanmq_clock::Instant::now(),
             origin: Origin::Local,
+            link_wait_s: 0,
             repeated: false,
         };
         encode_message(&made, spanmq_clock::Instant::now(), &mut message).unwrap();
