@@ -15,6 +15,11 @@ use spanmq_topic::{BadText, Charset, TopicName, check_binary};
 
 /// Fixed overhead in bytes added to each message's size, so that empty messages count too.
 const FIXED_WEIGHT: usize = 192;
+/// The memory that a user property takes beyond its size in a packet.
+const USER_PROPERTY_WEIGHT: usize = 40;
+/// This many user properties count only with their size in a packet, so that the limits of a queue
+/// keep their meaning for ordinary messages.
+const LIGHT_USER_PROPERTIES: usize = 32;
 
 /// An application message in memory, shared by all queues that contain it.
 #[derive(Debug, Clone, PartialEq)]
@@ -42,6 +47,8 @@ pub struct Message {
     pub received: Instant,
     /// Whether the message came from a local client or over a link.
     pub origin: Origin,
+    /// The whole seconds from `received` until the message arrived over a link.
+    pub link_wait_s: u32,
     /// Whether this message may be a duplicate: it was already routed under this ID without being
     /// acknowledged to its publisher, so some destinations may have it.
     pub repeated: bool,
@@ -54,7 +61,7 @@ impl Message {
         FIXED_WEIGHT
             + self.topic.as_str().len()
             + self.payload.len()
-            + self.properties.wire_len()
+            + self.properties.weight()
             + self.from.len()
     }
 
@@ -74,6 +81,14 @@ impl Message {
     pub fn deadline(&self) -> Option<Instant> {
         let seconds = self.properties.message_expiry?;
         self.received.checked_add(Duration::from_secs(u64::from(seconds)))
+    }
+
+    /// When the message arrived in this cluster. Its wait in a session counts from here.
+    #[must_use]
+    pub fn arrived(&self) -> Instant {
+        self.received
+            .checked_add(Duration::from_secs(self.link_wait_s.into()))
+            .unwrap_or(self.received)
     }
 
     /// Whether the message's expiry interval has passed.
@@ -290,6 +305,15 @@ impl BoxedProperties {
     #[must_use]
     pub fn wire_len(&self) -> usize {
         self.0.as_deref().map_or(0, Properties::wire_len)
+    }
+
+    /// Their part of [`Message::weight`].
+    #[inline]
+    fn weight(&self) -> usize {
+        self.0.as_deref().map_or(0, |it| {
+            it.wire_len()
+                + it.user.len().saturating_sub(LIGHT_USER_PROPERTIES) * USER_PROPERTY_WEIGHT
+        })
     }
 
     /// [`Properties::remove_invalid`], which copies shared properties only if one is invalid.
