@@ -18,6 +18,7 @@ impl BrokerHandle {
         let (memory, space) = (&config.connections.memory_is_high, &config.store.space);
         let shortage = Shortage {
             memory_limit: memory.limit().filter(|_| memory.is_nearly_high()),
+            is_memory_high: memory.is_high(),
             socket_bytes: memory.socket_bytes(),
             disk_reserve: space.is_scarce().then(|| space.reserve()),
         };

@@ -9,10 +9,15 @@ use super::SessionFacts;
 const CHOSEN_MAX: usize = 1_000;
 /// One round ends at most one in this many absent sessions, because its effect shows only later.
 const ENDED_SHARE: usize = 20;
+/// The same while the node refuses work.
+const ENDED_SHARE_WHILE_HIGH: usize = 5;
 /// One round halves the largest queues that make up one part in this many of the overdue ones.
 const HALVED_SHARE: u64 = 10;
 /// Absent sessions cause a shortage only if they take one part in this many of the node's memory.
-const SESSIONS_SHARE: u64 = 8;
+const SESSIONS_SHARE: u64 = 16;
+/// The same while the node refuses work. New sessions reuse freed memory, so ending a few stops its
+/// growth. But resident memory falls only when whole pages are free, and most sessions must end for that.
+const SESSIONS_SHARE_WHILE_HIGH: u64 = 128;
 /// The same for overdue queues.
 const QUEUES_SHARE: u64 = 32;
 /// On disk, overdue queues matter if they amount to one part in this many of its reserve.
@@ -23,6 +28,8 @@ const RESERVE_SHARE: u64 = 4;
 pub struct Shortage {
     /// The node's memory limit, if usage is close to the threshold or above it.
     pub memory_limit: Option<u64>,
+    /// Whether usage is above the threshold, so that the node refuses work.
+    pub is_memory_high: bool,
     /// The bytes that the sockets hold.
     pub socket_bytes: u64,
     /// The disk's reserve, if the free space is close to it.
@@ -77,7 +84,11 @@ impl Survey {
     pub fn relief(self, shortage: Shortage) -> Relief {
         let takes = |bytes, share| shortage.memory_limit.is_some_and(|it| bytes >= it / share);
         let fills_disk = |reserve| self.overdue_queued_bytes >= reserve / RESERVE_SHARE;
-        if takes(self.absent_memory, SESSIONS_SHARE)
+        let (share, ended_share) = match shortage.is_memory_high {
+            true => (SESSIONS_SHARE_WHILE_HIGH, ENDED_SHARE_WHILE_HIGH),
+            false => (SESSIONS_SHARE, ENDED_SHARE),
+        };
+        if takes(self.absent_memory, share)
             && self.absent_memory > self.other_memory + shortage.socket_bytes
             && !self.to_end.0.is_empty()
         {
@@ -85,7 +96,7 @@ impl Survey {
             // A queue is lost only in a later round, if the empty sessions were not enough.
             let has_empty = chosen.first().is_some_and(|(has_queue, ..)| !has_queue);
             chosen.retain(|(has_queue, ..)| !(has_empty && *has_queue));
-            chosen.truncate(self.absent.div_ceil(ENDED_SHARE));
+            chosen.truncate(self.absent.div_ceil(ended_share));
             return Relief::End(chosen.into_iter().map(|(.., id)| id).collect());
         }
         let is_cause = takes(self.overdue_queue_memory, QUEUES_SHARE)
@@ -132,8 +143,12 @@ mod tests {
 
     use super::*;
 
-    const MEMORY: Shortage =
-        Shortage { memory_limit: Some(100_000), socket_bytes: 0, disk_reserve: None };
+    const MEMORY: Shortage = Shortage {
+        memory_limit: Some(100_000),
+        is_memory_high: false,
+        socket_bytes: 0,
+        disk_reserve: None,
+    };
 
     fn overdue(id: &str, hours: u64, queued_bytes: u64) -> SessionFacts {
         SessionFacts {
@@ -176,6 +191,15 @@ mod tests {
         assert_eq!(relief(&one, 20, Shortage { socket_bytes: 30_000, ..MEMORY }), Relief::Nothing);
         let backlog = SessionFacts { is_overdue: false, ..overdue("b", 1, 50_000) };
         assert_eq!(relief(&[one[0].clone(), backlog], 20, MEMORY), Relief::Nothing);
+    }
+
+    #[test]
+    fn few_overdue_sessions_end_only_while_the_node_refuses_work() {
+        let (one, high) = ([overdue("a", 3, 0)], Shortage { is_memory_high: true, ..MEMORY });
+        assert_eq!(relief(&one, 0, MEMORY), Relief::Nothing);
+        assert_eq!(relief(&one, 0, high), Relief::End(ids(&["a"])));
+        let large = Shortage { memory_limit: Some(1_000_000), ..high };
+        assert_eq!(relief(&one, 0, large), Relief::Nothing);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::worker::slot::Slot;
 
 /// Typical memory for a session without subscriptions: its slot, its client, and its entries in the
 /// directory and in the journal's index.
-const SESSION_BYTES: u64 = 3 << 10;
+const SESSION_BYTES: u64 = 4 << 10;
 /// How many of those entries hold the client ID.
 const ID_COPIES: u64 = 3;
 
