@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use parking_lot::Mutex;
 use serde_json::Value;
 use spanmq_config::{Config, LinksSource, Origin, link_tls_paths};
-use spanmq_link_file::{File, FileLink, stored_config};
+use spanmq_link_file::{File, FileLink, stored_config, with_former_defaults};
 use spanmq_link_protocol::config::{LinkConfig, ParseContext, Reveal, parse_file_over};
 use spanmq_link_protocol::status::ReasonReport;
 use spanmq_raft::RaftNode;
@@ -116,7 +116,8 @@ impl FileLinks {
         let (stored, links) = (stored_config(stored, context)?, self.written.lock().clone());
         // An omitted `ssl.enable` refers to the stored link.
         let link = links.iter().find(|link| link.config.name == wanted.name)?;
-        let wanted = parse_file_over(&link.written, Some(&stored), context).unwrap_or(wanted);
+        let written = with_former_defaults(&link.written, &stored);
+        let wanted = parse_file_over(&written, Some(&stored), context).unwrap_or(wanted);
         let fields = differing(&wanted, &stored, Reveal::Stored);
         (!fields.is_empty()).then(|| ReasonReport {
             code: "file_differs".to_owned(),

@@ -3,6 +3,7 @@
 //! `spanmq_state` pauses and disables the links that files have dropped.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+mod former;
 mod merge;
 mod plan;
 mod record;
@@ -10,4 +11,5 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
+pub use former::{is_in_a_file, with_former_defaults};
 pub use plan::{File, FileLink, Outcome, Step, stored_config};

@@ -95,7 +95,7 @@ fn changed_defaults(former: &LinkConfig, file: &LinkConfig, written: &Settings) 
 }
 
 /// All names of a setting.
-fn spellings(name: &str) -> Vec<String> {
+pub(crate) fn spellings(name: &str) -> Vec<String> {
     let of_setting = |names: &[(&str, &str)]| {
         let names = Vec::from_iter(names.iter().map(|(section, it)| format!("{section}.{it}")));
         names.iter().any(|it| it == name).then_some(names)

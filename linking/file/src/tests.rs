@@ -1,6 +1,7 @@
 //! A cluster whose nodes load their files, and whose operator uses REST.
 
 mod edits;
+mod former;
 mod removal;
 
 use serde_json::{Value, json};

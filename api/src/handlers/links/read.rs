@@ -194,7 +194,12 @@ fn all_warnings(
     seen: &[ReasonReport],
 ) -> Vec<Value> {
     let mut configured = config::warnings(link);
-    configured.extend(FormerDefault::all_of(stored).into_iter().map(FormerDefault::warning));
+    let is_chosen = |limit| {
+        shared.config.links_from_file
+            || shared.node.get(|state| spanmq_link_file::is_in_a_file(state, &link.name, limit))
+    };
+    let kept = FormerDefault::all_of(stored).into_iter().filter(|limit| !is_chosen(*limit));
+    configured.extend(kept.map(FormerDefault::warning));
     configured.extend(shared.node.get(|state| send_warnings::of(state, link)));
     let configured = configured.iter().map(|w| json!({ "code": w.code, "message": w.message }));
     configured.chain(seen.iter().map(|warning| json!(warning))).collect()

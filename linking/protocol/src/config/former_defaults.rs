@@ -51,12 +51,23 @@ const ALL: &[FormerDefault] = &[
 impl FormerDefault {
     /// The limits of `link`, in its JSON form, that equal their former defaults.
     pub fn all_of(link: &Value) -> Vec<Self> {
+        let mut kept = Self::stored_in(link);
+        kept.retain(|it| it.mode.is_none_or(|mode| link["buffer"]["mode"] == mode));
+        kept
+    }
+
+    /// Like [`Self::all_of`], with those that limit no backlog in the link's `buffer.mode`.
+    pub fn stored_in(link: &Value) -> Vec<Self> {
         let is_kept = |it: &Self| {
             let stored = link[it.section][it.name].as_str().and_then(it.amount);
-            let applies = it.mode.is_none_or(|mode| link["buffer"]["mode"] == mode);
-            applies && stored.is_some() && stored == (it.amount)(it.former)
+            stored.is_some() && stored == (it.amount)(it.former)
         };
         ALL.iter().copied().filter(is_kept).collect()
+    }
+
+    /// The dotted name of the limit. Its warning begins with it.
+    pub fn setting(self) -> String {
+        format!("{}.{}", self.section, self.name)
     }
 
     /// The [`edit`](super::edit()) that gives the limit its present default.

@@ -1,6 +1,6 @@
 //! `spanmq link lift`.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use spanmq_link_protocol::config::{FormerDefault, edit};
 
 use crate::Exit;
@@ -12,8 +12,8 @@ use crate::terminal::table::{cell, items, table};
 
 /// Lifts the limits that links have kept from the defaults of earlier releases.
 ///
-/// A limit that equals its former default gets the present one, and all other values stay. A link that
-/// changes reconnects, and keeps its backlog.
+/// A limit that equals its former default gets the present one, unless a configuration file has it. All
+/// other values stay. A link that changes reconnects, and keeps its backlog.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -41,15 +41,15 @@ pub(crate) fn run_lift(args: &LiftArgs, remote: &RemoteArgs) -> Result<Exit, Fai
     for name in names {
         let path = format!("/cluster/links/link/{}", segment(&name));
         let mut link = client.get(&path)?;
-        let limits = FormerDefault::all_of(&link);
+        let mut limits = FormerDefault::all_of(&link);
+        limits.retain(|it| is_warned_of(&link, *it));
         if !limits.is_empty() && !args.dry_run {
             let revision = link["revision"].as_u64().ok_or_else(|| Failure::unexpected(&path))?;
             limits.iter().for_each(|it| edit(&mut link, &it.lift()));
             client.put_if(&path, &link, revision)?;
         }
         lifted.extend(limits.iter().map(|it| {
-            let setting = format!("{}.{}", it.section, it.name);
-            json!({ "link": name, "setting": setting, "from": it.former, "to": it.present })
+            json!({ "link": name, "setting": it.setting(), "from": it.former, "to": it.present })
         }));
     }
     if remote.output != Format::Table {
@@ -64,4 +64,12 @@ pub(crate) fn run_lift(args: &LiftArgs, remote: &RemoteArgs) -> Result<Exit, Fai
     let printed = table(&["LINK", "SETTING", "FROM", "TO"], rows);
     out::notice(if args.dry_run { "nothing was changed" } else { "these limits were lifted" });
     Ok(printed)
+}
+
+/// The cluster does not warn of a limit that a member's configuration file has.
+fn is_warned_of(link: &Value, limit: FormerDefault) -> bool {
+    items(&link["warnings"]).iter().any(|it| {
+        let message = it["message"].as_str().unwrap_or_default();
+        it["code"] == "former_default" && message.starts_with(&limit.setting())
+    })
 }
