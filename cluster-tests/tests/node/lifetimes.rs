@@ -11,7 +11,7 @@ fn session_lasts_30_days_and_the_loss_of_its_queue_is_announced() -> Result<()> 
     let cluster = Cluster::start("lifetimes", 1)?;
     let (node, port) = (&cluster.nodes[0], cluster.nodes[0].mqtt_port());
     let device = |id: &str| Connect { resume: true, ..Connect::new(id).v311() };
-    let made_up = (0..100).map(|n| format!("app_{:x}", n * 7_919));
+    let made_up = (1..=100_u32).map(|n| format!("app_{:08x}", n.wrapping_mul(0x9E37_79B9)));
     for id in made_up.chain(["returns".into(), "gone".into()]) {
         let (mut client, _) = Client::connect(port, &device(&id))?;
         if !id.starts_with("app_") {
@@ -21,6 +21,9 @@ fn session_lasts_30_days_and_the_loss_of_its_queue_is_announced() -> Result<()> 
     }
     let mut backend = Client::simple(port, "backend")?;
     (0..3).try_for_each(|_| backend.publish("commands", b"open", 1).map(drop))?;
+    // QoS 0 waits too, but is no loss. The acknowledgement behind it shows that it was routed.
+    backend.send_publish("commands", b"hint", 0, false, &[])?;
+    backend.publish("other", b"", 1)?;
     backend.disconnect()?;
     let metric_is = |name: &str, expected: f64| {
         eventually(WAIT_TIMEOUT, || {
@@ -37,7 +40,7 @@ fn session_lasts_30_days_and_the_loss_of_its_queue_is_announced() -> Result<()> 
     has_alarm("app_*")?;
     let (mut returned, is_present) = Client::connect(port, &device("returns"))?;
     assert!(is_present);
-    assert_eq!(returned.payload()?, b"open");
+    assert!([returned.payload()?, returned.payload()?].iter().any(|it| it == b"open"));
     returned.disconnect()?;
 
     cluster.suspend(DAY_S)?;

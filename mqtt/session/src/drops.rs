@@ -121,7 +121,7 @@ pub enum DropReason {
     Lost,
     /// The session has moved to another owner, under a newer epoch.
     Moved,
-    /// The session has expired, or was ended for room, while the message waited.
+    /// The session has expired, or was ended for room, while this QoS 1 or 2 message waited.
     SessionEnded,
 }
 

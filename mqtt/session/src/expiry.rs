@@ -17,6 +17,9 @@ pub enum SessionExpiry {
     Never,
     /// Like `After`, for a client that cannot ask for an interval (MQTT 3.1.1).
     Implied(u32),
+    /// Two hours that a client has asked for. Journals have `After` with that time only from earlier
+    /// releases, where it was the default for MQTT 3.1.1.
+    TwoHours,
 }
 
 /// A DISCONNECT asked for an expiry after CONNECT had said 0: protocol error, 0x82
@@ -24,6 +27,8 @@ pub enum SessionExpiry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("DISCONNECT sets a session expiry, but CONNECT had none")]
 pub struct ExpiryFromZero;
+
+pub(crate) const TWO_HOURS_S: u32 = 2 * 60 * 60;
 
 impl SessionExpiry {
     /// Interval that means "never" in a CONNECT.
@@ -36,6 +41,7 @@ impl SessionExpiry {
         match (interval.unwrap_or(0), cap_s.unwrap_or(Self::NEVER)) {
             (0, _) | (_, 0) => Self::AtClose,
             (Self::NEVER, Self::NEVER) => Self::Never,
+            (requested, cap) if requested.min(cap) == TWO_HOURS_S => Self::TwoHours,
             (requested, cap) => Self::After(requested.min(cap)),
         }
     }
@@ -46,6 +52,7 @@ impl SessionExpiry {
     pub fn from_v3(clean_session: bool, cap_s: Option<u32>) -> Self {
         match Self::from_v5((!clean_session).then_some(Self::NEVER), cap_s) {
             Self::After(seconds) => Self::Implied(seconds),
+            Self::TwoHours => Self::Implied(TWO_HOURS_S),
             expiry => expiry,
         }
     }
@@ -72,6 +79,7 @@ impl SessionExpiry {
         match self {
             Self::AtClose => 0,
             Self::After(seconds) | Self::Implied(seconds) => seconds,
+            Self::TwoHours => TWO_HOURS_S,
             Self::Never => Self::NEVER,
         }
     }
@@ -85,12 +93,7 @@ impl SessionExpiry {
     /// When the session expires if its connection ended at `closed`; `None` means never.
     #[must_use]
     pub fn ends_at(self, closed: Instant) -> Option<Instant> {
-        match self {
-            Self::AtClose => Some(closed),
-            Self::After(seconds) | Self::Implied(seconds) => {
-                closed.checked_add(Duration::from_secs(u64::from(seconds)))
-            }
-            Self::Never => None,
-        }
+        let interval = (self != Self::Never).then(|| Duration::from_secs(self.interval().into()));
+        closed.checked_add(interval?)
     }
 }

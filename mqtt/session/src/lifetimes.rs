@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::SessionExpiry;
+use crate::expiry::TWO_HOURS_S;
 
 const HOUR_S: u32 = 60 * 60;
 /// The default lifetime of sessions and of their messages, in seconds.
@@ -37,13 +38,27 @@ impl WrittenLifetimes {
         SessionExpiry::from_v5(interval, self.session_s)
     }
 
+    /// The expiry of a session from the journal. One with the former default of MQTT 3.1.1 gets the
+    /// present one. Earlier releases did not store the protocol version, so the time has to tell.
+    #[must_use]
+    pub fn of_recovered(self, stored: SessionExpiry) -> SessionExpiry {
+        let present_s = self.session_s.unwrap_or(u32::MAX).min(DEFAULT_LIFETIME_S);
+        let had_default =
+            stored == SessionExpiry::After(TWO_HOURS_S) && self.implied_session_s.is_none();
+        if had_default && present_s > TWO_HOURS_S {
+            SessionExpiry::Implied(present_s)
+        } else {
+            stored
+        }
+    }
+
     /// Whether a session has outlasted its assured lifetime, and may give way when room ends.
     #[must_use]
     pub fn is_overdue(self, expiry: SessionExpiry, away: Duration) -> bool {
         let cap_s = self.session_s.unwrap_or(ASSURED_S);
         let assured_s = match expiry {
             SessionExpiry::AtClose | SessionExpiry::Never => return false,
-            SessionExpiry::After(_) => cap_s,
+            SessionExpiry::After(_) | SessionExpiry::TwoHours => cap_s,
             SessionExpiry::Implied(_) => {
                 cap_s.min(self.implied_session_s.unwrap_or(ASSURED_IMPLIED_S))
             }
@@ -64,6 +79,21 @@ mod tests {
         assert_eq!(NONE.of_site(After(86_400)), Never);
         assert_eq!(NONE.of_site(AtClose), AtClose);
         assert_eq!(WrittenLifetimes { session_s: Some(60), ..NONE }.of_site(After(5)), After(60));
+    }
+
+    #[test]
+    fn only_the_former_default_is_extended_when_a_session_is_recovered() {
+        let former = After(TWO_HOURS_S);
+        assert_eq!(NONE.of_recovered(former), Implied(DEFAULT_LIFETIME_S));
+        let capped = WrittenLifetimes { session_s: Some(9_000), ..NONE };
+        assert_eq!(capped.of_recovered(former), Implied(9_000));
+        let chosen = WrittenLifetimes { implied_session_s: Some(TWO_HOURS_S), ..NONE };
+        assert_eq!(chosen.of_recovered(former), former);
+        let asked = SessionExpiry::from_v5(Some(TWO_HOURS_S), None);
+        assert_eq!(asked.interval(), TWO_HOURS_S);
+        for other in [asked, SessionExpiry::from_v3(false, Some(TWO_HOURS_S)), After(60), Never] {
+            assert_eq!(NONE.of_recovered(other), other);
+        }
     }
 
     #[test]

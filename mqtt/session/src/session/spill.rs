@@ -52,6 +52,12 @@ impl Session {
         entries.filter(|it| it.shared.is_none()).map(|it| it.message)
     }
 
+    /// How many of [`Self::queued_for_it_alone`] have QoS 0.
+    #[must_use]
+    pub fn qos0_for_it_alone(&self) -> usize {
+        self.inboxes().flat_map(Inbox::qos0_entries).filter(|it| it.shared.is_none()).count()
+    }
+
     /// The size of the messages that are queued in memory, in flight, or being loaded.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {

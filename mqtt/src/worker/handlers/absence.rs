@@ -84,7 +84,10 @@ pub(crate) fn report_end(cx: &SlotCx<'_>, cause: Option<Cause>) {
     }
     let metrics = &shared.metrics;
     if was_early { &metrics.sessions_ended_early } else { &metrics.sessions_expired }.inc();
-    let messages = slot.session.queued_for_it_alone().count()
+    // Nobody was promised the QoS 0 messages, so they are no loss.
+    let qos0 = slot.session.qos0_for_it_alone();
+    metrics.dropped[DropReason::Offline as usize].add(qos0 as u64);
+    let messages = slot.session.queued_for_it_alone().count() - qos0
         + slot.session.waiting_count(QueuePart::InFlight);
     if messages == 0 {
         return;

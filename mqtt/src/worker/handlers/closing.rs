@@ -180,6 +180,20 @@ pub(crate) fn detach(
     }
 }
 
+/// Tells the directory the new expiry of a session that it lists as offline. If that fails, the leader
+/// still asks this node before it ends the session.
+pub(crate) fn report_expiry(cx: &mut SlotCx<'_>) {
+    let (client_id, meta) = (cx.slot.client.client_id.clone(), cx.slot.session.meta());
+    let (epoch, expiry_s) = (meta.epoch, meta.expiry.interval());
+    let known = cx.home.shared.ports.directory.session_here(&client_id);
+    if let Some(at_ms) = known.and_then(|it| it.meta.offline_since_ms) {
+        // The will of an offline session has left it already, so the action has no effect.
+        let will = WillAction::Publish;
+        let command = SessionCommand::Detached { client_id, epoch, at_ms, expiry_s, will };
+        report(cx, command, CommandWaiter::Nobody);
+    }
+}
+
 /// Removes the session from the directory.
 pub(crate) fn report_end(cx: &mut SlotCx<'_>, will: WillAction) {
     let (client_id, epoch) = (cx.slot.client.client_id.clone(), cx.slot.session.meta().epoch);

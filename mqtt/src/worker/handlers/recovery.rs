@@ -41,11 +41,13 @@ pub(crate) fn continue_timers(cx: &mut SlotCx<'_>) {
     let (now, now_ms) = (cx.worker.now, expiry_clock_ms_at(cx.worker.now));
 
     cx.slot.session.start_expiry(now_ms, &mut cx.worker.scratch.ops);
-    // A site may have left under another limit, or under a release that did not exempt it.
-    let stored = cx.slot.session.meta().expiry;
-    let expiry = crate::lifetimes::expiry_for(&cx.slot.client.client_id, stored, &cx.worker.limits);
+    // The client may have left under an earlier release, or a site under another limit.
+    let (stored, limits) = (cx.slot.session.meta().expiry, &cx.worker.limits);
+    let usual = limits.written.of_recovered(stored);
+    let expiry = crate::lifetimes::expiry_for(&cx.slot.client.client_id, usual, limits);
     if expiry != stored && expiry.is_persistent() {
         cx.slot.session.set_expiry(expiry, &mut cx.worker.scratch.ops);
+        super::closing::report_expiry(cx);
     }
     let meta = cx.slot.session.meta();
     let now_ms = crate::clock::since_start_ms(now_ms, meta.offline_since_ms);
