@@ -79,6 +79,10 @@ fn start(args: &Args) -> anyhow::Result<Verdict> {
             let plans = range(from, seeds).map(|seed| Plan::sink_outage(seed, outage_ms));
             runs.play_all(plans)?.report(Vec::new())
         }
+        Some(Command::Room { seeds, from }) => {
+            prepare(args)?;
+            runs.play_all(range(from, seeds).map(Plan::room))?.report(Vec::new())
+        }
         Some(Command::Sites { count, cut }) => Ok(show(&sites(*count, duration(cut)?)?)),
         Some(Command::Site { number, token }) => serve_site(*number, token).map(|()| Verdict::Pass),
         Some(Command::Plan { seed }) => {

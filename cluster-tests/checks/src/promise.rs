@@ -44,6 +44,8 @@ pub enum Promise {
     Bounds,
     /// Messages that are given up are counted, and a status that is shown is true.
     Honesty,
+    /// Only the largest backlog loses, only when its node has no room, and nobody else notices.
+    Room,
 }
 
 /// How a guarantee was violated. Shrinking tells failures apart by it.
@@ -85,6 +87,17 @@ pub enum Symptom {
     FalseReady,
     FalseRunning,
     FalseComplete,
+    /// A backlog lost messages while its node had room.
+    EarlyLoss,
+    NotLargest,
+    BelowBase,
+    /// A queue lost a message, and kept an older one.
+    Gap,
+    /// A clean subscriber lost messages without being told.
+    SilentGap,
+    NoAlarm,
+    Refused,
+    RoomNeverEnded,
 }
 
 /// A behaviour that docs/guarantees.md lists under "What is not promised". Nothing else excuses a

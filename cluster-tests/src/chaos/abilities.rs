@@ -17,6 +17,10 @@ pub(super) fn adapt(plan: &mut Plan, dir: &Path) -> anyhow::Result<()> {
     if plan.has(Feature::SmallDisk) && !small_disk::is_possible() {
         plan.skip_feature("it needs `unshare`, and root or user namespaces", Feature::SmallDisk);
     }
+    anyhow::ensure!(
+        plan.room.is_none() || small_disk::is_possible(),
+        "the small disks of `room` need `unshare`, and root or user namespaces"
+    );
     if plan.has(Feature::Kafka) && Kafka::start(&[])?.is_none() {
         plan.skip_feature("kcat or confluent-kafka is not installed", Feature::Kafka);
     }

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use self::link::Link;
 pub(super) use self::settings::node_options;
 use self::sinks::Sinks;
-use super::plan::{Feature, Plan, SMALL_DISK_BYTES};
+use super::plan::{Feature, Plan, Room, SMALL_DISK_BYTES};
 use super::small_disk::SmallDisk;
 use crate::harness::{Fault, FaultProxy, Node, NodeOptions, Rest, free_port, within};
 
@@ -175,8 +175,9 @@ impl Grid {
         }
         (options.name, options.cluster) = (format!("n{number}@127.0.0.1"), cluster.to_owned());
         let is_small = cluster == "a" && plan.has(Feature::SmallDisk);
-        let _disk =
-            is_small.then(|| SmallDisk::mount(&dir.join("data"), SMALL_DISK_BYTES)).transpose()?;
+        let bytes =
+            plan.room.as_ref().map(|_| Room::DISK_BYTES).or(is_small.then_some(SMALL_DISK_BYTES));
+        let _disk = bytes.map(|bytes| SmallDisk::mount(&dir.join("data"), bytes)).transpose()?;
         let node = self.first_start(me, &dir, &options)?;
         let addresses = node.addresses().clone();
         let mqtt = *addresses.mqtt.get("tcp:default").context("a TCP listener")?;

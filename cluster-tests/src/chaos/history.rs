@@ -86,6 +86,14 @@ pub enum Op {
     Readiness,
     /// The `state` of a link's retained sync, just before the retained values were read.
     RetainedSync,
+    /// The arrival of a message at the holder of a backlog that may outgrow the room.
+    Kept,
+    /// Such a holder has read all that it can, up to the message `s`.
+    Fetched,
+    /// Its node has closed its connection with `code`, and had used up to `peak_bytes` of memory.
+    Closed,
+    /// The alarm `messages_lost` names it.
+    Alarm,
     /// The history is incomplete, for the reason in `key`.
     Incomplete,
 }
@@ -126,6 +134,10 @@ pub struct Usage {
     pub line_bytes: u64,
     /// Messages that full session queues have dropped.
     pub queue_drops: u64,
+    /// Acknowledged messages that are counted as lost, for the reason `queue_full`.
+    pub lost_when_full: u64,
+    /// The same for the reason `disconnected`.
+    pub lost_by_disconnect: u64,
     pub links: BTreeMap<String, LinkUsage>,
 }
 

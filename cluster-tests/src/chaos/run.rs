@@ -17,7 +17,9 @@ use super::plan::{Fault, Feature, MOVER, Plan, Workload};
 use super::report::Done;
 use super::slowness::slowness;
 use super::wait::{crossed, drained, reconnected, subscribed, while_progressing};
-use super::workload::{Worker, read_kafka, trace_shows_a_delivery, workers};
+use super::workload::{
+    Worker, leave_sessions, outgrow_room, read_kafka, trace_shows_a_delivery, workers,
+};
 use super::{abilities, nemesis, observer, report};
 use crate::harness::users::USERS;
 use crate::harness::within;
@@ -64,6 +66,9 @@ pub fn run(mut plan: Plan, dir: &Path, progress: &(dyn Fn(&str) + Sync)) -> anyh
 }
 
 fn perform(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()> {
+    if let Some(room) = &arena.plan.room {
+        leave_sessions(arena, room)?;
+    }
     thread::scope(|scope| {
         scope.spawn(|| observer::sample(arena));
         under_load(arena, || phases(arena, progress))
@@ -107,7 +112,7 @@ fn phases(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()>
     thread::sleep(Duration::from_millis(arena.plan.warm_ms));
     arena.recorder.phase("faults");
     let faults = Instant::now();
-    nemesis::run(arena, progress);
+    inject(arena, progress);
     if arena.stuck() {
         progress("the cluster does not recover; the run ends here");
         observer::health(arena);
@@ -150,6 +155,17 @@ fn phases(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) -> anyhow::Result<()>
     observer::health(arena);
     arena.recorder.phase("done");
     Ok(())
+}
+
+/// Runs the faults, amid the backlogs that outgrow the room if the plan has them.
+fn inject(arena: &Arena, progress: &(dyn Fn(&str) + Sync)) {
+    let faults = || nemesis::run(arena, progress);
+    let Some(room) = &arena.plan.room else { return faults() };
+    let read = outgrow_room(arena, room, progress, faults);
+    arena.recorder.recovered("a backlog beyond the room", &read);
+    if read.is_err() {
+        arena.set_stuck();
+    }
 }
 
 /// Waits until the links carry messages, and the balancer has reacted to the forming of the cluster.

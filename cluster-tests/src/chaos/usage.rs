@@ -90,6 +90,8 @@ fn record(arena: &Arena, place: usize, whole_cluster: bool) {
             .iter()
             .map(|it| sum(&metrics, "messages_dropped_total", &[it]))
             .sum(),
+        lost_when_full: sum(&metrics, "messages_lost_total", &["queue_full"]),
+        lost_by_disconnect: sum(&metrics, "messages_lost_total", &["disconnected"]),
         links: arena.plan.links().filter(|(cluster, _)| *cluster == "a").map(link).collect(),
         line_bytes: grid.effect(to_remote).request_bytes,
     };

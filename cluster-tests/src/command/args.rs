@@ -114,6 +114,17 @@ pub(crate) enum Command {
         #[arg(long, value_name = "TIME", default_value = "70s")]
         outage: String,
     },
+    /// Lets backlogs outgrow the disk and memory of nodes with default limits, and checks who loses what
+    ///
+    /// Needs `unshare` with root or user namespaces, and 4 GB of memory for the nodes' disks.
+    Room {
+        /// How many runs
+        #[arg(long, value_name = "N", default_value_t = 6)]
+        seeds: u64,
+        /// The first seed
+        #[arg(long, value_name = "SEED", default_value_t = 1)]
+        from: u64,
+    },
     /// Links firewalled sites to a three-node hub, cuts them off, and restarts the hub
     ///
     /// Each site gets a network namespace; the requirements are those of --netns.

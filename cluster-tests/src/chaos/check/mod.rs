@@ -19,6 +19,7 @@ mod raft;
 mod recovery;
 mod regions;
 mod retained;
+mod room;
 mod routes;
 mod sessions;
 mod state;
@@ -26,6 +27,8 @@ mod state;
 mod tests_delivery;
 #[cfg(test)]
 mod tests_properties;
+#[cfg(test)]
+mod tests_room;
 mod windows;
 
 use serde::Serialize;
@@ -144,6 +147,7 @@ fn check_nodes(history: &[Event], plan: &Plan, found: &mut Vec<Violation>) -> Ve
         found.extend(bandwidth::check(history));
         gaps.extend(coverage::check(history, plan));
     }
+    found.extend(plan.room.iter().flat_map(|_| room::check(history)));
     found.extend(stuck);
     found.extend(linearizability);
     found.extend(retained::check(history));

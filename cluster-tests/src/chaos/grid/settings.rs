@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::chaos::clock;
-use crate::chaos::plan::{Fault, Feature, Plan, SMALL_MEMORY_BYTES, Workload};
+use crate::chaos::plan::{Fault, Feature, Plan, Room, SMALL_MEMORY_BYTES, Workload};
 use crate::harness::links::ACL;
 use crate::harness::{NodeOptions, free_port};
 
@@ -49,6 +49,7 @@ fn config(plan: &Plan, dir: &Path) -> anyhow::Result<String> {
     add(plan.small_homes, "session { home_size = 1, balance_delay = 1s }");
     add(plan.faults().any(|it| matches!(it, Fault::LostDisk { .. })), "cluster.lost_after = 6s");
     add(plan.has(Feature::SmallMemory), &format!("limits.memory_bytes = {SMALL_MEMORY_BYTES}"));
+    add(plan.room.is_some(), &format!("limits.memory_bytes = {}", Room::MEMORY_BYTES));
     add(
         plan.has(Feature::SmallQueues),
         "limits { session_memory_bytes = 512KB, session_stored_bytes = 512KB }",

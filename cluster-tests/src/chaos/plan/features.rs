@@ -141,6 +141,7 @@ impl Plan {
             (self.small_homes, "small-homes"),
             (self.moves, "roaming"),
             (self.streams > 0, "streams"),
+            (self.room.is_some(), "room"),
             (self.remote_nodes > 1, "remote-cluster"),
             (self.steps.is_empty(), "no-faults"),
         ];

@@ -9,6 +9,7 @@ mod features;
 mod link;
 mod menu;
 mod presets;
+mod room;
 mod shrink;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ pub(super) use menu::label;
 pub use menu::{
     BANDWIDTH, Departure, DiskFault, Fault, LinkFault, Lost, RemoteFault, Shape, Target,
 };
+pub use room::{Holder, Room};
 
 /// `--long` runs the seeds from 1 to this number.
 pub const LONG_SEEDS: u64 = 10;
@@ -127,6 +129,10 @@ pub struct Plan {
     /// Number of fast publishers, each with one online and one offline subscriber.
     #[serde(default)]
     pub streams: usize,
+    /// Backlogs that outgrow the nodes' room before the first fault. They bring their own small disks and
+    /// memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub room: Option<Room>,
     /// Prefix of all topics. Empty unless the clusters are external (`--target`).
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub below: String,
@@ -190,6 +196,7 @@ impl Default for Plan {
             strategy: None,
             features: BTreeSet::new(),
             streams: 0,
+            room: None,
             seed: 0,
             mode: Mode::Short,
             nodes: 3,

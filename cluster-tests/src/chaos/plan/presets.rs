@@ -1,6 +1,11 @@
 //! Plans that aim at one area of the product. Each has its own option or command.
 
-use super::{Fault, Feature, LinkFault, LinkKind, Plan, RemoteFault, SLOW_LINE, Target, Workload};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::{
+    Fault, Feature, LinkFault, LinkKind, Plan, RemoteFault, Room, SLOW_LINE, Target, Workload,
+};
 
 impl Plan {
     fn preset(name: String, seed: u64, workload: Workload) -> Self {
@@ -48,6 +53,26 @@ impl Plan {
         let during = Some(Box::new(Fault::LostDisk { target: sender }));
         plan.append(1_000, Fault::ClassBacklog { sender, during, after: fault(2) });
         plan
+    }
+
+    /// Backlogs outgrow the memory and the disk of nodes with default limits. Then the node of the
+    /// persistent sessions stops, and any node after it. The seed picks the sizes, nodes and faults.
+    #[must_use]
+    pub fn room(seed: u64) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut plan = Self::preset(format!("room-{seed}"), seed, Workload::Seq);
+        plan.workloads.extend([Workload::Retained, Workload::Shared]);
+        plan.features.insert(Feature::Defaults);
+        plan.warm_ms = 2_000;
+        let room = Room::draw(&mut random, seed % 2 == 1);
+        for target in [room.sessions_on, random.random_range(0..3)].map(Target::Node) {
+            let fault = match random.random_range(0..3) {
+                0 => Fault::Restart { target },
+                kind => Fault::Kill { target, torn: kind == 1 },
+            };
+            plan.append(random.random_range(500..2_500), fault);
+        }
+        Self { room: Some(room), ..plan }
     }
 
     /// HTTP and Kafka are busy and then down for `outage_ms`, and a node is lost meanwhile. The

@@ -59,7 +59,9 @@ fn chosen_kind_of_link_is_in_every_plan_and_in_its_folder_name() {
 
 #[test]
 fn presets_meet_the_requirements_of_their_faults() {
-    let presets = |seed| [Plan::lost_disk(seed), Plan::classes(seed), Plan::sink_outage(seed, 1)];
+    let presets = |seed| {
+        [Plan::lost_disk(seed), Plan::classes(seed), Plan::sink_outage(seed, 1), Plan::room(seed)]
+    };
     for plan in (0..12).flat_map(presets) {
         let mut normal = plan.clone();
         normal.normalize();

@@ -95,7 +95,8 @@ impl Subscriber {
                 if self.random.random() {
                     let _ = client.disconnect();
                 }
-                gone(arena, &self.connect.client_id, place);
+                let (proc, value) = (&self.connect.client_id, json!({"on_purpose": true}));
+                arena.recorder.add(Kind::Info, proc, Op::Disconnect, "", value, arena.name(place));
                 let away = self.random.random_range(0..1_200);
                 thread::sleep(Duration::from_millis(away));
             } else {
