@@ -34,6 +34,13 @@ fn id(message: &Event) -> (&str, u64) {
     (&message.proc, message.number("s"))
 }
 
+/// Whether `one` entered the queues first: it was acknowledged before `other` was sent, or is before it
+/// in a burst.
+fn precedes(one: &Operation<'_>, other: &Operation<'_>) -> bool {
+    let are_writes = [one, other].iter().all(|it| it.invoke.op == Op::Write);
+    one.end_us() < other.start_us() || are_writes && id(one.invoke) < id(other.invoke)
+}
+
 fn violation(symptom: Symptom, at_us: u64, text: String) -> Violation {
     Violation::new(Promise::Room, at_us, text).symptom(symptom)
 }
@@ -58,9 +65,9 @@ impl<'a> Queue<'a> {
             it.invoke.op == Op::Write && id(it.invoke).1 == fetched.number("s")
         };
         let (last, filter) = (sent.iter().find(is_last)?, holder.filter());
-        let due = sent.iter().filter(|it| {
-            matches(&filter, &it.invoke.key) && (it.end_us() <= last.start_us() || is_last(it))
-        });
+        let due = sent
+            .iter()
+            .filter(|it| matches(&filter, &it.invoke.key) && (precedes(it, last) || is_last(it)));
         let arrived: HashSet<_> = own(Op::Kept)
             .filter_map(|it| Some((it.value["p"].as_str()?, it.number("s"))))
             .collect();
@@ -128,7 +135,7 @@ fn of_stored(queue: &Queue<'_>, all: &[Queue<'_>]) -> Vec<Violation> {
         let (other, size) = (larger.holder.name(), larger.kept_bytes());
         report(Symptom::NotLargest, format!("and kept {kept} bytes, but {other} kept {size}"));
     }
-    if let Some(older) = queue.kept.iter().find(|it| it.end_us() < newest.start_us()) {
+    if let Some(older) = queue.kept.iter().find(|it| precedes(it, newest)) {
         let (lost, older) = (id(newest.invoke), id(older.invoke));
         report(Symptom::Gap, format!("such as {lost:?}, but kept the older {older:?}"));
     }
@@ -139,7 +146,7 @@ fn of_stored(queue: &Queue<'_>, all: &[Queue<'_>]) -> Vec<Violation> {
 fn of_clean(queue: &Queue<'_>, all: &[Queue<'_>]) -> Vec<Violation> {
     let (name, mut found) = (queue.holder.name(), Vec::new());
     if let Some(first) = queue.missing.first()
-        && (queue.closed.is_none() || queue.kept.iter().any(|it| it.start_us() > first.start_us()))
+        && (queue.closed.is_none() || queue.kept.iter().any(|it| precedes(first, it)))
     {
         let text = format!("{name} stayed connected, but never got {:?}", id(first.invoke));
         found.push(violation(Symptom::SilentGap, first.start_us(), text));

@@ -30,6 +30,12 @@ const LOOKED: Duration = Duration::from_millis(1_500);
 /// With a Receive Maximum of one, messages wait in the queue and not in a socket.
 const ONE_IN_FLIGHT: Property = Property::Two(0x21, 1);
 
+/// Splits `count` messages into those that are in flight together.
+fn bursts(count: u64) -> impl Iterator<Item = u64> {
+    const BURST: u64 = 8;
+    (0..count.div_ceil(BURST)).map(move |done| BURST.min(count - done * BURST))
+}
+
 fn place(arena: &Arena, index: u8) -> usize {
     let places = arena.grid.in_cluster("a");
     places[usize::from(index) % places.len()]
@@ -65,7 +71,7 @@ pub(crate) fn outgrow_room(
         let faults = scope.spawn(faults);
         while !faults.is_finished() {
             // The checker judges a failure.
-            let _ = backlogs.write(Holder::Forgotten);
+            let _ = backlogs.write(Holder::Forgotten, 1);
             thread::sleep(PACE);
         }
     });
@@ -97,13 +103,13 @@ struct Stalling {
 }
 
 impl Backlogs<'_> {
-    fn write(&mut self, holder: Holder) -> anyhow::Result<u64> {
-        self.writer.write(&holder.topic(), Room::MESSAGE_BYTES as usize, json!({}))
+    fn write(&mut self, holder: Holder, count: u64) -> anyhow::Result<u64> {
+        self.writer.write_burst(&holder.topic(), Room::MESSAGE_BYTES as usize, count)
     }
 
     /// Publishes until `count` messages are acknowledged, and returns the number of the last.
     fn fill(&mut self, holder: Holder, count: u64) -> anyhow::Result<u64> {
-        (0..count).try_fold(0, |_, _| within(PATIENCE, || self.write(holder)))
+        bursts(count).try_fold(0, |_, burst| within(PATIENCE, || self.write(holder, burst)))
     }
 
     /// Fills the queues of the clean subscribers, which then read what they still can.
@@ -115,8 +121,8 @@ impl Backlogs<'_> {
             let (mut client, _) = Client::connect(port, &connect.property(ONE_IN_FLIGHT))?;
             client.subscribe(&holder.filter(), 1)?;
             all.push(Stalling { holder, client: Some(client), in_flight: Vec::new(), last: 0 });
-            for written in (0..count).step_by(8) {
-                let last = self.fill(holder, (count - written).min(8))?;
+            for burst in bursts(count) {
+                let last = self.fill(holder, burst)?;
                 for one in &mut all {
                     one.last = if one.holder == holder { last } else { one.last };
                     while self.receive(one, Duration::from_millis(1)).is_some() {}

@@ -13,7 +13,7 @@ use crate::client::{Client, Connect, Packet};
 
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Publishes one QoS 1 message at a time, and records each as a `Write`.
+/// Publishes QoS 1 messages, and records each as a `Write`.
 pub(crate) struct Writer<'a> {
     arena: &'a Arena,
     name: String,
@@ -66,6 +66,37 @@ impl<'a> Writer<'a> {
         note(if code < 0x80 { Kind::Ok } else { Kind::Fail }, json!({"s": number, "code": code}));
         self.client = Some(client);
         Ok((number, code))
+    }
+
+    /// Publishes `count` messages before it waits for their acknowledgements, and returns the number of
+    /// the last. A refusal is an error.
+    pub(crate) fn write_burst(
+        &mut self,
+        topic: &str,
+        padding: usize,
+        count: u64,
+    ) -> anyhow::Result<u64> {
+        self.connect()?;
+        let mut client = self.client.take().context("it has connected")?;
+        let (node, mut open) = (self.arena.name(self.place), Vec::new());
+        let note =
+            |kind, value| self.arena.recorder.add(kind, &self.name, Op::Write, topic, value, node);
+        for _ in 0..count {
+            self.number += 1;
+            note(Kind::Invoke, json!({"s": self.number}));
+            let payload = payload::encode(&self.name, self.number, padding);
+            open.push((self.number, client.send_publish(topic, &payload, 1, false, &[])?));
+        }
+        for (number, id) in open {
+            let code = client.ack_code(4, id)?;
+            note(
+                if code < 0x80 { Kind::Ok } else { Kind::Fail },
+                json!({"s": number, "code": code}),
+            );
+            ensure!(code < 0x80, "a publish is refused with {code:#x}");
+        }
+        self.client = Some(client);
+        Ok(self.number)
     }
 
     /// Like [`Writer::try_write`], but a refusal is an error.
