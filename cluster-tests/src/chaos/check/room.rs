@@ -16,8 +16,8 @@ const QUOTA_EXCEEDED: u64 = 0x97;
 const THRESHOLD_BYTES: u64 = Room::MEMORY_BYTES / 4 * 3;
 /// A loss is counted within a second, and counters are sampled each second.
 const COUNTED_US: u64 = 3_000_000;
-/// A client notices within this time that its home has moved.
-const NOTICED_US: u64 = 3_000_000;
+/// A moving home closes its connections before the move is committed, and clients may notice after it.
+const MOVE_US: u64 = 3_000_000;
 
 /// Sizes are compared with this tolerance, because a node also counts headers and other sessions, and
 /// holds the largest backlog just before the end.
@@ -255,8 +255,9 @@ fn bystanders(history: &[Event]) -> Vec<Violation> {
     let (faults, moves) = (windows(history), Overview::of(history).moves);
     let has_cause = |at_us: u64| {
         // A home can return to its node later than other consequences of a fault.
-        let is_moving =
-            moves.iter().any(|(_, from, until)| (*from..until + NOTICED_US).contains(&at_us));
+        let is_moving = moves
+            .iter()
+            .any(|(_, from, until)| *from <= at_us + MOVE_US && at_us <= until + MOVE_US);
         faults.iter().any(|it| it.affects(at_us, at_us) || is_moving && it.from_us < at_us)
     };
     let mut named = BTreeSet::new();

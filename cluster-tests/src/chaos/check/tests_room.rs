@@ -180,6 +180,21 @@ fn refused_or_disconnected_bystander_is_reported_unless_a_fault_explains_it() {
 }
 
 #[test]
+fn home_that_returns_after_a_fault_explains_a_disconnect_just_before_its_move() {
+    let disconnected = |at| {
+        symptoms(|run| {
+            run.more.extend(kill(1_000));
+            for (at, count) in [(29_800, 1), (30_000, 2)] {
+                let value = json!({"applied": count, "home_moves": count});
+                run.more.push(event(at, Kind::State, "observer", Op::Raft, "", value));
+            }
+            run.more.push(event(at, Kind::Info, "seq-p1", Op::Disconnect, "", Value::Null));
+        })
+    };
+    assert_eq!((disconnected(29_500), disconnected(20_000)), (vec![], vec![Disconnected]));
+}
+
+#[test]
 fn node_that_passes_its_room_or_its_memory_is_reported() {
     assert_eq!(symptoms(|run| run.keeps(Forgotten, 1_001..3_001)), [DataFolder]);
     assert_eq!(
