@@ -7,10 +7,12 @@ pub(crate) mod rule_sets;
 mod versions;
 
 use std::io::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use spanmq_api::FirstAdmin;
+use spanmq_auth::Access;
 use spanmq_config::{Config, LinksSource};
 use spanmq_raft::{ProposeError, RaftNode};
 use spanmq_state::command::{ClusterCommand, LinkCommand, LinkReply};
@@ -39,6 +41,22 @@ pub(crate) async fn first_administrator(port: &ApiPort, config: &Config) -> anyh
         )?;
     }
     Ok(())
+}
+
+/// Stores what decides about the first clients, and loads the bans. Call it before the listeners open.
+///
+/// # Errors
+/// The cluster rejects the configured data, or a file cannot be used.
+pub(crate) async fn restrictions(
+    raft: &RaftNode,
+    access: &Arc<Access>,
+    config: &Config,
+) -> anyhow::Result<()> {
+    access.record_logins(raft).await;
+    retrying(|| rule_sets::seed(raft, config)).await?;
+    retrying(|| bans::seed(raft, config)).await?;
+    let (access, raft) = (access.clone(), raft.clone());
+    Ok(spanmq_host::spawn_blocking(move || access.update_bans(&raft, None)).await?)
 }
 
 /// Delay before seeding is retried after a transient Raft error.
@@ -71,13 +89,12 @@ pub(crate) async fn retrying<F: Future<Output = anyhow::Result<()>>>(
     }
 }
 
-/// Syncs the API keys with their bootstrap files, and stores the configured bans. With
-/// `cluster.links_source = file`, also replaces the links.
+/// Syncs the API keys with their bootstrap files. With `cluster.links_source = file`, also replaces the
+/// links.
 async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     #[cfg(feature = "testing")]
     fail::fail_point!("node::seed", |_| Err(ProposeError::Unknown.into()));
     seed_keys(raft, config).await?;
-    bans::seed(raft, config).await?;
     if config.cluster.links_source == LinksSource::File {
         let accepted = invitation::acceptance(raft)?;
         let mut commands =

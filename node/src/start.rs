@@ -20,7 +20,7 @@ use crate::log::Log;
 use crate::messaging::Messaging;
 use crate::reload::{Reload, ReloadTargets};
 use crate::running_settings::RunningSettings;
-use crate::seed::{first_administrator, put_limits, retrying, rule_sets, seed};
+use crate::seed::{first_administrator, put_limits, restrictions, retrying, seed};
 use crate::services::{STOP_LIMIT, Services, Sources};
 use crate::settings::https;
 use crate::validate::Checked;
@@ -176,12 +176,7 @@ impl Node {
         let messaging = Messaging::new(raft.clone(), runtime.clone());
         let https = https::certificate(&config)?;
         let (api, sockets) = bootstrap::until_member(&raft, &config, https.clone()).await?;
-        unless_expelled(&raft, async {
-            access.record_logins(&raft).await;
-            Ok(())
-        })
-        .await?;
-        unless_expelled(&raft, retrying(|| rule_sets::seed(&raft, &config))).await?;
+        unless_expelled(&raft, restrictions(&raft, &access, &config)).await?;
         // Edits apply before the links start, so that no message of a withdrawn topic is taken.
         let file_links = FileLinks::new(&config, reload.inputs.file.as_deref());
         unless_expelled(&raft, retrying(|| file_links.apply(&raft))).await?;
