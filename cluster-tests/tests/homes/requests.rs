@@ -113,6 +113,8 @@ fn will_is_published_if_a_session_ends_before_its_client_returns_from_a_failover
     reader.subscribe("will", 1)?;
     let connect = Connect::new("device").persistent().will("will", b"gone", 1, false);
     let _device = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
+    // This request waits until the other node has caught up, and so knows the session.
+    cluster.nodes[1].rest().get("/cluster/links")?.expect(200)?;
     cluster.nodes[0].kill();
     assert_eq!(final_status(&cluster.nodes[1], "DELETE", "/clients/device", &Value::Null)?, 204);
     assert_eq!(eventually(WAIT_TIMEOUT, || reader.payload())?, b"gone");

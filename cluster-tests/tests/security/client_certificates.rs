@@ -225,7 +225,8 @@ fn other_subject_with_the_same_common_name_cannot_take_a_session_a6() -> anyhow:
 #[test]
 fn username_that_differs_from_the_certificate_is_refused() -> anyhow::Result<()> {
     let (authority, dir) = (Authority::new()?, tempfile::tempdir()?);
-    let cluster = authority.node(dir.path(), "disabled", "admin")?;
+    let cluster =
+        authority.node(dir.path(), "disabled, mqtt.peer_cert_as_login = true", "admin")?;
     let address = cluster.nodes[0].addresses().mqtt["ssl:certified"];
     let as_user = |name: Option<&str>| -> anyhow::Result<u8> {
         let mut stream = authority.dial(address, "sensor-7")?;

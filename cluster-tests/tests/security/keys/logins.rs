@@ -42,6 +42,7 @@ pub(super) fn cases(server: &Server) -> Result<Vec<Case>> {
     let mut section = Section { all: &mut all, prefix: "authentication[].", template };
     passwords(&mut section, server)?;
     tokens(&mut section);
+    others(&mut Section { all: &mut all, prefix: "", template: "HERE".into() });
     let rules = format!("path = {}", server.file("acl.conf", "{allow, all, all, [\"t\"]}.")?);
     let sets =
         json!({ "all": { "rules": [{ "permission": "allow", "action": "all", "topic": "t" }] } });
@@ -54,8 +55,8 @@ pub(super) fn cases(server: &Server) -> Result<Vec<Case>> {
         may_publish,
     );
     section.add((&rules, "enable = false"), false, may_publish);
+    // This comes last, because the sets stay in the cluster.
     section.add(("type = built_in_database", &sets), true, may_publish);
-    others(&mut Section { all: &mut all, prefix: "", template: "HERE".into() });
     Ok(all)
 }
 
