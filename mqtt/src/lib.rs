@@ -43,7 +43,6 @@ pub use clock::{KeptClock, ahead_of_wall_ms, expiry_clock_ms, unix_ms};
 #[cfg(any(test, feature = "fuzz"))]
 pub use codec::fuzz;
 pub use config::{CertificateFiles, ClientEvents};
-pub use lifetimes::LostQueue;
 pub use net::certificate::ServerCertificate;
 #[cfg(any(test, feature = "fuzz"))]
 pub use net::fuzz::{proxy_header, ws_frames};

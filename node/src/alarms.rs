@@ -168,11 +168,6 @@ const LIMITS: &[Limit] = &[
         trigger: Trigger::Queues(Sources::full_sessions),
     },
     Limit {
-        kind: AlarmKind::SessionQueueLost,
-        message: "sessions have ended before their clients returned, and their queued messages are lost",
-        trigger: Trigger::Problems(|of| sessions::lost_queues(&of.broker)),
-    },
-    Limit {
         kind: AlarmKind::SessionsLeftBehind,
         message: "clients leave sessions that nobody resumes: give them a fixed ID or a clean session",
         trigger: Trigger::Problems(|of| sessions::left_behind(&of.broker)),

@@ -41,6 +41,7 @@ const SHOWN_MAX: usize = 10;
 pub enum LossReason {
     QueueFull,
     TooOld,
+    SessionEnded,
     TooLarge,
     Damaged,
     Disconnected,
@@ -60,6 +61,9 @@ impl LossReason {
         match self {
             Self::QueueFull => "the queue has reached its limit or the end of the node's room",
             Self::TooOld => "they have reached the maximum age",
+            Self::SessionEnded => {
+                "the session has expired, or was ended for room or while its node was down"
+            }
             Self::TooLarge => "they exceed the client's maximum packet size",
             Self::Damaged => "they could not be stored or read back",
             Self::Disconnected => "the connection has ended, and the session with it",

@@ -136,7 +136,8 @@ impl DropReason {
             Self::Expired => LossReason::TooOld,
             Self::TooLarge => LossReason::TooLarge,
             Self::Lost => LossReason::Damaged,
-            Self::Offline | Self::Moved | Self::SessionEnded => LossReason::Discarded,
+            Self::SessionEnded => LossReason::SessionEnded,
+            Self::Offline | Self::Moved => LossReason::Discarded,
         }
     }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use spanmq_session::absent::{Pattern, Patterns, Relief, SessionFacts, Shortage, Survey};
 
 use super::BrokerHandle;
-use crate::lifetimes::LostQueue;
 use crate::worker::handlers::absence;
 use crate::worker::mail::SlotKey;
 use crate::worker::{Worker, ask};
@@ -58,12 +57,6 @@ impl BrokerHandle {
     #[must_use]
     pub fn sessions_left_behind(&self) -> Vec<Pattern> {
         self.shared().left_behind.lock().clone()
-    }
-
-    /// The largest queues that have recently ended with their sessions.
-    #[must_use]
-    pub fn lost_queues(&self) -> Vec<LostQueue> {
-        self.shared().lost_queues.lock().recent(spanmq_clock::Instant::now())
     }
 
     /// Calls `each` for all sessions. The workers serve their clients between two pages of them.

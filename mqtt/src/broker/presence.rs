@@ -14,6 +14,7 @@ use crate::worker::Worker;
 use crate::worker::directory::sync_presence;
 use crate::worker::handlers::{directory, suspension};
 use crate::worker::home::Home;
+use crate::worker::mail::SlotKey;
 use crate::worker::partition::Countdown;
 use crate::worker::slot::Slot;
 use crate::worker::throttle::read_rest;
@@ -94,7 +95,14 @@ impl HomeHandle {
     pub async fn forget_session(&self, client_id: Arc<str>, epoch: Epoch) {
         let home = self.home();
         let _claim = home.clients.claim(client_id.clone()).await;
-        forget(home, client_id, epoch).await;
+        forget(home, client_id, epoch, Worker::forget_older).await;
+    }
+
+    /// Like [`Self::forget_session`], if the claim `epoch` was made while nobody served this home.
+    pub async fn forget_replaced(&self, client_id: Arc<str>, epoch: Epoch) {
+        let home = self.home();
+        let _claim = home.clients.claim(client_id.clone()).await;
+        forget(home, client_id, epoch, Worker::forget_replaced).await;
     }
 
     /// Removes the local copy of a session that ended under `epoch`. The session is kept if the
@@ -104,7 +112,7 @@ impl HomeHandle {
         let home = self.home();
         let _claim = home.clients.claim(client_id.clone()).await;
         if !is_connected(home, &client_id, UNCLAIMED).await {
-            forget(home, client_id, epoch.saturating_add(1)).await;
+            forget(home, client_id, epoch.saturating_add(1), Worker::forget_ended).await;
         }
     }
 
@@ -180,9 +188,9 @@ impl HomeHandle {
 }
 
 /// Ends a session if it is older than `epoch`. The caller must hold the lock on the client ID.
-async fn forget(home: &Home, client_id: Arc<str>, epoch: Epoch) {
+async fn forget(home: &Home, client_id: Arc<str>, epoch: Epoch, end: fn(&mut Worker, SlotKey, Epoch)) {
     read_rest(home, &client_id, epoch).await;
-    home.ask_session(&client_id, move |worker, key| worker.forget_older(key, epoch)).await;
+    home.ask_session(&client_id, move |worker, key| end(worker, key, epoch)).await;
 }
 
 async fn is_connected(home: &Home, client_id: &Arc<str>, epoch: Epoch) -> bool {

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use spanmq_clock::Instant;
 use spanmq_segment::SegmentReader;
 use spanmq_session::codec::encode_export;
-use spanmq_session::{InboxEntry, JournalOp, Message, SessionExport};
+use spanmq_session::{InboxEntry, JournalOp, Message, SessionExpiry, SessionExport};
 
 use super::error::StoreError;
 use super::rebuild::load_body;
 use super::recovery::{Recovery, SharedIndex};
 use super::reduce::reduce;
+use crate::clock::expiry_clock_ms;
 
 /// Maximum messages and bytes in one batch, chosen to fit into a frame.
 const BATCH_MESSAGES: usize = 1_000;
@@ -53,6 +54,16 @@ impl OldQueues {
         entries
             .filter(|entry| self.found.index.bodies.sequence_of(entry.message).is_some())
             .collect()
+    }
+
+    /// Whether the session that is stored under `name` can have expired by now.
+    #[must_use]
+    pub fn can_have_expired(&self, name: &str) -> bool {
+        let ops = self.found.sessions.get(name).map(|it| it.ops.clone()).unwrap_or_default();
+        reduce(ops, Default::default()).into_ops().any(|op| {
+            matches!(op, JournalOp::Meta(meta) if meta.expiry != SessionExpiry::Never
+                && meta.time_left(expiry_clock_ms()).is_none_or(|left| left.is_zero()))
+        })
     }
 
     /// Encodes the first of `entries` for `BrokerHandle::take_old_queue`, as possible duplicates.

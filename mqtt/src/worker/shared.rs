@@ -19,7 +19,6 @@ use super::sys_topics::SysTopics;
 use crate::admission::{Admission, HomeWaits};
 use crate::config::{BrokerConfig, Durability};
 use crate::control_characters::Senders;
-use crate::lifetimes::LostQueues;
 use crate::log_limit::LogLimit;
 use crate::losses::Losses;
 use crate::mailbox::Mailbox;
@@ -62,9 +61,6 @@ pub(crate) struct Shared {
     pub(crate) losses: Losses,
     pub(crate) full: FullQueuesByWorker,
     pub(crate) control_characters: Mutex<Senders>,
-    pub(crate) lost_queues: Mutex<LostQueues>,
-    /// Lines about lost messages have their own limit, so that those about clients cannot hide them.
-    pub(crate) loss_log_limit: LogLimit,
     pub(crate) left_behind: Mutex<Vec<spanmq_session::absent::Pattern>>,
     pub(crate) passes: Arc<Passes>,
     pub(crate) started: Instant,
@@ -108,8 +104,6 @@ impl Shared {
             losses: Losses::new(workers),
             full: FullQueuesByWorker::default(),
             control_characters: Mutex::default(),
-            lost_queues: Mutex::default(),
-            loss_log_limit: LogLimit::default(),
             left_behind: Mutex::default(),
             passes: Arc::default(),
             started: Instant::now(),

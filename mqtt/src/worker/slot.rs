@@ -83,6 +83,9 @@ pub(crate) struct Slot {
     pub(crate) residence: Residence,
     /// Whether the session was restored from the journal of an earlier run.
     pub(crate) recovered: bool,
+    /// Whether its client was connected when that run ended. Its expiry interval has then begun earlier
+    /// than `ends_at` says, at a time that only the leader knows.
+    pub(crate) was_cut_off: bool,
     /// Whether the client ID had a session, resumed or not, when its last connection began.
     pub(crate) has_returned: bool,
     /// The IDs of the messages that the session already had when it moved here, used to skip
@@ -151,6 +154,7 @@ impl Slot {
             dropped: 0,
             residence: Residence::Resident,
             recovered: false,
+            was_cut_off: false,
             has_returned: false,
             seen: None,
             memory: SlotMemory::default(),

@@ -4,22 +4,26 @@
 //! The directory lists the sessions whose queues are still due, so a restart repeats few of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::ensure;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use spanmq_host::blocking;
 use spanmq_mqtt::{HomeJournal, OldQueues};
+use spanmq_queue::loss::LossReason;
 use spanmq_state::NodeId;
 use spanmq_state::command::ClusterCommand;
 
 use super::Homes;
 use super::copy::JournalCopy;
 use crate::sessions::migration;
-use crate::sessions::old_queues::{RETRY, deliver, record};
+use crate::sessions::old_queues::{RETRY, deliver, record, report_loss};
 
 const FOLDER: &str = "old-queues";
+/// An empty file in a journal whose lost queues were reported. After that, a queue that is not due may have
+/// been delivered.
+const REPORTED: &str = "reported";
 /// How many sessions get their queues before the directory records that.
 const SESSIONS_AT_ONCE: usize = 64;
 /// Number of sessions whose batches wait for their homes at the same time.
@@ -91,12 +95,34 @@ impl Homes {
         for queues in journals {
             if self.raft.state().sessions().get(client_id).is_some_and(is_owed) {
                 deliver((&self.raft, &self.broker), queues, client_id, client_id).await?;
+            } else {
+                let messages = queues.entries(client_id).len();
+                report_loss(&self.broker, client_id, LossReason::SessionEnded, messages);
             }
         }
         Ok(())
     }
 
-    async fn deliver_home(&self, home: NodeId) -> anyhow::Result<()> {
+    /// Reports the queues in the journal in `dir` whose sessions have ended while it was unreachable.
+    /// Blocks.
+    fn report_ended(&self, (dir, queues): (&Path, &OldQueues), owed: &BTreeSet<&str>) {
+        if dir.join(REPORTED).exists() {
+            return;
+        }
+        for name in queues.names().iter().filter(|it| !owed.contains(&***it)) {
+            // Only a clean start can have replaced a session that had time left.
+            let is_replaced = self.raft.state().sessions().get(name).is_some();
+            let reason = match is_replaced && !queues.can_have_expired(name) {
+                true => LossReason::Discarded,
+                false => LossReason::SessionEnded,
+            };
+            report_loss(&self.broker, name, reason, queues.entries(name).len());
+        }
+        // Ignore a failure, as on a full disk: a restart then reports too much, but the queues get through.
+        let _ = std::fs::File::create(dir.join(REPORTED));
+    }
+
+    async fn deliver_home(self: &Arc<Self>, home: NodeId) -> anyhow::Result<()> {
         self.raft.read_barrier().await?;
         let (state, me) = (self.raft.state().clone(), self.raft.id());
         // List the folders only now: each queue that is due is then in one of them.
@@ -105,13 +131,21 @@ impl Homes {
             "another copy is being set aside"
         );
         let folders = self.old_journals().remove(&home).unwrap_or_default();
-        let opened = folders.clone();
+        let (homes, opened) = (self.clone(), folders.clone());
+        // The journal of an earlier release has queues under other names, which are delivered below.
+        let is_upgraded = home == me && self.launcher.upgrading.is_set();
         let (owed, journals) = blocking(move || {
+            let owed = state.sessions().owed_by(me, home);
+            let names = owed.iter().map(|(client_id, _)| &**client_id).collect();
             let read = |dir: &PathBuf| {
-                anyhow::Ok(Arc::new(OldQueues::read(HomeJournal::open_files(dir)?.reader())?))
+                let queues = OldQueues::read(HomeJournal::open_files(dir)?.reader())?;
+                if !is_upgraded {
+                    homes.report_ended((dir, &queues), &names);
+                }
+                anyhow::Ok(Arc::new(queues))
             };
             let journals: anyhow::Result<Vec<_>> = opened.iter().map(read).collect();
-            (state.sessions().owed_by(me, home), journals)
+            (owed, journals)
         })
         .await;
         let journals = journals?;
@@ -122,7 +156,7 @@ impl Homes {
             stream::iter(each).buffer_unordered(DELIVERIES_AT_ONCE).try_collect::<()>().await?;
             record(&self.raft, &some.concat()).await?;
         }
-        if home == me && self.launcher.upgrading.is_set() {
+        if is_upgraded {
             for queues in &journals {
                 migration::finish_set_aside((&self.raft, &self.broker), queues).await?;
             }

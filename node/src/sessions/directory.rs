@@ -226,7 +226,12 @@ impl DirectoryFollower {
             // Skip sessions that are not in the directory. They are non-persistent or have ended,
             // and `reconcile_recovered` handles them.
             if let Some(owner) = owner.filter(|it| it.node != self.home) {
-                self.handle.forget_session(client_id, owner.epoch).await;
+                match origin {
+                    Some(Origin::Journal) => {
+                        self.handle.forget_replaced(client_id, owner.epoch).await;
+                    }
+                    _ => self.handle.forget_session(client_id, owner.epoch).await,
+                }
             } else if let Some((owner, departure)) = owner.zip(departure) {
                 let handle = self.handle.clone();
                 self.spawn(async move { handle.depart(client_id, owner.epoch, departure).await });
@@ -274,7 +279,7 @@ impl DirectoryFollower {
             tracing::info!(count = ended.len(), "sessions have ended while this node was down");
         }
         for (client_id, epoch) in ended {
-            self.handle.forget_session(client_id, epoch.saturating_add(1)).await;
+            self.handle.session_ended(client_id, epoch).await;
         }
         self.handle.repair_recovered_subscriptions().await;
     }

@@ -6,6 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use spanmq_mqtt::{BrokerHandle, OldQueues};
+use spanmq_queue::HolderKind;
+use spanmq_queue::loss::{LossCounts, LossReason};
 use spanmq_raft::RaftNode;
 use spanmq_state::command::SessionCommand;
 use spanmq_state::{Command, Epoch, portions};
@@ -52,11 +54,18 @@ pub(crate) async fn deliver(
         let (batch, left) = read.await?;
         let (count, batch) = batch.context("a queued message cannot be read")?;
         let batch = Bytes::from(batch);
-        while let Err(error) =
-            send(raft, broker, (client_id, owner.as_deref()), batch.clone()).await
-        {
-            tracing::debug!(%client_id, "an old queue waits for its session: {error:#}");
+        let is_delivered = loop {
+            match send(raft, broker, (client_id, owner.as_deref()), batch.clone()).await {
+                Ok(is_delivered) => break is_delivered,
+                Err(error) => {
+                    tracing::debug!(%client_id, "an old queue waits for its session: {error:#}");
+                }
+            }
             tokio::time::sleep(RETRY).await;
+        };
+        if !is_delivered {
+            report_loss(broker, client_id, LossReason::SessionEnded, left.len());
+            break;
         }
         broker.metrics().messages_followed.add(count as u64);
         entries = left;
@@ -65,12 +74,24 @@ pub(crate) async fn deliver(
     Ok(())
 }
 
+/// Reports an old queue whose session no longer exists.
+pub(crate) fn report_loss(
+    broker: &BrokerHandle,
+    client_id: &Arc<str>,
+    reason: LossReason,
+    messages: usize,
+) {
+    let holder = HolderKind::Session.named(client_id.clone());
+    broker.report_loss(holder, &LossCounts::of(reason, messages as u64));
+}
+
+/// Returns false if the session has ended.
 async fn send(
     raft: &RaftNode,
     broker: &BrokerHandle,
     (client_id, owner): (&str, Option<&str>),
     batch: Bytes,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<bool> {
     let primary = {
         let state = raft.state();
         let session = state.sessions().get(client_id);
@@ -78,14 +99,14 @@ async fn send(
         session.map(|it| state.cluster().primary_of(it.owner.node))
     };
     let is_taken = match primary {
-        None => true,
+        None => return Ok(false),
         Some(node) if node == raft.id() => broker.take_old_queue(&batch).await,
         Some(node) => {
             *raft.peers().transfer(node, QueryKind::OldQueue, batch, ANSWER_LIMIT).await? == [1]
         }
     };
     ensure!(is_taken, "its home did not store the messages");
-    Ok(())
+    Ok(true)
 }
 
 /// Records in the directory that these queues were delivered, so that they are not delivered again.

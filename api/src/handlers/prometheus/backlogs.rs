@@ -5,7 +5,6 @@ use std::time::Duration;
 use spanmq_queue::HolderKind;
 use spanmq_queue::backlog::End;
 use spanmq_queue::loss::LossReason;
-use spanmq_session::DropReason;
 
 use super::text::{Kind, Text};
 use crate::ports::Node;
@@ -42,10 +41,8 @@ pub(super) fn write(text: &mut Text, node: &dyn Node) {
         let help = "Estimated time until such a backlog reaches its end; +Inf if it will not.";
         gauge("backlog_top_end_seconds", help, seconds(backlog.end));
     }
-    // Sessions that expire have their own log line and alarm.
-    let ended = node.broker().metrics().dropped[DropReason::SessionEnded as usize].get();
-    let lost = LossReason::ALL.iter().map(|it| (<&str>::from(*it), view.lost.get(*it)));
-    for (reason, lost) in lost.chain([(DropReason::SessionEnded.label(), ended)]) {
+    for reason in LossReason::ALL {
+        let (reason, lost) = (<&str>::from(*reason), view.lost.get(*reason));
         let help = "QoS 1 and 2 messages that a session, shared group, spool or link has given up \
                     after their publisher was acknowledged.";
         text.add(Kind::Counter, "messages_lost_total", help, &[("reason", reason)], lost as f64);

@@ -15,7 +15,7 @@ use crate::worker::handlers::{absence, trace};
 use crate::worker::mail::{HomeKey, SlotKey};
 use crate::worker::outbox::CommandWaiter;
 use crate::worker::partition::Transfer;
-use crate::worker::slot::{Detached, Subscriptions};
+use crate::worker::slot::{Detached, Slot, Subscriptions};
 use crate::worker::ticket::HOME_LEFT;
 use crate::worker::{Close, CloseReason, Step, Worker, proposals};
 
@@ -129,6 +129,29 @@ impl Worker {
         // instead, without waiting for this one. The directory keeps the will until then.
         slot.will.take_if(|_| !has_lease);
         self.give_up(key, false);
+    }
+
+    /// Like [`Self::forget_older`], for a session that the cluster has ended without this home. The
+    /// directory does not say why, so it counts as expired, and the loss of its queue raises the alarm.
+    pub(crate) fn forget_ended(&mut self, key: SlotKey, epoch: Epoch) {
+        // The end of a later session only shows that this one was replaced.
+        self.expire_if(key, |it| it.session.meta().epoch.saturating_add(1) == epoch);
+        self.forget_older(key, epoch);
+    }
+
+    /// Like [`Self::forget_older`], for a session whose client ID got another one while the home was down.
+    /// That was a clean start, unless the session can have expired first.
+    pub(crate) fn forget_replaced(&mut self, key: SlotKey, epoch: Epoch) {
+        self.expire_if(key, |it| {
+            it.was_cut_off && it.ends_at.is_some() && it.session.meta().epoch < epoch
+        });
+        self.forget_older(key, epoch);
+    }
+
+    fn expire_if(&mut self, key: SlotKey, is_due: impl FnOnce(&Slot) -> bool) {
+        if let Some(slot) = self.homes.slot_mut(key).filter(|it| it.conn.is_none() && is_due(it)) {
+            slot.ends_at = Some(self.cx.now);
+        }
     }
 
     /// Closes the connection `epoch` without its will, because its client has connected to another

@@ -1,15 +1,13 @@
-//! Describes the session of an absent client, shortens its queue, and reports its end (decision 92).
+//! Describes the session of an absent client, and shortens its queue (decision 92).
 
 use std::time::Duration;
 
-use spanmq_clock::Instant;
 use spanmq_session::absent::SessionFacts;
-use spanmq_session::{DropReason, Overflow, QueuePart};
-use spanmq_trace::Cause;
+use spanmq_session::Overflow;
 
 use super::{drops, memory};
 use crate::clock::{expiry_clock_ms_at, since_start_ms};
-use crate::lifetimes::{LostQueue, is_site};
+use crate::lifetimes::is_site;
 use crate::worker::context::{SlotCx, WorkerCx};
 use crate::worker::slot::Slot;
 
@@ -59,51 +57,4 @@ pub(crate) fn halve_queue(cx: &mut SlotCx<'_>) {
     drops::count(cx, &dropped);
     cx.journal();
     memory::charge_offline(cx);
-    let messages = dropped.get(DropReason::Evicted);
-    if messages > 0
-        && let Some(suppressed) = cx.worker.shared.loss_log_limit.allow()
-    {
-        tracing::warn!(
-            client_id = ?cx.slot.client.client_id, messages, suppressed,
-            "the node is short of room, so a client that has long been absent lost its oldest messages"
-        );
-    }
-}
-
-/// Reports a session that has expired or is ended for room. Call it before any session is removed,
-/// and after shared groups have taken their messages back.
-pub(crate) fn report_end(cx: &SlotCx<'_>, cause: Option<Cause>) {
-    let (slot, shared) = (&*cx.slot, &cx.worker.shared);
-    if slot.conn.is_some() || !slot.session.is_persistent() {
-        return;
-    }
-    let (now, was_early) = (Instant::now(), cause == Some(Cause::NoRoomForSession));
-    // The cause does not tell, because the leader or the returning client may notice an expiry first.
-    if !was_early && slot.ends_at.is_none_or(|at| at > now) {
-        return;
-    }
-    let metrics = &shared.metrics;
-    if was_early { &metrics.sessions_ended_early } else { &metrics.sessions_expired }.inc();
-    // Nobody was promised the QoS 0 messages, so they are no loss.
-    let qos0 = slot.session.qos0_for_it_alone();
-    metrics.dropped[DropReason::Offline as usize].add(qos0 as u64);
-    let messages = slot.session.queued_for_it_alone().count() - qos0
-        + slot.session.waiting_count(QueuePart::InFlight);
-    if messages == 0 {
-        return;
-    }
-    metrics.dropped[DropReason::SessionEnded as usize].add(messages as u64);
-    let client_id = slot.client.client_id.clone();
-    if let Some(suppressed) = shared.loss_log_limit.allow() {
-        let what = if was_early { "was ended for room" } else { "has expired" };
-        let away_s = away(slot, cx.worker).unwrap_or_default().as_secs();
-        tracing::warn!(
-            ?client_id,
-            messages,
-            away_s,
-            suppressed,
-            "a session {what}, and its queued messages are lost"
-        );
-    }
-    shared.lost_queues.lock().note(now, LostQueue { client_id, messages, was_early });
 }

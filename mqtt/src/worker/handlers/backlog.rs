@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use spanmq_clock::Instant;
 use spanmq_queue::HolderKind;
 use spanmq_queue::backlog::{BACKLOG_AGE, Backlog, End, Filling, Limit};
 use spanmq_queue::loss::{LossCounts, LossReason};
-use spanmq_session::{CloseCause, InboxEntry, Message, QueuePart, WaitingEntry};
+use spanmq_session::{CloseCause, DropReason, InboxEntry, Message, QueuePart, WaitingEntry};
 use spanmq_trace::Cause;
 
 use super::{drops, surplus};
@@ -100,24 +101,31 @@ fn read_date(cx: &mut SlotCx<'_>, entry: &InboxEntry, age_max: Option<Duration>)
     });
 }
 
-/// Reports the queue of a persistent session that ends before its time. Call it before the session is
+/// Reports the end of a persistent session, and the loss of its queue. Call it before any session is
 /// removed.
 pub(crate) fn report_end(cx: &mut SlotCx<'_>, cause: Option<Cause>) {
     if let Some(lost) = cx.slot.session.take_losses() {
         losses::of_session(cx.worker, cx.slot, &lost);
     }
+    // The cause does not tell, because the leader or the returning client may notice an expiry first.
     let has_expired =
-        cx.slot.conn.is_none() && cx.slot.ends_at.is_some_and(|at| at <= cx.worker.now);
-    let reason = match cause {
-        Some(Cause::InternalError) => LossReason::Damaged,
-        Some(Cause::SessionDeleted | Cause::SessionReplaced | Cause::ChangedRegion)
-            if cx.slot.session.is_persistent() && !has_expired =>
-        {
-            LossReason::Discarded
+        || cx.slot.conn.is_none() && cx.slot.ends_at.is_some_and(|at| at <= Instant::now());
+    let metrics = &cx.worker.shared.metrics;
+    let ended = match cause {
+        Some(Cause::InternalError) => return report_queue(cx, LossReason::Damaged),
+        _ if !cx.slot.session.is_persistent() => return,
+        Some(Cause::NoRoomForSession) => &metrics.sessions_ended_early,
+        _ if has_expired() => &metrics.sessions_expired,
+        Some(Cause::SessionDeleted | Cause::SessionReplaced | Cause::ChangedRegion) => {
+            return report_queue(cx, LossReason::Discarded);
         }
         _ => return,
     };
-    report_queue(cx, reason);
+    ended.inc();
+    // Nobody was promised the QoS 0 messages, so they are no loss.
+    metrics.dropped[DropReason::Offline as usize].add(cx.slot.session.qos0_for_it_alone() as u64);
+    metrics.dropped[DropReason::SessionEnded as usize].add(cx.slot.session.lost_at_end());
+    report_queue(cx, LossReason::SessionEnded);
 }
 
 /// Reports the queue of a session that ends with its connection. Messages in flight alone are not

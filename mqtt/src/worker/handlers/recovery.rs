@@ -40,6 +40,7 @@ pub(crate) fn restore(cx: &mut SlotCx<'_>, volatile: Volatile, messages: &Messag
 pub(crate) fn continue_timers(cx: &mut SlotCx<'_>) {
     let (now, now_ms) = (cx.worker.now, expiry_clock_ms_at(cx.worker.now));
 
+    cx.slot.was_cut_off = cx.slot.session.meta().offline_since_ms.is_none();
     cx.slot.session.start_expiry(now_ms, &mut cx.worker.scratch.ops);
     // The client may have left under an earlier release, or a site under another limit.
     let (stored, limits) = (cx.slot.session.meta().expiry, &cx.worker.limits);

@@ -25,7 +25,7 @@ use spanmq_trace::Cause;
 
 use super::clients::Place;
 use super::context::{HomeCx, SlotCx, WorkerCx};
-use super::handlers::{absence, backlog, leftovers, trace};
+use super::handlers::{backlog, leftovers, trace};
 use super::home::Home;
 use super::mail::SlotKey;
 use super::slot::{Slot, Slots};
@@ -113,7 +113,6 @@ impl Partition {
             trace::session_ended(cx, cause);
         }
         leftovers::keep(cx);
-        absence::report_end(cx, cause);
         let slot = self.remove(key)?;
         self.cx.store.forget(&slot);
         Some(slot)

@@ -137,12 +137,6 @@ alarm_kinds! {
             `limits.session_stored_*`, raise or remove them. A clean session queues more QoS 0 \
             messages only with a higher `mqtt.max_mqueue_len`.",
     }
-    SessionQueueLost = "session_queue_lost" {
-        meaning: "Within the last five minutes, a session has expired or was ended for room while \
-            messages waited in it. The alarm names the ten that lost most.",
-        remedy: "Find out why the client stayed away. If it needs more time, let it ask for a longer \
-            session expiry, or raise `limits.session_expiry` and `mqtt.session_expiry_interval`.",
-    }
     SessionsLeftBehind = "sessions_left_behind" {
         meaning: "The node has at least 100 sessions with similar client IDs that connected only \
             once, over an hour ago. A client probably makes up a new ID each time. The alarm names \
