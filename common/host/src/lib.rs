@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 pub use local::LocalThread;
 pub use names::{Names, Trust, names};
 pub use socket::Socket;
-pub use threads::{cores, set_memory_limit, threads_for};
+pub use threads::{cores, memory_limit, set_memory_limit, threads_for};
 
 /// How long a thread for blocking work waits for more. Idle threads take turns, so one job a second
 /// keeps as many of them alive as this has seconds.

@@ -13,6 +13,12 @@ pub fn set_memory_limit(bytes: u64) {
     MEMORY_BYTES.store(bytes, Ordering::Relaxed);
 }
 
+/// The value of [`set_memory_limit`].
+#[must_use]
+pub fn memory_limit() -> u64 {
+    MEMORY_BYTES.load(Ordering::Relaxed)
+}
+
 /// The number of cores by which a node sizes its thread pools.
 #[must_use]
 pub fn cores() -> usize {

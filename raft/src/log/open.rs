@@ -26,9 +26,12 @@ pub(crate) struct LogOptions {
     /// Preallocation step of segment files. Default: 1 MiB; a sync that does not grow the file is
     /// 2–3 times faster.
     pub(crate) preallocate_bytes: u64,
-    /// Limit on the encoded size of the newest entries cached in memory. Decoded, they take several
-    /// times as much. Default: 2 MiB, the size of one replication request.
+    /// Limit on the encoded size of the newest entries cached in memory.
+    /// Default: 2 MiB, the size of one replication request.
     pub(crate) cache_bytes_max: usize,
+    /// Limit on the memory that their commands take beyond that size, which is several times as much for
+    /// those of sessions. Default: a 64th of the node's memory.
+    pub(crate) cache_overhead_max: usize,
     pub(crate) faults: Arc<dyn Faults>,
     pub(crate) fatal: FatalHook,
 }
@@ -39,6 +42,8 @@ impl Default for LogOptions {
             segment_bytes: 8 << 20,
             preallocate_bytes: 1 << 20,
             cache_bytes_max: 2 << 20,
+            cache_overhead_max: usize::try_from(spanmq_host::memory_limit() / 64)
+                .unwrap_or(usize::MAX),
             faults: spanmq_segment::default_faults(),
             fatal: FatalHook::default(),
         }
@@ -95,7 +100,8 @@ impl LogStore {
         let segments = open_segments(dir, options, &files, purged)?;
         let last = last_entry(dir, &segments)?.or(purged);
         let reader = segments.reader();
-        let view = Arc::new(Mutex::new(View::new(last, purged, options.cache_bytes_max)));
+        let cache_max = (options.cache_bytes_max, options.cache_overhead_max);
+        let view = Arc::new(Mutex::new(View::new(last, purged, cache_max)));
         // Ignore a stored commit position beyond the last entry. It is written without a sync, so
         // after a crash it may be ahead of the log.
         let committed = committed.flatten().filter(|id| Some(*id) <= last);

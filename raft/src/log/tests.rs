@@ -53,6 +53,7 @@ impl World {
             segment_bytes: 4 << 10,
             preallocate_bytes: 1 << 10,
             cache_bytes_max: 256,
+            cache_overhead_max: usize::MAX,
             faults: Arc::new(self.clone()),
             fatal: FatalHook::new(move |cause| *stopped.lock() = Some(cause.clone())),
         };

@@ -2,7 +2,22 @@
 
 use std::collections::VecDeque;
 
+use openraft::EntryPayload;
+use spanmq_state::Command;
+
 use crate::types::{Entry, LogId};
+
+/// The memory that the allocations of an entry, or of a command, typically take beyond their content.
+const ALLOCATIONS_BYTES: usize = 64;
+
+/// Estimates the memory of a decoded entry beyond its encoded size.
+fn overhead(entry: &Entry) -> usize {
+    let commands = match &entry.payload {
+        EntryPayload::Normal(batch) => batch.commands.capacity(),
+        _ => 0,
+    };
+    size_of::<Entry>() + ALLOCATIONS_BYTES + commands * (size_of::<Command>() + ALLOCATIONS_BYTES)
+}
 
 /// The newest Raft log entries, cached in memory for replicating and applying them.
 #[derive(Debug, Default)]
@@ -14,11 +29,17 @@ pub(super) struct View {
     cache: VecDeque<(Entry, usize)>,
     cache_bytes: usize,
     cache_bytes_max: usize,
+    overhead: usize,
+    overhead_max: usize,
 }
 
 impl View {
-    pub(super) fn new(last: Option<LogId>, purged: Option<LogId>, cache_bytes_max: usize) -> Self {
-        Self { last, purged, cache_bytes_max, ..Self::default() }
+    pub(super) fn new(
+        last: Option<LogId>,
+        purged: Option<LogId>,
+        (cache_bytes_max, overhead_max): (usize, usize),
+    ) -> Self {
+        Self { last, purged, cache_bytes_max, overhead_max, ..Self::default() }
     }
 
     /// The index that the next entry gets.
@@ -40,13 +61,16 @@ impl View {
     pub(super) fn push(&mut self, entry: Entry, bytes: usize) {
         self.last = Some(entry.log_id);
         self.cache_bytes += bytes;
+        self.overhead += overhead(&entry);
         self.cache.push_back((entry, bytes));
     }
 
     /// Evicts the oldest entries while the cache is over its limit. Entries from index `written` on
     /// are kept, because they are not on disk yet.
     pub(super) fn trim(&mut self, written: u64) {
-        while self.cache_bytes > self.cache_bytes_max && self.cached_from() < written {
+        while (self.cache_bytes > self.cache_bytes_max || self.overhead > self.overhead_max)
+            && self.cached_from() < written
+        {
             self.pop_oldest();
         }
     }
@@ -71,6 +95,7 @@ impl View {
         while let Some((entry, bytes)) = self.cache.pop_back_if(|(e, _)| e.log_id.index >= from) {
             debug_assert!(entry.log_id.index >= from);
             self.cache_bytes -= bytes;
+            self.overhead -= overhead(&entry);
         }
         self.last = before.max(self.purged);
     }
@@ -85,8 +110,9 @@ impl View {
     }
 
     fn pop_oldest(&mut self) {
-        if let Some((_, bytes)) = self.cache.pop_front() {
+        if let Some((entry, bytes)) = self.cache.pop_front() {
             self.cache_bytes -= bytes;
+            self.overhead -= overhead(&entry);
         }
     }
 }
@@ -97,7 +123,7 @@ mod tests {
     use crate::types::{blank_entry, log_id};
 
     fn view(cache_bytes_max: usize, entries: u64) -> View {
-        let mut view = View::new(None, None, cache_bytes_max);
+        let mut view = View::new(None, None, (cache_bytes_max, usize::MAX));
         for index in 0..entries {
             view.push(blank_entry(1, 1, index), 10);
         }
@@ -116,6 +142,14 @@ mod tests {
         view.trim(5);
         assert_eq!(view.cached_from(), 3);
         assert_eq!(view.next(), 5);
+    }
+
+    #[test]
+    fn small_entries_are_evicted_for_their_decoded_size() {
+        let mut view = view(1000, 5);
+        view.overhead_max = 2 * overhead(&blank_entry(1, 1, 0));
+        view.trim(5);
+        assert_eq!(view.cached_from(), 3);
     }
 
     #[test]
