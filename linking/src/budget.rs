@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use spanmq_link_protocol::config::BufferMode;
 use spanmq_link_protocol::line::{size, time};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_queue::room::Owner;
+use spanmq_queue::room::{Owner, Report};
 use spanmq_segment::Room;
 
 use crate::Linking;
@@ -19,7 +19,7 @@ use crate::registry::{LinkState, Registry};
 const NODE_BYTES: u64 = 48 << 20;
 /// The least memory for all links together.
 const MEMORY_BYTES_MIN: u64 = 2 << 20;
-/// With copies, a node stores its own buffer, and the copies of about three.
+/// With copies, a node stores its own buffer, and the copies of about three if all nodes lose their remote.
 const COPIES_FACTOR: u64 = 4;
 /// Sessions leave one part in this many of the space for backlogs to the links.
 const KEPT_SHARE: u64 = 8;
@@ -68,7 +68,7 @@ impl Registry {
         }
     }
 
-    /// How many times a buffered message counts on the disk.
+    /// How much space a buffered message needs at worst.
     fn copies_factor(&self) -> u64 {
         if self.copies.get().is_some_and(|it| it.are_wanted()) { COPIES_FACTOR } else { 1 }
     }
@@ -130,13 +130,16 @@ impl Registry {
 
     /// Reports the buffers to the node's ledger. One that is busy keeps its report and its ceiling.
     fn settle_surplus(&self, links: &[Arc<LinkState>]) {
-        let (copies, mut owners) = (self.copies_factor(), BTreeSet::new());
+        // The node has each message in the buffer, and again in the journal of its home.
+        let home = self.copies.get().filter(|it| it.are_wanted()).map(|it| it.home());
+        let (copies, mut owners) = (1 + u64::from(home.is_some()), BTreeSet::new());
         for link in links {
             let Some(buffer) = link.buffer.read().clone() else { continue };
             let owner = Owner::Link(link.entry.read().config.name.as_str().into());
             owners.insert(owner.clone());
             let Some(mut buffer) = buffer.try_lock() else { continue };
-            let (verdicts, outlook) = self.space.settle(owner, buffer.report(copies));
+            let report = Report { homes: Vec::from_iter(home), ..buffer.report(copies) };
+            let (verdicts, outlook) = self.space.settle(owner, report);
             verdicts.into_iter().for_each(|verdict| buffer.follow(verdict, outlook, copies));
         }
         self.space.ledger().retain(|it| matches!(it, Owner::Worker(_)) || owners.contains(it));

@@ -15,6 +15,9 @@ pub trait BufferCopies: Send + Sync {
     /// Whether buffer replication is currently enabled in the cluster.
     fn are_wanted(&self) -> bool;
 
+    /// The home whose journal has the copies.
+    fn home(&self) -> u64;
+
     /// The free disk space of the best node that keeps the copies.
     fn room(&self) -> Room;
 

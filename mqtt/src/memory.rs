@@ -37,7 +37,7 @@ struct State {
     /// Zero until it is set.
     limit: AtomicU64,
     is_near: AtomicBool,
-    is_nearly_high: AtomicBool,
+    excess: AtomicU64,
     is_high: AtomicBool,
     is_critical: AtomicBool,
     checks_above_limit: AtomicU64,
@@ -81,13 +81,13 @@ impl MemoryGauge {
         self.0.is_critical.store(critical, Relaxed);
     }
 
-    /// Records whether usage is above the level at which an overload would end.
-    pub fn set_nearly_high(&self, nearly_high: bool) {
-        self.0.is_nearly_high.store(nearly_high, Relaxed);
+    /// Records by how many bytes usage is above the level at which an overload would end.
+    pub fn set_excess(&self, bytes: u64) {
+        self.0.excess.store(bytes, Relaxed);
     }
 
-    pub(crate) fn is_nearly_high(&self) -> bool {
-        self.0.is_nearly_high.load(Relaxed)
+    pub(crate) fn excess(&self) -> u64 {
+        self.0.excess.load(Relaxed)
     }
 
     /// Number of checks that found memory above the high-water mark.

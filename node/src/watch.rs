@@ -10,7 +10,10 @@ use spanmq_access::Scratch;
 use spanmq_config::Config;
 use spanmq_mqtt::KeptClock;
 use spanmq_mqtt::config::MemoryGauge;
+use spanmq_mqtt::metrics::Metrics;
+use spanmq_queue::pressure::{Pressure, Reading};
 use spanmq_raft::RaftNode;
+use spanmq_segment::DiskSpace;
 use spanmq_supervisor::{Supervisor, restarting};
 
 use crate::process::{machine_memory, needed_memory};
@@ -19,8 +22,6 @@ use crate::process::{machine_memory, needed_memory};
 const CLOCK_PERIOD: Duration = Duration::from_secs(10);
 /// Interval between memory usage samples.
 const MEMORY_PERIOD: Duration = Duration::from_secs(1);
-/// After a memory overload, usage counts as normal again below this percentage of the threshold.
-const LOW_PERCENT: u64 = 90;
 /// From this percentage of the threshold, freed memory is released before each sample.
 const NEAR_PERCENT: u64 = 75;
 /// With less than this left below the threshold, the allocator returns each freed page at once.
@@ -73,19 +74,31 @@ impl Limit {
     }
 }
 
+/// Tells the broker's budgets and the room for backlogs how much memory there is. Call it before the
+/// broker starts.
+pub(crate) fn limit_memory(config: &Config, gauge: &MemoryGauge, space: &DiskSpace) {
+    let total = memory_limit(config);
+    gauge.set_limit(total);
+    let mark = total / 100 * u64::from(config.limits.memory_high_percent);
+    space.ledger().measure_memory(needed_memory().unwrap_or(0), mark, total);
+}
+
 /// Monitors memory usage. Above the threshold, publishes and clients without queued messages are
 /// refused until usage is low again.
-pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge, space: spanmq_segment::DiskSpace) {
+pub(crate) fn watch_memory(
+    config: &Config,
+    gauge: MemoryGauge,
+    space: DiskSpace,
+    metrics: Arc<Metrics>,
+) {
     let is_configured = config.limits.memory.finite().is_some();
     let high_percent = u64::from(config.limits.memory_high_percent);
-    gauge.set_limit(memory_limit(config));
-    let total = memory_limit(config);
-    space.ledger().measure_memory(0, total / 100 * high_percent, total);
     let purge_delay_ms = mimalloc::option_get(mi_option_purge_delay);
     actix_rt::spawn(restarting("memory", move || {
-        let (gauge, space) = (gauge.clone(), space.clone());
+        let (gauge, space, metrics) = (gauge.clone(), space.clone(), metrics.clone());
         async move {
             let mut limit = Limit::new(gauge.limit().unwrap_or(u64::MAX));
+            let mut pressure = Pressure::default();
             loop {
                 actix_rt::time::sleep(MEMORY_PERIOD).await;
                 if !is_configured && limit.follow(machine_memory()) {
@@ -93,7 +106,6 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge, space: spanmq_se
                     gauge.set_limit(limit.bytes);
                 }
                 let (total, mark) = (limit.bytes, limit.bytes / 100 * high_percent);
-                let was_high = gauge.is_high();
                 // Near the threshold, force the allocator to return freed memory to the system. It
                 // keeps that for seconds, and for as long as it is idle.
                 let in_sockets = gauge.kernel_socket_bytes();
@@ -110,16 +122,17 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge, space: spanmq_se
                 );
                 // Password checks may use the memory above the threshold: refusing publishes would not free it.
                 let for_passwords = for_passwords.max(Scratch::total_bytes()).min(total - mark);
-                let counted = used.saturating_sub(for_passwords);
+                let resident = used.saturating_sub(for_passwords);
+                let held = metrics.session_bytes() + space.ledger().memory_bytes();
+                let reading = Reading { resident, held, threshold: mark, limit: total };
                 // Surpluses and the queues of slow clean subscribers give way before anybody is refused.
-                let yielding = space.ledger().measure_memory(counted, mark, total);
-                let counted = counted.saturating_sub(yielding.min((total - mark) / 2));
-                let high = counted > if was_high { mark / 100 * LOW_PERCENT } else { mark };
-                if high != was_high {
+                pressure.update(reading, |used| space.ledger().measure_memory(used, mark, total));
+                let high = pressure.is_high;
+                if high != gauge.is_high() {
                     tracing::warn!(used, mark, high, "memory usage crossed its threshold");
                 }
                 gauge.set(high);
-                gauge.set_nearly_high(counted > mark / 100 * LOW_PERCENT);
+                gauge.set_excess(pressure.excess);
                 gauge.set_margins(is_near, used > mark.midpoint(total));
             }
         }

@@ -20,6 +20,7 @@ mod id_flags;
 pub mod loss;
 mod outcome;
 mod overflow;
+pub mod pressure;
 mod queue;
 pub mod room;
 #[cfg(test)]

@@ -5,8 +5,14 @@
 //! *room* on disk and in memory. The owners of backlogs report them to one [`Ledger`], and carry out the
 //! verdicts on their own.
 
+mod clean;
+mod copies;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use clean::Measured;
+pub use copies::{Copies, JournalUse, MirrorLimit};
 
 /// The surplus in memory may take one part in this many of the node's limit.
 const MEMORY_SHARE: u64 = 4;
@@ -75,14 +81,14 @@ pub struct Report {
     pub file_bytes: u64,
     /// The bytes that it has given up, and that the journals still count.
     pub leaving_bytes: u64,
-    /// A lower limit than the disk's own, because the disks of mirrors are short of space.
-    pub disk_room_max: Option<u64>,
+    /// For each backlog, the home whose journal has it, so that its mirrors limit it too. May be empty.
+    pub homes: Vec<u64>,
 }
 
 /// What is known about the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskFacts {
-    /// The live data of the journals. A message for many sessions counts once.
+    /// The live data of the journals and their copies. A message for many sessions counts once.
     pub journal_bytes: u64,
     /// The space that the journals have or could get before any writer is stopped. Can be negative.
     pub available_bytes: i64,
@@ -94,7 +100,7 @@ pub struct DiskFacts {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Outlook {
     pub room: u64,
-    /// On disk, all backlogs count. In memory, only their surplus does.
+    /// On disk, all backlogs count. In memory, their surplus does, and what must end below its base size.
     pub used: u64,
     pub surplus: u64,
     /// The size of the largest backlog.
@@ -120,13 +126,14 @@ impl Outlook {
 pub struct Ledger {
     reports: BTreeMap<Owner, Report>,
     memory_room: u64,
-    /// The memory that backlogs must still free by ending, because the surplus is not enough.
-    lacking_bytes: u64,
+    measured: Option<Measured>,
+    pub copies: Copies,
 }
 
 impl Default for Ledger {
     fn default() -> Self {
-        Self { reports: BTreeMap::new(), memory_room: u64::MAX, lacking_bytes: 0 }
+        let (reports, copies) = Default::default();
+        Self { reports, memory_room: u64::MAX, measured: None, copies }
     }
 }
 
@@ -140,7 +147,7 @@ impl Ledger {
         disk: DiskFacts,
     ) -> (Vec<Verdict>, PerTier<Outlook>) {
         self.reports.insert(owner.clone(), report);
-        let outlook = self.outlook(disk);
+        let mut outlook = self.outlook(disk);
         let on_disk = Levels::new(outlook.disk, &self.backlogs().map(on_disk));
         let in_memory = Levels::new(outlook.memory, &self.backlogs().map(in_memory));
         let verdict = |Backlog { taken, yields }: &Backlog| Verdict {
@@ -152,26 +159,9 @@ impl Ledger {
             },
         };
         let mut verdicts = Vec::from_iter(self.reports[&owner].backlogs.iter().map(verdict));
-        if self.lacking_bytes > 0 {
-            self.end_largest(&owner, &mut verdicts);
-        }
+        self.copies.restrict(&self.reports[&owner], &mut verdicts, &mut outlook.disk);
+        self.end_largest(&owner, outlook.memory.used - outlook.memory.surplus, &mut verdicts);
         (verdicts, outlook)
-    }
-
-    /// Ends backlogs of `owner` while memory is lacking, and no other owner has a larger one to end.
-    fn end_largest(&mut self, owner: &Owner, verdicts: &mut [Verdict]) {
-        let others = self.reports.iter().filter(|(it, _)| *it != owner);
-        let rival = others.flat_map(|(_, it)| &it.backlogs).map(freed_by_end).fold(1, u64::max);
-        let mut own =
-            Vec::from_iter(self.reports[owner].backlogs.iter().map(freed_by_end).zip(verdicts));
-        own.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
-        for (bytes, verdict) in own {
-            if self.lacking_bytes == 0 || bytes < rival {
-                break;
-            }
-            verdict.cut.memory = bytes;
-            self.lacking_bytes = self.lacking_bytes.saturating_sub(bytes);
-        }
     }
 
     /// Forgets the owners that no longer exist.
@@ -187,8 +177,7 @@ impl Ledger {
         let used = disk.journal_bytes.saturating_sub(sum(|it| it.leaving_bytes)) + files;
         // The last third is for delivered messages that wait for cleaning.
         let fitting = files.saturating_add_signed(disk.available_bytes) / 3 * 2;
-        let limits = self.reports.values().filter_map(|it| it.disk_room_max);
-        let room = limits.fold(fitting.min(disk.bytes_max), u64::min);
+        let room = fitting.min(disk.bytes_max);
         let of = |tier: fn(&Backlog) -> (Taken, Yields)| {
             self.backlogs().map(tier).fold(Outlook::default(), |all, (it, _)| Outlook {
                 surplus: all.surplus + it.surplus,
@@ -197,9 +186,12 @@ impl Ledger {
             })
         };
         let memory = of(in_memory);
+        let (surplus_max, lacking) =
+            self.measured.map_or((u64::MAX, 0), |it| it.estimate(self.below_base()));
+        let memory_room = self.memory_room.min(surplus_max);
         PerTier {
             disk: Outlook { room, used, ..of(on_disk) },
-            memory: Outlook { room: self.memory_room, used: memory.surplus, ..memory },
+            memory: Outlook { room: memory_room, used: memory.surplus + lacking, ..memory },
         }
     }
 
@@ -218,17 +210,25 @@ impl Ledger {
         };
         self.memory_room = room.min(limit / MEMORY_SHARE);
         let surplus: u64 = self.backlogs().map(|it| cut_to(0, in_memory(it))).sum();
-        let below_base = |it: &Backlog| freed_by_end(it).saturating_sub(it.taken.memory.surplus);
-        let whole: u64 = self.backlogs().map(below_base).sum();
-        // Below its base size, a backlog ends only if that spares the other clients a refusal.
-        let rest = used.saturating_sub(surplus);
-        let helps = rest > threshold && rest.saturating_sub(whole) <= threshold;
-        self.lacking_bytes = if helps { rest - shrink } else { 0 };
-        surplus + whole
+        let below_base = self.below_base();
+        let rest = used.saturating_sub(below_base);
+        self.measured = Some(Measured {
+            below_base,
+            surplus_max: shrink.saturating_add(held).saturating_sub(used),
+            below_base_max: threshold.checked_sub(rest.saturating_sub(surplus)),
+            tolerated: (limit - threshold) / 8,
+        });
+        surplus + below_base
+    }
+
+    /// The memory of the surpluses, and of the backlogs that would end for lack of it.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        self.backlogs().map(|it| it.taken.memory.surplus).sum::<u64>() + self.below_base()
     }
 
     fn backlogs(&self) -> impl Iterator<Item = &Backlog> + Clone {
-        self.reports.values().flat_map(|it| &it.backlogs)
+        self.reports.values().flat_map(|it| &it.backlogs).chain(self.copies.backlogs())
     }
 }
 
@@ -238,12 +238,6 @@ const fn on_disk(backlog: &Backlog) -> (Taken, Yields) {
 
 const fn in_memory(backlog: &Backlog) -> (Taken, Yields) {
     (backlog.taken.memory, backlog.yields)
-}
-
-/// The memory that a backlog frees if it ends, or 0 if it may not end for that.
-fn freed_by_end(backlog: &Backlog) -> u64 {
-    let bytes = backlog.taken.memory.bytes;
-    if backlog.yields == Yields::Whole && bytes >= ENDS_FROM_BYTES { bytes } else { 0 }
 }
 
 /// The sizes above which backlogs are held and cut, on disk or in memory.

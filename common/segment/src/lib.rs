@@ -42,7 +42,7 @@ pub use options::{SegmentOptions, Verify};
 pub use reader::{Records, SegmentReader};
 pub use salvage::{Damage, Inspection, inspect, read_intact, salvage};
 pub use scan::{OpenReport, TornTail};
-pub use space::{DiskSpace, DiskUsage, Room, Writer};
+pub use space::{DiskSpace, DiskUsage, MirroredJournal, Room, Writer};
 pub use spool::{Replayed, Spool, folders_in};
 
 #[cfg(test)]

@@ -7,12 +7,16 @@
 //!
 //! The account also carries the node's [`Ledger`], because all owners of backlogs share it (decision 94).
 
+mod mirrored;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64};
 
 use parking_lot::{Mutex, MutexGuard};
 use spanmq_queue::room::{DiskFacts, Ledger, Outlook, Owner, PerTier, Report, Verdict};
+
+pub use mirrored::MirroredJournal;
 
 /// The bounds of the automatic reserve. A small disk gets less than the lower one.
 const RESERVE_BYTES: (u64, u64) = (64 << 20, 1 << 30);
@@ -100,7 +104,7 @@ struct Account {
     /// Free bytes beyond the reserve; negative if part of the reserve is used.
     spare: AtomicI64,
     owed: AtomicI64,
-    /// The live data of all journals.
+    /// The live data of all journals, including the copies of other nodes' journals.
     queued: AtomicI64,
     /// The reserve without `snapshot_bytes`. Never zero, because it determines the size of files.
     base: AtomicU64,
@@ -110,7 +114,7 @@ struct Account {
     refusals: AtomicU64,
     capacity: AtomicU64,
     backlog_percent: AtomicU8,
-    /// The size of the journals' files, plus an estimate for the copies of other nodes' journals.
+    /// The size of their files.
     occupied: AtomicI64,
     /// The sum of `occupied` and the free bytes at the last measurement. Writes and cleaning keep it.
     available: AtomicI64,
@@ -358,15 +362,14 @@ impl DiskSpace {
     #[must_use]
     pub fn settle(&self, owner: Owner, report: Report) -> (Vec<Verdict>, PerTier<Outlook>) {
         let (verdicts, outlook) = self.ledger().settle((owner, report), self.facts());
-        let Outlook { room, used, surplus, .. } = outlook.disk;
-        self.0.is_crowded.store(surplus > 0 && used > room / 2, Relaxed);
+        self.0.is_crowded.store(outlook.disk.is_crowded(), Relaxed);
         (verdicts, outlook)
     }
 
-    /// How much of the node's room for backlogs is used.
+    /// How much of the room for the node's own backlogs is used.
     #[must_use]
     pub fn outlook(&self) -> PerTier<Outlook> {
-        self.ledger().outlook(self.facts())
+        self.ledger().own_outlook(self.facts())
     }
 
     /// Whether backlogs beyond their base size have left no space for lazy cleaning.

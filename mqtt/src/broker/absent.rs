@@ -16,7 +16,8 @@ impl BrokerHandle {
         let config = &self.shared().config;
         let (memory, space) = (&config.connections.memory_is_high, &config.store.space);
         let shortage = Shortage {
-            memory_limit: memory.limit().filter(|_| memory.is_nearly_high()),
+            memory_limit: memory.limit().filter(|_| memory.excess() > 0),
+            excess_bytes: memory.excess(),
             is_memory_high: memory.is_high(),
             socket_bytes: memory.socket_bytes(),
             disk_reserve: space.is_scarce().then(|| space.reserve()),

@@ -188,7 +188,12 @@ impl HomeHandle {
 }
 
 /// Ends a session if it is older than `epoch`. The caller must hold the lock on the client ID.
-async fn forget(home: &Home, client_id: Arc<str>, epoch: Epoch, end: fn(&mut Worker, SlotKey, Epoch)) {
+async fn forget(
+    home: &Home,
+    client_id: Arc<str>,
+    epoch: Epoch,
+    end: fn(&mut Worker, SlotKey, Epoch),
+) {
     read_rest(home, &client_id, epoch).await;
     home.ask_session(&client_id, move |worker, key| end(worker, key, epoch)).await;
 }

@@ -1,6 +1,19 @@
 //! The memory that the broker's sessions and sockets use.
 
 use super::BrokerHandle;
+use crate::metrics::{Gauge, Metrics};
+
+/// The least memory that the end of a session frees, and that of a subscription.
+const FREED_BYTES: (u64, u64) = (3 << 10, 256);
+
+impl Metrics {
+    /// A low estimate of the memory of all sessions without their queues, which needs no scan.
+    #[must_use]
+    pub fn session_bytes(&self) -> u64 {
+        let count = |gauge: &Gauge| u64::try_from(gauge.get()).unwrap_or(0);
+        count(&self.sessions) * FREED_BYTES.0 + count(&self.subscriptions) * FREED_BYTES.1
+    }
+}
 
 impl BrokerHandle {
     /// Estimates the memory of this node's sessions and their queues. Scans all sessions, a page at

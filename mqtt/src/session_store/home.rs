@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
@@ -49,6 +49,8 @@ pub struct HomeJournal {
     /// The best [`Room`] among the mirrors in sync, plus one; 0 without such mirrors.
     best_mirror: AtomicU8,
     has_tight_mirror: AtomicBool,
+    pub(super) has_crowded_mirror: AtomicBool,
+    pub(super) live_bytes: AtomicU64,
 }
 
 #[derive(Default)]
@@ -93,7 +95,17 @@ impl HomeJournal {
         self.best_mirror.load(Ordering::Relaxed).checked_sub(1).map(Room::from_number)
     }
 
-    /// How many times its data counts on this node's disk. With mirrors, a node has about three journals
+    /// Notes whether backlogs have left a mirror no space for lazy cleaning.
+    pub fn set_crowded_mirror(&self, is_crowded: bool) {
+        self.has_crowded_mirror.store(is_crowded, Ordering::Relaxed);
+    }
+
+    /// The estimated size of the records that are still needed.
+    pub fn live_bytes(&self) -> u64 {
+        self.live_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The factor for the costs that mirrors do not report. With mirrors, a node has about three journals
     /// for each one that it writes itself.
     pub(super) fn copies(&self) -> u64 {
         if self.best_mirror().is_some() { 3 } else { 1 }

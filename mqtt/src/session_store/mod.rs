@@ -78,7 +78,7 @@ impl StoreHandle {
         self.0.home.best_mirror()
     }
 
-    /// How many times each queued message counts on this node's disk.
+    /// As [`HomeJournal::copies`].
     pub(crate) fn copies(&self) -> u64 {
         self.0.home.copies()
     }

@@ -23,8 +23,6 @@ pub(super) struct Surplus {
     credit: PerTier<u64>,
     /// Evicted bytes, each with the batch after which a home's journal no longer counts them.
     pub(super) leaving: Vec<(HomeKey, u64, u64)>,
-    /// The room on disk while the mirrors of a home with a surplus are short of space.
-    pub(super) disk_room_max: Option<u64>,
 }
 
 impl Surplus {
@@ -45,7 +43,13 @@ impl Surplus {
     pub(super) fn renew_credit(&mut self, outlook: PerTier<Outlook>, workers: usize) -> bool {
         let part =
             |it: Outlook| (it.left().max(it.margin()) / 2 / workers as u64).max(CREDIT_BYTES_MIN);
-        let new = PerTier { disk: part(outlook.disk), memory: part(outlook.memory) };
+        // A measurement of memory includes unreported growth, which then counts twice until the next one.
+        let memory = part(outlook.memory).min(part(Outlook {
+            room: outlook.memory.room / 8,
+            used: 0,
+            ..outlook.memory
+        }));
+        let new = PerTier { disk: part(outlook.disk), memory };
         let old = std::mem::replace(&mut self.credit, new);
         old.disk == 0 || old.memory == 0
     }

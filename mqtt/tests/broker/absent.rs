@@ -1,6 +1,8 @@
 //! The sessions of absent clients, when the node's memory ends.
 
 use spanmq_mqtt::config::MemoryGauge;
+use spanmq_queue::HolderKind;
+use spanmq_queue::loss::{Ledger, Loss, LossReason};
 use spanmq_test_client::Connect;
 use spanmq_test_client::Version::V311;
 
@@ -32,6 +34,31 @@ fn publish(broker: &TestBroker, topic: &str, count: usize, bytes: usize) {
     eventually("the publisher has left", || broker.handle.metrics().clients.get() == 0);
 }
 
+/// The losses since the last call.
+fn lost(broker: &TestBroker) -> Vec<Loss> {
+    let mut ledger = Ledger::default();
+    broker.handle.take_losses().into_iter().for_each(|tally| ledger.add(0, tally));
+    ledger.take_last_lines()
+}
+
+fn loss(id: &str, reason: LossReason, messages: u64) -> Loss {
+    Loss { holder: Some(HolderKind::Session.named(id)), reason, messages }
+}
+
+#[test]
+fn queue_of_a_session_that_the_cluster_has_ended_is_lost_unless_it_was_replaced() {
+    let (broker, _) = broker();
+    for (id, later, reason) in [("a", 0, LossReason::SessionEnded), ("b", 1, LossReason::Discarded)]
+    {
+        leave(&broker, id);
+        publish(&broker, id, 3, 1);
+        let held = block_on(broker.home.held_sessions());
+        let (id, epoch) = held.into_iter().find(|(it, _)| **it == *id).unwrap();
+        block_on(broker.home.session_ended(id.clone(), epoch + later));
+        assert_eq!(lost(&broker), [loss(&id, reason, 3)]);
+    }
+}
+
 #[test]
 fn sessions_that_use_up_the_memory_end_empty_ones_first_and_never_a_site() {
     let (broker, gauge) = broker();
@@ -40,13 +67,12 @@ fn sessions_that_use_up_the_memory_end_empty_ones_first_and_never_a_site() {
     gauge.set_limit(10_000);
     assert!(!block_on(broker.handle.make_room()), "there is room");
 
-    gauge.set_nearly_high(true);
+    gauge.set_excess(1 << 20);
     block_on(broker.handle.make_room());
     eventually("the empty session has ended", || !broker.node.has_session("empty"));
-    assert!(broker.node.has_session("queued") && broker.handle.lost_queues().is_empty());
+    assert!(broker.node.has_session("queued") && lost(&broker).is_empty());
     (0..3).for_each(|_| _ = block_on(broker.handle.make_room()));
-    let [lost] = &broker.handle.lost_queues()[..] else { panic!("one queue is lost") };
-    assert_eq!((&*lost.client_id, lost.messages, lost.was_early), ("queued", 2, true));
+    assert_eq!(lost(&broker), [loss("queued", LossReason::SessionEnded, 2)]);
     assert_eq!(broker.handle.metrics().sessions_ended_early.get(), 2);
     assert!(broker.node.has_session("spanmq-site:a"));
 }
@@ -57,7 +83,7 @@ fn session_stays_if_its_queue_uses_up_the_memory() {
     leave(&broker, "large");
     publish(&broker, "large", 10, 50_000);
     gauge.set_limit(1 << 20);
-    gauge.set_nearly_high(true);
+    gauge.set_excess(1 << 20);
     block_on(broker.handle.make_room());
     let metrics = broker.handle.metrics();
     assert_eq!(metrics.dropped[spanmq_session::DropReason::Evicted as usize].get(), 5);

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
 use spanmq_mqtt::HomeJournal;
+use spanmq_queue::room::{JournalUse, MirrorLimit};
 use spanmq_replica::{Append, CopyStatus, History, Position, Resume};
-use spanmq_segment::{SegmentError, SegmentLog};
+use spanmq_segment::{DiskSpace, MirroredJournal, SegmentError, SegmentLog};
 use spanmq_state::{NodeId, Replica};
 use tokio::sync::Notify;
 
@@ -75,6 +76,8 @@ struct Files {
     /// The record number that this copy must reach to have caught up with the primary. The
     /// [`FILLING`] marker file is removed then.
     complete_at: Option<u64>,
+    /// The copy's entry in the account of the disk, while the newest stream lasts.
+    account: Option<MirroredJournal>,
 }
 
 impl JournalCopy {
@@ -187,6 +190,7 @@ impl JournalCopy {
         let history = files.history.begin(epoch, next).context("a newer primary has started")?;
         self.write_history(&mut files, history.clone())?;
         let log = files.log.take().context("the copy is not open")?;
+        files.account = None;
         (files.is_lent, files.stream) = (true, files.stream + 1);
         self.set_active_in(epoch);
         let journal =
@@ -261,7 +265,7 @@ impl JournalCopy {
                 self.opened(&mut files)?.reset(next).map(|()| next)
             }
         };
-        files.stream += 1;
+        (files.stream, files.account) = (files.stream + 1, None);
         self.set_active_in(0);
         let next = resumed.inspect_err(|_| self.distrust(&mut files))?;
         if hello.fsync {
@@ -302,7 +306,11 @@ impl JournalCopy {
         );
         let was_small = log.bytes_on_disk() < READ_AHEAD_FROM;
         let written = write(log, append, fsync);
-        if was_small && log.bytes_on_disk() >= READ_AHEAD_FROM {
+        let bytes = log.bytes_on_disk();
+        if let Some(account) = &mut files.account {
+            account.set_file_bytes(bytes);
+        }
+        if was_small && bytes >= READ_AHEAD_FROM {
             self.preparation.asked.notify_one();
         }
         let next = written.inspect_err(|error| {
@@ -315,6 +323,25 @@ impl JournalCopy {
         self.status.lock().position = files.history.position(next);
         self.reached(&mut files, next);
         Ok(next)
+    }
+
+    /// Whether [`Self::report`] would not wait for the files.
+    pub(super) fn is_unlocked(&self) -> bool {
+        !self.files.is_locked()
+    }
+
+    /// Enters what the primary of `home` reports into the account of the disk, and returns the answer.
+    pub(super) fn report(
+        &self,
+        stream: u64,
+        (space, home): (&DiskSpace, NodeId),
+        used: &JournalUse,
+    ) -> anyhow::Result<MirrorLimit> {
+        let mut files = self.files.lock();
+        ensure!(files.stream == stream, "it follows a newer primary");
+        let bytes = files.log.as_ref().map_or(0, SegmentLog::bytes_on_disk);
+        let account = files.account.get_or_insert_with(|| MirroredJournal::new(space, home, bytes));
+        Ok(account.report(used))
     }
 
     fn reached(&self, files: &mut Files, next: u64) {
@@ -331,8 +358,9 @@ impl JournalCopy {
 
     /// Marks the copy as inactive when its current replication stream ends.
     pub(super) fn unfollow(&self, stream: u64) {
-        let files = self.files.lock();
+        let mut files = self.files.lock();
         if files.stream == stream {
+            files.account = None;
             self.set_active_in(0);
             self.changed.notify_one();
         }

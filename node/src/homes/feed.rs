@@ -16,6 +16,7 @@ use spanmq_host::blocking;
 use spanmq_mqtt::metrics::Metrics;
 use spanmq_mqtt::{HomeJournal, Mirrors};
 use spanmq_port::{WireSession, WireTx};
+use spanmq_queue::room::{JournalUse, MirrorLimit};
 use spanmq_replica::{Append, History, Primary};
 use spanmq_segment::{Room, SegmentReader};
 use spanmq_state::{Home, NodeId, Replica};
@@ -24,7 +25,7 @@ use tokio::sync::Notify;
 
 use super::Homes;
 use super::mirror_disks::{self, MirrorDisk};
-use super::wire::{Hello, LAST, MORE, MirrorReply, PIECE_BYTES, json};
+use super::wire::{Hello, LAST, MORE, MirrorReply, PIECE_BYTES, REPORT, UseReport, json};
 
 /// Bytes read from the files at a time.
 const READ_BYTES: u64 = 512 << 10;
@@ -76,6 +77,9 @@ struct Feed {
     room: Room,
     /// The first needed record that the last poll has told the mirror.
     polled_keep: u64,
+    /// The last report on the journal, and the mirror's last answer to one.
+    reported: Option<JournalUse>,
+    limit: Option<MirrorLimit>,
 }
 
 impl Mirrors for Feeds {
@@ -168,7 +172,39 @@ impl Feeds {
                 }
             }
         }
-        self.update_disks(&feeds);
+        let limit = mirror_disks::limit(&self.update_disks(&feeds));
+        drop(feeds);
+        self.set_limit(limit);
+        self.report_use();
+    }
+
+    /// Tells the mirrors what the journal holds, so that they can count it in the room on their disks.
+    fn report_use(&self) {
+        let space = &self.homes.launcher.space;
+        let used = space.ledger().journal_use(self.home.id, || self.journal.live_bytes());
+        for feed in self.feeds.lock().values_mut() {
+            // A copy that is being filled grows although the journal does not.
+            let reported = feed.reported.as_ref().filter(|_| feed.is_live);
+            if mirror_disks::is_report_due(&used, reported, feed.limit)
+                && feed.wire.try_send(REPORT, json(&UseReport::from(&used))).is_ok()
+            {
+                feed.reported = feed.is_live.then(|| used.clone());
+            }
+        }
+    }
+
+    /// Records the limit that a mirror has answered with.
+    fn note_limit(&self, node: NodeId, limit: MirrorLimit) {
+        let mut feeds = self.feeds.lock();
+        feeds.entry(node).and_modify(|feed| feed.limit = Some(limit));
+        let limit = mirror_disks::limit(&self.update_disks(&feeds));
+        drop(feeds);
+        self.set_limit(limit);
+    }
+
+    fn set_limit(&self, limit: Option<MirrorLimit>) {
+        self.journal.set_crowded_mirror(limit.is_some_and(|it| it.is_crowded));
+        self.homes.launcher.space.ledger().copies.set_limit(self.home.id, limit);
     }
 
     /// Tells the journal about its mirrors' disks, and returns them. While no mirror in sync is
@@ -178,6 +214,7 @@ impl Feeds {
         let disk = |(&node, feed): (&NodeId, &Feed)| MirrorDisk {
             node,
             room: feed.room,
+            limit: feed.limit,
             is_in_sync: state.primary.is_in_sync(node),
         };
         let disks = Vec::from_iter(feeds.iter().map(disk));
@@ -268,7 +305,9 @@ impl Feeds {
         let (backlog, fsync) = (records.end, self.homes.durability == Durability::LocalFsync);
         let hello = Hello { home: self.home.id, history: self.history.clone(), records, fsync };
         wire.send(LAST, json(&hello)).await?;
-        let (run, next, room) = parse_reply(&session.ack().await?.body)?;
+        let Reply::Follows(run, next, room) = parse_reply(&session.ack().await?.body)? else {
+            bail!("it has not answered the handshake");
+        };
         let behind = Arc::new(Notify::new());
         let is_in_sync = self.with(|state| {
             state.primary.connected(Instant::now(), Replica { node, run }, next);
@@ -284,6 +323,8 @@ impl Feeds {
             behind: behind.clone(),
             room,
             polled_keep: 0,
+            reported: None,
+            limit: None,
         };
         self.feeds.lock().insert(node, feed);
         self.note_room(node, room)?;
@@ -316,7 +357,14 @@ impl Feeds {
         });
         loop {
             let ack = session.ack().await?;
-            let room = if ack.body.is_empty() { Room::Ample } else { parse_reply(&ack.body)?.2 };
+            let room = match (!ack.body.is_empty()).then(|| parse_reply(&ack.body)).transpose()? {
+                None => Room::Ample,
+                Some(Reply::Follows(.., room)) => room,
+                Some(Reply::Limit(limit)) => {
+                    self.note_limit(node, limit);
+                    continue;
+                }
+            };
             self.note_room(node, room)?;
             self.with(|state| {
                 match room {
@@ -365,9 +413,25 @@ impl Feeds {
     }
 }
 
-fn parse_reply(body: &[u8]) -> anyhow::Result<(u64, u64, Room)> {
+impl Drop for Feeds {
+    fn drop(&mut self) {
+        // If this node already serves the next epoch, its next poll sets the limit again.
+        self.set_limit(None);
+    }
+}
+
+/// A [`MirrorReply`] that lets the stream go on.
+enum Reply {
+    Follows(u64, u64, Room),
+    Limit(MirrorLimit),
+}
+
+fn parse_reply(body: &[u8]) -> anyhow::Result<Reply> {
     match serde_json::from_slice(body)? {
-        MirrorReply::Follows { run, next, room } => Ok((run, next, Room::from_number(room))),
+        MirrorReply::Follows { run, next, room } => {
+            Ok(Reply::Follows(run, next, Room::from_number(room)))
+        }
+        MirrorReply::Limit(limit) => Ok(Reply::Limit(limit)),
         MirrorReply::Failed(why) => bail!(why),
     }
 }

@@ -72,11 +72,14 @@ impl Launcher {
     pub(super) fn start(&self, config: &Config) -> anyhow::Result<BrokerHandle> {
         let mut settings = settings::broker(config)?;
         settings.store.space = self.space.clone();
-        if !spanmq_host::is_simulated() {
-            let gauge = settings.connections.memory_is_high.clone();
-            crate::watch::watch_memory(config, gauge, settings.store.space.clone());
+        if spanmq_host::is_simulated() {
+            return Ok(Broker::start(settings, self.ports())?);
         }
-        Ok(Broker::start(settings, self.ports())?)
+        let gauge = settings.connections.memory_is_high.clone();
+        crate::watch::limit_memory(config, &gauge, &self.space);
+        let broker = Broker::start(settings, self.ports())?;
+        crate::watch::watch_memory(config, gauge, self.space.clone(), broker.metrics());
+        Ok(broker)
     }
 
     /// Starts a standby for a home.

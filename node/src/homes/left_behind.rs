@@ -140,7 +140,7 @@ impl Homes {
             let read = |dir: &PathBuf| {
                 let queues = OldQueues::read(HomeJournal::open_files(dir)?.reader())?;
                 if !is_upgraded {
-                    homes.report_ended((dir, &queues), &names);
+                    homes.report_ended((dir.as_path(), &queues), &names);
                 }
                 anyhow::Ok(Arc::new(queues))
             };

@@ -106,6 +106,10 @@ impl BufferCopies for LinkCopies {
             && self.homes.copies_kept() > 1
     }
 
+    fn home(&self) -> NodeId {
+        self.homes.raft.id()
+    }
+
     fn room(&self) -> Room {
         let own = self.homes.copy(self.homes.raft.id());
         let feeds = own.and_then(|copy| copy.feeds.lock().upgrade());

@@ -8,13 +8,15 @@ use bytes::{Bytes, BytesMut};
 use spanmq_host::blocking;
 use spanmq_mqtt::DiskThread;
 use spanmq_port::{WireFrame, WireInbound};
+use spanmq_queue::room::JournalUse;
 use spanmq_replica::Append;
 use spanmq_segment::{DiskSpace, Room};
+use spanmq_state::NodeId;
 use spanmq_supervisor::Critical;
 
 use super::Homes;
 use super::copy::JournalCopy;
-use super::wire::{Hello, LAST, MirrorReply, json};
+use super::wire::{Hello, LAST, MirrorReply, REPORT, UseReport, json};
 
 /// Maximum number of frames that are combined into one disk write.
 const FRAMES_AT_ONCE: usize = 256;
@@ -58,8 +60,8 @@ pub(super) async fn follow(homes: Arc<Homes>, mut wire: WireInbound) {
         let ended = async {
             let (number, next) = followed?;
             let (space, disk, pieces) = (&homes.launcher.space, &homes.mirrors, BytesMut::new());
-            let mut stream =
-                Stream { copy: &copy, space, disk, number, fsync: hello.fsync, pieces };
+            let Hello { home, fsync, .. } = hello;
+            let mut stream = Stream { copy: &copy, home, space, disk, number, fsync, pieces };
             let ended = stream.run(&mut wire, next).await;
             disk.run(false, || copy.unfollow(number));
             ended
@@ -73,6 +75,7 @@ pub(super) async fn follow(homes: Arc<Homes>, mut wire: WireInbound) {
 
 struct Stream<'a> {
     copy: &'a JournalCopy,
+    home: NodeId,
     space: &'a DiskSpace,
     disk: &'a DiskThread,
     number: u64,
@@ -88,6 +91,7 @@ impl Stream<'_> {
         wire.acker().send(0, self.follows(next)).await?;
         let (mut frames, mut whole) = (Vec::new(), Vec::new());
         while wire.recv_many(&mut frames, FRAMES_AT_ONCE).await > 0 {
+            let report = frames.extract_if(.., |frame| frame.seq == REPORT).last();
             whole.extend(frames.drain(..).filter_map(|frame| self.join(frame)));
             ensure!(self.pieces.len() <= APPEND_BYTES_MAX, "an append is too long");
             if let Some(append) = merge(&whole)? {
@@ -102,8 +106,17 @@ impl Stream<'_> {
                 }
             }
             whole.clear();
+            if let Some(report) = report {
+                wire.acker().send(0, self.answer(&report.body)?).await?;
+            }
         }
         Ok(())
+    }
+
+    fn answer(&self, report: &[u8]) -> anyhow::Result<Bytes> {
+        let used = JournalUse::from(serde_json::from_slice::<UseReport>(report)?);
+        let enter = || self.copy.report(self.number, (self.space, self.home), &used);
+        Ok(json(&MirrorReply::Limit(self.disk.run(self.copy.is_unlocked(), enter)?)))
     }
 
     fn write(&self, append: &Append<'_>, bytes: usize) -> anyhow::Result<u64> {

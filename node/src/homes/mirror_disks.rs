@@ -1,13 +1,18 @@
 //! Decides what a primary does about the free space of its mirrors (decision 50). Pure.
 
+use spanmq_queue::room::{JournalUse, MirrorLimit};
 use spanmq_segment::Room;
 use spanmq_state::NodeId;
+
+/// A smaller change of a journal's live data is not worth a report.
+const REPORTED_BYTES_MIN: u64 = 256 << 10;
 
 /// What a primary knows about one connected mirror.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MirrorDisk {
     pub(super) node: NodeId,
     pub(super) room: Room,
+    pub(super) limit: Option<MirrorLimit>,
     pub(super) is_in_sync: bool,
 }
 
@@ -15,6 +20,27 @@ pub(super) struct MirrorDisk {
 pub(super) fn range(mirrors: &[MirrorDisk]) -> Option<(Room, Room)> {
     let rooms = mirrors.iter().filter(|it| it.is_in_sync).map(|it| it.room);
     rooms.clone().min().zip(rooms.max())
+}
+
+/// The limit on the home's backlogs. A mirror that is not in sync has no say, so that none loses messages
+/// for a new copy that does not fit.
+pub(super) fn limit(mirrors: &[MirrorDisk]) -> Option<MirrorLimit> {
+    mirrors.iter().filter(|it| it.is_in_sync).filter_map(|it| it.limit).reduce(MirrorLimit::and)
+}
+
+/// Whether a mirror needs a report on `used`, after one on `reported` that it has answered with
+/// `limit`. Its disk can fill at any time, so a primary with a surplus keeps asking.
+pub(super) fn is_report_due(
+    used: &JournalUse,
+    reported: Option<&JournalUse>,
+    limit: Option<MirrorLimit>,
+) -> bool {
+    let has_changed = |it: &JournalUse| {
+        it.live_bytes.abs_diff(used.live_bytes) >= REPORTED_BYTES_MIN || !it.backlogs.is_empty()
+    };
+    !used.backlogs.is_empty()
+        || reported.is_none_or(has_changed)
+        || limit.is_some_and(|it| it.is_crowded || it.hold < u64::MAX)
 }
 
 /// Whether to stop sending records to `node`, so that it keeps the rest of its reserve. If all
@@ -31,7 +57,7 @@ mod tests {
     use super::*;
 
     fn mirrors(disks: [(Room, bool); 2]) -> Vec<MirrorDisk> {
-        let disk = |(node, (room, is_in_sync))| MirrorDisk { node, room, is_in_sync };
+        let disk = |(node, (room, is_in_sync))| MirrorDisk { node, room, limit: None, is_in_sync };
         (0..).zip(disks).map(disk).collect()
     }
 
@@ -43,6 +69,18 @@ mod tests {
         assert!(!must_spare(0, &mirrors([(Low, true), (Ample, true)])));
         assert!(!must_spare(0, &mirrors([(Critical, true), (Low, true)])));
         assert!(!must_spare(0, &mirrors([(Critical, false), (Ample, false)])));
+    }
+
+    #[test]
+    fn idle_home_reports_once_unless_it_has_a_surplus() {
+        use spanmq_queue::room::{Taken, Yields};
+        let live = |live_bytes| JournalUse { live_bytes, backlogs: Vec::new() };
+        let surplus = JournalUse { backlogs: vec![(Taken::default(), Yields::Oldest)], ..live(0) };
+        let is_due = |used: &JournalUse, reported| is_report_due(used, reported, None);
+        let empty = live(0);
+        assert!(is_due(&empty, None) && !is_due(&live(9), Some(&empty)));
+        assert!(is_due(&live(REPORTED_BYTES_MIN), Some(&empty)));
+        assert!(is_due(&surplus, Some(&surplus)) && is_due(&empty, Some(&surplus)));
     }
 
     #[test]

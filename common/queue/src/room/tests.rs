@@ -58,29 +58,57 @@ fn only_the_largest_clean_queue_ends() {
     assert_eq!(Vec::from_iter(verdicts.iter().map(|it| it.cut.memory)), [0, 5_000, 0]);
 }
 
-#[test]
-fn clean_queues_below_their_base_size_end_largest_first_and_only_instead_of_a_refusal() {
-    const MB: u64 = 1_000_000;
-    let below_base = |megabytes: u64| {
-        let memory = Taken { bytes: megabytes * MB, surplus: 0 };
+const MB: u64 = 1_000_000;
+
+/// Reports the clean queues of a worker, and returns the sizes of those that end.
+fn ended(ledger: &mut Ledger, worker: u16, sizes: &[u64]) -> Vec<u64> {
+    let below_base = |bytes: &u64| {
+        let memory = Taken { bytes: *bytes, surplus: 0 };
         Backlog { taken: PerTier { memory, ..PerTier::default() }, yields: Whole }
     };
-    let ended = |used: u64| {
+    let (_, report) = report(sizes.iter().map(below_base));
+    let (verdicts, _) = ledger.settle((Owner::Worker(worker), report), disk(0, 1 << 30));
+    verdicts.iter().map(|it| it.cut.memory).filter(|it| *it > 0).collect()
+}
+
+#[test]
+fn clean_queues_below_their_base_size_end_largest_first_and_only_instead_of_a_refusal() {
+    let at = |used: u64| {
         let mut ledger = Ledger::default();
-        let settle = |ledger: &mut Ledger, worker, sizes: &[u64]| {
-            let (_, report) = report(sizes.iter().copied().map(below_base));
-            let (verdicts, _) = ledger.settle((Owner::Worker(worker), report), disk(0, 1 << 30));
-            Vec::from_iter(verdicts.iter().map(|it| it.cut.memory / MB).filter(|it| *it > 0))
-        };
-        settle(&mut ledger, 0, &[1, 6, 6]);
-        settle(&mut ledger, 1, &[7]);
+        let workers: [(u16, &[u64]); 2] = [(0, &[MB, 6 * MB, 6 * MB]), (1, &[7 * MB])];
+        let settle = |ledger: &mut Ledger| workers.map(|(id, sizes)| ended(ledger, id, sizes));
+        settle(&mut ledger);
         assert_eq!(ledger.measure_memory(used * MB, 100 * MB, 130 * MB), 20 * MB);
-        let rounds: [(u16, &[u64]); 4] = [(0, &[1, 6, 6]), (1, &[7]), (1, &[]), (0, &[1, 6, 6])];
-        Vec::from_iter(
-            rounds.into_iter().flat_map(|(worker, sizes)| settle(&mut ledger, worker, sizes)),
-        )
+        Vec::from_iter(settle(&mut ledger).concat().iter().map(|bytes| bytes / MB))
     };
-    assert_eq!([100, 101, 121].map(ended), [vec![], vec![7, 6], vec![]]);
+    assert_eq!([100, 101, 110, 121].map(at), [vec![], vec![7], vec![6, 7], vec![]]);
+}
+
+#[test]
+fn clean_queues_that_grow_between_two_measurements_end_before_the_threshold() {
+    let (mut ledger, mut workers) = (Ledger::default(), [vec![0; 8], vec![0; 8]]);
+    ledger.measure_memory(30 * MB, 96 * MB, 128 * MB);
+    for round in 1..=80 {
+        for (worker, sizes) in (0..).zip(&mut workers) {
+            sizes.fill(round * MB / 10);
+            let count = ended(&mut ledger, worker, sizes).len();
+            sizes.truncate(sizes.len() - count);
+        }
+        let (bytes, left) = (workers.concat().iter().sum::<u64>(), workers.concat().len());
+        assert!(30 * MB + bytes <= 96 * MB, "{bytes} bytes in round {round}");
+        assert!(left == 16 || bytes > 45 * MB, "{left} queues are left in round {round}");
+    }
+}
+
+#[test]
+fn surplus_gives_way_to_clean_queues_between_two_measurements() {
+    let mut ledger = Ledger::default();
+    let surplus = || (Owner::Worker(1), report([unstored((20 * MB, Oldest))]).1);
+    ledger.settle(surplus(), disk(0, 1 << 30));
+    ledger.measure_memory(50 * MB, 96 * MB, 128 * MB);
+    assert!(ended(&mut ledger, 0, &[8 * MB; 5]).is_empty());
+    let cut = ledger.settle(surplus(), disk(0, 1 << 30)).0[0].cut.memory;
+    assert!((5 * MB..10 * MB).contains(&cut), "{cut}");
 }
 
 #[test]
@@ -93,13 +121,12 @@ fn shared_and_leaving_messages_do_not_use_up_the_disk() {
 
 #[test]
 fn room_on_disk_is_the_least_of_its_limits() {
-    let room = |available_bytes, disk_room_max| {
-        let report = Report { file_bytes: 300, disk_room_max, ..Report::default() };
+    let room = |available_bytes| {
+        let report = Report { file_bytes: 300, ..Report::default() };
         let facts = DiskFacts { available_bytes, ..disk(0, 1_000) };
         Ledger::default().settle((Owner::Link("a".into()), report), facts).1.disk.room
     };
-    assert_eq!([9_000, 600, -900].map(|available| room(available, None)), [1_000, 600, 0]);
-    assert_eq!(room(9_000, Some(70)), 70);
+    assert_eq!([9_000, 600, -900].map(room), [1_000, 600, 0]);
 }
 
 #[test]

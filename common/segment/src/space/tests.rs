@@ -87,6 +87,16 @@ fn sessions_stop_before_the_share_of_the_links() {
 }
 
 #[test]
+fn copy_counts_by_its_live_data_while_its_primary_reports() {
+    let (space, _) = disk(Some(40 * MB), 500 * MB);
+    let mut copy = MirroredJournal::new(&space, 2, 500 * MB);
+    let used = spanmq_queue::room::JournalUse { live_bytes: 400 * MB, backlogs: Vec::new() };
+    assert_eq!(copy.report(&used).left, 100 * MB);
+    drop(copy);
+    assert_eq!(space.outlook().disk.used, 0);
+}
+
+#[test]
 fn room_is_half_of_the_disk_unless_other_files_need_it() {
     let (space, free) = disk(Some(40 * MB), 1_000 * MB);
     assert_eq!(space.outlook().disk.room, 500 * MB);

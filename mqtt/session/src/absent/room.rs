@@ -7,7 +7,7 @@ use super::SessionFacts;
 
 /// Maximum number of sessions in one [`Relief`], which bounds the Raft commands of a round.
 const CHOSEN_MAX: usize = 1_000;
-/// One round ends at most one in this many absent sessions, because its effect shows only later.
+/// One round ends at most one in this many absent sessions, because a shortage may be brief.
 const ENDED_SHARE: usize = 20;
 /// The same while the node refuses work.
 const ENDED_SHARE_WHILE_HIGH: usize = 5;
@@ -15,8 +15,7 @@ const ENDED_SHARE_WHILE_HIGH: usize = 5;
 const HALVED_SHARE: u64 = 10;
 /// Absent sessions cause a shortage only if they take one part in this many of the node's memory.
 const SESSIONS_SHARE: u64 = 16;
-/// The same while the node refuses work. New sessions reuse freed memory, so ending a few stops its
-/// growth. But resident memory falls only when whole pages are free, and most sessions must end for that.
+/// The same while the node refuses work.
 const SESSIONS_SHARE_WHILE_HIGH: u64 = 128;
 /// The same for overdue queues.
 const QUEUES_SHARE: u64 = 32;
@@ -28,6 +27,8 @@ const RESERVE_SHARE: u64 = 4;
 pub struct Shortage {
     /// The node's memory limit, if usage is close to the threshold or above it.
     pub memory_limit: Option<u64>,
+    /// The memory that must be freed to end the shortage.
+    pub excess_bytes: u64,
     /// Whether usage is above the threshold, so that the node refuses work.
     pub is_memory_high: bool,
     /// The bytes that the sockets hold.
@@ -56,7 +57,7 @@ pub struct Survey {
     other_memory: u64,
     overdue_queue_memory: u64,
     overdue_queued_bytes: u64,
-    to_end: Smallest<(bool, Reverse<std::time::Duration>, Arc<str>)>,
+    to_end: Smallest<(bool, Reverse<std::time::Duration>, Arc<str>, u64)>,
     to_halve: Smallest<(Reverse<u64>, Arc<str>)>,
 }
 
@@ -76,7 +77,8 @@ impl Survey {
         if has_queue {
             self.to_halve.add((Reverse(session.queued_bytes), session.client_id.clone()));
         }
-        self.to_end.add((has_queue, Reverse(away), session.client_id));
+        let memory = session.own_memory + session.queue_memory;
+        self.to_end.add((has_queue, Reverse(away), session.client_id, memory));
     }
 
     /// Decides on one round.
@@ -97,21 +99,27 @@ impl Survey {
             let has_empty = chosen.first().is_some_and(|(has_queue, ..)| !has_queue);
             chosen.retain(|(has_queue, ..)| !(has_empty && *has_queue));
             chosen.truncate(self.absent.div_ceil(ended_share));
-            return Relief::End(chosen.into_iter().map(|(.., id)| id).collect());
+            let chosen = chosen.into_iter().map(|(.., id, memory)| (id, memory));
+            return Relief::End(amounting_to(shortage.excess_bytes, chosen));
         }
         let is_cause = takes(self.overdue_queue_memory, QUEUES_SHARE)
             || shortage.disk_reserve.is_some_and(fills_disk);
         if !is_cause || self.to_halve.0.is_empty() {
             return Relief::Nothing;
         }
-        let mut left = self.overdue_queued_bytes.div_ceil(HALVED_SHARE);
-        let chosen = self.to_halve.sorted().into_iter().map_while(|(Reverse(bytes), id)| {
-            let is_needed = left > 0;
-            left = left.saturating_sub(bytes);
-            is_needed.then_some(id)
-        });
-        Relief::Halve(chosen.collect())
+        let largest = self.to_halve.sorted().into_iter().map(|(Reverse(bytes), id)| (id, bytes));
+        Relief::Halve(amounting_to(self.overdue_queued_bytes.div_ceil(HALVED_SHARE), largest))
     }
+}
+
+/// The first of the client IDs whose bytes amount to `left`.
+fn amounting_to(mut left: u64, sizes: impl Iterator<Item = (Arc<str>, u64)>) -> Vec<Arc<str>> {
+    let needed = sizes.map_while(|(id, bytes)| {
+        let is_needed = left > 0;
+        left = left.saturating_sub(bytes);
+        is_needed.then_some(id)
+    });
+    needed.collect()
 }
 
 /// The [`CHOSEN_MAX`] smallest of the items that were added.
@@ -145,6 +153,7 @@ mod tests {
 
     const MEMORY: Shortage = Shortage {
         memory_limit: Some(100_000),
+        excess_bytes: 50_000,
         is_memory_high: false,
         socket_bytes: 0,
         disk_reserve: None,
@@ -181,6 +190,13 @@ mod tests {
         assert_eq!(relief(&all[2..], 60, MEMORY), Relief::End(ids(&["d", "c"])));
         assert_eq!(relief(&all, 12, MEMORY), Relief::End(ids(&["b"])), "a twentieth");
         assert_eq!(relief(&[], 60, MEMORY), Relief::Nothing);
+    }
+
+    #[test]
+    fn no_more_sessions_end_than_the_shortage_needs() {
+        let all = [overdue("a", 3, 0), overdue("b", 4, 0), overdue("c", 5, 0)];
+        let ended = |excess_bytes| relief(&all, 60, Shortage { excess_bytes, ..MEMORY });
+        assert_eq!([1, 1_001].map(ended), [ids(&["c"]), ids(&["c", "b"])].map(Relief::End));
     }
 
     #[test]

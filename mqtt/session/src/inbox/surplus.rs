@@ -1,12 +1,7 @@
 //! The part of an inbox beyond its base size (decision 94).
 
-use std::sync::Arc;
-
 use super::{Inbox, InboxEntry, Placement, Queued};
 use crate::{Limits, QueueSize};
-
-/// The number of messages that are inspected to estimate how much of a queue is shared.
-const SAMPLES: usize = 16;
 
 impl Inbox {
     /// Whether a QoS 1 or 2 message of `size` bytes fits into the base size.
@@ -53,16 +48,5 @@ impl Inbox {
             Some(parked) if first(parked) < first(self) => parked.take_oldest(),
             _ => self.take_oldest(),
         }
-    }
-
-    /// The part of the QoS 1 and 2 messages in memory that counts for this inbox, if each is divided
-    /// among its holders.
-    pub(crate) fn own_part(&self) -> f64 {
-        let samples = (0..self.acked.len()).step_by(self.acked.len() / SAMPLES + 1);
-        let (all, own) = samples.map(|at| &self.acked[at]).fold((0.0, 0.0), |(all, own), it| {
-            let size = it.size() as f64;
-            (all + size, own + size / Arc::strong_count(&it.message) as f64)
-        });
-        if all > 0.0 { own / all } else { 1.0 }
     }
 }

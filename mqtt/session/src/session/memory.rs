@@ -34,19 +34,26 @@ impl Session {
     /// The messages' part of [`Self::memory_bytes`].
     #[must_use]
     pub fn queue_memory_bytes(&self) -> u64 {
+        let bytes = self.inboxes().map(Inbox::bytes).sum::<u64>() + self.window.bytes();
+        let entries = self.count_with_flights() * size_of::<Queued>()
+            + self.inboxes().map(Inbox::spilled).sum::<usize>() * SPILLED_BYTES;
+        (bytes as f64 * self.own_part()) as u64 + entries as u64
+    }
+
+    fn count_with_flights(&self) -> usize {
         let flights = self.window.unacked().len() + self.window.parked().len();
-        let count = self.inboxes().map(Inbox::messages).sum::<usize>() + flights;
+        self.inboxes().map(Inbox::messages).sum::<usize>() + flights
+    }
+
+    /// The part of the messages in memory that counts for this session, if each is divided among its
+    /// holders.
+    pub(super) fn own_part(&self) -> f64 {
         let (mut sampled, mut own) = (0_u64, 0_u64);
-        for queued in self.in_memory().step_by(count / SAMPLES_MAX + 1) {
+        for queued in self.in_memory().step_by(self.count_with_flights() / SAMPLES_MAX + 1) {
             sampled += queued.size();
             own += queued.size() / Arc::strong_count(&queued.message) as u64;
         }
-        let share = own as f64 / sampled.max(1) as f64;
-        let messages =
-            (self.inboxes().map(Inbox::bytes).sum::<u64>() + self.window.bytes()) as f64 * share;
-        let entries = count * size_of::<Queued>()
-            + self.inboxes().map(Inbox::spilled).sum::<usize>() * SPILLED_BYTES;
-        messages as u64 + entries as u64
+        own as f64 / sampled.max(1) as f64
     }
 
     /// Drops the older half of the queue. Messages in flight stay.

@@ -41,13 +41,14 @@ impl Session {
 
     /// Whether it is a clean session that holds enough to be disconnected when memory ends, even below its
     /// base size.
+    #[inline]
     #[must_use]
     pub fn is_far_behind(&self) -> bool {
-        let elastic = self.limits.inbox_elastic;
-        !self.is_persistent()
-            && self.inbox.acknowledged() > 0
-            && self.inbox.bytes() + self.window.bytes() >= ENDS_FROM_BYTES
-            && (elastic.messages || elastic.bytes)
+        self.inbox.bytes() + self.window.bytes() >= ENDS_FROM_BYTES
+            && !self.is_persistent()
+            // One large message in flight says nothing about its client.
+            && (self.inbox.acknowledged() > 0 || self.window.len() > 1)
+            && (self.limits.inbox_elastic.messages || self.limits.inbox_elastic.bytes)
     }
 
     /// Whether the last verdict keeps the queue from growing beyond its base size.
@@ -61,7 +62,7 @@ impl Session {
         self.is_held = is_held;
     }
 
-    /// The queue as the node's ledger sees it, if each of its messages is `copies` times on the disk.
+    /// The queue as the node's ledger sees it, if this many nodes store its messages.
     #[must_use]
     pub fn backlog(&self, copies: u64) -> Backlog {
         let all = self.queue_size();
@@ -73,12 +74,13 @@ impl Session {
                 QueueSize { messages: bytes / (all.bytes / all.messages.max(1)).max(1), bytes };
             in_flight = self.window.bytes();
         }
-        // A mirror also keeps an entry for each message in memory.
+        // A mirror also keeps an entry for each message in memory, and does not report on its memory.
         let entry = ENTRY_BYTES * copies.max(1);
-        let in_memory = if self.may_spill() { 0.0 } else { self.inbox.own_part() };
+        let in_memory = if self.may_spill() { 0.0 } else { self.own_part() };
         let memory = |it: QueueSize| it.messages * entry + (it.bytes as f64 * in_memory) as u64;
+        let stored = if copies > 0 { (all.bytes, surplus.bytes) } else { (0, 0) };
         let taken = PerTier {
-            disk: Taken { bytes: all.bytes * copies, surplus: surplus.bytes * copies },
+            disk: Taken { bytes: stored.0, surplus: stored.1 },
             memory: Taken {
                 bytes: memory(QueueSize { bytes: all.bytes + in_flight, ..all }),
                 surplus: memory(surplus),

@@ -63,6 +63,11 @@ impl SocketState {
         None
     }
 
+    /// The bytes of the last [`Self::count_unsent`].
+    pub(crate) fn unsent_bytes(&self) -> u64 {
+        self.unsent.borrow().bytes()
+    }
+
     /// Counts a scan, and returns how many have passed since the client last acknowledged output.
     pub(crate) fn count_scan(&self) -> u8 {
         self.frozen_scans.replace(self.frozen_scans.get().saturating_add(1))
@@ -81,7 +86,7 @@ impl SocketState {
     /// Returns whether so much output is unsent that the connection must be closed to free it. The close
     /// then discards it, because the kernel would keep it for minutes.
     pub(crate) fn shed(&self) -> bool {
-        if self.unsent.borrow().bytes() < SHED_BYTES_MIN {
+        if self.unsent_bytes() < SHED_BYTES_MIN {
             return false;
         }
         if let Stream::Tcp(stream) = &*self.stream.borrow() {

@@ -1,6 +1,7 @@
 //! Reclaims disk space: copies the live data of the oldest files to the end of the journal, and
 //! deletes those files. `budget` decides when.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use spanmq_segment::{DiskSpace, Room};
@@ -136,7 +137,10 @@ impl Journal {
     }
 
     fn is_tight(&self) -> bool {
-        self.space.room() >= Room::Tight || self.space.is_scarce() || self.space.is_crowded()
+        self.space.room() >= Room::Tight
+            || self.space.is_scarce()
+            || self.space.is_crowded()
+            || self.home.has_crowded_mirror.load(Relaxed)
     }
 
     /// Keeps space for the records that the delivery of all queued messages will write, and for cleaning
@@ -144,9 +148,12 @@ impl Journal {
     fn update_account(&mut self, live: u64) {
         let copies = self.home.copies();
         self.owed.set(&self.space, self.index.bodies.references() * ENTRY_BYTES * copies);
-        self.queued.set_in(&self.space, DiskSpace::queue, live * copies);
-        let occupied = self.log.bytes_on_disk() + live * (copies - 1);
-        self.occupied.set_in(&self.space, DiskSpace::occupy, occupied);
+        self.occupied.set_in(&self.space, DiskSpace::occupy, self.log.bytes_on_disk());
+        // Until now, the account took this journal for another program's files, and would count it twice.
+        if self.home.live_bytes.swap(live.max(1), Relaxed) == 0 {
+            self.space.measure();
+        }
+        self.queued.set_in(&self.space, DiskSpace::queue, live);
     }
 
     /// Starts a new file, with the record that makes the mirrors do the same.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use spanmq_session::absent::SessionFacts;
 use spanmq_session::Overflow;
+use spanmq_session::absent::SessionFacts;
 
 use super::{drops, memory};
 use crate::clock::{expiry_clock_ms_at, since_start_ms};

@@ -7,7 +7,7 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::{AliasUse, Outgoing, OutgoingPublish};
 use spanmq_topic::TopicName;
 
-use super::{drops, memory, replays, screening, trace};
+use super::{drops, memory, replays, screening, surplus, trace};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
 use crate::mountpoint::unmounted;
 use crate::ports::UserProperty;
@@ -32,6 +32,9 @@ const UNCOPIED_FROM: usize = 16 * 1024;
 /// Writes the packets that the session is currently allowed to send.
 pub(crate) fn pump(cx: &mut SlotCx<'_>) {
     prepare_queue(cx);
+    if cx.slot.session.is_far_behind() {
+        surplus::note_behind(cx);
+    }
     let now = cx.worker.now;
 
     let is_tight = cx.worker.memory().are_sockets_full();

@@ -8,7 +8,7 @@ use crate::worker::context::SlotCx;
 /// Asks [`shed`] for the whole surplus.
 pub(crate) const ALL: QueueSize = QueueSize { messages: u64::MAX, bytes: u64::MAX };
 
-/// How many times each queued message of the session counts on the disk.
+/// How many nodes store the session's queue.
 pub(crate) fn copies(cx: &SlotCx<'_>) -> u64 {
     let is_stored = cx.slot.session.is_persistent() && cx.home.store.is_enabled();
     if is_stored { cx.home.shared.store.copies() } else { 0 }
@@ -27,8 +27,17 @@ pub(super) fn note(cx: &mut SlotCx<'_>, message: &Message, is_spilled: bool) -> 
     list(cx);
     let copies = copies(cx);
     let memory = Session::surplus_memory(message, is_spilled, copies);
-    cx.worker.surplus.charge(message.weight() as u64 * copies, memory);
+    cx.worker.surplus.charge(message.weight() as u64 * copies.min(1), memory);
     if is_spilled { Delivered::Spilled } else { Delivered::Queued }
+}
+
+/// Counts the growth of a clean session that is far behind, below its base size too.
+#[cold]
+pub(super) fn note_behind(cx: &mut SlotCx<'_>) {
+    list(cx);
+    let (bytes, counted) = (cx.slot.session.held_bytes(), cx.slot.memory.counted_bytes);
+    cx.slot.memory.counted_bytes = bytes.max(counted);
+    cx.worker.surplus.charge(0, bytes.saturating_sub(counted));
 }
 
 /// Evicts the oldest messages of the surplus, and returns their number.
@@ -37,9 +46,8 @@ pub(crate) fn shed(cx: &mut SlotCx<'_>, wanted: QueueSize, messages_max: u64) ->
     let dropped = cx.slot.session.take_drops();
     drops::count(cx, &dropped);
     cx.journal();
-    let bytes = shed.bytes * copies(cx);
-    if bytes > 0 {
-        cx.worker.surplus.leaving.push((cx.home.key, cx.home.store.newest_batch(), bytes));
+    if shed.bytes > 0 && copies(cx) > 0 {
+        cx.worker.surplus.leaving.push((cx.home.key, cx.home.store.newest_batch(), shed.bytes));
     }
     memory::charge_offline(cx);
     memory::refill(cx);

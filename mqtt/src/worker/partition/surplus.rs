@@ -2,7 +2,6 @@
 //! (decision 94).
 
 use spanmq_queue::room::{Backlog, Owner, PerTier, Report, Verdict, Yields};
-use spanmq_segment::Room;
 use spanmq_session::Session;
 
 use super::Partitions;
@@ -12,9 +11,6 @@ use crate::worker::mail::SlotKey;
 
 /// The most messages that a worker evicts in one tick, so that its clients do not wait for a large cut.
 const SHED_PER_TICK: u64 = 16_384;
-/// While the mirrors are short of space, a surplus loses one part in this many each second. Only their
-/// state is known, not their free space.
-const TIGHT_MIRROR_PART: u64 = 32;
 
 /// What is left to do after [`Partitions::settle_surplus`].
 #[derive(Default)]
@@ -27,29 +23,19 @@ pub(crate) struct Settled {
 
 impl Partitions {
     /// Finds the sessions that have brought a surplus from a journal or another worker, and the clean ones
-    /// that are far behind. Also looks at the disks of their mirrors. Call it once a second.
+    /// that are far behind. Call it once a second.
     pub(crate) fn find_surplus(&mut self, worker: &mut WorkerCx) {
         for key in self.keys(|it| !it.memory.has_surplus && is_reported(&it.session)) {
             self.handle(worker, key, surplus::list);
         }
-        let on_tight_mirror = |key: &SlotKey| {
-            let store = &self.get(key.home)?.cx.shared.store;
-            let slot = self.slot(*key).filter(|it| it.session.is_persistent())?;
-            let is_tight = store.best_mirror() >= Some(Room::Tight);
-            is_tight.then(|| slot.session.backlog(store.copies()).taken.disk.surplus)
-        };
-        let bytes = worker.surplus.listed.iter().filter_map(on_tight_mirror).reduce(|a, b| a + b);
-        let PerTier { disk, memory } = worker.shared.config.store.space.outlook();
-        let lowered = |bytes: u64| disk.used.saturating_sub(bytes.div_ceil(TIGHT_MIRROR_PART));
-        worker.surplus.disk_room_max = bytes.map(lowered);
-        worker.surplus.note_memory(memory);
+        worker.surplus.note_memory(worker.shared.config.store.space.outlook().memory);
     }
 
     /// Reports the listed sessions, and holds back or cuts those that the ledger names.
     pub(crate) fn settle_surplus(&mut self, worker: &mut WorkerCx) -> Settled {
         let listed = std::mem::take(&mut worker.surplus.listed).into_iter();
         let listed = listed.filter_map(|key| Some((key, self.handle(worker, key, backlog_of)??)));
-        let (keys, backlogs): (Vec<_>, Vec<_>) = listed.unzip();
+        let (keys, (backlogs, homes)): (Vec<_>, (Vec<_>, Vec<_>)) = listed.unzip();
         let state = &mut worker.surplus;
         state.leaving.retain(|(home, batch, _)| {
             self.get(*home).is_some_and(|it| !it.cx.store.has_answered(*batch))
@@ -58,7 +44,7 @@ impl Partitions {
             backlogs: backlogs.clone(),
             file_bytes: 0,
             leaving_bytes: state.leaving.iter().map(|(.., bytes)| bytes).sum(),
-            disk_room_max: state.disk_room_max,
+            homes,
         };
         (state.is_due, state.is_reported) = (false, report != Report::default());
         state.listed.clone_from(&keys);
@@ -89,16 +75,21 @@ fn is_reported(session: &Session) -> bool {
     session.has_surplus() || session.is_far_behind()
 }
 
-/// The session's backlog, or `None` if it needs no further verdicts.
-fn backlog_of(cx: &mut SlotCx<'_>) -> Option<Backlog> {
+/// The session's backlog and home, or `None` if it needs no further verdicts.
+fn backlog_of(cx: &mut SlotCx<'_>) -> Option<(Backlog, u64)> {
     let (copies, session) = (surplus::copies(cx), &mut cx.slot.session);
     let stays = is_reported(session) || session.is_held_back() && !session.is_half_empty();
     if !stays || !cx.home.is_running {
         session.hold_back(false);
-        cx.slot.memory.has_surplus = false;
+        (cx.slot.memory.has_surplus, cx.slot.memory.counted_bytes) = (false, 0);
         return None;
     }
-    Some(session.backlog(copies))
+    let mut backlog = session.backlog(copies);
+    if let Some(conn) = cx.slot.conn.as_ref().filter(|_| backlog.yields == Yields::Whole) {
+        backlog.taken.memory.bytes += conn.socket.unsent_bytes();
+        cx.slot.memory.counted_bytes = session.held_bytes();
+    }
+    Some((backlog, cx.home.shared.ports.id))
 }
 
 /// Carries out a verdict within a `budget` of messages. Returns whether the session must end instead.

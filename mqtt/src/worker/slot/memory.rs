@@ -20,4 +20,6 @@ pub(in crate::worker) struct SlotMemory {
     pub(in crate::worker) awaits_sockets: bool,
     /// Whether it is listed in the worker's `Surplus`.
     pub(in crate::worker) has_surplus: bool,
+    /// The largest size of a clean session's messages since the last report.
+    pub(in crate::worker) counted_bytes: u64,
 }
