@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use cluster_tests::chaos::grid::{Grid, Hop};
 use cluster_tests::chaos::plan::Plan;
-use cluster_tests::client::{Client, Connect};
+use cluster_tests::client::{Client, Connect, Property};
 use cluster_tests::harness::{
     Cluster, Fault, Node, NodeOptions, WAIT_TIMEOUT, eventually, on_node,
 };
@@ -35,6 +35,32 @@ fn until_delivered(node: &Node) -> anyhow::Result<()> {
     })
 }
 
+fn until_lost(node: &Node, reason: &str, messages: f64) -> anyhow::Result<()> {
+    eventually(WAIT_TIMEOUT, || {
+        let lost = node.metric(&format!("spanmq_messages_lost_total{{reason=\"{reason}\"}}"))?;
+        ensure!(lost == messages, "{lost} messages are counted as {reason}");
+        Ok(())
+    })
+}
+
+#[test]
+fn queue_of_a_session_that_expired_while_its_node_was_dead_is_announced() -> anyhow::Result<()> {
+    let config = Some("session.copies = 1, cluster.lost_after = 6s".to_owned());
+    let options = NodeOptions { config, ..NodeOptions::default() };
+    let mut cluster = Cluster::start_with("expires", 3, &options)?;
+    let connect = Connect { resume: true, ..Connect::new("s").property(Property::Four(0x11, 3)) };
+    let mut silent = Client::connect(cluster.nodes[2].mqtt_port(), &connect)?.0;
+    silent.subscribe("s", 1)?;
+    publish(&cluster.nodes[0], "s", 0..10)?;
+    cluster.nodes[2].kill();
+    eventually(WAIT_TIMEOUT, || cluster.nodes[0].rest().get("/clients/s")?.expect(404))?;
+    cluster.nodes[2].start()?;
+    until_lost(&cluster.nodes[2], "session_ended", 10.0)?;
+    eventually(WAIT_TIMEOUT, || {
+        cluster.nodes[2].rest().get("/alarms")?.expect_text(200, "the session has expired")
+    })
+}
+
 // P1: no acknowledged message is lost.
 #[test]
 fn session_resumes_while_its_node_is_dead_and_gets_its_old_queue_once() -> anyhow::Result<()> {
@@ -56,6 +82,7 @@ fn session_resumes_while_its_node_is_dead_and_gets_its_old_queue_once() -> anyho
     offline_session(&cluster.nodes[1], "restarts")?;
     cluster.nodes[2].start()?;
     until_delivered(&cluster.nodes[2])?;
+    until_lost(&cluster.nodes[2], "discarded", 10.0)?;
     wait_for_home(&cluster.nodes[0], "n3", |home| home["state"] == "ok" && !is_elsewhere(home))?;
     cluster.nodes[2].kill();
     cluster.nodes[2].start()?;

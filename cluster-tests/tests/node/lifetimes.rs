@@ -46,7 +46,8 @@ fn session_lasts_30_days_and_the_loss_of_its_queue_is_announced() -> Result<()> 
     cluster.suspend(DAY_S)?;
     metric_is("spanmq_sessions_expired_total", 101.0)?;
     metric_is(r#"spanmq_messages_dropped_total{reason="session_ended"}"#, 3.0)?;
-    has_alarm(r#"gone\" expired with 3 queued"#)?;
-    assert!(node.log().contains("a session has expired"), "{}", node.log());
+    metric_is(r#"spanmq_messages_lost_total{reason="session_ended"}"#, 3.0)?;
+    has_alarm(r#"gone\": the session has expired"#)?;
+    assert!(node.log().contains(r#"session "gone" are lost"#), "{}", node.log());
     Ok(())
 }

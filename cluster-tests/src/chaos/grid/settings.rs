@@ -50,6 +50,7 @@ fn config(plan: &Plan, dir: &Path) -> anyhow::Result<String> {
     add(plan.faults().any(|it| matches!(it, Fault::LostDisk { .. })), "cluster.lost_after = 6s");
     add(plan.has(Feature::SmallMemory), &format!("limits.memory_bytes = {SMALL_MEMORY_BYTES}"));
     add(plan.room.is_some(), &format!("limits.memory_bytes = {}", Room::MEMORY_BYTES));
+    add(plan.room.is_some(), &format!("limits.backlog_disk_percent = {}", Room::DISK_PERCENT));
     add(
         plan.has(Feature::SmallQueues),
         "limits { session_memory_bytes = 512KB, session_stored_bytes = 512KB }",

@@ -71,9 +71,11 @@ pub struct Room {
 
 impl Room {
     /// The size of each node's disk. Its room holds two queues that are beyond their base size.
-    pub const DISK_BYTES: u64 = 1_200 * MB;
-    /// The room for one node's queues: half of the disk, for three copies.
-    pub const QUEUES_BYTES: u64 = Self::DISK_BYTES / 6;
+    pub const DISK_BYTES: u64 = 1_250 * MB;
+    /// `limits.backlog_disk_percent`. The default would need three times the messages.
+    pub const DISK_PERCENT: u64 = 16;
+    /// The room for the queues, of which each node has one copy.
+    pub const QUEUES_BYTES: u64 = Self::DISK_BYTES * Self::DISK_PERCENT / 100;
     /// `limits.memory_bytes`.
     pub const MEMORY_BYTES: u64 = 256 * MB;
     pub const MESSAGE_BYTES: u64 = 128 << 10;

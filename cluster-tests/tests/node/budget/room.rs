@@ -5,11 +5,13 @@ use std::ops::Range;
 
 use anyhow::{Result, ensure};
 use cluster_tests::client::Client;
-use cluster_tests::harness::{Cluster, Node, NodeOptions};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, WAIT_TIMEOUT, eventually};
 
 use super::exchange;
 use crate::damage::{SmallDisk, node_on};
-use crate::disk_reserve::{QUOTA_EXCEEDED, drain, expect_alarms, message, offline_session, resume};
+use crate::disk_reserve::{
+    QUOTA_EXCEEDED, cluster_on, drain, expect_alarms, message, offline_session, resume,
+};
 
 const EVICTED: &str = "spanmq_messages_dropped_total{reason=\"evicted\"}";
 
@@ -50,6 +52,42 @@ fn largest_stored_queue_loses_its_oldest_messages_when_the_disk_has_no_room() ->
         ensure!(large.payload()? == message(number), "message {number} is missing");
     }
     assert_eq!(node.metric(EVICTED)? as u16, first);
+    Ok(())
+}
+
+#[test]
+fn queue_counts_once_and_ends_with_the_room_of_its_mirrors() -> Result<()> {
+    // The primary has room for about 2,400 messages, and its mirrors for 1,000.
+    let Some((_disks, nodes)) = cluster_on(&[500, 300, 300])? else { return Ok(()) };
+    offline_session(&nodes[0], "large")?;
+    offer(&nodes[0], "large", 0..880)?;
+    ensure!(nodes[0].metric(EVICTED)? < 1.0, "messages were evicted while there was room");
+    offer(&nodes[0], "large", 880..1_200)?;
+    eventually(WAIT_TIMEOUT, || {
+        ensure!(nodes[0].metric(EVICTED)? >= 100.0, "the mirrors hold more than their room");
+        Ok(())
+    })
+}
+
+#[test]
+fn clean_subscribers_below_their_base_size_are_disconnected_before_any_refusal() -> Result<()> {
+    let config = Some("limits.memory_bytes = 128MB, mqtt.max_inflight = 1".to_owned());
+    let cluster = Cluster::start_with("room", 1, &NodeOptions { config, ..Default::default() })?;
+    let node = &cluster.nodes[0];
+    let (names, mut stalled) = (Vec::from_iter((0..16).map(|n| format!("s{n}"))), Vec::new());
+    for name in &names {
+        let mut client = Client::simple(node.mqtt_port(), name)?;
+        client.subscribe(name, 1)?;
+        stalled.push(client);
+    }
+    // Each gets 8 MB, which is its base size.
+    let (mut source, payload) = (Client::simple(node.mqtt_port(), "source")?, message(0));
+    for topic in names.iter().cycle().take(16 * 80) {
+        let code = source.publish(topic, &payload, 1)?;
+        ensure!(code < 0x80, "a message for {topic} got {code:#x}");
+    }
+    expect_alarms(node, &["messages_lost"])?;
+    ensure!(!node.log().contains("memory usage crossed its threshold"), "{}", node.log());
     Ok(())
 }
 
