@@ -6,7 +6,6 @@ use std::sync::Arc;
 use spanmq_session::absent::{Pattern, Patterns, Relief, SessionFacts, Shortage, Survey};
 
 use super::BrokerHandle;
-use crate::lifetimes::LostQueue;
 use crate::worker::handlers::absence;
 use crate::worker::mail::SlotKey;
 use crate::worker::{Worker, ask};
@@ -17,7 +16,8 @@ impl BrokerHandle {
         let config = &self.shared().config;
         let (memory, space) = (&config.connections.memory_is_high, &config.store.space);
         let shortage = Shortage {
-            memory_limit: memory.limit().filter(|_| memory.is_nearly_high()),
+            memory_limit: memory.limit().filter(|_| memory.excess() > 0),
+            excess_bytes: memory.excess(),
             is_memory_high: memory.is_high(),
             socket_bytes: memory.socket_bytes(),
             disk_reserve: space.is_scarce().then(|| space.reserve()),
@@ -58,12 +58,6 @@ impl BrokerHandle {
     #[must_use]
     pub fn sessions_left_behind(&self) -> Vec<Pattern> {
         self.shared().left_behind.lock().clone()
-    }
-
-    /// The largest queues that have recently ended with their sessions.
-    #[must_use]
-    pub fn lost_queues(&self) -> Vec<LostQueue> {
-        self.shared().lost_queues.lock().recent(spanmq_clock::Instant::now())
     }
 
     /// Calls `each` for all sessions. The workers serve their clients between two pages of them.
