@@ -100,6 +100,7 @@ impl Coverage {
             Command::Link(_) | Command::Retained(_) | Command::Session(_) => Self::Field,
             Command::Cluster(ClusterCommand::PutLimits(_)) | Command::LinkFile(_) => OF_FILES,
             Command::Cluster(_) | Command::Alarm(_) | Command::Numbered(_) => OF_MEMBERS,
+            Command::Require(_) => Self::Omitted("it writes nothing"),
             Command::Route(_) => OF_SESSIONS,
             Command::Region(RegionCommand::Copy { .. }) => Self::Record,
             Command::Remote(_) | Command::Region(_) => OF_REMOTES,

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{CodecError, decode, encode};
-use crate::types::{Incarnation, NodeId};
+use crate::precondition::Subject;
+use crate::types::{Incarnation, NodeId, Revision};
 
 pub use crate::access::command::{AccessCommand, AccessReply};
 pub use crate::alarms::command::{AlarmCommand, AlarmReply};
@@ -17,6 +18,7 @@ pub use crate::cluster::command::{
     ClusterCommand, ClusterReply, FEATURES, FEATURES_MIN, Limits, Member,
 };
 pub use crate::links::command::{LinkCommand, LinkFileCommand, LinkReply, LinkSpec};
+pub use crate::precondition::Precondition;
 pub use crate::region::RegionReply;
 pub use crate::region_command::RegionCommand;
 pub use crate::remote::command::{ActorRef, RemoteCommand, RemoteOp, RemoteReply};
@@ -70,6 +72,7 @@ impl Batch {
             | Command::Session(_)
             | Command::Retained(_)
             | Command::Alarm(_)
+            | Command::Require(_)
             | Command::Numbered(_) => false,
         })
     }
@@ -129,9 +132,23 @@ pub enum Command {
     Region(RegionCommand),
     /// A change in the links of a member's configuration file.
     LinkFile(LinkFileCommand),
+    /// A condition for the commands that follow it.
+    Require(Precondition),
 }
 
 impl Command {
+    /// A precondition, followed by `commands`. They are applied only if `subject` has `revision`.
+    #[must_use]
+    pub fn if_unchanged(
+        subject: Subject,
+        revision: Revision,
+        mut commands: Vec<Self>,
+    ) -> Vec<Self> {
+        let condition = Precondition { subject, revision, commands: commands.len() };
+        commands.insert(0, Self::Require(condition));
+        commands
+    }
+
     /// The change to the session directory that this command makes for a client of this cluster.
     #[must_use]
     pub fn of_session(&self) -> Option<&SessionCommand> {
@@ -176,6 +193,13 @@ pub enum Reply {
     },
     /// The reply to [`Command::Region`], except for a connect.
     Region(RegionReply),
+    /// The reply to a [`Command::Require`] that holds.
+    Satisfied,
+    /// The reply to a [`Command::Require`] that fails, and to each command that it skips.
+    Outdated {
+        /// The subject's revision; 0 if it does not exist.
+        revision: Revision,
+    },
 }
 
 /// Encodes a batch for the Raft log.

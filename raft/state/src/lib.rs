@@ -34,6 +34,7 @@ mod member_count;
 pub mod old_forms;
 mod payload;
 mod portions;
+mod precondition;
 mod proposals;
 pub mod region;
 mod region_command;
@@ -69,6 +70,7 @@ pub use links::{Link, Links};
 pub use member_count::MemberCount;
 pub use payload::{MovablePayload, Payload, StoredPayload};
 pub use portions::portions;
+pub use precondition::Subject;
 pub use remote::Remotes;
 pub use remote::peer::{Actor, LearntRoute, RemoteCluster};
 pub use retained::{

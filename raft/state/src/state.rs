@@ -12,12 +12,13 @@ use crate::command::{
 use crate::digest::Digest;
 use crate::link_files::{LinkFiles, LinkWriter};
 use crate::links::{LinkContext, LinkEffects, Links};
+use crate::precondition::Subject;
 use crate::proposals::Proposals;
 use crate::remote::{RemoteContext, Remotes};
 use crate::retained::Retained;
 use crate::routes::Routes;
 use crate::sessions::Sessions;
-use crate::types::{Incarnation, Millis, NodeId};
+use crate::types::{Incarnation, Millis, NodeId, Revision};
 
 /// The complete state that Raft replicates.
 ///
@@ -114,13 +115,16 @@ impl State {
         changes: &mut Changes,
     ) -> Vec<Reply> {
         let mut touched = [false; 3];
-        let each = commands.iter();
-        let replies = each
-            .map(|command| {
-                self.guard_homes(proposer, command)
-                    .unwrap_or_else(|| self.apply_one(index, command, changes, &mut touched))
-            })
-            .collect();
+        let (mut replies, mut rest) = (Vec::with_capacity(commands.len()), commands.iter());
+        while let Some(command) = rest.next() {
+            let reply = self
+                .guard_homes(proposer, command)
+                .unwrap_or_else(|| self.apply_one(index, command, changes, &mut touched));
+            if let (Command::Require(failed), Reply::Outdated { .. }) = (command, &reply) {
+                replies.extend(rest.by_ref().take(failed.commands).map(|_| reply.clone()));
+            }
+            replies.push(reply);
+        }
         self.refresh_small(touched);
         replies
     }
@@ -267,6 +271,17 @@ impl State {
         &self.access
     }
 
+    /// The revision of `subject`; 0 if it does not exist.
+    #[must_use]
+    pub fn revision_of(&self, subject: &Subject) -> Revision {
+        let found = match subject {
+            Subject::Record(kind, name) => self.access.get(*kind, name).map(|it| it.revision),
+            Subject::Setting(key) => self.cluster.setting(key).map(|it| it.revision),
+            Subject::Link(name) => self.links.get(name).map(|it| it.revision),
+        };
+        found.unwrap_or(0)
+    }
+
     /// The active alarms and their history.
     #[must_use]
     pub fn alarms(&self) -> &Alarms {
@@ -340,6 +355,10 @@ impl State {
                 Reply::Access(self.access.apply(index, command))
             }
             Command::Numbered(_) => Reply::Numbered { index },
+            Command::Require(condition) => match self.revision_of(&condition.subject) {
+                revision if revision == condition.revision => Reply::Satisfied,
+                revision => Reply::Outdated { revision },
+            },
             Command::Alarm(command) => {
                 touched[2] = true;
                 let history_max = self.cluster.limits().alarm_history_max;

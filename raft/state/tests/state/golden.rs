@@ -3,7 +3,7 @@
 //! Append new commands, with a new line in `golden_v1.txt`.
 
 use spanmq_state::command::*;
-use spanmq_state::{AccessKind, Opaque, SecretText, encode_batch};
+use spanmq_state::{AccessKind, Opaque, SecretText, Subject, encode_batch};
 
 use crate::common::{claim, decoded, link, member, register};
 
@@ -199,6 +199,7 @@ fn others() -> Vec<(&'static str, Command)> {
             Command::Numbered(Numbered { node: 1, incarnation: 2, number: 300, awaited: 299 }),
         ),
         ("match_retained", Command::Retained(matched)),
+        ("require", Command::if_unchanged(Subject::Link("eu".into()), 9, vec![]).remove(0)),
     ]
 }
 

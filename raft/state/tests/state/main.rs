@@ -5,4 +5,5 @@ mod alarm_reference;
 mod common;
 mod golden;
 mod homes;
+mod preconditions;
 mod replicas;
