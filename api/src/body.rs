@@ -7,11 +7,9 @@ use std::future::Future;
 use std::pin::Pin;
 
 use actix_web::dev::Payload;
-use actix_web::http::header::IF_MATCH;
 use actix_web::{FromRequest, HttpMessage, HttpRequest, web};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use spanmq_state::Revision;
 
 use crate::audit::AuditBody;
 use crate::error::ApiError;
@@ -143,18 +141,6 @@ pub(crate) fn too_large_or_broken(error: &actix_web::Error) -> ApiError {
         ),
         _ => ApiError::bad_request(format!("The body cannot be read: {error}")),
     }
-}
-
-/// The revision in the `If-Match` header, if the request has one.
-///
-/// # Errors
-/// 400 if the header is not an ETag that this API issues.
-pub(crate) fn if_match(request: &HttpRequest) -> Result<Option<Revision>, ApiError> {
-    let Some(value) = request.headers().get(IF_MATCH) else { return Ok(None) };
-    let revision = value.to_str().ok().and_then(|text| text.trim_matches('"').parse().ok());
-    revision
-        .map(Some)
-        .ok_or_else(|| ApiError::bad_request("If-Match must be the ETag of an earlier response"))
 }
 
 /// Deserializes a JSON request body as a `T`.

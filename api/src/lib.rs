@@ -33,6 +33,7 @@ mod paths;
 pub mod ports;
 mod question;
 mod records;
+mod revisions;
 mod route_table;
 pub mod rule_sets;
 mod server;

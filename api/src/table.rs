@@ -49,6 +49,7 @@ pub(crate) struct Op {
     /// and building them for each HTTP worker would slow the node's start.
     schemas: Vec<fn(&mut Schemas)>,
     open: bool,
+    is_conditional: bool,
 }
 
 /// Starts building the documentation of an operation.
@@ -61,6 +62,12 @@ impl Op {
     pub(crate) fn open(mut self) -> Self {
         self.open = true;
         self
+    }
+
+    /// Documents `If-Match`, for a handler that takes a [`Seen`](crate::revisions::Seen).
+    pub(crate) fn conditional(mut self) -> Self {
+        self.is_conditional = true;
+        self.fails(&[400, 412])
     }
 
     pub(crate) fn query<Q: IntoParams>(mut self) -> Self {
@@ -281,7 +288,8 @@ fn operation(path: &str, method: &HttpMethod, op: Op) -> OperationBuilder {
         .summary(Some(op.summary))
         .parameters(Some(path_parameters(path)))
         .parameters(Some(op.params))
-        .parameters(Some(consistency_parameter));
+        .parameters(Some(consistency_parameter))
+        .parameters(Some(op.is_conditional.then(if_match)));
     if let Some(content) = op.body {
         let body = RequestBodyBuilder::new()
             .required(Some(Required::True))
@@ -326,6 +334,17 @@ fn consistency() -> Parameter {
         .name("consistency")
         .parameter_in(ParameterIn::Query)
         .description(Some("`local` reads this node's state without checking with the leader."))
+        .schema(Some(string()))
+        .build()
+}
+
+fn if_match() -> Parameter {
+    let text = "The ETag or `revision` that the change is based on; 0 if the resource did not exist. \
+                The request fails with 412 if the resource has another one.";
+    ParameterBuilder::new()
+        .name("If-Match")
+        .parameter_in(ParameterIn::Header)
+        .description(Some(text))
         .schema(Some(string()))
         .build()
 }

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use spanmq_link_protocol::send::Discard;
+
 use crate::Linking;
 use crate::buffer::{LinkBuffer, StuckMessages};
 
@@ -26,10 +28,10 @@ impl Linking {
         self.registry.get(link).map(|state| state.status.server().retry_now()).is_some()
     }
 
-    /// Drops a group of stuck messages, or only its oldest. Returns their number. May block on disk I/O.
+    /// Drops stuck messages of one group. Returns their number. May block on disk I/O.
     #[must_use]
-    pub fn discard_stuck(&self, link: &str, id: u64, all: bool) -> usize {
-        self.with_buffer(link, |buffer| buffer.discard_stuck(id, all)).unwrap_or(0)
+    pub fn discard_stuck(&self, link: &str, id: u64, which: Discard) -> usize {
+        self.with_buffer(link, |buffer| buffer.discard_stuck(id, which)).unwrap_or(0)
     }
 
     fn with_buffer<T>(&self, link: &str, work: impl FnOnce(&mut LinkBuffer) -> T) -> Option<T> {

@@ -127,6 +127,8 @@ pub struct UserView {
     pub role: RoleName,
     /// Free-text description of the user.
     pub description: String,
+    /// Changes with each edit. A write can name it in `If-Match`.
+    pub revision: u64,
 }
 
 /// An API key to create.
@@ -192,6 +194,8 @@ pub struct ApiKeyView {
     /// The parts of the API that the key may use. If absent, only the role restricts the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<String>>,
+    /// Changes with each edit. A write can name it in `If-Match`.
+    pub revision: u64,
 }
 
 /// An MQTT user to create.
@@ -229,6 +233,8 @@ pub struct MqttUser {
     /// The cluster from which the user is copied. A copy is read-only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_from: Option<String>,
+    /// Changes with each edit. A write can name it in `If-Match`.
+    pub revision: u64,
 }
 
 /// Query parameters that filter the list of MQTT users.

@@ -147,6 +147,8 @@ pub struct ClusterInfo {
     pub name: String,
     /// Free-text description of the cluster. Empty by default.
     pub description: String,
+    /// Changes with the description. A write can name it in `If-Match`.
+    pub revision: u64,
     /// Names of all members.
     pub nodes: Vec<String>,
     /// Name of the responding node.

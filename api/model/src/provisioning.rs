@@ -75,6 +75,10 @@ pub struct OwnedRules {
     /// The cluster from which the rules are copied. A copy is read-only. Ignored in a request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_from: Option<String>,
+    /// Changes with each edit; 0 if there is no such set. A write can name it in `If-Match`. Ignored
+    /// in a request.
+    #[serde(default)]
+    pub revision: u64,
 }
 
 /// The rules for all clients. EMQX's documentation shows both forms.

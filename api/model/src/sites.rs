@@ -229,6 +229,8 @@ pub enum SiteStatus {
 pub struct SiteView {
     /// Name of the site.
     pub name: String,
+    /// Changes with each edit or new token. A write can name it in `If-Match`.
+    pub revision: u64,
     /// The site's current status.
     pub status: SiteStatus,
     /// When the site entered its current status, in RFC 3339, if known.

@@ -36,6 +36,8 @@ pub struct StuckMessages {
     pub payload_bytes: usize,
     /// How many messages are known to wait, including the oldest.
     pub messages: usize,
+    /// Identifies the newest of these messages, for `through`.
+    pub last: String,
     /// Time of the first failure, in RFC 3339.
     pub since: String,
     /// The number of failed attempts.
@@ -52,6 +54,10 @@ pub struct StuckMessages {
 pub struct DiscardQuery {
     /// Whether to discard all messages of the entry. Default: only the oldest.
     pub all: Option<bool>,
+    /// Discards up to this many of the oldest messages, such as the entry's `messages`.
+    pub limit: Option<usize>,
+    /// The entry's `last`. Messages that have arrived since it was listed are kept.
+    pub through: Option<String>,
 }
 
 /// The result of discarding stuck messages.

@@ -5,13 +5,14 @@ use spanmq_api_model::{
     BalancingInfo, BalancingState, ChangeCluster, ClusterInfo, HomesInfo, InitCluster,
     InitClusterAnswer, JoinCluster, NodeInfo, RebalanceRequest, TransferLeaderRequest,
 };
-use spanmq_state::Command;
 use spanmq_state::command::ClusterCommand;
+use spanmq_state::{Command, Subject};
 
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::ports::{ClusterView, MemberView};
 use crate::question::{Facts, facts};
+use crate::revisions::{Seen, tagged};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -24,6 +25,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     table.put(
         "/cluster",
         op("cluster", "Changes the description of the cluster; its name is fixed.")
+            .conditional()
             .body::<ChangeCluster>()
             .json::<ClusterInfo>(200)
             .fails(&[503]),
@@ -135,7 +137,8 @@ async fn join(shared: web::Data<Shared>, _: Body<JoinCluster>) -> ApiResult<Http
 }
 
 pub(super) async fn cluster(shared: web::Data<Shared>) -> HttpResponse {
-    HttpResponse::Ok().json(info(&shared))
+    let info = info(&shared);
+    tagged(info.revision, info)
 }
 
 /// The cluster's description, as set with PUT `/cluster`.
@@ -150,6 +153,8 @@ fn info(shared: &Shared) -> ClusterInfo {
     let view = shared.node.cluster();
     ClusterInfo {
         name: shared.node.cluster_name().to_string(),
+        // Read it first, so that it does not cover a later description.
+        revision: shared.node.get(|state| state.revision_of(&Subject::Setting(DESCRIPTION.into()))),
         description: description(shared),
         nodes: view.members.iter().map(|member| member.name.to_string()).collect(),
         this: shared.node.name().to_string(),
@@ -167,6 +172,7 @@ fn info(shared: &Shared) -> ClusterInfo {
 
 async fn change_cluster(
     shared: web::Data<Shared>,
+    seen: Seen,
     Body(change): Body<ChangeCluster>,
 ) -> ApiResult<HttpResponse> {
     let own = shared.node.cluster_name();
@@ -184,9 +190,10 @@ async fn change_cluster(
         }
         let value = Some(serde_json::Value::from(description).to_string().into());
         let command = ClusterCommand::PutSetting { key: DESCRIPTION.into(), value };
-        shared.node.propose(vec![Command::Cluster(command)]).await?;
+        let subject = ("description", Subject::Setting(DESCRIPTION.into()));
+        seen.commit(&*shared.node, subject, vec![Command::Cluster(command)]).await?;
     }
-    Ok(HttpResponse::Ok().json(info(&shared)))
+    Ok(cluster(shared).await)
 }
 
 /// Handles EMQX's request to invite a node, which succeeds only if the node is already a member. In

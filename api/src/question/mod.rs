@@ -91,8 +91,8 @@ pub(crate) enum Question {
     CheckConnected(spanmq_api_model::AccessCheckQuery),
     /// List the stuck messages of a link.
     Stuck(String),
-    /// Discard the oldest message of a stuck entry, or all its messages.
-    DiscardStuck { link: String, id: u64, all: bool },
+    /// Discard the oldest messages of a stuck entry.
+    DiscardStuck { link: String, id: u64, through: u64, limit: usize },
     /// End a link's pauses after failures.
     RetryLink(String),
     /// Get a trace's events, after the number that the reader has of each node.
@@ -241,8 +241,9 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::LinkEvents(link) => links::local_events(node, link),
         Question::Waiting(ask) => waiting::answer(node, ask).await,
         Question::Stuck(link) => Reply::rows(&stuck::list(node, link).await),
-        Question::DiscardStuck { link, id, all } => {
-            Reply::rows(&stuck::discard(node, link, *id, *all).await)
+        Question::DiscardStuck { link, id, through, limit } => {
+            let which = spanmq_link_protocol::send::Discard { through: *through, limit: *limit };
+            Reply::rows(&stuck::discard(node, link, *id, which).await)
         }
         Question::LinkFiles(link) => links::local_files(node, link),
         Question::Clients(filter) => Reply::rows(&clients::local_clients(node, filter).await),

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use spanmq_api_model::{StuckList, StuckMessages};
+use spanmq_link_protocol::send::Discard;
 use spanmq_linking::Linking;
 
 use crate::ports::Node;
@@ -49,6 +50,7 @@ pub(super) async fn list(node: &dyn Node, link: &str) -> StuckList {
             payload_encoding: encoding.to_owned(),
             payload_bytes: oldest.payload.len(),
             messages: stuck.messages,
+            last: format!("{:x}", stuck.last),
             since: rfc3339(stuck.since),
             attempts: stuck.attempts,
             reason: stuck.reason.word.as_str().to_owned(),
@@ -62,7 +64,7 @@ pub(super) async fn retry(node: &dyn Node, link: &str) -> bool {
     blocking(node, link, Linking::retry_now).await
 }
 
-pub(super) async fn discard(node: &dyn Node, link: &str, id: u64, all: bool) -> usize {
+pub(super) async fn discard(node: &dyn Node, link: &str, id: u64, which: Discard) -> usize {
     let id = other_id(node, id);
-    blocking(node, link, move |linking, link| linking.discard_stuck(link, id, all)).await
+    blocking(node, link, move |linking, link| linking.discard_stuck(link, id, which)).await
 }

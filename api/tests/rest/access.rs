@@ -208,7 +208,10 @@ fn users_are_added_changed_and_removed() {
     let admin = with_admin(&rig);
     let bob = json!({ "username": "bob", "password": "bobs secret", "role": "viewer" });
     let made = admin.post("/users", &bob).expect(200).json();
-    assert_eq!(made, json!({ "username": "bob", "role": "viewer", "description": "" }));
+    assert_eq!(
+        made,
+        json!({ "username": "bob", "role": "viewer", "description": "", "revision": made["revision"] })
+    );
     admin.post("/users", &bob).refused(409, "ALREADY_EXISTS");
     assert_eq!(admin.get("/users").expect(200).json().as_array().unwrap().len(), 2);
     let viewer = login(&rig, "bob", "bobs secret");
@@ -334,10 +337,18 @@ fn mqtt_users_are_managed_separately_from_web_ui_users() {
     http.post(users, &json!({ "user_id": "", "password": "p" })).refused(400, "BAD_REQUEST");
     http.post(users, &json!({ "user_id": "x", "password": "" })).refused(400, "BAD_REQUEST");
     let page = http.get(&format!("{users}?limit=2")).expect(200).json();
-    assert_eq!(page["data"][1], json!({ "user_id": "b/c", "is_superuser": false }));
+    let revision = &page["data"][1]["revision"];
+    assert_eq!(
+        page["data"][1],
+        json!({ "user_id": "b/c", "is_superuser": false, "revision": revision })
+    );
     let cursor = page["meta"]["cursor"].as_str().unwrap().replace('/', "%2F");
     let rest = http.get(&format!("{users}?limit=2&cursor={cursor}")).expect(200).json();
-    assert_eq!(rest["data"], json!([{ "user_id": "d", "is_superuser": true }]));
+    let revision = &rest["data"][0]["revision"];
+    assert_eq!(
+        rest["data"],
+        json!([{ "user_id": "d", "is_superuser": true, "revision": revision }])
+    );
     assert_eq!(rest["meta"]["hasnext"], false);
     let one = format!("{users}/b%2Fc");
     http.get(&one).expect(200);

@@ -17,6 +17,7 @@ mod operations;
 mod parameters;
 mod refusals;
 mod regions;
+mod revisions;
 mod rig;
 mod rig_ports;
 mod rotation;

@@ -138,7 +138,11 @@ fn copies_can_be_changed_once_their_source_is_forgotten() {
     let rig = with_copies();
     forget_source(&rig);
     let user = rig.admin().put(&format!("{USERS}/ann"), &json!({ "is_superuser": true }));
-    assert_eq!(user.expect(200).json(), json!({ "user_id": "ann", "is_superuser": true }));
+    let user = user.expect(200).json();
+    assert_eq!(
+        user,
+        json!({ "user_id": "ann", "is_superuser": true, "revision": user["revision"] })
+    );
     assert_eq!(copies(&rig), 4);
 }
 

@@ -168,8 +168,19 @@ pub struct Stuck {
     pub id: u64,
     /// The sequence number of the oldest.
     pub first: u64,
+    /// The highest sequence number of those that are not in flight.
+    pub last: u64,
     pub messages: usize,
     pub since: Instant,
     pub attempts: u32,
     pub reason: Reason,
+}
+
+/// Which messages of a [`Stuck`] entry to discard, beginning with the oldest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Discard {
+    /// The [`Stuck::last`] that the operator has seen. Later messages stay.
+    pub through: u64,
+    /// The maximum number. It is needed too, because each class numbers its own messages.
+    pub limit: usize,
 }

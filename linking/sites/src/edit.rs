@@ -9,7 +9,7 @@ use spanmq_link_protocol::config::{LinkConfig, SiteDirection, SiteTopics, TopicL
 use spanmq_link_protocol::control::HubEdit;
 use spanmq_link_protocol::hub::Unapproved;
 use spanmq_state::command::ClusterCommand;
-use spanmq_state::{Command, State};
+use spanmq_state::{Command, Revision, State, Subject};
 use spanmq_topic::intersect;
 
 use crate::Identity;
@@ -131,6 +131,8 @@ pub struct Followed {
     pub link: LinkConfig,
     pub settings: Vec<Command>,
     pub pending: Option<PendingEdit>,
+    /// The revision of the link that was read. Store the result only for that one.
+    pub revision: Revision,
 }
 
 /// The site's link `name` after an edit. `None` if the link does not follow its hub, the edit is not the
@@ -236,7 +238,8 @@ fn follow(
     // All or none, so that the later of two concurrent proposals leaves a consistent state.
     let is_stored = settings.iter().all(|(key, value)| setting(state, key) == value.as_deref());
     let settings = settings.into_iter().filter(|_| !is_stored).map(put).collect();
-    Ok(Followed { link, settings, pending })
+    let revision = state.revision_of(&Subject::Link(link.name.as_str().into()));
+    Ok(Followed { link, settings, pending, revision })
 }
 
 #[cfg(test)]

@@ -37,6 +37,10 @@ pub struct Site {
     /// When an approval last ended former filters that the new ones do not cover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub withdrawn_ms: Option<u64>,
+    /// The revision of the operator's last edit or invitation. Logins and reports change the record,
+    /// but not this. It is `None` in the record that the operator writes, which has that revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edit_revision: Option<Revision>,
     pub(crate) secret_digest: String,
     #[serde(flatten)]
     pub(crate) login: Login,
@@ -134,6 +138,7 @@ impl Site {
             ceiling: invitation.terms.full_ceiling(),
             held: None,
             withdrawn_ms: None,
+            edit_revision: None,
             login: Login::default(),
             revision: replaced.and_then(|site| site.revision),
         }
@@ -164,7 +169,7 @@ impl Site {
             self.held = self.held_after(&terms.topics());
             self.edited_ms = Some(self.edited_ms.map_or(now_ms, |before| now_ms.max(before + 1)));
         }
-        Ok(Self { terms, ..self })
+        Ok(Self { terms, edit_revision: None, ..self })
     }
 
     fn topics(&self) -> FormerTopics {
@@ -243,7 +248,8 @@ impl Site {
     }
 
     fn read(stored: &AccessRecord) -> Option<Self> {
-        Some(Self { revision: Some(stored.revision), ..Self::from_record(stored.record.reveal())? })
+        let (site, revision) = (Self::from_record(stored.record.reveal())?, Some(stored.revision));
+        Some(Self { revision, edit_revision: site.edit_revision.or(revision), ..site })
     }
 
     /// The command that stores this site, unless its record has changed since it was read.
@@ -255,6 +261,11 @@ impl Site {
             create_only: self.revision.is_none(),
             expected: self.revision,
         }
+    }
+
+    /// The revision of the stored record that this was read from.
+    pub fn revision(&self) -> Option<Revision> {
+        self.revision
     }
 
     pub fn delete(&self) -> AccessCommand {

@@ -8,7 +8,7 @@ use spanmq_clock::expiry_clock_ms;
 use spanmq_link_protocol::forward::ForwardCounters;
 use spanmq_link_protocol::message::Qos;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_link_protocol::send::{Answer, Changes, Fate};
+use spanmq_link_protocol::send::{Answer, Changes, Discard, Fate};
 use spanmq_queue::loss::LossReason;
 use spanmq_reason_code::ReasonCode;
 use spanmq_trace::Cause;
@@ -179,10 +179,10 @@ impl LinkBuffer {
         self.sent_values.due(now)
     }
 
-    /// Drops the messages of a stuck entry, or only its oldest. Returns their number.
-    pub(crate) fn discard_stuck(&mut self, id: u64, all: bool) -> usize {
+    /// Drops messages of a stuck entry. Returns their number.
+    pub(crate) fn discard_stuck(&mut self, id: u64, which: Discard) -> usize {
         let before = self.stats().messages;
-        for seq in self.engine.discard(Instant::now(), id, all) {
+        for seq in self.engine.discard(Instant::now(), id, which) {
             self.discard(seq, LossReason::Discarded);
         }
         self.maintain();

@@ -21,6 +21,8 @@ pub struct StuckMessages {
     pub oldest: MessageRecord,
     /// The number of messages that are known to wait, including the oldest.
     pub messages: usize,
+    /// The sequence number of the newest of them.
+    pub last: u64,
     /// The time of the first failure.
     pub since: SystemTime,
     /// The number of failed attempts.
@@ -58,8 +60,8 @@ impl LinkBuffer {
     }
 
     pub(crate) fn describe(&self, stuck: Stuck) -> Option<StuckMessages> {
-        let Stuck { id, first, messages, since, attempts, reason } = stuck;
+        let Stuck { id, first, last, messages, since, attempts, reason } = stuck;
         let (oldest, since) = (decode(self.message(first)?)?, SystemTime::now() - since.elapsed());
-        Some(StuckMessages { id, oldest, messages, since, attempts, reason })
+        Some(StuckMessages { id, oldest, messages, last, since, attempts, reason })
     }
 }

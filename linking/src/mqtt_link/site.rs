@@ -17,13 +17,16 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord, bounded};
 use spanmq_link_protocol::topics::{site_of, site_report};
 use spanmq_sites::{Followed, PendingEdit, follow_edit};
 use spanmq_state::command::LinkCommand;
-use spanmq_state::{AlarmKind, Command};
+use spanmq_state::{AlarmKind, Command, Reply, Subject};
 
 use crate::buffer::is_late;
 use crate::context::{Common, LinkContext};
 use crate::nodes::{self, Kind};
 use crate::registry::{LinkState, Registry};
 use crate::spec::link_spec;
+
+/// How often a hub's edit is applied to a link that keeps changing. After that, the hub repeats it.
+const EDIT_ATTEMPTS_MAX: usize = 4;
 
 const POLL_PERIOD: Duration = Duration::from_secs(2);
 const ASK_LIMIT: Duration = Duration::from_millis(500);
@@ -183,18 +186,29 @@ pub(crate) fn pending_edit(common: &Common, link: &LinkConfig) -> Option<Reason>
 }
 
 /// Stores the link with those of the hub's topics that its ceiling allows. A change restarts it.
-async fn apply_edit(
+async fn apply_edit(context: &LinkContext, edit: &HubEdit) -> Result<(), Reason> {
+    for _ in 0..EDIT_ATTEMPTS_MAX {
+        let replies = propose_edit(context, edit).await?;
+        if !matches!(replies.first(), Some(Reply::Outdated { .. })) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Proposes the edit, on condition that the site's operator does not change the link meanwhile.
+async fn propose_edit(
     LinkContext { common, link, .. }: &LinkContext,
     edit: &HubEdit,
-) -> Result<(), Reason> {
+) -> Result<Vec<Reply>, Reason> {
     let name = &link.name;
     let followed = common.ports.cluster.get(|it| follow_edit(it, name, edit));
-    let Followed { link: edited, settings, pending } = match followed {
+    let Followed { link: edited, settings, pending, revision } = match followed {
         Ok(Some(followed)) => followed,
-        Ok(None) => return Ok(()),
+        Ok(None) => return Ok(Vec::new()),
         Err(error) => {
             tracing::warn!(link = name, error, "the topics that the hub has set cannot be used");
-            return Ok(());
+            return Ok(Vec::new());
         }
     };
     match pending.map(|it| bounded(&it.describe())) {
@@ -211,11 +225,6 @@ async fn apply_edit(
     }
     let update = Command::Link(LinkCommand::Update { spec: link_spec(&edited), expected: None });
     let commands = settings.into_iter().chain([update]).collect();
-    common
-        .ports
-        .learnt
-        .propose(commands)
-        .await
-        .map(drop)
-        .map_err(|_| common.why_not_stored().into())
+    let commands = Command::if_unchanged(Subject::Link(name.as_str().into()), revision, commands);
+    common.ports.learnt.propose(commands).await.map_err(|_| common.why_not_stored().into())
 }

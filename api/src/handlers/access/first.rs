@@ -75,7 +75,7 @@ pub async fn bootstrap_admin(
     let (name, record) = (dashboard_name(username), user.to_record());
     loop {
         match super::create(node, AccessKind::User, name.clone(), record.clone()).await {
-            Ok(()) => break,
+            Ok(_) => break,
             Err(ApiError { status: 409, .. }) => {
                 // A user already exists. Check whether an earlier attempt of this call, whose reply
                 // was lost, created it; that counts as success.

@@ -11,6 +11,7 @@ use super::{random_text, role, role_name};
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::records::StoredKey;
+use crate::revisions::{Seen, retried, tagged};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::{now_ms, rfc3339_ms};
@@ -36,6 +37,7 @@ pub(super) fn endpoints(table: &mut Table) {
     table.put(
         "/api_key/{name}",
         op("access", "Changes an API key.")
+            .conditional()
             .body::<ChangeApiKey>()
             .json::<ApiKeyView>(200)
             .fails(&[404, 409, 503]),
@@ -43,7 +45,7 @@ pub(super) fn endpoints(table: &mut Table) {
     );
     table.delete(
         "/api_key/{name}",
-        op("access", "Removes an API key.").empty(204).fails(&[404, 503]),
+        op("access", "Removes an API key.").conditional().empty(204).fails(&[404, 503]),
         remove,
     );
 }
@@ -57,7 +59,7 @@ fn get(shared: &Shared, name: &str) -> ApiResult<(StoredKey, Revision)> {
     found.ok_or_else(|| ApiError::not_found(format!("API key not found: {name}")))
 }
 
-fn view(key: &StoredKey, secret: Option<&Secret>) -> ApiKeyView {
+fn view(key: &StoredKey, revision: Revision, secret: Option<&Secret>) -> ApiKeyView {
     ApiKeyView {
         name: key.name.clone(),
         api_key: key.key.key.clone(),
@@ -69,15 +71,18 @@ fn view(key: &StoredKey, secret: Option<&Secret>) -> ApiKeyView {
         created_at: key.created_ms.map(rfc3339_ms),
         role: role_name(key.key.role),
         scopes: key.key.scopes.clone(),
+        revision,
     }
 }
 
 async fn list(shared: web::Data<Shared>) -> HttpResponse {
-    HttpResponse::Ok().json(all(&shared).iter().map(|(key, _)| view(key, None)).collect::<Vec<_>>())
+    let keys = all(&shared).into_iter().map(|(key, revision)| view(&key, revision, None));
+    HttpResponse::Ok().json(Vec::from_iter(keys))
 }
 
 async fn one(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
-    Ok(HttpResponse::Ok().json(view(&get(&shared, &name)?.0, None)))
+    let (key, revision) = get(&shared, &name)?;
+    Ok(tagged(revision, view(&key, revision, None)))
 }
 
 async fn add(shared: web::Data<Shared>, body: Body<NewApiKey>) -> ApiResult<HttpResponse> {
@@ -108,8 +113,8 @@ async fn add(shared: web::Data<Shared>, body: Body<NewApiKey>) -> ApiResult<Http
         },
     };
     let (id, record) = (stored.key.key.clone(), stored.to_record());
-    super::create(&*shared.node, AccessKind::ApiKey, id, record).await?;
-    Ok(HttpResponse::Ok().json(view(&stored, Some(&secret))))
+    let revision = super::create(&*shared.node, AccessKind::ApiKey, id, record).await?;
+    Ok(tagged(revision, view(&stored, revision, Some(&secret))))
 }
 
 fn check_name(name: &str) -> ApiResult<()> {
@@ -144,23 +149,32 @@ fn parse_expiry(text: Option<&str>) -> ApiResult<Option<Millis>> {
 async fn change(
     shared: web::Data<Shared>,
     name: web::Path<String>,
+    seen: Seen,
     body: Body<ChangeApiKey>,
 ) -> ApiResult<HttpResponse> {
-    let (mut key, revision) = get(&shared, &name)?;
-    let ChangeApiKey { desc, enable, expired_at, role: new_role } = body.0;
-    key.desc = desc.unwrap_or(key.desc);
-    key.enable = enable.unwrap_or(key.enable);
-    if expired_at.is_some() {
-        key.expires_ms = parse_expiry(expired_at.as_deref())?;
-    }
-    key.key.role = new_role.map_or(key.key.role, role);
-    let (id, record) = (key.key.key.clone(), key.to_record());
-    super::put(&*shared.node, AccessKind::ApiKey, id, record, Some(revision)).await?;
-    Ok(HttpResponse::Ok().json(view(&key, None)))
+    let attempt = async || {
+        let (mut key, revision) = get(&shared, &name)?;
+        seen.check("API key", revision)?;
+        let ChangeApiKey { desc, enable, expired_at, role: new_role } = body.0.clone();
+        key.desc = desc.unwrap_or(key.desc);
+        key.enable = enable.unwrap_or(key.enable);
+        if expired_at.is_some() {
+            key.expires_ms = parse_expiry(expired_at.as_deref())?;
+        }
+        key.key.role = new_role.map_or(key.key.role, role);
+        let (id, record) = (key.key.key.clone(), key.to_record());
+        let new = super::put(&*shared.node, AccessKind::ApiKey, id, record, Some(revision)).await?;
+        Ok(tagged(new, view(&key, new, None)))
+    };
+    retried(&*shared.node, attempt).await
 }
 
-async fn remove(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
+async fn remove(
+    shared: web::Data<Shared>,
+    name: web::Path<String>,
+    seen: Seen,
+) -> ApiResult<HttpResponse> {
     let (key, _) = get(&shared, &name)?;
-    super::revoke(&*shared.node, AccessKind::ApiKey, &key.key.key).await?;
+    super::revoke_seen(&*shared.node, seen, ("API key", AccessKind::ApiKey, &key.key.key)).await?;
     Ok(HttpResponse::NoContent().finish())
 }

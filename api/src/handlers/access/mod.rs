@@ -24,11 +24,12 @@ pub(crate) use oidc::Oidc;
 use spanmq_access::Role;
 use spanmq_api_model::RoleName;
 use spanmq_state::command::{AccessCommand, AccessReply};
-use spanmq_state::{AccessKind, Command, Reply, Revision, State, markers};
+use spanmq_state::{AccessKind, Applied, Command, Reply, Revision, State, Subject, markers};
 
 use crate::error::{ApiError, ApiResult};
 use crate::ports::Node;
 use crate::records::{RECORDS_MAX, put_command};
+use crate::revisions::{Seen, collided};
 use crate::table::Table;
 
 pub(crate) fn endpoints(table: &mut Table) {
@@ -47,49 +48,56 @@ pub(crate) fn endpoints(table: &mut Table) {
 }
 
 /// Adds or replaces an access record. With `expected`, it fails unless the stored record still has
-/// that revision.
+/// that revision. Returns the new revision.
 async fn put(
     node: &dyn Node,
     kind: AccessKind,
     name: String,
     record: String,
     expected: Option<Revision>,
-) -> ApiResult<()> {
+) -> ApiResult<Revision> {
     propose(node, put_command(kind, name, record, false, expected)).await
 }
 
 /// Adds a record, and fails if it already exists.
-async fn create(node: &dyn Node, kind: AccessKind, name: String, record: String) -> ApiResult<()> {
+async fn create(
+    node: &dyn Node,
+    kind: AccessKind,
+    name: String,
+    record: String,
+) -> ApiResult<Revision> {
     propose(node, put_command(kind, name, record, true, None)).await
-}
-
-async fn delete(node: &dyn Node, kind: AccessKind, name: String) -> ApiResult<()> {
-    let command = AccessCommand::Delete { kind, name: name.into(), expected: None };
-    propose(node, command).await
 }
 
 /// Deletes a record, and leaves a marker that keeps a restore from bringing it back.
 pub(crate) async fn revoke(node: &dyn Node, kind: AccessKind, name: &str) -> ApiResult<()> {
-    propose_all(node, markers::delete(kind, name)).await
+    revoke_seen(node, Seen::default(), ("record", kind, name)).await
 }
 
-pub(crate) async fn propose(node: &dyn Node, command: AccessCommand) -> ApiResult<()> {
-    propose_all(node, vec![Command::Access(command)]).await
+/// Like [`revoke`], unless the record has changed since it was seen. `what` names it in errors.
+pub(crate) async fn revoke_seen(
+    node: &dyn Node,
+    seen: Seen,
+    (what, kind, name): (&str, AccessKind, &str),
+) -> ApiResult<()> {
+    let subject = (what, Subject::Record(kind, name.into()));
+    result_of(seen.commit(node, subject, markers::delete(kind, name)).await?).map(drop)
 }
 
-/// Commits the commands together. The reply to the first one is the result.
-async fn propose_all(node: &dyn Node, commands: Vec<Command>) -> ApiResult<()> {
-    let applied = node.propose(commands).await?;
+/// Returns the revision of the change.
+pub(crate) async fn propose(node: &dyn Node, command: AccessCommand) -> ApiResult<Revision> {
+    result_of(node.propose(vec![Command::Access(command)]).await?)
+}
+
+/// The result of the first command.
+fn result_of(applied: Applied) -> ApiResult<Revision> {
     match applied.replies.into_iter().next() {
-        Some(Reply::Access(AccessReply::Done { .. })) => Ok(()),
+        Some(Reply::Access(AccessReply::Done { revision })) => Ok(revision),
         Some(Reply::Access(AccessReply::AlreadyExists)) => {
             Err(ApiError::new(409, "ALREADY_EXISTS", "It already exists; update it instead"))
         }
         Some(Reply::Access(AccessReply::NotFound)) => Err(ApiError::not_found("Not found")),
-        Some(Reply::Access(AccessReply::Conflict { .. })) => {
-            let message = "The record was changed concurrently; read it and try again";
-            Err(ApiError::new(409, "CONFLICT", message))
-        }
+        Some(Reply::Access(AccessReply::Conflict { .. })) => Err(collided()),
         _ => Err(ApiError::internal("Unexpected reply from the replicated state")),
     }
 }

@@ -4,13 +4,14 @@
 use actix_web::{HttpResponse, web};
 use spanmq_access::User;
 use spanmq_api_model::{ChangeMqttUser, MqttUser, MqttUsersQuery, NewMqttUser, Page, PageQuery};
-use spanmq_state::{AccessKind, AccessRecord, Revision, State, deleted_users};
+use spanmq_state::{AccessKind, AccessRecord, Revision, State};
 
 use crate::body::Body;
 use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::paging::Paging;
 use crate::records::{mqtt_name, mqtt_user_count, mqtt_users};
+use crate::revisions::{Seen, etag, retried, tagged};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -45,6 +46,7 @@ pub(super) fn endpoints(table: &mut Table) {
     table.put(
         USER,
         op("mqtt users", "Changes an MQTT user.")
+            .conditional()
             .body::<ChangeMqttUser>()
             .json::<MqttUser>(200)
             .fails(&[404, 409, 503]),
@@ -53,6 +55,7 @@ pub(super) fn endpoints(table: &mut Table) {
     table.delete(
         USER,
         op("mqtt users", "Removes an MQTT user and ends its connections.")
+            .conditional()
             .empty(204)
             .fails(&[404, 409, 503]),
         remove,
@@ -66,8 +69,13 @@ pub(super) fn check_id(id: &str) -> ApiResult<()> {
     }
 }
 
-fn view(user: &User, copied_from: Option<String>) -> MqttUser {
-    MqttUser { user_id: user.user_id.clone(), is_superuser: user.is_superuser, copied_from }
+fn view(user: &User, revision: Revision, copied_from: Option<String>) -> MqttUser {
+    MqttUser {
+        user_id: user.user_id.clone(),
+        is_superuser: user.is_superuser,
+        copied_from,
+        revision,
+    }
 }
 
 fn check_is_local(shared: &Shared, user_id: &str) -> ApiResult<()> {
@@ -114,7 +122,7 @@ async fn list(
         // Only the users on the page are decoded.
         let read = |it: &AccessRecord| {
             let user = User::from_record(it.record.reveal()).ok()?;
-            Some(view(&user, copies::source_of(state.access(), it)))
+            Some(view(&user, it.revision, copies::source_of(state.access(), it)))
         };
         let rows = mqtt_users(&state, paging.cursor.as_deref()).filter(|(id, record)| {
             let has_flag = |flag| User::is_superuser_in(record.record.reveal()) == Some(flag);
@@ -146,8 +154,8 @@ async fn add(
     let password = shared.passwords.hash_for_mqtt(password.reveal()).await?;
     let user = User { user_id, password, is_superuser, namespace: None };
     let name = mqtt_name(&user.user_id);
-    super::create(&*shared.node, AccessKind::User, name, user.to_record()).await?;
-    Ok(HttpResponse::Created().json(view(&user, None)))
+    let revision = super::create(&*shared.node, AccessKind::User, name, user.to_record()).await?;
+    Ok(HttpResponse::Created().insert_header(etag(revision)).json(view(&user, revision, None)))
 }
 
 /// Validates an MQTT user's password by length only. Its strength is not checked, because devices
@@ -165,36 +173,47 @@ async fn one(
 ) -> ApiResult<HttpResponse> {
     check_id(&path.0)?;
     let source = shared.node.get(|state| copies::source_by_name(state, &mqtt_name(&path.1)));
-    Ok(HttpResponse::Ok().json(view(&get(&shared, &path.1)?.0, source)))
+    let (user, revision) = get(&shared, &path.1)?;
+    Ok(tagged(revision, view(&user, revision, source)))
 }
 
 async fn change(
     shared: web::Data<Shared>,
     path: web::Path<(String, String)>,
-    body: Body<ChangeMqttUser>,
+    seen: Seen,
+    Body(change): Body<ChangeMqttUser>,
 ) -> ApiResult<HttpResponse> {
     check_id(&path.0)?;
-    let (mut user, revision) = get(&shared, &path.1)?;
-    check_is_local(&shared, &path.1)?;
-    if let Some(password) = &body.0.password {
+    get(&shared, &path.1)?;
+    let mut hash = None;
+    if let Some(password) = &change.password {
         check_password(password.reveal())?;
-        user.password = shared.passwords.hash_for_mqtt(password.reveal()).await?;
+        hash = Some(shared.passwords.hash_for_mqtt(password.reveal()).await?);
     }
-    user.is_superuser = body.0.is_superuser.unwrap_or(user.is_superuser);
-    let (name, record) = (mqtt_name(&user.user_id), user.to_record());
-    super::put(&*shared.node, AccessKind::User, name, record, Some(revision)).await?;
-    check_took_effect(&shared, &path.1, "changed")?;
-    Ok(HttpResponse::Ok().json(view(&user, None)))
+    let attempt = async || {
+        let (mut user, revision) = get(&shared, &path.1)?;
+        check_is_local(&shared, &path.1)?;
+        seen.check("user", revision)?;
+        user.password = hash.clone().unwrap_or(user.password);
+        user.is_superuser = change.is_superuser.unwrap_or(user.is_superuser);
+        let (name, record) = (mqtt_name(&user.user_id), user.to_record());
+        let new = super::put(&*shared.node, AccessKind::User, name, record, Some(revision)).await?;
+        check_took_effect(&shared, &path.1, "changed")?;
+        Ok(tagged(new, view(&user, new, None)))
+    };
+    retried(&*shared.node, attempt).await
 }
 
 async fn remove(
     shared: web::Data<Shared>,
     path: web::Path<(String, String)>,
+    seen: Seen,
 ) -> ApiResult<HttpResponse> {
     check_id(&path.0)?;
     get(&shared, &path.1)?;
     check_is_local(&shared, &path.1)?;
-    super::propose_all(&*shared.node, deleted_users::delete(&path.1)).await?;
+    let name = mqtt_name(&path.1);
+    super::revoke_seen(&*shared.node, seen, ("user", AccessKind::User, &name)).await?;
     check_took_effect(&shared, &path.1, "removed")?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -9,15 +9,16 @@ use spanmq_api_model::{
     BoolOrWord, ClientRulesQuery, OwnedRules, OwnedRulesQuery, PageQuery, RulesForAll,
     UserRulesQuery,
 };
-use spanmq_state::command::AccessReply;
-use spanmq_state::{Access, AccessKind, AccessRecord, Reply, State};
+use spanmq_state::command::{AccessCommand, AccessReply};
+use spanmq_state::{Access, AccessKind, AccessRecord, Command, Reply, State, Subject};
 
-use super::{blocking, check_room};
+use super::{blocking, check_room, result_of};
 use crate::body::{self, Body, Rows};
 use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::paging::Paging;
 use crate::question::{Question, ask_all};
+use crate::revisions::{Seen, etag, tagged};
 use crate::rule_sets::{self as stored, Checked, Scope};
 use crate::shared::Shared;
 use crate::table::{Op, Table, op};
@@ -28,6 +29,7 @@ const CLIENTS: &str = "/authorization/sources/built_in_database/rules/clients";
 const CLIENT: &str = "/authorization/sources/built_in_database/rules/clients/{clientid}";
 const ALL: &str = "/authorization/sources/built_in_database/rules/all";
 const TAG: &str = "rule sets";
+const WHAT: &str = "rule set";
 
 pub(super) fn endpoints(table: &mut Table) {
     let listing =
@@ -53,12 +55,14 @@ pub(super) fn endpoints(table: &mut Table) {
     });
     table.post(
         ALL,
-        writing("Replaces the rules for all clients.").body::<RulesForAll>(),
+        writing("Replaces the rules for all clients.").conditional().body::<RulesForAll>(),
         replace_all,
     );
-    table.delete(ALL, writing("Removes the rules for all clients."), |shared| {
-        remove(shared, Scope::All, String::new())
-    });
+    table.delete(
+        ALL,
+        writing("Removes the rules for all clients.").conditional(),
+        |shared, seen| remove(shared, Scope::All, String::new(), seen),
+    );
 }
 
 fn named_endpoints(table: &mut Table, scope: Scope, many: &'static str, one: &'static str) {
@@ -73,13 +77,18 @@ fn named_endpoints(table: &mut Table, scope: Scope, many: &'static str, one: &'s
     );
     table.put(
         one,
-        writing("Adds or replaces the rules of one name.").body::<OwnedRules>().fails(&[404]),
-        move |shared, name: Path<String>, Body(set)| replace(shared, scope, name.into_inner(), set),
+        writing("Adds or replaces the rules of one name.")
+            .conditional()
+            .body::<OwnedRules>()
+            .fails(&[404]),
+        move |shared, name: Path<String>, seen, Body(set)| {
+            replace(shared, scope, name.into_inner(), seen, set)
+        },
     );
     table.delete(
         one,
-        writing("Removes the rules of one name.").fails(&[404]),
-        move |shared, name: Path<String>| remove(shared, scope, name.into_inner()),
+        writing("Removes the rules of one name.").conditional().fails(&[404]),
+        move |shared, name: Path<String>, seen| remove(shared, scope, name.into_inner(), seen),
     );
 }
 
@@ -105,6 +114,7 @@ fn view(scope: Scope, name: &str, access: &Access, set: &AccessRecord) -> OwnedR
         rules,
         warnings: Vec::new(),
         copied_from: copies::source_of(access, set),
+        revision: set.revision,
     }
 }
 
@@ -153,7 +163,7 @@ async fn show(
     });
     let (mut set, record) = match found {
         Some(found) => found,
-        None if scope == Scope::All => return Ok(HttpResponse::Ok().json(OwnedRules::default())),
+        None if scope == Scope::All => return Ok(tagged(0, OwnedRules::default())),
         None => return Err(not_found(&name)),
     };
     if query.warnings == Some(true) {
@@ -163,36 +173,44 @@ async fn show(
         });
         set.warnings = warnings.await?.unwrap_or_default();
     }
-    Ok(HttpResponse::Ok().json(set))
+    Ok(tagged(set.revision, set))
 }
 
 async fn add(shared: Data<Shared>, scope: Scope, sets: Vec<OwnedRules>) -> ApiResult<HttpResponse> {
-    store(&shared, true, move |rules_max| Checked::list(scope, &sets, rules_max)).await
+    store(&shared, true, Seen::default(), move |rules_max| Checked::list(scope, &sets, rules_max))
+        .await
 }
 
 async fn replace(
     shared: Data<Shared>,
     scope: Scope,
     name: String,
+    seen: Seen,
     set: OwnedRules,
 ) -> ApiResult<HttpResponse> {
-    store(&shared, false, move |rules_max| {
+    store(&shared, false, seen, move |rules_max| {
         Ok(vec![Checked::one(scope, &set, Some(&name), rules_max)?])
     })
     .await
 }
 
-async fn replace_all(shared: Data<Shared>, Body(body): Body<Value>) -> ApiResult<HttpResponse> {
+async fn replace_all(
+    shared: Data<Shared>,
+    seen: Seen,
+    Body(body): Body<Value>,
+) -> ApiResult<HttpResponse> {
     let sets = if body.is_array() { body::rows(body)? } else { vec![body::checked(body)?] };
     let [set] = <[OwnedRules; 1]>::try_from(sets)
         .map_err(|_| ApiError::bad_request("The body: expected one object with all rules"))?;
-    replace(shared, Scope::All, String::new(), set).await
+    replace(shared, Scope::All, String::new(), seen, set).await
 }
 
-/// Stores rule sets in one Raft entry. `check` validates them, given the value of `max_rules`.
+/// Stores rule sets in one Raft entry. `check` validates them, given the value of `max_rules`. `seen`
+/// refers to the first set.
 async fn store(
     shared: &Shared,
     create_only: bool,
+    seen: Seen,
     check: impl FnOnce(u32) -> Result<Vec<Checked>, String> + Send + 'static,
 ) -> ApiResult<HttpResponse> {
     let database = shared.node.access_rules().database.ok_or_else(|| {
@@ -207,17 +225,20 @@ async fn store(
     if let Some(first) = warnings.next() {
         tracing::warn!(?first, more = warnings.count(), "an access rule is probably mistaken");
     }
-    if sets.is_empty() {
-        return Ok(HttpResponse::NoContent().finish());
-    }
+    let Some(first) = sets.first() else { return Ok(HttpResponse::NoContent().finish()) };
+    let subject = (WHAT, Subject::Record(AccessKind::Acl, first.name.as_str().into()));
     let names = Vec::from_iter(sets.iter().map(|set| set.name.clone()));
     let commands = sets.into_iter().map(|set| set.put(create_only)).collect();
-    let replies = shared.node.propose(commands).await?.replies;
+    let replies = seen.commit(&*shared.node, subject, commands).await?.replies;
     enforce(shared).await;
+    let mut response = HttpResponse::NoContent();
+    if let [Reply::Access(AccessReply::Done { revision })] = replies.as_slice() {
+        response.insert_header(etag(*revision));
+    }
     match names.iter().zip(replies).find(|(_, it)| *it == Reply::Access(AccessReply::AlreadyExists))
     {
         Some((name, _)) => Err(exists(name, "The names without rules were added")),
-        None => Ok(HttpResponse::NoContent().finish()),
+        None => Ok(response.finish()),
     }
 }
 
@@ -241,13 +262,22 @@ fn exists(record: &str, result: &str) -> ApiError {
     )
 }
 
-async fn remove(shared: Data<Shared>, scope: Scope, name: String) -> ApiResult<HttpResponse> {
+async fn remove(
+    shared: Data<Shared>,
+    scope: Scope,
+    name: String,
+    seen: Seen,
+) -> ApiResult<HttpResponse> {
     let record = scope.owner(&name).to_string();
     shared.node.get(|state| check_is_local(state, &record))?;
-    match super::delete(&*shared.node, AccessKind::Acl, record).await {
+    let kind = AccessKind::Acl;
+    let subject = (WHAT, Subject::Record(kind, record.as_str().into()));
+    let delete =
+        Command::Access(AccessCommand::Delete { kind, name: record.into(), expected: None });
+    match result_of(seen.commit(&*shared.node, subject, vec![delete]).await?) {
         Err(ApiError { status: 404, .. }) if scope == Scope::All => {}
         Err(ApiError { status: 404, .. }) => return Err(not_found(&name)),
-        deleted => deleted?,
+        deleted => _ = deleted?,
     }
     enforce(&shared).await;
     Ok(HttpResponse::NoContent().finish())

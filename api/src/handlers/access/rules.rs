@@ -4,18 +4,19 @@
 
 use std::time::{Duration, Instant};
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use spanmq_access::Acl;
 use spanmq_api_model::{AccessRules, ChangeRules};
 use spanmq_state::command::AccessCommand;
-use spanmq_state::{AccessKind, Revision, SecretText};
+use spanmq_state::{AccessKind, Command, Revision, Subject};
 
-use super::propose;
-use crate::body::{Body, if_match};
+use super::result_of;
+use crate::body::Body;
 use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::question::{Question, gather};
-use crate::records::ClusterRules;
+use crate::records::{ClusterRules, put_command};
+use crate::revisions::{Seen, etag};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -35,9 +36,9 @@ pub(super) fn endpoints(table: &mut Table) {
         PATH,
         op(
             "access",
-            "Replaces the cluster's rules, which all nodes evaluate before their own rule files. \
-             If-Match takes the ETag of an earlier response.",
+            "Replaces the cluster's rules, which all nodes evaluate before their own rule files.",
         )
+        .conditional()
         .body::<ChangeRules>()
         .list::<AccessRules>(200)
         .fails(&[409, 412, 503]),
@@ -46,6 +47,7 @@ pub(super) fn endpoints(table: &mut Table) {
     table.delete(
         PATH,
         op("access", "Removes the cluster's rules. The nodes' rule files stay in force.")
+            .conditional()
             .empty(204)
             .fails(&[400, 404, 409, 412, 503]),
         remove,
@@ -55,12 +57,14 @@ pub(super) fn endpoints(table: &mut Table) {
 /// Lists the access rules of each node. Nodes that do not respond are omitted, and listed in the
 /// `x-spanmq-unreachable` header.
 async fn show(shared: web::Data<Shared>) -> HttpResponse {
+    // Read it first, so that the ETag does not cover a change that the rows lack.
+    let revision = shared.node.get(|state| state.revision_of(&subject()));
     let (rows, unreachable) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
-    rules_response(&shared, rows, &unreachable)
+    rules_response(revision, rows, &unreachable)
 }
 
 fn rules_response(
-    shared: &Shared,
+    revision: Revision,
     rows: Vec<(String, AccessRules)>,
     unreachable: &[String],
 ) -> HttpResponse {
@@ -68,13 +72,17 @@ fn rules_response(
     if !unreachable.is_empty() {
         response.insert_header(("x-spanmq-unreachable", unreachable.join(",")));
     }
-    response.insert_header(("etag", format!("\"{}\"", revision(shared).unwrap_or(0))));
+    response.insert_header(etag(revision));
     response.json(rows.into_iter().map(|(_, rules)| rules).collect::<Vec<_>>())
 }
 
-fn revision(shared: &Shared) -> Option<Revision> {
-    let found = shared.node.get(ClusterRules::find);
-    found.map(|rules| rules.revision)
+fn subject() -> Subject {
+    Subject::Record(AccessKind::Acl, ClusterRules::NAME.into())
+}
+
+async fn commit(shared: &Shared, seen: Seen, command: AccessCommand) -> ApiResult<Revision> {
+    let subject = ("list of cluster-wide rules", subject());
+    result_of(seen.commit(&*shared.node, subject, vec![Command::Access(command)]).await?)
 }
 
 fn check_is_local(shared: &Shared) -> ApiResult<()> {
@@ -84,48 +92,29 @@ fn check_is_local(shared: &Shared) -> ApiResult<()> {
 
 async fn replace(
     shared: web::Data<Shared>,
-    request: HttpRequest,
+    seen: Seen,
     Body(change): Body<ChangeRules>,
 ) -> ApiResult<HttpResponse> {
     check_is_local(&shared)?;
     Acl::parse(ClusterRules::FILE, &change.text)
         .map_err(|error| ApiError::bad_request(format!("Field text: {error}")))?;
-    // Read the expected revision from `If-Match`. "0" means that the cluster must have no rules
-    // yet.
-    let expected = if_match(&request)?;
-    let command = AccessCommand::Put {
-        kind: AccessKind::Acl,
-        name: ClusterRules::NAME.into(),
-        record: SecretText::new(ClusterRules::to_record(&change.text)),
-        create_only: expected == Some(0),
-        expected: expected.filter(|revision| *revision > 0),
-    };
-    propose(&*shared.node, command).await.map_err(changed_meanwhile)?;
-    let (rows, unreachable) = wait_until_applied(&shared, revision(&shared)).await;
-    Ok(rules_response(&shared, rows, &unreachable))
+    let (name, record) = (ClusterRules::NAME.into(), ClusterRules::to_record(&change.text));
+    let command = put_command(AccessKind::Acl, name, record, false, None);
+    let revision = commit(&shared, seen, command).await?;
+    let (rows, unreachable) = wait_until_applied(&shared, Some(revision)).await;
+    Ok(rules_response(revision, rows, &unreachable))
 }
 
-async fn remove(shared: web::Data<Shared>, request: HttpRequest) -> ApiResult<HttpResponse> {
+async fn remove(shared: web::Data<Shared>, seen: Seen) -> ApiResult<HttpResponse> {
     check_is_local(&shared)?;
     let (kind, name) = (AccessKind::Acl, ClusterRules::NAME.into());
-    let command = AccessCommand::Delete { kind, name, expected: if_match(&request)? };
-    propose(&*shared.node, command).await.map_err(|refusal| match refusal.status {
+    let deleted = commit(&shared, seen, AccessCommand::Delete { kind, name, expected: None }).await;
+    deleted.map_err(|refusal| match refusal.status {
         404 => ApiError::not_found("There are no cluster-wide rules to remove"),
-        _ => changed_meanwhile(refusal),
+        _ => refusal,
     })?;
     wait_until_applied(&shared, None).await;
     Ok(HttpResponse::NoContent().finish())
-}
-
-fn changed_meanwhile(refusal: ApiError) -> ApiError {
-    match refusal.status {
-        404 | 409 => ApiError::new(
-            412,
-            "PRECONDITION_FAILED",
-            "The rules were changed meanwhile. Read them again.",
-        ),
-        _ => refusal,
-    }
 }
 
 /// Polls until all responding nodes apply revision `wanted` or a later one, so that a change is in

@@ -10,6 +10,7 @@ use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::logins::Caller;
 use crate::records::{DashboardUser, dashboard_name};
+use crate::revisions::{Seen, retried, tagged};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -28,9 +29,15 @@ pub(super) fn endpoints(table: &mut Table) {
             .fails(&[409, 503]),
         add,
     );
+    table.get(
+        "/users/{username}",
+        op("access", "Shows a user of the web UI.").json::<UserView>(200).fails(&[404]),
+        one,
+    );
     table.put(
         "/users/{username}",
         op("access", "Changes the role or description of a user.")
+            .conditional()
             .body::<ChangeUser>()
             .json::<UserView>(200)
             .fails(&[404, 409, 503]),
@@ -38,7 +45,10 @@ pub(super) fn endpoints(table: &mut Table) {
     );
     table.delete(
         "/users/{username}",
-        op("access", "Removes a user and ends its logins.").empty(204).fails(&[400, 404, 503]),
+        op("access", "Removes a user and ends its logins.")
+            .conditional()
+            .empty(204)
+            .fails(&[400, 404, 503]),
         remove,
     );
     table.post(
@@ -52,18 +62,25 @@ pub(super) fn endpoints(table: &mut Table) {
 }
 
 async fn list(shared: web::Data<Shared>) -> HttpResponse {
-    HttpResponse::Ok().json(all(&shared).iter().map(view).collect::<Vec<_>>())
+    let users = all(&shared).into_iter().filter_map(|it| get(&shared, &it.username).ok());
+    HttpResponse::Ok().json(Vec::from_iter(users.map(|(user, revision)| view(&user, revision))))
+}
+
+async fn one(shared: web::Data<Shared>, username: web::Path<String>) -> ApiResult<HttpResponse> {
+    let (user, revision) = get(&shared, &username)?;
+    Ok(tagged(revision, view(&user, revision)))
 }
 
 fn all(shared: &Shared) -> Vec<DashboardUser> {
     shared.node.get(DashboardUser::all)
 }
 
-fn view(user: &DashboardUser) -> UserView {
+fn view(user: &DashboardUser, revision: Revision) -> UserView {
     UserView {
         username: user.username.clone(),
         role: role_name(user.role),
         description: user.description.clone(),
+        revision,
     }
 }
 
@@ -89,8 +106,8 @@ async fn add(shared: web::Data<Shared>, body: Body<NewUser>) -> ApiResult<HttpRe
         initial: false,
     };
     let name = dashboard_name(&user.username);
-    super::create(&*shared.node, AccessKind::User, name, user.to_record()).await?;
-    Ok(HttpResponse::Ok().json(view(&user)))
+    let revision = super::create(&*shared.node, AccessKind::User, name, user.to_record()).await?;
+    Ok(tagged(revision, view(&user, revision)))
 }
 
 fn check_name(name: &str) -> ApiResult<()> {
@@ -123,22 +140,27 @@ pub(super) fn check_password(field: &str, password: &str) -> ApiResult<()> {
 async fn change(
     shared: web::Data<Shared>,
     username: web::Path<String>,
+    seen: Seen,
     body: Body<ChangeUser>,
 ) -> ApiResult<HttpResponse> {
-    let (mut user, revision) = get(&shared, &username)?;
-    if let Some(new) = body.0.role {
-        check_role(new)?;
-        if role(new) != Role::Administrator {
-            check_not_last_admin(&shared, &user)?;
+    let attempt = async || {
+        let (mut user, revision) = get(&shared, &username)?;
+        seen.check("user", revision)?;
+        if let Some(new) = body.0.role {
+            check_role(new)?;
+            if role(new) != Role::Administrator {
+                check_not_last_admin(&shared, &user)?;
+            }
+            user.role = role(new);
         }
-        user.role = role(new);
-    }
-    user.description = body.0.description.unwrap_or(user.description);
-    store(&shared, &user, revision).await?;
-    Ok(HttpResponse::Ok().json(view(&user)))
+        user.description = body.0.description.clone().unwrap_or(user.description);
+        let new = store(&shared, &user, revision).await?;
+        Ok(tagged(new, view(&user, new)))
+    };
+    retried(&*shared.node, attempt).await
 }
 
-async fn store(shared: &Shared, user: &DashboardUser, revision: Revision) -> ApiResult<()> {
+async fn store(shared: &Shared, user: &DashboardUser, revision: Revision) -> ApiResult<Revision> {
     let name = dashboard_name(&user.username);
     super::put(&*shared.node, AccessKind::User, name, user.to_record(), Some(revision)).await
 }
@@ -158,13 +180,15 @@ async fn remove(
     shared: web::Data<Shared>,
     caller: web::ReqData<Caller>,
     username: web::Path<String>,
+    seen: Seen,
 ) -> ApiResult<HttpResponse> {
     let (user, _) = get(&shared, &username)?;
     if user.username == caller.name {
         return Err(ApiError::bad_request("Users cannot remove themselves"));
     }
     check_not_last_admin(&shared, &user)?;
-    super::revoke(&*shared.node, AccessKind::User, &dashboard_name(&user.username)).await?;
+    let name = dashboard_name(&user.username);
+    super::revoke_seen(&*shared.node, seen, ("user", AccessKind::User, &name)).await?;
     login::end_all(&shared, &user.username).await?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -6,13 +6,14 @@ use spanmq_link_protocol::status::Dialect;
 use spanmq_linking::link_spec;
 use spanmq_sites::{Followed, Invitation, approve_edit};
 use spanmq_state::command::{LinkCommand, LinkReply};
-use spanmq_state::{Command, Reply};
+use spanmq_state::{Command, Reply, Subject};
 
 use super::{read, write};
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::handlers::sites::{site_filters, site_topics};
 use crate::logins::Caller;
+use crate::revisions::{collided, retried};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -67,12 +68,22 @@ async fn approve(
             "to_site, from_site: give the filters that you approve, from the link's pending_edit",
         ));
     }
-    let Followed { link, mut settings, .. } = shared
-        .node
-        .get(|state| approve_edit(state, &name, &approved))
-        .map_err(|error| ApiError::new(409, "CONFLICT", format!("Not approved: {error}")))?;
-    settings.push(Command::Link(LinkCommand::Update { spec: link_spec(&link), expected: None }));
-    let applied = shared.node.propose(settings).await?;
+    let attempt = async || {
+        let Followed { link, mut settings, revision, .. } = shared
+            .node
+            .get(|state| approve_edit(state, &name, &approved))
+            .map_err(|error| ApiError::new(409, "CONFLICT", format!("Not approved: {error}")))?;
+        settings
+            .push(Command::Link(LinkCommand::Update { spec: link_spec(&link), expected: None }));
+        let subject = Subject::Link(name.as_str().into());
+        let applied =
+            shared.node.propose(Command::if_unchanged(subject, revision, settings)).await?;
+        match applied.replies.first() {
+            Some(Reply::Outdated { .. }) => Err(collided()),
+            _ => Ok((link, applied)),
+        }
+    };
+    let (link, applied) = retried(&*shared.node, attempt).await?;
     let Some(Reply::Link(LinkReply::Done { revision, .. } | LinkReply::Unchanged { revision })) =
         applied.replies.last()
     else {

@@ -17,6 +17,7 @@ use super::read;
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::handlers::sites::invite::issue;
+use crate::revisions::Seen;
 use crate::shared::Shared;
 use crate::time::rfc3339_ms;
 
@@ -54,7 +55,8 @@ pub(super) async fn invite(
         replace: new.replace,
         ..NewInvitation::default()
     };
-    let (invitation, record) = issue(&shared, Invitee::Cluster, invitation, region).await?;
+    let (invitation, record) =
+        issue(&shared, Invitee::Cluster, invitation, region, Seen::default()).await?;
     let issued = IssuedClusterInvitation {
         token: invitation.reveal(),
         expires_at: rfc3339_ms(record.expires_ms),
@@ -111,7 +113,8 @@ pub(super) async fn answer(
     linking.send_counterpart(link.clone(), None).await.map_err(refused)?;
     let is_new =
         Site::of(&shared.node.get(State::clone), Invitee::Cluster, &invitation.hub).is_none();
-    let (counterpart, record) = issue(shared, Invitee::Cluster, counterpart, terms.region).await?;
+    let (counterpart, record) =
+        issue(shared, Invitee::Cluster, counterpart, terms.region, Seen::default()).await?;
     let sent = linking.send_counterpart(link.clone(), Some(counterpart.reveal())).await;
     if sent.is_err() && is_new {
         crate::handlers::access::propose(&*shared.node, record.delete()).await?;

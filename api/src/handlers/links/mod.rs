@@ -51,6 +51,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     table.put(
         LIST,
         link("Creates or updates a link by name. An array replaces all links.")
+            .conditional()
             .body::<LinkBody>()
             .json::<LinkView>(200)
             .json::<LinkView>(201)
@@ -151,7 +152,8 @@ fn one_op() -> Op {
 }
 
 fn change_op() -> Op {
-    link("Replaces the configuration of a link. If-Match takes the ETag of an earlier response.")
+    link("Replaces the configuration of a link.")
+        .conditional()
         .query::<LinkUpdateOptions>()
         .body::<LinkBody>()
         .json::<LinkView>(200)
@@ -159,7 +161,7 @@ fn change_op() -> Op {
 }
 
 fn delete_op() -> Op {
-    op("cluster links", "Deletes a link.").empty(204).fails(&[400, 404, 412, 503])
+    op("cluster links", "Deletes a link.").conditional().empty(204).fails(&[400, 404, 412, 503])
 }
 
 fn metrics_op() -> Op {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use actix_web::http::header::ETAG;
 use actix_web::{HttpResponse, web};
 use serde_json::{Value, json};
 use spanmq_access::Role;
@@ -19,6 +18,7 @@ use crate::auth::Identity;
 use crate::error::{ApiError, ApiResult};
 use crate::question;
 use crate::question::links::LinkStates;
+use crate::revisions::tagged;
 use crate::shared::Shared;
 
 pub(super) const NOT_FOUND: &str = "Cluster link not found";
@@ -40,6 +40,7 @@ pub(crate) async fn list_as(
     let LinkListOptions { style, consistency, short } = options.into_inner();
     let options = LinkOptions { style, consistency };
     let stale = catch_up_failed(&shared, &options).await;
+    let revision = shared.node.get(|state| state.links().revision());
     let links = all(&shared);
     let names: Vec<String> = links.iter().map(|link| link.name.to_string()).collect();
     let states = question::links::link_states(&*shared.node, &names).await;
@@ -53,7 +54,7 @@ pub(crate) async fn list_as(
     if short == Some(true) {
         objects.iter_mut().for_each(shorten);
     }
-    let mut response = HttpResponse::Ok().json(objects);
+    let mut response = tagged(revision, objects);
     if stale {
         shared.freshness.mark(&*shared.node, response.headers_mut(), true);
     }
@@ -128,9 +129,7 @@ async fn one(
 ) -> ApiResult<HttpResponse> {
     let stale = catch_up_failed(shared, options).await;
     let mut response = match get(shared, name) {
-        Some(link) => HttpResponse::Ok()
-            .insert_header((ETAG, format!("\"{}\"", link.revision)))
-            .json(for_role(shown(shared, &link, dialect).await?, role)),
+        Some(link) => tagged(link.revision, for_role(shown(shared, &link, dialect).await?, role)),
         None => HttpResponse::from_error(ApiError::not_found(NOT_FOUND)),
     };
     if stale {

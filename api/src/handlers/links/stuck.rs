@@ -57,14 +57,18 @@ async fn discard(
     path: web::Path<(String, String)>,
     query: web::Query<DiscardQuery>,
 ) -> ApiResult<HttpResponse> {
-    let (link, all) = (known(&shared, &path.0)?, query.all == Some(true));
+    let link = known(&shared, &path.0)?;
+    let limit = query.limit.unwrap_or(if query.all == Some(true) { usize::MAX } else { 1 });
+    let through = query.through.as_deref().map_or(Ok(u64::MAX), |it| u64::from_str_radix(it, 16));
+    let through = through
+        .map_err(|_| ApiError::bad_request("through: give the `last` of the listed entry"))?;
     let unknown = || {
         ApiError::not_found(
             "No reachable node has stuck messages with this ID. They may have been delivered, or be in flight; list them again",
         )
     };
     let id = u64::from_str_radix(&path.1, 16).map_err(|_| unknown())?;
-    let question = Question::DiscardStuck { link, id, all };
+    let question = Question::DiscardStuck { link, id, through, limit };
     let (counts, _) = gather::<usize>(&*shared.node, &question, None).await;
     match counts.into_iter().map(|(_, count)| count).sum() {
         0 => Err(unknown()),

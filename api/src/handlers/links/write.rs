@@ -18,18 +18,16 @@ use spanmq_state::command::{LinkCommand, LinkReply};
 use spanmq_state::{Command, Reply, Revision};
 
 use super::{dialect, read};
-use crate::body::{Body, if_match};
+use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::logins::Caller;
 use crate::question;
+use crate::revisions::{Seen, collided, outdated, retried, tagged};
 use crate::shared::Shared;
 
 /// Longest wait for a link's connections to start, regardless of its `start_timeout`, because HTTP
 /// clients have timeouts too.
 const SETTLE_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of attempts for an update without `If-Match` that conflicts with concurrent
-/// changes.
-const ATTEMPTS_MAX: usize = 32;
 
 pub(super) async fn create(
     shared: web::Data<Shared>,
@@ -53,17 +51,19 @@ pub(super) async fn upsert_or_replace(
     caller: web::ReqData<Caller>,
     options: web::Query<LinkOptions>,
     request: HttpRequest,
+    seen: Seen,
     body: Body<Value>,
 ) -> ApiResult<HttpResponse> {
     let dialect = dialect(&options, &shared);
     shared.node.barrier().await?;
     if let Value::Array(list) = &body.0 {
-        return replace(&shared, &caller, list, dialect).await;
+        return replace(&shared, &caller, list, seen, dialect).await;
     }
     let name = body.0.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
     if read::get(&shared, &name).is_some() {
         return update(&shared, &caller, &name, &request, &body.0, dialect).await;
     }
+    seen.check("link", 0)?;
     create(shared, caller, options, body).await
 }
 
@@ -71,6 +71,7 @@ async fn replace(
     shared: &Shared,
     caller: &Caller,
     list: &[Value],
+    seen: Seen,
     dialect: Dialect,
 ) -> ApiResult<HttpResponse> {
     let mut links = Vec::with_capacity(list.len());
@@ -83,7 +84,7 @@ async fn replace(
     check(&links)?;
     let before: Vec<_> = read::all(shared).iter().map(|link| link.name.clone()).collect();
     let specs = links.iter().map(link_spec).collect();
-    let command = LinkCommand::ReplaceAll { links: specs, expected: None };
+    let command = LinkCommand::ReplaceAll { links: specs, expected: seen.0 };
     let replaced = propose(shared, caller, "Update", command).await?;
     let stored = read::all(shared);
     let gone = before.iter().filter(|name| !links.iter().any(|link| *link.name == ***name));
@@ -132,39 +133,38 @@ async fn update(
     body: &Value,
     dialect: Dialect,
 ) -> ApiResult<HttpResponse> {
-    let wanted = if_match(request)?;
+    let seen = Seen::of(request)?;
     let options = web::Query::<LinkUpdateOptions>::from_query(request.query_string());
     let wants_all = options.is_ok_and(|it| it.errors.as_deref() == Some("all"));
     let render = if wants_all { all_errors_text } else { first_error_text };
     shared.node.barrier().await?;
     // A masked secret (`******`) is filled in from the stored link, so the update must apply
-    // only to the revision that was read. If the link has changed meanwhile, retry with its new
-    // revision, unless the caller sent `If-Match`.
-    for _ in 0..ATTEMPTS_MAX {
+    // only to the revision that was read.
+    let attempt = async || {
         let stored = read::get(shared, name).ok_or_else(|| ApiError::not_found(read::NOT_FOUND))?;
+        seen.check("link", stored.revision)?;
         let (link, base) = parse_change(shared, name, body, render)?;
         check_nodes(shared, &link, base).await?;
-        let expected = Some(wanted.unwrap_or(stored.revision));
+        let expected = Some(stored.revision);
         let command = LinkCommand::Update { spec: link_spec(&link), expected };
         match propose(shared, caller, "Update", command).await {
-            Err(refusal) if refusal.status == 412 && wanted.is_none() => {}
-            Err(refusal) => return Err(refusal),
-            Ok(changed) => {
-                settled(shared, &link, changed).await;
-                return Ok(HttpResponse::Ok().json(show(shared, name, dialect).await?));
-            }
+            Err(refusal) if refusal.status == 412 => Err(collided()),
+            result => Ok((link, result?)),
         }
-    }
-    Err(ApiError::unavailable("Update link failed: too many concurrent changes; try again"))
+    };
+    let (link, changed) = retried(&*shared.node, attempt).await?;
+    settled(shared, &link, changed).await;
+    let shown = show(shared, name, dialect).await?;
+    Ok(tagged(shown["revision"].as_u64().unwrap_or(changed), shown))
 }
 
 pub(super) async fn delete(
     shared: web::Data<Shared>,
     caller: web::ReqData<Caller>,
     name: web::Path<String>,
-    request: HttpRequest,
+    seen: Seen,
 ) -> ApiResult<HttpResponse> {
-    let command = LinkCommand::Delete { name: name.as_str().into(), expected: if_match(&request)? };
+    let command = LinkCommand::Delete { name: name.as_str().into(), expected: seen.0 };
     let deleted = propose(&shared, &caller, "Delete", command).await;
     // Revoke the remote's invitation too, even if it has not accepted it yet.
     let invited = shared.node.get(|state| Site::of(state, Invitee::Cluster, &name));
@@ -337,6 +337,7 @@ pub(super) async fn propose(
         return Err(ApiError::new(409, "CONFLICT", message));
     }
     let named = name_of(&command);
+    let what = if named == "*" { "list of links" } else { "link" };
     let applied = shared.node.propose(vec![Command::Link(command)]).await?;
     let reply = match applied.replies.into_iter().next() {
         Some(Reply::Link(reply)) => reply,
@@ -355,11 +356,7 @@ pub(super) async fn propose(
             Err(ApiError::new(400, "ALREADY_EXISTS", "Cluster link already exists"))
         }
         LinkReply::NotFound { .. } => Err(ApiError::not_found(read::NOT_FOUND)),
-        LinkReply::Conflict { revision } => Err(ApiError::new(
-            412,
-            "PRECONDITION_FAILED",
-            format!("The link was changed meanwhile; its revision is {revision}. Read it again."),
-        )),
+        LinkReply::Conflict { revision } => Err(outdated(what, revision)),
         LinkReply::SameConnection { other } => Err(ApiError::bad_request(format!(
             "{operation} link failed: link {other} has the same server and clientid; give this one another clientid"
         ))),

@@ -13,6 +13,7 @@ use spanmq_topic::{intersect, is_subset};
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::question::{Question, ask_all, gather};
+use crate::revisions::{Seen, retried, tagged};
 use crate::shared::Shared;
 
 /// The Retain Handling that sends no retained messages.
@@ -21,15 +22,11 @@ const NO_RETAINED: u8 = 2;
 pub(super) async fn edit(
     shared: web::Data<Shared>,
     name: web::Path<String>,
+    seen: Seen,
     Body(change): Body<SiteChange>,
 ) -> ApiResult<HttpResponse> {
-    let mut stored = store(&shared, &name, change.clone()).await;
-    // The site's report may have changed its record meanwhile.
-    if stored.as_ref().is_err_and(|error| error.status == 409) {
-        shared.node.barrier().await?;
-        stored = store(&shared, &name, change).await;
-    }
-    let (old, site) = stored?;
+    let attempt = async || store(&shared, &name, seen, change.clone()).await;
+    let (old, site) = retried(&*shared.node, attempt).await?;
     if (site.edited_ms, site.terms.max_age_s) != (old.edited_ms, old.terms.max_age_s) {
         // A connection keeps the rights of its login, so the site must log in again.
         ask_all(&*shared.node, &Question::CatchUp).await;
@@ -38,13 +35,18 @@ pub(super) async fn edit(
     narrow_subscriptions(&shared, &site).await?;
     let reports = shared.node.linking().site_reports(std::slice::from_ref(&site.name)).await;
     let state = shared.node.get(State::clone);
-    Ok(HttpResponse::Ok().json(super::view(site, None, reports.get(&*name), &state)))
+    let site = super::view(site, None, reports.get(&*name), &state);
+    Ok(tagged(site.revision, site))
 }
 
 /// Stores the change, and returns the site before and after it.
-async fn store(shared: &Shared, name: &str, change: SiteChange) -> ApiResult<(Site, Site)> {
-    let old = shared.node.get(|state| Site::find(state, name));
-    let old = old.ok_or_else(|| ApiError::not_found(format!("Site not found: {name}")))?;
+async fn store(
+    shared: &Shared,
+    name: &str,
+    seen: Seen,
+    change: SiteChange,
+) -> ApiResult<(Site, Site)> {
+    let old = super::get(shared, name, seen)?;
     let former = old.terms.clone();
     let terms = Terms {
         to_site: change.to_site.unwrap_or(former.to_site),
@@ -54,8 +56,8 @@ async fn store(shared: &Shared, name: &str, change: SiteChange) -> ApiResult<(Si
         ..former
     };
     let site = old.clone().edited(terms, spanmq_mqtt::unix_ms());
-    let site = site.map_err(|error| ApiError::bad_request(error.to_string()))?;
-    crate::handlers::access::propose(&*shared.node, site.put()).await?;
+    let mut site = site.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    site.edit_revision = Some(crate::handlers::access::propose(&*shared.node, site.put()).await?);
     Ok((old, site))
 }
 

@@ -13,6 +13,7 @@ use super::SITES_MAX;
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::ports::NoQuorum;
+use crate::revisions::Seen;
 use crate::shared::Shared;
 
 const DAY_S: u64 = 86_400;
@@ -23,9 +24,10 @@ const NO_TLS: &str = "This cluster has no TLS listener. Start its nodes with --l
 
 pub(super) async fn invite(
     shared: web::Data<Shared>,
+    seen: Seen,
     body: Body<NewInvitation>,
 ) -> ApiResult<HttpResponse> {
-    let (invitation, site) = issue(&shared, Invitee::Site, body.0, Region::default()).await?;
+    let (invitation, site) = issue(&shared, Invitee::Site, body.0, Region::default(), seen).await?;
     let site = super::view(site, None, None, &shared.node.get(State::clone));
     let issued = IssuedInvitation { token: invitation.reveal(), site };
     Ok(HttpResponse::Created().insert_header(("cache-control", "no-store")).json(issued))
@@ -37,6 +39,7 @@ pub(crate) async fn issue(
     invitee: Invitee,
     new: NewInvitation,
     region: Region,
+    seen: Seen,
 ) -> ApiResult<(Invitation, Site)> {
     let state = shared.node.get(State::clone);
     let valid_s = new.valid_s.unwrap_or(DAY_S);
@@ -44,6 +47,7 @@ pub(crate) async fn issue(
         return Err(ApiError::bad_request("valid_s: use between one second and ten years"));
     }
     let previous = Site::of(&state, invitee, &new.name);
+    seen.check("invitation", previous.as_ref().and_then(|it| it.edit_revision).unwrap_or(0))?;
     check_can_invite(&state, invitee, &new, previous.is_some())?;
     let terms = terms(shared, &state, new.clone(), previous.as_ref()).await?;
     let terms = Terms { is_cluster: invitee == Invitee::Cluster, region, ..terms };
@@ -55,10 +59,10 @@ pub(crate) async fn issue(
     let invitation = Invitation::issue(&hub, &new.name, terms, issued_ms, rand::random())
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
     let site = Site::new(&invitation, now_ms + valid_s * 1_000, previous.as_ref());
-    let site = site.in_rotation(&state, previous.as_ref().filter(|_| keeps_trust(&new)));
+    let mut site = site.in_rotation(&state, previous.as_ref().filter(|_| keeps_trust(&new)));
     // While a clone of the state exists, a write copies all access records.
     drop(state);
-    crate::handlers::access::propose(&*shared.node, site.put()).await?;
+    site.edit_revision = Some(crate::handlers::access::propose(&*shared.node, site.put()).await?);
     if previous.is_some() && invitee == Invitee::Site {
         super::disconnect(shared, &new.name, false).await;
     }

@@ -23,6 +23,7 @@ use crate::error::{ApiError, ApiResult};
 use crate::paging::limit_of;
 use crate::question::clients::{ClientFilter, MoreConditions};
 use crate::question::{Question, gather};
+use crate::revisions::{Seen, collided, etag, retried};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::rfc3339_ms;
@@ -39,14 +40,21 @@ pub(crate) fn endpoints(table: &mut Table) {
     table.post(
         "/sites",
         op("sites", "Invites a site. The token is shown only once.")
+            .conditional()
             .body::<NewInvitation>()
             .json::<IssuedInvitation>(201)
             .fails(&[409, 503]),
         invite::invite,
     );
+    table.get(
+        "/sites/{name}",
+        op("sites", "Shows a site.").json::<SiteView>(200).fails(&[404]),
+        one,
+    );
     table.put(
         "/sites/{name}",
         op("sites", "Changes a site's topics or limits. Topics beyond the site's ceiling await its approval.")
+            .conditional()
             .body::<SiteChange>()
             .json::<SiteView>(200)
             .fails(&[404, 409, 503]),
@@ -55,6 +63,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     table.delete(
         "/sites/{name}",
         op("sites", "Revokes an invitation, disconnects the site and discards its queue.")
+            .conditional()
             .empty(204)
             .fails(&[404, 503]),
         revoke,
@@ -92,6 +101,27 @@ pub(super) async fn list(
         .filter(|site| query.status.is_none_or(|status| status == site.status));
     let sites = sites.take(limit + 1).collect();
     Ok(HttpResponse::Ok().json(super::clients::page(sites, limit, unreachable, cursor)))
+}
+
+async fn one(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
+    let (site, names) = (get(&shared, &name, Seen::default())?, [name.into_inner()]);
+    let (question, linking) = (Question::Clients(clients_of(&names)), shared.node.linking());
+    let gathering = gather::<Vec<Client>>(&*shared.node, &question, None);
+    let ((rows, unreachable), reports) = tokio::join!(gathering, linking.site_reports(&names));
+    let client = rows.iter().flat_map(|(_, rows)| rows).max_by_key(|client| client.epoch);
+    let site = view(site, client, reports.get(&names[0]), &shared.node.get(State::clone));
+    let mut response = HttpResponse::Ok();
+    if !unreachable.is_empty() {
+        response.insert_header(("x-spanmq-unreachable", unreachable.join(",")));
+    }
+    Ok(response.insert_header(etag(site.revision)).json(site))
+}
+
+/// The site `name`, unless an operator has changed it since it was seen.
+fn get(shared: &Shared, name: &str, seen: Seen) -> ApiResult<Site> {
+    let site = shared.node.get(|state| Site::find(state, name));
+    let site = site.ok_or_else(|| ApiError::not_found(format!("Site not found: {name}")))?;
+    seen.check("site", site.edit_revision.unwrap_or(0)).map(|()| site)
 }
 
 /// The names of the sites on the page, and of the next one. With a `status`, those of all later
@@ -182,6 +212,7 @@ fn view(
     };
     SiteView {
         name: site.name,
+        revision: site.edit_revision.unwrap_or(0),
         status,
         since,
         expires_at: site.accepted_ms.is_none().then(|| rfc3339_ms(site.expires_ms)),
@@ -210,11 +241,21 @@ fn view(
     }
 }
 
-async fn revoke(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
-    let site = Site::find(&shared.node.get(State::clone), &name)
-        .ok_or_else(|| ApiError::not_found(format!("Site not found: {name}")))?;
-    super::access::revoke(&*shared.node, spanmq_state::AccessKind::User, &site.record_name())
-        .await?;
+async fn revoke(
+    shared: web::Data<Shared>,
+    name: web::Path<String>,
+    seen: Seen,
+) -> ApiResult<HttpResponse> {
+    let attempt = async || {
+        let site = get(&shared, &name, seen)?;
+        let (kind, record) = (spanmq_state::AccessKind::User, site.record_name());
+        let read = Seen(site.revision());
+        match super::access::revoke_seen(&*shared.node, read, ("site", kind, &record)).await {
+            Err(refusal) if refusal.status == 412 => Err(collided()),
+            result => result,
+        }
+    };
+    retried(&*shared.node, attempt).await?;
     disconnect(&shared, &name, true).await;
     Ok(HttpResponse::NoContent().finish())
 }

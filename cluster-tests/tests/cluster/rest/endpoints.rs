@@ -68,6 +68,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
         0,
     ),
     ("GET /sites", "", "", 0),
+    ("GET /sites/{name}", "", "", 0),
     ("PUT /sites/{name}", "", r#"{"max_age_s":60}"#, 0),
     ("GET /rotation", "", "", 0),
     ("POST /rotation", "", r#"{"names":["NAME"]}"#, 0),
@@ -151,6 +152,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("GET /users", "", "", 0),
     ("GET /logins", "", "", 0),
     ("POST /users", "", r#"{"username":"NAME","password":"correct horse","role":"viewer"}"#, 0),
+    ("GET /users/{username}", "", "", 0),
     ("PUT /users/{username}", "", r#"{"description":"x"}"#, 0),
     (
         "POST /users/{username}/change_pwd",

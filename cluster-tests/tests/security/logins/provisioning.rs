@@ -182,6 +182,12 @@ fn acl_commands_manage_a_rule_set_and_check_the_connected_client() -> Result<()>
     assert!(warned.contains("not a list"), "{warned}");
     let (printed, _) = on_node(node, &["acl", "ls", "--username", "ann", "-o", "json"], 0)?;
     on_node_with(node, &["acl", "set", "-", "--client", "van"], printed.as_bytes(), 0)?;
+    let seen = serde_json::from_str::<Value>(&printed)?["revision"].to_string();
+    for status in [0, 1] {
+        let set = ["acl", "set", "-", "--username", "ann", "--revision", &seen];
+        let (_, said) = on_node_with(node, &set, printed.as_bytes(), status)?;
+        assert_eq!(said.contains("was changed meanwhile"), status == 1, "{said}");
+    }
     assert!(on_node(node, &["acl", "ls", "--clients"], 0)?.0.contains("van"));
     assert!(on_node(node, &["acl", "ls"], 0)?.0.contains("rule sets: 2"));
 

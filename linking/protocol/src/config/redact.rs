@@ -75,11 +75,25 @@ pub(super) fn keep_stored_secrets(body: &mut Value, stored: &Value) {
     keep_in("", body, stored);
 }
 
+/// The value of a header. Names do not depend on case, but an exact match comes first.
+fn header<'a>(headers: &'a Value, name: &str) -> Option<&'a Value> {
+    let mut all = headers.as_object()?.iter();
+    headers.get(name).or_else(|| Some(all.find(|(it, _)| it.eq_ignore_ascii_case(name))?.1))
+}
+
+/// Whether `given` has a masked header under a new name, and lacks a secret one of `stored`. Keeping the
+/// value under any name would show it to those who may not read it.
+pub(super) fn renames_masked_header(given: &Value, stored: &Value) -> bool {
+    let (Some(new), Some(old)) = (given.as_object(), stored.as_object()) else { return false };
+    new.iter().any(|(name, value)| *value == REDACTED && header(stored, name).is_none())
+        && old.keys().any(|name| is_secret_header(name) && header(given, name).is_none())
+}
+
 fn keep_in(section: &str, body: &mut Value, stored: &Value) {
     match body {
         Value::Object(fields) => {
             fields.retain(|name, field| {
-                let old = stored.get(name);
+                let old = if section == HEADERS { header(stored, name) } else { stored.get(name) };
                 let is_redacted = may_be_secret(section, name) && *field == REDACTED;
                 if is_redacted || is_path_of_inline_pem(name, field, old) {
                     let Some(old) = old else { return false };

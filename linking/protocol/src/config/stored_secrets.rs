@@ -3,22 +3,28 @@
 
 use serde_json::Value;
 
-use super::redact::keep_stored_secrets;
+use super::redact::{keep_stored_secrets, renames_masked_header};
 use super::{LinkConfig, Reveal, Servers, ValidationError, url};
 
 const ADVICE: &str = "Replace each ****** in the URL with its value. A stored value is kept only under the same name, and only for the same scheme, host and port.";
+const HEADER_ADVICE: &str = "Replace the ****** of a renamed header with its value. A stored value is kept only under the same name.";
 
 /// Returns `body` with the secrets of `stored` in place of the masks. A masked field without a stored
 /// value is dropped.
 ///
 /// # Errors
-/// A URL has a masked value that is not stored, or that would go to another server.
+/// A URL has a masked value that is not stored, or that would go to another server. Or a masked header
+/// was renamed.
 pub(super) fn with_secrets(
     body: &Value,
     stored: Option<&LinkConfig>,
 ) -> Result<Value, Vec<ValidationError>> {
     let mut body = body.clone();
     let old = stored.map(|link| link.to_json(Reveal::Stored)).unwrap_or_default();
+    if renames_masked_header(&body["http"]["headers"], &old["http"]["headers"]) {
+        let path = ["http", "headers"].map(str::to_owned);
+        return Err(vec![ValidationError::advised("masked_header", HEADER_ADVICE).at(&path)]);
+    }
     keep_stored_secrets(&mut body, &old);
     super::keep_ceiling(&mut body, &old);
     if stored.is_some_and(|link| link.send_limit.is_some()) {

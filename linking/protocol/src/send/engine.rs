@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use self::hold::Trouble;
 use super::backoff::Backoff;
 use super::wait::{Key, REFUSED_MAX, Wait, Waits};
-use super::{Admission, Candidate, Changes, Hashes, Protocol, Stuck, WHOLE_PUBLISHER_FOR};
+use super::{Admission, Candidate, Changes, Discard, Hashes, Protocol, Stuck, WHOLE_PUBLISHER_FOR};
 use crate::Entropy;
 use crate::reason::Reason;
 
@@ -357,15 +357,15 @@ impl Engine {
         keys.into_iter().for_each(|key| self.waits.schedule(key, Some(now)));
     }
 
-    /// Returns the messages of a [`Stuck`] entry that are not in flight, or only the oldest. Remove
+    /// Returns the chosen messages of a [`Stuck`] entry, except for those in flight. Remove
     /// them from the buffer, and then call [`Self::forget`].
-    pub fn discard(&mut self, now: Instant, id: u64, all: bool) -> Vec<u64> {
+    pub fn discard(&mut self, now: Instant, id: u64, which: Discard) -> Vec<u64> {
         let Some((key, wait)) = self.waits.by_key.iter_mut().find(|(key, _)| key.id() == id) else {
             return Vec::new();
         };
         wait.close();
-        let mut chosen: Vec<_> = wait.refused.union(&wait.parked).copied().collect();
-        chosen.truncate(if all { usize::MAX } else { 1 });
+        let seen = wait.refused.union(&wait.parked).take_while(|seq| **seq <= which.through);
+        let chosen: Vec<_> = seen.take(which.limit).copied().collect();
         for seq in &chosen {
             wait.refused.remove(seq);
             wait.parked.remove(seq);

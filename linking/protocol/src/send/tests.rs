@@ -262,16 +262,18 @@ fn busy_receiver_gets_full_batches() {
 }
 
 #[test]
-fn operator_can_discard_the_oldest_stuck_message_or_all() {
+fn operator_discards_stuck_messages_up_to_a_count_or_a_position() {
     with_backlog(
         (1, 5),
         |it| if it.seq < 9 { Says::Later } else { Says::Yes },
         |world| {
-            for (all, discarded) in [(false, vec![0]), (true, vec![1, 2, 3, 4])] {
+            let steps = [(u64::MAX, 1, vec![0]), (2, 9, vec![1, 2]), (u64::MAX, 9, vec![3, 4])];
+            for (through, limit, discarded) in steps {
                 world.run(20 * SECOND + SECOND / 3);
                 let stuck: Vec<_> = world.engine.stuck().collect();
-                assert_eq!((stuck.len(), stuck[0].first), (1, discarded[0]));
-                assert_eq!(world.engine.discard(world.now, stuck[0].id, all), discarded);
+                assert_eq!((stuck.len(), stuck[0].first, stuck[0].last), (1, discarded[0], 4));
+                let which = crate::send::Discard { through, limit };
+                assert_eq!(world.engine.discard(world.now, stuck[0].id, which), discarded);
                 discarded.iter().for_each(|seq| _ = world.queue.remove(*seq));
                 world
                     .engine

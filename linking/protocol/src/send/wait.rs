@@ -187,9 +187,12 @@ impl Wait {
 
     pub(super) fn stuck(&self, key: Key) -> Option<Stuck> {
         let waiting = self.refused.len() + self.parked.len() + self.released.len();
+        let last =
+            [&self.refused, &self.parked, &self.released].map(BTreeSet::last).into_iter().max();
         (self.is_failing || !self.refused.is_empty()).then(|| Stuck {
             id: key.id(),
             first: self.first().filter(|_| self.in_flight == 0).unwrap_or(self.began_at),
+            last: last.flatten().copied().unwrap_or(self.began_at),
             messages: waiting + self.in_flight,
             since: self.backoff.since,
             attempts: self.backoff.failures,

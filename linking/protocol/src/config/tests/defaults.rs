@@ -113,3 +113,20 @@ fn masked_url_keeps_its_secret_only_for_the_same_server() {
     let refused = json!(violations(json!({ "server": "https://u:planted@h/?key=planted" })));
     assert!(!refused.to_string().contains("planted"));
 }
+
+#[test]
+fn masked_header_survives_a_change_of_case_and_cannot_be_renamed() {
+    let mut fields = hook("https://h/in");
+    fields["http"] = json!({ "headers": { "Authorization": "planted" } });
+    let link = created(fields);
+    let renamed = |name: &str| {
+        let mut shown = link.to_json(Reveal::Redacted);
+        shown["http"]["headers"] = json!({ name: REDACTED });
+        parse_update(&shown, &link, CONTEXT)
+    };
+    let kept = renamed("authorization").unwrap().to_json(Reveal::Stored);
+    assert_eq!(kept["http"]["headers"], json!({ "authorization": "planted" }));
+    for name in ["X-Token", "X-Plain"] {
+        assert_eq!(renamed(name).unwrap_err()[0].body["reason"], "masked_header");
+    }
+}
