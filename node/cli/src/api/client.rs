@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use spanmq_link_protocol::config::explain_errors;
+use ureq::RequestBuilder;
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{ConnectProxyConnector, Connector as _, TcpConnector};
 
@@ -133,22 +134,38 @@ impl Client {
     }
 
     pub(crate) fn put(&self, path: &str, body: &Value) -> ApiResult {
-        let request = self.agent.put(format!("{}{path}", self.base));
-        self.read_response(request.header("authorization", &self.authorization).send_json(body))
+        self.put_if(path, body, None)
     }
 
-    /// Sends a PUT that succeeds only if the resource still has this revision.
-    pub(crate) fn put_if(&self, path: &str, body: &Value, revision: u64) -> ApiResult {
+    /// Sends a PUT that succeeds only if the resource still has this revision, if one is given.
+    pub(crate) fn put_if(
+        &self,
+        path: &str,
+        body: &Value,
+        seen: impl Into<Option<u64>>,
+    ) -> ApiResult {
         let request = self.agent.put(format!("{}{path}", self.base));
-        let request = request.header("if-match", format!("\"{revision}\""));
-        self.read_response(request.header("authorization", &self.authorization).send_json(body))
+        self.read_response(self.conditional(request, seen.into()).send_json(body))
     }
 
-    /// Sends a DELETE that succeeds only if the resource still has this revision.
-    pub(crate) fn delete_if(&self, path: &str, revision: u64) -> ApiResult {
+    /// Like [`Self::put_if`], for a POST.
+    pub(crate) fn post_if(&self, path: &str, body: &Value, seen: Option<u64>) -> ApiResult {
+        let request = self.agent.post(format!("{}{path}", self.base));
+        self.read_response(self.conditional(request, seen).send_json(body))
+    }
+
+    /// Like [`Self::put_if`], for a DELETE.
+    pub(crate) fn delete_if(&self, path: &str, seen: impl Into<Option<u64>>) -> ApiResult {
         let request = self.agent.delete(format!("{}{path}", self.base));
-        let request = request.header("if-match", format!("\"{revision}\""));
-        self.read_response(request.header("authorization", &self.authorization).call())
+        self.read_response(self.conditional(request, seen.into()).call())
+    }
+
+    fn conditional<B>(&self, request: RequestBuilder<B>, seen: Option<u64>) -> RequestBuilder<B> {
+        let request = request.header("authorization", &self.authorization);
+        match seen {
+            Some(revision) => request.header("if-match", format!("\"{revision}\"")),
+            None => request,
+        }
     }
 
     /// Opens a streaming response, whose body has no time or size limit.
@@ -203,13 +220,11 @@ impl Client {
     }
 
     pub(crate) fn post(&self, path: &str, body: &Value) -> ApiResult {
-        let request = self.agent.post(format!("{}{path}", self.base));
-        self.read_response(request.header("authorization", &self.authorization).send_json(body))
+        self.post_if(path, body, None)
     }
 
     pub(crate) fn delete(&self, path: &str) -> ApiResult {
-        let request = self.agent.delete(format!("{}{path}", self.base));
-        self.read_response(request.header("authorization", &self.authorization).call())
+        self.delete_if(path, None)
     }
 
     /// Warns, at most once, that a node without a quorum may return stale data.

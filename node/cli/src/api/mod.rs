@@ -5,3 +5,4 @@ pub(crate) mod contexts;
 pub(crate) mod https;
 pub(crate) mod paging;
 pub(crate) mod remote;
+pub(crate) mod revision;

@@ -11,6 +11,7 @@ use crate::Exit;
 use crate::api::client::Client;
 use crate::api::paging::PagingArgs;
 use crate::api::remote::RemoteArgs;
+use crate::api::revision::RevisionArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
 use crate::terminal::prompt::confirm;
@@ -71,11 +72,14 @@ pub(crate) struct LsArgs {
 #[command(after_help = "\
 Examples:
   spanmq acl set rules.conf
+  spanmq acl set rules.conf --revision 812   the cluster_revision of `acl ls -o json`
   spanmq acl set truck-7.json --username truck-7
   echo '{allow, {user, \"ann\"}, all, [\"fleet/#\"]}.' | spanmq acl set -")]
 pub(crate) struct SetArgs {
     /// Rule file; `-` reads standard input
     pub file: PathBuf,
+    #[command(flatten)]
+    pub seen: RevisionArgs,
     #[command(flatten)]
     pub owner: OwnerArgs,
 }
@@ -90,6 +94,8 @@ pub(crate) struct RmArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
+    #[command(flatten)]
+    pub seen: RevisionArgs,
     #[command(flatten)]
     pub owner: OwnerArgs,
 }
@@ -163,9 +169,10 @@ fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 fn run_set(args: &SetArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let text = super::link::settings::read(&args.file)?;
     if let Some(owner) = args.owner.get() {
-        return rule_sets::set(owner, &args.file, &text, remote);
+        return rule_sets::set(owner, (&args.file, &text), args.seen.revision, remote);
     }
-    let nodes = Client::new(remote)?.put("/authorization/rules", &json!({ "text": text }))?;
+    let body = json!({ "text": text });
+    let nodes = Client::new(remote)?.put_if("/authorization/rules", &body, args.seen.revision)?;
     let printed = show(&nodes, remote.output);
     out::notice("these rules now apply on all nodes");
     Ok(printed)
@@ -173,10 +180,10 @@ fn run_set(args: &SetArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     if let Some(owner) = args.owner.get() {
-        return rule_sets::remove(owner, args.yes, remote);
+        return rule_sets::remove(owner, args.yes, args.seen.revision, remote);
     }
     confirm(args.yes, "Remove the cluster's access rules?", "nothing was changed")?;
-    Client::new(remote)?.delete("/authorization/rules")?;
+    Client::new(remote)?.delete_if("/authorization/rules", args.seen.revision)?;
     out::notice(
         "the cluster's rules were removed; the nodes' rule files and the rules per user remain",
     );

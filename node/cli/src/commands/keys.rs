@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::Exit;
 use crate::api::client::{Client, segment};
 use crate::api::remote::RemoteArgs;
+use crate::api::revision::RevisionArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::confirm;
@@ -87,6 +88,8 @@ pub(crate) struct RmArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
+    #[command(flatten)]
+    pub seen: RevisionArgs,
 }
 
 pub(crate) fn run_keys(args: &KeysArgs) -> Result<Exit, Failure> {
@@ -145,7 +148,8 @@ fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     confirm(args.yes, &format!("Remove API key {:?}?", args.name), "not removed")?;
-    Client::new(remote)?.delete(&format!("/api_key/{}", segment(&args.name)))?;
+    Client::new(remote)?
+        .delete_if(&format!("/api_key/{}", segment(&args.name)), args.seen.revision)?;
     out::notice(format!("API key {:?} was removed", args.name));
     Ok(Exit::Ok)
 }

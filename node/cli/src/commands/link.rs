@@ -27,6 +27,7 @@ use spanmq_api_model::LinkSummary;
 
 use super::waiting::BufferArgs;
 use crate::api::remote::RemoteArgs;
+use crate::api::revision::RevisionArgs;
 
 /// Manages links to other clusters.
 #[derive(Debug, clap::Args)]
@@ -300,6 +301,8 @@ pub(crate) struct EditArgs {
     /// Name of the link
     pub name: String,
     #[command(flatten)]
+    pub seen: RevisionArgs,
+    #[command(flatten)]
     pub settings: Settings,
 }
 
@@ -314,6 +317,8 @@ pub(crate) struct RmArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
+    #[command(flatten)]
+    pub seen: RevisionArgs,
 }
 
 /// Enables a link.

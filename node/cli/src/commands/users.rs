@@ -9,6 +9,7 @@ use crate::Exit;
 use crate::api::client::{Client, segment};
 use crate::api::paging::{PagingArgs, list};
 use crate::api::remote::{RemoteArgs, Target};
+use crate::api::revision::RevisionArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::{confirm, new_secret};
@@ -126,6 +127,8 @@ pub(crate) struct RmArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
+    #[command(flatten)]
+    pub seen: RevisionArgs,
 }
 
 /// Lists the current logins to the web UI and the API, including those by single sign-on.
@@ -235,7 +238,7 @@ fn run_passwd(args: &PasswdArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     confirm(args.yes, &format!("Remove user {:?}?", args.name), "not removed")?;
-    Client::new(remote)?.delete(&user_path(&args.name, args.web))?;
+    Client::new(remote)?.delete_if(&user_path(&args.name, args.web), args.seen.revision)?;
     out::notice(format!("user {:?} was removed", args.name));
     Ok(Exit::Ok)
 }

@@ -100,8 +100,8 @@ pub(super) fn show(owner: RuleOwner<'_>, remote: &RemoteArgs) -> Result<Exit, Fa
 /// Replaces a set by a list of rules, or by the rules in the JSON output of [`show`].
 pub(super) fn set(
     owner: RuleOwner<'_>,
-    file: &Path,
-    text: &str,
+    (file, text): (&Path, &str),
+    seen: Option<u64>,
     remote: &RemoteArgs,
 ) -> Result<Exit, Failure> {
     let given: Value = serde_json::from_str(text).map_err(|error| {
@@ -114,8 +114,8 @@ pub(super) fn set(
     let (client, body) =
         (Client::new(remote)?, json!({ "rules": given.get("rules").unwrap_or(&given) }));
     match owner {
-        RuleOwner::All => client.post(&path(owner), &body)?,
-        _ => client.put(&path(owner), &body)?,
+        RuleOwner::All => client.post_if(&path(owner), &body, seen)?,
+        _ => client.put_if(&path(owner), &body, seen)?,
     };
     show(owner, remote)
 }
@@ -123,10 +123,11 @@ pub(super) fn set(
 pub(super) fn remove(
     owner: RuleOwner<'_>,
     yes: bool,
+    seen: Option<u64>,
     remote: &RemoteArgs,
 ) -> Result<Exit, Failure> {
     confirm(yes, &format!("Remove the rules of {}?", describe(owner)), "nothing was changed")?;
-    Client::new(remote)?.delete(&path(owner))?;
+    Client::new(remote)?.delete_if(&path(owner), seen)?;
     out::notice(format!("the rules of {} were removed", describe(owner)));
     Ok(Exit::Ok)
 }

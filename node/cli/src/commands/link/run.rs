@@ -45,13 +45,14 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Revoke(revoke) => run_revoke(revoke, remote),
         LinkCommand::Add(add) => run_add(add, remote),
         LinkCommand::Edit(edit) => {
-            let changes = [from_file(&edit.settings)?, from_flags(&edit.settings)?];
+            let mut changes = [from_file(&edit.settings)?, from_flags(&edit.settings)?];
             if changes.iter().all(Map::is_empty) {
                 return Err(Failure::new(
                     Exit::Usage,
                     "no changes given; pass at least one setting or --file",
                 ));
             }
+            changes[1].extend(edit.seen.revision.map(|it| ("revision".to_owned(), json!(it))));
             change_link(remote, &edit.name, &changes.map(Value::Object))
         }
         LinkCommand::Rm(rm) => run_rm(rm, remote),
@@ -79,7 +80,7 @@ fn run_rm(rm: &super::RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     confirm(rm.yes, &question, "not deleted")?;
     let is_one_sided =
         client.get(&link_path(&rm.name)).is_ok_and(|link| link["protocol"].is_string());
-    client.delete(&link_path(&rm.name))?;
+    client.delete_if(&link_path(&rm.name), rm.seen.revision)?;
     let rest = if is_one_sided { "" } else { "; delete it on the other side too" };
     out::notice(format!("link {} was deleted{rest}", rm.name));
     Ok(Exit::Ok)

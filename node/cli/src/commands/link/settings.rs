@@ -91,6 +91,10 @@ fn of_ssl(given: &Settings) -> Map<String, Value> {
 }
 
 fn of_sink(given: &Settings) -> Result<Map<String, Value>, Failure> {
+    if let Some(name) = given.sink.repeated_header() {
+        let what = format!("--http-header: {name:?} is given twice; join its values with a comma");
+        return Err(Failure::new(Exit::Usage, what));
+    }
     let secret = given.sink.hmac_secret_file.as_deref().map(read).transpose()?;
     let patch = given.sink.settings(secret.as_deref().map(str::trim_end));
     Ok(patch.as_object().cloned().unwrap_or_default())

@@ -49,6 +49,13 @@ pub(crate) struct SinkArgs {
 }
 
 impl SinkArgs {
+    /// The name of a header that has two values. A link keeps one value for each name.
+    pub(super) fn repeated_header(&self) -> Option<&str> {
+        let mut seen = std::collections::HashSet::new();
+        let mut names = self.http_header.iter().filter(|(_, value)| !value.is_empty());
+        names.find(|(name, _)| !seen.insert(name)).map(|(name, _)| name.as_str())
+    }
+
     /// The flags as a JSON merge patch for the link.
     pub(super) fn settings(&self, hmac_secret: Option<&str>) -> Value {
         let mut patch = json!({});

@@ -18,6 +18,7 @@ use crate::api::client::{Client, segment};
 use crate::api::paging;
 use crate::api::paging::PagingArgs;
 use crate::api::remote::{RemoteArgs, Target};
+use crate::api::revision::RevisionArgs;
 use crate::link_token::{VARIABLE, from_environment};
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
@@ -42,7 +43,7 @@ pub(crate) struct InviteArgs {
     /// Name of the site, or the cluster.name of the other cluster
     name: String,
     /// Invite a cluster to a cluster link, instead of a site
-    #[arg(long, conflicts_with_all = ["to_site", "from_site", "max_age", "prefix", "on_demand", "state_topic", "ceiling", "ceiling_to_site", "ceiling_from_site"])]
+    #[arg(long, conflicts_with_all = ["to_site", "from_site", "max_age", "prefix", "on_demand", "state_topic", "ceiling", "ceiling_to_site", "ceiling_from_site", "revision"])]
     cluster: bool,
     /// Topic filter for both directions; may be repeated
     #[arg(long = "topic", value_name = "FILTER", required_unless_present_any = ["to_site", "from_site", "replace"])]
@@ -91,6 +92,8 @@ pub(crate) struct InviteArgs {
     /// Revoke the site's previous token and disconnect it; its queue and other settings are kept
     #[arg(long)]
     replace: bool,
+    #[command(flatten)]
+    seen: RevisionArgs,
     #[command(flatten)]
     region: RegionArgs,
 }
@@ -144,6 +147,8 @@ pub(crate) struct EditSiteArgs {
     topics: Vec<String>,
     #[command(flatten)]
     terms: TermsArgs,
+    #[command(flatten)]
+    seen: RevisionArgs,
 }
 
 /// Links this cluster to the hub or cluster that has invited it.
@@ -200,6 +205,8 @@ pub(crate) struct RevokeArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    seen: RevisionArgs,
 }
 
 pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
@@ -242,7 +249,7 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
         topics.iter().for_each(|it| merge(&mut body, it));
     }
     let path = if args.cluster { "/cluster/invitations" } else { "/sites" };
-    let issued = Client::new(remote)?.post(path, &body)?;
+    let issued = Client::new(remote)?.post_if(path, &body, args.seen.revision)?;
     if remote.output != Format::Table {
         return Ok(out::document(&issued, remote.output));
     }
@@ -393,7 +400,8 @@ pub(crate) fn run_edit_site(args: &EditSiteArgs, remote: &RemoteArgs) -> Result<
         return Err(Failure::new(Exit::Usage, "no changes given; pass at least one setting"));
     }
     let client = Client::for_links(&Target::of(remote)?, remote)?;
-    let site = client.put(&format!("/sites/{}", segment(&args.name)), &body)?;
+    let site =
+        client.put_if(&format!("/sites/{}", segment(&args.name)), &body, args.seen.revision)?;
     let warnings = items(&site["warnings"]);
     warnings.iter().for_each(|warning| out::warning(None, warned(warning)));
     if remote.output != Format::Table {
@@ -422,7 +430,8 @@ pub(crate) fn run_edit_site(args: &EditSiteArgs, remote: &RemoteArgs) -> Result<
 pub(crate) fn run_revoke(args: &RevokeArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let question = format!("Revoke site {} and discard its queued messages?", args.name);
     confirm(args.yes, &question, "not revoked")?;
-    Client::new(remote)?.delete(&format!("/sites/{}", segment(&args.name)))?;
+    Client::new(remote)?
+        .delete_if(&format!("/sites/{}", segment(&args.name)), args.seen.revision)?;
     out::notice(format!("site {} was revoked", args.name));
     Ok(Exit::Ok)
 }

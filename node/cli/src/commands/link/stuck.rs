@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::Exit;
-use crate::api::client::{Client, segment};
+use crate::api::client::{ApiResult, Client, segment};
 use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
@@ -41,11 +41,7 @@ pub(super) fn run_stuck(
 ) -> Result<Exit, Failure> {
     let client = Client::new(remote)?;
     let result = match &args.discard {
-        Some(id) => {
-            let which = if args.all { "all messages" } else { "the oldest message" };
-            confirm(args.yes, &format!("Discard {which} of entry {id}?"), "not discarded")?;
-            client.delete(&format!("{path}/stuck/{}?all={}", segment(id), args.all))?
-        }
+        Some(id) => discard(&client, &format!("{path}/stuck"), id, args)?,
         None => client.get(&format!("{path}/stuck"))?,
     };
     Ok(match (remote.output, &args.discard) {
@@ -53,6 +49,21 @@ pub(super) fn run_stuck(
         (Format::Table, None) => print_list(&result),
         (format, _) => out::document(&result, format),
     })
+}
+
+/// Discards what the question names, and no messages that arrive while it waits for the answer.
+fn discard(client: &Client, path: &str, id: &str, args: &StuckArgs) -> ApiResult {
+    let list = if args.yes { Value::Null } else { client.get(path)? };
+    let (which, query) = match items(&list["data"]).iter().find(|it| it["id"] == id) {
+        Some(entry) if args.all => {
+            let (count, last) = (&entry["messages"], cell(&entry["last"]));
+            (format!("the {count} messages"), format!("limit={count}&through={last}"))
+        }
+        _ if args.all => ("all messages".to_owned(), "all=true".to_owned()),
+        _ => ("the oldest message".to_owned(), "all=false".to_owned()),
+    };
+    confirm(args.yes, &format!("Discard {which} of entry {id}?"), "not discarded")?;
+    client.delete(&format!("{path}/{}?{query}", segment(id)))
 }
 
 fn print_list(list: &Value) -> Exit {
