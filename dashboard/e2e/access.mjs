@@ -152,7 +152,7 @@ async function rules({ page, A2_MQTT, restA }) {
   await restA("PUT", "/authorization/rules", { text });
   page.expectRefusal("/authorization/rules", 412);
   await button("Save").click();
-  await see(".rules .complaint", "Someone else has changed this");
+  await see(".rules .conflict", "has been changed");
   await button("Undo changes").click();
 }
 

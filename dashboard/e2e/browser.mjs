@@ -51,6 +51,8 @@ export async function openPage(browser, base, { lang = "en", theme = "light", wi
   page.on("request", (request) => {
     const url = new URL(request.url());
     if (!/^(data|blob):$/.test(url.protocol) && ![own, provider].includes(url.origin)) faults.push(`request to another origin: ${url}`);
+    // An edit must name the revision that its author has seen (ui/editing.tsx).
+    if (request.method() === "PUT" && !request.headers()["if-match"] && !url.pathname.endsWith("/reset")) faults.push(`an edit without If-Match: ${url}`);
   });
   return page;
 }

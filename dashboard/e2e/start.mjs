@@ -6,6 +6,7 @@ import { parseArgs } from "node:util";
 import { access, firstLogin, viewer } from "./access.mjs";
 import { faults, openBrowser, openPage, shot, trace } from "./browser.mjs";
 import { clients, messages } from "./clients.mjs";
+import { edits } from "./edits.mjs";
 import { busiest, waiting } from "./inside.mjs";
 import { limits } from "./limits.mjs";
 import { linkPages, nodeDown, setUpLink } from "./links.mjs";
@@ -24,7 +25,7 @@ import { traces } from "./traces.mjs";
 const { values } = parseArgs({ options: { screenshots: { type: "string", default: "" }, only: { type: "string" } } });
 
 /** The scenarios. Each depends only on `firstLogin` and `setUpLink`, so `--only` can select any of them. */
-const SCENARIOS = { numbers, refusedPassword, linkPages, clients, limits, messages, access, singleSignOn, viewer, manyLinks, budget, sinks, sites, regions, traces, busiest, waiting, tour, nodeDown };
+const SCENARIOS = { numbers, refusedPassword, linkPages, clients, limits, messages, access, edits, singleSignOn, viewer, manyLinks, budget, sinks, sites, regions, traces, busiest, waiting, tour, nodeDown };
 const RULES = `{allow, {clientid, {re, "^(clink-|west:)"}}, all, ["$LINK/#"]}.
 {deny, all, all, ["secret/#"]}.
 {allow, all, all, ["#"]}.

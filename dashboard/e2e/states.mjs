@@ -86,7 +86,7 @@ export async function refusedPassword({ page, A, restA, restB }) {
     if (route.request().method() !== "PUT") return route.continue();
     const response = await route.fetch();
     await see(".form-end", `Revision ${(await response.json()).revision}`);
-    warnings = await page.getByText("Someone else").count();
+    warnings = await page.locator(".conflict").count();
     await route.fulfill({ response });
   });
   await button("Update").click();
@@ -107,7 +107,7 @@ export async function refusedPassword({ page, A, restA, restB }) {
   await fill({ password: "another guess" });
   await restB("DELETE", `${users}/east`);
   await restA("PUT", LINK, { ...(await restA("GET", LINK)), name: undefined, username: undefined, password: undefined });
-  await button("Load the latest settings").click();
+  await button("Discard my edits").click();
   await see(".page-actions .tag", "Running");
   await menu("Alarms");
   await see(".alarms tr:has(.tag.off)", "refuses the user name or password");

@@ -2,12 +2,14 @@
 import { call, Refusal, unreachableOf } from "./client";
 import type { Call, PageQuery } from "./endpoints";
 import type { Copyable } from "./regions";
+import { writeOver } from "./revisions";
 import type { LoginAnswer, Page } from "./types";
 
 export interface User {
   username: string;
   role: string;
   description: string;
+  revision?: number;
 }
 
 export interface Login {
@@ -28,11 +30,13 @@ export interface ApiKey {
   expired_at: string;
   role: string;
   scopes?: string[];
+  revision?: number;
 }
 
 export interface MqttUser extends Copyable {
   user_id: string;
   is_superuser: boolean;
+  revision?: number;
 }
 
 /** `copied_from` refers to the cluster's rules. */
@@ -55,6 +59,7 @@ export interface Rule {
 
 export interface RuleSet extends Copyable {
   rules: Rule[];
+  revision: number;
   warnings?: string[];
 }
 
@@ -87,8 +92,8 @@ export interface AuditEntry {
 const MQTT_USERS = "/authentication/password_based:built_in_database/users";
 const one = (list: string, name: string) => `${list}/${encodeURIComponent(name)}`;
 const post = <T>(path: string, body: unknown) => call<T>(path, { method: "POST", body });
-const put = (path: string, body: unknown) => call<unknown>(path, { method: "PUT", body });
-const remove = (path: string) => call<void>(path, { method: "DELETE" });
+const put = (path: string, revision: number | undefined, body: unknown) => writeOver<unknown>(revision, "PUT", path, body);
+const remove = (path: string, revision: number | undefined) => writeOver<void>(revision, "DELETE", path);
 const RULE_SETS = "/authorization/sources/built_in_database/rules";
 const setOf = ({ scope, name }: Owner) => (scope === "all" ? `${RULE_SETS}/all` : one(`${RULE_SETS}/${scope}`, name));
 
@@ -101,8 +106,9 @@ export const access = {
 
   users: (o: Call) => call<User[]>("/users", o),
   addUser: (user: User & { password: string }) => post("/users", user),
-  changeUser: (name: string, change: Omit<User, "username">) => put(one("/users", name), change),
-  deleteUser: (name: string) => remove(one("/users", name)),
+  user: (name = "") => call<User>(one("/users", name)),
+  changeUser: (name: string, revision: number | undefined, change: Partial<User>) => put(one("/users", name), revision, change),
+  deleteUser: (user: User) => remove(one("/users", user.username), user.revision),
   changePassword: (name: string, old_pwd: string, new_pwd: string) => post(`${one("/users", name)}/change_pwd`, { old_pwd, new_pwd }),
   logins: async (o: Call) => {
     let missing: string[] = [];
@@ -113,28 +119,28 @@ export const access = {
 
   keys: (o: Call) => call<ApiKey[]>("/api_key", o),
   addKey: (key: Pick<ApiKey, "name" | "desc" | "role" | "expired_at">) => post<ApiKey>("/api_key", key),
-  changeKey: (name: string, change: Partial<Pick<ApiKey, "desc" | "role" | "enable" | "expired_at">>) => put(one("/api_key", name), change),
-  deleteKey: (name: string) => remove(one("/api_key", name)),
+  key: (name = "") => call<ApiKey>(one("/api_key", name)),
+  changeKey: (name: string, revision: number | undefined, change: Partial<ApiKey>) => put(one("/api_key", name), revision, change),
+  deleteKey: (key: ApiKey) => remove(one("/api_key", key.name), key.revision),
 
   mqttUsers: (query: PageQuery, o: Call) => call<Page<MqttUser>>(MQTT_USERS, { ...o, query }),
   addMqttUser: (user: MqttUser & { password: string }) => post(MQTT_USERS, user),
-  changeMqttUser: (id: string, change: { is_superuser: boolean; password?: string }) => put(one(MQTT_USERS, id), change),
-  deleteMqttUser: (id: string) => remove(one(MQTT_USERS, id)),
+  mqttUser: (id = "") => call<MqttUser>(one(MQTT_USERS, id)),
+  changeMqttUser: (id: string, revision: number | undefined, change: { is_superuser: boolean | undefined; password: string | undefined }) => put(one(MQTT_USERS, id), revision, change),
+  deleteMqttUser: (user: MqttUser) => remove(one(MQTT_USERS, user.user_id), user.revision),
 
   rules: (o: Call = {}) => call<NodeRules[]>("/authorization/rules", o),
   /** An empty text removes the cluster's rules. */
   saveRules: (text: string, revision: number) =>
-    call<unknown>("/authorization/rules", {
-      headers: { "if-match": `"${revision}"` },
-      ...(text.trim() === "" ? { method: "DELETE" } : { method: "PUT", body: { text } }),
-    }),
+    text.trim() === "" ? remove("/authorization/rules", revision).then(() => []) : writeOver<NodeRules[]>(revision, "PUT", "/authorization/rules", { text }),
   ruleSet: (owner: Owner, o: Call = {}) =>
     call<RuleSet>(setOf(owner), { ...o, query: { warnings: true } }).catch((error: unknown): RuleSet => {
-      if (error instanceof Refusal && error.status === 404) return { rules: [] };
+      if (error instanceof Refusal && error.status === 404) return { rules: [], revision: 0 };
       throw error;
     }),
   /** An empty list removes the set. */
-  saveRuleSet: (owner: Owner, rules: Rule[]) => (rules.length === 0 ? remove(setOf(owner)) : (owner.scope === "all" ? post : put)(setOf(owner), { rules })),
+  saveRuleSet: (owner: Owner, revision: number, rules: Rule[]) =>
+    rules.length === 0 ? remove(setOf(owner), revision) : writeOver<void>(revision, owner.scope === "all" ? "POST" : "PUT", setOf(owner), { rules }),
   check: (query: Record<string, string>) => call<Decision>("/authorization/check", { query }),
 
   audit: async (o: Call) => {

@@ -1,6 +1,7 @@
 /** The general REST calls of the dashboard (docs/openapi.json). Link names are percent-encoded. */
 import { call, Refusal } from "./client";
 import { departureIn } from "./regions";
+import { ifMatch, writeOver } from "./revisions";
 import type {
   About,
   Alarm,
@@ -13,6 +14,7 @@ import type {
   Link,
   LinkEvent,
   StuckList,
+  StuckMessages,
   LinkRoutes,
   LoginAnswer,
   MetricsReport,
@@ -61,21 +63,15 @@ export const api = {
   links: (o: Call = {}) => call<Link[]>("/cluster/links", { ...o, query: { style: "emqx", short: true } }),
   link: (name: string, o: Call = {}) => call<Link>(link(name), o),
   createLink: (body: unknown) => call<Link>("/cluster/links", { method: "POST", body, query: { style: "emqx" } }),
-  updateLink: (name: string, body: unknown, revision?: number) =>
-    call<Link>(link(name), {
-      method: "PUT",
-      query: { errors: "all" },
-      body,
-      ...(revision === undefined ? {} : { headers: { "if-match": `"${revision}"` } }),
-    }),
-  deleteLink: (name: string) => call<void>(link(name), { method: "DELETE" }),
+  updateLink: (name: string, body: unknown, revision: number | undefined) => call<Link>(link(name), { method: "PUT", query: { errors: "all" }, body, headers: ifMatch(revision) }),
+  deleteLink: (name: string, revision: number | undefined) => writeOver<void>(revision, "DELETE", link(name)),
   pauseLink: (name: string, paused: boolean) =>
     call<Link>(`${link(name)}/${paused ? "pause" : "resume"}`, { method: "POST" }),
   linkMetrics: (name: string, o: Call = {}) => call<MetricsReport>(`${link(name)}/metrics`, o),
   resetLinkMetrics: (name: string) => call<void>(`${link(name)}/metrics/reset`, { method: "PUT" }),
   linkEvents: (name: string, o: Call = {}) => call<LinkEvent[]>(`${link(name)}/events`, o),
   stuck: (name: string, o: Call = {}) => call<StuckList>(`${link(name)}/stuck`, o),
-  discardStuck: (name: string, id: string) => call<unknown>(`${link(name)}/stuck/${id}`, { method: "DELETE", query: { all: true } }),
+  discardStuck: (name: string, { id, messages, last }: StuckMessages) => call<unknown>(`${link(name)}/stuck/${id}`, { method: "DELETE", query: { limit: messages, through: last } }),
   linkRoutes: (name: string, query: { page: number; limit: number; filter?: string | undefined }, o: Call = {}) =>
     call<LinkRoutes>(`${link(name)}/routes`, { ...o, query }),
   testLink: (body: unknown, o: Call = {}) =>

@@ -1,6 +1,7 @@
 /** REST calls and types for a hub's sites and their invitations. */
 import { call } from "./client";
 import type { Call, PageQuery } from "./endpoints";
+import { writeOver } from "./revisions";
 import type { Link, Page, SiteFilters } from "./types";
 
 /** The maximum number of sites of a hub, so one request returns them all. */
@@ -8,6 +9,7 @@ export const SITES_MAX = 10_000;
 
 export interface Site {
   name: string;
+  revision: number;
   status: "connected" | "disconnected" | "invited" | "expired";
   since?: string;
   expires_at?: string;
@@ -59,12 +61,15 @@ export interface Inspected extends SiteFilters {
   allow_trace: boolean;
 }
 
+const path = (name: string) => `/sites/${encodeURIComponent(name)}`;
+
 export const sites = {
   list: (query: PageQuery, o: Call) => call<Page<Site>>("/sites", { ...o, query }),
-  invite: (body: Record<string, unknown>) => call<Issued>("/sites", { method: "POST", body }),
+  one: (name: string) => call<Site>(path(name)),
+  invite: (body: Record<string, unknown>, former?: Site) => (former ? writeOver<Issued>(former.revision, "POST", "/sites", body) : call<Issued>("/sites", { method: "POST", body })),
   inviteCluster: (body: Record<string, unknown>) => call<IssuedForCluster>("/cluster/invitations", { method: "POST", body }),
-  edit: (name: string, body: Record<string, unknown>) => call<Site>(`/sites/${encodeURIComponent(name)}`, { method: "PUT", body }),
-  revoke: (name: string) => call<void>(`/sites/${encodeURIComponent(name)}`, { method: "DELETE" }),
+  edit: (site: Site, body: Record<string, unknown>) => writeOver<Site>(site.revision, "PUT", path(site.name), body),
+  revoke: (site: Site) => writeOver<void>(site.revision, "DELETE", path(site.name)),
   inspect: (token: string, o: Call) => call<Inspected>("/cluster/invitation/inspect", { ...o, method: "POST", body: { token } }),
   approve: (link: string, body: Partial<SiteFilters>) => call<Link>(`/cluster/links/link/${encodeURIComponent(link)}/approve`, { method: "POST", body }),
   accept: (body: { token: string; name: string | undefined; server: string | undefined }) => call<Link>("/cluster/invitation", { method: "POST", body }),

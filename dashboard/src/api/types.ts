@@ -226,6 +226,8 @@ export interface MetricsReport {
 }
 
 export interface StuckMessages {
+  /** Identifies the newest of the messages. */
+  last: string;
   id: string;
   node: string;
   clientid: string;

@@ -22,6 +22,8 @@ export const enSink = {
   "sink.batch_format": "Batch Format",
   "sink.batch_format.hint": "array sends a batch as a JSON array. lines sends one message on each line, for NDJSON and InfluxDB.",
   "sink.headers": "Headers",
+  "sink.headers.repeated": "{name} appears twice. Join its values with a comma.",
+  "refusal.masked_header": "Enter the value of the renamed header in place of ******.",
   "sink.headers.hint": "One per line, as Name: value. Use file://PATH to read a value from a file.",
   "sink.body": "Body",
   "sink.body.hint": "${.} for all fields, ${payload} for the payload only, or JSON with placeholders.",

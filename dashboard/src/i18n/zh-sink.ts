@@ -24,6 +24,8 @@ export const zhSink: Record<keyof typeof enSink, string> = {
   "sink.batch_format": "批量格式",
   "sink.batch_format.hint": "array 将一批消息作为 JSON 数组发送；lines 每行发送一条消息，适用于 NDJSON 和 InfluxDB。",
   "sink.headers": "请求头",
+  "sink.headers.repeated": "{name} 出现了两次，请用逗号合并它的值。",
+  "refusal.masked_header": "请把已改名请求头的 ****** 替换为实际的值。",
   "sink.headers.hint": "每行一个，格式为“名称: 值”。值为 file://PATH 时从文件读取。",
   "sink.body": "请求体",
   "sink.body.hint": "${.} 表示全部字段，${payload} 表示原始消息内容，也可以是带占位符的 JSON。",

@@ -1,12 +1,13 @@
 /**
  * The link form (U-3, U-4) as plain values, and its conversion to and from the REST JSON (R-4). A PUT replaces the
- * whole link, so fields that the form does not show are copied unchanged.
+ * whole link, so all settings that the user has not changed are copied as they are stored.
  */
 import type { Link } from "../api/types";
 import type { Key } from "../i18n";
 import { budgetJson, budgetOf, type BudgetForm } from "./link-budget";
 import { regionJson, regionOf, type RegionForm } from "./link-region";
-import { isSink, sinkJson, sinkOf } from "./link-sink";
+import { isSink, repeatedHeader, sinkJson, sinkOf } from "./link-sink";
+import { merged } from "./merge";
 import type { Complaint } from "./refusal";
 import {
   joinQuantity,
@@ -245,12 +246,26 @@ const number = (value: string): number | string => (/^\d+$/.test(value.trim()) ?
 const quantity = (value: Size | Duration): string | undefined => (value.number.trim() === "" ? undefined : joinQuantity(value));
 const flag = (value: Choice): boolean | undefined => (value === "" ? undefined : value === "true");
 
+function settingsOf(link: Link): Json {
+  const settings: Json = { ...link };
+  for (const name of [...READ_ONLY, "name", "routes"]) delete settings[name];
+  // The server omits this format, and would choose another one for a changed body or batch size.
+  if (link.protocol === "http") settings["http"] = { batch_format: "array", ...section(settings, "http") };
+  return settings;
+}
+
 /** Builds the request body: for POST without `stored`, or for PUT on top of the `stored` link. */
 export function toJson(form: LinkForm, stored?: Link): Json {
-  const body: Json = stored ? { ...stored } : {};
-  for (const name of READ_ONLY) delete body[name];
-  if (stored) delete body["name"];
-  else body["name"] = form.name.trim();
+  const [body, before] = [allJson(form, stored), stored && toForm(stored)];
+  return stored && before?.protocol === form.protocol ? merged(allJson(before, stored), body, settingsOf(stored)) : body;
+}
+
+/** Whether `later` has the settings of `base`. Pausing, enabling and disabling are not part of the form. */
+export const hasSameSettings = (base: Link, later: Link): boolean =>
+  Number(later.ps_actor_incarnation) - Number(base.ps_actor_incarnation) === Number(later.enable !== base.enable);
+
+function allJson(form: LinkForm, stored?: Link): Json {
+  const body: Json = stored ? settingsOf(stored) : { name: form.name.trim() };
   body["enable"] = form.enable;
   body["server"] = form.server.trim();
   put(body, "clientid", form.clientid.trim());
@@ -369,6 +384,8 @@ export function validate(form: LinkForm): Complaint[] {
   for (const [field, prefix] of Object.entries({ local_prefix: form.localPrefix, remote_prefix: form.remotePrefix })) {
     if (!isPrefix(prefix.trim())) found.push({ field, key: "form.prefix.bad", params: {} });
   }
+  const header = form.protocol === "http" && repeatedHeader(form.sink);
+  if (header) found.push({ field: "http.headers", key: "sink.headers.repeated", params: { name: header } });
   return [...found, ...validateRows("topics", isSink(form.protocol) ? [] : form.topics), ...validateRows("send", hasSend(form) ? form.send : [])];
 }
 

@@ -57,18 +57,22 @@ export function sinkOf(link: Partial<Link>): Record<string, string> {
 }
 
 /** Parses `Name: value` lines. A line without a colon yields an invalid header name, which the server rejects. */
-function headersOf(text: string): Record<string, string> {
+function headersOf(text = ""): string[][] {
   const lines = text.split("\n").filter((line) => line.trim() !== "");
-  return Object.fromEntries(lines.map((line) => /^\s*([^:]*?)\s*:\s*(.*?)\s*$/.exec(line)?.slice(1) ?? [`${line.trim().split(" ")[0]} …`, ""])) as Record<string, string>;
+  return lines.map((line) => /^\s*([^:]*?)\s*:\s*(.*?)\s*$/.exec(line)?.slice(1) ?? [`${line.trim().split(" ")[0]} …`, ""]);
 }
 
-/** Omits empty fields, so that their defaults apply. An empty Kafka key is kept: it means records without keys. */
+/** A header name that appears twice. The settings have one value for each name. */
+export const repeatedHeader = (texts: Record<string, string>): string | undefined =>
+  headersOf(texts["http.headers"]).map(([name]) => name).find((name, at, all) => all.indexOf(name) < at);
+
+/** Omits empty fields, so that their defaults apply, but sends the choice that is shown. An empty Kafka key is kept: it means records without keys. */
 export function sinkJson(protocol: string, texts: Record<string, string>): Record<string, unknown> {
   const [json, section]: [Record<string, unknown>, Record<string, unknown>] = [{}, {}];
-  for (const { path } of sinkFields(protocol)) {
-    const [text, name] = [texts[path]?.trim() ?? "", path.split(".")[1]];
+  for (const { path, choices } of sinkFields(protocol)) {
+    const [text, name] = [texts[path]?.trim() ?? choices?.[0] ?? "", path.split(".")[1]];
     if (text === "" && name !== "key") continue;
-    if (name) section[name] = name === "headers" ? headersOf(text) : text;
+    if (name) section[name] = name === "headers" ? Object.fromEntries(headersOf(text)) : text;
     else json[path] = text;
   }
   return { ...json, [protocol]: section };

@@ -37,6 +37,7 @@ const WORDS: Record<string, Key> = {
   cluster_link_to_self: "refusal.cluster_link_to_self",
   loop_risk: "refusal.loop_risk",
   masked_url: "refusal.masked_url",
+  masked_header: "refusal.masked_header",
   requires_inbound: "refusal.requires_inbound",
   invalid_path: "refusal.invalid_path",
   bad_ssl_config: "refusal.bad_ssl_config",
@@ -131,7 +132,7 @@ function aboutExpected(field: string, expected: string): Complaint[] {
 /** Converts an error response to form errors, in the server's order. Always returns at least one. */
 export function complaints(code: string, message: string): Complaint[] {
   if (code === "ALREADY_EXISTS") return [{ field: "name", key: "refusal.name_taken", params: {} }];
-  if (code === "PRECONDITION_FAILED") return [{ field: "", key: "refusal.changed_meanwhile", params: {} }];
+  if (code === "PRECONDITION_FAILED") return [{ field: "", key: "error.changed", params: {} }];
   if (code === "SERVICE_UNAVAILABLE") return [{ field: "", key: "refusal.no_quorum", params: {} }];
   if (["BAD_TOKEN", "TOKEN_TIME_OUT", "AUTHORIZATION_HEADER_ERROR"].includes(code)) {
     return [{ field: "", key: "refusal.login", params: {} }];

@@ -64,7 +64,7 @@ export function LinkList() {
           <Button small kind="quiet" label={t("links.settings.of", { name: link.name })} onClick={() => go(linkHref(link.name, "settings"))}>
             {t("links.settings")}
           </Button>
-          <Button small kind="quiet" writes label={t("links.delete.of", { name: link.name })} onClick={() => void act(link, () => removeLink(link.name))}>
+          <Button small kind="quiet" writes label={t("links.delete.of", { name: link.name })} onClick={() => void act(link, () => removeLink(link))}>
             {t("delete")}
           </Button>
         </>

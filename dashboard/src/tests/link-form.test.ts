@@ -72,7 +72,7 @@ test("TTL and buffer size are written to both of their aliases", () => {
 });
 
 test("a buffer without a size is shown as an empty field, and stays unlimited", () => {
-  const unlimited = { ...stored, resource_opts: { max_buffer_bytes: "infinity" } };
+  const unlimited = { ...stored, buffer: { disk_max_bytes: "infinity" }, resource_opts: { max_buffer_bytes: "infinity" } };
   expect(toForm(unlimited).maxBufferBytes.number).toBe("");
   expect(toJson(toForm(unlimited), unlimited)["buffer"]).toMatchObject({ disk_max_bytes: "infinity" });
 });

@@ -79,7 +79,7 @@ test("all violations in one response are reported", () => {
 test("errors other than schema violations map to their own texts", () => {
   const key = (code: string, message = "") => complaints(code, message)[0]?.key;
   expect(key("ALREADY_EXISTS", "Cluster link already exists")).toBe("refusal.name_taken");
-  expect(key("PRECONDITION_FAILED")).toBe("refusal.changed_meanwhile");
+  expect(key("PRECONDITION_FAILED")).toBe("error.changed");
   expect(key("SERVICE_UNAVAILABLE")).toBe("refusal.no_quorum");
   expect(key("UNAUTHORIZED_ROLE")).toBe("refusal.role");
   expect(key("TOKEN_TIME_OUT", "The token has expired; log in again")).toBe("refusal.login");

@@ -20,7 +20,9 @@ export async function attempt(action: () => Promise<unknown>, done: string): Pro
 export function DeleteButton({ name, question, remove, done }: { name: string; question: Key; remove: (name: string) => Promise<void>; done: () => void }) {
   const ask = async () => {
     if (!(await confirm(t("delete.title"), t(question, { name }), t("delete"), true))) return;
-    if (await attempt(() => remove(name), t("toast.deleted"))) done();
+    // Refresh after a refusal too, because the row may be outdated.
+    await attempt(() => remove(name), t("toast.deleted"));
+    done();
   };
   return (
     <Button small kind="quiet" writes label={t("links.delete.of", { name })} onClick={() => void ask()}>

@@ -17,13 +17,16 @@ interface ButtonProps {
   /** Marks a button that changes data, which is disabled for read-only users. */
   writes?: boolean;
   label?: string;
-  onClick?: () => void;
+  /** If it returns a promise, the button is busy until that settles. */
+  onClick?: () => unknown;
 }
 
 export function Button(props: ButtonProps) {
-  const { children, icon, kind = "plain", small, type = "button", busy, writes, label, onClick } = props;
+  const { children, icon, kind = "plain", small, type = "button", writes, label, onClick } = props;
+  const [running, setRunning] = useState(false);
+  const busy = props.busy === true || running;
   const denied = writes === true && !mayWrite.value;
-  const off = denied || busy === true || props.off === true;
+  const off = denied || busy || props.off === true;
   return (
     <button
       type={type}
@@ -34,11 +37,12 @@ export function Button(props: ButtonProps) {
       aria-label={label}
       title={!denied && !children ? label : undefined}
       onClick={(event) => {
-        if (off) {
-          event.preventDefault();
-          return;
-        }
-        onClick?.();
+        // The second click of a double click would repeat the action, or hit a button that has taken this place.
+        if (off || (event.detail > 1 && (writes || type === "submit" || kind === "danger"))) return event.preventDefault();
+        const result = onClick?.();
+        if (!(result instanceof Promise)) return;
+        setRunning(true);
+        void result.finally(() => setRunning(false));
       }}
     >
       {busy ? <span class="spinner" aria-hidden="true" /> : icon ? <Icon name={icon} size={small ? 16 : 18} /> : null}
@@ -68,8 +72,8 @@ export function Switch({ on, label, busy, writes, onChange }: SwitchProps) {
       aria-disabled={off ? "true" : undefined}
       aria-describedby={denied ? "why-denied" : undefined}
       data-tip={denied ? t("denied") : undefined}
-      onClick={() => {
-        if (!off) onChange(!on);
+      onClick={(event) => {
+        if (!off && !(writes && event.detail > 1)) onChange(!on);
       }}
     >
       <span class="switch-knob" />

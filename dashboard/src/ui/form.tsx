@@ -1,5 +1,6 @@
 /** Simple forms generated from a list of fields, on a page or in a dialog. */
 import { useState } from "preact/hooks";
+import { isOutdated } from "../api/revisions";
 import { t, word, type Key } from "../i18n";
 import type { Complaint } from "../model/refusal";
 import { Button } from "./controls";
@@ -31,7 +32,11 @@ interface Props<N extends string> {
   submit: string;
   /** Errors thrown by this handler are shown below the fields. */
   onSubmit: (values: Record<N, string>) => Promise<unknown> | void;
-  onEdit?: () => void;
+  onEdit?: (name: string, value: string) => void;
+  /** The values, if `useEditForm` keeps them. It also reports conflicts. */
+  values?: Record<N, string>;
+  /** Locks the fields during the submission, for a form that then closes. */
+  closes?: boolean;
   /** Shown below the fields. */
   summary?: (values: Record<N, string>) => Children;
   writes?: boolean;
@@ -39,11 +44,14 @@ interface Props<N extends string> {
   children?: Children;
 }
 
-export function Form<N extends string>({ fields, submit, onSubmit, onEdit, summary, writes = false, children }: Props<N>) {
+export const valuesOf = <N extends string>(fields: readonly Spec<N>[], typed: Record<string, string> = {}) =>
+  Object.fromEntries(fields.map((one) => [one.name, typed[one.name] ?? one.initial ?? one.options?.[0]?.value ?? ""])) as Record<N, string>;
+
+export function Form<N extends string>({ fields, submit, onSubmit, onEdit, summary, values: kept, closes, writes = false, children }: Props<N>) {
   const [typed, setTyped] = useState<Record<string, string>>({});
   const [wrong, setWrong] = useState<Complaint[]>([]);
   const [{ busy, error }, setCall] = useState<{ busy: boolean; error?: unknown }>({ busy: false });
-  const values = Object.fromEntries(fields.map((one) => [one.name, typed[one.name] ?? one.initial ?? one.options?.[0]?.value ?? ""])) as Record<N, string>;
+  const values = kept ?? valuesOf(fields, typed);
   const shown = fields.filter((one) => one.when?.(values) ?? true);
   const send = async (form: HTMLFormElement) => {
     const found = shown.flatMap(({ name, required, locked, check }) => {
@@ -57,13 +65,13 @@ export function Form<N extends string>({ fields, submit, onSubmit, onEdit, summa
       await onSubmit(values);
       setCall({ busy: false });
     } catch (failure) {
-      setCall({ busy: false, error: failure });
+      setCall({ busy: false, error: kept && isOutdated(failure) ? undefined : failure });
     }
   };
   const edit = (name: string, value: string) => {
     setTyped((now) => ({ ...now, [name]: value }));
     setWrong((now) => now.filter((one) => one.field !== name));
-    onEdit?.();
+    onEdit?.(name, value);
   };
   return (
     <form
@@ -75,7 +83,7 @@ export function Form<N extends string>({ fields, submit, onSubmit, onEdit, summa
       }}
     >
       {shown.map((spec) => (
-        <Field key={spec.name} {...spec} field={spec.name} complaints={wrong} wide={spec.kind === "area"}>
+        <Field key={spec.name} {...spec} {...(busy && closes ? { locked: true } : {})} field={spec.name} complaints={wrong} wide={spec.kind === "area"}>
           {(wiring) => <Control spec={spec} wiring={wiring} value={values[spec.name]} onInput={(value) => edit(spec.name, value)} />}
         </Field>
       ))}
@@ -111,10 +119,14 @@ export function FormDialog<N extends string>({ title, lead, cancel, wide = false
     await form.onSubmit(values);
     onClose();
   };
+  const edit = (name: string, value: string) => {
+    setEdited(true);
+    form.onEdit?.(name, value);
+  };
   return (
     <Dialog title={title} onClose={onClose} wide={wide} sticky>
       {lead ? <p class="lead">{lead}</p> : null}
-      <Form {...form} onEdit={() => setEdited(true)} onSubmit={submit}>
+      <Form {...form} closes onEdit={edit} onSubmit={submit}>
         <Button onClick={onClose}>{cancel ?? t("cancel")}</Button>
       </Form>
     </Dialog>

@@ -21,13 +21,13 @@ export function Joining() {
   return (
     <>
       <PageHead title={t("menu.joining")} lead={t("joining.lead")}>
-        <Button writes onClick={() => void ask("joining.replace", "joining.replace.text", replace)}>
+        <Button writes onClick={() => ask("joining.replace", "joining.replace.text", replace)}>
           {t("joining.replace")}
         </Button>
         <Button writes onClick={() => void ask("joining.revoke_all", "joining.revoke_all.text", limits.revokeAll)}>
           {t("joining.revoke_all")}
         </Button>
-        <Button kind="primary" icon="plus" writes onClick={() => void run(create)}>
+        <Button kind="primary" icon="plus" writes onClick={() => run(create)}>
           {t("links.create")}
         </Button>
       </PageHead>

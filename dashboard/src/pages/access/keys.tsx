@@ -7,18 +7,19 @@ import { attempt, DeleteButton, EditButton } from "../../ui/attempt";
 import { Card, PageHead, When } from "../../ui/blocks";
 import { Button, CopyButton, Switch, Tag } from "../../ui/controls";
 import { Dialog } from "../../ui/dialog";
-import { FormDialog, optionsOf } from "../../ui/form";
+import { EditDialog } from "../../ui/editing";
+import { optionsOf } from "../../ui/form";
 import { Table } from "../../ui/table";
 
 export function ApiKeys() {
   const polled = usePoll((signal) => access.keys({ signal }), 10_000, ["keys"]);
   const [open, setOpen] = useState<Partial<ApiKey>>();
   const [made, setMade] = useState<ApiKey>();
-  const toggle = (name: string, enable: boolean) => void attempt(() => access.changeKey(name, { enable }), t(enable ? "toast.enabled" : "toast.disabled")).then(polled.refresh);
+  const toggle = (key: ApiKey, enable: boolean) => void attempt(() => access.changeKey(key.name, key.revision, { enable }), t(enable ? "toast.enabled" : "toast.disabled")).then(polled.refresh);
   const actions = (key: ApiKey) => (
     <div class="row-actions">
       <EditButton name={key.name} onClick={() => setOpen(key)} />
-      <DeleteButton name={key.name} question="keys.delete" remove={access.deleteKey} done={polled.refresh} />
+      <DeleteButton name={key.name} question="keys.delete" remove={() => access.deleteKey(key)} done={polled.refresh} />
     </div>
   );
   const saved = (key?: ApiKey) => {
@@ -43,7 +44,7 @@ export function ApiKeys() {
             [t("keys.key"), (key) => <code>{key.api_key}</code>],
             [t("nodes.role"), (key) => [word("role", key.role), <p class="hint">{key.scopes?.join(", ")}</p>]],
             [t("expires"), (key) => (key.expired ? <Tag tone="bad">{t("expired")}</Tag> : key.expired_at === "infinity" ? t("never") : <When at={key.expired_at} />)],
-            [t("links.enable"), ({ name, enable }) => <Switch on={enable} writes label={t("links.enable.of", { name })} onChange={(on) => toggle(name, on)} />],
+            [t("links.enable"), (key) => <Switch on={key.enable} writes label={t("links.enable.of", { name: key.name })} onChange={(on) => toggle(key, on)} />],
             [t("links.actions"), actions],
           ]}
         />
@@ -55,25 +56,25 @@ export function ApiKeys() {
 }
 
 function KeyForm({ stored, onSaved, onClose }: { stored: Partial<ApiKey>; onSaved: (made?: ApiKey) => void; onClose: () => void }) {
-  const { expired_at: before = "infinity" } = stored;
   // The Swedish locale formats the local date as ISO 8601.
-  const lastDay = before === "infinity" ? "" : new Date(before).toLocaleDateString("sv");
+  const lastDay = ({ expired_at = "infinity" }: Partial<ApiKey>) => (expired_at === "infinity" ? "" : new Date(expired_at).toLocaleDateString("sv"));
   const endOf = (day: string) => new Date(`${day}T23:59:59`);
+  const expiry = (day: string) => ({ expired_at: day ? endOf(day).toISOString() : "infinity" });
   return (
-    <FormDialog
+    <EditDialog
       title={stored.name ?? t("keys.create")}
-      submit={t("save")}
       onClose={onClose}
-      fields={[
-        { name: "name", label: "nodes.name", initial: stored.name, locked: !!stored.name, required: true, check: (text) => (/^[\w-]{1,64}$/.test(text) ? undefined : "keys.name") },
-        { name: "role", label: "nodes.role", initial: stored.role, options: optionsOf("role", ["viewer", "publisher", "administrator"]) },
-        { name: "day", label: "keys.day", hint: "keys.day.hint", kind: "date", initial: lastDay, check: (day) => (day === "" || day === lastDay || endOf(day) > new Date() ? undefined : "keys.day.past") },
-        { name: "desc", label: "description", initial: stored.desc },
+      stored={stored}
+      read={() => access.key(stored.name)}
+      fields={(key) => [
+        { name: "name", label: "nodes.name", initial: key.name, locked: !!key.name, required: true, check: (text) => (/^[\w-]{1,64}$/.test(text) ? undefined : "keys.name") },
+        { name: "role", label: "nodes.role", initial: key.role, options: optionsOf("role", ["viewer", "publisher", "administrator"]) },
+        { name: "day", label: "keys.day", hint: "keys.day.hint", kind: "date", initial: lastDay(key), check: (day) => (day === "" || day === lastDay(key) || endOf(day) > new Date() ? undefined : "keys.day.past") },
+        { name: "desc", label: "description", initial: key.desc },
       ]}
-      onSubmit={async ({ name, day, ...rest }) => {
-        const expired_at = day ? endOf(day).toISOString() : "infinity";
-        if (!stored.name) return onSaved(await access.addKey({ name, expired_at, ...rest }));
-        await access.changeKey(name, day === lastDay ? rest : { ...rest, expired_at });
+      save={async ({ day, ...all }, base, { day: newDay, ...changed }) => {
+        if (!base.name) return onSaved(await access.addKey({ ...all, ...expiry(day) }));
+        await access.changeKey(base.name, base.revision, newDay === undefined ? changed : { ...changed, ...expiry(newDay) });
         onSaved();
       }}
     />

@@ -6,7 +6,8 @@ import { toast } from "../../state/toasts";
 import { DeleteButton, EditButton } from "../../ui/attempt";
 import { Cut } from "../../ui/blocks";
 import { Button, Tag } from "../../ui/controls";
-import { FormDialog, optionsOf } from "../../ui/form";
+import { EditDialog } from "../../ui/editing";
+import { optionsOf } from "../../ui/form";
 import { usePages, type Column } from "../../ui/virtual";
 import { ListPage, useListSearch } from "../list-page";
 import { CopiedMark } from "./copied";
@@ -27,7 +28,7 @@ export function MqttUsers() {
       ) : (
         <>
           <EditButton name={user.user_id} onClick={() => setOpen(user)} />
-          <DeleteButton name={user.user_id} question="mqtt_users.delete" remove={access.deleteMqttUser} done={rows.refresh} />
+          <DeleteButton name={user.user_id} question="mqtt_users.delete" remove={() => access.deleteMqttUser(user)} done={rows.refresh} />
         </>
       )}
     </>
@@ -61,18 +62,19 @@ export function MqttUsers() {
       />
       {ruled ? <RuleSetDialog owner={{ scope: "users", name: ruled.user_id }} superuser={ruled.is_superuser} onClose={() => setRuled(undefined)} /> : null}
       {open ? (
-        <FormDialog
+        <EditDialog
           title={open.user_id ?? t("mqtt_users.create")}
-          submit={t("save")}
+          stored={open}
+          read={() => access.mqttUser(open.user_id)}
           onClose={() => setOpen(undefined)}
-          fields={[
+          fields={(user) => [
             { name: "user_id", label: "form.username", initial: open.user_id, locked: known, required: true },
             { name: "password", label: "form.password", kind: "new-password", ...(known ? { hint: "mqtt_users.keep" } : { required: true }) },
-            { name: "superuser", label: "mqtt_users.super", hint: "cause.superuser", initial: String(open.is_superuser ?? false), options: optionsOf("yes", ["false", "true"]) },
+            { name: "superuser", label: "mqtt_users.super", hint: "cause.superuser", initial: String(user.is_superuser ?? false), options: optionsOf("yes", ["false", "true"]) },
           ]}
-          onSubmit={async ({ user_id, password, superuser }) => {
+          save={async ({ user_id, password, superuser }, base, changed) => {
             const is_superuser = superuser === "true";
-            if (known) await access.changeMqttUser(user_id, password ? { is_superuser, password } : { is_superuser });
+            if (known) await access.changeMqttUser(user_id, base.revision, { is_superuser: changed.superuser ? is_superuser : undefined, password: changed.password });
             else await access.addMqttUser({ user_id, password, is_superuser });
             toast("good", t("toast.saved"));
             rows.refresh();

@@ -1,7 +1,6 @@
 /** The rules of one user, one client ID or all clients. Each change is saved at once. */
 import { useState } from "preact/hooks";
-import { access, type Owner, type Rule } from "../../api/access";
-import { Refusal } from "../../api/client";
+import { access, type Owner, type Rule, type RuleSet } from "../../api/access";
 import { t, word } from "../../i18n";
 import { sayRuleWarning } from "../../i18n/rule-warnings";
 import { usePoll } from "../../state/poll";
@@ -30,22 +29,26 @@ function conditions(rule: Rule): string {
 export function RuleSetDialog({ owner, superuser, onClose }: { owner: Owner; superuser?: boolean; onClose: () => void }) {
   const source = usePoll((signal) => access.ruleSet(owner, { signal }), 10_000, [owner.scope, owner.name]);
   const [error, setError] = useState<unknown>();
-  const [rules, copiedFrom] = [source.value?.rules ?? [], source.value?.copied_from];
+  const [busy, setBusy] = useState(false);
+  // The set as it was read after a save. It is shown until the next poll, so that a further change is based on it.
+  const [reread, setReread] = useState<{ set: RuleSet; over: unknown }>();
+  const set = reread && reread.over === source.value ? reread.set : source.value;
+  const [rules, copiedFrom] = [set?.rules ?? [], set?.copied_from];
   const save = async (next: Rule[]) => {
     setError(undefined);
+    setBusy(true);
     try {
-      // Saving an outdated list would bring back rules that someone else has deleted.
-      const stored = await access.ruleSet(owner);
-      if (JSON.stringify(stored.rules) !== JSON.stringify(rules)) throw new Refusal(412, "PRECONDITION_FAILED", "");
-      await access.saveRuleSet(owner, next);
+      await access.saveRuleSet(owner, set?.revision ?? 0, next);
     } finally {
+      await access.ruleSet(owner).then((now) => setReread({ set: now, over: source.value }), setError);
       source.refresh();
+      setBusy(false);
     }
   };
   const actions = (rule: Rule) => {
     const [index, others] = [rules.indexOf(rule), rules.filter((other) => other !== rule)];
     const button = (text: string, next: Rule[]) => (
-      <Button small kind="quiet" writes label={`${text} ${index + 1}`} onClick={() => void save(next).catch(setError)}>
+      <Button small kind="quiet" writes off={busy} label={`${text} ${index + 1}`} onClick={() => void save(next).catch(setError)}>
         {text}
       </Button>
     );
@@ -61,11 +64,11 @@ export function RuleSetDialog({ owner, superuser, onClose }: { owner: Owner; sup
       <div class="rule-set">
         {copiedFrom ? <CopiedRules source={copiedFrom} /> : <p class="soft">{t("rule_set.lead")}</p>}
         {superuser ? <Notice tone="warn">{t("cause.superuser")}</Notice> : null}
-        {source.value?.warnings?.map((text) => <Notice tone="warn">{sayRuleWarning(text)}</Notice>)}
+        {set?.warnings?.map((text) => <Notice tone="warn">{sayRuleWarning(text)}</Notice>)}
         <Failure error={error} />
         <Table
           label={t("menu.rules")}
-          rows={source.value?.rules}
+          rows={set?.rules}
           source={source}
           none={t("rule_set.none")}
           columns={[

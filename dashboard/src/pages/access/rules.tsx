@@ -10,6 +10,7 @@ import { mayWrite } from "../../state/session";
 import { toast } from "../../state/toasts";
 import { Card, Failure, Notice, PageHead } from "../../ui/blocks";
 import { Button, Skeleton } from "../../ui/controls";
+import { useEditForm } from "../../ui/editing";
 import { Form, optionsOf } from "../../ui/form";
 import { useLeaving } from "../../ui/leaving";
 import { CopiedRules } from "./copied";
@@ -102,17 +103,21 @@ function Check({ nodes }: { nodes: NodeRules[] }) {
 }
 
 function Editor({ nodes, onSaved }: { nodes: NodeRules[]; onSaved: () => void }) {
-  // The text and revision when editing began. Saving is rejected if someone else has saved since.
-  const [base, setBase] = useState<ReturnType<typeof stored>>();
-  const [saved, setSaved] = useState<{ over: NodeRules[]; nodes: NodeRules[] }>();
-  const [round, setRound] = useState(0);
-  const current = base ?? stored(saved?.over === nodes ? saved.nodes : nodes);
-  useLeaving(base !== undefined);
-  const reset = () => {
-    setBase(undefined);
-    setRound(round + 1);
-    onSaved();
-  };
+  const current = stored(nodes);
+  const { form, changed, undo } = useEditForm({
+    stored: current,
+    read: () => access.rules().then(stored),
+    fields: ({ text }) => [{ name: "text", label: "rules.text", hint: "rules.hint", kind: "area", initial: text, locked: !mayWrite.value }],
+    async save({ text }, base) {
+      const isEmpty = text.trim() === "";
+      const saved = isEmpty && base.revision === 0 ? base : stored(await access.saveRules(text, base.revision));
+      onSaved();
+      toast("good", t("toast.saved"));
+      // The response may already have a later change, which the user has not seen.
+      return isEmpty || saved.text === text ? saved : { ...base, text };
+    },
+  });
+  useLeaving(changed);
   const warnings = [...new Set(nodes.flatMap((node) => node.warnings ?? []))].map((text) => <Notice tone="warn">{sayRuleWarning(text)}</Notice>);
   if (current.copiedFrom) {
     return (
@@ -128,20 +133,8 @@ function Editor({ nodes, onSaved }: { nodes: NodeRules[]; onSaved: () => void })
   return (
     <Card title={t("rules.cluster")} class="rules">
       {warnings}
-      <Form
-        key={round}
-        writes
-        submit={t("save")}
-        fields={[{ name: "text", label: "rules.text", hint: "rules.hint", kind: "area", initial: current.text, locked: !mayWrite.value }]}
-        onEdit={() => setBase(current)}
-        onSubmit={async ({ text }) => {
-          if (text.trim() !== "" || current.revision > 0) await access.saveRules(text, current.revision);
-          setSaved({ over: nodes, nodes: await access.rules() });
-          reset();
-          toast("good", t("toast.saved"));
-        }}
-      >
-        {base ? <Button onClick={reset}>{t("settings.undo")}</Button> : null}
+      <Form writes submit={t("save")} {...form}>
+        {changed ? <Button onClick={undo}>{t("settings.undo")}</Button> : null}
       </Form>
     </Card>
   );

@@ -8,7 +8,8 @@ import { toast } from "../../state/toasts";
 import { DeleteButton, EditButton } from "../../ui/attempt";
 import { Card, PageHead } from "../../ui/blocks";
 import { Button } from "../../ui/controls";
-import { FormDialog, optionsOf, type Spec } from "../../ui/form";
+import { EditDialog } from "../../ui/editing";
+import { optionsOf, type Spec } from "../../ui/form";
 import { Table } from "../../ui/table";
 import { Logins } from "./logins";
 import { passwordProblem } from "./password";
@@ -25,7 +26,7 @@ export function Users() {
   const actions = (user: User) => (
     <div class="row-actions">
       <EditButton name={user.username} onClick={() => setOpen(user)} />
-      {user.username === me ? null : <DeleteButton name={user.username} question="users.delete" remove={access.deleteUser} done={polled.refresh} />}
+      {user.username === me ? null : <DeleteButton name={user.username} question="users.delete" remove={() => access.deleteUser(user)} done={polled.refresh} />}
     </div>
   );
   return (
@@ -50,17 +51,18 @@ export function Users() {
       </Card>
       <Logins />
       {open ? (
-        <FormDialog<keyof User | "password">
+        <EditDialog<Partial<User>, "username" | "password" | "role" | "description">
           title={open.username ?? t("users.create")}
-          submit={t("save")}
+          stored={open}
+          read={() => access.user(open.username)}
           onClose={() => setOpen(undefined)}
-          fields={[
+          fields={(user) => [
             ...(open.username ? [] : NEW_USER),
-            { name: "role", label: "nodes.role", initial: open.role, locked: open.username === me, options: optionsOf("role", ["viewer", "administrator"]) },
-            { name: "description", label: "description", initial: open.description },
+            { name: "role", label: "nodes.role", initial: user.role, locked: open.username === me, options: optionsOf("role", ["viewer", "administrator"]) },
+            { name: "description", label: "description", initial: user.description },
           ]}
-          onSubmit={async (user) => {
-            await (open.username ? access.changeUser(open.username, user) : access.addUser(user));
+          save={async (user, base, changed) => {
+            await (open.username ? access.changeUser(open.username, base.revision, changed) : access.addUser(user));
             toast("good", t("toast.saved"));
             polled.refresh();
           }}

@@ -16,12 +16,14 @@ export async function switchLink(link: Link, on: boolean): Promise<boolean> {
   }, t(on ? "toast.enabled" : "toast.disabled"));
 }
 
-export async function removeLink(name: string): Promise<boolean> {
+export async function removeLink(link: Link): Promise<boolean> {
+  const { name } = link;
   // A link whose metrics cannot be read can still be deleted.
-  const count = await api.linkMetrics(name).then((report) => report.metrics.buffer?.messages, () => undefined);
+  const counting = api.linkMetrics(name).then((report) => report.metrics.buffer?.messages, () => undefined);
+  const [count, { revision }] = await Promise.all([counting, api.link(name).catch(() => link)]);
   const text = t("delete.text", { name }) + (count ? ` ${t("delete.backlog", { count })}` : "");
   if (!(await confirm(t("delete.title"), text, t("delete"), true))) return false;
-  return attempt(() => api.deleteLink(name), t("toast.deleted"));
+  return attempt(() => api.deleteLink(name, revision), t("toast.deleted"));
 }
 
 /** Adds an inbound rule to the link's latest stored settings. */

@@ -80,7 +80,7 @@ export function LinkCreate() {
         />
       ) : null}
       <form class="link-form" onInput={onInput} onSubmit={(event) => void submit(event)} noValidate>
-        <FormFields form={form} set={(edit) => setForm((now) => edited(now, edit))} complaints={wrong} editing={false} />
+        <FormFields form={form} set={(edit) => setForm((now) => edited(now, edit))} complaints={wrong} editing={false} busy={busy} />
         <TestConnection body={() => toJson(form)} ready={form.server.trim() !== ""} />
         <div class="form-end">
           <Button type="submit" kind="primary" busy={busy} writes>

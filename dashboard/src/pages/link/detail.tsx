@@ -69,7 +69,7 @@ export function LinkDetail({ name, tab }: { name: string; tab: LinkTab }) {
               writes
               onClick={() =>
                 void act(async () => {
-                  if (!(await removeLink(name))) return false;
+                  if (!(await removeLink(value))) return false;
                   guardLeaving(undefined);
                   go(at("/cluster-linking"));
                   return false;

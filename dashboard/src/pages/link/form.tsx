@@ -24,6 +24,8 @@ export interface FormProps {
   set: (edit: Edit) => void;
   complaints: Complaint[];
   editing: boolean;
+  /** Locks the fields, because the page is about to be left. */
+  busy?: boolean;
 }
 
 /** After the next render, focuses the first invalid field, unless the user has moved to another input by then. */
@@ -65,9 +67,9 @@ function homeless(complaints: Complaint[], form: LinkForm): Complaint[] {
   });
 }
 
-export function FormFields({ form, set, complaints, editing }: FormProps) {
+export function FormFields({ form, set, complaints, editing, busy = false }: FormProps) {
   const ssl = (part: Partial<LinkForm["ssl"]>) => set((now) => ({ ssl: { ...now.ssl, ...part } }));
-  const locked = !mayWrite.value;
+  const locked = busy || !mayWrite.value;
   const [isMqtt, isLink, isHttp, sends] = [form.protocol === "mqtt", form.protocol === "link", form.protocol === "http", isSink(form.protocol)];
   const part = { form, set, complaints, locked };
   const lost = homeless(complaints, form);

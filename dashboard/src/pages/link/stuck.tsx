@@ -20,7 +20,7 @@ export function Stuck({ name, paused }: { name: string; paused: boolean }) {
   const discard = async (row: StuckMessages) => {
     const question = t("stuck.discard.text", { count: row.messages, client: row.clientid });
     if (!(await confirm(t("stuck.title"), question, t("stuck.discard"), true))) return;
-    await attempt(() => api.discardStuck(name, row.id), t("stuck.discarded"));
+    await attempt(() => api.discardStuck(name, row), t("stuck.discarded"));
     stuck.refresh();
   };
   const retry = paused ? null : (

@@ -7,26 +7,29 @@ import { go, guardLeaving, linkHref } from "../../router";
 import { Facts, When } from "../../ui/blocks";
 import { Button, CopyButton } from "../../ui/controls";
 import { Dialog } from "../../ui/dialog";
+import { EditDialog } from "../../ui/editing";
 import { FormDialog } from "../../ui/form";
 import type { Children } from "../../ui/icons";
 import { TokenFacts } from "./approval";
 import { changeableFields, changeableOf, daysField, flag, lines, trustFields, trustOf } from "./fields";
 
-export function InviteDialog({ former, onIssued, onClose }: { former?: Site; onIssued: (issued: Issued) => void; onClose: () => void }) {
-  const further = (direction: "from_site" | "to_site") => former?.ceiling?.[direction].filter((filter) => !former[direction].includes(filter)).join("\n");
+export function InviteDialog({ former: opened, onIssued, onClose }: { former?: Site; onIssued: (issued: Issued) => void; onClose: () => void }) {
+  const further = (former: Site | undefined, direction: "from_site" | "to_site") => former?.ceiling?.[direction].filter((filter) => !former[direction].includes(filter)).join("\n");
   return (
-    <FormDialog
-      title={t(former ? "sites.replace" : "sites.invite")}
-      lead={t(former ? "sites.replace.text" : "sites.invite.text")}
+    <EditDialog
+      title={t(opened ? "sites.replace" : "sites.invite")}
+      lead={t(opened ? "sites.replace.text" : "sites.invite.text")}
       submit={t("sites.issue")}
       wide
       onClose={onClose}
-      fields={[
+      stored={{ former: opened, revision: opened?.revision ?? 0 }}
+      read={() => sites.one(opened?.name ?? "").then((former) => ({ former, revision: former.revision }))}
+      fields={({ former }) => [
         { name: "name", label: "sites.name", initial: former?.name, locked: !!former, required: true, check: (name) => (/^[a-z\d][\w.-]{0,63}$/i.test(name) ? undefined : "sites.name.bad") },
         { name: "prefix", label: "sites.prefix", hint: "sites.prefix.hint", initial: former?.prefix, check: (prefix) => (isPrefix(prefix) ? undefined : "form.prefix.bad") },
         ...changeableFields(former),
-        { name: "ceiling_from", label: "ceiling.from", hint: "ceiling.hint", kind: "lines", initial: further("from_site") },
-        { name: "ceiling_to", label: "ceiling.to", hint: "ceiling.hint", kind: "lines", initial: further("to_site") },
+        { name: "ceiling_from", label: "ceiling.from", hint: "ceiling.hint", kind: "lines", initial: further(former, "from_site") },
+        { name: "ceiling_to", label: "ceiling.to", hint: "ceiling.hint", kind: "lines", initial: further(former, "to_site") },
         { name: "server", label: "sites.server", hint: "sites.server.hint", initial: former?.server },
         ...trustFields(former ? ["same"] : []),
         { name: "retained", label: "form.retained", ...flag(former?.sync_retained) },
@@ -34,11 +37,11 @@ export function InviteDialog({ former, onIssued, onClose }: { former?: Site; onI
         { name: "state_topic", label: "form.state_topic", hint: "form.state_topic.hint", initial: former?.state_topic },
         daysField(),
       ]}
-      onSubmit={async (values) => {
+      save={async (values, { former }) => {
         const { name, prefix, server, retained, on_demand, state_topic, days } = values;
         const terms = { prefix, server: server.trim() || undefined, sync_retained: retained === "true", on_demand: on_demand === "true", state_topic: state_topic.trim() };
         const ceiling = { from_site: lines(values.ceiling_from), to_site: lines(values.ceiling_to) };
-        onIssued(await sites.invite({ name, ...terms, ceiling, ...changeableOf(values), ...trustOf(values), valid_s: Number(days) * 86_400, replace: !!former }));
+        onIssued(await sites.invite({ name, ...terms, ceiling, ...changeableOf(values), ...trustOf(values), valid_s: Number(days) * 86_400, replace: !!former }, former));
       }}
     />
   );

@@ -14,7 +14,7 @@ import { optionsOf } from "../../ui/form";
 import { Search } from "../../ui/search";
 import { Table, type Column } from "../../ui/table";
 import { useParam } from "../list-page";
-import { EditDialog } from "./edit";
+import { SiteDialog } from "./edit";
 import { InviteDialog, TokenDialog } from "./invitation";
 
 const TONES = { connected: "good", disconnected: "bad", alarmed: "warn", invited: "busy", expired: "off" } as const;
@@ -73,16 +73,17 @@ export function Sites() {
         </>
       ) : null}
       {inviting ? <InviteDialog {...inviting} onIssued={onIssued} onClose={() => setInviting(undefined)} /> : null}
-      {editing ? <EditDialog site={editing} onSaved={polled.refresh} onClose={() => setEditing(undefined)} /> : null}
+      {editing ? <SiteDialog site={editing} onSaved={polled.refresh} onClose={() => setEditing(undefined)} /> : null}
       {issued ? <TokenDialog {...issued} onClose={() => setIssued(undefined)} /> : null}
     </>
   );
 }
 
 function columns(edit: (site: Site) => void, replace: (site: Site) => void, refresh: () => void): Column<Site>[] {
-  const revoke = async (name: string) => {
-    if (!(await confirm(t("sites.revoke"), t("sites.revoke.text", { name }), t("sites.revoke"), true))) return;
-    if (await attempt(() => sites.revoke(name), t("sites.revoked"))) refresh();
+  const revoke = async (site: Site) => {
+    if (!(await confirm(t("sites.revoke"), t("sites.revoke.text", { name: site.name }), t("sites.revoke"), true))) return;
+    await attempt(() => sites.revoke(site), t("sites.revoked"));
+    refresh();
   };
   const topics = (site: Site) => {
     const { from_site, to_site } = site.in_force ?? site;
@@ -94,7 +95,7 @@ function columns(edit: (site: Site) => void, replace: (site: Site) => void, refr
       <Button small kind="quiet" writes label={`${t("sites.replace")} ${site.name}`} onClick={() => replace(site)}>
         {t("sites.replace")}
       </Button>
-      <Button small kind="quiet" writes label={`${t("sites.revoke")} ${site.name}`} onClick={() => void revoke(site.name)}>
+      <Button small kind="quiet" writes label={`${t("sites.revoke")} ${site.name}`} onClick={() => void revoke(site)}>
         {t("sites.revoke")}
       </Button>
     </div>

@@ -1,0 +1,11 @@
+/** Writes that name the revision which their author has seen. */
+import { call, Refusal } from "./client";
+
+/** Revision 0 stands for something that did not exist. */
+export const ifMatch = (revision = 0) => ({ "if-match": `"${revision}"` });
+
+export const writeOver = <T>(revision: number | undefined, method: "PUT" | "POST" | "DELETE", path: string, body?: unknown) =>
+  call<T>(path, { method, body, headers: ifMatch(revision) });
+
+/** Whether a write was refused because of a change that its author has not seen. */
+export const isOutdated = (error: unknown): boolean => error instanceof Refusal && error.status === 412;
