@@ -3,6 +3,7 @@
 pub(crate) mod compress;
 pub(crate) mod dashboard;
 pub(crate) mod openapi;
+mod path_name;
 pub(crate) mod sampler;
 mod sockets;
 pub(crate) mod viewer;
@@ -99,6 +100,7 @@ pub fn serve(config: ApiConfig, sockets: Sockets, node: Arc<dyn Node>) -> std::i
                     ApiError::bad_request(format!("Query: {error}")).into()
                 }))
                 .wrap(from_fn(auth::guard))
+                .wrap(from_fn(path_name::resolve))
                 // Merge repeated slashes before authentication (the last middleware runs first).
                 // They occur when a reverse proxy replaces a prefix such as `/mq` with `/`, which
                 // turns `/mq/api` into `//api`.
