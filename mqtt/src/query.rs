@@ -184,8 +184,8 @@ pub struct SubscriptionQuery {
     pub client_id: Option<Arc<str>>,
     /// Only subscriptions with exactly this filter, including any `$share/…` prefix.
     pub filter: Option<Arc<str>>,
-    /// Only subscriptions that match this topic name; the group of a shared subscription is
-    /// ignored.
+    /// Only subscriptions that match this topic name, or some topic of this filter. The group of a
+    /// shared subscription is ignored.
     pub matches: Option<Arc<str>>,
     /// Only connections of cluster links (true), or only other clients (false).
     pub links: Option<bool>,

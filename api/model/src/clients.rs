@@ -195,7 +195,7 @@ pub struct SubscriptionsQuery {
     pub clientid: Option<String>,
     /// Only subscriptions with this filter, as the client sent it.
     pub topic: Option<String>,
-    /// Only filters that match this topic name.
+    /// Only filters that match this topic name, or some topic of this filter.
     pub match_topic: Option<String>,
     /// Only subscriptions with this QoS.
     #[serde(default, deserialize_with = "crate::parameter::unless_empty")]

@@ -8,6 +8,7 @@ mod clients;
 mod console;
 mod document;
 mod events;
+mod finding;
 mod https;
 mod links;
 mod links_errors;

@@ -250,17 +250,23 @@ async fn ask_each<R: Send + 'static>(
     answers
 }
 
-/// The search key for the subscription tables. `None` if the query has no filter or topic, or if it
-/// names one client, whose session is then read directly.
+/// The search key for the subscription tables. `None` if the query has no filter or topic name, or
+/// if it names one client, whose session is then read directly.
 fn wanted(query: &SubscriptionQuery) -> Result<Option<SubscriptionSearch>, BadFilter> {
     if query.client_id.is_some() {
         return Ok(None);
     }
     match (&query.filter, &query.matches) {
         (Some(filter), _) => Ok(Some(SubscriptionSearch::Filter(Subscription::parse(filter)?))),
-        (None, Some(topic)) => Ok(Some(SubscriptionSearch::Topic(topic.clone()))),
-        (None, None) => Ok(None),
+        (None, Some(topic)) if !has_wildcard(topic) => {
+            Ok(Some(SubscriptionSearch::Topic(topic.clone())))
+        }
+        (None, _) => Ok(None),
     }
+}
+
+fn has_wildcard(text: &str) -> bool {
+    text.contains(['+', '#']) && spanmq_topic::check_filter(text).is_ok()
 }
 
 fn is_client_wanted(query: &ClientQuery, info: &ClientInfo) -> bool {
@@ -278,7 +284,11 @@ fn is_client_wanted(query: &ClientQuery, info: &ClientInfo) -> bool {
 
 fn is_subscription_wanted(query: &SubscriptionQuery, info: &SubscriptionInfo) -> bool {
     let matches = |topic: &Arc<str>| {
-        Subscription::parse(&info.filter).is_ok_and(|one| one.filter().matches(topic))
+        Subscription::parse(&info.filter).is_ok_and(|one| match has_wildcard(topic) {
+            true => spanmq_topic::intersect(one.filter().as_str(), topic)
+                .is_some_and(|common| !common.is_empty()),
+            false => one.filter().matches(topic),
+        })
     };
     query.after.as_ref().is_none_or(|(id, filter)| key(info) > (&**id, &**filter))
         && query.filter.as_ref().is_none_or(|filter| **filter == *info.filter)
