@@ -20,6 +20,7 @@ const LINEARIZABLE: &[&str] = &[
     "/retainer",
     "/mqtt/retainer",
     "/sites",
+    "/cluster/invitations",
     "/banned",
 ];
 

@@ -61,7 +61,7 @@ pub struct SiteChange {
 }
 
 /// An invitation for a cluster link. With `replace`, absent settings are copied from the previous one.
-#[derive(Debug, Clone, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewClusterInvitation {
     /// The `cluster.name` of the other cluster.

@@ -146,6 +146,28 @@ fn invitation_works_only_for_the_invited_cluster_and_only_once() -> Result<()> {
 }
 
 #[test]
+fn open_invitation_is_listed_renewed_and_withdrawn_but_an_accepted_one_is_kept() -> Result<()> {
+    let (us, eu) = (production("us", 1)?, production("eu", 1)?);
+    let listed = || anyhow::Ok(link(&us, "invitations", 0)?.0);
+    let withdrawn = invite(&us, "eu --cluster --topic t/#")?;
+    link(&us, "withdraw eu --yes", 0)?;
+    assert!(!listed()?.contains("t/#"));
+    refused(&eu, &withdrawn, "invitation_revoked")?;
+
+    let lost = invite(&us, "eu --cluster --topic in/# --topic-back out/#")?;
+    assert!(listed()?.contains("invited"));
+    let renewed = link(&us, "renew eu", 0)?.0;
+    refused(&eu, &lost, "invitation_revoked")?;
+    accept(&eu, &renewed)?;
+    link_becomes(&us, "eu", |it| it["topics"] == json!(["in/#"]) && it["send"] == json!(["out/#"]))?;
+    assert!(listed()?.contains("accepted"));
+    for words in ["renew eu", "withdraw eu --yes"] {
+        assert!(link(&us, words, 1)?.1.contains("has accepted"), "{words}");
+    }
+    running(&eu, "us").map(drop)
+}
+
+#[test]
 fn both_invited_clusters_replace_their_keys_and_logins_at_the_same_time() -> Result<()> {
     let (us, eu) = (production("us", 2)?, production("eu", 1)?);
     accept(&eu, &invite(&us, "eu --cluster --topic t/#")?)?;

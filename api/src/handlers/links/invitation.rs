@@ -25,11 +25,10 @@ pub(super) async fn invite(
     Body(new): Body<NewClusterInvitation>,
 ) -> ApiResult<HttpResponse> {
     let conflict = |message: String| Err(ApiError::new(409, "CONFLICT", message));
-    shared.node.barrier().await?;
     let NewClusterInvitation { name, topics, topics_back, sync_retained, allow_trace, .. } = new;
     if *name == *shared.node.cluster_name() {
         return Err(ApiError::bad_request(
-            "name: this is this cluster's own; give the other's cluster.name",
+            "name: this is this cluster's own; give that of the other cluster",
         ));
     }
     if shared.config.links_from_file {

@@ -7,6 +7,7 @@ mod approve;
 mod events;
 mod explain;
 mod invitation;
+mod invited;
 mod read;
 mod routes;
 mod send_warnings;
@@ -77,6 +78,7 @@ pub(crate) fn endpoints(table: &mut Table) {
         invitation::invite,
     );
     extensions(table);
+    invited::endpoints(table);
     approve::endpoints(table);
     stuck::endpoints(table);
     emqx(table);

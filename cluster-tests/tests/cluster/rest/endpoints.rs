@@ -76,9 +76,12 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     (
         "POST /cluster/invitations",
         "",
-        r#"{"name":"far","topics":["t"],"server":"127.0.0.1:1","trust":"plaintext","replace":true}"#,
+        r#"{"name":"NAME","topics":["t"],"server":"127.0.0.1:1","trust":"plaintext","replace":true}"#,
         0,
     ),
+    ("GET /cluster/invitations", "", "", 0),
+    ("POST /cluster/invitations/{name}/renew", "", "{}", 0),
+    ("DELETE /cluster/invitations/{name}", "", "", 0),
     ("POST /traces", "", r#"{"topic":"t","remotes":[]}"#, 0),
     ("GET /traces", "", "", 0),
     ("GET /traces/{id}", "", "", 0),

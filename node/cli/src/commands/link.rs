@@ -8,6 +8,7 @@ pub(crate) mod both;
 pub(crate) mod budget;
 mod ceiling;
 mod file;
+mod invitations;
 mod lift;
 pub(crate) mod plan;
 mod region;
@@ -61,6 +62,9 @@ pub(crate) enum LinkCommand {
     Apply(ApplyArgs),
     Lift(lift::LiftArgs),
     Invite(Box<InviteArgs>),
+    Invitations(invitations::InvitationsArgs),
+    Renew(invitations::RenewArgs),
+    Withdraw(invitations::WithdrawArgs),
     Accept(AcceptArgs),
     Approve(approve::ApproveArgs),
     Sites(SitesArgs),

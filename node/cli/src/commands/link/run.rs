@@ -8,6 +8,7 @@ use super::apply::run_apply;
 use super::backlog::{announce_discard, announce_kept};
 use super::both::run_both;
 use super::budget::print_traffic;
+use super::invitations::{run_invitations, run_renew, run_withdraw};
 use super::settings::{from_file, from_flags, settings};
 use super::show::{explained, list, shown, status, warned};
 use super::sites::{run_accept, run_invite, run_revoke, run_sites};
@@ -39,6 +40,9 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Invite(invite) => run_invite(invite, remote),
         LinkCommand::Accept(accept) => run_accept(accept, remote),
         LinkCommand::Approve(approve) => super::approve::run_approve(approve, remote),
+        LinkCommand::Invitations(invitations) => run_invitations(invitations, remote),
+        LinkCommand::Renew(renew) => run_renew(renew, remote),
+        LinkCommand::Withdraw(withdraw) => run_withdraw(withdraw, remote),
         LinkCommand::Sites(sites) => run_sites(sites, remote),
         LinkCommand::Rotate(rotate) => super::rotate::run_rotate(rotate, remote),
         LinkCommand::EditSite(edit) => super::sites::run_edit_site(edit, remote),
