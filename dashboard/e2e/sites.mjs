@@ -56,7 +56,7 @@ async function invitation({ page, A, A_MQTT, restA, shots }, site) {
   // The default choice, TLS, is rejected because the listener's certificate is for another host name.
   page.expectRefusal("/sites", 400);
   await hub.confirmed("Create token");
-  await hub.see(".complaint", "would reject the hub");
+  await hub.see(".complaint", /does not fit.*choose “TLS, custom CA”/);
   await hub.field("trust").selectOption("plaintext");
   const first = await issue();
   await accept(first);

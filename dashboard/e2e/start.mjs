@@ -16,6 +16,7 @@ import { sinks } from "./sinks.mjs";
 import { sites } from "./sites.mjs";
 import { provider, singleSignOn } from "./sso.mjs";
 import { manyLinks, numbers, refusedPassword } from "./states.mjs";
+import { tasks } from "./tasks.mjs";
 import { certificates, listener } from "./tls.mjs";
 import { endAll, step } from "./tools.mjs";
 import { tour } from "./tour.mjs";
@@ -24,7 +25,7 @@ import { traces } from "./traces.mjs";
 const { values } = parseArgs({ options: { screenshots: { type: "string", default: "" }, only: { type: "string" } } });
 
 /** The scenarios. Each depends only on `firstLogin` and `setUpLink`, so `--only` can select any of them. */
-const SCENARIOS = { numbers, refusedPassword, linkPages, clients, limits, messages, access, singleSignOn, viewer, manyLinks, budget, sinks, sites, regions, traces, busiest, waiting, tour, nodeDown };
+const SCENARIOS = { numbers, refusedPassword, linkPages, clients, limits, messages, access, singleSignOn, viewer, manyLinks, budget, sinks, sites, regions, traces, busiest, waiting, tasks, tour, nodeDown };
 const RULES = `{allow, {clientid, {re, "^(clink-|west:)"}}, all, ["$LINK/#"]}.
 {deny, all, all, ["secret/#"]}.
 {allow, all, all, ["#"]}.

@@ -135,7 +135,7 @@ async function sessionHomes({ page, A }) {
     if (json.homes.length === 0) assert.equal(await page.getByText("Session homes").or(page.getByRole("alert")).count(), 0);
   }
   await see("tr", /n17n2DegradedStart n1 again.1 of 3n2 \(zone a\).*40%.*not reachable/);
-  await see(".card", /spread unevenly.*spanmq cluster rebalance/);
+  await see(".card", /spread unevenly.*Rebalance/);
   await checkAxe(page, "session homes");
   await button("中文").click();
   await see(".card", /会话归属.*副本不足/);

@@ -3,6 +3,7 @@
  * server is reachable and the login is still valid.
  */
 import { signal } from "@preact/signals";
+import { withoutFragileName } from "../model/finding";
 import { at } from "../root";
 import { expireSession, session } from "../state/session";
 
@@ -54,9 +55,10 @@ interface Options {
   file?: boolean;
 }
 
-export function urlOf(path: string, query?: Options["query"]): string {
+export function urlOf(given: string, query?: Options["query"]): string {
+  const { path, name } = withoutFragileName(given);
   const search = new URLSearchParams();
-  for (const [key, value] of Object.entries(query ?? {})) {
+  for (const [key, value] of Object.entries({ ...query, path_name: name })) {
     if (value !== undefined && value !== "") search.set(key, String(value));
   }
   const text = search.toString();

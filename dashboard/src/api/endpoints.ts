@@ -49,6 +49,7 @@ export const api = {
   stats: (o: Call = {}) => call<NodeNumbers[]>("/stats", o),
   history: (query: { minutes: number; link?: string; node?: string }, o: Call = {}) => call<History>("/metrics/history", { ...o, query }),
   homes: (o: Call = {}) => call<Homes>("/cluster/homes", o),
+  rebalance: () => call<unknown>("/cluster/rebalance", { method: "POST", body: {} }),
   usage: (o: Call = {}) => call<Page<NodeUsage>>("/cluster/usage", o),
   about: (o: Call = {}) => call<About>("/about", o),
   certificates: (o: Call = {}) => call<Page<Certificate>>("/certificates", o),

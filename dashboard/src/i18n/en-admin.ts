@@ -45,7 +45,7 @@ export const enAdmin = {
   "homes.title": "Session homes",
   "homes.note": "Where persistent sessions are served and copied",
   "homes.balance_off": "Balancing is off: a node has session.balance = false",
-  "homes.balancing.uneven": "The persistent sessions are spread unevenly. Run “spanmq cluster rebalance” to even them out; the clients that move reconnect once.",
+  "homes.balancing.uneven": "The persistent sessions are spread unevenly. A rebalance evens them out; the clients that move reconnect once.",
   "homes.balancing.waiting": "The membership has changed; balancing starts soon.",
   "homes.balancing.moving": "Balancing is running. Moves left: {moves}.",
   "homes.probation": "Has failed {failures} times, and gets homes again after {seconds} s without a failure.",

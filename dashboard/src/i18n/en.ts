@@ -6,6 +6,7 @@ import { enSink } from "./en-sink";
 import { enLimits } from "./en-limits";
 import { enRegion } from "./en-region";
 import { enSites } from "./en-sites";
+import { enTasks } from "./en-tasks";
 import { enTrace } from "./en-trace";
 
 export const en = {
@@ -16,6 +17,7 @@ export const en = {
   ...enSink,
   ...enLimits,
   ...enSites,
+  ...enTasks,
   ...enTrace,
   "menu": "Menu",
   "menu.monitor": "Monitoring",
@@ -429,7 +431,6 @@ export const en = {
   "clients.subscriptions": "Subscriptions",
   "clients.subscriptions.of": "{count} {count:subscription/subscriptions} of {id}",
   "clients.since": "Connected since",
-  "clients.search": "Search client IDs",
   "clients.none": "No clients.",
   "clients.links": "Link connections",
   "kick": "Disconnect",
@@ -440,7 +441,7 @@ export const en = {
   "subscriptions.options": "Options",
   "subscriptions.restored": "Restored: waits for its client",
   "subscriptions.suspended": "Suspended: the rules deny it",
-  "subscriptions.by.match": "Matching a topic",
+  "subscriptions.by.match": "Topic or filter",
   "subscriptions.by.filter": "Exact topic filter",
   "subscriptions.none": "No subscriptions.",
 

@@ -5,6 +5,7 @@
  */
 import type { Link, Reason } from "../api/types";
 import { pasteOf } from "../model/counterpart";
+import { withLabels } from "./controls";
 import { fill, lang, type Lang } from "./index";
 import { detailAdvice } from "./reasons-detail";
 import { REGION_REASONS } from "./reasons-region";
@@ -327,16 +328,16 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程不给实时消息加保留标志，保留消息只在每次比对时更新。", "请使用支持 MQTT 5 的远程，或调低 links.resync_interval。"],
   },
   invitation_expired: {
-    en: ["The invitation expired before this site accepted it.", "Create a new token on the hub's Sites page, and accept it here."],
-    zh: ["邀请在本站点接受之前已过期。", "请在中心的“站点”页面生成新令牌，然后在本站点接受。"],
+    en: ["The invitation expired before this site accepted it.", "Create a new token on the other side's Sites or Cluster Linking page, and accept it here."],
+    zh: ["邀请在本站点接受之前已过期。", "请在对方的“站点”或“集群连接”页面生成新令牌，然后在此接受。"],
   },
   invitation_used: {
-    en: ["The invitation was accepted by another site, or by this one before it lost its data.", "Create a new token on the hub's Sites page, and accept it here."],
-    zh: ["邀请已被其他站点接受，或本站点接受后丢失了数据。", "请在中心的“站点”页面生成新令牌，然后在本站点接受。"],
+    en: ["The invitation was accepted by another site, or by this one before it lost its data.", "Create a new token on the other side's Sites or Cluster Linking page, and accept it here."],
+    zh: ["邀请已被其他站点接受，或本站点接受后丢失了数据。", "请在对方的“站点”或“集群连接”页面生成新令牌，然后在此接受。"],
   },
   invitation_revoked: {
-    en: ["The hub has revoked or replaced the invitation.", "Create a new token on the hub's Sites page, and accept it here."],
-    zh: ["中心已撤销或更换该邀请。", "请在中心的“站点”页面生成新令牌，然后在本站点接受。"],
+    en: ["The hub has revoked or replaced the invitation.", "Create a new token on the other side's Sites or Cluster Linking page, and accept it here."],
+    zh: ["中心已撤销或更换该邀请。", "请在对方的“站点”或“集群连接”页面生成新令牌，然后在此接受。"],
   },
   invitation_of_other_cluster: {
     en: ["The cluster at this address does not know the invitation.", "Check the hub's address. If the hub was rebuilt, restore its backup. If that is done, the hub has revoked this site and must invite it again."],
@@ -383,8 +384,8 @@ export const REASONS: Record<string, Entry> = {
     zh: ["两个主题过滤器互相重叠，远程可能重复发送同一条消息。", "请改用互不重叠的过滤器。"],
   },
   former_default: {
-    en: ["A limit of this link equals the default of an earlier release.", "Unless you chose it, run spanmq link lift."],
-    zh: ["该连接的某项限制仍是早期版本的默认值。", "如果这不是您有意设置的，请运行 spanmq link lift。"],
+    en: ["A limit of this link equals the default of an earlier release.", "Unless you chose it, clear its field under Settings or, if it has none, run spanmq link lift."],
+    zh: ["该连接的某项限制仍是早期版本的默认值。", "如果这不是您有意设置的，请在“设置”中清空该项；若没有该项，请运行 spanmq link lift。"],
   },
   starting: { en: ["The link is starting."], zh: ["该连接正在启动。"] },
 };
@@ -430,6 +431,9 @@ export function because(text: string): string {
   return lang.value === "zh" ? chinese : `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 }
 
+/** A sentence that says to run a command for a link. The web UI has its own advice for those reasons. */
+const COMMAND = /[^.]*`spanmq link [^.]*\./;
+
 export interface Description {
   sentence: string;
   advice: string;
@@ -458,15 +462,15 @@ export function describeIn(
     local,
   };
   if (!own || (language === "en" && reason.message)) {
-    const advice = text || (reason.advice ? "" : fill(template, params));
+    const advice = reason.advice && !COMMAND.test(text) ? text : fill(template, params);
     // The server appends the detail after the first sentence.
-    const message = reason.message.replace(/\. \((.*)\)$/, " ($1).");
-    return { sentence: message || own?.[0] || reason.code, advice, paste };
+    const message = reason.message.replace(/\. \((.*)\)$/, " ($1).").replace(COMMAND, "");
+    return { sentence: withLabels(message || own?.[0] || reason.code), advice: withLabels(advice), paste };
   }
   const detail = entry && reason.message.startsWith(entry.en[0]) ? reason.message.slice(entry.en[0].length).trim() : "";
   return {
-    sentence: detail ? `${own[0]}${detail}` : own[0],
-    advice: fill(template, params),
+    sentence: withLabels(own[0]) + detail,
+    advice: withLabels(fill(template, params)),
     paste,
   };
 }

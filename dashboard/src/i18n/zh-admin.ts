@@ -47,7 +47,7 @@ export const zhAdmin: Record<keyof typeof enAdmin, string> = {
   "homes.title": "会话归属",
   "homes.note": "各节点的持久会话由谁提供服务、副本位于何处",
   "homes.balance_off": "负载均衡已关闭：有节点设置了 session.balance = false",
-  "homes.balancing.uneven": "持久会话分布不均。可运行“spanmq cluster rebalance”重新均衡；被迁移的客户端会重连一次。",
+  "homes.balancing.uneven": "持久会话分布不均。可重新均衡；被迁移的客户端会重连一次。",
   "homes.balancing.waiting": "集群成员已变化，即将开始均衡。",
   "homes.balancing.moving": "正在均衡，剩余迁移：{moves}。",
   "homes.probation": "已故障 {failures} 次，连续 {seconds} 秒无故障后才会重新获得归属。",

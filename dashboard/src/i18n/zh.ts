@@ -7,6 +7,7 @@ import { zhSink } from "./zh-sink";
 import { zhLimits } from "./zh-limits";
 import { zhRegion } from "./zh-region";
 import { zhSites } from "./zh-sites";
+import { zhTasks } from "./zh-tasks";
 import { zhTrace } from "./zh-trace";
 
 export const zh: Record<keyof typeof en, string> = {
@@ -17,6 +18,7 @@ export const zh: Record<keyof typeof en, string> = {
   ...zhSink,
   ...zhLimits,
   ...zhSites,
+  ...zhTasks,
   ...zhTrace,
   "menu": "菜单",
   "menu.monitor": "监控",
@@ -430,7 +432,6 @@ export const zh: Record<keyof typeof en, string> = {
   "clients.subscriptions": "订阅数",
   "clients.subscriptions.of": "{id} 的 {count} 个订阅",
   "clients.since": "连接时间",
-  "clients.search": "搜索客户端 ID",
   "clients.none": "暂无客户端",
   "clients.links": "集群连接的客户端",
   "kick": "断开",
@@ -441,7 +442,7 @@ export const zh: Record<keyof typeof en, string> = {
   "subscriptions.options": "选项",
   "subscriptions.restored": "已从备份恢复：等待客户端重新订阅",
   "subscriptions.suspended": "已暂停：规则不允许",
-  "subscriptions.by.match": "匹配主题",
+  "subscriptions.by.match": "主题或过滤器",
   "subscriptions.by.filter": "完整的主题过滤器",
   "subscriptions.none": "暂无订阅",
 

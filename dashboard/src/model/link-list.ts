@@ -1,5 +1,6 @@
 /** Filtering and sorting of the link list. */
 import type { Link, Reason } from "../api/types";
+import { overlap } from "./finding";
 import { linkReason, linkWord, type GuideWord } from "./status";
 
 export const WORST_FIRST: readonly GuideWord[] = ["disconnected", "inconsistent", "stalled", "waiting", "connecting", "paused", "running", "stopped"];
@@ -18,7 +19,13 @@ export const SORTS = [...ORDERS.keys()];
 export function arrange(links: readonly Link[], { search = "", state = "", sort = "" }): Link[] {
   const text = search.trim().toLowerCase();
   const inState = (link: Link) => state === "" || (state === NOT_RUNNING ? link.enable && linkWord(link) !== "running" : linkWord(link) === state);
-  const found = (link: Link) => linkReason(link)?.code === text || [link.name, link.server, ...link.topics].some((part) => part.toLowerCase().includes(text));
+  // Only a text with levels counts as a topic. Otherwise a search for a name would find every link with `#`.
+  const isTopic = text.includes("/") && !text.includes("://");
+  const found = (link: Link) => {
+    const filters = [...link.topics, ...(link.send ?? [])];
+    if (isTopic && filters.some((filter) => overlap(filter, search.trim()))) return true;
+    return linkReason(link)?.code === text || [link.name, link.server, ...filters].some((part) => part.toLowerCase().includes(text));
+  };
   return links.filter((link) => inState(link) && found(link)).sort((a, b) => ORDERS.get(sort)?.(a, b) || names.compare(a.name, b.name));
 }
 

@@ -2,6 +2,7 @@
 import { api } from "../api/endpoints";
 import type { Client } from "../api/types";
 import { t, word } from "../i18n";
+import { addressIn } from "../model/finding";
 import { ofClients } from "../model/statistics";
 import { showBytes, showCount } from "../model/units";
 import { at } from "../root";
@@ -9,9 +10,9 @@ import { clientHref } from "../router";
 import { Cut, When } from "../ui/blocks";
 import { Choice } from "../ui/controls";
 import { optionsOf } from "../ui/form";
-import { usePages, type Column } from "../ui/virtual";
+import { NO_ROWS, usePages, type Column } from "../ui/virtual";
 import { addressOf, ClientState, KickButton, nodeOf, queued } from "./client";
-import { ListPage, useListSearch, useParam, useTotal } from "./list-page";
+import { ListPage, useListSearch, useParam, useSearchBy, useTotal } from "./list-page";
 
 /** The sort orders, each with the value that its extra column shows. */
 const MEASURES = new Map<string, (client: Client) => string>([
@@ -29,9 +30,11 @@ export function Clients() {
   const sort = measure ? order : "";
   const links = state === "links";
   const total = useTotal((rows) => ofClients(rows, "sessions"));
-  const rows = usePages(
-    ({ limit, cursor }, signal) => api.clients({ limit, cursor, links, sort, congested_first: !sort, like_clientid: search.settled, conn_state: links ? "" : state }, { signal }),
-    `${state}\n${sort}\n${search.settled}`,
+  const { by, label, selector } = useSearchBy({ like_clientid: "clients.id", like_username: "form.username", ip_address: "clients.address" });
+  const wanted = by === "ip_address" && search.settled ? addressIn(search.settled) : search.settled;
+  const rows = usePages<Client>(
+    async ({ limit, cursor }, signal) => (wanted === undefined ? NO_ROWS : api.clients({ limit, cursor, links, sort, congested_first: !sort, [by]: wanted, conn_state: links ? "" : state }, { signal })),
+    `${state}\n${sort}\n${by}\n${wanted}`,
   );
   const columns: Column<Client>[] = [
     { name: "id", title: t("clients.id"), cell: (row) => <Cut mono text={row.clientid} href={clientHref(row.clientid)} /> },
@@ -57,14 +60,16 @@ export function Clients() {
       title={t("menu.clients")}
       class="clients"
       search={search}
-      searchLabel={t("clients.search")}
+      searchLabel={label}
+      problem={wanted === undefined ? t("search.address.bad") : undefined}
       searchBy={[
         <Choice label={t("status")} value={state} options={states} onChange={setState} />,
         <Choice label={t("clients.order")} value={sort} options={[{ value: "", text: t("top.none") }, ...optionsOf("top", [...MEASURES.keys()])]} onChange={setOrder} />,
+        selector,
       ]}
       total={state || sort || search.settled ? undefined : total}
       counted={links ? "count.connections" : "count.clients"}
-      none={t("clients.none")}
+      none={t(state || sort ? "search.none" : "clients.none")}
       rows={rows}
       columns={columns}
       rowKey={(row) => `${row.clientid}@${row.node}`}

@@ -1,6 +1,7 @@
 /** The list of links (U-2), with each link's settings, status and Enable switch. */
 import { useState } from "preact/hooks";
 import { api } from "../api/endpoints";
+import { invitations } from "../api/invitations";
 import type { Link } from "../api/types";
 import { t, word } from "../i18n";
 import { describe } from "../i18n/reasons";
@@ -19,6 +20,7 @@ import { optionsOf } from "../ui/form";
 import { useParam } from "./list-page";
 import { removeLink, switchLink } from "./link/actions";
 import { AcceptDialog, InviteCluster } from "./sites/invitation";
+import { Invited } from "./sites/invited";
 
 export function LinkList() {
   const [search, setSearch] = useParam("search");
@@ -27,6 +29,7 @@ export function LinkList() {
   const [busy, setBusy] = useState("");
   const [accepting, setAccepting] = useState(false);
   const polled = usePoll((signal) => api.links({ signal }), 5000, ["links"], ["links"]);
+  const invited = usePoll((signal) => invitations.list({ signal }), 5000, ["invitations"]);
   const all = polled.value ?? [];
   const shown = arrange(all, { search, state, sort });
   const states = [{ value: "", text: t("links.all") }, ...optionsOf("state", [NOT_RUNNING, ...WORST_FIRST])];
@@ -40,7 +43,7 @@ export function LinkList() {
   const columns: Column<Link>[] = [
     { name: "name", title: t("links.name"), cell: (link) => <Cut text={link.name} href={linkHref(link.name)} /> },
     { name: "server", title: t("form.server"), cell: (link) => <span class="mono cut" title={link.server}>{link.server}</span> },
-    { name: "topics", title: t("form.topics"), cell: (link) => <Topics topics={link.topics} /> },
+    { name: "topics", title: t("form.topics"), cell: (link) => <Topics {...link} /> },
     { name: "status", title: t("status"), cell: (link) => <Status link={link} /> },
     { name: "routes", title: t("links.routes"), end: true, cell: (link) => count(link.routes) },
     {
@@ -75,7 +78,7 @@ export function LinkList() {
   return (
     <>
       <PageHead title={t("menu.links")} lead={t("links.lead")}>
-        <InviteCluster />
+        <InviteCluster done={invited.refresh} />
         <Button icon="site" writes onClick={() => setAccepting(true)}>
           {t("accept")}
         </Button>
@@ -85,6 +88,7 @@ export function LinkList() {
       </PageHead>
       {accepting ? <AcceptDialog onClose={() => setAccepting(false)} /> : null}
       <Failure error={polled.error} retry={polled.refresh} />
+      <Invited polled={invited} />
       {polled.loading && !polled.value ? <Skeleton /> : null}
       {polled.value && all.length === 0 ? (
         <Empty title={t("links.empty")}>
@@ -104,15 +108,11 @@ export function LinkList() {
               <span class="soft" role="status">{t("count.of", { shown: shown.length, all: all.length })}</span>
             </div>
           ) : null}
-          <VirtualTable
-            label={t("menu.links")}
-            class="links"
-            rows={listRows(shown)}
-            columns={columns}
-            rowKey={(link) => link.name}
-            rowHeight={54}
-            phoneRowHeight={172}
-          />
+          {shown.length === 0 ? (
+            <Empty title={t("search.none")} />
+          ) : (
+            <VirtualTable label={t("menu.links")} class="links" rows={listRows(shown)} columns={columns} rowKey={(link) => link.name} rowHeight={54} phoneRowHeight={172} />
+          )}
         </>
       ) : null}
       {mayWrite.value ? null : <p class="soft">{t("denied")}</p>}
@@ -123,8 +123,8 @@ export function LinkList() {
 const count = (value: number | undefined) =>
   value === undefined ? "–" : <span title={String(value)}>{showCount(value)}</span>;
 
-function Topics({ topics }: { topics: string[] }) {
-  if (topics.length === 0) return <span class="soft">{t("state.send_only")}</span>;
+function Topics({ topics, send = [] }: Link) {
+  if (topics.length === 0) return <span class="soft cut" title={send.join("\n")}>{[t("state.send_only"), ...send].join(" · ")}</span>;
   return (
     <span class="chips" title={topics.join("\n")}>
       {topics.slice(0, 2).map((topic) => (

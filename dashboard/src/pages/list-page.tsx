@@ -7,7 +7,7 @@ import { keepParam, page, param } from "../router";
 import { usePoll } from "../state/poll";
 import type { Children } from "../ui/icons";
 import { Empty, Failure, MissingNodes, PageHead } from "../ui/blocks";
-import { Button, Skeleton } from "../ui/controls";
+import { Button, Choice, Skeleton } from "../ui/controls";
 import { Search, useSettled } from "../ui/search";
 import { VirtualTable, type Column, type Paged } from "../ui/virtual";
 
@@ -49,6 +49,14 @@ export function countOf(rows: Paged<unknown>, counted: Key, total = 0): string {
   return t(counted, { count: !rows.more ? rows.known : total > rows.known ? total : `${rows.known}+` });
 }
 
+/** The selector of the field to search, from the server's parameter for each field to its label. */
+export function useSearchBy(fields: Record<string, Key>): { by: string; label: string; selector: Children } {
+  const [asked, setBy] = useParam("by");
+  const options = Object.entries(fields).map(([value, key]) => ({ value, text: t(key) }));
+  const { value = "", text = "" } = options.find((one) => one.value === asked) ?? options[0] ?? {};
+  return { by: value, label: text, selector: <Choice label={t("search.by")} value={value} options={options} onChange={setBy} /> };
+}
+
 export function ListPage<T>(props: {
   title: string;
   class: string;
@@ -57,6 +65,8 @@ export function ListPage<T>(props: {
   /** Optional selectors shown before the search box, such as the field to search. */
   searchBy?: Children;
   none: string;
+  /** Shown instead of `none` during a search. */
+  noMatch?: string;
   /** Translation key of the row count, such as "45 clients". */
   counted: Key;
   lead?: string;
@@ -89,7 +99,7 @@ export function ListPage<T>(props: {
       <Failure error={rows.error} retry={rows.refresh} />
       <MissingNodes nodes={rows.missing} />
       {rows.loading ? <Skeleton /> : null}
-      {!rows.loading && !rows.error && !props.problem && rows.count === 0 ? <Empty title={props.none} /> : null}
+      {!rows.loading && !rows.error && !props.problem && rows.count === 0 ? <Empty title={search.settled ? (props.noMatch ?? t("search.none")) : props.none} /> : null}
       {rows.count > 0 ? (
         <VirtualTable
           label={props.title}

@@ -49,7 +49,8 @@ export function RetainedMessages() {
         search={search}
         searchLabel={t("retained.search")}
         problem={problem && t(problem)}
-        none={t(search.settled ? "retained.no_match" : "retained.none")}
+        none={t("retained.none")}
+        noMatch={t("retained.no_match")}
         counted="count.messages"
         total={search.settled ? undefined : total}
         rows={rows}

@@ -1,18 +1,12 @@
 import { api } from "../api/endpoints";
 import type { Subscription } from "../api/types";
-import { t, type Key } from "../i18n";
+import { t } from "../i18n";
+import { topicProblem } from "../model/messages";
 import { ofClients } from "../model/statistics";
 import { clientHref } from "../router";
 import { Cut } from "../ui/blocks";
-import { usePages, type Column } from "../ui/virtual";
-import { ListPage, useListSearch, useParam, useTotal } from "./list-page";
-
-/** The search parameters that the server supports. */
-const BY: { by: string; text: Key }[] = [
-  { by: "match_topic", text: "subscriptions.by.match" },
-  { by: "topic", text: "subscriptions.by.filter" },
-  { by: "clientid", text: "clients.id" },
-];
+import { NO_ROWS, usePages, type Column } from "../ui/virtual";
+import { ListPage, useListSearch, useSearchBy, useTotal } from "./list-page";
 
 export const flags = (row: Subscription) =>
   [row.suspended ? t("subscriptions.suspended") : "", row.restored ? t("subscriptions.restored") : "", row.nl ? "No Local" : "", row.rap ? "Retain As Published" : "", row.subid === undefined ? "" : `ID ${row.subid}`]
@@ -21,11 +15,13 @@ export const flags = (row: Subscription) =>
 
 export function Subscriptions() {
   const search = useListSearch();
-  const [asked, setBy] = useParam("by");
-  const by = (BY.find((one) => one.by === asked) ?? BY[0])?.by ?? "";
+  const { by, label, selector } = useSearchBy({ match_topic: "subscriptions.by.match", topic: "subscriptions.by.filter", clientid: "clients.id" });
+  const problem = by !== "clientid" && search.settled ? topicProblem(search.settled, "filter") : undefined;
+  // No message has the topic of a shared subscription, so such a text means the subscription itself.
+  const field = by === "match_topic" && /^\$(share|queue)\//.test(search.settled) ? "topic" : by;
   const total = useTotal((rows) => ofClients(rows, "subscriptions"));
-  const rows = usePages(
-    ({ limit, cursor }, signal) => api.subscriptions({ limit, cursor, links: by === "clientid" && search.settled ? undefined : false, [by]: search.settled || undefined }, { signal }),
+  const rows = usePages<Subscription>(
+    async ({ limit, cursor }, signal) => (problem ? NO_ROWS : api.subscriptions({ limit, cursor, links: by === "clientid" && search.settled ? undefined : false, [field]: search.settled }, { signal })),
     `${by}\n${search.settled}`,
   );
   const columns: Column<Subscription>[] = [
@@ -35,22 +31,14 @@ export function Subscriptions() {
     { name: "flags", title: t("subscriptions.options"), cell: (row) => <span class="cut">{flags(row)}</span> },
     { name: "node", title: t("node"), cell: (row) => <span class="cut">{row.node ?? "–"}</span> },
   ];
-  const chosen = BY.find((one) => one.by === by);
   return (
     <ListPage
       title={t("menu.subscriptions")}
       class="subscriptions"
       search={search}
-      searchLabel={chosen ? t(chosen.text) : ""}
-      searchBy={
-        <select class="input compact" aria-label={t("search.by")} value={by} onChange={(event) => setBy(event.currentTarget.value)}>
-          {BY.map((one) => (
-            <option key={one.by} value={one.by}>
-              {t(one.text)}
-            </option>
-          ))}
-        </select>
-      }
+      searchLabel={label}
+      searchBy={selector}
+      problem={problem && t(problem)}
       none={t("subscriptions.none")}
       total={search.settled ? undefined : total}
       counted="count.subscriptions"

@@ -82,7 +82,7 @@ export function Form<N extends string>({ fields, submit, onSubmit, onEdit, summa
       {summary?.(values)}
       {error ? (
         <p class="complaint wide" role="alert">
-          {sayError(error)}
+          {sayError(error, fields)}
         </p>
       ) : null}
       <div class="buttons wide">

@@ -1,6 +1,7 @@
 /** Turns form errors and failed requests into sentences in the user's language. */
 import { Refusal, Unreachable } from "../api/client";
 import { isKey, t, type Key, type Params } from "../i18n";
+import { sayRefusal, withLabels } from "../i18n/controls";
 import { describe } from "../i18n/reasons";
 import { complaints, type Complaint } from "../model/refusal";
 
@@ -11,7 +12,8 @@ export function say(complaint: Complaint): string {
     const key = typeof value === "string" && value.startsWith("@") ? value.slice(1) : "";
     params[name] = isKey(key) ? t(key) : value;
   }
-  return t(complaint.key, params);
+  const text = t(complaint.key, params);
+  return complaint.key === "refusal.other" ? withLabels(text) : text;
 }
 
 /** Error codes whose text does not depend on the request. */
@@ -37,10 +39,16 @@ function notAccepted(text: string): string {
   return `${sentence} ${advice}`;
 }
 
-export function sayError(error: unknown): string {
+/** `fields` are those of the form that was sent. A refusal that begins with the name of one shows its label. */
+export function sayError(error: unknown, fields: readonly { name: string; label: Key }[] = []): string {
   if (error instanceof Unreachable) return t(error.slow ? "error.slow" : "offline.short");
   if (error instanceof Refusal) {
     if (error.message.startsWith("This is the last administrator")) return t("users.last");
+    const own = sayRefusal(error.message);
+    if (own) return own;
+    const [, name, rest] = /^(\w+)(?:\[\d+\])?: (.*)/s.exec(error.message) ?? [];
+    const field = fields.find((one) => one.name === name);
+    if (field) return `${t(field.label)}: ${rest}`;
     if (error.code === "NOT_ACCEPTED") return notAccepted(error.message);
     const known = CODES[error.code];
     if (known) return t(known, { detail: error.message, seconds: error.retryAfter ?? 1 });

@@ -21,6 +21,9 @@ const PAGES_MAX = 20;
 /** Number of placeholder rows at the end while there are more pages. */
 const MORE_ROWS = 12;
 
+/** The result of a search that cannot be run. */
+export const NO_ROWS: Page<never> = { data: [], meta: { limit: PAGE_ROWS, hasnext: false } };
+
 export interface Paged<T> extends Rows<T> {
   /** Number of rows seen so far; `more` says whether further pages exist. */
   known: number;
@@ -58,6 +61,7 @@ export function usePages<T>(read: (wanted: Wanted, signal: AbortSignal) => Promi
   const cache = useRef<PageCache<T>>(blank());
   const [, draw] = useState(0);
   const stop = useRef<AbortController>(new AbortController());
+  const lastVisible = useRef(0);
   const reader = useRef(read);
   reader.current = read;
   const token = session.value?.token;
@@ -100,16 +104,21 @@ export function usePages<T>(read: (wanted: Wanted, signal: AbortSignal) => Promi
     stop.current.abort();
     stop.current = new AbortController();
     cache.current = blank();
+    lastVisible.current = 0;
     draw((n) => n + 1);
     void load(0);
   }, [load]);
 
-  /** Reloads the list, but keeps showing the old rows until the new first page arrives. */
+  /** Reloads the list up to the visible rows, and keeps showing the old ones until then, so that it keeps its place. */
   const refresh = useCallback(() => {
     stop.current.abort();
     const mine = (stop.current = new AbortController());
     const next = blank<T>();
-    void load(0, next).then(() => {
+    const reload = async () => {
+      // Each page gives the cursor of the next, so a failure or the list's end stops the loop.
+      for (let page = 0; page <= lastVisible.current && next.cursors.has(page) && !mine.signal.aborted; page += 1) await load(page, next);
+    };
+    void reload().then(() => {
       if (mine.signal.aborted) return;
       cache.current = next;
       draw((n) => n + 1);
@@ -124,7 +133,8 @@ export function usePages<T>(read: (wanted: Wanted, signal: AbortSignal) => Promi
   const see = useCallback(
     (from: number, to: number) => {
       if (cache.current.error) return;
-      for (let page = Math.floor(from / PAGE_ROWS); page <= Math.floor(Math.max(to - 1, 0) / PAGE_ROWS); page += 1) {
+      lastVisible.current = Math.floor(Math.max(to - 1, 0) / PAGE_ROWS);
+      for (let page = Math.floor(from / PAGE_ROWS); page <= lastVisible.current; page += 1) {
         void load(page);
       }
     },

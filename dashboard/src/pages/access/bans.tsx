@@ -1,5 +1,5 @@
 /** The page of banned clients. */
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { limits, type Ban } from "../../api/limits";
 import { t, word } from "../../i18n";
 import { toast } from "../../state/toasts";
@@ -7,7 +7,7 @@ import { DeleteButton } from "../../ui/attempt";
 import { Cut, When } from "../../ui/blocks";
 import { Button } from "../../ui/controls";
 import { FormDialog, optionsOf } from "../../ui/form";
-import { usePages, type Column } from "../../ui/virtual";
+import { usePages, type Column, type Paged } from "../../ui/virtual";
 import { ListPage, useListSearch } from "../list-page";
 import { CopiedMark } from "./copied";
 
@@ -44,9 +44,25 @@ export function BanButton({ clientId = "", done }: { clientId?: string; done: ()
   );
 }
 
+/** Reloads the list when its first ban expires. The server's clock decides, so this asks at least once a minute until then. */
+function useExpiry(rows: Paged<Ban>): void {
+  let first: Ban | undefined;
+  for (let index = 0; index < rows.known; index += 1) {
+    const ban = rows.at(index);
+    // These times sort as text, and before "infinity".
+    if (ban && ban.until < (first?.until ?? "infinity")) first = ban;
+  }
+  useEffect(() => {
+    if (!first) return undefined;
+    const timer = setTimeout(rows.refresh, Math.min(Math.max(Date.parse(first.until) - Date.now(), 1000), 60_000));
+    return () => clearTimeout(timer);
+  }, [first]);
+}
+
 export function Bans() {
   const search = useListSearch();
   const rows = usePages(({ limit, cursor }, signal) => limits.bans({ limit, cursor, like_who: search.settled }, { signal }), search.settled);
+  useExpiry(rows);
   const actions = (ban: Ban) =>
     ban.copied_from ? <CopiedMark source={ban.copied_from} /> : <DeleteButton name={ban.who} question="bans.delete" remove={() => limits.deleteBan(ban)} done={rows.refresh} />;
   const columns: Column<Ban>[] = [

@@ -5,8 +5,9 @@ import { t, word } from "../../i18n";
 import type { Tone } from "../../model/status";
 import { showCount } from "../../model/units";
 import { usePoll } from "../../state/poll";
+import { attempt } from "../../ui/attempt";
 import { Card, Notice } from "../../ui/blocks";
-import { Tag } from "../../ui/controls";
+import { Button, Tag } from "../../ui/controls";
 import { Table } from "../../ui/table";
 
 const TONES: Record<string, Tone> = { ok: "good", copying: "busy", degraded: "warn", unavailable: "bad" };
@@ -19,7 +20,16 @@ export function SessionHomes() {
   return (
     <Card title={t("homes.title")} note={t(balance ? "homes.note" : "homes.balance_off")} class="span2">
       {balancing.state !== "idle" ? (
-        <Notice tone={balancing.state === "uneven" ? "warn" : "busy"}>{t(BALANCING[balancing.state], { moves: balancing.moves.length })}</Notice>
+        <Notice tone={balancing.state === "uneven" ? "warn" : "busy"}>
+          <div class="with-action">
+            <p>{t(BALANCING[balancing.state], { moves: balancing.moves.length })}</p>
+            {balancing.state === "uneven" ? (
+              <Button small writes onClick={() => void attempt(api.rebalance, t("toast.saved")).then(polled.refresh)}>
+                {t("homes.rebalance")}
+              </Button>
+            ) : null}
+          </div>
+        </Notice>
       ) : null}
       {nodes.length > 1 ? <Load nodes={nodes} /> : null}
       <Table

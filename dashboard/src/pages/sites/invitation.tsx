@@ -49,7 +49,7 @@ export function TokenDialog({ token, site, onClose }: Issued & { onClose: () => 
   return <Command name={site.name} token={token} until={site.expires_at} facts={[[t("sites.server"), site.server.replaceAll(",", ", ")], trust]} onClose={onClose} />;
 }
 
-function Command({ name, token, until, facts = [], onClose }: { name: string; token: string; until: string | undefined; facts?: (readonly [string, Children])[]; onClose: () => void }) {
+export function Command({ name, token, until, facts = [], onClose }: { name: string; token: string; until: string | undefined; facts?: (readonly [string, Children])[]; onClose: () => void }) {
   const command = `spanmq link accept ${token}`;
   return (
     <Dialog title={name} onClose={onClose} wide sticky actions={<Button kind="primary" onClick={onClose}>{t("done")}</Button>}>
@@ -64,15 +64,19 @@ function Command({ name, token, until, facts = [], onClose }: { name: string; to
 }
 
 /** A button that invites another cluster to a cluster link, and then shows the token. */
-export function InviteCluster() {
+export function InviteCluster({ done }: { done: () => void }) {
   const [inviting, setInviting] = useState(false);
   const [issued, setIssued] = useState<IssuedForCluster & { name: string }>();
+  const onIssued = (made: typeof issued) => {
+    setIssued(made);
+    done();
+  };
   return (
     <>
       <Button icon="link" writes onClick={() => setInviting(true)}>
         {t("invite")}
       </Button>
-      {inviting ? <InviteClusterDialog onIssued={setIssued} onClose={() => setInviting(false)} /> : null}
+      {inviting ? <InviteClusterDialog onIssued={onIssued} onClose={() => setInviting(false)} /> : null}
       {issued ? <Command name={issued.name} token={issued.token} until={issued.expires_at} onClose={() => setIssued(undefined)} /> : null}
     </>
   );
@@ -95,10 +99,11 @@ function InviteClusterDialog({ onIssued, onClose }: { onIssued: (issued: IssuedF
         { name: "allow_trace", label: "form.allow_trace", ...flag(false) },
         ...trustFields(),
         daysField(),
+        { name: "replace", label: "invite.replace", hint: "invite.replace.hint", ...flag(false) },
       ]}
       onSubmit={async (values) => {
         const { name, server, topics, topics_back, retained, allow_trace, days } = values;
-        const terms = { topics: lines(topics), topics_back: lines(topics_back), sync_retained: retained === "true", allow_trace: allow_trace === "true" };
+        const terms = { topics: lines(topics), topics_back: lines(topics_back), sync_retained: retained === "true", allow_trace: allow_trace === "true", replace: values.replace === "true" };
         onIssued({ name, ...(await sites.inviteCluster({ name, ...terms, server: server.trim() || undefined, ...trustOf(values), valid_s: Number(days) * 86_400 })) });
       }}
     />

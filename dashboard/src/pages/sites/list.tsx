@@ -68,7 +68,7 @@ export function Sites() {
             </span>
           </div>
           <Card class="sites">
-            <Table label={t("menu.sites")} rows={shown} none={t("sites.no_match")} columns={columns(setEditing, (former) => setInviting({ former }), polled.refresh)} />
+            <Table label={t("menu.sites")} rows={shown} none={t("search.none")} columns={columns(setEditing, (former) => setInviting({ former }), polled.refresh)} />
           </Card>
         </>
       ) : null}

@@ -1,0 +1,21 @@
+/** English texts for searches, cluster invitations, and refusals that name a control. */
+export const enTasks = {
+  "search.none": "Nothing matches.",
+  "search.address.bad": "Enter a whole IP address.",
+  "homes.rebalance": "Rebalance",
+  "invited": "Open invitations",
+  "invited.withdraw": "Withdraw",
+  "invited.withdraw.text": "The token for {name} stops working.",
+  "invited.renew.text": "The old token stops working. The new one has the same settings.",
+  "state.site.incomplete": "Incomplete",
+  "invite.replace": "Replace Existing",
+  "invite.replace.hint": "A link of this name is interrupted until the new token is accepted.",
+  "error.invited.site": "This site is already invited. Use “New token” in its row.",
+  "error.invited.cluster": "This cluster already has an invitation or a link. Turn on “Replace Existing”.",
+  "error.invited.accepted": "This cluster has accepted meanwhile, so nothing was changed.",
+  "error.no_tls": "This cluster has no TLS listener. Add one, enter a TLS proxy's address with “TLS, custom CA”, or choose “No encryption”.",
+  "error.no_root": "The listener's files lack its root CA. Choose “TLS, custom CA” or “TLS, public CA”.",
+  "error.untrusted": "The certificate does not fit {0}: {1}. Correct the address or, behind a TLS proxy, choose “TLS, custom CA”.",
+  "error.link_name": "The link {0} already exists. Delete it, or enter another “Link Name”.",
+  "error.banned": "This ban already exists. Delete it first to change it.",
+} as const;
