@@ -19,9 +19,14 @@ fn filter_finds_the_subscriptions_that_overlap_it() {
         ("data/%23&clientid=a", &["+/1/set", "data/#"]),
         ("$SYS/%23", &[]),
     ] {
-        let page = rig.admin().get(&format!("/subscriptions?match_topic={query}")).expect(200).json();
+        let page =
+            rig.admin().get(&format!("/subscriptions?match_topic={query}")).expect(200).json();
         let rows = page["data"].as_array().unwrap().iter();
-        assert_eq!(Vec::from_iter(rows.map(|it| it["topic"].as_str().unwrap())), expected, "{query}");
+        assert_eq!(
+            Vec::from_iter(rows.map(|it| it["topic"].as_str().unwrap())),
+            expected,
+            "{query}"
+        );
     }
 }
 

@@ -159,7 +159,9 @@ fn open_invitation_is_listed_renewed_and_withdrawn_but_an_accepted_one_is_kept()
     let renewed = link(&us, "renew eu", 0)?.0;
     refused(&eu, &lost, "invitation_revoked")?;
     accept(&eu, &renewed)?;
-    link_becomes(&us, "eu", |it| it["topics"] == json!(["in/#"]) && it["send"] == json!(["out/#"]))?;
+    link_becomes(&us, "eu", |it| {
+        it["topics"] == json!(["in/#"]) && it["send"] == json!(["out/#"])
+    })?;
     assert!(listed()?.contains("accepted"));
     for words in ["renew eu", "withdraw eu --yes"] {
         assert!(link(&us, words, 1)?.1.contains("has accepted"), "{words}");

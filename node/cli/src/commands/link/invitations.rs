@@ -53,7 +53,10 @@ pub(crate) struct WithdrawArgs {
     yes: bool,
 }
 
-pub(crate) fn run_invitations(args: &InvitationsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+pub(crate) fn run_invitations(
+    args: &InvitationsArgs,
+    remote: &RemoteArgs,
+) -> Result<Exit, Failure> {
     let header = ["NAME", "STATUS", "ACCEPT BEFORE", "SERVER", "RECEIVES", "SENDS"];
     paging::list(remote, (PATH, &[]), args.paging, &header, |invitation: &Value| {
         let filters = |field: &str| {
@@ -68,7 +71,8 @@ pub(crate) fn run_invitations(args: &InvitationsArgs, remote: &RemoteArgs) -> Re
 
 pub(crate) fn run_renew(args: &RenewArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let path = format!("{PATH}/{}/renew", segment(&args.name));
-    let issued = Client::new(remote)?.post(&path, &json!({ "valid_s": args.valid_for.as_secs() }))?;
+    let issued =
+        Client::new(remote)?.post(&path, &json!({ "valid_s": args.valid_for.as_secs() }))?;
     if remote.output != Format::Table {
         return Ok(out::document(&issued, remote.output));
     }
