@@ -61,6 +61,42 @@ fn queue_of_an_expired_group_member_moves_to_a_member_on_another_node() -> Resul
     Ok(())
 }
 
+/// Ends a member's session on `node`, which then passes none of its 200 messages on.
+fn end_member_with_a_queue(node: &Node) -> Result<()> {
+    let connect = Connect::new("absent").persistent();
+    member(node, &connect)?.disconnect()?;
+    publish(node, 200)?;
+    node.fail_point("leftovers::load", "return")?;
+    let (mut again, _) = Client::connect(node.mqtt_port(), &Connect { resume: false, ..connect })?;
+    // The SUBACK follows the journal's record of the end.
+    again.subscribe("other", 1)?;
+    again.disconnect()
+}
+
+#[test]
+fn queue_of_an_ended_member_survives_a_crash_and_a_stop() -> Result<()> {
+    let mut cluster = Cluster::start("ended", 1)?;
+    let node = &mut cluster.nodes[0];
+    end_member_with_a_queue(node)?;
+    node.kill();
+    node.start()?;
+    node.stop()?;
+    node.start()?;
+    receive(&mut member(node, &Connect::new("present"))?, 200)?;
+    assert_eq!(dropped(&cluster)?, 0.0);
+    Ok(())
+}
+
+#[test]
+fn queue_of_an_ended_member_continues_after_a_failover() -> Result<()> {
+    let mut cluster = Cluster::start("ended-copies", 3)?;
+    end_member_with_a_queue(&cluster.nodes[0])?;
+    cluster.nodes[0].wait_for_copies()?;
+    let mut present = member(&cluster.nodes[1], &Connect::new("present"))?;
+    cluster.nodes[0].kill();
+    receive(&mut present, 200)
+}
+
 #[test]
 fn online_group_member_gets_all_messages_while_the_other_is_offline() -> Result<()> {
     let cluster = Cluster::start("online", 3)?;

@@ -83,10 +83,10 @@ impl HomeHandle {
         self.home().clients.is_in_use(client_id)
     }
 
-    /// Whether the home has any session, persistent or not.
+    /// Whether the home has any session, persistent or not, or still passes on the queue of an ended one.
     #[must_use]
     pub fn has_sessions(&self) -> bool {
-        !self.home().clients.is_empty()
+        !self.home().clients.is_empty() || Arc::strong_count(&self.home().leftovers) > 1
     }
 
     /// Removes the local copy of a session from memory and the store, if it is older than `epoch`.

@@ -1,6 +1,7 @@
 //! Writing and reading the journal's files.
 
 pub(super) mod cleaning;
+mod leftovers;
 mod link_batches;
 pub(super) mod loads;
 
@@ -79,6 +80,8 @@ pub(super) struct Journal {
     /// The buffers of the last write, for the next one.
     spare: Payloads,
     deferred: DeferredLoads,
+    /// The owners of leftovers that are not written yet. Each has references to its messages.
+    unwritten_owners: Vec<(Arc<str>, OpList)>,
 }
 
 impl Journal {
@@ -106,6 +109,7 @@ impl Journal {
             to_compact,
             spare: Payloads::default(),
             deferred: DeferredLoads::default(),
+            unwritten_owners: Vec::new(),
         }
     }
 
@@ -121,6 +125,8 @@ impl Journal {
         if !batches.is_empty() {
             self.written_at = Some(round.now);
         }
+        let are_owners_due = !self.unwritten_owners.is_empty();
+        self.hold_leftovers(batches);
         let reused = self.add_queued_bodies(batches, &mut round);
         for StoreBatch { records, .. } in batches {
             round.messages(&records.bodies);
@@ -150,6 +156,9 @@ impl Journal {
             }
         }
         written &= self.append(&mut round);
+        if written && !self.failing {
+            self.settle_leftovers(are_owners_due);
+        }
         reused.into_iter().for_each(|id| self.index.bodies.release(id));
         let mut to_compact = std::mem::take(&mut self.to_compact);
         to_compact.dedup();
@@ -385,6 +394,8 @@ impl Journal {
     /// Stops writing and hands the journal's files back to the home, so that this node can continue
     /// them as a mirror. Returns the index, so that the caller decides where its slow drop happens.
     pub(super) fn finish(mut self) -> Index {
+        // No record explains these references.
+        self.release_owners(|_| true);
         if !self.home.has_primary() {
             self.close();
         }

@@ -71,7 +71,7 @@ pub(super) fn apply(updates: Vec<(Arc<str>, Update)>, sessions: &mut Vec<Session
                 session.replay_queue(ops);
                 sessions.push(session);
             }
-            Update::Volatile(..) | Update::Ended => {}
+            Update::Volatile(..) | Update::Leftovers(_) | Update::Ended => {}
         }
     }
 }

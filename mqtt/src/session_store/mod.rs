@@ -15,6 +15,7 @@ mod home;
 mod index;
 mod journal;
 mod known;
+mod leftovers;
 mod link_index;
 mod links;
 mod old_queues;
@@ -50,6 +51,7 @@ use crate::ports::Directory;
 pub use disk_thread::DiskThread;
 pub use error::StoreError;
 pub use home::{HomeJournal, Mirrors};
+pub(crate) use leftovers::{Leftover, LeftoverQueue, new_owner};
 pub use links::{BufferId, LinkBatch};
 pub use old_queues::OldQueues;
 pub(crate) use rebuild::{Update, Updates};
@@ -133,17 +135,7 @@ impl StoreHandle {
 
     /// Loads messages. After a read error, the answer waits until the files are readable again.
     pub(crate) fn load(&self, ids: Vec<MessageId>, answer: impl FnOnce(Loaded) + Send + 'static) {
-        self.send(Request::Load(Load { ids, answer: Box::new(answer), releases: false }));
-    }
-
-    /// Keeps messages on disk after their session has ended, until [`Self::take`] has loaded them.
-    pub(crate) fn keep(&self, ids: Vec<MessageId>) {
-        self.send(Request::Keep(ids));
-    }
-
-    /// Loads messages that [`Self::keep`] has kept, and ends that.
-    pub(crate) fn take(&self, ids: Vec<MessageId>, answer: impl FnOnce(Loaded) + Send + 'static) {
-        self.send(Request::Load(Load { ids, answer: Box::new(answer), releases: true }));
+        self.send(Request::Load(Load { ids, answer: Box::new(answer) }));
     }
 
     /// Like [`Self::load`], but reads the files on another thread, so that no write waits for it. A

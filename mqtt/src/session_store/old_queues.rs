@@ -9,9 +9,11 @@ use spanmq_session::codec::encode_export;
 use spanmq_session::{InboxEntry, JournalOp, Message, SessionExport};
 
 use super::error::StoreError;
+use super::leftovers::is_owner;
 use super::rebuild::load_body;
 use super::recovery::{Recovery, SharedIndex};
 use super::reduce::reduce;
+use crate::ports::Forward;
 
 /// Maximum messages and bytes in one batch, chosen to fit into a frame.
 const BATCH_MESSAGES: usize = 1_000;
@@ -38,7 +40,13 @@ impl OldQueues {
     /// The names under which sessions are stored.
     #[must_use]
     pub fn names(&self) -> Vec<Arc<str>> {
-        self.found.sessions.keys().cloned().collect()
+        self.found.sessions.keys().filter(|it| !is_owner(it)).cloned().collect()
+    }
+
+    /// The names under which the group messages of ended sessions are stored.
+    #[must_use]
+    pub fn leftover_names(&self) -> Vec<Arc<str>> {
+        self.found.sessions.keys().filter(|it| is_owner(it)).cloned().collect()
     }
 
     /// The QoS 1 and 2 entries in the queue of the session that is stored under `name`, oldest first.
@@ -59,17 +67,35 @@ impl OldQueues {
     /// Returns how many the batch has, or `None` if a message cannot be read.
     #[must_use]
     pub fn batch(&self, client_id: &Arc<str>, entries: &[InboxEntry]) -> Option<(usize, Vec<u8>)> {
-        let (mut ops, mut messages, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let messages = self.messages(entries)?;
+        let ops = entries.iter().take(messages.len()).cloned().map(JournalOp::Enqueued).collect();
+        let export = SessionExport { client_id: client_id.clone(), ops, messages };
+        Some((export.ops.len(), encode_export(&export, Instant::now()).ok()?))
+    }
+
+    /// The first of the `entries` of leftovers, for `BrokerHandle::choose_again`. `None` if a message
+    /// cannot be read.
+    #[must_use]
+    pub fn leftover_batch(&self, entries: &[InboxEntry]) -> Option<Vec<Forward>> {
+        let forward = |(message, entry): (Arc<Message>, &InboxEntry)| {
+            let group = entry.shared.iter().map(|it| (it.group.clone(), it.filter.as_str().into()));
+            let lane = spanmq_queue::lane_of(&message.from);
+            Forward::to_groups(message, group.collect(), lane, true)
+        };
+        Some(self.messages(entries)?.into_iter().zip(entries).map(forward).collect())
+    }
+
+    /// The messages of as many `entries` as fit into a batch.
+    fn messages(&self, entries: &[InboxEntry]) -> Option<Vec<Arc<Message>>> {
+        let (mut messages, mut bytes) = (Vec::new(), 0);
         for entry in entries.iter().take(BATCH_MESSAGES) {
             bytes += entry.size as usize;
-            if bytes > BATCH_BYTES && !ops.is_empty() {
+            if bytes > BATCH_BYTES && !messages.is_empty() {
                 break;
             }
             let message = load_body(&self.log, &self.found.index, entry.message).ok()??;
-            ops.push(JournalOp::Enqueued(entry.clone()));
             messages.push(Arc::new(Message { repeated: true, ..Arc::unwrap_or_clone(message) }));
         }
-        let export = SessionExport { client_id: client_id.clone(), ops, messages };
-        Some((export.ops.len(), encode_export(&export, Instant::now()).ok()?))
+        Some(messages)
     }
 }

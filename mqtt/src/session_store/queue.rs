@@ -19,8 +19,6 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) enum Request {
     Write(StoreBatch),
     Load(Load),
-    /// Keep these bodies for later loads.
-    Keep(Vec<spanmq_session::MessageId>),
     Inspect(Box<dyn FnOnce(&Journal) + Send>),
     /// Ends the task. It drops the enclosed sender once it has closed the journal files, which wakes
     /// the caller.

@@ -10,6 +10,7 @@ use spanmq_session::{JournalOp, Limits, Message, MessageId, OpList, Session, in_
 use super::handover::{Messages, Volatile};
 use super::index::Index;
 use super::known::Recovered;
+use super::leftovers::{LeftoverQueue, is_owner};
 use super::record::{self, Read};
 use super::recovery::{Changed, FoundSession, Recovery};
 use super::reduce::{reduce, took};
@@ -25,6 +26,8 @@ pub(crate) enum Update {
     Queue(Vec<JournalOp>),
     /// The state that the previous primary has handed over.
     Volatile(Box<Volatile>, Arc<Messages>),
+    /// The group messages of an ended session. Only the final pass has these.
+    Leftovers(LeftoverQueue),
     Ended,
 }
 
@@ -75,6 +78,10 @@ impl<'a> Rebuild<'a> {
             (changed.insert(Default::default()), Vec::with_capacity(due.len()));
         for (client_id, change) in due {
             let update = match change {
+                _ if is_owner(&client_id) && !sessions.contains_key(&client_id) => continue,
+                _ if is_owner(&client_id) => self
+                    .is_last
+                    .then(|| self.leftovers(index, &client_id, sessions.remove(&client_id))),
                 Changed::Queue(mut ops) if self.can_spill() => {
                     ops.extend(took(index.taken_by(&client_id)));
                     Some(Update::Queue(ops))
@@ -92,6 +99,22 @@ impl<'a> Rebuild<'a> {
 
     fn can_spill(&self) -> bool {
         self.limits.spill_messages_max > 0
+    }
+
+    fn leftovers(&mut self, index: &mut Index, name: &str, found: Option<FoundSession>) -> Update {
+        let ops = reduce(found.unwrap_or_default().ops, Default::default());
+        let Some(mut queue) = LeftoverQueue::of(ops) else {
+            index.forget(name);
+            return Update::Ended;
+        };
+        if !self.can_spill() {
+            let loaded = queue.entries.iter().map(|it| load_body(self.log, index, it.message));
+            match loaded.collect() {
+                Ok(loaded) => queue.loaded = loaded,
+                Err(error) => self.failure = Some(error),
+            }
+        }
+        Update::Leftovers(queue)
     }
 
     /// Rebuilds one session from its journal records. Returns `None` if they are inconsistent so

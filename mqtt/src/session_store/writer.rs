@@ -82,12 +82,11 @@ async fn run(
         if requests.is_empty() && journal.is_failing() {
             block_in_place(|| journal.try_again());
         }
-        let (mut loads, mut kept, mut inspections) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut loads, mut inspections) = (Vec::new(), Vec::new());
         for request in requests.drain(..round_len(&requests)) {
             match request {
                 Request::Write(batch) => batches.push(batch),
                 Request::Load(load) => loads.push(load),
-                Request::Keep(ids) => kept.extend(ids),
                 Request::Inspect(inspect) => inspections.push(inspect),
                 Request::Stop(free) => stop = Some(free),
             }
@@ -96,7 +95,6 @@ async fn run(
             write(&mut journal, &batches, queue, workers);
         });
         batches.clear();
-        journal.keep_bodies(kept);
         if !loads.is_empty() || !inspections.is_empty() || journal.has_deferred_loads() {
             // Read messages only after the writes, so that each read sees every record that was
             // submitted before it.
@@ -114,7 +112,6 @@ async fn run(
             let handover = std::mem::take(&mut *queue.handover.lock());
             return block_in_place(|| {
                 journal.write_handover(handover);
-                journal.release_kept_bodies();
                 journal.finish()
             });
         }
@@ -127,7 +124,7 @@ fn round_len(requests: &[Request]) -> usize {
     let ends_session =
         |it: &Request| matches!(it, Request::Write(batch) if batch.records.ends_a_session());
     let Some(load) =
-        requests.iter().position(|it| matches!(it, Request::Load(_) | Request::Keep(_)))
+        requests.iter().position(|it| matches!(it, Request::Load(_)))
     else {
         return requests.len();
     };
@@ -192,7 +189,7 @@ mod tests {
     #[test]
     fn end_of_a_session_does_not_overtake_an_earlier_load() {
         let load =
-            || Request::Load(Load { ids: Vec::new(), answer: Box::new(drop), releases: false });
+            || Request::Load(Load { ids: Vec::new(), answer: Box::new(drop) });
         let write = |ended: &[&str]| {
             let mut records = Records::default();
             ended.iter().for_each(|it| records.forget((*it).into()));

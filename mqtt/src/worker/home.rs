@@ -29,6 +29,8 @@ pub(crate) struct Home {
     pub(crate) stop: Stop,
     /// Counts open connections through its reference count: each connection's task holds a clone.
     pub(crate) open: Arc<()>,
+    /// Counts the stored queues of ended group members in the same way.
+    pub(crate) leftovers: Arc<()>,
     pub(crate) routes: Arc<NodeRoutes>,
     /// A client ID can be in two homes of a node, until the older session has ended.
     pub(crate) clients: Arc<Clients>,
@@ -48,6 +50,7 @@ impl Home {
             fence: Fence::default(),
             stop: Stop::default(),
             open: Arc::default(),
+            leftovers: Arc::default(),
             routes: Arc::new(NodeRoutes::new(shared.interest.clone())),
             clients: Arc::new(Clients::new()),
             balancers: Arc::new(GroupBalancers::new(shared.config.shared_strategy, ports.id)),

@@ -13,6 +13,7 @@ use spanmq_host::blocking;
 use spanmq_mqtt::{HomeJournal, OldQueues};
 use spanmq_state::NodeId;
 use spanmq_state::command::ClusterCommand;
+use spanmq_transport::pass_on_leftovers;
 
 use super::Homes;
 use super::copy::JournalCopy;
@@ -121,6 +122,12 @@ impl Homes {
             let each = Vec::from_iter(sessions.map(|it| self.deliver_session(it, &journals)));
             stream::iter(each).buffer_unordered(DELIVERIES_AT_ONCE).try_collect::<()>().await?;
             record(&self.raft, &some.concat()).await?;
+        }
+        for queues in &journals {
+            for name in queues.leftover_names() {
+                let is_read = pass_on_leftovers(&self.broker, queues, &name).await;
+                ensure!(is_read, "a message for a shared group cannot be read");
+            }
         }
         if home == me && self.launcher.upgrading.is_set() {
             for queues in &journals {

@@ -23,6 +23,7 @@ use spanmq_mqtt::BrokerHandle;
 
 pub use home_router::{Channel, HomeRouter, Location, Registers, Served};
 pub use peers::{Parts, PeerPort};
+pub use regroup::pass_on_leftovers;
 
 /// The broker, for components that start before it. Set once during startup.
 pub type BrokerSlot = Arc<OnceLock<BrokerHandle>>;

@@ -1,4 +1,4 @@
-//! Reassigns spooled messages whose shared group member has left.
+//! Reassigns stored messages whose shared group member has left.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use spanmq_clock::Instant;
 use spanmq_forward::Item;
 use spanmq_mqtt::ports::{Done, Forward, Outcome, Outcomes, UNREACHABLE};
+use spanmq_mqtt::{BrokerHandle, OldQueues};
 use spanmq_queue::HolderKind;
 use spanmq_queue::loss::{LossCounts, LossReason};
 use spanmq_session::codec::decode_message;
@@ -39,9 +40,7 @@ pub(super) async fn choose_again(
     let mut left = Vec::new();
     let report = |item: &Item, reason| {
         for (group, filter) in &item.groups {
-            let holder =
-                HolderKind::Group.named(format!("$share/{}/{filter}", subgroup::group_of(group)));
-            broker.get().inspect(|it| it.report_loss(holder, &LossCounts::of(reason, 1)));
+            broker.get().inspect(|it| report_loss(it, (group, filter), reason, 1));
         }
     };
     for item in items {
@@ -60,7 +59,7 @@ pub(super) async fn choose_again(
     // Ignore a send error: the peer queue stops listening only when the node stops.
     let _ = chosen.send(unreadable).await;
     while !left.is_empty() {
-        let outcomes = ask(&broker, &left).await;
+        let outcomes = ask(broker.get(), left.iter().map(|it| it.forward.0.clone()).collect()).await;
         let settled = settle(&mut left, &outcomes, |(_, item)| report(item, LossReason::NoMember));
         let _ = chosen.send(settled).await;
         if !left.is_empty() {
@@ -69,7 +68,49 @@ pub(super) async fn choose_again(
     }
 }
 
-/// A spooled message that is waiting to be reassigned to another member of its shared group.
+/// Gives the group messages that an ended session has left under `name` in an old journal to other members.
+/// Returns false if the journal cannot be read.
+pub async fn pass_on_leftovers(broker: &BrokerHandle, queues: &Arc<OldQueues>, name: &str) -> bool {
+    let mut entries = queues.entries(name);
+    let Some(group) = entries.first().and_then(|it| it.shared.clone()) else { return true };
+    while !entries.is_empty() {
+        let queues = queues.clone();
+        let (batch, all) =
+            spanmq_host::blocking(move || (queues.leftover_batch(&entries), entries)).await;
+        let Some(batch) = batch else { return false };
+        entries = all;
+        entries.drain(..batch.len());
+        let held = |forward| Held { sequence: 0, forward, empty_rounds: 0 };
+        let (mut left, mut lost) = (Vec::from_iter(batch.into_iter().map(held)), 0);
+        let count = left.len();
+        while !left.is_empty() {
+            let batch = left.iter().map(|it| it.forward.clone()).collect();
+            let outcomes = ask(Some(broker), batch).await;
+            settle(&mut left, &outcomes, |_| lost += 1);
+            if !left.is_empty() {
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+        // The group has ended, so the other messages need not wait for it too.
+        if lost == count {
+            lost += std::mem::take(&mut entries).len();
+        }
+        report_loss(broker, (&group.group, group.filter.as_str()), LossReason::NoMember, lost);
+    }
+    true
+}
+
+fn report_loss(
+    broker: &BrokerHandle,
+    (group, filter): (&str, &str),
+    reason: LossReason,
+    count: usize,
+) {
+    let holder = HolderKind::Group.named(format!("$share/{}/{filter}", subgroup::group_of(group)));
+    broker.report_loss(holder, &LossCounts::of(reason, count as u64));
+}
+
+/// A stored message that is waiting to be reassigned to another member of its shared group.
 struct Held<F> {
     sequence: u64,
     forward: F,
@@ -104,12 +145,12 @@ fn forward_of(item: &Item) -> Option<Forward> {
     Some(Forward::to_groups(Arc::new(message), groups.collect(), item.lane, true))
 }
 
-async fn ask(broker: &BrokerSlot, left: &[Held<(Forward, Item)>]) -> Outcomes {
+async fn ask(broker: Option<&BrokerHandle>, batch: Vec<Forward>) -> Outcomes {
     let refused = Outcomes::All(Outcome::Refused(UNREACHABLE));
-    let Some(broker) = broker.get() else { return refused };
+    let Some(broker) = broker else { return refused };
     let (sender, receiver) = oneshot::channel();
     let done = Done::new(move |outcomes: Option<Outcomes>| drop(sender.send(outcomes)));
-    broker.choose_again(left.iter().map(|held| held.forward.0.clone()).collect(), done);
+    broker.choose_again(batch, done);
     receiver.await.ok().flatten().unwrap_or(refused)
 }
 

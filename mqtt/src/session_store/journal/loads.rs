@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use spanmq_clock::Instant;
-use spanmq_hash::HashMap;
 use spanmq_segment::SegmentError;
 use spanmq_session::MessageId;
 
@@ -20,8 +19,6 @@ pub(in crate::session_store) const RETRY_PAUSE: Duration = Duration::from_millis
 pub(in crate::session_store) struct Load {
     pub(in crate::session_store) ids: Vec<MessageId>,
     pub(in crate::session_store) answer: Box<dyn FnOnce(Loaded) + Send>,
-    /// Whether this is the last read of bodies that [`Journal::keep_bodies`] has kept.
-    pub(in crate::session_store) releases: bool,
 }
 
 /// The loads that have met a read error. A session waits for its load before it requests another.
@@ -30,44 +27,11 @@ pub(super) struct DeferredLoads {
     /// Each has a reference to the listed bodies, so that they outlive a session that ends meanwhile.
     waiting: VecDeque<(Load, Vec<MessageId>)>,
     retry_at: Option<Instant>,
-    /// The references to bodies that are kept for a later load, counted by message.
-    kept: HashMap<MessageId, u32>,
 }
 
 impl Journal {
-    /// Keeps bodies beyond the end of their session, until a load releases them or the journal stops.
-    pub(in crate::session_store) fn keep_bodies(&mut self, ids: Vec<MessageId>) {
-        for id in ids {
-            self.index.bodies.need(id);
-            *self.deferred.kept.entry(id).or_default() += 1;
-        }
-    }
-
-    /// Call it before the index is passed on, because no record explains these references.
-    pub(in crate::session_store) fn release_kept_bodies(&mut self) {
-        for (id, count) in std::mem::take(&mut self.deferred.kept) {
-            (0..count).for_each(|_| self.index.bodies.release(id));
-        }
-    }
-
     /// Answers a load, or defers it after a read error.
     pub(in crate::session_store) fn begin_load(&mut self, now: Instant, load: Load) {
-        let released = if load.releases { load.ids.clone() } else { Vec::new() };
-        self.answer_or_defer(now, load);
-        for id in released {
-            let Some(count) = self.deferred.kept.get_mut(&id) else { continue };
-            *count -= 1;
-            if *count == 0 {
-                self.deferred.kept.remove(&id);
-            }
-            self.index.bodies.release(id);
-        }
-        if self.deferred.kept.is_empty() {
-            self.deferred.kept.shrink_to_fit();
-        }
-    }
-
-    fn answer_or_defer(&mut self, now: Instant, load: Load) {
         let error = match self.read_bodies(&load.ids) {
             Ok(loaded) => return (load.answer)(loaded),
             Err(error) => error,
@@ -151,7 +115,7 @@ mod tests {
             (journal_with_a_message(dir.path()), mpsc::channel());
         let answer = Box::new(move |loaded: Loaded| sender.send(loaded).unwrap());
         while_unreadable(dir.path(), || {
-            journal.begin_load(now, Load { ids: vec![id], answer, releases: false });
+            journal.begin_load(now, Load { ids: vec![id], answer });
             journal.retry_loads(now + RETRY_PAUSE);
         });
         let mut records = Records::default();
@@ -174,22 +138,5 @@ mod tests {
         let limits = Arc::new(Limits { spill_messages_max: 0, ..Limits::default() });
         let rebuild = || Rebuild::new(&log.reader(), &limits, &EmptyDirectory).finish(&mut found);
         assert!(while_unreadable(dir.path(), rebuild).is_err());
-    }
-
-    #[test]
-    fn kept_body_outlives_its_session_until_it_is_loaded_or_the_journal_stops() {
-        let (dir, id) = (tempfile::tempdir().unwrap(), message(1).id);
-        let (mut journal, (sender, answers)) =
-            (journal_with_a_message(dir.path()), mpsc::channel());
-        journal.keep_bodies(vec![id; 3]);
-        let mut records = Records::default();
-        records.forget("c".into());
-        assert!(journal.write(&[StoreBatch { worker: 0, batch: 2, records }]));
-        let answer = Box::new(move |loaded: Loaded| sender.send(loaded).unwrap());
-        journal.begin_load(Instant::now(), Load { ids: vec![id], answer, releases: true });
-        assert!(answers.try_recv().unwrap()[0].1.is_some());
-        assert_eq!(journal.index.bodies.references(), 2);
-        journal.release_kept_bodies();
-        assert_eq!(journal.index.bodies.references(), 0);
     }
 }

@@ -24,6 +24,7 @@ use crate::routing::balancers::GroupBalancers;
 
 pub(super) use chooser::HomeChooser;
 pub(super) use dispatches::{Attempt, Dispatch, Dispatches, Next};
+pub(super) use leftovers::{Fate, Origin, Passed};
 pub(super) use local::preferred;
 pub(super) use seeking::{queue_without, resorted, seeking, served_by, sought};
 pub(super) use stranded::{LISTED_MAX, Nearest, TRIES_MAX, marked, unmarked};

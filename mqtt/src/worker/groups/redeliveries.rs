@@ -4,6 +4,7 @@
 use spanmq_hash::HashMap;
 use spanmq_session::Redispatch;
 
+use super::leftovers::Origin;
 use crate::worker::mail::SlotKey;
 
 /// A message in transit from a persistent session to a group member on another worker or node. The
@@ -12,6 +13,8 @@ struct Redelivery {
     key: SlotKey,
     /// The message, or `None` if the redelivery was cancelled and the session has it back.
     back: Option<Redispatch>,
+    /// Where the journal has the message, if its session has ended meanwhile.
+    origin: Option<Origin>,
 }
 
 #[derive(Default)]
@@ -34,16 +37,33 @@ impl Redeliveries {
     /// Records that a session's shared-subscription message is on its way to another group member.
     /// Returns the index for [`Self::end`].
     pub(crate) fn begin(&mut self, key: SlotKey, back: Redispatch) -> u32 {
-        let index = self.open.insert(Redelivery { key, back: Some(back) });
+        let index = self.open.insert(Redelivery { key, back: Some(back), origin: None });
         let index = u32::try_from(index).expect("fewer than 2^32 messages");
         self.by_session.entry(key).or_default().push(index);
         index
     }
 
+    /// Notes where the journal keeps the messages of a session that ends.
+    pub(crate) fn set_origins(
+        &mut self,
+        key: SlotKey,
+        mut origin: impl FnMut(&Redispatch) -> Option<Origin>,
+    ) {
+        for index in self.by_session.get(&key).into_iter().flatten() {
+            let Some(open) = self.open.get_mut(*index as usize) else { continue };
+            open.origin = open.back.as_ref().and_then(&mut origin);
+        }
+    }
+
+    /// Takes what [`Self::set_origins`] has noted. Call it before [`Self::end`].
+    pub(crate) fn take_origin(&mut self, index: u32) -> Option<Origin> {
+        self.open.get_mut(index as usize)?.origin.take()
+    }
+
     /// Ends a redelivery that has its outcome. Returns the message and its original session, unless
     /// it was cancelled.
     pub(crate) fn end(&mut self, index: u32) -> Option<(SlotKey, Redispatch)> {
-        let Redelivery { key, back } = self.open.try_remove(index as usize)?;
+        let Redelivery { key, back, .. } = self.open.try_remove(index as usize)?;
         if let Some(indexes) = self.by_session.get_mut(&key) {
             indexes.retain(|of| *of != index);
             if indexes.is_empty() {

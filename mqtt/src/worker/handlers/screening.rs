@@ -66,9 +66,7 @@ pub(super) fn requeue<T>(cx: &mut SlotCx<'_>, queue: impl FnOnce(&mut SlotCx<'_>
 #[inline(never)]
 pub(super) fn screen_queue(cx: &mut SlotCx<'_>) {
     let unclaimed = cx.slot.session.claim_restored(&mut cx.worker.scratch.ops);
-    for (filter, message) in unclaimed.left_over {
-        leftovers::add(cx.worker, cx.home, filter, Some(message));
-    }
+    leftovers::pass_on(cx, unclaimed.left_over, Vec::new());
     let rules = &*cx.worker.shared.ports.authorize;
     if let Some(narrowed) = cx.slot.narrowed.as_mut().filter(|_| !cx.slot.session.has_parked()) {
         narrowed.screened_at = rules.revision_for(&cx.slot.client);

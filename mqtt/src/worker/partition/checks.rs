@@ -114,6 +114,10 @@ impl Partition {
     /// held output while the journal confirms nothing.
     pub(crate) fn check_store(&mut self, worker: &mut WorkerCx) {
         self.cx.store.flush_unawaited();
+        // They may wait for the end of a pause.
+        if self.cx.groups.leftovers.has_waiting() {
+            worker.flusher.arm();
+        }
         let passing =
             Passing::after(self.cx.store.stuck_for(worker.now), worker.routes.has_lease());
         if passing != Passing::Nothing {

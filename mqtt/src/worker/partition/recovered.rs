@@ -12,7 +12,7 @@ use crate::ports::{Client, KnownSession};
 use crate::routing::visibility::RouteOutcome;
 use crate::session_store::{Update, Updates};
 use crate::worker::context::WorkerCx;
-use crate::worker::handlers::{directory, recovery, suspension};
+use crate::worker::handlers::{directory, leftovers, recovery, suspension};
 use crate::worker::mail::SlotKey;
 use crate::worker::slot::Slot;
 use crate::worker::store_gate::StoreGate;
@@ -36,6 +36,10 @@ impl Partition {
                     if let Some(mut cx) = before.and_then(|key| self.at(worker, key)) {
                         recovery::restore(&mut cx, *volatile, &messages);
                     }
+                    continue;
+                }
+                Update::Leftovers(queue) => {
+                    leftovers::restore(worker, &mut self.cx, client_id, queue);
                     continue;
                 }
                 Update::Whole(recovered) => {

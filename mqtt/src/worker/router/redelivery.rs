@@ -3,8 +3,7 @@
 //! Those of an ended session, its *leftovers*, are routed anew.
 
 use spanmq_queue::loss::LossReason;
-use spanmq_reason_code::ReasonCode;
-use spanmq_session::{DropReason, Message, Overflow, QoS, Redispatch};
+use spanmq_session::{DropReason, Message, QoS, Redispatch};
 use spanmq_state::MemberCount;
 use spanmq_topic::SharedFilter;
 use spanmq_trace::{Cause, Kind};
@@ -20,7 +19,7 @@ use crate::worker::lane_of;
 use crate::worker::mail::{HomeKey, SlotKey};
 use crate::worker::partition::{Partition, Partitions};
 use crate::worker::source::Source;
-use crate::worker::ticket::{Matched, Owner};
+use crate::worker::ticket::Owner;
 use crate::worker::{losses, trace};
 
 impl Router {
@@ -82,8 +81,13 @@ impl Router {
         homes: &mut Partitions,
         home: HomeKey,
     ) {
-        let Some(cx) = homes.cx(home) else { return };
-        leftovers::load_next(worker, cx);
+        let Some(cx) = homes.cx(home).filter(|it| it.groups.leftovers.has_waiting()) else {
+            return;
+        };
+        if !cx.is_running {
+            return;
+        }
+        leftovers::prepare_next(worker, cx);
         for _ in 0..cx.groups.leftovers.room() {
             let Some((index, (filter, message))) =
                 homes.get_mut(home).and_then(|it| it.cx.groups.leftovers.pop())
@@ -103,9 +107,6 @@ impl Router {
                 Some(ticket),
             );
             worker.scratch.targets = Some(targets);
-            if matched == Matched::Nobody {
-                trace::message(&message, Kind::Dropped, Some(Cause::NoMember));
-            }
             if let Some((_, outcome)) = worker.tickets.release(ticket, matched.outcome())
                 && let Some(partition) = homes.get_mut(home)
             {
@@ -122,7 +123,7 @@ impl Partition {
     }
 
     /// Schedules the journal records of completed redeliveries for the end of the tick, and starts
-    /// no further ones for stranded messages.
+    /// no further ones for stranded messages or stored leftovers.
     pub(crate) fn finish_redeliveries(&mut self) {
         self.cx.groups.stranded.pause(spanmq_clock::Instant::now());
         self.cx.store.flush_unawaited();
@@ -131,15 +132,19 @@ impl Partition {
     /// Whether any redelivery or leftover has no outcome yet.
     pub(crate) fn has_redeliveries(&self) -> bool {
         !self.cx.groups.redeliveries.is_empty()
-            || !self.cx.groups.leftovers.is_empty()
+            || self.cx.groups.leftovers.is_under_way()
             || self.cx.groups.stranded.has_any_pending()
     }
 
     /// Handles the outcome of passing a shared-group message to another member. If that failed, the
     /// message returns to its original session.
     pub(crate) fn on_redelivered(&mut self, worker: &mut WorkerCx, index: u32, outcome: Outcome) {
+        let origin = self.cx.groups.redeliveries.take_origin(index);
         let Some((key, back)) = self.cx.groups.redeliveries.end(index) else { return };
         let is_taken = outcome == Outcome::Held;
+        if let Some(origin) = origin {
+            return leftovers::on_redelivered(worker, &mut self.cx, (back, origin), is_taken);
+        }
         match self.at(worker, key) {
             Some(mut cx) => delivery::settle(&mut cx, back, is_taken),
             None if is_taken => {}
@@ -156,18 +161,7 @@ impl Partition {
     }
 
     pub(crate) fn on_leftover_routed(&mut self, worker: &WorkerCx, index: u32, outcome: Outcome) {
-        if let Some((filter, message)) = self.cx.groups.leftovers.on_outcome(index, outcome) {
-            if outcome != Outcome::Refused(ReasonCode::QUOTA_EXCEEDED) {
-                worker.shared.metrics.count_drop(DropReason::Offline);
-                losses::of_group_message(worker, (&message, &filter), LossReason::NoMember);
-            } else if worker.limits.overflow == Overflow::DropNewest {
-                // The full group has counted the drop, but took it for a refusal to the publisher.
-                losses::of_group_message(worker, (&message, &filter), LossReason::QueueFull);
-            }
-        }
-        if self.cx.groups.leftovers.has_waiting() {
-            worker.flusher.arm();
-        }
+        leftovers::on_routed(worker, &mut self.cx, index, outcome);
     }
 }
 

@@ -21,7 +21,7 @@ use super::slot::{Slot, Slots};
 use super::ticket::Tickets;
 use crate::ports::{BUSY, Outcome};
 use crate::session_store::{
-    LinkBatch, Loaded, Records, StoreBatch, StoreHandle, Stored, Unwritten,
+    LeftoverQueue, LinkBatch, Loaded, Records, StoreBatch, StoreHandle, Stored, Unwritten,
 };
 
 /// Number of pending journal records that forces a write even if nothing waits for them. Below this
@@ -197,15 +197,32 @@ impl StoreGate {
         ids: Vec<MessageId>,
         answer: impl FnOnce(Loaded) + Send + 'static,
     ) {
-        if let Some(handle) = self.in_order() {
+        self.send_now();
+        if let Some(handle) = &self.handle {
             handle.load(ids, answer);
         }
     }
 
-    /// The store, for a request that must follow the records so far and precede any later deletion.
-    pub(super) fn in_order(&mut self) -> Option<&StoreHandle> {
-        self.send_now();
-        self.handle.as_ref()
+    /// Writes the group messages of an ending session under `owner`, with the `bodies` that are in memory.
+    pub(super) fn journal_leftovers(
+        &mut self,
+        owner: Arc<str>,
+        queue: &LeftoverQueue,
+        bodies: &[Arc<Message>],
+    ) {
+        bodies.iter().for_each(|it| self.records.queued_body(it));
+        self.records.replace(owner, queue.ops());
+        self.send_this_tick();
+    }
+
+    /// Removes a message from the leftovers of `owner`, and with the last one the owner.
+    pub(super) fn end_leftover(&mut self, owner: &Arc<str>, seq: u64, is_last: bool) {
+        match is_last {
+            _ if !self.is_enabled() => return,
+            true => self.records.forget(owner.clone()),
+            false => self.records.ops(owner, &mut vec![JournalOp::Dropped { seq }]),
+        }
+        self.send_this_tick();
     }
 
     /// Delays the acknowledgement of a duplicate until all journal writes so far are replicated.
