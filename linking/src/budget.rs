@@ -139,7 +139,7 @@ impl Registry {
             let (verdicts, outlook) = self.space.settle(owner, buffer.report(copies));
             verdicts.into_iter().for_each(|verdict| buffer.follow(verdict, outlook, copies));
         }
-        self.space.ledger().retain(|it| matches!(it, Owner::Worker(_)) || owners.contains(it));
+        self.space.ledger().retain(|it| !matches!(it, Owner::Link(_)) || owners.contains(it));
     }
 }
 

@@ -216,7 +216,7 @@ const LIMITS: &[Limit] = &[
     Limit {
         kind: AlarmKind::PeerSessionsFull,
         message: "sessions of another member lose their oldest messages: it has been unreachable for \
-                  too long, or limits.peer_spool_bytes is too small",
+                  longer than this node's room or limits.peer_spool_bytes allows",
         trigger: Trigger::Queues(Sources::full_peers),
     },
     Limit {

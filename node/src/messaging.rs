@@ -105,7 +105,7 @@ impl Messaging {
             supervisor: Supervisor::new(self.runtime.clone()),
             fsync: config.durability == Durability::LocalFsync,
             space: space.clone(),
-            bytes_max: usize::try_from(config.limits.peer_spool.0).unwrap_or(usize::MAX),
+            fixed_bytes: config.limits.peer_spool.map(|it| it.0.try_into().unwrap_or(usize::MAX)),
             overflow: match config.limits.session_overflow {
                 SessionOverflow::DropOldest => Overflow::DropOldest,
                 SessionOverflow::DropNewest => Overflow::Refuse,

@@ -138,7 +138,7 @@ impl Reload {
         let (config, bound) = (&loaded.config, targets.broker.bound());
         let bytes = |size: spanmq_config::ByteSize| usize::try_from(size.0).unwrap_or(usize::MAX);
         targets.linking.set_packet_bytes_max(bytes(config.mqtt.max_packet_size));
-        targets.peers.set_bytes_max(bytes(config.limits.peer_spool));
+        targets.peers.set_fixed_bytes(config.limits.peer_spool.map(bytes));
         let before = targets.chains();
         broker.apply().await;
         targets.check_certificates(config, before).await;

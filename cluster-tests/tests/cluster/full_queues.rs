@@ -191,6 +191,29 @@ fn full_spool_evicts_from_the_session_with_the_largest_backlog() -> anyhow::Resu
 }
 
 #[test]
+fn spool_grows_beyond_its_base_size_and_the_memory_threshold_across_a_crash() -> anyhow::Result<()>
+{
+    let config = options("session.copies = 1\nlimits.memory_bytes = 160MB\n");
+    let mut cluster = Cluster::start_with("spool-room", 3, &config)?;
+    create_offline_session(&cluster.nodes[2], "away", "t")?;
+    cluster.nodes[2].kill();
+    let payload = |number: u16| number.to_be_bytes().repeat(125_000);
+    let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "publisher")?;
+    for number in 0..500 {
+        assert_eq!(publisher.publish("t", &payload(number), 1)?, 0, "{number}");
+    }
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start()?;
+    cluster.nodes[2].start()?;
+    let port = cluster.nodes[2].mqtt_port();
+    let (mut client, _) = Client::connect(port, &Connect::new("away").persistent())?;
+    for number in 0..500 {
+        assert!(client.payload()? == payload(number), "message {number} is missing");
+    }
+    Ok(())
+}
+
+#[test]
 fn drop_newest_overflow_disconnects_a_3_1_1_publisher_and_logs_why() -> anyhow::Result<()> {
     let config = "mqtt.max_mqueue_len = 1\n\
                   limits { session_stored_messages = 1, session_overflow = drop_newest }\n";

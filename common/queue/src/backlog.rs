@@ -230,11 +230,11 @@ impl Survey {
         }
     }
 
-    /// Notes when the node's room ends. The session or link that takes most of it loses its messages then.
+    /// Notes when the node's room ends. The backlog that takes most of it loses its messages then.
     pub fn end_room(&mut self, end: End) {
         let largest = match end.limit {
             Limit::Memory => self.heaviest.as_ref(),
-            _ => self.largest.iter().find(|it| it.holder.kind != HolderKind::Spool),
+            _ => self.largest.first(),
         };
         let Some(mut largest) = largest.cloned() else { return };
         largest.end = End::first([largest.end, Some(end)]);

@@ -35,7 +35,7 @@ pub use id_flags::IdFlag;
 pub use outcome::{
     BUSY, EXPIRED, NO_MAJORITY, NO_SPACE, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE,
 };
-pub use overflow::{Admission, Overflow};
+pub use overflow::Overflow;
 pub use queue::{Queue, Queued, Tier, Usage};
 
 /// Hashes a publisher's client ID to its lane, within which order holds (W-31). Lanes are stored

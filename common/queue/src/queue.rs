@@ -84,6 +84,18 @@ impl<E: Queued> Queue<E> {
         connection
     }
 
+    /// Adds unsent entries among the present ones, by their sequence numbers.
+    ///
+    /// Cost: a few passes over the queue.
+    pub fn insert(&mut self, entries: impl IntoIterator<Item = (u64, E)>) {
+        // These entries may have been removed earlier, and left their slots behind.
+        self.compact();
+        entries.into_iter().for_each(|(sequence, entry)| _ = self.push(sequence, entry));
+        self.slots.make_contiguous().sort_by_key(|(sequence, _)| *sequence);
+        self.unsent.iter_mut().for_each(|it| it.make_contiguous().sort());
+        self.oldest = [0; 2];
+    }
+
     /// Removes an entry, whether it was sent or not.
     pub fn remove(&mut self, sequence: u64) -> Option<E> {
         let index = self.index_of(sequence)?;

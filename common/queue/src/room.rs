@@ -1,7 +1,7 @@
 //! Decides which backlogs give way when a node's room ends (decision 94).
 //!
-//! A backlog is a session's queue or a link's buffer. It may always reach its *base size*, subject to
-//! the disk's reserve. What it holds beyond that is its *surplus*, and all surpluses share the node's
+//! A backlog is a session's queue, a link's buffer or a spool. It may always reach its *base size*, subject
+//! to the disk's reserve. What it holds beyond that is its *surplus*, and all surpluses share the node's
 //! *room* on disk and in memory. The owners of backlogs report them to one [`Ledger`], and carry out the
 //! verdicts on their own.
 
@@ -43,7 +43,7 @@ pub enum Yields {
     Never,
 }
 
-/// A session's queue or a link's buffer.
+/// A session's queue, a link's buffer or a spool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backlog {
     pub taken: PerTier<Taken>,
@@ -64,6 +64,8 @@ pub struct Verdict {
 pub enum Owner {
     Worker(u16),
     Link(Arc<str>),
+    /// The queue towards this home.
+    Spool(u64),
 }
 
 /// The backlogs of one owner. Those below their base size may be left out, unless they yield whole

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use crate::{Admission, Overflow, Queue, Queued, Tier, Usage, lane_of};
+use crate::{Queue, Queued, Tier, Usage, lane_of};
 
 /// A test message of ten bytes, with its lane and its tier (memory or disk).
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -88,10 +88,8 @@ fn removed_entries_release_their_memory() {
 
 #[test]
 fn full_queue_that_evicts_without_ever_sending_does_not_grow_in_memory() {
-    let (mut queue, limit) = (filled(10), Usage { messages: 10, bytes: usize::MAX });
+    let mut queue = filled(10);
     for sequence in 10..100_000 {
-        let admission = queue.admit(10, Tier::Memory, limit, Overflow::DropOldest);
-        assert_eq!(admission, Admission::Evict(sequence - 10));
         queue.remove(sequence - 10);
         queue.push(sequence, Message(0, Tier::Memory));
     }
@@ -99,12 +97,13 @@ fn full_queue_that_evicts_without_ever_sending_does_not_grow_in_memory() {
 }
 
 #[test]
-fn queue_at_its_memory_limit_evicts_only_for_an_in_memory_message_that_can_fit() {
-    let (mut queue, limit) = (filled(10), Usage { messages: usize::MAX, bytes: 100 });
-    assert_eq!(queue.admit(101, Tier::Memory, limit, Overflow::DropOldest), Admission::Full);
-    assert_eq!(queue.admit(100, Tier::Memory, limit, Overflow::DropOldest), Admission::Evict(0));
-    assert_eq!(queue.admit(1, Tier::Memory, limit, Overflow::Refuse), Admission::Full);
-    assert_eq!(queue.admit(100, Tier::Disk, limit, Overflow::Refuse), Admission::Fits);
+fn removed_entries_return_to_their_places_as_unsent() {
+    let mut queue = filled(5);
+    queue.mark_sent(0);
+    let removed = [1, 3].map(|sequence| (sequence, queue.remove(sequence).unwrap()));
+    queue.insert(removed);
+    assert!(queue.iter().map(|it| it.0).eq(0..5));
+    assert_eq!((queue.next_unsent(0), queue.unsent(0), queue.total().messages), (Some(1), 4, 5));
 }
 
 // Rule W-31: lanes are stored with their messages, so the hash must never change.

@@ -13,7 +13,7 @@ export const ALARMS: Record<string, string> = {
   control_characters: "有客户端发送了控制字符（例如换行符）：主题含此类字符的消息被拒绝，含此类字符的属性被移除。",
   retained_full: "保留消息被拒绝：请检查 retainer.max_payload_size 和 retainer.backend。",
   peer_queue_full: "发往其他成员的消息被拒绝：该成员失联太久，或 limits.peer_spool_bytes 过小。",
-  peer_sessions_full: "其他成员上的会话正在丢失最旧的消息：该成员失联太久，或 limits.peer_spool_bytes 过小。",
+  peer_sessions_full: "其他成员上的会话正在丢失最旧的消息：该成员失联太久，已用尽本节点的空间或 limits.peer_spool_bytes。",
   connections_full: "连接被拒绝：请检查 limits.max_connections、pending_connections、connections_per_address 以及监听器的 max_connections。",
   worker_inbox_full: "需要路由的消息超出了本节点的处理能力。",
   member_unreachable: "该成员的集群端口没有应答：请重新启动它、修复网络，或将其移出集群。",

@@ -71,6 +71,9 @@ pub enum Event<T> {
     Chosen(Vec<u64>),
     /// The reply to [`Command::ChooseEvictions`]: the sequence numbers to evict, in order.
     Evict(Vec<u64>),
+    /// The reply to [`Command::Load`], in order and without the damaged items. `None` after a read
+    /// error; the load is then repeated.
+    Loaded(Option<Vec<Item>>),
     /// All requested spool writes up to this sequence number are on disk.
     Spooled(u64),
     /// A spool write failed for the items up to this sequence number.
@@ -86,13 +89,15 @@ pub enum Command<T> {
     Send(Vec<Item>),
     /// Write these items to the spool, then report [`Event::Spooled`].
     Spool(Vec<Item>),
+    /// Read the items with these sequence numbers from the spool, then report [`Event::Loaded`].
+    Load(Vec<u64>),
     /// The spool may discard all items up to this sequence number.
     Forget(u64),
     /// Report the outcome to the publisher that the token identifies.
     Done(T, Outcome),
-    /// The queue is almost full. Choose which of these items (the whole queue) to evict, then
-    /// report [`Event::Evict`].
-    ChooseEvictions(Vec<Item>),
+    /// The queue is almost full. Choose what to evict of these items, and of those in the spool with these
+    /// sequence numbers. Then report [`Event::Evict`].
+    ChooseEvictions(Vec<Item>, Vec<u64>),
     /// These items were already acknowledged to their publishers, but the peer's shared group
     /// members no longer take them. Pick other members, then report [`Event::Chosen`].
     ChooseAgain(Vec<Item>),

@@ -1,7 +1,7 @@
 //! Forwarding of messages to other nodes of the cluster (docs/ARCHITECTURE.md).
 //!
 //! This crate decides when a message to a peer can be acknowledged, which messages are resent after
-//! a reconnect, which are spooled to disk, which are evicted from a full queue, which duplicates
+//! a reconnect, which are spooled to disk and read back, which are evicted from a full queue, which duplicates
 //! the receiver drops, and when the receiver answers. The shell handles connections, files and
 //! clocks. Messages are opaque, except for splitting a burst.
 //!

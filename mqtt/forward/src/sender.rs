@@ -2,78 +2,26 @@
 
 mod answers;
 mod bursts;
+mod limits;
 mod overflow;
 mod spooling;
+mod stored;
+mod surplus;
 
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use spanmq_queue::loss::LossCounts;
-use spanmq_queue::{Admission, BUSY, NO_SPACE, Outcome, Overflow, Queue, Queued, Tier, Usage};
-use spanmq_reason_code::ReasonCode;
+use spanmq_queue::{BUSY, NO_SPACE, Outcome, Overflow, Queue, Queued, Tier, Usage};
 
+pub use self::limits::{Limits, Stats};
+use self::stored::{Stored, fits};
 use crate::event::{Command, Event, Loss, Process, Token};
 use crate::frame::Item;
 
 /// Index of the queue's only connection: a peer has a single connection for messages.
 const WIRE: usize = 0;
-
-/// Size limits and timeouts of one peer's queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
-    /// Maximum number of queued and in-flight messages. Default: 100,000.
-    pub items_max: usize,
-    /// Maximum bytes of queued and in-flight messages. Default: 64 MiB.
-    pub bytes_max: usize,
-    /// Maximum bytes per frame. Default: 256 KiB.
-    pub frame_bytes_max: usize,
-    /// An item that stays unanswered for this long is written to the spool. Default: 500 ms.
-    pub spool_delay: Duration,
-    /// How long the acknowledgement to a remote is delayed if its message is only in the spool
-    /// although the peer is connected. This gives the peer time to answer first. Default: 5 s; the
-    /// connection to a silent peer is closed sooner. A node that is cut off also delays it for this
-    /// long after it has lost the peer, which outlasts its lease and so its MQTT links.
-    pub link_ack_delay: Duration,
-    /// How long sending pauses after the peer answers [`BUSY`]. Default: 500 ms.
-    pub pause: Duration,
-    /// Which message a full queue drops. Default: the oldest. This applies only in a traffic spike,
-    /// because [`crate::eviction`] normally chooses messages to drop shortly before the limit.
-    pub overflow: Overflow,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            items_max: 100_000,
-            bytes_max: 64 << 20,
-            frame_bytes_max: 256 << 10,
-            spool_delay: Duration::from_millis(500),
-            link_ack_delay: Duration::from_secs(5),
-            pause: Duration::from_millis(500),
-            overflow: Overflow::DropOldest,
-        }
-    }
-}
-
-/// The size and the drop, refusal and resend counters of a peer's outbound queue.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Stats {
-    /// Number of queued and in-flight messages.
-    pub waiting: usize,
-    /// Bytes of queued and in-flight messages.
-    pub waiting_bytes: usize,
-    /// Number of items in the spool.
-    pub spooled: usize,
-    /// QoS 0 items dropped because the peer is unreachable.
-    pub dropped_unreachable: u64,
-    /// Items refused because the queue is full.
-    pub refused_full: u64,
-    /// Items evicted from the full queue to make space for newer ones.
-    pub dropped_full: u64,
-    /// Items resent after a reconnect or because the peer was busy.
-    pub resent: u64,
-}
 
 #[derive(Debug)]
 struct Unanswered<T> {
@@ -86,6 +34,8 @@ struct Unanswered<T> {
     /// Whether this shared-subscription message is being reassigned to another member of its group.
     /// If so, it is no longer sent to this peer.
     reassigning: bool,
+    /// Whether the peer has refused it in this pass, so that it waits for the next.
+    is_refused: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +50,13 @@ enum SpoolState {
 pub struct Sender<T> {
     limits: Limits,
     next: u64,
+    /// The entries whose messages are in memory.
     queue: Queue<Unanswered<T>>,
+    stored: Stored,
+    /// The size for which the node has room.
+    ceiling: Usage,
+    /// Whether the last flush has left entries unsent; see [`Sender::sendable_below`].
+    is_blocked: bool,
     /// No publisher waits for the outcome of an entry below this sequence number, so searches for
     /// waiting publishers start here.
     first_awaited: u64,
@@ -117,6 +73,13 @@ pub struct Sender<T> {
     down_since: Option<Instant>,
     /// End of the pause after a `BUSY` answer. Nothing is sent until then, to preserve order.
     busy_until: Option<Instant>,
+    /// The entries below this sequence number were sent in the previous pass, if that met a refusal.
+    repeated_below: u64,
+    /// Set if this pass goes on during the pause, up to this sequence number. Otherwise a session that
+    /// keeps refusing would fill the window, and stop the messages for all others.
+    pass_end: Option<u64>,
+    /// Until when the peer counts as short of disk space.
+    peer_full_until: Option<Instant>,
     /// Whether the peer has refused a message of this pass with `NO_SPACE`, and none that is retried.
     pauses_briefly: bool,
     /// Whether a `ChooseEvictions` command is awaiting its reply.
@@ -150,6 +113,12 @@ impl<T> Queued for Unanswered<T> {
 }
 
 impl<T> Unanswered<T> {
+    fn new(item: Item, since: Instant) -> Self {
+        let (token, spool, elsewhere, from_link) = (None, SpoolState::Not, false, false);
+        let (reassigning, is_refused) = (false, false);
+        Self { item, token, since, spool, elsewhere, from_link, reassigning, is_refused }
+    }
+
     /// Whether the message stays queued after this answer. If the peer has no disk space, only
     /// messages in the spool do, because their publishers are acknowledged from there.
     fn must_retry(&self, outcome: Outcome) -> bool {
@@ -193,6 +162,9 @@ impl<T: Token> Sender<T> {
             limits,
             next: first,
             queue: Queue::new(1),
+            stored: Stored::default(),
+            ceiling: Usage::default(),
+            is_blocked: false,
             first_awaited: first,
             sharing: first..first,
             first_burst: None,
@@ -200,6 +172,9 @@ impl<T: Token> Sender<T> {
             receiver: None,
             down_since: None,
             busy_until: None,
+            repeated_below: 0,
+            pass_end: None,
+            peer_full_until: None,
             pauses_briefly: false,
             choosing_evictions: false,
             replicated: false,
@@ -207,32 +182,6 @@ impl<T: Token> Sender<T> {
             stats: Stats::default(),
             lost: LossCounts::default(),
             on_loss: |_, _| {},
-        }
-    }
-
-    /// Changes the size limit of the queue. It applies when the next message arrives.
-    pub fn set_bytes_max(&mut self, bytes_max: usize) {
-        self.limits.bytes_max = bytes_max;
-    }
-
-    /// Requeues the items found in the spool at startup, in order. Call it before any other method.
-    pub fn restore(&mut self, now: Instant, items: Vec<Item>) {
-        for item in items {
-            self.next = self.next.max(item.sequence + 1);
-
-            self.stats.spooled += 1;
-            self.queue.push(
-                item.sequence,
-                Unanswered {
-                    item,
-                    token: None,
-                    since: now,
-                    spool: SpoolState::Held,
-                    elsewhere: false,
-                    from_link: false,
-                    reassigning: false,
-                },
-            );
         }
     }
 
@@ -245,7 +194,7 @@ impl<T: Token> Sender<T> {
     /// Returns the current queue size and counters.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let Usage { messages, bytes } = self.queue.total();
+        let Usage { messages, bytes } = self.usage();
         Stats { waiting: messages, waiting_bytes: bytes, ..self.stats }
     }
 
@@ -256,9 +205,7 @@ impl<T: Token> Sender<T> {
         match event {
             Event::Append { item, token, elsewhere, from_link } => {
                 let elsewhere = elsewhere && token.is_some();
-                let (since, spool, reassigning) = (now, SpoolState::Not, false);
-                let entry =
-                    Unanswered { item, token, since, spool, elsewhere, from_link, reassigning };
+                let entry = Unanswered { token, elsewhere, from_link, ..Unanswered::new(item, now) };
                 if entry.item.rest.is_some() {
                     self.append_burst(entry, &mut out);
                 } else {
@@ -271,7 +218,8 @@ impl<T: Token> Sender<T> {
             }
             Event::Down => {
                 self.up = false;
-                self.down_since = Some(now);
+                (self.down_since, self.pass_end) = (Some(now), None);
+                self.stored.rewind();
                 if self.replicated {
                     // Drop the QoS 0 messages already sent instead of resending them, because after
                     // a failover the new primary could not recognize them as duplicates.
@@ -293,24 +241,28 @@ impl<T: Token> Sender<T> {
                 self.choosing_evictions = false;
                 self.evict_all(&sequences, &mut out);
             }
+            Event::Loaded(items) => self.loaded(now, items, &mut out),
             Event::Spooled(upto) => self.spooled(now, upto, &mut out),
             Event::SpoolFailed(upto) => self.spool_failed(now, upto, &mut out),
             Event::Tick => {
-                if self.up && self.busy_until.is_some_and(|until| now >= until) {
+                let is_due = self.busy_until.is_some_and(|until| now >= until);
+                if self.up && is_due && !self.stored.is_loading() {
                     self.send_again(&mut out);
                 }
+                self.peer_full_until.take_if(|until| now >= *until);
                 self.unshare();
                 self.tick(now, &mut out);
                 self.answer_spooled(now, &mut out);
+                self.resume(&mut out);
                 self.choose_evictions(&mut out);
             }
         }
         out
     }
 
-    /// Sends the items appended since the last call. If the peer is known to be unreachable, they
-    /// are spooled immediately: the spool delay would otherwise slow every acknowledgement of a
-    /// publisher that sends one message at a time.
+    /// Sends the items appended since the last call. If they cannot be sent now, they are spooled
+    /// immediately: the spool delay would otherwise slow every acknowledgement of a publisher that
+    /// sends one message at a time.
     pub fn flush(&mut self, now: Instant) -> Vec<Command<T>> {
         let mut out = Vec::new();
         self.flush_into(&mut out);
@@ -318,7 +270,7 @@ impl<T: Token> Sender<T> {
         let gone = |since| now.saturating_duration_since(since) >= spool_delay;
         let is_unreachable =
             !self.up && (self.stats.spooled > 0 || self.down_since.is_some_and(gone));
-        if (is_unreachable || self.is_in_long_pause()) && !self.replicated {
+        if (is_unreachable || self.is_in_long_pause() || self.is_blocked) && !self.replicated {
             self.spool_through(u64::MAX, &mut out);
         }
         self.choose_evictions(&mut out);
@@ -344,29 +296,28 @@ impl<T: Token> Sender<T> {
         self.split_bursts();
         let again = self.queue.iter_from(0).take_while(|e| e.item.sequence < self.sent_below());
         self.stats.resent += again.count() as u64;
+        let reached = self.sent_below().min(self.stored.next_to_send().unwrap_or(u64::MAX));
+        self.repeated_below = self.busy_until.map_or(0, |_| reached);
         self.queue.rewind(1);
-        (self.busy_until, self.pauses_briefly) = (None, false);
+        self.stored.rewind();
+        self.queue.iter_mut_from(0).for_each(|it| it.is_refused = false);
+        (self.busy_until, self.pauses_briefly, self.pass_end) = (None, false, None);
         self.flush_into(out);
     }
 
     fn append(&mut self, entry: Unanswered<T>, out: &mut Vec<Command<T>>) {
-        let limit = Usage { messages: self.limits.items_max, bytes: self.limits.bytes_max };
-        loop {
-            match self.queue.admit(entry.size(), Tier::Memory, limit, self.overflow()) {
-                Admission::Fits => break,
-                Admission::Evict(_) | Admission::Full if self.first_burst.is_some() => {
-                    self.split_bursts();
-                }
-                Admission::Evict(oldest) => self.evict(oldest, out),
-                Admission::Full => {
-                    self.count_refusal(&entry.item);
-                    let code = if self.replicated { BUSY } else { ReasonCode::QUOTA_EXCEEDED };
-                    out.extend(
-                        entry.token.map(|token| Command::Done(token, Outcome::Refused(code))),
-                    );
-                    return;
-                }
+        let (new, limit) = (Usage { messages: 1, bytes: entry.size() }, self.limit());
+        while !fits(self.usage() + new, limit) {
+            let may_evict = self.overflow() == Overflow::DropOldest && fits(new, limit);
+            if self.first_burst.is_some() {
+                self.split_bursts();
+            } else if !(may_evict && self.evict_oldest(out)) {
+                return self.refuse(entry, out);
             }
+        }
+        // QoS 0 is never spooled, so it stays within the base size.
+        if entry.token.is_none() && !fits(self.queue.total() + new, self.base()) {
+            return self.refuse(entry, out);
         }
         self.push(entry);
     }
@@ -389,11 +340,11 @@ impl<T: Token> Sender<T> {
     }
 
     fn flush_into(&mut self, out: &mut Vec<Command<T>>) {
-        if !self.up || self.busy_until.is_some() {
-            return;
-        }
+        let pass_end = if self.busy_until.is_some() { self.pass_end } else { Some(u64::MAX) };
+        let Some(pass_end) = pass_end.filter(|_| self.up) else { return };
         let (mut frame, mut bytes) = (Vec::with_capacity(self.queue.unsent(WIRE).min(1_024)), 0);
-        while let Some(sequence) = self.queue.next_unsent(WIRE) {
+        let end = self.sendable_below().min(pass_end);
+        while let Some(sequence) = self.queue.next_unsent(WIRE).filter(|it| *it < end) {
             self.queue.mark_sent(WIRE);
             let Some(entry) = self.queue.get(sequence).filter(|entry| !entry.reassigning) else {
                 continue;
@@ -408,6 +359,16 @@ impl<T: Token> Sender<T> {
         }
         if !frame.is_empty() {
             out.push(Command::Send(frame));
+        }
+        self.is_blocked = !self.stored.is_empty() || self.queue.next_unsent(WIRE).is_some();
+        self.load(pass_end, out);
+    }
+
+    /// Continues to send a backlog, because its window may have room again.
+    fn resume(&mut self, out: &mut Vec<Command<T>>) {
+        if self.is_blocked || !self.stored.is_empty() {
+            self.unload();
+            self.flush_into(out);
         }
     }
 
@@ -430,7 +391,8 @@ impl<T: Token> Sender<T> {
     /// everything if there is none.
     fn forget(&mut self, out: &mut Vec<Command<T>>) {
         let oldest = self.queue.iter_from(0).find(|e| e.spool != SpoolState::Not);
-        let upto = oldest.map_or(self.next, |e| e.item.sequence) - 1;
+        let oldest = oldest.map(|it| it.item.sequence).into_iter().chain(self.stored.first());
+        let upto = oldest.min().unwrap_or(self.next) - 1;
         match out.last_mut() {
             Some(Command::Forget(last)) => *last = (*last).max(upto),
             _ => out.push(Command::Forget(upto)),
@@ -452,7 +414,8 @@ impl<T: Token> Sender<T> {
     }
 
     /// Empties the queue of a peer that was removed from the cluster. Already acknowledged messages
-    /// for shared groups are reassigned to other members; all others end as `NoSubscribers`.
+    /// for shared groups are reassigned to other members; all others end as `NoSubscribers`. Call it
+    /// again after each [`Event::Loaded`].
     pub fn abandon(&mut self) -> Vec<Command<T>> {
         self.up = false;
         let (mut out, mut reassigned) = (Vec::new(), Vec::new());
@@ -471,6 +434,7 @@ impl<T: Token> Sender<T> {
         if !ended.is_empty() {
             self.forget(&mut out);
         }
+        self.load(u64::MAX, &mut out);
         out
     }
 }

@@ -2,6 +2,7 @@ mod broken_wire;
 mod bursts;
 mod frames;
 mod overtaking;
+mod room;
 
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,15 @@ pub(crate) fn append(sender: &mut Sender<u8>, now: Instant, byte: u8) -> Vec<Com
         now,
         Event::Append { item: item(byte), token: Some(byte), elsewhere: false, from_link: false },
     )
+}
+
+/// Restores a spool, and reads its messages as after a first connection.
+fn restore(sender: &mut Sender<u8>, now: Instant, items: Vec<Item>) {
+    sender.restore(now, items.iter().map(|it| (it.sequence, it.weight())));
+    let all = items.iter().map(|it| it.sequence).collect();
+    assert_eq!(sender.handle(now, Event::Up), [Command::Load(all)]);
+    sender.handle(now, Event::Down);
+    assert_eq!(sender.handle(now, Event::Loaded(Some(items))), []);
 }
 
 pub(crate) fn sent(commands: &[Command<u8>]) -> Vec<u8> {
@@ -88,7 +98,7 @@ fn spool_is_emptied_even_if_its_oldest_message_is_answered_last() {
     let now = Instant::now();
     let mut sender: Sender<u8> = Sender::new(Limits::default(), 1);
     let held = |sequence| Item { sequence, acknowledged: true, ..item(0) };
-    sender.restore(now, vec![held(1), held(2), held(3)]);
+    restore(&mut sender, now, vec![held(1), held(2), held(3)]);
     sender.handle(now, Event::Up);
     let mut answer = |range| sender.handle(now, Event::Answers(vec![(range, Outcome::Held)]));
     assert_eq!(answer(2..4), [Command::Forget(0)]);
@@ -305,7 +315,7 @@ fn spooled_message_for_a_departed_group_member_is_kept_until_reassigned() {
     let mut sender: Sender<u8> = Sender::new(Limits::default(), 1);
     let held = Item { sequence: 7, acknowledged: true, ..for_group(7) };
     let plain = Item { sequence: 8, acknowledged: true, ..item(8) };
-    sender.restore(now, vec![held.clone(), plain]);
+    restore(&mut sender, now, vec![held.clone(), plain]);
     assert_eq!(sent(&sender.handle(now, Event::Up)), [7, 8]);
     let nobody =
         |sequence: u64| Event::Answers(vec![(sequence..sequence + 1, Outcome::NoSubscribers)]);
@@ -322,7 +332,7 @@ fn spooled_message_for_a_departed_group_member_is_kept_until_reassigned() {
 fn messages_restored_from_the_spool_are_sent_first() {
     let now = Instant::now();
     let mut sender: Sender<u8> = Sender::new(Limits::default(), 1);
-    sender.restore(now, vec![Item { sequence: 7, acknowledged: true, ..item(7) }]);
+    restore(&mut sender, now, vec![Item { sequence: 7, acknowledged: true, ..item(7) }]);
     append(&mut sender, now, 8);
     assert_eq!(sent(&sender.handle(now, Event::Up)), [7, 8]);
 }
@@ -346,7 +356,7 @@ fn sequence_numbers_are_not_reused_after_a_crash() {
     // The node crashes when only the first message has been spooled.
     let spooled = Item { sequence: first_sequence(1), ..item(1) };
     let mut sender = Sender::new(Limits::default(), first_sequence(2));
-    sender.restore(now, vec![spooled]);
+    restore(&mut sender, now, vec![spooled]);
     append(&mut sender, now, 3);
     assert_eq!(wire(sender.handle(now, Event::Up)), [3]);
 }

@@ -152,7 +152,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns `value` if it is in `range`. Otherwise reports an error and returns `default`.
-    pub(crate) fn in_range<T: Scalar + PartialOrd + Clone>(
+    pub(crate) fn in_range<T: Setting + PartialOrd + Clone>(
         &mut self,
         node: Option<&Node>,
         at: &KeyPath,
@@ -160,7 +160,9 @@ impl<'a> Reader<'a> {
         default: T,
         range: &std::ops::RangeInclusive<T>,
     ) -> T {
-        let Some(node) = node.filter(|_| !range.contains(&value)) else { return value };
+        // An optional key without a value has no range.
+        let is_outside = !range.contains(&value) && !value.show().is_null();
+        let Some(node) = node.filter(|_| is_outside) else { return value };
         let expected =
             format!("between {} and {}", text(&range.start().show()), text(&range.end().show()));
         let problem = Problem::BadValue { key: at.clone(), found: text(&value.show()), expected };

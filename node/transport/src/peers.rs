@@ -52,8 +52,8 @@ struct Common {
     fsync: bool,
     space: DiskSpace,
     limits: Limits,
-    /// The current value of `limits.bytes_max`.
-    bytes_max: AtomicUsize,
+    /// The current value of [`Parts::fixed_bytes`], or 0.
+    fixed_bytes: AtomicUsize,
     refused: Arc<Counter>,
     broker: BrokerSlot,
     /// The peers whose outbound queue on this node is full. Each comes with the sessions on that
@@ -63,6 +63,12 @@ struct Common {
     backlogs: Mutex<BTreeMap<NodeId, Backlog>>,
     /// Spools left by the node's previous run, held here until their queues take them.
     opened: Mutex<HashMap<NodeId, Opened>>,
+}
+
+impl Common {
+    fn fixed_bytes(&self) -> Option<usize> {
+        Some(self.fixed_bytes.load(Ordering::Relaxed)).filter(|it| *it > 0)
+    }
 }
 
 /// The dependencies and settings of the peer queues.
@@ -77,8 +83,8 @@ pub struct Parts {
     pub fsync: bool,
     /// The disk of the spools.
     pub space: DiskSpace,
-    /// Size limit of one peer queue, in bytes.
-    pub bytes_max: usize,
+    /// Size limit of one peer queue. Without it, a queue follows the node's room.
+    pub fixed_bytes: Option<usize>,
     pub overflow: Overflow,
 }
 
@@ -88,7 +94,7 @@ impl PeerPort {
     /// # Errors
     /// [`SegmentError`]: a spool cannot be read, and it may hold acknowledged messages.
     pub fn new(parts: Parts, data_dir: &Path) -> Result<Arc<Self>, SegmentError> {
-        let Parts { raft, router, broker, supervisor, fsync, space, bytes_max, overflow } = parts;
+        let Parts { raft, router, broker, supervisor, fsync, space, fixed_bytes, overflow } = parts;
         let spools = data_dir.join("peers");
         let mut opened = HashMap::new();
         let left = std::fs::read_dir(&spools).into_iter().flatten().flatten();
@@ -104,8 +110,8 @@ impl PeerPort {
             spools,
             fsync,
             space,
-            limits: Limits { bytes_max, overflow, spool_delay, ..Limits::default() },
-            bytes_max: AtomicUsize::new(bytes_max),
+            limits: Limits { overflow, spool_delay, ..Limits::default() },
+            fixed_bytes: AtomicUsize::new(fixed_bytes.unwrap_or(0)),
             refused: Arc::default(),
             broker,
             full: Mutex::default(),
@@ -135,9 +141,9 @@ impl PeerPort {
         Box::pin(self.relays.open_pipe(to, handshake))
     }
 
-    /// Changes the size limit of each peer queue.
-    pub fn set_bytes_max(&self, bytes_max: usize) {
-        self.common.bytes_max.store(bytes_max, Ordering::Relaxed);
+    /// Changes [`Parts::fixed_bytes`].
+    pub fn set_fixed_bytes(&self, bytes: Option<usize>) {
+        self.common.fixed_bytes.store(bytes.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// Messages refused because a queue was full.

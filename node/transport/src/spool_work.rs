@@ -3,7 +3,7 @@
 
 use spanmq_forward::Item;
 use spanmq_segment::DiskSpace;
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::JoinHandle;
 
 use super::spool::PeerSpool;
@@ -16,11 +16,12 @@ pub(super) enum Work {
     },
     /// Discard all items up to this sequence number.
     Forget(u64),
-    /// Compact the spool so that it holds only these items.
-    Rewrite {
+    /// Discard the items with these ascending sequence numbers.
+    Evict {
         stream: u64,
-        items: Vec<Item>,
+        sequences: Vec<u64>,
     },
+    Read(Box<dyn FnOnce(&PeerSpool) + Send>),
 }
 
 /// The result of one append to the spool: its last sequence number, and whether it succeeded.
@@ -44,28 +45,24 @@ pub(super) struct SpoolWork {
     held: Option<Box<Held>>,
     round: Option<JoinHandle<(Box<Held>, Vec<Written>)>>,
     waiting: Vec<Work>,
-    /// Number of records in the spool's files after the last batch of disk operations. Reset to 0
-    /// when a compaction is queued.
-    records: usize,
 }
 
 impl SpoolWork {
     /// `lock` is released only after the spool's files are closed, even if the queue panics.
     pub(super) fn new(spool: PeerSpool, space: DiskSpace, lock: OwnedMutexGuard<()>) -> Self {
-        let records = spool.records();
         let held = Some(Box::new(Held { spool, space, is_failing: false, _lock: lock }));
-        Self { held, round: None, waiting: Vec::new(), records }
+        Self { held, round: None, waiting: Vec::new() }
     }
 
-    /// Returns the number of untrimmed records on disk, including those of evicted items.
-    pub(super) fn records(&self) -> usize {
-        self.records
-    }
-
-    /// Queues a compaction that keeps only `items`.
-    pub(super) fn rewrite(&mut self, stream: u64, items: Vec<Item>) {
-        self.records = 0;
-        self.add(Work::Rewrite { stream, items });
+    /// Runs `read` after the earlier operations, and returns the way to its result.
+    pub(super) fn read<T: Send + 'static>(
+        &mut self,
+        read: impl FnOnce(&PeerSpool) -> T + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (sender, result) = oneshot::channel();
+        // Ignore a send error, which means that the peer's queue has stopped meanwhile.
+        self.add(Work::Read(Box::new(move |spool| drop(sender.send(read(spool))))));
+        result
     }
 
     pub(super) fn add(&mut self, work: Work) {
@@ -98,7 +95,6 @@ impl SpoolWork {
             // Never return if the task was cancelled, which means that the node is shutting down.
             Err(_) => return std::future::pending().await,
         };
-        self.records = held.spool.records();
         (self.round, self.held) = (None, Some(held));
         if written.last().is_some_and(|last| !last.is_kept) {
             let waiting = std::mem::take(&mut self.waiting);
@@ -122,7 +118,7 @@ fn perform<E>(works: Vec<Work>, mut one: impl FnMut(Work) -> Result<(), E>) -> V
     for work in works {
         let upto = match &work {
             Work::Append { items, .. } => items.last().map(|item| item.sequence),
-            Work::Forget(_) | Work::Rewrite { .. } => None,
+            Work::Forget(_) | Work::Evict { .. } | Work::Read(_) => None,
         };
         let has_failed = written.last().is_some_and(|last| !last.is_kept);
         let is_kept = !(upto.is_some() && has_failed) && one(work).is_ok();
@@ -153,8 +149,12 @@ impl Held {
                 self.spool.forget(upto);
                 Ok(())
             }
-            Work::Rewrite { stream, items } => {
-                self.spool.rewrite(stream, &items).map_err(|error| {
+            Work::Read(read) => {
+                read(&self.spool);
+                Ok(())
+            }
+            Work::Evict { stream, sequences } => {
+                self.spool.evict(stream, &sequences).map_err(|error| {
                     let error = &error as &dyn std::error::Error;
                     tracing::warn!(error, "cannot compact a full spool");
                 })
@@ -213,7 +213,7 @@ mod tests {
         // Wait for the lock before reopening the spool, because it is released only once the files
         // are closed.
         let _lock = lock.lock().await;
-        let held = PeerSpool::open(dir, false).unwrap().held;
-        assert_eq!(held.last().map(|item| item.sequence), Some(3));
+        let spool = PeerSpool::open(dir, false).unwrap().spool;
+        assert_eq!(spool.sizes().last(), Some((3, 1)));
     }
 }

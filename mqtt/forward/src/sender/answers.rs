@@ -13,6 +13,8 @@ use crate::frame::RangeOutcome;
 /// The pause after a [`BUSY`] that follows a final [`NO_SPACE`]. The session has space again, and only
 /// waits for the next [pass](crate::Pass). The pause lets the answers in flight arrive.
 const BRIEF_PAUSE: Duration = Duration::from_millis(50);
+/// How long after a [`NO_SPACE`] the queue does not grow beyond its base size.
+const PEER_FULL_FOR: Duration = Duration::from_secs(5);
 
 impl<T: Token> Sender<T> {
     pub(super) fn answers(
@@ -29,9 +31,8 @@ impl<T: Token> Sender<T> {
                     continue;
                 };
                 if entry.must_retry(outcome) {
-                    self.pauses_briefly &= outcome == Outcome::Refused(BUSY);
-                    let pause = if self.pauses_briefly { BRIEF_PAUSE } else { self.limits.pause };
-                    self.busy_until = Some(now + pause);
+                    entry.is_refused = true;
+                    self.pause(now, sequence, outcome);
                 } else if outcome != Outcome::Held && entry.is_acked_for_groups_only() {
                     entry.reassigning = true;
                     reassigned.push(entry.item.clone());
@@ -51,6 +52,20 @@ impl<T: Token> Sender<T> {
         }
         if self.is_in_long_pause() {
             self.spool_through(u64::MAX, out);
+        }
+        self.resume(out);
+    }
+
+    /// Notes a refusal after which the message is sent again.
+    fn pause(&mut self, now: Instant, sequence: u64, outcome: Outcome) {
+        self.pauses_briefly &= outcome == Outcome::Refused(BUSY);
+        let pause = if self.pauses_briefly { BRIEF_PAUSE } else { self.limits.pause };
+        self.busy_until = Some(now + pause);
+        if outcome == Outcome::Refused(NO_SPACE) {
+            self.peer_full_until = Some(now + PEER_FULL_FOR);
+        }
+        if self.is_blocked && self.pass_end.is_none() && sequence < self.repeated_below {
+            self.pass_end = Some(self.end_of_base());
         }
     }
 

@@ -2,12 +2,13 @@
 
 use std::time::Instant;
 
-use spanmq_queue::Outcome;
 use spanmq_queue::backlog::Size;
 use spanmq_queue::loss::{LossCounts, LossReason};
+use spanmq_queue::{BUSY, Outcome, Usage};
 use spanmq_reason_code::ReasonCode;
 
-use super::{Limits, Overflow, Sender, SpoolState, Unanswered, WIRE};
+use super::stored::{fits, prefix};
+use super::{Overflow, Sender, SpoolState, Unanswered, WIRE};
 use crate::event::{Command, Loss, Token};
 use crate::frame::{Item, RangeOutcome};
 
@@ -44,47 +45,75 @@ impl<T: Token> Sender<T> {
         std::mem::take(&mut self.lost)
     }
 
-    /// Since when the oldest message has waited in this run of the node, and the limits of the queue.
+    /// Since when the oldest message has waited in this run of the node, and the fixed limits of the queue.
     /// `None` if nothing is in the spool.
     #[must_use]
     pub fn backlog(&self) -> Option<(Instant, Size)> {
-        let Limits { items_max, bytes_max, .. } = self.limits;
-        // Evictions begin when less than an eighth is free.
-        let spare =
-            |max: usize| if self.overflow() == Overflow::DropOldest { max.div_ceil(8) } else { 0 };
-        let [messages, bytes] = [items_max, bytes_max].map(|max| (max - spare(max)) as u64);
-        let oldest = self.queue.first().filter(|_| self.stats.spooled > 0)?;
-        Some((oldest.since, Size { messages, bytes }))
+        let bytes = self.limits.fixed_bytes.map_or(u64::MAX, |it| (it - self.spare().bytes) as u64);
+        let since = self.queue.first().map(|it| it.since).into_iter().chain(self.stored.since());
+        let since = since.min().filter(|_| self.stats.spooled > 0)?;
+        Some((since, Size { messages: u64::MAX, bytes }))
     }
 
-    /// Counts an item that does not fit into the queue.
-    pub(super) fn count_refusal(&mut self, item: &Item) {
+    /// Refuses an entry that does not fit into the queue.
+    pub(super) fn refuse(&mut self, entry: Unanswered<T>, out: &mut Vec<Command<T>>) {
         self.stats.refused_full += 1;
-        if !item.acknowledged || item.plain && !self.replicated {
-            (self.on_loss)(item, Loss::QueueFull);
+        if !entry.item.acknowledged || entry.item.plain && !self.replicated {
+            (self.on_loss)(&entry.item, Loss::QueueFull);
         }
+        let code = if self.replicated { BUSY } else { ReasonCode::QUOTA_EXCEEDED };
+        out.extend(entry.token.map(|token| Command::Done(token, Outcome::Refused(code))));
     }
 
-    pub(super) fn evict(&mut self, sequence: u64, out: &mut Vec<Command<T>>) {
-        self.report_loss(sequence, Loss::QueueFull);
-        self.stats.dropped_full += 1;
-        self.end(sequence, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED), out);
+    /// Drops the oldest message. Returns false if there is none.
+    pub(super) fn evict_oldest(&mut self, out: &mut Vec<Command<T>>) -> bool {
+        let oldest = self.queue.first_sequence().into_iter().chain(self.stored.first()).min();
+        let Some(oldest) = oldest else { return false };
+        if self.evict_stored(&[oldest]) {
+            self.forget(out);
+        } else {
+            self.report_loss(oldest, Loss::QueueFull);
+            self.stats.dropped_full += 1;
+            self.end(oldest, Outcome::Refused(ReasonCode::QUOTA_EXCEEDED), out);
+        }
+        true
     }
 
-    /// Asks the caller to choose queued messages to drop, when less than an eighth of the queue is
-    /// free and the policy is drop-oldest.
+    /// Drops those of the messages that are stored. Returns whether there were any.
+    fn evict_stored(&mut self, sequences: &[u64]) -> bool {
+        let count = self.stored.remove(sequences);
+        if count > 0 {
+            self.stats.spooled -= count;
+            self.stats.dropped_full += count as u64;
+            self.lost.add(LossReason::QueueFull, count as u64);
+        }
+        count > 0
+    }
+
+    /// Asks the caller to choose messages to drop, if the queue is almost full and the policy is
+    /// drop-oldest. The choice is among the oldest, up to the base size, because each must be read. If
+    /// only memory is almost full, it is among those of QoS 0.
     pub(super) fn choose_evictions(&mut self, out: &mut Vec<Command<T>>) {
-        if !self.is_half_empty() {
-            self.split_bursts();
+        if self.is_half_empty_with(0, 0) {
+            return;
         }
-        let Limits { items_max, bytes_max, .. } = self.limits;
-        let is_almost_full = self.stats().waiting > items_max - items_max.div_ceil(8)
-            || self.stats().waiting_bytes > bytes_max - bytes_max.div_ceil(8);
-        if is_almost_full && !self.choosing_evictions && self.overflow() == Overflow::DropOldest {
+        self.split_bursts();
+        if self.choosing_evictions || self.overflow() != Overflow::DropOldest {
+            return;
+        }
+        let (base, entries) = (self.base(), self.queue.iter_from(0).map(|it| &it.item));
+        let (mut items, mut stored) = (Vec::new(), Vec::new());
+        if !fits(self.usage() + self.spare(), self.limit()) {
+            stored.extend(prefix(self.stored.sizes(), base));
+            let is_partial = stored.len() < self.stored.usage().messages;
+            let last = stored.last().copied().filter(|_| is_partial).unwrap_or(u64::MAX);
+            items.extend(entries.take_while(|it| it.sequence < last).cloned());
+        } else if !fits(self.queue.total() + self.spare(), base) {
+            items.extend(entries.filter(|it| !it.acknowledged).cloned());
+        }
+        if !items.is_empty() || !stored.is_empty() {
             self.choosing_evictions = true;
-            out.push(Command::ChooseEvictions(
-                self.queue.iter_from(0).map(|e| e.item.clone()).collect(),
-            ));
+            out.push(Command::ChooseEvictions(items, stored));
         }
     }
 
@@ -92,6 +121,7 @@ impl<T: Token> Sender<T> {
     /// quota exceeded). The publisher is not told of this refusal, but it lets a shared-group
     /// message be rerouted to another member.
     pub(super) fn evict_all(&mut self, sequences: &[u64], out: &mut Vec<Command<T>>) {
+        self.evict_stored(sequences);
         for &sequence in sequences {
             if self.queue.get(sequence).is_some_and(|entry| !entry.reassigning) {
                 self.report_loss(sequence, Loss::QueueFull);
@@ -104,16 +134,23 @@ impl<T: Token> Sender<T> {
         }
     }
 
-    /// The items that must remain in the spool, in order.
-    pub fn spooled_items(&self) -> impl Iterator<Item = &Item> {
-        let spooled = self.queue.iter_from(0).filter(|entry| entry.spool != SpoolState::Not);
-        spooled.map(|entry| &entry.item)
+    /// Whether the queue still has this message in memory.
+    #[must_use]
+    pub fn has_in_memory(&self, sequence: u64) -> bool {
+        self.queue.get(sequence).is_some()
     }
 
     /// Whether at least half of the queue's capacity is free, so that the queue no longer counts as
     /// overflowing.
     #[must_use]
     pub fn is_half_empty(&self) -> bool {
+        let (all, in_memory) = (self.usage(), self.queue.total());
+        fits(all + all, self.limit()) && fits(in_memory + in_memory, self.base())
+    }
+
+    /// Whether the queue has at most half of its base size, so that the node's room hardly matters to it.
+    #[must_use]
+    pub fn is_small(&self) -> bool {
         self.is_half_empty_with(0, 0)
     }
 
@@ -124,6 +161,7 @@ impl<T: Token> Sender<T> {
         self.up
             && self.busy_until.is_none()
             && !self.choosing_evictions
+            && self.stored.is_empty()
             && self.queue.next_unsent(WIRE).is_none()
             && self.is_half_empty_with(messages, bytes)
     }
@@ -137,12 +175,13 @@ impl<T: Token> Sender<T> {
                 && (entries.take_while(|it| it.item.sequence < sequences.end))
                     .all(|it| it.spool == SpoolState::Not && !it.is_acked_for_groups_only())
         };
-        self.busy_until.is_none() && outcomes.iter().all(is_plain)
+        let has_backlog = self.is_blocked || !self.stored.is_empty();
+        self.busy_until.is_none() && !has_backlog && outcomes.iter().all(is_plain)
     }
 
     pub(super) fn is_half_empty_with(&self, messages: usize, bytes: usize) -> bool {
-        let (used, Limits { items_max, bytes_max, .. }) = (self.queue.total(), self.limits);
-        used.messages + messages <= items_max / 2 && used.bytes + bytes <= bytes_max / 2
+        let used = self.usage() + Usage { messages, bytes };
+        fits(used + used, self.base())
     }
 }
 
@@ -151,7 +190,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use super::*;
-    use crate::event::Event;
+    use crate::{Event, Limits};
 
     fn append(sender: &mut Sender<u8>, now: Instant, byte: u8) -> Vec<Command<u8>> {
         let item = crate::tests::item(byte);
@@ -161,7 +200,7 @@ mod tests {
 
     fn asked(commands: &[Command<u8>]) -> Option<Vec<u64>> {
         commands.iter().find_map(|command| match command {
-            Command::ChooseEvictions(items) => {
+            Command::ChooseEvictions(items, _) => {
                 Some(items.iter().map(|item| item.sequence).collect())
             }
             _ => None,
@@ -227,7 +266,7 @@ mod tests {
         sender.handle(now + Duration::from_secs(1), Event::Tick);
         sender.handle(now, Event::Spooled(4));
         assert_eq!(sender.handle(now, Event::Evict(vec![1, 3])), [Command::Forget(1)]);
-        let kept: Vec<u64> = sender.spooled_items().map(|item| item.sequence).collect();
+        let kept = Vec::from_iter((1..=4).filter(|it| sender.has_in_memory(*it)));
         assert_eq!((kept, sender.stats().spooled), (vec![2, 4], 2));
         let Command::Send(items) = &sender.handle(now, Event::Up)[0] else { panic!() };
         assert_eq!(items.iter().map(|item| item.sequence).collect::<Vec<_>>(), [2, 4]);

@@ -51,6 +51,7 @@ impl<T: Token> Sender<T> {
         }
         let awaited = self.queue.iter_from(self.first_awaited).find(|entry| entry.token.is_some());
         self.first_awaited = awaited.map_or(self.next, |entry| entry.item.sequence);
+        self.unload();
     }
 
     /// Refuses the items of a failed spool write. Items that the peer may still answer stay queued,
@@ -89,8 +90,9 @@ impl<T: Token> Sender<T> {
     pub(super) fn spool_through(&mut self, last: u64, out: &mut Vec<Command<T>>) {
         self.split_bursts();
         // Scan only the entries after the last one whose spool write was already requested.
-        let asked = self.queue.iter_from(0).rfind(|e| e.spool != SpoolState::Not);
-        let first = asked.map_or(0, |entry| entry.item.sequence + 1);
+        let first = self.stored.last().map_or(0, |it| it + 1);
+        let asked = self.queue.iter_from(first).rfind(|e| e.spool != SpoolState::Not);
+        let first = asked.map_or(first, |entry| entry.item.sequence + 1);
         if !self.up {
             // The peer is down: refuse unsent messages that a shared group member on another node
             // can take, instead of spooling them.

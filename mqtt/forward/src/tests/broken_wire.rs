@@ -53,7 +53,8 @@ impl World {
                 }
                 Command::Forget(_) => {}
                 Command::Done(token, _) => self.answered.push(token),
-                Command::ChooseAgain(items) | Command::ChooseEvictions(items) => {
+                Command::Load(sequences) => panic!("unexpected load of {sequences:?}"),
+                Command::ChooseAgain(items) | Command::ChooseEvictions(items, _) => {
                     panic!("unexpected eviction or reassignment of {items:?}")
                 }
             }

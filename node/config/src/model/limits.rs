@@ -83,11 +83,11 @@ settings! {
         /// their queues. If unset, it is 2 % of the disk, between 64 MB and 1 GB, but at most a
         /// quarter. The size of the retained messages is added. `0` turns the reserve off.
         "disk_reserve_bytes" => disk_reserve: Option<ByteSize> = None,
-        /// Maximum bytes that this node queues for each unreachable session home, in memory and,
-        /// for QoS 1 and 2, on disk. A member can serve several homes. Beyond it,
-        /// `session_overflow` applies, starting with the sessions that have the largest backlog.
-        /// Raise it if sessions without copies must survive longer node outages.
-        "peer_spool_bytes" => peer_spool: ByteSize = ByteSize(64 << 20)
-            => ByteSize(1 << 20)..=ByteSize(64 << 30),
+        /// Maximum bytes that this node queues for each unreachable session home. A member can serve
+        /// several homes. Beyond it, `session_overflow` applies, starting with the sessions that
+        /// have the largest backlog. If unset, a queue for sessions without copies grows beyond
+        /// 64 MB while the node has room.
+        "peer_spool_bytes" => peer_spool: Option<ByteSize> = None
+            => Some(ByteSize(1 << 20))..=Some(ByteSize(64 << 30)),
     }
 }

@@ -14,6 +14,8 @@ use spanmq_mqtt::ports::Done;
 use spanmq_port::WireSession;
 use spanmq_queue::backlog::Filling;
 use spanmq_queue::loss::{LossCounts, LossReason};
+use spanmq_queue::room::Owner;
+use spanmq_segment::SegmentError;
 use spanmq_state::NodeId;
 use spanmq_supervisor::ticker;
 use tokio::sync::{mpsc, oneshot};
@@ -63,6 +65,12 @@ pub(super) struct PeerQueue {
     /// Receives the result of the background job that selects which messages to evict from the full
     /// queue. `None` if no such job is running.
     choosing: Option<oneshot::Receiver<eviction::Choice>>,
+    /// Receives the messages that are being read from the spool.
+    loading: Option<oneshot::Receiver<Result<Vec<Item>, SegmentError>>>,
+    /// Whether the last such read has failed. Consecutive failures are logged only once.
+    is_unreadable: bool,
+    /// When the queue last reported to the node's ledger.
+    settled_at: Option<Instant>,
     /// The queue's statistics when they were last added to the node's metrics.
     counted: Stats,
     filling: Filling,
@@ -82,14 +90,15 @@ impl PeerQueue {
         // Wait for the file lock, because a previous run of this task may still have the spool
         // open.
         let lock = files.lock_owned().await;
-        let Opened { spool, stream, held } = open_spool(&common, node).await;
-        let spool = SpoolWork::new(spool, common.space.clone(), lock);
+        let Opened { spool, stream } = open_spool(&common, node).await;
         // Continue after the last sequence number that a previous run of this task used, because it
         // may be higher than any in the spool.
         let first = first_sequence(common.raft.incarnation()).max(next.load(Ordering::Acquire));
         let mut machine = Sender::new(common.limits, first);
+        machine.set_fixed_bytes(common.fixed_bytes());
         machine.observe_losses(eviction::trace_loss);
-        machine.restore(Instant::now(), held);
+        machine.restore(Instant::now(), spool.sizes());
+        let spool = SpoolWork::new(spool, common.space.clone(), lock);
         let (session, opening) = (None, None);
         let chosen = mpsc::channel(CHOSEN_WAITING_MAX);
         let (choosing, counted) = (None, Stats::default());
@@ -104,6 +113,9 @@ impl PeerQueue {
             spool,
             chosen,
             choosing,
+            loading: None,
+            is_unreadable: false,
+            settled_at: None,
             counted,
             filling: Filling::default(),
             drained: VecDeque::new(),
@@ -128,7 +140,7 @@ impl PeerQueue {
         queue.tick().await;
         let (mut ticks, mut idle_ticks) = (ticker(TICK), ticker(IDLE_TICK));
         loop {
-            queue.outbound.machine().set_bytes_max(queue.common.bytes_max.load(Ordering::Relaxed));
+            queue.outbound.machine().set_fixed_bytes(queue.common.fixed_bytes());
             queue.take(&mut waiting).await;
             let is_empty = queue.outbound.machine().stats().waiting == 0;
             if is_empty {
@@ -156,6 +168,7 @@ impl PeerQueue {
                 ack = next_ack(&mut queue.session) => queue.acknowledged(ack).await,
                 session = answer_to(&mut queue.opening) => queue.opened(session).await,
                 choice = answer_to(&mut queue.choosing) => queue.evict(choice).await,
+                items = answer_to(&mut queue.loading) => queue.loaded(items).await,
                 Some(sequences) = queue.chosen.1.recv() => queue.handle(Event::Chosen(sequences)).await,
                 _ = registers.changed() => queue.tick().await,
                 _ = if is_idle { idle_ticks.tick() } else { ticks.tick() } => queue.tick().await,
@@ -172,6 +185,7 @@ impl PeerQueue {
     /// Deletes the spool of a home that has ended.
     async fn end(self, files: &tokio::sync::Mutex<()>) {
         let dir = spool_dir(&self.common.spools, self.node);
+        self.common.space.ledger().retain(|it| *it != Owner::Spool(self.node));
         drop(self);
         let _closed = files.lock().await;
         // Ignore an error: most queues have no folder, and a later run tries again.
@@ -212,12 +226,18 @@ impl PeerQueue {
                 Command::Spool(items) => {
                     self.spool.add(Work::Append { stream: self.outbound.stream, items });
                 }
+                Command::Load(sequences) => {
+                    self.loading = Some(self.spool.read(move |spool: &PeerSpool| {
+                        let mut items = Vec::new();
+                        spool.read(&sequences, |it| items.push(it)).map(|()| items)
+                    }));
+                }
                 Command::Forget(upto) => self.spool.add(Work::Forget(upto)),
                 Command::ChooseAgain(items) => {
                     let (broker, chosen) = (self.common.broker.clone(), self.chosen.0.clone());
                     tokio::spawn(regroup::choose_again(self.node, broker, items, chosen));
                 }
-                Command::ChooseEvictions(items) => self.choose(items),
+                Command::ChooseEvictions(items, stored) => self.choose(items, stored),
                 Command::Done(token, outcome) => token.answer(outcome),
             }
         }
@@ -227,6 +247,28 @@ impl PeerQueue {
         for Written { upto, is_kept } in written {
             let event = if is_kept { Event::Spooled(upto) } else { Event::SpoolFailed(upto) };
             self.handle(event).await;
+        }
+    }
+
+    async fn loaded(&mut self, read: Option<Result<Vec<Item>, SegmentError>>) {
+        self.loading = None;
+        if let Some(Err(error)) = read.as_ref().filter(|_| !self.is_unreadable) {
+            let error = error as &dyn std::error::Error;
+            tracing::error!(error, "the spool of a peer cannot be read; its queue waits");
+        }
+        let items = read.and_then(Result::ok);
+        self.is_unreadable = items.is_none();
+        self.handle(Event::Loaded(items)).await;
+        if !self.is_unreadable {
+            self.abandon_if_removed().await;
+        }
+    }
+
+    async fn abandon_if_removed(&mut self) {
+        let is_removed = self.removed_at.is_some() && self.session.is_none();
+        if is_removed && self.outbound.machine().stats().waiting > 0 {
+            let commands = self.outbound.machine().abandon();
+            self.perform(commands).await;
         }
     }
 
@@ -305,14 +347,12 @@ impl PeerQueue {
         let is_cut_off =
             self.session.is_none() && spanmq_raft::is_cut_off(&self.common.raft.status().members);
         self.outbound.machine().set_cut_off(is_cut_off);
+        self.settle_surplus();
         self.handle(Event::Tick).await;
         self.count_losses();
         let is_removed = self.session.is_none() && self.is_removed();
         self.removed_at = is_removed.then(|| self.removed_at.unwrap_or_else(Instant::now));
-        if is_removed && self.outbound.machine().stats().waiting > 0 {
-            let commands = self.outbound.machine().abandon();
-            self.perform(commands).await;
-        }
+        self.abandon_if_removed().await;
         self.report_backlog();
     }
 

@@ -157,9 +157,10 @@ alarm_kinds! {
     }
     PeerSessionsFull = "peer_sessions_full" {
         meaning: "The spool for an unreachable home whose sessions have no copies has reached \
-            `limits.peer_spool_bytes`. The sessions with the largest backlog lose their oldest \
-            messages. The alarm clears when the spool has room again.",
-        remedy: "Bring the member back, or raise `limits.peer_spool_bytes`.",
+            the end of the node's room, or `limits.peer_spool_bytes`. The sessions with the largest \
+            backlog lose their oldest messages. The alarm clears when the spool has room again.",
+        remedy: "Bring the member back. Otherwise add disk space or memory, or raise \
+            `limits.peer_spool_bytes` if it is set.",
     }
     PeerQueueFull = "peer_queue_full" {
         meaning: "A message for another member was refused, because its home's queue is full.",

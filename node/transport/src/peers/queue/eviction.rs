@@ -12,12 +12,10 @@ use spanmq_session::DropReason;
 use spanmq_session::codec::decode_message;
 use spanmq_state::{NodeId, State};
 use spanmq_topic::{FilterTable, Subscription};
-use tokio::sync::oneshot;
 
 use super::PeerQueue;
-
-/// The spool is compacted once its obsolete records outnumber its live records by more than this.
-const WASTE_MAX: usize = 1_024;
+use crate::spool::PeerSpool;
+use crate::spool_work::Work;
 
 /// Reports a dropped item to the running traces.
 pub(super) fn trace_loss(item: &Item, loss: Loss) {
@@ -105,16 +103,16 @@ impl Sessions {
     }
 }
 
-/// Chooses the items to evict. Slow: it visits every session of the node and every item.
-fn choose(state: &State, node: NodeId, items: &[Item]) -> Choice {
+/// Chooses what to evict of the items that `visit` passes to its argument. Slow: it looks at every session
+/// of the node and every item.
+fn choose(state: &State, node: NodeId, visit: impl FnOnce(&mut dyn FnMut(&Item))) -> Choice {
     let mut sessions = Sessions::of_node(state, node);
-    let mut kinds: HashMap<Vec<u32>, u32> = HashMap::new();
-    let held = items.iter().map(|item| {
+    let (mut kinds, mut held) = (HashMap::<Vec<u32>, u32>::new(), Vec::new());
+    visit(&mut |item| {
         let next = kinds.len() as u32;
         let kind = *kinds.entry(sessions.wanted(item)).or_insert(next);
-        Held { sequence: item.sequence, size: item.message.len(), kind }
+        held.push(Held { sequence: item.sequence, size: item.message.len(), kind });
     });
-    let held: Vec<Held> = held.collect();
     let mut kinds: Vec<_> = kinds.into_iter().collect();
     kinds.sort_unstable_by_key(|(_, kind)| *kind);
     let kinds = kinds.into_iter().map(|(wanted, _)| wanted).collect();
@@ -129,21 +127,27 @@ fn choose(state: &State, node: NodeId, items: &[Item]) -> Choice {
 impl PeerQueue {
     /// Starts choosing evictions on a blocking thread. The queue accepts no new batches until the
     /// result arrives.
-    pub(super) fn choose(&mut self, items: Vec<Item>) {
+    pub(super) fn choose(&mut self, items: Vec<Item>, stored: Vec<u64>) {
         let (node, state) = (self.node, State::clone(&self.common.raft.state()));
-        let (sender, choosing) = oneshot::channel();
-        self.choosing = Some(choosing);
-        spanmq_host::spawn_blocking(move || {
-            // Ignore a send error, which means that the peer's queue has stopped meanwhile.
-            let _ = sender.send(choose(&state, node, &items));
-        });
+        self.choosing = Some(self.spool.read(move |spool: &PeerSpool| {
+            // Ignore read errors: the choice is then among fewer items.
+            let choice = choose(&state, node, |each| {
+                items.iter().for_each(&mut *each);
+                let _ = spool.read(&stored, |it| each(&it));
+            });
+            // The queue traces only the items that it has in memory.
+            let mut chosen = stored;
+            chosen.retain(|it| choice.sequences.binary_search(it).is_ok());
+            let _ = spool.read(&chosen, |it| trace_loss(&it, Loss::QueueFull));
+            choice
+        }));
     }
 
     /// Evicts the chosen messages. `None` means that the selection failed; the queue then requests
     /// it again.
     pub(super) async fn evict(&mut self, choice: Option<Choice>) {
         self.choosing = None;
-        let sequences = choice.map_or_else(Vec::new, |Choice { sequences, losers }| {
+        let mut sequences = choice.map_or_else(Vec::new, |Choice { sequences, losers }| {
             tracing::debug!(
                 node = self.node,
                 count = sequences.len(),
@@ -153,11 +157,11 @@ impl PeerQueue {
             self.common.full.lock().insert(self.node, losers);
             sequences
         });
-        self.handle(Event::Evict(sequences)).await;
-        // Compact the spool if it is mostly obsolete records, as evicted items stay on disk.
-        if self.spool.records() > 2 * self.outbound.machine().stats().spooled + WASTE_MAX {
-            let items: Vec<Item> = self.outbound.machine().spooled_items().cloned().collect();
-            self.spool.rewrite(self.outbound.stream, items);
+        self.handle(Event::Evict(sequences.clone())).await;
+        // The queue keeps an item that is on its way to another group member.
+        sequences.retain(|it| !self.outbound.machine().has_in_memory(*it));
+        if !sequences.is_empty() {
+            self.spool.add(Work::Evict { stream: self.outbound.stream, sequences });
         }
     }
 
@@ -257,7 +261,7 @@ mod tests {
         let mut items: Vec<Item> = (1..=8).map(|n| item(n, "alarm/1", &[])).collect();
         items.extend((9..=24).map(|n| item(n, "position/1", &[])));
         items.push(item(25, "job", &[("workers", "job")]));
-        let choice = choose(&state, 2, &items);
+        let choice = choose(&state, 2, |each| items.iter().for_each(each));
         assert_eq!(choice.sequences, [9, 10, 11, 12]);
         let names: Vec<_> = choice.losers.names.iter().map(|name| &**name).collect();
         assert_eq!(names, ["everything"]);
