@@ -97,12 +97,15 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
     sent.retain(|Operation { invoke, outcome, .. }| {
         let is_queued = invoke.op == Op::Write
             || invoke.op == Op::Publish && invoke.number("qos") > 0 && !invoke.flag("clear");
-        is_queued && *outcome == Outcome::Ok && invoke.t_us >= from_us
+        // A message of the other cluster is queued here only some time after its acknowledgement.
+        let is_local = !invoke.node.starts_with("b/");
+        is_queued && is_local && *outcome == Outcome::Ok && invoke.t_us >= from_us
     });
     let queues = |holders: [Holder; 2]| {
         Vec::from_iter(holders.into_iter().filter_map(|it| Queue::of(it, history, &sent)))
     };
-    let (stored, clean) = (queues(Holder::PERSISTENT), queues(Holder::CLEAN));
+    let (mut stored, clean) = (queues(Holder::PERSISTENT), queues(Holder::CLEAN));
+    stored.extend(Queue::of(Holder::Member, history, &sent));
     let mut found = Vec::from_iter(stored.iter().flat_map(|it| of_stored(it, &stored)));
     found.extend(clean.iter().flat_map(|it| of_clean(it, &clean)));
     found.extend(disk_room(history, &stored));

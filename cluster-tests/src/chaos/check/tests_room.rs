@@ -112,6 +112,32 @@ fn disconnect_of_a_small_surplus_is_reported_unless_memory_is_near_its_threshold
 }
 
 #[test]
+fn loss_from_the_queue_of_a_group_is_reported() {
+    let with_group = |kept: Range<u64>| {
+        symptoms(|run| {
+            let (name, topic) = (Holder::Member.name(), Holder::Member.topic());
+            for (number, kind) in (1..4).flat_map(|it| [(it, Kind::Invoke), (it, Kind::Ok)]) {
+                let at = 31_000 + 10 * number + u64::from(kind == Kind::Ok);
+                run.more.push(event(
+                    at,
+                    kind,
+                    "g",
+                    Op::Write,
+                    &topic,
+                    json!({"s": 5_000 + number}),
+                ));
+            }
+            let of = |op, number: u64| {
+                event(END_MS, Kind::State, name, op, "", json!({"p": "g", "s": 5_000 + number}))
+            };
+            run.more.extend(kept.map(|it| of(Op::Kept, it)).chain([of(Op::Fetched, 3)]));
+        })
+    };
+    assert_eq!(with_group(1..4), []);
+    assert!(with_group(2..4).contains(&BelowBase));
+}
+
+#[test]
 fn loss_of_a_smaller_backlog_is_reported() {
     let smaller_loses = |run: &mut Run| {
         run.keeps(Absent, 802..1_441);

@@ -4,7 +4,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::{
-    Fault, Feature, LinkFault, LinkKind, Plan, RemoteFault, Room, SLOW_LINE, Target, Workload,
+    DiskFault, Fault, Feature, LinkFault, LinkKind, Plan, RemoteFault, Room, SLOW_LINE, Target,
+    Workload,
 };
 
 impl Plan {
@@ -55,8 +56,9 @@ impl Plan {
         plan
     }
 
-    /// Backlogs outgrow the memory and the disk of nodes with default limits. Then the node of the
-    /// persistent sessions stops, and any node after it. The seed picks the sizes, nodes and faults.
+    /// Backlogs outgrow the memory and the disk of nodes with default limits. Then a mirror of the
+    /// persistent sessions fails, their node stops, and any node after it. With an even seed, a link is cut
+    /// while their node is down. The seed picks the sizes, nodes and faults.
     #[must_use]
     pub fn room(seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
@@ -64,12 +66,23 @@ impl Plan {
         plan.workloads.extend([Workload::Retained, Workload::Shared]);
         plan.features.insert(Feature::Defaults);
         plan.warm_ms = 2_000;
-        let room = Room::draw(&mut random, seed % 2 == 1);
-        for target in [room.sessions_on, random.random_range(0..3)].map(Target::Node) {
-            let fault = match random.random_range(0..3) {
-                0 => Fault::Restart { target },
-                kind => Fault::Kill { target, torn: kind == 1 },
-            };
+        let (room, is_linked) = (Room::draw(&mut random, seed % 2 == 1), seed.is_multiple_of(2));
+        let mirror = Target::Node((room.sessions_on + random.random_range(1..3)) % 3);
+        let stop = |target, kind: u8| match kind {
+            0 => Fault::Restart { target },
+            1 | 2 => Fault::Kill { target, torn: kind == 1 },
+            3 => Fault::Pause { target },
+            _ => Fault::Disk { target, what: DiskFault::Slow },
+        };
+        let of_mirror = stop(mirror, random.random_range(0..5));
+        let [mut of_primary, of_any] = [room.sessions_on, random.random_range(0..3)]
+            .map(|index| stop(Target::Node(index), random.random_range(0..3)));
+        if is_linked {
+            plan.remote_nodes = 1;
+            plan.workloads.push(Workload::Link);
+            of_primary = Fault::Outage { during: Some(of_primary.into()) };
+        }
+        for fault in [of_mirror, of_primary, of_any] {
             plan.append(random.random_range(500..2_500), fault);
         }
         Self { room: Some(room), ..plan }

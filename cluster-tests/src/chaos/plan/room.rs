@@ -13,6 +13,8 @@ pub enum Holder {
     Forgotten,
     /// A smaller absent session on the same node.
     Absent,
+    /// An absent member of a shared group on that node. It gets the queue of another, whose session ends.
+    Member,
     /// A clean subscriber that acknowledges nothing, and outgrows the room in memory.
     Stalled,
     /// A smaller one on the same node.
@@ -21,6 +23,8 @@ pub enum Holder {
 
 impl Holder {
     pub const PERSISTENT: [Self; 2] = [Self::Absent, Self::Forgotten];
+    /// The client ID of the member whose session ends.
+    pub const ENDING_MEMBER: &str = "room-ending";
     pub const CLEAN: [Self; 2] = [Self::Slow, Self::Stalled];
 
     /// Its client ID.
@@ -29,6 +33,7 @@ impl Holder {
         match self {
             Self::Forgotten => "room-forgotten",
             Self::Absent => "room-absent",
+            Self::Member => "room-member",
             Self::Stalled => "room-stalled",
             Self::Slow => "room-slow",
         }
@@ -43,6 +48,12 @@ impl Holder {
     #[must_use]
     pub fn filter(self) -> String {
         if self == Self::Forgotten { "#".to_owned() } else { self.topic() }
+    }
+
+    /// Its filter, as it subscribes to it.
+    #[must_use]
+    pub fn subscription(self) -> String {
+        if self == Self::Member { format!("$share/room/{}", self.topic()) } else { self.filter() }
     }
 
     /// The size that its queue may always reach.
@@ -67,6 +78,9 @@ pub struct Room {
     pub absent: u64,
     pub stalled: u64,
     pub slow: u64,
+    /// The number of messages for the group of [`Holder::Member`]. With 0, it has no members.
+    #[serde(default)]
+    pub group: u64,
 }
 
 impl Room {
@@ -91,6 +105,7 @@ impl Room {
             absent: messages(if is_beyond_base { 76..84 } else { 24..70 }),
             stalled: messages(85..100),
             slow: messages(if is_beyond_base { 10..14 } else { 1..8 }),
+            group: messages(8..16),
         }
     }
 }

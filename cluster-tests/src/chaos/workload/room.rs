@@ -3,6 +3,7 @@
 //! Their clients record no connects or subscriptions, and their sessions end before the faults have
 //! healed. Only the checker `room` therefore judges them.
 
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
@@ -44,9 +45,12 @@ fn place(arena: &Arena, index: u8) -> usize {
 /// Creates the persistent sessions. Call it before any load, so that nothing is in flight to them.
 pub(crate) fn leave_sessions(arena: &Arena, room: &Room) -> anyhow::Result<()> {
     let port = arena.grid.mqtt_port(place(arena, room.sessions_on));
-    Holder::PERSISTENT.into_iter().try_for_each(|holder| {
-        let (mut client, _) = Client::connect(port, &Connect::new(holder.name()).persistent())?;
-        client.subscribe(&holder.filter(), 1)?;
+    let members = [Holder::Member.name(), Holder::ENDING_MEMBER].map(|it| (it, Holder::Member));
+    let members = members.into_iter().filter(|_| room.group > 0);
+    let plain = Holder::PERSISTENT.into_iter().map(|it| (it.name(), it));
+    plain.chain(members).try_for_each(|(name, holder)| {
+        let (mut client, _) = Client::connect(port, &Connect::new(name).persistent())?;
+        client.subscribe(&holder.subscription(), 1)?;
         client.disconnect()
     })
 }
@@ -64,11 +68,14 @@ pub(crate) fn outgrow_room(
     backlogs.fill(Holder::Absent, room.absent / 2)?;
     backlogs.stall()?;
     progress("filling the disk");
-    let written = room.absent / 2 + room.slow + room.stalled;
+    let last_of_group = backlogs.fill(Holder::Member, room.group)?;
+    let written = room.absent / 2 + room.slow + room.stalled + room.group;
     backlogs.fill(Holder::Forgotten, room.messages.saturating_sub(written))?;
     backlogs.record_alarm(Holder::Forgotten);
     thread::scope(|scope| {
         let faults = scope.spawn(faults);
+        // The queue is passed on as the first fault begins. A failure shows as messages that are missing.
+        let _ = backlogs.end_session(Holder::ENDING_MEMBER);
         while !faults.is_finished() {
             // The checker judges a failure.
             let _ = backlogs.write(Holder::Forgotten, 1);
@@ -82,6 +89,9 @@ pub(crate) fn outgrow_room(
     for holder in Holder::PERSISTENT {
         thread::sleep(LOOKED);
         backlogs.resume(holder, last).with_context(|| format!("{} cannot read", holder.name()))?;
+    }
+    if room.group > 0 {
+        backlogs.read_group(last_of_group).context("the group's member cannot read")?;
     }
     Ok(())
 }
@@ -186,7 +196,37 @@ impl Backlogs<'_> {
             }
         })?;
         self.note(Kind::State, holder, Op::Fetched, json!({"s": last}));
-        within(PATIENCE, || Client::simple(port, holder.name())?.disconnect())
+        self.end_session(holder.name())
+    }
+
+    /// Reads the group's messages up to `last` in any order, and ends the session of its member.
+    fn read_group(&self, last: u64) -> anyhow::Result<()> {
+        let port = self.arena.grid.mqtt_port(place(self.arena, self.room.sessions_on));
+        let mut missing = BTreeSet::from_iter(last + 1 - self.room.group..=last);
+        within(PATIENCE, || {
+            let connect = Connect::new(Holder::Member.name()).persistent();
+            let (mut client, _) = Client::connect(port, &connect)?;
+            while !missing.is_empty() {
+                match next(&mut client, SILENCE) {
+                    Next::Packet(Packet::Publish { id, payload, .. }) => {
+                        let number = self.arrived(Holder::Member, &payload)["s"].as_u64();
+                        missing.remove(&number.unwrap_or(0));
+                        client.ack(4, id)?;
+                    }
+                    // The checker reports what is missing.
+                    Next::Nothing => break,
+                    Next::Packet(_) | Next::Ended => bail!("it was disconnected"),
+                }
+            }
+            Ok(())
+        })?;
+        self.note(Kind::State, Holder::Member, Op::Fetched, json!({"s": last}));
+        self.end_session(Holder::Member.name())
+    }
+
+    fn end_session(&self, name: &str) -> anyhow::Result<()> {
+        let port = self.arena.grid.mqtt_port(place(self.arena, self.room.sessions_on));
+        within(PATIENCE, || Client::simple(port, name)?.disconnect())
     }
 
     fn arrived(&self, holder: Holder, payload: &[u8]) -> Value {
