@@ -19,6 +19,8 @@ pub(crate) struct ApiError {
     pub(crate) message: String,
     /// Value of the `Retry-After` header in seconds, for 429 and 503.
     pub(crate) retry_after_s: Option<u64>,
+    /// Whether the request may have had its effect. The body then has `"outcome": "unknown"`.
+    is_uncertain: bool,
 }
 
 pub(crate) type ApiResult<T> = Result<T, ApiError>;
@@ -27,7 +29,7 @@ impl ApiError {
     pub(crate) fn new(status: u16, code: &'static str, message: impl Into<String>) -> Self {
         let retry_after_s = (status == 503).then_some(1);
         let message = spanmq_text::abridged(message.into(), MESSAGE_BYTES_MAX);
-        Self { status, code, message, retry_after_s }
+        Self { status, code, message, retry_after_s, is_uncertain: false }
     }
 
     pub(crate) fn retry_after(mut self, seconds: u64) -> Self {
@@ -45,6 +47,11 @@ impl ApiError {
 
     pub(crate) fn unavailable(message: impl Into<String>) -> Self {
         Self::new(503, "SERVICE_UNAVAILABLE", message)
+    }
+
+    /// A failure after which the caller must check whether the request has had its effect.
+    pub(crate) fn uncertain(message: impl Into<String>) -> Self {
+        Self { is_uncertain: true, ..Self::unavailable(message) }
     }
 
     pub(crate) fn internal(message: impl Into<String>) -> Self {
@@ -78,7 +85,7 @@ impl From<CommitError> for ApiError {
                      once; nothing was changed. Send it in smaller requests."
                 ),
             ),
-            CommitError::Unknown => Self::unavailable(
+            CommitError::Unknown => Self::uncertain(
                 "The leader was lost before it responded, so the change may have been applied. \
                  Check the current state, and try again if the change is missing.",
             ),
@@ -108,6 +115,10 @@ impl ResponseError for ApiError {
         if let Some(seconds) = self.retry_after_s {
             response.insert_header((RETRY_AFTER, seconds.to_string()));
         }
-        response.json(json!({ "code": self.code, "message": self.message }))
+        let mut body = json!({ "code": self.code, "message": self.message });
+        if self.is_uncertain {
+            body["outcome"] = "unknown".into();
+        }
+        response.json(body)
     }
 }

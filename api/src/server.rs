@@ -98,6 +98,7 @@ pub fn serve(config: ApiConfig, sockets: Sockets, node: Arc<dyn Node>) -> std::i
                 .app_data(web::QueryConfig::default().error_handler(|error, _| {
                     ApiError::bad_request(format!("Query: {error}")).into()
                 }))
+                .wrap(from_fn(crate::partial::name_missing_nodes))
                 .wrap(from_fn(auth::guard))
                 // Merge repeated slashes before authentication (the last middleware runs first).
                 // They occur when a reverse proxy replaces a prefix such as `/mq` with `/`, which

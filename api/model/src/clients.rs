@@ -135,7 +135,8 @@ pub struct Client {
     /// the limit: `max_inflight`, the client's `receive_maximum`, or `session_memory_bytes`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inflight_limited_by: Option<String>,
-    /// Messages received from the client on its current connection.
+    /// Messages received from the client on its current connection. Like the next three counters,
+    /// it has no meaning while the client is disconnected.
     pub recv_msg: u64,
     /// Messages sent to the client on its current connection.
     pub send_msg: u64,

@@ -69,6 +69,8 @@ pub struct TraceEvents {
     pub remotes_omitted: usize,
     /// The nodes that did not answer, or are too old to trace.
     pub unreachable: Vec<String>,
+    /// The nodes that have started after the trace did. Their earlier events are lost.
+    pub restarted: Vec<String>,
 }
 
 /// Whether a trace continues in a link's remote or in a site.

@@ -88,7 +88,10 @@ pub struct HistoryView {
     /// unknown). Each traffic class has those four, `buffered` and `lag_ms`, with the prefix
     /// `class/NAME/`.
     pub series: BTreeMap<String, Vec<Option<f32>>>,
-    /// Nodes that did not respond and are missing from every point.
+    /// The times whose values are null because a node that was running then has no sample: it is
+    /// down, or has restarted since. The other nodes' values remain available with `node`.
+    pub incomplete: Vec<u64>,
+    /// Nodes that did not respond.
     pub unreachable: Vec<String>,
 }
 

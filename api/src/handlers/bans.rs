@@ -2,7 +2,7 @@
 
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, web};
 use spanmq_access::{Ban, BanKind, PATTERN_BANS_MAX};
-use spanmq_api_model::{BanView, BansQuery, NewBan, PageQuery};
+use spanmq_api_model::{BanView, BansQuery, ExactQuery, NewBan, PageQuery};
 use spanmq_state::command::AccessReply;
 use spanmq_state::{Access, AccessKind, AccessRecord, Command, Reply, State, portions};
 
@@ -28,6 +28,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     table.post(
         "/banned",
         op("bans", "Bans clients on all nodes, and ends their connections.")
+            .query::<ExactQuery>()
             .body::<NewBan>()
             .json::<BanView>(200)
             .fails(&[409, 503]),
@@ -132,11 +133,13 @@ async fn list(
 async fn add(
     shared: web::Data<Shared>,
     request: HttpRequest,
+    exact: web::Query<ExactQuery>,
     Body(new): Body<NewBan>,
 ) -> ApiResult<HttpResponse> {
     let caller = request.extensions().get::<Caller>().map(|it| it.name.clone()).unwrap_or_default();
     let now_s = now_ms() / 1_000;
     let ban = stored::parse(new, &caller, now_s).map_err(ApiError::bad_request)?;
+    crate::padding::check("who", &ban.who, *exact)?;
     if !ban.holds(now_s) {
         return Err(ApiError::bad_request(
             "until: this time is in the past; omit it for a permanent ban",

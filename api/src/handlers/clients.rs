@@ -162,7 +162,11 @@ async fn clients(
         Ok(page(data, limit, unreachable, |last| paging::encode(&[&last.clientid])))
     };
     let mut page = Paging::of(&paging)?.walk(fetch).await?;
-    if filter == ClientFilter::default() && node.is_none() {
+    if query.sort.is_some() {
+        // A full ranking says nothing about the number of clients behind it.
+        page.meta.count = page.meta.count.filter(|count| *count < page.meta.limit);
+    }
+    if (ClientFilter { sort: None, ..filter }) == ClientFilter::default() && node.is_none() {
         count(&shared, &mut page, "sessions").await;
     }
     Ok(HttpResponse::Ok().json(page))

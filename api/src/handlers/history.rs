@@ -34,7 +34,7 @@ pub(crate) async fn history(
     let columns = if link.is_some() { &ring::OF_LINK[..] } else { &ring::TOTALS[..] };
     let (question, asked_ms) = (Question::History { minutes, link }, now_ms());
     let (rows, unreachable) = gather::<Points>(&*shared.node, &question, node.as_deref()).await;
-    let nodes = rows.into_iter().map(|(_, points)| points);
+    let nodes = rows.into_iter().map(|(_, all)| if node.is_some() { all.alone() } else { all });
     let view = ring::merge(nodes, columns, asked_ms, step_ms(minutes), minutes * MINUTE_MS);
     Ok(HttpResponse::Ok().json(HistoryView { unreachable, ..view }))
 }

@@ -128,6 +128,7 @@ fn link(
         "status": rolled.status,
         "replication_status": rolled.replication_status,
         "reason": rolled.reason.map(|reason| reason.code),
+        "warnings": Vec::from_iter(rolled.warnings.iter().map(|warning| warning.code.as_str())),
         "node_status": rolled
             .node_status
             .iter()

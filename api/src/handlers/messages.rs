@@ -60,9 +60,7 @@ pub(crate) async fn publish(
     match outcome {
         Outcome::Held => Ok(HttpResponse::Ok().json(answer)),
         Outcome::NoSubscribers => Ok(HttpResponse::Accepted().json(answer)),
-        Outcome::Refused(code) => Err(ApiError::unavailable(format!(
-            "The message was refused with reason code {code:#04x}; try again"
-        ))),
+        Outcome::Refused(code) => Err(unconfirmed(&format!("reason code {code:#04x}"))),
     }
 }
 
@@ -106,9 +104,17 @@ fn result(id: MessageId, outcome: Outcome) -> PublishResult {
         Outcome::Refused(code) => PublishResult {
             id: None,
             reason_code: Some(code.into()),
-            message: Some("refused; try again".to_owned()),
+            message: Some("not confirmed; some subscribers may have received it".to_owned()),
         },
     }
+}
+
+/// A message goes to all its destinations at once, so the refusal of one does not stop the others.
+fn unconfirmed(why: &str) -> ApiError {
+    ApiError::uncertain(format!(
+        "Not all destinations confirmed ({why}), so delivery is uncertain. Some subscribers may \
+         have received the message, and would get it twice if you publish it again."
+    ))
 }
 
 async fn send(shared: &Shared, messages: Vec<Arc<Message>>) -> ApiResult<Outcomes> {
@@ -117,7 +123,7 @@ async fn send(shared: &Shared, messages: Vec<Arc<Message>>) -> ApiResult<Outcome
         let _ = sender.send(outcomes);
     });
     shared.node.broker().publish(messages, done);
-    let late = || ApiError::unavailable("Not all destinations confirmed; delivery is uncertain");
+    let late = || unconfirmed("no answer in time");
     let answered = tokio::time::timeout(PUBLISH_TIMEOUT, receiver).await.map_err(|_| late())?;
     answered.ok().flatten().ok_or_else(late)
 }

@@ -111,15 +111,11 @@ async fn audit(
     }
     let question = Question::Audit { limit, source: query.source.clone() };
     let node = query.node.as_deref();
-    let (rows, unreachable) = gather::<Vec<AuditEntry>>(&*shared.node, &question, node).await;
+    let (rows, _) = gather::<Vec<AuditEntry>>(&*shared.node, &question, node).await;
     let mut rows: Vec<AuditEntry> = rows.into_iter().flat_map(|(_, rows)| rows).collect();
     rows.sort_by(|a, b| b.created_at.cmp(&a.created_at));
     rows.truncate(limit);
-    let mut response = HttpResponse::Ok();
-    if !unreachable.is_empty() {
-        response.insert_header(("x-spanmq-unreachable", unreachable.join(",")));
-    }
-    Ok(response.json(rows))
+    Ok(HttpResponse::Ok().json(rows))
 }
 
 async fn features() -> HttpResponse {

@@ -170,6 +170,7 @@ fn view(id: String, replies: Replies, order: &Order) -> ApiResult<TopicSample> {
     let Part { spec, state, elapsed, tallies } = replies.sum.ok_or_else(no_such_sample)?;
     let mut unreachable = [replies.silent, replies.without].concat();
     unreachable.sort_unstable();
+    unreachable.iter().for_each(|node| crate::partial::note_missing(node));
     let ranked = tallies.into_iter().map(|it| ranking(it.0, it.1.rank(order.measure, order.limit)));
     Ok(TopicSample {
         id,

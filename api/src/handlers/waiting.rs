@@ -122,7 +122,10 @@ async fn ask_link<T: DeserializeOwned>(
     for (node, reply) in replies {
         match reply {
             Some(answer) => answers.push((node, answer)),
-            None => unreachable.push(node),
+            None => {
+                crate::partial::note_missing(&node);
+                unreachable.push(node);
+            }
         }
     }
     Ok((answers, unreachable))

@@ -36,6 +36,8 @@ pub(crate) struct Reading {
     pub(crate) uptime: Duration,
     pub(crate) published: u64,
     pub(crate) clients: usize,
+    /// The number of members that this node considers running, including itself.
+    pub(crate) running: usize,
     pub(crate) links: BTreeMap<Arc<str>, LinkReading>,
 }
 
@@ -78,6 +80,7 @@ impl LinkSample {
 #[derive(Debug)]
 struct Sample {
     at_ms: u64,
+    running: usize,
     totals: [f32; TOTALS.len()],
     links: Box<[(Arc<str>, LinkSample)]>,
 }
@@ -112,7 +115,7 @@ impl Sample {
         ];
         links.sort_by(|a, b| b.1.load().total_cmp(&a.1.load()));
         links.truncate(LINKS_MAX);
-        Self { at_ms, totals, links: links.into() }
+        Self { at_ms, running: now.running, totals, links: links.into() }
     }
 
     fn values(&self, link: Option<&str>) -> Vec<f32> {
@@ -132,9 +135,18 @@ impl Sample {
 pub(crate) struct Points {
     now_ms: u64,
     rows: Vec<(u64, Vec<f32>)>,
+    /// The number of running members at each time. A sum needs that many rows.
+    running: Vec<(u64, usize)>,
     /// The (time, value) points of further link and traffic class metrics, by series name. The
     /// value is zero at times that are not listed.
     named: BTreeMap<String, Vec<(u64, f32)>>,
+}
+
+impl Points {
+    /// For the history of one node, which needs no rows of the others.
+    pub(crate) fn alone(self) -> Self {
+        Self { running: Vec::new(), ..self }
+    }
 }
 
 /// A ring buffer with at most one sample per `step_ms`, covering the last `span_ms`.
@@ -173,12 +185,14 @@ impl Ring {
                 named.entry(name.to_string()).or_default().push((sample.at_ms, *value));
             }
         }
-        Points { now_ms, rows: rows.collect(), named }
+        let running = self.samples.iter().map(|sample| (sample.at_ms, sample.running)).collect();
+        Points { now_ms, rows: rows.collect(), running, named }
     }
 }
 
 /// Merges the nodes' samples, aligned to the requesting node's clock. The result ends at the last
-/// step that all nodes have sampled, because a partial sum would look like a drop in traffic.
+/// step that all nodes have sampled, because a partial sum would look like a drop in traffic. For
+/// the same reason, a step has no values if it lacks the sample of a node that was running then.
 pub(crate) fn merge(
     nodes: impl Iterator<Item = Points>,
     columns: &[Column],
@@ -188,12 +202,17 @@ pub(crate) fn merge(
 ) -> HistoryView {
     let mut steps = BTreeMap::<u64, Vec<Vec<f32>>>::new();
     let (mut named, mut end) = (BTreeMap::<String, BTreeMap<u64, f32>>::new(), now_ms);
+    let mut running = BTreeMap::<u64, usize>::new();
     for node in nodes {
         let behind_ms = now_ms.wrapping_sub(node.now_ms).cast_signed();
         let shift = behind_ms - behind_ms % step_ms.cast_signed();
         end = node.rows.last().map_or(end, |(at, _)| end.min(at.saturating_add_signed(shift)));
         for (at, values) in node.rows {
             steps.entry(at.saturating_add_signed(shift)).or_default().push(values);
+        }
+        for (at, count) in node.running {
+            let most = running.entry(at.saturating_add_signed(shift)).or_default();
+            *most = count.max(*most);
         }
         for (name, values) in node.named {
             let is_time = name.ends_with("lag_ms") || name.ends_with("drain_s");
@@ -208,6 +227,14 @@ pub(crate) fn merge(
     let first = steps.range(now_ms.saturating_sub(span_ms)..).next().map(|(at, _)| *at);
     let times = std::iter::successors(first, |at| at.checked_add(step_ms));
     let times: Vec<u64> = times.take_while(|at| *at <= end).collect();
+    let is_partial = |at: &u64| {
+        let measured = steps.get(at).into_iter().flatten().filter(|row| !row.is_empty()).count();
+        measured > 0 && running.get(at).is_some_and(|running| measured < *running)
+    };
+    let incomplete = Vec::from_iter(times.iter().copied().filter(is_partial));
+    for at in &incomplete {
+        steps.remove(at);
+    }
     let series = columns.iter().enumerate().map(|(index, (name, combine))| {
         let value =
             |at| steps.get(at)?.iter().filter_map(|row| row.get(index).copied()).reduce(combine);
@@ -219,7 +246,8 @@ pub(crate) fn merge(
         let value = |at| is_measured(at).then(|| values.get(at).copied().unwrap_or(0.0));
         (name, times.iter().map(value).collect())
     });
-    HistoryView { step_ms, series: series.chain(named).collect(), times, unreachable: Vec::new() }
+    let series = series.chain(named).collect();
+    HistoryView { step_ms, series, times, incomplete, unreachable: Vec::new() }
 }
 
 #[cfg(test)]
@@ -239,6 +267,7 @@ mod tests {
                 uptime,
                 published: count,
                 clients: 1,
+                running: 2,
                 links,
             });
         }
@@ -267,6 +296,24 @@ mod tests {
         assert_eq!(view.series["line_bytes_per_s"], [Some(6.0); 2]);
         assert_eq!(view.series["class/a/lag_ms"], [Some(7.0); 2]);
         assert_eq!((view.series["lag_ms"][0], view.series["p50_us"][0]), (Some(7.0), None));
+    }
+
+    #[test]
+    fn times_before_the_restart_of_a_node_have_no_sum() {
+        let points = |from| ring((from..=4).map(|n| (n, n))).points(4_000, None);
+        let view = merge([points(1), points(3)].into_iter(), &TOTALS, 4_000, 1_000, 10_000);
+        assert_eq!(view.series["clients"], [None, None, Some(2.0)]);
+        assert_eq!(view.incomplete, [2_000, 3_000]);
+        let view = merge([points(1).alone()].into_iter(), &TOTALS, 4_000, 1_000, 10_000);
+        assert_eq!(view.series["clients"], [Some(1.0); 3]);
+    }
+
+    #[test]
+    fn times_in_which_a_node_was_down_have_the_sum_of_the_others() {
+        let mut survivor = ring((1..=4).map(|n| (n, n)));
+        survivor.samples.back_mut().unwrap().running = 1;
+        let view = merge([survivor.points(4_000, None)].into_iter(), &TOTALS, 4_000, 1_000, 10_000);
+        assert_eq!(view.series["clients"], [None, None, Some(1.0)]);
     }
 
     #[test]

@@ -20,6 +20,7 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::partial::note_missing;
 use crate::ports::{LocalAlarm, Node, RuleFileView};
 use crate::time::{now_ms, rfc3339_ms};
 use clients::{ClientFilter, SubscriptionFilter};
@@ -338,6 +339,9 @@ async fn ask_timed(
             } else {
                 None
             };
+            if reply.is_none() {
+                note_missing(&member.name);
+            }
             (member.name.to_string(), reply, [asked_ms, now_ms()])
         }
     });
@@ -359,6 +363,7 @@ pub(crate) async fn gather<T: DeserializeOwned>(
             None => unreachable.push(name),
         }
     }
+    unreachable.iter().for_each(|name| note_missing(name));
     (rows, unreachable)
 }
 

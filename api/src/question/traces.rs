@@ -1,6 +1,7 @@
 //! Reads the events that this node has recorded for a trace.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use spanmq_trace::{Page, RemoteState, tracer};
@@ -15,6 +16,8 @@ pub(crate) struct TracePart {
     pub(crate) page: Page,
     pub(crate) more: bool,
     pub(crate) remotes: BTreeMap<String, RemoteState>,
+    /// Events are kept in memory, so the node has none that are older than this.
+    pub(crate) uptime: Duration,
 }
 
 /// `seen` has the number of events that the reader has of each node.
@@ -24,7 +27,8 @@ pub(super) async fn local(node: &dyn Node, id: &str, seen: &BTreeMap<String, usi
         let _ = node.barrier().await;
         node.linking().follow_traces();
     }
-    let Some(trace) = tracer().get(id) else { return TracePart::default() };
+    let uptime = node.broker().uptime();
+    let Some(trace) = tracer().get(id) else { return TracePart { uptime, ..TracePart::default() } };
     let page = trace.page(seen.get(&*node.name()).copied().unwrap_or(0), EVENTS_MAX);
-    TracePart { more: page.events.len() == EVENTS_MAX, page, remotes: trace.remotes() }
+    TracePart { more: page.events.len() == EVENTS_MAX, page, remotes: trace.remotes(), uptime }
 }

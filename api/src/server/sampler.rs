@@ -106,6 +106,7 @@ fn read(
         clients: usize::try_from(metrics.clients.get())
             .unwrap_or(0)
             .saturating_sub(link_connections),
+        running: node.cluster().members.iter().filter(|member| member.running).count(),
         links: links.into_iter().filter_map(link).collect(),
     }
 }

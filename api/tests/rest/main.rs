@@ -20,3 +20,4 @@ mod regions;
 mod rig;
 mod rig_ports;
 mod rotation;
+mod unknown;

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, HttpResponseBuilder, web};
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, web};
 use spanmq_access::Role;
 use spanmq_api_model::{License, LoginAnswer, LoginRequest, LoginView, LogoutRequest};
 use spanmq_state::AccessKind;
@@ -156,7 +156,7 @@ fn delete_command(id: &str) -> spanmq_state::Command {
 }
 
 async fn list(shared: web::Data<Shared>) -> HttpResponse {
-    let (local, unreachable) =
+    let (local, _) =
         gather::<Vec<(String, Login)>>(&*shared.node, &Question::LocalLogins, None).await;
     // A login whose commit had an unknown outcome can be both local and replicated.
     let mut all = BTreeMap::from_iter(local.into_iter().flat_map(|(_, logins)| logins));
@@ -172,16 +172,7 @@ async fn list(shared: web::Data<Shared>) -> HttpResponse {
     };
     let mut current = Vec::from_iter(all.into_values().filter(|login| login.expires_ms > now));
     current.sort_by_key(|login| std::cmp::Reverse(login.issued_ms));
-    naming(HttpResponse::Ok(), &unreachable)
-        .json(Vec::from_iter(current.into_iter().filter_map(view)))
-}
-
-/// Adds the header that names the nodes whose local logins are unknown.
-fn naming(mut response: HttpResponseBuilder, unreachable: &[String]) -> HttpResponseBuilder {
-    if !unreachable.is_empty() {
-        response.insert_header(("x-spanmq-unreachable", unreachable.join(",")));
-    }
-    response
+    HttpResponse::Ok().json(Vec::from_iter(current.into_iter().filter_map(view)))
 }
 
 async fn logout(
@@ -201,24 +192,17 @@ async fn logout(
         let message = "Only administrators may log out another user; use your own name";
         return Err(ApiError::new(403, "UNAUTHORIZED_ROLE", message));
     }
-    let Ended { had_login, unreachable } = end_all(&shared, &username).await?;
-    if !had_login {
+    if !end_all(&shared, &username).await? {
         return Err(ApiError::bad_request(
             "username: this user has no login; `spanmq users logins` and GET /logins list the names",
         ));
     }
-    Ok(naming(HttpResponse::NoContent(), &unreachable).finish())
+    Ok(HttpResponse::NoContent().finish())
 }
 
-/// The result of [`end_all`].
-pub(super) struct Ended {
-    had_login: bool,
-    /// The nodes that may still have local logins of the user.
-    unreachable: Vec<String>,
-}
-
-/// Ends all logins of a user, and waits until the nodes that answer refuse them.
-pub(super) async fn end_all(shared: &Shared, username: &str) -> ApiResult<Ended> {
+/// Ends all logins of a user, and waits until the nodes that answer refuse them. Returns whether
+/// there were any.
+pub(super) async fn end_all(shared: &Shared, username: &str) -> ApiResult<bool> {
     let node = &*shared.node;
     // The local logins come first, because they can be ended without a quorum.
     let (local, unreachable) =
@@ -229,6 +213,5 @@ pub(super) async fn end_all(shared: &Shared, username: &str) -> ApiResult<Ended>
         node.propose(ids.iter().map(|(id, _)| delete_command(id)).collect()).await?;
         ask_some(node, &Question::CatchUp, |name| !unreachable.iter().any(|it| it == name)).await;
     }
-    let had_login = !ids.is_empty() || local.iter().any(|(_, had_login)| *had_login);
-    Ok(Ended { had_login, unreachable })
+    Ok(!ids.is_empty() || local.iter().any(|(_, had_login)| *had_login))
 }

@@ -3,7 +3,9 @@
 
 use actix_web::{HttpResponse, web};
 use spanmq_access::User;
-use spanmq_api_model::{ChangeMqttUser, MqttUser, MqttUsersQuery, NewMqttUser, Page, PageQuery};
+use spanmq_api_model::{
+    ChangeMqttUser, ExactQuery, MqttUser, MqttUsersQuery, NewMqttUser, Page, PageQuery,
+};
 use spanmq_state::{AccessKind, AccessRecord, Revision, State, deleted_users};
 
 use crate::body::Body;
@@ -32,6 +34,7 @@ pub(super) fn endpoints(table: &mut Table) {
     table.post(
         USERS,
         op("mqtt users", "Adds an MQTT user.")
+            .query::<ExactQuery>()
             .body::<NewMqttUser>()
             .json::<MqttUser>(201)
             .fails(&[404, 409, 503]),
@@ -134,6 +137,7 @@ async fn list(
 async fn add(
     shared: web::Data<Shared>,
     id: web::Path<String>,
+    exact: web::Query<ExactQuery>,
     body: Body<NewMqttUser>,
 ) -> ApiResult<HttpResponse> {
     check_id(&id)?;
@@ -141,6 +145,7 @@ async fn add(
     if user_id.is_empty() || user_id.len() > USER_ID_BYTES_MAX {
         return Err(ApiError::bad_request("user_id: use 1 to 1024 bytes"));
     }
+    crate::padding::check("user_id", &user_id, *exact)?;
     check_password(password.reveal())?;
     check_is_local(&shared, &user_id)?;
     let password = shared.passwords.hash_for_mqtt(password.reveal()).await?;

@@ -55,19 +55,12 @@ pub(super) fn endpoints(table: &mut Table) {
 /// Lists the access rules of each node. Nodes that do not respond are omitted, and listed in the
 /// `x-spanmq-unreachable` header.
 async fn show(shared: web::Data<Shared>) -> HttpResponse {
-    let (rows, unreachable) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
-    rules_response(&shared, rows, &unreachable)
+    let (rows, _) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
+    rules_response(&shared, rows)
 }
 
-fn rules_response(
-    shared: &Shared,
-    rows: Vec<(String, AccessRules)>,
-    unreachable: &[String],
-) -> HttpResponse {
+fn rules_response(shared: &Shared, rows: Vec<(String, AccessRules)>) -> HttpResponse {
     let mut response = HttpResponse::Ok();
-    if !unreachable.is_empty() {
-        response.insert_header(("x-spanmq-unreachable", unreachable.join(",")));
-    }
     response.insert_header(("etag", format!("\"{}\"", revision(shared).unwrap_or(0))));
     response.json(rows.into_iter().map(|(_, rules)| rules).collect::<Vec<_>>())
 }
@@ -101,8 +94,8 @@ async fn replace(
         expected: expected.filter(|revision| *revision > 0),
     };
     propose(&*shared.node, command).await.map_err(changed_meanwhile)?;
-    let (rows, unreachable) = wait_until_applied(&shared, revision(&shared)).await;
-    Ok(rules_response(&shared, rows, &unreachable))
+    let rows = wait_until_applied(&shared, revision(&shared)).await;
+    Ok(rules_response(&shared, rows))
 }
 
 async fn remove(shared: web::Data<Shared>, request: HttpRequest) -> ApiResult<HttpResponse> {
@@ -133,17 +126,16 @@ fn changed_meanwhile(refusal: ApiError) -> ApiError {
 async fn wait_until_applied(
     shared: &Shared,
     wanted: Option<Revision>,
-) -> (Vec<(String, AccessRules)>, Vec<String>) {
+) -> Vec<(String, AccessRules)> {
     let begun = Instant::now();
     loop {
-        let (rows, unreachable) =
-            gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
+        let (rows, _) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
         let has_applied = |(_, rules): &(String, AccessRules)| match wanted {
             Some(wanted) => rules.cluster_revision.is_some_and(|revision| revision >= wanted),
             None => rules.cluster_revision.is_none(),
         };
         if rows.iter().all(has_applied) || begun.elapsed() >= APPLY_TIMEOUT {
-            return (rows, unreachable);
+            return rows;
         }
         tokio::time::sleep(POLL_PERIOD).await;
     }

@@ -267,9 +267,5 @@ async fn clear_cache(shared: Data<Shared>) -> ApiResult<HttpResponse> {
             "The cache was not cleared on {names}; try again"
         )));
     }
-    let mut response = HttpResponse::NoContent();
-    if !silent.is_empty() {
-        response.insert_header(("x-spanmq-unreachable", names));
-    }
-    Ok(response.finish())
+    Ok(HttpResponse::NoContent().finish())
 }

@@ -59,9 +59,6 @@ async fn download(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
     let mut response = HttpResponse::Ok();
     response.content_type("application/gzip").insert_header((CACHE_CONTROL, "no-store"));
     response.insert_header(ContentDisposition::attachment(format!("{name}.tar.gz")));
-    if !unreachable.is_empty() {
-        response.insert_header(("x-spanmq-unreachable", unreachable.join(",")));
-    }
     let summary = json!({
         "created_at": rfc3339_s(now_s),
         "cluster": &*shared.node.cluster_name(),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use actix_web::http::header::{CACHE_CONTROL, ContentDisposition};
 use actix_web::{HttpResponse, web};
-use spanmq_api_model::{NewTrace, TraceEvents, TraceQuery, TraceView};
+use spanmq_api_model::{ExactQuery, NewTrace, TraceEvents, TraceQuery, TraceView};
 use spanmq_linking::{NotStarted, TRACE_REMOTES_MAX, TRACE_SECONDS_MAX, TRACES_MAX};
 use spanmq_trace::{RemoteState, Selector, Spec};
 
@@ -39,6 +39,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     table.post(
         "/traces",
         op("traces", "Starts a trace, and responds once the nodes and remotes record.")
+            .query::<ExactQuery>()
             .body::<NewTrace>()
             .json::<TraceEvents>(201)
             .fails(&[409, 503]),
@@ -99,8 +100,12 @@ fn selector(new: &NewTrace) -> ApiResult<Selector> {
 async fn start(
     shared: web::Data<Shared>,
     caller: web::ReqData<Caller>,
+    exact: web::Query<ExactQuery>,
     Body(new): Body<NewTrace>,
 ) -> ApiResult<HttpResponse> {
+    for (field, name) in [("clientid", &new.clientid), ("topic", &new.topic)] {
+        crate::padding::check(field, name.as_deref().unwrap_or_default(), *exact)?;
+    }
     let (selector, seconds) = (selector(&new)?, new.duration_s.unwrap_or(DEFAULT_SECONDS));
     if !(1..=TRACE_SECONDS_MAX).contains(&seconds) {
         return Err(ApiError::bad_request("duration_s: use between one second and one hour"));
@@ -208,6 +213,8 @@ async fn events(
     let remotes: BTreeMap<_, _> = spec.remotes.iter().map(state_of).collect();
     let dropped = parts.iter().map(|(_, it)| it.page.dropped).fold(0, u64::saturating_add);
     let (more, cluster) = (parts.iter().any(|(_, it)| it.more), shared.node.cluster_name());
+    let age = Duration::from_millis(now_ms.saturating_sub(spec.started_ms));
+    let restarted = parts.iter().filter(|(_, it)| it.uptime < age).map(|it| it.0.clone()).collect();
     let mut events = Vec::new();
     for (node, TracePart { page, .. }) in parts {
         seen.insert(node.clone(), page.first + page.events.len());
@@ -228,6 +235,7 @@ async fn events(
         remotes: remotes.iter().map(|(name, state)| words::remote(name, *state)).collect(),
         remotes_omitted: spec.remotes_omitted,
         unreachable,
+        restarted,
     })
 }
 

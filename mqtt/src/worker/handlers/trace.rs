@@ -171,7 +171,10 @@ pub(crate) fn outgoing(cx: &SlotCx<'_>, outgoing: &mut [Outgoing]) {
     let (client, bytes_max) = (&cx.slot.client, cx.slot.session.packet_size_max().unwrap_or(0));
     for packet in outgoing {
         let Outgoing::Publish(publish) = packet else { continue };
-        let step = Step::new(Kind::Delivered).cause(publish.dup.then_some(Cause::Again));
+        // Without this cause, the reader would wait for an acknowledgement.
+        let is_downgraded = publish.packet_id.is_none() && publish.message.qos != publish.qos;
+        let cause = publish.dup.then_some(Cause::Again).or(is_downgraded.then_some(Cause::Qos0));
+        let step = Step::new(Kind::Delivered).cause(cause);
         let is_traced = at_subscriber(&publish.message, client, step);
         let mark = Some(&*client.client_id)
             .filter(|id| is_traced && id.starts_with(SITE_PREFIX))
