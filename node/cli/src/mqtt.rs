@@ -294,6 +294,9 @@ impl Connection {
             "QuotaExceeded" => {
                 "; a broker limit was reached: see the alarms in `spanmq cluster status`".into()
             }
+            "ImplementationSpecificError" | "UnspecifiedError" if action == "publish" => {
+                "; some subscribers may have received it nevertheless".into()
+            }
             _ => String::new(),
         }
     }

@@ -1,6 +1,7 @@
 //! The command line's HTTP client for the management API.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
@@ -40,6 +41,8 @@ pub(crate) struct Client {
     authorization: String,
     timeout: Duration,
     warned_stale: Cell<bool>,
+    /// The nodes that a warning has named as missing.
+    warned_missing: RefCell<BTreeSet<String>>,
 }
 
 impl Client {
@@ -100,8 +103,8 @@ impl Client {
         };
         let base = format!("{base}/api/v5");
         let authorization = String::new();
-        let mut client =
-            Self { agent, base, authorization, timeout, warned_stale: Cell::new(false) };
+        let (warned_stale, warned_missing) = Default::default();
+        let mut client = Self { agent, base, authorization, timeout, warned_stale, warned_missing };
         client.authorization = client.authenticate(target)?;
         Ok(client)
     }
@@ -197,6 +200,9 @@ impl Client {
         };
         let advice = match what.contains("received fatal alert") {
             true => "if the API asks for a certificate, check --client-cert and --client-key",
+            false if matches!(error, ureq::Error::Timeout(_)) => {
+                "is a node running there? If this was a change, check whether it was made"
+            }
             false => "is a node running there?",
         };
         Failure::new(Exit::Unreachable, format!("{}: {what}; {advice}", self.base))
@@ -231,6 +237,16 @@ impl Client {
         }
     }
 
+    /// Warns, once for each node, that a response does not cover it.
+    fn warn_if_partial(&self, response: &ureq::http::Response<ureq::Body>) {
+        let nodes = response.headers().get("x-spanmq-unreachable").and_then(|it| it.to_str().ok());
+        for node in nodes.unwrap_or_default().split_terminator(',').map(printable) {
+            if self.warned_missing.borrow_mut().insert(node.clone()) {
+                out::warning(None, format!("node {node} does not answer; its part is missing"));
+            }
+        }
+    }
+
     fn read_response(
         &self,
         got: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
@@ -244,14 +260,7 @@ impl Client {
     ) -> Result<Vec<u8>, Failure> {
         let mut response = got.map_err(|error| self.unreachable(&error))?;
         self.warn_if_stale(&response);
-        if let Some(Ok(nodes)) =
-            response.headers().get("x-spanmq-unreachable").map(|it| it.to_str())
-        {
-            out::warning(
-                None,
-                format!("these nodes do not answer, and are left out: {}", printable(nodes)),
-            );
-        }
+        self.warn_if_partial(&response);
         let status = response.status().as_u16();
         let body = response
             .body_mut()
@@ -309,6 +318,11 @@ pub(crate) fn is_loopback(address: &str) -> bool {
 /// Percent-encodes a name for use as one URL path segment.
 pub(crate) fn segment(name: &str) -> String {
     utf8_percent_encode(name, SEGMENT).to_string()
+}
+
+/// Adds the parameter for `--exact`, by which the node accepts a name with surrounding spaces.
+pub(crate) fn with_exact(path: &str, is_exact: bool) -> String {
+    format!("{path}{}", if is_exact { "?exact=true" } else { "" })
 }
 
 /// Polls with one client until `met` returns true or `--timeout` expires. Returns the last response

@@ -97,9 +97,6 @@ pub(crate) fn list_rows(
     rows: impl Fn(&Value) -> Vec<Vec<String>>,
 ) -> Result<Exit, Failure> {
     let page = fetch(&Client::new(remote)?, path, query, paging)?;
-    for node in items(&page["meta"]["unreachable"]) {
-        out::warning(None, format!("node {} does not answer; its rows are missing", cell(node)));
-    }
     if remote.output != Format::Table {
         return Ok(out::document(&page, remote.output));
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use serde_json::json;
 
 use crate::Exit;
-use crate::api::client::{Client, segment};
+use crate::api::client::{Client, segment, with_exact};
 use crate::api::paging::{PagingArgs, list};
 use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
@@ -88,6 +88,9 @@ struct AddArgs {
     /// Reason to show in the list of bans
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
+    /// Keep spaces at the start or end of WHO
+    #[arg(long)]
+    exact: bool,
 }
 
 /// Lifts one ban.
@@ -145,7 +148,7 @@ fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         (&args.target, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
     let until = args.length.map(|length| now.saturating_add(length).as_secs().saturating_add(1));
     let body = json!({ "as": kind.to_string(), "who": who, "reason": args.reason, "until": until });
-    let ban = Client::new(remote)?.post("/banned", &body)?;
+    let ban = Client::new(remote)?.post(&with_exact("/banned", args.exact), &body)?;
     if remote.output != Format::Table {
         return Ok(out::document(&ban, remote.output));
     }

@@ -174,7 +174,11 @@ fn run_top(args: &TopArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         "reconnects",
     ];
     let paging = PagingArgs { limit: args.limit.into(), all: false };
-    list(remote, ("/clients", &query), paging, &header, |client| cells(client, &names))
+    list(remote, ("/clients", &query), paging, &header, |client| {
+        // These counters belong to a connection, so an offline client has none.
+        let is_unknown = |name: &str| client["connected"] == false && names[2..6].contains(&name);
+        names.map(|name| if is_unknown(name) { "-".to_owned() } else { cell(&client[name]) }).into()
+    })
 }
 
 fn state_of(client: &Value) -> String {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::Exit;
-use crate::api::client::{Client, segment};
+use crate::api::client::{Client, segment, with_exact};
 use crate::api::remote::{RemoteArgs, Target};
 use crate::terminal::escape;
 use crate::terminal::failure::Failure;
@@ -43,6 +43,9 @@ pub(crate) struct TraceArgs {
     /// IP address of a publisher or subscriber
     #[arg(long, value_name = "ADDRESS", group = "what")]
     ip: Option<IpAddr>,
+    /// Keep spaces at the start or end of the client ID or filter
+    #[arg(long)]
+    exact: bool,
     /// Time after which the trace ends, at most 1h; Ctrl-C ends it earlier
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     duration: Duration,
@@ -80,7 +83,7 @@ pub(crate) fn run_trace(args: &TraceArgs) -> Result<Exit, Failure> {
         "payloads": args.payloads,
         "remotes": Some(&args.links).filter(|it| !it.is_empty()),
     });
-    let mut page = client.post("/traces", &body)?;
+    let mut page = client.post(&with_exact("/traces", args.exact), &body)?;
     let (path, interrupt) = (format!("/traces/{}", cell(&page["trace"]["id"])), on_interrupt());
     let mut printer = Printer { format: args.remote.output, notes: Vec::new(), events: 0 };
     let mut reads_left = READS_AFTER_END;
@@ -117,11 +120,15 @@ fn save(client: &Client, path: &str, file: &Path) -> Result<(), Failure> {
     let destination = Destination::create(file)?;
     let all = client.get(&format!("{path}/download"))?;
     destination.write(escape::json(&format!("{all:#}\n")).as_bytes())?;
-    for node in items(&all["unreachable"]) {
-        out::warning(None, format!("node {} does not answer; its events are missing", cell(node)));
-    }
+    lost_events(&all).for_each(|note| out::warning(None, note));
     out::notice(format!("saved {} events in {}", items(&all["data"]).len(), file.display()));
     Ok(())
+}
+
+/// A note for each node that has lost events. The client warns about those that do not answer.
+fn lost_events(page: &Value) -> impl Iterator<Item = String> {
+    let nodes = items(&page["restarted"]).iter().map(cell);
+    nodes.map(|node| format!("{node} has started after the trace; its earlier events are lost"))
 }
 
 /// Receives a value on Ctrl-C.
@@ -149,10 +156,7 @@ impl Printer {
     fn notes(&mut self, page: &Value) {
         let mut notes: Vec<_> =
             items(&page["remotes"]).iter().map(|it| cell(&it["text"])).collect();
-        let silent = items(&page["unreachable"]).iter().map(cell);
-        notes.extend(silent.map(|node| {
-            format!("{node} does not answer or cannot trace, so its events are missing")
-        }));
+        notes.extend(lost_events(page));
         if page["remotes_omitted"] != 0 {
             let count = &page["remotes_omitted"];
             notes.push(format!(
@@ -181,6 +185,11 @@ impl Printer {
 
     fn summary(&self, page: &Value) {
         out::notice(match (self.events, page["dropped"].as_u64().unwrap_or(0)) {
+            (0, 0)
+                if ["unreachable", "restarted"].iter().any(|it| !items(&page[*it]).is_empty()) =>
+            {
+                "the trace has no events, but those of some nodes are missing".to_owned()
+            }
             (0, 0) => {
                 "nothing matched; check the client ID or topic, which are case-sensitive".to_owned()
             }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde_json::{Map, Value, json};
 
 use crate::Exit;
-use crate::api::client::{Client, segment};
+use crate::api::client::{Client, segment, with_exact};
 use crate::api::paging::{PagingArgs, list};
 use crate::api::remote::{RemoteArgs, Target};
 use crate::terminal::failure::Failure;
@@ -85,6 +85,9 @@ pub(crate) struct AddArgs {
     /// Exempt the user from the access rules
     #[arg(long, conflicts_with = "web")]
     pub superuser: bool,
+    /// Keep spaces at the start or end of the name
+    #[arg(long, conflicts_with = "web")]
+    pub exact: bool,
     /// Role of the web UI user
     #[arg(long, requires = "web")]
     pub role: Option<WebRole>,
@@ -190,7 +193,7 @@ fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         body.insert("is_superuser".to_owned(), json!(args.superuser));
     }
     let path = if args.web { WEB } else { MQTT };
-    let made = Client::new(remote)?.post(path, &body.into())?;
+    let made = Client::new(remote)?.post(&with_exact(path, args.exact), &body.into())?;
     if remote.output != Format::Table {
         return Ok(out::document(&made, remote.output));
     }

@@ -28,13 +28,8 @@ pub(super) fn run(file: Option<&Path>, remote: &RemoteArgs) -> Result<Exit, Fail
     let mut summary = summary(&archive).ok_or_else(|| Failure::unexpected(PATH))?;
     let is_stdout = destination.is_stdout();
     destination.write(&archive)?;
-    for (field, what) in [
-        ("unreachable", "does not answer; its part is missing"),
-        ("incomplete", "has answered only in part"),
-    ] {
-        for node in items(&summary[field]) {
-            out::warning(None, format!("node {} {what}", cell(node)));
-        }
+    for node in items(&summary["incomplete"]) {
+        out::warning(None, format!("node {} has answered only in part", cell(node)));
     }
     out::notice(
         "the archive has no secrets and no payloads, but names addresses, client IDs and topics",

@@ -45,17 +45,7 @@ pub(crate) fn list(links: &Value, format: Format) -> Exit {
         let reason = printable(reason.unwrap_or_default());
         vec![cell(&link["name"]), status(link), cell(&link["server"]), topics(link), reason]
     };
-    let printed =
-        table(&["NAME", "STATUS", "SERVER", "TOPICS", "REASON"], items(links).iter().map(row));
-    // All links report the same unreachable nodes, so check only the first link.
-    for node in LinkSummary::of(&links[0]).unreachable {
-        let node = printable(node);
-        out::warning(
-            None,
-            format!("{node} does not answer; the status covers only the other nodes"),
-        );
-    }
-    printed
+    table(&["NAME", "STATUS", "SERVER", "TOPICS", "REASON"], items(links).iter().map(row))
 }
 
 pub(crate) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {

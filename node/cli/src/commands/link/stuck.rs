@@ -56,12 +56,12 @@ pub(super) fn run_stuck(
 }
 
 fn print_list(list: &Value) -> Exit {
-    for node in items(&list["unreachable"]) {
-        out::warning(None, format!("{} does not answer; its messages are missing", cell(node)));
-    }
     let rows = items(&list["data"]);
     if rows.is_empty() {
-        return out::print("No messages are stuck.\n".to_owned());
+        return out::print(match items(&list["unreachable"]) {
+            [] => "No messages are stuck.\n",
+            _ => "No messages are stuck on the nodes that answer.\n",
+        });
     }
     if list["total"] != rows.len() {
         out::notice(format!("showing the oldest {} of {} entries", rows.len(), list["total"]));
