@@ -20,11 +20,12 @@ import { certificates, listener } from "./tls.mjs";
 import { endAll, step } from "./tools.mjs";
 import { tour } from "./tour.mjs";
 import { traces } from "./traces.mjs";
+import { unknown } from "./unknown.mjs";
 
 const { values } = parseArgs({ options: { screenshots: { type: "string", default: "" }, only: { type: "string" } } });
 
 /** The scenarios. Each depends only on `firstLogin` and `setUpLink`, so `--only` can select any of them. */
-const SCENARIOS = { numbers, refusedPassword, linkPages, clients, limits, messages, access, singleSignOn, viewer, manyLinks, budget, sinks, sites, regions, traces, busiest, waiting, tour, nodeDown };
+const SCENARIOS = { numbers, refusedPassword, linkPages, clients, limits, messages, access, singleSignOn, viewer, manyLinks, budget, sinks, sites, regions, traces, busiest, waiting, tour, nodeDown, unknown };
 const RULES = `{allow, {clientid, {re, "^(clink-|west:)"}}, all, ["$LINK/#"]}.
 {deny, all, all, ["secret/#"]}.
 {allow, all, all, ["#"]}.

@@ -2,15 +2,16 @@
 import { h, type FunctionComponent } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { api } from "./api/endpoints";
-import { online, retryNow } from "./api/client";
 import { lang, t, word, type Key } from "./i18n";
 import { page, whenFree, type PlainPage } from "./router";
 import { at } from "./root";
 import { endSession, expired, passwordDialog, session } from "./state/session";
 import { about, cluster, useCluster } from "./state/cluster";
+import { pageDoubt } from "./state/doubts";
 import { dismiss, toasts } from "./state/toasts";
 import { Button } from "./ui/controls";
 import { Confirmation } from "./ui/dialog";
+import { Doubts } from "./ui/doubts";
 import { Icon, Logo, type IconName } from "./ui/icons";
 import { LangButton, ThemeButton } from "./ui/preferences";
 import { Login } from "./pages/login";
@@ -227,16 +228,8 @@ function Frame() {
         </p>
       </nav>
       {open ? <div class="veil" onClick={() => setOpen(false)} /> : null}
-      <main id="main" tabIndex={-1}>
-        {online.value ? null : (
-          <div class="banner" role="alert">
-            <Icon name="warn" />
-            <span>{t("offline")}</span>
-            <Button small onClick={retryNow}>
-              {t("retry")}
-            </Button>
-          </div>
-        )}
+      <main id="main" tabIndex={-1} data-unsure={pageDoubt.value.outdated || pageDoubt.value.stale}>
+        <Doubts />
         <Current />
       </main>
     </>

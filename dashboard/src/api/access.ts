@@ -1,5 +1,5 @@
 /** REST calls and types for access control: single sign-on, users, API keys, rules and the audit log. */
-import { call, Refusal, unreachableOf } from "./client";
+import { call, Refusal } from "./client";
 import type { Call, PageQuery } from "./endpoints";
 import type { Copyable } from "./regions";
 import type { LoginAnswer, Page } from "./types";
@@ -104,11 +104,7 @@ export const access = {
   changeUser: (name: string, change: Omit<User, "username">) => put(one("/users", name), change),
   deleteUser: (name: string) => remove(one("/users", name)),
   changePassword: (name: string, old_pwd: string, new_pwd: string) => post(`${one("/users", name)}/change_pwd`, { old_pwd, new_pwd }),
-  logins: async (o: Call) => {
-    let missing: string[] = [];
-    const logins = await call<Login[]>("/logins", { ...o, onHeaders: (headers) => (missing = unreachableOf(headers)) });
-    return { logins, missing };
-  },
+  logins: (o: Call) => call<Login[]>("/logins", o),
   endLogins: (username: string) => post("/logout", { username, all: true }),
 
   keys: (o: Call) => call<ApiKey[]>("/api_key", o),
@@ -117,7 +113,7 @@ export const access = {
   deleteKey: (name: string) => remove(one("/api_key", name)),
 
   mqttUsers: (query: PageQuery, o: Call) => call<Page<MqttUser>>(MQTT_USERS, { ...o, query }),
-  addMqttUser: (user: MqttUser & { password: string }) => post(MQTT_USERS, user),
+  addMqttUser: (user: MqttUser & { password: string }) => post(`${MQTT_USERS}?exact=true`, user),
   changeMqttUser: (id: string, change: { is_superuser: boolean; password?: string }) => put(one(MQTT_USERS, id), change),
   deleteMqttUser: (id: string) => remove(one(MQTT_USERS, id)),
 
@@ -135,12 +131,7 @@ export const access = {
     }),
   /** An empty list removes the set. */
   saveRuleSet: (owner: Owner, rules: Rule[]) => (rules.length === 0 ? remove(setOf(owner)) : (owner.scope === "all" ? post : put)(setOf(owner), { rules })),
-  check: (query: Record<string, string>) => call<Decision>("/authorization/check", { query }),
+  check: (query: Record<string, string>, o: Call) => call<Decision>("/authorization/check", { ...o, query }),
 
-  audit: async (o: Call) => {
-    let missing: string[] = [];
-    const onHeaders = (headers: Headers) => (missing = unreachableOf(headers));
-    const entries = await call<AuditEntry[]>("/audit", { ...o, query: { limit: 1000 }, onHeaders });
-    return { entries, missing };
-  },
+  audit: (o: Call) => call<AuditEntry[]>("/audit", { ...o, query: { limit: 1000 } }),
 };

@@ -3,6 +3,7 @@
  * server is reachable and the login is still valid.
  */
 import { signal } from "@preact/signals";
+import { CERTAIN, combined, doubtIn, type Doubt } from "../model/doubt";
 import { at } from "../root";
 import { expireSession, session } from "../state/session";
 
@@ -26,6 +27,8 @@ export class Unreachable extends Error {
     message: string,
     /** True if only this request timed out; the server may still be reachable. */
     readonly slow = false,
+    /** True if the request was a change, which may have been made. */
+    readonly isWrite = false,
   ) {
     super(message);
   }
@@ -35,6 +38,18 @@ export class Unreachable extends Error {
 export const online = signal(true);
 /** Incremented when the user clicks "Try again", which makes all polls refresh. */
 export const retryTick = signal(0);
+
+/** The number of this tab's successful changes. An answer that any change can outdate has it among its keys. */
+export const writes = signal(0);
+
+const doubts = new WeakMap<AbortSignal, Doubt>();
+
+/** The doubts about all answers to requests with this signal since the last call. */
+export function takeDoubt(of: AbortSignal): Doubt {
+  const doubt = doubts.get(of) ?? CERTAIN;
+  doubts.delete(of);
+  return doubt;
+}
 
 /** Timeout of each request. The server's longest wait is 10 s, for a connection test. */
 const TIMEOUT_MS = 15_000;
@@ -69,6 +84,7 @@ export async function call<T>(path: string, options: Options = {}): Promise<T> {
   if (token && !options.anonymous) headers["authorization"] = `Bearer ${token}`;
   if (options.body !== undefined) headers["content-type"] = "application/json";
   const limit = AbortSignal.timeout(options.file ? DOWNLOAD_TIMEOUT_MS : TIMEOUT_MS);
+  const isWrite = (options.method ?? "GET") !== "GET";
   let response: Response;
   let text = "";
   let file: Blob | undefined;
@@ -87,16 +103,18 @@ export async function call<T>(path: string, options: Options = {}): Promise<T> {
   } catch (error) {
     if (options.signal?.aborted) throw error;
     // Writes and connection tests can be slow on a reachable server, so their timeouts do not mark it offline.
-    const slow = limit.aborted && (options.method ?? "GET") !== "GET";
+    const slow = limit.aborted && isWrite;
     if (!slow) online.value = false;
-    throw new Unreachable(String(error), slow);
+    throw new Unreachable(String(error), slow, isWrite);
   }
   if (response.status === 502 || response.status === 504) {
     online.value = false;
-    throw new Unreachable(`HTTP ${response.status}`);
+    throw new Unreachable(`HTTP ${response.status}`, false, isWrite);
   }
   online.value = true;
   options.onHeaders?.(response.headers);
+  if (options.signal) doubts.set(options.signal, combined([takeDoubt(options.signal), doubtIn(response.headers)]));
+  if (isWrite && response.ok) writes.value += 1;
   const body = file ?? parse(text);
   if (response.ok) return body as T;
   const refusal = refusalOf(response, body, text);
@@ -106,14 +124,11 @@ export async function call<T>(path: string, options: Options = {}): Promise<T> {
   throw refusal;
 }
 
-/** The nodes that did not answer, for responses whose body has no place for them. */
-export const unreachableOf = (headers: Headers): string[] => headers.get("x-spanmq-unreachable")?.split(",") ?? [];
-
 export async function download(path: string): Promise<{ name: string; content: Blob; missing: string[] }> {
   let headers = new Headers();
   const content = await call<Blob>(path, { file: true, headers: { accept: "*/*" }, onHeaders: (got) => (headers = got) });
   const name = /filename="(.+?)"/.exec(headers.get("content-disposition") ?? "")?.[1] ?? "spanmq";
-  return { name, content, missing: unreachableOf(headers) };
+  return { name, content, missing: [...doubtIn(headers).missing] };
 }
 
 function parse(text: string): unknown {
@@ -131,7 +146,7 @@ function refusalOf(response: Response, body: unknown, text: string): Refusal {
   const after = Number(response.headers.get("retry-after") ?? Number.NaN);
   return new Refusal(
     response.status,
-    typeof object["code"] === "string" ? object["code"] : `HTTP_${response.status}`,
+    object["outcome"] === "unknown" ? "OUTCOME_UNKNOWN" : typeof object["code"] === "string" ? object["code"] : `HTTP_${response.status}`,
     typeof message === "string" ? message : message === undefined ? text.slice(0, 300) : JSON.stringify(message),
     Number.isFinite(after) ? after : undefined,
   );

@@ -45,6 +45,7 @@ export const api = {
   logout: (username: string) => call<void>("/logout", { method: "POST", body: { username } }),
 
   cluster: (o: Call = {}) => call<ClusterInfo>("/cluster", o),
+  status: (o: Call) => call<{ isolation?: string }>("/status", o),
   nodes: (o: Call = {}) => call<NodeInfo[]>("/nodes", o),
   stats: (o: Call = {}) => call<NodeNumbers[]>("/stats", o),
   history: (query: { minutes: number; link?: string; node?: string }, o: Call = {}) => call<History>("/metrics/history", { ...o, query }),

@@ -31,7 +31,7 @@ const TOKENS = "/cluster/join_token";
 
 export const limits = {
   bans: (query: PageQuery, o: Call) => call<Page<Ban>>("/banned", { ...o, query }),
-  addBan: (body: { as: string; who: string; reason: string; until: number | string }) => call<Ban>("/banned", { method: "POST", body }),
+  addBan: (body: { as: string; who: string; reason: string; until: number | string }) => call<Ban>("/banned", { method: "POST", body, query: { exact: true } }),
   deleteBan: (ban: Ban) => call<void>(`/banned/${ban.as}/${encodeURIComponent(ban.who)}`, { method: "DELETE" }),
 
   listeners: (o: Call) => call<{ id: string; node_status: NodeListener[] }[]>("/listeners", o),

@@ -46,14 +46,15 @@ export interface TraceEvents {
   dropped: number;
   remotes: TraceRemote[];
   remotes_omitted: number;
-  unreachable: string[];
+  /** The nodes that have lost their earlier events. */
+  restarted: string[];
 }
 
 const path = (id: string) => `/traces/${encodeURIComponent(id)}`;
 
 export const traces = {
   list: (o: Call) => call<Trace[]>("/traces", o),
-  start: (body: Record<string, unknown>) => call<TraceEvents>("/traces", { method: "POST", body }),
+  start: (body: Record<string, unknown>) => call<TraceEvents>("/traces", { method: "POST", body, query: { exact: true } }),
   read: (id: string, cursor: string | undefined, o: Call) => call<TraceEvents>(path(id), { ...o, query: { cursor } }),
   remove: (id: string) => call<void>(path(id), { method: "DELETE" }),
   filePath: (id: string) => `${path(id)}/download`,

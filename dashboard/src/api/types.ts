@@ -432,7 +432,8 @@ export interface History {
   step_ms: number;
   times: number[];
   series: Record<string, (number | null)[]>;
-  unreachable: string[];
+  /** The times without values because a node's sample is missing. */
+  incomplete: number[];
 }
 
 /** The persistent sessions of the node named `home`. `server` is their current primary. */

@@ -1,6 +1,7 @@
 /** English texts. `{name}` is a placeholder for a parameter. */
 import { enAdmin } from "./en-admin";
 import { enBudget } from "./en-budget";
+import { enDoubt } from "./en-doubt";
 import { enInside } from "./en-inside";
 import { enSink } from "./en-sink";
 import { enLimits } from "./en-limits";
@@ -11,6 +12,7 @@ import { enTrace } from "./en-trace";
 export const en = {
   ...enAdmin,
   ...enBudget,
+  ...enDoubt,
   ...enInside,
   ...enRegion,
   ...enSink,

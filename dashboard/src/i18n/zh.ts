@@ -2,6 +2,7 @@
 import type { en } from "./en";
 import { zhAdmin } from "./zh-admin";
 import { zhBudget } from "./zh-budget";
+import { zhDoubt } from "./zh-doubt";
 import { zhInside } from "./zh-inside";
 import { zhSink } from "./zh-sink";
 import { zhLimits } from "./zh-limits";
@@ -12,6 +13,7 @@ import { zhTrace } from "./zh-trace";
 export const zh: Record<keyof typeof en, string> = {
   ...zhAdmin,
   ...zhBudget,
+  ...zhDoubt,
   ...zhInside,
   ...zhRegion,
   ...zhSink,

@@ -2,12 +2,13 @@
 import type { Site } from "../api/sites";
 import type { Link } from "../api/types";
 import type { Cause } from "./alarms";
+import { CERTAIN, isDoubtful, type Doubt } from "./doubt";
 import { linkWord, type Tone } from "./status";
 
 export interface Health {
   tone: Tone;
   /** The sentence about nodes and links. */
-  key: "health.good" | "health.good.nolinks" | "health.good.nodes" | "health.noquorum" | "health.nodes" | "health.nodes.nolinks" | "health.links" | "health.both";
+  key: "health.unknown" | "health.cut_off" | "health.good" | "health.good.nolinks" | "health.good.nodes" | "health.noquorum" | "health.nodes" | "health.nodes.nolinks" | "health.links" | "health.both";
   params: Record<string, number>;
 }
 
@@ -23,6 +24,10 @@ export interface SiteCounts extends Record<string, number> {
 export interface Facts {
   nodes: readonly { node_status: string }[];
   quorum: boolean | undefined;
+  /** Whether a majority may be running without the node that serves the page. */
+  mayBeCutOff?: boolean;
+  /** The doubts about the other facts. */
+  doubt?: Doubt;
   links: readonly Link[];
   sites: SiteCounts;
   /** The tone of each active cause of alarms. */
@@ -47,15 +52,18 @@ export const isCounted = ({ alarm }: Cause): boolean => !alarm.name.startsWith("
 
 export function health(facts: Facts): Health {
   const own = ofNodesAndLinks(facts);
+  const { doubt = CERTAIN } = facts;
+  // Partial or stale facts can prove a fault, but not that there is none.
+  if (doubt.outdated || (isDoubtful(doubt) && own.params["down"] === 0 && facts.quorum !== false)) return { tone: "off", key: "health.unknown", params: {} };
   return { ...own, tone: worst([own.tone, sitesTone(facts.sites), ...facts.alarms]) };
 }
 
-function ofNodesAndLinks({ nodes, quorum, links, sites }: Facts): Health {
+function ofNodesAndLinks({ nodes, quorum, mayBeCutOff, links, sites }: Facts): Health {
   const down = nodes.filter((node) => node.node_status !== "running").length;
   const words = links.filter((link) => link.enable).map(linkWord);
   const ill = words.filter((one) => one !== "running").length;
   const params = { nodes: nodes.length, down, links: words.length, ill };
-  if (quorum === false) return { tone: "bad", key: "health.noquorum", params };
+  if (quorum === false) return { tone: "bad", key: mayBeCutOff ? "health.cut_off" : "health.noquorum", params };
   if (down > 0 && ill > 0) return { tone: "bad", key: "health.both", params };
   if (down > 0) return { tone: "warn", key: words.length > 0 ? "health.nodes" : "health.nodes.nolinks", params };
   if (ill > 0) {

@@ -132,7 +132,9 @@ function aboutExpected(field: string, expected: string): Complaint[] {
 export function complaints(code: string, message: string): Complaint[] {
   if (code === "ALREADY_EXISTS") return [{ field: "name", key: "refusal.name_taken", params: {} }];
   if (code === "PRECONDITION_FAILED") return [{ field: "", key: "refusal.changed_meanwhile", params: {} }];
-  if (code === "SERVICE_UNAVAILABLE") return [{ field: "", key: "refusal.no_quorum", params: {} }];
+  if (code === "OUTCOME_UNKNOWN") return [{ field: "", key: "doubt.outcome", params: {} }];
+  // Other causes, such as one silent node, keep the server's words.
+  if (code === "SERVICE_UNAVAILABLE" && /majority|quorum/.test(message)) return [{ field: "", key: "refusal.no_quorum", params: {} }];
   if (["BAD_TOKEN", "TOKEN_TIME_OUT", "AUTHORIZATION_HEADER_ERROR"].includes(code)) {
     return [{ field: "", key: "refusal.login", params: {} }];
   }

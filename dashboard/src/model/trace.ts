@@ -35,7 +35,23 @@ export function timelines(events: readonly TraceEvent[]): Timeline[] {
 
 const compare = (a: string, b: string) => Number(a > b) - Number(a < b);
 
-export const hasProblem = ({ steps }: Timeline): boolean => steps.some((step) => ["bad", "warn"].includes(toneOf(step)));
+/** The subscribers and links that have got a message, or have it in their queue, and have not confirmed it. */
+export function unconfirmed(steps: readonly TraceEvent[]): string[] {
+  const isQos0 = steps.some((step) => step.qos === 0);
+  const waiting = new Map<string, string>();
+  const done = new Set<string>();
+  for (const { event, cause, cluster, clientid, link } of steps) {
+    const isOfLink = event === "buffered" || event === "sent" || (event === "dropped" && link !== undefined);
+    const name = (isOfLink ? link : clientid) ?? "";
+    const key = JSON.stringify([cluster, isOfLink, name]);
+    // The clocks of two nodes may put an end before its beginning, so the order does not count.
+    if (event === "delivered" ? isQos0 || cause === "qos0" : ["acknowledged", "sent", "dropped"].includes(event)) done.add(key);
+    else if (["queued", "delivered", "buffered"].includes(event)) waiting.set(key, name);
+  }
+  return [...waiting].filter(([key]) => !done.has(key)).map(([, name]) => name);
+}
+
+export const hasProblem = ({ steps }: Timeline): boolean => unconfirmed(steps).length > 0 || steps.some((step) => ["bad", "warn"].includes(toneOf(step)));
 
 /** Microseconds from one step to a later one. `Date` keeps only the milliseconds of a time. */
 export function microsBetween(from: TraceEvent, to: TraceEvent): number {

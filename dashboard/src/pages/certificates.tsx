@@ -3,7 +3,7 @@ import { api } from "../api/endpoints";
 import type { Certificate } from "../api/types";
 import { t, word } from "../i18n";
 import { usePoll } from "../state/poll";
-import { Card, MissingNodes, PageHead, When } from "../ui/blocks";
+import { Card, PageHead, When } from "../ui/blocks";
 import { Tag } from "../ui/controls";
 import { Table } from "../ui/table";
 
@@ -32,7 +32,6 @@ export function Certificates() {
   return (
     <>
       <PageHead title={t("menu.certificates")} lead={t("certificates.lead")} />
-      <MissingNodes nodes={polled.value?.meta.unreachable} />
       <Card>
         <Table
           label={t("menu.certificates")}

@@ -4,12 +4,13 @@ import type { Departure } from "../api/regions";
 import type { Client } from "../api/types";
 import { queuePath } from "../api/waiting";
 import { t, word } from "../i18n";
+import type { Doubt } from "../model/doubt";
 import { showBytes, showCount, showDuration } from "../model/units";
 import { at } from "../root";
 import { clientHref, go, queueHref } from "../router";
 import { usePoll } from "../state/poll";
 import { attempt } from "../ui/attempt";
-import { Card, Empty, Facts, Failure, MissingNodes, Notice, PageHead, When } from "../ui/blocks";
+import { Card, Empty, Facts, Failure, Notice, PageHead, When } from "../ui/blocks";
 import { Button, Skeleton, Tag } from "../ui/controls";
 import { confirm } from "../ui/dialog";
 import { Table } from "../ui/table";
@@ -52,11 +53,11 @@ export function ClientDetail({ id, queue }: { id: string; queue: boolean }) {
   return (
     <>
       <PageHead title={id || t("menu.clients")} back={{ href: at("/clients"), text: t("menu.clients") }}>
-        {client ? [<ClientState client={client} />, <BanButton clientId={id} done={polled.refresh} />, <KickButton client={client} done={() => go(at("/clients"))} />] : null}
+        {client ? [<ClientState client={client} />, <BanButton client={client} done={polled.refresh} />, <KickButton client={client} done={() => go(at("/clients"))} />] : null}
       </PageHead>
       <Failure error={polled.error} retry={polled.refresh} />
       {polled.loading ? <Skeleton /> : null}
-      {polled.value && !client ? [<MissingNodes nodes={polled.value.meta.unreachable} />, <Gone id={id} />] : null}
+      {polled.value && !client ? <Gone id={id} doubt={polled.doubt} /> : null}
       {client?.departed ? <Departed to={client.departed} /> : null}
       {client ? (
         <nav class="tabs" aria-label={t("client.tabs")}>
@@ -74,12 +75,12 @@ export function ClientDetail({ id, queue }: { id: string; queue: boolean }) {
   );
 }
 
-function Gone({ id }: { id: string }) {
+function Gone({ id, doubt }: { id: string; doubt: Doubt }) {
   const { value } = usePoll((signal) => api.departure(id, { signal }), 10_000, [id]);
   return (
     <>
       {value ? <Departed to={value} /> : null}
-      <Empty title={t("client.gone")} />
+      <Empty title={t("client.gone")} doubt={doubt} />
     </>
   );
 }
@@ -94,6 +95,8 @@ function Departed({ to }: { to: Departure }) {
 
 function Summary({ client }: { client: Client }) {
   const { expiry_interval: expiry, keepalive, congestion, inflight_limited_by: limit } = client;
+  // These counters belong to a connection, so an offline client has none.
+  const traffic = (received: string, sent: string) => (client.connected ? t("client.in_out", { received, sent }) : "–");
   return (
     <>
       {client.is_link ? <Notice tone="off">{t("client.is_link")}</Notice> : null}
@@ -108,8 +111,8 @@ function Summary({ client }: { client: Client }) {
               [t("clients.address"), addressOf(client)],
               [t("client.listener"), client.listener ?? "–"],
               [t("client.keepalive"), !client.connected ? "–" : keepalive ? `${keepalive} ${t("unit.s")}` : t("choice.false")],
-              [t("measure.messages"), t("client.in_out", { received: showCount(client.recv_msg), sent: showCount(client.send_msg) })],
-              [t("measure.bytes"), t("client.in_out", { received: showBytes(client.recv_oct), sent: showBytes(client.send_oct) })],
+              [t("measure.messages"), traffic(showCount(client.recv_msg), showCount(client.send_msg))],
+              [t("measure.bytes"), traffic(showBytes(client.recv_oct), showBytes(client.send_oct))],
               [t("measure.reconnects"), client.reconnects],
             ]}
           />

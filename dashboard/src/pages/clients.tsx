@@ -9,14 +9,14 @@ import { clientHref } from "../router";
 import { Cut, When } from "../ui/blocks";
 import { Choice } from "../ui/controls";
 import { optionsOf } from "../ui/form";
-import { usePages, type Column } from "../ui/virtual";
+import { PAGE_ROWS, usePages, type Column } from "../ui/virtual";
 import { addressOf, ClientState, KickButton, nodeOf, queued } from "./client";
 import { ListPage, useListSearch, useParam, useTotal } from "./list-page";
 
 /** The sort orders, each with the value that its extra column shows. */
 const MEASURES = new Map<string, (client: Client) => string>([
-  ["messages", (client) => showCount(client.recv_msg + client.send_msg)],
-  ["bytes", (client) => showBytes(client.recv_oct + client.send_oct)],
+  ["messages", (client) => (client.connected ? showCount(client.recv_msg + client.send_msg) : "–")],
+  ["bytes", (client) => (client.connected ? showBytes(client.recv_oct + client.send_oct) : "–")],
   ["drops", (client) => showCount(client.mqueue_dropped)],
   ["reconnects", (client) => showCount(client.reconnects)],
 ]);
@@ -63,6 +63,7 @@ export function Clients() {
         <Choice label={t("clients.order")} value={sort} options={[{ value: "", text: t("top.none") }, ...optionsOf("top", [...MEASURES.keys()])]} onChange={setOrder} />,
       ]}
       total={state || sort || search.settled ? undefined : total}
+      selection={sort && rows.known >= PAGE_ROWS ? t(state || search.settled || !total ? "count.top" : "count.top.of", { count: rows.known, total: total ?? 0 }) : undefined}
       counted={links ? "count.connections" : "count.clients"}
       none={t("clients.none")}
       rows={rows}

@@ -3,6 +3,7 @@ import { api } from "../api/endpoints";
 import type { History } from "../api/types";
 import { t } from "../i18n";
 import { usePoll } from "../state/poll";
+import { Notice } from "../ui/blocks";
 import { Chart, Legend } from "../ui/charts";
 import { Segmented, Skeleton } from "../ui/controls";
 import { optionsOf } from "../ui/form";
@@ -14,7 +15,8 @@ export function useHistory(of: { link?: string; node?: string }) {
   const [asked, setRange] = useParam("minutes");
   const minutes = MINUTES.includes(asked) ? asked : "15";
   const polled = usePoll((signal) => api.history({ minutes: Number(minutes), ...of }, { signal }), minutes === "15" ? 5000 : 20_000, [minutes, of]);
-  return { ...polled, range: <Segmented label={t("range")} value={minutes} options={optionsOf("range", MINUTES)} onChange={setRange} /> };
+  const gaps = polled.value?.incomplete.length ? <Notice tone="off">{t("history.gaps")}</Notice> : null;
+  return { ...polled, gaps, range: <Segmented label={t("range")} value={minutes} options={optionsOf("range", MINUTES)} onChange={setRange} /> };
 }
 
 interface Props {
@@ -44,7 +46,7 @@ export function Curves({ title, history, lines, none, ...chart }: Props) {
       {!history ? (
         <Skeleton />
       ) : empty ? (
-        <p class="chart-none soft">{none && history.times.length > 0 ? none : t("history.none")}</p>
+        <p class="chart-none soft">{history.incomplete.length > 0 ? "–" : none && history.times.length > 0 ? none : t("history.none")}</p>
       ) : (
         <Chart
           {...chart}

@@ -6,7 +6,7 @@ import { t, type Key } from "../i18n";
 import { keepParam, page, param } from "../router";
 import { usePoll } from "../state/poll";
 import type { Children } from "../ui/icons";
-import { Empty, Failure, MissingNodes, PageHead } from "../ui/blocks";
+import { Empty, Failure, PageHead } from "../ui/blocks";
 import { Button, Skeleton } from "../ui/controls";
 import { Search, useSettled } from "../ui/search";
 import { VirtualTable, type Column, type Paged } from "../ui/virtual";
@@ -46,7 +46,7 @@ export function useTotal(read: (rows: NodeNumbers[]) => number | undefined): num
 /** The row count as text. Empty while loading or after an error, so that a failure does not look like an empty list. */
 export function countOf(rows: Paged<unknown>, counted: Key, total = 0): string {
   if (rows.loading || rows.error) return "";
-  return t(counted, { count: !rows.more ? rows.known : total > rows.known ? total : `${rows.known}+` });
+  return t(counted, { count: !rows.more && rows.doubt.missing.length === 0 ? rows.known : total > rows.known ? total : `${rows.known}+` });
 }
 
 export function ListPage<T>(props: {
@@ -65,6 +65,8 @@ export function ListPage<T>(props: {
   problem?: string | undefined;
   /** Total number of rows without a search, if known. */
   total?: number | undefined;
+  /** Replaces the row count if the rows are only a selection. */
+  selection?: string | undefined;
   rows: Paged<T>;
   columns: readonly Column<T>[];
   rowKey: (row: T) => string;
@@ -83,13 +85,12 @@ export function ListPage<T>(props: {
         {props.searchBy}
         <Search value={search.text} onInput={search.setText} label={props.searchLabel} />
         <span class="soft" role="status">
-          {props.problem ?? countOf(rows, props.counted, total)}
+          {props.problem ?? props.selection ?? countOf(rows, props.counted, total)}
         </span>
       </div>
       <Failure error={rows.error} retry={rows.refresh} />
-      <MissingNodes nodes={rows.missing} />
       {rows.loading ? <Skeleton /> : null}
-      {!rows.loading && !rows.error && !props.problem && rows.count === 0 ? <Empty title={props.none} /> : null}
+      {!rows.loading && !rows.error && !props.problem && rows.count === 0 ? <Empty title={props.none} doubt={rows.doubt} /> : null}
       {rows.count > 0 ? (
         <VirtualTable
           label={props.title}

@@ -12,7 +12,8 @@ import { LinkRates } from "../model/link-rates";
 import { inAll, ofClients } from "../model/statistics";
 import { reasonTone, tolerates } from "../model/status";
 import { showBytes, showDuration } from "../model/units";
-import { cluster } from "../state/cluster";
+import { cluster, isolation } from "../state/cluster";
+import { pageDoubt } from "../state/doubts";
 import { usePoll } from "../state/poll";
 import { mayWrite } from "../state/session";
 import { linkHref } from "../router";
@@ -50,6 +51,8 @@ export function Overview() {
   const facts = {
     nodes: nodes.value ?? [],
     quorum: info?.quorum,
+    mayBeCutOff: isolation.value !== "quorum_lost",
+    doubt: { ...pageDoubt.value, outdated: pageDoubt.value.outdated || sources.some((source) => source.error) },
     links: all,
     sites: countSites(sites.value?.data ?? []),
     alarms: (active ?? []).filter(isCounted).map(({ alarm }) => reasonTone(alarmReason(alarm) ?? "")),
@@ -60,7 +63,7 @@ export function Overview() {
     <>
       <PageHead title={t("menu.overview")} />
       <Failure error={sources.find((source) => source.error)?.error} retry={() => sources.forEach((source) => source.refresh())} />
-      {isLoading ? <span class="ghost headline" /> : nodes.value && links.value ? <Headline facts={facts} survives={tolerates(nodes.value, info?.failures_tolerated)} /> : null}
+      {isLoading ? <span class="ghost headline" /> : <Headline facts={facts} survives={tolerates(facts.nodes, info?.failures_tolerated)} />}
       {troubles(all)
         .slice(0, CAUSES_MAX)
         .map(({ reason, first, count }) =>
@@ -160,7 +163,7 @@ function NodeTable({ nodes, stats }: { nodes: NodeInfo[]; stats: NodeNumbers[] }
                   {own ? <span class="soft minor"> {t("nodes.self")}</span> : null}
                 </th>
                 <td>
-                  <Tag tone={running ? "good" : "bad"}>{word("state", node.node_status)}</Tag>
+                  <Tag tone={running ? "good" : "bad"}>{word("state", running || cluster.value?.quorum !== false ? node.node_status : "unreachable")}</Tag>
                 </td>
                 <td>{word("role", node.role ?? "", node.role ?? "–")}</td>
                 <td class="end">{lagOf(node) ?? "–"}</td>

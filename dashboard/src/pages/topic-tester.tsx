@@ -1,5 +1,5 @@
 /** The topic tester: shows which subscribers and links would get a message with a given topic, and why. */
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { api } from "../api/endpoints";
 import type { Crossing, Explain, Route } from "../api/types";
 import { t, word } from "../i18n";
@@ -8,6 +8,7 @@ import { topicProblem } from "../model/messages";
 import { toneOf } from "../model/status";
 import { at } from "../root";
 import { go, linkHref } from "../router";
+import { usePoll } from "../state/poll";
 import { Card, Empty, Failure, PageHead } from "../ui/blocks";
 import { Button, Skeleton, Tag } from "../ui/controls";
 import { Field, Input } from "../ui/fields";
@@ -37,33 +38,16 @@ async function ask(topic: string, signal: AbortSignal): Promise<Found> {
 
 export function TopicTester({ topic }: { topic: string }) {
   const [text, setText] = useState(topic);
-  const [answer, setAnswer] = useState<Found | undefined>();
-  const [error, setError] = useState<unknown>();
-  const [busy, setBusy] = useState(false);
-  const [again, setAgain] = useState(0);
   const problem = topic === "" ? undefined : topicProblem(topic, "name");
-  useEffect(() => {
-    setBusy(false);
-    if (topic === "" || problem) return undefined;
-    const stop = new AbortController();
-    setBusy(true);
-    setError(undefined);
-    ask(topic, stop.signal)
-      .then(setAnswer, (failure: unknown) => {
-        if (stop.signal.aborted) return;
-        setAnswer(undefined);
-        setError(failure);
-      })
-      .finally(() => {
-        if (!stop.signal.aborted) setBusy(false);
-      });
-    return () => stop.abort();
-  }, [topic, again]);
+  const isAsked = topic !== "" && !problem;
+  // The question is repeated, because subscriptions and links change while its answer is shown.
+  const { value: answer, error, loading, refresh } = usePoll(async (signal) => (isAsked ? ask(topic, signal) : undefined), isAsked ? 5000 : 0, [topic]);
+  const busy = isAsked && loading;
   const submit = (event: Event) => {
     event.preventDefault();
     const wanted = text.trim();
     if (wanted === "") return;
-    if (wanted === topic) setAgain(again + 1);
+    if (wanted === topic) refresh();
     else go(at(`/topic-tester?topic=${encodeURIComponent(wanted)}`), "replace");
   };
   return (
@@ -77,7 +61,7 @@ export function TopicTester({ topic }: { topic: string }) {
           {t("tester.run")}
         </Button>
       </form>
-      <Failure error={error} retry={() => setAgain(again + 1)} />
+      <Failure error={error} retry={refresh} />
       {busy && !answer ? <Skeleton /> : null}
       {answer && topic && !problem ? <Explanation found={answer} /> : null}
     </>

@@ -5,7 +5,7 @@ import { t } from "../i18n";
 import { showBytes, showCount, showDuration } from "../model/units";
 import { usePoll, type Polled } from "../state/poll";
 import { mayWrite } from "../state/session";
-import { Card, Empty, Failure, MissingNodes, Notice } from "../ui/blocks";
+import { Card, Empty, Failure, Notice } from "../ui/blocks";
 import { Button, Choice, Skeleton, Tag } from "../ui/controls";
 import { Payload } from "../ui/payload";
 import { Table } from "../ui/table";
@@ -27,7 +27,6 @@ export function Waiting({ path }: { path: string }) {
     summary.refresh();
     page.refresh();
   };
-  const missing = new Set([summary, page].flatMap(({ value }) => value?.unreachable ?? []));
   const payloadButton = (
     <Button small icon="eye" onClick={() => setPayloads(!payloads)}>
       {t(payloads ? "waiting.payloads.hide" : "waiting.payloads")}
@@ -43,9 +42,8 @@ export function Waiting({ path }: { path: string }) {
           {page.value ? t("waiting.count", { count: page.value.meta.count }) : ""}
         </span>
       </div>
-      <MissingNodes nodes={[...missing]} />
       {page.value?.meta.count === 0 && !page.error ? (
-        <Empty title={t("waiting.none")} />
+        <Empty title={t("waiting.none")} doubt={page.doubt} />
       ) : (
         <>
           <Card title={t("waiting.summary")} actions={<Choice label={t("levels")} options={levelOptions()} value={levels} onChange={setLevels} />}>

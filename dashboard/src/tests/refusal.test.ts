@@ -80,7 +80,7 @@ test("errors other than schema violations map to their own texts", () => {
   const key = (code: string, message = "") => complaints(code, message)[0]?.key;
   expect(key("ALREADY_EXISTS", "Cluster link already exists")).toBe("refusal.name_taken");
   expect(key("PRECONDITION_FAILED")).toBe("refusal.changed_meanwhile");
-  expect(key("SERVICE_UNAVAILABLE")).toBe("refusal.no_quorum");
+  expect(complaints("SERVICE_UNAVAILABLE", "A majority of the cluster did not answer")[0]?.key).toBe("refusal.no_quorum");
   expect(key("UNAUTHORIZED_ROLE")).toBe("refusal.role");
   expect(key("TOKEN_TIME_OUT", "The token has expired; log in again")).toBe("refusal.login");
   expect(complaints("BAD_REQUEST", "Create link failed: link b has the same server and clientid; give this one another clientid")[0]).toMatchObject({

@@ -4,6 +4,7 @@ import { online, Refusal, Unreachable } from "../api/client";
 import { t } from "../i18n";
 import { describe } from "../i18n/reasons";
 import type { Link, Reason } from "../api/types";
+import { isDoubtful, type Doubt } from "../model/doubt";
 import type { Answered, Tone } from "../model/status";
 import { Button, CopyButton } from "./controls";
 import { Icon, type Children } from "./icons";
@@ -49,10 +50,12 @@ export function noteOf(partial: Answered | undefined): { note?: string } {
   return partial ? { note: t("partial.nodes", partial) } : {};
 }
 
-export function Empty({ title, children }: { title: string; children?: Children }) {
+/** Says that there is nothing, unless there is a `doubt` about the answer that was empty. */
+export function Empty({ title, doubt, children }: { title: string; doubt?: Doubt | undefined; children?: Children }) {
+  const isUnknown = doubt && (isDoubtful(doubt) || !online.value);
   return (
     <div class="empty">
-      <p class="empty-title">{title}</p>
+      <p class="empty-title">{isUnknown ? t("doubt.none") : title}</p>
       {children}
     </div>
   );

@@ -39,13 +39,14 @@ export function Ring({ slices, total, label }: { slices: Slice[]; total: number;
 }
 
 /** A bar chart of the last minute, with the newest value on the right. */
-export function Bars({ values, slots, label }: { values: number[]; slots: number; label: string }) {
-  const most = Math.max(...values, 0);
+export function Bars({ values, slots, label }: { values: (number | null)[]; slots: number; label: string }) {
+  const most = Math.max(...values.map(Number), 0);
   const from = slots - values.length;
   return (
     <svg class="bars" viewBox={`0 0 ${slots * 10} 40`} preserveAspectRatio="none" role="img" aria-label={label}>
       {Array.from({ length: slots }, (_, slot) => {
-        const value = values[slot - from] ?? 0;
+        const value = values[slot - from] ?? null;
+        if (value === null) return null;
         const height = most > 0 ? Math.max((value / most) * 38, value > 0 ? 2 : 1) : 1;
         return (
           <rect key={slot} class={value > 0 ? "bar" : "bar none"} x={slot * 10 + 1.5} y={40 - height} width="7" height={height} rx="1" />

@@ -38,7 +38,7 @@ function notAccepted(text: string): string {
 }
 
 export function sayError(error: unknown): string {
-  if (error instanceof Unreachable) return t(error.slow ? "error.slow" : "offline.short");
+  if (error instanceof Unreachable) return error.slow ? t("error.slow") : t("offline.short") + (error.isWrite ? ` ${t("doubt.outcome")}` : "");
   if (error instanceof Refusal) {
     if (error.message.startsWith("This is the last administrator")) return t("users.last");
     if (error.code === "NOT_ACCEPTED") return notAccepted(error.message);

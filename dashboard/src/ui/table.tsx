@@ -1,6 +1,7 @@
 /** A table with wrapping cells, for rows that are all in memory. Long, paged lists use `VirtualTable`. */
 import { useState } from "preact/hooks";
 import { t } from "../i18n";
+import type { Doubt } from "../model/doubt";
 import { Empty, Failure } from "./blocks";
 import { Button, Skeleton } from "./controls";
 import type { Children } from "./icons";
@@ -14,7 +15,7 @@ interface Props<T> {
   label: string;
   /** Undefined while loading. */
   rows: readonly T[] | undefined;
-  source?: { error: unknown; refresh: () => void };
+  source?: { error: unknown; doubt?: Doubt; refresh: () => void };
   none?: string;
   columns: readonly Column<T>[];
 }
@@ -22,7 +23,7 @@ interface Props<T> {
 export function Table<T>({ label, rows, source, none = "", columns }: Props<T>) {
   const [most, setMost] = useState(PORTION);
   const failure = source?.error ? <Failure error={source.error} retry={source.refresh} /> : null;
-  if (!rows?.length) return failure ?? (rows ? <Empty title={none} /> : <Skeleton />);
+  if (!rows?.length) return <>{failure}{rows ? <Empty title={none} doubt={source?.doubt} /> : failure ? null : <Skeleton />}</>;
   return (
     <>
       {failure}

@@ -5,7 +5,9 @@
 import { useCallback, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { Page } from "../api/types";
 import { session } from "../state/session";
-import { retryTick } from "../api/client";
+import { retryTick, takeDoubt } from "../api/client";
+import { CERTAIN, combined, type Doubt } from "../model/doubt";
+import { useDoubt } from "../state/doubts";
 import type { Children } from "./icons";
 
 export interface Rows<T> {
@@ -28,8 +30,8 @@ export interface Paged<T> extends Rows<T> {
   error: unknown;
   loading: boolean;
   refresh: () => void;
-  /** Nodes that did not answer. */
-  missing: string[];
+  /** Why the rows are not certain. */
+  doubt: Doubt;
 }
 
 interface PageCache<T> {
@@ -39,12 +41,12 @@ interface PageCache<T> {
   known: number;
   more: boolean;
   asked: Set<number>;
-  missing: string[];
+  doubt: Doubt;
   error: unknown;
 }
 
 function blank<T>(): PageCache<T> {
-  return { pages: new Map(), cursors: new Map([[0, undefined]]), known: 0, more: false, asked: new Set(), missing: [], error: undefined };
+  return { pages: new Map(), cursors: new Map([[0, undefined]]), known: 0, more: false, asked: new Set(), doubt: CERTAIN, error: undefined };
 }
 
 /** The page to fetch: by cursor or, for endpoints without cursors, by page number starting at 1. */
@@ -79,7 +81,7 @@ export function usePages<T>(read: (wanted: Wanted, signal: AbortSignal) => Promi
         into.known = seen;
         into.more = !last;
       }
-      into.missing = page.meta.unreachable ?? [];
+      into.doubt = combined([into.doubt, takeDoubt(signal)]);
       into.error = undefined;
       for (const old of [...into.pages.keys()]) {
         if (into.pages.size <= PAGES_MAX) break;
@@ -132,6 +134,7 @@ export function usePages<T>(read: (wanted: Wanted, signal: AbortSignal) => Promi
   );
 
   const current = cache.current;
+  useDoubt(current.doubt);
   return {
     count: current.known + (current.more ? MORE_ROWS : 0),
     known: current.known,
@@ -141,7 +144,7 @@ export function usePages<T>(read: (wanted: Wanted, signal: AbortSignal) => Promi
     error: current.error,
     loading: current.pages.size === 0 && current.error === undefined,
     refresh: current.error === undefined ? refresh : restart,
-    missing: current.missing,
+    doubt: current.doubt,
   };
 }
 

@@ -2,7 +2,7 @@
 import { access, type AuditEntry } from "../../api/access";
 import { t } from "../../i18n";
 import { usePoll } from "../../state/poll";
-import { Card, MissingNodes, PageHead, When } from "../../ui/blocks";
+import { Card, PageHead, When } from "../../ui/blocks";
 import { Button, Choice, Tag } from "../../ui/controls";
 import { Search } from "../../ui/search";
 import { Table } from "../../ui/table";
@@ -28,7 +28,7 @@ export function Audit() {
   const [search, setSearch] = useParam("search");
   const [result, setResult] = useParam("result");
   const found = (entry: AuditEntry) => [entry.source, entry.source_ip, request(entry), JSON.stringify(entry.body)].join("\n").toLowerCase().includes(search.trim().toLowerCase());
-  const rows = polled.value?.entries.filter((entry) => found(entry) && (result === "" || failed(entry)));
+  const rows = polled.value?.filter((entry) => found(entry) && (result === "" || failed(entry)));
   const results = [
     { value: "", text: t("audit.all") },
     { value: "failed", text: t("stats.failed") },
@@ -44,7 +44,6 @@ export function Audit() {
         <Choice label={t("audit.result")} value={result} options={results} onChange={setResult} />
         <Search value={search} onInput={setSearch} label={t("audit.search")} />
       </div>
-      <MissingNodes nodes={polled.value?.missing} />
       <Card>
         <Table
           label={t("menu.audit")}

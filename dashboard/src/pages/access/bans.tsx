@@ -1,12 +1,14 @@
 /** The page of banned clients. */
 import { useState } from "preact/hooks";
 import { limits, type Ban } from "../../api/limits";
+import type { Client } from "../../api/types";
 import { t, word } from "../../i18n";
 import { toast } from "../../state/toasts";
 import { DeleteButton } from "../../ui/attempt";
 import { Cut, When } from "../../ui/blocks";
 import { Button } from "../../ui/controls";
-import { FormDialog, optionsOf } from "../../ui/form";
+import { FormDialog, optionsOf, type Spec } from "../../ui/form";
+import { chosen, spacesField } from "../../ui/padding";
 import { usePages, type Column } from "../../ui/virtual";
 import { ListPage, useListSearch } from "../list-page";
 import { CopiedMark } from "./copied";
@@ -15,11 +17,15 @@ const KINDS = ["clientid", "username", "peerhost", "clientid_re", "username_re",
 /** In seconds. */
 const DURATIONS = ["3600", "86400", "604800", "infinity"];
 
-export function BanButton({ clientId = "", done }: { clientId?: string; done: () => void }) {
+export function BanButton({ client, done }: { client?: Client; done: () => void }) {
   const [open, setOpen] = useState(false);
+  // For a given client, each kind of ban has a field of its own, so that none inherits the value of another.
+  const fieldOf = (kind = "") => (client && kind !== "clientid" ? kind : "who");
+  const known: Record<string, string | undefined> = { who: client?.clientid, username: client?.username ?? undefined, peerhost: client?.ip_address };
+  const values = [...new Set(KINDS.map(fieldOf))].map((name): Spec<string> => ({ name, label: "bans.who", initial: known[name], required: true, when: (all) => fieldOf(all["as"]) === name }));
   return (
     <>
-      <Button kind={clientId ? "plain" : "primary"} writes onClick={() => setOpen(true)}>
+      <Button kind={client ? "plain" : "primary"} writes onClick={() => setOpen(true)}>
         {t("bans.add")}
       </Button>
       {open ? (
@@ -29,12 +35,13 @@ export function BanButton({ clientId = "", done }: { clientId?: string; done: ()
           onClose={() => setOpen(false)}
           fields={[
             { name: "as", label: "bans.as", options: optionsOf("ban", KINDS) },
-            { name: "who", label: "bans.who", initial: clientId, required: true },
+            ...values,
+            spacesField((all) => [all[fieldOf(all["as"])]], known["who"], known["username"]),
             { name: "seconds", label: "bans.for", options: optionsOf("ban", DURATIONS) },
             { name: "reason", label: "bans.reason" },
           ]}
-          onSubmit={async ({ seconds, ...ban }) => {
-            await limits.addBan({ ...ban, until: seconds === "infinity" ? seconds : Math.round(Date.now() / 1000) + Number(seconds) });
+          onSubmit={async ({ as = "", reason = "", seconds, spaces = "", ...all }) => {
+            await limits.addBan({ as, reason, who: chosen(all[fieldOf(as)] ?? "", spaces), until: seconds === "infinity" ? seconds : Math.round(Date.now() / 1000) + Number(seconds) });
             toast("good", t("bans.done"));
             done();
           }}

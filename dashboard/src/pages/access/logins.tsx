@@ -4,7 +4,7 @@ import { t, word } from "../../i18n";
 import { usePoll } from "../../state/poll";
 import { session } from "../../state/session";
 import { attempt } from "../../ui/attempt";
-import { Card, MissingNodes, When } from "../../ui/blocks";
+import { Card, When } from "../../ui/blocks";
 import { Button } from "../../ui/controls";
 import { confirm } from "../../ui/dialog";
 import { Table } from "../../ui/table";
@@ -27,10 +27,9 @@ export function Logins() {
     );
   return (
     <Card title={t("logins.title")}>
-      <MissingNodes nodes={polled.value?.missing} />
       <Table
         label={t("logins.title")}
-        rows={polled.value?.logins}
+        rows={polled.value}
         source={polled}
         columns={[
           [t("form.username"), (login) => (login.username === me ? t("users.me", { name: me }) : login.username)],

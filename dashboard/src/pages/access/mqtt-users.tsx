@@ -7,6 +7,7 @@ import { DeleteButton, EditButton } from "../../ui/attempt";
 import { Cut } from "../../ui/blocks";
 import { Button, Tag } from "../../ui/controls";
 import { FormDialog, optionsOf } from "../../ui/form";
+import { chosen, spacesField } from "../../ui/padding";
 import { usePages, type Column } from "../../ui/virtual";
 import { ListPage, useListSearch } from "../list-page";
 import { CopiedMark } from "./copied";
@@ -67,13 +68,14 @@ export function MqttUsers() {
           onClose={() => setOpen(undefined)}
           fields={[
             { name: "user_id", label: "form.username", initial: open.user_id, locked: known, required: true },
+            spacesField((all) => (known ? [] : [all["user_id"]])),
             { name: "password", label: "form.password", kind: "new-password", ...(known ? { hint: "mqtt_users.keep" } : { required: true }) },
             { name: "superuser", label: "mqtt_users.super", hint: "cause.superuser", initial: String(open.is_superuser ?? false), options: optionsOf("yes", ["false", "true"]) },
           ]}
-          onSubmit={async ({ user_id, password, superuser }) => {
+          onSubmit={async ({ user_id, password, superuser, spaces }) => {
             const is_superuser = superuser === "true";
             if (known) await access.changeMqttUser(user_id, password ? { is_superuser, password } : { is_superuser });
-            else await access.addMqttUser({ user_id, password, is_superuser });
+            else await access.addMqttUser({ user_id: chosen(user_id, spaces), password, is_superuser });
             toast("good", t("toast.saved"));
             rows.refresh();
           }}

@@ -1,6 +1,7 @@
 /** The access rules page: check a request, edit the cluster's rules, and view the nodes' rule files. */
 import { useState } from "preact/hooks";
 import { access, type Decision, type NodeRules, type Owner } from "../../api/access";
+import { writes } from "../../api/client";
 import { t, word } from "../../i18n";
 import { sayRuleWarning } from "../../i18n/rule-warnings";
 import { topicProblem } from "../../model/messages";
@@ -12,6 +13,7 @@ import { Card, Failure, Notice, PageHead } from "../../ui/blocks";
 import { Button, Skeleton } from "../../ui/controls";
 import { Form, optionsOf } from "../../ui/form";
 import { useLeaving } from "../../ui/leaving";
+import { chosen, spacesField } from "../../ui/padding";
 import { CopiedRules } from "./copied";
 import { ownerText, RuleSetDialog, scopes } from "./rule-set";
 
@@ -52,10 +54,11 @@ function RuleSets() {
     <Card title={t("rule_set.title")}>
       <Form
         submit={t("rule_set.show")}
-        onSubmit={setOwner}
+        onSubmit={({ scope, name, spaces }) => setOwner({ scope, name: chosen(name, spaces) })}
         fields={[
           { name: "scope", label: "rule_set.scope", options: scopes() },
           { name: "name", label: "rule_set.name", required: true, when: (all) => all["scope"] !== "all" },
+          spacesField((all) => [all["name"]]),
         ]}
       />
       {owner ? <RuleSetDialog owner={owner} onClose={() => setOwner(undefined)} /> : null}
@@ -64,19 +67,24 @@ function RuleSets() {
 }
 
 function Check({ nodes }: { nodes: NodeRules[] }) {
-  const [answer, setAnswer] = useState<Decision & { revision: number }>();
-  const { revision } = stored(nodes);
+  const [query, setQuery] = useState<Record<string, string>>();
+  // The check is repeated while its answer is shown, because a rule set, a file or the client's connection may change.
+  const { value: answer, error, refresh } = usePoll(async (signal) => query && access.check(query, { signal }), query ? 3000 : 0, [query, stored(nodes).revision, writes.value]);
   // Any node may have answered, and files of the same name can differ, so collect the matching line from all nodes.
   const lines = [...new Set(nodes.map((node) => textOf(node, answer?.file).split("\n")[(answer?.line ?? 0) - 1]))];
   return (
     <Card title={t("check.title")} note={t("check.note")}>
       <Form
         submit={t("check.run")}
-        onEdit={() => setAnswer(undefined)}
-        onSubmit={async (query) => setAnswer({ ...(await access.check(query)), revision })}
+        onEdit={() => setQuery(undefined)}
+        onSubmit={({ spaces, ...all }) => {
+          setQuery({ ...all, clientid: chosen(all.clientid, spaces), username: chosen(all.username, spaces) });
+          refresh();
+        }}
         fields={[
           { name: "clientid", label: "clients.id", required: true, initial: param("clientid") },
           { name: "username", label: "form.username", initial: param("username") },
+          spacesField((all) => [all["clientid"], all["username"]], param("clientid"), param("username")),
           { name: "action", label: "action", initial: param("action") || "publish", options: optionsOf("action", ["publish", "subscribe"]) },
           { name: "topic", label: "form.topic", required: true, initial: param("topic"), check: (text, all) => topicProblem(text, all["action"] === "publish" ? "name" : "filter") },
           { name: "ip_address", label: "check.address", initial: param("ip_address") },
@@ -86,8 +94,9 @@ function Check({ nodes }: { nodes: NodeRules[] }) {
           { name: "retain", label: "console.retain", options: optionsOf("yes", ["false", "true"]) },
         ]}
       />
+      <Failure error={error} />
       <div class="decision" role="status">
-        {answer?.revision === revision ? (
+        {answer && !error ? (
           <Notice tone={answer.result === "allow" ? "good" : "bad"}>
             <strong>{word("verdict", answer.result)}</strong> ·{" "}
             {causeOf(answer)}

@@ -1,5 +1,5 @@
 /** The detail page of a link (U-6): status, statistics and settings. */
-import { useEffect, useMemo, useState } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 import { Refusal } from "../../api/client";
 import { api } from "../../api/endpoints";
 import type { Link, LinkEvent } from "../../api/types";
@@ -35,10 +35,8 @@ import { toForm, toJson } from "../../model/link-form";
 const EVERY_MS = 3000;
 
 export function LinkDetail({ name, tab }: { name: string; tab: LinkTab }) {
-  // No event announces a new lag or number of copies, so a link with regions is polled at the full rate.
-  const [hasRegion, setHasRegion] = useState(false);
-  const link = usePoll((signal) => api.link(name, { signal }), EVERY_MS, ["link", name], hasRegion ? [] : ["links"]);
-  useEffect(() => setHasRegion(link.value?.region !== undefined), [link.value]);
+  // Events do not announce figures such as the lag or the number of routes, so the link is polled at the full rate.
+  const link = usePoll((signal) => api.link(name, { signal }), EVERY_MS, ["link", name]);
   const [busy, setBusy] = useState(false);
   const act = async (action: () => Promise<boolean>) => {
     setBusy(true);
@@ -134,7 +132,7 @@ function LinkOverview({ link, onChanged }: { link: Link; onChanged: () => void }
       <Budget link={link} metrics={report?.metrics} />
       <Statistics link={link} report={report} refresh={metrics.refresh} />
       <NodeStatusTable link={link} report={report} local={local} />
-      {linkWord(link) === "running" ? null : <TestConnection body={() => ({ ...toJson(toForm(link), link), name: link.name })} ready />}
+      {linkWord(link) === "running" ? null : <TestConnection key={link.revision} body={() => ({ ...toJson(toForm(link), link), name: link.name })} ready />}
     </>
   );
 }

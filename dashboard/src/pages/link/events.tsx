@@ -21,7 +21,7 @@ export function Events({ polled, silent }: { polled: Polled<LinkEvent[]>; silent
   return (
     <Card title={t("events.title")} {...noteOf(silent)}>
       <Failure error={polled.error} retry={polled.refresh} />
-      {polled.value && events.length === 0 ? <Empty title={t("events.none")} /> : null}
+      {polled.value && events.length === 0 ? <Empty title={t("events.none")} doubt={polled.doubt} /> : null}
       <ol class="events">
         {shown.map((event, index) => {
           const reason = errorOf(event);

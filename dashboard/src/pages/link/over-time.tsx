@@ -2,7 +2,7 @@
 import { t } from "../../i18n";
 import { showBytes, showCount, showDuration, showMicros, showRate } from "../../model/units";
 import { cluster } from "../../state/cluster";
-import { Card, Failure, MissingNodes } from "../../ui/blocks";
+import { Card, Failure } from "../../ui/blocks";
 import { Choice } from "../../ui/controls";
 import { Curves, useHistory } from "../history";
 import { useParam } from "../list-page";
@@ -21,7 +21,7 @@ export function NodeChoice({ value, onChange }: { value: string; onChange: (node
 export function OverTime({ link, classes }: { link: string; classes: string[] }) {
   const [node, setNode] = useParam("node");
   const [asked, setClass] = useParam("class");
-  const { value, error, refresh, range } = useHistory({ link, node });
+  const { value, error, refresh, range, gaps } = useHistory({ link, node });
   const choices = classes.length > 0 ? ["", ...classes, "default"] : [];
   const chosen = choices.includes(asked) ? asked : "";
   const line = (name: string, text: string, color = "out") => ({ name: chosen ? `class/${chosen}/${name}` : name, text, color });
@@ -38,7 +38,7 @@ export function OverTime({ link, classes }: { link: string; classes: string[] })
   return (
     <Card title={t("tab.history")} actions={[classChoice, <NodeChoice value={node} onChange={setNode} />, range]}>
       <Failure error={error} retry={refresh} />
-      <MissingNodes nodes={value?.unreachable} />
+      {gaps}
       <div class="over-time" hidden={!value && !!error}>
         {chosen ? null : curves(t("history.rates"), rates, showRate, 1)}
         {chosen ? null : <Curves title={t("history.latency")} history={value} lines={LATENCY} band={[2, 0]} show={showMicros} least={1000} none={t("history.latency.none")} />}

@@ -94,7 +94,7 @@ export function RouteBrowser({ name, learnt, first }: { name: string; first: Sid
       </div>
       <Failure error={rows.error} retry={rows.refresh} />
       {rows.loading ? <Skeleton /> : null}
-      {!rows.loading && !rows.error && rows.count === 0 ? <Empty title={t(side === "learnt" ? "routes.none" : "routes.none.sent")} /> : null}
+      {!rows.loading && !rows.error && rows.count === 0 ? <Empty title={t(side === "learnt" ? "routes.none" : "routes.none.sent")} doubt={rows.doubt} /> : null}
       {rows.count > 0 ? (
         <VirtualTable label={t("routes.browser")} class="two-columns" rows={rows} columns={columns} rowKey={(row) => row.key} rowHeight={38} phoneRowHeight={58} />
       ) : null}

@@ -74,7 +74,7 @@ export function Settings({ link, onSaved }: { link: Link; onSaved: () => void })
         </Notice>
       ) : null}
       <FormFields form={form} set={(edit) => setForm((now) => edited(now, edit))} complaints={wrong} editing />
-      <TestConnection body={() => ({ ...toJson(form, base), name: link.name })} ready={form.server.trim() !== ""} />
+      <TestConnection key={link.revision} body={() => ({ ...toJson(form, base), name: link.name })} ready={form.server.trim() !== ""} />
       <div class="form-end">
         <Button type="submit" kind="primary" busy={busy} writes>
           {t("settings.submit")}

@@ -41,7 +41,7 @@ export function Statistics({ link, report, refresh }: Props) {
     ["stats.dropped", "s-dropped", forwarding?.dropped],
   ];
   const history = usePoll((signal) => api.history({ minutes: 2, link: link.name, node: known }, { signal }), 5000, [link.name, known]);
-  const recent = (history.value?.series["sent"] ?? []).slice(-BARS).map((value) => value ?? 0);
+  const recent = (history.value?.series["sent"] ?? []).slice(-BARS);
   const reset = async () => {
     if (await resetStatistics(link.name)) refresh();
   };

@@ -7,7 +7,7 @@ import { t, word } from "../../i18n";
 import { complaints } from "../../model/refusal";
 import { reasonOf, stages } from "../../model/test-report";
 import { cluster } from "../../state/cluster";
-import { Card, Facts, Failure, ReasonNotice } from "../../ui/blocks";
+import { Card, Facts, Failure, ReasonNotice, When } from "../../ui/blocks";
 import { Button } from "../../ui/controls";
 import { Icon } from "../../ui/icons";
 import { say } from "../../ui/say";
@@ -21,7 +21,9 @@ interface Props {
 }
 
 export function TestConnection({ body, ready }: Props) {
-  const [report, setReport] = useState<TestReport | undefined>();
+  const [last, setLast] = useState<{ report: TestReport; settings: string; at: string }>();
+  // A result holds only for the settings that were tested.
+  const report = last && last.settings === JSON.stringify(body()) ? last.report : undefined;
   const [error, setError] = useState<unknown>();
   const [busy, setBusy] = useState(false);
   const stop = useRef<AbortController | undefined>(undefined);
@@ -29,16 +31,17 @@ export function TestConnection({ body, ready }: Props) {
   const outcome = useRef<HTMLDivElement>(null);
   // Scroll the result into view, because the form's sticky buttons would otherwise cover it.
   useLayoutEffect(() => {
-    if (report || error) outcome.current?.scrollIntoView({ block: "center" });
-  }, [report, error]);
+    if (last || error) outcome.current?.scrollIntoView({ block: "center" });
+  }, [last, error]);
   const run = async () => {
     stop.current?.abort();
     const mine = (stop.current = new AbortController());
     setBusy(true);
     setError(undefined);
-    setReport(undefined);
+    setLast(undefined);
     try {
-      setReport(await api.testLink(body(), { signal: mine.signal }));
+      const settings = body();
+      setLast({ settings: JSON.stringify(settings), report: await api.testLink(settings, { signal: mine.signal }), at: new Date().toISOString() });
     } catch (failure) {
       if (!mine.signal.aborted) setError(failure);
     }
@@ -54,7 +57,7 @@ export function TestConnection({ body, ready }: Props) {
         </Button>
       }
     >
-      {!report && !error && !busy ? <p class="soft">{t("test.hint")}</p> : null}
+      {!report && !error && !busy ? <p class="soft">{t(last ? "test.outdated" : "test.hint")}</p> : null}
       {refused.length > 0 ? (
         <div class="notice bad" role="alert">
           <Icon name="warn" />
@@ -76,6 +79,7 @@ export function TestConnection({ body, ready }: Props) {
       <div role="status" ref={outcome}>
         {report ? <Verdict report={report} body={body()} /> : null}
       </div>
+      {report ? <p class="hint"><When at={last?.at} /></p> : null}
       {report || busy ? (
         <ol class="stages" aria-live="polite">
           {stages(report, body()["protocol"]).map((stage) => (

@@ -11,13 +11,17 @@ export function Headline({ facts, survives }: { facts: Facts; survives: number |
   return (
     <div class={`health ${tone}`} role="status">
       <span class="health-dot" aria-hidden="true" />
-      <p>
-        {t(key, params)} {ill > 0 ? <a href={at(`/cluster-linking?state=${NOT_RUNNING}`)}>{t("health.show", { count: ill })}</a> : null}{" "}
-        {sites.away > 0 ? <a href={at("/sites?status=disconnected")}>{t("health.sites.away", sites)}</a> : sites.all > 0 ? t("health.sites", sites) : null}{" "}
-        {sites.alarmed > 0 ? <a href={at("/sites?status=alarmed")}>{t("health.sites.alarmed", sites)}</a> : null}{" "}
-        {alarms.length > 0 ? <a href={at("/alarms")}>{t("health.alarms", { count: alarms.length })}</a> : null}{" "}
-        {survives === undefined ? null : <span class="health-more">{survives === 0 ? t("health.tolerates.none") : t("health.tolerates", { count: survives })}</span>}
-      </p>
+      {key === "health.unknown" ? (
+        <p>{t(key)}</p>
+      ) : (
+        <p>
+          {t(key, params)} {ill > 0 ? <a href={at(`/cluster-linking?state=${NOT_RUNNING}`)}>{t("health.show", { count: ill })}</a> : null}{" "}
+          {sites.away > 0 ? <a href={at("/sites?status=disconnected")}>{t("health.sites.away", sites)}</a> : sites.all > 0 ? t("health.sites", sites) : null}{" "}
+          {sites.alarmed > 0 ? <a href={at("/sites?status=alarmed")}>{t("health.sites.alarmed", sites)}</a> : null}{" "}
+          {alarms.length > 0 ? <a href={at("/alarms")}>{t("health.alarms", { count: alarms.length })}</a> : null}{" "}
+          {survives === undefined ? null : <span class="health-more">{survives === 0 ? t("health.tolerates.none") : t("health.tolerates", { count: survives })}</span>}
+        </p>
+      )}
     </div>
   );
 }

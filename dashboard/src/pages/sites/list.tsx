@@ -7,7 +7,7 @@ import { showBytes, showCount } from "../../model/units";
 import { clientHref, queueHref } from "../../router";
 import { usePoll } from "../../state/poll";
 import { attempt, EditButton } from "../../ui/attempt";
-import { Card, Cut, Empty, Failure, MissingNodes, PageHead, When } from "../../ui/blocks";
+import { Card, Cut, Empty, Failure, PageHead, When } from "../../ui/blocks";
 import { Button, Choice, Skeleton, Tag } from "../../ui/controls";
 import { confirm } from "../../ui/dialog";
 import { optionsOf } from "../../ui/form";
@@ -55,9 +55,8 @@ export function Sites() {
         </Button>
       </PageHead>
       <Failure error={polled.error} retry={polled.refresh} />
-      <MissingNodes nodes={polled.value?.meta.unreachable} />
       {polled.loading && !polled.value ? <Skeleton /> : null}
-      {polled.value && all.length === 0 ? <Empty title={t("sites.none")} /> : null}
+      {polled.value && all.length === 0 ? <Empty title={t("sites.none")} doubt={polled.doubt} /> : null}
       {all.length > 0 ? (
         <>
           <div class="tools">

@@ -9,6 +9,7 @@ import { mayWrite } from "../../state/session";
 import { DeleteButton } from "../../ui/attempt";
 import { Card, Cut, Empty, PageHead, When } from "../../ui/blocks";
 import { Form, optionsOf } from "../../ui/form";
+import { chosen, spacesField } from "../../ui/padding";
 import { Table } from "../../ui/table";
 import { selectorOf, StateTag, TraceTimeline } from "./timeline";
 
@@ -40,12 +41,13 @@ function NewTrace() {
         fields={[
           { name: "clientid", label: "trace.client", check: (text, all) => (text || all["topic"] || all["ip"] ? undefined : "trace.nothing") },
           { name: "topic", label: "trace.topic", check: (text) => (text ? topicProblem(text, "filter") : undefined) },
+          spacesField((all) => [all["clientid"], all["topic"]]),
           { name: "ip", label: "trace.ip" },
           { name: "minutes", label: "trace.duration", initial: "5", options: [1, 5, 15, 60].map((minutes) => ({ value: String(minutes), text: t("trace.minutes", { minutes }) })) },
           { name: "payloads", label: "trace.payloads", options: optionsOf("yes", ["false", "true"]) },
         ]}
-        onSubmit={async ({ clientid, topic, ip, minutes, payloads }) => {
-          const selector = { clientid: clientid || undefined, topic: topic || undefined, ip: ip.trim() || undefined };
+        onSubmit={async ({ clientid, topic, ip, minutes, payloads, spaces }) => {
+          const selector = { clientid: chosen(clientid, spaces) || undefined, topic: chosen(topic, spaces) || undefined, ip: ip.trim() || undefined };
           const { trace } = await traces.start({ ...selector, duration_s: Number(minutes) * 60, payloads: payloads === "true" });
           go(traceHref(trace.id));
         }}

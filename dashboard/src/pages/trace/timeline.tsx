@@ -3,13 +3,13 @@ import { useMemo, useRef, useState } from "preact/hooks";
 import { traces, type Trace, type TraceEvent, type TraceEvents, type TraceRemote } from "../../api/traces";
 import { isKey, t } from "../../i18n";
 import { sayStep } from "../../i18n/trace-steps";
-import { hasProblem, microsBetween, timelines, toneOf, type Timeline } from "../../model/trace";
+import { hasProblem, microsBetween, timelines, toneOf, unconfirmed, type Timeline } from "../../model/trace";
 import { showBytes, showDuration, showMicros } from "../../model/units";
 import { at } from "../../root";
 import { go } from "../../router";
 import { usePoll } from "../../state/poll";
 import { DeleteButton } from "../../ui/attempt";
-import { Card, Empty, Failure, MissingNodes, Notice, PageHead, When } from "../../ui/blocks";
+import { Card, Empty, Failure, Notice, PageHead, When } from "../../ui/blocks";
 import { Button, Segmented, Skeleton, Tag } from "../../ui/controls";
 import { DownloadButton } from "../../ui/download";
 import { Payload } from "../../ui/payload";
@@ -38,9 +38,10 @@ function useTrace(id: string) {
 }
 
 export function TraceTimeline({ id }: { id: string }) {
-  const { value, error, loading, refresh } = useTrace(id);
+  const { value, error, doubt, loading, refresh } = useTrace(id);
   const [show, setShow] = useState<"all" | "problems">("all");
   const all = useMemo(() => timelines(value?.data ?? []), [value?.data]);
+  const shown = show === "all" ? all : all.filter(hasProblem);
   const title = value ? selectorOf(value.trace) : t("menu.trace");
   const options = [
     { value: "all", text: t("trace.show.all") },
@@ -57,7 +58,7 @@ export function TraceTimeline({ id }: { id: string }) {
       {loading && !value ? <Skeleton /> : null}
       {value ? (
         <>
-          <MissingNodes nodes={value.unreachable} />
+          {value.restarted.length > 0 ? <Notice tone="warn">{t("trace.restarted", { nodes: value.restarted.join(", ") })}</Notice> : null}
           {value.remotes.map((remote) => (
             <RemoteNotice key={remote.name} {...remote} />
           ))}
@@ -66,7 +67,7 @@ export function TraceTimeline({ id }: { id: string }) {
           <div class="tools">
             <Segmented label={t("trace.show")} value={show} options={options} onChange={setShow} />
           </div>
-          <Timelines shown={show === "all" ? all : all.filter(hasProblem)} />
+          {shown.length > 0 ? <Timelines shown={shown} /> : <Empty title={t(all.length > 0 ? "trace.no_problems" : "trace.waiting")} doubt={{ ...doubt, missing: [...doubt.missing, ...value.restarted] }} />}
         </>
       ) : null}
     </>
@@ -94,7 +95,6 @@ function usePortion<T>(items: readonly T[]) {
 
 function Timelines({ shown }: { shown: Timeline[] }) {
   const [portion, more] = usePortion(shown);
-  if (shown.length === 0) return <Empty title={t("trace.waiting")} />;
   return (
     <Card class="trace">
       <ol class="rows">
@@ -110,6 +110,7 @@ function Timelines({ shown }: { shown: Timeline[] }) {
 function Steps({ steps }: Pick<Timeline, "steps">) {
   const [portion, more] = usePortion(steps);
   const [first] = steps;
+  const awaited = unconfirmed(steps);
   const published = steps.find((step) => step.payload !== undefined) ?? steps.find((step) => step.qos !== undefined);
   const after = (step: TraceEvent) => {
     const micros = microsBetween(first, step);
@@ -123,6 +124,7 @@ function Steps({ steps }: Pick<Timeline, "steps">) {
           <When at={first.time} />
           {published ? ` · QoS ${published.qos} · ${showBytes(published.payload_bytes ?? 0)}` : ""}
         </span>
+        {awaited.length > 0 ? <span class="unconfirmed">{t("trace.unconfirmed", { names: awaited.slice(0, 3).join(", ") + (awaited.length > 3 ? ", …" : "") })}</span> : null}
       </p>
       <ol class="trace-steps">
         {portion.map((step, index) => (

@@ -1,0 +1,20 @@
+/** English texts for data that is incomplete or out of date. */
+export const enDoubt = {
+  "doubt.stale": "This node cannot reach a majority of its cluster, and shows its last known state.",
+  "doubt.quorum_lost": "Start the missing nodes.",
+  "doubt.cut_off": "The others may be working without it: open another node.",
+  "doubt.none": "Unknown: the available data has no entries, but is incomplete or out of date.",
+  "doubt.outcome": "The cluster did not confirm this, but it may have gone through. Check before you repeat it.",
+  "health.unknown": "The state of the cluster is unknown.",
+  "health.cut_off": "This node cannot reach {down} of {nodes} nodes. They may be working without it.",
+  "history.gaps": "The gaps lack the samples of a node that is down or has restarted. Choose a node to see its own.",
+  "count.top": "The top {count} clients",
+  "count.top.of": "The top {count} of {total} clients",
+  "trace.restarted": "{nodes} started after this trace did. Earlier steps there are lost.",
+  "trace.no_problems": "None of the recorded steps shows a problem.",
+  "trace.unconfirmed": "No confirmation from {names}",
+  "test.outdated": "The settings have changed since the last test.",
+  "spaces": "Spaces around the name",
+  "spaces.remove": "Remove them",
+  "spaces.keep": "Keep them as part of the name",
+};
