@@ -15,8 +15,6 @@ pub struct LinkSummary<'a> {
     pub status: &'a str,
     /// The cause of the status, taken from the first responding node that reports one.
     pub reason: Option<&'a Value>,
-    /// Names of the nodes that do not respond.
-    pub unreachable: Vec<&'a str>,
 }
 
 impl<'a> LinkSummary<'a> {
@@ -25,8 +23,8 @@ impl<'a> LinkSummary<'a> {
     #[must_use]
     pub fn of(link: &'a Value) -> Self {
         let nodes = link["node_status"].as_array().into_iter().flatten();
-        let (offline, mut responding): (Vec<_>, Vec<_>) =
-            nodes.partition(|node| Self::code(&node["reason"]) == Some(UNREACHABLE));
+        let mut responding =
+            Vec::from_iter(nodes.filter(|node| Self::code(&node["reason"]) != Some(UNREACHABLE)));
         if responding.is_empty() {
             responding.push(link);
         }
@@ -41,7 +39,6 @@ impl<'a> LinkSummary<'a> {
         Self {
             status: status.unwrap_or_default(),
             reason: responding.into_iter().map(|node| &node["reason"]).find(|it| !it.is_null()),
-            unreachable: offline.into_iter().filter_map(|node| node["node"].as_str()).collect(),
         }
     }
 
@@ -118,7 +115,7 @@ mod tests {
     fn unreachable_node_changes_neither_status_nor_reason_of_the_link_summary() {
         let offline = node("inconsistent", "inconsistent", Some(UNREACHABLE));
         let working = link(&[&offline, &node("running", "online", None)]);
-        let expected = LinkSummary { status: "running", reason: None, unreachable: vec!["n"] };
+        let expected = LinkSummary { status: "running", reason: None };
         assert_eq!(LinkSummary::of(&working), expected);
         let down = link(&[&offline, &node("disconnected", "disconnected", Some("banned"))]);
         let summary = LinkSummary::of(&down);
