@@ -22,3 +22,4 @@ mod revisions;
 mod rig;
 mod rig_ports;
 mod rotation;
+mod unknown;

@@ -1,5 +1,5 @@
 /** REST calls and types for access control: single sign-on, users, API keys, rules and the audit log. */
-import { call, Refusal, unreachableOf } from "./client";
+import { call, Refusal } from "./client";
 import type { Call, PageQuery } from "./endpoints";
 import type { Copyable } from "./regions";
 import { writeOver } from "./revisions";
@@ -110,11 +110,7 @@ export const access = {
   changeUser: (name: string, revision: number | undefined, change: Partial<User>) => put(one("/users", name), revision, change),
   deleteUser: (user: User) => remove(one("/users", user.username), user.revision),
   changePassword: (name: string, old_pwd: string, new_pwd: string) => post(`${one("/users", name)}/change_pwd`, { old_pwd, new_pwd }),
-  logins: async (o: Call) => {
-    let missing: string[] = [];
-    const logins = await call<Login[]>("/logins", { ...o, onHeaders: (headers) => (missing = unreachableOf(headers)) });
-    return { logins, missing };
-  },
+  logins: (o: Call) => call<Login[]>("/logins", o),
   endLogins: (username: string) => post("/logout", { username, all: true }),
 
   keys: (o: Call) => call<ApiKey[]>("/api_key", o),
@@ -124,7 +120,7 @@ export const access = {
   deleteKey: (key: ApiKey) => remove(one("/api_key", key.name), key.revision),
 
   mqttUsers: (query: PageQuery, o: Call) => call<Page<MqttUser>>(MQTT_USERS, { ...o, query }),
-  addMqttUser: (user: MqttUser & { password: string }) => post(MQTT_USERS, user),
+  addMqttUser: (user: MqttUser & { password: string }) => post(`${MQTT_USERS}?exact=true`, user),
   mqttUser: (id = "") => call<MqttUser>(one(MQTT_USERS, id)),
   changeMqttUser: (id: string, revision: number | undefined, change: { is_superuser: boolean | undefined; password: string | undefined }) => put(one(MQTT_USERS, id), revision, change),
   deleteMqttUser: (user: MqttUser) => remove(one(MQTT_USERS, user.user_id), user.revision),
@@ -141,12 +137,7 @@ export const access = {
   /** An empty list removes the set. */
   saveRuleSet: (owner: Owner, revision: number, rules: Rule[]) =>
     rules.length === 0 ? remove(setOf(owner), revision) : writeOver<void>(revision, owner.scope === "all" ? "POST" : "PUT", setOf(owner), { rules }),
-  check: (query: Record<string, string>) => call<Decision>("/authorization/check", { query }),
+  check: (query: Record<string, string>, o: Call) => call<Decision>("/authorization/check", { ...o, query }),
 
-  audit: async (o: Call) => {
-    let missing: string[] = [];
-    const onHeaders = (headers: Headers) => (missing = unreachableOf(headers));
-    const entries = await call<AuditEntry[]>("/audit", { ...o, query: { limit: 1000 }, onHeaders });
-    return { entries, missing };
-  },
+  audit: (o: Call) => call<AuditEntry[]>("/audit", { ...o, query: { limit: 1000 } }),
 };

@@ -10,14 +10,14 @@ import { clientHref } from "../router";
 import { Cut, When } from "../ui/blocks";
 import { Choice } from "../ui/controls";
 import { optionsOf } from "../ui/form";
-import { NO_ROWS, usePages, type Column } from "../ui/virtual";
+import { NO_ROWS, PAGE_ROWS, usePages, type Column } from "../ui/virtual";
 import { addressOf, ClientState, KickButton, nodeOf, queued } from "./client";
 import { ListPage, useListSearch, useParam, useSearchBy, useTotal } from "./list-page";
 
 /** The sort orders, each with the value that its extra column shows. */
 const MEASURES = new Map<string, (client: Client) => string>([
-  ["messages", (client) => showCount(client.recv_msg + client.send_msg)],
-  ["bytes", (client) => showBytes(client.recv_oct + client.send_oct)],
+  ["messages", (client) => (client.connected ? showCount(client.recv_msg + client.send_msg) : "–")],
+  ["bytes", (client) => (client.connected ? showBytes(client.recv_oct + client.send_oct) : "–")],
   ["drops", (client) => showCount(client.mqueue_dropped)],
   ["reconnects", (client) => showCount(client.reconnects)],
 ]);
@@ -68,6 +68,7 @@ export function Clients() {
         selector,
       ]}
       total={state || sort || search.settled ? undefined : total}
+      selection={sort && rows.known >= PAGE_ROWS ? t(state || search.settled || !total ? "count.top" : "count.top.of", { count: rows.known, total: total ?? 0 }) : undefined}
       counted={links ? "count.connections" : "count.clients"}
       none={t(state || sort ? "search.none" : "clients.none")}
       rows={rows}

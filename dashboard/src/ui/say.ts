@@ -41,7 +41,7 @@ function notAccepted(text: string): string {
 
 /** `fields` are those of the form that was sent. A refusal that begins with the name of one shows its label. */
 export function sayError(error: unknown, fields: readonly { name: string; label: Key }[] = []): string {
-  if (error instanceof Unreachable) return t(error.slow ? "error.slow" : "offline.short");
+  if (error instanceof Unreachable) return error.slow ? t("error.slow") : t("offline.short") + (error.isWrite ? ` ${t("doubt.outcome")}` : "");
   if (error instanceof Refusal) {
     if (error.message.startsWith("This is the last administrator")) return t("users.last");
     const own = sayRefusal(error.message);

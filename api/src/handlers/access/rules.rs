@@ -59,19 +59,12 @@ pub(super) fn endpoints(table: &mut Table) {
 async fn show(shared: web::Data<Shared>) -> HttpResponse {
     // Read it first, so that the ETag does not cover a change that the rows lack.
     let revision = shared.node.get(|state| state.revision_of(&subject()));
-    let (rows, unreachable) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
-    rules_response(revision, rows, &unreachable)
+    let (rows, _) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
+    rules_response(revision, rows)
 }
 
-fn rules_response(
-    revision: Revision,
-    rows: Vec<(String, AccessRules)>,
-    unreachable: &[String],
-) -> HttpResponse {
+fn rules_response(revision: Revision, rows: Vec<(String, AccessRules)>) -> HttpResponse {
     let mut response = HttpResponse::Ok();
-    if !unreachable.is_empty() {
-        response.insert_header(("x-spanmq-unreachable", unreachable.join(",")));
-    }
     response.insert_header(etag(revision));
     response.json(rows.into_iter().map(|(_, rules)| rules).collect::<Vec<_>>())
 }
@@ -101,8 +94,8 @@ async fn replace(
     let (name, record) = (ClusterRules::NAME.into(), ClusterRules::to_record(&change.text));
     let command = put_command(AccessKind::Acl, name, record, false, None);
     let revision = commit(&shared, seen, command).await?;
-    let (rows, unreachable) = wait_until_applied(&shared, Some(revision)).await;
-    Ok(rules_response(revision, rows, &unreachable))
+    let rows = wait_until_applied(&shared, Some(revision)).await;
+    Ok(rules_response(revision, rows))
 }
 
 async fn remove(shared: web::Data<Shared>, seen: Seen) -> ApiResult<HttpResponse> {
@@ -122,17 +115,16 @@ async fn remove(shared: web::Data<Shared>, seen: Seen) -> ApiResult<HttpResponse
 async fn wait_until_applied(
     shared: &Shared,
     wanted: Option<Revision>,
-) -> (Vec<(String, AccessRules)>, Vec<String>) {
+) -> Vec<(String, AccessRules)> {
     let begun = Instant::now();
     loop {
-        let (rows, unreachable) =
-            gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
+        let (rows, _) = gather::<AccessRules>(&*shared.node, &Question::Rules, None).await;
         let has_applied = |(_, rules): &(String, AccessRules)| match wanted {
             Some(wanted) => rules.cluster_revision.is_some_and(|revision| revision >= wanted),
             None => rules.cluster_revision.is_none(),
         };
         if rows.iter().all(has_applied) || begun.elapsed() >= APPLY_TIMEOUT {
-            return (rows, unreachable);
+            return rows;
         }
         tokio::time::sleep(POLL_PERIOD).await;
     }

@@ -8,6 +8,7 @@ import { Cut } from "../../ui/blocks";
 import { Button, Tag } from "../../ui/controls";
 import { EditDialog } from "../../ui/editing";
 import { optionsOf } from "../../ui/form";
+import { chosen, spacesField } from "../../ui/padding";
 import { usePages, type Column } from "../../ui/virtual";
 import { ListPage, useListSearch } from "../list-page";
 import { CopiedMark } from "./copied";
@@ -69,13 +70,14 @@ export function MqttUsers() {
           onClose={() => setOpen(undefined)}
           fields={(user) => [
             { name: "user_id", label: "form.username", initial: open.user_id, locked: known, required: true },
+            spacesField((all) => (known ? [] : [all["user_id"]])),
             { name: "password", label: "form.password", kind: "new-password", ...(known ? { hint: "mqtt_users.keep" } : { required: true }) },
             { name: "superuser", label: "mqtt_users.super", hint: "cause.superuser", initial: String(user.is_superuser ?? false), options: optionsOf("yes", ["false", "true"]) },
           ]}
-          save={async ({ user_id, password, superuser }, base, changed) => {
+          save={async ({ user_id, password, superuser, spaces }, base, changed) => {
             const is_superuser = superuser === "true";
             if (known) await access.changeMqttUser(user_id, base.revision, { is_superuser: changed.superuser ? is_superuser : undefined, password: changed.password });
-            else await access.addMqttUser({ user_id, password, is_superuser });
+            else await access.addMqttUser({ user_id: chosen(user_id, spaces), password, is_superuser });
             toast("good", t("toast.saved"));
             rows.refresh();
           }}

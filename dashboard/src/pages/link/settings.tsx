@@ -56,7 +56,7 @@ export function Settings({ link, onSaved }: { link: Link; onSaved: () => void })
     <form class="link-form" onInput={onInput} onSubmit={(event) => void submit(event)} noValidate>
       {editing.conflict}
       <FormFields form={form} set={(edit) => editing.edit((now) => edited(now, edit))} complaints={wrong} editing />
-      <TestConnection body={() => ({ ...toJson(form, base), name: link.name })} ready={form.server.trim() !== ""} />
+      <TestConnection key={link.revision} body={() => ({ ...toJson(form, base), name: link.name })} ready={form.server.trim() !== ""} />
       <div class="form-end">
         <Button type="submit" kind="primary" busy={busy} writes>
           {t("settings.submit")}

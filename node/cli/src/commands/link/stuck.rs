@@ -8,7 +8,7 @@ use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::confirm;
-use crate::terminal::table::{cell, cells, items, table};
+use crate::terminal::table::{cells, items, table};
 
 /// Shows the messages that wait because the remote does not accept them.
 ///
@@ -67,12 +67,12 @@ fn discard(client: &Client, path: &str, id: &str, args: &StuckArgs) -> ApiResult
 }
 
 fn print_list(list: &Value) -> Exit {
-    for node in items(&list["unreachable"]) {
-        out::warning(None, format!("{} does not answer; its messages are missing", cell(node)));
-    }
     let rows = items(&list["data"]);
     if rows.is_empty() {
-        return out::print("No messages are stuck.\n".to_owned());
+        return out::print(match items(&list["unreachable"]) {
+            [] => "No messages are stuck.\n",
+            _ => "No messages are stuck on the nodes that answer.\n",
+        });
     }
     if list["total"] != rows.len() {
         out::notice(format!("showing the oldest {} of {} entries", rows.len(), list["total"]));
