@@ -1,5 +1,5 @@
-//! The audit log of successful and attempted changes (O-5). Each node keeps its last 1,000 records
-//! in its data folder and also logs them. Records never contain secrets or payloads.
+//! The audit log of successful and attempted changes (O-5), and of reads of payloads. Each node keeps
+//! its last 1,000 records of each kind in its data folder and also logs them. Records never contain secrets or payloads.
 
 mod record_store;
 
@@ -15,6 +15,9 @@ use record_store::RecordStore;
 
 /// Maximum number of records of authenticated callers per node. The oldest is dropped.
 const RECORDS_MAX: usize = 1_000;
+/// Maximum number of records of reads. They are stored separately, so that a program that polls a
+/// payload cannot evict the changes.
+const READ_RECORDS_MAX: usize = 1_000;
 /// Maximum number of records of unauthenticated callers. They are stored separately, so that failed
 /// logins cannot evict the other records.
 const UNAUTHENTICATED_RECORDS_MAX: usize = 100;
@@ -30,6 +33,7 @@ const SECRET_WORDS: [&str; 7] =
 #[derive(Debug)]
 pub struct AuditLog {
     authenticated: RecordStore,
+    reads: RecordStore,
     unauthenticated: RecordStore,
 }
 
@@ -38,6 +42,7 @@ impl Default for AuditLog {
     fn default() -> Self {
         Self {
             authenticated: RecordStore::in_memory(RECORDS_MAX),
+            reads: RecordStore::in_memory(READ_RECORDS_MAX),
             unauthenticated: RecordStore::in_memory(UNAUTHENTICATED_RECORDS_MAX),
         }
     }
@@ -52,6 +57,7 @@ impl AuditLog {
         let authenticated = RecordStore::open(&dir.join("known"), RECORDS_MAX)?;
         Ok(Self {
             authenticated,
+            reads: RecordStore::open(&dir.join("reads"), READ_RECORDS_MAX)?,
             unauthenticated: RecordStore::open(
                 &dir.join("strangers"),
                 UNAUTHENTICATED_RECORDS_MAX,
@@ -80,17 +86,23 @@ impl AuditLog {
     /// Closes the files when the node stops. Blocks on disk I/O.
     pub fn close(&self) {
         self.authenticated.close();
+        self.reads.close();
         self.unauthenticated.close();
     }
 
     fn of(&self, entry: &AuditEntry) -> &RecordStore {
-        if entry.source.is_empty() { &self.unauthenticated } else { &self.authenticated }
+        match (entry.source.is_empty(), entry.is_read()) {
+            (true, _) => &self.unauthenticated,
+            (false, true) => &self.reads,
+            (false, false) => &self.authenticated,
+        }
     }
 
     /// The newest `limit` records for which `wanted` returns true, newest first.
     #[must_use]
     pub fn newest(&self, limit: usize, wanted: impl Fn(&AuditEntry) -> bool) -> Vec<AuditEntry> {
         let mut found = self.authenticated.newest(limit, &wanted);
+        found.extend(self.reads.newest(limit, &wanted));
         found.extend(self.unauthenticated.newest(limit, &wanted));
         // Sort newest first by comparing strings, which is chronological for RFC 3339 in UTC.
         found.sort_by(|a, b| b.created_at.cmp(&a.created_at));
@@ -169,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn unauthenticated_records_do_not_evict_authenticated_ones() {
+    fn unauthenticated_records_and_reads_do_not_evict_changes() {
         let log = Arc::new(AuditLog::default());
         let record = |source: &str, second: u32| AuditEntry {
             created_at: format!("2026-01-01T00:00:{second:02}.000Z"),
@@ -192,6 +204,9 @@ mod tests {
         assert_eq!((newest[0].source.as_str(), newest[1].source.as_str()), ("ann", ""));
         assert_eq!(newest.last().unwrap().source, "ann");
         assert_eq!(log.newest(1, |entry| entry.source.is_empty()).len(), 1);
+        let read = AuditEntry { http_method: "GET".into(), ..record("bob", 3) };
+        (0..2 * RECORDS_MAX).for_each(|_| assert!(log.record(read.clone()).is_none()));
+        assert_eq!(log.newest(RECORDS_MAX, |entry| entry.source == "ann").len(), 2);
     }
 
     #[test]

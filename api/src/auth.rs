@@ -5,9 +5,9 @@ use std::time::{Duration, Instant, SystemTime};
 use actix_web::body::MessageBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::Method;
-use actix_web::http::header::AUTHORIZATION;
+use actix_web::http::header::{AUTHORIZATION, CACHE_CONTROL, HeaderName, HeaderValue};
 use actix_web::middleware::Next;
-use actix_web::{Error, HttpMessage, web};
+use actix_web::{Error, HttpMessage, HttpRequest, web};
 use base64::Engine as _;
 use spanmq_access::{ApiKey, Role};
 use spanmq_api_model::AuditEntry;
@@ -16,6 +16,7 @@ use crate::audit::AuditBody;
 use crate::error::{ApiError, ApiResult};
 use crate::logins::Caller;
 use crate::paths::{BASE, is_below, is_linearizable};
+use crate::payloads::{self, Disclosure};
 use crate::records::StoredKey;
 use crate::shared::Shared;
 use crate::time::{now_ms, rfc3339};
@@ -28,10 +29,14 @@ const USERS_ONLY: &[&str] = &["/users", "/api_key", "/logins", "/logout", "/back
 /// Path prefixes where a viewer may write, but only to log out or to change its own password.
 const SELF_SERVICE: &[&str] = &["/logout", "/users/"];
 
+/// The header that tells callers their present role, which can change during a login.
+const ROLE: HeaderName = HeaderName::from_static("x-spanmq-role");
+
 /// Longest time that a response waits for its audit record to be written.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Middleware that authenticates and authorizes each request, and audits those that make changes.
+/// Middleware that authenticates and authorizes each request, and audits those that make changes
+/// or show payloads.
 pub(crate) async fn guard(
     shared: web::Data<Shared>,
     request: ServiceRequest,
@@ -41,9 +46,9 @@ pub(crate) async fn guard(
     // Use the decoded path, as the router does: `/%61pi` reaches the same handlers as `/api`.
     let full_path = request.match_info().as_str().to_owned();
     let path = full_path.strip_prefix(BASE).unwrap_or(&full_path).to_owned();
-    let has_payloads = asks_for_payloads(&path, request.query_string());
+    let has_payloads = payloads::are_requested(request.method(), &path, request.query_string());
     let recorded = has_payloads || is_recorded(request.method(), &path);
-    let mut entry = recorded.then(|| entry(&shared, &request));
+    let mut entry = recorded.then(|| entry(&shared, request.request()));
     let refuse = async |entry: Option<AuditEntry>, refusal: ApiError| {
         if let Some(entry) = entry {
             finish(&shared, entry, refusal.status, begun).await;
@@ -62,14 +67,16 @@ pub(crate) async fn guard(
             entry.source.clone_from(&identity.caller.name);
         }
         let permitted = permit(&identity, request.method(), &path);
-        if let Err(refusal) = permitted.and_then(|()| check_payloads(identity.role, has_payloads)) {
-            return refuse(entry, refusal).await;
-        }
+        let disclosure = match permitted.and(Disclosure::new(identity.role, has_payloads)) {
+            Ok(disclosure) => disclosure,
+            Err(refusal) => return refuse(entry, refusal).await,
+        };
         match catch_up_if_needed(&shared, &request, &path).await {
             Ok(missed) => stale = missed,
             Err(refusal) => return refuse(entry, refusal).await,
         }
         request.extensions_mut().insert(identity.caller.clone());
+        request.extensions_mut().insert(disclosure);
         request.extensions_mut().insert(identity);
     }
     let shown = is_read(request.method()) && !paths::is_page(&full_path);
@@ -78,17 +85,33 @@ pub(crate) async fn guard(
     if shown && (response.status().is_success() || response.status() == 404) {
         shared.freshness.mark(&*shared.node, response.headers_mut(), stale);
     }
-    if let Some(mut entry) = entry {
-        let body = response.request().extensions().get::<AuditBody>().cloned();
-        entry.body = body.map(|body| body.0);
-        // A login request has no caller until its handler succeeds, so read the caller's name
-        // again.
-        if let Some(caller) = response.request().extensions().get::<Caller>() {
-            entry.source.clone_from(&caller.name);
-        }
-        finish(&shared, entry, response.status().as_u16(), begun).await;
-    }
+    conclude(&shared, &mut response, entry, begun).await;
     Ok(response)
+}
+
+/// Adds the headers that depend on the caller, and stores the audit record if the request needs one.
+async fn conclude<B>(
+    shared: &Shared,
+    response: &mut ServiceResponse<B>,
+    mut record: Option<AuditEntry>,
+    begun: Instant,
+) {
+    let request = response.request().clone();
+    let role = request.extensions().get::<Identity>().map(|identity| identity.role.to_string());
+    if let Some(role) = role.and_then(|role| HeaderValue::try_from(role).ok()) {
+        response.headers_mut().insert(ROLE, role);
+    }
+    if request.extensions().get::<Disclosure>().is_some_and(Disclosure::has_payloads) {
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        record.get_or_insert_with(|| entry(shared, &request));
+    }
+    let Some(mut record) = record else { return };
+    record.body = request.extensions().get::<AuditBody>().map(|body| body.0.clone());
+    // A login request has no caller until its handler succeeds, so read the caller's name again.
+    if let Some(caller) = request.extensions().get::<Caller>() {
+        record.source.clone_from(&caller.name);
+    }
+    finish(shared, record, response.status().as_u16(), begun).await;
 }
 
 /// `/status` answers without credentials too, but then shows only whether the node is ready.
@@ -111,27 +134,11 @@ fn is_download(path: &str) -> bool {
     path == "/support_bundle" || is_below(path, "/traces") && path.ends_with("/download")
 }
 
-/// Whether a request asks for the payloads of waiting messages.
-fn asks_for_payloads(path: &str, query: &str) -> bool {
-    const LISTS: [&str; 4] = ["/queue", "/buffer", "/mqueue_messages", "/inflight_messages"];
-    LISTS.iter().any(|end| path.ends_with(end))
-        && form_urlencoded::parse(query.as_bytes())
-            .any(|(name, value)| name == "payload" && value != "none")
-}
-
-fn check_payloads(role: Role, has_payloads: bool) -> ApiResult<()> {
-    if !has_payloads || matches!(role, Role::Administrator) {
-        return Ok(());
-    }
-    let message = "Only administrators may see payloads; ask without them";
-    Err(ApiError::new(403, "UNAUTHORIZED_ROLE", message))
-}
-
 fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
-fn entry(shared: &Shared, request: &ServiceRequest) -> AuditEntry {
+fn entry(shared: &Shared, request: &HttpRequest) -> AuditEntry {
     AuditEntry {
         created_at: rfc3339(SystemTime::now()),
         node: shared.node.name().to_string(),
@@ -170,13 +177,14 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// Whether the caller could still send a GET for `path`. A stream checks this while it is open.
+    /// A login must also have the same role, so that the web UI reconnects and learns a new one.
     pub(crate) fn may_still_read(&self, shared: &Shared, path: &str) -> bool {
         let (role, key) = match &self.key {
             Some(key) => {
                 let stored = valid_key(shared, &key.key).filter(|it| it.key.secret == key.secret);
                 (stored.as_ref().map(|it| it.key.role), stored.map(|it| it.key))
             }
-            None => (logins::present_role(shared, &self.caller), None),
+            None => (logins::present_role(shared, &self.caller).filter(|it| *it == self.role), None),
         };
         let present = role.map(|role| Self { caller: self.caller.clone(), role, key });
         present.is_some_and(|it| permit(&it, &Method::GET, path).is_ok())

@@ -30,6 +30,7 @@ mod logins;
 mod paging;
 mod passwords;
 mod paths;
+mod payloads;
 pub mod ports;
 mod question;
 mod records;

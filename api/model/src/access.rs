@@ -31,7 +31,8 @@ pub struct LoginAnswer {
     pub password_expire_in_seconds: u64,
     /// Name of the logged-in user. It begins with `oidc:` after single sign-on.
     pub username: String,
-    /// Whether the user still has the generated password that was printed at the first start.
+    /// Whether the user still has a password that others may know: the one that was printed at the
+    /// first start, or one from an administrator's reset.
     pub password_generated: bool,
 }
 
@@ -113,6 +114,15 @@ pub struct ChangePassword {
     /// The current password.
     #[schema(value_type = String, format = Password)]
     pub old_pwd: Secret,
+    /// The new password, at least 8 characters long.
+    #[schema(value_type = String, format = Password, min_length = 8)]
+    pub new_pwd: Secret,
+}
+
+/// A password that an administrator sets for another web UI user.
+#[derive(Debug, Clone, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ResetPassword {
     /// The new password, at least 8 characters long.
     #[schema(value_type = String, format = Password, min_length = 8)]
     pub new_pwd: Secret,

@@ -137,4 +137,35 @@ pub struct RetainedMessage {
     /// The payload in Base64. Included only when a single topic is requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<String>,
+    /// The MQTT 5 properties. Included only with the payload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub properties: Option<MessageProperties>,
+}
+
+/// The MQTT 5 properties of a stored message (MQTT 5.0 §3.3.2.3).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MessageProperties {
+    /// 1 means that the payload is UTF-8 text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payload_format_indicator: Option<u8>,
+    /// MIME type.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content_type: Option<String>,
+    /// Topic name for a response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub response_topic: Option<String>,
+    /// Correlation data in Base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub correlation_data: Option<String>,
+    /// User properties in the order of the publish. A name may be repeated.
+    pub user_properties: Vec<UserProperty>,
+}
+
+/// An MQTT 5 user property.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UserProperty {
+    /// Its name.
+    pub name: String,
+    /// Its value.
+    pub value: String,
 }

@@ -38,13 +38,15 @@ pub struct AlarmView {
 pub struct AuditQuery {
     /// Only records of this caller.
     pub source: Option<String>,
+    /// True: only reads, which are those of payloads and downloads. False: only the other records.
+    pub reads: Option<bool>,
     /// Only this node's records.
     pub node: Option<String>,
     /// Maximum number of records, newest first, 1 to 1,000. Default: 100.
     pub limit: Option<usize>,
 }
 
-/// The audit record of one successful or attempted change.
+/// The audit record of one successful or attempted change, or of a read of payloads.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct AuditEntry {
     /// Time of the request, in RFC 3339.
@@ -70,6 +72,14 @@ pub struct AuditEntry {
     pub operation_result: String,
     /// Duration of the request in milliseconds.
     pub duration_ms: u64,
+}
+
+impl AuditEntry {
+    /// Whether the request only read something: payloads, or a download.
+    #[must_use]
+    pub fn is_read(&self) -> bool {
+        matches!(self.http_method.as_str(), "GET" | "HEAD")
+    }
 }
 
 /// Query parameter that selects cluster totals or per-node values.

@@ -127,8 +127,47 @@ pub struct RuleDatabase {
 #[into_params(parameter_in = Query)]
 pub struct ImportUsersQuery {
     /// `hash` (the default) if the users have a `password_hash`, or `plain` if they have a `password`.
+    /// `auto` finds that out from the body.
     #[serde(rename = "type")]
     pub kind: Option<String>,
+}
+
+/// Selects the users to store, for a file that takes too long for one request. The whole file must
+/// be valid.
+#[derive(Debug, Clone, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ImportPortion {
+    /// The number of users to leave out at the beginning. Default: 0.
+    pub skip: Option<usize>,
+    /// The number of users to store. Default: all.
+    pub limit: Option<usize>,
+}
+
+/// What a user import would do.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ImportPreview {
+    /// How the file was read: `hash` or `plain`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The number of valid users.
+    pub total: usize,
+    /// How many of them are new.
+    pub added: usize,
+    /// How many would replace an existing user.
+    #[serde(rename = "override")]
+    pub replaced: usize,
+    /// How many would be left unchanged, because they are copies from another cluster.
+    pub skipped: usize,
+    /// How many of the added and replaced users are superusers.
+    pub superusers: usize,
+    /// The number of errors. With any, the import stores nothing.
+    pub failed: usize,
+    /// The first 100 errors, each with its place in the file.
+    pub errors: Vec<String>,
+    /// Likely mistakes that do not stop the import.
+    pub warnings: Vec<String>,
+    /// The recommended `limit` for each request of the import.
+    pub portion: usize,
 }
 
 /// An MQTT user to import.

@@ -15,6 +15,14 @@ pub struct StuckList {
     pub unreachable: Vec<String>,
 }
 
+/// Query parameters of the list of stuck messages.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct StuckQuery {
+    /// Whether an administrator gets the payloads. Default: true.
+    pub payloads: Option<bool>,
+}
+
 /// Messages of one publisher that wait because the remote does not accept the oldest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StuckMessages {
@@ -28,7 +36,7 @@ pub struct StuckMessages {
     pub topic: String,
     /// The QoS of the oldest message.
     pub qos: u8,
-    /// The first 4,096 bytes of the oldest message. Empty unless the caller is an administrator.
+    /// The first 4,096 bytes of the oldest message. Only administrators get them, which is audited.
     pub payload: String,
     /// `plain`, or `base64` if the payload is not UTF-8.
     pub payload_encoding: String,

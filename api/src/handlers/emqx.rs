@@ -46,7 +46,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     let (path, showing) = (
         "/mqtt/retainer/message/{topic}",
-        op("messages", "Shows the retained message of a topic, with its payload."),
+        op("messages", "Shows the retained message of a topic. For administrators, and audited."),
     );
     table.get(path, showing.json::<RetainedMessage>(200).fails(&[404]), retained::retained_one);
     table.delete(

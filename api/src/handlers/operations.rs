@@ -109,7 +109,7 @@ async fn audit(
     if !(1..=AUDIT_MAX).contains(&limit) {
         return Err(ApiError::bad_request(format!("limit: use 1 to {AUDIT_MAX}")));
     }
-    let question = Question::Audit { limit, source: query.source.clone() };
+    let question = Question::Audit { limit, source: query.source.clone(), reads: query.reads };
     let node = query.node.as_deref();
     let (rows, unreachable) = gather::<Vec<AuditEntry>>(&*shared.node, &question, node).await;
     let mut rows: Vec<AuditEntry> = rows.into_iter().flat_map(|(_, rows)| rows).collect();

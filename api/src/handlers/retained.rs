@@ -6,10 +6,10 @@ use actix_web::{HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use spanmq_api_model::{
-    Page, RemovedMessages, RetainedMessage, RetainedOfLinkQuery, RetainedQuery,
+    MessageProperties, UserProperty, Page, RemovedMessages, RetainedMessage, RetainedOfLinkQuery, RetainedQuery,
 };
 use spanmq_clock::Instant;
-use spanmq_session::Origin;
+use spanmq_session::{Origin, Properties};
 use spanmq_state::command::{RetainedCommand, RetainedReply};
 use spanmq_state::{Command, Reply, RetainedSearch, Smallest};
 use spanmq_topic::check_filter;
@@ -37,7 +37,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
     table.get(
         "/retainer/message/{topic}",
-        op("messages", "Shows the retained message of a topic, with its payload.")
+        op("messages", "Shows the retained message of a topic. For administrators, and audited.")
             .json::<RetainedMessage>(200)
             .fails(&[404]),
         retained_one,
@@ -144,7 +144,22 @@ pub(super) fn view(
         expiry_at: retained.ends_ms(spanmq_clock::shift_ms).map(rfc3339_ms),
         payload_bytes: message.payload.len(),
         payload: with_payload.then(|| STANDARD.encode(&message.payload)),
+        properties: with_payload.then(|| properties(&message.properties)),
     })
+}
+
+fn properties(of: &Properties) -> MessageProperties {
+    let pair = |(name, value): &(Box<str>, Box<str>)| UserProperty {
+        name: name.to_string(),
+        value: value.to_string(),
+    };
+    MessageProperties {
+        payload_format_indicator: of.payload_is_utf8.map(u8::from),
+        content_type: of.content_type.as_deref().map(str::to_owned),
+        response_topic: of.response_topic.as_deref().map(str::to_owned),
+        correlation_data: of.correlation_data.as_ref().map(|data| STANDARD.encode(data)),
+        user_properties: of.user.iter().map(pair).collect(),
+    }
 }
 
 pub(super) async fn retained_one(

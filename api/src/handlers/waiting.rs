@@ -1,5 +1,5 @@
 //! Pages and summaries of the messages that wait in a session's queue or in a link's buffer. Looking
-//! changes nothing. `auth` reserves payloads for administrators, and audits such requests.
+//! changes nothing. `payloads` reserves payloads for administrators, and audits such requests.
 
 mod emqx;
 mod rows;

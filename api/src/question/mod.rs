@@ -51,7 +51,7 @@ pub(crate) enum Question {
     /// Get the node's counters and gauges.
     Numbers,
     /// Get the newest audit records.
-    Audit { limit: usize, source: Option<String> },
+    Audit { limit: usize, source: Option<String>, reads: Option<bool> },
     /// Get the recent state changes of one link.
     LinkEvents(String),
     /// Get the node's version, Raft position, load and clock.
@@ -275,9 +275,10 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::EnforceRuleSets => Reply::Done(access::enforce_rule_sets(node).await),
         Question::ClearAuthorizationCache => Reply::Done(access::clear_cache(node)),
         Question::CheckConnected(query) => Reply::rows(&access::check_connected(node, query).await),
-        Question::Audit { limit, source } => {
+        Question::Audit { limit, source, reads } => {
             let wanted = |entry: &spanmq_api_model::AuditEntry| {
                 source.as_ref().is_none_or(|source| *source == entry.source)
+ && reads.is_none_or(|reads| reads == entry.is_read())
             };
             Reply::rows(&node.audit().newest(*limit, wanted))
         }

@@ -15,6 +15,7 @@ mod lists;
 mod messages;
 mod operations;
 mod parameters;
+mod people;
 mod refusals;
 mod regions;
 mod rig;

@@ -95,6 +95,9 @@ fn viewer_sees_no_payload(node: &Node) -> Result<()> {
     let path = format!("/cluster/links/link/{HUB}/stuck");
     let list = eventually(SETTLE, || viewer.get(&path)?.expect(200))?;
     ensure!(list["data"][0]["messages"] == 10 && list["data"][0]["payload"] == "", "{list}");
+    // Of the three lists so far, only the administrator's JSON had the payload.
+    let reads = node.rest().get("/audit?reads=true")?.expect(200)?;
+    ensure!(reads[0]["source"] == API_KEY && reads[1].is_null(), "{reads}");
     Ok(())
 }
 

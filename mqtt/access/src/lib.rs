@@ -46,6 +46,6 @@ pub use throttle::Throttle;
 pub use users::{
     BadHash, BadRecord, DigestName, HashScheme, ImportError, ImportKind, ImportedUser, MacName,
     PasswordHash, SaltPosition, Scratch, User, UserIdType, UserStore, import_csv, import_json,
-    import_mosquitto, import_passwords, user_file_warning,
+    import_mosquitto, read_users, UserEntry, user_file_warning,
 };
 pub use verified::{CacheCursor, Verified};

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub use digest::{DigestName, MacName, SaltPosition};
 pub use hash::PasswordHash;
 pub use import::{
-    ImportError, ImportKind, ImportedUser, import_csv, import_json, import_passwords,
+    ImportError, ImportKind, ImportedUser, UserEntry, import_csv, import_json, read_users,
     user_file_warning,
 };
 pub use mosquitto::import_mosquitto;

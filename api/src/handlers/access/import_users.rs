@@ -1,16 +1,18 @@
-//! `/authentication/{id}/import_users`: adds or replaces many MQTT users in one request.
+//! `/authentication/{id}/import_users`: adds or replaces many MQTT users in one request, or tells
+//! what that would do. Both read the file in the same way, so a preview has the import's errors.
 
 use actix_web::http::header::CONTENT_TYPE;
 use actix_web::{FromRequest as _, HttpMessage as _, HttpRequest, HttpResponse, web};
-use serde_json::Value;
-use spanmq_access::{
-    ImportError, ImportKind, User, import_csv, import_json, import_passwords, user_file_warning,
+use serde_json::{Value, json};
+use spanmq_access::{ImportError, ImportKind, User, UserEntry, read_users, user_file_warning};
+use spanmq_api_model::{
+    ImportPortion, ImportPreview, ImportUsersQuery, ImportedUsers, UserToImport,
 };
-use spanmq_api_model::{ImportUsersQuery, ImportedUsers, UserToImport};
-use spanmq_state::{AccessKind, Command};
+use spanmq_state::{AccessKind, Command, State};
 
 use super::mqtt_users::{USER_ID_BYTES_MAX, check_id, check_password};
 use super::{blocking, check_room};
+use crate::audit::AuditBody;
 use crate::body::{self, Body};
 use crate::copies;
 use crate::error::{ApiError, ApiResult};
@@ -21,6 +23,13 @@ use crate::table::{Table, op};
 
 /// Maximum number of plain passwords in a request. With argon2id, each takes about 20 ms.
 const PASSWORDS_MAX: usize = 1_000;
+/// The number of plain passwords that a preview recommends for one request, which then ends before
+/// the usual timeouts of proxies.
+const PASSWORDS_PER_PORTION: usize = 250;
+/// Maximum number of errors that a preview lists; the rest are only counted.
+const ERRORS_MAX: usize = 100;
+/// Maximum size of each of the two lists of names in an audit record.
+const AUDITED_NAMES_BYTES_MAX: usize = 7_500;
 
 pub(super) fn endpoints(table: &mut Table) {
     let summary = "Adds or replaces MQTT users, and skips those that are copied from another cluster. \
@@ -30,38 +39,59 @@ pub(super) fn endpoints(table: &mut Table) {
         "/authentication/{id}/import_users",
         op("mqtt users", summary)
             .query::<ImportUsersQuery>()
+            .query::<ImportPortion>()
             .body_list::<UserToImport>()
             .json::<ImportedUsers>(200)
             .fails(&[404, 503]),
         import,
     );
+    // A route of its own, because an older node would ignore a parameter and import the users.
+    table.post(
+        "/authentication/{id}/import_users/preview",
+        op("mqtt users", "Lists the errors and effects of an import, and changes nothing.")
+            .query::<ImportUsersQuery>()
+            .body_list::<UserToImport>()
+            .json::<ImportPreview>(200)
+            .fails(&[404, 503]),
+        preview,
+    );
+}
+
+/// The content of a request: its valid users, and a sentence for each error.
+struct Upload {
+    kind: ImportKind,
+    entries: Vec<UserEntry>,
+    errors: Vec<String>,
+    warning: Option<String>,
 }
 
 async fn import(
     shared: web::Data<Shared>,
     id: web::Path<String>,
-    query: web::Query<ImportUsersQuery>,
+    (query, portion): (web::Query<ImportUsersQuery>, web::Query<ImportPortion>),
     request: HttpRequest,
     payload: web::Payload,
 ) -> ApiResult<HttpResponse> {
-    let text = read(&request, payload).await?;
-    check_id(&id)?;
-    let is_json = text.trim_start().starts_with(['[', '{']);
-    let mut users = match query.kind.as_deref() {
-        None | Some("hash") => with_hashes(&shared, text, is_json).await?,
-        Some("plain") => with_passwords(&shared, text, is_json).await?,
-        Some(_) => return Err(ApiError::bad_request("type: use hash or plain")),
-    };
+    let Upload { entries, errors, warning, .. } =
+        upload(&shared, &id, &query, &request, payload).await?;
+    if let Some(warning) = warning {
+        tracing::warn!(warning, "a file of users to import is probably mistaken");
+    }
+    if let Some(first) = errors.first() {
+        return Err(ApiError::bad_request(format!("Nothing was imported: {first}")));
+    }
+    let (skip, limit) = (portion.skip.unwrap_or(0), portion.limit.unwrap_or(usize::MAX));
+    let mut users = hashed(&shared, entries.into_iter().skip(skip).take(limit).collect()).await?;
     let total = users.len();
-    users.retain(|user| {
-        let name = mqtt_name(&user.user_id);
-        shared.node.get(|state| copies::source_by_name(state, &name)).is_none()
-    });
     let replaced = shared.node.get(|state| {
-        let stored = |user: &User| state.access().get(AccessKind::User, &mqtt_name(&user.user_id));
-        let replaced = users.iter().filter_map(stored).count();
+        users.retain(|user| !is_copy(state, user));
+        let replaced = users.iter().filter(|user| exists(state, user)).count();
         check_room(state, users.len() - replaced).map(|()| replaced)
     })?;
+    let (success, skipped) = (users.len(), total - users.len());
+    let result = ImportedUsers { total, success, replaced, skipped, failed: 0 };
+    // Before the commit, because one that fails without a quorum may still take effect.
+    request.extensions_mut().insert(audit_body(&users, &result));
     let put = |user: &User| {
         put_command(AccessKind::User, mqtt_name(&user.user_id), user.to_record(), false, None)
     };
@@ -69,13 +99,107 @@ async fn import(
         shared.node.propose(users.iter().map(put).map(Command::Access).collect()).await?;
         ask_all(&*shared.node, &Question::CatchUp).await;
     }
-    Ok(HttpResponse::Ok().json(ImportedUsers {
-        total,
-        success: users.len(),
+    Ok(HttpResponse::Ok().json(result))
+}
+
+async fn preview(
+    shared: web::Data<Shared>,
+    id: web::Path<String>,
+    query: web::Query<ImportUsersQuery>,
+    request: HttpRequest,
+    payload: web::Payload,
+) -> ApiResult<HttpResponse> {
+    let Upload { kind, entries, mut errors, warning } =
+        upload(&shared, &id, &query, &request, payload).await?;
+    let state = shared.node.get(State::clone);
+    let local = entries.iter().map(|entry| &entry.user).filter(|user| !is_copy(&state, user));
+    let users = Vec::from_iter(local);
+    let replaced = users.iter().filter(|user| exists(&state, user)).count();
+    let added = users.len() - replaced;
+    errors.extend(check_room(&state, added).err().map(|error| error.message));
+    let in_files = users.iter().filter(|user| shared.node.has_file_user(&user.user_id)).count();
+    let shadowed = (in_files > 0).then(|| {
+        format!(
+            "{in_files} of these names log in by a user file, until you remove them from the file \
+             of each node"
+        )
+    });
+    let (failed, is_plain) = (errors.len(), kind == ImportKind::Plain);
+    errors.truncate(ERRORS_MAX);
+    Ok(HttpResponse::Ok().json(ImportPreview {
+        kind: if is_plain { "plain" } else { "hash" }.to_owned(),
+        total: entries.len(),
+        added,
         replaced,
-        skipped: total - users.len(),
-        failed: 0,
+        skipped: entries.len() - users.len(),
+        superusers: users.iter().filter(|user| user.is_superuser).count(),
+        failed,
+        errors,
+        warnings: warning.into_iter().chain(shadowed).collect(),
+        portion: if is_plain { PASSWORDS_PER_PORTION } else { entries.len().max(1) },
     }))
+}
+
+fn is_copy(state: &State, user: &User) -> bool {
+    copies::source_by_name(state, &mqtt_name(&user.user_id)).is_some()
+}
+
+fn exists(state: &State, user: &User) -> bool {
+    state.access().get(AccessKind::User, &mqtt_name(&user.user_id)).is_some()
+}
+
+/// The counts of an import, and as many names as fit. Superusers have a list of their own, so that
+/// the other names cannot hide them.
+fn audit_body(users: &[User], result: &ImportedUsers) -> AuditBody {
+    let names = |is_superuser: bool| {
+        let mut bytes = 0;
+        let chosen = users.iter().filter(|user| user.is_superuser == is_superuser);
+        Vec::from_iter(chosen.map(|user| json!(user.user_id)).take_while(|name| {
+            bytes += name.to_string().len() + 1;
+            bytes <= AUDITED_NAMES_BYTES_MAX
+        }))
+    };
+    let (superusers, others) = (names(true), names(false));
+    let mut body = json!(result);
+    body["superuser_count"] = users.iter().filter(|user| user.is_superuser).count().into();
+    body["names_omitted"] = (users.len() - superusers.len() - others.len()).into();
+    body["superusers"] = superusers.into();
+    body["users"] = others.into();
+    AuditBody::of(&body)
+}
+
+async fn upload(
+    shared: &Shared,
+    id: &str,
+    query: &ImportUsersQuery,
+    request: &HttpRequest,
+    payload: web::Payload,
+) -> ApiResult<Upload> {
+    let text = read(request, payload).await;
+    // Viewers read the audit log, and a JSON body has salts.
+    request.extensions_mut().remove::<AuditBody>();
+    let text = text?;
+    check_id(id)?;
+    let kind = match query.kind.as_deref() {
+        None | Some("hash") => Some(ImportKind::Hash),
+        Some("plain") => Some(ImportKind::Plain),
+        Some("auto") => None,
+        Some(_) => return Err(ApiError::bad_request("type: use hash, plain or auto")),
+    };
+    let scheme = shared.node.import_scheme();
+    blocking(move || {
+        let is_guessed = kind.is_none();
+        let kind = kind.unwrap_or_else(|| ImportKind::of(&text));
+        let (mut entries, mut errors) = (Vec::new(), Vec::new());
+        for entry in read_users(&text, kind, &scheme, rand::random) {
+            match entry.map_err(|error| describe(&error, is_guessed)).and_then(checked) {
+                Ok(entry) => entries.push(entry),
+                Err(error) => errors.push(error),
+            }
+        }
+        Ok(Upload { kind, entries, errors, warning: user_file_warning(&text) })
+    })
+    .await
 }
 
 /// The text of the uploaded file, or of the JSON body.
@@ -95,9 +219,6 @@ async fn read(request: &HttpRequest, payload: web::Payload) -> ApiResult<String>
     let text = spanmq_text::decode(&file)
         .map_err(|error| ApiError::bad_request(format!("filename: {error}")))?;
     body::check_values(request, body::count_values(text.as_bytes()).max(text.lines().count()))?;
-    if let Some(warning) = user_file_warning(&text) {
-        tracing::warn!(warning, "a file of users to import is probably mistaken");
-    }
     Ok(text)
 }
 
@@ -113,60 +234,72 @@ async fn only_file(content_type: &str, form: web::Bytes) -> Option<web::Bytes> {
     files.pop().filter(|_| files.is_empty())
 }
 
-async fn with_hashes(shared: &Shared, text: String, is_json: bool) -> ApiResult<Vec<User>> {
-    let (scheme, import) =
-        (shared.node.import_scheme(), if is_json { import_json } else { import_csv });
-    let users =
-        blocking(move || import(&text, ImportKind::Hash, &scheme, rand::random).map_err(invalid))
-            .await?;
-    (1..).zip(&users).try_for_each(|(number, user)| check_user(user).map_err(at(number)))?;
-    Ok(users)
-}
-
-async fn with_passwords(shared: &Shared, text: String, is_json: bool) -> ApiResult<Vec<User>> {
-    let plain = blocking(move || import_passwords(&text, is_json).map_err(invalid)).await?;
-    if plain.len() > PASSWORDS_MAX {
+/// Hashes the plain passwords one at a time, so that clients can log in meanwhile.
+async fn hashed(shared: &Shared, entries: Vec<UserEntry>) -> ApiResult<Vec<User>> {
+    let count = entries.iter().filter(|entry| entry.password.is_some()).count();
+    if count > PASSWORDS_MAX {
         return Err(ApiError::bad_request(format!(
-            "{} passwords take too long to hash; send {PASSWORDS_MAX} at a time, or send hashes",
-            plain.len()
+            "{count} passwords take too long to hash; send {PASSWORDS_MAX} at a time, or send hashes"
         )));
     }
-    for (number, (user, password)) in (1..).zip(&plain) {
-        check_user(user).and(check_password(password.expose())).map_err(at(number))?;
-    }
-    // Hash one at a time, so that clients can log in meanwhile.
-    let mut users = Vec::with_capacity(plain.len());
-    for (user, password) in plain {
-        let password = shared.passwords.hash_for_mqtt(password.expose()).await?;
-        users.push(User { password, ..user });
+    let mut users = Vec::with_capacity(entries.len());
+    for UserEntry { mut user, password, .. } in entries {
+        if let Some(password) = password {
+            user.password = shared.passwords.hash_for_mqtt(password.expose()).await?;
+        }
+        users.push(user);
     }
     Ok(users)
 }
 
-fn check_user(user: &User) -> ApiResult<()> {
-    match user.user_id.len() {
-        ..=USER_ID_BYTES_MAX => Ok(()),
-        _ => Err(ApiError::bad_request(format!("user_id: use 1 to {USER_ID_BYTES_MAX} bytes"))),
+fn checked(entry: UserEntry) -> Result<UserEntry, String> {
+    let place = entry.place;
+    if entry.user.user_id.len() > USER_ID_BYTES_MAX {
+        return Err(format!("{place}: user_id: use 1 to {USER_ID_BYTES_MAX} bytes"));
     }
+    if let Some(password) = &entry.password {
+        check_password(password.expose()).map_err(|it| format!("{place}: {}", it.message))?;
+    }
+    Ok(entry)
 }
 
-fn at(number: usize) -> impl Fn(ApiError) -> ApiError {
-    move |error| {
-        ApiError::bad_request(format!("Nothing was imported: user {number}: {}", error.message))
-    }
-}
-
-fn invalid(error: ImportError) -> ApiError {
-    let advice = "use ?type=plain for passwords and ?type=hash for hashes";
-    let why = match &error {
+/// With `is_guessed`, the caller has not chosen a type, so there is no advice about it.
+fn describe(error: &ImportError, is_guessed: bool) -> String {
+    let advice =
+        if is_guessed { "" } else { "; use ?type=plain for passwords and ?type=hash for hashes" };
+    match error {
         ImportError::MissingColumn { column } => {
-            format!("the column {column} is missing; {advice}")
+            format!("the column {column} is missing in the header line{advice}")
         }
         ImportError::MissingValue { entry, field } => {
-            format!("{entry}: {field} is missing or empty; {advice}")
+            format!("{entry}: {field} is missing or empty{advice}")
         }
         ImportError::BadHash { source, .. } => format!("{error}: {source}"),
         _ => error.to_string(),
-    };
-    ApiError::bad_request(format!("Nothing was imported: {why}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use spanmq_access::HashScheme;
+
+    use super::*;
+
+    #[test]
+    fn audit_record_of_a_large_import_keeps_counts_and_superusers() {
+        let user = |number: usize| User {
+            user_id: format!("device\u{1}{number}"),
+            password: HashScheme::Plain.decoy(),
+            is_superuser: number >= 5_000,
+            namespace: None,
+        };
+        let users = Vec::from_iter((0..10_000).map(user));
+        let result =
+            ImportedUsers { total: 10_000, success: 10_000, replaced: 0, skipped: 0, failed: 0 };
+        let body = audit_body(&users, &result).0;
+        let listed = |list: &str| body[list].as_array().unwrap().len();
+        assert_eq!((&body["total"], &body["superuser_count"]), (&json!(10_000), &json!(5_000)));
+        assert_eq!(body["superusers"][0], "device\u{1}5000");
+        assert_eq!(body["names_omitted"], 10_000 - listed("users") - listed("superusers"));
+    }
 }

@@ -217,6 +217,12 @@ pub(super) struct Ended {
     unreachable: Vec<String>,
 }
 
+impl Ended {
+    pub(super) fn response(&self) -> HttpResponse {
+        naming(HttpResponse::NoContent(), &self.unreachable).finish()
+    }
+}
+
 /// Ends all logins of a user, and waits until the nodes that answer refuse them.
 pub(super) async fn end_all(shared: &Shared, username: &str) -> ApiResult<Ended> {
     let node = &*shared.node;

@@ -2,7 +2,7 @@
 
 use actix_web::{HttpRequest, HttpResponse, web};
 use spanmq_access::Role;
-use spanmq_api_model::{ChangePassword, ChangeUser, NewUser, RoleName, UserView};
+use spanmq_api_model::{ChangePassword, ChangeUser, NewUser, ResetPassword, RoleName, UserView};
 use spanmq_state::{AccessKind, Revision};
 
 use super::{login, role, role_name};
@@ -48,6 +48,14 @@ pub(super) fn endpoints(table: &mut Table) {
             .empty(204)
             .fails(&[404, 409, 429, 503]),
         change_password,
+    );
+    table.post(
+        "/users/{username}/reset_pwd",
+        op("access", "Sets the password of another user and ends all of its logins.")
+            .body::<ResetPassword>()
+            .empty(204)
+            .fails(&[404, 409, 429, 503]),
+        reset_password,
     );
 }
 
@@ -182,7 +190,7 @@ async fn change_password(
         return Err(ApiError::new(
             403,
             "UNAUTHORIZED_ROLE",
-            "Users can change only their own password",
+            "Users can change only their own password; an administrator can reset that of another",
         ));
     }
     let ChangePassword { old_pwd, new_pwd } = body.0;
@@ -196,4 +204,24 @@ async fn change_password(
     store(&shared, &user, revision).await?;
     login::end_all(&shared, &user.username).await?;
     Ok(HttpResponse::NoContent().finish())
+}
+
+/// Not for the caller's own password: a token alone must not be enough to replace that.
+async fn reset_password(
+    shared: web::Data<Shared>,
+    caller: web::ReqData<Caller>,
+    username: web::Path<String>,
+    Body(ResetPassword { new_pwd }): Body<ResetPassword>,
+) -> ApiResult<HttpResponse> {
+    let (mut user, revision) = get(&shared, &username)?;
+    if user.username == caller.name {
+        let message = "Users cannot reset their own password; change it with the current one";
+        return Err(ApiError::bad_request(message));
+    }
+    check_password("new_pwd", new_pwd.reveal())?;
+    // The administrator knows this password, so the web UI asks the user to replace it.
+    (user.generated, user.initial) = (true, false);
+    user.password = shared.passwords.hash(new_pwd.reveal()).await?;
+    store(&shared, &user, revision).await?;
+    Ok(login::end_all(&shared, &user.username).await?.response())
 }

@@ -1,12 +1,11 @@
 //! The messages that a link's remote does not accept.
 
 use actix_web::{HttpResponse, web};
-use spanmq_access::Role;
-use spanmq_api_model::{DiscardQuery, Discarded, StuckList};
+use spanmq_api_model::{DiscardQuery, Discarded, StuckList, StuckQuery};
 
 use super::read::{self, NOT_FOUND};
-use crate::auth::Identity;
 use crate::error::{ApiError, ApiResult};
+use crate::payloads::Disclosure;
 use crate::question::{Question, gather};
 use crate::shared::Shared;
 use crate::table::{Table, op};
@@ -18,8 +17,9 @@ pub(super) fn endpoints(table: &mut Table) {
             "cluster links",
             "Lists the messages that wait because the remote does not accept them.",
         )
+        .query::<StuckQuery>()
         .json::<StuckList>(200)
-        .fails(&[404]),
+        .fails(&[400, 404]),
         list,
     );
     table.delete(
@@ -38,7 +38,8 @@ fn known(shared: &Shared, name: &str) -> ApiResult<String> {
 
 async fn list(
     shared: web::Data<Shared>,
-    identity: web::ReqData<Identity>,
+    disclosure: web::ReqData<Disclosure>,
+    query: web::Query<StuckQuery>,
     name: web::Path<String>,
 ) -> ApiResult<HttpResponse> {
     let question = Question::Stuck(known(&shared, &name)?);
@@ -46,7 +47,8 @@ async fn list(
     let total = lists.iter().map(|(_, list)| list.total).sum();
     let mut data: Vec<_> = lists.into_iter().flat_map(|(_, list)| list.data).collect();
     data.sort_by(|a, b| a.since.cmp(&b.since));
-    if identity.role != Role::Administrator {
+    let are_shown = query.payloads != Some(false) && !data.is_empty() && disclosure.allows();
+    if !are_shown {
         data.iter_mut().for_each(|stuck| stuck.payload.clear());
     }
     Ok(HttpResponse::Ok().json(StuckList { data, total, unreachable }))

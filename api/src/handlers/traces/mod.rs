@@ -15,6 +15,7 @@ use spanmq_trace::{RemoteState, Selector, Spec};
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
 use crate::logins::Caller;
+use crate::payloads::Disclosure;
 use crate::ports::NoQuorum;
 use crate::question::traces::TracePart;
 use crate::question::{Question, gather};
@@ -140,9 +141,14 @@ async fn read(
     shared: web::Data<Shared>,
     id: web::Path<String>,
     query: web::Query<TraceQuery>,
+    disclosure: web::ReqData<Disclosure>,
 ) -> ApiResult<HttpResponse> {
     let seen = positions(query.cursor.as_deref().unwrap_or_default())?;
-    Ok(HttpResponse::Ok().json(events(&shared, &id, seen).await?))
+    let mut found = events(&shared, &id, seen).await?;
+    if found.data.iter().any(|event| event.payload.is_some()) && !disclosure.allows() {
+        found.data.iter_mut().for_each(|event| event.payload = None);
+    }
+    Ok(HttpResponse::Ok().json(found))
 }
 
 /// The number of events of each node that precede a cursor.

@@ -158,6 +158,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
         r#"{"old_pwd":"correct horse","new_pwd":"correct horse 2"}"#,
         0,
     ),
+    ("POST /users/{username}/reset_pwd", "", r#"{"new_pwd":"correct horse"}"#, 0),
     ("DELETE /users/{username}", "", "", 0),
     ("GET /api_key", "", "", 0),
     ("POST /api_key", "", r#"{"name":"NAME"}"#, 0),
@@ -186,6 +187,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("PUT /authorization/rules", "", r#"{"text":"{allow, all}."}"#, 0),
     ("GET /authorization/rules", "", "", 0),
     ("DELETE /authorization/rules", "", "", 0),
+    ("POST /authentication/{id}/import_users/preview", "", "[]", 0),
     (
         "POST /authentication/{id}/import_users",
         "?type=plain",

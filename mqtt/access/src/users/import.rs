@@ -1,4 +1,4 @@
-//! Imports users from a CSV or JSON file (A-8). The first error stops the import. Errors never
+//! Imports users from a CSV or JSON file (A-8). Any error stops the import. Errors never
 //! quote the file, because a misaligned column could expose a password.
 
 use std::collections::BTreeSet;
@@ -30,6 +30,29 @@ pub enum ImportKind {
     Plain,
     /// `user_id,password_hash,salt,is_superuser`; the hashes must use the configured scheme.
     Hash,
+}
+
+impl ImportKind {
+    /// Guesses the kind of a CSV or JSON file: `Hash` if any user has a `password_hash`.
+    #[must_use]
+    pub fn of(text: &str) -> Self {
+        let rows = rows_of(text, Self::Hash).unwrap_or_default();
+        let has_hash = |row: &Row| row.password_hash.as_ref().is_some_and(|it| !it.is_empty());
+        let has_only_hashes = || !is_json(text) && csv_rows(text, Self::Plain).is_err();
+        let is_hash = rows.iter().flatten().any(|(_, row)| has_hash(row))
+            || !rows.is_empty() && has_only_hashes();
+        if is_hash { Self::Hash } else { Self::Plain }
+    }
+}
+
+/// A valid user of a file.
+#[derive(Debug)]
+pub struct UserEntry {
+    pub place: ImportedUser,
+    /// While `password` is still to be hashed, this user has a hash that matches no password.
+    pub user: User,
+    /// The password, in a file of [`ImportKind::Plain`].
+    pub password: Option<Secret>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -178,18 +201,35 @@ pub fn import_json(
     collect(json_rows(text)?, kind, scheme, salts)
 }
 
-/// Reads users with plain passwords from JSON or CSV, and leaves the slow hashing to the caller.
-/// Each user comes with its password, and with a hash that matches no password.
-///
-/// # Errors
-/// As [`import_csv`].
-pub fn import_passwords(text: &str, is_json: bool) -> Result<Vec<(User, Secret)>, ImportError> {
-    let rows = if is_json { json_rows(text) } else { csv_rows(text, ImportKind::Plain) }?;
-    let passwords =
-        Vec::from_iter(rows.iter().flatten().filter_map(|(_, row)| row.password.clone()));
-    let users = collect(rows, ImportKind::Plain, &HashScheme::Plain, || [0; 16])?;
-    let locked = users.into_iter().map(|user| User { password: HashScheme::Plain.decoy(), ..user });
-    Ok(locked.zip(passwords).collect())
+/// Reads every user of a JSON or CSV file, or the error in its place. An unreadable file gives one
+/// error. The slow hashing of plain passwords is left to the caller, so `scheme` is only for hashes.
+pub fn read_users(
+    text: &str,
+    kind: ImportKind,
+    scheme: &HashScheme,
+    salts: impl FnMut() -> [u8; 16],
+) -> Vec<Result<UserEntry, ImportError>> {
+    let rows = rows_of(text, kind).unwrap_or_else(|error| vec![Err(error)]);
+    let is_plain = kind == ImportKind::Plain;
+    let mut convert = converter(kind, if is_plain { &HashScheme::Plain } else { scheme }, salts);
+    let entry = |row: Result<(ImportedUser, Row), ImportError>| {
+        let (place, row) = row?;
+        let password = row.password.clone().filter(|_| is_plain);
+        let mut user = convert(place, row)?;
+        if is_plain {
+            user.password = HashScheme::Plain.decoy();
+        }
+        Ok(UserEntry { place, user, password })
+    };
+    rows.into_iter().map(entry).collect()
+}
+
+fn is_json(text: &str) -> bool {
+    text.trim_start().starts_with(['[', '{'])
+}
+
+fn rows_of(text: &str, kind: ImportKind) -> Result<Rows, ImportError> {
+    if is_json(text) { json_rows(text) } else { csv_rows(text, kind) }
 }
 
 fn json_rows(text: &str) -> Result<Rows, ImportError> {
@@ -205,12 +245,20 @@ fn collect(
     rows: Rows,
     kind: ImportKind,
     scheme: &HashScheme,
-    mut salts: impl FnMut() -> [u8; 16],
+    salts: impl FnMut() -> [u8; 16],
 ) -> Result<Vec<User>, ImportError> {
-    let (mut seen, mut users) = (BTreeSet::new(), Vec::new());
-    let mut scratch = Scratch::default();
-    for row in rows {
-        let (entry, row) = row?;
+    let mut convert = converter(kind, scheme, salts);
+    rows.into_iter().map(|row| row.and_then(|(entry, row)| convert(entry, row))).collect()
+}
+
+/// Returns a function that makes a user of each row of one file.
+fn converter(
+    kind: ImportKind,
+    scheme: &HashScheme,
+    mut salts: impl FnMut() -> [u8; 16],
+) -> impl FnMut(ImportedUser, Row) -> Result<User, ImportError> {
+    let (mut seen, mut scratch) = (BTreeSet::new(), Scratch::default());
+    move |entry: ImportedUser, row: Row| {
         let missing = |field| ImportError::MissingValue { entry, field };
         let user_id = row.user_id.filter(|id| !id.is_empty()).ok_or_else(|| missing("user_id"))?;
         let password = match kind {
@@ -239,9 +287,8 @@ fn collect(
             return Err(ImportError::Duplicate { entry });
         }
         let namespace = row.namespace.filter(|namespace| !namespace.is_empty());
-        users.push(User { user_id, password, is_superuser, namespace });
+        Ok(User { user_id, password, is_superuser, namespace })
     }
-    Ok(users)
 }
 
 fn adopt(
@@ -268,5 +315,37 @@ fn flag(flag: &Flag) -> Option<bool> {
             "false" | "no" | "0" | "" => Some(false),
             _ => None,
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kind_of_a_file_is_recognised_by_its_fields() {
+        let table = [
+            ("user_id,password\nann,p\n", ImportKind::Plain),
+            ("user_id,password,password_hash\nann,p,\n", ImportKind::Plain),
+            ("user_id,password_hash\nann,00\n", ImportKind::Hash),
+            ("user_id,password_hash\nann,\n", ImportKind::Hash),
+            (r#"[{"user_id":"ann","password":"password_hash"}]"#, ImportKind::Plain),
+            (r#"[{"user_id":"ann","password_hash":"00"}]"#, ImportKind::Hash),
+            ("", ImportKind::Plain),
+        ];
+        for (text, kind) in table {
+            assert_eq!(ImportKind::of(text), kind, "{text}");
+        }
+    }
+
+    #[test]
+    fn reading_continues_after_an_error_and_keeps_each_password_with_its_user() {
+        let text = "user_id,password\n,lost\nann,one\nann,again\nbob,two\n";
+        let read = read_users(text, ImportKind::Plain, &HashScheme::Plain, || [0; 16]);
+        let login = |it: &UserEntry| {
+            format!("{} {}", it.user.user_id, it.password.as_ref().map_or("", Secret::expose))
+        };
+        assert_eq!(Vec::from_iter(read.iter().flatten().map(login)), ["ann one", "bob two"]);
+        assert_eq!(read.iter().filter(|it| it.is_err()).count(), 2);
     }
 }
