@@ -154,6 +154,28 @@ fn retained_commands_list_show_and_delete_messages() -> anyhow::Result<()> {
 }
 
 #[test]
+fn users_import_lists_errors_and_asks_before_it_replaces() -> anyhow::Result<()> {
+    let node = NODE.lease();
+    let import = |options: &[&str], rows: &str, exit| {
+        let file = format!("user_id,password\n{rows}");
+        on_node_with(&node, &[&["users", "import", "-"], options].concat(), file.as_bytes(), exit)
+    };
+    let login = |password: &str| {
+        Client::connect(node.mqtt_port(), &Connect::new("kim-1").login("kim", password)).map(drop)
+    };
+    let (_, errors) = import(&[], "kim,first\nlee,\nkim,again\n", 1)?;
+    assert!(errors.contains("line 3") && errors.contains("line 4"), "{errors}");
+    import(&["--dry-run"], "kim,first\n", 0)?;
+    assert!(!on_node(&node, &["users", "ls"], 0)?.0.contains("kim"));
+    import(&[], "kim,first\n", 0)?;
+    import(&[], "kim,second\n", 2)?;
+    login("first")?;
+    import(&["--yes"], "kim,second\n", 0)?;
+    login("second")?;
+    on_node(&node, &["users", "rm", "kim", "--yes"], 0).map(drop)
+}
+
+#[test]
 fn users_commands_add_a_user_change_its_password_and_remove_it() -> anyhow::Result<()> {
     let node = NODE.lease();
     let login = |password: &str| {
@@ -176,8 +198,9 @@ fn users_commands_add_a_user_change_its_password_and_remove_it() -> anyhow::Resu
     let (list, _) = as_admin(&["users", "ls", "--web"], b"", 0)?;
     assert!(list.contains("eve") && list.contains("viewer"), "{list}");
     let passwd = ["users", "passwd", "--web", "eve", "--password-file", "-"];
-    as_admin(&passwd, b"eve-password-2", 2)?;
-    as_user(("eve", "eve-password-1"), &passwd, b"eve-password-2", 0)?;
+    on_node_with(&node, &passwd, b"eve-password-2", 2)?;
+    as_admin(&passwd, b"from-a-reset", 0)?;
+    as_user(("eve", "from-a-reset"), &passwd, b"eve-password-2", 0)?;
     as_user(("eve", "eve-password-1"), &["cluster", "status"], b"", 1)?;
     as_user(("eve", "eve-password-2"), &["cluster", "status"], b"", 0)?;
     as_admin(&["users", "rm", "--web", "eve", "--yes"], b"", 0)?;

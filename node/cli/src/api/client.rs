@@ -207,6 +207,18 @@ impl Client {
         self.read_response(request.header("authorization", &self.authorization).send_json(body))
     }
 
+    /// Sends `text` as the only file of a form.
+    pub(crate) fn upload(&self, path: &str, text: &str) -> ApiResult {
+        let boundary = format!("{:032x}", rand::random::<u128>());
+        let form = format!(
+            "--{boundary}\r\nContent-Disposition: form-data; name=\"filename\"\r\n\r\n\
+             {text}\r\n--{boundary}--\r\n"
+        );
+        let request = self.agent.post(format!("{}{path}", self.base));
+        let request = request.content_type(format!("multipart/form-data; boundary={boundary}"));
+        self.read_response(request.header("authorization", &self.authorization).send(form))
+    }
+
     pub(crate) fn delete(&self, path: &str) -> ApiResult {
         let request = self.agent.delete(format!("{}{path}", self.base));
         self.read_response(request.header("authorization", &self.authorization).call())

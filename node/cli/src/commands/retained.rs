@@ -12,7 +12,7 @@ use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
 use crate::terminal::prompt::confirm;
-use crate::terminal::table::{cell, cells, fields};
+use crate::terminal::table::{cell, cells, fields, items};
 
 /// Maximum payload size that `show` prints inline with the other fields.
 const SHOWN_BYTES_MAX: usize = 4_096;
@@ -53,7 +53,7 @@ pub(crate) struct LsArgs {
     pub paging: PagingArgs,
 }
 
-/// Shows the retained message of a topic.
+/// Shows the retained message of a topic. Needs the role administrator, and is audited.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -125,15 +125,29 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         Ok(text) if text.len() <= SHOWN_BYTES_MAX => printable(text),
         _ => format!("({} bytes; --payload prints them)", payload.len()),
     };
-    Ok(fields([
+    let facts = [
         ("topic", cell(&message["topic"])),
         ("published at", cell(&message["publish_at"])),
         ("by client", cell(&message["from_clientid"])),
         ("by user", cell(&message["from_username"])),
         ("qos", cell(&message["qos"])),
         ("expires at", cell(&message["expiry_at"])),
-        ("payload", shown),
-    ]))
+    ];
+    let facts = facts.into_iter().chain(properties(&message["properties"]));
+    Ok(fields(facts.chain([("payload", shown)])))
+}
+
+/// A line for each MQTT 5 property that the message has.
+fn properties(all: &serde_json::Value) -> impl Iterator<Item = (&'static str, String)> {
+    let single = [
+        ("content type", "content_type"),
+        ("payload format", "payload_format_indicator"),
+        ("response topic", "response_topic"),
+        ("correlation", "correlation_data"),
+    ];
+    let single = single.into_iter().filter_map(|(label, key)| Some((label, cell(all.get(key)?))));
+    let user = items(&all["user_properties"]).iter();
+    single.chain(user.map(|it| ("user property", cells(it, &["name", "value"]).join(" = "))))
 }
 
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {

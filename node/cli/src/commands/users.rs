@@ -1,5 +1,7 @@
-//! `spanmq users ls | add | passwd | rm`: manages MQTT users, or web UI users with `--web`.
+//! `spanmq users ls | add | import | passwd | rm`: manages MQTT users, or web UI users with `--web`.
 //! `logins` and `logout` concern only the web UI and the API.
+
+mod import;
 
 use std::path::PathBuf;
 
@@ -8,7 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::Exit;
 use crate::api::client::{Client, segment};
 use crate::api::paging::{PagingArgs, list};
-use crate::api::remote::{RemoteArgs, Target};
+use crate::api::remote::{Credentials, RemoteArgs, Target};
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::{confirm, new_secret};
@@ -34,6 +36,7 @@ pub(crate) enum UsersCommand {
     #[command(alias = "list")]
     Ls(LsArgs),
     Add(AddArgs),
+    Import(import::ImportArgs),
     Passwd(PasswdArgs),
     #[command(alias = "delete")]
     Rm(RmArgs),
@@ -93,13 +96,14 @@ pub(crate) struct AddArgs {
     pub description: Option<String>,
 }
 
-/// Changes a password. Web UI users can change only their own: log in as that user.
+/// Changes a password. With --web, log in as that user, or as an administrator to reset it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   spanmq users passwd truck-7
   spanmq users passwd truck-7 --password-file truck-7.password
-  SPANMQ_USER=ann SPANMQ_PASSWORD=… spanmq users passwd --web ann")]
+  SPANMQ_USER=ann SPANMQ_PASSWORD=… spanmq users passwd --web ann
+  SPANMQ_USER=admin SPANMQ_PASSWORD=… spanmq users passwd --web ann")]
 pub(crate) struct PasswdArgs {
     /// Name of the user
     pub name: String,
@@ -150,6 +154,7 @@ pub(crate) fn run_users(args: &UsersArgs) -> Result<Exit, Failure> {
     match &args.command {
         UsersCommand::Ls(ls) => run_ls(ls, &args.remote),
         UsersCommand::Add(add) => run_add(add, &args.remote),
+        UsersCommand::Import(file) => import::run_import(file, &args.remote),
         UsersCommand::Passwd(passwd) => run_passwd(passwd, &args.remote),
         UsersCommand::Rm(rm) => run_rm(rm, &args.remote),
         UsersCommand::Logins(_) => run_logins(&args.remote),
@@ -217,15 +222,18 @@ fn run_passwd(args: &PasswdArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         return Ok(Exit::Ok);
     }
     let target = Target::of(remote)?;
-    let old = target.password_of(&args.name).ok_or_else(|| {
-        let what = "web UI users can change only their own password: set SPANMQ_USER and \
-             SPANMQ_PASSWORD to that user's name and current password";
-        Failure::new(Exit::Usage, what)
-    })?;
+    if !matches!(target.credentials, Some(Credentials::User { .. })) {
+        let what = "API keys cannot change web UI users: set SPANMQ_USER and SPANMQ_PASSWORD to \
+             the name and current password of that user or of an administrator";
+        return Err(Failure::new(Exit::Usage, what));
+    }
     let client = Client::at(&target, remote.timeout)?;
     let new = new_secret("New password", args.password_file.as_ref())?;
-    let body = json!({ "old_pwd": old.reveal(), "new_pwd": new.reveal() });
-    client.post(&format!("{}/change_pwd", user_path(&args.name, true)), &body)?;
+    let (action, body) = match target.password_of(&args.name) {
+        Some(old) => ("change_pwd", json!({ "old_pwd": old.reveal(), "new_pwd": new.reveal() })),
+        None => ("reset_pwd", json!({ "new_pwd": new.reveal() })),
+    };
+    client.post(&format!("{}/{action}", user_path(&args.name, true)), &body)?;
     out::notice(format!(
         "user {:?} has a new password; all of the user's logins have ended",
         args.name

@@ -12,7 +12,8 @@ use crate::terminal::table::{cell, cells, items, table};
 
 /// Shows the messages that wait because the remote does not accept them.
 ///
-/// Each entry has the messages of one publisher, and names the oldest. `-o json` adds its payload.
+/// Each entry has the messages of one publisher, and names the oldest. `-o json` adds its payload
+/// for administrators, which is audited.
 /// `spanmq link resume` retries all of them at once.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -46,7 +47,7 @@ pub(super) fn run_stuck(
             confirm(args.yes, &format!("Discard {which} of entry {id}?"), "not discarded")?;
             client.delete(&format!("{path}/stuck/{}?all={}", segment(id), args.all))?
         }
-        None => client.get(&format!("{path}/stuck"))?,
+        None => client.get(&format!("{path}/stuck?payloads={}", remote.output != Format::Table))?,
     };
     Ok(match (remote.output, &args.discard) {
         (Format::Table, Some(_)) => out::print(format!("discarded: {}\n", result["discarded"])),
